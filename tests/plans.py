@@ -62,8 +62,8 @@ class Plans:
 
 def _read(node: dict[str, Any]) -> int:
     """Return the number of rows that a plan node read, including those it filtered out."""
-    left_out = ("Rows Removed by Filter", "Rows Removed by Index Recheck")
-    each = node["Actual Rows"] + sum(node.get(name, 0) for name in left_out)
+    omitted = ("Rows Removed by Filter", "Rows Removed by Index Recheck")
+    each = node["Actual Rows"] + sum(node.get(name, 0) for name in omitted)
     return int(each * node["Actual Loops"])
 
 
@@ -87,8 +87,8 @@ def explained(*, analyze: bool = False) -> Iterator[Plans]:
         if any(table in sql for table in BIG) and sql.lstrip().startswith(("SELECT", "UPDATE", "WITH")):
             with connection.connection.cursor() as cursor:
                 cursor.execute(how + sql, params)
-                (answer,) = cursor.fetchone()
-            found = answer if isinstance(answer, list) else json.loads(answer)
+                (result,) = cursor.fetchone()
+            found = result if isinstance(result, list) else json.loads(result)
             plans.statements.append((sql, list(_nodes(found[0]["Plan"]))))
         return execute(sql, params, many, context)
 

@@ -69,6 +69,6 @@ def spread(few: list[Any], many: list[Any]) -> list[Any]:
     """Interleave the shorter list evenly into the first part of the longer one, preserving their order."""
     step = int(len(many) * EARLY / len(few))
     mixed: list[Any] = []
-    for place, each in enumerate(few):
-        mixed += [each, *many[place * step : (place + 1) * step]]
+    for index, each in enumerate(few):
+        mixed += [each, *many[index * step : (index + 1) * step]]
     return mixed + many[len(few) * step :]

@@ -75,19 +75,19 @@ def _empty(monkeypatch: pytest.MonkeyPatch) -> None:
     [Order, OrderSerializer, OrderSerializer(), Model, Model.model_json_schema(mode="serialization")],
 )
 def test_schema_is_derived_from_each_supported_source(source: Any) -> None:
-    made = event_type("order.paid", schema=source, example=GOOD)
-    assert made.schema is not None
-    assert made.find_schema_error(GOOD) is None
-    fault = made.find_schema_error({**GOOD, "id": "S3CRET"})
-    assert fault is not None
-    assert (fault.path, fault.rule) == ("/id", "type")
-    assert "S3CRET" not in str(fault)
-    jsonschema.Draft202012Validator.check_schema(made.schema)
-    assert "$ref" not in json.dumps(inline_definitions(made.schema))
+    definition = event_type("order.paid", schema=source, example=GOOD)
+    assert definition.schema is not None
+    assert definition.find_schema_error(GOOD) is None
+    error = definition.find_schema_error({**GOOD, "id": "S3CRET"})
+    assert error is not None
+    assert (error.path, error.rule) == ("/id", "type")
+    assert "S3CRET" not in str(error)
+    jsonschema.Draft202012Validator.check_schema(definition.schema)
+    assert "$ref" not in json.dumps(inline_definitions(definition.schema))
 
 
 @pytest.mark.parametrize(
-    ("values", "said"),
+    ("values", "expected"),
     [
         ({"schema": 7}, "must be a JSON Schema"),
         ({"schema": {"type": "order"}}, "is not a valid JSON Schema"),
@@ -101,8 +101,8 @@ def test_schema_is_derived_from_each_supported_source(source: Any) -> None:
         ({"version": True}, "version"),
     ],
 )
-def test_invalid_registration_fails_at_startup(values: dict[str, Any], said: str) -> None:
-    with pytest.raises(ConfigurationError, match=said):
+def test_invalid_registration_fails_at_startup(values: dict[str, Any], expected: str) -> None:
+    with pytest.raises(ConfigurationError, match=expected):
         event_type("order.paid", **values)
     assert event_types.event_types() == ()
 

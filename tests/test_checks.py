@@ -139,7 +139,7 @@ def test_valid_variations_have_no_messages(webhooks: dict[str, Any], settings: d
 
 
 @pytest.mark.parametrize(
-    ("transport", "lacking", "expected"),
+    ("transport", "missing", "expected"),
     [
         ("auto", "", []),
         ("auto", NOT_INSTALLED, []),
@@ -150,9 +150,9 @@ def test_valid_variations_have_no_messages(webhooks: dict[str, Any], settings: d
     ],
 )
 def test_unavailable_libcurl_transport_is_reported(
-    transport: str, lacking: str, expected: list[str], monkeypatch: pytest.MonkeyPatch
+    transport: str, missing: str, expected: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(checks.network, "get_curl_problem", lambda: lacking)
+    monkeypatch.setattr(checks.network, "get_curl_problem", lambda: missing)
     assert ids({"TRANSPORT": transport}) == expected
 
 
@@ -262,11 +262,11 @@ def test_every_hint_is_self_contained() -> None:
     package = Path(conf.__file__).parents[1]
     for module in package.rglob("*.py"):
         tree = ast.parse(module.read_text())
-        said = {str(each.value) for each in ast.walk(tree) if isinstance(each, ast.Constant)}
-        told = {
+        messages = {str(each.value) for each in ast.walk(tree) if isinstance(each, ast.Constant)}
+        reported = {
             ast.get_docstring(each, clean=False) for each in ast.walk(tree) if isinstance(each, DOCUMENTED)
         }
-        assert not [text for text in said - told if ".md" in text], module
+        assert not [text for text in messages - reported if ".md" in text], module
 
 
 def test_unset_variable_is_reported() -> None:

@@ -27,7 +27,7 @@ def _disconnect() -> Iterator[None]:
     connect._connected.clear()
 
 
-def told() -> list[tuple[str, str | None, str | None]]:
+def outbox_entries() -> list[tuple[str, str | None, str | None]]:
     return list(OutboxEntry.objects.order_by("id").values_list("type", "tenant_id", "owner_id"))
 
 
@@ -40,7 +40,7 @@ def test_create_update_and_delete_emit_events(serializer: Any) -> None:
     group.save()
     key = str(group.pk)
     group.delete()
-    assert told() == [(name, "acme", key) for name in EVENTS.values()]
+    assert outbox_entries() == [(name, "acme", key) for name in EVENTS.values()]
     assert b'"data":{"id":%s,"name":"acme"}' % key.encode() in bytes(OutboxEntry.objects.latest("id").body)
 
 
@@ -50,7 +50,7 @@ def test_rolled_back_change_emits_nothing() -> None:
     with transaction.atomic():
         Group.objects.create(name="acme")
         transaction.set_rollback(True)
-    assert told() == []
+    assert outbox_entries() == []
 
 
 @pytest.mark.django_db
@@ -59,9 +59,9 @@ def test_unselected_operations_and_bulk_changes_emit_nothing() -> None:
     connect_model(Group, events={"deleted": "group.deleted"}, serializer=GroupSerializer)
     Group.objects.bulk_create([Group(name="a"), Group(name="b")])
     Group.objects.filter(name="a").update(name="x")
-    assert told() == []
+    assert outbox_entries() == []
     Group.objects.all().delete()
-    assert len(told()) == 2, "Django deletes row by row where somebody listens"
+    assert len(outbox_entries()) == 2, "Django deletes row by row where somebody listens"
 
 
 @pytest.mark.django_db(transaction=True)
@@ -69,7 +69,7 @@ def test_save_outside_atomic_block_emits_event() -> None:
     connect_model(Group, events=EVENTS, serializer=GroupSerializer)
     group = Group.objects.create(name="acme")
     group.delete()  # Django's own transaction
-    assert [name for name, *_ in told()] == ["group.created", "group.deleted"]
+    assert [name for name, *_ in outbox_entries()] == ["group.created", "group.deleted"]
 
 
 @pytest.mark.parametrize("events", [{}, {"saved": "group.saved"}])
@@ -82,7 +82,7 @@ def test_operation_names_are_validated(events: dict[str, str]) -> None:
 def test_change_without_an_event_needs_no_transaction() -> None:
     connect_model(Group, events={"deleted": "group.deleted"}, serializer=GroupSerializer)
     Group.objects.create(name="acme").save()
-    assert told() == []
+    assert outbox_entries() == []
 
 
 def test_a_model_is_connected_once() -> None:

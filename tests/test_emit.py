@@ -32,7 +32,7 @@ def sequences(owner: tuple[str, str]) -> list[int | None]:
 
 
 def test_the_stored_bytes_are_the_envelope():
-    moment = timezone.now().replace(microsecond=123_999) - timedelta(hours=1)
+    timestamp = timezone.now().replace(microsecond=123_999) - timedelta(hours=1)
     ref = emit(
         "order.paid",
         {"total": Decimal("1.10"), "id": UUID(int=1), "big": 2**53 + 1, "text": "münchen 😊\u2028"},
@@ -40,9 +40,9 @@ def test_the_stored_bytes_are_the_envelope():
         identity="shop",
         owner=ORDER,
         event_id="evt_1",
-        occurred_at=moment,
+        occurred_at=timestamp,
     )
-    at = moment.astimezone(UTC).strftime("%Y-%m-%dT%H:%M:%S.123Z")
+    at = timestamp.astimezone(UTC).strftime("%Y-%m-%dT%H:%M:%S.123Z")
     expected = (
         f'{{"id":"evt_1","type":"order.paid","api_version":"2026-10-01","occurred_at":"{at}",'
         '"tenant_id":"acme","identity_id":"shop","sequence":1,"data":{"total":"1.10",'

@@ -57,7 +57,7 @@ def fail() -> None:
     raise RuntimeError("a hook of the host")
 
 
-def emit_beside(*, before: bool) -> None:
+def emit_concurrently(*, before: bool) -> None:
     with transaction.atomic():
         if before:
             transaction.on_commit(fail)
@@ -69,7 +69,7 @@ def emit_beside(*, before: bool) -> None:
 @committed
 def test_later_failing_hook_does_not_prevent_the_wakeup(wakes: Wakes):
     with pytest.raises(RuntimeError, match="host"):
-        emit_beside(before=False)
+        emit_concurrently(before=False)
     assert set(wakes.take()) == {publisher.FAN_OUT}
     assert OutboxEntry.objects.count() == 1
 
@@ -77,7 +77,7 @@ def test_later_failing_hook_does_not_prevent_the_wakeup(wakes: Wakes):
 @committed
 def test_earlier_failing_hook_leaves_the_event_to_polling(wakes: Wakes):
     with pytest.raises(RuntimeError, match="host"):
-        emit_beside(before=True)
+        emit_concurrently(before=True)
     assert not wakes.take()
     assert OutboxEntry.objects.get().dispatched_at is None
 
@@ -162,13 +162,13 @@ def test_concurrent_batches_create_each_id_once():
 
 @committed
 def test_concurrent_sequence_has_no_gaps_or_duplicates():
-    def write(place: int) -> None:
+    def write(index: int) -> None:
         for number in range(10):
             with transaction.atomic():
                 emit("order.paid", {}, owner=OWNER)
-                transaction.set_rollback((number + place) % 3 == 0)
+                transaction.set_rollback((number + index) % 3 == 0)
 
-    in_threads(*[lambda place=place: write(place) for place in range(4)])
+    in_threads(*[lambda index=position: write(index) for position in range(4)])
     numbers = OutboxEntry.objects.order_by("id").values_list("sequence", flat=True)
     assert list(numbers) == list(range(1, len(numbers) + 1))
     assert len(numbers) in range(20, 40)

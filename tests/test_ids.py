@@ -45,17 +45,17 @@ def _in_children(count: int, make: Callable[[], str]) -> list[str]:
 
 
 def test_ids_increase_and_are_unique() -> None:
-    made = [ids.new_id("evt") for _ in range(5000)]
-    assert made == sorted(made)
-    assert len(set(made)) == 5000
+    new_ids = [ids.new_id("evt") for _ in range(5000)]
+    assert new_ids == sorted(new_ids)
+    assert len(set(new_ids)) == 5000
 
 
 def test_ids_increase_when_the_clock_stalls_or_steps_back(monkeypatch: pytest.MonkeyPatch) -> None:
     now = time.time_ns()
     steps = iter([now, now, now - 10**9, now - 10**9, now, now + 10**7])
     monkeypatch.setattr("webhooks_app.ids.time.time_ns", lambda: next(steps))
-    made = [ids.new_ulid_int() for _ in range(6)]
-    assert made == sorted(set(made))
+    new_ids = [ids.new_ulid_int() for _ in range(6)]
+    assert new_ids == sorted(set(new_ids))
 
 
 def test_ids_are_unique_across_threads_and_increase_in_each() -> None:
@@ -70,30 +70,30 @@ def test_ids_are_unique_across_threads_and_increase_in_each() -> None:
     for thread in threads:
         thread.join(timeout=PATIENCE)
     assert len(results) == 4
-    assert all(made == sorted(made) for made in results)
-    assert len({value for made in results for value in made}) == 8000
+    assert all(new_ids == sorted(new_ids) for new_ids in results)
+    assert len({value for new_ids in results for value in new_ids}) == 8000
 
 
 def test_forked_processes_share_no_id() -> None:
     first = ids.new_id("evt")
-    made = _in_children(4, lambda: "\n".join(ids.new_id("evt") for _ in range(5000)))
-    assert len({first, *made}) == 20_001
+    new_ids = _in_children(4, lambda: "\n".join(ids.new_id("evt") for _ in range(5000)))
+    assert len({first, *new_ids}) == 20_001
 
 
 def test_forked_child_does_not_continue_the_parent_sequence(monkeypatch: pytest.MonkeyPatch) -> None:
     now = time.time_ns() + 10**9
     monkeypatch.setattr("webhooks_app.ids.time.time_ns", lambda: now)
     ids.new_ulid_int()
-    made = _in_children(3, lambda: ids.new_id("evt"))
-    made.append(ids.new_id("evt"))
-    assert len(set(made)) == 4
-    assert len({text[:14] for text in made}) == 1
+    new_ids = _in_children(3, lambda: ids.new_id("evt"))
+    new_ids.append(ids.new_id("evt"))
+    assert len(set(new_ids)) == 4
+    assert len({text[:14] for text in new_ids}) == 1
 
 
 def test_fork_while_the_lock_is_held_does_not_block_the_child() -> None:
     with ids._sequence._lock:
-        made = _in_children(1, lambda: ids.new_id("evt"))
-    assert len(made) == 1
+        new_ids = _in_children(1, lambda: ids.new_id("evt"))
+    assert len(new_ids) == 1
 
 
 def test_an_id_carries_its_time() -> None:

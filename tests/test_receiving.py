@@ -43,7 +43,7 @@ VIEWS = pytest.mark.parametrize("view", [handle, Handle.as_view()], ids=["functi
 View = Callable[[HttpRequest], HttpResponse]
 
 
-def asked(path: str = "/in", *, body: str = BODY, id: str = "evt_1") -> HttpRequest:
+def signed_request(path: str = "/in", *, body: str = BODY, id: str = "evt_1") -> HttpRequest:
     now = datetime.now(UTC)
     headers = {
         "webhook-id": id,
@@ -56,7 +56,7 @@ def asked(path: str = "/in", *, body: str = BODY, id: str = "evt_1") -> HttpRequ
 @VIEWS
 @pytest.mark.django_db
 def test_an_event_is_handled_once(view: View) -> None:
-    assert [view(asked()).status_code for _ in range(3)] == [204, 200, 200]
+    assert [view(signed_request()).status_code for _ in range(3)] == [204, 200, 200]
     assert Group.objects.count() == 1
     assert ReceivedEvent.objects.get().event_id == "evt_1"
 
@@ -64,17 +64,17 @@ def test_an_event_is_handled_once(view: View) -> None:
 @VIEWS
 @pytest.mark.django_db
 def test_unauthentic_request_is_rejected(view: View) -> None:
-    answer = view(asked(body=BODY + " "))
-    assert (answer.status_code, json.loads(answer.content)["code"]) == (401, "no_match")
+    response = view(signed_request(body=BODY + " "))
+    assert (response.status_code, json.loads(response.content)["code"]) == (401, "no_match")
     assert not ReceivedEvent.objects.exists()
 
 
 @VIEWS
 @pytest.mark.django_db
 def test_rejected_event_is_handled_when_retried(view: View) -> None:
-    assert view(asked("/in?status=503")).status_code == 503
+    assert view(signed_request("/in?status=503")).status_code == 503
     assert not Group.objects.exists()
-    assert view(asked()).status_code == 204
+    assert view(signed_request()).status_code == 204
     assert Group.objects.exists()
 
 
@@ -86,7 +86,7 @@ def test_failing_view_is_rolled_back() -> None:
         raise ZeroDivisionError
 
     with pytest.raises(ZeroDivisionError):
-        fail(asked())
+        fail(signed_request())
     assert not Group.objects.exists()
     assert not ReceivedEvent.objects.exists()
 
@@ -95,24 +95,24 @@ def test_failing_view_is_rolled_back() -> None:
 @pytest.mark.django_db(transaction=True)
 def test_concurrent_duplicates_are_handled_once() -> None:
     """The second request waits for the first and then detects the duplicate."""
-    begun, codes = threading.Event(), []
+    started, codes = threading.Event(), []
 
     @webhook(SECRET)
     def slow(request: Any) -> HttpResponse:
         Group.objects.create(name="acme")
-        begun.set()
+        started.set()
         time.sleep(0.2)  # The other request is in progress.
         return HttpResponse(status=204)
 
     def call() -> None:
         from django.db import connection
 
-        codes.append(slow(asked()).status_code)
+        codes.append(slow(signed_request()).status_code)
         connection.close()
 
     threads = [threading.Thread(target=call) for _ in range(2)]
     threads[0].start()
-    assert begun.wait(10)
+    assert started.wait(10)
     threads[1].start()
     for thread in threads:
         thread.join(20)
@@ -131,7 +131,7 @@ def test_one_sender_cannot_hide_the_events_of_another() -> None:
         return HttpResponse()
 
     for sender in ("a", "b", "a"):
-        assert view(asked(f"/in?from={sender}")).status_code == 200
+        assert view(signed_request(f"/in?from={sender}")).status_code == 200
     assert seen == ["a", "b"]
 
 
@@ -148,7 +148,7 @@ def test_each_view_sees_an_event_that_several_webhooks_get() -> None:
         return HttpResponse()
 
     for view in (first, second, first):
-        webhook(SECRET)(view)(asked())
+        webhook(SECRET)(view)(signed_request())
     assert seen == ["first", "second"]
 
 

@@ -60,8 +60,8 @@ def test_interleaving_keeps_all_tests_in_order(few: int, many: int):
 
 def test_slow_tests_start_early_and_evenly_spaced():
     mixed = spread(["long"] * 10, ["short"] * 1000)
-    places = [place for place, each in enumerate(mixed) if each == "long"]
-    assert places == list(range(0, 710, 71))
+    positions = [index for index, each in enumerate(mixed) if each == "long"]
+    assert positions == list(range(0, 710, 71))
 
 
 def test_test_without_a_database_runs_once(request: pytest.FixtureRequest):

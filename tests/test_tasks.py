@@ -61,23 +61,23 @@ def test_green_threads_are_rejected(pool: str):
 @pytest.mark.parametrize(("queue", "begins"), [("webhooks", True), ("mail", False)])
 def test_pool_process_starts_polling_immediately(monkeypatch: pytest.MonkeyPatch, queue: str, begins: bool):
     """It cannot wait for a message, because under low load all messages go to the same process."""
-    begun: list[bool] = []
-    monkeypatch.setattr(loop, "worker", lambda place: begun.append(True))
+    started: list[bool] = []
+    monkeypatch.setattr(loop, "worker", lambda place: started.append(True))
     monkeypatch.setattr(tasks, "current_app", worker(queue=queue).app)
     tasks.begin()
-    assert bool(begun) is begins
+    assert bool(started) is begins
 
 
 def test_delivery_workers_also_consume_topics(monkeypatch: pytest.MonkeyPatch, settings: Any):
     """Each process has one set of consumer threads, or none if there are no topics."""
-    begun: list[str] = []
+    started: list[str] = []
     threads = SimpleNamespace(is_alive=True)
     monkeypatch.setattr(loop, "worker", lambda *_: SimpleNamespace(wake=lambda: None))
-    made = PerProcess(lambda: begun.append("threads") or threads)
-    monkeypatch.setattr(topics, "threads", made)
+    instance = PerProcess(lambda: started.append("threads") or threads)
+    monkeypatch.setattr(topics, "threads", instance)
     tasks.wake_worker()
-    assert not begun
+    assert not started
     settings.WEBHOOKS = {**settings.WEBHOOKS, "TOPIC_SOURCES": ["redis"]}
     tasks.wake_worker()
     tasks.wake_worker()
-    assert begun == ["threads"]
+    assert started == ["threads"]

@@ -40,15 +40,15 @@ def make_endpoint(**values: Any) -> Endpoint:
 
 def make_event(*, age: timedelta = timedelta(hours=1), **values: Any) -> Event:
     """An event that was fanned out, with its dispatched outbox entry."""
-    moment = timezone.now() - age
+    timestamp = timezone.now() - age
     public_id = values.pop("public_id", None) or new_id("evt")
-    common = {"type": "order.paid", "tenant_id": "acme", "environment": "live", "occurred_at": moment}
-    common |= {"recorded_at": moment, **values}
+    common = {"type": "order.paid", "tenant_id": "acme", "environment": "live", "occurred_at": timestamp}
+    common |= {"recorded_at": timestamp, **values}
     outbox = {
         name: common[name] for name in ("type", "tenant_id", "environment", "occurred_at", "recorded_at")
     }
-    entry = OutboxEntry.objects.create(event_id=public_id, body=b"{}", dispatched_at=moment, **outbox)
-    fanned_out = common.pop("fanned_out_at", moment)
+    entry = OutboxEntry.objects.create(event_id=public_id, body=b"{}", dispatched_at=timestamp, **outbox)
+    fanned_out = common.pop("fanned_out_at", timestamp)
     return Event.objects.create(
         public_id=public_id, outbox_alias="default", outbox_id=entry.pk, fanned_out_at=fanned_out, **common
     )
@@ -114,16 +114,16 @@ def together(*jobs: Callable[[], Any]) -> list[Any]:
     """Run the jobs at the same time, each in a thread of its own; return results or the exceptions."""
     start, results = threading.Barrier(len(jobs)), [None] * len(jobs)
 
-    def run(place: int) -> None:
+    def run(index: int) -> None:
         start.wait(PATIENCE)
         try:
-            results[place] = jobs[place]()
+            results[index] = jobs[index]()
         except Exception as error:
-            results[place] = error
+            results[index] = error
         finally:
             connection.close()
 
-    threads = [threading.Thread(target=run, args=(place,), daemon=True) for place in range(len(jobs))]
+    threads = [threading.Thread(target=run, args=(index,), daemon=True) for index in range(len(jobs))]
     for thread in threads:
         thread.start()
     for thread in threads:

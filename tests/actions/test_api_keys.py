@@ -19,10 +19,10 @@ def make(**values):
 
 
 def test_key_authenticates_as_an_actor():
-    made = make(permissions=["webhooks:read", "mail:read"], environment="test")
-    assert authenticate(made.key, request_id="req_1") == Actor(
+    new_key = make(permissions=["webhooks:read", "mail:read"], environment="test")
+    assert authenticate(new_key.key, request_id="req_1") == Actor(
         kind="key",
-        id=made.api_key.public_id,
+        id=new_key.api_key.public_id,
         scope="tenant",
         scope_id="acme",
         environment="test",
@@ -32,17 +32,17 @@ def test_key_authenticates_as_an_actor():
 
 
 def test_a_platform_key_has_no_scope_id():
-    made = make(scope="platform", scope_id=None)
-    actor = authenticate(made.key)
+    new_key = make(scope="platform", scope_id=None)
+    actor = authenticate(new_key.key)
     assert (actor.scope, actor.scope_id, actor.permissions) == ("platform", None, frozenset())
     assert not actor.is_operator
 
 
 def test_token_is_never_stored(caplog):
     caplog.set_level("DEBUG")
-    made = make(name="shop")
-    token = made.key.removeprefix(made.api_key.public_id)
-    for text in (str(ApiKey.objects.values()), str(AuditEntry.objects.values()), caplog.text, repr(made)):
+    new_key = make(name="shop")
+    token = new_key.key.removeprefix(new_key.api_key.public_id)
+    for text in (str(ApiKey.objects.values()), str(AuditEntry.objects.values()), caplog.text, repr(new_key)):
         assert token not in text
 
 
@@ -54,9 +54,9 @@ def test_malformed_token_is_not_authenticated(text):
 def test_every_character_of_the_key_counts():
     key = make().key
     assert authenticate(key) is not None
-    for place in (0, 10, 30, len(key) - 1):
-        other = "A" if key[place] != "A" else "B"
-        assert authenticate(key[:place] + other + key[place + 1 :]) is None
+    for index in (0, 10, 30, len(key) - 1):
+        other = "A" if key[index] != "A" else "B"
+        assert authenticate(key[:index] + other + key[index + 1 :]) is None
     assert authenticate(key + "A") is None
     assert authenticate(key + "\n") is None
 
@@ -82,13 +82,13 @@ def test_revoking_twice_keeps_the_first_timestamp_and_audits_once():
 
 
 def test_last_use_is_recorded_at_most_once_a_minute():
-    made = make()
-    authenticate(made.key)
+    new_key = make()
+    authenticate(new_key.key)
     first = ApiKey.objects.get().last_used_at
-    authenticate(made.key)
+    authenticate(new_key.key)
     assert ApiKey.objects.get().last_used_at == first is not None
     ApiKey.objects.update(last_used_at=timezone.now() - timedelta(minutes=2))
-    authenticate(made.key)
+    authenticate(new_key.key)
     assert ApiKey.objects.get().last_used_at > first
 
 
@@ -148,7 +148,7 @@ def test_the_operator_may_do_everything():
 
 
 @pytest.mark.parametrize(
-    ("permission", "lacking"),
+    ("permission", "omitted"),
     [
         ("events:write", "add_event"),
         ("webhooks:read", "view_event"),
@@ -156,10 +156,10 @@ def test_the_operator_may_do_everything():
         ("messages:read", "view_event"),
     ],
 )
-def test_staff_cannot_grant_more_permissions_than_they_have(permission, lacking):
+def test_staff_cannot_grant_more_permissions_than_they_have(permission, omitted):
     held, missing = (
         {f"webhooks_app.{name}" for name in get_django_permissions(permission)},
-        f"webhooks_app.{lacking}",
+        f"webhooks_app.{omitted}",
     )
     key = {"scope": "tenant", "scope_id": "acme", "permissions": [permission]}
     with pytest.raises(PermissionDenied) as caught:

@@ -34,19 +34,19 @@ def test_cancelled_delivery_keeps_its_last_error():
 
 
 def test_signal_is_sent_after_commit(django_capture_on_commit_callbacks):
-    row, heard = make_delivery(make_endpoint()), []
+    row, received = make_delivery(make_endpoint()), []
 
     def listen(**values):
-        heard.append((values["state"], values["event_id"]))
+        received.append((values["state"], values["event_id"]))
 
     delivery_ended.connect(listen)
     try:
         with django_capture_on_commit_callbacks(execute=True):
             cancel(OPERATOR, row)
-            assert not heard
+            assert not received
     finally:
         delivery_ended.disconnect(listen)
-    assert heard == [(CANCELLED, row.event.public_id)]
+    assert received == [(CANCELLED, row.event.public_id)]
 
 
 def test_a_cancelled_delivery_can_be_replayed():
@@ -63,8 +63,8 @@ def test_active_lease_is_a_conflict_but_expired_lease_is_not():
     with pytest.raises(Conflict) as caught:
         cancel(OPERATOR, sending)
     assert caught.value.code == "delivery_in_flight"
-    lapsed = make_delivery(endpoint, **leased(timezone.now() - DAY))
-    assert cancel(OPERATOR, lapsed).lease_token is None
+    expired = make_delivery(endpoint, **leased(timezone.now() - DAY))
+    assert cancel(OPERATOR, expired).lease_token is None
 
 
 @pytest.mark.parametrize("state", sorted(FINAL_STATES))

@@ -56,9 +56,9 @@ def test_all_pending_deliveries_are_dead_lettered():
     row = make_endpoint()
     due = make_delivery(row)
     later = make_delivery(row, due_at=timezone.now() + timedelta(hours=9), attempts=3)
-    lapsed = make_delivery(row, **leased(timezone.now() - timedelta(seconds=1)))
+    expired = make_delivery(row, **leased(timezone.now() - timedelta(seconds=1)))
     delete_endpoint(tenant(), row)
-    for each in (due, later, lapsed):
+    for each in (due, later, expired):
         each.refresh_from_db()
         assert (each.state, each.last_error) == (DEAD_LETTERED, "endpoint_deleted")
         assert each.finished_at is not None
@@ -83,25 +83,25 @@ def test_deliveries_finish_in_batches_with_one_signal_each(
     monkeypatch, caplog, django_capture_on_commit_callbacks
 ):
     monkeypatch.setattr("webhooks_app.actions.deliveries.cancel.BATCH_SIZE", 2)
-    told = []
+    received = []
 
-    def tell(**values):
-        told.append(values)
+    def on_signal(**values):
+        received.append(values)
 
     row = make_endpoint()
     events = {make_delivery(row, attempts=2).event.public_id for _ in range(5)}
     EndpointState.objects.update(due_at=timezone.now() - timedelta(days=1))
-    delivery_ended.connect(tell)
+    delivery_ended.connect(on_signal)
     try:
         with django_capture_on_commit_callbacks(execute=True):
             delete_endpoint(tenant(), row)
             assert Delivery.objects.filter(state=PENDING).count() == 3, "nobody waits for more than a batch"
             inline.run()
     finally:
-        delivery_ended.disconnect(tell)
-    assert {each["event_id"] for each in told} == events
-    assert len(told) == 5
-    assert {(each["state"], each["error"], each["attempts"]) for each in told} == {
+        delivery_ended.disconnect(on_signal)
+    assert {each["event_id"] for each in received} == events
+    assert len(received) == 5
+    assert {(each["state"], each["error"], each["attempts"]) for each in received} == {
         ("dead_lettered", "endpoint_deleted", 2)
     }
     assert sum("endpoint_deleted" in record.message for record in caplog.records) == 5

@@ -33,6 +33,6 @@ def test_disabled_endpoint_is_rejected(way: Callable[[Delivery], object]) -> Non
     disable(OPERATOR, row.endpoint)
     with pytest.raises(Conflict) as caught:
         way(row)
-    refusal = caught.value
-    assert (refusal.code, refusal.message) == ("webhook_disabled", "the webhook is disabled")
-    assert refusal.fix == "Enable it, then retry the request."
+    error = caught.value
+    assert (error.code, error.message) == ("webhook_disabled", "the webhook is disabled")
+    assert error.fix == "Enable it, then retry the request."

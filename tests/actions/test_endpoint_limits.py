@@ -19,7 +19,7 @@ OWN = {
 }
 
 
-def refused(**values) -> list[tuple[str, str]]:
+def get_errors(**values) -> list[tuple[str, str]]:
     """Return the validation errors of a registration request."""
     with pytest.raises(InvalidRequest) as caught:
         register_endpoint(OPERATOR, **{"url": URL, "events": ["*"], **values})
@@ -27,7 +27,7 @@ def refused(**values) -> list[tuple[str, str]]:
 
 
 def paths(**values) -> list[str]:
-    return [path for path, _ in refused(**values)]
+    return [path for path, _ in get_errors(**values)]
 
 
 @pytest.mark.once
@@ -69,7 +69,7 @@ def test_fifo_allows_one_request_in_flight(given):
 
 @pytest.mark.parametrize("value", ["FIFO", "random", "", 1, True, ["fifo"]])
 def test_unknown_ordering_is_rejected(value):
-    [(path, message)] = refused(ordering=value)
+    [(path, message)] = get_errors(ordering=value)
     assert path == "ordering"
     assert "none, fifo, subject" in message
 
@@ -121,7 +121,7 @@ def test_preset_and_custom_policies_are_accepted(network, name):
 @pytest.mark.parametrize("name", ["hopeful", "Standard", 7, ["strict"]])
 def test_unknown_policy_error_lists_the_choices(network, name):
     network(**OWN)
-    [(path, message)] = refused(policy=name)
+    [(path, message)] = get_errors(policy=name)
     assert path == "policy"
     assert "standard, strict, exponential, quick, patient" in message
 
@@ -142,7 +142,7 @@ def test_unknown_policy_error_lists_the_choices(network, name):
 )
 def test_overrides_respect_policy_bounds(network, overrides, path, bound):
     network(POLICY_BOUNDS={"max_attempts": 6, "max_window": 172_800})
-    [(named, message)] = refused(policy="strict", policy_overrides=overrides)
+    [(named, message)] = get_errors(policy="strict", policy_overrides=overrides)
     assert named == path
     assert bound in message
 

@@ -63,10 +63,10 @@ def test_pending_deliveries_finish_and_in_flight_requests_are_awaited():
     waiting = make_delivery(row, event, attempts=2, last_error="timeout")
     sending = make_delivery(other, event, **leased())
     dead = make_delivery(make_endpoint(), event, state=EXHAUSTED, last_error="timeout")
-    heard = []
+    received = []
 
     def listen(**values):
-        heard.append((values["event_id"], values["state"], values["error"]))
+        received.append((values["event_id"], values["state"], values["error"]))
 
     delivery_ended.connect(listen)
     job = erase(OPERATOR, subject="order/1")
@@ -79,7 +79,7 @@ def test_pending_deliveries_finish_and_in_flight_requests_are_awaited():
     assert waiting.finished_at is not None
     assert (sending.state, dead.state, dead.last_error) == (PENDING, EXHAUSTED, "timeout")
     assert (job.state, job.params["busy"]) == ("running", [sending.pk])
-    assert heard == [(event.public_id, DEAD_LETTERED, "event_unavailable")]
+    assert received == [(event.public_id, DEAD_LETTERED, "event_unavailable")]
     assert EndpointState.objects.get(pk=row.pk).dead_lettered == 1
     Delivery.objects.filter(pk=sending.pk).update(lease_until=timezone.now() - DAY)
     assert counts(gone_on(job)) == ("succeeded", 1, 1, 0)

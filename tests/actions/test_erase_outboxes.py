@@ -194,25 +194,25 @@ def test_bodies_in_other_databases(network):
 
 
 def test_references_to_an_unreachable_outbox_are_kept():
-    row, away, here = make_endpoint(), personal(identity_id="ann"), personal(identity_id="ann")
-    entry, last = away.outbox_id, personal(identity_id="ann")
-    Event.objects.filter(pk=away.pk).update(outbox_alias="gone")
+    row, unreachable, here = make_endpoint(), personal(identity_id="ann"), personal(identity_id="ann")
+    entry, last = unreachable.outbox_id, personal(identity_id="ann")
+    Event.objects.filter(pk=unreachable.pk).update(outbox_alias="gone")
     OutboxEntry.objects.filter(pk=entry).update(identity_id="another's")
-    deliveries = [make_delivery(row, event) for event in (away, here, last)]
-    attempt = make_attempt(make_delivery(make_endpoint(), away, state=DELIVERED))
+    deliveries = [make_delivery(row, event) for event in (unreachable, here, last)]
+    attempt = make_attempt(make_delivery(make_endpoint(), unreachable, state=DELIVERED))
     Attempt.objects.filter(pk=attempt.pk).update(reply_body=CANARY)
-    copy_of(away)
+    copy_of(unreachable)
     job = finished(erase(OPERATOR, identity_id="ann"))
     assert (job.state, job.done, job.skipped, job.params) == ("failed", 3, 1, {})
     assert job.error == (
         "outbox_unreachable: gone (ConnectionDoesNotExist); "
         "make these DATABASES aliases reachable, then erase again"
     )
-    away.refresh_from_db()
-    assert (away.outbox_alias, away.outbox_id, canaries()) == ("gone", entry, 1)
+    unreachable.refresh_from_db()
+    assert (unreachable.outbox_alias, unreachable.outbox_id, canaries()) == ("gone", entry, 1)
     assert {each.event.deliveries.first().state for each in deliveries} == {DEAD_LETTERED}
     # Apply the fix that the error suggests.
-    Event.objects.filter(pk=away.pk).update(outbox_alias="default")
+    Event.objects.filter(pk=unreachable.pk).update(outbox_alias="default")
     assert counts(finished(erase(OPERATOR, identity_id="ann"))) == ("succeeded", 1, 1, 0)
     assert canaries() == 0
 
@@ -251,11 +251,11 @@ def test_delivery_database_errors_are_retried(monkeypatch):
     waiting_entry()
     job = erase(OPERATOR, identity_id="ann")
 
-    def away(*_, **__):
+    def raise_unavailable(*_, **__):
         raise OperationalError("database is locked")
 
     with monkeypatch.context() as patch:
-        patch.setattr(erase_outbox, "run_transaction", away)
+        patch.setattr(erase_outbox, "run_transaction", raise_unavailable)
         one_batch(job)
     assert (job.state, canaries()) == ("running", 1)
     Job.objects.update(claimed_until=None)

@@ -52,7 +52,7 @@ def receiver(monkeypatch) -> Receiver:
     return scripted
 
 
-class Halt:
+class Breakpoint:
     """A breakpoint at which a thread waits until it is released."""
 
     def __init__(self) -> None:
@@ -77,7 +77,7 @@ class Halt:
         return stopping
 
 
-def beside(work):
+def start_in_thread(work):
     """Start the work in a thread, and return a function that waits for its result."""
     result = []
 
@@ -119,14 +119,14 @@ def replies() -> list[tuple[bytes, list[object]]]:
 def test_copy_committed_after_the_erasure_is_not_sent(monkeypatch, receiver: Receiver):
     """The copy has no payload, so the erasure does not wait for it."""
     row, event = make_endpoint(), with_envelope(personal(identity_id="ann"))
-    halt = Halt()
+    pause_point = Breakpoint()
     monkeypatch.setattr(
-        replay_module, "_check_replay_allowed", halt.before(replay_module._check_replay_allowed)
+        replay_module, "_check_replay_allowed", pause_point.before(replay_module._check_replay_allowed)
     )
-    copying = beside(lambda: replay_new(row, event))
-    assert halt.reached.wait(PATIENCE)
+    copying = start_in_thread(lambda: replay_new(row, event))
+    assert pause_point.reached.wait(PATIENCE)
     assert finished(erase(OPERATOR, identity_id="ann")).state == "succeeded"
-    halt.go_on()
+    pause_point.go_on()
     assert copying() == 1
     inline.deliver([row.pk])
     late = Delivery.objects.get()
@@ -189,16 +189,16 @@ def test_worker_with_an_expired_lease_records_nothing(receiver: Receiver):
     open_one = make_delivery(row, personal(identity_id="ann"))
     record = send(claim(row))
     # A finished delivery is being resent manually.
-    by_hand = make_delivery(make_endpoint(), personal(identity_id="ann"), state=DELIVERED, **leased())
+    manual = make_delivery(make_endpoint(), personal(identity_id="ann"), state=DELIVERED, **leased())
     job = finished(erase(OPERATOR, identity_id="ann"))
-    assert job.params["busy"] == [open_one.pk, by_hand.pk]
+    assert job.params["busy"] == [open_one.pk, manual.pk]
     Delivery.objects.update(lease_until=timezone.now() - DAY)
     assert gone_on(job).state == "succeeded"
     assert not record().attempts
     assert not Delivery.objects.filter(lease_token__isnull=False).exists()
     assert (canaries(), Attempt.objects.count()) == (0, 0)
-    by_hand.refresh_from_db()
-    assert by_hand.state == DELIVERED
+    manual.refresh_from_db()
+    assert manual.state == DELIVERED
 
 
 def test_running_resend_is_awaited_and_new_ones_are_rejected(receiver: Receiver):
@@ -206,11 +206,11 @@ def test_running_resend_is_awaited_and_new_ones_are_rejected(receiver: Receiver)
     delivery = make_delivery(row, event, state=DELIVERED)
     jobs = []
 
-    def answer(request):
+    def respond(request):
         jobs.append(finished(erase(OPERATOR, identity_id="ann")))
         return reply(200, **ECHO)
 
-    receiver.always(row, answer)
+    receiver.always(row, respond)
     resend(OPERATOR, delivery)
     assert (jobs[0].state, canaries()) == ("running", 1)
     assert gone_on(jobs[0]).state == "succeeded"
@@ -235,15 +235,15 @@ def test_a_fan_out_that_has_read_the_entry_is_waited_for(monkeypatch):
     row = make_endpoint()
     with transaction.atomic():
         emit("order.paid", {"name": CANARY.decode()}, tenant="acme", identity="ann")
-    halt = Halt()
-    monkeypatch.setattr(batch, "mark_dispatched", halt.before(batch.mark_dispatched))
-    fanning_out = beside(inline.fan_out)
-    assert halt.reached.wait(PATIENCE)
+    pause_point = Breakpoint()
+    monkeypatch.setattr(batch, "mark_dispatched", pause_point.before(batch.mark_dispatched))
+    fanning_out = start_in_thread(inline.fan_out)
+    assert pause_point.reached.wait(PATIENCE)
     job = erase(OPERATOR, identity_id="ann")
-    erasing = beside(lambda: finished(job))
+    erasing = start_in_thread(lambda: finished(job))
     wait_for_a_blocked_session()
     assert not OutboxEntry.objects.exists()
-    halt.go_on()
+    pause_point.go_on()
     fanning_out()
     assert erasing().state == "succeeded"
     assert Delivery.objects.values_list("endpoint_id", "state").get() == (row.pk, DEAD_LETTERED)

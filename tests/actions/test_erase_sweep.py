@@ -36,7 +36,7 @@ PAYLOAD, OTHERS = "very-personal-7f3a", "somebody-elses-7f3a"
 DAY = timedelta(days=1)
 
 
-def places(marker: str) -> set[str]:
+def find_in_databases(marker: str) -> set[str]:
     """Return where the text is, as alias.table.column, in all tables of all databases."""
     found = set()
     for alias in ALIASES:
@@ -106,13 +106,13 @@ def everywhere(endpoints: list[Endpoint]) -> None:
         state="exhausted", due_at=None, finished_at=timezone.now()
     )
     emitted(4), emitted(4, using="second")
-    aside = OutboxEntry.objects.filter(dispatched_at=None).first()
-    OutboxEntry.objects.filter(pk=aside.pk).update(set_aside_at=timezone.now(), failures=3)
+    quarantined = OutboxEntry.objects.filter(dispatched_at=None).first()
+    OutboxEntry.objects.filter(pk=quarantined.pk).update(set_aside_at=timezone.now(), failures=3)
 
 
-def resend_any(place: int) -> None:
+def resend_any(location: int) -> None:
     keys = list(Delivery.objects.order_by("pk").values_list("pk", flat=True))
-    resend(OPERATOR, Delivery.objects.get(pk=keys[place % len(keys)]))
+    resend(OPERATOR, Delivery.objects.get(pk=keys[location % len(keys)]))
 
 
 def while_open(job: Job, work: Callable[[int], object]) -> Callable[[], int]:
@@ -136,7 +136,7 @@ def recover_all(endpoint: Endpoint) -> None:
 
 def test_nothing_is_left_anywhere(receiver: Echoing, endpoints: list[Endpoint]):
     everywhere(endpoints)
-    assert {place.rpartition("_app_")[2] for place in places(PAYLOAD)} == {
+    assert {location.rpartition("_app_")[2] for location in find_in_databases(PAYLOAD)} == {
         "outboxentry.body",
         "attempt.reply_body",
         "attempt.reply_headers",
@@ -146,10 +146,10 @@ def test_nothing_is_left_anywhere(receiver: Echoing, endpoints: list[Endpoint]):
 
     def work() -> None:
         gone_on(job)
-        left.append(places(PAYLOAD))
+        left.append(find_in_databases(PAYLOAD))
 
     first, second, third = endpoints
-    beside = (
+    unrelated = (
         lambda _: deliver(endpoints),
         lambda _: inline.fan_out(),
         lambda _: replay(OPERATOR, first, since=timezone.now() - DAY, webhook_id="new"),
@@ -157,7 +157,7 @@ def test_nothing_is_left_anywhere(receiver: Echoing, endpoints: list[Endpoint]):
         resend_any,
         lambda _: recover_all(third),
     )
-    rounds = in_threads(work, *(while_open(job, each) for each in beside))
+    rounds = in_threads(work, *(while_open(job, each) for each in unrelated))
     assert all(rounds[1:])
     job.refresh_from_db()
     assert (job.state, left) == ("succeeded", [set()])
@@ -173,6 +173,6 @@ def check_afterwards(receiver: Echoing, endpoints: list[Endpoint]) -> None:
     while Delivery.objects.filter(state="pending", event__identity_id="ann").exists():
         deliver(endpoints)
     assert receiver.payloads() == sent
-    assert places(PAYLOAD) == set()
-    assert "default.webhooks_app_outboxentry.body" in places(OTHERS)
+    assert find_in_databases(PAYLOAD) == set()
+    assert "default.webhooks_app_outboxentry.body" in find_in_databases(OTHERS)
     assert Event.objects.filter(identity_id="bob", outbox_id__isnull=False).count() == 3

@@ -67,12 +67,12 @@ def url(receiver: Receiver, network: Any) -> str:
 
 
 @pytest.fixture
-def theirs(move: Any, url: str) -> Endpoint:
+def partner_endpoint(move: Any, url: str) -> Endpoint:
     """A webhook of the tenant that the old partner registered."""
     return register_endpoint(OLD, tenant_id="acme", url=url, events=["*"]).endpoint
 
 
-def happens() -> None:
+def emit_and_deliver() -> None:
     """Emit an event for the tenant and run the delivery pipeline."""
     with transaction.atomic():
         emit("order.paid", {"n": 1}, tenant="acme")
@@ -83,85 +83,87 @@ def state() -> tuple[bool, str | None]:
     return EndpointState.objects.values_list("enabled", "disabled_reason").get()
 
 
-def test_former_partners_endpoint_is_disabled(theirs: Endpoint, move: Any, receiver: Receiver) -> None:
-    heard: list[str] = []
+def test_former_partners_endpoint_is_disabled(
+    partner_endpoint: Endpoint, move: Any, receiver: Receiver
+) -> None:
+    received: list[str] = []
 
-    def hear(reason: str, **_: Any) -> None:
-        heard.append(reason)
+    def on_signal(reason: str, **_: Any) -> None:
+        received.append(reason)
 
-    endpoint_disabled.connect(hear)
-    happens()
+    endpoint_disabled.connect(on_signal)
+    emit_and_deliver()
     assert len(receiver.requests) == 1
     move("new")
-    happens()
+    emit_and_deliver()
     assert len(receiver.requests) == 1
     assert state() == (False, "partner_changed")
-    assert heard == ["partner_changed"]
+    assert received == ["partner_changed"]
     entry = AuditEntry.objects.latest("id")
     assert (entry.action, entry.target_id, entry.details) == (
         "webhook.disabled",
-        theirs.public_id,
+        partner_endpoint.public_id,
         {"reason": "partner_changed"},
     )
 
 
-def test_queued_deliveries_are_not_sent(theirs: Endpoint, move: Any, receiver: Receiver) -> None:
+def test_queued_deliveries_are_not_sent(partner_endpoint: Endpoint, move: Any, receiver: Receiver) -> None:
     with transaction.atomic():
         emit("order.paid", {"n": 1}, tenant="acme")
     inline.fan_out()
     move(None)
-    inline.deliver([theirs.pk])
+    inline.deliver([partner_endpoint.pk])
     assert receiver.requests == []
     assert state() == (False, "partner_changed")
     delivery = Delivery.objects.get()
     assert (delivery.state, delivery.last_error) == ("dead_lettered", "endpoint_disabled")
 
 
-def test_manual_sends_are_blocked(theirs: Endpoint, move: Any, receiver: Receiver) -> None:
-    happens()
+def test_manual_sends_are_blocked(partner_endpoint: Endpoint, move: Any, receiver: Receiver) -> None:
+    emit_and_deliver()
     move("new")
     assert resend(OPERATOR, Delivery.objects.get()).error == "endpoint_disabled"
-    replay(OPERATOR, theirs, event_ids=[Delivery.objects.get().event.public_id])
-    inline.deliver([theirs.pk])
+    replay(OPERATOR, partner_endpoint, event_ids=[Delivery.objects.get().event.public_id])
+    inline.deliver([partner_endpoint.pk])
     assert len(receiver.requests) == 1
 
 
 @pytest.mark.once
-@pytest.mark.parametrize(("actor", "answers"), [(tenant(), None), (OPERATOR, None), (NEW, "new")])
+@pytest.mark.parametrize(("actor", "results"), [(tenant(), None), (OPERATOR, None), (NEW, "new")])
 def test_enabling_takes_over_the_endpoint(
-    theirs: Endpoint, move: Any, receiver: Receiver, actor: Actor, answers: str | None
+    partner_endpoint: Endpoint, move: Any, receiver: Receiver, actor: Actor, results: str | None
 ) -> None:
     move("new")
-    happens()
-    enable(actor, theirs)
-    assert Endpoint.objects.get().chosen_by_partner == answers
-    happens()
+    emit_and_deliver()
+    enable(actor, partner_endpoint)
+    assert Endpoint.objects.get().chosen_by_partner == results
+    emit_and_deliver()
     assert (len(receiver.requests), state()) == (1, (True, None))
 
 
-def test_takeover_applies_for_any_disabled_reason(theirs: Endpoint, move: Any) -> None:
-    disable(tenant(), theirs, reason="failing")
-    enable(tenant(), theirs)
+def test_takeover_applies_for_any_disabled_reason(partner_endpoint: Endpoint, move: Any) -> None:
+    disable(tenant(), partner_endpoint, reason="failing")
+    enable(tenant(), partner_endpoint)
     assert Endpoint.objects.get().chosen_by_partner == "old"
-    disable(tenant(), theirs, reason="failing")
+    disable(tenant(), partner_endpoint, reason="failing")
     move("new")
-    enable(tenant(), theirs)
+    enable(tenant(), partner_endpoint)
     assert Endpoint.objects.get().chosen_by_partner is None
 
 
-def test_takeover_requires_read_permission(theirs: Endpoint, move: Any) -> None:
-    disable(tenant(), theirs)
+def test_takeover_requires_read_permission(partner_endpoint: Endpoint, move: Any) -> None:
+    disable(tenant(), partner_endpoint)
     clerk = Actor("staff", "7", "platform", permissions={"webhooks:manage"})
-    enable(clerk, theirs)
-    disable(tenant(), theirs)
+    enable(clerk, partner_endpoint)
+    disable(tenant(), partner_endpoint)
     move("new")
     with pytest.raises(PermissionDenied, match=r"webhooks_app\.view_event"):
-        enable(clerk, theirs)
+        enable(clerk, partner_endpoint)
     assert state() == (False, "manual")
 
 
 @pytest.mark.parametrize(
-    ("actor", "change", "answers"),
+    ("actor", "change", "results"),
     [
         (OLD, {"url": "https://a.customer.com/"}, "old"),
         (OLD, {"headers": [{"name": "X-Account", "value": "of the partner"}]}, "old"),
@@ -170,35 +172,38 @@ def test_takeover_requires_read_permission(theirs: Endpoint, move: Any) -> None:
     ],
 )
 def test_partner_that_changes_the_destination_becomes_responsible(
-    move: Any, url: str, actor: Actor, change: dict[str, Any], answers: str | None
+    move: Any, url: str, actor: Actor, change: dict[str, Any], results: str | None
 ) -> None:
     own = register_endpoint(tenant(), url=url, events=["*"]).endpoint
     assert own.chosen_by_partner is None
-    assert update_endpoint(actor, own, change).chosen_by_partner == answers
+    assert update_endpoint(actor, own, change).chosen_by_partner == results
 
 
 def test_partner_that_rotates_the_secret_becomes_responsible(move: Any, url: str) -> None:
     register_endpoint(tenant(), url=url, events=["*"])
     rotate_secret(OLD, Endpoint.objects.get())
-    happens()
+    emit_and_deliver()
     assert state() == (True, None)
     move("new")
-    happens()
+    emit_and_deliver()
     assert state() == (False, "partner_changed")
 
 
-def test_tenant_update_keeps_the_responsible_partner(theirs: Endpoint) -> None:
+def test_tenant_update_keeps_the_responsible_partner(partner_endpoint: Endpoint) -> None:
     """The partner may still know the secret or control an account named in a header."""
-    assert update_endpoint(tenant(), theirs, {"headers": []}).chosen_by_partner == "old"
-    assert update_endpoint(tenant(), theirs, {"url": "https://a.customer.com/"}).chosen_by_partner == "old"
+    assert update_endpoint(tenant(), partner_endpoint, {"headers": []}).chosen_by_partner == "old"
+    assert (
+        update_endpoint(tenant(), partner_endpoint, {"url": "https://a.customer.com/"}).chosen_by_partner
+        == "old"
+    )
 
 
 @pytest.mark.parametrize(("before", "after"), [("manual", "partner_changed"), ("url_changed", "url_changed")])
 def test_already_disabled_endpoint_gets_the_partner_changed_reason(
-    theirs: Endpoint, move: Any, before: str, after: str
+    partner_endpoint: Endpoint, move: Any, before: str, after: str
 ) -> None:
     """The exception is an unverified URL, which still needs a successful test."""
-    disable(tenant(), theirs, reason=before)
+    disable(tenant(), partner_endpoint, reason=before)
     move("new")
     assert disable_former_partner_endpoints(OPERATOR, ["acme"]) == 1
     assert state() == (False, after)
@@ -234,16 +239,16 @@ def test_new_partner_cannot_block_pending_deliveries_by_updating(
 
 
 def test_new_partner_cannot_block_pending_deliveries_by_enabling(
-    theirs: Endpoint, move: Any, receiver: Receiver
+    partner_endpoint: Endpoint, move: Any, receiver: Receiver
 ) -> None:
-    make_delivery(theirs, make_event(partner_id="old"))
-    disable(tenant(), theirs)
+    make_delivery(partner_endpoint, make_event(partner_id="old"))
+    disable(tenant(), partner_endpoint)
     move("new")
     with pytest.raises(Conflict, match="before you became the tenant's partner"):
-        enable(NEW, theirs)
+        enable(NEW, partner_endpoint)
     assert state() == (False, "manual")
-    enable(tenant(), theirs)
-    inline.deliver([theirs.pk])
+    enable(tenant(), partner_endpoint)
+    inline.deliver([partner_endpoint.pk])
     assert len(receiver.requests) == 1
 
 
@@ -270,7 +275,7 @@ def test_new_partner_receives_no_earlier_events(lost: Delivery, receiver: Receiv
         resend(NEW, lost)
     register_endpoint(NEW, tenant_id="acme", url="https://a.customer.com/", events=["*"], earliest=True)
     assert Job.objects.latest("id").total == 0
-    happens()
+    emit_and_deliver()
     assert len(receiver.requests) == 1
 
 
@@ -306,7 +311,7 @@ def test_tenant_can_receive_earlier_events_at_another_endpoint(
     assert receiver.paths == ["/in"]
 
 
-def test_dry_run_reports_the_mismatch(theirs: Endpoint) -> None:
+def test_dry_run_reports_the_mismatch(partner_endpoint: Endpoint) -> None:
     reasons = {}
     for partner_id in ("old", "new"):
         [match] = match_event(OPERATOR, EventAttributes("order.paid", "acme", partner_id, None, "live"))

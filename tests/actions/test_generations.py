@@ -69,7 +69,7 @@ COUNTS = {
 }
 
 
-def troubled(**values: Any) -> Endpoint:
+def failing_endpoint(**values: Any) -> Endpoint:
     """An endpoint whose receiver fails, and whose breaker is open."""
     row = make_endpoint(policy="exponential")
     EndpointState.objects.update(**OPEN, **FAILING, **COUNTS, latency_ms=900, **values)
@@ -86,7 +86,7 @@ def audited() -> list[tuple[str, dict[str, Any]]]:
 
 def test_enabling_resets_health_and_keeps_counters():
     # A single failure after enabling must not disable the endpoint again.
-    row = troubled(enabled=False, disabled_reason="failing", disabled_at=AT)
+    row = failing_endpoint(enabled=False, disabled_reason="failing", disabled_at=AT)
     enable(tenant(), row)
     assert state(*CLOSED) == CLOSED
     assert state(*HEALTHY) == HEALTHY
@@ -99,14 +99,14 @@ def test_enabling_resets_health_and_keeps_counters():
 
 
 def test_enabling_an_enabled_endpoint_keeps_the_breaker_open():
-    row = troubled()
+    row = failing_endpoint()
     enable(tenant(), row)
     assert state(*OPEN, *FAILING) == {**OPEN, **FAILING}
     assert audited() == []
 
 
 def test_disabling_does_not_change_the_breaker():
-    row = troubled()
+    row = failing_endpoint()
     disable(tenant(), row)
     assert state(*OPEN) == OPEN
     enable(tenant(), row)
@@ -114,7 +114,7 @@ def test_disabling_does_not_change_the_breaker():
 
 
 def test_url_change_resets_health_and_latency():
-    row = troubled()
+    row = failing_endpoint()
     update_endpoint(tenant(), row, {"url": "https://other.customer.com/"})
     assert state(*CLOSED, *HEALTHY) == {**CLOSED, **HEALTHY}
     # The new URL has never succeeded.
@@ -128,7 +128,7 @@ def test_url_change_resets_health_and_latency():
 )
 @pytest.mark.parametrize("breaker", ["open", "half_open"])
 def test_policy_change_resets_only_the_breaker(change, breaker):
-    row = troubled()
+    row = failing_endpoint()
     EndpointState.objects.update(breaker=breaker)
     update_endpoint(tenant(), row, change)
     assert state(*CLOSED) == CLOSED
@@ -151,20 +151,20 @@ def test_policy_change_does_not_affect_a_closed_breaker():
     "change", [{"policy": "exponential"}, {"policy_overrides": {}}, {"description": "x"}]
 )
 def test_other_updates_do_not_affect_the_breaker(change):
-    row = troubled()
+    row = failing_endpoint()
     update_endpoint(tenant(), row, change)
     assert state(*OPEN, "generation") == {**OPEN, "generation": 1}
 
 
 def test_changing_policy_and_url_closes_the_breaker_once():
-    row = troubled()
+    row = failing_endpoint()
     update_endpoint(tenant(), row, {"policy": "strict", "url": "https://other.customer.com/"})
     assert [action for action, _ in audited()] == ["webhook.breaker_closed", "webhook.updated"]
 
 
 @pytest.mark.parametrize("breaker", ["open", "half_open"])
 def test_resuming_closes_the_breaker_and_keeps_failure_counts(breaker):
-    row = troubled()
+    row = failing_endpoint()
     EndpointState.objects.update(breaker=breaker)
     resumed = resume(tenant(), row)
     assert state(*CLOSED) == CLOSED
@@ -176,7 +176,7 @@ def test_resuming_closes_the_breaker_and_keeps_failure_counts(breaker):
 
 
 def test_resuming_ends_the_pause_and_closes_the_breaker():
-    row = troubled()
+    row = failing_endpoint()
     pause(tenant(), row)
     resume(tenant(), row)
     assert state("breaker", "paused_at", "enabled") == {
@@ -200,7 +200,7 @@ def test_resuming_a_pause_keeps_the_generation():
 
 
 def test_closing_the_breaker_manually_wakes_workers(wakes, django_capture_on_commit_callbacks):
-    row = troubled()
+    row = failing_endpoint()
     with django_capture_on_commit_callbacks(execute=True):
         resume(tenant(), row)
     assert (set(wakes), ringing()) == ({FAN_OUT}, [row.pk])
@@ -208,18 +208,18 @@ def test_closing_the_breaker_manually_wakes_workers(wakes, django_capture_on_com
 
 @pytest.mark.parametrize("act", [resume, lambda by, row: update_endpoint(by, row, {"policy": "strict"})])
 def test_signal_is_sent_after_commit(act, django_capture_on_commit_callbacks):
-    row, heard = troubled(), []
+    row, received = failing_endpoint(), []
 
     def listen(*, endpoint_id, state, reason, **_):
-        heard.append((endpoint_id, state, reason))
+        received.append((endpoint_id, state, reason))
 
     breaker_changed.connect(listen)
     try:
         with django_capture_on_commit_callbacks() as callbacks:
             act(tenant(), row)
-        assert heard == []
+        assert received == []
         for callback in callbacks:
             callback()
     finally:
         breaker_changed.disconnect(listen)
-    assert heard == [(row.public_id, "closed", "timeout")]
+    assert received == [(row.public_id, "closed", "timeout")]

@@ -17,7 +17,7 @@ from webhooks_app.worker import jobs
 from webhooks_app.worker.jobs import JobThread
 
 
-def begun_job() -> Job:
+def started_job() -> Job:
     make_delivery(make_endpoint(), state=EXHAUSTED)
     return bulk_retry(OPERATOR)
 
@@ -54,7 +54,7 @@ def begin() -> Iterator[Callable[..., JobThread]]:
 def test_wakeup_message_runs_the_jobs(begin, monkeypatch):
     thread = begin()
     monkeypatch.setattr(jobs.thread, "present", thread)
-    begun_job()
+    started_job()
     tasks.run_jobs()
     assert are_done()
 
@@ -62,7 +62,7 @@ def test_wakeup_message_runs_the_jobs(begin, monkeypatch):
 @committed
 def test_a_job_whose_message_was_lost_is_found(begin):
     begin(every=0.05)
-    begun_job()
+    started_job()
     assert are_done()
 
 
@@ -71,7 +71,7 @@ def test_another_process_takes_over_from_a_dead_one(begin):
     """Jobs have low priority and must not occupy every process."""
     lock = PipelineLock.objects.create(name=jobs.LOCK, value=int((time.time() + 3600) * 1000))
     begin(every=0.05)
-    job = begun_job()
+    job = started_job()
     assert not are_done(0.3)
     job.refresh_from_db()
     assert job.state == "queued"
@@ -87,15 +87,15 @@ def test_job_created_as_the_previous_one_finishes_runs_immediately(begin, monkey
         monkeypatch.setattr(jobs, "run_jobs", work)
         work(**options)
         # The new job's message reaches another process, which sees that this one is still running.
-        begun_job()
-        begun.set()
+        started_job()
+        started.set()
         return True
 
-    begun = threading.Event()
+    started = threading.Event()
     monkeypatch.setattr(jobs, "run_jobs", all_but_the_last_moment)
-    begun_job()
+    started_job()
     begin().wake()
-    assert begun.wait(PATIENCE)
+    assert started.wait(PATIENCE)
     assert are_done()
 
 

@@ -11,9 +11,9 @@ from webhooks_app.actions.jobs import rows
 from webhooks_app.actions.jobs.rows import scan_key_ranges
 
 
-def reader(keys: list[int], asked: list[tuple[int, int]]):
+def reader(keys: list[int], requested: list[tuple[int, int]]):
     def read(low: int, high: int, limit: int) -> list[int]:
-        asked.append((low, high))
+        requested.append((low, high))
         return [key for key in sorted(keys) if low < key <= high][:limit]
 
     return read
@@ -24,7 +24,7 @@ def reader(keys: list[int], asked: list[tuple[int, int]]):
     limit=st.integers(1, 50),
     last=st.integers(0, 60_000),
 )
-def test_every_row_comes_once_and_in_order(keys: set[int], limit: int, last: int) -> None:
+def test_every_row_is_returned_once_and_in_order(keys: set[int], limit: int, last: int) -> None:
     read = reader(sorted(keys), [])
     seen: list[int] = []
     after = 0
@@ -38,12 +38,12 @@ def test_every_row_comes_once_and_in_order(keys: set[int], limit: int, last: int
 
 
 def test_empty_ranges_grow_up_to_the_limit() -> None:
-    asked: list[tuple[int, int]] = []
-    scan_key_ranges(reader([], asked), int, after=0, last=10**6, limit=500)
-    sizes = [high - low for low, high in asked]
+    calls: list[tuple[int, int]] = []
+    scan_key_ranges(reader([], calls), int, after=0, last=10**6, limit=500)
+    sizes = [high - low for low, high in calls]
     assert sizes[:4] == [rows.INITIAL_RANGE_SIZE, *(rows.INITIAL_RANGE_SIZE * 4**n for n in (1, 2, 3))]
     assert max(sizes) == rows.MAX_RANGE_SIZE
-    assert asked[-1][1] == 10**6
+    assert calls[-1][1] == 10**6
 
 
 def test_costly_rows_are_read_in_small_steps(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -51,14 +51,14 @@ def test_costly_rows_are_read_in_small_steps(monkeypatch: pytest.MonkeyPatch) ->
     clock = count()
     monkeypatch.setattr(rows, "SCAN_TIMEOUT_SECONDS", 0.5)
     monkeypatch.setattr(rows, "time", SimpleNamespace(monotonic=lambda: next(clock) / 10))
-    asked: list[tuple[int, int]] = []
-    scan_key_ranges(reader([], asked), int, after=0, last=10**9, limit=500)
-    assert {high - low for low, high in asked} == {rows.INITIAL_RANGE_SIZE}
+    calls: list[tuple[int, int]] = []
+    scan_key_ranges(reader([], calls), int, after=0, last=10**9, limit=500)
+    assert {high - low for low, high in calls} == {rows.INITIAL_RANGE_SIZE}
 
 
 def test_scan_stops_at_its_deadline(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(rows, "SCAN_TIMEOUT_SECONDS", -1.0)
-    asked: list[tuple[int, int]] = []
-    found = scan_key_ranges(reader([], asked), int, after=5, last=10**9, limit=500)
-    assert (found.rows, len(asked)) == ([], 1)
+    calls: list[tuple[int, int]] = []
+    found = scan_key_ranges(reader([], calls), int, after=5, last=10**9, limit=500)
+    assert (found.rows, len(calls)) == ([], 1)
     assert found.cursor == 5 + rows.INITIAL_RANGE_SIZE

@@ -96,9 +96,9 @@ def test_events_from_before_endpoint_creation_are_listed():
 
 def test_operational_events_about_the_endpoint_are_not_listed():
     row, other = old_endpoint(tenant_id=None), old_endpoint(tenant_id=None)
-    news = make_event(type="webhook.disabled", about_endpoint_id=row.pk)
+    new_event = make_event(type="webhook.disabled", about_endpoint_id=row.pk)
     assert found(row) == []
-    assert [each.pk for each in found(other)] == [news.pk]
+    assert [each.pk for each in found(other)] == [new_event.pk]
 
 
 def test_partner_and_platform_endpoints_list_their_whole_scope():
@@ -123,9 +123,9 @@ def test_pages_have_no_duplicates_with_equal_timestamps(scope, monkeypatch):
     monkeypatch.setattr(missed_module, "MAX_CHUNKS", 2)
     row, now = old_endpoint(**scope), timezone.now()
     events = []
-    for place in range(9):
-        event = make_event(occurred_at=now - (place // 4) * HOUR, type="a.b" if place % 3 else "a.c")
-        if place in (2, 5):
+    for index in range(9):
+        event = make_event(occurred_at=now - (index // 4) * HOUR, type="a.b" if index % 3 else "a.c")
+        if index in (2, 5):
             make_delivery(row, event, state=DELIVERED)
         else:
             events.append(event)

@@ -106,12 +106,12 @@ def test_plan_for_a_hasten_batch(endpoint: Endpoint) -> None:
 def test_deferred_deliveries_are_found_among_those_due_soon(endpoint: Endpoint) -> None:
     now, policy = timezone.now(), PRESETS["exponential"]
     assert policy.breaker is not None
-    patient = replace(policy, breaker=replace(policy.breaker, open_seconds=4 * 3600.0))
+    long_retry = replace(policy, breaker=replace(policy.breaker, open_seconds=4 * 3600.0))
     with connection.cursor() as cursor:
         # At this size the planner prefers a sort. For a large table it prefers a primary key scan.
         cursor.execute("SET LOCAL enable_sort = off")
     with explained() as plans, open_cursor("default") as tx:
-        resume_failed_probes(tx, {endpoint.pk: patient}, now)
+        resume_failed_probes(tx, {endpoint.pk: long_retry}, now)
     assert Delivery.objects.filter(due_at=now).count() == 3 * probes.MAX_SCANNED_RETRIES  # Per priority.
     assert plans.indexes_read() == {"webhooks_delivery_due"}
 
@@ -121,9 +121,9 @@ def test_search_for_deferred_deliveries_reads_few_ordinary_retries(endpoint: End
     Delivery.objects.update(attempts=1)
     policy = PRESETS["exponential"]
     assert policy.breaker is not None
-    patient = replace(policy, breaker=replace(policy.breaker, open_seconds=86_400.0))
+    long_retry = replace(policy, breaker=replace(policy.breaker, open_seconds=86_400.0))
     with explained(analyze=True) as plans, open_cursor("default") as tx:
-        resume_failed_probes(tx, {endpoint.pk: patient}, timezone.now())
+        resume_failed_probes(tx, {endpoint.pk: long_retry}, timezone.now())
     assert plans.most_read(DELIVERY) <= probes.MAX_SCANNED_RETRIES
 
 

@@ -56,11 +56,11 @@ def endpoint(request: pytest.FixtureRequest) -> Endpoint:
     return Endpoint.objects.get(pk=row.pk)
 
 
-def bounded(plans: Plans, most: int) -> None:
+def bounded(plans: Plans, maximum: int) -> None:
     """Assert that indexes limit every statement to this many rows per table."""
     plans.check()
-    assert plans.most_read(EVENT) <= most
-    assert plans.most_read(DELIVERY) <= most
+    assert plans.most_read(EVENT) <= maximum
+    assert plans.most_read(DELIVERY) <= maximum
 
 
 def test_recovery_batch_plan(endpoint: Endpoint):

@@ -300,9 +300,9 @@ def test_events_without_a_payload_are_not_rescanned(monkeypatch: pytest.MonkeyPa
 def test_retained_rows_do_not_starve_other_pruning(monkeypatch: pytest.MonkeyPatch):
     """If the delivery scan restarted on every run, later steps would never get any time."""
     Tenant.objects.create(id="long", retention_days=365)
-    patient = make_endpoint(tenant_id="long")
+    long_retry = make_endpoint(tenant_id="long")
     for _ in range(20):
-        ended(patient, event_age=60, end_age=60)
+        ended(long_retry, event_age=60, end_age=60)
     old = ended(make_endpoint(), event_age=60, end_age=60)
     Delivery.objects.update(created_at=timezone.now() - 60 * DAY)
     payload = make_event(age=60 * DAY)

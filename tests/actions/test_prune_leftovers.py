@@ -51,14 +51,14 @@ def test_idle_buckets_are_deleted():
 
 
 def test_rows_are_deleted_in_batches():
-    for place in range(5):
-        RateBucket.objects.create(key=f"host:{place}", tokens=1, updated_at=timezone.now() - 2 * DAY)
+    for index in range(5):
+        RateBucket.objects.create(key=f"host:{index}", tokens=1, updated_at=timezone.now() - 2 * DAY)
         job(state="succeeded", finished_at=timezone.now() - 40 * DAY)
-    told = []
-    assert prune(batch=2, on_progress=lambda counts: told.append(dict(counts))) == PruneResult(
+    received = []
+    assert prune(batch=2, on_progress=lambda counts: received.append(dict(counts))) == PruneResult(
         jobs=5, buckets=5
     )
-    assert {counts.get("jobs", 0) for counts in told} >= {2, 4, 5}
+    assert {counts.get("jobs", 0) for counts in received} >= {2, 4, 5}
 
 
 def test_expired_idempotency_keys_are_deleted():
@@ -73,8 +73,8 @@ def test_expired_idempotency_keys_are_deleted():
 def test_user_audit_entries_outlive_health_entries(settings):
     def entry(action: str, days: float, kind: str = "system") -> str:
         who = {"actor_kind": kind, "actor_id": "a", "target_type": "webhook", "target_id": "w"}
-        made = timezone.now() - days * DAY
-        row = AuditEntry.objects.create(public_id=new_id("aud"), action=action, created_at=made, **who)
+        created_at = timezone.now() - days * DAY
+        row = AuditEntry.objects.create(public_id=new_id("aud"), action=action, created_at=created_at, **who)
         return row.public_id
 
     for kind in ("breaker_opened", "breaker_half_opened", "breaker_closed", "warned", "recovered"):
@@ -103,10 +103,10 @@ def test_quarantined_entries_are_deleted_after_retention():
 
 
 def test_audit_entries_are_deleted_only_if_audit_days_is_set(settings):
-    made = {"actor_kind": "api_key", "actor_id": "a", "target_type": "webhook", "target_id": "w"}
+    fields = {"actor_kind": "api_key", "actor_id": "a", "target_type": "webhook", "target_id": "w"}
     for days in (500, 401, 400.1, 399.9):
         at = timezone.now() - days * DAY
-        AuditEntry.objects.create(public_id=new_id("aud"), action="webhook.updated", created_at=at, **made)
+        AuditEntry.objects.create(public_id=new_id("aud"), action="webhook.updated", created_at=at, **fields)
     assert prune() == PruneResult()
     settings.WEBHOOKS = {**settings.WEBHOOKS, "AUDIT_DAYS": 400}
     assert prune(batch=2) == PruneResult(audit=3)
@@ -129,9 +129,14 @@ def test_a_delivery_that_is_being_resent_stays():
 @pytest.mark.usefixtures("tables_as_new")
 def test_health_entries_are_found_among_many_user_entries(settings):
     settings.WEBHOOKS = {**settings.WEBHOOKS, "AUDIT_DAYS": 400}
-    made = timezone.now() - 90 * DAY
-    who = {"actor_kind": "staff", "target_type": "webhook", "action": "webhook.updated", "created_at": made}
-    AuditEntry.objects.bulk_create(AuditEntry(public_id=f"aud_{place}", **who) for place in range(5_000))
+    created_at = timezone.now() - 90 * DAY
+    who = {
+        "actor_kind": "staff",
+        "target_type": "webhook",
+        "action": "webhook.updated",
+        "created_at": created_at,
+    }
+    AuditEntry.objects.bulk_create(AuditEntry(public_id=f"aud_{index}", **who) for index in range(5_000))
     with connection.cursor() as cursor:
         cursor.execute("ANALYZE webhooks_app_auditentry")
     with explained() as plans:

@@ -37,7 +37,7 @@ def old_endpoint(**values) -> Endpoint:
     return row
 
 
-def lately(endpoint: Endpoint, actor=OPERATOR, **values):
+def recover_recent(endpoint: Endpoint, actor=OPERATOR, **values):
     return recover(actor, endpoint, **{"since": timezone.now() - 2 * DAY, **values})
 
 
@@ -46,7 +46,7 @@ def lately(endpoint: Endpoint, actor=OPERATOR, **values):
 def test_dead_delivery_is_restarted(state):
     row = old_endpoint()
     old = make_delivery(row, state=state, attempts=13, step=12, deferrals=2, last_error="timeout")
-    job = finished(lately(row, tenant()))
+    job = finished(recover_recent(row, tenant()))
     assert counts(job) == ("succeeded", 1, 1, 0)
     old.refresh_from_db()
     assert (old.state, old.step, old.deferrals, old.attempts) == (PENDING, 0, 0, 13)
@@ -63,7 +63,7 @@ def test_delivered_cancelled_and_pending_deliveries_are_unchanged():
     make_delivery(row, due_at=timezone.now() + DAY)
     make_delivery(make_endpoint(tenant_id="other"), state=EXHAUSTED)
     before = list(Delivery.objects.order_by("pk").values())
-    assert counts(finished(lately(row))) == ("succeeded", 0, 0, 0)
+    assert counts(finished(recover_recent(row))) == ("succeeded", 0, 0, 0)
     assert list(Delivery.objects.order_by("pk").values()) == before
 
 
@@ -71,7 +71,7 @@ def test_distant_retry_becomes_due():
     """After fixing a receiver, its owner should not have to wait for the next scheduled retry."""
     row = old_endpoint()
     waits = make_delivery(row, attempts=9, step=8, last_error="timeout", due_at=timezone.now() + DAY)
-    assert counts(finished(lately(row))) == ("succeeded", 1, 1, 0)
+    assert counts(finished(recover_recent(row))) == ("succeeded", 1, 1, 0)
     waits.refresh_from_db()
     assert (waits.state, waits.step, waits.priority) == (PENDING, 0, Delivery.Priority.BULK)
     assert waits.due_at <= timezone.now()
@@ -81,18 +81,18 @@ def test_a_delivery_that_is_being_resent_is_skipped():
     row = old_endpoint()
     make_delivery(row, state=EXHAUSTED, **leased())
     make_delivery(row, state=EXHAUSTED)
-    assert counts(finished(lately(row))) == ("succeeded", 2, 1, 1)
+    assert counts(finished(recover_recent(row))) == ("succeeded", 2, 1, 1)
 
 
 def test_events_from_while_it_was_disabled_get_their_first_delivery():
     row = old_endpoint()
     missed = make_event(expires_at=timezone.now() + DAY)
     make_event(fanned_out_at=None)
-    job = finished(lately(row))
+    job = finished(recover_recent(row))
     assert counts(job) == ("succeeded", 1, 1, 0)
-    made = Delivery.objects.get()
-    assert (made.event_id, made.state, made.priority) == (missed.pk, PENDING, Delivery.Priority.BULK)
-    assert (made.occurred_at, made.expires_at) == (missed.occurred_at, missed.expires_at)
+    created = Delivery.objects.get()
+    assert (created.event_id, created.state, created.priority) == (missed.pk, PENDING, Delivery.Priority.BULK)
+    assert (created.occurred_at, created.expires_at) == (missed.occurred_at, missed.expires_at)
 
 
 def test_deliveries_are_queued_in_event_order():
@@ -101,7 +101,7 @@ def test_deliveries_are_queued_in_event_order():
     events = [make_event() for _ in range(4)]
     for event in (events[2], events[0]):
         make_delivery(row, event, state=EXHAUSTED)
-    finished(lately(row))
+    finished(recover_recent(row))
     assert list(Delivery.objects.order_by("position", "pk").values_list("event_id", flat=True)) == [
         event.pk for event in events
     ]
@@ -111,8 +111,8 @@ def test_deliveries_are_queued_in_event_order():
 def test_since_also_selects_events_from_before_endpoint_creation():
     make_event(), make_event(age=29 * DAY)
     row, other = make_endpoint(), make_endpoint()
-    assert counts(finished(lately(row))) == ("succeeded", 1, 1, 0)
-    assert counts(finished(lately(row, since=timezone.now() - 30 * DAY))) == ("succeeded", 1, 1, 0)
+    assert counts(finished(recover_recent(row))) == ("succeeded", 1, 1, 0)
+    assert counts(finished(recover_recent(row, since=timezone.now() - 30 * DAY))) == ("succeeded", 1, 1, 0)
     assert counts(finished(replay_from_earliest(OPERATOR, other))) == ("succeeded", 2, 2, 0)
 
 
@@ -131,7 +131,7 @@ def test_events_that_are_too_old_are_not_sent(values):
     Endpoint.objects.update(created_at=timezone.now() - 90 * DAY)
     make_delivery(row, make_event(**values), state=EXHAUSTED)
     make_event(**values)
-    assert counts(finished(lately(row, since=timezone.now() - 90 * DAY))) == ("succeeded", 0, 0, 0)
+    assert counts(finished(recover_recent(row, since=timezone.now() - 90 * DAY))) == ("succeeded", 0, 0, 0)
     assert not Delivery.objects.filter(state=PENDING).exists()
 
 
@@ -140,7 +140,7 @@ def test_a_tenants_shorter_retention_counts_for_the_platform_too():
     row = old_endpoint(tenant_id=None)
     make_event(tenant_id="short", age=1.5 * DAY)
     make_event(tenant_id="long", age=1.5 * DAY)
-    assert counts(finished(lately(row))) == ("succeeded", 2, 1, 1)
+    assert counts(finished(recover_recent(row))) == ("succeeded", 2, 1, 1)
 
 
 def test_scope_and_filters_apply():
@@ -151,7 +151,7 @@ def test_scope_and_filters_apply():
     wanted = make_event(identity_id="a")
     row = old_endpoint(events=["order.*"], identity_ids=["a"])
     make_delivery(row, make_event(type="invoice.paid", identity_id="a"), state=EXHAUSTED)
-    assert counts(finished(lately(row))) == ("succeeded", 1, 1, 0)
+    assert counts(finished(recover_recent(row))) == ("succeeded", 1, 1, 0)
     assert Delivery.objects.get(state=PENDING).event_id == wanted.pk
 
 
@@ -162,8 +162,8 @@ def test_copies_are_recovered_only_at_their_own_endpoint():
         make_delivery(each, original, state=DELIVERED)
     copy = make_event(replay_of=original.pk)
     make_delivery(row, copy, state=EXHAUSTED)
-    assert counts(finished(lately(other))) == ("succeeded", 0, 0, 0)
-    assert counts(finished(lately(row))) == ("succeeded", 1, 1, 0)
+    assert counts(finished(recover_recent(other))) == ("succeeded", 0, 0, 0)
+    assert counts(finished(recover_recent(row))) == ("succeeded", 1, 1, 0)
 
 
 def test_erased_events_are_skipped():
@@ -171,35 +171,35 @@ def test_erased_events_are_skipped():
     make_delivery(row, state=EXHAUSTED)
     OutboxEntry.objects.all().delete()
     Event.objects.update(outbox_id=None, outbox_alias=None)
-    assert counts(finished(lately(row))) == ("succeeded", 0, 0, 0)
+    assert counts(finished(recover_recent(row))) == ("succeeded", 0, 0, 0)
 
 
 def test_disabled_endpoint_is_rejected_and_paused_endpoint_holds_deliveries():
     row = old_endpoint()
     make_delivery(row, state=EXHAUSTED)
     pause(OPERATOR, row)
-    assert counts(finished(lately(row))) == ("succeeded", 1, 1, 0)
+    assert counts(finished(recover_recent(row))) == ("succeeded", 1, 1, 0)
     disable(OPERATOR, row)
     with pytest.raises(Conflict) as caught:
-        lately(row)
+        recover_recent(row)
     assert caught.value.code == "webhook_disabled"
 
 
 def test_an_endpoint_that_is_disabled_meanwhile_fails_the_job():
     row = old_endpoint()
     make_delivery(row, state=EXHAUSTED)
-    job = lately(row)
+    job = recover_recent(row)
     disable(OPERATOR, row)
     assert counts(finished(job)) == ("failed", 1, 0, 0)
     assert job.error == "webhook_disabled"
     enable(OPERATOR, row)
-    assert counts(finished(lately(row))) == ("succeeded", 1, 1, 0)
+    assert counts(finished(recover_recent(row))) == ("succeeded", 1, 1, 0)
 
 
 def test_an_endpoint_that_is_deleted_meanwhile_is_skipped():
     row = old_endpoint()
     make_delivery(row, state=EXHAUSTED)
-    job, another = lately(row), lately(row)
+    job, another = recover_recent(row), recover_recent(row)
     delete_endpoint(OPERATOR, row)
     assert counts(finished(job)) == ("succeeded", 1, 0, 1)
     Endpoint.objects.filter(pk=row.pk).delete()
@@ -211,7 +211,7 @@ def test_repeating_a_recovery_creates_no_duplicates():
     row = old_endpoint()
     make_delivery(row, state=EXHAUSTED)
     make_event()
-    one, two = lately(row), lately(row)
+    one, two = recover_recent(row), recover_recent(row)
     assert counts(finished(one)) == ("succeeded", 2, 2, 0)
     assert counts(finished(two)) == ("succeeded", 2, 0, 2)
     assert Delivery.objects.count() == 2
@@ -238,7 +238,7 @@ def test_selection_over_the_job_limit_is_rejected(monkeypatch):
     for _ in range(3):
         make_event()
     with pytest.raises(InvalidRequest, match="narrow the selection"):
-        lately(row)
+        recover_recent(row)
     with pytest.raises(InvalidRequest) as caught:
         replay_from_earliest(OPERATOR, row)
     assert [path for path, _ in caught.value.errors] == ["from"]
@@ -247,17 +247,17 @@ def test_selection_over_the_job_limit_is_rejected(monkeypatch):
 def test_permissions():
     row = make_endpoint()
     with pytest.raises(NotFound):
-        lately(row, tenant("other"))
+        recover_recent(row, tenant("other"))
     with pytest.raises(NotFound):
-        lately(row, partner())
+        recover_recent(row, partner())
     with pytest.raises(PermissionDenied):
-        lately(row, tenant(permissions=frozenset({"webhooks:read"})))
+        recover_recent(row, tenant(permissions=frozenset({"webhooks:read"})))
 
 
 def test_job_is_audited_and_has_an_owner():
     row = old_endpoint()
     make_event()
-    job = lately(row, tenant(request_id="req_1"))
+    job = recover_recent(row, tenant(request_id="req_1"))
     entry = AuditEntry.objects.latest("id")
     assert (entry.action, entry.target_id) == ("webhook.recovery_begun", row.public_id)
     assert entry.details == {"job": job.public_id, "total": 1}
@@ -268,5 +268,5 @@ def test_job_is_audited_and_has_an_owner():
 def test_workers_are_woken(wakes):
     row = old_endpoint()
     make_delivery(row, state=EXHAUSTED)
-    finished(lately(row))
+    finished(recover_recent(row))
     assert (set(wakes), ringing()) == ({FAN_OUT}, [row.pk])

@@ -28,28 +28,28 @@ DAY = timedelta(days=1)
 
 def many_events(number: int, **values: Any) -> list[Event]:
     """Bulk-create events with bodies."""
-    moment = timezone.now() - timedelta(hours=1)
-    common = {"type": "order.paid", "tenant_id": "acme", "environment": "live", "occurred_at": moment}
-    common |= {"recorded_at": moment, "fanned_out_at": moment, "body": b"{}", **values}
-    rows = [Event(public_id=f"evt_{place}", **common) for place in range(number)]
+    timestamp = timezone.now() - timedelta(hours=1)
+    common = {"type": "order.paid", "tenant_id": "acme", "environment": "live", "occurred_at": timestamp}
+    common |= {"recorded_at": timestamp, "fanned_out_at": timestamp, "body": b"{}", **values}
+    rows = [Event(public_id=f"evt_{index}", **common) for index in range(number)]
     return Event.objects.bulk_create(rows)
 
 
-def died(endpoint: Endpoint, events: list[Event]) -> None:
+def failed_delivery(endpoint: Endpoint, events: list[Event]) -> None:
     values = {"state": EXHAUSTED, "attempts": 13, "last_error": "timeout", "finished_at": timezone.now()}
-    moments = {"occurred_at": events[0].occurred_at, "created_at": events[0].recorded_at}
+    timestamps = {"occurred_at": events[0].occurred_at, "created_at": events[0].recorded_at}
     Delivery.objects.bulk_create(
-        Delivery(endpoint=endpoint, event=event, position=1, **values, **moments) for event in events
+        Delivery(endpoint=endpoint, event=event, position=1, **values, **timestamps) for event in events
     )
 
 
-def test_recovery_does_not_flood_the_receiver_that_just_came_back(endpoint, receiver):
+def test_recovery_does_not_flood_a_recovered_receiver(endpoint, receiver):
     Endpoint.objects.filter(pk=endpoint.pk).update(
         rate_limit={"per_second": 20, "burst": 20}, policy="strict", created_at=timezone.now() - 20 * DAY
     )
     EndpointState.objects.update(window=100)
     events = many_events(300)
-    died(endpoint, events)
+    failed_delivery(endpoint, events)
     finished(recover(OPERATOR, endpoint, since=timezone.now() - DAY))
     live = make_delivery(endpoint, make_event())
     started = time.monotonic()

@@ -23,19 +23,19 @@ GIVEN = "whsec_" + "QUJD" * 8
 
 
 def test_new_endpoint_is_enabled_with_an_encrypted_secret():
-    made = register_endpoint(tenant(), url=URL, events=["order.*"], description="books")
-    row = Endpoint.objects.get(public_id=made.endpoint.public_id)
+    registration = register_endpoint(tenant(), url=URL, events=["order.*"], description="books")
+    row = Endpoint.objects.get(public_id=registration.endpoint.public_id)
     assert (row.tenant_id, row.partner_id, row.url, row.events) == ("acme", None, URL, ["order.*"])
     assert (row.state.enabled, row.state.window, row.environment, row.policy) == (True, 4, "live", "standard")
     secret = row.secrets.get()
-    assert made.secret not in secret.sealed
-    assert decrypt_secret(row.public_id, 1, secret.sealed) == made.secret
-    assert len(parse_key(made.secret).raw) == 32
+    assert registration.secret not in secret.sealed
+    assert decrypt_secret(row.public_id, 1, secret.sealed) == registration.secret
+    assert len(parse_key(registration.secret).raw) == 32
 
 
 def test_imported_secret_is_normalized():
-    made = register_endpoint(tenant(), url=URL, events=[], secret=f"  {GIVEN}\n")
-    assert made.secret == GIVEN
+    registration = register_endpoint(tenant(), url=URL, events=[], secret=f"  {GIVEN}\n")
+    assert registration.secret == GIVEN
 
 
 def test_only_secret_headers_are_encrypted():
@@ -109,14 +109,14 @@ def test_error_names_the_invalid_field(values, path):
 
 
 def test_blocked_address_error_names_the_setting_only_for_operators():
-    said = []
+    messages = []
     for actor in (OPERATOR, tenant()):
         with pytest.raises(InvalidRequest) as caught:
             register_endpoint(actor, url="https://hooks.private.com/in", events=["*"])
-        said.append(str(caught.value))
-    assert ["ALLOW_NETWORKS" in each for each in said] == [True, False]
-    assert ["private" in each for each in said] == [True, False]
-    assert not any("10.0.0.1" in each for each in said)
+        messages.append(str(caught.value))
+    assert ["ALLOW_NETWORKS" in each for each in messages] == [True, False]
+    assert ["private" in each for each in messages] == [True, False]
+    assert not any("10.0.0.1" in each for each in messages)
 
 
 def test_empty_and_null_identity_filters_are_distinct():
@@ -144,8 +144,8 @@ def test_permission_is_required():
 )
 def test_endpoint_owner(actor, values, owner):
     Tenant.objects.create(id="ours", partner=Partner.objects.create(id="umbrella"))
-    made = register_endpoint(actor, url=URL, events=["*"], **values).endpoint
-    assert (made.tenant_id, made.partner_id) == owner
+    registration = register_endpoint(actor, url=URL, events=["*"], **values).endpoint
+    assert (registration.tenant_id, registration.partner_id) == owner
 
 
 @pytest.mark.parametrize(
@@ -203,11 +203,11 @@ def test_concurrent_requests_cannot_exceed_the_limit(network):
 
 
 @pytest.mark.parametrize(
-    ("key", "is_told"), [(b"acme-webhook-secret-2026", True), (bytes(range(120, 152)), False)]
+    ("key", "is_notified"), [(b"acme-webhook-secret-2026", True), (bytes(range(120, 152)), False)]
 )
-def test_guessable_secret_causes_a_warning(key, is_told):
-    made = register_endpoint(tenant(), url=URL, events=["*"], secret=Secret(key).text)
-    assert any("guessed" in text for text in made.warnings) == is_told
+def test_guessable_secret_causes_a_warning(key, is_notified):
+    registration = register_endpoint(tenant(), url=URL, events=["*"], secret=Secret(key).text)
+    assert any("guessed" in text for text in registration.warnings) == is_notified
 
 
 def test_duplicate_url_is_allowed_and_reported():
@@ -220,7 +220,7 @@ def test_duplicate_url_is_allowed_and_reported():
 
 
 def test_the_audit_has_the_host_and_no_secret():
-    made = register_endpoint(
+    registration = register_endpoint(
         tenant(request_id="req_1"),
         url=URL + "/T0P?token=S3CRET",
         events=["*"],
@@ -229,18 +229,18 @@ def test_the_audit_has_the_host_and_no_secret():
     entry = AuditEntry.objects.get()
     assert (entry.action, entry.target_id, entry.tenant_id) == (
         "webhook.registered",
-        made.endpoint.public_id,
+        registration.endpoint.public_id,
         "acme",
     )
     assert (entry.actor_kind, entry.actor_id, entry.request_id) == ("key", "key_1", "req_1")
     assert entry.details["host"] == "hooks.customer.com"
-    for secret in ("S3CRET", "T0P", "s3cr3t", made.secret):
+    for secret in ("S3CRET", "T0P", "s3cr3t", registration.secret):
         assert secret not in str(entry.details)
 
 
 def test_the_secret_is_in_no_repr():
-    made = register_endpoint(tenant(), url=URL, events=["*"])
-    assert made.secret not in repr(made)
+    registration = register_endpoint(tenant(), url=URL, events=["*"])
+    assert registration.secret not in repr(registration)
 
 
 def test_without_a_master_key_nothing_is_stored(network):

@@ -17,7 +17,7 @@ from webhooks_app.worker import inline
 pytestmark = pytest.mark.django_db(databases=["default", "second"])
 
 
-def aside(using: str = "default", **values: Any) -> OutboxEntry:
+def quarantined_entry(using: str = "default", **values: Any) -> OutboxEntry:
     """A quarantined entry in one of the databases."""
     with transaction.atomic(using=using):
         ref = emit("order.paid", {}, tenant="acme", using=using)
@@ -32,7 +32,7 @@ def test_released_entry_is_fanned_out(
 ):
     network(OUTBOX_DATABASES=["default", "second"])
     make_endpoint()
-    entry = aside(alias)
+    entry = quarantined_entry(alias)
     inline.fan_out()
     assert Delivery.objects.count() == 0
     wakes.clear()
@@ -47,8 +47,8 @@ def test_released_entry_is_fanned_out(
 
 
 def test_other_entries_are_unchanged():
-    waiting = aside(set_aside_at=None, failures=2)
-    gone = aside(dispatched_at=timezone.now())
+    waiting = quarantined_entry(set_aside_at=None, failures=2)
+    gone = quarantined_entry(dispatched_at=timezone.now())
     assert release_entries(OPERATOR, outbox_alias="default", ids=[waiting.pk, gone.pk, 10**9]) == 0
     waiting.refresh_from_db()
     assert waiting.failures == 2
@@ -56,7 +56,7 @@ def test_other_entries_are_unchanged():
 
 
 def test_action_is_audited():
-    entry = aside()
+    entry = quarantined_entry()
     release_entries(OPERATOR, outbox_alias="default", ids=[entry.pk])
     audited = AuditEntry.objects.get(action="outbox.released")
     assert audited.details == {"outbox": "default", "event_ids": [entry.event_id]}
@@ -64,7 +64,7 @@ def test_action_is_audited():
 
 
 def test_api_keys_cannot_release_entries():
-    entry = aside()
+    entry = quarantined_entry()
     with pytest.raises(PermissionDenied):
         release_entries(tenant(), outbox_alias="default", ids=[entry.pk])
     entry.refresh_from_db()

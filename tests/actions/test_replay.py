@@ -35,7 +35,7 @@ def by_id(endpoint: Endpoint, *events, actor=OPERATOR) -> int:
     return replay(actor, endpoint, event_ids=[event.public_id for event in events]).queued
 
 
-def lately(endpoint: Endpoint, **values) -> int:
+def replay_recent(endpoint: Endpoint, **values) -> int:
     return replay(OPERATOR, endpoint, **{"since": timezone.now() - 2 * DAY, **values}).queued
 
 
@@ -77,8 +77,8 @@ def test_ordered_deliveries_get_new_positions_in_event_order():
         make_delivery(row, event, state=EXHAUSTED, lane="", priority=Delivery.Priority.ORDERED)
     PipelineLock.objects.create(name="position", value=7)
     assert by_id(row, *events) == 4
-    places = dict(Delivery.objects.values_list("event_id", "position"))
-    assert [places[event.pk] for event in events] == [8, 9, 10, 11]
+    positions = dict(Delivery.objects.values_list("event_id", "position"))
+    assert [positions[event.pk] for event in events] == [8, 9, 10, 11]
     assert PipelineLock.objects.get(name="position").value == 11
 
 
@@ -90,7 +90,7 @@ def test_positions_are_reserved_last():
     with CaptureQueriesContext(connection) as queries:
         assert by_id(row, old.event, make_event(), actor=tenant()) == 2
     written = [each["sql"] for each in queries if each["sql"].lstrip().startswith(("INSERT", "UPDATE"))]
-    [drawn] = [place for place, sql in enumerate(written) if "SET value = value +" in sql]
+    [drawn] = [index for index, sql in enumerate(written) if "SET value = value +" in sql]
     assert len(written) - drawn == 2
     assert "webhooks_app_delivery" in written[-1]
 
@@ -135,8 +135,8 @@ def test_in_flight_delivery_is_unchanged():
 
 def test_expired_lease_is_not_in_flight():
     row = make_endpoint()
-    lapsed = make_delivery(row, **leased(timezone.now() - DAY))
-    assert by_id(row, lapsed.event) == 1
+    expired = make_delivery(row, **leased(timezone.now() - DAY))
+    assert by_id(row, expired.event) == 1
 
 
 def test_time_range_uses_occurred_at_and_excludes_its_end():
@@ -170,7 +170,7 @@ def test_status_filters_by_delivery_outcome(status, names):
     make_event()
     make_delivery(make_endpoint(), state=EXHAUSTED)
     before = dict(Delivery.objects.values_list("pk", "due_at"))
-    assert lately(row, status=status) == len(names)
+    assert replay_recent(row, status=status) == len(names)
     changed = {pk for pk, due_at in Delivery.objects.values_list("pk", "due_at") if due_at != before[pk]}
     assert changed == {kinds[name].pk for name in names}
 
@@ -179,20 +179,20 @@ def test_default_status_selects_the_whole_range():
     row = make_endpoint()
     deliveries_of_all_kinds(row)
     make_event()
-    assert lately(row) == 6
+    assert replay_recent(row) == 6
 
 
 def test_other_owners_events_are_silently_skipped():
     Tenant.objects.create(id="ours", partner=Partner.objects.create(id="umbrella"))
     mine, theirs = make_event(), make_event(tenant_id="other")
     ours = make_event(tenant_id="ours", partner_id="umbrella")
-    nobodys = make_event(tenant_id=None)
-    everything = (mine, theirs, ours, nobodys)
+    unowned = make_event(tenant_id=None)
+    everything = (mine, theirs, ours, unowned)
     assert by_id(make_endpoint(), *everything, actor=tenant()) == 1
     assert by_id(make_endpoint(partner_id="umbrella"), *everything, actor=partner()) == 1
     assert by_id(make_endpoint(tenant_id=None), *everything) == 4
     assert by_id(make_endpoint(), theirs) == 0
-    assert lately(make_endpoint()) == 1
+    assert replay_recent(make_endpoint()) == 1
 
 
 def test_endpoint_filters_apply():
@@ -200,11 +200,11 @@ def test_endpoint_filters_apply():
     make_event(type="orders.paid")
     make_event(type="invoice.paid")
     test = make_event(environment="test")
-    assert lately(make_endpoint(events=["order.*"])) == 1
-    assert lately(make_endpoint(events=["order.paid", "invoice.*"])) == 2
-    assert lately(make_endpoint(events=[])) == 0
-    assert lately(make_endpoint(identity_ids=["a", "b"])) == 1
-    assert lately(make_endpoint(identity_ids=[])) == 0
+    assert replay_recent(make_endpoint(events=["order.*"])) == 1
+    assert replay_recent(make_endpoint(events=["order.paid", "invoice.*"])) == 2
+    assert replay_recent(make_endpoint(events=[])) == 0
+    assert replay_recent(make_endpoint(identity_ids=["a", "b"])) == 1
+    assert replay_recent(make_endpoint(identity_ids=[])) == 0
     assert by_id(make_endpoint(identity_ids=["b"]), paid) == 0
     assert by_id(make_endpoint(), test) == 0
 
@@ -276,15 +276,15 @@ def test_invalid_requests_are_rejected(values, path):
     assert [each for each, _ in caught.value.errors] == [path]
 
 
-def test_too_many_events_ask_for_a_narrower_window(monkeypatch):
+def test_too_many_events_require_a_narrower_range(monkeypatch):
     monkeypatch.setattr(replay_selection, "MAX_EVENTS", 3)
     row = make_endpoint()
     for _ in range(3):
         make_event()
-    assert lately(row) == 3
+    assert replay_recent(row) == 3
     make_event()
     with pytest.raises(InvalidRequest, match="narrower window"):
-        lately(row)
+        replay_recent(row)
 
 
 def test_disabled_endpoint_is_rejected_and_paused_endpoint_holds_deliveries():
@@ -308,7 +308,7 @@ def test_action_is_audited():
     row, event = make_endpoint(), make_event()
     by_id(row, event)
     assert AuditEntry.objects.latest("id").details == {"queued": 1, "asked": 1}
-    lately(row, status="dead")
+    replay_recent(row, status="dead")
     details = AuditEntry.objects.latest("id").details
     assert (details["queued"], details["status"], set(details)) == (0, "dead", {"queued", "status", "since"})
 

@@ -49,7 +49,7 @@ def event_with_body(data: object, **values) -> Event:
     return event
 
 
-def anew(endpoint: Endpoint, *events, actor=OPERATOR, webhook_id="new") -> int:
+def replay_as_new(endpoint: Endpoint, *events, actor=OPERATOR, webhook_id="new") -> int:
     ids = [event.public_id for event in events]
     return replay(actor, endpoint, event_ids=ids, webhook_id=webhook_id).queued
 
@@ -65,17 +65,17 @@ def test_copy_differs_only_in_id_and_replay_field(
     monkeypatch.setattr(https, "transport", lambda: receiver)
     row, original = make_endpoint(), event_with_body({"price": 1.10, "text": 'é"id":"x"'})
     receiver.script(row, reply(500), reply(200))
-    anew(row, original, actor=tenant(request_id="req_1"))
+    replay_as_new(row, original, actor=tenant(request_id="req_1"))
     inline.deliver([row.pk])
     Delivery.objects.update(due_at=timezone.now())
     inline.deliver([row.pk])
     copy = Event.objects.get(replay_of=original.pk)
-    moment = format_timestamp(copy.recorded_at)
+    timestamp = format_timestamp(copy.recorded_at)
     expected = (
         f'{{"id":"{copy.public_id}","type":"order.paid","api_version":"2026-10-01",'
         f'"occurred_at":"{format_timestamp(original.occurred_at)}","tenant_id":"acme","identity_id":null,"sequence":7,'
         f'"data":{{"price":1.1,"text":"é\\"id\\":\\"x\\""}},"replay":{{"original_event_id":"{original.public_id}",'
-        f'"replayed_at":"{moment}","request_id":"req_1"}}}}'
+        f'"replayed_at":"{timestamp}","request_id":"req_1"}}}}'
     )
     assert [request.body.decode() for request in receiver.requests] == [expected] * 2
 
@@ -84,7 +84,7 @@ def test_copy_does_not_duplicate_the_payload():
     """A replay of 4 MB bodies would otherwise write them again with every request."""
     row, original = make_endpoint(), event_with_body({"text": "x" * 9_000})
     for _ in range(3):
-        anew(row, original)
+        replay_as_new(row, original)
         Delivery.objects.update(state=DELIVERED)
     copies = Event.objects.filter(replay_of=original.pk)
     sizes = [sum(len(str(value)) for value in values) for values in copies.values_list()]
@@ -105,7 +105,7 @@ def test_copy_refers_to_its_original():
     )
     row = make_endpoint()
     old = make_delivery(row, original, state=DELIVERED)
-    assert anew(row, original, actor=tenant(request_id="req_1")) == 1
+    assert replay_as_new(row, original, actor=tenant(request_id="req_1")) == 1
     copy = Event.objects.get(replay_of=original.pk)
     body = json.loads(body_of(copy))
     marker = body.pop("replay")
@@ -133,8 +133,8 @@ def test_copy_refers_to_its_original():
 
 def test_other_body_bytes_are_unchanged():
     body = b'{"id":"evt_1","data":{"n":1.50,"e":1E5,"s":"\\u00e9"}}'
-    made = build_replay_envelope(body, original_id="evt_1", id="evt_2", replay=b'{"n":1}')
-    assert made == b'{"id":"evt_2","data":{"n":1.50,"e":1E5,"s":"\\u00e9"},"replay":{"n":1}}'
+    envelope = build_replay_envelope(body, original_id="evt_1", id="evt_2", replay=b'{"n":1}')
+    assert envelope == b'{"id":"evt_2","data":{"n":1.50,"e":1E5,"s":"\\u00e9"},"replay":{"n":1}}'
     for other in (b"{}", b'{"id":"evt_12"}', b'{"id":"evt_1"'):
         assert build_replay_envelope(other, original_id="evt_1", id="evt_2", replay=b"{}") is None
 
@@ -142,44 +142,44 @@ def test_other_body_bytes_are_unchanged():
 def test_a_copy_is_never_fanned_out_and_never_replayed():
     row, other = make_endpoint(), make_endpoint()
     original = event_with_body({})
-    anew(row, original)
+    replay_as_new(row, original)
     copy = Event.objects.get(replay_of=original.pk)
     with open_cursor("default") as tx:
         assert not read_operational_events(tx, 1, exhausted=False)
-    assert anew(row, copy) == anew(other, copy, webhook_id="same") == 0
+    assert replay_as_new(row, copy) == replay_as_new(other, copy, webhook_id="same") == 0
     assert replay(OPERATOR, other, since=timezone.now() - DAY).queued == 1
 
 
 def test_replay_creates_a_new_copy_unless_one_is_pending():
     row, original = make_endpoint(), event_with_body({})
-    assert anew(row, original) == anew(row, original) == 1
+    assert replay_as_new(row, original) == replay_as_new(row, original) == 1
     copy = Event.objects.get(replay_of=original.pk)
     assert Delivery.objects.count() == 1
     Delivery.objects.update(state=DELIVERED)
-    assert anew(row, original) == 1
+    assert replay_as_new(row, original) == 1
     assert Event.objects.filter(replay_of=original.pk).exclude(pk=copy.pk).count() == 1
-    assert anew(make_endpoint(), original) == 1
+    assert replay_as_new(make_endpoint(), original) == 1
     assert Event.objects.filter(replay_of=original.pk).count() == 3
 
 
-def test_a_copy_that_is_being_sent_is_not_made_twice():
+def test_in_flight_copy_is_not_duplicated():
     row, original = make_endpoint(), event_with_body({})
     other = event_with_body({})
-    anew(row, original, other)
+    replay_as_new(row, original, other)
     Delivery.objects.update(**leased())
-    assert anew(row, original, other) == 0
+    assert replay_as_new(row, original, other) == 0
     assert Delivery.objects.count() == 2
 
 
 def test_the_policy_chooses_when_the_request_does_not():
     original = event_with_body({})
-    anew(make_endpoint(policy="exponential"), original, webhook_id=None)
-    anew(make_endpoint(policy="strict"), original, webhook_id=None)
-    anew(make_endpoint(policy="exponential"), original, webhook_id="same")
+    replay_as_new(make_endpoint(policy="exponential"), original, webhook_id=None)
+    replay_as_new(make_endpoint(policy="strict"), original, webhook_id=None)
+    replay_as_new(make_endpoint(policy="exponential"), original, webhook_id="same")
     assert Event.objects.filter(replay_of=original.pk).count() == 1
     assert Delivery.objects.filter(event=original).count() == 2
     with pytest.raises(InvalidRequest) as caught:
-        anew(make_endpoint(), original, webhook_id="other")
+        replay_as_new(make_endpoint(), original, webhook_id="other")
     assert [path for path, _ in caught.value.errors] == ["webhook_id"]
 
 
@@ -193,7 +193,7 @@ def test_status_filter_uses_the_originals():
 
 def test_copy_is_removed_with_its_original():
     row, original = make_endpoint(), event_with_body({})
-    assert anew(row, original) == 1
+    assert replay_as_new(row, original) == 1
     OutboxEntry.objects.all().delete()
     copy = Event.objects.get(replay_of=original.pk)
     assert body_of(copy) is None
@@ -214,7 +214,7 @@ def test_the_original_may_be_in_another_database(network):
     )
     entry.delete()
     Event.objects.update(outbox_alias="second", outbox_id=there.pk)
-    assert anew(row, original) == 1
+    assert replay_as_new(row, original) == 1
     copy = Event.objects.get(replay_of=original.pk)
     assert json.loads(body_of(copy) or b"")["data"] == {"n": 1}
     # An unreachable outbox is a temporary error, so the delivery is retried.
@@ -226,16 +226,16 @@ def test_the_original_may_be_in_another_database(network):
 def test_copies_keep_the_order():
     row = make_endpoint(ordering="fifo", max_in_flight=1)
     events = [event_with_body({"n": n}) for n in range(5)]
-    assert anew(row, *reversed(events)) == 5
-    places = Delivery.objects.order_by("position", "pk").values_list("event__replay_of", flat=True)
-    assert list(places) == [event.pk for event in events]
+    assert replay_as_new(row, *reversed(events)) == 5
+    positions = Delivery.objects.order_by("position", "pk").values_list("event__replay_of", flat=True)
+    assert list(positions) == [event.pk for event in events]
 
 
 @pytest.mark.pg
 @pytest.mark.django_db(transaction=True)
 def test_concurrent_replays_create_one_copy_per_event():
     row, events = make_endpoint(), [event_with_body({}) for _ in range(3)]
-    assert together(*[lambda: anew(row, *events)] * 10) == [3] * 10
+    assert together(*[lambda: replay_as_new(row, *events)] * 10) == [3] * 10
     assert Event.objects.filter(replay_of__isnull=False).count() == 3
     assert Delivery.objects.count() == 3
 
@@ -244,8 +244,8 @@ def test_copies_for_other_endpoints_are_not_read(monkeypatch: pytest.MonkeyPatch
     """Another actor, such as a former partner, may have created thousands of copies of each event."""
     event, row, read = make_event(), make_endpoint(), []
     for _ in range(15):
-        assert anew(make_endpoint(), event) == 1
+        assert replay_as_new(make_endpoint(), event) == 1
     real = Event.from_db.__func__
     monkeypatch.setattr(Event, "from_db", classmethod(lambda *args: read.append(1) or real(*args)))
-    assert anew(row, event) == 1
+    assert replay_as_new(row, event) == 1
     assert len(read) < 10

@@ -69,15 +69,15 @@ def test_undecryptable_values_are_counted_and_unchanged(endpoint, network):
     assert reencrypt_secrets() == ReencryptionResult(done=0, remaining=1, failed=1)
 
 
-def test_a_value_that_changed_meanwhile_is_not_overwritten(endpoint, network, monkeypatch):
+def test_concurrently_changed_value_is_not_overwritten(endpoint, network, monkeypatch):
     network(MASTER_KEYS=[NEW, OLD])
     real = Keyring.decrypt
 
-    def open_while_somebody_writes(self, text, aad):
+    def decrypt_during_write(self, text, aad):
         EndpointSecret.objects.filter(sealed=text).update(sealed=text + "A")
         return real(self, text, aad)
 
-    monkeypatch.setattr(Keyring, "decrypt", open_while_somebody_writes)
+    monkeypatch.setattr(Keyring, "decrypt", decrypt_during_write)
     assert reencrypt_secrets().done == 1
     monkeypatch.undo()
     assert all(sealed.endswith("A") for sealed in EndpointSecret.objects.values_list("sealed", flat=True))

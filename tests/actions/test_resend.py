@@ -213,11 +213,11 @@ def test_failure_does_not_reopen_a_delivered_delivery(endpoint, receiver):
     long_ago = timezone.now() - 3 * DAY
     times = {"finished_at": long_ago, "first_delivered_at": long_ago}
     row = make_delivery(endpoint, state=DELIVERED, attempts=1, **times)
-    told = EndpointState.objects.values("delivered", "retried", "last_success_at")
-    before, state = columns(row), told.get()
+    reported = EndpointState.objects.values("delivered", "retried", "last_success_at")
+    before, state = columns(row), reported.get()
     assert resend(OPERATOR, row).status == "failed"
     assert columns(row) == before
-    assert told.all().get() == state
+    assert reported.all().get() == state
 
 
 @pytest.mark.parametrize("state", [PENDING, EXHAUSTED])

@@ -154,7 +154,7 @@ def test_tenancy_class_is_called_once_per_tenant(network: Any, monkeypatch: Any)
     """The class is called in the shared worker loop, so its cost delays every delivery."""
     network(TENANCY="tests.actions.test_retention.Host")
     events = [make_event(tenant_id=name) for name in ("short", "other") for _ in range(5)]
-    asked: list[str] = []
-    monkeypatch.setattr(Host, "retention_days", lambda self, tenant_id: asked.append(tenant_id))
+    calls: list[str] = []
+    monkeypatch.setattr(Host, "retention_days", lambda self, tenant_id: calls.append(tenant_id))
     assert len(read_payloads("default", [event.pk for event in events])) == 10
-    assert sorted(asked) == ["other", "short"]
+    assert sorted(calls) == ["other", "short"]

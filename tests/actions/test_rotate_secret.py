@@ -48,12 +48,12 @@ def test_zero_overlap_leaves_exactly_one_key():
 def test_concurrent_scheme_change_is_a_conflict(monkeypatch: pytest.MonkeyPatch):
     row, make = make_endpoint(), keys.generate_keys
 
-    def meanwhile(*given: Any) -> keys.KeyMaterial:
+    def run_interleaved(*given: Any) -> keys.KeyMaterial:
         monkeypatch.undo()
         rotate_secret(tenant(), row, signing=["v1a"])
         return make(*given)
 
-    monkeypatch.setattr(keys, "generate_keys", meanwhile)
+    monkeypatch.setattr(keys, "generate_keys", run_interleaved)
     with pytest.raises(Conflict, match="changed the webhook's signing schemes"):
         rotate_secret(tenant(), row)
     assert EndpointSecret.objects.get(expires_at=None).scheme == "v1a"

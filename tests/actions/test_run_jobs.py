@@ -38,9 +38,9 @@ def small_batches(monkeypatch):
 def endpoint_with_dead(number: int, tenant_id: str = "acme") -> Endpoint:
     row = make_endpoint(tenant_id=tenant_id)
     Endpoint.objects.filter(pk=row.pk).update(created_at=timezone.now() - 20 * DAY)
-    for place in range(number):
+    for index in range(number):
         event = make_event(tenant_id=tenant_id)
-        if place % 2:
+        if index % 2:
             make_delivery(row, event, state=EXHAUSTED)
     return row
 
@@ -91,16 +91,16 @@ def test_crash_loses_only_the_current_batch(broken, monkeypatch):
 
 def test_worker_with_an_expired_claim_writes_nothing(monkeypatch):
     job = recovery(endpoint_with_dead(8))
-    look = recover_module.RecoverSteps.find_batch
+    find_batch = recover_module.RecoverSteps.find_batch
 
-    def sleepy(self, alias, claimed):
-        portion = look(self, alias, claimed)
-        monkeypatch.setattr(recover_module.RecoverSteps, "find_batch", look)
+    def slow_find_batch(self, alias, claimed):
+        portion = find_batch(self, alias, claimed)
+        monkeypatch.setattr(recover_module.RecoverSteps, "find_batch", find_batch)
         Job.objects.update(claimed_until=timezone.now() - DAY)
         assert counts(one_batch(job)) == ("running", 8, 3, 0)
         return portion
 
-    monkeypatch.setattr(recover_module.RecoverSteps, "find_batch", sleepy)
+    monkeypatch.setattr(recover_module.RecoverSteps, "find_batch", slow_find_batch)
     assert run_batch("default", job.pk)
     assert queued() == 3
     assert counts(finished(job)) == ("succeeded", 8, 8, 0)
@@ -117,13 +117,13 @@ def test_a_worker_is_woken_when_the_job_is_committed(django_capture_on_commit_ca
 @pytest.mark.once
 def test_owners_are_served_round_robin(monkeypatch):
     order = []
-    look = recover_module.RecoverSteps.find_batch
+    find_batch = recover_module.RecoverSteps.find_batch
 
-    def noted(self, alias, job):
+    def record_call(self, alias, job):
         order.append(job.tenant_id)
-        return look(self, alias, job)
+        return find_batch(self, alias, job)
 
-    monkeypatch.setattr(recover_module.RecoverSteps, "find_batch", noted)
+    monkeypatch.setattr(recover_module.RecoverSteps, "find_batch", record_call)
     rows = [endpoint_with_dead(5, "big") for _ in range(3)] + [endpoint_with_dead(5, "small")]
     for row in rows:
         recovery(row)
@@ -145,8 +145,8 @@ def test_owner_with_many_jobs_cannot_starve_others(monkeypatch):
 def test_stop_request_takes_effect_after_the_current_batch():
     job = recovery(endpoint_with_dead(8))
     assert not run_jobs(stopping=lambda: True)
-    answers = iter([False, True])
-    assert run_jobs(stopping=lambda: next(answers))
+    results = iter([False, True])
+    assert run_jobs(stopping=lambda: next(results))
     job.refresh_from_db()
     assert counts(job) == ("running", 8, 3, 0)
 
@@ -202,11 +202,11 @@ def test_queued_job_is_cancelled_immediately():
 def test_a_running_job_is_cancelled_between_batches(monkeypatch):
     job = recovery(endpoint_with_dead(8))
     one_batch(job)
-    look = recover_module.RecoverSteps.find_batch
+    find_batch = recover_module.RecoverSteps.find_batch
 
     def interrupted(self, alias, claimed):
         assert cancel_job(OPERATOR, job).state == "running"
-        return look(self, alias, claimed)
+        return find_batch(self, alias, claimed)
 
     monkeypatch.setattr(recover_module.RecoverSteps, "find_batch", interrupted)
     assert counts(one_batch(job)) == ("cancelled", 8, 3, 0)
@@ -233,7 +233,7 @@ def test_finished_and_out_of_scope_jobs_cannot_be_cancelled():
         cancel_job(tenant(permissions=frozenset({"webhooks:read"})), job)
 
 
-def test_jobs_are_seen_by_their_owners():
+def test_jobs_are_visible_to_their_owners():
     job = recovery(endpoint_with_dead(2))
     whole = bulk_retry(OPERATOR)
     assert get_job(tenant(), job.public_id) == job

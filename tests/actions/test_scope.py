@@ -86,17 +86,17 @@ def test_endpoint_created_by_a_partner_belongs_to_the_tenant(whose, owner):
 
 def test_the_audit_of_the_other_environment_is_hidden():
     now, theirs = timezone.now(), {"scope": "tenant", "scope_id": "acme"}
-    made = {}
+    created = {}
     for name in ("live", "test"):
         endpoint = make_endpoint(environment=name)
         job = Job.objects.create(public_id=new_id("job"), tenant_id="acme", environment=name, created_at=now)
         key = ApiKey.objects.create(
             public_id=new_id("key"), sha256=name, environment=name, created_at=now, **theirs
         )
-        made[name] = {row.public_id for row in (endpoint, job, key)}
+        created[name] = {row.public_id for row in (endpoint, job, key)}
         for row in (endpoint, job, key):
             audit.record(OPERATOR, "row.changed", row)
-    for name, ids in made.items():
+    for name, ids in created.items():
         seen = visible.visible_audit(tenant(environment=name)).filter(action="row.changed")
         assert set(seen.values_list("target_id", flat=True)) == ids
 
@@ -115,12 +115,12 @@ def test_endpoint_lookup(owners, actor, seen):
 
 def test_missing_and_out_of_scope_objects_give_the_same_error():
     row = make_endpoint()
-    answers = []
+    results = []
     for public_id in (row.public_id, "whk_" + "0" * 26, "nonsense", "", "whk_\x00", "\ud800"):
         with pytest.raises(NotFound) as caught:
             visible.get_endpoint(tenant("other"), public_id)
-        answers.append((caught.value.code, str(caught.value)))
-    assert len(set(answers)) == 1
+        results.append((caught.value.code, str(caught.value)))
+    assert len(set(results)) == 1
 
 
 def test_deliveries_of_deleted_endpoints_are_hidden():

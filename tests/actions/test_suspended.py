@@ -39,33 +39,33 @@ def owners() -> dict[str, Endpoint]:
     }
 
 
-def held(owners: dict[str, Endpoint]) -> list[str]:
-    return [name for name, endpoint in owners.items() if refusal(endpoint) == "tenant_suspended"]
+def suspended_names(owners: dict[str, Endpoint]) -> list[str]:
+    return [name for name, endpoint in owners.items() if rejection_code(endpoint) == "tenant_suspended"]
 
 
-def refusal(endpoint: Endpoint) -> str | None:
+def rejection_code(endpoint: Endpoint) -> str | None:
     try:
         check_not_suspended(ALIAS, endpoint)
-    except Conflict as refused:
-        return refused.code
+    except Conflict as rejected:
+        return rejected.code
     return None
 
 
 def test_models_can_suspend_an_owner(owners):
-    assert held(owners) == []
+    assert suspended_names(owners) == []
     Tenant.objects.update(suspended_at=timezone.now())
-    assert held(owners) == ["acme"]
+    assert suspended_names(owners) == ["acme"]
     Partner.objects.update(suspended_at=timezone.now())
-    assert held(owners) == ["acme", "umbrella"]
+    assert suspended_names(owners) == ["acme", "umbrella"]
     Tenant.objects.update(suspended_at=None)
-    assert held(owners) == ["acme", "umbrella"]
+    assert suspended_names(owners) == ["acme", "umbrella"]
     Tenant.objects.update(partner=None)
-    assert held(owners) == ["umbrella"]
+    assert suspended_names(owners) == ["umbrella"]
 
 
 def test_tenancy_class_can_suspend_an_owner(owners, network):
     network(TENANCY="tests.actions.test_suspended.Host")
-    assert held(owners) == ["acme", "umbrella"]
+    assert suspended_names(owners) == ["acme", "umbrella"]
 
 
 def test_no_test_is_sent(endpoint, receiver):

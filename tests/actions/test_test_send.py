@@ -57,8 +57,8 @@ def test_the_attempt_is_stored(endpoint):
 
 
 def test_long_response_is_truncated(endpoint, monkeypatch):
-    answer = SentRequest(AttemptResult(error="status_5xx", http_status=500, body=b"x" * 16_384))
-    monkeypatch.setattr(https, "send", lambda *_: answer)
+    result = SentRequest(AttemptResult(error="status_5xx", http_status=500, body=b"x" * 16_384))
+    monkeypatch.setattr(https, "send", lambda *_: result)
     assert len(sending.send_test(tenant(), endpoint).reply_body) == 1_024
 
 

@@ -156,7 +156,7 @@ def test_secret_header_can_be_replaced_or_removed():
     assert update_endpoint(tenant(), row, {"headers": []}).headers == []
 
 
-def test_enabled_goes_through_enable_and_disable():
+def test_enabled_field_uses_the_enable_and_disable_actions():
     row = make_endpoint()
     update_endpoint(tenant(), row, {"enabled": False, "description": "off"})
     state = EndpointState.objects.get()

@@ -21,7 +21,7 @@ pytestmark = pytest.mark.django_db
 
 
 @pytest.fixture(autouse=True)
-def careful(network: Any) -> None:
+def disable_on_url_change(network: Any) -> None:
     network(URL_CHANGE="disable")
 
 
@@ -113,11 +113,11 @@ def test_testing_the_previous_url_does_not_verify_the_new_one(
 ) -> None:
     send = https.send
 
-    def meanwhile(config: Any, message: Any) -> Any:
+    def run_interleaved(config: Any, message: Any) -> Any:
         move(moved, "newer")
         return send(config, message)
 
-    monkeypatch.setattr(https, "send", meanwhile)
+    monkeypatch.setattr(https, "send", run_interleaved)
     assert sending.send_test(tenant(), moved).status == "succeeded"
     assert (state().enabled, state().disabled_reason) == (False, "url_changed")
 
@@ -125,11 +125,11 @@ def test_testing_the_previous_url_does_not_verify_the_new_one(
 def test_endpoint_deleted_during_the_test(moved: Endpoint, monkeypatch: pytest.MonkeyPatch) -> None:
     send = https.send
 
-    def meanwhile(config: Any, message: Any) -> Any:
+    def run_interleaved(config: Any, message: Any) -> Any:
         delete_endpoint(tenant(), moved)
         return send(config, message)
 
-    monkeypatch.setattr(https, "send", meanwhile)
+    monkeypatch.setattr(https, "send", run_interleaved)
     with pytest.raises(NotFound):
         sending.send_test(tenant(), moved)
     assert Attempt.objects.count() == 1

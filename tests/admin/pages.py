@@ -30,9 +30,9 @@ def verb_url(pk: int, verb: str) -> str:
 
 def listed(client: Client, model: str, **query: Any) -> list[Any]:
     """Return the keys of the rows that a list shows."""
-    answer = client.get(list_url(model), query)
-    assert answer.status_code == 200, (answer.status_code, query)
-    return [row.pk for row in answer.context["cl"].result_list]
+    response = client.get(list_url(model), query)
+    assert response.status_code == 200, (response.status_code, query)
+    return [row.pk for row in response.context["cl"].result_list]
 
 
 def fields_of(html: str, /, **changes: Any) -> dict[str, Any]:

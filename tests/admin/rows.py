@@ -27,9 +27,15 @@ def endpoint(**values: Any) -> Endpoint:
 
 def event(**values: Any) -> Event:
     """Create an event that stores its own body."""
-    moment = NOW + timedelta(seconds=next(_numbers))
+    timestamp = NOW + timedelta(seconds=next(_numbers))
     common = {"type": "order.paid", "tenant_id": "acme", "environment": "live", "body": b'{"data":{"n":1}}'}
-    values = {"public_id": new_id("evt"), "occurred_at": moment, "recorded_at": moment, **common, **values}
+    values = {
+        "public_id": new_id("evt"),
+        "occurred_at": timestamp,
+        "recorded_at": timestamp,
+        **common,
+        **values,
+    }
     return Event.objects.create(**values)
 
 

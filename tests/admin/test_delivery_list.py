@@ -73,10 +73,14 @@ def test_last_response_has_a_readable_label(boss: Client, staff: Callable[..., C
     rows.attempt(lost, number=1, error="timeout", http_status=None)
     rows.attempt(lost, number=2, http_status=503)
     EndpointState.objects.filter(pk=rows.delivery(rows.endpoint()).endpoint_id).update(paused_at=rows.NOW)
-    told = ["The webhook is paused.", "Their server returned 503 Service Unavailable.", "204 in 12 ms"]
-    assert [row.response for row in shown(boss)] == told
+    expected_text = [
+        "The webhook is paused.",
+        "Their server returned 503 Service Unavailable.",
+        "204 in 12 ms",
+    ]
+    assert [row.response for row in shown(boss)] == expected_text
     others = [row.response for row in shown(staff("view_delivery"))]
-    assert others == [told[0], "Their server returned an error.", ""], "attempts are not theirs"
+    assert others == [expected_text[0], "Their server returned an error.", ""], "attempts are not theirs"
 
 
 def test_names_are_shown_instead_of_ids(boss: Client, staff: Callable[..., Client]) -> None:
@@ -107,10 +111,12 @@ def test_period_filter_uses_finish_time_for_failed_deliveries(boss: Client) -> N
 def test_truncated_results_show_a_notice(boss: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     for _ in range(3):
         ended("delivered")
-    told = "records were checked"
-    assert told not in boss.get(list_url("delivery"), {"state": "delivered"}).content.decode()
+    expected_text = "records were checked"
+    assert expected_text not in boss.get(list_url("delivery"), {"state": "delivered"}).content.decode()
     monkeypatch.setattr(base, "MAX_SCANNED_ROWS", 2)
-    assert f"newest 2 {told}" in boss.get(list_url("delivery"), {"state": "delivered"}).content.decode()
+    assert (
+        f"newest 2 {expected_text}" in boss.get(list_url("delivery"), {"state": "delivered"}).content.decode()
+    )
 
 
 def test_pagination_links(boss: Client) -> None:

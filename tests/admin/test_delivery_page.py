@@ -32,21 +32,21 @@ def lost() -> Delivery:
 
 
 def test_failed_delivery(boss: Client, lost: Delivery) -> None:
-    told = text(boss, page_url("delivery", lost.pk))
-    assert "Failed: acme's server returned 500 Internal Server Error." in told
-    assert "order.paid to acme · Order sync" in told
-    assert 'Response 500 Internal Server Error Server: nginx { "error":' in told
-    assert re.search(r'Request POST https://\S+ .* webhook-id: \S+ .* { "data": { "n": 1 } }', told)
+    page_text = text(boss, page_url("delivery", lost.pk))
+    assert "Failed: acme's server returned 500 Internal Server Error." in page_text
+    assert "order.paid to acme · Order sync" in page_text
+    assert 'Response 500 Internal Server Error Server: nginx { "error":' in page_text
+    assert re.search(r'Request POST https://\S+ .* webhook-id: \S+ .* { "data": { "n": 1 } }', page_text)
 
 
 def test_other_deliveries_of_the_event_are_listed(boss: Client, lost: Delivery) -> None:
     rows.delivery(rows.endpoint(description="Invoices"), lost.event, state=DELIVERED)
-    told = text(boss, page_url("delivery", lost.pk))
-    assert re.search(r"Other deliveries of this event .* acme · Invoices Delivered", told)
+    page_text = text(boss, page_url("delivery", lost.pk))
+    assert re.search(r"Other deliveries of this event .* acme · Invoices Delivered", page_text)
 
 
 @pytest.mark.parametrize(
-    ("body", "said"),
+    ("body", "expected"),
     [
         (b'{"error": "database is locked", "trace": "b7"}', "database is locked"),
         (b'{"error": {"message": "no such order"}}', "no such order"),
@@ -58,8 +58,8 @@ def test_other_deliveries_of_the_event_are_listed(boss: Client, lost: Delivery) 
         (b"", ""),
     ],
 )
-def test_error_message_is_extracted_from_the_response(body: bytes, said: str) -> None:
-    assert texts.extract_error_message(body) == said
+def test_error_message_is_extracted_from_the_response(body: bytes, expected: str) -> None:
+    assert texts.extract_error_message(body) == expected
 
 
 @pytest.mark.parametrize(
@@ -87,17 +87,17 @@ def test_responses_and_payloads_require_event_permission(
     staff: Callable[..., Client], lost: Delivery
 ) -> None:
     """A response can echo the event and belongs to an attempt, so it requires both permissions."""
-    clerks = {
+    staff_clients = {
         staff("view_delivery"): (False, False, False),
         staff("view_delivery", "view_event"): (False, False, False),
         staff("view_delivery", "view_attempt"): (True, False, False),
         staff("view_delivery", "view_attempt", "view_event"): (True, True, True),
     }
-    for client, seen in clerks.items():
-        told = text(client, page_url("delivery", lost.pk))
-        assert "server returned" in told
-        assert ("after 1" in told, "nginx" in told, '"n": 1' in told) == seen
-        assert "Resend" not in told
+    for client, seen in staff_clients.items():
+        page_text = text(client, page_url("delivery", lost.pk))
+        assert "server returned" in page_text
+        assert ("after 1" in page_text, "nginx" in page_text, '"n": 1' in page_text) == seen
+        assert "Resend" not in page_text
 
 
 def test_deeply_nested_response_is_not_indented() -> None:
@@ -111,9 +111,9 @@ def test_resend_and_replay_buttons(boss: Client, lost: Delivery) -> None:
     forms = re.findall(r'<form method="post" action="([^"]+)">(.*?)</form>', page, re.DOTALL)
     [(action, form)] = [each for each in forms if "Replay" in each[1]]
     values = dict(re.findall(r'name="(\w+)" value="([^"]*)"', form))
-    answer = boss.post(action, values, follow=True)
-    assert "1 queued" in answer.content.decode()
+    response = boss.post(action, values, follow=True)
+    assert "1 queued" in response.content.decode()
     assert Delivery.objects.get(pk=lost.pk).state == "pending"
-    assert answer.request["PATH_INFO"] == page_url("delivery", lost.pk)
+    assert response.request["PATH_INFO"] == page_url("delivery", lost.pk)
     elsewhere = boss.post(action, {**values, "next": "https://evil.example/"})
     assert elsewhere["Location"] == action

@@ -18,9 +18,9 @@ from webhooks_app.models import Attempt, AuditEntry, Delivery, EndpointState
 pytestmark = pytest.mark.django_db
 
 
-def said(answer: Any) -> list[str]:
+def page_messages(response: Any) -> list[str]:
     """Return the messages of a page."""
-    return [str(message) for message in answer.context["messages"]]
+    return [str(message) for message in response.context["messages"]]
 
 
 def test_send_test_reports_the_result(boss: Client) -> None:
@@ -28,45 +28,45 @@ def test_send_test_reports_the_result(boss: Client) -> None:
     url = verb_url(endpoint.pk, "test")
     assert boss.get(url).status_code == 200
     assert not Attempt.objects.exists()
-    answer = boss.post(url, follow=True)
+    response = boss.post(url, follow=True)
     # No server is listening on the local HTTPS port.
     [attempt] = Attempt.objects.all()
     assert (attempt.trigger, attempt.error) == ("test", "connect")
-    assert said(answer) == [f"Test failed: no response after {attempt.duration_ms} ms (connect)."]
+    assert page_messages(response) == [f"Test failed: no response after {attempt.duration_ms} ms (connect)."]
     assert LogEntry.objects.get().change_message == "Send test event"
 
 
 def test_too_many_concurrent_tests_show_an_error(boss: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     endpoint = rows.endpoint()
     monkeypatch.setattr(quotas._slots, "_taken", [None] * conf.current().MAX_WAITING_REQUESTS)
-    [told] = boss.post(verb_url(endpoint.pk, "test")).context["form"].non_field_errors()
-    assert told.endswith("Retry the request in 1 s.")
+    [message] = boss.post(verb_url(endpoint.pk, "test")).context["form"].non_field_errors()
+    assert message.endswith("Retry the request in 1 s.")
     assert not Attempt.objects.exists()
 
 
 def test_send_test_from_the_changelist(boss: Client) -> None:
     endpoints = [rows.endpoint() for _ in range(6)]
     sent = {"action": "test_selected", "_selected_action": [each.pk for each in endpoints[:2]]}
-    told = said(boss.post(list_url("endpoint"), sent, follow=True))
-    assert [": failed: no response" in line for line in told] == [True, True]
+    messages = page_messages(boss.post(list_url("endpoint"), sent, follow=True))
+    assert [": failed: no response" in line for line in messages] == [True, True]
     assert Attempt.objects.count() == 2
     sent["_selected_action"] = [each.pk for each in endpoints]
-    assert said(boss.post(list_url("endpoint"), sent, follow=True)) == ["Select at most 5 items."]
+    assert page_messages(boss.post(list_url("endpoint"), sent, follow=True)) == ["Select at most 5 items."]
     assert Attempt.objects.count() == 2
 
 
 def test_replay_time_range(boss: Client) -> None:
-    endpoint, moment = rows.endpoint(), timezone.now() - timedelta(hours=1)
-    about = rows.event(occurred_at=moment, recorded_at=moment)
-    job = rows.delivery(endpoint, about, state="exhausted", finished_at=moment)
+    endpoint, timestamp = rows.endpoint(), timezone.now() - timedelta(hours=1)
+    about = rows.event(occurred_at=timestamp, recorded_at=timestamp)
+    job = rows.delivery(endpoint, about, state="exhausted", finished_at=timestamp)
     url = verb_url(endpoint.pk, "replay")
     sent = {
-        "since": (moment - timedelta(hours=1)).strftime("%Y-%m-%d %H:%M:%S"),
+        "since": (timestamp - timedelta(hours=1)).strftime("%Y-%m-%d %H:%M:%S"),
         "status": "dead",
         "confirmed": "yes",
     }
-    answer = boss.post(url, sent, follow=True)
-    assert said(answer) == ["Queued deliveries: 1."]
+    response = boss.post(url, sent, follow=True)
+    assert page_messages(response) == ["Queued deliveries: 1."]
     job.refresh_from_db()
     assert job.state == "pending"
     assert AuditEntry.objects.latest("id").action == "webhook.replayed"
@@ -75,15 +75,15 @@ def test_replay_time_range(boss: Client) -> None:
 def test_action_error_is_shown_on_the_page(boss: Client) -> None:
     endpoint = rows.endpoint()
     EndpointState.objects.update(enabled=False)
-    answer = boss.post(verb_url(endpoint.pk, "replay"), {"since": "2026-10-01 00:00:00"})
-    assert answer.status_code == 200
-    assert "the webhook is disabled" in answer.content.decode()
+    response = boss.post(verb_url(endpoint.pk, "replay"), {"since": "2026-10-01 00:00:00"})
+    assert response.status_code == 200
+    assert "the webhook is disabled" in response.content.decode()
     assert not Delivery.objects.exists()
 
 
 def test_time_range_requires_a_start(boss: Client) -> None:
-    answer = boss.post(verb_url(rows.endpoint().pk, "replay"), {"since": "", "until": "soon"})
-    assert set(answer.context["form"].errors) == {"since", "until"}
+    response = boss.post(verb_url(rows.endpoint().pk, "replay"), {"since": "", "until": "soon"})
+    assert set(response.context["form"].errors) == {"since", "until"}
 
 
 def test_pages_need_the_csrf_token() -> None:

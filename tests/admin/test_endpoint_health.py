@@ -15,7 +15,7 @@ from webhooks_app.models import AuditEntry, Endpoint, EndpointState
 pytestmark = pytest.mark.django_db
 
 AT = datetime(2026, 10, 1, 12, 30, 15, tzinfo=UTC)
-TROUBLE = {
+FAILING_STATE = {
     "breaker": "open",
     "breaker_at": AT,
     "breaker_error": "timeout",
@@ -41,10 +41,10 @@ TROUBLE = {
 COUNTS = "1,204 / 3 / 2 / 5"
 
 
-def troubled(**values: Any) -> Endpoint:
+def failing_endpoint(**values: Any) -> Endpoint:
     """An endpoint with the state that repeated failures produce."""
     endpoint = rows.endpoint(policy="exponential")
-    EndpointState.objects.filter(pk=endpoint.pk).update(**{**TROUBLE, **values})
+    EndpointState.objects.filter(pk=endpoint.pk).update(**{**FAILING_STATE, **values})
     return endpoint
 
 
@@ -60,13 +60,13 @@ def test_a_page_says_that_no_event_has_ever_matched(boss: Client) -> None:
 
 
 def test_page_shows_all_health_fields(boss: Client) -> None:
-    endpoint = troubled()
+    endpoint = failing_endpoint()
     now = timezone.now()
     job = rows.delivery(endpoint, due_at=now - timedelta(seconds=100))
     rows.attempt(job, created_at=now, error="timeout", duration_ms=15_000)
     rows.attempt(job, created_at=now, number=2, status="succeeded", error="", duration_ms=40)
     page = text(boss, settings_url(endpoint.pk))
-    for told in (
+    for expected_text in (
         "open: timeout",
         "since 2026-10-01 12:30",
         "next probe 2026-10-01 12:30:45",
@@ -81,24 +81,24 @@ def test_page_shows_all_health_fields(boss: Client) -> None:
         COUNTS,
         "timeout, 2026-10-01 12:30",
     ):
-        assert told in page, told
+        assert expected_text in page, expected_text
 
 
 def test_the_page_of_a_new_endpoint(boss: Client) -> None:
     page = text(boss, settings_url(rows.endpoint().pk))
-    for told in ("closed", "0 / 0 / 0 / 0", "0%"):
-        assert told in page, told
+    for expected_text in ("closed", "0 / 0 / 0 / 0", "0%"):
+        assert expected_text in page, expected_text
 
 
 def test_a_half_open_breaker(boss: Client) -> None:
-    page = text(boss, settings_url(troubled(breaker="half_open", probe_at=None).pk))
-    for told in ("half-open: timeout", "since 2026-10-01 12:30", "consecutive successes: 1"):
-        assert told in page, told
+    page = text(boss, settings_url(failing_endpoint(breaker="half_open", probe_at=None).pk))
+    for expected_text in ("half-open: timeout", "since 2026-10-01 12:30", "consecutive successes: 1"):
+        assert expected_text in page, expected_text
     assert "next probe" not in page
 
 
 def test_page_query_count(boss: Client, django_assert_max_num_queries: Any) -> None:
-    url = settings_url(troubled().pk)
+    url = settings_url(failing_endpoint().pk)
     boss.get(url)
     # The session, user, endpoint, secrets, health data, statistics and database time.
     with django_assert_max_num_queries(15):
@@ -113,7 +113,7 @@ def test_stale_form_does_not_enable_endpoint_or_overwrite_health(
     url = settings_url(endpoint.pk)
     opened = fields_of(text(boss, url), description="for the night job")
     assert opened["enabled"] == "on"
-    EndpointState.objects.update(**TROUBLE, **closed, enabled=False, disabled_at=AT, generation=7)
+    EndpointState.objects.update(**FAILING_STATE, **closed, enabled=False, disabled_at=AT, generation=7)
     before = EndpointState.objects.values().get()
     assert boss.post(url, opened).status_code == 302
     assert EndpointState.objects.values().get() == before
@@ -128,8 +128,8 @@ def test_disabling_in_a_stale_form_keeps_the_automatic_reason(boss: Client) -> N
     opened = fields_of(text(boss, url))
     del opened["enabled"]
     EndpointState.objects.update(enabled=False, disabled_reason="failing", disabled_at=AT)
-    answer = boss.post(url, opened)
-    assert answer.status_code == 302
+    response = boss.post(url, opened)
+    assert response.status_code == 302
     assert EndpointState.objects.get().disabled_reason == "failing"
 
 
@@ -161,9 +161,9 @@ def test_automatic_changes_appear_in_the_audit_log(boss: Client, action: str) ->
     assert "timeout" in text(boss, page_url("auditentry", entry.pk))
 
 
-@pytest.mark.parametrize(("most", "shown"), [(3, 3), (8, 7)])
-def test_concurrency_limit_is_capped_by_max_in_flight(boss: Client, most: int, shown: int) -> None:
-    endpoint = troubled(window=7)
-    Endpoint.objects.update(max_in_flight=most)
+@pytest.mark.parametrize(("maximum", "shown"), [(3, 3), (8, 7)])
+def test_concurrency_limit_is_capped_by_max_in_flight(boss: Client, maximum: int, shown: int) -> None:
+    endpoint = failing_endpoint(window=7)
+    Endpoint.objects.update(max_in_flight=maximum)
     page = re.sub(r"<[^>]*>|\s+", " ", text(boss, settings_url(endpoint.pk)))
     assert re.search(rf"Concurrency limit: +{shown} ", page)

@@ -37,19 +37,19 @@ def test_blank_fields_use_policy_defaults(
     boss: Client, given: dict[str, str], ordering: str, in_flight: int
 ) -> None:
     boss.post(ADD, form(boss, ADD, **NEW, **given))
-    [made] = Endpoint.objects.all()
-    assert (made.ordering, made.max_in_flight, made.rate_limit) == (ordering, in_flight, None)
-    assert made.policy == given.get("policy", "standard")
+    [created] = Endpoint.objects.all()
+    assert (created.ordering, created.max_in_flight, created.rate_limit) == (ordering, in_flight, None)
+    assert created.policy == given.get("policy", "standard")
 
 
 def test_rate_limit_is_set_and_removed(boss: Client) -> None:
     boss.post(ADD, form(boss, ADD, **NEW, rate_limit="5"))
-    [made] = Endpoint.objects.all()
-    assert made.rate_limit == {"per_second": 5, "burst": 5.0}
-    url = settings_url(made.pk)
+    [created] = Endpoint.objects.all()
+    assert created.rate_limit == {"per_second": 5, "burst": 5.0}
+    url = settings_url(created.pk)
     boss.post(url, form(boss, url, rate_limit=""))
-    made.refresh_from_db()
-    assert made.rate_limit is None
+    created.refresh_from_db()
+    assert created.rate_limit is None
 
 
 @pytest.mark.once
@@ -67,10 +67,10 @@ def test_rate_limit_is_set_and_removed(boss: Client) -> None:
 def test_invalid_value_shows_a_field_error(
     boss: Client, changes: dict[str, str], field: str, message: str
 ) -> None:
-    answer = boss.post(ADD, form(boss, ADD, **NEW, **changes))
-    [(named, [told])] = answer.context["form"].errors.items()
+    response = boss.post(ADD, form(boss, ADD, **NEW, **changes))
+    [(named, [reported])] = response.context["form"].errors.items()
     assert named == field
-    assert message in told
+    assert message in reported
 
 
 def test_limits_can_be_changed_individually(boss: Client) -> None:
@@ -100,9 +100,9 @@ def test_endpoint_with_unverified_url_cannot_be_enabled_manually(boss: Client) -
     endpoint = rows.endpoint()
     EndpointState.objects.update(enabled=False, disabled_reason="url_changed")
     url = settings_url(endpoint.pk)
-    answer = boss.post(url, form(boss, url, enabled="on"))
-    assert "send a test" in str(answer.context["form"].errors["enabled"])
+    response = boss.post(url, form(boss, url, enabled="on"))
+    assert "send a test" in str(response.context["form"].errors["enabled"])
     sent = {"action": "enable_selected", "_selected_action": [endpoint.pk]}
-    answer = boss.post("/admin/webhooks_app/endpoint/", sent, follow=True)
-    assert "send a test" in answer.content.decode()
+    response = boss.post("/admin/webhooks_app/endpoint/", sent, follow=True)
+    assert "send a test" in response.content.decode()
     assert not EndpointState.objects.get().enabled

@@ -47,14 +47,18 @@ def actions_of(endpoint: Endpoint) -> list[str]:
 
 def test_add_form_registers_an_endpoint(boss: Client) -> None:
     headers = {"header_0_name": "X-Team: blue", "header_1_name": "X-Key", "header_1_value": "hush"}
-    answer = boss.post(ADD, form(boss, ADD, **NEW, **headers, retry_delays="5s"))
-    assert answer.status_code == 200, answer.content.decode()
-    [made] = Endpoint.objects.all()
-    assert (made.url, made.tenant_id, made.events) == (NEW["url"], "birch", ["order.*", "invoice.paid"])
-    assert made.policy_overrides == {"waits": [5]}
-    assert made.identity_ids is None
-    assert [each["name"] for each in made.headers] == ["X-Team", "X-Key"]
-    assert actions_of(made) == ["webhook.registered"]
+    response = boss.post(ADD, form(boss, ADD, **NEW, **headers, retry_delays="5s"))
+    assert response.status_code == 200, response.content.decode()
+    [created] = Endpoint.objects.all()
+    assert (created.url, created.tenant_id, created.events) == (
+        NEW["url"],
+        "birch",
+        ["order.*", "invoice.paid"],
+    )
+    assert created.policy_overrides == {"waits": [5]}
+    assert created.identity_ids is None
+    assert [each["name"] for each in created.headers] == ["X-Team", "X-Key"]
+    assert actions_of(created) == ["webhook.registered"]
     [entry] = AuditEntry.objects.all()
     assert entry.actor_kind == "staff"
 
@@ -73,18 +77,18 @@ def test_add_form_registers_an_endpoint(boss: Client) -> None:
     ],
 )
 def test_invalid_value_shows_a_field_error(boss: Client, changes: dict[str, str], field: str) -> None:
-    answer = boss.post(ADD, form(boss, ADD, **{**NEW, **changes}))
-    assert answer.status_code == 200
-    assert list(answer.context["form"].errors) == [field]
+    response = boss.post(ADD, form(boss, ADD, **{**NEW, **changes}))
+    assert response.status_code == 200
+    assert list(response.context["form"].errors) == [field]
     assert not Endpoint.objects.exists()
 
 
 def test_duplicate_url_is_allowed_with_a_warning(boss: Client) -> None:
     first = rows.endpoint(url=NEW["url"], tenant_id="birch")
     rows.endpoint(url=NEW["url"], tenant_id="oak")
-    answer = boss.post(ADD, form(boss, ADD, **{**NEW, "url": "https://NEW.customer.com:443/in"}))
-    [told] = [str(message) for message in answer.context["messages"]]
-    assert told.endswith(f": {first.public_id}")
+    response = boss.post(ADD, form(boss, ADD, **{**NEW, "url": "https://NEW.customer.com:443/in"}))
+    [reported] = [str(message) for message in response.context["messages"]]
+    assert reported.endswith(f": {first.public_id}")
     assert Endpoint.objects.count() == 3
     assert not list(
         boss.post(ADD, form(boss, ADD, **{**NEW, "url": "https://b.customer.com/"})).context["messages"]
@@ -93,22 +97,22 @@ def test_duplicate_url_is_allowed_with_a_warning(boss: Client) -> None:
 
 def test_likely_typos_show_warnings(boss: Client) -> None:
     Tenant.objects.create(pk="globex")
-    answer = boss.post(ADD, form(boss, ADD, **{**NEW, "tenant_id": "Globex"}))
-    [told] = [str(message) for message in answer.context["messages"]]
-    assert 'The tenant ID "Globex" matches no known' in told
+    response = boss.post(ADD, form(boss, ADD, **{**NEW, "tenant_id": "Globex"}))
+    [reported] = [str(message) for message in response.context["messages"]]
+    assert 'The tenant ID "Globex" matches no known' in reported
 
 
 def test_no_events_and_no_identities_mean_nothing_is_received(boss: Client) -> None:
     boss.post(ADD, form(boss, ADD, **{**NEW, "events": "", "require_identity": "on"}))
-    [made] = Endpoint.objects.all()
-    assert (made.events, made.identity_ids) == ([], [])
+    [created] = Endpoint.objects.all()
+    assert (created.events, created.identity_ids) == ([], [])
 
 
 def test_only_changed_fields_are_saved(boss: Client) -> None:
     endpoint = rows.endpoint(headers=[{"name": "X-Key", "value": "hush", "secret": True}])
     url = settings_url(endpoint.pk)
-    answer = boss.post(url, form(boss, url, description="for the night job"))
-    assert answer.status_code == 302
+    response = boss.post(url, form(boss, url, description="for the night job"))
+    assert response.status_code == 302
     after = fresh(endpoint)
     assert after.description == "for the night job"
     assert after.headers == endpoint.headers
@@ -121,9 +125,9 @@ def test_popup_response_does_not_leak_fields(boss: Client) -> None:
     endpoint = rows.registered(headers=[{"name": "Authorization", "value": "Bearer stored"}]).endpoint
     url = settings_url(endpoint.pk)
     sent = fields_of(boss.get(url).content.decode(), _popup="1", _to_field="headers")
-    answer = boss.post(url, sent)
-    assert answer.status_code == 302
-    assert not answer.content
+    response = boss.post(url, sent)
+    assert response.status_code == 302
+    assert not response.content
 
 
 def test_an_untouched_form_changes_nothing(boss: Client) -> None:
@@ -150,8 +154,8 @@ def test_concurrent_change_to_the_same_field_is_rejected(boss: Client) -> None:
     url = settings_url(endpoint.pk)
     opened = form(boss, url, events="mine")
     update_endpoint(rows.OPERATOR, endpoint, {"events": ["theirs"]})
-    answer = boss.post(url, opened)
-    assert list(answer.context["form"].errors) == ["events"]
+    response = boss.post(url, opened)
+    assert list(response.context["form"].errors) == ["events"]
     assert fresh(endpoint).events == ["theirs"]
 
 
@@ -167,8 +171,8 @@ def test_url_change_with_pending_deliveries_requires_confirmation(boss: Client) 
     endpoint = rows.endpoint()
     rows.delivery(endpoint)
     url = settings_url(endpoint.pk)
-    answer = boss.post(url, form(boss, url, url="https://moved.customer.com/"))
-    assert "still pending" in answer.content.decode()
+    response = boss.post(url, form(boss, url, url="https://moved.customer.com/"))
+    assert "still pending" in response.content.decode()
     assert fresh(endpoint).url == rows.URL
     boss.post(url, form(boss, url, url="https://moved.customer.com/", retarget_pending="on"))
     assert fresh(endpoint).url == "https://moved.customer.com/"
@@ -202,8 +206,8 @@ def test_bulk_state_actions(boss: Client, action: str, audited: str) -> None:
         for each in endpoints:
             pause(rows.OPERATOR, each)
     sent = {"action": action, "_selected_action": [each.pk for each in endpoints]}
-    answer = boss.post(list_url("endpoint"), sent, follow=True)
-    assert "Action completed for 2 items." in answer.content.decode()
+    response = boss.post(list_url("endpoint"), sent, follow=True)
+    assert "Action completed for 2 items." in response.content.decode()
     assert [actions_of(each)[-1] for each in endpoints] == [audited, audited]
 
 
@@ -239,17 +243,17 @@ def test_bulk_delete(boss: Client) -> None:
 def test_payload_and_signing_options(boss: Client) -> None:
     chosen = {"format": "cloudevents", "source": "/shop", "payload_mode": "snapshot", "fields": "id\ntotal"}
     page = boss.post(ADD, form(boss, ADD, **NEW, **chosen, signing=["v1a"])).content.decode()
-    [made] = Endpoint.objects.all()
-    [key] = made.secrets.all()
-    assert (made.format, made.source, made.fields) == ("cloudevents", "/shop", ["id", "total"])
+    [created] = Endpoint.objects.all()
+    [key] = created.secrets.all()
+    assert (created.format, created.source, created.fields) == ("cloudevents", "/shop", ["id", "total"])
     assert key.public_key in page
     assert "whsk_" not in page  # The receiver does not need the private key.
-    url = settings_url(made.pk)
+    url = settings_url(created.pk)
     boss.post(url, form(boss, url, fields="id", expires_at="2030-01-02T03:04:05"))
-    assert (fresh(made).fields, fresh(made).source) == (["id"], "/shop")
-    assert str(fresh(made).expires_at) == "2030-01-02 03:04:05+00:00"
+    assert (fresh(created).fields, fresh(created).source) == (["id"], "/shop")
+    assert str(fresh(created).expires_at) == "2030-01-02 03:04:05+00:00"
     boss.post(url, form(boss, url))
-    assert actions_of(made) == ["webhook.registered", "webhook.updated"]
+    assert actions_of(created) == ["webhook.registered", "webhook.updated"]
 
 
 def test_wildcard_subscription_shows_a_warning(boss: Client) -> None:

@@ -53,8 +53,8 @@ def evidence() -> dict[str, Any]:
 
 @pytest.mark.parametrize("model", [*EVIDENCE, "endpoint"])
 def test_untrusted_markup_is_escaped(boss: Client, model: str) -> None:
-    made = evidence()
-    pk = made[model].pk if model in made else made["delivery"].endpoint_id
+    created = evidence()
+    pk = created[model].pk if model in created else created["delivery"].endpoint_id
     shown = boss.get(page_url(model, pk)).content.decode()
     for html in (shown, boss.get(list_url(model)).content.decode()):
         assert SCRIPT not in html
@@ -77,11 +77,11 @@ def test_response_is_shown_with_unprintable_bytes_escaped(boss: Client) -> None:
 @pytest.mark.parametrize("model", ["attempt", "outboxentry"])
 def test_payload_fields_require_event_permission(staff: Any, model: str) -> None:
     """A receiver can echo the payload, and a short payload can be guessed from its digest."""
-    made = rows.attempt(
+    attempt = rows.attempt(
         rows.delivery(rows.endpoint()), body_sha256=b"\xab" * 32, signature="v1,c2ln", reply_body=b"4711"
     )
     labels = {"subject": "4711-s", "identity_id": "4711-i", "owner_kind": "user", "owner_id": "4711-o"}
-    row = made if model == "attempt" else rows.entry(body=b'{"pin":4711}', **labels)
+    row = attempt if model == "attempt" else rows.entry(body=b'{"pin":4711}', **labels)
     client = staff(f"view_{model}")
     html = client.get(page_url(model, row.pk)).content.decode()
     assert not [each for each in ("4711", "abababab", "v1,c2ln") if each in html]
@@ -137,8 +137,8 @@ def test_replay_selected_deliveries(boss: Client) -> None:
     jobs = [rows.delivery(endpoint, rows.event(), state="exhausted", finished_at=rows.NOW) for _ in range(2)]
     Event.objects.update(occurred_at=timezone.now(), recorded_at=timezone.now())
     sent = {"action": "send_again", "_selected_action": [job.pk for job in jobs]}
-    answer = boss.post(list_url("delivery"), sent, follow=True)
-    assert ": 2 queued." in answer.content.decode()
+    response = boss.post(list_url("delivery"), sent, follow=True)
+    assert ": 2 queued." in response.content.decode()
     assert list(Delivery.objects.values_list("state", flat=True)) == ["pending", "pending"]
     assert AuditEntry.objects.latest("id").action == "webhook.replayed"
 
@@ -147,10 +147,10 @@ def test_replay_to_unavailable_endpoint_shows_an_error(boss: Client) -> None:
     endpoint = rows.endpoint()
     job = rows.delivery(endpoint, state="exhausted")
     endpoint.state.__class__.objects.update(enabled=False)
-    answer = boss.post(
+    response = boss.post(
         list_url("delivery"), {"action": "send_again", "_selected_action": [job.pk]}, follow=True
     )
-    assert "disabled" in answer.content.decode()
+    assert "disabled" in response.content.decode()
     job.refresh_from_db()
     assert job.state == "exhausted"
 

@@ -36,36 +36,36 @@ def test_nul_in_object_id_returns_404(boss: Client) -> None:
     for model in MODELS:
         for page in ("change", "delete", "history"):
             url = reverse(f"admin:webhooks_app_{model}_{page}", args=["x"]).replace("/x/", "/%00/")
-            refused = {403, 404} if page == "delete" else {404}
-            assert boss.get(url).status_code in refused, (model, page)
+            rejected = {403, 404} if page == "delete" else {404}
+            assert boss.get(url).status_code in rejected, (model, page)
 
 
 @pytest.mark.parametrize(("model", "action"), ACTIONS)
 @pytest.mark.parametrize("more", [{"index": "0"}, {}], ids=["of the list", "confirmed"])
 def test_invalid_selected_key_is_ignored(boss: Client, model: str, action: str, more: dict[str, Any]) -> None:
-    asked = {"action": action, ACTION_CHECKBOX_NAME: STRANGE, **more}
-    answer = boss.post(list_url(model), asked, follow=True)
-    assert answer.status_code == 200
-    assert "done." not in answer.content.decode()
+    form_data = {"action": action, ACTION_CHECKBOX_NAME: STRANGE, **more}
+    response = boss.post(list_url(model), form_data, follow=True)
+    assert response.status_code == 200
+    assert "done." not in response.content.decode()
 
 
 @pytest.mark.parametrize("given", STRANGE)
 def test_selection_with_only_an_invalid_key_is_ignored(boss: Client, given: str) -> None:
-    asked = {"action": "cancel_selected", ACTION_CHECKBOX_NAME: given}
-    assert "done." not in boss.post(list_url("delivery"), asked, follow=True).content.decode()
+    form_data = {"action": "cancel_selected", ACTION_CHECKBOX_NAME: given}
+    assert "done." not in boss.post(list_url("delivery"), form_data, follow=True).content.decode()
 
 
 def test_valid_keys_are_processed_alongside_invalid_ones(boss: Client) -> None:
     job = rows.delivery(rows.endpoint())
-    asked = {"action": "cancel_selected", ACTION_CHECKBOX_NAME: ["x", str(job.pk), "\x00"], "index": "0"}
-    boss.post(list_url("delivery"), asked)
+    form_data = {"action": "cancel_selected", ACTION_CHECKBOX_NAME: ["x", str(job.pk), "\x00"], "index": "0"}
+    boss.post(list_url("delivery"), form_data)
     assert Delivery.objects.get(pk=job.pk).state == "cancelled"
 
 
 @pytest.mark.parametrize("partner", ["\x00", "nobody", "x" * 500])
 def test_invalid_partner_id_is_rejected(boss: Client, partner: str) -> None:
-    answer = boss.post(reverse("admin:webhooks_app_tenant_add"), {"id": "acme", "partner": partner})
-    assert answer.status_code == 200
+    response = boss.post(reverse("admin:webhooks_app_tenant_add"), {"id": "acme", "partner": partner})
+    assert response.status_code == 200
     assert not Tenant.objects.exists()
 
 

@@ -103,24 +103,24 @@ def test_no_unbounded_count_distinct_or_join(
 @pytest.mark.parametrize("model", MODELS)
 def test_undeclared_lookup_is_rejected(boss: Client, model: str) -> None:
     for lookup in ("sha256__startswith", "id__gte", "reply_body__contains", "secrets__sealed__contains"):
-        answer = boss.get(list_url(model), {lookup: "1"})
-        assert answer.status_code in {302, 400}
-        assert "cl" not in (answer.context or {})
+        response = boss.get(list_url(model), {lookup: "1"})
+        assert response.status_code in {302, 400}
+        assert "cl" not in (response.context or {})
 
 
 def test_pages_beyond_the_cap_do_not_exist(boss: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(base, "MAX_COUNTED_ROWS", 3)
     for _ in range(5):
         rows.event()
-    answer = boss.get(list_url("event"))
-    assert answer.context["cl"].result_count == 3
+    response = boss.get(list_url("event"))
+    assert response.context["cl"].result_count == 3
 
 
 def test_pages_are_complete_and_do_not_overlap(boss: Client) -> None:
-    made = {rows.event(occurred_at=rows.NOW).pk for _ in range(120)}
+    created = {rows.event(occurred_at=rows.NOW).pk for _ in range(120)}
     pages = [listed(boss, "event", p=number) for number in (1, 2, 3)]
     assert [len(page) for page in pages] == [50, 50, 20]
-    assert {pk for page in pages for pk in page} == made
+    assert {pk for page in pages for pk in page} == created
 
 
 def test_ordering_parameter_is_ignored(boss: Client) -> None:
@@ -250,8 +250,8 @@ def test_keys_tenants_and_outbox_entries_are_found_by_id(boss: Client) -> None:
 def test_malformed_search_returns_no_results(boss: Client, term: str) -> None:
     fill(1)
     for model in MODELS:
-        answer = boss.get(list_url(model), {"q": term.encode("utf-8", "surrogatepass")})
-        assert answer.status_code in {200, 302}, model
+        response = boss.get(list_url(model), {"q": term.encode("utf-8", "surrogatepass")})
+        assert response.status_code in {200, 302}, model
 
 
 def test_state_filter_applies_after_search(boss: Client, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -294,10 +294,10 @@ def test_endpoints_are_ordered_and_filtered_by_status(boss: Client) -> None:
 
 
 def test_outbox_filter_for_waiting_and_quarantined_entries(boss: Client) -> None:
-    waiting, aside = rows.entry(), rows.entry(set_aside_at=rows.NOW, failures=3)
+    waiting, quarantined = rows.entry(), rows.entry(set_aside_at=rows.NOW, failures=3)
     rows.entry(dispatched_at=rows.NOW)
     assert listed(boss, "outboxentry", progress="waiting") == [waiting.pk]
-    assert listed(boss, "outboxentry", progress="set_aside") == [aside.pk]
+    assert listed(boss, "outboxentry", progress="set_aside") == [quarantined.pk]
 
 
 def test_pages_work_after_related_rows_are_pruned(boss: Client) -> None:
@@ -315,8 +315,8 @@ def test_pages_work_after_related_rows_are_pruned(boss: Client) -> None:
 def test_lists_read_from_the_configured_database(boss: Client, settings: Any) -> None:
     assert ApiKey.objects.count() == 0
     settings.WEBHOOKS = {**settings.WEBHOOKS, "OUTBOX_DATABASES": ["default", "second"]}
-    answer = boss.get(list_url("outboxentry"))
-    assert "database=second" in answer.content.decode()
+    response = boss.get(list_url("outboxentry"))
+    assert "database=second" in response.content.decode()
 
 
 MANY = """INSERT INTO webhooks_app_event (public_id, type, tenant_id, environment, subject, occurred_at,

@@ -19,28 +19,30 @@ HOUR = timedelta(hours=1)
 
 
 def missed_event(age: timedelta = HOUR, **values: Any) -> Event:
-    moment = timezone.now() - age
-    return rows.event(**{"occurred_at": moment, "recorded_at": moment, "fanned_out_at": moment, **values})
+    timestamp = timezone.now() - age
+    return rows.event(
+        **{"occurred_at": timestamp, "recorded_at": timestamp, "fanned_out_at": timestamp, **values}
+    )
 
 
-def died(row: Endpoint, age: timedelta = HOUR, **values: Any) -> Delivery:
+def failed_delivery(row: Endpoint, age: timedelta = HOUR, **values: Any) -> Delivery:
     about = missed_event(age)
     values = {"state": "exhausted", "last_error": "timeout", "finished_at": timezone.now(), **values}
     return rows.delivery(row, about, created_at=about.recorded_at, occurred_at=about.occurred_at, **values)
 
 
 def text(client: Client, url: str, **query: Any) -> str:
-    answer = client.get(url, query)
-    assert answer.status_code == 200
-    return answer.content.decode()
+    response = client.get(url, query)
+    assert response.status_code == 200
+    return response.content.decode()
 
 
 def test_lists_failed_and_never_sent_events(boss: Client) -> None:
     row = rows.endpoint()
-    dead, never = died(row), missed_event()
-    arrived = died(row, first_delivered_at=timezone.now(), state="delivered")
+    dead, never = failed_delivery(row), missed_event()
+    arrived = failed_delivery(row, first_delivered_at=timezone.now(), state="delivered")
     page = text(boss, missed_url(row.pk))
-    for told in (
+    for expected_text in (
         dead.event.public_id,
         f'<a href="{page_url("delivery", dead.pk)}">Failed</a>',
         "Timed out",
@@ -48,7 +50,7 @@ def test_lists_failed_and_never_sent_events(boss: Client) -> None:
         "Never sent",
         f"{never.occurred_at:%Y-%m-%d %H:%M:%S}",
     ):
-        assert told in page, told
+        assert expected_text in page, expected_text
     assert arrived.event.public_id not in page
     assert f'href="{verb_url(row.pk, "recover")}"' in page
     assert f'href="{missed_url(row.pk)}"' in text(boss, page_url("endpoint", row.pk))
@@ -57,26 +59,26 @@ def test_lists_failed_and_never_sent_events(boss: Client) -> None:
 def test_pages_are_complete_and_do_not_overlap(boss: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(endpoint_actions, "PAGE_SIZE", 3)
     row = rows.endpoint()
-    made = [missed_event(age=number * HOUR).public_id for number in range(1, 9)]
+    created = [missed_event(age=number * HOUR).public_id for number in range(1, 9)]
     seen, query = [], f"since={(timezone.now() - 9 * HOUR).strftime('%Y-%m-%d+%H:%M')}"
     while query:
-        answer = boss.get(f"{missed_url(row.pk)}?{query}")
-        seen.append([each for each in made if each in answer.content.decode()])
-        query = answer.context["following"]
+        response = boss.get(f"{missed_url(row.pk)}?{query}")
+        seen.append([each for each in created if each in response.content.decode()])
+        query = response.context["following"]
         assert query is None or "since=" in query
     assert [len(page) for page in seen] == [3, 3, 2]
-    assert [each for page in seen for each in page] == made
+    assert [each for page in seen for each in page] == created
 
 
 def test_time_range_is_passed_to_the_recovery_page(boss: Client) -> None:
     row = rows.endpoint()
     old, new = missed_event(5 * HOUR), missed_event(HOUR)
     until = (timezone.now() - 3 * HOUR).strftime("%Y-%m-%d %H:%M:%S")
-    answer = boss.get(missed_url(row.pk), {"until": until})
-    page = answer.content.decode()
+    response = boss.get(missed_url(row.pk), {"until": until})
+    page = response.content.decode()
     assert (old.public_id in page, new.public_id in page) == (True, False)
-    assert answer.context["window"].startswith("until=20")
-    assert f"{verb_url(row.pk, 'recover')}?{answer.context['window']}" in page
+    assert response.context["window"].startswith("until=20")
+    assert f"{verb_url(row.pk, 'recover')}?{response.context['window']}" in page
 
 
 def test_empty_page_messages(boss: Client, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -85,7 +87,7 @@ def test_empty_page_messages(boss: Client, monkeypatch: pytest.MonkeyPatch) -> N
     monkeypatch.setattr("webhooks_app.actions.deliveries.missed.CHUNK_SIZE", 1)
     monkeypatch.setattr("webhooks_app.actions.deliveries.missed.MAX_CHUNKS", 1)
     missed_event(2 * HOUR)
-    died(row, state="delivered", first_delivered_at=timezone.now())
+    failed_delivery(row, state="delivered", first_delivered_at=timezone.now())
     page = text(boss, missed_url(row.pk))
     assert "Older pages may contain some" in page
     assert ">Older</a>" in page
@@ -100,7 +102,7 @@ def test_events_past_retention_are_not_listed(boss: Client) -> None:
 
 
 @pytest.mark.parametrize(
-    ("query", "fault"),
+    ("query", "error"),
     [
         ({"since": "yesterday"}, "Enter a valid date/time."),
         ({"since": "2026-10-02 00:00", "until": "2026-10-01 00:00"}, "must be later than since"),
@@ -109,12 +111,12 @@ def test_events_past_retention_are_not_listed(boss: Client) -> None:
         ({"since": "\x00"}, "Enter a valid date/time."),
     ],
 )
-def test_invalid_parameters_show_errors(boss: Client, query: Any, fault: str) -> None:
+def test_invalid_parameters_show_errors(boss: Client, query: Any, error: str) -> None:
     row = rows.endpoint()
-    lacking = missed_event()
+    missing = missed_event()
     page = text(boss, missed_url(row.pk), **query)
-    assert fault in page
-    assert lacking.public_id not in page
+    assert error in page
+    assert missing.public_id not in page
     assert "<script>alert" not in page
 
 
@@ -147,7 +149,7 @@ def test_page_requires_view_permission(staff: Callable[..., Client]) -> None:
 
 def test_page_is_read_only_and_unavailable_for_deleted_endpoints(boss: Client) -> None:
     row = rows.endpoint()
-    died(row)
+    failed_delivery(row)
     before = (list(Delivery.objects.values()), list(EndpointState.objects.values()))
     assert ">Failed</a>" in boss.post(missed_url(row.pk)).content.decode()
     assert (list(Delivery.objects.values()), list(EndpointState.objects.values())) == before
@@ -162,7 +164,7 @@ def test_query_count_does_not_depend_on_event_count(boss: Client, django_assert_
     row = rows.endpoint()
     url = missed_url(row.pk)
     for _ in range(20):
-        died(row)
+        failed_delivery(row)
         missed_event()
     boss.get(url)
     with django_assert_max_num_queries(14):  # Two save and restore the test transaction's timeouts.

@@ -64,12 +64,12 @@ def failing() -> Endpoint:
 
 
 def test_failing_endpoint_is_shown_first(boss: Client, failing: Endpoint) -> None:
-    told = text(boss)
-    assert "1 of 1 webhooks is failing" in told
-    assert "acme · Order sync acme's server returned 500 Internal Server Error." in told
-    assert "2 failed since" in told
-    assert "Send test event" in told
-    assert "Recover 2" in told
+    page_text = text(boss)
+    assert "1 of 1 webhooks is failing" in page_text
+    assert "acme · Order sync acme's server returned 500 Internal Server Error." in page_text
+    assert "2 failed since" in page_text
+    assert "Send test event" in page_text
+    assert "Recover 2" in page_text
 
 
 def test_failure_count_limit_applies_per_endpoint(
@@ -79,9 +79,9 @@ def test_failure_count_limit_applies_per_endpoint(
     other = rows.endpoint(description="Flood")
     lose(other, 5)
     monkeypatch.setattr(overview, "_UNDELIVERED", overview._UNDELIVERED.replace("LIMIT 2000", "LIMIT 3"))
-    told = text(boss)
-    assert "Recover 2" in told
-    assert "Recover 3" in told
+    page_text = text(boss)
+    assert "Recover 2" in page_text
+    assert "Recover 3" in page_text
 
 
 def test_one_customer_cannot_fill_the_issue_list(boss: Client, failing: Endpoint) -> None:
@@ -93,10 +93,10 @@ def test_one_customer_cannot_fill_the_issue_list(boss: Client, failing: Endpoint
         )
     state(rows.endpoint(tenant_id="birch"), consecutive_failures=1, first_failure_at=NOW)
     state(failing, consecutive_failures=0, last_success_at=NOW, last_failure_at=NOW - HOUR)
-    told = text(boss)
-    assert "birch · " in told
-    assert "Order sync Working again" in told
-    assert len(set(re.findall(r"acme · Old \d", told))) == 3
+    page_text = text(boss)
+    assert "birch · " in page_text
+    assert "Order sync Working again" in page_text
+    assert len(set(re.findall(r"acme · Old \d", page_text))) == 3
 
 
 def test_fixed_endpoint_offers_recovery(boss: Client, failing: Endpoint) -> None:
@@ -118,10 +118,10 @@ def test_ignored_endpoint_reappears_after_a_new_outage(boss: Client, failing: En
     page = boss.get(PAGE).content.decode()
     [button] = re.findall(r'action="([^"]+/do/ignore/)"', page)
     assert boss.post(button, follow=True).redirect_chain[-1][0] == PAGE
-    told = text(boss)
-    assert "All other webhooks are working" in told
-    assert "1 ignored" in told
-    assert "Send test event" not in told
+    page_text = text(boss)
+    assert "All other webhooks are working" in page_text
+    assert "1 ignored" in page_text
+    assert "Send test event" not in page_text
     page = boss.get(page_url("endpoint", failing.pk)).content.decode()
     assert "Ignored, but failing" in page
     [button] = re.findall(r'action="([^"]+/do/show/)"', page)
@@ -137,37 +137,37 @@ def test_ignored_endpoint_reappears_after_a_new_outage(boss: Client, failing: En
 def test_paused_and_disabled_endpoints_are_counted(boss: Client) -> None:
     state(rows.endpoint(), paused_at=NOW)
     state(rows.endpoint(), enabled=False)
-    told = text(boss)
-    assert "All other webhooks are working" in told
-    assert "1 paused 1 disabled" in told
+    page_text = text(boss)
+    assert "All other webhooks are working" in page_text
+    assert "1 paused 1 disabled" in page_text
 
 
 def test_recovery_excludes_events_older_than_the_endpoint(boss: Client) -> None:
     before = rows.event(fanned_out_at=NOW, occurred_at=NOW - HOUR)
     row = rows.endpoint()
     Endpoint.objects.filter(pk=row.pk).update(created_at=NOW)
-    told = text(boss, reverse("admin:webhooks_app_endpoint_verb", args=[row.pk, "recover"]))
-    assert "Since the webhook was created" in told
-    assert "No missed events" in told
-    assert "The last 24 hours" not in told
+    page_text = text(boss, reverse("admin:webhooks_app_endpoint_verb", args=[row.pk, "recover"]))
+    assert "Since the webhook was created" in page_text
+    assert "No missed events" in page_text
+    assert "The last 24 hours" not in page_text
     assert before.pk
 
 
 def test_overview_without_problems(boss: Client) -> None:
     rows.endpoint()
     PipelineLock.objects.create(name="tick", value=int(timezone.now().timestamp()))
-    told = text(boss)
-    assert "1 webhook is working" in told
-    assert "Events are being processed without delay." in told
-    assert "Send test event" not in told
+    page_text = text(boss)
+    assert "1 webhook is working" in page_text
+    assert "Events are being processed without delay." in page_text
+    assert "Send test event" not in page_text
 
 
 def test_missing_workers_are_reported(boss: Client) -> None:
     state(rows.endpoint(), next_at=NOW - HOUR)
-    told = text(boss)
-    assert "no worker has claimed them" in told
-    assert "Tick: the scheduler has never run" in told
-    assert told.index("Deliveries are delayed") < told.index("Delivered in 24 h")
+    page_text = text(boss)
+    assert "no worker has claimed them" in page_text
+    assert "Tick: the scheduler has never run" in page_text
+    assert page_text.index("Deliveries are delayed") < page_text.index("Delivered in 24 h")
 
 
 def test_query_count(boss: Client, django_assert_max_num_queries: Callable[..., object]) -> None:
@@ -179,18 +179,18 @@ def test_query_count(boss: Client, django_assert_max_num_queries: Callable[..., 
 
 
 def test_read_only_user_has_no_buttons(staff: Callable[..., Client], failing: Endpoint) -> None:
-    told = text(staff("view_endpoint"))
-    assert "acme · Order sync" in told
-    assert "Recover 2" not in told
-    assert "Running jobs" not in told
+    page_text = text(staff("view_endpoint"))
+    assert "acme · Order sync" in page_text
+    assert "Recover 2" not in page_text
+    assert "Running jobs" not in page_text
 
 
 def test_user_without_endpoint_permission_gets_the_default_index(
     staff: Callable[..., Client], failing: Endpoint
 ) -> None:
-    told = text(staff("view_tenant"))
-    assert "Tenants" in told
-    assert "Order sync" not in told
+    page_text = text(staff("view_tenant"))
+    assert "Tenants" in page_text
+    assert "Order sync" not in page_text
 
 
 def test_untrusted_names_are_escaped(boss: Client) -> None:

@@ -24,14 +24,14 @@ from webhooks_app.worker.jobs import run_jobs
 pytestmark = pytest.mark.django_db
 
 
-def said(answer: Any) -> list[str]:
-    return [str(message) for message in answer.context["messages"]]
+def page_messages(response: Any) -> list[str]:
+    return [str(message) for message in response.context["messages"]]
 
 
 def job(**fields: Any) -> Delivery:
-    moment = timezone.now() - timedelta(hours=1)
-    about = rows.event(occurred_at=moment, recorded_at=moment, fanned_out_at=moment)
-    return rows.delivery(rows.endpoint(), about, created_at=moment, occurred_at=moment, **fields)
+    timestamp = timezone.now() - timedelta(hours=1)
+    about = rows.event(occurred_at=timestamp, recorded_at=timestamp, fanned_out_at=timestamp)
+    return rows.delivery(rows.endpoint(), about, created_at=timestamp, occurred_at=timestamp, **fields)
 
 
 def chosen(action: str, *deliveries: Delivery) -> dict[str, Any]:
@@ -42,19 +42,22 @@ def test_resend_makes_one_attempt(boss: Client, monkeypatch: pytest.MonkeyPatch)
     result = AttemptResult(http_status=200, duration_ms=7)
     monkeypatch.setattr(send.https, "exchange", answered(SentRequest(result, signature="v1,x")))
     row = job(state="exhausted", finished_at=timezone.now())
-    answer = boss.post(list_url("delivery"), chosen("send_once", row), follow=True)
-    assert said(answer) == [f"delivery {row.public_id}: succeeded: HTTP status 200 after 7 ms."]
+    response = boss.post(list_url("delivery"), chosen("send_once", row), follow=True)
+    assert page_messages(response) == [f"delivery {row.public_id}: succeeded: HTTP status 200 after 7 ms."]
     row.refresh_from_db()
     assert row.state == "delivered"
     many = [job() for _ in range(6)]
-    assert "at most 5" in said(boss.post(list_url("delivery"), chosen("send_once", *many), follow=True))[0]
+    assert (
+        "at most 5"
+        in page_messages(boss.post(list_url("delivery"), chosen("send_once", *many), follow=True))[0]
+    )
 
 
 def test_cancel_action_reports_errors(boss: Client) -> None:
     waiting, ended = job(due_at=timezone.now()), job(state="exhausted", finished_at=timezone.now())
-    answer = boss.post(list_url("delivery"), chosen("cancel_selected", waiting, ended), follow=True)
-    assert "Action completed for 1 item." in said(answer)
-    assert any("has already finished" in line for line in said(answer))
+    response = boss.post(list_url("delivery"), chosen("cancel_selected", waiting, ended), follow=True)
+    assert "Action completed for 1 item." in page_messages(response)
+    assert any("has already finished" in line for line in page_messages(response))
     assert AuditEntry.objects.filter(action="delivery.cancelled").count() == 1
 
 
@@ -69,10 +72,10 @@ def test_an_endpoint_is_recovered(boss: Client) -> None:
     assert "Selected deliveries: 1." in page
     assert f"Since: {since}" in page
     assert not Job.objects.exists()
-    answer = boss.post(url, fields_of(page), follow=True)
-    made = Job.objects.get()
-    assert answer.redirect_chain[-1][0] == page_url("job", made.pk)
-    assert "0 of 1 queued" in answer.content.decode()
+    response = boss.post(url, fields_of(page), follow=True)
+    created = Job.objects.get()
+    assert response.redirect_chain[-1][0] == page_url("job", created.pk)
+    assert "0 of 1 queued" in response.content.decode()
     run_jobs()
     row.refresh_from_db()
     assert row.state == "pending"
@@ -89,8 +92,8 @@ def test_recovery_job_shows_delivery_outcomes(
     rows_ = [job(state="exhausted", finished_at=timezone.now()) for _ in range(4)]
     endpoint = rows_[0].endpoint
     Delivery.objects.update(endpoint=endpoint)
-    began = recover(rows.OPERATOR, endpoint, since=timezone.now() - timedelta(days=1))
-    url = page_url("job", began.pk)
+    started_at = recover(rows.OPERATOR, endpoint, since=timezone.now() - timedelta(days=1))
+    url = page_url("job", started_at.pk)
     assert "0 of 4 queued" in boss.get(url).content.decode()
     run_jobs()
     page = boss.get(url).content.decode()
@@ -100,8 +103,13 @@ def test_recovery_job_shows_delivery_outcomes(
     for row, values in zip(rows_, [*states, {"state": "cancelled"}], strict=True):
         Delivery.objects.filter(pk=row.pk).update(**values)
     page = boss.get(url).content.decode()
-    told = ("1 of 4 delivered", "1 delivery failed again", "1 failed and is being retried", "1 canceled")
-    assert [text for text in told if text not in page] == []
+    expected_texts = (
+        "1 of 4 delivered",
+        "1 delivery failed again",
+        "1 failed and is being retried",
+        "1 canceled",
+    )
+    assert [text for text in expected_texts if text not in page] == []
     assert f"?q={endpoint.public_id}&amp;state=failed" in page
     assert "view failed deliveries" not in staff("view_job").get(url).content.decode()
     monkeypatch.setattr(after, "MAX_SCANNED_DELIVERIES", 2)
@@ -119,10 +127,10 @@ def test_recovery_presets(boss: Client) -> None:
     assert "The last delivery to this webhook failed" not in page
     assert page.count("Recover 1<") == 1, "it occurred an hour ago: the last hour has none"
     chosen_day = page[page.index("The last 24 hours") :]
-    answer = boss.post(url, fields_of(chosen_day[: chosen_day.index("</form>")]), follow=True)
-    assert answer.redirect_chain[-1][0] == page_url("job", Job.objects.get().pk)
-    began = row.occurred_at + timedelta(seconds=5)
-    EndpointState.objects.update(consecutive_failures=3, first_failure_at=began)
+    response = boss.post(url, fields_of(chosen_day[: chosen_day.index("</form>")]), follow=True)
+    assert response.redirect_chain[-1][0] == page_url("job", Job.objects.get().pk)
+    started_at = row.occurred_at + timedelta(seconds=5)
+    EndpointState.objects.update(consecutive_failures=3, first_failure_at=started_at)
     page = boss.get(url).content.decode()
     assert "Recover 1<" in page[page.index("Since the first failure") : page.index("The last hour")]
     assert "The last delivery to this webhook failed" in page
@@ -142,36 +150,43 @@ def test_pages_and_forms_have_one_time_zone_and_name_it(boss: Client, settings: 
         assert minute in boss.get(url).content.decode(), url
     for url in (*pages, list_url("endpoint"), recover, list_url("delivery"), page_url("delivery", row.pk)):
         assert "in the time zone Asia/Tokyo" in boss.get(url).content.decode(), url
-    for seconds, told in ((0, "Selected deliveries: 1."), (1, "No deliveries match your selection.")):
+    for seconds, expected_text in (
+        (0, "Selected deliveries: 1."),
+        (1, "No deliveries match your selection."),
+    ):
         since = f"{there + timedelta(seconds=seconds):%Y-%m-%d %H:%M:%S}"
         page = boss.post(recover, {"since": since}).content.decode()
-        assert told in page
+        assert expected_text in page
         assert f"Since: {since}" in page
 
 
 @pytest.mark.parametrize("since", ["9999-12-31T23:59:59-23:59", "0001-01-01T00:00:00+23:59"])
 def test_out_of_range_times_are_rejected(boss: Client, since: str) -> None:
-    answer = boss.post(verb_url(job().endpoint_id, "recover"), {"since": since})
-    assert "Enter a valid date/time." in answer.content.decode()
+    response = boss.post(verb_url(job().endpoint_id, "recover"), {"since": since})
+    assert "Enter a valid date/time." in response.content.decode()
 
 
 def test_cancel_pending_deliveries(boss: Client) -> None:
     row = job(due_at=timezone.now())
-    answer = boss.post(verb_url(row.endpoint_id, "cancel-open"), follow=True)
-    assert said(answer) == ["Canceled deliveries: 1."]
+    response = boss.post(verb_url(row.endpoint_id, "cancel-open"), follow=True)
+    assert page_messages(response) == ["Canceled deliveries: 1."]
     assert Delivery.objects.get().state == "cancelled"
 
 
 def test_jobs_are_shown_and_cancelled(boss: Client) -> None:
-    made = bulk_retry(rows.OPERATOR)
-    assert made.public_id in boss.get(list_url("job")).content.decode()
-    assert "bulk_retry" in boss.get(page_url("job", made.pk)).content.decode()
-    chosen_jobs = {"action": "cancel_selected", "_selected_action": [made.pk]}
-    assert said(boss.post(list_url("job"), chosen_jobs, follow=True)) == ["Action completed for 1 item."]
+    created = bulk_retry(rows.OPERATOR)
+    assert created.public_id in boss.get(list_url("job")).content.decode()
+    assert "bulk_retry" in boss.get(page_url("job", created.pk)).content.decode()
+    chosen_jobs = {"action": "cancel_selected", "_selected_action": [created.pk]}
+    assert page_messages(boss.post(list_url("job"), chosen_jobs, follow=True)) == [
+        "Action completed for 1 item."
+    ]
     Job.objects.update(state="failed", error="webhook_disabled")
-    assert "The job stopped: the webhook is disabled." in boss.get(page_url("job", made.pk)).content.decode()
+    assert (
+        "The job stopped: the webhook is disabled." in boss.get(page_url("job", created.pk)).content.decode()
+    )
     Job.objects.update(state="succeeded")
-    assert "has already finished" in said(boss.post(list_url("job"), chosen_jobs, follow=True))[0]
+    assert "has already finished" in page_messages(boss.post(list_url("job"), chosen_jobs, follow=True))[0]
 
 
 @pytest.mark.parametrize("action", ["send_once", "cancel_selected"])

@@ -21,19 +21,19 @@ CONFIRMED = {"confirmed": "yes"}
 
 
 def dead(row: Endpoint, **values: Any) -> Delivery:
-    moment = timezone.now() - timedelta(hours=1)
-    about = rows.event(occurred_at=moment, recorded_at=moment, fanned_out_at=moment)
+    timestamp = timezone.now() - timedelta(hours=1)
+    about = rows.event(occurred_at=timestamp, recorded_at=timestamp, fanned_out_at=timestamp)
     values = {"state": "exhausted", "last_error": "timeout", "finished_at": timezone.now(), **values}
-    return rows.delivery(row, about, created_at=moment, occurred_at=moment, **values)
+    return rows.delivery(row, about, created_at=timestamp, occurred_at=timestamp, **values)
 
 
-def said(answer: Any) -> list[str]:
-    return [str(message) for message in answer.context["messages"]]
+def page_messages(response: Any) -> list[str]:
+    return [str(message) for message in response.context["messages"]]
 
 
-def text(answer: Any) -> str:
-    assert answer.status_code == 200
-    content: str = answer.content.decode()
+def text(response: Any) -> str:
+    assert response.status_code == 200
+    content: str = response.content.decode()
     return content
 
 
@@ -54,10 +54,10 @@ def test_count_confirm_and_start_job(boss: Client) -> None:
     one = text(boss.post(retry_url(), {**sent, "webhook_id": other.public_id}))
     assert "Selected deliveries: 1." in one
     assert not Job.objects.exists()
-    answer = boss.post(retry_url(), fields_of(counted), follow=True)
+    response = boss.post(retry_url(), fields_of(counted), follow=True)
     job = Job.objects.get()
-    assert answer.redirect_chain[-1][0] == page_url("job", job.pk)
-    assert "0 of 2 queued" in text(answer)
+    assert response.redirect_chain[-1][0] == page_url("job", job.pk)
+    assert "0 of 2 queued" in text(response)
     assert AuditEntry.objects.latest("id").action == "deliveries.retry_begun"
     run_jobs()
     states = dict(Delivery.objects.values_list("pk", "state"))
@@ -99,15 +99,15 @@ def test_empty_selection_cannot_be_confirmed(boss: Client) -> None:
 def test_supported_filters_are_prefilled(
     boss: Client, query: dict[str, str], initial: dict[str, str], warned: str
 ) -> None:
-    answer = boss.get(retry_url(), query)
-    assert answer.context["form"].initial == initial
-    lines = said(answer)
+    response = boss.get(retry_url(), query)
+    assert response.context["form"].initial == initial
+    lines = page_messages(response)
     assert (len(lines), warned in "".join(lines)) == (bool(warned), True)
 
 
 @pytest.mark.parametrize("confirmed", [{}, CONFIRMED])
 @pytest.mark.parametrize(
-    ("sent", "field", "fault"),
+    ("sent", "field", "error"),
     [
         ({"webhook_id": "whk_" + "0" * 26}, "__all__", "there is no such webhook"),
         ({"webhook_id": "<b>"}, "__all__", "there is no such webhook"),
@@ -119,13 +119,13 @@ def test_supported_filters_are_prefilled(
     ],
 )
 def test_invalid_value_shows_a_field_error(
-    boss: Client, sent: dict[str, str], field: str, fault: str, confirmed: dict[str, str]
+    boss: Client, sent: dict[str, str], field: str, error: str, confirmed: dict[str, str]
 ) -> None:
     dead(rows.endpoint())
-    answer = boss.post(retry_url(), {**sent, **confirmed})
-    assert fault in str(answer.context["form"].errors[field])
-    assert fault in text(answer)
-    assert "<b>" not in text(answer)
+    response = boss.post(retry_url(), {**sent, **confirmed})
+    assert error in str(response.context["form"].errors[field])
+    assert error in text(response)
+    assert "<b>" not in text(response)
     assert not Job.objects.exists()
 
 
@@ -145,8 +145,8 @@ def test_disabled_endpoint_and_oversized_selection_are_rejected(
 def test_retry_requires_change_permission(staff: Callable[..., Client], permissions: tuple[str, ...]) -> None:
     dead(rows.endpoint())
     client = staff(*permissions)
-    for answer in (client.get(retry_url()), client.post(retry_url(), CONFIRMED)):
-        assert answer.status_code == 403
+    for response in (client.get(retry_url()), client.post(retry_url(), CONFIRMED)):
+        assert response.status_code == 403
     assert not Job.objects.exists()
     if "view_delivery" in permissions:
         assert retry_url() not in text(client.get(list_url("delivery")))

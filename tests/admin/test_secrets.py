@@ -29,19 +29,19 @@ ADD_KEY = "/admin/webhooks_app/apikey/add/"
 TYPED = "typed-into-a-form"
 
 
-def shown_secret(answer: HttpResponse) -> str:
+def shown_secret(response: HttpResponse) -> str:
     """Return the secret on a page, after checking that it is not stored elsewhere."""
-    assert answer.status_code == 200
-    assert "no-store" in answer["Cache-Control"]
-    assert "private" in answer["Cache-Control"]
-    secret = str(answer.context["secret"])
-    assert answer.content.decode().count(secret) == 1
-    assert secret not in str(answer.cookies)
-    assert secret not in str(answer.headers)
+    assert response.status_code == 200
+    assert "no-store" in response["Cache-Control"]
+    assert "private" in response["Cache-Control"]
+    secret = str(response.context["secret"])
+    assert response.content.decode().count(secret) == 1
+    assert secret not in str(response.cookies)
+    assert secret not in str(response.headers)
     return secret
 
 
-def kept() -> str:
+def stored_logs() -> str:
     """Return the contents of the logs in the database."""
     tables = (LogEntry, AuditEntry, Endpoint, EndpointSecret, ApiKey)
     return json.dumps([list(each.objects.values()) for each in tables], default=str)
@@ -86,7 +86,7 @@ def test_a_new_endpoints_secret_is_shown_once(boss: Client) -> None:
     [endpoint] = Endpoint.objects.all()
     [row] = EndpointSecret.objects.all()
     assert decrypt_secret(endpoint.public_id, 1, row.sealed) == secret
-    assert secret not in kept()
+    assert secret not in stored_logs()
     for page in pages(boss, endpoint):
         assert secret not in page
         assert row.sealed not in page
@@ -94,15 +94,15 @@ def test_a_new_endpoints_secret_is_shown_once(boss: Client) -> None:
 
 
 def test_a_rotated_secret_is_shown_once(boss: Client) -> None:
-    made = rows.registered()
-    url = verb_url(made.endpoint.pk, "rotate-secret")
+    created = rows.registered()
+    url = verb_url(created.endpoint.pk, "rotate-secret")
     secret = shown_secret(boss.post(url, {"overlap_hours": "24"}))
-    assert secret != made.secret
+    assert secret != created.secret
     assert [row.version for row in EndpointSecret.objects.order_by("version")] == [1, 2]
-    for page in pages(boss, made.endpoint):
+    for page in pages(boss, created.endpoint):
         assert secret not in page
-        assert made.secret not in page
-    assert secret not in kept()
+        assert created.secret not in page
+    assert secret not in stored_logs()
 
 
 def test_opening_the_rotation_page_rotates_nothing(boss: Client) -> None:
@@ -118,7 +118,7 @@ def test_a_new_api_key_is_shown_once_and_works(boss: Client) -> None:
     actor = authenticate(key)
     assert actor is not None
     assert (actor.scope_id, actor.permissions) == ("birch", frozenset({"webhooks:read"}))
-    assert key not in kept()
+    assert key not in stored_logs()
     [row] = ApiKey.objects.all()
     page = boss.get(page_url("apikey", row.pk)).content.decode()
     assert key not in page
@@ -133,38 +133,38 @@ def test_invalid_api_key_values_show_field_errors(boss: Client) -> None:
         "environment": "live",
         "permissions": "events:write",
     }
-    answer = boss.post(ADD_KEY, sent)
-    assert answer.status_code == 200
-    assert "must be omitted for the platform scope" in answer.content.decode()
+    response = boss.post(ADD_KEY, sent)
+    assert response.status_code == 200
+    assert "must be omitted for the platform scope" in response.content.decode()
     assert not ApiKey.objects.exists()
 
 
 def test_api_key_cannot_exceed_its_creators_permissions(staff: Callable[..., Client]) -> None:
-    clerk = staff("add_apikey", "add_event")
+    staff_client = staff("add_apikey", "add_event")
     sent = {"name": "ci", "scope": "platform", "environment": "live"}
-    page = clerk.get(ADD_KEY).content.decode()
+    page = staff_client.get(ADD_KEY).content.decode()
     assert 'value="events:write"' in page
     assert 'value="webhooks:read"' not in page
     assert "webhooks:read needs webhooks_app.view_attempt" in page
     for permission in ("webhooks:read", "webhooks:manage"):
-        refused = clerk.post(ADD_KEY, {**sent, "permissions": [permission]})
-        assert "is not one of the available choices" in refused.content.decode()
+        rejected = staff_client.post(ADD_KEY, {**sent, "permissions": [permission]})
+        assert "is not one of the available choices" in rejected.content.decode()
     assert not ApiKey.objects.exists()
-    assert shown_secret(clerk.post(ADD_KEY, {**sent, "permissions": ["events:write"]}))
+    assert shown_secret(staff_client.post(ADD_KEY, {**sent, "permissions": ["events:write"]}))
 
 
 def test_routing_events_requires_permission_to_view_them(staff: Callable[..., Client]) -> None:
-    clerk, endpoint = staff("add_endpoint", "change_endpoint"), rows.endpoint()
+    staff_client, endpoint = staff("add_endpoint", "change_endpoint"), rows.endpoint()
     sent = fields_of(
-        clerk.get(ADD).content.decode(), url="https://mine.customer.com/", events="*", all_tenants="on"
+        staff_client.get(ADD).content.decode(), url="https://mine.customer.com/", events="*", all_tenants="on"
     )
     url = settings_url(endpoint.pk)
-    moved = fields_of(clerk.get(url).content.decode(), url="https://mine.customer.com/")
+    moved = fields_of(staff_client.get(url).content.decode(), url="https://mine.customer.com/")
     rotated = verb_url(endpoint.pk, "rotate-secret"), {"overlap_hours": "24"}
     # The error must not reveal internal names either.
     unknown = {**sent, "url": "https://nowhere.invalid/"}
-    for place, values in ((ADD, sent), (ADD, unknown), (url, moved), rotated):
-        assert "webhooks_app.view_event" in clerk.post(place, values).content.decode()
+    for page_path, values in ((ADD, sent), (ADD, unknown), (url, moved), rotated):
+        assert "webhooks_app.view_event" in staff_client.post(page_path, values).content.decode()
     assert Endpoint.objects.get().url == endpoint.url
     assert EndpointSecret.objects.count() == 1
 
@@ -173,9 +173,9 @@ def test_secret_headers_are_not_kept_when_the_host_changes(boss: Client) -> None
     endpoint = rows.endpoint(headers=[{"name": "Authorization", "value": "hush-hush"}])
     url = settings_url(endpoint.pk)
     moved = fields_of(boss.get(url).content.decode(), url="https://mine.customer.com/")
-    answer = boss.post(url, moved)
-    assert list(answer.context["form"].errors) == ["header_0_value"]
-    assert "Authorization" in answer.content.decode()
+    response = boss.post(url, moved)
+    assert list(response.context["form"].errors) == ["header_0_value"]
+    assert "Authorization" in response.content.decode()
     assert Endpoint.objects.get().url == endpoint.url
     assert boss.post(url, {**moved, "header_0_name": ""}).status_code == 302
 
@@ -202,8 +202,8 @@ def test_url_path_appears_only_in_settings_and_requests(boss: Client, staff: Any
     seen = rows.attempt(job)
     own = settings_url(endpoint.pk)
     assert "S3CRET" in boss.get(own).content.decode()
-    clerk = staff("view_delivery", "view_attempt", "view_event")
-    assert "S3CRET" not in clerk.get(page_url("delivery", job.pk)).content.decode()
+    staff_client = staff("view_delivery", "view_attempt", "view_event")
+    assert "S3CRET" not in staff_client.get(page_url("delivery", job.pk)).content.decode()
     assert "/T1/S3CRET" in boss.get(page_url("delivery", job.pk)).content.decode()
     urls = [page_url("attempt", seen.pk), page_url("event", job.event_id)]
     for model in ("endpoint", "delivery", "attempt", "auditentry"):
@@ -223,22 +223,24 @@ def test_the_report_of_an_error_has_no_new_secret(
     staff: Callable[..., Client], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Rendering the page can fail, for example if `collectstatic` has missed a file."""
-    clerk = staff("add_endpoint", "view_event")  # The report then includes the whole template context.
-    sent = fields_of(clerk.get(ADD).content.decode(), url="https://new.customer.com/", tenant_id="birch")
+    staff_client = staff("add_endpoint", "view_event")  # The report then includes the whole template context.
+    sent = fields_of(
+        staff_client.get(ADD).content.decode(), url="https://new.customer.com/", tenant_id="birch"
+    )
     real = StaticFilesStorage.url
     monkeypatch.setattr(
         StaticFilesStorage, "url", lambda self, name: fail() if "shown_once" in name else real(self, name)
     )
-    text = unescape("".join(reports_of(clerk, ADD, sent)))
+    text = unescape("".join(reports_of(staff_client, ADD, sent)))
     secret = decrypt_secret(Endpoint.objects.get().public_id, 1, EndpointSecret.objects.get().sealed)
     assert "a bug" in text
     assert secret not in text
 
 
-@pytest.mark.parametrize("place", ["the action", "before the view"])
+@pytest.mark.parametrize("page_path", ["the action", "before the view"])
 @pytest.mark.parametrize("page", ["add", "change"])
 def test_the_report_of_an_error_has_no_secret_header(
-    boss: Client, monkeypatch: pytest.MonkeyPatch, settings: Any, page: str, place: str
+    boss: Client, monkeypatch: pytest.MonkeyPatch, settings: Any, page: str, page_path: str
 ) -> None:
     """Django emails POST data to ADMINS. The HTML version also includes local variables."""
     settings.ADMINS = [("Operator", "operator@example.com")]
@@ -251,7 +253,7 @@ def test_the_report_of_an_error_has_no_secret_header(
         bearer_token=TYPED,
     )
 
-    if place == "the action":
+    if page_path == "the action":
         for name in ("register_endpoint", "update_endpoint"):
             monkeypatch.setattr(endpoints, name, fail)
     else:

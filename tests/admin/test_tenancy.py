@@ -36,9 +36,9 @@ def test_add_and_change(boss: Client) -> None:
 def test_duplicate_id_and_unknown_partner_are_rejected(boss: Client) -> None:
     Tenant.objects.create(id="acme", retention_days=7)
     for sent in ({"id": "acme"}, {"id": "new", "partner": "nobody"}):
-        answer = boss.post(ADD_TENANT, sent)
-        assert answer.status_code == 200
-        assert answer.context["adminform"].form.errors
+        response = boss.post(ADD_TENANT, sent)
+        assert response.status_code == 200
+        assert response.context["adminform"].form.errors
     assert Tenant.objects.get().retention_days == 7
 
 
@@ -47,10 +47,10 @@ def test_assigning_a_partner_requires_event_permission(staff: Any) -> None:
     """A partner's API keys and endpoints can read its tenants' events."""
     Partner.objects.create(id="umbrella")
     Tenant.objects.create(id="acme")
-    clerk = staff("change_tenant", "add_tenant")
+    staff_client = staff("change_tenant", "add_tenant")
     sent = {"partner": "umbrella", "retention_days": "7"}
-    assert clerk.post(page_url("tenant", "acme"), sent).status_code == 302
-    assert clerk.post(ADD_TENANT, {"id": "new", **sent}).status_code == 302
+    assert staff_client.post(page_url("tenant", "acme"), sent).status_code == 302
+    assert staff_client.post(ADD_TENANT, {"id": "new", **sent}).status_code == 302
     assert set(Tenant.objects.values_list("partner_id", "retention_days")) == {(None, 7)}
 
 
@@ -94,12 +94,12 @@ def test_changing_partner_disables_the_former_partners_endpoints(boss: Client, u
     own = rows.endpoint()
     boss.post(page_url("tenant", "acme"), {"partner": "umbrella", "retention_days": "7"})
     assert EndpointState.objects.filter(enabled=True).count() == 3
-    [told] = [
+    [message] = [
         str(each)
         for each in boss.post(url("tenant", "acme"), sent, follow=True).context["messages"]
         if "former partner" in str(each)
     ]
-    assert ": 2." in told
+    assert ": 2." in message
     disabled = EndpointState.objects.filter(enabled=False, disabled_reason="partner_changed")
     assert set(disabled.values_list("pk", flat=True)) == {each.pk for each in theirs}
     assert EndpointState.objects.get(pk=own.pk).enabled
@@ -114,14 +114,14 @@ def test_owner_with_keys_or_endpoints_cannot_be_deleted(staff: Any, url: str) ->
     Tenant.objects.create(id="acme", suspended_at=timezone.now())
     endpoint = rows.endpoint(tenant_id="acme")
     key = create_api_key(operator("command", "c"), scope="tenant", scope_id="acme").api_key
-    clerk = staff("delete_tenant", "view_tenant")
-    page = clerk.post(url, DELETE).content.decode()
+    staff_client = staff("delete_tenant", "view_tenant")
+    page = staff_client.post(url, DELETE).content.decode()
     assert key.public_id in page
     assert endpoint.public_id in page
     assert Tenant.objects.exists()
     revoke_api_key(operator("command", "c"), key.public_id)
     delete_endpoint(operator("command", "c"), endpoint)
-    clerk.post(url, DELETE)
+    staff_client.post(url, DELETE)
     assert not Tenant.objects.exists()
 
 
@@ -129,9 +129,12 @@ def test_owner_with_keys_or_endpoints_cannot_be_deleted(staff: Any, url: str) ->
 def test_protected_partner_lists_only_its_first_tenants(staff: Any) -> None:
     partner = Partner.objects.create(id="umbrella")
     Tenant.objects.bulk_create(Tenant(id=f"t{n:03}", partner=partner) for n in range(200))
-    clerk, url = staff("delete_partner", "view_partner"), "/admin/webhooks_app/partner/umbrella/delete/"
-    assert clerk.get(url).content.decode().count("t1") < 50
-    assert "t000" in clerk.post(url, {"post": "yes"}).content.decode()
+    staff_client, url = (
+        staff("delete_partner", "view_partner"),
+        "/admin/webhooks_app/partner/umbrella/delete/",
+    )
+    assert staff_client.get(url).content.decode().count("t1") < 50
+    assert "t000" in staff_client.post(url, {"post": "yes"}).content.decode()
     assert Partner.objects.exists()
 
 

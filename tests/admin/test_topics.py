@@ -13,7 +13,7 @@ pytestmark = pytest.mark.django_db
 SCRIPT = "<script>alert(1)</script>"
 
 
-def refused(of: TopicSubscription) -> RefusedRecord:
+def rejected_record(of: TopicSubscription) -> RefusedRecord:
     values = {"record_id": SCRIPT, "reason": SCRIPT, "body": SCRIPT.encode(), "size": 25}
     return RefusedRecord.objects.create(subscription=of, refused_at=of.created_at, **values)
 
@@ -27,7 +27,7 @@ def test_menu_entry_requires_topic_sources(boss: Client, settings: Any) -> None:
 def test_page_shows_status_and_rejected_records(boss: Client) -> None:
     row = subscription()
     TopicSubscription.objects.update(owner="node-7:42", lag=1234, error="unauthorized NOAUTH")
-    record = refused(row)
+    record = rejected_record(row)
     for page in (list_url("topicsubscription"), page_url("topicsubscription", row.pk)):
         html = boss.get(page).content.decode()
         assert [each for each in ("node-7:42", "1234", "unauthorized NOAUTH") if each not in html] == []
@@ -51,7 +51,7 @@ def test_pause_resume_and_delete(boss: Client) -> None:
 
 def test_permissions(staff: Any) -> None:
     row = subscription()
-    record = refused(row)
+    record = rejected_record(row)
     assert staff("view_delivery").get(page_url("topicsubscription", row.pk)).status_code == 403
     reader = staff("view_endpoint")
     assert (

@@ -37,11 +37,11 @@ def delivered(endpoint: Endpoint, number: int, ago: timedelta) -> None:
 
 
 def test_heading_shows_owner_and_failure_cause(boss: Client, failing: Endpoint) -> None:
-    told = text(boss, page_url("endpoint", failing.pk))
-    assert f"acme Order sync Failing {rows.URL} Failing since" in told
-    assert "acme's server returned 500 Internal Server Error. 2 failed." in told
-    assert "Last response Actions order.paid order 4711 Failed" in told
-    assert "order.paid, order.sent, user.new and 1 more" in told
+    page_text = text(boss, page_url("endpoint", failing.pk))
+    assert f"acme Order sync Failing {rows.URL} Failing since" in page_text
+    assert "acme's server returned 500 Internal Server Error. 2 failed." in page_text
+    assert "Last response Actions order.paid order 4711 Failed" in page_text
+    assert "order.paid, order.sent, user.new and 1 more" in page_text
 
 
 @pytest.mark.parametrize(
@@ -79,10 +79,10 @@ def test_the_main_button_follows_the_state(
 def test_healthy_endpoint_has_no_banner(boss: Client) -> None:
     row = rows.endpoint()
     state(row, last_success_at=NOW)
-    told = text(boss, page_url("endpoint", row.pk))
-    assert "Delivered 0 no deliveries" in told
+    page_text = text(boss, page_url("endpoint", row.pk))
+    assert "Delivered 0 no deliveries" in page_text
     for word in ("Failing", "Not delivered", "Response time", "Suggested message to"):
-        assert word not in told
+        assert word not in page_text
 
 
 def test_a_period_is_chosen_by_the_url(boss: Client) -> None:
@@ -91,11 +91,11 @@ def test_a_period_is_chosen_by_the_url(boss: Client) -> None:
         delivered(row, number, ago)
     page = page_url("endpoint", row.pk)
     shown = {"1h": "1", "24h": "21", "7d": "321", "30d": "4,321", "": "21", "for ever": "21"}
-    for period, sum_up in shown.items():
-        told = text(boss, f"{page}?period={period}")
-        assert f"Delivered {sum_up} 100.0% success rate" in told, period
-        assert f"200 OK {sum_up} Response time" in told, period
-        assert "Median response time 128 ms 95th percentile: 128 ms" in told, period
+    for period, summarize in shown.items():
+        page_text = text(boss, f"{page}?period={period}")
+        assert f"Delivered {summarize} 100.0% success rate" in page_text, period
+        assert f"200 OK {summarize} Response time" in page_text, period
+        assert "Median response time 128 ms 95th percentile: 128 ms" in page_text, period
 
 
 def test_a_month_has_each_day_once(boss: Client, settings: Any, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -112,17 +112,17 @@ def test_settings_tab_shows_form_errors(boss: Client, failing: Endpoint) -> None
     page = boss.get(url).content.decode()
     assert f'<a href="{url}" aria-current="page">Settings</a>' in page
     assert "Change webhook</h1>" not in page
-    answer = boss.post(url, fields_of(page, url="nonsense"))
-    assert answer.context["form"].errors["url"]
-    assert f'<a href="{url}" aria-current="page">Settings</a>' in answer.content.decode()
+    response = boss.post(url, fields_of(page, url="nonsense"))
+    assert response.context["form"].errors["url"]
+    assert f'<a href="{url}" aria-current="page">Settings</a>' in response.content.decode()
 
 
 def test_read_only_user_has_no_forms_or_buttons(staff: Callable[..., Client], failing: Endpoint) -> None:
     client = staff("view_endpoint")
-    told = text(client, page_url("endpoint", failing.pk))
-    assert "Failing since" in told
-    assert "Overview Settings 1 h" in told
-    assert "Not delivered" not in told
+    page_text = text(client, page_url("endpoint", failing.pk))
+    assert "Failing since" in page_text
+    assert "Overview Settings 1 h" in page_text
+    assert "Not delivered" not in page_text
     page = client.get(page_url("endpoint", failing.pk)).content.decode()
     assert "/do/" not in page
     assert 'class="wh-btn"' not in page
@@ -131,11 +131,11 @@ def test_read_only_user_has_no_forms_or_buttons(staff: Callable[..., Client], fa
 
 def test_lists_and_buttons_require_their_permissions(staff: Callable[..., Client], failing: Endpoint) -> None:
     url = page_url("endpoint", failing.pk)
-    told = text(staff("view_endpoint", "view_delivery", "view_auditentry"), url)
-    assert "Overview Deliveries Settings Changes" in told
-    assert re.search(r"order\.paid evt_\w+ Failed", told)
-    assert "order 4711" not in told
-    assert "Resend" not in told
+    page_text = text(staff("view_endpoint", "view_delivery", "view_auditentry"), url)
+    assert "Overview Deliveries Settings Changes" in page_text
+    assert re.search(r"order\.paid evt_\w+ Failed", page_text)
+    assert "order 4711" not in page_text
+    assert "Resend" not in page_text
     reader = ("change_endpoint", "view_delivery", "view_attempt", "view_event")
     assert "order.paid order 4711 Failed" in text(staff(*reader), url)
     assert "Resend" in text(staff(*reader), url)
@@ -153,8 +153,8 @@ def test_resend_button_in_a_row(boss: Client, failing: Endpoint) -> None:
 
 @pytest.mark.parametrize(("verb", "left"), [("pause", (True, True)), ("disable", (False, False))])
 def test_pause_and_disable(boss: Client, failing: Endpoint, verb: str, left: tuple[bool, bool]) -> None:
-    answer = boss.post(verb_url(failing.pk, verb))
-    assert answer["Location"] == page_url("endpoint", failing.pk)
+    response = boss.post(verb_url(failing.pk, verb))
+    assert response["Location"] == page_url("endpoint", failing.pk)
     now = EndpointState.objects.get(pk=failing.pk)
     assert (now.enabled, now.paused) == left
 

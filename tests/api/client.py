@@ -86,14 +86,14 @@ def check_documented(method: str, path: str, response: HttpResponse) -> None:
     operation = document()["paths"].get(f"/{route.lstrip('/')}", {}).get(method.lower())
     if operation is None:
         return
-    answer = operation["responses"][str(response.status_code)]
-    if "content" not in answer:
+    result = operation["responses"][str(response.status_code)]
+    if "content" not in result:
         assert response.content == b""
         return
     if "Content-Disposition" in response:
-        assert response["Content-Type"].partition(";")[0] in answer["content"]
+        assert response["Content-Type"].partition(";")[0] in result["content"]
         return
-    (media,) = answer["content"].values()
+    (media,) = result["content"].values()
     name = media["schema"]["$ref"].rpartition("/")[2]
     body = response.json()
     validator(name).validate(body)

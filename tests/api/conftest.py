@@ -35,14 +35,14 @@ def api(tenants: None) -> Callable[..., Api]:
 
     def make(scope: str = "tenant:a", *, permissions: Any = PERMISSIONS, environment: str = "live") -> Api:
         kind, _, scope_id = scope.partition(":")
-        made = create_api_key(
+        new_key = create_api_key(
             OPERATOR,
             scope=kind,
             scope_id=scope_id or None,
             permissions=permissions,
             environment=environment,
         )
-        return Api(made.key)
+        return Api(new_key.key)
 
     return make
 

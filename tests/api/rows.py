@@ -62,10 +62,10 @@ def attempt(of: Endpoint, job: Delivery | None = None, **fields: Any) -> Attempt
     return Attempt.objects.create(endpoint=of, delivery=job, **values)
 
 
-def attempt_at(of: Endpoint, moment: datetime) -> Attempt:
+def attempt_at(of: Endpoint, timestamp: datetime) -> Attempt:
     """Return a test attempt whose creation time and ID both reflect the specified time."""
-    millis = int(moment.timestamp() * 1000)
-    return attempt(of, id=uuid.UUID(int=millis << 80 | next(_numbers)), created_at=moment)
+    millis = int(timestamp.timestamp() * 1000)
+    return attempt(of, id=uuid.UUID(int=millis << 80 | next(_numbers)), created_at=timestamp)
 
 
 def job(of: Endpoint, **fields: Any) -> Job:
@@ -84,11 +84,11 @@ def subscription() -> TopicSubscription:
 
 def snapshot() -> dict[str, list[Any]]:
     """Return a snapshot of the app's tables, excluding key usage times and rate limit counters."""
-    left_out = {"ApiKey", "RateBucket"}
+    omitted = {"ApiKey", "RateBucket"}
     found = {}
     with connection.cursor() as cursor:
         for model in apps.get_app_config("webhooks_app").get_models():
-            if model.__name__ not in left_out:
+            if model.__name__ not in omitted:
                 # Bypass the ORM for speed, because hundreds of tests compare snapshots.
                 cursor.execute(f"SELECT * FROM {model._meta.db_table}")
                 found[model.__name__] = sorted(cursor.fetchall(), key=repr)

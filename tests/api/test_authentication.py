@@ -103,7 +103,7 @@ def test_other_schemes_are_unauthenticated(given: str) -> None:
     assert Api().get("/webhooks", HTTP_AUTHORIZATION=given).status_code == 401
 
 
-def test_wrong_revoked_and_expired_keys_look_alike() -> None:
+def test_wrong_revoked_and_expired_keys_are_indistinguishable() -> None:
     revoked = create_api_key(OPERATOR, scope="platform", permissions=["webhooks:read"])
     assert Api(revoked.key).get("/webhooks").status_code == 200
     revoke_api_key(OPERATOR, revoked.api_key.public_id)
@@ -116,8 +116,8 @@ def test_wrong_revoked_and_expired_keys_look_alike() -> None:
 
 
 def test_bearer_scheme_is_case_insensitive() -> None:
-    made = create_api_key(OPERATOR, scope="platform", permissions=["webhooks:read"])
-    assert Api().get("/webhooks", HTTP_AUTHORIZATION=f"bearer  {made.key} ").status_code == 200
+    new_key = create_api_key(OPERATOR, scope="platform", permissions=["webhooks:read"])
+    assert Api().get("/webhooks", HTTP_AUTHORIZATION=f"bearer  {new_key.key} ").status_code == 200
 
 
 def test_a_key_wins_over_a_session() -> None:
@@ -162,8 +162,8 @@ def test_staff_without_permissions_is_denied() -> None:
 def test_an_unsafe_method_needs_the_csrf_token() -> None:
     client = signed_in(is_superuser=True)
     body = {"url": "https://x.hooks.test/", "events": ["*"]}
-    refused = Api(client=client).post("/webhooks", body)
-    assert (refused.status_code, refused.json()["code"]) == (403, "csrf_failed")
+    rejected = Api(client=client).post("/webhooks", body)
+    assert (rejected.status_code, rejected.json()["code"]) == (403, "csrf_failed")
     assert Api(client=client).post("/webhooks", body, **csrf(client)).status_code == 201
     entry = AuditEntry.objects.get(action="webhook.registered")
     assert (entry.actor_kind, entry.actor_id) == ("staff", str(User.objects.get().pk))
@@ -177,9 +177,9 @@ def test_non_staff_session_is_unauthenticated() -> None:
 
 def test_project_resolver_takes_precedence(resolver: None, api: Callable[..., Api]) -> None:
     body = {"url": "https://x.hooks.test/", "events": ["*"]}
-    made = Api().post("/webhooks", body, HTTP_X_TENANT="b")
-    assert made.json()["tenant_id"] == "b"
-    assert AuditEntry.objects.get(action="webhook.registered").request_id == made["Request-Id"]
+    response = Api().post("/webhooks", body, HTTP_X_TENANT="b")
+    assert response.json()["tenant_id"] == "b"
+    assert AuditEntry.objects.get(action="webhook.registered").request_id == response["Request-Id"]
     assert api("tenant:a").get("/webhooks").json()["data"] == []
     assert Api().get("/webhooks").status_code == 401
 
@@ -194,8 +194,8 @@ def test_resolver_with_cookies_requires_csrf_token(resolver: None, cookie: str, 
     client = Client(enforce_csrf_checks=True, raise_request_exception=False)
     client.cookies[cookie] = "x"
     seen = {"HTTP_X_TENANT": "b", **more}
-    refused = Api(client=client).post(path, **seen)
-    assert (refused.status_code, refused.json()["code"]) == (403, "csrf_failed")
+    rejected = Api(client=client).post(path, **seen)
+    assert (rejected.status_code, rejected.json()["code"]) == (403, "csrf_failed")
     assert Api(client=client).get("/webhooks", **seen).status_code == 200
     assert Api(client=client).post(path, **seen, **csrf(client)).status_code == 200
 
@@ -209,8 +209,8 @@ def test_another_site_cannot_use_up_a_visitors_rate_limit(resolver: None, settin
     client.cookies["login_of_the_host"] = "x"
     user, image = Api(client=client), {"HTTP_X_TENANT": "b", "HTTP_SEC_FETCH_SITE": site}
     for origin in ({}, {"HTTP_ORIGIN": "https://evil.example"}, {"HTTP_ORIGIN": "null"}):
-        refused = user.get("/webhooks", **image, **origin)
-        assert (refused.status_code, refused.json()["code"]) == (403, "csrf_failed")
+        rejected = user.get("/webhooks", **image, **origin)
+        assert (rejected.status_code, rejected.json()["code"]) == (403, "csrf_failed")
     trusted = user.get("/webhooks", **image, HTTP_ORIGIN="https://app.example.com")
     own = user.get("/webhooks", HTTP_X_TENANT="b", HTTP_SEC_FETCH_SITE="same-origin")
     assert [trusted.status_code, own.status_code] == [200, 200]
@@ -224,18 +224,18 @@ def test_resolver_with_bearer_token_skips_csrf(resolver: None) -> None:
     assert Api("token of the host", client).post(path, HTTP_X_TENANT="b").status_code == 200
 
 
-@pytest.mark.parametrize("fault", BAD)
+@pytest.mark.parametrize("error", BAD)
 def test_invalid_resolver_result_is_logged_as_misconfiguration(
-    settings: Any, caplog: pytest.LogCaptureFixture, fault: str
+    settings: Any, caplog: pytest.LogCaptureFixture, error: str
 ) -> None:
     settings.WEBHOOKS = {**settings.WEBHOOKS, "ACTOR_RESOLVER": f"{__name__}.resolve_badly"}
     body = {"url": "https://x.hooks.test/", "events": ["*"]}
-    response = Api().post("/webhooks", body, HTTP_X_FAULT=fault)
+    response = Api().post("/webhooks", body, HTTP_X_FAULT=error)
     assert (response.status_code, response.json()["code"]) == (500, "misconfigured")
-    [told] = [record.getMessage() for record in caplog.records if record.name == "webhooks_app.api"]
-    assert told.startswith(f"Request {response['Request-Id']} failed: ")
-    assert f"{__name__}.resolve_badly" in told
-    assert WRONG.get(fault, "must") in told
+    [message] = [record.getMessage() for record in caplog.records if record.name == "webhooks_app.api"]
+    assert message.startswith(f"Request {response['Request-Id']} failed: ")
+    assert f"{__name__}.resolve_badly" in message
+    assert WRONG.get(error, "must") in message
     assert "resolve" not in response.content.decode()
 
 
@@ -256,10 +256,10 @@ def test_maximum_length_actor_id_is_stored(settings: Any) -> None:
         patch.setitem(BAD, "none", lambda: longest)  # type: ignore[arg-type]
         settings.WEBHOOKS = {**settings.WEBHOOKS, "ACTOR_RESOLVER": f"{__name__}.resolve_badly"}
         body = {"url": "https://x.hooks.test/", "events": ["*"]}
-        made = Api().post("/webhooks", body, HTTP_X_FAULT="none", HTTP_IDEMPOTENCY_KEY="k")
+        response = Api().post("/webhooks", body, HTTP_X_FAULT="none", HTTP_IDEMPOTENCY_KEY="k")
         since = {"since": "2026-11-01T00:00:00Z"}
-        job = Api().post(f"/webhooks/{made.json()['id']}/recover", since, HTTP_X_FAULT="none")
-    assert (made.status_code, job.status_code) == (201, 202)
+        job = Api().post(f"/webhooks/{response.json()['id']}/recover", since, HTTP_X_FAULT="none")
+    assert (response.status_code, job.status_code) == (201, 202)
 
 
 def test_an_actor_has_no_scope_by_default() -> None:
@@ -268,8 +268,8 @@ def test_an_actor_has_no_scope_by_default() -> None:
 
 
 def test_the_request_id_is_in_the_audit(mine: Api) -> None:
-    made = mine.post("/webhooks", {"url": "https://x.hooks.test/", "events": ["*"]})
-    assert AuditEntry.objects.get(action="webhook.registered").request_id == made["Request-Id"]
+    response = mine.post("/webhooks", {"url": "https://x.hooks.test/", "events": ["*"]})
+    assert AuditEntry.objects.get(action="webhook.registered").request_id == response["Request-Id"]
 
 
 @pytest.mark.parametrize("content_type", ["multipart/form-data", "multipart/form-data; boundary=x"])

@@ -19,7 +19,7 @@ WEBHOOK: dict[str, Any] = {"url": "https://x.hooks.test/in", "events": ["*"]}
 OPTIONAL = ["subject", "time", "datacontenttype", "dataschema", "data", "tenantid", "identityid", "ownerkind"]
 OPTIONAL += ["ownerid", "environment", "expirytime"]
 
-TAKEN = [
+ACCEPTED = [
     ("/events", JSON, EVENT),
     ("/webhooks", JSON, WEBHOOK),
     ("/webhooks", JSON, {**WEBHOOK, "events": ["order.*", "a_B.9"]}),
@@ -73,12 +73,12 @@ def verdicts(api: Api, path: str, kind: str, body: Any) -> tuple[bool, bool]:
     described = document()["paths"][f"/v1{path}"][method]["requestBody"]["content"][kind]["schema"]
     fits = Draft202012Validator({**described, "components": document()["components"]}).is_valid(body)
     id = rows.endpoint("a").public_id
-    answer = api.send(method.upper(), path.replace("{id}", id), body, kind)
-    assert answer.status_code < 300 or answer.json()["code"] == "invalid_request", answer.content
-    return fits, answer.status_code < 300
+    response = api.send(method.upper(), path.replace("{id}", id), body, kind)
+    assert response.status_code < 300 or response.json()["code"] == "invalid_request", response.content
+    return fits, response.status_code < 300
 
 
-@pytest.mark.parametrize(("path", "kind", "body"), TAKEN)
+@pytest.mark.parametrize(("path", "kind", "body"), ACCEPTED)
 def test_accepted_bodies_match_the_schema(path: str, kind: str, body: Any, mine: Api) -> None:
     assert verdicts(mine, path, kind, body) == (True, True)
 

@@ -39,9 +39,9 @@ def _types(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_the_page_has_everything_a_receiver_needs() -> None:
-    answer = Client().get(f"{ROOT}/docs/events/")
-    page = answer.content.decode()
-    assert answer["Cache-Control"] == "public, max-age=300"
+    response = Client().get(f"{ROOT}/docs/events/")
+    page = response.content.decode()
+    assert response["Cache-Control"] == "public, max-age=300"
     assert re.findall("<h2>(.*?)</h2>", page.partition("<main")[2]) == [
         "Order",
         "User account",

@@ -64,17 +64,17 @@ def test_structured_event_with_all_attributes(mine: Api) -> None:
     response = structured(mine, ALL)
     assert response.status_code == 202
     assert response.json() == {"id": entry().event_id, "sequence": 1, "created": True}
-    made = entry()
-    assert (made.type, made.subject, made.tenant_id, made.identity_id) == (
+    created = entry()
+    assert (created.type, created.subject, created.tenant_id, created.identity_id) == (
         "order.paid",
         "orders/42",
         "a",
         "u1",
     )
-    assert (made.owner_kind, made.owner_id, made.environment) == ("order", "42", "live")
-    assert made.occurred_at.isoformat() == "2026-10-01T12:00:00.123456+00:00"
-    assert made.expires_at is not None
-    assert json.loads(bytes(made.body))["data"] == EVENT["data"]
+    assert (created.owner_kind, created.owner_id, created.environment) == ("order", "42", "live")
+    assert created.occurred_at.isoformat() == "2026-10-01T12:00:00.123456+00:00"
+    assert created.expires_at is not None
+    assert json.loads(bytes(created.body))["data"] == EVENT["data"]
 
 
 @pytest.mark.parametrize(
@@ -147,10 +147,10 @@ def test_other_headers_do_not_select_binary_mode(mine: Api) -> None:
 
 
 def test_official_sdk_requests_are_accepted(mine: Api) -> None:
-    made = CloudEvent({**REQUIRED, "subject": 'é % "x"', "tenantid": "a"}, {"n": 1})
-    message = to_structured_event(made)
+    created = CloudEvent({**REQUIRED, "subject": 'é % "x"', "tenantid": "a"}, {"n": 1})
+    message = to_structured_event(created)
     assert mine.send("POST", "/events", message.body, message.headers["content-type"]).status_code == 202
-    message = to_binary_event(made)
+    message = to_binary_event(created)
     headers = {
         f"HTTP_{name.upper().replace('-', '_')}": value
         for name, value in message.headers.items()
@@ -204,8 +204,8 @@ def test_every_wrong_value_of_every_attribute(mine: Api) -> None:
         named = list(errors(response))
         assert "/".join(map(str, path)) in named or value is None, (path, value, named)
     assert len(table) > 100
-    made = {name for name, found in rows.snapshot().items() if found != before[name]}
-    assert made <= {"OutboxEntry", "OwnerSequence", "RateBucket"}
+    created = {name for name, found in rows.snapshot().items() if found != before[name]}
+    assert created <= {"OutboxEntry", "OwnerSequence", "RateBucket"}
 
 
 @pytest.mark.parametrize(
@@ -249,15 +249,19 @@ def test_unknown_extensions_are_ignored(mine: Api, extra: Any) -> None:
     assert structured(mine, {**EVENT, **extra}).status_code == 202
 
 
-NOT_KEPT = {"source": "/not-kept", "dataschema": "https://not-kept.example/1", "partitionkey": "not-kept"}
+DISCARDED_ATTRIBUTES = {
+    "source": "/not-kept",
+    "dataschema": "https://not-kept.example/1",
+    "partitionkey": "not-kept",
+}
 
 
 def test_unsupported_attributes_are_not_stored(mine: Api) -> None:
     """Unsupported attributes are accepted in every mode, but are not stored."""
-    event = {**EVENT, **NOT_KEPT}
+    event = {**EVENT, **DISCARDED_ATTRIBUTES}
     assert structured(mine, event).status_code == 202
     assert structured(mine, [{**event, "id": "2"}], BATCH).status_code == 202
-    assert binary(mine, {}, **{**REQUIRED, **NOT_KEPT, "id": "3"}).status_code == 202
+    assert binary(mine, {}, **{**REQUIRED, **DISCARDED_ATTRIBUTES, "id": "3"}).status_code == 202
     bodies = [bytes(each.body).decode() for each in OutboxEntry.objects.all()]
     assert len(bodies) == 3
     assert "not-kept" not in "".join(bodies)

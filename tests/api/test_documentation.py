@@ -49,7 +49,7 @@ urlpatterns = [path("", include("webhooks_app.urls"))]
 class TwoPlaces:
     """A URLconf that mounts the API twice."""
 
-    urlpatterns = [path(f"{place}/", include("webhooks_app.urls")) for place in ("one", "two b")]
+    urlpatterns = [path(f"{url_path}/", include("webhooks_app.urls")) for url_path in ("one", "two b")]
 
 
 @pytest.fixture
@@ -88,9 +88,9 @@ def contents(operation: Any) -> Iterator[tuple[str, Any]]:
     """Yield the description of each request body and successful response."""
     for kind, media in operation.get("requestBody", {}).get("content", {}).items():
         yield f"request {kind}", media
-    for status, answer in operation["responses"].items():
+    for status, response in operation["responses"].items():
         if status[0] == "2":
-            for media in answer.get("content", {}).values():
+            for media in response.get("content", {}).values():
                 yield status, media
 
 
@@ -117,8 +117,8 @@ def test_schema_allows_every_type_of_secret(text: str, document: Any) -> None:
     [("k", True), ("a b", True), ("", False), (" a", False), ("é", False), ("x" * 256, False)],
 )
 def test_idempotency_key_pattern(key: str, taken: bool, document: Any) -> None:
-    told = document["paths"]["/v1/events"]["post"]["parameters"]
-    (header,) = (each["schema"] for each in told if each["name"] == "Idempotency-Key")
+    documented = document["paths"]["/v1/events"]["post"]["parameters"]
+    (header,) = (each["schema"] for each in documented if each["name"] == "Idempotency-Key")
     assert Draft202012Validator(header).is_valid(key) is taken
 
 
@@ -143,9 +143,9 @@ def test_project_events_appear_in_webhooks_section(monkeypatch: pytest.MonkeyPat
     document = Client().get(f"{ROOT}/openapi.json").json()
     validate(document)
     assert list(document["webhooks"]) == ["order.paid", "order.sent", *OPERATIONAL_TYPES]
-    told = document["webhooks"]["order.paid"]["post"]
-    assert told["summary"] == "The customer has paid."
-    media = told["requestBody"]["content"]["application/json"]
+    documented = document["webhooks"]["order.paid"]["post"]
+    assert documented["summary"] == "The customer has paid."
+    media = documented["requestBody"]["content"]["application/json"]
     assert media["schema"]["properties"]["type"] == {"const": "order.paid"}
     assert media["example"]["data"] == {"order_id": 7}
 
@@ -181,7 +181,7 @@ def test_every_operation_is_fully_documented(document: Any) -> None:
         else:
             assert operation["security"] == [{"apiKey": []}, {"staffSession": []}]
             assert {"400", "401", "403", "500", "503"} <= set(operation["responses"])
-        assert all("Request-Id" in answer["headers"] for answer in operation["responses"].values())
+        assert all("Request-Id" in response["headers"] for response in operation["responses"].values())
         assert {"411", "413", "415"} <= set(operation["responses"]) or "requestBody" not in operation
 
 
@@ -229,11 +229,13 @@ def test_requests_cannot_force_rerendering(monkeypatch: pytest.MonkeyPatch) -> N
 
 @override_settings(ROOT_URLCONF=TwoPlaces)
 def test_each_mount_path_has_its_own_links() -> None:
-    for place in ("one", "two%20b", "one"):
-        assert Client().get(f"/{place}/v1/openapi.json").json()["servers"] == [{"url": f"/{place}"}]
-        page = Client().get(f"/{place}/v1/docs/").content.decode()
+    for url_path in ("one", "two%20b", "one"):
+        assert Client().get(f"/{url_path}/v1/openapi.json").json()["servers"] == [{"url": f"/{url_path}"}]
+        page = Client().get(f"/{url_path}/v1/docs/").content.decode()
         links = re.findall('(?:href|src)="(?!data:)(.*?)"', page)
-        assert [Client().get(urljoin(f"/{place}/v1/docs/", each)).status_code for each in links] == [200] * 3
+        assert [Client().get(urljoin(f"/{url_path}/v1/docs/", each)).status_code for each in links] == [
+            200
+        ] * 3
 
 
 def test_stylesheet_loads_no_external_resources() -> None:
@@ -266,10 +268,10 @@ def test_curl_examples_run(document: Any, live_server: Any) -> None:
 
 def test_post_is_rejected_before_reading_uploads() -> None:
     """Django's CSRF check would write them to the disk."""
-    for place in ("/docs", "/docs/", "/openapi.json", "/anything", "/events"):
+    for url_path in ("/docs", "/docs/", "/openapi.json", "/anything", "/events"):
         client = Client(enforce_csrf_checks=True)
         client.cookies["csrftoken"] = "a" * 32
-        sent = client.post(ROOT + place, {"file": SimpleUploadedFile("x", b"x")})
+        sent = client.post(ROOT + url_path, {"file": SimpleUploadedFile("x", b"x")})
         assert sent.status_code in {401, 404, 405}
         assert not sent.wsgi_request._read_started
 

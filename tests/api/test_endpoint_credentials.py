@@ -31,10 +31,10 @@ PAST = datetime.datetime(2020, 1, 1, tzinfo=datetime.UTC)
 
 def pair(**dates: Any) -> dict[str, str]:
     """Return a certificate and its key."""
-    made = AUTHORITY.issue_cert("sender.example.com", **dates)
+    certificate = AUTHORITY.issue_cert("sender.example.com", **dates)
     return {
-        "certificate": made.cert_chain_pems[0].bytes().decode(),
-        "key": made.private_key_pem.bytes().decode(),
+        "certificate": certificate.cert_chain_pems[0].bytes().decode(),
+        "key": certificate.private_key_pem.bytes().decode(),
     }
 
 
@@ -62,20 +62,22 @@ def config(path: str) -> EndpointConfig:
 @pytest.fixture
 def path(mine: Api) -> str:
     """Set up an endpoint that uses all of these options."""
-    made = mine.post("/webhooks", {"url": "https://x.hooks.test/in", "events": ["*"], "authentication": ALL})
-    assert made.status_code == 201, made.json()
-    return f"/webhooks/{made.json()['id']}"
+    response = mine.post(
+        "/webhooks", {"url": "https://x.hooks.test/in", "events": ["*"], "authentication": ALL}
+    )
+    assert response.status_code == 201, response.json()
+    return f"/webhooks/{response.json()['id']}"
 
 
 def test_secrets_are_used_and_never_shown(mine: Api, path: str) -> None:
-    answer = mine.get(path)
-    shown = answer.json()["authentication"]
+    response = mine.get(path)
+    shown = response.json()["authentication"]
     assert shown["oauth"] == {name: value for name, value in OAUTH.items() if name != "client_secret"}
     assert shown["client_certificate"].keys() == {"certificate", "expires_at"}
     assert shown["ca_certificates"] == TRUSTED
-    told = answer.content.decode() + str(list(AuditEntry.objects.values()))
-    row = str(Endpoint.objects.values_list("authentication", flat=True).get(public_id=answer.json()["id"]))
-    for text in (told, row):
+    content = response.content.decode() + str(list(AuditEntry.objects.values()))
+    row = str(Endpoint.objects.values_list("authentication", flat=True).get(public_id=response.json()["id"]))
+    for text in (content, row):
         assert "hidden-8" not in text
         assert "PRIVATE KEY" not in text
     used = config(path)

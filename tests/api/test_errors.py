@@ -59,8 +59,8 @@ def test_every_code_of_the_catalogue_is_used() -> None:
 
 def test_every_code_of_an_operation_is_in_the_catalogue() -> None:
     operations = [each for methods in document()["paths"].values() for each in methods.values()]
-    for status, answer in (pair for each in operations for pair in each["responses"].items()):
-        for code in re.findall(r"`(\w+)`", answer["description"]):
+    for status, response in (pair for each in operations for pair in each["responses"].items()):
+        for code in re.findall(r"`(\w+)`", response["description"]):
             assert ERROR_CATALOG[code].status == int(status)
 
 

@@ -36,20 +36,20 @@ def test_create_returns_etag(mine: Api) -> None:
 def test_every_change_updates_etag(mine: Api, path: str) -> None:
     endpoint, seen = Endpoint.objects.get(), [etag(mine, path)]
 
-    def look() -> None:
+    def check_etag_changed() -> None:
         assert etag(mine, path) not in seen
         seen.append(etag(mine, path))
 
     assert mine.patch(path, {"description": "x"})["ETag"] == etag(mine, path)
-    look()
+    check_etag_changed()
     pause(rows.OPERATOR, endpoint)
-    look()
+    check_etag_changed()
     rotate_secret(rows.OPERATOR, endpoint)
-    look()
+    check_etag_changed()
     mine.patch(path, {"enabled": False})
-    look()
+    check_etag_changed()
     EndpointState.objects.update(breaker="open")
-    look()
+    check_etag_changed()
 
 
 def test_conditional_update(mine: Api, path: str) -> None:

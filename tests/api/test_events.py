@@ -70,9 +70,9 @@ def test_partner_and_tenant_event_ids_do_not_collide(api: Callable[..., Api]) ->
 
 
 def test_two_tenants_may_use_one_id(api: Callable[..., Api]) -> None:
-    answers = [api(f"tenant:{name}").post("/events", {**BODY, "event_id": "e1"}).json() for name in "ab"]
-    assert answers[0]["id"] != answers[1]["id"]
-    assert [answer["created"] for answer in answers] == [True, True]
+    responses = [api(f"tenant:{name}").post("/events", {**BODY, "event_id": "e1"}).json() for name in "ab"]
+    assert responses[0]["id"] != responses[1]["id"]
+    assert [response["created"] for response in responses] == [True, True]
 
 
 def test_event_ids_are_scoped_by_environment(api: Callable[..., Api]) -> None:
@@ -163,9 +163,9 @@ def test_an_envelope_above_the_limit(mine: Api, settings: Any) -> None:
 
 
 def test_event_is_readable_before_fan_out(mine: Api) -> None:
-    made = mine.post("/events", {**BODY, "owner": {"kind": "order", "id": "1"}}).json()
-    shown = mine.get(f"/events/{made['id']}").json()
-    assert (shown["id"], shown["sequence"], shown["data"]) == (made["id"], 1, BODY["data"])
+    created = mine.post("/events", {**BODY, "owner": {"kind": "order", "id": "1"}}).json()
+    shown = mine.get(f"/events/{created['id']}").json()
+    assert (shown["id"], shown["sequence"], shown["data"]) == (created["id"], 1, BODY["data"])
     assert (shown["tenant_id"], shown["partner_id"]) == ("a", "p")
     assert not Event.objects.exists()
 

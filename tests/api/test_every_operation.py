@@ -9,7 +9,7 @@ from django.urls import URLPattern
 from tests.api import rows
 from tests.api.client import ROOT, Api, errors
 from tests.api.every import ALL, HOSTS, PLATFORM, Call, call_nobody, ids_of
-from tests.api.test_walk import LISTS
+from tests.api.test_scope_isolation import LISTS
 from webhooks_app.api.stored_responses import SECRET_REPLAYED
 from webhooks_app.api.urls import urlpatterns
 from webhooks_app.models import IdempotencyRecord
@@ -31,7 +31,7 @@ def named(call: Call) -> str:
 
 
 @pytest.fixture(autouse=True)
-def quiet(monkeypatch: pytest.MonkeyPatch, settings: Any) -> None:
+def no_outgoing_requests(monkeypatch: pytest.MonkeyPatch, settings: Any) -> None:
     call_nobody(monkeypatch)
     settings.WEBHOOKS = {**settings.WEBHOOKS, "STATIC_HOSTS": HOSTS, "TOPIC_SOURCES": ["redis"]}
 
@@ -77,9 +77,9 @@ def test_a_repeated_request_acts_once(entitled: Api, ids: dict[str, str], call: 
         return
     assert second["Idempotency-Replayed"] == "true"
     assert rows.snapshot() == after
-    told = {name: value for name, value in first.json().items() if name not in ("secret", "link")}
+    reported = {name: value for name, value in first.json().items() if name not in ("secret", "link")}
     again = {name: value for name, value in second.json().items() if name != SECRET_REPLAYED}
-    assert (second.status_code, again) == (first.status_code, told)
+    assert (second.status_code, again) == (first.status_code, reported)
     assert b"whsec_" not in bytes(IdempotencyRecord.objects.get().body or b"")
 
 
@@ -105,7 +105,7 @@ def test_read_only_key_cannot_write(api: Callable[..., Api], ids: dict[str, str]
 
 @pytest.mark.once
 @pytest.mark.parametrize("pattern", PATTERNS)
-def test_other_methods_are_refused(mine: Api, ids: dict[str, str], pattern: str) -> None:
+def test_other_methods_are_rejected(mine: Api, ids: dict[str, str], pattern: str) -> None:
     path = f"/{pattern}".removeprefix("/v1").replace("<str:id>", "x")
     real = {call.method for call in ALL if call.path.replace("{id}", "x") == path}
     real = real or ({"POST"} if path == "/receipts" else {"GET", "HEAD"})
@@ -133,7 +133,7 @@ def test_out_of_scope_ids_in_bodies_are_not_found(
     api: Callable[..., Api], ids: dict[str, str], path: str, body: Any, code: str
 ) -> None:
     caller, own = api("tenant:d"), rows.endpoint("d").public_id
-    before, answers = rows.snapshot(), set()
+    before, responses = rows.snapshot(), set()
     for tenant, partner, webhook in [
         ("a", "p", ids["webhooks"]),
         ("nobody", "nobody", "whk_01JAAAAAAAAAAAAAAAAAAAAAAA"),
@@ -141,11 +141,11 @@ def test_out_of_scope_ids_in_bodies_are_not_found(
         ("*", "*", ids["events"]),
     ]:
         given = filled(body, {"tenant": tenant, "partner": partner, "webhook": webhook})
-        answer = caller.post(path.format(own=own), given).json()
-        del answer["request_id"]
-        answers.add(str(answer))
-        assert answer["code"] == code
-    assert len(answers) == 1
+        response = caller.post(path.format(own=own), given).json()
+        del response["request_id"]
+        responses.add(str(response))
+        assert response["code"] == code
+    assert len(responses) == 1
     assert rows.snapshot() == before
 
 
@@ -160,10 +160,10 @@ def filled(part: Any, values: dict[str, str]) -> Any:
 def test_out_of_scope_events_cannot_be_replayed(api: Callable[..., Api], ids: dict[str, str]) -> None:
     caller, own = api("tenant:d"), rows.endpoint("d").public_id
     before = rows.snapshot()["Delivery"]
-    answer = caller.post(f"/webhooks/{own}/replay", {"event_ids": [ids["events"], "evt_nope"]})
+    response = caller.post(f"/webhooks/{own}/replay", {"event_ids": [ids["events"], "evt_nope"]})
     # Out-of-scope and missing events get the same result.
-    reasons = [each["reason"] for each in answer.json()["skipped"]]
-    assert (answer.json()["queued"], reasons) == (0, ["event_not_found"] * 2)
+    reasons = [each["reason"] for each in response.json()["skipped"]]
+    assert (response.json()["queued"], reasons) == (0, ["event_not_found"] * 2)
     assert rows.snapshot()["Delivery"] == before
 
 

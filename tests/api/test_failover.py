@@ -31,7 +31,7 @@ def test_short_transactions_reconnect() -> None:
 def test_api_reconnects_on_next_request(api: Callable[..., Api]) -> None:
     mine, event = api(), {"type": "order.paid", "data": {}}
     make_read_only()
-    answer = mine.post("/events", event)
-    assert (answer.status_code, answer.json()["code"]) == (503, "unavailable")
+    response = mine.post("/events", event)
+    assert (response.status_code, response.json()["code"]) == (503, "unavailable")
     assert mine.post("/events", event).status_code == 202
     assert OutboxEntry.objects.count() == 1

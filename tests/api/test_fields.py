@@ -133,22 +133,22 @@ def wrong_values(part: Mapping[str, Any]) -> Iterator[Any]:
         yield [f"x{n}" for n in range(part["maxItems"] + 1)]
 
 
-def faults(part: Mapping[str, Any], path: tuple[Any, ...]) -> Iterator[InvalidValue]:
+def invalid_values(part: Mapping[str, Any], path: tuple[Any, ...]) -> Iterator[InvalidValue]:
     """Yield every wrong value for a field and for what is inside it."""
     part = resolved(part)
     for value in wrong_values(part):
         yield path, value
     for name, member in part.get("properties", {}).items():
-        yield from faults(member, (*path, name))
+        yield from invalid_values(member, (*path, name))
     if "properties" in part:
         yield (*path, "nope"), 1
     if "items" in part:
-        yield from faults(part["items"], (*path, 0))
+        yield from invalid_values(part["items"], (*path, 0))
 
 
 def cases(name: str) -> Iterator[InvalidValue]:
     for field, part in schema(name)["properties"].items():
-        yield from faults(part, (field,))
+        yield from invalid_values(part, (field,))
 
 
 def put(body: Any, path: tuple[Any, ...], value: Any) -> Any:
@@ -198,7 +198,7 @@ def test_every_wrong_value_of_every_field(caller: Api, name: str) -> None:
     before = rows.snapshot()
     table = list(cases(name))
 
-    def untold(wrong: dict[tuple[Any, ...], Any]) -> list[InvalidValue]:
+    def unreported(wrong: dict[tuple[Any, ...], Any]) -> list[InvalidValue]:
         """Send the body and return the invalid values that the response does not report."""
         sent = body
         for path, value in wrong.items():
@@ -208,13 +208,15 @@ def test_every_wrong_value_of_every_field(caller: Api, name: str) -> None:
         errors = response.json()["errors"]
         assert all(error["message"] for error in errors), errors
         named = [error["path"] + "/" for error in errors]
-        places = {path: "/".join(map(str, path)) + "/" for path in wrong}
-        return [(path, wrong[path]) for path in wrong if not any(n.startswith(places[path]) for n in named)]
+        error_paths = {path: "/".join(map(str, path)) + "/" for path in wrong}
+        return [
+            (path, wrong[path]) for path in wrong if not any(n.startswith(error_paths[path]) for n in named)
+        ]
 
     # Some checks run only when all other fields are valid.
-    late = [fault for wrong in requests(table) for fault in untold(wrong)]
+    late = [error for wrong in requests(table) for error in unreported(wrong)]
     assert len(late) < len(table) / 10
-    assert [fault for fault in late if untold(dict([fault]))] == []
+    assert [error for error in late if unreported(dict([error]))] == []
     assert len(table) > 8 * len(schema(name)["properties"])
     assert rows.snapshot() == before
 

@@ -16,7 +16,7 @@ pytestmark = pytest.mark.django_db
 
 AT = timezone.now() - timedelta(minutes=10)
 SOON = timezone.now() + timedelta(days=1)
-AS_NEW = {
+INITIAL_HEALTH = {
     "enabled": True,
     "disabled_reason": None,
     "disabled_at": None,
@@ -39,7 +39,7 @@ AS_NEW = {
     "window": 4,
     "hold_until": None,
 }
-FIGURES = {
+METRICS = {
     "cause": None,
     "ever_matched": False,
     "backlog_seconds": 0.0,
@@ -54,12 +54,12 @@ FIGURES = {
 def test_the_health_of_a_new_webhook(mine: Api) -> None:
     row = rows.endpoint(description="books")
     body = mine.get(f"/webhooks/{row.public_id}/health").json()
-    assert body == {"id": row.public_id, "name": "books", **AS_NEW, **FIGURES}
+    assert body == {"id": row.public_id, "name": "books", **INITIAL_HEALTH, **METRICS}
 
 
-@pytest.mark.parametrize(("most", "shown"), [(1, 1), (3, 3), (7, 7), (8, 7)])
-def test_concurrency_limit_is_capped_by_max_in_flight(mine: Api, most: int, shown: int) -> None:
-    row = rows.endpoint(max_in_flight=most)
+@pytest.mark.parametrize(("maximum", "shown"), [(1, 1), (3, 3), (7, 7), (8, 7)])
+def test_concurrency_limit_is_capped_by_max_in_flight(mine: Api, maximum: int, shown: int) -> None:
+    row = rows.endpoint(max_in_flight=maximum)
     EndpointState.objects.update(window=7)
     assert mine.get(f"/webhooks/{row.public_id}/health").json()["window"] == shown
     assert mine.get("/webhooks/health").json()["data"][0]["window"] == shown
@@ -165,15 +165,17 @@ def test_status_of_idle_webhook(mine: Api) -> None:
 
 
 def test_health_list(mine: Api) -> None:
-    made = [rows.endpoint(description=str(number)) for number in range(3)]
+    endpoints = [rows.endpoint(description=str(number)) for number in range(3)]
     rows.endpoint("b")
     body = mine.get("/webhooks/health").json()
-    assert body["data"] == [{"id": row.public_id, "name": row.description, **AS_NEW} for row in made[::-1]]
+    assert body["data"] == [
+        {"id": row.public_id, "name": row.description, **INITIAL_HEALTH} for row in endpoints[::-1]
+    ]
     assert body["next_cursor"] is None
 
 
 def test_health_list_pagination(mine: Api) -> None:
-    made = [rows.endpoint().public_id for _ in range(5)]
+    endpoints = [rows.endpoint().public_id for _ in range(5)]
     seen: list[str] = []
     query: dict[str, Any] = {"limit": 2}
     while True:
@@ -182,7 +184,7 @@ def test_health_list_pagination(mine: Api) -> None:
         if body["next_cursor"] is None:
             break
         query["cursor"] = body["next_cursor"]
-    assert seen == made[::-1]
+    assert seen == endpoints[::-1]
 
 
 def test_health_list_rejects_webhook_list_cursor(mine: Api) -> None:
@@ -203,15 +205,15 @@ def test_health_list_rejects_webhook_list_cursor(mine: Api) -> None:
     ],
 )
 def test_health_visibility_by_scope(api: Callable[..., Api], scope: str, theirs: set[str]) -> None:
-    made = {name: rows.endpoint(name).public_id for name in ("a", "b", "c")}
+    created = {name: rows.endpoint(name).public_id for name in ("a", "b", "c")}
     seen = {row["id"] for row in api(scope).get("/webhooks/health").json()["data"]}
-    assert seen == {made[name] for name in theirs}
+    assert seen == {created[name] for name in theirs}
 
 
 def test_health_list_filters_by_tenant(api: Callable[..., Api]) -> None:
-    made = {name: rows.endpoint(name).public_id for name in ("a", "b")}
+    created = {name: rows.endpoint(name).public_id for name in ("a", "b")}
     body = api("partner:p").get("/webhooks/health", {"tenant_id": "b"}).json()
-    assert [row["id"] for row in body["data"]] == [made["b"]]
+    assert [row["id"] for row in body["data"]] == [created["b"]]
 
 
 def test_read_permission_is_necessary_and_sufficient(api: Callable[..., Api]) -> None:

@@ -20,37 +20,37 @@ from webhooks_app.api.views.events import MAX_BATCH_BYTES
 
 EVENT = {"type": "order.paid", "data": {}}
 WEBHOOK = {"url": "https://x.hooks.test/", "events": ["*"]}
-ROOM = 1_000
-MANY = [0] * ((MAX_REQUEST_BYTES - ROOM) // 3)
-LISTS: list[Any] = [[]] * ((MAX_REQUEST_BYTES - ROOM) // 4)
-STRANGE = {f"member {place}": 0 for place in range((MAX_REQUEST_BYTES - ROOM) // 20)}
-CROWD = [{f"x{place}": 0 for place in range((MAX_BATCH_BYTES - ROOM) // 500 // 12)}] * 500
+MARGIN_BYTES = 1_000
+MANY = [0] * ((MAX_REQUEST_BYTES - MARGIN_BYTES) // 3)
+LISTS: list[Any] = [[]] * ((MAX_REQUEST_BYTES - MARGIN_BYTES) // 4)
+UNKNOWN_FIELDS = {f"member {index}": 0 for index in range((MAX_REQUEST_BYTES - MARGIN_BYTES) // 20)}
+LARGE_BATCH = [{f"x{index}": 0 for index in range((MAX_BATCH_BYTES - MARGIN_BYTES) // 500 // 12)}] * 500
 HOSTILE = {
     "events that are none": ("/events/batch", {"events": MANY}),
-    "strange members of many events": ("/events/batch", {"events": CROWD}),
-    "strange members of an event": ("/events", {**EVENT, **STRANGE}),
+    "strange members of many events": ("/events/batch", {"events": LARGE_BATCH}),
+    "strange members of an event": ("/events", {**EVENT, **UNKNOWN_FIELDS}),
     "patterns": ("/webhooks", {**WEBHOOK, "events": MANY}),
     "identities": ("/webhooks", {**WEBHOOK, "identity_ids": MANY}),
     "headers": ("/webhooks", {**WEBHOOK, "headers": MANY}),
     "waits": ("/webhooks", {**WEBHOOK, "policy_overrides": {"waits": LISTS}}),
     "statuses": ("/webhooks", {**WEBHOOK, "policy_overrides": {"retried": LISTS}}),
     "warnings": ("/webhooks", {**WEBHOOK, "policy_overrides": {"auto_disable": {"warnings": LISTS}}}),
-    "strange overrides": ("/webhooks", {**WEBHOOK, "policy_overrides": STRANGE}),
+    "strange overrides": ("/webhooks", {**WEBHOOK, "policy_overrides": UNKNOWN_FIELDS}),
     "ids to replay": ("/webhooks/{id}/replay", {"event_ids": MANY}),
 }
 CLOUDEVENTS = "application/cloudevents-batch+json"
 
 
-def effort(call: Callable[[], Any]) -> int:
+def count_drf_calls(call: Callable[[], Any]) -> int:
     """Count the DRF function calls that a call causes."""
     count = 0
 
-    def note(frame: FrameType, event: str, _: Any) -> None:
+    def record_call(frame: FrameType, event: str, _: Any) -> None:
         nonlocal count
         count += event == "call" and "rest_framework" in frame.f_code.co_filename
 
     before = sys.getprofile()
-    sys.setprofile(note)
+    sys.setprofile(record_call)
     try:
         call()
     finally:
@@ -58,21 +58,23 @@ def effort(call: Callable[[], Any]) -> int:
     return count
 
 
-def refused(api: Api, path: str, body: Any, kind: str = "application/json") -> None:
-    answer = api.send("POST", path, body, kind)
-    assert answer.json()["code"] == "invalid_request"
-    assert 0 < len(answer.json()["errors"]) <= MAX_ERRORS
+def get_rejection(api: Api, path: str, body: Any, kind: str = "application/json") -> None:
+    response = api.send("POST", path, body, kind)
+    assert response.json()["code"] == "invalid_request"
+    assert 0 < len(response.json()["errors"]) <= MAX_ERRORS
 
 
 @pytest.mark.django_db
 def test_invalid_body_costs_no_more_than_valid_body(mine: Api) -> None:
-    right = effort(lambda: mine.post("/events/batch", {"events": [EVENT] * 500}))
+    right = count_drf_calls(lambda: mine.post("/events/batch", {"events": [EVENT] * 500}))
     endpoint = rows.endpoint("a").public_id
     for name, (path, body) in HOSTILE.items():
         where = path.replace("{id}", endpoint)
-        assert effort(lambda where=where, body=body: refused(mine, where, body)) <= right, name
-    for batch in (MANY, CROWD, [{name.upper(): 0 for name in CROWD[0]}] * 500):
-        assert effort(lambda batch=batch: refused(mine, "/events", batch, CLOUDEVENTS)) <= right
+        assert count_drf_calls(lambda where=where, body=body: get_rejection(mine, where, body)) <= right, name
+    for batch in (MANY, LARGE_BATCH, [{name.upper(): 0 for name in LARGE_BATCH[0]}] * 500):
+        assert (
+            count_drf_calls(lambda batch=batch: get_rejection(mine, "/events", batch, CLOUDEVENTS)) <= right
+        )
 
 
 @pytest.mark.django_db
@@ -128,12 +130,12 @@ def test_large_body_concurrency_is_limited_overall_and_per_tenant(
     large = b"{}" + b" " * LARGE_BODY_BYTES
     first, second, third = (api(f"tenant:{name}") for name in "abc")
     meanwhile = iter([(first, large), (second, large), (third, large), (third, b"{}")])
-    answers: list[tuple[int, Any]] = []
+    responses: list[tuple[int, Any]] = []
 
     def send_next() -> None:
         for caller, body in meanwhile:
-            answer = caller.post("/events/batch", body)
-            answers.append((answer.status_code, answer.json()["details"].get("bucket")))
+            response = caller.post("/events/batch", body)
+            responses.append((response.status_code, response.json()["details"].get("bucket")))
 
     def loads(raw: bytes) -> Any:
         send_next()
@@ -144,5 +146,5 @@ def test_large_body_concurrency_is_limited_overall_and_per_tenant(
     assert first.post("/events/batch", large).status_code == 400
     # In order: the first tenant's second body, a third tenant's body while two are being parsed, a small
     # body, and the second tenant's body.
-    assert answers == [(429, "process"), (429, "process"), (400, None), (400, None)]
+    assert responses == [(429, "process"), (429, "process"), (400, None), (400, None)]
     assert third.post("/events/batch", large).status_code == 400

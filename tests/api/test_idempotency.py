@@ -244,12 +244,12 @@ def test_only_one_request_takes_over_abandoned_claim(mine: Api, monkeypatch: pyt
     age(91)
     update = QuerySet.update
 
-    def beaten(rows_: Any, **columns: Any) -> int:
+    def lose_race(rows_: Any, **columns: Any) -> int:
         if rows_.model is IdempotencyRecord and columns.get("state") == "in_progress":
             update(IdempotencyRecord.objects.all(), started_at=columns["started_at"] - timedelta(seconds=1))
         return update(rows_, **columns)
 
-    monkeypatch.setattr(QuerySet, "update", beaten)
+    monkeypatch.setattr(QuerySet, "update", lose_race)
     assert mine.post("/events", EVENT, **KEY).json()["code"] == "request_in_progress"
     assert OutboxEntry.objects.count() == 1
 
@@ -265,7 +265,7 @@ def test_a_key_is_kept_for_30_days(mine: Api) -> None:
     assert IdempotencyRecord.objects.get().fingerprint != record.fingerprint
 
 
-def in_ring(settings: Any, *keys: bytes) -> None:
+def set_master_keys(settings: Any, *keys: bytes) -> None:
     """Set the master keys."""
     ring = [base64.b64encode(key * 32).decode() for key in keys]
     settings.WEBHOOKS = {**settings.WEBHOOKS, "MASTER_KEYS": ring}
@@ -273,9 +273,9 @@ def in_ring(settings: Any, *keys: bytes) -> None:
 
 @pytest.mark.parametrize("ring", [(b"b", b"a"), (b"b",), ()], ids=["behind a new one", "gone", "none at all"])
 def test_replay_works_after_master_key_rotation(mine: Api, settings: Any, ring: tuple[bytes, ...]) -> None:
-    in_ring(settings, b"a")
+    set_master_keys(settings, b"a")
     mine.post("/events", EVENT, **KEY)
-    in_ring(settings, *ring)
+    set_master_keys(settings, *ring)
     assert replayed(mine.post("/events", EVENT, **KEY))
     assert OutboxEntry.objects.count() == 1
     assert mine.post("/webhooks", WEBHOOK, **KEY).json()["code"] == "idempotency_conflict"
@@ -294,13 +294,13 @@ def test_request_with_cleared_fingerprint_is_matched_by_path(mine: Api) -> None:
 def test_unique_keys_cannot_fill_the_disk(mine: Api) -> None:
     """A 400-byte request could otherwise store a 63 kB response for 30 days, 600 times a minute."""
     patterns = [f"order.{n:0100}" for n in range(100)]
-    made = mine.post(
+    response = mine.post(
         "/webhooks", {**WEBHOOK, "events": patterns, "identity_ids": [f"{n:0100}" for n in range(400)]}
     )
-    path = f"/webhooks/{made.json()['id']}"
+    path = f"/webhooks/{response.json()['id']}"
     for n in range(4):
-        answer = mine.post(f"{path}/{('pause', 'resume')[n % 2]}", None, HTTP_IDEMPOTENCY_KEY=f"k{n}")
-        assert len(answer.content) > 50_000
+        result = mine.post(f"{path}/{('pause', 'resume')[n % 2]}", None, HTTP_IDEMPOTENCY_KEY=f"k{n}")
+        assert len(result.content) > 50_000
     kept = [len(str(row)) for row in IdempotencyRecord.objects.values_list()]
     assert len(kept) == 4
     assert max(kept) < 1_000
@@ -333,12 +333,12 @@ def test_fingerprint_depends_on_caller_and_key(mine: Api, api: Callable[..., Api
 def test_record_keeps_no_data_of_deleted_webhook(mine: Api, verb: str) -> None:
     """The URL's query or a plain header can contain a password, which must not be kept for 30 days."""
     plain = [{"name": "X-Team", "value": "S3CRET-8"}]
-    made = {**WEBHOOK, "headers": plain, "identity_ids": ["S3CRET-9"], "description": "S3CRET-0"}
-    first = mine.post("/webhooks", made, **({} if verb else KEY))
+    fields = {**WEBHOOK, "headers": plain, "identity_ids": ["S3CRET-9"], "description": "S3CRET-0"}
+    first = mine.post("/webhooks", fields, **({} if verb else KEY))
     path = f"/webhooks/{first.json()['id']}"
     if verb:
         first = mine.post(path + verb, **KEY)
-    second = mine.post(path + verb if verb else "/webhooks", None if verb else made, **KEY)
+    second = mine.post(path + verb if verb else "/webhooks", None if verb else fields, **KEY)
     assert replayed(second)
     assert "S3CRET-7" in second.json()["url"]
     assert second.json().keys() - {"secret_replayed"} == first.json().keys() - {"secret"}
@@ -438,9 +438,9 @@ def test_only_one_of_ten_concurrent_requests_runs(api: Callable[..., Api]) -> No
             connections.close_all()
 
     with ThreadPoolExecutor(10) as pool:
-        answers = list(pool.map(call, range(10)))
-    acted = [each for each in answers if each.status_code == 201 and not replayed(each)]
-    others = [each for each in answers if each not in acted]
+        responses = list(pool.map(call, range(10)))
+    acted = [each for each in responses if each.status_code == 201 and not replayed(each)]
+    others = [each for each in responses if each not in acted]
     assert len(acted) == Endpoint.objects.count() == 1
     for each in others:
         assert replayed(each) or each.json()["code"] == "request_in_progress"

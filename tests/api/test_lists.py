@@ -31,8 +31,8 @@ def deliveries(of: Endpoint, count: int) -> list[str]:
 def attempts(of: Endpoint, count: int) -> list[str]:
     jobs = Delivery.objects.filter(endpoint=of) or [rows.delivery(of)]
     numbers = range(Attempt.objects.count(), Attempt.objects.count() + count)
-    made = [rows.attempt(of, jobs[0], number=number) for number in numbers]
-    return [each.public_id for each in made]
+    attempts = [rows.attempt(of, jobs[0], number=number) for number in numbers]
+    return [each.public_id for each in attempts]
 
 
 def jobs(of: Endpoint, count: int) -> list[str]:
@@ -61,9 +61,9 @@ def listed(request: pytest.FixtureRequest, settings: Any, tenants: None) -> tupl
 def walk(api: Api, path: str, **query: Any) -> list[list[str]]:
     pages, cursor = [], None
     while True:
-        answer = api.get(path, {**query, **({"cursor": cursor} if cursor else {})}).json()
-        pages.append([row["id"] for row in answer["data"]])
-        cursor = answer["next_cursor"]
+        response = api.get(path, {**query, **({"cursor": cursor} if cursor else {})}).json()
+        pages.append([row["id"] for row in response["data"]])
+        cursor = response["next_cursor"]
         if cursor is None:
             return pages
 
@@ -71,21 +71,21 @@ def walk(api: Api, path: str, **query: Any) -> list[list[str]]:
 def test_rows_of_one_transaction_are_listed_once(mine: Api, listed: Any) -> None:
     path, fill, endpoint = listed
     with transaction.atomic():
-        made = fill(endpoint, 25)
+        created = fill(endpoint, 25)
     pages = walk(mine, path, limit=10)
     assert [len(page) for page in pages] == [10, 10, 5]
-    assert [row for page in pages for row in page] == made[::-1]
-    assert walk(mine, path, limit=25) == [made[::-1]]
+    assert [row for page in pages for row in page] == created[::-1]
+    assert walk(mine, path, limit=25) == [created[::-1]]
 
 
 def test_new_rows_do_not_shift_pages(mine: Api, listed: Any) -> None:
     path, fill, endpoint = listed
-    made = fill(endpoint, 6)
+    created = fill(endpoint, 6)
     first = mine.get(path, {"limit": 3}).json()
     fill(endpoint, 3)
     second = mine.get(path, {"limit": 3, "cursor": first["next_cursor"]}).json()
     seen = [row["id"] for row in first["data"] + second["data"]]
-    assert seen == made[::-1]
+    assert seen == created[::-1]
 
 
 @pytest.mark.parametrize("path", ["/events", "/webhooks/{id}/deliveries", "/webhooks/{id}/attempts"])
@@ -313,14 +313,14 @@ def test_query_count_is_independent_of_page_size(
 
 
 def test_events_without_tenant_belong_to_platform(api: Callable[..., Api]) -> None:
-    made = rows.event(None)
-    assert Event.objects.get(pk=made.pk).tenant_id is None
-    assert [row["id"] for row in api("platform").get("/events").json()["data"]] == [made.public_id]
+    created = rows.event(None)
+    assert Event.objects.get(pk=created.pk).tenant_id is None
+    assert [row["id"] for row in api("platform").get("/events").json()["data"]] == [created.public_id]
     assert api("tenant:a").get("/events").json()["data"] == []
 
 
 @pytest.mark.parametrize(
-    ("given", "said"),
+    ("given", "expected"),
     [
         ("-1", "Ensure this value is greater than or equal to 100."),
         ("-" + "9" * 30, "Ensure this value is greater than or equal to 100."),
@@ -331,7 +331,7 @@ def test_events_without_tenant_belong_to_platform(api: Callable[..., Api]) -> No
         ("٢٠٠", "Must be a whole number."),
     ],
 )
-def test_out_of_range_number_gets_range_error(mine: Api, given: str, said: str) -> None:
+def test_out_of_range_number_gets_range_error(mine: Api, given: str, expected: str) -> None:
     response = mine.get(f"/webhooks/{rows.endpoint().public_id}/attempts", {"http_status": given})
     assert response.status_code == 400
-    assert errors(response) == {"http_status": said}
+    assert errors(response) == {"http_status": expected}

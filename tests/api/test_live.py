@@ -19,7 +19,7 @@ from webhooks_app.actions.access.api_keys import create_api_key
 # A tenant's key can never access these.
 PLATFORM = "Subscriptions"
 # A request that matches the schema can still fail, for example on an unresolvable host or unknown cursor.
-NOT_ASKED = "positive_data_acceptance"
+EXCLUDED_CHECK = "positive_data_acceptance"
 # A request with an invalid body can be rejected for its precondition first.
 CONFIG = """
 [phases.coverage]
@@ -35,7 +35,7 @@ SEED = os.environ.get("SCHEMATHESIS_SEED", "1")
 
 
 @pytest.fixture(autouse=True)
-def prompt(monkeypatch: pytest.MonkeyPatch) -> None:
+def tcp_nodelay(monkeypatch: pytest.MonkeyPatch) -> None:
     """Disable Nagle's algorithm, which delays each response by 40 ms."""
     monkeypatch.setattr(WSGIRequestHandler, "disable_nagle_algorithm", True)
 
@@ -76,7 +76,7 @@ def test_generated_requests_get_documented_responses(
             f"{live_server.url}/webhooks/v1/openapi.json",
             *("--header", f"Authorization: Bearer {key}"),
             *("--exclude-tag", PLATFORM),
-            *("--exclude-checks", NOT_ASKED, "--phases", phases, "--max-examples", examples),
+            *("--exclude-checks", EXCLUDED_CHECK, "--phases", phases, "--max-examples", examples),
             *("--seed", SEED, "--warnings", "off", "--no-color", "--continue-on-failure"),
         ],
         cwd=tmp_path,
@@ -90,5 +90,5 @@ def test_generated_requests_get_documented_responses(
     loopback_only.clear()
     assert done.returncode == 0, done.stdout[-20_000:]
     assert "Tested: 41\n" in done.stdout
-    answers = json.loads((tmp_path / schemathesis_hooks.ANSWERS).read_text())
-    assert sum(answers.get(status, 0) for status in EARLY) < SHARE * sum(answers.values()), answers
+    responses = json.loads((tmp_path / schemathesis_hooks.ANSWERS).read_text())
+    assert sum(responses.get(status, 0) for status in EARLY) < SHARE * sum(responses.values()), responses

@@ -100,8 +100,8 @@ def test_list_event_types(mine: Api) -> None:
 
 
 def test_a_type_is_registered_once() -> None:
-    made = event_type("order.paid", description="x")
-    assert event_type("order.paid", description="x") == made
+    definition = event_type("order.paid", description="x")
+    assert event_type("order.paid", description="x") == definition
     with pytest.raises(ConfigurationError, match="twice"):
         event_type("order.paid")
     for name in ("", "order.*", "*", "a b", "é", "x" * 129, 5):

@@ -23,7 +23,7 @@ LATER = rows.NOW + timedelta(hours=1)
 
 
 @pytest.fixture
-def few(monkeypatch: pytest.MonkeyPatch) -> int:
+def small_limits(monkeypatch: pytest.MonkeyPatch) -> int:
     """Limit each page to scanning four rows."""
     monkeypatch.setattr(keyset, "MAX_SCANNED_ROWS", 4)
     return 4
@@ -35,33 +35,35 @@ def ids(pages: list[list[str]]) -> list[str]:
 
 def test_a_page_of_large_webhooks_ends_early(api: Callable[..., Api]) -> None:
     identities = [f"{n:>040}" for n in range(1_000)]  # Each takes 44 bytes in a list.
-    made = [rows.endpoint("a", identity_ids=identities).public_id for _ in range(12)]
+    endpoints = [rows.endpoint("a", identity_ids=identities).public_id for _ in range(12)]
     mine, found, query = api("tenant:a"), [], {"limit": 100}
     for size in (5, 5, 2):
         page = mine.get("/webhooks", query).json()
         assert len(page["data"]) == size
         found += [each["id"] for each in page["data"]]
         query = {"limit": 100, "cursor": page["next_cursor"]}
-    assert found == made[::-1]
+    assert found == endpoints[::-1]
     assert page["next_cursor"] is None
 
 
-def test_short_filtered_pages_omit_no_rows(mine: Api, few: int) -> None:
+def test_short_filtered_pages_omit_no_rows(mine: Api, small_limits: int) -> None:
     endpoint = rows.endpoint()
-    made = [rows.delivery(endpoint, last_error="timeout" if n % 7 == 0 else "") for n in range(15)]
+    created = [rows.delivery(endpoint, last_error="timeout" if n % 7 == 0 else "") for n in range(15)]
     path = f"/webhooks/{endpoint.public_id}/deliveries"
     pages = walk(mine, path, error="timeout", limit=2)
-    assert ids(pages) == [each.public_id for each in made[::-1] if each.last_error]
+    assert ids(pages) == [each.public_id for each in created[::-1] if each.last_error]
     assert [len(page) for page in pages] == [1, 1, 1, 0]
-    assert ids(walk(mine, path, limit=2)) == [each.public_id for each in made[::-1]]
+    assert ids(walk(mine, path, limit=2)) == [each.public_id for each in created[::-1]]
 
 
-def test_event_type_filter_checks_scanned_deliveries(mine: Api, few: int) -> None:
+def test_event_type_filter_checks_scanned_deliveries(mine: Api, small_limits: int) -> None:
     endpoint, other = rows.endpoint(), rows.endpoint()
     events = [rows.event(type="order.paid" if n % 6 == 0 else "order.sent") for n in range(15)]
-    made = [rows.delivery(endpoint, event) for event in events]
+    created = [rows.delivery(endpoint, event) for event in events]
     theirs = [rows.delivery(other, event) for event in events]
-    paid, theirs_paid = ([each.public_id for each in group[::-6][:3]] for group in (made[:13], theirs[:13]))
+    paid, theirs_paid = (
+        [each.public_id for each in group[::-6][:3]] for group in (created[:13], theirs[:13])
+    )
     pages = walk(mine, f"/webhooks/{endpoint.public_id}/deliveries", event_type="order.paid", limit=1)
     assert ids(pages) == paid
     both = [each for pair in zip(theirs_paid, paid, strict=True) for each in pair]
@@ -69,12 +71,12 @@ def test_event_type_filter_checks_scanned_deliveries(mine: Api, few: int) -> Non
     assert ids(walk(mine, "/deliveries", event_type="nobody.sends")) == []
 
 
-def test_dead_filter_scans_only_dead_deliveries(mine: Api, few: int) -> None:
+def test_dead_filter_scans_only_dead_deliveries(mine: Api, small_limits: int) -> None:
     endpoint = rows.endpoint()
     state = {0: "exhausted", 9: "expired"}
-    made = [rows.delivery(endpoint, state=state.get(n, "delivered")) for n in range(10)]
+    created = [rows.delivery(endpoint, state=state.get(n, "delivered")) for n in range(10)]
     path = f"/webhooks/{endpoint.public_id}/deliveries"
-    dead = [made[9].public_id, made[0].public_id]
+    dead = [created[9].public_id, created[0].public_id]
     assert walk(mine, path, status="dead") == [dead]
     assert walk(mine, path, state="exhausted") == [dead[1:]]
     assert walk(mine, "/deliveries", status="dead") == [dead]
@@ -88,30 +90,30 @@ def test_status_filter_matches_replay_statuses(mine: Api) -> None:
         "succeeded": {"state": "delivered", "first_delivered_at": rows.NOW},
         "": {},
     }
-    made = {name: rows.delivery(endpoint, **values).public_id for name, values in fields.items()}
+    created = {name: rows.delivery(endpoint, **values).public_id for name, values in fields.items()}
     for name in ("dead", "failed", "succeeded"):
-        assert walk(mine, "/deliveries", status=name) == [[made[name]]]
+        assert walk(mine, "/deliveries", status=name) == [[created[name]]]
 
 
 @pytest.mark.parametrize("merged", [200, 1])
-@pytest.mark.parametrize("looked_at", [10_000, 6])
+@pytest.mark.parametrize("inspected", [10_000, 6])
 def test_deliveries_of_all_webhooks_are_listed_once(
-    mine: Api, monkeypatch: pytest.MonkeyPatch, merged: int, looked_at: int
+    mine: Api, monkeypatch: pytest.MonkeyPatch, merged: int, inspected: int
 ) -> None:
     monkeypatch.setattr(newest, "MAX_MERGED_OWNERS", merged)
-    monkeypatch.setattr(keyset, "MAX_SCANNED_ROWS", looked_at)
+    monkeypatch.setattr(keyset, "MAX_SCANNED_ROWS", inspected)
     owners = [rows.endpoint(), rows.endpoint(), rows.endpoint()]
     foreign = rows.endpoint("b")
-    made = []
+    created = []
     for n in range(12):
         about = rows.event()
         chosen = owners[:1] if n % 3 == 0 else owners
         for each in [*chosen, foreign]:
             delivery = rows.delivery(each, about, last_error="reset" if n == 2 else "")
-            made += [(about.pk, delivery.pk, delivery.public_id, each.pk, n)]
-    expected = [row for row in sorted(made, reverse=True) if row[3] != foreign.pk]
+            created += [(about.pk, delivery.pk, delivery.public_id, each.pk, n)]
+    expected = [row for row in sorted(created, reverse=True) if row[3] != foreign.pk]
     assert ids(walk(mine, "/deliveries", limit=5)) == [row[2] for row in expected]
-    if looked_at > 7:
+    if inspected > 7:
         assert [len(page) for page in walk(mine, "/deliveries", limit=7)] == [7, 7, 7, 7]
     failed = [row[2] for row in expected if row[4] == 2]
     assert ids(walk(mine, "/deliveries", limit=2, error="reset")) == failed
@@ -123,12 +125,12 @@ def test_hidden_rows_do_not_hide_visible_rows(api: Callable[..., Api]) -> None:
     """A partner's jobs are read per tenant, and test jobs are hidden from a live key."""
     tenants = ["x", "y", "z"]
     Tenant.objects.bulk_create(Tenant(id=each, partner_id="p") for each in tenants)
-    made = [
+    created = [
         rows.job(rows.endpoint(each), environment=environment).public_id
         for environment in ("live", "test")
         for each in tenants
     ]
-    assert ids(walk(api("partner:p"), "/jobs", limit=2)) == made[2::-1]
+    assert ids(walk(api("partner:p"), "/jobs", limit=2)) == created[2::-1]
 
 
 def test_delivery_list_without_webhooks(api: Callable[..., Api]) -> None:
@@ -137,15 +139,15 @@ def test_delivery_list_without_webhooks(api: Callable[..., Api]) -> None:
 
 def test_listed_delivery_includes_webhook_id(api: Callable[..., Api]) -> None:
     first, second = rows.endpoint("a"), rows.endpoint("c")
-    made = [rows.delivery(each) for each in (first, second)]
+    created = [rows.delivery(each) for each in (first, second)]
     shown = api("platform").get("/deliveries").json()["data"]
     assert [row["webhook_id"] for row in shown] == [second.public_id, first.public_id]
-    assert walk(api("platform"), "/deliveries", tenant_id="a") == [[made[0].public_id]]
-    assert walk(api("partner:p"), "/deliveries") == [[made[0].public_id]]
-    assert api("platform").get(f"/deliveries/{made[1].public_id}").json() == shown[0]
+    assert walk(api("platform"), "/deliveries", tenant_id="a") == [[created[0].public_id]]
+    assert walk(api("partner:p"), "/deliveries") == [[created[0].public_id]]
+    assert api("platform").get(f"/deliveries/{created[1].public_id}").json() == shown[0]
 
 
-def test_tenant_events_are_sorted_by_occurred_at(api: Callable[..., Api], few: int) -> None:
+def test_tenant_events_are_sorted_by_occurred_at(api: Callable[..., Api], small_limits: int) -> None:
     late = rows.event(occurred_at=LATER, partner_id="p")
     early = [rows.event(partner_id="p", type="x.y" if n == 0 else "order.paid") for n in range(6)]
     by_time = [late.public_id, *(each.public_id for each in early[::-1])]
@@ -158,11 +160,11 @@ def test_tenant_events_are_sorted_by_occurred_at(api: Callable[..., Api], few: i
     assert ids(walk(api("platform"), "/events", tenant_id="a", limit=2)) == by_time
 
 
-def test_events_of_a_rare_environment(api: Callable[..., Api], few: int) -> None:
-    made = rows.event(environment="test")
+def test_events_of_a_rare_environment(api: Callable[..., Api], small_limits: int) -> None:
+    created = rows.event(environment="test")
     for _ in range(9):
         rows.event()
-    assert walk(api(environment="test"), "/events") == [[made.public_id]]
+    assert walk(api(environment="test"), "/events") == [[created.public_id]]
 
 
 def test_filters_of_events(mine: Api) -> None:
@@ -185,12 +187,14 @@ def test_filters_of_attempts(mine: Api) -> None:
 
 def test_attempts_filtered_by_time_range(mine: Api) -> None:
     endpoint, path = rows.endpoint(), "/webhooks/{}/attempts"
-    moments = [rows.NOW + timedelta(minutes=n) for n in range(4)]
-    made = [rows.attempt_at(endpoint, moment).public_id for moment in moments]
+    timestamps = [rows.NOW + timedelta(minutes=n) for n in range(4)]
+    attempts = [rows.attempt_at(endpoint, timestamp).public_id for timestamp in timestamps]
     path = path.format(endpoint.public_id)
-    assert walk(mine, path, since=moments[1].isoformat(), until=moments[3].isoformat()) == [made[2:0:-1]]
-    assert walk(mine, path, since="0001-01-01T00:00:00Z") == [made[::-1]]
-    assert walk(mine, path, until="9999-12-31T23:59:59Z") == [made[::-1]]
+    assert walk(mine, path, since=timestamps[1].isoformat(), until=timestamps[3].isoformat()) == [
+        attempts[2:0:-1]
+    ]
+    assert walk(mine, path, since="0001-01-01T00:00:00Z") == [attempts[::-1]]
+    assert walk(mine, path, until="9999-12-31T23:59:59Z") == [attempts[::-1]]
     assert (
         walk(mine, path, since="9999-12-31T23:59:59Z")
         == walk(mine, path, until="0001-01-01T00:00:01Z")
@@ -200,8 +204,8 @@ def test_attempts_filtered_by_time_range(mine: Api) -> None:
 
 def test_get_attempt(mine: Api) -> None:
     endpoint = rows.endpoint()
-    made = rows.attempt(endpoint, rows.delivery(endpoint))
-    shown = mine.get(f"/attempts/{made.public_id}").json()
+    attempt = rows.attempt(endpoint, rows.delivery(endpoint))
+    shown = mine.get(f"/attempts/{attempt.public_id}").json()
     assert shown == mine.get(f"/webhooks/{endpoint.public_id}/attempts").json()["data"][0]
     assert shown["webhook_id"] == endpoint.public_id
 
@@ -235,23 +239,23 @@ def test_cursor_round_trip() -> None:
 
 
 def test_composite_keys_are_compared_as_tuples() -> None:
-    made = [Endpoint(pk=pk, url=url) for pk, url in enumerate("aab0", 1)]
-    Endpoint.objects.bulk_create(_dated(made))
-    order = sorted(made, key=lambda each: (each.url, each.pk), reverse=True)
-    for place, each in enumerate(order):
+    endpoints = [Endpoint(pk=pk, url=url) for pk, url in enumerate("aab0", 1)]
+    Endpoint.objects.bulk_create(_dated(endpoints))
+    order = sorted(endpoints, key=lambda each: (each.url, each.pk), reverse=True)
+    for index, each in enumerate(order):
         key = (each.url, each.pk)
         follow = Endpoint.objects.filter(build_range_filter(("url", "pk"), key, None))
         others = Endpoint.objects.filter(build_range_filter(("url", "pk"), None, key))
-        assert set(follow) == set(order[place + 1 :])
-        assert set(others) == set(order[: place + 1])
-        assert set(Endpoint.objects.filter(build_after_filter(("url", "pk"), key))) == set(order[:place])
+        assert set(follow) == set(order[index + 1 :])
+        assert set(others) == set(order[: index + 1])
+        assert set(Endpoint.objects.filter(build_after_filter(("url", "pk"), key))) == set(order[:index])
 
 
-def _dated(made: list[Endpoint]) -> list[Endpoint]:
-    for each in made:
+def _dated(created: list[Endpoint]) -> list[Endpoint]:
+    for each in created:
         each.public_id = f"whk_{each.pk}"
         each.created_at = each.updated_at = rows.NOW
-    return made
+    return created
 
 
 def test_audit_log(api: Callable[..., Api]) -> None:
@@ -271,10 +275,10 @@ def test_audit_log(api: Callable[..., Api]) -> None:
 
 def test_jobs(mine: Api) -> None:
     endpoint = rows.endpoint()
-    made = rows.job(endpoint)
+    created = rows.job(endpoint)
     failed = rows.job(endpoint, kind="bulk_retry", state="failed", error="why", total=None)
-    assert mine.get(f"/jobs/{made.public_id}").json() == {
-        "id": made.public_id,
+    assert mine.get(f"/jobs/{created.public_id}").json() == {
+        "id": created.public_id,
         "kind": "recover",
         "state": "queued",
         "webhook_id": endpoint.public_id,
@@ -289,19 +293,21 @@ def test_jobs(mine: Api) -> None:
     assert mine.get(f"/jobs/{failed.public_id}").json()["error"] == "why"
     for query in ({"kind": "bulk_retry"}, {"state": "failed"}):
         assert walk(mine, "/jobs", **query) == [[failed.public_id]]
-    assert walk(mine, "/jobs", webhook_id=endpoint.public_id) == [[failed.public_id, made.public_id]]
+    assert walk(mine, "/jobs", webhook_id=endpoint.public_id) == [[failed.public_id, created.public_id]]
 
 
 def test_a_job_is_cancelled(mine: Api) -> None:
     endpoint = rows.endpoint()
-    made, ended = rows.job(endpoint), rows.job(endpoint, state="succeeded")
+    created, ended = rows.job(endpoint), rows.job(endpoint, state="succeeded")
     for _ in range(2):
-        assert mine.post(f"/jobs/{made.public_id}/cancel").json()["state"] == "cancelled"
+        assert mine.post(f"/jobs/{created.public_id}/cancel").json()["state"] == "cancelled"
     assert mine.post(f"/jobs/{ended.public_id}/cancel").json()["code"] == "job_ended"
 
 
 @pytest.mark.parametrize("scope", ["tenant:a", "partner:p"])
-def test_pagination_does_not_leak_other_environment(api: Callable[..., Api], few: int, scope: str) -> None:
+def test_pagination_does_not_leak_other_environment(
+    api: Callable[..., Api], small_limits: int, scope: str
+) -> None:
     """A short page must not reveal that such events exist, nor a cursor when they occurred."""
     for n in range(9):
         rows.event("a", partner_id="p", occurred_at=rows.NOW + timedelta(seconds=n))
@@ -313,7 +319,7 @@ def test_pagination_does_not_leak_other_environment(api: Callable[..., Api], few
     assert len(ids(walk(api(scope), "/events"))) == 9
 
 
-def test_pagination_does_not_leak_events_to_partner(api: Callable[..., Api], few: int) -> None:
+def test_pagination_does_not_leak_events_to_partner(api: Callable[..., Api], small_limits: int) -> None:
     """A short page must not reveal that such events exist."""
     for _ in range(9):
         rows.event("foreign")

@@ -26,7 +26,7 @@ Limits = Callable[..., None]
 
 
 @pytest.fixture(autouse=True)
-def moment(monkeypatch: pytest.MonkeyPatch) -> Iterator[list[float]]:
+def frozen_time(monkeypatch: pytest.MonkeyPatch) -> Iterator[list[float]]:
     """Keep the clock at 20 s after a full minute; the list's only item is the time."""
     at = [1_790_000_000.0 // 60 * 60 + 20]
     monkeypatch.setattr(callers, "now_seconds", lambda: at[0])
@@ -52,19 +52,21 @@ def bucket_of(response: HttpResponse) -> str:
     return str(response.json()["details"]["bucket"])
 
 
-def test_per_key_limit(mine: Api, api: Callable[..., Api], limits: Limits, moment: list[float]) -> None:
+def test_per_key_limit(mine: Api, api: Callable[..., Api], limits: Limits, frozen_time: list[float]) -> None:
     limits(key=3)
     left = [mine.get("/webhooks")["RateLimit-Remaining"] for _ in range(3)]
     assert left == ["2", "1", "0"]
-    refused = mine.get("/webhooks")
-    assert bucket_of(refused) == "key"
-    told = {name: refused[name] for name in ("RateLimit-Limit", "RateLimit-Remaining", "RateLimit-Reset")}
-    assert told == {"RateLimit-Limit": "3", "RateLimit-Remaining": "0", "RateLimit-Reset": "40"}
-    assert refused["Retry-After"] == "40"
+    rejected = mine.get("/webhooks")
+    assert bucket_of(rejected) == "key"
+    limit_headers = {
+        name: rejected[name] for name in ("RateLimit-Limit", "RateLimit-Remaining", "RateLimit-Reset")
+    }
+    assert limit_headers == {"RateLimit-Limit": "3", "RateLimit-Remaining": "0", "RateLimit-Reset": "40"}
+    assert rejected["Retry-After"] == "40"
     assert api().get("/webhooks").status_code == 200
-    moment[0] += 39.5
+    frozen_time[0] += 39.5
     assert mine.get("/webhooks")["Retry-After"] == "1"
-    moment[0] += 0.5
+    frozen_time[0] += 0.5
     assert mine.get("/webhooks")["RateLimit-Remaining"] == "2"
 
 
@@ -104,13 +106,13 @@ def test_costly_operations_have_a_bucket_each(mine: Api, limits: Limits) -> None
         assert mine.post(f"{path}/pause").status_code == 200
 
 
-def test_a_large_body_counts_as_many_requests(mine: Api, limits: Limits, moment: list[float]) -> None:
+def test_a_large_body_counts_as_many_requests(mine: Api, limits: Limits, frozen_time: list[float]) -> None:
     limits(key=100)
-    unit, most = throttling.BYTES_PER_REQUEST, 5 * 1024 * 1024
+    unit, maximum = throttling.BYTES_PER_REQUEST, 5 * 1024 * 1024
     # An oversized body is not read.
-    for size, weight in {1: 1, unit: 1, unit + 1: 2, most: 80, most + 1: 1}.items():
+    for size, weight in {1: 1, unit: 1, unit + 1: 2, maximum: 80, maximum + 1: 1}.items():
         assert mine.post("/events/batch", b"[" * size)["RateLimit-Remaining"] == str(100 - weight)
-        moment[0] += 60
+        frozen_time[0] += 60
 
 
 def test_a_batch_counts_by_its_events(mine: Api, limits: Limits) -> None:
@@ -145,7 +147,7 @@ def test_headers_describe_the_fullest_bucket(mine: Api, limits: Limits) -> None:
     assert mine.get("/webhooks")["RateLimit-Limit"] == "10"
 
 
-def test_refused_requests_change_nothing(mine: Api, limits: Limits) -> None:
+def test_rejected_requests_change_nothing(mine: Api, limits: Limits) -> None:
     limits(key=1)
     mine.get("/webhooks")
     before = rows.snapshot()
@@ -159,9 +161,9 @@ def test_failed_requests_count_but_unauthenticated_ones_do_not(
     limits(key=2)
     poor = api(permissions=())
     assert [poor.get("/webhooks").status_code for _ in range(3)] == [403, 403, 429]
-    stranger = Api("key_x")
-    assert [stranger.get("/webhooks").status_code for _ in range(4)] == [401] * 4
-    assert "RateLimit-Limit" not in stranger.get("/webhooks").headers
+    other_client = Api("key_x")
+    assert [other_client.get("/webhooks").status_code for _ in range(4)] == [401] * 4
+    assert "RateLimit-Limit" not in other_client.get("/webhooks").headers
 
 
 def test_staff_users_have_separate_limits(limits: Limits) -> None:
@@ -181,10 +183,10 @@ def test_headers_are_omitted_without_limits(mine: Api, limits: Limits) -> None:
 def test_cache_failure_allows_requests(
     mine: Api, limits: Limits, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    asked: list[str] = []
+    calls: list[str] = []
 
     def fail(key: str, *_: object, **__: object) -> int:
-        asked.append(key)
+        calls.append(key)
         raise ConnectionError("10.0.0.1:6379")
 
     limits(key=1)
@@ -194,10 +196,10 @@ def test_cache_failure_allows_requests(
     assert [record.message for record in caplog.records] == [
         "The cache is unavailable, so requests are not counted against the API rate limits."
     ]
-    assert len(asked) == 1
+    assert len(calls) == 1
     monkeypatch.setattr(callers._Cache, "unavailable_until", -math.inf)
     mine.get("/webhooks")
-    assert len(asked) == 2
+    assert len(calls) == 2
 
 
 def test_concurrent_requests_are_all_counted() -> None:

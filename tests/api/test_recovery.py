@@ -25,8 +25,8 @@ DAY = timedelta(days=1)
 
 
 def event(age: timedelta = timedelta(hours=1), **fields: Any) -> Event:
-    moment = timezone.now() - age
-    values = {"occurred_at": moment, "recorded_at": moment, "fanned_out_at": moment, **fields}
+    timestamp = timezone.now() - age
+    values = {"occurred_at": timestamp, "recorded_at": timestamp, "fanned_out_at": timestamp, **fields}
     return rows.event(**values)
 
 
@@ -43,8 +43,8 @@ def dead(of: Endpoint, about: Event | None = None, **fields: Any) -> Delivery:
     return rows.delivery(of, about, **{**values, **times, **fields})
 
 
-def text(moment: datetime) -> str:
-    return moment.isoformat()
+def text(timestamp: datetime) -> str:
+    return timestamp.isoformat()
 
 
 def yesterday() -> str:
@@ -144,18 +144,18 @@ def test_missed_events_filtered_by_time_range(mine: Api) -> None:
     assert (response.status_code, response.json()["code"]) == (404, "webhook_not_found")
 
 
-def answering(monkeypatch: pytest.MonkeyPatch, **result: Any) -> None:
+def stub_response(monkeypatch: pytest.MonkeyPatch, **result: Any) -> None:
     sent = SentRequest(AttemptResult(**result), signature="v1,x", body_sha256=b"\0" * 32)
     monkeypatch.setattr(send.https, "exchange", answered(sent))
 
 
 def test_resend_is_immediate(mine: Api, monkeypatch: pytest.MonkeyPatch) -> None:
     job = dead(rows.endpoint())
-    answering(monkeypatch, error="status_5xx", http_status=500, duration_ms=5)
+    stub_response(monkeypatch, error="status_5xx", http_status=500, duration_ms=5)
     failed = mine.post(f"/deliveries/{job.public_id}/resend").json()
     assert (failed["status"], failed["trigger"], failed["number"]) == ("failed", "manual", 14)
     assert failed["delivery_id"] == job.public_id
-    answering(monkeypatch, http_status=200, duration_ms=5)
+    stub_response(monkeypatch, http_status=200, duration_ms=5)
     response = mine.post(f"/deliveries/{job.public_id}/resend", {})
     assert (response.status_code, response.json()["status"]) == (200, "succeeded")
     assert mine.get(f"/deliveries/{job.public_id}").json()["state"] == "delivered"
@@ -165,7 +165,7 @@ def test_resend_is_immediate(mine: Api, monkeypatch: pytest.MonkeyPatch) -> None
 def test_replayed_resend_reads_response_from_attempt(mine: Api, monkeypatch: pytest.MonkeyPatch) -> None:
     """A response can echo the payload. Once erased from the attempt, it must not be replayed."""
     job = dead(rows.endpoint())
-    answering(monkeypatch, http_status=200, duration_ms=5, body=b"echo", headers=(("x-echo", "echo"),))
+    stub_response(monkeypatch, http_status=200, duration_ms=5, body=b"echo", headers=(("x-echo", "echo"),))
     key = {"HTTP_IDEMPOTENCY_KEY": "once"}
     first, second = (mine.post(f"/deliveries/{job.public_id}/resend", {}, **key) for _ in range(2))
     assert first.json() == second.json()
@@ -183,13 +183,13 @@ def test_partner_cannot_send_or_probe_events_that_predate_it(
     api: Callable[..., Api], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Otherwise, a partner could set a filter and learn from each response whether an event matches it."""
-    answering(monkeypatch, http_status=200, duration_ms=5, body=b"echo")
+    stub_response(monkeypatch, http_status=200, duration_ms=5, body=b"echo")
     partner = api("partner:p")
     for identities in (None, ["ann"], ["bob"]):
         endpoint = rows.endpoint(identity_ids=identities)
         before = dead(endpoint, event(partner_id="q", identity_id="ann"))
-        answer = partner.post(f"/deliveries/{before.public_id}/resend", {})
-        assert (answer.status_code, answer.json()["code"]) == (409, "not_subscribed")
+        response = partner.post(f"/deliveries/{before.public_id}/resend", {})
+        assert (response.status_code, response.json()["code"]) == (409, "not_subscribed")
         job = partner.post("/deliveries/bulk-retry", {"webhook_id": endpoint.public_id})
         assert job.json()["total"] == 0
     own = dead(rows.endpoint(), event(partner_id="p"))
@@ -201,7 +201,7 @@ def test_replayed_response_is_withheld_after_losing_permission(
 ) -> None:
     monkeypatch.setattr(catalogue, "_types", {})
     catalogue.event_type("mail.read", permission="mail:read")
-    answering(monkeypatch, http_status=200, duration_ms=5, body=b"echo")
+    stub_response(monkeypatch, http_status=200, duration_ms=5, body=b"echo")
     job = dead(rows.endpoint(events=["mail.read"]), event(type="mail.read"))
     path, key = f"/deliveries/{job.public_id}/resend", {"HTTP_IDEMPOTENCY_KEY": "k"}
     mine = api(permissions=["webhooks:manage", "mail:read"])
@@ -305,7 +305,7 @@ def test_replay_to_another_webhook_under_new_ids(mine: Api) -> None:
     assert listed == [original.public_id]
 
 
-def test_replay_refuses_other_webhooks_and_ids(mine: Api) -> None:
+def test_replay_rejects_other_webhooks_and_ids(mine: Api) -> None:
     endpoint, body = rows.endpoint(), {"event_ids": [event().public_id]}
     path = f"/webhooks/{endpoint.public_id}/replay"
     response = mine.post(path, {**body, "to": rows.endpoint("b").public_id})
@@ -332,5 +332,5 @@ def test_new_webhook_can_receive_retained_events(mine: Api, start: str | None, q
 def test_invalid_from_value(mine: Api) -> None:
     body = {"url": "https://x.hooks.test/in", "events": ["order.*"]}
     assert list(errors(mine.post("/webhooks", {**body, "from": "yesterday"}))) == ["from"]
-    made = mine.post("/webhooks", body).json()
-    assert list(errors(mine.patch(f"/webhooks/{made['id']}", {"from": "earliest"}))) == ["from"]
+    created = mine.post("/webhooks", body).json()
+    assert list(errors(mine.patch(f"/webhooks/{created['id']}", {"from": "earliest"}))) == ["from"]

@@ -44,10 +44,12 @@ def test_secret_headers_cannot_be_redirected_to_another_host(
     mine: Api, path: str, port: int, receiver: Receiver
 ) -> None:
     before, other = rows.snapshot(), f"http://mine.hooks.test:{port}/"
-    refused = mine.patch(path, {"url": other})
-    assert refused.status_code == 400
-    told = [error["message"] for error in refused.json()["errors"]]
-    assert all(name in message for name, message in zip(("Authorization", "DD-API-KEY"), told, strict=True))
+    rejected = mine.patch(path, {"url": other})
+    assert rejected.status_code == 400
+    messages = [error["message"] for error in rejected.json()["errors"]]
+    assert all(
+        name in message for name, message in zip(("Authorization", "DD-API-KEY"), messages, strict=True)
+    )
     kept = [{"name": "DD-API-KEY", "secret": True}, {"name": "authorization", "secret": True}]
     assert list(errors(mine.patch(path, {"url": other, "headers": kept}))) == [
         "headers/0/value",
@@ -78,8 +80,8 @@ def test_same_host_keeps_secret_headers(
 def test_credential_headers_are_encrypted_by_default(mine: Api) -> None:
     open_key = {**KEY, "name": "X-Public-Key", "value": "seen", "secret": False}
     given = [AUTHORIZATION, KEY, open_key, TEAM]
-    made = mine.post("/webhooks", {"url": "https://x.hooks.test/", "events": [], "headers": given}).json()
-    assert made["headers"] == [
+    created = mine.post("/webhooks", {"url": "https://x.hooks.test/", "events": [], "headers": given}).json()
+    assert created["headers"] == [
         {"name": "Authorization", "secret": True},
         {"name": "DD-API-KEY", "secret": True},
         {"name": "X-Public-Key", "value": "seen", "secret": False},

@@ -52,10 +52,10 @@ def denied(api: Api, method: str, path: str, body: Any) -> list[str]:
     return required
 
 
-def kept(kind: str) -> Event:
+def retained_event(kind: str) -> Event:
     """Return a recent event with its body."""
-    moment = timezone.now()
-    return rows.event(type=kind, occurred_at=moment, recorded_at=moment, body=b"{}")
+    timestamp = timezone.now()
+    return rows.event(type=kind, occurred_at=timestamp, recorded_at=timestamp, body=b"{}")
 
 
 @pytest.mark.parametrize(
@@ -124,15 +124,15 @@ def test_updates_that_require_no_event_permission(mine: Api, change: Any) -> Non
 
 def test_url_change_requires_permission_for_pending_events(mine: Api, reader: Api) -> None:
     endpoint = rows.endpoint(events=["order.paid"])
-    rows.delivery(endpoint, kept("message.received"))
-    rows.delivery(endpoint, kept("message.quarantined"), state="exhausted")
+    rows.delivery(endpoint, retained_event("message.received"))
+    rows.delivery(endpoint, retained_event("message.quarantined"), state="exhausted")
     path, change = f"/webhooks/{endpoint.public_id}", {"url": OTHER, "retarget_pending": True}
     assert denied(mine, "PATCH", path, change) == ["messages:read"]
     assert reader.patch(path, change).status_code == 200
 
 
 def test_reading_event_requires_its_permission(mine: Api, reader: Api) -> None:
-    message, plain = kept("message.received"), kept("order.paid")
+    message, plain = retained_event("message.received"), retained_event("order.paid")
     Event.objects.update(body=b'{"data":{"n":1}}')
     path = f"/events/{message.public_id}"
     assert denied(mine, "GET", path, None) == ["messages:read"]
@@ -152,9 +152,9 @@ def test_reading_outbox_event_requires_its_permission(mine: Api, reader: Api) ->
 def test_response_is_shown_only_with_event_permission(mine: Api, reader: Api) -> None:
     endpoint = rows.endpoint()
     shown = {"headers": [{"name": "a", "value": "b"}], "body": "echo"}
-    made = {"reply_headers": [["a", "b"]], "reply_body": b"echo"}
+    fields = {"reply_headers": [["a", "b"]], "reply_body": b"echo"}
     attempts = {
-        kind: rows.attempt(endpoint, event_type=kind, **made) for kind in ("order.paid", "message.received")
+        kind: rows.attempt(endpoint, event_type=kind, **fields) for kind in ("order.paid", "message.received")
     }
     expected: dict[str, Any] = {"order.paid": shown, "message.received": None}
     for kind, attempt in attempts.items():
@@ -168,16 +168,16 @@ def test_partner_cannot_see_responses_from_previous_partner(
     api: Callable[..., Api], mine: Api, django_assert_num_queries: Any
 ) -> None:
     endpoint = rows.endpoint()
-    made: dict[str | None, Any] = {}
+    created: dict[str | None, Any] = {}
     for partner_id in ("p", "q", None):
         about = rows.event(partner_id=partner_id)
         job = rows.delivery(endpoint, about, state="delivered")
-        made[partner_id] = rows.attempt(endpoint, job, event_id=about.public_id, reply_body=b"echo")
-    made["test"] = rows.attempt(endpoint, reply_body=b"echo")
+        created[partner_id] = rows.attempt(endpoint, job, event_id=about.public_id, reply_body=b"echo")
+    created["test"] = rows.attempt(endpoint, reply_body=b"echo")
     partner, path = api("partner:p"), f"/webhooks/{endpoint.public_id}/attempts"
     for caller, hidden in ((mine, set()), (api("platform"), set()), (partner, {"q", None})):
         listed = {each["id"]: each["reply"] for each in caller.get(path).json()["data"]}
-        for whose, attempt in made.items():
+        for whose, attempt in created.items():
             shown = None if whose in hidden else {"headers": [], "body": "echo"}
             assert caller.get(f"/attempts/{attempt.public_id}").json()["reply"] == shown
             assert listed[attempt.public_id] == shown
@@ -202,23 +202,23 @@ def test_queueing_past_events_requires_event_permission(mine: Api, reader: Api) 
 
 def test_resend_requires_event_permission(mine: Api, reader: Api, monkeypatch: pytest.MonkeyPatch) -> None:
     endpoint = rows.endpoint(events=["*"])
-    asked: list[int] = []
+    calls: list[int] = []
     monkeypatch.setattr(
-        manual, "send_now", lambda alias, pk: asked.append(pk) or manual.ManualResult(None, "")
+        manual, "send_now", lambda alias, pk: calls.append(pk) or manual.ManualResult(None, "")
     )
-    message = rows.delivery(endpoint, kept("message.received"), state="exhausted")
-    plain = rows.delivery(endpoint, kept("order.paid"), state="exhausted")
+    message = rows.delivery(endpoint, retained_event("message.received"), state="exhausted")
+    plain = rows.delivery(endpoint, retained_event("order.paid"), state="exhausted")
     path = f"/deliveries/{message.public_id}/resend"
     assert denied(mine, "POST", path, {}) == ["messages:read"]
-    assert asked == []
+    assert calls == []
     reader.post(path, {}), mine.post(f"/deliveries/{plain.public_id}/resend", {})
-    assert asked == [message.pk, plain.pk]
+    assert calls == [message.pk, plain.pk]
 
 
 def test_bulk_retry_checks_named_type_and_skips_forbidden_ones(mine: Api, reader: Api) -> None:
     all_of_it, plain = rows.endpoint(events=["*"]), rows.endpoint(events=["order.paid"])
     for kind in ("message.received", "message.quarantined", "order.paid"):
-        rows.delivery(all_of_it, kept(kind), state="exhausted")
+        rows.delivery(all_of_it, retained_event(kind), state="exhausted")
     path = "/deliveries/bulk-retry"
     assert denied(mine, "POST", path, {"event_type": "message.received"}) == ["messages:read"]
     assert denied(reader, "POST", path, {"webhook_id": all_of_it.public_id}) == ["quarantine:review"]

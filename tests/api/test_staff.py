@@ -84,13 +84,13 @@ OTHERS = [f"{verb}_{model}" for verb in ("view", "add", "change", "delete") for 
 
 
 @pytest.fixture(autouse=True)
-def quiet(monkeypatch: pytest.MonkeyPatch, settings: Any) -> None:
+def no_outgoing_requests(monkeypatch: pytest.MonkeyPatch, settings: Any) -> None:
     call_nobody(monkeypatch)
     settings.WEBHOOKS = {**settings.WEBHOOKS, "STATIC_HOSTS": HOSTS, "TOPIC_SOURCES": ["redis"]}
 
 
 @pytest.fixture
-def clerk(tenants: None) -> Callable[..., Client]:
+def staff_api(tenants: None) -> Callable[..., Client]:
     """Return a function that signs a new member of the staff in, with exactly these permissions."""
 
     def sign_in(*permissions: str) -> Client:
@@ -113,20 +113,20 @@ def send(client: Client, call: Call) -> Any:
 
 
 @pytest.mark.parametrize("call", CALLS, ids=lambda call: call.operation)
-def test_operations_require_same_permissions_as_admin(clerk: Callable[..., Client], call: Call) -> None:
+def test_operations_require_same_permissions_as_admin(staff_api: Callable[..., Client], call: Call) -> None:
     needed = NEEDS[call.operation]
-    nothing = send(clerk(), call)
+    nothing = send(staff_api(), call)
     assert nothing.status_code == 403
     assert nothing.json()["details"]["required"] == sorted(f"webhooks_app.{name}" for name in needed)
-    done = send(clerk(*needed), call)
+    done = send(staff_api(*needed), call)
     assert done.status_code < 300, done.content
     everything = set().union(*NEEDS.values()) | set(OTHERS)
     for name in needed:
         # The change permission implies the view permission, so remove both.
-        lacking = {name, name.replace("view_", "change_")}
-        refused = send(clerk(*(everything - lacking)), call)
-        assert refused.status_code == 403
-        assert f"webhooks_app.{name}" in refused.json()["details"]["required"]
+        missing = {name, name.replace("view_", "change_")}
+        rejected = send(staff_api(*(everything - missing)), call)
+        assert rejected.status_code == 403
+        assert f"webhooks_app.{name}" in rejected.json()["details"]["required"]
 
 
 def test_all_operations_are_covered() -> None:
@@ -135,13 +135,13 @@ def test_all_operations_are_covered() -> None:
 
 def test_creating_key_requires_permissions_of_its_operations() -> None:
     """To create a key, a staff user needs the permissions of every operation that the key allows."""
-    asked: dict[str, set[str]] = {name: set() for name in PERMISSIONS}
+    requested: dict[str, set[str]] = {name: set() for name in PERMISSIONS}
     for _, _, operation in operations():
-        asked[operation.permission] |= set(operation.staff)
+        requested[operation.permission] |= set(operation.staff)
     for name in (WEBHOOKS_REPLAY, WEBHOOKS_SECRETS, WEBHOOKS_MANAGE):
-        asked[name] |= asked[WEBHOOKS_READ]
-    asked[WEBHOOKS_MANAGE] |= asked[WEBHOOKS_REPLAY] | asked[WEBHOOKS_SECRETS]
-    assert {name: set(get_django_permissions(name)) for name in PERMISSIONS} == asked
+        requested[name] |= requested[WEBHOOKS_READ]
+    requested[WEBHOOKS_MANAGE] |= requested[WEBHOOKS_REPLAY] | requested[WEBHOOKS_SECRETS]
+    assert {name: set(get_django_permissions(name)) for name in PERMISSIONS} == requested
 
 
 @pytest.mark.parametrize(
@@ -154,92 +154,102 @@ def test_creating_key_requires_permissions_of_its_operations() -> None:
     ],
 )
 def test_routing_events_requires_permission_to_read_them(
-    clerk: Callable[..., Client], change: dict[str, Any]
+    staff_api: Callable[..., Client], change: dict[str, Any]
 ) -> None:
     endpoint = rows.endpoint("a", events=["order.paid"], identity_ids=["ann"])
     path = f"/webhooks/{endpoint.public_id}"
-    editor = Api(client=clerk("change_endpoint"))
-    refused = editor.patch(path, change)
-    assert (refused.status_code, refused.json()["details"]["required"]) == (403, ["webhooks_app.view_event"])
+    editor = Api(client=staff_api("change_endpoint"))
+    rejected = editor.patch(path, change)
+    assert (rejected.status_code, rejected.json()["details"]["required"]) == (
+        403,
+        ["webhooks_app.view_event"],
+    )
     assert editor.patch(path, {"description": "x", "enabled": False}).status_code == 200
-    assert Api(client=clerk("change_endpoint", "view_event")).patch(path, change).status_code == 200
+    assert Api(client=staff_api("change_endpoint", "view_event")).patch(path, change).status_code == 200
 
 
-def test_unauthorized_staff_cannot_probe_hostnames(clerk: Callable[..., Client]) -> None:
+def test_unauthorized_staff_cannot_probe_hostnames(staff_api: Callable[..., Client]) -> None:
     endpoint = rows.endpoint("a")
     unknown = {"url": "https://nowhere.invalid/"}
-    response = Api(client=clerk("change_endpoint")).patch(f"/webhooks/{endpoint.public_id}", unknown)
+    response = Api(client=staff_api("change_endpoint")).patch(f"/webhooks/{endpoint.public_id}", unknown)
     assert response.status_code == 403
 
 
-def test_retargeting_pending_events_requires_read_permission(clerk: Callable[..., Client]) -> None:
+def test_retargeting_pending_events_requires_read_permission(staff_api: Callable[..., Client]) -> None:
     endpoint = rows.endpoint("a")
     rows.delivery(endpoint)
-    editor, path = Api(client=clerk("change_endpoint")), f"/webhooks/{endpoint.public_id}"
+    editor, path = Api(client=staff_api("change_endpoint")), f"/webhooks/{endpoint.public_id}"
     assert editor.patch(path, {"events": []}).status_code == 200
     change = {"url": "https://mine.example.com/", "retarget_pending": True}
     assert editor.patch(path, change).status_code == 403
 
 
-def test_session_rejected_by_admin_is_rejected_by_api(clerk: Callable[..., Client], monkeypatch: Any) -> None:
+def test_session_rejected_by_admin_is_rejected_by_api(
+    staff_api: Callable[..., Client], monkeypatch: Any
+) -> None:
     """A site may ask for a second factor."""
-    api = Api(client=clerk("view_endpoint"))
+    api = Api(client=staff_api("view_endpoint"))
     assert api.get("/webhooks").status_code == 200
     monkeypatch.setattr(site, "has_permission", lambda request: False)
     assert api.get("/webhooks").status_code == 401
 
 
-def test_response_to_test_event_requires_view_attempt(clerk: Callable[..., Client], monkeypatch: Any) -> None:
+def test_response_to_test_event_requires_view_attempt(
+    staff_api: Callable[..., Client], monkeypatch: Any
+) -> None:
     endpoint = rows.endpoint("a")
-    made = rows.attempt(endpoint, reply_body=b"what it says")
-    monkeypatch.setattr(webhooks, "send_test", lambda *_, **__: made)
+    attempt = rows.attempt(endpoint, reply_body=b"what it says")
+    monkeypatch.setattr(webhooks, "send_test", lambda *_, **__: attempt)
     path = f"/webhooks/{endpoint.public_id}/test"
-    assert Api(client=clerk("change_endpoint")).post(path).json()["reply"] is None
-    reader = clerk("change_endpoint", "view_attempt", "view_event")
+    assert Api(client=staff_api("change_endpoint")).post(path).json()["reply"] is None
+    reader = staff_api("change_endpoint", "view_attempt", "view_event")
     assert Api(client=reader).post(path).json()["reply"]["body"] == "what it says"
 
 
-def test_changing_includes_viewing(clerk: Callable[..., Client]) -> None:
-    assert Api(client=clerk("change_endpoint")).get("/webhooks").status_code == 200
+def test_changing_includes_viewing(staff_api: Callable[..., Client]) -> None:
+    assert Api(client=staff_api("change_endpoint")).get("/webhooks").status_code == 200
 
 
-def test_canceling_erasure_requires_change_job(clerk: Callable[..., Client]) -> None:
+def test_canceling_erasure_requires_change_job(staff_api: Callable[..., Client]) -> None:
     """Otherwise, a user who manages endpoints could stop a legally required erasure."""
     job = erase(rows.OPERATOR, tenant_id="a")
     path, page = f"/jobs/{job.public_id}/cancel", reverse("admin:webhooks_app_job_changelist")
     chosen = {"action": "cancel_selected", "_selected_action": [job.pk]}
-    editor = clerk("change_endpoint", "view_job")
-    refused = Api(client=editor).post(path)
-    assert (refused.status_code, refused.json()["details"]["required"]) == (403, ["webhooks_app.change_job"])
+    editor = staff_api("change_endpoint", "view_job")
+    rejected = Api(client=editor).post(path)
+    assert (rejected.status_code, rejected.json()["details"]["required"]) == (
+        403,
+        ["webhooks_app.change_job"],
+    )
     assert "webhooks_app.change_job" in editor.post(page, chosen, follow=True).content.decode()
     with pytest.raises(PermissionDenied):
         cancel_job(Actor("other", "1", "platform", permissions=frozenset(PERMISSIONS)), job)
     job.refresh_from_db()
     assert job.state == "queued"
-    assert Api(client=clerk("change_endpoint", "change_job")).post(path).json()["state"] == "cancelled"
+    assert Api(client=staff_api("change_endpoint", "change_job")).post(path).json()["state"] == "cancelled"
 
 
-def test_the_admin_and_the_api_agree_about_an_editor(clerk: Callable[..., Client]) -> None:
-    editor = clerk(
+def test_the_admin_and_the_api_agree_about_an_editor(staff_api: Callable[..., Client]) -> None:
+    editor = staff_api(
         "view_endpoint", "change_endpoint", "add_endpoint", "view_delivery", "view_event", "view_job"
     )
     endpoint = rows.endpoint("a")
     page = reverse("admin:webhooks_app_endpoint_delete", args=[endpoint.pk])
     audit = reverse("admin:webhooks_app_auditentry_changelist")
     assert [editor.get(page).status_code, editor.get(audit).status_code] == [403, 403]
-    answers = Api(client=editor).delete(f"/webhooks/{endpoint.public_id}"), Api(client=editor).get("/audit")
-    assert [each.status_code for each in answers] == [403, 403]
+    responses = Api(client=editor).delete(f"/webhooks/{endpoint.public_id}"), Api(client=editor).get("/audit")
+    assert [each.status_code for each in responses] == [403, 403]
     assert Endpoint.objects.filter(deleted_at__isnull=True).count() == 1
 
 
-def test_events_created_by_staff_are_audited(clerk: Callable[..., Client]) -> None:
+def test_events_created_by_staff_are_audited(staff_api: Callable[..., Client]) -> None:
     sent = {"type": "order.paid", "data": {}, "tenant_id": "a", "event_id": "e1"}
-    client, path = clerk("add_event"), reverse("webhooks_app:event-list")
+    client, path = staff_api("add_event"), reverse("webhooks_app:event-list")
     for _ in range(2):
         assert client.post(path, sent, content_type="application/json").status_code == 202
-    told = AuditEntry.objects.filter(action="events.created").order_by("pk")
+    audit_entries = AuditEntry.objects.filter(action="events.created").order_by("pk")
     event_id = OutboxEntry.objects.get().event_id
-    assert [(each.actor_kind, each.tenant_id, each.details) for each in told] == [
+    assert [(each.actor_kind, each.tenant_id, each.details) for each in audit_entries] == [
         ("staff", "a", {"event_ids": [event_id]}),
         ("staff", "a", {"event_ids": []}),
     ]

@@ -54,8 +54,8 @@ def test_grouping_and_filtering(mine: Api) -> None:
     count(first, 1)
     count(first, 2, event_type="order.sent")
     count(second, 4)
-    asked = {"interval": "hour", "group_by": "webhook, event_type"}
-    found = mine.get("/stats", asked).json()["data"]
+    params = {"interval": "hour", "group_by": "webhook, event_type"}
+    found = mine.get("/stats", params).json()["data"]
     assert [(each["at"], each["webhook_id"], each["event_type"], each["attempts"]) for each in found] == [
         (format_timestamp(HOUR), second.public_id, "order.paid", 4),
         (format_timestamp(HOUR), first.public_id, "order.sent", 2),

@@ -75,7 +75,7 @@ def test_invalid_values_are_rejected(field: serializers.Field, values: list[Any]
 
 
 @pytest.mark.parametrize(
-    ("text", "moment"),
+    ("text", "timestamp"),
     [
         ("2026-10-01T12:00:00Z", datetime(2026, 10, 1, 12, tzinfo=UTC)),
         ("2026-10-01t12:00:00.5z", datetime(2026, 10, 1, 12, 0, 0, 500_000, tzinfo=UTC)),
@@ -83,8 +83,8 @@ def test_invalid_values_are_rejected(field: serializers.Field, values: list[Any]
         ("0001-01-01T00:00:00-14:00", datetime(1, 1, 1, 14, tzinfo=UTC)),
     ],
 )
-def test_timestamp_parsing(text: str, moment: datetime) -> None:
-    assert Timestamp().run_validation(text) == moment
+def test_timestamp_parsing(text: str, timestamp: datetime) -> None:
+    assert Timestamp().run_validation(text) == timestamp
 
 
 def test_timestamps_are_rendered_in_utc_with_milliseconds() -> None:

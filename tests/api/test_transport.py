@@ -21,7 +21,7 @@ KNOWN = ("/webhooks", "/webhooks/whk_x", "/webhooks/whk_x/pause", "/events", "/o
 
 @pytest.mark.parametrize("path", KNOWN)
 @pytest.mark.parametrize("method", ["PUT", "OPTIONS", "TRACE", "BREW"])
-def test_405_names_what_is_allowed(mine: Api, method: str, path: str) -> None:
+def test_405_lists_allowed_methods(mine: Api, method: str, path: str) -> None:
     response = mine.send(method, path, None)
     assert (response.status_code, response.json()["code"]) == (405, "method_not_allowed")
     assert response["Allow"]

@@ -29,9 +29,9 @@ def test_create_and_read(mine: Api) -> None:
         "max_in_flight": 4,
         "rate_limit": {"per_second": 5, "burst": 10},
     }
-    made = mine.post("/webhooks", {**BODY, **fields}).json()
-    assert {name: made[name] for name in fields} == fields
-    read = mine.get(f"/webhooks/{made['id']}").json()
+    created = mine.post("/webhooks", {**BODY, **fields}).json()
+    assert {name: created[name] for name in fields} == fields
+    read = mine.get(f"/webhooks/{created['id']}").json()
     assert {name: read[name] for name in fields} == fields
     assert mine.get("/webhooks").json()["data"] == [read]
 
@@ -46,8 +46,8 @@ def test_create_and_read(mine: Api) -> None:
     ],
 )
 def test_omitted_values_come_from_policy(mine: Api, given: Any, shown: Any) -> None:
-    made = mine.post("/webhooks", {**BODY, **given}).json()
-    assert (made["ordering"], made["max_in_flight"]) == shown
+    created = mine.post("/webhooks", {**BODY, **given}).json()
+    assert (created["ordering"], created["max_in_flight"]) == shown
 
 
 @pytest.mark.parametrize(
@@ -75,8 +75,8 @@ def test_errors_identify_invalid_fields(mine: Api, given: Any, path: str) -> Non
 @pytest.mark.parametrize("part", ["auto_disable", "breaker"])
 @pytest.mark.parametrize("value", [True, 5, 0, "false", [], None])
 def test_override_must_be_object_or_false(mine: Api, part: str, value: Any) -> None:
-    refused = mine.post("/webhooks", {**BODY, "policy_overrides": {part: value}})
-    assert errors(refused) == {f"policy_overrides/{part}": "Must be a JSON object or false."}
+    rejected = mine.post("/webhooks", {**BODY, "policy_overrides": {part: value}})
+    assert errors(rejected) == {f"policy_overrides/{part}": "Must be a JSON object or false."}
 
 
 @pytest.mark.parametrize("literal", [b"NaN", b"Infinity", b"1e400"])
@@ -86,9 +86,9 @@ def test_invalid_numbers(mine: Api, literal: bytes) -> None:
 
 
 def test_burst_has_a_default(mine: Api) -> None:
-    made = mine.post("/webhooks", {**BODY, "rate_limit": {"per_second": 0.5}}).json()
-    assert made["rate_limit"] == {"per_second": 0.5, "burst": 1.0}
-    assert mine.patch(f"/webhooks/{made['id']}", {"rate_limit": None}).json()["rate_limit"] is None
+    created = mine.post("/webhooks", {**BODY, "rate_limit": {"per_second": 0.5}}).json()
+    assert created["rate_limit"] == {"per_second": 0.5, "burst": 1.0}
+    assert mine.patch(f"/webhooks/{created['id']}", {"rate_limit": None}).json()["rate_limit"] is None
 
 
 def test_custom_policy(mine: Api, settings: Any) -> None:
@@ -128,9 +128,9 @@ def test_successful_test_event_proves_new_url(
     path = f"/webhooks/{rows.endpoint().public_id}"
     moved = mine.patch(path, {"url": "https://y.hooks.test/"}).json()
     assert (moved["enabled"], moved["disabled_reason"]) == (False, "url_changed")
-    refused = mine.patch(path, {"enabled": True})
-    assert (refused.status_code, list(errors(refused))) == (400, ["enabled"])
-    assert "test" in refused.json()["fix"]
+    rejected = mine.patch(path, {"enabled": True})
+    assert (rejected.status_code, list(errors(rejected))) == (400, ["enabled"])
+    assert "test" in rejected.json()["fix"]
     for status, enabled in ((500, False), (200, True)):
         result = AttemptResult(error="" if enabled else "status_5xx", http_status=status)
         monkeypatch.setattr(https, "send", lambda *_, result=result: SentRequest(result))

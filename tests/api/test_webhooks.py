@@ -25,14 +25,14 @@ def test_create_with_required_fields(mine: Api) -> None:
     response = mine.post("/webhooks", BODY)
     assert response.status_code == 201
     assert response["Cache-Control"] == "no-store"
-    made = response.json()
-    assert response["Location"] == f"{ROOT}/webhooks/{made['id']}"
-    assert made.pop("secret").startswith("whsec_")
-    assert (made.pop("same_url"), made.pop("warnings")) == ([], [])
-    assert mine.get(f"/webhooks/{made['id']}").json() == made
-    assert made.pop("id").startswith("whk_")
-    assert made.pop("created_at") == made.pop("updated_at")
-    assert made == {
+    created = response.json()
+    assert response["Location"] == f"{ROOT}/webhooks/{created['id']}"
+    assert created.pop("secret").startswith("whsec_")
+    assert (created.pop("same_url"), created.pop("warnings")) == ([], [])
+    assert mine.get(f"/webhooks/{created['id']}").json() == created
+    assert created.pop("id").startswith("whk_")
+    assert created.pop("created_at") == created.pop("updated_at")
+    assert created == {
         "scope": "tenant",
         "tenant_id": "a",
         "partner_id": None,
@@ -84,10 +84,10 @@ def test_create_with_all_fields(mine: Api) -> None:
         "tenant_id": "a",
     }
     secret = "whsec_" + "A" * 42 + "8="
-    made = mine.post("/webhooks", {**BODY, **fields, "secret": f" {secret}\n", "headers": HEADERS}).json()
-    assert {name: made[name] for name in fields} == fields
-    assert made["secret"] == secret
-    assert made["headers"] == [
+    created = mine.post("/webhooks", {**BODY, **fields, "secret": f" {secret}\n", "headers": HEADERS}).json()
+    assert {name: created[name] for name in fields} == fields
+    assert created["secret"] == secret
+    assert created["headers"] == [
         {"name": "X-Plain", "value": "seen", "secret": False},
         {"name": "X-Key", "secret": True},
     ]
@@ -109,7 +109,9 @@ def test_likely_mistakes_produce_warnings(api: Callable[..., Api], monkeypatch: 
     monkeypatch.setattr(catalogue, "_types", {})
     Tenant.objects.create(pk="globex")
     slips = {**BODY, "events": ["order.payed", "orders.*"], "tenant_id": "Globex"}
-    assert [told[:12] for told in operator.post("/webhooks", slips).json()["warnings"]] == ["The tenant I"]
+    assert [warning[:12] for warning in operator.post("/webhooks", slips).json()["warnings"]] == [
+        "The tenant I"
+    ]
     catalogue.event_type("order.paid")
     assert operator.post("/webhooks", slips).json()["warnings"] == [
         'Unknown event type "order.payed". Did you mean "order.paid"?',
@@ -117,8 +119,8 @@ def test_likely_mistakes_produce_warnings(api: Callable[..., Api], monkeypatch: 
         'The tenant ID "Globex" matches no known tenant or event. IDs are case-sensitive.',
     ]
     Tenant.objects.create(pk="6f9619ff-8b86-d011-b42d-00c04fc964ff")
-    told = operator.post("/webhooks", {**BODY, "tenant_id": "6F9619FF-8B86-D011-B42D-00C04FC964FF"}).json()
-    assert told["warnings"][-1].endswith("IDs are case-sensitive.")
+    message = operator.post("/webhooks", {**BODY, "tenant_id": "6F9619FF-8B86-D011-B42D-00C04FC964FF"}).json()
+    assert message["warnings"][-1].endswith("IDs are case-sensitive.")
     right = {**BODY, "events": ["order.*", "order.paid", "webhook.disabled"], "tenant_id": "globex"}
     assert operator.post("/webhooks", right).json()["warnings"] == []
 
@@ -128,29 +130,39 @@ def test_patch_with_same_destination_does_not_query_deliveries(
 ) -> None:
     monkeypatch.setattr(catalogue, "_types", {})
     catalogue.event_type("mail.read", permission="mail:read")
-    made = mine.post("/webhooks", {**BODY, "headers": HEADERS}).json()
+    created = mine.post("/webhooks", {**BODY, "headers": HEADERS}).json()
     with CaptureQueriesContext(connection) as captured:
-        same = {name: made[name] for name in ("url", "headers")}
-        assert mine.patch(f"/webhooks/{made['id']}", {**same, "description": "x"}).status_code == 200
+        same = {name: created[name] for name in ("url", "headers")}
+        assert mine.patch(f"/webhooks/{created['id']}", {**same, "description": "x"}).status_code == 200
     assert not [each["sql"] for each in captured if "webhooks_app_delivery" in each["sql"]]
 
 
-BY_HAND: list[Any] = [7, "x", [], {}, [7], ["X-A: 1"], {"X-A": "1"}, [{"value": "1"}], {"per_second": "x"}]
+MALFORMED_VALUES: list[Any] = [
+    7,
+    "x",
+    [],
+    {},
+    [7],
+    ["X-A: 1"],
+    {"X-A": "1"},
+    [{"value": "1"}],
+    {"per_second": "x"},
+]
 
 
 @pytest.mark.parametrize("name", ["headers", "policy_overrides", "rate_limit", "events", "identity_ids"])
 def test_manually_edited_row_can_be_listed_and_fixed(mine: Api, name: str) -> None:
     right = mine.get(f"/webhooks/{rows.endpoint().public_id}").json()[name]
     odd = rows.endpoint()
-    for value in (Value(None, JSONField()), *BY_HAND):
+    for value in (Value(None, JSONField()), *MALFORMED_VALUES):
         Endpoint.objects.filter(pk=odd.pk).update(**{name: value})
         for path in ("/webhooks", "/webhooks/health"):
             assert len(mine.get(path).json()["data"]) == 2, (path, value)
         for path in ("", "/health", "/status"):
             assert mine.get(f"/webhooks/{odd.public_id}{path}").status_code == 200, (path, value)
         assert mine.patch(f"/webhooks/{odd.public_id}", {name: right}).status_code == 200
-        mended = Endpoint.objects.get(pk=odd.pk)
-        assert (getattr(mended, name), mended.malformed_fields) == (right, []), value
+        repaired = Endpoint.objects.get(pk=odd.pk)
+        assert (getattr(repaired, name), repaired.malformed_fields) == (right, []), value
 
 
 def test_webhook_count_limit(mine: Api, api: Callable[..., Api], settings: Any) -> None:
@@ -193,8 +205,8 @@ def test_string_instead_of_list_gets_an_example(mine: Api) -> None:
     ],
 )
 def test_owner_of_new_webhook(api: Callable[..., Api], scope: str, body: Any, owner: Any) -> None:
-    made = api(scope).post("/webhooks", {**BODY, **body}).json()
-    assert (made["scope"], made["tenant_id"], made["partner_id"]) == owner
+    created = api(scope).post("/webhooks", {**BODY, **body}).json()
+    assert (created["scope"], created["tenant_id"], created["partner_id"]) == owner
 
 
 @pytest.mark.parametrize(
@@ -215,23 +227,23 @@ def test_cannot_create_outside_scope(api: Callable[..., Api], scope: str, body: 
 
 def test_key_sees_only_its_environment(api: Callable[..., Api]) -> None:
     live, test = api(), api(environment="test")
-    made = test.post("/webhooks", BODY).json()
-    assert made["environment"] == "test"
+    created = test.post("/webhooks", BODY).json()
+    assert created["environment"] == "test"
     assert errors(live.post("/webhooks", {**BODY, "environment": "test"}))["environment"]
-    assert live.get(f"/webhooks/{made['id']}").status_code == 404
+    assert live.get(f"/webhooks/{created['id']}").status_code == 404
     assert live.get("/webhooks").json()["data"] == []
 
 
 def test_the_secret_is_shown_once(mine: Api) -> None:
-    made = mine.post("/webhooks", {**BODY, "headers": HEADERS})
-    path = f"/webhooks/{made.json()['id']}"
+    response = mine.post("/webhooks", {**BODY, "headers": HEADERS})
+    path = f"/webhooks/{response.json()['id']}"
     rotated = mine.post(f"{path}/rotate-secret", {})
-    secrets = [made.json()["secret"], rotated.json()["secret"], "hidden-7"]
+    secrets = [response.json()["secret"], rotated.json()["secret"], "hidden-7"]
     later = [mine.get("/webhooks"), mine.get(path), mine.patch(path, {"description": "x"})]
     later += [mine.post(f"{path}/pause"), mine.post(f"{path}/resume")]
     stored = str(list(AuditEntry.objects.values())) + str(list(EndpointSecret.objects.values()))
     stored += str(list(Endpoint.objects.values("headers")))
-    for text in [*(answer.content.decode() for answer in later), stored]:
+    for text in [*(response.content.decode() for response in later), stored]:
         assert not [secret for secret in secrets if secret.removeprefix("whsec_") in text]
 
 
@@ -313,9 +325,9 @@ def test_url_change_with_pending_deliveries(mine: Api) -> None:
     endpoint = rows.endpoint()
     rows.delivery(endpoint)
     path, url = f"/webhooks/{endpoint.public_id}", "https://y.hooks.test/"
-    refused = mine.patch(path, {"url": url})
-    assert (refused.status_code, refused.json()["code"]) == (409, "deliveries_pending")
-    assert "retarget_pending" in refused.json()["fix"]
+    rejected = mine.patch(path, {"url": url})
+    assert (rejected.status_code, rejected.json()["code"]) == (409, "deliveries_pending")
+    assert "retarget_pending" in rejected.json()["fix"]
     assert mine.patch(path, {"url": url, "retarget_pending": True}).json()["url"] == url
 
 

@@ -20,14 +20,14 @@ Person = Callable[[Stage, threading.Event], None]
 
 
 def _again(work: Callable[[Stage], None]) -> Person:
-    def person(stage: Stage, stopped: threading.Event) -> None:
+    def repeat_action(stage: Stage, stopped: threading.Event) -> None:
         try:
             while not stopped.wait(0.05):
                 work(stage)
         finally:
             connections[ALIAS].close()
 
-    return person
+    return repeat_action
 
 
 def _any_endpoint() -> Endpoint:

@@ -139,14 +139,14 @@ def _judge(stage: Stage, monkey: Monkey, confirmed: set[str], endpoints: int) ->
     _check_rate([post.at for post in stage.receiver.at("limited")], monkey)
 
 
-def _check_rate(moments: Sequence[float], monkey: Monkey) -> None:
+def _check_rate(timestamps: Sequence[float], monkey: Monkey) -> None:
     """Check the rate over every ten seconds.
 
     Tokens are taken at lease time, so a frozen worker sends late.
     """
     late = BURST * (1 + monkey.acts["sleep"] + monkey.acts["nap"])
-    for start, at in enumerate(moments):
-        within = bisect_right(moments, at + 10.0) - start
+    for start, at in enumerate(timestamps):
+        within = bisect_right(timestamps, at + 10.0) - start
         assert within <= 10 * RATE + 2 * BURST + late
 
 
@@ -159,6 +159,6 @@ def _check_sequences() -> None:
     assert wrong == [], "an owner's numbers have gaps"
 
 
-def _explained(moment: float, spans: list[tuple[float, float]]) -> bool:
+def _explained(timestamp: float, spans: list[tuple[float, float]]) -> bool:
     """Return whether a failure was injected during the lease of a request sent at this time."""
-    return any(start - 1 <= moment + EXPLAINS_SECONDS and moment - 1 <= end for start, end in spans)
+    return any(start - 1 <= timestamp + EXPLAINS_SECONDS and timestamp - 1 <= end for start, end in spans)

@@ -13,9 +13,9 @@ from tests.e2e.broker import redis_broker
 from tests.e2e.invariants import check
 from tests.e2e.receiver import Reply
 from tests.e2e.stage import QUICK
-from tests.e2e.test_crowd import resident_kb
+from tests.e2e.test_concurrent_workers import resident_kb
 
-PEOPLE = (prune_often, cancel_some, pause_and_resume, edit_endpoints)
+OPERATOR_ACTIONS = (prune_often, cancel_some, pause_and_resume, edit_endpoints)
 LONG = {"waits": [60], "jitter": 0.1, "connect_timeout": 5.0, "total_timeout": 15.0}
 
 
@@ -48,8 +48,8 @@ def test_worker_frozen_inside_a_lease_with_the_real_limits(stage):
     stage.worker(concurrency=1)
     stage.tick(1.0)
     stage.settle(50)
-    took = max(post.at for post in stage.receiver.posts) - frozen_at
-    assert 9 <= took < 45, "the limit was not what freed them"
+    elapsed = max(post.at for post in stage.receiver.posts) - frozen_at
+    assert 9 <= elapsed < 45, "the limit was not what freed them"
     signal_tree(stage.struck(fault), signal.SIGCONT)
     later = stage.emit(3)
     stage.settle(40)
@@ -66,38 +66,38 @@ def test_large_backlog_for_dead_endpoint_does_not_delay_other_tenant(stage):
     stage.tick(1.0)
     stage.emit_many(5000, tenant="bad")
     stage.until(lambda: stage.receiver.count("dead") >= 4, "the dead endpoint hangs")
-    took = []
+    elapsed = []
     for _ in range(10):
         started = time.monotonic()
         event = stage.emit(1, tenant="good")[0]
         stage.until(lambda event=event: stage.seen(event), "the healthy endpoint got its event")
-        took.append(time.monotonic() - started)
-    print(f"\nhealthy beside 5,000 to a dead one: {sorted(round(each, 3) for each in took)}")
-    assert sorted(took)[-1] < 3.0
+        elapsed.append(time.monotonic() - started)
+    print(f"\nhealthy beside 5,000 to a dead one: {sorted(round(each, 3) for each in elapsed)}")
+    assert sorted(elapsed)[-1] < 3.0
     assert stage.receiver.peak["/dead"] <= 4
 
 
 def test_eight_workers_with_mixed_results_and_operator_actions(stage):
     """Two thousand deliveries run alongside pruning and cancellation without deadlocks or losses."""
     names = [f"n{number}" for number in range(10)]
-    for place, name in enumerate(names):
+    for index, name in enumerate(names):
         stage.receiver.on(
-            name, lambda post, place=place: Reply(500 if (post.attempt + place) % 3 == 0 else 200, delay=0.01)
+            name, lambda post, index=index: Reply(500 if (post.attempt + index) % 3 == 0 else 200, delay=0.01)
         )
         stage.endpoint(name, max_in_flight=20, policy_overrides={**QUICK, "total_timeout": 5.0})
     for worker in [stage.worker(concurrency=1, wait=False) for _ in range(8)]:
         worker.await_ready()
     stage.tick(0.5)
     stopped = threading.Event()
-    people = [threading.Thread(target=each, args=(stage, stopped)) for each in PEOPLE]
-    for each in people:
+    operator_threads = [threading.Thread(target=each, args=(stage, stopped)) for each in OPERATOR_ACTIONS]
+    for each in operator_threads:
         each.start()
     events = []
     for _ in range(20):
         events += stage.emit(10)
     stage.settle(120)
     stopped.set()
-    for each in people:
+    for each in operator_threads:
         each.join()
     report = check(stage.receiver.posts, events, endpoints=10, ends=("delivered", "cancelled"))
     assert report.doubled == 0

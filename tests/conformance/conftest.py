@@ -25,8 +25,8 @@ class Still(Clock):
         super().__init__()
         self._start: datetime | None = None
 
-    def __call__(self, moment: datetime) -> datetime:
-        self._start = self._start or moment
+    def __call__(self, timestamp: datetime) -> datetime:
+        self._start = self._start or timestamp
         return self._start + self.ahead
 
 
@@ -53,9 +53,9 @@ def certificate(authority: Authority) -> Any:
 @pytest.fixture
 def consumer(certificate: Any) -> Iterator[Consumer]:
     """A receiver that responds with 200 by default."""
-    made = Consumer(Server, certificate)
-    yield made
-    made.server.close()
+    instance = Consumer(Server, certificate)
+    yield instance
+    instance.server.close()
 
 
 @pytest.fixture(autouse=True)

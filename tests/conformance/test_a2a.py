@@ -36,13 +36,13 @@ def notify(db: None, django_capture_on_commit_callbacks: Any) -> Notify:
     return commit
 
 
-def ask(name: str, actor: Any = CLIENT, **params: Any) -> Any:
+def call_method(name: str, actor: Any = CLIENT, **params: Any) -> Any:
     """Return the result or the error of a request."""
     method = f"{name}TaskPushNotificationConfig"
     request = {"jsonrpc": "2.0", "id": 7, "method": method, "params": params}
-    answer = a2a.answer(actor, request, lambda task_id: True)
-    assert (answer.pop("jsonrpc"), answer.pop("id")) == ("2.0", 7)
-    (found,) = answer.values()
+    response = a2a.answer(actor, request, lambda task_id: True)
+    assert (response.pop("jsonrpc"), response.pop("id")) == ("2.0", 7)
+    (found,) = response.values()
     return found
 
 
@@ -57,7 +57,7 @@ def states(consumer: Consumer) -> list[str]:
 
 def test_update_request_bytes(consumer: Consumer, notify: Notify):
     """The request matches what the official SDK sends."""
-    ask("Create", url=consumer.url, **VECTOR["config"])
+    call_method("Create", url=consumer.url, **VECTOR["config"])
     notify(json.loads(VECTOR["body"]))
     (request,) = consumer.requests
     assert request.body.decode() == VECTOR["body"]
@@ -66,7 +66,7 @@ def test_update_request_bytes(consumer: Consumer, notify: Notify):
 
 def test_updates_keep_their_order(consumer: Consumer, notify: Notify, clock: Clock):
     """The order survives a client outage, and updates of other tasks are not sent."""
-    ask("Create", url=consumer.url, taskId=TASK)
+    call_method("Create", url=consumer.url, taskId=TASK)
     consumer.answer(reply("503 Away"))
     for state in ("SUBMITTED", "WORKING", "COMPLETED"):
         notify(status(state))
@@ -79,18 +79,18 @@ def test_updates_keep_their_order(consumer: Consumer, notify: Notify, clock: Clo
 
 
 def test_configuration_lifecycle(consumer: Consumer, notify: Notify):
-    made = ask("Create", url=consumer.url, **VECTOR["config"])
+    result = call_method("Create", url=consumer.url, **VECTOR["config"])
     shown = {"taskId": TASK, "id": "c", "url": consumer.url, "authentication": {"scheme": "Bearer"}}
-    assert made == shown, "without what is secret"
-    other = ask("Create", url=consumer.url, taskId=TASK)
+    assert result == shown, "without what is secret"
+    other = call_method("Create", url=consumer.url, taskId=TASK)
     assert other == {"taskId": TASK, "id": other["id"], "url": consumer.url}
-    assert ask("Create", url=f"{consumer.url}/2", taskId=TASK, id="c")["url"] == f"{consumer.url}/2"
-    assert ask("Get", taskId=TASK, id="c") == {"taskId": TASK, "id": "c", "url": f"{consumer.url}/2"}
+    assert call_method("Create", url=f"{consumer.url}/2", taskId=TASK, id="c")["url"] == f"{consumer.url}/2"
+    assert call_method("Get", taskId=TASK, id="c") == {"taskId": TASK, "id": "c", "url": f"{consumer.url}/2"}
     listed = a2a.list_all(CLIENT, {"taskId": TASK})["configs"]
     assert [each["id"] for each in listed] == ["c", other["id"]]
     for _ in range(2):
-        assert ask("Delete", taskId=TASK, id="c") is None
-    error = ask("Get", taskId=TASK, id="c")
+        assert call_method("Delete", taskId=TASK, id="c") is None
+    error = call_method("Get", taskId=TASK, id="c")
     assert (error["code"], error["data"][0]["reason"]) == (-32001, "TASK_NOT_FOUND")
     notify(status("WORKING"))
     (request,) = consumer.requests
@@ -98,12 +98,12 @@ def test_configuration_lifecycle(consumer: Consumer, notify: Notify):
 
 
 def test_configurations_are_isolated_between_clients(consumer: Consumer, db: None):
-    ask("Create", url=consumer.url, **VECTOR["config"])
+    call_method("Create", url=consumer.url, **VECTOR["config"])
     other = tenant("other")
-    assert ask("Get", other, taskId=TASK, id="c")["code"] == -32001
+    assert call_method("Get", other, taskId=TASK, id="c")["code"] == -32001
     assert a2a.list_all(other, {"taskId": TASK}) == {"configs": []}
-    assert ask("Delete", other, taskId=TASK, id="c") is None
-    assert ask("Get", taskId=TASK, id="c")["id"] == "c"
+    assert call_method("Delete", other, taskId=TASK, id="c") is None
+    assert call_method("Get", taskId=TASK, id="c")["id"] == "c"
 
 
 @pytest.mark.parametrize(
@@ -125,7 +125,7 @@ def test_configurations_are_isolated_between_clients(consumer: Consumer, db: Non
     ],
 )
 def test_invalid_requests_are_rejected(db: None, consumer: Consumer, values: dict[str, Any], field: str):
-    error = ask("Create", **{"url": consumer.url, "taskId": TASK, **values})
+    error = call_method("Create", **{"url": consumer.url, "taskId": TASK, **values})
     assert error["code"] == -32602
     assert [each["field"] for each in error["data"][0]["fieldViolations"]] == [field]
     assert not Endpoint.objects.exists()
@@ -135,14 +135,16 @@ def test_configuration_ends_with_task(product: Any, consumer: Consumer, notify: 
     """The configuration counts toward the limit until the client has received the final update."""
     product(MAX_ENDPOINTS=2)
     own = make_endpoint(events=a2a.EVENTS, identity_ids=[])
-    ask("Create", url=consumer.url, taskId=TASK)
+    call_method("Create", url=consumer.url, taskId=TASK)
     consumer.answer(reply("503 Away"))
     notify(status("CANCELED"))
-    assert ask("Create", url=consumer.url, taskId="next")["data"][0]["reason"] == "WEBHOOK_LIMIT_REACHED"
+    assert (
+        call_method("Create", url=consumer.url, taskId="next")["data"][0]["reason"] == "WEBHOOK_LIMIT_REACHED"
+    )
     clock.ahead += timedelta(minutes=1)
     tick()
     assert Delivery.objects.get().state == "delivered"
-    assert ask("Create", url=consumer.url, taskId="next")["taskId"] == "next"
+    assert call_method("Create", url=consumer.url, taskId="next")["taskId"] == "next"
     assert a2a.list_all(CLIENT, {"taskId": TASK}) == {"configs": []}
     assert Endpoint.objects.filter(pk=own.pk, deleted_at=None).exists()
 
@@ -169,8 +171,8 @@ def test_without_a_task(db: None, consumer: Consumer, name: str):
     plural = "s" if name == "List" else ""
     method = f"{name}TaskPushNotificationConfig{plural}"
     for params, code in (({"taskId": "unknown", "id": "c"}, -32001), ({}, -32602), ([], -32602)):
-        answer = a2a.answer(CLIENT, {"id": "a", "method": method, "params": params}, lambda _: False)
-        assert (answer["id"], answer["error"]["code"]) == ("a", code)
+        response = a2a.answer(CLIENT, {"id": "a", "method": method, "params": params}, lambda _: False)
+        assert (response["id"], response["error"]["code"]) == ("a", code)
 
 
 @pytest.mark.django_db(transaction=True)
@@ -185,7 +187,7 @@ def test_concurrent_identical_requests(product: Any, consumer: Consumer):
 
 def test_with_url_verification_required(product: Any, consumer: Consumer, db: None):
     product(URL_PROOF="challenge")
-    assert ask("Create", url=consumer.url, taskId=TASK)["code"] == -32003
+    assert call_method("Create", url=consumer.url, taskId=TASK)["code"] == -32003
 
 
 @pytest.mark.parametrize(
@@ -205,6 +207,9 @@ def test_invalid_update_is_rejected(db: None, update: Any):
 
 
 def test_credentials_are_optional(consumer: Consumer, notify: Notify):
-    assert ask("Create", url=consumer.url, taskId=TASK, authentication={"scheme": "Bearer"})["taskId"] == TASK
+    assert (
+        call_method("Create", url=consumer.url, taskId=TASK, authentication={"scheme": "Bearer"})["taskId"]
+        == TASK
+    )
     notify(status("WORKING"))
     assert "authorization" not in consumer.requests[0].headers

@@ -62,7 +62,7 @@ def test_same_id_in_another_scope_is_another_event(consumer: Consumer, in_one_ba
     assert received(consumer) == {"1001": "a", ids[1]: "b"}
 
 
-def test_derived_id_that_is_also_taken(db: None):
+def test_derived_id_collision(db: None):
     record(tenant="a")
     with transaction.atomic():
         derived = record(tenant="b").id

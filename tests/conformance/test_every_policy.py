@@ -36,8 +36,8 @@ pytestmark = [EVERY_POLICY, pytest.mark.once]
 VECTORS = Path(__file__).parents[1] / "vectors" / "signature_vectors.json"
 KNOWN = [each for each in json.loads(VECTORS.read_text("utf-8"))["vectors"] if each["kind"] == "retry-after"]
 ODD = [("-1", None), ("1000000000", 10**9), ("soon", None), ("", None), ("120, 240", None), ("+5", None)]
-ASKED = [(each["value"], each["expect_seconds"]) for each in KNOWN] + ODD
-MOMENT = datetime.fromtimestamp(KNOWN[0]["now"], UTC)
+RETRY_AFTER_CASES = [(each["value"], each["expect_seconds"]) for each in KNOWN] + ODD
+TIMESTAMP = datetime.fromtimestamp(KNOWN[0]["now"], UTC)
 FIRST_WAIT = {"standard": 30, "strict": 5, "exponential": 30, "quick": 1}
 DAY = 86_400
 LONGEST = {"standard": DAY, "strict": 1.2 * DAY, "exponential": 3 * DAY, "quick": DAY}
@@ -58,15 +58,15 @@ def plain(walk: Walk, policy: str, **overrides: Any) -> None:
 def test_retry_after_vectors_are_complete(policy: str):
     """The vectors cover all known Retry-After formats and use the same reference time."""
     assert len(KNOWN) == 15
-    assert {each["now"] for each in KNOWN} == {MOMENT.timestamp()}
+    assert {each["now"] for each in KNOWN} == {TIMESTAMP.timestamp()}
 
 
 def test_retry_after_formats(walk: Walk, policy: str):
     """Retry-After: digits and HTTP's three dates count, up to the policy's bound; all else is ignored."""
     plain(walk, policy)
-    for value, seconds in ASKED:
+    for value, seconds in RETRY_AFTER_CASES:
         EndpointState.objects.update(hold_until=None)
-        walk.clock.ahead += MOMENT - now()
+        walk.clock.ahead += TIMESTAMP - now()
         walk.consumer.answer(busy(429, value))
         (delivery,) = walk.emit()
         expected = max(FIRST_WAIT[policy], min(seconds or 0, LONGEST[policy]))
@@ -74,7 +74,7 @@ def test_retry_after_formats(walk: Walk, policy: str):
             expected -= 60  # The last attempt is a minute before the deadline.
         (wait,) = planned(attempts_of(delivery))
         assert wait == pytest.approx(expected, abs=1.5), value
-    assert walk.requests == len(ASKED)
+    assert walk.requests == len(RETRY_AFTER_CASES)
 
 
 def test_conflicting_retry_after_headers_are_ignored(walk: Walk, policy: str):
@@ -93,26 +93,26 @@ def test_retry_after_holds_other_deliveries(walk: Walk, policy: str):
     """
     plain(walk, policy)
     walk.consumer.answer(busy(503, "80000"))
-    (asked,) = walk.emit()
+    (requested,) = walk.emit()
     held = walk.emit(3)
     silence = min(80_000, PRESETS[policy].longest_wait)
     walk.wait(seconds=silence - 2)
     assert (walk.requests, [each.attempts for each in held]) == (1, [0, 0, 0])
     walk.wait(seconds=3)
     assert states(held) == ["delivered"] * 3
-    assert states([asked]) == ["pending" if silence < 80_000 else "delivered"]
+    assert states([requested]) == ["pending" if silence < 80_000 else "delivered"]
 
 
 def test_resume_clears_retry_after_hold(walk: Walk, policy: str):
     """Resuming releases the other deliveries. The delivery that received Retry-After still waits."""
     plain(walk, policy)
     walk.consumer.answer(busy(503, "600"))
-    (asked,) = walk.emit()
+    (requested,) = walk.emit()
     held = walk.emit(3)
     walk.act(lambda: resume(OPERATOR, walk.endpoint))
-    assert (states(held), states([asked])) == (["delivered"] * 3, ["pending"])
+    assert (states(held), states([requested])) == (["delivered"] * 3, ["pending"])
     assert audited("webhook.resumed")
-    assert planned(attempts_of(asked)) == [600]
+    assert planned(attempts_of(requested)) == [600]
 
 
 @pytest.mark.parametrize("status", [100, 199, 999])
@@ -204,7 +204,7 @@ def test_endless_response_is_truncated(walk: Walk, consumer: Consumer, policy: s
 
 
 @pytest.mark.parametrize(
-    ("answer", "asked", "state", "reason"),
+    ("response", "requested", "state", "reason"),
     [
         ("500 Oops", "abort-message", "failed_permanent", None),
         ("500 Oops", "Disable", "pending", "consumer"),
@@ -213,10 +213,12 @@ def test_endless_response_is_truncated(walk: Walk, consumer: Consumer, policy: s
         ("500 Oops", "stop", "pending", None),
     ],
 )
-def test_control_header(walk: Walk, policy: str, answer: str, asked: str, state: str, reason: str | None):
+def test_control_header(
+    walk: Walk, policy: str, response: str, requested: str, state: str, reason: str | None
+):
     """`abort-message` stops retries and `disable` disables the endpoint, except under `quick`."""
     plain(walk, policy)
-    walk.consumer.answer(reply(answer, b"", f"webhook-delivery: {asked}"))
+    walk.consumer.answer(reply(response, b"", f"webhook-delivery: {requested}"))
     (delivery,) = walk.emit()
     if policy == "quick":
         state, reason = ("pending" if state == "failed_permanent" else state), None

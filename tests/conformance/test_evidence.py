@@ -55,7 +55,7 @@ def test_evidence_records_every_attempt(exported: dict[str, Any]):
 
 
 @pytest.mark.parametrize(
-    ("change", "said"),
+    ("change", "expected"),
     [
         (lambda hops: hops[1]["entry"].update(http_status=200), "entry 2 of .* was changed"),
         (lambda hops: hops[0]["entry"].update(at="2020-01-01T00:00:00.000Z"), "entry 1 of .* was changed"),
@@ -64,7 +64,7 @@ def test_evidence_records_every_attempt(exported: dict[str, Any]):
         (lambda hops: hops.reverse(), "entry 1 of .* is missing"),
     ],
 )
-def test_tampering_is_detected(exported: dict[str, Any], tmp_path: Path, change: Any, said: str):
+def test_tampering_is_detected(exported: dict[str, Any], tmp_path: Path, change: Any, expected: str):
     """Both the command and the documented script detect the change."""
     page = (Path(__file__).parents[2] / "docs" / "reference" / "evidence.md").read_text("utf-8")
     scope: dict[str, Any] = {"__name__": "sample"}
@@ -75,7 +75,7 @@ def test_tampering_is_detected(exported: dict[str, Any], tmp_path: Path, change:
     assert scope["check"](exported) is None
     change(exported["hops"])
     file.write_text(json.dumps(exported))
-    with pytest.raises(CommandError, match=said):
+    with pytest.raises(CommandError, match=expected):
         call_command("webhooks_verify", str(file))
     assert scope["check"](exported)
 

@@ -38,11 +38,11 @@ def test_delays_double_for_three_days(walk: Walk):
     walk.subscribe("exponential", {"jitter_kind": "none"})
     walk.consumer.always = OOPS
     (delivery,) = walk.emit()
-    made = walk.play(delivery)
-    assert planned(made)[:-1] == WAITS
-    assert len(made) == 15
-    assert 3 * DAY - 120 < (made[-1].created_at - delivery.created_at).total_seconds() < 3 * DAY
-    assert (delivery.state, delivery.last_error, made[-1].status) == ("exhausted", "status_5xx", "dead")
+    attempts = walk.play(delivery)
+    assert planned(attempts)[:-1] == WAITS
+    assert len(attempts) == 15
+    assert 3 * DAY - 120 < (attempts[-1].created_at - delivery.created_at).total_seconds() < 3 * DAY
+    assert (delivery.state, delivery.last_error, attempts[-1].status) == ("exhausted", "status_5xx", "dead")
 
 
 def test_jitter_is_thirty_percent(walk: Walk):
@@ -67,8 +67,8 @@ def test_time_before_the_first_attempt_counts(walk: Walk):
     late, too_late = walk.emit(2)
     Delivery.objects.filter(pk=too_late.pk).update(started_at=now() - timedelta(hours=2))
     walk.wait(days=2, hours=23)
-    made = walk.play(late)
-    assert planned(made)[:-1] == WAITS[:6]
+    attempts = walk.play(late)
+    assert planned(attempts)[:-1] == WAITS[:6]
     assert late.state == "exhausted"
     too_late.refresh_from_db()
     assert (too_late.state, too_late.attempts) == ("window_exceeded", 0)
@@ -213,11 +213,11 @@ def test_breaker_probes_at_most_once_a_minute(walk: Walk):
     for _ in range(60):
         walk.wait(seconds=10)
     probes = list(Attempt.objects.filter(trigger="probe").order_by("created_at"))
-    asked = [each.delivery_id for each in probes]
-    assert asked[:3] == [each.pk for each in held]
+    probed_ids = [each.delivery_id for each in probes]
+    assert probed_ids[:3] == [each.pk for each in held]
     # A delivery that failed as a probe is delayed, so a ping is sent instead.
-    assert None in asked[3:5]
-    assert held[0].pk in asked[3:]
+    assert None in probed_ids[3:5]
+    assert held[0].pk in probed_ids[3:]
     assert 8 <= len(probes) <= 10
     gaps = [b.created_at - a.created_at for a, b in pairwise(probes)]
     assert min(gaps) >= timedelta(seconds=60)

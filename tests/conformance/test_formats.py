@@ -50,17 +50,17 @@ DATA = {"order_id": 7, "name": "Jürgen 😊\u2028"}
 
 def public_keys(endpoint: Endpoint) -> dict[str, str]:
     """The public keys by their ids, as a receiver fetches them, without any authentication."""
-    answer = Client().get(f"/webhooks/v1/webhooks/{endpoint.public_id}/public-key")
-    assert answer["Cache-Control"] == "public, max-age=300"
-    return {each["id"]: each["public_key"] for each in answer.json()["keys"]}
+    response = Client().get(f"/webhooks/v1/webhooks/{endpoint.public_id}/public-key")
+    assert response["Cache-Control"] == "public, max-age=300"
+    return {each["id"]: each["public_key"] for each in response.json()["keys"]}
 
 
 class Jwks(foreign.HTTPSignatureKeyResolver):
     """Finds keys as libraries do: by `kid`, in the set of JSON Web Keys."""
 
     def __init__(self, endpoint: Endpoint) -> None:
-        answer = Client().get(f"/webhooks/v1/webhooks/{endpoint.public_id}/jwks.json")
-        self.keys = {each["kid"]: each for each in answer.json()["keys"]}
+        response = Client().get(f"/webhooks/v1/webhooks/{endpoint.public_id}/jwks.json")
+        self.keys = {each["kid"]: each for each in response.json()["keys"]}
 
     def resolve_public_key(self, key_id: str) -> Any:
         found = self.keys[key_id]
@@ -113,14 +113,14 @@ def data_of(request: Request) -> Any:
 @pytest.mark.parametrize("format", DATA_FORMATS)
 @pytest.mark.parametrize("scheme", SCHEMES)
 def test_every_scheme_with_every_format(db: None, consumer: Consumer, emit: Emit, scheme: str, format: str):
-    made = register_endpoint(
+    registration = register_endpoint(
         OPERATOR, tenant_id="acme", url=consumer.url, events=["*"], signing=[scheme], format=format
     )
     event_id = emit(DATA, owner=("order", "7"))
     (request,) = consumer.requests
-    check(scheme, made.endpoint, made.secret, request)
+    check(scheme, registration.endpoint, registration.secret, request)
     with pytest.raises(REFUSED):
-        check(scheme, made.endpoint, made.secret, Request(request.head, request.body + b" "))
+        check(scheme, registration.endpoint, registration.secret, Request(request.head, request.body + b" "))
     assert data_of(request) == DATA
     if format.startswith("cloudevents"):
         event = from_http_event(HTTPMessage(request.headers, request.body))
@@ -133,14 +133,14 @@ def test_every_scheme_with_every_format(db: None, consumer: Consumer, emit: Emit
 
 def test_all_schemes_together(db: None, consumer: Consumer, emit: Emit):
     """Each header appears once, and each scheme can be verified independently."""
-    made = register_endpoint(
+    registration = register_endpoint(
         OPERATOR, tenant_id="acme", url=consumer.url, events=["*"], signing=list(SCHEMES)
     )
     emit(DATA)
     (request,) = consumer.requests
     for scheme in SCHEMES:
         if scheme != "v1a":  # its key is one of several here
-            check(scheme, made.endpoint, made.secret, request)
+            check(scheme, registration.endpoint, registration.secret, request)
     assert [part[:3] for part in request.headers["webhook-signature"].split(" ")] == ["v1,", "v1a"]
 
 
@@ -248,8 +248,8 @@ def test_all_keys_verify_during_overlap(endpoint: Endpoint, consumer: Consumer, 
     """Every key verifies until its overlap ends, even after several rotations."""
     known = [(SECRET, "v1")]
     for _ in range(3):
-        made = rotate_secret(OPERATOR, endpoint, signing=[new])
-        known.append((made.secret or made.keys.public_keys[0], new.removesuffix("-es256")))
+        created = rotate_secret(OPERATOR, endpoint, signing=[new])
+        known.append((created.secret or created.keys.public_keys[0], new.removesuffix("-es256")))
     emit(DATA)
     (request,) = consumer.requests
     url = f"https://{request.headers['host']}{request.line.split()[1]}"

@@ -40,21 +40,21 @@ def server(db: None, product: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     event_types.event_type("order.paid", description="Somebody has paid.")
 
 
-def ask(method: str, actor: Any = CLIENT, **params: Any) -> Any:
+def call_method(method: str, actor: Any = CLIENT, **params: Any) -> Any:
     """Return the result or the error of a request."""
-    answer = mcp.answer(actor, {"jsonrpc": "2.0", "id": 7, "method": f"events/{method}", "params": params})
-    assert (answer.pop("jsonrpc"), answer.pop("id")) == ("2.0", 7)
-    (found,) = answer.values()
+    response = mcp.answer(actor, {"jsonrpc": "2.0", "id": 7, "method": f"events/{method}", "params": params})
+    assert (response.pop("jsonrpc"), response.pop("id")) == ("2.0", 7)
+    (found,) = response.values()
     return found
 
 
 def subscribe(consumer: Consumer, actor: Any = CLIENT, secret: str = SECRET, **params: Any) -> Any:
     delivery = {"mode": "webhook", "url": consumer.url, "secret": secret}
-    return ask("subscribe", actor, **{"name": "order.paid", "delivery": delivery, **params})
+    return call_method("subscribe", actor, **{"name": "order.paid", "delivery": delivery, **params})
 
 
 def test_list_event_types():
-    (found,) = ask("list")["events"]
+    (found,) = call_method("list")["events"]
     assert (found["name"], found["delivery"]) == ("order.paid", ["webhook"])
     assert found["payloadSchema"] == {"type": "object"}
 
@@ -62,24 +62,24 @@ def test_list_event_types():
 def test_subscribe_and_receive_events(consumer: Consumer, emit: Emit):
     """The nonce is sent before any events. All requests are signed with the client's secret."""
     consumer.answer(YES)
-    made = subscribe(consumer, arguments={"identityIds": ["42"]})
-    assert (made["resultType"], made["truncated"]) == ("complete", False)
+    result = subscribe(consumer, arguments={"identityIds": ["42"]})
+    assert (result["resultType"], result["truncated"]) == ("complete", False)
     emit({"total": 7}, identity=43)
     event_id = emit({"total": 7}, identity=42, occurred_at=now())
     first, second = consumer.requests
     assert json.loads(first.body) == {"type": "verification", "challenge": NONCE}
     assert first.headers["webhook-id"].startswith("msg_verification_")
     occurrence = json.loads(second.body)
-    moment = datetime.fromisoformat(occurrence.pop("timestamp"))
-    assert abs(moment - now()) < timedelta(minutes=1)
+    timestamp = datetime.fromisoformat(occurrence.pop("timestamp"))
+    assert abs(timestamp - now()) < timedelta(minutes=1)
     assert occurrence == {
         "eventId": event_id,
         "name": "order.paid",
-        "cursor": made["cursor"],
+        "cursor": result["cursor"],
         "data": {"total": 7},
     }
     for request in (first, second):
-        assert request.headers["x-mcp-subscription-id"] == made["id"]
+        assert request.headers["x-mcp-subscription-id"] == result["id"]
         assert request.headers["content-type"] == "application/json"
         Webhook(SECRET).verify(request.body, request.headers)
 
@@ -103,7 +103,7 @@ def test_message_ids_differ_between_subscriptions(consumer: Consumer, emit: Emit
 
 
 @pytest.mark.parametrize(
-    ("answer", "reason"),
+    ("response", "reason"),
     [
         (reply("200 OK"), "challenge_failed"),
         (reply("200 OK", b'{"challenge": "another"}'), "challenge_failed"),
@@ -112,8 +112,8 @@ def test_message_ids_differ_between_subscriptions(consumer: Consumer, emit: Emit
         (reply("503 Away"), "http_5xx"),
     ],
 )
-def test_url_verification_failure(consumer: Consumer, emit: Emit, answer: bytes, reason: str):
-    consumer.answer(answer)
+def test_url_verification_failure(consumer: Consumer, emit: Emit, response: bytes, reason: str):
+    consumer.answer(response)
     error = subscribe(consumer)
     assert (error["code"], error["data"]) == (-32027, {"reason": reason})
     emit({})
@@ -130,10 +130,10 @@ def test_each_client_verifies_url_separately(consumer: Consumer):
 
 def test_refresh_extends_subscription(consumer: Consumer, emit: Emit, clock: Clock):
     consumer.answer(YES)
-    made = subscribe(consumer, ttlMs=3_600_000)
-    assert datetime.fromisoformat(made["refreshBefore"]) <= now() + timedelta(hours=1)
+    result = subscribe(consumer, ttlMs=3_600_000)
+    assert datetime.fromisoformat(result["refreshBefore"]) <= now() + timedelta(hours=1)
     clock.ahead += timedelta(minutes=50)
-    assert subscribe(consumer, ttlMs=3_600_000)["id"] == made["id"]
+    assert subscribe(consumer, ttlMs=3_600_000)["id"] == result["id"]
     clock.ahead += timedelta(minutes=50)
     tick()
     emit({"n": 1})
@@ -142,7 +142,7 @@ def test_refresh_extends_subscription(consumer: Consumer, emit: Emit, clock: Clo
     emit({"n": 2})
     assert [json.loads(each.body)["data"]["n"] for each in consumer.requests[1:]] == [1]
     consumer.answer(YES)
-    assert subscribe(consumer)["id"] == made["id"]
+    assert subscribe(consumer)["id"] == result["id"]
     emit({"n": 3})
     assert json.loads(consumer.requests[-1].body)["data"] == {"n": 3}
 
@@ -184,7 +184,7 @@ def test_cursor_recovers_missed_events(consumer: Consumer, emit: Emit, clock: Cl
 
 
 @pytest.mark.parametrize(
-    ("days", "params", "most", "expected"),
+    ("days", "params", "maximum", "expected"),
     [
         (0, {"maxAgeMs": 3 * 86_400_000}, 9, [2]),
         (0, {"cursor": "of another server"}, 9, []),
@@ -201,10 +201,10 @@ def test_client_is_notified_of_skipped_events(
     *,
     days: int,
     params: dict[str, Any],
-    most: int,
+    maximum: int,
     expected: list[int],
 ):
-    monkeypatch.setattr(job, "MAX_TOTAL", most)
+    monkeypatch.setattr(job, "MAX_TOTAL", maximum)
     consumer.always = YES
     cursor = subscribe(consumer)["cursor"]
     later(clock, days=2)
@@ -251,15 +251,15 @@ def test_permanent_failure_sends_gap(consumer: Consumer, emit: Emit, clock: Cloc
     """A gap is signed and retried like an event. A failed gap does not create another gap."""
     too_large = reply("413 Too Large")
     consumer.answer(YES, too_large, reply("500 Oops"), too_large)
-    made = subscribe(consumer)
+    result = subscribe(consumer)
     emit({"n": 1})
     later(clock, minutes=1)
     later(clock, minutes=10)
     first, second = consumer.requests[2:]
     assert first.headers["webhook-id"] == second.headers["webhook-id"]
     assert first.headers["webhook-id"].startswith("msg_gap_")
-    assert first.headers["x-mcp-subscription-id"] == made["id"]
-    assert Webhook(SECRET).verify(first.body, first.headers) == {"type": "gap", "cursor": made["cursor"]}
+    assert first.headers["x-mcp-subscription-id"] == result["id"]
+    assert Webhook(SECRET).verify(first.body, first.headers) == {"type": "gap", "cursor": result["cursor"]}
 
 
 def test_undelivered_gap_is_reported_once_on_refresh(consumer: Consumer, emit: Emit, clock: Clock):
@@ -305,10 +305,10 @@ def test_events_that_expire_unsent_are_one_gap(consumer: Consumer, emit: Emit, c
     assert [json.loads(each.body)["type"] for each in consumer.requests] == ["verification", "gap"]
 
 
-@pytest.mark.parametrize(("asked", "hours"), [(1, 1), (7_200_000, 2), (None, 24), (10**12, 24)])
-def test_granted_lifetime(consumer: Consumer, clock: Clock, asked: int | None, hours: int):
+@pytest.mark.parametrize(("requested", "hours"), [(1, 1), (7_200_000, 2), (None, 24), (10**12, 24)])
+def test_granted_lifetime(consumer: Consumer, clock: Clock, requested: int | None, hours: int):
     consumer.answer(YES)
-    until = datetime.fromisoformat(subscribe(consumer, ttlMs=asked)["refreshBefore"])
+    until = datetime.fromisoformat(subscribe(consumer, ttlMs=requested)["refreshBefore"])
     assert timedelta() <= now() + timedelta(hours=hours) - until < timedelta(seconds=1)
 
 
@@ -328,9 +328,9 @@ def test_unsubscribe(consumer: Consumer, emit: Emit):
     consumer.answer(YES, YES)
     subscribe(consumer)
     where = {"name": "order.paid", "delivery": {"url": consumer.url}}
-    assert ask("unsubscribe", tenant("other"), **where)["code"] == -32023
-    assert ask("unsubscribe", **where) == {"resultType": "complete"}
-    assert ask("unsubscribe", **where)["code"] == -32023
+    assert call_method("unsubscribe", tenant("other"), **where)["code"] == -32023
+    assert call_method("unsubscribe", **where) == {"resultType": "complete"}
+    assert call_method("unsubscribe", **where)["code"] == -32023
     subscribe(consumer)
     own = make_endpoint(events=[])
     assert mcp.terminate(CLIENT, "Access revoked") == 1
@@ -413,4 +413,4 @@ def test_subscription_limit(product: Any, consumer: Consumer):
 
 def test_mcp_is_disabled_by_default(product: Any):
     product(MCP_EVENTS=False)
-    assert ask("list")["code"] == -32601
+    assert call_method("list")["code"] == -32601

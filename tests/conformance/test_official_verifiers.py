@@ -46,15 +46,15 @@ def verdicts(secret: str, request: Request) -> dict[str, bool]:
 
 def verified(secret: str, request: Request) -> bool:
     """Whether the Python libraries accept a request; they must agree."""
-    (answer,) = set(verdicts(secret, request).values())
-    return answer
+    (result,) = set(verdicts(secret, request).values())
+    return result
 
 
 def signature_of(secret: str, request: Request) -> str:
     """Return the signature that the official library makes for a request, whatever the time is."""
     headers = request.headers
-    moment = datetime.fromtimestamp(int(headers["webhook-timestamp"]), UTC)
-    return standardwebhooks.Webhook(secret).sign(headers["webhook-id"], moment, request.body.decode())
+    timestamp = datetime.fromtimestamp(int(headers["webhook-timestamp"]), UTC)
+    return standardwebhooks.Webhook(secret).sign(headers["webhook-id"], timestamp, request.body.decode())
 
 
 def signatures(request: Request) -> list[str]:
@@ -182,9 +182,9 @@ def test_javascript_libraries_verify(
     for data in BODIES:
         emit(data)
     stale, *fresh = consumer.requests
-    said = [node_verify(SECRET, request.headers, request.body) for request in fresh]
-    said += [node_verify(rotated.secret, request.headers, request.body) for request in fresh[1:]]
-    assert said == [{"standardwebhooks": "ok", "svix": "ok"}] * 7
+    results = [node_verify(SECRET, request.headers, request.body) for request in fresh]
+    results += [node_verify(rotated.secret, request.headers, request.body) for request in fresh[1:]]
+    assert results == [{"standardwebhooks": "ok", "svix": "ok"}] * 7
     for refused in (
         node_verify(SECRET, stale.headers, stale.body),
         node_verify(rotated.secret, fresh[0].headers, fresh[0].body),

@@ -32,10 +32,10 @@ def test_the_waits_double_from_one_second(walk: Walk):
     walk.subscribe("quick")
     walk.consumer.always = OOPS
     (delivery,) = walk.emit()
-    made = walk.play(delivery)
-    assert planned(made) == [1, 2, 4, 8]
-    assert offsets(made) == pytest.approx([0, 1, 3, 7, 15], abs=1)
-    assert (delivery.state, made[-1].status) == ("exhausted", "dead")
+    attempts = walk.play(delivery)
+    assert planned(attempts) == [1, 2, 4, 8]
+    assert offsets(attempts) == pytest.approx([0, 1, 3, 7, 15], abs=1)
+    assert (delivery.state, attempts[-1].status) == ("exhausted", "dead")
 
 
 def test_schedule_can_be_extended(walk: Walk):
@@ -81,8 +81,8 @@ def test_retry_after_extends_delay(walk: Walk, status: int):
     """Retry-After sets the minimum delay, and the attempt uses a step."""
     walk.subscribe("quick")
     walk.consumer.answer(busy(status, "0"), busy(status, "9"), busy(status, "3"), busy(status, "100000"))
-    made = walk.play(walk.emit()[0])
-    assert planned(made) == [1, 9, 4, 86_400]
+    attempts = walk.play(walk.emit()[0])
+    assert planned(attempts) == [1, 9, 4, 86_400]
 
 
 def test_retry_after_is_ignored_on_permanent_failure(walk: Walk):
@@ -91,10 +91,10 @@ def test_retry_after_is_ignored_on_permanent_failure(walk: Walk):
     assert walk.emit()[0].state == "failed_permanent"
 
 
-@pytest.mark.parametrize("asked", ["abort-message", "disable"])
-def test_control_header_is_ignored(walk: Walk, asked: str):
+@pytest.mark.parametrize("directive", ["abort-message", "disable"])
+def test_control_header_is_ignored(walk: Walk, directive: str):
     walk.subscribe("quick")
-    walk.consumer.answer(reply("500 Oops", b"", f"webhook-delivery: {asked}"))
+    walk.consumer.answer(reply("500 Oops", b"", f"webhook-delivery: {directive}"))
     (delivery,) = walk.emit()
     assert (delivery.state, delivery.last_error, walk.state.enabled) == ("pending", "status_5xx", True)
 
@@ -165,10 +165,12 @@ def test_failures_never_hold_or_disable_endpoint(walk: Walk):
 
 def test_default_format_and_signature(walk: Walk):
     """The body is a CloudEvent. A configurable header holds `sha256=` and its HMAC in hex."""
-    made = register_endpoint(OPERATOR, tenant_id="acme", url=walk.consumer.url, events=["*"], policy="quick")
-    walk.endpoint = made.endpoint
+    registration = register_endpoint(
+        OPERATOR, tenant_id="acme", url=walk.consumer.url, events=["*"], policy="quick"
+    )
+    walk.endpoint = registration.endpoint
     walk.emit()
     (request,) = walk.consumer.requests
-    check("sha256", made.endpoint, made.secret, request)
+    check("sha256", registration.endpoint, registration.secret, request)
     assert request.headers["content-type"] == "application/cloudevents+json"
-    assert (made.endpoint.ordering, made.endpoint.max_in_flight) == ("fifo", 1)
+    assert (registration.endpoint.ordering, registration.endpoint.max_in_flight) == ("fifo", 1)

@@ -36,20 +36,20 @@ Emit = Callable[..., str]
 
 
 @pytest.fixture
-def wanting(db: None, consumer: Consumer) -> Endpoint:
+def receipt_endpoint(db: None, consumer: Consumer) -> Endpoint:
     return make_endpoint(url=consumer.url, secret=SECRET, receipts=True)
 
 
 def sent(receipt: dict[str, Any]) -> tuple[int, str]:
-    answer = Client().post("/webhooks/v1/receipts", receipt, content_type="application/json")
-    return answer.status_code, answer.json().get("code", "")
+    response = Client().post("/webhooks/v1/receipts", receipt, content_type="application/json")
+    return response.status_code, response.json().get("code", "")
 
 
 def signed(request: Request, secret: str = SECRET, **changes: Any) -> dict[str, Any]:
     return {**receipt_for(request.body, request.headers, secret), **changes}
 
 
-def meanwhile(act: Callable[[Any], object]) -> Callable[[Any], Any]:
+def run_interleaved(act: Callable[[Any], object]) -> Callable[[Any], Any]:
     """Return a send function that runs a callback before the attempt is recorded."""
     post = https.transport().post
 
@@ -61,7 +61,7 @@ def meanwhile(act: Callable[[Any], object]) -> Callable[[Any], Any]:
     return posting
 
 
-def test_receipt_completes_delivery(wanting: Endpoint, emit: Emit, consumer: Consumer):
+def test_receipt_completes_delivery(receipt_endpoint: Endpoint, emit: Emit, consumer: Consumer):
     emit()
     assert (delivery().state, attempts()[0].status) == ("pending", "awaiting_receipt")
     assert not Statistic.objects.exists()
@@ -73,7 +73,9 @@ def test_receipt_completes_delivery(wanting: Endpoint, emit: Emit, consumer: Con
     assert (EndpointState.objects.get().delivered, Statistic.objects.get().outcome) == (1, "delivered")
 
 
-def test_missing_receipt_causes_retry(wanting: Endpoint, emit: Emit, consumer: Consumer, clock: Clock):
+def test_missing_receipt_causes_retry(
+    receipt_endpoint: Endpoint, emit: Emit, consumer: Consumer, clock: Clock
+):
     emit()
     clock.ahead += timedelta(seconds=299)
     tick()
@@ -99,7 +101,7 @@ def test_missing_receipts_use_whole_schedule(db: None, emit: Emit, consumer: Con
     assert Event.objects.filter(type="webhook.attempt_exhausted").exists()
 
 
-def test_body_mismatch_fails_delivery(wanting: Endpoint, emit: Emit, consumer: Consumer):
+def test_body_mismatch_fails_delivery(receipt_endpoint: Endpoint, emit: Emit, consumer: Consumer):
     emit()
     request = consumer.requests[0]
     receipt = signed(Request(request.head, request.body + b" "))
@@ -111,23 +113,23 @@ def test_body_mismatch_fails_delivery(wanting: Endpoint, emit: Emit, consumer: C
 
 @pytest.mark.parametrize("is_same", [True, False])
 def test_a_receipt_may_come_before_the_attempt_is_recorded(
-    wanting: Endpoint, emit: Emit, consumer: Consumer, monkeypatch: pytest.MonkeyPatch, is_same: bool
+    receipt_endpoint: Endpoint, emit: Emit, consumer: Consumer, monkeypatch: pytest.MonkeyPatch, is_same: bool
 ):
     """A fast receiver can submit its receipt before it responds."""
-    answers = []
+    responses = []
 
     def sign(request: Any) -> None:
         body = request.body if is_same else b"other"
-        answers.append(sent(receipt_for(body, dict(request.headers), SECRET)))
+        responses.append(sent(receipt_for(body, dict(request.headers), SECRET)))
 
-    monkeypatch.setattr(https.transport(), "post", meanwhile(sign))
+    monkeypatch.setattr(https.transport(), "post", run_interleaved(sign))
     emit()
-    assert answers == [(200, "")]
+    assert responses == [(200, "")]
     assert delivery().state == ("delivered" if is_same else "failed_permanent")
     assert not Receipt.objects.exists()
 
 
-def test_unauthenticated_receipts_have_no_effect(wanting: Endpoint, emit: Emit, consumer: Consumer):
+def test_unauthenticated_receipts_have_no_effect(receipt_endpoint: Endpoint, emit: Emit, consumer: Consumer):
     emit()
     (request,) = consumer.requests
     other = make_endpoint(url=consumer.url)
@@ -149,7 +151,7 @@ def test_unauthenticated_receipts_have_no_effect(wanting: Endpoint, emit: Emit, 
 
 
 def test_receipt_and_success_can_arrive_in_either_order(
-    wanting: Endpoint, emit: Emit, consumer: Consumer, clock: Clock
+    receipt_endpoint: Endpoint, emit: Emit, consumer: Consumer, clock: Clock
 ):
     """A receiver that knows the event already may not sign again."""
     consumer.answer(reply("504 Gateway Timeout"))
@@ -162,22 +164,24 @@ def test_receipt_and_success_can_arrive_in_either_order(
 
 
 def test_receipt_during_next_attempt_counts(
-    wanting: Endpoint, emit: Emit, consumer: Consumer, clock: Clock, monkeypatch: pytest.MonkeyPatch
+    receipt_endpoint: Endpoint, emit: Emit, consumer: Consumer, clock: Clock, monkeypatch: pytest.MonkeyPatch
 ):
-    update_endpoint(OPERATOR, wanting, {"policy_overrides": {"waits": [30]}})
+    update_endpoint(OPERATOR, receipt_endpoint, {"policy_overrides": {"waits": [30]}})
     emit()
-    (first,), answers = consumer.requests, []
+    (first,), responses = consumer.requests, []
     consumer.answer(reply("500 Oops"))
-    act = meanwhile(lambda _: answers.append(sent(signed(first))))
+    act = run_interleaved(lambda _: responses.append(sent(signed(first))))
     monkeypatch.setattr(https.transport(), "post", act)
     let_due(clock)
-    assert answers == [(200, "")]
+    assert responses == [(200, "")]
     assert (delivery().state, delivery().last_error) == ("delivered", "")
 
 
-def test_receipt_counts_after_many_failures(wanting: Endpoint, emit: Emit, consumer: Consumer, clock: Clock):
+def test_receipt_counts_after_many_failures(
+    receipt_endpoint: Endpoint, emit: Emit, consumer: Consumer, clock: Clock
+):
     """Later attempts are stored with less detail."""
-    update_endpoint(OPERATOR, wanting, {"policy_overrides": {"waits": [30] * 8}})
+    update_endpoint(OPERATOR, receipt_endpoint, {"policy_overrides": {"waits": [30] * 8}})
     consumer.answer(*[reply("500 Oops")] * 4)
     emit()
     for _ in range(4):
@@ -188,7 +192,7 @@ def test_receipt_counts_after_many_failures(wanting: Endpoint, emit: Emit, consu
 
 @pytest.mark.parametrize("is_same", [True, False])
 def test_receipt_does_not_change_finished_delivery(
-    wanting: Endpoint, emit: Emit, consumer: Consumer, *, is_same: bool
+    receipt_endpoint: Endpoint, emit: Emit, consumer: Consumer, *, is_same: bool
 ):
     emit()
     (request,) = consumer.requests
@@ -198,7 +202,7 @@ def test_receipt_does_not_change_finished_delivery(
     assert delivery().state == "cancelled"
 
 
-def test_receipt_after_erasure_has_no_effect(wanting: Endpoint, emit: Emit, consumer: Consumer):
+def test_receipt_after_erasure_has_no_effect(receipt_endpoint: Endpoint, emit: Emit, consumer: Consumer):
     emit(identity="ann")
     erase(OPERATOR, identity_id="ann")
     inline.run_jobs()
@@ -207,7 +211,9 @@ def test_receipt_after_erasure_has_no_effect(wanting: Endpoint, emit: Emit, cons
     assert EndpointState.objects.values().get() == before
 
 
-def test_resend_requires_receipt_and_keeps_earlier_result(wanting: Endpoint, emit: Emit, consumer: Consumer):
+def test_resend_requires_receipt_and_keeps_earlier_result(
+    receipt_endpoint: Endpoint, emit: Emit, consumer: Consumer
+):
     emit()
     assert sent(signed(consumer.requests[0])) == (200, "")
     resend(OPERATOR, delivery())
@@ -220,21 +226,21 @@ def test_resend_requires_receipt_and_keeps_earlier_result(wanting: Endpoint, emi
 
 
 def test_a_worker_that_lost_its_claim_writes_nothing(
-    wanting: Endpoint, emit: Emit, consumer: Consumer, clock: Clock
+    receipt_endpoint: Endpoint, emit: Emit, consumer: Consumer, clock: Clock
 ):
-    pause(OPERATOR, wanting)
+    pause(OPERATOR, receipt_endpoint)
     emit()
-    resume(OPERATOR, wanting)
-    record_first = send(claim(wanting))
+    resume(OPERATOR, receipt_endpoint)
+    record_first = send(claim(receipt_endpoint))
     clock.ahead += timedelta(seconds=200)
-    send(claim(wanting))()
+    send(claim(receipt_endpoint))()
     assert not record_first().attempts
     assert [each.status for each in attempts()] == ["awaiting_receipt"]
     assert sent(signed(consumer.requests[-1])) == (200, "")
     assert delivery().state == "delivered"
 
 
-def test_receipts_are_evidence(product: Any, wanting: Endpoint, emit: Emit, consumer: Consumer):
+def test_receipts_are_evidence(product: Any, receipt_endpoint: Endpoint, emit: Emit, consumer: Consumer):
     product(EVIDENCE=True)
     emit()
     receipt = signed(consumer.requests[0])
@@ -242,11 +248,13 @@ def test_receipts_are_evidence(product: Any, wanting: Endpoint, emit: Emit, cons
     found = export_evidence(OPERATOR, Event.objects.get())
     assert list(find_evidence_errors(found)) == []
     assert [hop["entry"]["status"] for hop in found["hops"]] == ["awaiting_receipt", "receipt"]
-    told = found["hops"][1]["entry"]["signed"]
-    assert told == {name: receipt[name] for name in ("delivery_id", "timestamp", "signature")}
+    signed_fields = found["hops"][1]["entry"]["signed"]
+    assert signed_fields == {name: receipt[name] for name in ("delivery_id", "timestamp", "signature")}
 
 
-def test_unneeded_receipt_is_deleted(wanting: Endpoint, emit: Emit, consumer: Consumer, clock: Clock):
+def test_unneeded_receipt_is_deleted(
+    receipt_endpoint: Endpoint, emit: Emit, consumer: Consumer, clock: Clock
+):
     consumer.answer(reply("500 Oops"))
     emit()
     assert sent(signed(consumer.requests[0])) == (200, "")
@@ -256,15 +264,15 @@ def test_unneeded_receipt_is_deleted(wanting: Endpoint, emit: Emit, consumer: Co
     assert not Receipt.objects.exists()
 
 
-def test_receipts_require_shared_secret(wanting: Endpoint):
+def test_receipts_require_shared_secret(receipt_endpoint: Endpoint):
     with pytest.raises(InvalidRequest, match="shared secret"):
         make_endpoint(signing=["v1a"], receipts=True)
     with pytest.raises(InvalidRequest, match="shared secret"):
-        rotate_secret(OPERATOR, wanting, signing=["v1a"])
+        rotate_secret(OPERATOR, receipt_endpoint, signing=["v1a"])
     other = make_endpoint(signing=["v1a"])
     with pytest.raises(InvalidRequest, match="shared secret"):
         update_endpoint(OPERATOR, other, {"receipts": True})
-    update_endpoint(OPERATOR, wanting, {"receipts": False})
+    update_endpoint(OPERATOR, receipt_endpoint, {"receipts": False})
 
 
 def test_next_ordered_event_waits_for_receipt(db: None, emit: Emit, consumer: Consumer):
@@ -280,7 +288,9 @@ def test_next_ordered_event_waits_for_receipt(db: None, emit: Emit, consumer: Co
     assert [json.loads(each.body)["data"]["n"] for each in consumer.requests] == [1, 2]
 
 
-def test_documented_sample_produces_same_signature(wanting: Endpoint, emit: Emit, consumer: Consumer):
+def test_documented_sample_produces_same_signature(
+    receipt_endpoint: Endpoint, emit: Emit, consumer: Consumer
+):
     page = (Path(__file__).parents[2] / "docs" / "reference" / "receipts.md").read_text("utf-8")
     scope: dict[str, Any] = {}
     exec(re.findall(r"```python\n(.*?)```", page, re.DOTALL)[1], scope)
@@ -289,7 +299,7 @@ def test_documented_sample_produces_same_signature(wanting: Endpoint, emit: Emit
     assert sent(scope["receipt"](request.body, request.headers, SECRET)) == (200, "")
 
 
-def test_cancellation_stops_the_wait_for_a_receipt(wanting: Endpoint, emit: Emit):
+def test_cancellation_stops_the_wait_for_a_receipt(receipt_endpoint: Endpoint, emit: Emit):
     emit()
     cancel(OPERATOR, delivery())
     assert [(each.status, each.error, each.next_attempt_at) for each in attempts()] == [
@@ -297,15 +307,17 @@ def test_cancellation_stops_the_wait_for_a_receipt(wanting: Endpoint, emit: Emit
     ]
 
 
-def test_disabling_stops_the_wait_for_a_receipt(wanting: Endpoint, emit: Emit, clock: Clock):
+def test_disabling_stops_the_wait_for_a_receipt(receipt_endpoint: Endpoint, emit: Emit, clock: Clock):
     emit()
-    update_endpoint(OPERATOR, wanting, {"enabled": False})
+    update_endpoint(OPERATOR, receipt_endpoint, {"enabled": False})
     clock.advance(minutes=10)
     tick()
     assert [each.status for each in attempts()] == ["dead"]
 
 
-def test_receipt_finishes_all_attempts_and_counts_latency(wanting: Endpoint, emit: Emit, consumer: Consumer):
+def test_receipt_finishes_all_attempts_and_counts_latency(
+    receipt_endpoint: Endpoint, emit: Emit, consumer: Consumer
+):
     emit()
     resend(OPERATOR, delivery())
     sent(signed(consumer.requests[1]))
@@ -313,9 +325,9 @@ def test_receipt_finishes_all_attempts_and_counts_latency(wanting: Endpoint, emi
     assert scrape()["webhook_delivery_latency_seconds_count{other}{failed}"] == 1
 
 
-def test_turning_receipts_off_stops_the_wait(wanting: Endpoint, emit: Emit, clock: Clock):
+def test_turning_receipts_off_stops_the_wait(receipt_endpoint: Endpoint, emit: Emit, clock: Clock):
     emit()
-    update_endpoint(OPERATOR, wanting, {"receipts": False})
+    update_endpoint(OPERATOR, receipt_endpoint, {"receipts": False})
     clock.advance(minutes=10)
     tick()
     assert [each.status for each in attempts()] == ["failed", "succeeded"]

@@ -101,14 +101,14 @@ def test_a_replay_while_the_breaker_is_open(walk: Walk, policy: str, refused: bo
     walk.consumer.always = OOPS
     walk.emit(30)
     assert walk.breaker == "open"
-    made = walk.requests
+    request_count = walk.requests
     if refused:
         with pytest.raises(Conflict) as conflict:
             again(walk, delivery)
         assert conflict.value.code == "breaker_open"
     else:
         assert again(walk, delivery) == 1
-    assert walk.requests == made
+    assert walk.requests == request_count
 
 
 @EVERY_POLICY
@@ -132,9 +132,9 @@ def test_failed_resend_keeps_schedule(walk: Walk, policy: str):
     (delivery,) = walk.emit()
     walk.clock.advance(seconds=30)
     walk.act(lambda: resend(OPERATOR, delivery))
-    made = walk.play(delivery)
-    assert [each.trigger for each in made] == ["schedule", "manual", "schedule", "schedule"]
-    assert [round(seconds / 10) for seconds in offsets(made)] == [0, 3, 10, 30]
+    attempts = walk.play(delivery)
+    assert [each.trigger for each in attempts] == ["schedule", "manual", "schedule", "schedule"]
+    assert [round(seconds / 10) for seconds in offsets(attempts)] == [0, 3, 10, 30]
     assert delivery.state == "exhausted"
 
 

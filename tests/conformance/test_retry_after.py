@@ -40,7 +40,7 @@ def wait() -> float:
 
 
 @pytest.mark.parametrize(
-    ("status", "value", "least", "most"),
+    ("status", "value", "minimum", "maximum"),
     [
         (429, "120", 120, 120),
         (503, "120", 120, 120),
@@ -64,7 +64,13 @@ def wait() -> float:
     ids=lambda value: str(value)[:20],
 )
 def test_retry_after_only_extends_delay(
-    endpoint: Endpoint, emit: Emit, consumer: Consumer, status: int, value: Any, least: float, most: float
+    endpoint: Endpoint,
+    emit: Emit,
+    consumer: Consumer,
+    status: int,
+    value: Any,
+    minimum: float,
+    maximum: float,
 ):
     """The longer of the two delays applies, up to a day. Invalid values are ignored."""
     consumer.answer(busy(status, value))
@@ -72,7 +78,7 @@ def test_retry_after_only_extends_delay(
     if status == 204:
         assert delivery().state == "delivered"
     else:
-        assert least <= wait() <= most
+        assert minimum <= wait() <= maximum
         assert (delivery().state, delivery().step) == ("pending", 1)
 
 
@@ -84,9 +90,9 @@ def test_a_date_ten_minutes_ahead(endpoint: Endpoint, emit: Emit, consumer: Cons
     assert 598 <= wait() <= 600
 
 
-def http_date(moment: datetime, form: str) -> str:
+def http_date(timestamp: datetime, form: str) -> str:
     """Format a time in one of the three HTTP date formats."""
-    return moment.strftime(DATES[form])
+    return timestamp.strftime(DATES[form])
 
 
 def test_retry_after_is_exact_to_second(endpoint: Endpoint, emit: Emit, consumer: Consumer, clock: Clock):

@@ -92,10 +92,10 @@ def test_dns_failures_are_retried(
 
     def look_up(host: str, timeout: float) -> tuple[str, ...]:
         assert host == HOST
-        answer = answers.pop(0)
-        if isinstance(answer, Exception):
-            raise answer
-        return answer
+        result = answers.pop(0)
+        if isinstance(result, Exception):
+            raise result
+        return result
 
     monkeypatch.setattr(guard, "look_up", look_up)
     product(STATIC_HOSTS={})

@@ -36,26 +36,26 @@ READS = (
 )
 
 
-class Told:
+class OutputLog:
     """Collects the revealed secrets and all other output."""
 
     def __init__(self) -> None:
         self.secrets: list[str] = []
         self.texts: list[bytes] = []
 
-    def once(self, answer: Any) -> Any:
+    def once(self, response: Any) -> Any:
         """Extract the secret from a response that is allowed to reveal it."""
-        assert answer.status_code in (200, 201), answer.content
-        assert "no-store" in answer["Cache-Control"]
-        secret = answer.json()["secret"]
-        assert answer.content.count(secret.encode()) == 1
+        assert response.status_code in (200, 201), response.content
+        assert "no-store" in response["Cache-Control"]
+        secret = response.json()["secret"]
+        assert response.content.count(secret.encode()) == 1
         self.secrets.append(secret)
-        return answer.json()
+        return response.json()
 
     def keep(self, *answers: Any) -> None:
         """Record responses, including their headers and cookies."""
-        for answer in answers:
-            self.texts.append(f"{answer.headers} {answer.cookies}".encode() + answer.content)
+        for response in answers:
+            self.texts.append(f"{response.headers} {response.cookies}".encode() + response.content)
 
 
 @pytest.mark.parametrize("status", ["200 OK", "500 Oops"])
@@ -77,8 +77,8 @@ def test_truncated_response_does_not_leak_secret_prefix(db: None, emit: Emit, co
         policy_overrides={"reply_bytes": 64},
     )
     for cut in range(1, len(value) + 1):
-        for told, expected in ((value, REDACTED_RESPONSE), (f"{value[:9]} and on", "x" * (64 - cut))):
-            consumer.answer(reply("200 OK", b"x" * (64 - cut) + told.encode() + b"y" * 99))
+        for echoed, expected in ((value, REDACTED_RESPONSE), (f"{value[:9]} and on", "x" * (64 - cut))):
+            consumer.answer(reply("200 OK", b"x" * (64 - cut) + echoed.encode() + b"y" * 99))
             emit()
             assert bytes(Attempt.objects.latest("id").reply_body).startswith(expected.encode())
 
@@ -101,7 +101,10 @@ def test_no_leaks_during_endpoint_lifecycle(
 ):
     """Register, send, fail, rotate, retry, test, replay, view every page, prune, re-encrypt and delete."""
     monkeypatch.setattr(guard, "look_up", lambda host, timeout: ("127.0.0.1",))
-    client, told = Client(HTTP_AUTHORIZATION=f"Bearer {key}", content_type="application/json"), Told()
+    client, output_log = (
+        Client(HTTP_AUTHORIZATION=f"Bearer {key}", content_type="application/json"),
+        OutputLog(),
+    )
 
     def post(path: str, body: Any) -> Any:
         with django_capture_on_commit_callbacks(execute=True):
@@ -109,32 +112,34 @@ def test_no_leaks_during_endpoint_lifecycle(
 
     with caplog.at_level(logging.DEBUG):
         headers = [{"name": "X-Key", "value": HEADER, "secret": True}]
-        made = told.once(post("/webhooks", {"url": consumer.url, "events": ["*"], "headers": headers}))
-        own = f"/webhooks/{made['id']}"
+        created = output_log.once(
+            post("/webhooks", {"url": consumer.url, "events": ["*"], "headers": headers})
+        )
+        own = f"/webhooks/{created['id']}"
         consumer.answer(reply("500 Oops"))
         event_id = emit()
-        told.once(post(f"{own}/rotate-secret", {"overlap_hours": 1}))
+        output_log.once(post(f"{own}/rotate-secret", {"overlap_hours": 1}))
         let_due(clock)
-        told.keep(post(f"{own}/test", {}), post(f"{own}/replay", {"event_ids": [event_id]}))
-        told.keep(*(client.get(ROOT + path.format(id=made["id"])) for path in READS))
-        told.keep(*(admin_client.get(page) for page in admin_pages()))
+        output_log.keep(post(f"{own}/test", {}), post(f"{own}/replay", {"event_ids": [event_id]}))
+        output_log.keep(*(client.get(ROOT + path.format(id=created["id"])) for path in READS))
+        output_log.keep(*(admin_client.get(page) for page in admin_pages()))
         for command in ("webhooks_doctor", "webhooks_reseal", "webhooks_prune"):
             run(command)
         kept = tables()
-        told.keep(client.delete(f"{ROOT}{own}"))
+        output_log.keep(client.delete(f"{ROOT}{own}"))
     assert delivery().state == "delivered"
     assert len(consumer.requests) == 4
-    told.texts += [lines(caplog.records), capsys.readouterr().out.encode()]
-    told.texts += [request.body + request.line.encode() for request in consumer.requests]
-    for name, text in [*kept.items(), *enumerate(told.texts)]:
-        for secret in told.secrets:
+    output_log.texts += [lines(caplog.records), capsys.readouterr().out.encode()]
+    output_log.texts += [request.body + request.line.encode() for request in consumer.requests]
+    for name, text in [*kept.items(), *enumerate(output_log.texts)]:
+        for secret in output_log.secrets:
             assert not holds(text, parse_key(secret).raw), name
             assert not holds(text, secret), name
         for master_key in current().MASTER_KEYS:
             assert not holds(text, master_key), name
         assert not holds(text, HEADER), name
         assert not holds(text, key), name
-    check_heads(consumer, told.secrets)
+    check_heads(consumer, output_log.secrets)
     assert not EndpointSecret.objects.exists()
 
 
@@ -205,6 +210,6 @@ def test_rotation_replaces_undecryptable_secret(
     let_due(clock)
     assert delivery().state == "delivered"
     (request,) = consumer.requests
-    moment = datetime.fromtimestamp(int(request.headers["webhook-timestamp"]), UTC)
-    signature = Webhook(rotated.secret).sign(request.headers["webhook-id"], moment, request.body.decode())
+    timestamp = datetime.fromtimestamp(int(request.headers["webhook-timestamp"]), UTC)
+    signature = Webhook(rotated.secret).sign(request.headers["webhook-id"], timestamp, request.body.decode())
     assert request.headers["webhook-signature"] == signature

@@ -38,10 +38,10 @@ def test_retry_delays(walk: Walk):
     walk.subscribe("standard", {"jitter_kind": "none"})
     walk.consumer.always = OOPS
     (delivery,) = walk.emit()
-    made = walk.play(delivery)
-    assert planned(made) == WAITS
-    assert all(abs(real - due) <= 2 for real, due in zip(offsets(made), OFFSETS, strict=True))
-    assert [each.number for each in made] == list(range(1, 14))
+    attempts = walk.play(delivery)
+    assert planned(attempts) == WAITS
+    assert all(abs(real - due) <= 2 for real, due in zip(offsets(attempts), OFFSETS, strict=True))
+    assert [each.number for each in attempts] == list(range(1, 14))
     assert (delivery.state, delivery.attempts, delivery.step) == ("exhausted", 13, 12)
 
 
@@ -49,9 +49,9 @@ def test_only_last_attempt_is_marked_dead(walk: Walk):
     """After the 13th failed attempt, the delivery is finished and has no next attempt time."""
     walk.subscribe("standard")
     walk.consumer.always = OOPS
-    made = walk.play(walk.emit()[0])
-    assert [each.status for each in made] == ["failed"] * 12 + ["dead"]
-    assert [each.next_attempt_at is None for each in made] == [False] * 12 + [True]
+    attempts = walk.play(walk.emit()[0])
+    assert [each.status for each in attempts] == ["failed"] * 12 + ["dead"]
+    assert [each.next_attempt_at is None for each in attempts] == [False] * 12 + [True]
 
 
 def test_jitter_is_ten_percent(walk: Walk):
@@ -329,8 +329,8 @@ def test_a_retry_after_raises_the_wait_up_to_a_day(walk: Walk, status: int):
     """On any failure, the longer of the two delays applies, up to 24 hours, and the attempt uses a step."""
     walk.subscribe("standard", {"jitter_kind": "none"})
     walk.consumer.answer(busy(status, "1"), busy(status, "1200"), busy(status, "1000000000"), OOPS)
-    made = walk.play(walk.emit()[0])
-    assert planned(made) == [30, 1200, 86_400, 1800]
+    attempts = walk.play(walk.emit()[0])
+    assert planned(attempts) == [30, 1200, 86_400, 1800]
 
 
 def test_logs_omit_payload_and_query(walk: Walk, caplog: pytest.LogCaptureFixture):

@@ -65,9 +65,9 @@ def test_410_disables_endpoint_and_notifies_operator(
     assert (second.state, second.last_error) == ("failed_permanent", "status_410")
     state = EndpointState.objects.get(endpoint=endpoint)
     assert (state.enabled, state.disabled_reason) == (False, "gone")
-    told = consumer.requests[-1]
-    payload = standardwebhooks.Webhook(SECRET).verify(told.body, told.headers)
-    assert told.headers["webhook-endpoint-id"] == watcher.public_id
+    last_request = consumer.requests[-1]
+    payload = standardwebhooks.Webhook(SECRET).verify(last_request.body, last_request.headers)
+    assert last_request.headers["webhook-endpoint-id"] == watcher.public_id
     assert payload["data"] == {"webhook_id": endpoint.public_id, "reason": "gone"}
     assert (payload["type"], payload["sequence"]) == ("webhook.disabled", None)
     clock.advance(hours=1)

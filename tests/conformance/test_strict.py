@@ -54,11 +54,11 @@ def test_retry_delays(walk: Walk):
     walk.subscribe("strict", {"jitter_kind": "none"})
     walk.consumer.always = OOPS
     (delivery,) = walk.emit()
-    made = walk.play(delivery)
-    assert planned(made) == WAITS
+    attempts = walk.play(delivery)
+    assert planned(attempts) == WAITS
     assert OFFSETS[-1] == 75 * HOUR + 35 * 60 + 5
-    assert all(abs(real - due) <= 2 for real, due in zip(offsets(made), OFFSETS, strict=True))
-    assert [each.status for each in made] == ["failed"] * 9 + ["dead"]
+    assert all(abs(real - due) <= 2 for real, due in zip(offsets(attempts), OFFSETS, strict=True))
+    assert [each.status for each in attempts] == ["failed"] * 9 + ["dead"]
     assert (delivery.state, delivery.last_error) == ("exhausted", "status_5xx")
 
 
@@ -74,8 +74,8 @@ def test_jitter_is_twenty_percent_per_delivery(walk: Walk):
         pairs = zip(waits, WAITS, strict=True)
         assert all(0.8 * nominal <= wait <= 1.2 * nominal for wait, nominal in pairs)
         jitters = [compute_jitter(STRICT, delivery=public_id, step=step, chance=0.123) for step in range(9)]
-        worked_out = [get_retry_delay(STRICT, step, jitter) for step, jitter in enumerate(jitters)]
-        assert waits == pytest.approx(worked_out, abs=1e-5)
+        computed = [get_retry_delay(STRICT, step, jitter) for step, jitter in enumerate(jitters)]
+        assert waits == pytest.approx(computed, abs=1e-5)
     first, second = several.values()
     assert first != second
 
@@ -197,9 +197,9 @@ def test_three_deferrals_cost_no_attempt_of_the_schedule(walk: Walk):
     walk.consumer.always = OOPS
     walk.consumer.answer(busy(429, "0"), *[busy(429, "60")] * 3)
     (delivery,) = walk.emit()
-    made = walk.play(delivery)
-    assert planned(made) == [WAITS[0], 60, 60, 60, *WAITS[1:]]
-    assert (len(made), delivery.deferrals, delivery.step) == (13, 3, 9)
+    attempts = walk.play(delivery)
+    assert planned(attempts) == [WAITS[0], 60, 60, 60, *WAITS[1:]]
+    assert (len(attempts), delivery.deferrals, delivery.step) == (13, 3, 9)
 
 
 def test_deferrals_count_per_message(walk: Walk):
@@ -222,11 +222,11 @@ def test_a_retry_after_beyond_the_window_means_a_last_try(walk: Walk):
     assert (delivery.state, delivery.last_error, delivery.attempts) == ("window_exceeded", "status_5xx", 2)
 
 
-@pytest.mark.parametrize("answer", ["500 Oops", "429 Busy", "404 Nothing"])
-def test_receiver_can_abort_message(walk: Walk, answer: str):
+@pytest.mark.parametrize("response", ["500 Oops", "429 Busy", "404 Nothing"])
+def test_receiver_can_abort_message(walk: Walk, response: str):
     """`webhook-delivery: abort-message` fails the delivery with `aborted_by_consumer`."""
     walk.subscribe("strict")
-    walk.consumer.answer(reply(answer, b"", ABORT))
+    walk.consumer.answer(reply(response, b"", ABORT))
     (delivery,) = walk.emit()
     assert (delivery.state, delivery.last_error) == ("failed_permanent", "aborted_by_consumer")
     assert walk.state.enabled
@@ -302,7 +302,7 @@ def test_permanent_failures_emit_events(walk: Walk):
     walk.act(lambda: pause(OPERATOR, removed))
     walk.emit()
     walk.act(lambda: delete_endpoint(OPERATOR, removed))
-    assert [(data["state"], data["error"]) for data in given_up()] == [
+    assert [(data["state"], data["error"]) for data in failure_events()] == [
         ("failed_permanent", "status_4xx"),
         ("window_exceeded", "status_5xx"),
         ("expired", "status_5xx"),
@@ -312,7 +312,7 @@ def test_permanent_failures_emit_events(walk: Walk):
     ]
 
 
-def given_up() -> list[dict[str, Any]]:
+def failure_events() -> list[dict[str, Any]]:
     """Return the data of the permanent failure events, oldest first."""
     return [json.loads(bytes(event.body))["data"] for event in told("webhook.attempt_exhausted")]
 
@@ -323,7 +323,7 @@ def test_bulk_failures_are_reported_together(walk: Walk):
     walk.act(lambda: pause(OPERATOR, endpoint))
     (first, *_) = walk.emit(40)
     walk.act(lambda: disable(OPERATOR, endpoint))
-    (data,) = given_up()
+    (data,) = failure_events()
     assert (data["count"], data["event_id"]) == (40, first.event.public_id)
 
 
@@ -440,14 +440,14 @@ def partner_suspended(endpoint: Endpoint) -> Callable[[], object]:
     return lambda: Partner.objects.update(suspended_at=None)
 
 
-def silent(endpoint: Endpoint) -> Callable[[], object]:
+def held_by_receiver(endpoint: Endpoint) -> Callable[[], object]:
     """Hold the endpoint at the receiver's request, and then release it manually."""
     EndpointState.objects.update(hold_until=now() + timedelta(days=9), last_failure_at=now())
     return lambda: resume(OPERATOR, endpoint)
 
 
 @pytest.mark.parametrize("policy", ["strict", "exponential"])
-@pytest.mark.parametrize("hold", [paused, suspended, partner_suspended, silent])
+@pytest.mark.parametrize("hold", [paused, suspended, partner_suspended, held_by_receiver])
 def test_held_time_is_excluded_from_retry_window(
     walk: Walk, policy: str, hold: Callable[..., Callable[[], object]]
 ):
@@ -481,11 +481,13 @@ def test_a_failing_endpoint_blocks_no_other(walk: Walk):
 
 def test_default_format_and_signature(walk: Walk):
     """The body is a CloudEvent signed with Ed25519, so receivers need no secret."""
-    made = register_endpoint(OPERATOR, tenant_id="acme", url=walk.consumer.url, events=["*"], policy="strict")
-    walk.endpoint = made.endpoint
+    registration = register_endpoint(
+        OPERATOR, tenant_id="acme", url=walk.consumer.url, events=["*"], policy="strict"
+    )
+    walk.endpoint = registration.endpoint
     walk.emit(owner=("order", "7"))
     (request,) = walk.consumer.requests
-    check("v1a", made.endpoint, "", request)
+    check("v1a", registration.endpoint, "", request)
     event = from_http_event(HTTPMessage(request.headers, request.body))
     assert event.get_subject() == "order/7"
     assert {"seq", "environment"} <= event.get_attributes().keys()

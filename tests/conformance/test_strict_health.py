@@ -93,7 +93,7 @@ def test_while_open_events_are_held_not_dropped(walk: Walk):
     assert list(Delivery.objects.order_by("pk").values())[:10] == before
 
 
-def test_after_thirty_seconds_a_few_probes_go_through(walk: Walk):
+def test_limited_probes_are_sent_after_thirty_seconds(walk: Walk):
     """A half-open breaker sends at most three probes, using the oldest held deliveries."""
     open_breaker(walk)
     held = walk.emit(5)
@@ -117,11 +117,11 @@ def test_failed_probe_does_not_use_attempt(walk: Walk):
     assert held.due_at <= now() + timedelta(seconds=61), "it stands back for two rounds at most"
 
 
-@pytest.mark.parametrize("answer", [reply("404 Nothing", b""), reply("500 Oops", b"", ABORT)])
-def test_permanent_failure_applies_to_probe(walk: Walk, answer: bytes):
+@pytest.mark.parametrize("response", [reply("404 Nothing", b""), reply("500 Oops", b"", ABORT)])
+def test_permanent_failure_applies_to_probe(walk: Walk, response: bytes):
     """A non-retryable 4xx or an abort fails the delivery even if it was sent as a probe."""
     open_breaker(walk)
-    walk.consumer.always = answer
+    walk.consumer.always = response
     (held,) = walk.emit()
     walk.wait(seconds=31)
     (probe,) = attempts_of(held)
@@ -151,15 +151,15 @@ def test_success_closes_breaker_and_releases_deliveries(walk: Walk):
     assert walk.requests == 10 + 3 + 20
 
 
-@pytest.mark.parametrize("place", [0, 1, 2])
-def test_one_success_of_a_round_is_enough(walk: Walk, place: int):
+@pytest.mark.parametrize("index", [0, 1, 2])
+def test_one_success_of_a_round_is_enough(walk: Walk, index: int):
     """One successful probe closes the breaker, regardless of the order in which the probes finish."""
     open_breaker(walk)
     held = walk.emit(20)
-    answers = [reply("404 Nothing", b"")] * 3
-    answers[place] = OK
+    responses = [reply("404 Nothing", b"")] * 3
+    responses[index] = OK
     walk.consumer.always = OK
-    walk.consumer.answer(*answers)
+    walk.consumer.answer(*responses)
     walk.wait(seconds=31)
     assert walk.breaker == "closed"
     assert sorted(states(held)) == ["delivered"] * 18 + ["failed_permanent"] * 2
@@ -183,8 +183,8 @@ def test_idle_endpoint_is_probed_with_signed_ping(walk: Walk):
     walk.wait(seconds=31)
     assert (walk.breaker, walk.requests) == ("closed", 11)
     request = walk.consumer.requests[-1]
-    said = standardwebhooks.Webhook(SECRET).verify(request.body, request.headers)
-    assert (said["type"], said["data"]) == ("webhook.ping", {"webhook_id": endpoint.public_id})
+    payload = standardwebhooks.Webhook(SECRET).verify(request.body, request.headers)
+    assert (payload["type"], payload["data"]) == ("webhook.ping", {"webhook_id": endpoint.public_id})
     ping = Attempt.objects.get(event_type="webhook.ping")
     assert (ping.delivery_id, ping.trigger, ping.status) == (None, "probe", "succeeded")
     assert walk.state.delivered == 0
@@ -221,8 +221,8 @@ def test_test_delivery_does_not_affect_health(walk: Walk):
     """Neither successful nor failed test deliveries affect endpoint health."""
     endpoint = open_breaker(walk)[0].endpoint
     before = EndpointState.objects.values().get()
-    for answer in (OK, *[OOPS] * 10, GONE):
-        walk.consumer.answer(answer)
+    for response in (OK, *[OOPS] * 10, GONE):
+        walk.consumer.answer(response)
         walk.act(lambda: send_test(OPERATOR, endpoint))
     assert {**EndpointState.objects.values().get(), "tested_at": None} == before
     assert Attempt.objects.filter(trigger="test").count() == 12
@@ -257,7 +257,7 @@ def fail(walk: Walk) -> None:
     walk.emit()
 
 
-def quiet(walk: Walk, overrides: dict[str, Any] | None = None) -> None:
+def endpoint_without_breaker(walk: Walk, overrides: dict[str, Any] | None = None) -> None:
     """Create an endpoint without a breaker, so that it receives no pings."""
     walk.subscribe("strict", {"breaker": False, **(overrides or {})})
 
@@ -281,7 +281,7 @@ def test_five_days_of_failures_disable_endpoint(walk: Walk):
 
 def test_warning_is_sent_at_72_hours(walk: Walk, signalled: list[tuple[str, str]]):
     """The tenant is warned once, 72 hours after the first failure, without waiting for another failure."""
-    quiet(walk)
+    endpoint_without_breaker(walk)
     other = make_endpoint(url=walk.consumer.url, events=["webhook.warning"])
     for hours in (0, 13, 20):
         walk.wait(hours=hours)
@@ -301,7 +301,7 @@ def test_warning_is_sent_at_72_hours(walk: Walk, signalled: list[tuple[str, str]
 
 def test_disabled_or_deleted_endpoint_is_not_warned(walk: Walk):
     for end in (disable, delete_endpoint):
-        quiet(walk)
+        endpoint_without_breaker(walk)
         for hours in (0, 13):
             walk.wait(hours=hours)
             fail(walk)
@@ -313,7 +313,7 @@ def test_disabled_or_deleted_endpoint_is_not_warned(walk: Walk):
 
 def test_sporadic_failures_do_not_start_failure_period(walk: Walk):
     """The failure period starts only after several failures within 24 hours."""
-    quiet(walk)
+    endpoint_without_breaker(walk)
     for _ in range(8):
         fail(walk)
         walk.clock.advance(hours=25)
@@ -322,7 +322,7 @@ def test_sporadic_failures_do_not_start_failure_period(walk: Walk):
 
 def test_short_burst_does_not_start_failure_period(walk: Walk):
     """The first and last failures must be at least 12 hours apart."""
-    quiet(walk)
+    endpoint_without_breaker(walk)
     for hours in (0, 4, 7, 110, 4):
         walk.clock.advance(hours=hours)
         fail(walk)
@@ -334,7 +334,7 @@ def test_short_burst_does_not_start_failure_period(walk: Walk):
 
 def test_inactivity_does_not_end_failure_period(walk: Walk):
     """Only a success ends the period. A failure five days after its start disables the endpoint."""
-    quiet(walk)
+    endpoint_without_breaker(walk)
     for hours in (0, 13, 106.9):
         walk.clock.advance(hours=hours)
         fail(walk)
@@ -346,7 +346,7 @@ def test_inactivity_does_not_end_failure_period(walk: Walk):
 
 def test_success_resets_failure_period(walk: Walk, signalled: list[tuple[str, str]]):
     """A success clears the failure period and the warning, and notifies the warning's recipients."""
-    quiet(walk)
+    endpoint_without_breaker(walk)
     for hours in (0, 13, 22, 22, 20):
         walk.wait(hours=hours)
         fail(walk)
@@ -363,7 +363,7 @@ def test_success_resets_failure_period(walk: Walk, signalled: list[tuple[str, st
 
 def test_auto_disable_can_be_turned_off(walk: Walk):
     """Deliveries then finish according to their retry schedule."""
-    quiet(walk, {"auto_disable": False, "waits": [5, 40_000]})
+    endpoint_without_breaker(walk, {"auto_disable": False, "waits": [5, 40_000]})
     for _ in range(7):
         walk.consumer.always = OOPS
         (delivery,) = walk.emit()
@@ -395,8 +395,8 @@ def test_health_event_recipients(walk: Walk):
     wants = {"url": walk.consumer.url, "events": ["webhook.*"]}
     mine, of_partner = make_endpoint(**wants), make_endpoint(**wants, partner_id="umbrella")
     platform = make_endpoint(**wants, partner_id=None)
-    for stranger in ({"tenant_id": "sister"}, {"partner_id": "other"}, {"environment": "test"}):
-        make_endpoint(**wants, **stranger)
+    for other_owner in ({"tenant_id": "sister"}, {"partner_id": "other"}, {"environment": "test"}):
+        make_endpoint(**wants, **other_owner)
     walk.consumer.answer(reply("302 Found", b""), GONE)
     walk.emit(2)
     for event in (*told("webhook.warning"), *told("webhook.disabled")):

@@ -28,9 +28,9 @@ class Customer:
             return call(url, body, content_type="application/json")
 
     def register(self, url: str, **fields: Any) -> str:
-        answer = self.call("post", "/webhooks", {"url": url, **fields})
-        assert answer.status_code == 201, answer.content
-        return str(answer.json()["id"])
+        response = self.call("post", "/webhooks", {"url": url, **fields})
+        assert response.status_code == 201, response.content
+        return str(response.json()["id"])
 
     def change(self, webhook: str, **fields: Any) -> None:
         assert self.call("patch", f"/webhooks/{webhook}", fields).status_code == 200
@@ -47,7 +47,7 @@ def customer(db: None, django_capture_on_commit_callbacks: Any) -> Callable[...,
     )
 
 
-def got(consumer: Consumer) -> list[str]:
+def received_types(consumer: Consumer) -> list[str]:
     """Return the event types received since the previous call."""
     types = [request.headers["webhook-event-type"] for request in consumer.requests]
     consumer.server.requests.clear()
@@ -60,25 +60,25 @@ def test_an_empty_list_sends_nothing_until_it_is_filled(
     acme = customer()
     webhook = acme.register(consumer.url, events=[])
     emit()
-    assert got(consumer) == []
+    assert received_types(consumer) == []
     acme.change(webhook, events=["order.*"])
     emit(type="order.paid")
     emit(type="orders.paid")
     emit(type="order")
-    assert got(consumer) == ["order.paid"]
+    assert received_types(consumer) == ["order.paid"]
     acme.change(webhook, events=["*"])
     emit(type="anything.else")
-    assert got(consumer) == ["anything.else"]
+    assert received_types(consumer) == ["anything.else"]
     acme.change(webhook, events=[])
     emit()
-    assert got(consumer) == []
+    assert received_types(consumer) == []
 
 
 @pytest.mark.parametrize("events", [None, "*", [None], ["*", "order.paid"], ["Örder"], ["a" * 129], [""]])
 def test_invalid_event_list_is_rejected(customer: Callable[..., Customer], consumer: Consumer, events: Any):
-    answer = customer().call("post", "/webhooks", {"url": consumer.url, "events": events})
-    assert answer.status_code == 400
-    assert answer.json()["errors"][0]["path"].startswith("events")
+    response = customer().call("post", "/webhooks", {"url": consumer.url, "events": events})
+    assert response.status_code == 400
+    assert response.json()["errors"][0]["path"].startswith("events")
 
 
 @pytest.mark.parametrize(
@@ -97,7 +97,7 @@ def test_identity_filters(
     emit(type="of.a", identity="a")
     emit(type="of.b", identity="b")
     emit(type="of.none", identity=None)
-    assert got(consumer) == expected
+    assert received_types(consumer) == expected
 
 
 @pytest.mark.parametrize(
@@ -121,7 +121,7 @@ def test_scope_receives_only_its_own_events(
     for tenant in ("acme", "birch", "cedar", None):
         emit(type=f"of.{tenant or 'nobody'}", tenant=tenant)
     emit(type="of.testing", environment="test")
-    assert got(consumer) == expected
+    assert received_types(consumer) == expected
 
 
 def test_posted_event_is_delivered_with_signature_and_id(

@@ -25,19 +25,19 @@ OWN_VIEWS = {"webhooks_app_endpoint"}
 
 
 @pytest.fixture
-def told() -> Iterator[list[str]]:
+def signal_arguments() -> Iterator[list[str]]:
     """The arguments of all signals that were sent."""
-    said: list[str] = []
+    messages: list[str] = []
 
-    def hear(**values: Any) -> None:
-        said.append(repr(values))
+    def on_signal(**values: Any) -> None:
+        messages.append(repr(values))
 
-    heard = (signals.attempt_recorded, signals.delivery_ended, signals.endpoint_disabled)
-    for signal in heard:
-        signal.connect(hear, weak=False)
-    yield said
-    for signal in heard:
-        signal.disconnect(hear)
+    signal_list = (signals.attempt_recorded, signals.delivery_ended, signals.endpoint_disabled)
+    for signal in signal_list:
+        signal.connect(on_signal, weak=False)
+    yield messages
+    for signal in signal_list:
+        signal.disconnect(on_signal)
 
 
 @pytest.fixture
@@ -46,30 +46,30 @@ def registered(db: None, consumer: Consumer) -> Endpoint:
     return make_endpoint(url=f"{consumer.url}/{PATH.decode()}?token={QUERY.decode()}")
 
 
-@pytest.mark.parametrize("trouble", KINDS)
+@pytest.mark.parametrize("failure", KINDS)
 def test_failures_do_not_leak_url(
-    trouble: str,
+    failure: str,
     registered: Endpoint,
     emit: Emit,
-    told: list[str],
+    signal_arguments: list[str],
     caplog: pytest.LogCaptureFixture,
     consumer: Consumer,
     product: Callable[..., None],
     monkeypatch: pytest.MonkeyPatch,
 ):
-    getattr(Trouble(registered, consumer, product, monkeypatch), trouble)()
+    getattr(Trouble(registered, consumer, product, monkeypatch), failure)()
     with caplog.at_level(logging.DEBUG):
         emit()
-        assert [attempt.error for attempt in attempts()] == [trouble]
+        assert [attempt.error for attempt in attempts()] == [failure]
         send_test(OPERATOR, registered)
-        if trouble != "status_410":
+        if failure != "status_410":
             disable(OPERATOR, registered)
-        answers = api_answers(registered)
+        responses = api_responses(registered)
         delete_endpoint(OPERATOR, registered)
     check_tables()
-    assert bool(Event.objects.filter(type="webhook.disabled")) == (trouble == "status_410")
-    assert len(told) >= 1
-    for text in (lines(caplog.records), repr(told).encode(), *answers):
+    assert bool(Event.objects.filter(type="webhook.disabled")) == (failure == "status_410")
+    assert len(signal_arguments) >= 1
+    for text in (lines(caplog.records), repr(signal_arguments).encode(), *responses):
         for canary in (PATH, QUERY):
             assert canary not in text
 
@@ -81,7 +81,7 @@ def check_tables() -> None:
         assert (PATH in rows) == (name == "webhooks_app_attempt"), name
 
 
-def api_answers(endpoint: Endpoint) -> list[bytes]:
+def api_responses(endpoint: Endpoint) -> list[bytes]:
     """Return the API's responses about an endpoint, except for the endpoint itself and its attempts."""
     key = create_api_key(OPERATOR, scope="tenant", scope_id="acme", permissions=["webhooks:manage"]).key
     client = Client(HTTP_AUTHORIZATION=f"Bearer {key}")
@@ -109,11 +109,11 @@ def test_validation_error_does_not_echo_url(db: None, url: str, caplog: pytest.L
     key = create_api_key(OPERATOR, scope="tenant", scope_id="acme", permissions=["webhooks:manage"]).key
     client = Client(HTTP_AUTHORIZATION=f"Bearer {key}")
     with caplog.at_level(logging.DEBUG):
-        answer = client.post(
+        response = client.post(
             "/webhooks/v1/webhooks", {"url": url, "events": ["*"]}, content_type="application/json"
         )
-    assert (answer.status_code, answer.json()["errors"][0]["path"]) == (400, "url")
-    for text in (answer.content, lines(caplog.records), *tables().values()):
+    assert (response.status_code, response.json()["errors"][0]["path"]) == (400, "url")
+    for text in (response.content, lines(caplog.records), *tables().values()):
         assert b"CANARY" not in text
 
 

@@ -106,7 +106,7 @@ def test_custom_method_path_and_headers(db: None, emit: Emit, consumer: Consumer
     assert request.rows[10:12] == [("Authorization", "Bearer abc"), ("X-Plain", "two  words")]
 
 
-def test_nothing_comes_from_the_environment(
+def test_environment_is_ignored(
     endpoint: Endpoint, emit: Emit, consumer: Consumer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ):
     """The client ignores .netrc, proxy variables and CA bundle variables."""

@@ -54,8 +54,8 @@ class Walk:
         item = {"type": "order.paid", "data": {"n": 1}, "tenant": "acme", **values}
         with self._capture(execute=True), transaction.atomic():
             ids = [ref.id for ref in emit_many([item] * count)]
-            moment = now()
-            OutboxEntry.objects.filter(event_id__in=ids).update(recorded_at=moment, occurred_at=moment)
+            timestamp = now()
+            OutboxEntry.objects.filter(event_id__in=ids).update(recorded_at=timestamp, occurred_at=timestamp)
         rows = Delivery.objects.filter(endpoint=self.endpoint, event__public_id__in=ids)
         return list(rows.order_by("event_id"))
 
@@ -73,9 +73,9 @@ class Walk:
         self.clock.advance(**amount)
         tick()
 
-    def wait_until(self, moment: datetime) -> None:
+    def wait_until(self, timestamp: datetime) -> None:
         """Advance the clock to a time, unless it has passed, and run the periodic sweep."""
-        self.clock.ahead += max(moment - now(), timedelta()) + timedelta(seconds=0.05)
+        self.clock.ahead += max(timestamp - now(), timedelta()) + timedelta(seconds=0.05)
         tick()
 
     def play(self, delivery: Delivery) -> list[Attempt]:
@@ -108,9 +108,9 @@ class Walk:
         # The 429 comes last because it holds later deliveries.
         wanted = sorted(statuses, key=lambda status: status == 429)
         self.consumer.answer(*(reply(f"{status} Odd", b"") for status in wanted))
-        made = {each.pk: each for each in self.emit(len(wanted))}
-        rows = Attempt.objects.filter(delivery_id__in=made, number=1)
-        return {row.http_status or 0: (made[row.delivery_id].state, row.error) for row in rows}
+        created = {each.pk: each for each in self.emit(len(wanted))}
+        rows = Attempt.objects.filter(delivery_id__in=created, number=1)
+        return {row.http_status or 0: (created[row.delivery_id].state, row.error) for row in rows}
 
 
 def attempts_of(delivery: Delivery) -> list[Attempt]:
@@ -120,8 +120,8 @@ def attempts_of(delivery: Delivery) -> list[Attempt]:
 
 def planned(attempts: Iterable[Attempt]) -> list[float]:
     """Return the retry delay, in seconds, that each failed attempt recorded."""
-    made = [each for each in attempts if each.next_attempt_at is not None]
-    return [(each.next_attempt_at - each.created_at).total_seconds() for each in made]  # type: ignore[operator]
+    all_attempts = [each for each in attempts if each.next_attempt_at is not None]
+    return [(each.next_attempt_at - each.created_at).total_seconds() for each in all_attempts]  # type: ignore[operator]
 
 
 def offsets(attempts: list[Attempt]) -> list[int]:

@@ -21,40 +21,42 @@ NOW = datetime(2026, 10, 1, 12, tzinfo=UTC)
 DAY = 24 * 60
 
 
-def news(since: int, *, failing: int | None = None, told: int | None = None, lost: int = 0) -> AlertAction:
+def alert_action(
+    since: int, *, failing: int | None = None, reported: int | None = None, lost: int = 0
+) -> AlertAction:
     """Return the alert action for a cause. All times are in minutes before now."""
-    ago = [None if each is None else NOW - timedelta(minutes=each) for each in (since, failing, told)]
+    ago = [None if each is None else NOW - timedelta(minutes=each) for each in (since, failing, reported)]
     return alerts.decide_alert(
         SimpleNamespace(since=ago[0], failing_at=ago[1], told_at=ago[2], lost=lost), NOW
     )
 
 
 def test_sustained_failure_alerts_once() -> None:
-    assert news(14, failing=0) is AlertAction.NONE
-    assert news(15, failing=0) is AlertAction.TROUBLE
-    assert news(10 * DAY, failing=0, told=9 * DAY) is AlertAction.NONE
+    assert alert_action(14, failing=0) is AlertAction.NONE
+    assert alert_action(15, failing=0) is AlertAction.TROUBLE
+    assert alert_action(10 * DAY, failing=0, reported=9 * DAY) is AlertAction.NONE
 
 
 def test_brief_failure_does_not_alert() -> None:
-    assert news(16, failing=1) is AlertAction.NONE
-    assert news(30, failing=15) is AlertAction.FORGET
+    assert alert_action(16, failing=1) is AlertAction.NONE
+    assert alert_action(30, failing=15) is AlertAction.FORGET
 
 
 def test_alert_resolves_after_sustained_recovery() -> None:
-    assert news(60, failing=14, told=45) is AlertAction.NONE
-    assert news(60, failing=15, told=45) is AlertAction.OVER
+    assert alert_action(60, failing=14, reported=45) is AlertAction.NONE
+    assert alert_action(60, failing=15, reported=45) is AlertAction.OVER
 
 
 def test_lost_events_alert_once_a_day() -> None:
-    assert news(14, lost=1) is AlertAction.NONE
-    assert news(15, lost=1) is AlertAction.TROUBLE
-    assert news(60, told=45, lost=9) is AlertAction.NONE
-    assert news(2 * DAY, told=DAY, lost=9) is AlertAction.TROUBLE
-    assert news(2 * DAY, told=DAY) is AlertAction.FORGET
+    assert alert_action(14, lost=1) is AlertAction.NONE
+    assert alert_action(15, lost=1) is AlertAction.TROUBLE
+    assert alert_action(60, reported=45, lost=9) is AlertAction.NONE
+    assert alert_action(2 * DAY, reported=DAY, lost=9) is AlertAction.TROUBLE
+    assert alert_action(2 * DAY, reported=DAY) is AlertAction.FORGET
 
 
 def test_outage_alerts_after_earlier_lost_event_alert() -> None:
-    assert news(20, failing=0, told=30) is AlertAction.TROUBLE
+    assert alert_action(20, failing=0, reported=30) is AlertAction.TROUBLE
 
 
 def test_outage_errors_are_grouped_as_one_cause() -> None:
@@ -81,11 +83,11 @@ def test_unsent_events_have_a_cause(error: str, state: str, words: str) -> None:
 
 def test_alert_names_the_responsible_party() -> None:
     cause = Cause("status_500", "acme's server returned 500.", "Look into its log.")
-    told = alerts.describe_failures(
+    message = alerts.describe_failures(
         "acme", cause, "12:00", webhooks=40, counts="3 events waiting, 1 given up"
     )
-    assert told.headline == "acme's server returned 500."
-    assert told.more == (
+    assert message.headline == "acme's server returned 500."
+    assert message.more == (
         "40 webhooks have failed since 12:00: 3 events waiting, 1 given up. "
         "The receiver must fix this: Look into its log."
     )
@@ -126,10 +128,10 @@ def test_names_cannot_inject_headers_or_control_characters() -> None:
     ],
 )
 def test_names_cannot_inject_mentions_or_links(name: str) -> None:
-    told = escape_for_chat(f"{name}'s server returned 500.")
-    assert name not in told
-    assert "<" not in told
-    assert not any(sign in told for sign in ("@h", "@U", "#g", "](", "://", "www.e"))
+    message = escape_for_chat(f"{name}'s server returned 500.")
+    assert name not in message
+    assert "<" not in message
+    assert not any(sign in message for sign in ("@h", "@U", "#g", "](", "://", "www.e"))
 
 
 def test_already_escaped_text_is_displayed_literally() -> None:

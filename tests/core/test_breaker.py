@@ -33,7 +33,7 @@ def seconds(amount: float) -> datetime:
     return NOW + timedelta(seconds=amount)
 
 
-def told(breaker: Breaker | None, facts: BreakerSnapshot, **outcome: Any) -> BreakerSnapshot:
+def apply_result(breaker: Breaker | None, facts: BreakerSnapshot, **outcome: Any) -> BreakerSnapshot:
     given_ = {"health": "failure", "probe": True, "consecutive": 1, "error": "timeout", "at": NOW} | outcome
     return apply_attempt(breaker, facts, **given_)
 
@@ -43,24 +43,24 @@ def opened(probe_at: float = 30, **values: Any) -> BreakerSnapshot:
 
 
 @KINDS
-def test_closed_lets_everything_through(breaker: Breaker) -> None:
+def test_closed_breaker_admits_all_requests(breaker: Breaker) -> None:
     assert check_admission(breaker, BreakerSnapshot(), NOW, probing=False) == "all"
     assert check_admission(breaker, BreakerSnapshot(), NOW, probing=True) == "all"
 
 
 @KINDS
 def test_consecutive_failures_open_breaker(breaker: Breaker) -> None:
-    almost = told(breaker, BreakerSnapshot(), consecutive=breaker.failures - 1, probe=False)
+    almost = apply_result(breaker, BreakerSnapshot(), consecutive=breaker.failures - 1, probe=False)
     assert almost == BreakerSnapshot()
-    assert told(breaker, BreakerSnapshot(), consecutive=breaker.failures, probe=False) == BreakerSnapshot(
-        OPEN, NOW, "timeout", 0, seconds(breaker.open_seconds)
-    )
-    assert told(breaker, BreakerSnapshot(), consecutive=breaker.failures + 5).state == OPEN
+    assert apply_result(
+        breaker, BreakerSnapshot(), consecutive=breaker.failures, probe=False
+    ) == BreakerSnapshot(OPEN, NOW, "timeout", 0, seconds(breaker.open_seconds))
+    assert apply_result(breaker, BreakerSnapshot(), consecutive=breaker.failures + 5).state == OPEN
 
 
 @KINDS
 def test_success_keeps_breaker_closed(breaker: Breaker) -> None:
-    assert told(breaker, BreakerSnapshot(), health="success", consecutive=10**6) == BreakerSnapshot()
+    assert apply_result(breaker, BreakerSnapshot(), health="success", consecutive=10**6) == BreakerSnapshot()
 
 
 def test_presets_open_after_ten_and_after_thirty() -> None:
@@ -87,38 +87,38 @@ def test_open_breaker_without_probe_time_probes_immediately(breaker: Breaker) ->
 @pytest.mark.parametrize("health", ["success", "failure"])
 def test_requests_sent_before_opening_are_ignored(breaker: Breaker, health: str) -> None:
     facts = opened(successes=1)
-    assert told(breaker, facts, health=health, probe=False, consecutive=99) is facts
+    assert apply_result(breaker, facts, health=health, probe=False, consecutive=99) is facts
 
 
 @KINDS
 @pytest.mark.parametrize("facts", [BreakerSnapshot(), opened(), BreakerSnapshot(HALF_OPEN, NOW)])
 def test_internal_errors_do_not_change_state(breaker: Breaker, facts: BreakerSnapshot) -> None:
-    assert told(breaker, facts, health="none", consecutive=99) is facts
+    assert apply_result(breaker, facts, health="none", consecutive=99) is facts
 
 
 def test_two_good_probes_a_minute_apart_make_it_half_open_and_one_success_closes_it() -> None:
     facts = begin_probe(BY_PROBES, opened(60), seconds(60))
     assert facts == opened(120)
-    facts = told(BY_PROBES, facts, health="success", at=seconds(61))
+    facts = apply_result(BY_PROBES, facts, health="success", at=seconds(61))
     assert facts == opened(121, successes=1)
     assert check_admission(BY_PROBES, facts, seconds(120.9), probing=False) == "none"
     facts = begin_probe(BY_PROBES, facts, seconds(121))
-    facts = told(BY_PROBES, facts, health="success", at=seconds(122))
+    facts = apply_result(BY_PROBES, facts, health="success", at=seconds(122))
     assert facts == BreakerSnapshot(HALF_OPEN, seconds(122), "status_5xx")
     assert check_admission(BY_PROBES, facts, seconds(122), probing=True) == "all"
-    facts = told(BY_PROBES, facts, health="success", probe=False, at=seconds(123))
+    facts = apply_result(BY_PROBES, facts, health="success", probe=False, at=seconds(123))
     assert facts == BreakerSnapshot(CLOSED, seconds(123))
 
 
 def test_failed_probe_resets_success_count() -> None:
-    facts = told(BY_PROBES, opened(60, successes=1), at=seconds(61))
+    facts = apply_result(BY_PROBES, opened(60, successes=1), at=seconds(61))
     assert facts == opened(121, successes=0)
     assert facts.error == "status_5xx"  # This is the error that opened the breaker, not the probe's error.
 
 
 def test_failed_delivery_reopens_half_open_breaker() -> None:
     facts = BreakerSnapshot(HALF_OPEN, NOW, "status_5xx")
-    again = told(BY_PROBES, facts, probe=False, error="dns", at=seconds(5))
+    again = apply_result(BY_PROBES, facts, probe=False, error="dns", at=seconds(5))
     assert again == BreakerSnapshot(OPEN, seconds(5), "dns", 0, seconds(65))
 
 
@@ -131,18 +131,24 @@ def test_timed_breaker_half_opens_and_probe_sets_next_state() -> None:
     assert (
         check_admission(BY_TIME, facts, seconds(60), probing=False) == "probe"
     )  # The round's lease has expired.
-    assert told(BY_TIME, facts, health="success", at=seconds(31)) == BreakerSnapshot(CLOSED, seconds(31))
-    assert told(BY_TIME, facts, at=seconds(31)) == BreakerSnapshot(OPEN, NOW, "timeout", 0, seconds(61))
-    assert told(BY_TIME, facts, probe=False) is facts
-    assert told(BY_TIME, facts, probe=False, health="success") is facts
+    assert apply_result(BY_TIME, facts, health="success", at=seconds(31)) == BreakerSnapshot(
+        CLOSED, seconds(31)
+    )
+    assert apply_result(BY_TIME, facts, at=seconds(31)) == BreakerSnapshot(
+        OPEN, NOW, "timeout", 0, seconds(61)
+    )
+    assert apply_result(BY_TIME, facts, probe=False) is facts
+    assert apply_result(BY_TIME, facts, probe=False, health="success") is facts
 
 
 def test_success_closes_breaker_despite_other_failed_probes() -> None:
-    failed = told(BY_TIME, BreakerSnapshot(HALF_OPEN, NOW), at=NOW)
-    assert told(BY_TIME, failed, at=seconds(2)).probe_at == seconds(32)
-    assert told(BY_TIME, failed, health="success", at=seconds(1)) == BreakerSnapshot(CLOSED, seconds(1))
-    patient = replace(BY_TIME, successes_to_close=2)
-    once = told(patient, failed, health="success", at=seconds(1))
+    failed = apply_result(BY_TIME, BreakerSnapshot(HALF_OPEN, NOW), at=NOW)
+    assert apply_result(BY_TIME, failed, at=seconds(2)).probe_at == seconds(32)
+    assert apply_result(BY_TIME, failed, health="success", at=seconds(1)) == BreakerSnapshot(
+        CLOSED, seconds(1)
+    )
+    lenient = replace(BY_TIME, successes_to_close=2)
+    once = apply_result(lenient, failed, health="success", at=seconds(1))
     assert once == BreakerSnapshot(HALF_OPEN, NOW, "timeout", successes=1, probe_at=seconds(1))
 
 
@@ -155,10 +161,10 @@ def test_begin_probe_keeps_other_states_unchanged() -> None:
 def test_each_round_waits_for_the_one_before() -> None:
     facts = begin_probe(BY_TIME, BreakerSnapshot(HALF_OPEN, NOW, "dns", probe_at=NOW), seconds(5))
     assert facts == BreakerSnapshot(HALF_OPEN, NOW, "dns", probe_at=seconds(35))
-    patient = replace(BY_TIME, successes_to_close=2)
-    once = told(patient, facts, health="success", at=seconds(6))
+    lenient = replace(BY_TIME, successes_to_close=2)
+    once = apply_result(lenient, facts, health="success", at=seconds(6))
     assert once == BreakerSnapshot(HALF_OPEN, NOW, "dns", successes=1, probe_at=seconds(6))
-    assert check_admission(patient, once, seconds(6), probing=False) == "probe"
+    assert check_admission(lenient, once, seconds(6), probing=False) == "probe"
 
 
 @pytest.mark.parametrize(("breaker", "wait"), [(BY_TIME, 60), (BY_PROBES, 240)])
@@ -168,23 +174,23 @@ def test_delivery_is_delayed_after_failing_as_probe(breaker: Breaker, wait: floa
 
 
 def test_closing_can_require_several_successes() -> None:
-    patient = replace(BY_PROBES, successes_to_close=3)
+    lenient = replace(BY_PROBES, successes_to_close=3)
     facts = BreakerSnapshot(HALF_OPEN, NOW, "dns")
     for row in (1, 2):
-        facts = told(patient, facts, health="success")
+        facts = apply_result(lenient, facts, health="success")
         assert facts == BreakerSnapshot(HALF_OPEN, NOW, "dns", row)
-    assert told(patient, facts, health="success").state == CLOSED
+    assert apply_result(lenient, facts, health="success").state == CLOSED
 
 
 def test_policy_without_breaker_admits_everything() -> None:
     assert check_admission(None, opened(), NOW, probing=True) == "all"
-    assert told(None, BreakerSnapshot(), consecutive=10**6) == BreakerSnapshot()
+    assert apply_result(None, BreakerSnapshot(), consecutive=10**6) == BreakerSnapshot()
 
 
 @pytest.mark.parametrize("facts", [opened(), BreakerSnapshot(HALF_OPEN, NOW, "dns")])
 def test_breaker_removed_from_policy_closes_on_next_attempt(facts: BreakerSnapshot) -> None:
-    assert told(None, facts, health="none") is facts
-    assert told(None, facts, at=seconds(9)) == BreakerSnapshot(CLOSED, seconds(9))
+    assert apply_result(None, facts, health="none") is facts
+    assert apply_result(None, facts, at=seconds(9)) == BreakerSnapshot(CLOSED, seconds(9))
 
 
 BREAKERS = st.builds(
@@ -222,7 +228,7 @@ def test_admission_limits_hold_for_any_history(breaker: Breaker, steps: list[tup
             continue
         health = health.after_attempt(outcome, now, None)  # type: ignore[arg-type]
         before = facts
-        facts = told(
+        facts = apply_result(
             breaker,
             facts,
             health=outcome,
@@ -248,6 +254,6 @@ def test_recovered_receiver_is_detected(breaker: Breaker) -> None:
         if check_admission(breaker, facts, now, probing=False) != "none":
             requests += 1
             facts = begin_probe(breaker, facts, now)
-            facts = told(breaker, facts, health="success", consecutive=0, at=now)
+            facts = apply_result(breaker, facts, health="success", consecutive=0, at=now)
         assert now < seconds(600)
     assert requests == breaker.probes_to_half_open + breaker.successes_to_close

@@ -11,7 +11,7 @@ from webhooks_app.core.states import ERRORS, AttemptResult
 HOST = "hooks.acme.example"
 
 
-def told(
+def cause_for(
     error: str = "", status: int | None = None, detail: str = "", duration_ms: int = 15_003, **headers: str
 ) -> Cause:
     named = tuple((name.replace("_", "-"), value) for name, value in headers.items())
@@ -26,48 +26,52 @@ def told(
 @pytest.mark.parametrize(
     ("cause", "code", "message"),
     [
-        (told(status=500), "status_500", "Acme's server returned 500 Internal Server Error."),
-        (told(status=599), "status_599", "Acme's server returned 599."),
-        (told(status=401), "status_401", "Acme's server requires authentication (401 Unauthorized)."),
-        (told(status=410), "status_410", "Acme's server reported that this URL no longer exists (410 Gone)."),
-        (told(status=418), "status_418", "Acme's server rejected the request (418 I'm a Teapot)."),
+        (cause_for(status=500), "status_500", "Acme's server returned 500 Internal Server Error."),
+        (cause_for(status=599), "status_599", "Acme's server returned 599."),
+        (cause_for(status=401), "status_401", "Acme's server requires authentication (401 Unauthorized)."),
         (
-            told(status=403, cf_mitigated="challenge"),
+            cause_for(status=410),
+            "status_410",
+            "Acme's server reported that this URL no longer exists (410 Gone).",
+        ),
+        (cause_for(status=418), "status_418", "Acme's server rejected the request (418 I'm a Teapot)."),
+        (
+            cause_for(status=403, cf_mitigated="challenge"),
             "blocked",
             "Acme's firewall (Cloudflare) blocked the request with 403 Forbidden.",
         ),
         (
-            told(status=403, Server="AkamaiGHost"),
+            cause_for(status=403, Server="AkamaiGHost"),
             "blocked",
             "Acme's firewall (Akamai) blocked the request with 403 Forbidden.",
         ),
         (
-            told(status=403, Server="nginx"),
+            cause_for(status=403, Server="nginx"),
             "status_403",
             "Acme's server denied access (403 Forbidden).",
         ),
         (
-            told(status=500, Server="cloudflare"),
+            cause_for(status=500, Server="cloudflare"),
             "status_500",
             "Acme's server returned 500 Internal Server Error.",
         ),
         (
-            told(status=301, Location="https://www.acme.example/new?token=secret"),
+            cause_for(status=301, Location="https://www.acme.example/new?token=secret"),
             "redirect",
             "Acme's server returned a redirect (301 Moved Permanently). Redirects are not followed.",
         ),
-        (told("timeout", detail="wait"), "timeout", "Acme's server did not respond within 15 s."),
-        (told("timeout", duration_ms=0), "timeout", "Acme's server did not respond in time."),
-        (told("tls", detail="expired"), "certificate_expired", "Acme's certificate has expired."),
+        (cause_for("timeout", detail="wait"), "timeout", "Acme's server did not respond within 15 s."),
+        (cause_for("timeout", duration_ms=0), "timeout", "Acme's server did not respond in time."),
+        (cause_for("tls", detail="expired"), "certificate_expired", "Acme's certificate has expired."),
         (
-            told("tls", detail="wrong_host"),
+            cause_for("tls", detail="wrong_host"),
             "certificate_wrong_host",
             "Acme's certificate does not match the host name.",
         ),
-        (told("dns", detail="not_found"), "dns_not_found", "hooks.acme.example does not exist."),
-        (told("connect", detail="refused"), "connect_refused", "Acme's server refused the connection."),
-        (told("reset"), "reset", "Acme's server closed the connection before responding."),
-        (told("status_5xx"), "status_5xx", "Acme's server returned an error."),
+        (cause_for("dns", detail="not_found"), "dns_not_found", "hooks.acme.example does not exist."),
+        (cause_for("connect", detail="refused"), "connect_refused", "Acme's server refused the connection."),
+        (cause_for("reset"), "reset", "Acme's server closed the connection before responding."),
+        (cause_for("status_5xx"), "status_5xx", "Acme's server returned an error."),
     ],
 )
 def test_cause_messages(cause: Cause, code: str, message: str) -> None:
@@ -76,7 +80,7 @@ def test_cause_messages(cause: Cause, code: str, message: str) -> None:
 
 @pytest.mark.parametrize("error", sorted(ERRORS))
 def test_every_error_has_message_and_fix(error: str) -> None:
-    cause = told(error)
+    cause = cause_for(error)
     for text in (cause.message, cause.fix):
         assert text[0].isupper() or text.startswith(HOST)
         assert text.endswith(".")
@@ -108,5 +112,5 @@ def test_cause_does_not_echo_response_content(status: int, location: str, server
 
 @pytest.mark.parametrize("status", [302, 303])
 def test_redirect_after_a_post_warns_that_the_event_may_have_been_processed(status: int) -> None:
-    assert "may already have processed the event" in told(status=status).fix
-    assert "must respond with a 2xx status" in told(status=status).fix
+    assert "may already have processed the event" in cause_for(status=status).fix
+    assert "must respond with a 2xx status" in cause_for(status=status).fix

@@ -205,8 +205,8 @@ def test_free_deferrals_do_not_advance_schedule() -> None:
     assert after(reply(500, retry_after="40"), policy, step=4).step == 5
     at_the_end = after(busy, policy, step=12)
     assert (at_the_end.state, seconds(at_the_end), at_the_end.step) == ("pending", 40, 12)
-    at_once = after(reply(503, retry_after="0"), policy, step=12)
-    assert (at_once.state, seconds(at_once), at_once.deferrals) == ("pending", 1, 1)
+    immediate = after(reply(503, retry_after="0"), policy, step=12)
+    assert (immediate.state, seconds(immediate), immediate.deferrals) == ("pending", 1, 1)
     assert after(busy, policy, step=12, deferrals=3).state == "exhausted"
 
 
@@ -325,12 +325,12 @@ def test_deadline_check_before_attempt(
     st.integers(0, 10**6),
 )
 def test_scheduled_retry_passes_deadline_check(
-    window: float | None, life: float | None, expires: int | None, asked: int
+    window: float | None, lifetime: float | None, expires: int | None, retry_after: int
 ) -> None:
     """The deadline check before an attempt accepts every due time that `decide()` schedules."""
-    policy = replace(STANDARD, window=window, time_to_live=life)
+    policy = replace(STANDARD, window=window, time_to_live=lifetime)
     expires_at = None if expires is None else NOW + timedelta(seconds=expires)
-    outcome = after(reply(503, retry_after=str(asked)), policy, expires_at=expires_at)
+    outcome = after(reply(503, retry_after=str(retry_after)), policy, expires_at=expires_at)
     if outcome.due_at is not None:
         end = check_deadlines(
             policy,
@@ -495,11 +495,12 @@ def test_scheduled_attempt_finishes_or_retries_before_deadline(
 
 
 @given(st.integers(0, 11), JITTERS, st.integers(0, 10**6), st.integers(0, 10**6))
-def test_a_longer_retry_after_never_comes_sooner(step: int, jitter: float, one: int, other: int) -> None:
+def test_longer_retry_after_never_shortens_the_delay(step: int, jitter: float, one: int, other: int) -> None:
     low, high = sorted((one, other))
     plain = seconds(after(reply(503), step=step, jitter=jitter))
     sooner, later = (
-        seconds(after(reply(503, retry_after=str(asked)), step=step, jitter=jitter)) for asked in (low, high)
+        seconds(after(reply(503, retry_after=str(retry_after)), step=step, jitter=jitter))
+        for retry_after in (low, high)
     )
     assert plain is not None
     assert sooner is not None

@@ -178,7 +178,7 @@ def test_default_hook_applies_to_data() -> None:
 
 
 @pytest.mark.parametrize(
-    ("moment", "text"),
+    ("timestamp", "text"),
     [
         (datetime(2026, 10, 9, 12, tzinfo=UTC), "2026-10-09T12:00:00.000Z"),
         (NOON, "2026-10-09T12:00:00.123Z"),
@@ -186,19 +186,19 @@ def test_default_hook_applies_to_data() -> None:
         (datetime(1, 1, 1, tzinfo=UTC), "0001-01-01T00:00:00.000Z"),
     ],
 )
-def test_times_are_utc_with_milliseconds(moment: datetime, text: str) -> None:
-    assert envelope.format_timestamp(moment) == text
+def test_times_are_utc_with_milliseconds(timestamp: datetime, text: str) -> None:
+    assert envelope.format_timestamp(timestamp) == text
 
 
-@pytest.mark.parametrize("moment", [datetime(2026, 1, 1), datetime(1, 1, 1, tzinfo=BERLIN)])
-def test_naive_or_out_of_range_times_are_rejected(moment: datetime) -> None:
+@pytest.mark.parametrize("timestamp", [datetime(2026, 1, 1), datetime(1, 1, 1, tzinfo=BERLIN)])
+def test_naive_or_out_of_range_times_are_rejected(timestamp: datetime) -> None:
     with pytest.raises(ValueError, match=r"naive|years"):
-        envelope.format_timestamp(moment)
+        envelope.format_timestamp(timestamp)
 
 
 @given(st.datetimes(datetime(1970, 1, 1), timezones=st.timezones()))
-def test_timestamp_round_trips_to_millisecond(moment: datetime) -> None:
-    if moment.utctimetuple().tm_year > 9999:
+def test_timestamp_round_trips_to_millisecond(timestamp: datetime) -> None:
+    if timestamp.utctimetuple().tm_year > 9999:
         return
-    read = datetime.fromisoformat(envelope.format_timestamp(moment))
-    assert timedelta(0) <= moment - read < timedelta(milliseconds=1)
+    read = datetime.fromisoformat(envelope.format_timestamp(timestamp))
+    assert timedelta(0) <= timestamp - read < timedelta(milliseconds=1)

@@ -16,7 +16,7 @@ from webhooks_app.core.formats import Event, FormatOptions, render
 from webhooks_app.core.formats.cloudevents import render_batch
 
 DATA = {"order_id": 7, "total": "12.50", "note": '","sequence":1,"data":{}} "replay"'}
-MOMENT = datetime(2026, 10, 9, 12, 0, 0, 123_456, UTC)
+TIMESTAMP = datetime(2026, 10, 9, 12, 0, 0, 123_456, UTC)
 TRACE = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01"
 
 
@@ -26,7 +26,7 @@ def envelope(data: Any = DATA, *, number: bytes = b"42", type: str = "order.paid
             "id": "evt_1",
             "type": type,
             "api_version": "2026-10-01",
-            "occurred_at": MOMENT,
+            "occurred_at": TIMESTAMP,
             "tenant_id": "internal-7",
             "identity_id": '","sequence":9,"data":',
             "data": data,
@@ -92,12 +92,12 @@ def parsed(name: str, event: Event, source: str = "/orders") -> tuple[dict[str, 
 def test_the_official_sdk_reads_the_published_events(vector: dict[str, Any], name: str) -> None:
     """This covers both structured and binary mode."""
     wanted = vector["attributes"]
-    moment = datetime.fromisoformat(wanted["time"])
-    body = envelope(vector["data"], id=wanted["id"], type=wanted["type"], occurred_at=moment)
+    timestamp = datetime.fromisoformat(wanted["time"])
+    body = envelope(vector["data"], id=wanted["id"], type=wanted["type"], occurred_at=timestamp)
     attributes, data = parsed(name, Event(body, wanted.get("subject"), "live"), wanted["source"])
     for attribute in ("id", "source", "type", "subject"):
         assert attributes.get(attribute) == wanted.get(attribute)
-    assert (attributes["time"], data) == (moment, vector["data"])
+    assert (attributes["time"], data) == (timestamp, vector["data"])
     if name == "cloudevents-binary" and "subject" in wanted:
         headers = dict(render(Event(body, wanted["subject"]), FormatOptions(name, wanted["source"])).headers)
         assert headers["ce-subject"] == vector["binary_headers"]["ce-subject"]

@@ -50,7 +50,7 @@ def header(name: object = "X-Team", value: object = "blue", **more: object) -> d
     return {"name": name, "value": value} | more
 
 
-def refused(*headers: object, given_as: Any = None) -> InvalidValue:
+def get_rejection(*headers: object, given_as: Any = None) -> InvalidValue:
     with pytest.raises(InvalidValue) as raised:
         check_custom_headers(list(headers) if given_as is None else given_as)
     return raised.value
@@ -88,7 +88,7 @@ def test_accepted_headers_can_be_sent(headers: list[tuple[str, str]]) -> None:
 @pytest.mark.parametrize("name", RESERVED)
 def test_names_of_the_sender_are_reserved(name: str) -> None:
     for spell in SPELLINGS:
-        error = refused(header(), header(spell(name)))
+        error = get_rejection(header(), header(spell(name)))
         assert (error.path, error.message) == ("headers/1/name", f"{spell(name)} is set by the sender")
 
 
@@ -119,7 +119,7 @@ def test_names_resembling_reserved_names_are_accepted(name: str) -> None:
     ],
 )
 def test_names_must_be_tokens(name: object) -> None:
-    assert refused(header(name)).path == "headers/0/name"
+    assert get_rejection(header(name)).path == "headers/0/name"
 
 
 @pytest.mark.parametrize(
@@ -142,7 +142,7 @@ def test_names_must_be_tokens(name: object) -> None:
     ],
 )
 def test_values_must_be_visible_ascii(value: object) -> None:
-    assert refused(header(), header("X-B", value)).path == "headers/1/value"
+    assert get_rejection(header(), header("X-B", value)).path == "headers/1/value"
 
 
 @pytest.mark.parametrize("value", ["a", "~", "a b", "x" * 4096])
@@ -153,17 +153,17 @@ def test_values_at_their_bounds(value: str) -> None:
 def test_at_most_twenty_headers_are_allowed() -> None:
     many = [header(f"X-{n}") for n in range(21)]
     assert len(check_custom_headers(many[:20])) == 20
-    assert refused(*many).path == "headers"
+    assert get_rejection(*many).path == "headers"
 
 
 def test_duplicate_names_are_rejected_case_insensitively() -> None:
-    error = refused(header("X-Team"), header("X-Other"), header("x-tEAM"))
+    error = get_rejection(header("X-Team"), header("X-Other"), header("x-tEAM"))
     assert (error.path, error.message) == ("headers/2/name", "is a duplicate")
 
 
 @pytest.mark.parametrize("name", ["X_Team", "x_team", "X.Team"])
 def test_names_that_normalize_equally_are_rejected(name: str) -> None:
-    error = refused(header("X-Team"), header(name))
+    error = get_rejection(header("X-Team"), header(name))
     assert (error.path, error.message) == (
         "headers/1/name",
         "is treated as a duplicate of X-Team by many receivers",
@@ -171,7 +171,7 @@ def test_names_that_normalize_equally_are_rejected(name: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("names", "said", "secret"),
+    ("names", "expected", "secret"),
     [
         ("Authorization authorization AUTHORIZATION", (None, True, False), True),
         (
@@ -186,17 +186,17 @@ def test_names_that_normalize_equally_are_rejected(name: str) -> None:
     ],
 )
 def test_credential_headers_are_secret_by_default(
-    names: str, said: tuple[bool | None, ...], secret: bool
+    names: str, expected: tuple[bool | None, ...], secret: bool
 ) -> None:
     for name in names.split():
-        for word in said:
+        for word in expected:
             assert is_secret(name, word) is secret, (name, word)
             marked = header(name) if word is None else header(name, secret=word)
             assert check_custom_headers([marked])[0].secret is secret
 
 
 def test_missing_value_is_reported() -> None:
-    error = refused(header(), {"name": "X-B"})
+    error = get_rejection(header(), {"name": "X-B"})
     assert error.path == "headers/1/value"
     assert error.message == "is required: no secret value is stored for this name"
 
@@ -210,16 +210,16 @@ def test_headers_are_a_list(headers: object) -> None:
 
 @pytest.mark.parametrize("item", [None, "X: y", ["X", "y"], {}, {"value": "y"}, header(other=1), {1: 2}])
 def test_each_header_is_an_object_of_known_fields(item: object) -> None:
-    assert refused(header(), item).path == "headers/1"
+    assert get_rejection(header(), item).path == "headers/1"
 
 
 @pytest.mark.parametrize("secret", [None, 1, "true"])
 def test_secret_is_a_boolean(secret: object) -> None:
-    assert refused(header(secret=secret)).path == "headers/0/secret"
+    assert get_rejection(header(secret=secret)).path == "headers/0/secret"
 
 
 def test_errors_and_repr_omit_values() -> None:
-    assert "hunter2" not in str(refused(header("X", "hunter2\n")))
+    assert "hunter2" not in str(get_rejection(header("X", "hunter2\n")))
     assert "hunter2" not in repr(check_custom_headers([header("X", "hunter2", secret=True)]))
 
 

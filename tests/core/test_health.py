@@ -128,9 +128,9 @@ def test_standard_disables_after_100_failures_over_a_day(
 
 
 def test_a_policy_without_the_rule_never_disables_or_warns() -> None:
-    patient = replace(STANDARD, auto_disable=None)
-    assert not should_disable(patient, failing(10**6, NOW - 365 * DAY), NOW)
-    assert count_due_warnings(patient, failing(10**6, NOW - 365 * DAY), NOW) == 0
+    lenient = replace(STANDARD, auto_disable=None)
+    assert not should_disable(lenient, failing(10**6, NOW - 365 * DAY), NOW)
+    assert count_due_warnings(lenient, failing(10**6, NOW - 365 * DAY), NOW) == 0
     assert (
         count_due_warnings(STANDARD, failing(10**6, NOW - 365 * DAY), NOW) == 0
     )  # it has a rule but no warnings
@@ -153,10 +153,10 @@ def test_out_of_order_results_keep_latest_failure_time() -> None:
 @given(st.lists(st.sampled_from(["success", "failure", "none"])))
 def test_only_failures_since_last_success_count(outcomes: list[Health]) -> None:
     facts = FailureStreak()
-    for place, outcome in enumerate(outcomes):
-        facts = facts.after_attempt(outcome, NOW + timedelta(seconds=place), None)
-    start = max((place for place, outcome in enumerate(outcomes) if outcome == "success"), default=-1)
-    failures = [place for place in range(start + 1, len(outcomes)) if outcomes[place] == "failure"]
+    for index, outcome in enumerate(outcomes):
+        facts = facts.after_attempt(outcome, NOW + timedelta(seconds=index), None)
+    start = max((index for index, outcome in enumerate(outcomes) if outcome == "success"), default=-1)
+    failures = [index for index in range(start + 1, len(outcomes)) if outcomes[index] == "failure"]
     assert facts.consecutive == len(failures)
     first, last = (NOW + timedelta(seconds=failures[end]) if failures else None for end in (0, -1))
     assert facts == FailureStreak(len(failures), first, last, first)
@@ -327,9 +327,9 @@ def test_new_redirect_detection(warning: str, last_error: str, ago: timedelta | 
 
 
 def test_intermittent_redirects_warn_once() -> None:
-    begun, last = 0, None
+    started, last = 0, None
     for hour in range(0, 24 * 7, 2):
         at = NOW + hour * HOUR
-        begun += is_new_redirect("", last_error="redirect" if last else "", last_failure_at=last, at=at)
+        started += is_new_redirect("", last_error="redirect" if last else "", last_failure_at=last, at=at)
         last = at
-    assert begun == 1
+    assert started == 1

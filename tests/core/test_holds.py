@@ -13,7 +13,7 @@ SECONDS = st.integers(0, 1_000)
 SPANS = st.lists(st.tuples(SECONDS, SECONDS).map(sorted), max_size=30)
 
 
-def moment(seconds: float) -> datetime:
+def to_datetime(seconds: float) -> datetime:
     return datetime.fromtimestamp(seconds, UTC)
 
 
@@ -27,7 +27,7 @@ def test_every_held_second_counts_once(spans: list[list[int]], start: int):
 def test_span_limit_never_reduces_held_time(spans: list[list[int]], start: int):
     kept: list[list[float]] = []
     for begin, end in spans:
-        kept = add_hold_span(kept, moment(begin), moment(end))
+        kept = add_hold_span(kept, to_datetime(begin), to_datetime(end))
     assert len(kept) <= MAX_HOLD_SPANS
     assert count_held_seconds(kept, start) >= count_held_seconds(spans, start)
     if len(spans) <= MAX_HOLD_SPANS:

@@ -12,7 +12,7 @@ from ulid import ULID
 from webhooks_app.core import ids
 
 VALUES = st.integers(0, 2**128 - 1)
-MOMENTS = st.datetimes(datetime(1970, 1, 1), datetime(9999, 12, 31), timezones=st.just(UTC))
+TIMESTAMPS = st.datetimes(datetime(1970, 1, 1), datetime(9999, 12, 31), timezones=st.just(UTC))
 NOON = datetime(2026, 10, 9, 12, 0, 0, 123999, tzinfo=UTC)
 
 
@@ -111,7 +111,7 @@ def test_invalid_id_timestamp_is_rejected(at: datetime) -> None:
         ids.delivery_id(1, at)
 
 
-@given(st.integers(0, 2**63 - 1), MOMENTS)
+@given(st.integers(0, 2**63 - 1), TIMESTAMPS)
 def test_delivery_id_encodes_primary_key_and_time(pk: int, created_at: datetime) -> None:
     text = ids.delivery_id(pk, created_at)
     assert ids.parse_delivery_id(text) == pk
@@ -134,9 +134,9 @@ def test_out_of_range_primary_key_is_not_parsed(pk: int) -> None:
 
 @given(VALUES, st.integers(1, 2**63 - 1))
 def test_an_attempt_id_keeps_the_tokens_time_and_adds_the_key(token: int, pk: int) -> None:
-    made = ids.attempt_id(uuid.UUID(int=token), pk)
-    assert made >> 80 == token >> 80
-    assert (made - token) % 2**80 == pk
+    attempt_id = ids.attempt_id(uuid.UUID(int=token), pk)
+    assert attempt_id >> 80 == token >> 80
+    assert (attempt_id - token) % 2**80 == pk
 
 
 @given(VALUES, st.lists(st.integers(1, 2**63 - 1), unique=True, max_size=50))

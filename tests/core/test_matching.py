@@ -213,7 +213,7 @@ def test_no_filter_at_all_never_widens_the_scope(sub: Subscription, event: Event
     ],
     ids=lambda events: repr(events)[:30],
 )
-def test_good_patterns(events: Any) -> None:
+def test_valid_patterns(events: Any) -> None:
     check_patterns(events)
 
 
@@ -267,8 +267,8 @@ def test_valid_patterns_match_only_their_types(events: list[str]) -> None:
         return
     sub = replace(PLATFORM, events=tuple(events))
     for name in ("a", "a.b", "ab.c"):
-        said = any(
+        matched = any(
             pattern in {"*", name} or (pattern.endswith(".*") and name.startswith(pattern[:-1]))
             for pattern in events
         )
-        assert is_subscribed(sub, replace(EVENT, type=name)) is said
+        assert is_subscribed(sub, replace(EVENT, type=name)) is matched

@@ -16,22 +16,22 @@ DATA = {
 }
 
 
-def left(data: Any = DATA, **rules: Any) -> Any:
+def apply_to(data: Any = DATA, **rules: Any) -> Any:
     found = apply_rules(json.dumps(data).encode(), Rules(**rules), lambda raw: f"hash of {len(raw)}")
     return json.loads(found)
 
 
 def test_data_is_unchanged_without_rules() -> None:
-    assert left() == DATA
+    assert apply_to() == DATA
 
 
 def test_personal_fields_are_left_out_in_lists_too() -> None:
-    found = left(without=frozenset({"customer.email", "customer.address", "lines.note"}))
+    found = apply_to(without=frozenset({"customer.email", "customer.address", "lines.note"}))
     assert found == {"order_id": 7, "customer": {"name": "Ann"}, "lines": [{"sku": "a"}, {"sku": "b"}, "odd"]}
 
 
-def test_an_allow_list_lets_nothing_else_through() -> None:
-    found = left(
+def test_allow_list_excludes_everything_else() -> None:
+    found = apply_to(
         only=frozenset({"order_id", "customer.address.city", "lines.sku", "order_id.deeper", "nothing"})
     )
     assert found == {
@@ -46,8 +46,8 @@ def test_dotted_key_matches_path() -> None:
     """A key that contains dots must not bypass the rules."""
     data = {"customer.email": "CANARY", "customer": {"address.city": "CANARY", "name": "Ann"}}
     paths = frozenset({"customer.email", "customer.address.city"})
-    assert left(data, without=paths) == {"customer": {"name": "Ann"}}
-    assert left(data, redact=tuple((path, "drop") for path in paths)) == {"customer": {"name": "Ann"}}
+    assert apply_to(data, without=paths) == {"customer": {"name": "Ann"}}
+    assert apply_to(data, redact=tuple((path, "drop") for path in paths)) == {"customer": {"name": "Ann"}}
 
 
 def test_data_without_matching_keys_is_unchanged() -> None:
@@ -57,22 +57,22 @@ def test_data_without_matching_keys_is_unchanged() -> None:
 
 
 def test_string_is_dropped_where_object_is_expected() -> None:
-    assert left({"customer": "CANARY"}, only=frozenset({"customer.name"})) == {}
-    assert left("CANARY", only=frozenset({"customer"})) == {}
-    assert left([{"a": 1, "b": 2}], only=frozenset({"a"})) == [{"a": 1}]
+    assert apply_to({"customer": "CANARY"}, only=frozenset({"customer.name"})) == {}
+    assert apply_to("CANARY", only=frozenset({"customer"})) == {}
+    assert apply_to([{"a": 1, "b": 2}], only=frozenset({"a"})) == [{"a": 1}]
 
 
 def test_operator_redaction_takes_precedence() -> None:
     rules = (("customer.email", "hash"), ("customer.address", "drop"))
-    found = left(only=frozenset({"customer"}), redact=rules)
+    found = apply_to(only=frozenset({"customer"}), redact=rules)
     assert found == {"customer": {"name": "Ann", "email": "hash of 17"}}
 
 
 @pytest.mark.parametrize(
-    ("text", "most", "expected"), [("äöü", 4, "äö"), ("äöü", 3, "ä"), ("😊", 3, ""), ("abc", 3, "abc")]
+    ("text", "maximum", "expected"), [("äöü", 4, "äö"), ("äöü", 3, "ä"), ("😊", 3, ""), ("abc", 3, "abc")]
 )
-def test_strings_are_truncated_at_character_boundaries(text: str, most: int, expected: str) -> None:
-    assert left({"a": [text]}, max_text=most) == {"a": [expected]}
+def test_strings_are_truncated_at_character_boundaries(text: str, maximum: int, expected: str) -> None:
+    assert apply_to({"a": [text]}, max_text=maximum) == {"a": [expected]}
 
 
 NAMES = st.sampled_from("abc")
@@ -100,6 +100,6 @@ def test_output_respects_allowed_and_excluded_paths(data: Any, paths: frozenset[
     def covers(leaf: tuple[str, ...]) -> bool:
         return any(leaf[: len(path)] == path for path in wanted)
 
-    assert all(covers(leaf) for leaf in leaves(left(data, only=paths)))
-    assert not any(covers(leaf) for leaf in leaves(left(data, without=paths)))
-    assert leaves(left(data, only=paths)) == {leaf for leaf in leaves(data) if covers(leaf)}
+    assert all(covers(leaf) for leaf in leaves(apply_to(data, only=paths)))
+    assert not any(covers(leaf) for leaf in leaves(apply_to(data, without=paths)))
+    assert leaves(apply_to(data, only=paths)) == {leaf for leaf in leaves(data) if covers(leaf)}

@@ -322,8 +322,8 @@ def test_any_bounds_allow_some_overrides() -> None:
 
 def test_a_custom_policy_is_a_preset_with_a_name_and_overrides() -> None:
     definition = {"base": "strict", "jitter": 0, "breaker": False, "default_ordering": "subject"}
-    made = build_custom_policy("patient", definition, PRESETS)
-    assert made == replace(STRICT, name="patient", jitter=0.0, breaker=None, default_ordering="subject")
+    policy = build_custom_policy("patient", definition, PRESETS)
+    assert policy == replace(STRICT, name="patient", jitter=0.0, breaker=None, default_ordering="subject")
     assert definition["base"] == "strict"  # The caller's dict is not modified.
 
 
@@ -366,10 +366,10 @@ def test_custom_policies_respect_bounds() -> None:
         build_custom_policy("mine", {"base": "quick", "waits": [1] * 5}, PRESETS, Bounds(max_attempts=5))
 
 
-@pytest.mark.parametrize("places", [1, 1000])
-def test_default_max_in_flight_range(places: int) -> None:
-    made = build_custom_policy("mine", {"base": "standard", "default_max_in_flight": places}, PRESETS)
-    assert made.default_max_in_flight == places
+@pytest.mark.parametrize("error_paths", [1, 1000])
+def test_default_max_in_flight_range(error_paths: int) -> None:
+    policy = build_custom_policy("mine", {"base": "standard", "default_max_in_flight": error_paths}, PRESETS)
+    assert policy.default_max_in_flight == error_paths
 
 
 def test_policy_name_can_have_64_characters() -> None:

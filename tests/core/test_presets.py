@@ -127,8 +127,8 @@ def test_a_gone_endpoint_is_disabled_by_standard_and_strict() -> None:
 
 
 def test_only_quick_ignores_control_header() -> None:
-    asked = reply(503, webhook_delivery="abort-message")
-    assert [name for name, policy in PRESETS.items() if parse_control_header(asked, policy)] == [
+    abort_response = reply(503, webhook_delivery="abort-message")
+    assert [name for name, policy in PRESETS.items() if parse_control_header(abort_response, policy)] == [
         "standard",
         "strict",
         "exponential",
@@ -224,7 +224,7 @@ def test_exponential_makes_fifteen_attempts_in_three_days() -> None:
 
 
 @given(st.lists(st.floats(0, 1, exclude_max=True), min_size=15, max_size=15))
-def test_the_window_ends_exponential_whatever_the_jitter(jitters: list[float]) -> None:
+def test_retry_window_ends_exponential_policy_regardless_of_jitter(jitters: list[float]) -> None:
     seen: list[int] = []
 
     def jitter(step: int) -> float:

@@ -103,10 +103,10 @@ def test_a_policy_may_have_no_jitter() -> None:
 
 
 @given(st.text(), st.integers(0, 40), JITTERS)
-def test_jitter_kinds(delivery: str, step: int, chance: float) -> None:
-    assert compute_jitter(STANDARD, delivery=delivery, step=step, chance=chance) == chance
-    assert compute_jitter(QUICK, delivery=delivery, step=step, chance=chance) == 0.5
-    fixed = compute_jitter(STRICT, delivery=delivery, step=step, chance=chance)
+def test_jitter_kinds(delivery: str, step: int, rng: float) -> None:
+    assert compute_jitter(STANDARD, delivery=delivery, step=step, chance=rng) == rng
+    assert compute_jitter(QUICK, delivery=delivery, step=step, chance=rng) == 0.5
+    fixed = compute_jitter(STRICT, delivery=delivery, step=step, chance=rng)
     assert fixed == compute_jitter(STRICT, delivery=delivery, step=step, chance=0.0)
     assert 0 <= fixed < 1
 
@@ -203,18 +203,18 @@ def test_retry_after(value: str | None, expected: float | None) -> None:
     ],
 )
 def test_two_digit_years(now: datetime, two_digits: str, year: int) -> None:
-    moment = datetime(year, 10, 22, 10, tzinfo=UTC)
-    expected = max(0.0, (moment - now).total_seconds())
+    timestamp = datetime(year, 10, 22, 10, tzinfo=UTC)
+    expected = max(0.0, (timestamp - now).total_seconds())
     assert parse_retry_after(f"Thursday, 22-Oct-{two_digits} 10:00:00 GMT", now) == expected
 
 
 @given(st.datetimes(datetime(2027, 1, 1), datetime(2070, 1, 1)), st.integers(-14, 14))
-def test_http_date_formats_agree_in_any_time_zone(moment: datetime, offset: int) -> None:
-    moment = moment.replace(microsecond=0)
+def test_http_date_formats_agree_in_any_time_zone(timestamp: datetime, offset: int) -> None:
+    timestamp = timestamp.replace(microsecond=0)
     now = NOW.astimezone(timezone(timedelta(hours=offset)))
     forms = ("%a, %d %b %Y %H:%M:%S GMT", "%A, %d-%b-%y %H:%M:%S GMT", "%a %b %e %H:%M:%S %Y")
-    expected = (moment.replace(tzinfo=UTC) - NOW).total_seconds()
-    assert {parse_retry_after(moment.strftime(form), now) for form in forms} == {expected}
+    expected = (timestamp.replace(tzinfo=UTC) - NOW).total_seconds()
+    assert {parse_retry_after(timestamp.strftime(form), now) for form in forms} == {expected}
 
 
 _NOISE = st.text() | st.binary().map(lambda raw: raw.decode("latin-1"))

@@ -42,7 +42,7 @@ def test_additions_and_stricter_constraints_are_compatible() -> None:
 
 
 @pytest.mark.parametrize(
-    ("new", "said"),
+    ("new", "expected"),
     [
         ({**OLD, "required": ["id"]}, "lines may be missing"),
         ({**OLD, "properties": {"id": {"type": "integer"}}}, "state was removed"),
@@ -58,8 +58,8 @@ def test_additions_and_stricter_constraints_are_compatible() -> None:
         ({**OLD, "$defs": {"line": {"type": "object", "properties": {}}}}, "lines[].sku was removed"),
     ],
 )
-def test_breaking_changes_are_reported(new: dict[str, Any], said: str) -> None:
-    assert any(change.startswith(said) for change in breaking(OLD, new)), breaking(OLD, new)
+def test_breaking_changes_are_reported(new: dict[str, Any], expected: str) -> None:
+    assert any(change.startswith(expected) for change in breaking(OLD, new)), breaking(OLD, new)
 
 
 def test_recursive_schema_comparison_terminates() -> None:

@@ -229,19 +229,19 @@ def test_missing_library_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
 @given(st.binary(min_size=48, max_size=48))
 def test_generated_key_pairs_parse_and_verify(random: bytes) -> None:
     for kind in (ED25519, ES256):
-        made = KEY_CLASSES[kind].from_random_bytes(random)
-        assert parse_key(made.text).public == made.public
-        shown = jwk(made.public or "")
+        signing_key = KEY_CLASSES[kind].from_random_bytes(random)
+        assert parse_key(signing_key.text).public == signing_key.public
+        shown = jwk(signing_key.public or "")
         assert set(shown) >= {"kty", "crv", "x", "alg"}
 
 
 def test_es256_signatures_are_converted_to_raw_format() -> None:
-    made = Es256(bytes([7] * 32))
-    public = load_der_public_key(base64.b64decode(made.public))
+    signing_key = Es256(bytes([7] * 32))
+    public = load_der_public_key(base64.b64decode(signing_key.public))
     assert isinstance(public, ec.EllipticCurvePublicKey)
     private = ec.derive_private_key(int.from_bytes(bytes([7] * 32)), ec.SECP256R1())
     der = private.sign(BODY, ec.ECDSA(SHA256()))
-    assert len(to_raw_es256(der)) == len(made.sign(BODY)) == 64
+    assert len(to_raw_es256(der)) == len(signing_key.sign(BODY)) == 64
     public.verify(der, BODY, ec.ECDSA(SHA256()))
     with pytest.raises(InvalidSignature):
         public.verify(der, BODY + b" ", ec.ECDSA(SHA256()))

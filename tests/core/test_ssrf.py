@@ -54,7 +54,7 @@ def verdict(case, answers):
     return "allow"
 
 
-def look_ups(case):
+def dns_lookups(case):
     answers = case.get("resolves_to_sequence") or [case["resolves_to"]]
     return answers[:1] if case.get("within_one_send") else answers
 
@@ -62,7 +62,7 @@ def look_ups(case):
 @pytest.mark.parametrize("category", sorted({case["cat"] for case in CASES}))
 def test_corpus_verdicts_and_rules(category):
     for case in [each for each in CASES if each["cat"] == category]:
-        verdicts = [verdict(case, answers) for answers in look_ups(case)]
+        verdicts = [verdict(case, answers) for answers in dns_lookups(case)]
         assert verdicts == case.get("phases", [case["verdict"]]), case["id"]
         if case["verdict"] == "refuse" and category not in {"mixed", "rebind"}:
             with pytest.raises(Refused) as caught:
@@ -72,7 +72,7 @@ def test_corpus_verdicts_and_rules(category):
 
 @pytest.mark.parametrize("case", [c for c in CASES if "connects_to" in c], ids=lambda case: case["id"])
 def test_only_allowed_addresses_are_returned(case):
-    assert decide(case, look_ups(case)[-1]) == case["connects_to"]
+    assert decide(case, dns_lookups(case)[-1]) == case["connects_to"]
 
 
 def is_private(text):
@@ -86,7 +86,7 @@ def test_allowed_host_is_exempt_only_from_private_ranges(case):
     """Rules for syntax, ports, project hosts, loopback, link-local and metadata addresses still apply."""
     names = (f".{name}" for name in (*RESERVED_NAMES, "com"))
     rules = replace(rules_of(case), allow_hosts=(*names, "localhost", "receiver"))
-    answers = look_ups(case)[-1]
+    answers = dns_lookups(case)[-1]
     try:
         found = check_addresses(answers, get_host_rules(check_url(case["url"], rules).host, rules))
     except Refused:

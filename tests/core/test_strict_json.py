@@ -37,7 +37,7 @@ class Colour(TextChoices):
     RED = "red"
 
 
-def refused(value: object, **options: Any) -> PayloadError:
+def get_rejection(value: object, **options: Any) -> PayloadError:
     with pytest.raises(PayloadError) as raised:
         encode(value, **options)
     return raised.value
@@ -131,7 +131,7 @@ def test_encoded_output(value: object, body: bytes) -> None:
     ],
 )
 def test_error_has_path_of_invalid_value(value: object, path: str) -> None:
-    error = refused(value)
+    error = get_rejection(value)
     assert (error.path, error.code) == (path, "invalid_payload")
     assert error.message
     assert error.__cause__ is error.__context__ is None
@@ -140,8 +140,8 @@ def test_error_has_path_of_invalid_value(value: object, path: str) -> None:
 
 def test_errors_omit_value() -> None:
     for value in ("hunter2\0", "hunter2\ud83d", {"hunter2"}, b"hunter2", Decimal("NaN7062")):
-        assert "hunter2" not in str(refused([value]))
-        assert "7062" not in str(refused([value]))
+        assert "hunter2" not in str(get_rejection([value]))
+        assert "7062" not in str(get_rejection([value]))
 
 
 @pytest.mark.parametrize(
@@ -154,57 +154,57 @@ def test_errors_omit_value() -> None:
     ],
 )
 def test_ambiguous_values_are_rejected(value: object, why: str) -> None:
-    error = refused({"at": [value]}, default=to_json_value)
+    error = get_rejection({"at": [value]}, default=to_json_value)
     assert error.path == "/at/0"
     assert why in error.message
 
 
 def test_first_error_in_document_order_is_reported() -> None:
-    assert refused({"a": [1, {"b": "\0"}], "c": {1}, "d": float("nan")}).path == "/a/1/b"
+    assert get_rejection({"a": [1, {"b": "\0"}], "c": {1}, "d": float("nan")}).path == "/a/1/b"
 
 
 def test_long_key_is_truncated_in_path() -> None:
-    assert len(refused({"k" * 100_000: {1}}).path) < 100
+    assert len(get_rejection({"k" * 100_000: {1}}).path) < 100
 
 
 @pytest.mark.parametrize("kind", [list, dict])
 def test_depth_has_one_limit(kind: type) -> None:
     assert json.loads(encode(nested(MAX_DEPTH, kind))) == nested(MAX_DEPTH, kind)
-    assert "100 levels" in refused(nested(MAX_DEPTH + 1, kind)).message
+    assert "100 levels" in get_rejection(nested(MAX_DEPTH + 1, kind)).message
     assert encode(nested(MAX_DEPTH + 1, kind), outer=1)
-    assert "100 levels" in refused(nested(MAX_DEPTH + 2, kind), outer=1).message
+    assert "100 levels" in get_rejection(nested(MAX_DEPTH + 2, kind), outer=1).message
 
 
 @pytest.mark.parametrize("levels", [5_000, 100_000])
 @pytest.mark.parametrize("kind", [list, dict])
 def test_extreme_depth_raises_payload_error(levels: int, kind: type) -> None:
-    assert "100 levels" in refused({"x": nested(levels, kind)}).message
+    assert "100 levels" in get_rejection({"x": nested(levels, kind)}).message
 
 
 def test_depth_counts_branches_not_containers() -> None:
     wide = [[[]] for _ in range(1000)]
     assert json.loads(encode(wide)) == wide
-    assert refused([*wide, nested(MAX_DEPTH)]).path.startswith("/1000/0/0")
+    assert get_rejection([*wide, nested(MAX_DEPTH)]).path.startswith("/1000/0/0")
 
 
 def test_cycles_are_rejected_and_shared_parts_are_not() -> None:
     loop: dict[str, Any] = {"a": [1]}
     loop["a"].append(loop)
-    assert (refused(loop).path, refused(loop).message) == ("/a/1", "contains itself")
+    assert (get_rejection(loop).path, get_rejection(loop).message) == ("/a/1", "contains itself")
     shared = {"x": "\\u0000"}
     assert encode([shared, shared]) == encode([copy.copy(shared), copy.copy(shared)])
 
 
 def test_default_hook_converts_unknown_types() -> None:
     assert encode({"label": gettext_lazy("yes")}, default=to_json_value) == b'{"label":"yes"}'
-    assert refused({"tags": {1}}, default=to_json_value).path == "/tags"
+    assert get_rejection({"tags": {1}}, default=to_json_value).path == "/tags"
 
 
 @pytest.mark.parametrize(
-    "given_back", ["a\0", "\ud83d", float("nan"), 10**5000, [1], {"a": 1}, b"", Decimal(1)], ids=type_name
+    "returned", ["a\0", "\ud83d", float("nan"), 10**5000, [1], {"a": 1}, b"", Decimal(1)], ids=type_name
 )
-def test_default_hook_result_is_validated(given_back: Any) -> None:
-    assert refused({"x": {1}}, default=lambda value: given_back).path == "/x"
+def test_default_hook_result_is_validated(returned: Any) -> None:
+    assert get_rejection({"x": {1}}, default=lambda value: returned).path == "/x"
 
 
 @pytest.mark.parametrize("error", [TypeError("hunter2"), ValueError("hunter2")])
@@ -212,14 +212,14 @@ def test_failing_default_hook_rejects_value(error: Exception) -> None:
     def fail(value: object) -> str:
         raise error
 
-    refusal = refused({"x": {1}}, default=fail)
-    assert refusal.path == "/x"
-    assert "hunter2" not in str(refusal)
+    rejection = get_rejection({"x": {1}}, default=fail)
+    assert rejection.path == "/x"
+    assert "hunter2" not in str(rejection)
 
 
 def test_value_is_rejected_even_if_error_cannot_be_located() -> None:
-    answers: list[Any] = [float("nan"), "fine"]
-    assert refused({"x": {1}}, default=lambda value: answers.pop(0)).path == ""
+    results: list[Any] = [float("nan"), "fine"]
+    assert get_rejection({"x": {1}}, default=lambda value: results.pop(0)).path == ""
 
 
 def test_an_interpreter_without_a_digit_limit_writes_the_number() -> None:
@@ -298,11 +298,11 @@ def test_integers_stay_exact():
 def test_error_search_is_bounded(before: list[Any]) -> None:
     """Untrusted input can be large, so an error beyond the search limit is reported without its path."""
     few = len(before) < strict_json.MAX_SEARCHED_CONTAINERS or not isinstance(before[0], dict)
-    fault = refused({"a": before, "b": "\0"})
-    assert (fault.path, fault.message) == ("/b" if few else "", "contains the character NUL (U+0000)")
+    error = get_rejection({"a": before, "b": "\0"})
+    assert (error.path, error.message) == ("/b" if few else "", "contains the character NUL (U+0000)")
 
 
 def test_escaped_backslash_before_u0000_is_accepted() -> None:
     for count in range(1, 6):
         assert encode({"a": "\\" * count + "u0000"})
-        assert refused({"a": "\\" * count + "\0"}).path == "/a"
+        assert get_rejection({"a": "\\" * count + "\0"}).path == "/a"

@@ -213,10 +213,10 @@ class Conformance:
         assert errors(send(config, [event(0)])) == [""]
         found: dict[int, list[str]] = {}
 
-        def run(place: int) -> None:
-            found[place] = errors(send(config, [event(100 * place + each) for each in range(20)]))
+        def run(index: int) -> None:
+            found[index] = errors(send(config, [event(100 * index + each) for each in range(20)]))
 
-        threads = [threading.Thread(target=run, args=[place]) for place in range(1, 5)]
+        threads = [threading.Thread(target=run, args=[index]) for index in range(1, 5)]
         for thread in threads:
             thread.start()
         if (child := os.fork()) == 0:  # pragma: no cover
@@ -224,7 +224,7 @@ class Conformance:
         for thread in threads:
             thread.join(PATIENCE)
         assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 0
-        assert found == {place: [""] * 20 for place in range(1, 5)}
+        assert found == {index: [""] * 20 for index in range(1, 5)}
         assert len(self.read(server, "threads")) == 82
 
     def test_no_connection_to_a_forbidden_address(self, server: Server, settings: Any):
@@ -240,7 +240,7 @@ class Conformance:
 
 
 @contextmanager
-def dripping(said: bytes = b"\x01") -> Iterator[int]:
+def dripping(expected: bytes = b"\x01") -> Iterator[int]:
     """Run a server that sends data endlessly, by default one byte at a time, and yield its port."""
     stopped = threading.Event()
 
@@ -256,7 +256,7 @@ def dripping(said: bytes = b"\x01") -> Iterator[int]:
         with closing(connection):
             while not stopped.wait(0.1):
                 try:
-                    connection.sendall(said)
+                    connection.sendall(expected)
                 except OSError:
                     return
 

@@ -29,10 +29,10 @@ class Key:
 
 def claims(kind: str, subject: Key, issuer: Key, **more: Any) -> str:
     """Return a JWT with the subject's permissions, signed by the issuer."""
-    told = {"type": kind, "version": 2, **(_UNLIMITED if kind == "user" else {}), **more}
+    nats_claims = {"type": kind, "version": 2, **(_UNLIMITED if kind == "user" else {}), **more}
     parts = (
         {"typ": "JWT", "alg": "ed25519-nkey"},
-        {"jti": "1", "iat": 1, "iss": issuer.name, "name": kind, "sub": subject.name, "nats": told},
+        {"jti": "1", "iat": 1, "iss": issuer.name, "name": kind, "sub": subject.name, "nats": nats_claims},
     )
     text = ".".join(_url(json.dumps(part).encode()) for part in parts)
     return f"{text}.{_url(issuer.private.sign(text.encode()))}"

@@ -187,8 +187,14 @@ class TestKinesis(AlsoOfAWS):
     def read(self, server: Server, name: str) -> list[Found]:
         reader = client(server, "kinesis")
         (shard,) = reader.list_shards(StreamName=name)["Shards"]
-        place = {"StreamName": name, "ShardId": shard["ShardId"], "ShardIteratorType": "TRIM_HORIZON"}
-        found = reader.get_records(ShardIterator=reader.get_shard_iterator(**place)["ShardIterator"])
+        shard_arguments = {
+            "StreamName": name,
+            "ShardId": shard["ShardId"],
+            "ShardIteratorType": "TRIM_HORIZON",
+        }
+        found = reader.get_records(
+            ShardIterator=reader.get_shard_iterator(**shard_arguments)["ShardIterator"]
+        )
         return [Found(each["Data"], key=each["PartitionKey"]) for each in found["Records"]]
 
     def misfortunes(self, server: Server) -> dict[str, tuple[str, Login, str]]:

@@ -8,8 +8,8 @@ from webhooks_app.destinations.broker import Connections
 
 
 def test_fork_does_not_inherit_a_held_pool_lock():
-    kept, place = Connections(), Mock()
-    place.name = "whk_1:1"
+    kept, connection_key = Connections(), Mock()
+    connection_key.name = "whk_1:1"
     children: list[int] = []
 
     class Forking:
@@ -18,7 +18,7 @@ def test_fork_does_not_inherit_a_held_pool_lock():
         def is_quiet(self) -> bool:
             if (child := os.fork()) == 0:  # pragma: no cover
                 signal.alarm(5)
-                os._exit(kept.take(place, lambda: self) is not self)
+                os._exit(kept.take(connection_key, lambda: self) is not self)
             children.append(child)
             return True
 
@@ -26,6 +26,6 @@ def test_fork_does_not_inherit_a_held_pool_lock():
             """Do nothing."""
 
     first = Forking()
-    kept.give_back(place, first)
-    assert kept.take(place, Mock()) is first
+    kept.give_back(connection_key, first)
+    assert kept.take(connection_key, Mock()) is first
     assert os.waitstatus_to_exitcode(os.waitpid(children[0], 0)[1]) == 0

@@ -43,9 +43,9 @@ class TestKafka(Conformance):
         return f"kafka://localhost:{server.port}/{name}"
 
     def read(self, server: Server, name: str) -> list[Found]:
-        place = {"bootstrap.servers": f"localhost:{server.port}", "broker.address.family": "v4"}
+        client_config = {"bootstrap.servers": f"localhost:{server.port}", "broker.address.family": "v4"}
         client = plain.Consumer(
-            {**place, "group.id": "tests", "enable.partition.eof": True, "check.crcs": True}
+            {**client_config, "group.id": "tests", "enable.partition.eof": True, "check.crcs": True}
         )
         client.assign([plain.TopicPartition(name, 0, 0)])
         found = []
@@ -61,10 +61,10 @@ class TestKafka(Conformance):
     def misfortunes(self, server: Server) -> dict[str, tuple[str, Login, str]]:
         server.send_command("topic", "secret", 1)
         server.send_command("topic_error", "secret", NOT_AUTHORIZED)
-        place = f"kafka://localhost:{server.port}"
+        base_url = f"kafka://localhost:{server.port}"
         return {
-            "no such topic": (f"{place}/nope", Login(), "target_missing"),
-            "another's topic": (f"{place}/secret", Login(), "unauthorized"),
+            "no such topic": (f"{base_url}/nope", Login(), "target_missing"),
+            "another's topic": (f"{base_url}/secret", Login(), "unauthorized"),
             "nobody listens": ("kafka://localhost:1/orders", Login(), "connect"),
         }
 
@@ -166,8 +166,8 @@ class TestKafka(Conformance):
         with Kafka(brokers=3) as cluster:
             cluster.send_command("topic", "spread", 7)
             sent = send(self.config(f"kafka://localhost:{cluster.port}/spread"), batch)
-            place = {"bootstrap.servers": f"localhost:{cluster.port}", "broker.address.family": "v4"}
-            client = plain.Producer({**place, "partitioner": "murmur2_random"})
+            client_config = {"bootstrap.servers": f"localhost:{cluster.port}", "broker.address.family": "v4"}
+            client = plain.Producer({**client_config, "partitioner": "murmur2_random"})
             for each in batch:
                 client.produce("spread", b"", each.key, on_delivery=lambda _, it: theirs.update(_place(it)))
             assert client.flush(10) == 0

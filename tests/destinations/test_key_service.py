@@ -84,11 +84,11 @@ def test_other_schemes_use_local_keys():
 def test_service_is_called_outside_transactions(monkeypatch: pytest.MonkeyPatch):
     depths, create = [], Kms.create_key
 
-    def noted(self: Kms, endpoint_id: str) -> tuple[str, bytes]:
+    def record_call(self: Kms, endpoint_id: str) -> tuple[str, bytes]:
         depths.append(len(connection.savepoint_ids))
         return create(self, endpoint_id)
 
-    monkeypatch.setattr(Kms, "create_key", noted)
+    monkeypatch.setattr(Kms, "create_key", record_call)
     rotate_secret(OPERATOR, make_endpoint(signing=["rfc9421-es256"]))
     assert depths == [0, 0], "only the one of the test"
 

@@ -45,8 +45,8 @@ class TestNATS(Conformance):
 
     def make(self, server: Server, name: str, **options: Any) -> str:
         with administrator(server) as ask:
-            made = ask(f"STREAM.CREATE.{name}", {"name": name, "subjects": [name, f"{name}.>"], **options})
-            assert "error" not in made, made
+            result = ask(f"STREAM.CREATE.{name}", {"name": name, "subjects": [name, f"{name}.>"], **options})
+            assert "error" not in result, result
         return f"nats://localhost:{server.port}/{name}"
 
     def read(self, server: Server, name: str) -> list[Found]:
@@ -151,23 +151,23 @@ def administrator(server: Server) -> Iterator[Any]:
     """Yield a function that calls the JetStream API with a separate client."""
     with (
         socket.create_connection(("127.0.0.1", server.port)) as connection,
-        connection.makefile("rb") as said,
+        connection.makefile("rb") as stream,
     ):
         connection.sendall(b'CONNECT {"user": "admin", "pass": "admin"}\r\nSUB _INBOX.me 1\r\n')
 
-        def ask(what: str, body: object = None) -> Any:
+        def call_api(what: str, body: object = None) -> Any:
             data = json.dumps(body).encode() if body else b""
             connection.sendall(b"PUB $JS.API.%b _INBOX.me %d\r\n%b\r\n" % (what.encode(), len(data), data))
-            while not (line := said.readline()).startswith(b"MSG"):
+            while not (line := stream.readline()).startswith(b"MSG"):
                 assert not line.startswith(b"-ERR"), line
-            return json.loads(said.read(int(line.split()[-1]) + 2))
+            return json.loads(stream.read(int(line.split()[-1]) + 2))
 
-        yield ask
+        yield call_api
 
 
-def found(answer: Any) -> Found:
+def found(response: Any) -> Found:
     """Return a stored message; its subject is its key."""
-    message = answer["message"]
+    message = response["message"]
     lines = base64.b64decode(message["hdrs"]).decode().split("\r\n")[1:-2]
     headers = dict(line.split(": ", 1) for line in lines)
     attributes = {name[3:]: unquote(value) for name, value in headers.items() if name.startswith("ce-")}

@@ -107,7 +107,7 @@ def test_project_host_names_are_blocked_by_default(app, settings):
 
 
 @pytest.mark.parametrize(
-    ("url", "said"),
+    ("url", "expected"),
     [
         (None, "must be a string"),
         ("ftp://a.bench/", "https:// and a host; see the DESTINATIONS setting"),
@@ -120,13 +120,13 @@ def test_project_host_names_are_blocked_by_default(app, settings):
         ("https://a.bench/" + "x" * 2048, "the URL is longer than 2048 characters"),
     ],
 )
-def test_error_names_the_relevant_setting(app, url, said):
+def test_error_names_the_relevant_setting(app, url, expected):
     app(DENY_HOSTS=["own.customer.com"])
     with pytest.raises(InvalidRequest) as caught:
         check_endpoint_url(url)
     ((path, message),) = caught.value.errors
     assert path == "url"
-    assert message.endswith(said)
+    assert message.endswith(expected)
 
 
 @pytest.mark.parametrize("url", ["https://a.bench:22/", "https://billing.internal/"])
@@ -153,7 +153,7 @@ def test_allowed_host_may_have_a_private_address(app, settings, monkeypatch):
 
 
 @pytest.mark.parametrize(
-    ("address", "said"),
+    ("address", "expected"),
     [
         ("10.1.2.3", "(private); see the ALLOW_NETWORKS setting"),
         ("fc00::1", "; see the ALLOW_NETWORKS setting"),
@@ -161,11 +161,11 @@ def test_allowed_host_may_have_a_private_address(app, settings, monkeypatch):
         ("198.51.100.1", "the name resolves to a blocked address (denied by the operator)"),
     ],
 )
-def test_blocked_address_error_names_a_setting_only_if_it_would_help(app, address, said):
+def test_blocked_address_error_names_a_setting_only_if_it_would_help(app, address, expected):
     app(STATIC_HOSTS={"a.bench": [address]}, DENY_NETWORKS=["198.51.100.0/24"])
     with pytest.raises(InvalidRequest) as caught:
         check_endpoint_url("https://a.bench/")
-    assert str(caught.value).endswith(said)
+    assert str(caught.value).endswith(expected)
 
 
 def test_customers_cannot_tell_internal_names_from_those_that_do_not_exist(app, monkeypatch, caplog):
@@ -175,12 +175,12 @@ def test_customers_cannot_tell_internal_names_from_those_that_do_not_exist(app, 
     monkeypatch.setattr(guard, "look_up", not_found)
     inner = {"a.bench": ["10.1.2.3"], "b.bench": ["169.254.169.254"], "c.bench": ["198.51.100.1"]}
     app(STATIC_HOSTS=inner, DENY_NETWORKS=["198.51.100.0/24"], DENY_HOSTS=["own.com"])
-    said = set()
+    messages = set()
     for host in (*inner, "own.com", "missing.customer.com"):
         with pytest.raises(InvalidRequest) as caught, caplog.at_level("INFO", "webhooks_app.destinations"):
             check_endpoint_url(f"https://{host}/", by_customer=True)
-        said.add(str(caught.value))
-    assert len(said) == 1
+        messages.add(str(caught.value))
+    assert len(messages) == 1
     assert "(private)" in caplog.messages[0]
 
 
@@ -192,15 +192,15 @@ def test_error_does_not_reveal_a_private_address(app):
 
 
 @pytest.mark.parametrize(
-    ("detail", "said"),
+    ("detail", "expected"),
     [("not_found", "does not resolve"), ("dns_timeout", "timed out"), ("temporary", "moment")],
 )
-def test_a_name_that_does_not_resolve_is_refused(app, monkeypatch, detail, said):
+def test_unresolvable_name_is_rejected(app, monkeypatch, detail, expected):
     def fail(host, timeout):
         raise guard.ResolutionError(detail)
 
     monkeypatch.setattr(guard, "look_up", fail)
-    with pytest.raises(InvalidRequest, match=said):
+    with pytest.raises(InvalidRequest, match=expected):
         check_endpoint_url("https://hooks.customer.com/")
 
 

@@ -49,12 +49,12 @@ class TestRabbitMQ(Conformance):
         return found
 
     def misfortunes(self, server: Server) -> dict[str, tuple[str, Login, str]]:
-        place = f"amqp://localhost:{server.port}"
+        url = f"amqp://localhost:{server.port}"
         return {
-            "another password": (f"{place}/?queue=orders", Login("guest", "hunter2-x"), "unauthorized"),
-            "no such virtual host": (f"{place}/nope?queue=orders", GUEST, "target_missing"),
-            "no such queue": (f"{place}/?queue=nope", GUEST, "target_missing"),
-            "no such exchange": (f"{place}/?exchange=nope", GUEST, "target_missing"),
+            "another password": (f"{url}/?queue=orders", Login("guest", "hunter2-x"), "unauthorized"),
+            "no such virtual host": (f"{url}/nope?queue=orders", GUEST, "target_missing"),
+            "no such queue": (f"{url}/?queue=nope", GUEST, "target_missing"),
+            "no such exchange": (f"{url}/?exchange=nope", GUEST, "target_missing"),
             "nobody listens": ("amqp://localhost:1/?queue=orders", GUEST, "connect"),
         }
 

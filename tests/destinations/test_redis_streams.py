@@ -110,9 +110,9 @@ class TestRedisStreams(Conformance):
 
 
 @pytest.mark.parametrize(
-    ("path", "options", "told"),
+    ("path", "options", "expected"),
     [("", {}, "name a stream"), ("orders", {"db": "x"}, "db"), ("orders", {"replicas": "-1"}, "replicas")],
 )
-def test_url_requires_a_stream(path: str, options: dict[str, str], told: str):
-    with pytest.raises(InvalidValue, match=told):
+def test_url_requires_a_stream(path: str, options: dict[str, str], expected: str):
+    with pytest.raises(InvalidValue, match=expected):
         RedisStreams().check(path, options)

@@ -17,8 +17,8 @@ class TestS3(AlsoOfAWS):
     has_headers = False
 
     def make(self, server: Server, name: str) -> str:
-        place = {"LocationConstraint": "eu-west-1"}
-        client(server, "s3").create_bucket(Bucket=f"own-{name}", CreateBucketConfiguration=place)
+        bucket_config = {"LocationConstraint": "eu-west-1"}
+        client(server, "s3").create_bucket(Bucket=f"own-{name}", CreateBucketConfiguration=bucket_config)
         return self.url(server, f"own-{name}/events")
 
     def read(self, server: Server, name: str) -> list[Found]:

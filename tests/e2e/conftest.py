@@ -40,13 +40,13 @@ def make_stage(
         server = postgres or request.getfixturevalue("postgres_url")
         stack.enter_context(django_db_blocker.unblock())
         url = stack.enter_context(fresh_database(server))
-        heard = stack.enter_context(receiver or Receiver())
-        settings.WEBHOOKS = webhooks(heard.port, QUEUE_NAME=broker.queue, **options)
+        received = stack.enter_context(receiver or Receiver())
+        settings.WEBHOOKS = webhooks(received.port, QUEUE_NAME=broker.queue, **options)
         stack.enter_context(alias_for(url))
         stack.enter_context(celery_uses(app, broker))
         stack.callback(forget_process_state)
         forget_process_state()
-        stage = Stage(tmp_path, app, broker, heard, url)
+        stage = Stage(tmp_path, app, broker, received, url)
         stack.callback(stage.close)
         stage.choice.webhooks |= options
         return stage

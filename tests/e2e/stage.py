@@ -62,10 +62,10 @@ class Stage:
 
     def emit(self, count: int = 1, *, tenant: str = "t", **fields: Any) -> list[str]:
         """Emit each event in its own transaction, and return the IDs."""
-        return [self._emit(place, tenant, fields) for place in range(count)]
+        return [self._emit(index, tenant, fields) for index in range(count)]
 
-    def _emit(self, place: int, tenant: str, fields: dict[str, Any]) -> str:
-        values = {"type": "order.paid", "data": {"place": place}, **fields}
+    def _emit(self, index: int, tenant: str, fields: dict[str, Any]) -> str:
+        values = {"type": "order.paid", "data": {"place": index}, **fields}
         with transaction.atomic(using=ALIAS):
             return emit(tenant=tenant, **values).id
 
@@ -74,8 +74,8 @@ class Stage:
         ids: list[str] = []
         for start in range(0, count, 100):
             items = [
-                {"type": "order.paid", "data": {"place": place}, "tenant": tenant, **fields}
-                for place in range(start, min(start + 100, count))
+                {"type": "order.paid", "data": {"place": index}, "tenant": tenant, **fields}
+                for index in range(start, min(start + 100, count))
             ]
             with transaction.atomic(using=ALIAS):
                 ids += [ref.id for ref in emit_many(items)]
@@ -95,8 +95,8 @@ class Stage:
 
     def crew(self, *names: str, **options: Any) -> list[Worker]:
         """Start a single-process worker for each name concurrently, and wait until all are ready."""
-        crew = [self.worker(wait=False, name=name, concurrency=1, **options) for name in names]
-        return [worker.await_ready() for worker in crew]
+        workers = [self.worker(wait=False, name=name, concurrency=1, **options) for name in names]
+        return [worker.await_ready() for worker in workers]
 
     def keep(self, process: Process) -> None:
         """Register a process to be stopped when the test ends."""
@@ -106,9 +106,9 @@ class Stage:
         """Return the path of an injected fault's marker file."""
         return str(self.folder / f"{fault['at']}-{fault['when']}-{fault['do']}".replace("/", "_"))
 
-    def struck(self, fault: dict[str, Any], place: int = 0) -> int | None:
+    def struck(self, fault: dict[str, Any], index: int = 0) -> int | None:
         """Return the ID of the process in which an injected fault triggered, or None."""
-        path = Path(f"{self.flag(fault)}.{place}")
+        path = Path(f"{self.flag(fault)}.{index}")
         text = path.read_text() if path.exists() else ""
         return int(text) if text else None
 
@@ -128,9 +128,9 @@ class Stage:
         """Publish one wake-up message."""
         self._app.send_task(task, args, queue=self.broker.queue, ignore_result=True, expires=60)
 
-    def pause_until(self, moment: float) -> None:
+    def pause_until(self, timestamp: float) -> None:
         """Sleep until the monotonic clock reaches this time."""
-        time.sleep(max(0.0, moment - time.monotonic()))
+        time.sleep(max(0.0, timestamp - time.monotonic()))
 
     def seen(self, event_id: str) -> bool:
         """Whether the receiver was sent this event."""
@@ -188,7 +188,7 @@ class Stage:
 @contextlib.contextmanager
 def timed() -> Iterator[list[float]]:
     """Append the seconds that the block took to the yielded list."""
-    took: list[float] = []
+    elapsed: list[float] = []
     started = time.monotonic()
-    yield took
-    took.append(time.monotonic() - started)
+    yield elapsed
+    elapsed.append(time.monotonic() - started)

@@ -49,7 +49,7 @@ def test_periodic_task_keeps_interval(stage, change, enable_utc):
 
 
 def past_the_change(beat):
-    return any(0 < moment % 3600 < 1800 for moment in ticks(beat)[-6:-5])
+    return any(0 < timestamp % 3600 < 1800 for timestamp in ticks(beat)[-6:-5])
 
 
 def ticks(beat):

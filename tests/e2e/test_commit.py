@@ -12,14 +12,14 @@ from tests.e2e.settings import ALIAS
 from webhooks_app import emit, emit_many
 
 
-class ChangeOfMindError(Exception):
+class RollbackError(Exception):
     """Raised to roll back an atomic block."""
 
 
 def lose_an_event():
     with transaction.atomic(using=ALIAS):
         emit("order.lost", {}, tenant="t", owner=("shop", "1"))
-        raise ChangeOfMindError
+        raise RollbackError
 
 
 @pytest.mark.chaos
@@ -28,11 +28,11 @@ def test_only_committed_events_are_sent_once(stage):
     stage.worker(concurrency=1)
     stage.tick()
     item = {"type": "order.paid", "data": {}, "tenant": "t", "event_id": "order-7", "owner": ("shop", "1")}
-    with pytest.raises(ChangeOfMindError):
+    with pytest.raises(RollbackError):
         lose_an_event()
     with transaction.atomic(using=ALIAS):
         first = emit("order.kept", {}, tenant="t", owner=("shop", "1"))
-        with pytest.raises(ChangeOfMindError):
+        with pytest.raises(RollbackError):
             lose_an_event()
         emit_many([item, item])
     with transaction.atomic(using=ALIAS):

@@ -70,13 +70,13 @@ def test_child_dies_while_awaiting_response(stage):
     worker = stage.worker(concurrency=1)
     killed = []
 
-    def answer(post):
+    def respond(post):
         if not killed:
             killed.extend(worker.children)
             os.kill(killed[0], signal.SIGKILL)
         return Reply()
 
-    stage.receiver.on("a", answer)
+    stage.receiver.on("a", respond)
     stage.endpoint()
     events = stage.emit(6)
     stage.tick()

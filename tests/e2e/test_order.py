@@ -25,14 +25,14 @@ def test_ordering_group_is_taken_over_after_kill(stage):
     """After a SIGKILL during a send group, the other worker continues only when the lease has expired."""
     reached, gate = threading.Event(), threading.Event()
 
-    def answer(post):
+    def respond(post):
         if b'"place":20}' not in post.body or reached.is_set():
             return Reply()
         reached.set()
         return Reply(gate=gate)
 
     stage.choice.constants["webhooks_app.pipeline.lease.claim:LEASE_MARGIN"] = 1.0
-    stage.receiver.on("a", answer)
+    stage.receiver.on("a", respond)
     endpoint = stage.endpoint(ordering="fifo", policy_overrides={**QUICK, "total_timeout": 2.0})
     events = stage.emit_many(60)
     workers = stage.crew("one", "two")
@@ -62,12 +62,12 @@ def test_ordering_group_is_taken_over_after_kill(stage):
 @pytest.mark.chaos
 def test_failing_owner_does_not_block_others(stage):
     """Fifty-five events, more than one send group, wait until the failing event is accepted."""
-    well = threading.Event()
+    healthy = threading.Event()
 
-    def answer(post):
-        return Reply(200 if well.is_set() or b'"owner":3' not in post.body else 500, delay=0.02)
+    def respond(post):
+        return Reply(200 if healthy.is_set() or b'"owner":3' not in post.body else 500, delay=0.02)
 
-    stage.receiver.on("a", answer)
+    stage.receiver.on("a", respond)
     stage.endpoint(ordering="subject")
     stage.crew("one", "two")
     stage.tick()
@@ -81,7 +81,7 @@ def test_failing_owner_does_not_block_others(stage):
     stage.until(lambda: all(map(stage.seen, others)), "the others' events arrived")
     stage.until(lambda: tries(stage, blocked) >= 2, "the failing one was tried again")
     assert not any(map(stage.seen, blocked[1:])), "an event went past the one that fails"
-    well.set()
+    healthy.set()
     stage.settle()
     report = check(stage.receiver.posts, others + blocked, endpoints=1)
     assert check_order(stage.receiver, "a") == 10

@@ -9,7 +9,7 @@ from tests.e2e.test_run_command import run_command
 from webhooks_app.actions.endpoints.lifecycle import disable, enable
 from webhooks_app.actions.jobs.recover import recover
 
-HASTE = {
+FAST_TIMINGS = {
     "webhooks_app.actions.jobs.recover:BATCH_SIZE": 10,
     "webhooks_app.worker.jobs:LOCK_SECONDS": 1.0,
     "webhooks_app.worker.jobs:CLAIM_SECONDS": 1.0,
@@ -39,7 +39,7 @@ def fanned_out(stage):
 
 
 def test_a_worker_that_dies_in_a_job_loses_nothing(stage):
-    stage.choice.constants |= HASTE
+    stage.choice.constants |= FAST_TIMINGS
     row, events = missed(stage)
     stage.tick()
     first = stage.worker(concurrency=1)

@@ -24,9 +24,9 @@ def emit_timed(stage, count):
     """Emit one event per transaction, as web requests do. Return the IDs and the longest duration."""
     events, longest = [], 0.0
     for _ in range(count):
-        with timed() as took:
+        with timed() as elapsed:
             events += stage.emit(1)
-        longest = max(longest, *took)
+        longest = max(longest, *elapsed)
     return events, longest
 
 
@@ -125,8 +125,8 @@ def test_process_without_threads_blocks_only_once(redis_stage, own_redis, state,
         own_redis.kill()
     else:
         own_redis.freeze()
-    with timed() as took:
+    with timed() as elapsed:
         redis_stage.emit(3)
     if state == "frozen":
         own_redis.thaw()
-    assert took[0] < PATIENCE
+    assert elapsed[0] < PATIENCE

@@ -34,10 +34,10 @@ def test_official_library_verifies_https_delivery(make_stage, redis_url, tmp_pat
         CA_BUNDLE=str(bundle),
         REQUIRE_HTTPS=True,
     )
-    made = register_endpoint(stage.actor, url=stage.receiver.url("a"), events=["*"], tenant_id="t")
+    registration = register_endpoint(stage.actor, url=stage.receiver.url("a"), events=["*"], tenant_id="t")
     stage.worker(concurrency=1)
     events = stage.emit(5)
     stage.settle()
     check(stage.receiver.posts, events, endpoints=1)
     for post in stage.receiver.posts:
-        assert Webhook(made.secret).verify(post.body, post.headers)["id"] == post.event_id
+        assert Webhook(registration.secret).verify(post.body, post.headers)["id"] == post.event_id

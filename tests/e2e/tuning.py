@@ -32,8 +32,8 @@ class FaultError(RuntimeError):
 
 def apply(chosen: Choice) -> None:
     """Set constants and faults in this process."""
-    for place, value in chosen.constants.items():
-        module, name = _place(place)
+    for dotted_path, value in chosen.constants.items():
+        module, name = _place(dotted_path)
         old = getattr(module, name)
         setattr(module, name, timedelta(seconds=value) if isinstance(old, timedelta) else value)
     for fault in chosen.faults:
@@ -78,7 +78,7 @@ def _wrapped(
 
 
 def _strike(do: str, flag: str, times: int) -> None:
-    if not any(_claim(Path(f"{flag}.{place}")) for place in range(times)):
+    if not any(_claim(Path(f"{flag}.{dotted_path}")) for dotted_path in range(times)):
         return
     if do == "kill":
         os.kill(os.getpid(), signal.SIGKILL)

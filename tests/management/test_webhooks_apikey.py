@@ -14,18 +14,18 @@ COMMAND = "webhooks_apikey"
 
 
 def test_create_prints_only_the_key():
-    ran = run(COMMAND, "create", "--scope", "platform")
-    assert ran.out.count("\n") == 1
-    actor = authenticate(ran.out.strip())
+    result = run(COMMAND, "create", "--scope", "platform")
+    assert result.out.count("\n") == 1
+    actor = authenticate(result.out.strip())
     assert (actor.scope, actor.environment, actor.permissions) == ("platform", "live", frozenset(PERMISSIONS))
-    assert ran.out.strip() not in ran.err
+    assert result.out.strip() not in result.err
     assert AuditEntry.objects.get().actor_id == COMMAND
 
 
 def test_create_takes_scope_permissions_environment_name_and_days():
     arguments = "--scope tenant:a:b --permission events:write --permission mail:read --environment test"
-    ran = run(COMMAND, "create", *arguments.split(), "--name", "the shop", "--days", "7")
-    actor = authenticate(ran.out.strip())
+    result = run(COMMAND, "create", *arguments.split(), "--name", "the shop", "--days", "7")
+    actor = authenticate(result.out.strip())
     assert (actor.scope, actor.scope_id, actor.environment) == ("tenant", "a:b", "test")
     assert actor.permissions == {"events:write", "mail:read"}
     row = ApiKey.objects.get()
@@ -46,10 +46,10 @@ def test_create_takes_scope_permissions_environment_name_and_days():
     ],
 )
 def test_invalid_arguments_print_no_key(arguments):
-    ran = run(COMMAND, "create", *arguments)
-    assert ran.code == 1
-    assert ran.fault
-    assert ran.out == ""
+    result = run(COMMAND, "create", *arguments)
+    assert result.code == 1
+    assert result.fault
+    assert result.out == ""
     assert not ApiKey.objects.exists()
 
 

@@ -14,38 +14,41 @@ COMMAND = "webhooks_erase"
 
 def test_without_yes_nothing_changes():
     make_event()
-    ran = run(COMMAND, "--tenant", "acme")
-    assert (ran.code, ran.out) == (0, "1 events have payloads; run again with --yes to erase the payloads\n")
+    result = run(COMMAND, "--tenant", "acme")
+    assert (result.code, result.out) == (
+        0,
+        "1 events have payloads; run again with --yes to erase the payloads\n",
+    )
     assert OutboxEntry.objects.count() == 1
     assert not Job.objects.exists()
 
 
 def test_yes_waits_for_the_job():
     make_event(identity_id="ann"), make_event(identity_id="bob")
-    ran = run(COMMAND, "--tenant", "acme", "--identity", "ann", "--yes")
-    assert (ran.code, ran.out) == (0, "1 payloads removed\n")
+    result = run(COMMAND, "--tenant", "acme", "--identity", "ann", "--yes")
+    assert (result.code, result.out) == (0, "1 payloads removed\n")
     assert OutboxEntry.objects.count() == 1
     assert AuditEntry.objects.latest("pk").actor_id == COMMAND
 
 
 def test_job_claimed_by_another_worker(monkeypatch):
     make_event()
-    answers = [False, False]
+    results = [False, False]
     turn = base.run_batch
     monkeypatch.setattr(base, "JOB_POLL_SECONDS", 0)
-    monkeypatch.setattr(base, "run_batch", lambda *given: answers.pop() if answers else turn(*given))
+    monkeypatch.setattr(base, "run_batch", lambda *given: results.pop() if results else turn(*given))
     assert run(COMMAND, "--tenant", "acme", "--yes").out == "1 payloads removed\n"
 
 
 def test_invalid_arguments_and_failed_job():
-    for asked in ([], ["--yes"]):
+    for flags in ([], ["--yes"]):
         assert (
-            run(COMMAND, *asked).fault
+            run(COMMAND, *flags).fault
             == "Specify at least one of --tenant, --identity, --subject and --channel."
         )
     assert "--tenant must have 1 to 128 characters" in run(COMMAND, "--tenant", "x" * 129).fault
     make_event()
     Event.objects.update(outbox_alias="gone")
-    ran = run(COMMAND, "--tenant", "acme", "--yes")
-    assert (ran.code, ran.out) == (1, "")
-    assert "failed: outbox_unreachable: gone (ConnectionDoesNotExist); make these DATABASES" in ran.fault
+    result = run(COMMAND, "--tenant", "acme", "--yes")
+    assert (result.code, result.out) == (1, "")
+    assert "failed: outbox_unreachable: gone (ConnectionDoesNotExist); make these DATABASES" in result.fault

@@ -19,17 +19,17 @@ from webhooks_app.worker import inline
 SECRET = "whsec_" + "QUJD" * 8
 
 
-def answer(connection: Connection) -> None:
+def respond(connection: Connection) -> None:
     connection.read()
     connection.write(OK)
 
 
 @pytest.mark.django_db(transaction=True)
 def test_new_events_are_forwarded(live_server: Any, monkeypatch: pytest.MonkeyPatch):
-    made = create_api_key(
+    new_key = create_api_key(
         OPERATOR, scope="tenant", scope_id="acme", permissions=["events:write", "webhooks:read"]
     )
-    receiver, out, polls = Server(answer), StringIO(), iter(range(1000))
+    receiver, out, polls = Server(respond), StringIO(), iter(range(1000))
 
     def between(seconds: float) -> None:
         """Simulate activity in the service between polls."""
@@ -39,7 +39,7 @@ def test_new_events_are_forwarded(live_server: Any, monkeypatch: pytest.MonkeyPa
 
     monkeypatch.setattr(webhooks_listen.time, "sleep", between)
     to = f"http://127.0.0.1:{receiver.port}/in"
-    options = {"api": f"{live_server.url}/webhooks", "key": made.key, "secret": SECRET}
+    options = {"api": f"{live_server.url}/webhooks", "key": new_key.key, "secret": SECRET}
     call_command("webhooks_listen", to, events="order.*", count=2, stdout=out, **options)
     receiver.close()
     first, second = receiver.requests
@@ -53,12 +53,12 @@ def test_new_events_are_forwarded(live_server: Any, monkeypatch: pytest.MonkeyPa
 
 def test_errors_are_reported(monkeypatch: pytest.MonkeyPatch):
     monkeypatch.delenv(webhooks_listen.API_KEY_VARIABLE, raising=False)
-    for options, said in (
+    for options, expected in (
         ({}, "WEBHOOKS_API_KEY"),
         ({"key": "k", "secret": "x"}, "whsec_"),
         ({"key": "k"}, "Could not read events"),
     ):
-        with pytest.raises(CommandError, match=said):
+        with pytest.raises(CommandError, match=expected):
             call_command(
                 "webhooks_listen",
                 "http://127.0.0.1:9/",

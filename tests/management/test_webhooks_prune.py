@@ -26,14 +26,14 @@ def old_deliveries():
 
 
 def test_prints_deleted_counts(old_deliveries):
-    ran = run("webhooks_prune")
-    assert (ran.code, ran.err) == (0, "")
+    result = run("webhooks_prune")
+    assert (result.code, result.err) == (0, "")
     deleted = "deleted: 3 events, 3 deliveries, 3 attempts, 3 outbox, 0 endpoints"
     others = (
         "idempotency, jobs, secrets, received, inbound, refused_records, receipts, portal_links, evidence, "
         "buckets, audit, statistics"
     )
-    assert ran.out == f"{deleted}, " + ", ".join(f"0 {name}" for name in others.split(", ")) + "\n"
+    assert result.out == f"{deleted}, " + ", ".join(f"0 {name}" for name in others.split(", ")) + "\n"
 
 
 def test_reports_progress(old_deliveries, monkeypatch):
@@ -45,9 +45,9 @@ def test_reports_progress(old_deliveries, monkeypatch):
 def test_reports_reaching_the_time_limit(old_deliveries, monkeypatch):
     seconds = count()
     monkeypatch.setattr(prune_rows.time, "monotonic", lambda: next(seconds))
-    ran = run("webhooks_prune", "--batch", "1", "--max-seconds", "12")
-    assert ran.code == 3
-    assert "Run the command again" in ran.fault
+    result = run("webhooks_prune", "--batch", "1", "--max-seconds", "12")
+    assert result.code == 3
+    assert "Run the command again" in result.fault
     assert 0 < Delivery.objects.count() < 3
 
 

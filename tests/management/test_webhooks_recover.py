@@ -15,7 +15,7 @@ pytestmark = pytest.mark.django_db
 COMMAND = "webhooks_recover"
 
 
-def lacking() -> Endpoint:
+def endpoint_with_gaps() -> Endpoint:
     row = make_endpoint()
     for hours in (3, 9):
         make_delivery(row, make_event(age=timedelta(hours=hours)), state=EXHAUSTED)
@@ -24,7 +24,7 @@ def lacking() -> Endpoint:
 
 
 def test_prints_queued_count():
-    row = lacking()
+    row = endpoint_with_gaps()
     assert run(COMMAND, row.public_id, "--since", "4h").out == "1\n"
     assert run(COMMAND, row.public_id, "--since", "12h", "--until", "8h").out == "1\n"
     assert run(COMMAND, row.public_id, "--since", "19d").out == "0\n"
@@ -34,9 +34,9 @@ def test_prints_queued_count():
 
 
 def test_background_prints_the_job_id():
-    ran = run(COMMAND, lacking().public_id, "--since", "1d", "--background")
+    result = run(COMMAND, endpoint_with_gaps().public_id, "--since", "1d", "--background")
     job = Job.objects.get()
-    assert (ran.code, ran.out, job.state) == (0, f"{job.public_id}\n", "queued")
+    assert (result.code, result.out, job.state) == (0, f"{job.public_id}\n", "queued")
 
 
 @pytest.mark.parametrize(
@@ -44,13 +44,13 @@ def test_background_prints_the_job_id():
     [["--since", "yesterday"], ["--earliest", "--until", "1h"], ["--since", "1h", "--until", "2h"]],
 )
 def test_invalid_arguments(arguments):
-    ran = run(COMMAND, make_endpoint().public_id, *arguments)
-    assert (ran.code, ran.out) == (1, "")
-    assert ran.fault
+    result = run(COMMAND, make_endpoint().public_id, *arguments)
+    assert (result.code, result.out) == (1, "")
+    assert result.fault
 
 
 def test_unknown_and_disabled_endpoints(monkeypatch):
     assert "no such webhook" in run(COMMAND, "whk_unknown", "--since", "1h").fault
-    row = lacking()
+    row = endpoint_with_gaps()
     disable(OPERATOR, row)
     assert "Enable it" in run(COMMAND, row.public_id, "--since", "1h").fault

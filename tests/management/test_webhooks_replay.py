@@ -18,8 +18,8 @@ COMMAND = "webhooks_replay"
 def test_by_ids():
     row, one, two = make_endpoint(), make_event(), make_event()
     ids = ["--event", one.public_id, "--event", two.public_id, "--event", "evt_mistyped"]
-    ran = run(COMMAND, row.public_id, *ids)
-    assert (ran.code, ran.out) == (0, "queued: 2\nleft out: evt_mistyped (event_not_found)\n")
+    result = run(COMMAND, row.public_id, *ids)
+    assert (result.code, result.out) == (0, "queued: 2\nleft out: evt_mistyped (event_not_found)\n")
     assert Delivery.objects.count() == 2
     assert AuditEntry.objects.latest("pk").actor_id == COMMAND
 
@@ -50,9 +50,9 @@ def test_by_time_range_and_status():
     ],
 )
 def test_invalid_arguments(arguments):
-    ran = run(COMMAND, make_endpoint().public_id, *arguments)
-    assert (ran.code, ran.out) == (1, "")
-    assert ran.fault
+    result = run(COMMAND, make_endpoint().public_id, *arguments)
+    assert (result.code, result.out) == (1, "")
+    assert result.fault
 
 
 def test_unknown_and_disabled_endpoints():
@@ -66,7 +66,7 @@ def test_to_another_webhook_under_new_ids():
     row, other, event = make_endpoint(), make_endpoint(), make_event()
     arguments = [row.public_id, "--event", event.public_id, "--to", other.public_id]
     assert run(COMMAND, *arguments, "--webhook-id", "new").out == "queued: 1\n"
-    made = Delivery.objects.get()
-    assert (made.endpoint_id, made.event.replay_of) == (other.pk, event.pk)
+    created = Delivery.objects.get()
+    assert (created.endpoint_id, created.event.replay_of) == (other.pk, event.pk)
     assert "must be same or new" in run(COMMAND, *arguments, "--webhook-id", "other").fault
     assert "no such webhook" in run(COMMAND, *arguments[:-1], "whk_unknown").fault

@@ -23,26 +23,26 @@ def two_keys(network):
 
 
 def test_reencrypts_all_values(two_keys):
-    ran = run("webhooks_reseal")
-    assert (ran.code, ran.out) == (0, "resealed: 3, remaining: 0, do not open: 0\n")
+    result = run("webhooks_reseal")
+    assert (result.code, result.out) == (0, "resealed: 3, remaining: 0, do not open: 0\n")
 
 
 def test_progress_after_each_batch(two_keys):
-    ran = run("webhooks_reseal", "--batch", "2")
-    assert ran.err.splitlines() == ["2 resealed, 1 remain", "3 resealed, 0 remain"]
-    assert ran.out == "resealed: 3, remaining: 0, do not open: 0\n"
+    result = run("webhooks_reseal", "--batch", "2")
+    assert result.err.splitlines() == ["2 resealed, 1 remain", "3 resealed, 0 remain"]
+    assert result.out == "resealed: 3, remaining: 0, do not open: 0\n"
 
 
 def test_limit_reports_remaining_values(two_keys):
-    ran = run("webhooks_reseal", "--limit", "2", "--batch", "1")
-    assert (ran.code, ran.out) == (3, "resealed: 2, remaining: 1, do not open: 0\n")
+    result = run("webhooks_reseal", "--limit", "2", "--batch", "1")
+    assert (result.code, result.out) == (3, "resealed: 2, remaining: 1, do not open: 0\n")
     assert run("webhooks_reseal").code == 0
 
 
 def test_undecryptable_value_fails_after_the_others_are_done(two_keys):
     EndpointSecret.objects.filter(pk=EndpointSecret.objects.earliest("pk").pk).update(sealed="whs1.broken")
-    ran = run("webhooks_reseal", "--batch", "1")
-    assert (ran.code, ran.out) == (1, "resealed: 2, remaining: 1, do not open: 1\n")
+    result = run("webhooks_reseal", "--batch", "1")
+    assert (result.code, result.out) == (1, "resealed: 2, remaining: 1, do not open: 1\n")
 
 
 def test_nothing_to_do():

@@ -15,11 +15,11 @@ pytestmark = pytest.mark.django_db
 
 
 def test_alert_task_repeats(monkeypatch: pytest.MonkeyPatch) -> None:
-    looks, seen_thrice = [], threading.Event()
+    polls, seen_thrice = [], threading.Event()
 
     def send_alerts() -> None:
-        looks.append(1)
-        if len(looks) == 3:
+        polls.append(1)
+        if len(polls) == 3:
             seen_thrice.set()
         raise OSError("the database is away")
 
@@ -34,4 +34,4 @@ def test_alert_task_repeats(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(standalone, "run", run)
     monkeypatch.setattr(signal, "signal", lambda *_: None)
     call_command("webhooks_run")
-    assert len(looks) >= 3
+    assert len(polls) >= 3

@@ -42,8 +42,8 @@ def harmful(statements: list[str]) -> list[str]:
         text = statement.strip().rstrip(";")
         if not _CHANGE.match(text):
             continue
-        if made := _MADE.match(text):
-            own.add(made[1])
+        if match := _MADE.match(text):
+            own.add(match[1])
             continue
         table = _TABLE.search(text)
         if (table is None or table[1] not in own) and not _HARMLESS_RE.fullmatch(text):

@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from .databases import Database
-from .test_back_and_forth import VENDORS, insert
+from .test_reversibility import VENDORS, insert
 
 AT = "2026-01-01 00:00:00+00"
 ATTEMPT = """INSERT INTO webhooks_app_attempt (id, delivery_id, endpoint_id, event_id, event_type, number,

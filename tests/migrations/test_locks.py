@@ -80,10 +80,10 @@ def test_nonblocking_statements_are_allowed(statement: str):
 
 
 def test_new_tables_may_be_locked():
-    made = [
+    created = [
         'CREATE TABLE "new" ("id" bigint)',
         'CREATE INDEX "i" ON "new" ("id")',
         'ALTER TABLE "new" ADD x y',
     ]
-    assert harmful(made) == []
-    assert harmful(made[1:]) == made[1:]
+    assert harmful(created) == []
+    assert harmful(created[1:]) == created[1:]

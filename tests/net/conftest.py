@@ -80,8 +80,8 @@ def transport_to(authority: Authority, request: Any) -> Iterator[Callable[..., T
         numbers = tuple(port if isinstance(port, int) else port.port for port in ports)
         rules = Rules(schemes=("http", "https"), ports=numbers, allow_networks=LOOPBACK)
         values: dict[str, Any] = {"rules": rules, "ca_bundle": str(authority.bundle), "body_timeout": 0.3}
-        made = {"requests": build_transport, "curl": CurlTransport}[request.param]
-        transport = made(NetOptions(**values | options))
+        instance = {"requests": build_transport, "curl": CurlTransport}[request.param]
+        transport = instance(NetOptions(**values | options))
         transports.append(transport)
         return transport
 

@@ -47,11 +47,11 @@ class NameServer:
 
 def _name(question: bytes) -> tuple[str, int]:
     """Return the queried name and its end offset."""
-    labels, place = [], 12
-    while length := question[place]:
-        labels.append(question[place + 1 : place + 1 + length].decode())
-        place += 1 + length
-    return ".".join(labels).lower(), place + 1
+    labels, offset = [], 12
+    while length := question[offset]:
+        labels.append(question[offset + 1 : offset + 1 + length].decode())
+        offset += 1 + length
+    return ".".join(labels).lower(), offset + 1
 
 
 def _answer(question: bytes, kind: int, first: str) -> bytes:

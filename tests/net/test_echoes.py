@@ -25,7 +25,7 @@ def echoes(connection: Connection) -> None:
         connection.write(reply("200 OK", json.dumps({"request": head}).replace("/", "\\/").encode()))
 
 
-def told(result):
+def stored_response(result):
     """Return everything that is stored about the response body."""
     return result.error, result.detail, result.body, result.body_complete
 
@@ -38,7 +38,7 @@ def test_stored_response_does_not_depend_on_padding_or_guesses(serve, transport_
         for guess in ("Bearer Tk9", "Bearer Tkx", "x" * 60):
             headers = (("X-Padding", "x" * padding), ("Authorization", SECRET), ("X-Guess", guess))
             request = request_to(server, headers=headers, secrets=(SECRET, guess), reply_bytes=100)
-            found.add(told(transport.post(request)))
+            found.add(stored_response(transport.post(request)))
     assert found == {("", "", NOTE[:100], False)}
 
 
@@ -62,7 +62,7 @@ def test_incomplete_body_is_not_stored(serve, transport_to, reads):
     server = serve(behave)
     request = request_to(server, secrets=(SECRET,))
     result = transport_to(server, **options).post(request)
-    assert told(result) == ("", "", NOTE, False)
+    assert stored_response(result) == ("", "", NOTE, False)
     assert result.http_status == 200
 
 

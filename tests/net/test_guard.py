@@ -15,7 +15,7 @@ URL = f"https://{HOST}/in"
 
 
 class TestConnecting:
-    def test_one_look_up_for_each_connection(self, serve, transport_to, dns):
+    def test_one_dns_lookup_per_connection(self, serve, transport_to, dns):
         server = serve(answers_once(OK))
         transport = transport_to(server)
         for _ in range(3):
@@ -105,7 +105,7 @@ class TestConnecting:
             result = transport_to(port).post(request_to(port, connect_timeout=5, total_timeout=0.2))
         assert (result.error, result.duration_ms < 4_000) == ("connect", True)
 
-    def test_loopback_is_refused_unless_allowed(self, serve, transport_to):
+    def test_loopback_is_blocked_unless_allowed(self, serve, transport_to):
         server = serve(answers(OK))
         rules = Rules(schemes=("http",), ports=(server.port,))
         result = transport_to(server, rules=rules).post(request_to(server))
@@ -192,7 +192,7 @@ class TestStaticHosts:
         result = transport.post(request_to(server, url=f"http://bad.bench:{server.port}/"))
         assert (result.error, result.detail) == ("ssrf_blocked", "R8")
 
-    def test_without_the_option_the_name_is_refused(self, serve, transport_to):
+    def test_name_is_rejected_without_the_option(self, serve, transport_to):
         server = serve(answers(OK))
         result = transport_to(server).post(request_to(server, url=f"http://receiver:{server.port}/"))
         assert (result.error, result.detail) == ("ssrf_blocked", "R6")

@@ -220,7 +220,7 @@ class TestDisconnect:
 
 class TestMalformedResponse:
     @pytest.mark.parametrize(
-        "answer",
+        "response",
         [
             b"SSH-2.0-OpenSSH_9.6\r\n",
             b"just a text\r\n",
@@ -237,8 +237,8 @@ class TestMalformedResponse:
             b"HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 0200 OK\r\n\r\n",
         ],
     )
-    def test_no_status(self, serve, transport_to, answer):
-        server = serve(answers_once(answer))
+    def test_no_status(self, serve, transport_to, response):
+        server = serve(answers_once(response))
         result = post(transport_to(server), server)
         assert (result.error, result.detail, result.http_status) == ("invalid_response", "bad_status", None)
 
@@ -251,7 +251,7 @@ class TestMalformedResponse:
         assert post(transport, server).ok == (status >= 600)
 
     @pytest.mark.parametrize(
-        "answer",
+        "response",
         [
             b"HTTP/1.0 200 OK\r\nContent-Type: text/plain\r\n\r\nok",
             b"HTTP/1.1 200\r\nContent-Length: 2\r\n\r\nok",
@@ -262,8 +262,8 @@ class TestMalformedResponse:
             b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2;x=y\r\nok\r\n0\r\nX-T: 1\r\n\r\n",
         ],
     )
-    def test_unusual_but_unambiguous_response(self, serve, transport_to, answer):
-        server = serve(answers_once(answer))
+    def test_unusual_but_unambiguous_response(self, serve, transport_to, response):
+        server = serve(answers_once(response))
         result = post(transport_to(server), server)
         assert (result.error, result.http_status, result.body, result.body_complete) == ("", 200, b"ok", True)
 

@@ -20,7 +20,7 @@ from .servers import Connection
 HEADERS = [(":status", "200"), ("x-version", "2")]
 
 
-def speaks_http2(answer):
+def speaks_http2(response):
     """Call `answer(connection, stream_id, request)` for each complete request."""
 
     def behave(connection: Connection) -> None:
@@ -44,7 +44,7 @@ def speaks_http2(answer):
                     h2.acknowledge_received_data(event.flow_controlled_length, event.stream_id)
                 elif isinstance(event, StreamEnded):
                     connection.server.requests.append(tuple(requests[event.stream_id]))
-                    answer(h2, event.stream_id, requests[event.stream_id])
+                    response(h2, event.stream_id, requests[event.stream_id])
 
     return behave
 
@@ -58,10 +58,10 @@ def echo(h2, stream_id, request) -> None:
 def http2(serve, authority):
     """Start a receiver that offers HTTP/2."""
 
-    def start(answer):
+    def start(response):
         context: ssl.SSLContext = authority.context(HOST)
         context.set_alpn_protocols(["h2", "http/1.1"])
-        return serve(speaks_http2(answer), context=context)
+        return serve(speaks_http2(response), context=context)
 
     return start
 
@@ -107,7 +107,7 @@ def test_busy_connection_does_not_hit_the_event_limit(http2, authority, monkeypa
 
 @only_curl
 @pytest.mark.parametrize(
-    ("answer", "error"),
+    ("response", "error"),
     [
         (lambda h2, stream, _: h2.reset_stream(stream), "reset"),
         (lambda h2, stream, _: h2.close_connection(), "reset"),
@@ -116,7 +116,7 @@ def test_busy_connection_does_not_hit_the_event_limit(http2, authority, monkeypa
     ],
     ids=["stream reset", "going away", "no body", "silence"],
 )
-def test_errors_are_classified(http2, transport_to, answer, error):
-    server = http2(answer)
+def test_errors_are_classified(http2, transport_to, response, error):
+    server = http2(response)
     result = transport_to(server).post(request_to(server, total_timeout=0.6))
     assert result.error == error, result

@@ -17,7 +17,7 @@ from webhooks_app.net.request import NetOptions
 
 from .names import NameServer, name_server
 
-PATIENCE = 30.0
+TIMEOUT_SECONDS = 30.0
 
 
 @pytest.fixture(autouse=True)
@@ -27,7 +27,7 @@ def dns() -> Iterator[NameServer]:
         yield server
 
 
-def look_up(host: str, timeout: float = PATIENCE) -> tuple[str, ...]:
+def look_up(host: str, timeout: float = TIMEOUT_SECONDS) -> tuple[str, ...]:
     return guard.resolve(host, timeout=timeout)
 
 
@@ -41,17 +41,17 @@ def test_names_are_absolute(dns):
 
 def test_completed_lookups_are_removed():
     """A lookup's callbacks reference the request, including its secrets."""
-    look_ups = guard.Resolver()
-    assert look_ups.start_lookup("known").result(PATIENCE).addresses == ("127.0.0.1",)
-    assert look_ups._open == {}
+    lookups = guard.Resolver()
+    assert lookups.start_lookup("known").result(TIMEOUT_SECONDS).addresses == ("127.0.0.1",)
+    assert lookups._open == {}
 
 
 def test_queries_and_callbacks_do_not_deadlock():
     """The resolver's thread holds its own lock, which every new query also needs."""
-    look_ups = guard.Resolver()
+    lookups = guard.Resolver()
     with ThreadPoolExecutor(8) as pool:
         questions = pool.map(
-            lambda number: look_ups.start_lookup(f"n{number}").result(PATIENCE), range(3_000)
+            lambda number: lookups.start_lookup(f"n{number}").result(TIMEOUT_SECONDS), range(3_000)
         )
         assert {answer.failure for answer in questions} == {""}
 
@@ -62,7 +62,7 @@ def test_resolver_startup_failure_is_not_a_dns_error(monkeypatch):
 
     monkeypatch.setattr(pycares, "Channel", refuse)
     with pytest.raises(OutOfResources):
-        guard.Resolver().wait_for("known", PATIENCE)
+        guard.Resolver().wait_for("known", TIMEOUT_SECONDS)
 
 
 def test_number_of_addresses_is_limited():
@@ -73,9 +73,9 @@ def test_number_of_addresses_is_limited():
             nodes = [SimpleNamespace(addr=(b"192.0.2.1", 0)) for _ in range(4_000)]
             callback(SimpleNamespace(nodes=nodes), None)
 
-    look_ups = guard.Resolver()
-    look_ups._channel = Channel()
-    assert len(look_ups.wait_for("many", PATIENCE)) == 32
+    lookups = guard.Resolver()
+    lookups._channel = Channel()
+    assert len(lookups.wait_for("many", TIMEOUT_SECONDS)) == 32
 
 
 def test_descriptor_exhaustion_is_not_an_endpoint_failure(monkeypatch):
@@ -84,7 +84,7 @@ def test_descriptor_exhaustion_is_not_an_endpoint_failure(monkeypatch):
 
     monkeypatch.setattr(sockets, "GuardedSocket", refuse)
     with pytest.raises(OutOfResources):
-        sockets.open_connection(["127.0.0.1"], 443, until=monotonic() + PATIENCE)
+        sockets.open_connection(["127.0.0.1"], 443, until=monotonic() + TIMEOUT_SECONDS)
     with monkeypatch.context() as patch:
         patch.setattr(guard.socket, "socket", refuse)
         with pytest.raises(OutOfResources):
@@ -101,14 +101,14 @@ def test_descriptor_exhaustion_is_not_a_dns_error(monkeypatch):
     def refuse(*_):
         raise OSError(errno.EMFILE, "too many open files")
 
-    look_ups = guard.Resolver()
-    look_ups._channel = Channel()
+    lookups = guard.Resolver()
+    lookups._channel = Channel()
     with pytest.raises(ResolutionError):
-        look_ups.wait_for("known", PATIENCE)
+        lookups.wait_for("known", TIMEOUT_SECONDS)
     with monkeypatch.context() as patch:
         patch.setattr(guard.socket, "socket", refuse)
         with pytest.raises(OutOfResources):
-            look_ups.wait_for("known", PATIENCE)
+            lookups.wait_for("known", TIMEOUT_SECONDS)
 
 
 @pytest.mark.parametrize(

@@ -171,7 +171,7 @@ class TestTrailingData:
             assert (result.http_status, result.body) == (200, b"ok"), result
         assert server.connections == 3
 
-    def test_bytes_that_come_later(self, serve, transport_to):
+    def test_delayed_trailing_bytes(self, serve, transport_to):
         more, sent = threading.Event(), threading.Event()
 
         def behave(connection: Connection) -> None:
@@ -385,14 +385,14 @@ def test_a_fork_shares_no_connection(serve, transport_to, authority):
         os._exit(0)
     os.close(writer)
     assert all(transport.post(request_to(server)).ok for _ in range(3))
-    with os.fdopen(reader, "rb") as answer:
-        assert answer.read() == b"y"
+    with os.fdopen(reader, "rb") as pipe:
+        assert pipe.read() == b"y"
     os.waitpid(child, 0)
     assert server.connections == 2
 
 
 @pytest.mark.parametrize("module", ["gevent._socket3", "eventlet.greenio.base"])
-def test_greenlet_sockets_are_refused(monkeypatch, module):
+def test_greenlet_sockets_are_rejected(monkeypatch, module):
     monkeypatch.setattr("socket.socket", type("socket", (), {"__module__": module}))
     with pytest.raises(RuntimeError, match="prefork or threads"):
         build_transport(NetOptions())

@@ -67,9 +67,9 @@ def test_old_protocol(serve, transport_to, authority):
 
 def client_certificate(authority, **dates):
     """Return a client certificate in the form in which an endpoint owner uploads it."""
-    made = authority.trusted.issue_cert("sender.example.com", **dates)
-    own = b"".join(each.bytes() for each in made.cert_chain_pems)
-    return Certificates(own=own.decode(), key=made.private_key_pem.bytes().decode())
+    certificate = authority.trusted.issue_cert("sender.example.com", **dates)
+    own = b"".join(each.bytes() for each in certificate.cert_chain_pems)
+    return Certificates(own=own.decode(), key=certificate.private_key_pem.bytes().decode())
 
 
 @pytest.fixture

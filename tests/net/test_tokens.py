@@ -39,8 +39,8 @@ class Issuer:
         if self.answer:
             return self.answer
         self.good.add(name)
-        said = {"access_token": name, "token_type": "Bearer", "expires_in": self.life}
-        return reply("200 OK", json.dumps(said).encode())
+        token_response = {"access_token": name, "token_type": "Bearer", "expires_in": self.life}
+        return reply("200 OK", json.dumps(token_response).encode())
 
     def _event(self, request: bytes) -> bytes:
         self.meanwhile()
@@ -72,10 +72,10 @@ def test_one_token_for_many_requests(issuer, post):
     headers = (("X-Team", "blue"), ("authorization", "Basic of-its-own"))
     results = [post(headers=headers) for _ in range(3)]
     assert [result.error for result in results] == [""] * 3, results
-    [asked] = issuer.asked
+    [token_request] = issuer.asked
     # The form of RFC 6749, sections 2.3.1 and 4.4.2.
-    assert b"Authorization: Basic bWUrJTI2K2NvOnMzJTNBY3JldA==\r\n" in asked
-    assert asked.endswith(b"grant_type=client_credentials&scope=events.write")
+    assert b"Authorization: Basic bWUrJTI2K2NvOnMzJTNBY3JldA==\r\n" in token_request
+    assert token_request.endswith(b"grant_type=client_credentials&scope=events.write")
     assert b"of-its-own" not in issuer.server.requests[-1][0]
     assert b"token-1" not in results[0].body, "a kept reply would tell the token"
 
@@ -108,7 +108,7 @@ def test_token_is_renewed_before_it_expires(issuer, post, monkeypatch):
 
 
 @pytest.mark.parametrize(
-    ("answer", "detail"),
+    ("response", "detail"),
     [
         (reply("401 Unauthorized", b'{"error":"invalid_client"}'), "invalid_client"),
         (reply("400 Bad Request", b'{"error":"<script>"}'), "status_400"),
@@ -122,9 +122,9 @@ def test_token_is_renewed_before_it_expires(issuer, post, monkeypatch):
         (b"garbage\r\n\r\n", "invalid_response"),
     ],
 )
-def test_invalid_token_response(issuer, post, answer, detail):
+def test_invalid_token_response(issuer, post, response, detail):
     """A token server's status is not recorded as the receiver's, so its 401 cannot end the delivery."""
-    issuer.answer = answer
+    issuer.answer = response
     result = post()
     assert (result.error, result.detail, result.http_status) == ("token_unavailable", detail, None)
     assert post() == result, "the answer holds for a moment"
@@ -145,9 +145,9 @@ def test_request_is_retried_with_the_newest_token(issuer, post):
     assert len(issuer.asked) == 1
 
 
-@pytest.mark.parametrize("life", [-5, None, True, "soon", 10**400])
-def test_invalid_lifetime_falls_back_to_the_default(issuer, post, life):
-    issuer.life = life
+@pytest.mark.parametrize("lifetime", [-5, None, True, "soon", 10**400])
+def test_invalid_lifetime_falls_back_to_the_default(issuer, post, lifetime):
+    issuer.life = lifetime
     assert post().ok
 
 

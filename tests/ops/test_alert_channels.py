@@ -26,12 +26,12 @@ def test_chat_url_can_use_an_address_that_is_blocked_for_endpoints(
     network(ALERT_SECRET_URL=url, CA_BUNDLE=str(authority.bundle), DENY_HOSTS=[HOST])
     with pytest.raises(InvalidRequest):
         check_endpoint_url(url)
-    tell = channels.get_channels()["chat"]
-    tell("Subject", "<!channel> it is down")
+    channel = channels.get_channels()["chat"]
+    channel("Subject", "<!channel> it is down")
     [(head, body)] = server.requests
     assert head.startswith(b"POST /hooks/S3CRET HTTP/1.1\r\n")
     assert json.loads(body) == {"text": "&lt;!channel&gt; it is down"}
     server.behaviour = answers(answer("404 Not Found"))
     with pytest.raises(channels.ChatDeliveryError) as refused:
-        tell("Subject", "text")
+        channel("Subject", "text")
     assert "S3CRET" not in str(refused.value)

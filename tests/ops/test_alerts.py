@@ -46,7 +46,7 @@ def wanted(network: Callable[..., None]) -> None:
     network(ALERT_EMAILS=["ops@example.com"], UNPROVEN_RATE_LIMIT=None)
 
 
-def said(chat: Receiver) -> list[str]:
+def chat_messages(chat: Receiver) -> list[str]:
     return [json.loads(request.body)["text"].replace("\u200b", "") for request in chat.requests]
 
 
@@ -54,23 +54,23 @@ def said(chat: Receiver) -> list[str]:
 def pass_by(clock: Clock) -> Callable[..., None]:
     """Advance time, running the pipeline and sending alerts after each step."""
 
-    def go_on(minutes: int, *, step: int = 1) -> None:
+    def keep_running(minutes: int, *, step: int = 1) -> None:
         for _ in range(0, minutes, step):
             clock.advance(minutes=step)
             ticks.tick("default")
             run_path()
             send_alerts()
 
-    return go_on
+    return keep_running
 
 
-def webhooks(count: int, receiver: Receiver, answer: Any = None, **values: Any) -> list[Endpoint]:
+def webhooks(count: int, receiver: Receiver, response: Any = None, **values: Any) -> list[Endpoint]:
     """Create endpoints for a customer, each with a pending event."""
-    made = [EndpointFactory(**{"tenant_id": "acme", **values}) for _ in range(count)]
-    for each in made:
-        receiver.always(each, answer or reply(500))
-    waiting(made[0])
-    return made
+    endpoints = [EndpointFactory(**{"tenant_id": "acme", **values}) for _ in range(count)]
+    for each in endpoints:
+        receiver.always(each, response or reply(500))
+    waiting(endpoints[0])
+    return endpoints
 
 
 def test_endpoints_of_one_customer_share_an_alert(
@@ -97,8 +97,8 @@ def test_widespread_outage_sends_few_messages(receiver: Receiver, pass_by: Calla
     pass_by(30, step=2)
     assert len(mail.outbox) == 2
     assert mail.outbox[1].subject.endswith("And 4 more")
-    told = "".join(each.body for each in mail.outbox)
-    assert all(f"customer-{number}'s server returned 500" in told for number in range(6))
+    messages = "".join(each.body for each in mail.outbox)
+    assert all(f"customer-{number}'s server returned 500" in messages for number in range(6))
 
 
 def test_transient_failure_sends_no_alert(receiver: Receiver, pass_by: Callable[..., None]) -> None:
@@ -209,9 +209,9 @@ def test_chat_receives_alerts_without_leaking_its_url(
     pass_by(30, step=5)
     assert "S3CRET" not in caplog.text
     assert len(mail.outbox) == 1
-    told = said(chat)
-    assert len(told) == 2  # One request was rejected and one accepted.
-    assert told[1].startswith(
+    messages = chat_messages(chat)
+    assert len(messages) == 2  # One request was rejected and one accepted.
+    assert messages[1].startswith(
         "acme's server returned 500 Internal Server Error.\n2 webhooks have failed since"
     )
 

@@ -49,14 +49,14 @@ def healthy(network: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     PipelineLock.objects.create(name="tick", value=int(time.time()))
 
 
-def of(subject: str) -> list[Finding]:
+def findings_for(subject: str) -> list[Finding]:
     """Return the findings about one subject."""
     return [finding for finding in run_diagnostics() if finding.subject == subject]
 
 
 def worst(subject: str) -> Finding:
     """Return the only finding about a subject that is not OK."""
-    (finding,) = [finding for finding in of(subject) if finding.level is not Level.OK]
+    (finding,) = [finding for finding in findings_for(subject) if finding.level is not Level.OK]
     return finding
 
 
@@ -77,8 +77,8 @@ def test_a_healthy_installation():
 
 
 def test_a_python_that_is_slow_with_headers(monkeypatch):
-    moments = iter([0.0, 1.0])
-    monkeypatch.setattr(environment, "thread_time", lambda: next(moments))
+    timestamps = iter([0.0, 1.0])
+    monkeypatch.setattr(environment, "thread_time", lambda: next(timestamps))
     assert "Update Python" in worst("headers").fix
 
 
@@ -130,7 +130,7 @@ def test_invalid_settings_skip_the_other_checks(network):
 def test_missing_master_keys_do_not_skip_the_other_checks(network):
     network(MASTER_KEYS=[])
     assert worst("settings").level is Level.FAILED
-    assert of("tick")
+    assert findings_for("tick")
 
 
 def test_unreachable_database(monkeypatch):
@@ -148,7 +148,7 @@ def test_database_error_does_not_stop_later_checks(monkeypatch):
 
     monkeypatch.setattr(transactions, "db_now", fail)
     assert worst("clock").level is Level.SKIPPED
-    assert of("guard")[0].level is Level.OK
+    assert findings_for("guard")[0].level is Level.OK
 
 
 def test_missing_migrations(monkeypatch):
@@ -175,8 +175,8 @@ def test_a_missing_table(monkeypatch):
 @pytest.mark.django_db(databases=["default", "second"])
 def test_every_outbox_database_is_checked(network):
     network(OUTBOX_DATABASES=["default", "second"])
-    assert len(of("database second")) == len(of("database default"))
-    assert of("outbox second")
+    assert len(findings_for("database second")) == len(findings_for("database default"))
+    assert findings_for("outbox second")
 
 
 def levels(findings: Iterable[Finding]) -> list[Level]:
@@ -217,7 +217,7 @@ def test_unsupported_database():
 
 def test_reachable_broker(network):
     network(QUEUE="celery")
-    assert of("broker")[0].message == "reachable"
+    assert findings_for("broker")[0].message == "reachable"
 
 
 def test_unreachable_broker(network, monkeypatch):
@@ -267,7 +267,7 @@ def test_missing_master_key(network, header):
     make_endpoint()
     if header:
         EndpointSecret.objects.all().delete()
-    assert "sampled values can be decrypted" in of("master keys")[0].message
+    assert "sampled values can be decrypted" in findings_for("master keys")[0].message
     network(MASTER_KEYS=[OTHER_KEY])
     finding = worst("master keys")
     assert finding.level is Level.FAILED
@@ -279,8 +279,8 @@ def test_missing_master_key(network, header):
     ("seconds", "level"), [(1, Level.OK), (-1, Level.OK), (-9, Level.WARNING), (300, Level.FAILED)]
 )
 def test_clock_skew(monkeypatch, seconds, level):
-    monkeypatch.setattr(transactions, "translate", lambda moment: moment + timedelta(seconds=seconds))
-    (finding,) = of("clock")
+    monkeypatch.setattr(transactions, "translate", lambda timestamp: timestamp + timedelta(seconds=seconds))
+    (finding,) = findings_for("clock")
     assert finding.level is level
 
 
@@ -299,14 +299,14 @@ def test_dns_timeout(monkeypatch):
 def test_dns_check_uses_the_newest_endpoint(monkeypatch):
     make_endpoint(url="https://old.receiver.com/")
     make_endpoint(url="https://new.receiver.com/T0P?token=S3CRET")
-    assert of("DNS")[0].message == "new.receiver.com resolves to 1 address"
+    assert findings_for("DNS")[0].message == "new.receiver.com resolves to 1 address"
 
 
 def test_loopback_is_allowed_only_in_development(network):
     network(ALLOW_NETWORKS=["127.0.0.0/8"])
     assert worst("guard").level is Level.WARNING
     network(TESTING=False)
-    assert [finding.level for finding in of("guard")] == [Level.OK]
+    assert [finding.level for finding in findings_for("guard")] == [Level.OK]
 
 
 @pytest.mark.parametrize(("age", "level"), [(1, Level.OK), (60, Level.WARNING), (600, Level.FAILED)])
@@ -315,7 +315,7 @@ def test_outbox_delay(age, level):
     make_event(age=timedelta(days=1))
     newest = OutboxEntry.objects.latest("recorded_at")
     OutboxEntry.objects.filter(pk=newest.pk).update(dispatched_at=None)
-    assert of("outbox default")[0].level is level
+    assert findings_for("outbox default")[0].level is level
 
 
 def test_quarantined_events():
@@ -335,7 +335,7 @@ def test_a_delivery_that_is_overdue(age, level):
         make_delivery(endpoint, due_at=now - timedelta(seconds=ago))
     make_delivery(row, due_at=now - timedelta(seconds=8_000), **leased())
     make_delivery(row, due_at=now + timedelta(hours=1))
-    (finding,) = of("deliveries")
+    (finding,) = findings_for("deliveries")
     assert finding.level is level
     assert row.public_id in finding.message
     assert 0 <= int(re.search(r"due for (\d+) s", finding.message)[1]) - age < 30
@@ -356,15 +356,15 @@ def test_unproven_endpoint_does_not_hide_overdue_deliveries():
     EndpointState.objects.filter(pk=never.pk).update(retried=3)
     now = timezone.now()
     make_delivery(never, due_at=now - timedelta(hours=1))
-    assert [finding.level for finding in of("deliveries")] == [Level.OK]
-    assert never.public_id in of("webhooks")[-1].message
+    assert [finding.level for finding in findings_for("deliveries")] == [Level.OK]
+    assert never.public_id in findings_for("webhooks")[-1].message
     make_delivery(row, due_at=now - timedelta(minutes=1))
     assert row.public_id in worst("deliveries").message
 
 
 def test_nothing_is_overdue():
     make_delivery(make_endpoint(), state="delivered")
-    assert [finding.level for finding in of("deliveries")] == [Level.OK]
+    assert [finding.level for finding in findings_for("deliveries")] == [Level.OK]
 
 
 def test_stale_periodic_sweep():
@@ -373,8 +373,8 @@ def test_stale_periodic_sweep():
 
 
 def make_job(*, age: float, **values: Any) -> Job:
-    begun = timezone.now() - timedelta(minutes=age)
-    return Job.objects.create(public_id=new_id("job"), kind=Job.Kind.RECOVER, created_at=begun, **values)
+    started = timezone.now() - timedelta(minutes=age)
+    return Job.objects.create(public_id=new_id("job"), kind=Job.Kind.RECOVER, created_at=started, **values)
 
 
 @pytest.mark.parametrize(
@@ -393,7 +393,7 @@ def test_stalled_job(ages, level, network):
     claimed = values.pop("claimed", None)
     moved = claimed and timezone.now() - timedelta(minutes=claimed)
     make_job(**values, claimed_until=moved)
-    (finding,) = of("jobs")
+    (finding,) = findings_for("jobs")
     assert finding.level is level
     assert ("webhooks.bulk" in finding.fix) == (level is Level.FAILED)
 
@@ -403,17 +403,17 @@ def test_progress_on_any_job_counts_as_activity(sign):
     make_job(age=60)
     column = "finished_at" if sign["state"] == "succeeded" else "claimed_until"
     make_job(age=50, **sign, **{column: timezone.now()})
-    assert [finding.level for finding in of("jobs")] == [Level.OK]
+    assert [finding.level for finding in findings_for("jobs")] == [Level.OK]
 
 
 @pytest.mark.parametrize(("age", "level"), [(1, Level.OK), (60, Level.WARNING)])
 def test_overdue_inbound_events(age, level, network):
-    assert not of("inbound webhooks"), "no provider is expected"
+    assert not findings_for("inbound webhooks"), "no provider is expected"
     network(INBOUND_SECRETS={"stripe": "whsec_x"})
-    assert [finding.level for finding in of("inbound webhooks")] == [Level.OK]
+    assert [finding.level for finding in findings_for("inbound webhooks")] == [Level.OK]
     due = timezone.now() - timedelta(seconds=age)
     InboundEvent.objects.create(provider="stripe", event_id="evt_1", next_at=due)
-    assert [finding.level for finding in of("inbound webhooks")] == [level]
+    assert [finding.level for finding in findings_for("inbound webhooks")] == [level]
 
 
 @pytest.mark.parametrize(
@@ -421,10 +421,10 @@ def test_overdue_inbound_events(age, level, network):
 )
 def test_topics(age, error, level, network):
     row = subscription()
-    assert not of("topics"), "none are to be read"
+    assert not findings_for("topics"), "none are to be read"
     network(TOPIC_SOURCES=["redis"])
     type(row).objects.update(error=error, next_at=timezone.now() - timedelta(seconds=age))
-    assert [finding.level for finding in of("topics")] == [level]
+    assert [finding.level for finding in findings_for("topics")] == [level]
 
 
 def test_automatically_disabled_endpoints():

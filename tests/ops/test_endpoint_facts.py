@@ -38,8 +38,8 @@ def test_owner_is_reported_while_its_claim_is_valid(owner, until, shown):
 
 
 def test_delivering_is_true_while_a_claim_is_valid():
-    lapsed, alive = {"a": [BEFORE.timestamp(), 3]}, {"b": [NOW.timestamp(), 1]}
-    assert [seen(claims=each).delivering for each in (None, lapsed, lapsed | alive)] == [False, False, True]
+    expired, alive = {"a": [BEFORE.timestamp(), 3]}, {"b": [NOW.timestamp(), 1]}
+    assert [seen(claims=each).delivering for each in (None, expired, expired | alive)] == [False, False, True]
 
 
 def test_owner_is_reported_while_requests_are_in_flight():

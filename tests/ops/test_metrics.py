@@ -69,10 +69,10 @@ def test_backlog_size_and_age(monkeypatch: pytest.MonkeyPatch) -> None:
     make_delivery(endpoint, due_at=now - timedelta(seconds=90))
     make_delivery(endpoint, due_at=now + timedelta(hours=1), priority=1)
     EndpointState.objects.update(due_at=now - timedelta(seconds=90))
-    for place, tenant in enumerate(("a", "b", None)):
+    for index, tenant in enumerate(("a", "b", None)):
         columns = {"type": "x", "environment": "live", "occurred_at": now, "body": b"", "tenant_id": tenant}
-        recorded_at = now - timedelta(seconds=10 * place)
-        OutboxEntry.objects.create(event_id=f"evt_{place}", recorded_at=recorded_at, **columns)
+        recorded_at = now - timedelta(seconds=10 * index)
+        OutboxEntry.objects.create(event_id=f"evt_{index}", recorded_at=recorded_at, **columns)
     OutboxEntry.objects.create(event_id="evt_aside", set_aside_at=now, **columns)
     Job.objects.create(public_id="job_1", kind="recover", actor_kind="key", created_at=now)
     # A delay caused by the endpoint's own rate limit does not count.
@@ -119,8 +119,8 @@ def expressions() -> Iterator[str]:
 def test_dashboard_and_alert_rules_use_existing_metrics() -> None:
     tick("default")
     found = {name.partition("{")[0] for name in scrape()}
-    asked = {name for each in expressions() for name in re.findall(r"\bwebhook_\w+", each)}
-    assert asked <= found
+    queried = {name for each in expressions() for name in re.findall(r"\bwebhook_\w+", each)}
+    assert queried <= found
     results = {
         value
         for each in expressions()

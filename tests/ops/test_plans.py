@@ -39,11 +39,11 @@ def endpoint() -> Endpoint:
     return Endpoint.objects.select_related("state").get(pk=row.pk)
 
 
-def plans(asked: tuple[str, ...], endpoint: Endpoint) -> list[str]:
+def plans(requested: tuple[str, ...], endpoint: Endpoint) -> list[str]:
     """Return the analyzed plans of the queries that these properties run."""
     health = Health("default", endpoint, timezone.now())
     with CaptureQueriesContext(connection) as captured:
-        for name in asked:
+        for name in requested:
             getattr(health, name)
     found = []
     with connection.cursor() as cursor:
@@ -56,7 +56,7 @@ def plans(asked: tuple[str, ...], endpoint: Endpoint) -> list[str]:
 
 
 @pytest.mark.parametrize(
-    ("asked", "indexes"),
+    ("requested", "indexes"),
     [
         (("lag",), ["webhooks_delivery_due", "webhooks_delivery_due"]),
         (
@@ -66,11 +66,11 @@ def plans(asked: tuple[str, ...], endpoint: Endpoint) -> list[str]:
     ],
 )
 def test_every_query_uses_its_index(
-    endpoint: Endpoint, asked: tuple[str, ...], indexes: list[str], settings: Any
+    endpoint: Endpoint, requested: tuple[str, ...], indexes: list[str], settings: Any
 ) -> None:
     # The rate limit query looks up two rows by primary key.
     settings.WEBHOOKS = {**settings.WEBHOOKS, "HOST_RATE_LIMIT": None}
-    found = plans(asked, endpoint)
+    found = plans(requested, endpoint)
     assert len(found) == len(indexes)
     for index in indexes:
         assert sum(index in plan for plan in found) == indexes.count(index), found

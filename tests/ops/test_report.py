@@ -14,19 +14,19 @@ from tests.pipeline.factories import EndpointFactory
 from webhooks_app.db import transactions
 from webhooks_app.ops.report import PERIODS, build_report
 
-MOMENTS = st.datetimes(datetime(2020, 1, 1), datetime(2040, 1, 1), timezones=st.just(UTC))
+TIMESTAMPS = st.datetimes(datetime(2020, 1, 1), datetime(2040, 1, 1), timezones=st.just(UTC))
 OFFSETS = st.integers(-48, 56).map(lambda quarters: timezone(timedelta(minutes=15 * quarters)))
 
 
 @pytest.mark.parametrize("name", PERIODS)
-@given(now=MOMENTS, zone=OFFSETS)
+@given(now=TIMESTAMPS, zone=OFFSETS)
 def test_intervals_are_contiguous_and_end_now(name: str, now: datetime, zone: timezone) -> None:
     period = PERIODS[name]
     with present.override(zone):
-        moments = period.moments(now)
-    assert len(moments) == period.spans
-    assert {later - earlier for earlier, later in pairwise(moments)} == {period.length}
-    assert timedelta() <= now - moments[-1] < period.length
+        timestamps = period.moments(now)
+    assert len(timestamps) == period.spans
+    assert {later - earlier for earlier, later in pairwise(timestamps)} == {period.length}
+    assert timedelta() <= now - timestamps[-1] < period.length
 
 
 def test_days_begin_at_midnight() -> None:
@@ -40,20 +40,20 @@ def test_days_begin_at_midnight() -> None:
 def test_counts_are_assigned_to_their_intervals(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     now, period, endpoint = NOON + timedelta(minutes=59, seconds=30), PERIODS[name], EndpointFactory()
     monkeypatch.setattr(transactions, "db_now", lambda alias: now)
-    moments = period.moments(now)
-    count(at=moments[0] - timedelta(minutes=1), endpoint_id=endpoint.pk, number=10_000)
-    count(at=moments[5], endpoint_id=endpoint.pk + 1, number=10_000)
-    places = (0, 7, period.spans - 1)
-    for place in places:
-        count(at=moments[place], endpoint_id=endpoint.pk, number=place + 1, latency=12)
+    timestamps = period.moments(now)
+    count(at=timestamps[0] - timedelta(minutes=1), endpoint_id=endpoint.pk, number=10_000)
+    count(at=timestamps[5], endpoint_id=endpoint.pk + 1, number=10_000)
+    positions = (0, 7, period.spans - 1)
+    for index in positions:
+        count(at=timestamps[index], endpoint_id=endpoint.pk, number=index + 1, latency=12)
         for event_type in ("order.paid", "order.sent"):
             late = {"outcome": "failed", "error": "timeout", "http_status": 0, "latency": 28}
-            count(at=moments[place], endpoint_id=endpoint.pk, event_type=event_type, **late)
-            make_delivery(endpoint, state="exhausted", finished_at=moments[place] + timedelta(seconds=1))
+            count(at=timestamps[index], endpoint_id=endpoint.pk, event_type=event_type, **late)
+            make_delivery(endpoint, state="exhausted", finished_at=timestamps[index] + timedelta(seconds=1))
     found = build_report("default", endpoint, period)
-    assert [each.at for each in found.spans] == moments
-    for place, each in enumerate(found.spans):
-        assert +each.outcomes == ({"delivered": place + 1, "failed": 2} if place in places else {})
+    assert [each.at for each in found.spans] == timestamps
+    for index, each in enumerate(found.spans):
+        assert +each.outcomes == ({"delivered": index + 1, "failed": 2} if index in positions else {})
     assert (found.spans[0].latency.p50_ms, found.spans[7].latency.p50_ms) == (16_384, 64)
-    answers = [(each.http_status, each.error, each.attempts) for each in found.answers]
-    assert answers == [(200, None, sum(places) + 3), (None, "timeout", 6)]
+    responses = [(each.http_status, each.error, each.attempts) for each in found.answers]
+    assert responses == [(200, None, sum(positions) + 3), (None, "timeout", 6)]

@@ -58,7 +58,7 @@ def test_percentiles_are_values_that_occurred(durations, expected):
 def test_errors_are_counted_and_the_rare_ones_left_out():
     early, late = NOW - timedelta(hours=1), NOW
     rows = [row("timeout", at=late), row("dns", at=late), row("timeout", at=early)]
-    rows += [row(f"error_{place:02}", at=early) for place in range(12)]
+    rows += [row(f"error_{index:02}", at=early) for index in range(12)]
     errors = summarize_attempts(rows).errors
     assert errors[0] == ErrorCount("timeout", 2, late)
     assert len(errors) == 10

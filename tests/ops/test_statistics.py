@@ -45,11 +45,11 @@ def test_attempt_outcomes_are_counted(receiver: Receiver) -> None:
     attempt(endpoint)
     [figures] = aggregate_statistics(Statistic.objects.all())
     assert (figures.attempts, dict(figures.outcomes)) == (3, {"delivered": 2, "retried": 1})
-    told = {
+    reported = {
         (each.error, each.http_status): each.attempts
         for each in aggregate_statistics(Statistic.objects.all(), by=("error", "http_status"))
     }
-    assert told == {(None, 200): 2, ("status_5xx", 500): 1}
+    assert reported == {(None, 200): 2, ("status_5xx", 500): 1}
 
 
 def test_grouping_by_hour_and_dimension() -> None:

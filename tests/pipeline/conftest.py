@@ -51,8 +51,8 @@ class Clock:
     def __init__(self) -> None:
         self.ahead = timedelta()
 
-    def __call__(self, moment: datetime) -> datetime:
-        return moment + self.ahead
+    def __call__(self, timestamp: datetime) -> datetime:
+        return timestamp + self.ahead
 
     def advance(self, **amount: float) -> None:
         """Advance the clock by `days=`, `hours=` or `seconds=`."""

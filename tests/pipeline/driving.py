@@ -39,17 +39,17 @@ def keys_of(endpoints: Iterable[Endpoint]) -> list[int]:
 
 def ringing() -> list[int]:
     """Return the endpoints that are due for polling."""
-    rung = EndpointState.objects.filter(next_at__lte=db_now(ALIAS))
-    return list(rung.order_by("pk").values_list("pk", flat=True))
+    due_states = EndpointState.objects.filter(next_at__lte=db_now(ALIAS))
+    return list(due_states.order_by("pk").values_list("pk", flat=True))
 
 
-def next_look(endpoint: Endpoint, held: Lease | None = None) -> float | None:
+def next_look(endpoint: Endpoint, lease: Lease | None = None) -> float | None:
     """Return the seconds from now, or from a lease, to the endpoint's next poll.
 
     Return None if unscheduled.
     """
     next_at = EndpointState.objects.get(pk=endpoint.pk).next_at
-    since = db_now(ALIAS) if held is None else held.claimed_at
+    since = db_now(ALIAS) if lease is None else lease.claimed_at
     return None if next_at is None else (next_at - since).total_seconds()
 
 
@@ -76,8 +76,8 @@ def waiting(endpoint: Endpoint, count: int = 1, **values: Any) -> list[Delivery]
 
 def claim(*endpoints: Endpoint, senders: int = 1_000, cautious: int | None = None) -> Lease:
     """Lease the due deliveries of these endpoints."""
-    room = Capacity(senders, senders if cautious is None else cautious)
-    return claim_deliveries(ALIAS, room, db_now(ALIAS), keys_of(endpoints))
+    capacity = Capacity(senders, senders if cautious is None else cautious)
+    return claim_deliveries(ALIAS, capacity, db_now(ALIAS), keys_of(endpoints))
 
 
 def claim_of(size: int, endpoint: Endpoint) -> Lease:
@@ -94,27 +94,31 @@ def claimed(lease: Lease) -> dict[int, int]:
 
 
 def send(
-    held: Lease, *, configs: ConfigCache | None = None, stopping: bool = False
+    lease: Lease, *, configs: ConfigCache | None = None, stopping: bool = False
 ) -> Callable[[], Recorded]:
     """Send a lease's deliveries, or release them as in a shutdown.
 
     Return a function to record the results.
     """
     configs = configs or ConfigCache()
-    sending = prepare_sending(ALIAS, held, configs)
+    sending = prepare_sending(ALIAS, lease, configs)
     for steps in sending.iter_send_steps(configs, lambda: stopping):
         run_steps(steps, post)
     return lambda: sending.record(ALIAS)
 
 
-def send_unit(sending: InFlight, unit: SendGroup, configs: ConfigCache, *, stopping: bool = False) -> None:
+def send_unit(sending: InFlight, group: SendGroup, configs: ConfigCache, *, stopping: bool = False) -> None:
     """Send one send group and wait for the responses."""
-    run_steps(sending.send(unit, configs.get(unit[0].endpoint_id), lambda: stopping), post)
+    run_steps(sending.send(group, configs.get(group[0].endpoint_id), lambda: stopping), post)
 
 
 def disabled_by(recorded: Recorded) -> list[tuple[int, str]]:
     """Return the endpoints that were disabled while recording results, with the reasons."""
-    return [(news.endpoint_id, news.reason) for news in recorded.changes if news.kind == "webhook.disabled"]
+    return [
+        (notice.endpoint_id, notice.reason)
+        for notice in recorded.changes
+        if notice.kind == "webhook.disabled"
+    ]
 
 
 def insist(record: Callable[[], Recorded]) -> Recorded:
@@ -145,22 +149,22 @@ def check_books() -> None:
         assert (delivery.due_at is None) == (delivery.state != "pending")
 
 
-def in_threads(*works: Callable[[], object], seconds: float = PATIENCE) -> list[Any]:
+def in_threads(*functions: Callable[[], object], seconds: float = PATIENCE) -> list[Any]:
     """Run functions concurrently, each with its own database connections, and return their results."""
-    results: list[Any] = [None] * len(works)
+    results: list[Any] = [None] * len(functions)
     errors: list[BaseException] = []
-    together = threading.Barrier(len(works))
+    together = threading.Barrier(len(functions))
 
-    def run(place: int) -> None:
+    def run(index: int) -> None:
         try:
             together.wait(PATIENCE)
-            results[place] = works[place]()
+            results[index] = functions[index]()
         except BaseException as error:
             errors.append(error)
         finally:
             connections.close_all()
 
-    threads = [threading.Thread(target=run, args=(place,), daemon=True) for place in range(len(works))]
+    threads = [threading.Thread(target=run, args=(index,), daemon=True) for index in range(len(functions))]
     for thread in threads:
         thread.start()
     for thread in threads:
@@ -173,11 +177,11 @@ def in_threads(*works: Callable[[], object], seconds: float = PATIENCE) -> list[
 
 def send_without_recording(endpoint: Endpoint, senders: int = 1_000) -> tuple[InFlight, ConfigCache]:
     """Lease and send an endpoint's deliveries without recording the results."""
-    held, configs = (
+    lease, configs = (
         claim_deliveries(ALIAS, Capacity(senders, senders), db_now(ALIAS), [endpoint.pk]),
         ConfigCache(),
     )
-    sending = prepare_sending(ALIAS, held, configs)
-    for unit in held.groups:
-        send_unit(sending, unit, configs)
+    sending = prepare_sending(ALIAS, lease, configs)
+    for group in lease.groups:
+        send_unit(sending, group, configs)
     return sending, configs

@@ -40,9 +40,9 @@ def ids_of(rows: Sequence[Delivery]) -> list[str]:
     return [row.event.public_id for row in rows]
 
 
-def units_of(held: Lease) -> list[list[int]]:
+def units_of(lease: Lease) -> list[list[int]]:
     """Return the primary keys of the deliveries in each send group of a lease."""
-    return [[job.id for job in unit] for unit in held.groups]
+    return [[job.id for job in group] for group in lease.groups]
 
 
 def crowd(endpoint: Endpoint, lane: str, count: int) -> None:
@@ -107,6 +107,6 @@ class Watch:
         time.sleep(self.pause)
         with self._lock:
             self._open.discard(lane)
-            answers = self.answers.get(event_id)
-            answer = answers.pop(0) if answers else OK
-        return answer if isinstance(answer, AttemptResult) else answer(request)
+            responses = self.answers.get(event_id)
+            response = responses.pop(0) if responses else OK
+        return response if isinstance(response, AttemptResult) else response(request)

@@ -43,17 +43,17 @@ class Receiver:
         """Queue responses for the endpoint's next requests."""
         self._scripts.setdefault(endpoint.url, deque()).extend(answers)
 
-    def always(self, endpoint: Endpoint, answer: Answer) -> None:
+    def always(self, endpoint: Endpoint, response: Answer) -> None:
         """Set the response to use when none is queued."""
-        self._always[endpoint.url] = answer
+        self._always[endpoint.url] = response
 
     def post(self, request: Request) -> AttemptResult:
         """Implement the transport interface."""
         with self._lock:
             self.requests.append(request)
             script = self._scripts.get(request.url)
-            answer = script.popleft() if script else self._always.get(request.url, OK)
-        return answer if isinstance(answer, AttemptResult) else answer(request)
+            response = script.popleft() if script else self._always.get(request.url, OK)
+        return response if isinstance(response, AttemptResult) else response(request)
 
     def close(self) -> None:
         """Implement the transport interface."""

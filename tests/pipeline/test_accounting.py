@@ -177,10 +177,10 @@ class Scenario:
     def disturb(self) -> None:
         """Change a receiver's response, and sometimes act as an operator."""
         self.responses[self.random.choice(self.endpoints).pk] = self.random.choice(RESPONSES)
-        pending, chance = list(Delivery.objects.filter(state="pending").order_by("pk")), self.random.random()
-        if pending and chance < 0.3:
+        pending, rng = list(Delivery.objects.filter(state="pending").order_by("pk")), self.random.random()
+        if pending and rng < 0.3:
             cancel(OPERATOR, self.random.choice(pending))
-        elif pending and chance < 0.45:
+        elif pending and rng < 0.45:
             endpoints.pause(self.random.choice(pending).endpoint)
 
     def check_events(self) -> None:

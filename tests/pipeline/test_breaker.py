@@ -37,33 +37,33 @@ pytestmark = pytest.mark.django_db
 
 FAILED = reply(500)
 SYSTEM = operator("system", "test")
-EVERY = pytest.mark.parametrize("policy", list(PROBES))
+EVERY_POLICY = pytest.mark.parametrize("policy", list(PROBES))
 
 
-@EVERY
+@EVERY_POLICY
 def test_open_breaker_sends_only_probes(policy: str, receiver: Receiver):
     """The oldest deliveries become probes. The other deliveries are unchanged."""
     endpoint = opened(policy)
     rows = waiting(endpoint, 50)
-    held = claim(endpoint)
-    assert [each.id for each in held.deliveries] == [row.pk for row in rows[: PROBES[policy]]]
-    assert {each.trigger for each in held.deliveries} == {"probe"}
+    lease = claim(endpoint)
+    assert [each.id for each in lease.deliveries] == [row.pk for row in rows[: PROBES[policy]]]
+    assert {each.trigger for each in lease.deliveries} == {"probe"}
     assert not claim(endpoint).deliveries
-    send(held)()
+    send(lease)()
     assert untouched(endpoint) == 50 - PROBES[policy] == 50 - len(receiver.requests)
 
 
-@EVERY
+@EVERY_POLICY
 def test_probe_is_oldest_delivery_of_any_priority(policy: str, receiver: Receiver):
     """Priority shares do not apply to probes."""
     for oldest in (0, 1, 2):
         endpoint = opened(policy)
         rows = waiting(endpoint, 9)
-        for place, row in enumerate(rows):
-            priority = oldest if place < 3 else (oldest + place) % 3
+        for index, row in enumerate(rows):
+            priority = oldest if index < 3 else (oldest + index) % 3
             Delivery.objects.filter(pk=row.pk).update(priority=priority)
-        held = claim(endpoint)
-        assert {each.id for each in held.deliveries} == {row.pk for row in rows[: PROBES[policy]]}
+        lease = claim(endpoint)
+        assert {each.id for each in lease.deliveries} == {row.pk for row in rows[: PROBES[policy]]}
 
 
 @pytest.mark.parametrize(("flood", "owner"), [(20, None), (150, None), (150, ("order", "1"))])
@@ -111,7 +111,7 @@ def test_rejected_events_do_not_open_breaker_of_shared_endpoint(
     assert breaker_of(endpoint) == expected
 
 
-@EVERY
+@EVERY_POLICY
 def test_probe_respects_max_in_flight(policy: str, clock: Clock):
     """Requests sent before the breaker opened can still be in flight."""
     endpoint = EndpointFactory(policy=policy, max_in_flight=1)
@@ -124,21 +124,21 @@ def test_probe_respects_max_in_flight(policy: str, clock: Clock):
     assert len(claim(endpoint).deliveries) == 1
 
 
-@EVERY
+@EVERY_POLICY
 def test_reduced_concurrency_limit_still_allows_probe(policy: str):
     endpoint = opened(policy, state__window=1)
     waiting(endpoint, 5)
     assert len(claim(endpoint).deliveries) == 1
 
 
-@EVERY
+@EVERY_POLICY
 def test_probe_lease_expires_when_worker_dies(policy: str, receiver: Receiver, clock: Clock):
     """After the lease expires, another probe is sent and its result counts."""
     endpoint = opened(policy)
     waiting(endpoint, 5)
     for _ in range(2):
-        held = claim(endpoint)
-        assert held.deliveries
+        lease = claim(endpoint)
+        assert lease.deliveries
         assert not claim(endpoint).deliveries
         clock.advance(seconds=61)
     run_path()
@@ -151,14 +151,14 @@ def test_probe_lease_expires_when_worker_dies(policy: str, receiver: Receiver, c
     check_books()
 
 
-@EVERY
+@EVERY_POLICY
 def test_result_of_expired_probe_is_ignored(policy: str, receiver: Receiver, clock: Clock):
     """The late result neither changes the breaker nor ends the next round of probes."""
-    for answer in (OK, FAILED, reply(429, retry_after="99"), None):
+    for response in (OK, FAILED, reply(429, retry_after="99"), None):
         endpoint = opened(policy)
-        receiver.always(endpoint, answer or OK)
+        receiver.always(endpoint, response or OK)
         waiting(endpoint, 5)
-        late = send(claim(endpoint), stopping=answer is None)
+        late = send(claim(endpoint), stopping=response is None)
         clock.advance(seconds=61)
         assert claim(endpoint).deliveries
         before = health_of(endpoint)
@@ -167,7 +167,7 @@ def test_result_of_expired_probe_is_ignored(policy: str, receiver: Receiver, clo
         assert not claim(endpoint).deliveries
 
 
-@EVERY
+@EVERY_POLICY
 def test_released_probes_do_not_delay_next_probes(policy: str, receiver: Receiver, clock: Clock):
     """A worker that shuts down releases its unsent probes."""
     endpoint = opened(policy)
@@ -179,12 +179,12 @@ def test_released_probes_do_not_delay_next_probes(policy: str, receiver: Receive
 
 
 @pytest.mark.once
-@pytest.mark.parametrize("answer", [OK, FAILED, TIMEOUT, reply(410), reply(429, retry_after="900")])
-@EVERY
-def test_requests_sent_before_opening_do_not_change_breaker(policy: str, answer: Any, receiver: Receiver):
+@pytest.mark.parametrize("response", [OK, FAILED, TIMEOUT, reply(410), reply(429, retry_after="900")])
+@EVERY_POLICY
+def test_requests_sent_before_opening_do_not_change_breaker(policy: str, response: Any, receiver: Receiver):
     endpoint = EndpointFactory(policy=policy, state__window=100)
     waiting(endpoint, 40)
-    receiver.script(endpoint, *[FAILED] * 30, answer)
+    receiver.script(endpoint, *[FAILED] * 30, response)
     early = claim(endpoint)
     send(replace(early, groups=early.groups[:30]))()
     assert breaker_of(endpoint) == "open"
@@ -243,7 +243,7 @@ def partner_suspended() -> None:
 
 @pytest.mark.parametrize("close", [paused, silenced, suspended, partner_suspended])
 @pytest.mark.parametrize("count", [0, 3])
-@EVERY
+@EVERY_POLICY
 def test_endpoint_held_for_another_reason_is_not_probed(
     policy: str, count: int, close: Callable[[], None], receiver: Receiver, clock: Clock
 ):
@@ -276,53 +276,53 @@ def test_probe_respects_retry_after(receiver: Receiver, clock: Clock):
     assert looked() == [endpoint.pk]
 
 
-@EVERY
+@EVERY_POLICY
 def test_probe_of_ordering_group_is_its_head(policy: str, receiver: Receiver):
     endpoint = opened(policy, ordering="fifo", max_in_flight=1)
     rows = waiting(endpoint, 5)
     receiver.script(endpoint, FAILED)
-    held = claim(endpoint)
-    assert [each.id for each in held.deliveries] == [rows[0].pk]
-    send(held)()
+    lease = claim(endpoint)
+    assert [each.id for each in lease.deliveries] == [rows[0].pk]
+    send(lease)()
     rows[0].refresh_from_db()
     assert (rows[0].step, rows[0].state, untouched(endpoint)) == (0, "pending", 4)
 
 
-@EVERY
+@EVERY_POLICY
 def test_probes_of_several_ordering_groups_are_their_heads(policy: str, receiver: Receiver):
     endpoint = opened(policy, ordering="subject")
     rows = [row for owner in "abcde" for row in waiting(endpoint, 3, owner=("order", owner))]
     heads = rows[::3]
-    held = claim(endpoint)
-    found = [each.id for each in held.deliveries]
+    lease = claim(endpoint)
+    found = [each.id for each in lease.deliveries]
     assert found
     assert found == [row.pk for row in heads[: len(found)]]
     assert len(found) <= PROBES[policy]
-    assert all(len(unit) == 1 for unit in held.groups)
+    assert all(len(group) == 1 for group in lease.groups)
     for _ in range(20):
-        send(held)()
+        send(lease)()
         set_state(endpoint, probe_at=None)
-        held = claim(endpoint)
+        lease = claim(endpoint)
     assert len(receiver.requests) >= 15
     sent = [headers_of(request)["webhook-id"] for request in receiver.requests]
-    for place in range(0, 15, 3):
-        mine = [row.event.public_id for row in rows[place : place + 3]]
+    for index in range(0, 15, 3):
+        mine = [row.event.public_id for row in rows[index : index + 3]]
         assert [event_id for event_id in sent if event_id in mine] == mine
 
 
-@EVERY
+@EVERY_POLICY
 def test_probe_does_not_overtake_head_awaiting_retry(policy: str, receiver: Receiver):
     """The first delivery is not due, so the probe is a ping and later deliveries are not sent."""
     endpoint = opened(policy, ordering="fifo", max_in_flight=1)
     head, *_ = waiting(endpoint, 3)
     Delivery.objects.filter(pk=head.pk).update(due_at=timezone.now() + timedelta(hours=1))
-    held = claim(endpoint)
-    assert [each.is_ping for each in held.deliveries] == [True]
-    send(held)()
+    lease = claim(endpoint)
+    assert [each.is_ping for each in lease.deliveries] == [True]
+    send(lease)()
     assert untouched(endpoint) == 3
 
 
-@EVERY
+@EVERY_POLICY
 def test_ordering_group_resumes_in_order_after_breaker_closes(policy: str, receiver: Receiver, clock: Clock):
     endpoint = opened(policy, ordering="fifo", max_in_flight=1)
     rows = waiting(endpoint, 6)
@@ -334,13 +334,13 @@ def test_ordering_group_resumes_in_order_after_breaker_closes(policy: str, recei
 
 
 @pytest.mark.once
-@pytest.mark.parametrize("answer", [OK, FAILED])
-@EVERY
-def test_probe_result_is_ignored_after_endpoint_is_disabled(policy: str, answer: Any, receiver: Receiver):
+@pytest.mark.parametrize("response", [OK, FAILED])
+@EVERY_POLICY
+def test_probe_result_is_ignored_after_endpoint_is_disabled(policy: str, response: Any, receiver: Receiver):
     """The endpoint is enabled again, and the result does not affect the new generation."""
     for count in (0, 2):
         endpoint = opened(policy)
-        receiver.always(endpoint, answer)
+        receiver.always(endpoint, response)
         waiting(endpoint, count)
         late = send(claim(endpoint))
         disable(SYSTEM, endpoint)
@@ -363,7 +363,7 @@ def test_deleted_and_disabled_endpoints_are_not_probed(receiver: Receiver, clock
     assert receiver.requests == []
 
 
-@EVERY
+@EVERY_POLICY
 def test_endpoint_is_not_polled_before_probe_is_due(policy: str, clock: Clock):
     endpoint = opened(policy, due=False)
     waiting(endpoint, 2)
@@ -392,9 +392,9 @@ def test_delivery_that_crashes_workers_is_not_used_as_probe_forever(receiver: Re
     Delivery.objects.update(lapses=2)
     claim(endpoint)
     clock.advance(seconds=61)
-    held = claim(endpoint)
-    assert [job.id for job in held.lost] == [delivery.pk]
-    send(held)()
+    lease = claim(endpoint)
+    assert [job.id for job in lease.lost] == [delivery.pk]
+    send(lease)()
     (row,) = attempts_of(delivery)
     assert (row.error, row.status, row.trigger) == ("worker_lost", "failed", "schedule")
     delivery.refresh_from_db()
@@ -404,7 +404,7 @@ def test_delivery_that_crashes_workers_is_not_used_as_probe_forever(receiver: Re
 
 @pytest.mark.once
 @pytest.mark.parametrize("what", ["event", "secret"])
-@EVERY
+@EVERY_POLICY
 def test_inconclusive_probe_is_not_retried_immediately(
     policy: str, what: str, receiver: Receiver, clock: Clock
 ):

@@ -19,10 +19,10 @@ pytestmark = pytest.mark.django_db
 
 FAILED = reply(500)
 SYSTEM = operator("system", "test")
-EVERY = pytest.mark.parametrize("policy", list(PROBES))
+EVERY_POLICY = pytest.mark.parametrize("policy", list(PROBES))
 
 
-@EVERY
+@EVERY_POLICY
 def test_ping_lease_expires_when_worker_dies(policy: str, receiver: Receiver, clock: Clock):
     endpoint = opened(policy)
     assert [each.is_ping for each in claim(endpoint).deliveries] == [True]
@@ -33,11 +33,11 @@ def test_ping_lease_expires_when_worker_dies(policy: str, receiver: Receiver, cl
     assert [each.is_ping for each in claim(endpoint).deliveries] == [True]
 
 
-@EVERY
+@EVERY_POLICY
 def test_result_of_expired_ping_is_ignored(policy: str, receiver: Receiver, clock: Clock):
-    for answer in (OK, FAILED):
+    for response in (OK, FAILED):
         endpoint = opened(policy)
-        receiver.always(endpoint, answer)
+        receiver.always(endpoint, response)
         late = send(claim(endpoint))
         clock.advance(seconds=61)
         assert claim(endpoint).deliveries
@@ -47,7 +47,7 @@ def test_result_of_expired_ping_is_ignored(policy: str, receiver: Receiver, cloc
         assert not Attempt.objects.filter(endpoint=endpoint).exists()
 
 
-@EVERY
+@EVERY_POLICY
 def test_signed_ping_is_sent_when_no_delivery_is_due(policy: str, receiver: Receiver):
     endpoint = opened(policy)
     inline.deliver([endpoint.pk])
@@ -64,28 +64,28 @@ def test_signed_ping_is_sent_when_no_delivery_is_due(policy: str, receiver: Rece
 
 
 @pytest.mark.once
-@pytest.mark.parametrize("answer", [OK, FAILED])
-@EVERY
-def test_endpoint_deleted_during_ping(policy: str, answer: Any, receiver: Receiver):
+@pytest.mark.parametrize("response", [OK, FAILED])
+@EVERY_POLICY
+def test_endpoint_deleted_during_ping(policy: str, response: Any, receiver: Receiver):
     endpoint = opened(policy)
-    receiver.always(endpoint, answer)
+    receiver.always(endpoint, response)
     before_sending, after_sending = claim(endpoint), None
     delete_endpoint(SYSTEM, endpoint)
     send(before_sending)()
     assert receiver.requests == []
     endpoint = opened(policy)
-    receiver.always(endpoint, answer)
+    receiver.always(endpoint, response)
     after_sending = send(claim(endpoint))
     delete_endpoint(SYSTEM, endpoint)
     before = health_of(endpoint)
     after_sending()
-    left_out = ("probe_token", "probe_until")
-    assert {k: v for k, v in health_of(endpoint).items() if k not in left_out} == {
-        k: v for k, v in before.items() if k not in left_out
+    omitted = ("probe_token", "probe_until")
+    assert {k: v for k, v in health_of(endpoint).items() if k not in omitted} == {
+        k: v for k, v in before.items() if k not in omitted
     }
 
 
-@EVERY
+@EVERY_POLICY
 def test_endpoint_is_polled_when_ping_is_due(policy: str, clock: Clock):
     endpoint = opened(policy, due=False)
     claim(endpoint)
@@ -99,13 +99,13 @@ def test_endpoint_is_polled_when_ping_is_due(policy: str, clock: Clock):
     assert ringing() == [endpoint.pk], "its worker has died"
 
 
-@pytest.mark.parametrize("room", [{"senders": 0}, {"senders": 100, "cautious": 0}])
-def test_ping_is_delayed_when_no_request_slot_is_free(room: dict[str, int], clock: Clock):
+@pytest.mark.parametrize("capacity", [{"senders": 0}, {"senders": 100, "cautious": 0}])
+def test_ping_is_delayed_when_no_request_slot_is_free(capacity: dict[str, int], clock: Clock):
     """Polling again immediately would cause a busy loop."""
     endpoint = opened()
-    held = claim(endpoint, **room)
-    assert (held.groups, held.has_more) == ((), False)
-    assert next_look(endpoint, held) == pytest.approx(0.1)
+    lease = claim(endpoint, **capacity)
+    assert (lease.groups, lease.has_more) == ((), False)
+    assert next_look(endpoint, lease) == pytest.approx(0.1)
 
 
 def test_pings_repeat_until_success_threshold_is_reached(receiver: Receiver, clock: Clock):

@@ -39,8 +39,8 @@ def queue(**values: object) -> Endpoint:
 def test_whole_lease_is_sent_in_one_request(values: dict[str, object]):
     endpoint = queue(max_in_flight=2, **values)
     waiting(endpoint, MAX_LEASE_SIZE + 50)
-    assert [len(unit) for unit in claim(endpoint).groups] == [MAX_LEASE_SIZE]
-    assert [len(unit) for unit in claim(endpoint).groups] == [50], "while the first is on its way"
+    assert [len(group) for group in claim(endpoint).groups] == [MAX_LEASE_SIZE]
+    assert [len(group) for group in claim(endpoint).groups] == [50], "while the first is on its way"
     waiting(endpoint)
     assert not claim(endpoint).groups, "two are as many as it may have"
 
@@ -67,8 +67,8 @@ def test_batch_respects_priority_shares():
     rows = waiting(endpoint, 2 * MAX_LEASE_SIZE)
     for priority, some in enumerate((rows[:150], rows[150:300], rows[300:])):
         Delivery.objects.filter(pk__in=[row.pk for row in some]).update(priority=priority)
-    (unit,) = claim(endpoint).groups
-    counts = [sum(each.priority == priority for each in unit) for priority in (0, 1, 2)]
+    (group,) = claim(endpoint).groups
+    counts = [sum(each.priority == priority for each in group) for priority in (0, 1, 2)]
     assert counts == [0.7 * MAX_LEASE_SIZE, 0.2 * MAX_LEASE_SIZE, 0.1 * MAX_LEASE_SIZE]
 
 
@@ -81,11 +81,11 @@ def test_ordering_groups_and_unordered_deliveries_are_sent_concurrently(
     lanes = [waiting(endpoint, 3, owner=("order", str(number))) for number in range(30)]
     refused, whole, rounds = lanes[7][1].event.public_id, Memory.send, list[int]()
 
-    def send(self: Memory, place: Any, records: Any, results: Any, budget: Any) -> None:
+    def send(self: Memory, index: Any, records: Any, results: Any, budget: Any) -> None:
         rounds.append(len(records))
         wrong = {position for position, record in enumerate(records) if record.id == refused}
         results.update(dict.fromkeys(wrong, AttemptResult(error="unavailable")))
-        whole(self, place, [each for each in records if each.id != refused], {}, budget)
+        whole(self, index, [each for each in records if each.id != refused], {}, budget)
         results.update(dict.fromkeys(set(range(len(records))) - wrong, AttemptResult()))
 
     monkeypatch.setattr(Memory, "send", send)
@@ -122,14 +122,14 @@ def test_destination_with_small_batches_still_claims_many_deliveries(monkeypatch
     assert len(memory.records_in("queue")) == 35
 
 
-@pytest.mark.parametrize("trouble", ["no file left", "no thread before the claim lapses"])
+@pytest.mark.parametrize("failure", ["no file left", "no thread before the claim lapses"])
 def test_stored_events_are_recorded_when_rest_of_batch_cannot_be_sent(
-    monkeypatch: pytest.MonkeyPatch, trouble: str
+    monkeypatch: pytest.MonkeyPatch, failure: str
 ):
     def clock() -> float:
         if not memory.records_in("queue"):
             return time.monotonic()
-        if trouble == "no file left":
+        if failure == "no file left":
             raise OutOfResources
         return time.monotonic() + 60
 

@@ -72,7 +72,7 @@ class Mixed:
         return random.choice([OK] * 6 + [reply(500), TIMEOUT])
 
 
-class Crowd:
+class Workload:
     """Threads that run until all events are emitted and processed."""
 
     def __init__(self, endpoints: list[Endpoint]) -> None:
@@ -99,9 +99,9 @@ class Crowd:
 
     def deliver(self) -> None:
         while self.busy():
-            held = claim(*random.sample(self.endpoints, 3))
-            if held.deliveries:
-                insist(send(held))
+            lease = claim(*random.sample(self.endpoints, 3))
+            if lease.deliveries:
+                insist(send(lease))
 
     def cancel(self) -> None:
         while self.busy():
@@ -132,10 +132,16 @@ def test_all_pipeline_steps_run_concurrently_without_deadlock_or_lost_update(
         receiver.always(endpoint, mixed)
     with connection.cursor() as cursor:
         cursor.execute(OLD, [endpoints[0].pk])
-    crowd = Crowd(endpoints)
-    works: list[Callable[[], Any]] = [crowd.emit, crowd.fan_out, crowd.fan_out, crowd.cancel, crowd.look]
+    workload = Workload(endpoints)
+    functions: list[Callable[[], Any]] = [
+        workload.emit,
+        workload.fan_out,
+        workload.fan_out,
+        workload.cancel,
+        workload.look,
+    ]
     with caplog.at_level("INFO", "webhooks_app.pipeline"):
-        in_threads(*works, *[crowd.deliver] * 4)
+        in_threads(*functions, *[workload.deliver] * 4)
     clock.advance(minutes=1)
     for _ in range(25):
         run_path()
@@ -158,9 +164,9 @@ def test_all_pipeline_steps_run_concurrently_without_deadlock_or_lost_update(
 
 def check_requests(receiver: Receiver) -> None:
     """Assert that the recorded attempts match the requests exactly."""
-    made = Counter((request.url, headers_of(request)["webhook-id"]) for request in receiver.requests)
+    created = Counter((request.url, headers_of(request)["webhook-id"]) for request in receiver.requests)
     kept = Counter(Attempt.objects.values_list("url", "event_id"))
-    assert made == kept
+    assert created == kept
 
 
 def test_many_workers_at_the_threshold_disable_once(receiver: Receiver):
@@ -188,6 +194,6 @@ def run_fan_out() -> None:
 
 
 def claim_ten(endpoint: Endpoint) -> Any:
-    held = claim_of(10, endpoint)
-    assert len(held.deliveries) == 10
-    return held
+    lease = claim_of(10, endpoint)
+    assert len(lease.deliveries) == 10
+    return lease

@@ -97,9 +97,9 @@ class Scene:
             assert delivery.lease_token is None
         assert self.all_received(ids)
         assert not EndpointState.objects.get(pk=self.gone.pk).enabled
-        told = Event.objects.filter(type="webhook.disabled", about_endpoint_id=self.gone.pk)
-        assert told.count() == 1
-        assert told.get().fanned_out_at is not None
+        operational_events = Event.objects.filter(type="webhook.disabled", about_endpoint_id=self.gone.pk)
+        assert operational_events.count() == 1
+        assert operational_events.get().fanned_out_at is not None
         # Any request without a recorded attempt was in flight when the process died.
         extra = len(self.receiver.requests) - requests
         recorded = sum(delivery.attempts for delivery in deliveries)

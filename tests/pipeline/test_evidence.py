@@ -49,8 +49,8 @@ def test_first_and_last_failures_keep_their_responses(receiver: Receiver, settin
         == sizes(second)
         == [LARGE] + [TRUNCATED_BODY_BYTES] * (DETAILED_ATTEMPTS - 1) + [0] * 3 + [TRUNCATED_BODY_BYTES]
     )
-    told = [bool(row.reply_headers) for row in attempts_of(first)]
-    assert told == [True] * DETAILED_ATTEMPTS + [False] * 3 + [True]
+    reported = [bool(row.reply_headers) for row in attempts_of(first)]
+    assert reported == [True] * DETAILED_ATTEMPTS + [False] * 3 + [True]
 
 
 @pytest.mark.pg
@@ -58,10 +58,10 @@ def test_storage_per_event_is_bounded(receiver: Receiver, settings: Any):
     """Twenty endpoints with long URLs each fail thirty times with the largest storable response."""
     settings.WEBHOOKS = {**settings.WEBHOOKS, "UNPROVEN_RATE_LIMIT": None}
     long, overrides = "p" * 1_900, {"waits": [5] * 29, "breaker": False, "auto_disable": False}
-    urls = [f"https://receiver-{place}.example/{long}" for place in range(20)]
+    urls = [f"https://receiver-{index}.example/{long}" for index in range(20)]
     endpoints = [EndpointFactory(tenant_id="a", url=url, policy_overrides=overrides) for url in urls]
     for endpoint in endpoints:
-        receiver.always(endpoint, failing_at_length)
+        receiver.always(endpoint, fail_with_long_body)
     emit_for(endpoints[0], 1)
     inline.fan_out()
     before = size_of_attempts()
@@ -72,7 +72,7 @@ def test_storage_per_event_is_bounded(receiver: Receiver, settings: Any):
     assert size_of_attempts() - before < 700_000
 
 
-def failing_at_length(_: Request) -> AttemptResult:
+def fail_with_long_body(_: Request) -> AttemptResult:
     return reply(500, body=os.urandom(LARGE), x=os.urandom(MAX_HEADER_BYTES // 2).hex())
 
 

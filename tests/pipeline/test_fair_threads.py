@@ -12,19 +12,19 @@ from webhooks_app.worker.threads import FairThreads
 
 @pytest.fixture
 def threads() -> Iterator[FairThreads]:
-    made = FairThreads(8)
-    yield made
-    made.close()
+    pool = FairThreads(8)
+    yield pool
+    pool.close()
 
 
 def test_owners_whose_brokers_hang_leave_threads_to_others(threads: FairThreads):
-    go_on, done = threading.Event(), threading.Event()
+    proceed, done = threading.Event(), threading.Event()
     for owner in ("one", "two", "three"):
         for _ in range(20):
-            threads.submit(owner, lambda: go_on.wait(PATIENCE) and None)
+            threads.submit(owner, lambda: proceed.wait(PATIENCE) and None)
     threads.submit("other", done.set)
     assert done.wait(PATIENCE)
-    go_on.set()
+    proceed.set()
 
 
 def test_each_call_runs_once_in_order(threads: FairThreads):

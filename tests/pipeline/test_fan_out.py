@@ -312,6 +312,6 @@ def test_fan_out_returns_immediately_when_lock_is_held():
     emit_for("acme")
     with transaction.atomic():
         assert fan_out_batch(ALIAS, ALIAS).locked
-        (rival,) = in_threads(lambda: fan_out_batch(ALIAS, ALIAS))
-    assert not rival.locked
+        (competitor,) = in_threads(lambda: fan_out_batch(ALIAS, ALIAS))
+    assert not competitor.locked
     assert not fan_out_operational(ALIAS).events

@@ -136,12 +136,12 @@ def test_entries_without_tenant_count_as_one_tenant(limit: Callable[..., None]):
 
 def test_round_robin_preserves_order_of_each_owner(limit: Callable[..., None]):
     limit(9, deliveries=25, tenants=4)
-    chance = Random(20)
+    rng = Random(20)
     tenants = [*"abcdefg", None]
     for tenant in tenants:
         EndpointFactory.create_batch(2, tenant_id=tenant)
     for _ in range(150):
-        emit_for(chance.choice(tenants), chance.choice([1, 1, 5]), owner=("order", str(chance.randrange(3))))
+        emit_for(rng.choice(tenants), rng.choice([1, 1, 5]), owner=("order", str(rng.randrange(3))))
     total = OutboxEntry.objects.count()
     assert sum(len(done.dispatched) for done in batches()) == total
     seen: dict[tuple[Any, ...], list[int]] = defaultdict(list)
@@ -345,19 +345,19 @@ def test_sqlite_reads_pending_entries_by_index(limit: Callable[..., None]):
     limit(5)
     for tenant in ("a", "b", None):
         emit_for(tenant, 4)
-    asked: list[tuple[str, Any]] = []
+    calls: list[tuple[str, Any]] = []
 
     def wrap(execute: Any, sql: str, params: Any, many: bool, context: Any) -> Any:
         if "FROM webhooks_app_outboxentry" in sql:
-            asked.append((sql, params))
+            calls.append((sql, params))
         return execute(sql, params, many, context)
 
     with connection.execute_wrapper(wrap):
         inline.fan_out()
         has_pending_entries(ALIAS)
-    assert len(asked) > 8
+    assert len(calls) > 8
     with connection.cursor() as cursor:
-        for sql, params in asked:
+        for sql, params in calls:
             cursor.execute("EXPLAIN QUERY PLAN " + sql, params)
             for row in cursor.fetchall():
                 assert "outboxentry" not in row[3] or "webhooks_outbox_by_tenant" in row[3], sql
@@ -371,9 +371,9 @@ def test_failure_events_of_one_tenant_do_not_delay_others(limit: Callable[..., N
     values = {"environment": "live", "occurred_at": now, "recorded_at": now, "body": b"{}"}
     for number in range(5):
         Event.objects.create(public_id=f"evt_{number}", type="webhook.attempt_exhausted", **values)
-    told = Event.objects.create(public_id="evt_told", type="webhook.disabled", **values)
+    operational_event = Event.objects.create(public_id="evt_told", type="webhook.disabled", **values)
     assert fan_out.fan_out_operational(ALIAS).has_more
-    assert [each.event_id for each in Delivery.objects.filter(endpoint=listener)] == [told.pk]
+    assert [each.event_id for each in Delivery.objects.filter(endpoint=listener)] == [operational_event.pk]
     while Event.objects.filter(fanned_out_at=None).exists():
         fan_out.fan_out_operational(ALIAS)
     assert Delivery.objects.count() == 6

@@ -37,7 +37,7 @@ PUSHY = {"waits": [1] * 29, "jitter": 0}
 PROBING = {**PUSHY, "breaker": {"failures": 1, "open_seconds": 1, "probe_seconds": 1, "probes": 100}}
 
 
-class Stranger(Receiver):
+class ThirdPartyHost(Receiver):
     """A third-party target. All other endpoints, including those on the same host, respond with 200."""
 
     answer = REFUSED
@@ -58,7 +58,7 @@ class Steps:
     def __init__(self) -> None:
         self.now = timezone.now() + timedelta(hours=1)
 
-    def __call__(self, moment: datetime) -> datetime:
+    def __call__(self, timestamp: datetime) -> datetime:
         return self.now
 
     def pass_by(self, seconds: int, meanwhile: Callable[[int], object] = int) -> None:
@@ -70,8 +70,8 @@ class Steps:
 
 
 @pytest.fixture
-def stranger(monkeypatch: pytest.MonkeyPatch) -> Stranger:
-    there = Stranger()
+def third_party(monkeypatch: pytest.MonkeyPatch) -> ThirdPartyHost:
+    there = ThirdPartyHost()
     monkeypatch.setattr(https, "transport", lambda: there)
     return there
 
@@ -100,7 +100,7 @@ def emit(count: int = 1) -> None:
 
 
 @pytest.mark.parametrize(
-    ("answer", "policy", "host"),
+    ("response", "policy", "host"),
     [
         (reply(404), PUSHY, VICTIM),
         (REFUSED, PUSHY, VICTIM),
@@ -110,14 +110,14 @@ def emit(count: int = 1) -> None:
     ids=["404", "refused", "probed", "many names"],
 )
 def test_one_event_cannot_cause_flood(
-    stranger: Stranger, clock: Steps, answer: AttemptResult, policy: dict[str, Any], host: str
+    third_party: ThirdPartyHost, clock: Steps, response: AttemptResult, policy: dict[str, Any], host: str
 ):
-    stranger.answer = answer
+    third_party.answer = response
     make(20, host, policy_overrides=policy)
     emit()
     clock.pass_by(SECONDS)
     # The first request of each endpoint, plus a full bucket and its refill.
-    assert 20 < stranger.hits <= 20 + 10 + SECONDS
+    assert 20 < third_party.hits <= 20 + 10 + SECONDS
 
 
 def switch(endpoint: Endpoint) -> None:
@@ -141,25 +141,25 @@ def succeed_elsewhere(endpoint: Endpoint) -> None:
 
 @pytest.mark.parametrize("trick", [switch, move, succeed_elsewhere])
 def test_endpoint_changes_do_not_bypass_flood_limit(
-    stranger: Stranger, clock: Steps, trick: Callable[[Endpoint], None]
+    third_party: ThirdPartyHost, clock: Steps, trick: Callable[[Endpoint], None]
 ):
     endpoints = make(20)
     emit(50)
     clock.pass_by(SECONDS, lambda second: trick(endpoints[second % 20]))
-    assert stranger.hits <= 20 * 4 + 10 + SECONDS
+    assert third_party.hits <= 20 * 4 + 10 + SECONDS
 
 
-def test_late_response_from_old_url_does_not_prove_new_url(stranger: Stranger, clock: Steps):
+def test_late_response_from_old_url_does_not_prove_new_url(third_party: ThirdPartyHost, clock: Steps):
     [endpoint] = make(host=OWN)
     emit(100)
     record = send(claim(endpoint))
     move(endpoint)
     record()
     clock.pass_by(SECONDS)
-    assert stranger.hits <= 4 + 10 + SECONDS
+    assert third_party.hits <= 4 + 10 + SECONDS
 
 
-def test_new_endpoints_add_only_one_request_each(stranger: Stranger, clock: Steps):
+def test_new_endpoints_add_only_one_request_each(third_party: ThirdPartyHost, clock: Steps):
     """An API key can create thirty endpoints per minute."""
     endpoints = make(20)
 
@@ -171,10 +171,10 @@ def test_new_endpoints_add_only_one_request_each(stranger: Stranger, clock: Step
 
     emit(10)
     clock.pass_by(SECONDS, replace)
-    assert stranger.hits <= (20 + SECONDS / 2) * 4 + 10 + SECONDS
+    assert third_party.hits <= (20 + SECONDS / 2) * 4 + 10 + SECONDS
 
 
-def test_healthy_endpoint_on_same_host_is_unaffected(stranger: Stranger, clock: Steps):
+def test_healthy_endpoint_on_same_host_is_unaffected(third_party: ThirdPartyHost, clock: Steps):
     make(20)
     emit(20)
     clock.pass_by(20)
@@ -184,18 +184,20 @@ def test_healthy_endpoint_on_same_host_is_unaffected(stranger: Stranger, clock: 
     assert Delivery.objects.filter(endpoint=customer, state="delivered").count() == 60
 
 
-def test_first_success_lifts_unproven_limit(stranger: Stranger, clock: Steps):
+def test_first_success_lifts_unproven_limit(third_party: ThirdPartyHost, clock: Steps):
     [endpoint] = make()
     emit(100)
     clock.pass_by(20)
     assert EndpointState.objects.get().last_success_at is None
-    stranger.answer = OK
+    third_party.answer = OK
     clock.pass_by(2)
     assert Delivery.objects.filter(endpoint=endpoint, state="delivered").count() == 100
 
 
 @pytest.mark.parametrize("size", [10, 200_000])
-def test_one_customer_uses_at_most_half_of_unproven_limit(stranger: Stranger, clock: Steps, size: int):
+def test_one_customer_uses_at_most_half_of_unproven_limit(
+    third_party: ThirdPartyHost, clock: Steps, size: int
+):
     """This holds for any number of endpoints and events."""
     make(40)
     [other] = make(host=f"{VICTIM}/other", tenant_id="acme")
@@ -203,49 +205,51 @@ def test_one_customer_uses_at_most_half_of_unproven_limit(stranger: Stranger, cl
     waiting(Endpoint.objects.filter(tenant_id=ATTACKER)[0], 20, data={"text": "x" * size})
     emit(5)
     clock.pass_by(60)
-    assert sum("/other" in request.url for request in stranger.requests) >= 15
+    assert sum("/other" in request.url for request in third_party.requests) >= 15
 
 
-def test_endpoints_sharing_unproven_limit_are_not_starved(stranger: Stranger, clock: Steps):
+def test_endpoints_sharing_unproven_limit_are_not_starved(third_party: ThirdPartyHost, clock: Steps):
     """One of twenty failing endpoints recovers. It is retried soon, although it sorts last."""
     make(20)
-    [mended] = make(host=f"{VICTIM}/late", tenant_id="acme")
-    waiting(mended, 5)
+    [repaired] = make(host=f"{VICTIM}/late", tenant_id="acme")
+    waiting(repaired, 5)
     emit(20)
     clock.pass_by(5)
-    Endpoint.objects.filter(pk=mended.pk).update(url=f"https://{VICTIM}/customer", revision=2)
+    Endpoint.objects.filter(pk=repaired.pk).update(url=f"https://{VICTIM}/customer", revision=2)
     for _ in range(20):
         clock.pass_by(10)
-        if not Delivery.objects.filter(endpoint=mended, state="pending").exists():
+        if not Delivery.objects.filter(endpoint=repaired, state="pending").exists():
             break
-    assert Delivery.objects.filter(endpoint=mended, state="delivered").count() == 5
+    assert Delivery.objects.filter(endpoint=repaired, state="delivered").count() == 5
 
 
 @pytest.mark.parametrize("host", [VICTIM, f"shop-{{}}.{VICTIM}"], ids=["one name", "many names"])
-def test_host_that_accepts_everything_is_still_rate_limited(stranger: Stranger, clock: Steps, host: str):
-    stranger.answer = OK
+def test_host_that_accepts_everything_is_still_rate_limited(
+    third_party: ThirdPartyHost, clock: Steps, host: str
+):
+    third_party.answer = OK
     make(12, host)
     emit(120)
     clock.pass_by(1)
     # The limit, plus the 1% that a process can use without consulting the shared bucket.
-    assert 1_000 <= stranger.hits <= 1_010
+    assert 1_000 <= third_party.hits <= 1_010
     clock.pass_by(1)
-    assert 1_200 <= stranger.hits <= 1_212
+    assert 1_200 <= third_party.hits <= 1_212
 
 
-def test_tenant_rate_limit_applies_to_partner(stranger: Stranger, clock: Steps):
-    stranger.answer = OK
+def test_tenant_rate_limit_applies_to_partner(third_party: ThirdPartyHost, clock: Steps):
+    third_party.answer = OK
     make(12, f"shop-{{}}.{VICTIM}")
     umbrella = TenantFactory(id=ATTACKER, partner=PartnerFactory()).partner
     Endpoint.objects.update(tenant_id=None, partner_id=umbrella.pk)
     emit(120)
     clock.pass_by(1)
-    assert 1_000 <= stranger.hits <= 1_010
+    assert 1_000 <= third_party.hits <= 1_010
 
 
-def test_low_traffic_hosts_create_no_bucket_rows(stranger: Stranger, clock: Steps):
+def test_low_traffic_hosts_create_no_bucket_rows(third_party: ThirdPartyHost, clock: Steps):
     make(50, "shop-{}.example")
     emit(3)
     clock.pass_by(1)
-    assert len(stranger.requests) == 150
+    assert len(third_party.requests) == 150
     assert not RateBucket.objects.filter(key__startswith="host:").exists()

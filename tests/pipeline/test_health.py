@@ -74,13 +74,13 @@ def test_timeout_halves_concurrency_limit(receiver: Receiver):
 
 def test_response_time_is_smoothed(receiver: Receiver):
     endpoint = EndpointFactory()
-    told = []
+    received = []
     for duration in (100, 1_100, 1_100):
         waiting(endpoint)
         receiver.always(endpoint, reply(200, duration_ms=duration))
         attempt(endpoint)
-        told.append(state_of(endpoint).latency_ms)
-    assert told == [100, 300, 460]
+        received.append(state_of(endpoint).latency_ms)
+    assert received == [100, 300, 460]
 
 
 @pytest.mark.once
@@ -140,17 +140,17 @@ def test_results_are_counted_in_arrival_order(receiver: Receiver):
     endpoint = EndpointFactory(state__consecutive_failures=50)
     waiting(endpoint, 2)
     receiver.script(endpoint, FAILED, OK)
-    held = claim(endpoint)
-    send(replace(held, groups=held.groups[::-1]))()
+    lease = claim(endpoint)
+    send(replace(lease, groups=lease.groups[::-1]))()
     assert state_of(endpoint).consecutive_failures == 0
 
 
 def test_the_hundredth_failure_over_a_day_disables(receiver: Receiver, wakes: Wakes):
     endpoint = EndpointFactory(**failing(98, hours=25))
-    told = []
+    received = []
 
     def listen(**values: Any) -> None:
-        told.append((values["endpoint_id"], values["reason"]))
+        received.append((values["endpoint_id"], values["reason"]))
 
     endpoint_disabled.connect(listen)
     receiver.always(endpoint, FAILED)
@@ -163,7 +163,7 @@ def test_the_hundredth_failure_over_a_day_disables(receiver: Receiver, wakes: Wa
     state = state_of(endpoint)
     assert (state.enabled, state.disabled_reason, state.consecutive_failures) == (False, "failing", 100)
     assert state.disabled_at is not None
-    assert told == [(endpoint.public_id, "failing")]
+    assert received == [(endpoint.public_id, "failing")]
     assert Event.objects.filter(fanned_out_at=None).exists()
     event = Event.objects.get(type="webhook.disabled")
     entry = AuditEntry.objects.get(action="webhook.disabled")
@@ -215,11 +215,11 @@ def test_reenabled_endpoint_is_not_disabled_by_one_failure(receiver: Receiver):
     assert (state.enabled, state.consecutive_failures) == (True, 1)
 
 
-@pytest.mark.parametrize("answer", [FAILED, OK, reply(410), reply(429, retry_after="9000"), TIMEOUT])
-def test_late_results_from_previous_generation_are_ignored(answer: Any, receiver: Receiver):
+@pytest.mark.parametrize("response", [FAILED, OK, reply(410), reply(429, retry_after="9000"), TIMEOUT])
+def test_late_results_from_previous_generation_are_ignored(response: Any, receiver: Receiver):
     endpoint = EndpointFactory(state__consecutive_failures=3, state__window=16)
     waiting(endpoint)
-    receiver.always(endpoint, answer)
+    receiver.always(endpoint, response)
     late = send(claim(endpoint))
     enable(endpoint)
     set_state(endpoint, consecutive_failures=3)
@@ -296,7 +296,7 @@ def test_disabled_event_id_derives_from_causing_attempt(receiver: Receiver):
     assert Event.objects.get(type="webhook.disabled").public_id == event_id
 
 
-def heard(endpoint: Endpoint) -> set[int]:
+def recipient_ids(endpoint: Endpoint) -> set[int]:
     event = Event.objects.get(type="webhook.disabled", about_endpoint_id=endpoint.pk)
     assert event.fanned_out_at is not None
     return set(Delivery.objects.filter(event=event).values_list("endpoint_id", flat=True))
@@ -320,7 +320,7 @@ def test_disabled_event_goes_only_to_platform_and_partner(receiver: Receiver):
     of_partner = EndpointFactory(tenant_id=None, partner_id=partner.pk)
     platform = EndpointFactory(tenant_id=None)
     disable_by_410(subject, receiver)
-    assert heard(subject) == {of_partner.pk, platform.pk}
+    assert recipient_ids(subject) == {of_partner.pk, platform.pk}
     run_path()
     assert any("webhook.disabled" in request.body.decode() for request in receiver.to(platform))
 
@@ -329,7 +329,7 @@ def test_platform_endpoint_does_not_get_its_own_disabled_event(receiver: Receive
     subject, other = EndpointFactory(tenant_id=None), EndpointFactory(tenant_id=None)
     disable_by_410(subject, receiver)
     set_state(subject, enabled=True)
-    assert heard(subject) == {other.pk}
+    assert recipient_ids(subject) == {other.pk}
 
 
 def test_other_partner_endpoints_get_disabled_event(receiver: Receiver):
@@ -339,7 +339,7 @@ def test_other_partner_endpoints_get_disabled_event(receiver: Receiver):
     receiver.script(subject, reply(410))
     run_path()
     inline.fan_out()
-    assert heard(subject) == {other.pk}
+    assert recipient_ids(subject) == {other.pk}
 
 
 def test_other_tenant_endpoints_get_disabled_event_if_policy_allows(
@@ -350,7 +350,7 @@ def test_other_tenant_endpoints_get_disabled_event_if_policy_allows(
     other = EndpointFactory(tenant_id=subject.tenant_id)
     EndpointFactory()
     disable_by_410(subject, receiver)
-    assert heard(subject) == {other.pk}
+    assert recipient_ids(subject) == {other.pk}
 
 
 def test_partner_from_tenancy_class_gets_disabled_event(receiver: Receiver, configure: Callable[..., None]):
@@ -358,15 +358,15 @@ def test_partner_from_tenancy_class_gets_disabled_event(receiver: Receiver, conf
     subject = EndpointFactory(tenant_id="h-1")
     house = EndpointFactory(tenant_id=None, partner_id="house")
     disable_by_410(subject, receiver)
-    assert heard(subject) == {house.pk}
+    assert recipient_ids(subject) == {house.pk}
 
 
 def test_retried_recording_creates_disabled_event_once(receiver: Receiver):
     endpoint = EndpointFactory()
     waiting(endpoint)
     receiver.always(endpoint, reply(410))
-    held = claim(endpoint)
-    first, second = send(held), send(held)
+    lease = claim(endpoint)
+    first, second = send(lease), send(lease)
     first()
     second()
     assert Event.objects.filter(type="webhook.disabled").count() == 1

@@ -77,11 +77,11 @@ def test_small_grant_starves_no_priority(size: int):
 @pytest.mark.parametrize("turn", [0.0, 0.35, 0.999])
 def test_a_grant_is_always_used_up(turn: float):
     for counts in [(9, 0, 0), (0, 9, 1), (1, 1, 9), (3, 3, 3)]:
-        queues = [[place] * count for place, count in enumerate(counts)]
+        queues = [[index] * count for index, count in enumerate(counts)]
         for size in range(1, 9):
             picked = pick_by_priority(size, queues, turn)
             assert len(picked) == size
-            assert all(picked.count(place) <= count for place, count in enumerate(counts))
+            assert all(picked.count(index) <= count for index, count in enumerate(counts))
 
 
 def test_round_robin_allocation():
@@ -102,11 +102,11 @@ def test_busy_endpoint_does_not_starve_others():
 def test_fast_endpoint_gets_several_deliveries_per_slot():
     quick = open_endpoint(state__latency_ms=5, max_in_flight=20)
     rows = waiting(quick, 70)
-    held = claim(quick)
-    assert [each.endpoint_id for each in held.deliveries] == [quick.pk] * 70
-    assert {len(unit) for unit in held.groups} == {3, 4}
-    assert len(held.groups) == held.endpoints[quick.pk].free_slots == 20
-    assert [unit[0].id for unit in held.groups] == [row.pk for row in rows[:20]], "the oldest leave first"
+    lease = claim(quick)
+    assert [each.endpoint_id for each in lease.deliveries] == [quick.pk] * 70
+    assert {len(group) for group in lease.groups} == {3, 4}
+    assert len(lease.groups) == lease.endpoints[quick.pk].free_slots == 20
+    assert [group[0].id for group in lease.groups] == [row.pk for row in rows[:20]], "the oldest leave first"
     assert not claim(quick).groups, "its places are taken"
 
 
@@ -123,8 +123,8 @@ def test_other_endpoints_get_one_delivery_per_slot(values: dict[str, object]):
     """This applies to endpoints that are slow, new, unproven or shared by tenants."""
     endpoint = EndpointFactory(**{"state__window": 100, "max_in_flight": 20, **values})
     waiting(endpoint, 70)
-    held = claim(endpoint)
-    assert len(held.deliveries) == len(held.groups) <= 20
+    lease = claim(endpoint)
+    assert len(lease.deliveries) == len(lease.groups) <= 20
 
 
 def test_failure_in_send_group_releases_remaining_deliveries(receiver: Receiver):
@@ -142,38 +142,38 @@ def test_two_busy_endpoints_share_evenly():
     one, two = open_endpoint(), open_endpoint()
     for endpoint in (one, two):
         waiting(endpoint, 150)
-    held = claim(one, two)
+    lease = claim(one, two)
     fair = min(MAX_REQUESTS_PER_ENDPOINT, MAX_LEASE_SIZE // 2)
-    assert claimed(held) == {one.pk: fair, two.pk: fair}
-    assert held.has_more
+    assert claimed(lease) == {one.pk: fair, two.pk: fair}
+    assert lease.has_more
 
 
 def test_lease_size_is_limited():
     endpoints = [open_endpoint() for _ in range(4)]
     for endpoint in endpoints:
         waiting(endpoint, 70)
-    held = claim(*endpoints)
-    counts = claimed(held)
+    lease = claim(*endpoints)
+    counts = claimed(lease)
     assert sum(counts.values()) <= MAX_LEASE_SIZE
     assert min(counts.values()) >= 0.9 * min(MAX_REQUESTS_PER_ENDPOINT, MAX_LEASE_SIZE // 4)
-    assert held.has_more
+    assert lease.has_more
 
 
 def test_lease_does_not_exceed_free_request_slots():
     one, two = open_endpoint(), open_endpoint()
     for endpoint in (one, two):
         waiting(endpoint, 20)
-    held = claim(one, two, senders=7)
-    assert sorted(claimed(held).values()) == [3, 4]
-    assert held.has_more
+    lease = claim(one, two, senders=7)
+    assert sorted(claimed(lease).values()) == [3, 4]
+    assert lease.has_more
 
 
 def test_slow_and_new_endpoints_use_at_most_half_of_slots():
     slow, quick = EndpointFactory(state__window=4), open_endpoint()
     for endpoint in (slow, quick):
         waiting(endpoint, 20)
-    held = claim(slow, quick, senders=12, cautious=2)
-    assert claimed(held) == {slow.pk: 2, quick.pk: 8}
+    lease = claim(slow, quick, senders=12, cautious=2)
+    assert claimed(lease) == {slow.pk: 2, quick.pk: 8}
 
 
 @pytest.mark.parametrize("owner", [{"tenant_id": "acme"}, {"tenant_id": None}])
@@ -191,33 +191,33 @@ def test_one_owner_cannot_use_all_slots(owner: dict[str, str | None]):
 @pytest.mark.parametrize(("window", "webhooks"), [(100, 1), (4, 10)])
 def test_several_busy_owners_cannot_use_all_slots(window: int, webhooks: int):
     """If each took a share of the remainder, no slot would be left for an owner with a single event."""
-    room = Capacity(64, 32, reserved=4)
+    capacity = Capacity(64, 32, reserved=4)
     for owner in range(6):
         his = [EndpointFactory(state__window=window, tenant_id=f"hanging-{owner}") for _ in range(webhooks)]
         for endpoint in his:
             waiting(endpoint, 50 // webhooks)
-        held = claim_deliveries(ALIAS, room, db_now(ALIAS), keys_of(his))
-        for unit in held.groups:
-            room.acquire(held.endpoints[unit[0].endpoint_id])
+        lease = claim_deliveries(ALIAS, capacity, db_now(ALIAS), keys_of(his))
+        for group in lease.groups:
+            capacity.acquire(lease.endpoints[group[0].endpoint_id])
     other = EndpointFactory(state__window=4)
     waiting(other, 3)
-    assert claimed(claim_deliveries(ALIAS, room, db_now(ALIAS), [other.pk])) == {other.pk: 1}
+    assert claimed(claim_deliveries(ALIAS, capacity, db_now(ALIAS), [other.pk])) == {other.pk: 1}
 
 
 def test_hanging_tenant_leaves_slot_for_each_other_tenant_of_partner():
     umbrella = PartnerFactory()
     tenants = [TenantFactory(partner=umbrella).pk for _ in range(4)]
-    room = Capacity(64, 64, reserved=8)
+    capacity = Capacity(64, 64, reserved=8)
     his = [open_endpoint(tenant_id=tenants[0]) for _ in range(4)]
     for endpoint in his:
         waiting(endpoint, 20)
-    held = claim_deliveries(ALIAS, room, db_now(ALIAS), keys_of(his))
-    for unit in held.groups:
-        room.acquire(held.endpoints[unit[0].endpoint_id])
+    lease = claim_deliveries(ALIAS, capacity, db_now(ALIAS), keys_of(his))
+    for group in lease.groups:
+        capacity.acquire(lease.endpoints[group[0].endpoint_id])
     others = [open_endpoint(tenant_id=each) for each in tenants[1:]]
     for endpoint in others:
         waiting(endpoint, 20)
-    assert claimed(claim_deliveries(ALIAS, room, db_now(ALIAS), keys_of(others))) == {
+    assert claimed(claim_deliveries(ALIAS, capacity, db_now(ALIAS), keys_of(others))) == {
         each.pk: 1 for each in others
     }
 
@@ -249,9 +249,9 @@ def test_low_max_in_flight_does_not_exempt_new_endpoint_from_slot_limit(
 def test_poll_is_rescheduled_when_no_slot_is_free():
     endpoint = open_endpoint()
     waiting(endpoint)
-    held = claim(endpoint, senders=0)
-    assert (held.deliveries, held.has_more) == ((), False)
-    assert next_look(endpoint, held) == pytest.approx(0.1)
+    lease = claim(endpoint, senders=0)
+    assert (lease.deliveries, lease.has_more) == ((), False)
+    assert next_look(endpoint, lease) == pytest.approx(0.1)
 
 
 def test_poll_of_slow_endpoint_is_delayed_when_its_slots_are_full():
@@ -259,10 +259,10 @@ def test_poll_of_slow_endpoint_is_delayed_when_its_slots_are_full():
     slow, quick = EndpointFactory(state__window=4), open_endpoint()
     for endpoint in (slow, quick):
         waiting(endpoint, 3)
-    held = claim(slow, quick, senders=10, cautious=0)
-    assert claimed(held) == {quick.pk: 3}
-    assert not held.has_more
-    assert next_look(slow, held) == pytest.approx(0.1)
+    lease = claim(slow, quick, senders=10, cautious=0)
+    assert claimed(lease) == {quick.pk: 3}
+    assert not lease.has_more
+    assert next_look(slow, lease) == pytest.approx(0.1)
     assert claimed(claim(slow)) == {slow.pk: 3}
 
 

@@ -24,18 +24,18 @@ def _own_listeners(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_listeners_receive_subscribed_event_types(receiver: Receiver):
-    endpoint, heard = EndpointFactory(), list[tuple[str, int, Any]]()
+    endpoint, received = EndpointFactory(), list[tuple[str, int, Any]]()
 
     @on_event("order.*")
-    def note(event: FannedOut) -> None:
-        heard.append((event.type, event.webhooks, event.data()))
+    def record_call(event: FannedOut) -> None:
+        received.append((event.type, event.webhooks, event.data()))
 
     on_event("user.created")(lambda event: pytest.fail("nobody emitted that"))
     emit_for(endpoint.tenant_id, 2)
     emit_for("nobody-has-a-webhook")
     inline.run()
-    assert [(type_, count) for type_, count, _ in heard] == [("order.paid", 1)] * 2 + [("order.paid", 0)]
-    assert all(isinstance(data, dict) for *_, data in heard)
+    assert [(type_, count) for type_, count, _ in received] == [("order.paid", 1)] * 2 + [("order.paid", 0)]
+    assert all(isinstance(data, dict) for *_, data in received)
 
 
 def test_listener_error_is_isolated(receiver: Receiver, caplog: pytest.LogCaptureFixture):
@@ -54,12 +54,12 @@ def test_listener_error_is_isolated(receiver: Receiver, caplog: pytest.LogCaptur
 
 
 def test_excess_calls_to_slow_listeners_are_dropped(receiver: Receiver, monkeypatch: pytest.MonkeyPatch):
-    endpoint, heard = EndpointFactory(), list[FannedOut]()
+    endpoint, received = EndpointFactory(), list[FannedOut]()
     monkeypatch.setattr(listeners, "_waiting", listeners.queue.Queue(2))
-    on_event()(heard.append)
+    on_event()(received.append)
     emit_for(endpoint.tenant_id, 5)
     inline.run()
-    assert len(heard) == 2
+    assert len(received) == 2
     assert Delivery.objects.filter(state="delivered").count() == 5
 
 

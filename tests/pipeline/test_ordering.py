@@ -44,7 +44,7 @@ pytestmark = pytest.mark.django_db
 ABORT = reply(400, webhook_delivery="abort-message")
 
 
-def lapse(clock: Clock) -> None:
+def expire_leases(clock: Clock) -> None:
     clock.advance(seconds=31)
 
 
@@ -58,10 +58,10 @@ def test_large_bodies_are_not_preloaded_for_whole_send_group(receiver: Receiver)
     endpoint = ordered("fifo")
     refs = emit_for(endpoint, 9, data={"text": "x" * 100_000})
     inline.fan_out()
-    held = claim(endpoint)
-    assert len(held.deliveries) == 9
-    assert 300_000 < sum(len(each.body or b"") for each in load_payloads(ALIAS, held).values()) < 400_000
-    send(held)()
+    lease = claim(endpoint)
+    assert len(lease.deliveries) == 9
+    assert 300_000 < sum(len(each.body or b"") for each in load_payloads(ALIAS, lease).values()) < 400_000
+    send(lease)()
     assert len(receiver.requests) == 3
     assert not Delivery.objects.exclude(lease_token=None).exists()
     inline.deliver([endpoint.pk])
@@ -75,11 +75,11 @@ def test_only_one_send_group_is_in_flight(receiver: Receiver):
     rows = waiting(endpoint, 2 * MAX_GROUP_SIZE + 7)
     keys = [row.pk for row in rows]
     for start in (0, MAX_GROUP_SIZE, 2 * MAX_GROUP_SIZE):
-        held = claim(endpoint)
-        assert units_of(held) == [keys[start : start + MAX_GROUP_SIZE]]
+        lease = claim(endpoint)
+        assert units_of(lease) == [keys[start : start + MAX_GROUP_SIZE]]
         assert not claim(endpoint).deliveries
         check_lanes()
-        send(held)()
+        send(lease)()
     assert receiver.ids() == ids_of(rows)
     check_books()
 
@@ -105,8 +105,8 @@ def test_failing_head_blocks_later_deliveries_without_using_their_attempts(recei
         *[("pending", 0, 0, None)] * 3,
     ]
     check_lanes()
-    held = claim(endpoint)
-    assert not held.deliveries
+    lease = claim(endpoint)
+    assert not lease.deliveries
     clock.advance(seconds=34)
     run_path()
     assert receiver.ids() == ids_of([*rows[:3], *rows[2:]])
@@ -115,11 +115,11 @@ def test_failing_head_blocks_later_deliveries_without_using_their_attempts(recei
     check_books()
 
 
-@pytest.mark.parametrize("answer", [TIMEOUT, reply(302), reply(404), reply(503, retry_after="60")])
-def test_any_failure_stops_send_group(answer: Any, receiver: Receiver):
+@pytest.mark.parametrize("response", [TIMEOUT, reply(302), reply(404), reply(503, retry_after="60")])
+def test_any_failure_stops_send_group(response: Any, receiver: Receiver):
     endpoint = ordered("fifo")
     waiting(endpoint, 3)
-    receiver.script(endpoint, answer)
+    receiver.script(endpoint, response)
     inline.deliver([endpoint.pk])
     assert len(receiver.requests) == 1
 
@@ -156,22 +156,22 @@ def test_failed_send_group_waits_for_retry_of_head(receiver: Receiver):
     assert next_look(endpoint) == pytest.approx(30, abs=4)
 
 
-@pytest.mark.parametrize("places", [[0], [1], [3], [0, 1, 3], [0, 1, 2, 3]])
+@pytest.mark.parametrize("positions", [[0], [1], [3], [0, 1, 3], [0, 1, 2, 3]])
 def test_expired_deliveries_end_without_stopping_send_group(
-    places: list[int], receiver: Receiver, clock: Clock
+    positions: list[int], receiver: Receiver, clock: Clock
 ):
     endpoint = ordered("fifo")
     rows = waiting(endpoint, 4)
-    expired = [rows[place] for place in places]
+    expired = [rows[index] for index in positions]
     keys = [row.pk for row in expired]
     Delivery.objects.filter(pk__in=keys).update(expires_at=timezone.now() + timedelta(minutes=1))
     clock.advance(minutes=2)
-    held = claim(endpoint)
-    assert [each.delivery_id for each in held.ended] == keys
+    lease = claim(endpoint)
+    assert [each.delivery_id for each in lease.ended] == keys
     left = [row for row in rows if row not in expired]
-    assert units_of(held) == ([[row.pk for row in left]] if left else [])
+    assert units_of(lease) == ([[row.pk for row in left]] if left else [])
     check_lanes()
-    send(held)()
+    send(lease)()
     assert receiver.ids() == ids_of(left)
     assert facts(expired, "state", "attempts") == [("expired", 0)] * len(expired)
     check_books()
@@ -200,10 +200,10 @@ def test_send_group_of_killed_worker_is_reclaimed_in_order(receiver: Receiver, c
     clock.advance(seconds=29)
     assert not claim(endpoint).deliveries
     clock.advance(seconds=2)
-    held = claim(endpoint)
-    assert units_of(held) == [keys]
-    assert {each.lapses for each in held.deliveries} == {1}
-    send(held)()
+    lease = claim(endpoint)
+    assert units_of(lease) == [keys]
+    assert {each.lapses for each in lease.deliveries} == {1}
+    send(lease)()
     assert receiver.ids() == ids_of(rows)
     assert set(facts(rows, "attempts", "lapses", "state")) == {(1, 0, "delivered")}
     check_books()
@@ -213,11 +213,11 @@ def test_worker_that_lost_its_lease_records_nothing(receiver: Receiver, clock: C
     endpoint = ordered("fifo")
     rows = waiting(endpoint, 3)
     frozen = send(claim(endpoint))
-    lapse(clock)
-    held = claim(endpoint)
+    expire_leases(clock)
+    lease = claim(endpoint)
     assert not frozen().attempts
-    assert facts(rows, "state", "lease_token") == [("pending", held.token)] * 3
-    send(held)()
+    assert facts(rows, "state", "lease_token") == [("pending", lease.token)] * 3
+    send(lease)()
     check_books()
 
 
@@ -227,13 +227,13 @@ def test_deliveries_are_isolated_after_two_worker_crashes(receiver: Receiver, cl
     rows = waiting(endpoint, 3)
     for _ in range(2):
         claim(endpoint)
-        lapse(clock)
+        expire_leases(clock)
     fresh = waiting(endpoint, 3)
     for row in rows:
-        held = claim(endpoint)
-        assert units_of(held) == [[row.pk]]
+        lease = claim(endpoint)
+        assert units_of(lease) == [[row.pk]]
         assert next_look(endpoint) == pytest.approx(30, abs=2), "when its claim lapses"
-        send(held)()
+        send(lease)()
     assert units_of(claim(endpoint)) == [[row.pk for row in fresh]]
     assert receiver.ids() == ids_of(rows)
 
@@ -243,10 +243,10 @@ def test_third_worker_crash_counts_as_failure_and_blocks(receiver: Receiver, clo
     rows = waiting(endpoint, 2)
     for _ in range(3):
         claim(endpoint)
-        lapse(clock)
-    held = claim(endpoint)
-    assert [job.id for job in held.lost] == [rows[0].pk]
-    send(held)()
+        expire_leases(clock)
+    lease = claim(endpoint)
+    assert [job.id for job in lease.lost] == [rows[0].pk]
+    send(lease)()
     assert [each.error for each in attempts_of(rows[0])] == ["worker_lost"]
     assert not claim(endpoint).deliveries
     clock.advance(seconds=61)
@@ -260,10 +260,10 @@ def test_unreadable_body_briefly_delays_its_ordering_group(
 ):
     endpoint = ordered("fifo")
     rows = waiting(endpoint, 3)
-    held = claim(endpoint)
+    current_lease = claim(endpoint)
     with monkeypatch.context() as patched:
         patched.setattr("webhooks_app.pipeline.in_flight.load_payloads", lambda alias, lease: {})
-        assert send(held)().released == 3
+        assert send(current_lease)().released == 3
     assert not claim(endpoint).deliveries
     check_lanes()
     clock.advance(seconds=11)
@@ -286,14 +286,14 @@ def test_send_group_to_slow_receiver_stops_before_lease_expires(
     """The remaining deliveries are released and claimed again."""
     endpoint = ordered("fifo")
     rows = waiting(endpoint, 8)
-    held = claim(endpoint)
+    lease = claim(endpoint)
 
     def slowly(_: Any) -> Any:
-        held.monotonic_start -= 5.0
+        lease.monotonic_start -= 5.0
         return OK
 
     receiver.always(endpoint, slowly)
-    recorded = send(held)()
+    recorded = send(lease)()
     assert (len(recorded.attempts), recorded.released) == (3, 5)
     assert recorded.has_more
     inline.deliver([endpoint.pk])
@@ -312,11 +312,11 @@ def test_send_group_needs_only_one_slot():
 def test_new_deliveries_are_sent_as_soon_as_active_send_group_ends(receiver: Receiver):
     endpoint = ordered("fifo")
     rows = waiting(endpoint, 3)
-    held = claim(endpoint)
+    lease = claim(endpoint)
     rows += waiting(endpoint, 2)
     assert not claim(endpoint).deliveries
     assert ringing() == []
-    send(held)()
+    send(lease)()
     assert ringing() == [endpoint.pk]
     inline.deliver([endpoint.pk])
     assert receiver.ids() == ids_of(rows)
@@ -326,20 +326,20 @@ def test_partly_recorded_send_group_does_not_trigger_poll(receiver: Receiver, un
     """Recording part of a send group frees no slot, so a poll would find nothing to send."""
     endpoint = ordered("fifo")
     waiting(endpoint, 3)
-    held, configs, go_on = claim(endpoint), ConfigCache(), threading.Event()
+    lease, configs, proceed = claim(endpoint), ConfigCache(), threading.Event()
 
     def hang(_: Any) -> Any:
-        assert go_on.wait(PATIENCE)
+        assert proceed.wait(PATIENCE)
         return OK
 
     receiver.script(endpoint, OK, OK, hang)
-    sending = prepare_sending(ALIAS, held, configs)
-    sender = threading.Thread(target=lambda: send_unit(sending, held.groups[0], configs))
+    sending = prepare_sending(ALIAS, lease, configs)
+    sender = threading.Thread(target=lambda: send_unit(sending, lease.groups[0], configs))
     sender.start()
     until(lambda: sending._open == 1)
     recorded = sending.record(ALIAS)
     assert (len(recorded.attempts), recorded.has_more) == (2, False)
-    go_on.set()
+    proceed.set()
     sender.join(PATIENCE)
     assert len(sending.record(ALIAS).attempts) == 1
 
@@ -374,13 +374,13 @@ def test_ordered_and_unordered_deliveries_are_sent_concurrently(receiver: Receiv
     strict = waiting(endpoint, 3)
     assert facts(loose + strict, "lane", "priority") == [*[(None, 0)] * 3, *[("", 3)] * 3]
     receiver.script(endpoint, reply(500))
-    units = []
-    while (held := claim(endpoint)).deliveries:
-        units += units_of(held)
-        send(held)()
+    groups = []
+    while (lease := claim(endpoint)).deliveries:
+        groups += units_of(lease)
+        send(lease)()
     kinds = [{row.pk for row in rows} for rows in (loose, strict)]
-    assert all(any(set(unit) <= kind for kind in kinds) for unit in units)
-    assert sorted(key for unit in units for key in unit) == [row.pk for row in loose + strict]
+    assert all(any(set(group) <= kind for kind in kinds) for group in groups)
+    assert sorted(key for group in groups for key in group) == [row.pk for row in loose + strict]
 
 
 @pytest.mark.parametrize("kind", ["loose", "strict"])
@@ -437,12 +437,12 @@ def replay() -> Callable[[Delivery], None]:
 
     def again(row: Delivery) -> None:
         event, endpoint = row.event, row.endpoint
-        place = requeue.QueueItem.from_event(event, endpoint.ordering, row.pk)
+        index = requeue.QueueItem.from_event(event, endpoint.ordering, row.pk)
         now = timezone.now()
         run_transaction(
             ALIAS,
             lambda tx: requeue.queue(
-                tx, endpoint.pk, [place], priority=requeue.BULK, now=now, include_delivered=True
+                tx, endpoint.pk, [index], priority=requeue.BULK, now=now, include_delivered=True
             ),
         )
 

@@ -29,7 +29,7 @@ from .receiver import OK, Receiver, headers_of, reply
 pytestmark = pytest.mark.django_db
 
 ABORT = reply(400, webhook_delivery="abort-message")
-ANSWERS = {"ok": OK, "fail": reply(500), "abort": ABORT, "hold": reply(503, retry_after="7")}
+RESPONSES = {"ok": OK, "fail": reply(500), "abort": ABORT, "hold": reply(503, retry_after="7")}
 
 
 class Model:
@@ -55,10 +55,10 @@ class Model:
         first = rows.order_by("position").first()
         if first is None or first.pk != row.pk:
             self.wrong.append(f"{row} was sent instead of {first}")
-        answer = ANSWERS[next(self.moods, "ok")]
-        if answer.ok:
+        response = RESPONSES[next(self.moods, "ok")]
+        if response.ok:
             self.sent.append(row.pk)
-        return answer
+        return response
 
     def emit(self, owner: str, count: int) -> None:
         emit_owned(self.endpoint, owner, count)
@@ -69,38 +69,38 @@ class Model:
         pending = Delivery.objects.filter(state="pending")
         busy = set(pending.filter(lease_until__gte=self.now).values_list("pk", flat=True))
         early = set(pending.filter(due_at__gt=self.now).values_list("pk", flat=True))
-        held = claim(self.endpoint)
-        taken = {each.id for each in (*held.deliveries, *held.lost)}
+        lease = claim(self.endpoint)
+        taken = {each.id for each in (*lease.deliveries, *lease.lost)}
         assert not taken & busy
         assert not taken & early
-        return held
+        return lease
 
     def lease(self) -> None:
-        held = self.claim()
-        if held.deliveries or held.lost:
-            self.out.append(held)
+        lease = self.claim()
+        if lease.deliveries or lease.lost:
+            self.out.append(lease)
 
-    def work(self, moods: list[str]) -> None:
+    def work(self, behaviors: list[str]) -> None:
         """Lease, send and record in one step."""
-        self._end(self.claim(), moods)
+        self._end(self.claim(), behaviors)
 
-    def finish(self, which: int, moods: list[str]) -> None:
+    def finish(self, which: int, behaviors: list[str]) -> None:
         if self.out:
-            self._end(self.out.pop(which % len(self.out)), moods)
+            self._end(self.out.pop(which % len(self.out)), behaviors)
 
-    def _end(self, held: Lease, moods: list[str]) -> None:
+    def _end(self, lease: Lease, behaviors: list[str]) -> None:
         self.sent.clear()
-        self.moods = iter(moods)
+        self.moods = iter(behaviors)
         # A worker whose lease has expired neither sends nor records.
-        send(held, stopping=held.until < self.now)()
+        send(lease, stopping=lease.until < self.now)()
 
     def wait(self, seconds: int) -> None:
         self.clock.advance(seconds=seconds)
 
     def switch(self, name: str) -> None:
-        moment = timezone.now()
+        timestamp = timezone.now()
         values: dict[str, Any] = {
-            "pause": {"paused_at": moment},
+            "pause": {"paused_at": timestamp},
             "disable": {"enabled": False},
             "open": {"paused_at": None, "enabled": True, "hold_until": None},
         }[name]
@@ -121,20 +121,20 @@ class Model:
     def replay(self, which: int) -> None:
         row = self.some(which)
         if row and row.state != "pending":
-            places = [requeue.QueueItem.from_event(row.event, row.endpoint.ordering, row.pk)]
-            self._move(row, lambda tx: _queue(tx, row.endpoint_id, places, self.now))
+            queue_items = [requeue.QueueItem.from_event(row.event, row.endpoint.ordering, row.pk)]
+            self._move(row, lambda tx: _queue(tx, row.endpoint_id, queue_items, self.now))
 
     def restart(self, which: int) -> None:
         if row := self.some(which, state="pending"):
             waiting = [requeue.PendingDelivery(row.pk, row.lane)]
             self._move(row, lambda tx: requeue.restart(tx, row.endpoint_id, waiting, self.now))
 
-    def resend(self, which: int, mood: str) -> None:
+    def resend(self, which: int, behavior: str) -> None:
         """Resend a delivery, which bypasses the schedule and the ordering."""
         row = self.some(which)
         if row is None:
             return
-        self.moods = iter([mood])
+        self.moods = iter([behavior])
         wrong = list(self.wrong)
         with suppress(manual.InFlightError):
             manual.send_now(ALIAS, row.pk)
@@ -161,36 +161,36 @@ class Model:
         leases = 0
         for _ in range(6):
             self.clock.advance(seconds=40)
-            while (held := self.claim()).deliveries or held.lost or held.has_more:
-                self._end(held, [])
+            while (lease := self.claim()).deliveries or lease.lost or lease.has_more:
+                self._end(lease, [])
                 self.check()
                 leases += 1
                 assert leases < 500, "it does not come to an end"
         assert not Delivery.objects.filter(state="pending").exists()
 
 
-def _queue(tx: Any, endpoint_id: int, places: list[requeue.QueueItem], now: Any) -> int:
-    return requeue.queue(tx, endpoint_id, places, priority=requeue.BULK, now=now, include_delivered=True)
+def _queue(tx: Any, endpoint_id: int, queue_items: list[requeue.QueueItem], now: Any) -> int:
+    return requeue.queue(tx, endpoint_id, queue_items, priority=requeue.BULK, now=now, include_delivered=True)
 
 
 # The lowest values select the heads of ordering groups, where bugs matter most.
 which = st.one_of(st.integers(0, 1), st.integers(0, 30))
-moods = st.lists(st.sampled_from(["ok", *ANSWERS]), min_size=1, max_size=4)
-WORK = st.tuples(st.just("work"), moods)
+behavior_names = st.lists(st.sampled_from(["ok", *RESPONSES]), min_size=1, max_size=4)
+WORK = st.tuples(st.just("work"), behavior_names)
 EMIT = st.tuples(st.just("emit"), st.sampled_from("ab"), st.integers(1, 3))
 MOVES = st.one_of(
     WORK,
     WORK,
     EMIT,
     st.tuples(st.just("lease")),
-    st.tuples(st.just("finish"), which, moods),
+    st.tuples(st.just("finish"), which, behavior_names),
     st.tuples(st.just("wait"), st.sampled_from([8, 31, 60])),
     st.tuples(st.just("switch"), st.sampled_from(["pause", "disable", "open", "open"])),
     st.tuples(st.just("cancel"), which),
     st.tuples(st.just("expire"), which),
     st.tuples(st.just("replay"), which),
     st.tuples(st.just("restart"), which),
-    st.tuples(st.just("resend"), which, st.sampled_from(list(ANSWERS))),
+    st.tuples(st.just("resend"), which, st.sampled_from(list(RESPONSES))),
 )
 
 

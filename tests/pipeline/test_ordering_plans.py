@@ -22,7 +22,7 @@ TABLE = "webhooks_app_delivery"
 
 
 @pytest.fixture
-def held() -> Endpoint:
+def blocked_endpoint() -> Endpoint:
     """An endpoint with a blocked ordering group of thousands of descheduled deliveries."""
     endpoint = ordered("subject")
     (head,) = owned(endpoint, "blocked")
@@ -34,22 +34,24 @@ def held() -> Endpoint:
     return endpoint
 
 
-def test_lease_does_not_scan_descheduled_deliveries(held: Endpoint):
-    owned(held, "blocked", 2)
+def test_lease_does_not_scan_descheduled_deliveries(blocked_endpoint: Endpoint):
+    owned(blocked_endpoint, "blocked", 2)
     for owner in ("a", "b", "c"):
-        owned(held, owner, 3)
+        owned(blocked_endpoint, owner, 3)
     with explained(analyze=True) as plans:
-        assert len(claim(held).groups) == 3
+        assert len(claim(blocked_endpoint).groups) == 3
     plans.check()
     assert {"webhooks_delivery_due", "webhooks_delivery_lane"} <= plans.indexes()
     assert plans.most_read(TABLE) <= MAX_DESCHEDULED_PER_LEASE
 
 
-def test_recording_and_advancing_do_not_scan_descheduled_deliveries(held: Endpoint, receiver: Receiver):
-    rows = owned(held, "a", MAX_GROUP_SIZE)
-    receiver.script(held, *[reply(200)] * 5, reply(500))
+def test_recording_and_advancing_do_not_scan_descheduled_deliveries(
+    blocked_endpoint: Endpoint, receiver: Receiver
+):
+    rows = owned(blocked_endpoint, "a", MAX_GROUP_SIZE)
+    receiver.script(blocked_endpoint, *[reply(200)] * 5, reply(500))
     with explained() as plans:
-        inline.deliver([held.pk])
+        inline.deliver([blocked_endpoint.pk])
     assert len(receiver.requests) == 6
     # The other tables are small here, so the planner scans them sequentially.
     plans.statements = [each for each in plans.statements if TABLE in each[0]]
@@ -57,15 +59,15 @@ def test_recording_and_advancing_do_not_scan_descheduled_deliveries(held: Endpoi
     assert Delivery.objects.get(pk=rows[6].pk).due_at is None
 
 
-def test_retry_of_head_reads_only_one_send_group(held: Endpoint):
+def test_retry_of_head_reads_only_one_send_group(blocked_endpoint: Endpoint):
     Delivery.objects.exclude(due_at=None).update(due_at=timezone.now())
     with explained(analyze=True) as plans:
-        assert len(claim(held).deliveries) == MAX_GROUP_SIZE
+        assert len(claim(blocked_endpoint).deliveries) == MAX_GROUP_SIZE
     plans.check()
     assert plans.most_read(TABLE) <= MAX_DESCHEDULED_PER_LEASE
 
 
-def test_sweep_does_not_scan_descheduled_deliveries(held: Endpoint):
+def test_sweep_does_not_scan_descheduled_deliveries(blocked_endpoint: Endpoint):
     with explained(analyze=True) as plans:
         inline.deliver()
         assert ringing() == []
@@ -73,14 +75,14 @@ def test_sweep_does_not_scan_descheduled_deliveries(held: Endpoint):
     assert plans.most_read(TABLE) <= MAX_GROUP_SIZE
 
 
-def test_groups_behind_blocked_fifo_group_are_found_by_index(held: Endpoint):
+def test_groups_behind_blocked_fifo_group_are_found_by_index(blocked_endpoint: Endpoint):
     Endpoint.objects.update(ordering="fifo")
-    owned(held, "any", 3)
-    assert len(claim(held).groups) == 1
-    owned(held, "any", 3)
+    owned(blocked_endpoint, "any", 3)
+    assert len(claim(blocked_endpoint).groups) == 1
+    owned(blocked_endpoint, "any", 3)
     Endpoint.objects.update(ordering="subject")  # With strict ordering, no slot is free and nothing is read.
     with explained(analyze=True) as plans:
-        assert not claim(held).deliveries
+        assert not claim(blocked_endpoint).deliveries
     plans.check()
     assert any("lane > ''" in each[0] for each in plans.statements)
     assert plans.most_read(TABLE) <= MAX_DESCHEDULED_PER_LEASE

@@ -40,10 +40,10 @@ def descheduled() -> int:
 def test_delivery_is_concurrent_across_owners_and_sequential_per_owner(receiver: Receiver):
     endpoint = ordered("subject")
     rows = {owner: owned(endpoint, owner, 3) for owner in ("a", "b", "c")}
-    held = claim(endpoint)
-    assert units_of(held) == [[row.pk for row in mine] for mine in rows.values()]
+    lease = claim(endpoint)
+    assert units_of(lease) == [[row.pk for row in mine] for mine in rows.values()]
     assert not claim(endpoint).deliveries
-    send(held)()
+    send(lease)()
     check_books()
 
 
@@ -59,9 +59,9 @@ def test_unordered_backlog_does_not_starve_ordered_deliveries(receiver: Receiver
     endpoint = ordered("subject", max_in_flight=2)
     waiting(endpoint, 20)
     [row] = owned(endpoint, "any")
-    held = claim(endpoint)
-    assert [row.pk] in units_of(held)
-    assert len(held.groups) == 2
+    lease = claim(endpoint)
+    assert [row.pk] in units_of(lease)
+    assert len(lease.groups) == 2
 
 
 def test_same_owner_name_in_different_tenants_is_distinct(receiver: Receiver):
@@ -79,26 +79,28 @@ def test_many_owners_share_a_lease():
         owned(endpoint, str(number), 1)
     for number in range(20):
         owned(endpoint, str(number), 30)
-    held = claim(endpoint)
-    assert len(held.groups) == 20
-    assert {len(unit) for unit in held.groups} == {MAX_LEASE_SIZE // 20}
-    assert held.has_more
+    lease = claim(endpoint)
+    assert len(lease.groups) == 20
+    assert {len(group) for group in lease.groups} == {MAX_LEASE_SIZE // 20}
+    assert lease.has_more
 
 
-@pytest.mark.parametrize(("window", "most"), [(1, 100), (3, 100), (100, 1), (100, 3)])
-def test_each_ordering_group_counts_once_toward_concurrency_limit(window: int, most: int, receiver: Receiver):
-    endpoint = ordered("subject", state__window=window, max_in_flight=most)
+@pytest.mark.parametrize(("window", "maximum"), [(1, 100), (3, 100), (100, 1), (100, 3)])
+def test_each_ordering_group_counts_once_toward_concurrency_limit(
+    window: int, maximum: int, receiver: Receiver
+):
+    endpoint = ordered("subject", state__window=window, max_in_flight=maximum)
     for number in range(5):
         owned(endpoint, str(number))
     for number in range(5):
         owned(endpoint, str(number), 3)
     first = claim(endpoint)
-    assert [len(unit) for unit in first.groups] == [4] * min(window, most)
+    assert [len(group) for group in first.groups] == [4] * min(window, maximum)
     assert not claim(endpoint).deliveries
     assert ringing() == []
     assert send(first)().has_more
     EndpointState.objects.update(window=window)
-    assert len(claim(endpoint).groups) == min(window, most, 5 - len(first.groups))
+    assert len(claim(endpoint).groups) == min(window, maximum, 5 - len(first.groups))
 
 
 def test_failing_owner_blocks_only_itself(receiver: Receiver, clock: Clock):
@@ -126,11 +128,11 @@ def test_large_backlog_behind_blocked_head_does_not_starve_others(window: int, r
     crowd(endpoint, head.lane or "", 10_000)
     others = [*owned(endpoint, "one", 2), *owned(endpoint, "two", 2)]
     leases = 0
-    while not (held := claim(endpoint)).deliveries:
+    while not (lease := claim(endpoint)).deliveries:
         leases += 1
         assert ringing() == [endpoint.pk] or next_look(endpoint) < 0.2
         assert leases <= 10_000 / MAX_DESCHEDULED_PER_LEASE + 1
-    send(held)()
+    send(lease)()
     inline.deliver([endpoint.pk])
     assert set(states(others)) == {"delivered"}
     assert descheduled() == 10_000
@@ -162,21 +164,21 @@ def test_expired_leases_behind_blocked_head_do_not_starve_others(receiver: Recei
     inline.deliver([endpoint.pk])
     assert receiver.ids() == ids_of(others)
     clock.advance(hours=1)
-    held = claim(endpoint)
-    assert [each.lapses for each in held.deliveries] == [0] + [1] * (MAX_GROUP_SIZE - 1)
-    send(held)()
+    lease = claim(endpoint)
+    assert [each.lapses for each in lease.deliveries] == [0] + [1] * (MAX_GROUP_SIZE - 1)
+    send(lease)()
     assert receiver.ids() == ids_of(others + rows)
 
 
 def test_group_in_flight_does_not_starve_others(receiver: Receiver):
     endpoint = ordered("subject", state__window=4)
     busy = owned(endpoint, "busy", 3 * MAX_GROUP_SIZE)
-    held = claim(endpoint)
-    assert len(held.groups) == 1
+    lease = claim(endpoint)
+    assert len(lease.groups) == 1
     others = owned(endpoint, "other", 2)
     inline.deliver([endpoint.pk])
     assert receiver.ids() == ids_of(others)
-    send(held)()
+    send(lease)()
     check_lanes()
     inline.deliver([endpoint.pk])
     assert [one for one in receiver.ids() if one in ids_of(busy)] == ids_of(busy)
@@ -185,12 +187,12 @@ def test_group_in_flight_does_not_starve_others(receiver: Receiver):
 def test_new_deliveries_are_sent_after_active_send_group_ends(receiver: Receiver):
     endpoint = ordered("subject")
     rows = owned(endpoint, "a", 2)
-    held = claim(endpoint)
+    lease = claim(endpoint)
     rows += owned(endpoint, "a", 2)
     inline.deliver([endpoint.pk])
     assert not receiver.requests
     assert descheduled() == 2
-    send(held)()
+    send(lease)()
     assert ringing() == [endpoint.pk]
     inline.deliver([endpoint.pk])
     assert receiver.ids() == ids_of(rows)
@@ -236,11 +238,11 @@ def test_expired_descheduled_delivery_ends_when_group_resumes(receiver: Receiver
     check_books()
 
 
-@pytest.mark.parametrize("answer", [TIMEOUT, reply(400, webhook_delivery="abort-message")])
-def test_permanently_rejected_head_unblocks_next(answer: Any, receiver: Receiver, clock: Clock):
+@pytest.mark.parametrize("response", [TIMEOUT, reply(400, webhook_delivery="abort-message")])
+def test_permanently_rejected_head_unblocks_next(response: Any, receiver: Receiver, clock: Clock):
     endpoint = ordered("subject", policy_overrides={"waits": [3600], "jitter": 0})
     head, *others = owned(endpoint, "a", 3)
-    receiver.script(endpoint, reply(500), answer)
+    receiver.script(endpoint, reply(500), response)
     inline.deliver([endpoint.pk])
     assert descheduled() == 2
     clock.advance(hours=1)
@@ -279,8 +281,8 @@ def test_descheduled_deliveries_end_with_their_endpoint(
     else:
         Endpoint.objects.update(deleted_at=timezone.now())
     rounds = 0
-    while (held := claim(endpoint)).has_more:
-        assert len(held.ended) <= 6
+    while (lease := claim(endpoint)).has_more:
+        assert len(lease.ended) <= 6
         check_lanes()
         rounds += 1
         assert rounds <= 20 * lanes / 6 + 4

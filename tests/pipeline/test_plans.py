@@ -46,7 +46,7 @@ SELECT gen_random_uuid(), d.id, d.endpoint_id, 'evt', 'order.paid', 1, 'schedule
 
 
 @pytest.fixture
-def crowd() -> list[Endpoint]:
+def large_dataset() -> list[Endpoint]:
     """Create 6,000 events and 18,000 deliveries for 50 endpoints. A third are pending but not due."""
     endpoints = EndpointFactory.create_batch(50)
     sql = ROWS.format(events=EVENTS, endpoints=len(endpoints), each=PER_EVENT - 1)
@@ -56,17 +56,17 @@ def crowd() -> list[Endpoint]:
     return endpoints
 
 
-def test_fan_out_uses_indexes(crowd: list[Endpoint]):
-    emit_for(crowd[0], 5)
+def test_fan_out_uses_indexes(large_dataset: list[Endpoint]):
+    emit_for(large_dataset[0], 5)
     with explained() as plans:
         inline.fan_out()
     plans.check()
     assert {"webhooks_outbox_by_tenant", "webhooks_event_unfanned"} <= plans.indexes()
 
 
-def test_round_robin_fan_out_uses_indexes(crowd: list[Endpoint], monkeypatch: pytest.MonkeyPatch):
+def test_round_robin_fan_out_uses_indexes(large_dataset: list[Endpoint], monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(batch, "MAX_EVENTS", 5)
-    for tenant in (*(endpoint.tenant_id for endpoint in crowd[:4]), None):
+    for tenant in (*(endpoint.tenant_id for endpoint in large_dataset[:4]), None):
         emit_for(tenant, 4)
     with explained() as plans:
         inline.fan_out()
@@ -78,7 +78,7 @@ def test_round_robin_fan_out_uses_indexes(crowd: list[Endpoint], monkeypatch: py
 
 @pytest.mark.parametrize("tenants", ["tenant_id", "'the only one'"])
 def test_stale_backlog_statistics_do_not_cause_scan(
-    tenants: str, crowd: list[Endpoint], monkeypatch: pytest.MonkeyPatch
+    tenants: str, large_dataset: list[Endpoint], monkeypatch: pytest.MonkeyPatch
 ):
     """If the planner assumes that all entries are pending, it may scan dispatched ones by primary key."""
     with connection.cursor() as cursor:
@@ -86,7 +86,7 @@ def test_stale_backlog_statistics_do_not_cause_scan(
         cursor.execute("ANALYZE webhooks_app_outboxentry")
         cursor.execute("UPDATE webhooks_app_outboxentry SET dispatched_at = now()")
     monkeypatch.setattr(batch, "MAX_EVENTS", 5)
-    for tenant in (crowd[0].tenant_id, "the only one", None):
+    for tenant in (large_dataset[0].tenant_id, "the only one", None):
         emit_for(tenant, 4)
     with explained() as plans:
         assert has_pending_entries(ALIAS)
@@ -103,8 +103,8 @@ def test_long_identity_lists_use_hash_lookup():
         assert "hashed SubPlan" in str(tx.fetchall())
 
 
-def test_pending_work_is_counted_and_listed_by_index(crowd: list[Endpoint]):
-    emit_for(crowd[0], 3)
+def test_pending_work_is_counted_and_listed_by_index(large_dataset: list[Endpoint]):
+    emit_for(large_dataset[0], 3)
     with explained() as plans:
         (finding, *_) = check_outbox()
         rows = OutboxEntry.objects.filter(dispatched_at__isnull=True, set_aside_at__isnull=True)
@@ -114,38 +114,40 @@ def test_pending_work_is_counted_and_listed_by_index(crowd: list[Endpoint]):
     assert plans.indexes() == {"webhooks_outbox_by_tenant"}
 
 
-def test_lease_uses_indexes(crowd: list[Endpoint]):
-    for endpoint in (crowd[0], crowd[10], crowd[30]):
+def test_lease_uses_indexes(large_dataset: list[Endpoint]):
+    for endpoint in (large_dataset[0], large_dataset[10], large_dataset[30]):
         waiting(endpoint, 5)
-    for endpoints in (crowd[:1], crowd[1:20], crowd[20:]):
+    for endpoints in (large_dataset[:1], large_dataset[1:20], large_dataset[20:]):
         with explained() as plans:
             assert claim(*endpoints).deliveries
         plans.check()
         assert "webhooks_delivery_due" in plans.indexes()
 
 
-def test_ending_deliveries_of_endpoint_uses_indexes(crowd: list[Endpoint]):
-    waiting(crowd[0], 5)
-    crowd[0].state.enabled = False
-    crowd[0].state.save()
+def test_ending_deliveries_of_endpoint_uses_indexes(large_dataset: list[Endpoint]):
+    waiting(large_dataset[0], 5)
+    large_dataset[0].state.enabled = False
+    large_dataset[0].state.save()
     with explained() as plans:
-        assert len(claim(*crowd[:20]).ended) == 5
+        assert len(claim(*large_dataset[:20]).ended) == 5
     plans.check()
 
 
-def test_recording_uses_indexes(crowd: list[Endpoint], receiver: Receiver, configure: Callable[..., None]):
+def test_recording_uses_indexes(
+    large_dataset: list[Endpoint], receiver: Receiver, configure: Callable[..., None]
+):
     configure(UNPROVEN_RATE_LIMIT=None)
-    waiting(crowd[0], 40)
-    receiver.script(crowd[0], *[reply(500)] * 20)
+    waiting(large_dataset[0], 40)
+    receiver.script(large_dataset[0], *[reply(500)] * 20)
     with explained() as plans:
         run_path()
     assert len(receiver.requests) == 40
     plans.check()
 
 
-def test_poll_and_sweep_use_indexes(crowd: list[Endpoint]):
-    waiting(crowd[0], 2)
-    EndpointState.objects.filter(pk=crowd[1].pk).update(next_at=None, due_at=None)
+def test_poll_and_sweep_use_indexes(large_dataset: list[Endpoint]):
+    waiting(large_dataset[0], 2)
+    EndpointState.objects.filter(pk=large_dataset[1].pk).update(next_at=None, due_at=None)
     update_totals(
         ALIAS
     )  # This runs once a minute, and scans the few audit entries in these tests without an index.
@@ -155,9 +157,9 @@ def test_poll_and_sweep_use_indexes(crowd: list[Endpoint]):
     plans.check()
 
 
-def test_user_facing_lists_use_indexes(crowd: list[Endpoint]):
+def test_user_facing_lists_use_indexes(large_dataset: list[Endpoint]):
     """This covers an endpoint's deliveries and attempts, a delivery's attempts, and event lookup by ID."""
-    endpoint, delivery = crowd[0], Delivery.objects.order_by("pk").first()
+    endpoint, delivery = large_dataset[0], Delivery.objects.order_by("pk").first()
     with explained() as plans:
         list(Attempt.objects.filter(endpoint=endpoint).order_by("-pk")[:25])
         list(Attempt.objects.filter(delivery=delivery).order_by("number"))

@@ -88,11 +88,11 @@ def test_messages_have_minimum_interval(broker: Broker):
     )
 
 
-@pytest.mark.parametrize("trouble", ["down", "frozen"])
-def test_caller_does_not_wait_for_broker(trouble: str, broker: Broker, caplog: pytest.LogCaptureFixture):
+@pytest.mark.parametrize("failure", ["down", "frozen"])
+def test_caller_does_not_wait_for_broker(failure: str, broker: Broker, caplog: pytest.LogCaptureFixture):
     mine = Publisher(broker)
-    broker.error = ConnectionError("amqp://user:password@host") if trouble == "down" else None
-    if trouble == "frozen":
+    broker.error = ConnectionError("amqp://user:password@host") if failure == "down" else None
+    if failure == "frozen":
         broker.open.clear()
     started = time.monotonic()
     for _ in range(200):
@@ -103,7 +103,7 @@ def test_caller_does_not_wait_for_broker(trouble: str, broker: Broker, caplog: p
     broker.open.set()
     assert mine.flush(PATIENCE)
     assert broker.published[0] == FAN_OUT
-    assert ("ConnectionError" in caplog.text) == (trouble == "down")
+    assert ("ConnectionError" in caplog.text) == (failure == "down")
     assert "password" not in caplog.text
 
 
@@ -153,26 +153,26 @@ def test_caller_publishes_until_thread_can_be_started(broker: Broker, monkeypatc
 
 
 @pytest.mark.parametrize(
-    ("options", "works"), [(None, True), ({}, False), ({"enable-threads": True}, True), ({"x": 1}, False)]
+    ("options", "functions"), [(None, True), ({}, False), ({"enable-threads": True}, True), ({"x": 1}, False)]
 )
 def test_uwsgi_needs_threads_enabled(
-    options: dict[str, object] | None, works: bool, monkeypatch: pytest.MonkeyPatch
+    options: dict[str, object] | None, functions: bool, monkeypatch: pytest.MonkeyPatch
 ):
     monkeypatch.delitem(sys.modules, "uwsgi", raising=False)
     if options is not None:
         monkeypatch.setitem(sys.modules, "uwsgi", type("uwsgi", (), {"opt": options}))
-    assert publisher.can_run_threads() is works
+    assert publisher.can_run_threads() is functions
 
 
 @committed
-@pytest.mark.parametrize("trouble", ["down", "frozen"])
+@pytest.mark.parametrize("failure", ["down", "frozen"])
 def test_emit_and_commit_do_not_wait_for_the_broker(
-    trouble: str, broker: Broker, monkeypatch: pytest.MonkeyPatch
+    failure: str, broker: Broker, monkeypatch: pytest.MonkeyPatch
 ):
     mine = Publisher(broker)
     monkeypatch.setattr(publisher, "publisher", lambda: mine)
-    broker.error = ConnectionError() if trouble == "down" else None
-    if trouble == "frozen":
+    broker.error = ConnectionError() if failure == "down" else None
+    if failure == "frozen":
         broker.open.clear()
     for _ in range(3):
         started = time.monotonic()
@@ -251,19 +251,19 @@ def test_publisher_reconnects_after_failure(
 @pytest.mark.parametrize("transport", ["redis", "rediss", "amqp"])
 def test_frozen_redis_blocks_publisher_only_briefly(transport: str):
     """The project controls the broker options, so the publisher sets its own timeouts."""
-    asked: list[dict[str, Any]] = []
+    calls: list[dict[str, Any]] = []
 
     class App:
         class conf:
             broker_transport_options = {"socket_timeout": 120, "visibility_timeout": 9}
 
         def connection_for_write(self, **options: Any) -> Any:
-            asked.append(options)
+            calls.append(options)
             return type("Connection", (), {"transport_cls": transport})
 
     publisher._create_connection(App())
-    options = asked[-1]["transport_options"]
-    assert asked[-1]["connect_timeout"] <= 0.5
+    options = calls[-1]["transport_options"]
+    assert calls[-1]["connect_timeout"] <= 0.5
     assert options["visibility_timeout"] == 9
     if transport.startswith("redis"):
         assert max(options["socket_timeout"], options["socket_connect_timeout"]) <= 0.5
@@ -359,11 +359,11 @@ def test_inline_queue_allows_emit_from_receiver(receiver: Receiver):
     """Nested work is queued after the current work, at any depth."""
     first, second = EndpointFactory(), EndpointFactory()
 
-    def answer(request: Any) -> Any:
+    def respond(request: Any) -> Any:
         emit_for(second)
         return OK
 
-    receiver.script(first, answer)
+    receiver.script(first, respond)
     emit_for(first)
     assert len(receiver.to(second)) == 1
 
@@ -452,8 +452,8 @@ def run_script(body: str) -> list[str]:
 
 
 def test_forked_child_gets_its_own_publisher():
-    *published, told, _ = run_script(_FORK)
-    _, child, _, parent, _, status = told.split()
+    *published, reported, _ = run_script(_FORK)
+    _, child, _, parent, _, status = reported.split()
     assert status == "0"
     assert sorted(published) == sorted([f"published by {parent}", f"published by {child}"])
 
@@ -464,5 +464,5 @@ def test_last_wakeup_is_published_at_exit():
 
 
 def test_frozen_broker_delays_exit_by_at_most_half_a_second():
-    took = float(run_script(_FROZEN)[-1].rpartition(" ")[2])
-    assert 0.4 < took < 10
+    elapsed = float(run_script(_FROZEN)[-1].rpartition(" ")[2])
+    assert 0.4 < elapsed < 10

@@ -49,9 +49,9 @@ def backlog(endpoint: Endpoint, count: int, **values: Any) -> None:
 
 def take(endpoint: Endpoint) -> int:
     """Take a lease, and remove the claimed deliveries as if they had been delivered."""
-    held = claim(endpoint)
-    Delivery.objects.filter(pk__in=[each.id for each in held.deliveries]).delete()
-    return len(held.deliveries)
+    lease = claim(endpoint)
+    Delivery.objects.filter(pk__in=[each.id for each in lease.deliveries]).delete()
+    return len(lease.deliveries)
 
 
 @pytest.fixture
@@ -59,11 +59,11 @@ def frozen(monkeypatch: pytest.MonkeyPatch) -> Callable[..., None]:
     """Freeze the pipeline's clock so that the test can advance it manually."""
     from webhooks_app.db import transactions
 
-    moment = [timezone.now() + timedelta(hours=1)]
-    monkeypatch.setattr(transactions, "translate", lambda _: moment[0])
+    timestamp = [timezone.now() + timedelta(hours=1)]
+    monkeypatch.setattr(transactions, "translate", lambda _: timestamp[0])
 
     def advance(seconds: float) -> None:
-        moment[0] += timedelta(seconds=seconds)
+        timestamp[0] += timedelta(seconds=seconds)
 
     return advance
 
@@ -71,9 +71,9 @@ def frozen(monkeypatch: pytest.MonkeyPatch) -> Callable[..., None]:
 def test_full_bucket_allows_exactly_one_burst(frozen: Callable[..., None]):
     endpoint = limited(2, 5)
     backlog(endpoint, 20)
-    held = claim(endpoint)
-    assert len(held.deliveries) == 5
-    assert not held.has_more
+    lease = claim(endpoint)
+    assert len(lease.deliveries) == 5
+    assert not lease.has_more
     assert next_look(endpoint) == pytest.approx(0.5, abs=1e-5)
 
 
@@ -125,19 +125,19 @@ def test_early_or_late_polls_gain_no_tokens(every: float, frozen: Callable[..., 
 def test_released_deliveries_refund_their_tokens(frozen: Callable[..., None]):
     endpoint = limited(1, 10)
     waiting(endpoint, 20)
-    held = claim(endpoint)
-    assert len(held.deliveries) == 10
+    lease = claim(endpoint)
+    assert len(lease.deliveries) == 10
     assert not claim(endpoint).deliveries
-    send(held, stopping=True)()
+    send(lease, stopping=True)()
     assert len(claim(endpoint).deliveries) == 10
 
 
 def test_refund_never_overfills_bucket(frozen: Callable[..., None]):
     endpoint = limited(1, 10)
     waiting(endpoint, 30)
-    held = claim(endpoint)
+    lease = claim(endpoint)
     frozen(7)
-    send(held, stopping=True)()
+    send(lease, stopping=True)()
     assert len(claim(endpoint).deliveries) == 10
 
 
@@ -201,17 +201,17 @@ def test_fifo_endpoint_respects_rate_limit(receiver: Receiver, frozen: Callable[
     """The available tokens limit the size of a send group. The next group starts with the next token."""
     endpoint = limited(2, 3, ordering="fifo")
     rows = waiting(endpoint, 8)
-    held = claim(endpoint)
-    assert units_of(held) == [[row.pk for row in rows[:3]]]
-    send(held)()
+    lease = claim(endpoint)
+    assert units_of(lease) == [[row.pk for row in rows[:3]]]
+    send(lease)()
     assert not claim(endpoint).deliveries
     assert next_look(endpoint) == pytest.approx(0.5, abs=1e-5)
     sizes = [3]
     while Delivery.objects.filter(state="pending").exists():
         frozen(0.500_002)
-        held = claim(endpoint)
-        sizes.append(len(held.deliveries))
-        send(held)()
+        lease = claim(endpoint)
+        sizes.append(len(lease.deliveries))
+        send(lease)()
     assert sizes == [3, 1, 1, 1, 1, 1]
     assert receiver.ids() == ids_of(rows)
     check_books()
@@ -233,8 +233,8 @@ def test_a_backlog_of_live_events_does_not_starve_retries(frozen: Callable[..., 
         backlog(endpoint, 300, priority=priority)
     sent: Counter[int] = Counter()
     for _ in range(300):
-        held = claim(endpoint)
-        rows = Delivery.objects.filter(pk__in=[each.id for each in held.deliveries])
+        lease = claim(endpoint)
+        rows = Delivery.objects.filter(pk__in=[each.id for each in lease.deliveries])
         sent.update(rows.values_list("priority", flat=True))
         rows.delete()
         frozen(1)
@@ -264,8 +264,8 @@ def test_the_endpoints_of_a_tenant_share_its_bucket(configure: Configure, frozen
     other = EndpointFactory(tenant_id="globex", state__window=100)
     for endpoint in (*mine, other):
         backlog(endpoint, 40)
-    held = claim(*mine, other)
-    counts = Counter(each.endpoint_id for each in held.deliveries)
+    lease = claim(*mine, other)
+    counts = Counter(each.endpoint_id for each in lease.deliveries)
     assert sum(counts[each.pk] for each in mine) == 20
     assert max(counts[each.pk] for each in mine) <= 7
     assert counts[other.pk] == 20
@@ -313,9 +313,9 @@ def test_a_large_body_counts_as_many_requests(configure: Configure, frozen: Call
     endpoint = EndpointFactory(state__window=100)
     for size, sent in ((200_000, 10), (10, 10)):
         waiting(endpoint, 10, data={"text": "x" * size})
-        held = claim(endpoint)
-        load_payloads(ALIAS, held)
-        assert len(held.deliveries) == sent
+        lease = claim(endpoint)
+        load_payloads(ALIAS, lease)
+        assert len(lease.deliveries) == sent
     # Ten requests, thirty tokens for their size, and ten more requests.
     assert RateBucket.objects.get(key__startswith="host:").tokens == 0
 
@@ -335,8 +335,8 @@ def test_every_applicable_bucket_is_enforced(configure: Configure, frozen: Calla
     )
     endpoint = limited(5, 6, tenant_id="acme")
     backlog(endpoint, 20)
-    held = claim(endpoint)
-    assert len(held.deliveries) == 4
+    lease = claim(endpoint)
+    assert len(lease.deliveries) == 4
     assert next_look(endpoint) == pytest.approx(10, abs=1e-4)
     assert EndpointState.objects.get().tokens == pytest.approx(2)
     assert RateBucket.objects.get(key="tenant:acme").tokens == pytest.approx(5)
@@ -386,22 +386,22 @@ def test_delayed_lease_does_not_move_bucket_time_backward(
     taken = 0
     for _ in range(20):
         for ahead in (1.0, 0.5):
-            moment = base + timedelta(seconds=ahead)
-            monkeypatch.setattr(transactions, "translate", lambda _, moment=moment: moment)
+            timestamp = base + timedelta(seconds=ahead)
+            monkeypatch.setattr(transactions, "translate", lambda _, timestamp=timestamp: timestamp)
             taken += len(claim(endpoint, senders=1).deliveries)
     assert taken == 10
 
 
-def run_rivals(shares: list[list[Endpoint]], seconds: float) -> tuple[int, float]:
+def run_workers(shares: list[list[Endpoint]], seconds: float) -> tuple[int, float]:
     """Run each worker on its endpoints, and return the request count and elapsed time."""
     stop, started = threading.Event(), time.monotonic()
 
     def work(endpoints: list[Endpoint]) -> int:
         count = 0
         while not stop.is_set():
-            held = claim(*endpoints)
-            if held.deliveries:
-                count += len(insist(send(held)).attempts)
+            lease = claim(*endpoints)
+            if lease.deliveries:
+                count += len(insist(send(lease)).attempts)
             elif time.monotonic() - started > seconds:
                 stop.set()
         return count
@@ -423,10 +423,10 @@ def test_eight_workers_share_a_bucket(kind: str, receiver: Receiver, configure: 
     ]
     emit_for("acme", 60)
     inline.fan_out()
-    made, seconds = run_rivals([[each] for each in endpoints], 1.5)
+    created, seconds = run_workers([[each] for each in endpoints], 1.5)
     # A busy machine may leave tokens unused. Tests with a frozen clock check the exact number.
-    assert 40 * 1.5 / 2 + 20 <= made <= 40 * seconds + 20
-    assert Delivery.objects.filter(state="delivered").count() == made == len(receiver.requests)
+    assert 40 * 1.5 / 2 + 20 <= created <= 40 * seconds + 20
+    assert Delivery.objects.filter(state="delivered").count() == created == len(receiver.requests)
 
 
 @committed
@@ -452,7 +452,7 @@ def test_eight_workers_with_many_buckets_do_not_deadlock(
             insist(send(claim(*mine), stopping=random.random() < 0.2))
 
     with caplog.at_level("INFO", logger="webhooks_app.pipeline"):
-        in_threads(*[partial(work, endpoints[place::8]) for place in range(8)])
+        in_threads(*[partial(work, endpoints[index::8]) for index in range(8)])
     # Deadlocks would cause dozens of retries. A busy machine may cause one.
     assert caplog.text.count("repeating") < 5
     check_books()
@@ -464,8 +464,8 @@ def test_eight_workers_respect_endpoint_rate_limit(receiver: Receiver):
     endpoint = limited(50, 25)
     emit_for(endpoint, 400)
     inline.fan_out()
-    made, seconds = run_rivals([[endpoint]] * 8, 1.5)
-    assert 50 * 1.5 / 2 + 25 <= made <= 50 * seconds + 25
+    created, seconds = run_workers([[endpoint]] * 8, 1.5)
+    assert 50 * 1.5 / 2 + 25 <= created <= 50 * seconds + 25
 
 
 def test_partial_token_allows_no_request(frozen: Callable[..., None]):

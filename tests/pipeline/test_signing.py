@@ -93,28 +93,28 @@ def test_every_attempt_sends_the_same_bytes_with_a_fresh_timestamp(
     endpoint = EndpointFactory()
     waiting(endpoint)
     receiver.always(endpoint, reply(500))
-    moments = []
+    timestamps = []
     for hours in (0, 1, 2.5, 30):
         clock.advance(hours=hours)
         Delivery.objects.update(due_at=timezone.now())
         run_path()
-        moments.append(timezone.now() + clock.ahead)
+        timestamps.append(timezone.now() + clock.ahead)
         assert verified(receiver.requests[-1], SECRET)
     assert {request.body for request in receiver.requests} == {bytes(OutboxEntry.objects.get().body)}
     assert len(set(receiver.ids())) == 1
     assert len({headers_of(request)["webhook-delivery-id"] for request in receiver.requests}) == 4
-    for request, moment in zip(receiver.requests, moments, strict=True):
-        assert abs(int(headers_of(request)["webhook-timestamp"]) - moment.timestamp()) < 5
+    for request, timestamp in zip(receiver.requests, timestamps, strict=True):
+        assert abs(int(headers_of(request)["webhook-timestamp"]) - timestamp.timestamp()) < 5
 
 
 def test_timestamp_is_send_time_not_claim_time(receiver: Receiver, monkeypatch: pytest.MonkeyPatch):
     endpoint = EndpointFactory()
     waiting(endpoint)
-    held = claim(endpoint)
-    monkeypatch.setattr(sending.time, "monotonic", lambda: held.monotonic_start + 9)
-    send(held)
+    lease = claim(endpoint)
+    monkeypatch.setattr(sending.time, "monotonic", lambda: lease.monotonic_start + 9)
+    send(lease)
     stamped = int(headers_of(receiver.requests[0])["webhook-timestamp"])
-    assert stamped == int((held.claimed_at + timedelta(seconds=9)).timestamp())
+    assert stamped == int((lease.claimed_at + timedelta(seconds=9)).timestamp())
 
 
 def rotate(endpoint: Endpoint, until: datetime | None) -> None:
@@ -157,8 +157,8 @@ def test_overlap_ends_without_new_revision(receiver: Receiver, clock: Clock):
     configs = ConfigCache()
     counts = []
     for _ in range(2):
-        held = claim(endpoint)
-        send(held, configs=configs)()
+        lease = claim(endpoint)
+        send(lease, configs=configs)()
         counts.append(len(signatures(receiver.requests[-1])))
         clock.advance(hours=2)
         waiting(endpoint)
@@ -350,7 +350,7 @@ def test_invalid_stored_header_prevents_request(header: dict[str, str], receiver
 
 def test_attempt_details_are_recorded_without_secrets(receiver: Receiver):
     endpoint = EndpointFactory(url="https://receiver.example/hook?token=S3CRET")
-    answer = AttemptResult(
+    response = AttemptResult(
         error="status_5xx",
         http_status=503,
         detail="body_reset",
@@ -360,7 +360,7 @@ def test_attempt_details_are_recorded_without_secrets(receiver: Receiver):
         body=b"\x00\xff<b>",
         body_complete=False,
     )
-    receiver.script(endpoint, answer)
+    receiver.script(endpoint, response)
     (delivery,) = waiting(endpoint)
     run_path()
     (row,) = attempts_of(delivery)
@@ -374,24 +374,24 @@ def test_attempt_details_are_recorded_without_secrets(receiver: Receiver):
     assert (row.http_status, row.duration_ms, row.detail) == (503, 321, "body_reset")
     assert (row.url, row.target_ip) == ("https://receiver.example/hook", "127.0.0.1")
     assert bytes(row.body_sha256) == hashlib.sha256(body).digest()
-    assert [tuple(each) for each in row.reply_headers] == list(answer.headers)
-    assert bytes(row.reply_body) == answer.body
+    assert [tuple(each) for each in row.reply_headers] == list(response.headers)
+    assert bytes(row.reply_body) == response.body
     delivery.refresh_from_db()
     assert row.next_attempt_at == delivery.due_at
 
 
 def test_attempt_signal_is_sent_once_after_commit(receiver: Receiver):
-    told = []
+    received = []
 
     def listen(**values: Any) -> None:
-        told.append((values["number"], values["status"], values["error"], values["http_status"]))
+        received.append((values["number"], values["status"], values["error"], values["http_status"]))
 
     attempt_recorded.connect(listen)
     endpoint = EndpointFactory()
     waiting(endpoint, 2)
     receiver.script(endpoint, reply(404), OK)
     attempt(endpoint)
-    assert sorted(told) == [(1, "failed", "status_4xx", 404), (1, "succeeded", "", 200)]
+    assert sorted(received) == [(1, "failed", "status_4xx", 404), (1, "succeeded", "", 200)]
     attempt_recorded.disconnect(listen)
 
 

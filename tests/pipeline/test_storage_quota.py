@@ -32,18 +32,18 @@ LIMIT = 10 * 1024**3
 LARGE = DEFAULT_BOUNDS.max_reply_bytes
 FAILURE = reply(500, body=b"x" * LARGE, server="x")
 # Every failure is permanent and sends an operational event to the tenant's other endpoints.
-TELLING = {"waits": [], "notify_tenant": True, "breaker": False, "auto_disable": False}
+NOTIFYING_OVERRIDES = {"waits": [], "notify_tenant": True, "breaker": False, "auto_disable": False}
 
 
 @pytest.fixture(autouse=True)
-def still(monkeypatch: pytest.MonkeyPatch, configure: Configure) -> None:
+def frozen_clock(monkeypatch: pytest.MonkeyPatch, configure: Configure) -> None:
     """Freeze the clock, because the quota refills every second, and send all deliveries immediately."""
     now = timezone.now()
     monkeypatch.setattr(path_clock, "translate", lambda _: now)
     configure(**dict.fromkeys(("HOST_RATE_LIMIT", "TENANT_RATE_LIMIT", "UNPROVEN_RATE_LIMIT")))
 
 
-def leave(owner: str, size: float) -> None:
+def set_remaining_bytes(owner: str, size: float) -> None:
     RateBucket.objects.create(
         key=f"storage:webhooks:{owner}", tokens=size, updated_at=path_clock.db_now("default")
     )
@@ -65,7 +65,7 @@ def size_of_tables() -> int:
         return int(cursor.fetchone()[0])
 
 
-def failing_at_length(_: Request) -> AttemptResult:
+def fail_with_long_body(_: Request) -> AttemptResult:
     return reply(500, body=os.urandom(LARGE), x=os.urandom(MAX_HEADER_BYTES // 2 - 1).hex())
 
 
@@ -75,19 +75,21 @@ def test_owner_over_quota_still_gets_disabled_event(receiver: Receiver):
     gone = EndpointFactory(tenant_id=TenantFactory(partner=partner).pk, policy_overrides={"waits": []})
     listener = EndpointFactory(tenant_id=None, partner_id=partner.pk, events=["webhook.*"])
     receiver.always(gone, reply(410))
-    leave(f"partner:{partner.pk}", 0)
+    set_remaining_bytes(f"partner:{partner.pk}", 0)
     emit_for(gone)
     inline.run()
-    heard = Delivery.objects.filter(endpoint=listener).values_list("event__type", flat=True)
-    assert list(heard) == ["webhook.disabled"]
+    notifications = Delivery.objects.filter(endpoint=listener).values_list("event__type", flat=True)
+    assert list(notifications) == ["webhook.disabled"]
 
 
 @pytest.mark.pg
 def test_cascading_failure_events_are_charged(receiver: Receiver):
     """One event causes 400 requests, but only 20 were charged when it was submitted."""
-    endpoints = EndpointFactory.create_batch(20, tenant_id="a", state__window=100, policy_overrides=TELLING)
+    endpoints = EndpointFactory.create_batch(
+        20, tenant_id="a", state__window=100, policy_overrides=NOTIFYING_OVERRIDES
+    )
     for endpoint in endpoints:
-        receiver.always(endpoint, failing_at_length)
+        receiver.always(endpoint, fail_with_long_body)
     before = size_of_tables()
     emit_for("a", 3)
     run_path()
@@ -126,11 +128,11 @@ def test_responses_are_not_stored_over_quota(limit: int | None, receiver: Receiv
     The overdraft is reserved for configuration changes.
     """
     configure(TENANT_STORAGE_BYTES=limit)
-    endpoints = EndpointFactory.create_batch(2, tenant_id="a", policy_overrides=TELLING)
+    endpoints = EndpointFactory.create_batch(2, tenant_id="a", policy_overrides=NOTIFYING_OVERRIDES)
     platform = EndpointFactory(tenant_id=None, events=["webhook.attempt_exhausted"])
     for endpoint in endpoints:
         receiver.always(endpoint, FAILURE)
-    leave("tenant:a", 100)
+    set_remaining_bytes("tenant:a", 100)
     emit_for("a")
     run_path()
     run_path()
@@ -147,7 +149,7 @@ def test_only_first_and_last_attempts_are_stored_over_quota(receiver: Receiver, 
     """Otherwise, a tenant whose endpoints all fail could keep filling the disk with attempts."""
     endpoint = EndpointFactory(policy_overrides={"breaker": False, "auto_disable": False, "waits": [5] * 9})
     receiver.always(endpoint, FAILURE)
-    leave(f"tenant:{endpoint.tenant_id}", -LIMIT)
+    set_remaining_bytes(f"tenant:{endpoint.tenant_id}", -LIMIT)
     emit_for(endpoint)
     for _ in range(10):
         run_path()
@@ -162,7 +164,7 @@ def test_locked_quota_row_does_not_block_deliveries(receiver: Receiver):
     endpoint = EndpointFactory(tenant_id="a")
     receiver.always(endpoint, FAILURE)
     waiting(endpoint)
-    leave("tenant:a", LIMIT)
+    set_remaining_bytes("tenant:a", LIMIT)
     locked, done = threading.Event(), threading.Event()
 
     def hold() -> None:
@@ -183,7 +185,7 @@ def test_locked_quota_row_does_not_block_deliveries(receiver: Receiver):
 def test_tenant_over_quota_cannot_create_counter_row_per_status(receiver: Receiver):
     """Otherwise, a receiver that varies its status code would add an uncharged row with each retry."""
     endpoint = EndpointFactory()
-    leave(f"tenant:{endpoint.tenant_id}", 0)
+    set_remaining_bytes(f"tenant:{endpoint.tenant_id}", 0)
     waiting(endpoint)
     for status in (500, 502, 504, 507):
         receiver.always(endpoint, reply(status))

@@ -18,7 +18,7 @@ from .receiver import Receiver, reply
 pytestmark = pytest.mark.django_db
 
 
-def without_alarms() -> None:
+def clear_poll_times() -> None:
     """Clear the poll times, as after a write by an older release or a manual edit."""
     EndpointState.objects.update(next_at=None, due_at=None)
 
@@ -52,7 +52,7 @@ def test_sweep_restores_missing_poll_time(receiver: Receiver):
     """Losing the poll time never loses a delivery."""
     endpoint, idle = EndpointFactory(), EndpointFactory()
     waiting(endpoint)
-    without_alarms()
+    clear_poll_times()
     assert not inline.run()
     tick.tick(ALIAS)
     assert ringing() == [endpoint.pk]
@@ -92,7 +92,7 @@ def test_sweep_covers_all_endpoints(monkeypatch: pytest.MonkeyPatch):
         waiting(endpoint)
     found = []
     for _ in range(4):
-        without_alarms()
+        clear_poll_times()
         tick.tick(ALIAS)
         found += ringing()
     assert found == [*(endpoint.pk for endpoint in endpoints), *(each.pk for each in endpoints[:3])]
@@ -137,9 +137,9 @@ def test_poll_time_is_set_to_next_retry(wait: int, receiver: Receiver):
     endpoint = EndpointFactory(policy_overrides={"waits": [wait] * 2, "jitter": 0}, state__window=100)
     waiting(endpoint, 2)
     receiver.always(endpoint, reply(500))
-    held = claim(endpoint)
-    send(held)()
-    assert next_look(endpoint, held) == pytest.approx(wait, abs=0.5)
+    lease = claim(endpoint)
+    send(lease)()
+    assert next_look(endpoint, lease) == pytest.approx(wait, abs=0.5)
 
 
 def test_open_breaker_defers_poll_until_next_probe(receiver: Receiver):
@@ -147,9 +147,9 @@ def test_open_breaker_defers_poll_until_next_probe(receiver: Receiver):
     endpoint = EndpointFactory(policy_overrides={"waits": [1, 1], "jitter": 0, "breaker": breaker})
     waiting(endpoint)
     receiver.always(endpoint, reply(500))
-    held = claim(endpoint)
-    send(held)()
-    assert next_look(endpoint, held) == pytest.approx(30, abs=0.5)
+    lease = claim(endpoint)
+    send(lease)()
+    assert next_look(endpoint, lease) == pytest.approx(30, abs=0.5)
 
 
 def test_sweep_records_its_last_run():
@@ -164,7 +164,7 @@ def test_locked_endpoint_is_left_for_next_sweep():
     busy, free = EndpointFactory(), EndpointFactory()
     for endpoint in (busy, free):
         waiting(endpoint)
-    without_alarms()
+    clear_poll_times()
     with transaction.atomic():
         EndpointState.objects.select_for_update().get(pk=busy.pk)
         in_threads(lambda: tick.tick(ALIAS))

@@ -46,7 +46,7 @@ def quick(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(transactions, "_RETRY_DELAYS_SECONDS", (0, 0, 0, 0))
 
 
-class Refusal(Exception):
+class SqlStateError(Exception):
     """A driver error with a PostgreSQL error code."""
 
     def __init__(self, sqlstate: str | None) -> None:
@@ -69,7 +69,7 @@ def failing(times: int, error: Exception, cause: BaseException | None = None) ->
 
 @pytest.mark.parametrize("state", ["40001", "40P01", "55P03"])
 def test_transient_error_retries_whole_transaction(state: str):
-    assert run_transaction(ALIAS, failing(4, OperationalError(), Refusal(state))) == 5
+    assert run_transaction(ALIAS, failing(4, OperationalError(), SqlStateError(state))) == 5
     assert list(PipelineLock.objects.values_list("name", flat=True)) == ["trace 5"]
 
 
@@ -79,7 +79,7 @@ def test_locked_database_is_retried():
 
 def test_retries_are_limited():
     with pytest.raises(OperationalError):
-        run_transaction(ALIAS, failing(99, OperationalError(), Refusal("40P01")))
+        run_transaction(ALIAS, failing(99, OperationalError(), SqlStateError("40P01")))
     assert not PipelineLock.objects.exists()
 
 
@@ -87,7 +87,7 @@ def test_retries_are_limited():
     "error", [DataError(), IntegrityError(), ProgrammingError(), OperationalError(), ValueError()]
 )
 def test_other_errors_are_not_retried(error: Exception):
-    work = failing(1, error, Refusal("22001"))
+    work = failing(1, error, SqlStateError("22001"))
     with pytest.raises(type(error)):
         run_transaction(ALIAS, work)
     assert not PipelineLock.objects.exists()
@@ -163,9 +163,9 @@ def test_real_deadlock_is_retried():
 
         def work(tx: Tx) -> int:
             calls.append(1)
-            for place, name in enumerate(names):
+            for index, name in enumerate(names):
                 tx.execute("UPDATE webhooks_app_pipelinelock SET value = value + 1 WHERE name = %s", [name])
-                if place == 0 and len(calls) == 1:
+                if index == 0 and len(calls) == 1:
                     meet.wait(PATIENCE)
             return len(calls)
 
@@ -201,8 +201,8 @@ def test_lock_wait_times_out():
         done.set()
         return time.monotonic() - started
 
-    _, took = in_threads(hold, bump)
-    assert 1.5 < took < 30
+    _, elapsed = in_threads(hold, bump)
+    assert 1.5 < elapsed < 30
 
 
 @pytest.mark.pg

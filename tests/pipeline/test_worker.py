@@ -32,7 +32,7 @@ Until = Callable[..., None]
 Configure = Callable[..., None]
 
 
-class Door:
+class BlockingReceiver:
     """A receiver that blocks requests until they are released, individually or all together."""
 
     def __init__(self) -> None:
@@ -51,10 +51,10 @@ class Door:
 
 
 @pytest.fixture
-def door() -> Iterator[Door]:
-    made = Door()
-    yield made
-    made.opened.set()
+def blocking_receiver() -> Iterator[BlockingReceiver]:
+    instance = BlockingReceiver()
+    yield instance
+    instance.opened.set()
 
 
 def delivered(*endpoints: Endpoint) -> int:
@@ -67,16 +67,16 @@ def claimed() -> int:
 
 
 def bulk_work(endpoint: Endpoint, count: int) -> list[Delivery]:
-    made = waiting(endpoint, count)
+    created = waiting(endpoint, count)
     Delivery.objects.filter(endpoint=endpoint).update(priority=Delivery.Priority.BULK)
-    return made
+    return created
 
 
 @pytest.mark.parametrize(
-    ("rings_for", "due_for", "expected"), [(0.0, 0.05, False), (0.0, 0.3, True), (0.3, None, True)]
+    ("marked_due", "due_for", "expected"), [(0.0, 0.05, False), (0.0, 0.3, True), (0.3, None, True)]
 )
 def test_deliveries_are_overdue_only_after_grace_period(
-    rings_for: float, due_for: float | None, expected: bool
+    marked_due: float, due_for: float | None, expected: bool
 ):
     """Extra processes join only for overdue work.
 
@@ -84,7 +84,7 @@ def test_deliveries_are_overdue_only_after_grace_period(
     """
     now = db_now(ALIAS)
     due_at = None if due_for is None else now - timedelta(seconds=due_for)
-    EndpointFactory(state__next_at=now - timedelta(seconds=rings_for), state__due_at=due_at)
+    EndpointFactory(state__next_at=now - timedelta(seconds=marked_due), state__due_at=due_at)
     found = poll_database(ALIAS)
     found.now = now
     assert has_overdue_work(ALIAS, found) == expected
@@ -139,57 +139,66 @@ def test_worker_delivers_operational_events(worker: GetWorker, receiver: Receive
 def test_a_retry_is_sent_when_it_is_due(worker: GetWorker, receiver: Receiver, until: Until):
     endpoint = EndpointFactory(policy_overrides={"waits": [1], "jitter": 0})
     receiver.script(endpoint, reply(500))
-    began = time.monotonic()
+    started_at = time.monotonic()
     worker()
     emit_for(endpoint)
     until(lambda: delivered() == 1)
-    assert time.monotonic() - began >= 1
+    assert time.monotonic() - started_at >= 1
 
 
 @pytest.mark.once
 def test_hanging_endpoints_do_not_hold_up_a_healthy_one(
-    worker: GetWorker, receiver: Receiver, door: Door, until: Until
+    worker: GetWorker, receiver: Receiver, blocking_receiver: BlockingReceiver, until: Until
 ):
     for _ in range(4):
         slow = EndpointFactory()
-        receiver.always(slow, door)
+        receiver.always(slow, blocking_receiver)
         waiting(slow, 20)
     healthy = EndpointFactory()
     worker()
     emit_for(healthy, 20)
     until(lambda: len(receiver.to(healthy)) == 20)
-    assert door.count <= 16
-    door.opened.set()
+    assert blocking_receiver.count <= 16
+    blocking_receiver.opened.set()
     until(lambda: delivered() == 100)
     check_books()
 
 
 def test_hanging_endpoints_use_at_most_half_of_slots(
-    worker: GetWorker, receiver: Receiver, door: Door, until: Until, configure: Configure
+    worker: GetWorker,
+    receiver: Receiver,
+    blocking_receiver: BlockingReceiver,
+    until: Until,
+    configure: Configure,
 ):
     configure(SENDER_THREADS=4, MAX_SENDER_THREADS=8)
     for endpoint in EndpointFactory.create_batch(4):
-        receiver.always(endpoint, door)
+        receiver.always(endpoint, blocking_receiver)
         waiting(endpoint, 4)
     worker().wake()
-    until(lambda: door.count == 4)
+    until(lambda: blocking_receiver.count == 4)
     healthy = EndpointFactory(state__window=8)
     emit_for(healthy, 10)
     until(lambda: len(receiver.to(healthy)) == 10)
-    assert door.count == 4
+    assert blocking_receiver.count == 4
 
 
 @pytest.mark.once
 @pytest.mark.parametrize("window", [1_000, 4])
 def test_tenant_with_hanging_receivers_leaves_slots_for_others(
-    worker: GetWorker, receiver: Receiver, door: Door, configure: Configure, until: Until, window: int
+    worker: GetWorker,
+    receiver: Receiver,
+    blocking_receiver: BlockingReceiver,
+    configure: Configure,
+    until: Until,
+    window: int,
 ):
     """This holds for any number of endpoints, even if they previously earned a high concurrency limit."""
     configure(MAX_SENDER_THREADS=40)
     hanging = EndpointFactory.create_batch(20, tenant_id="acme", max_in_flight=1_000, state__window=window)
     known, new = EndpointFactory(state__window=100), EndpointFactory()
     for endpoint in hanging:
-        receiver.always(endpoint, door)
+        receiver.always(endpoint, blocking_receiver)
     worker()
     emit_for("acme", 10)
     until(lambda: len(receiver.requests) >= 14)
@@ -201,7 +210,7 @@ def test_tenant_with_hanging_receivers_leaves_slots_for_others(
 def test_endpoints_without_free_slot_cause_no_busy_loop(
     worker: GetWorker,
     receiver: Receiver,
-    door: Door,
+    blocking_receiver: BlockingReceiver,
     until: Until,
     configure: Configure,
     monkeypatch: pytest.MonkeyPatch,
@@ -215,74 +224,74 @@ def test_endpoints_without_free_slot_cause_no_busy_loop(
 
     monkeypatch.setattr(loop, "claim_deliveries", claim)
     for endpoint in EndpointFactory.create_batch(3):
-        receiver.always(endpoint, door)
+        receiver.always(endpoint, blocking_receiver)
         waiting(endpoint, 2)
     worker().wake()
-    until(lambda: door.count == 1)
+    until(lambda: blocking_receiver.count == 1)
     time.sleep(0.5)
     assert len(leases) < 15
-    assert door.count == 1
+    assert blocking_receiver.count == 1
 
 
 def test_worker_leases_no_more_than_free_slots(
     worker: GetWorker,
     receiver: Receiver,
-    door: Door,
+    blocking_receiver: BlockingReceiver,
     configure: Configure,
     until: Until,
     monkeypatch: pytest.MonkeyPatch,
 ):
     configure(SENDER_THREADS=2, MAX_SENDER_THREADS=4)
-    looks, real = [], polling.poll_database
-    monkeypatch.setattr(polling, "poll_database", lambda *args: looks.append(1) or real(*args))
+    polls, real = [], polling.poll_database
+    monkeypatch.setattr(polling, "poll_database", lambda *args: polls.append(1) or real(*args))
     endpoint = EndpointFactory(state__window=100)
     waiting(endpoint, 10)
-    receiver.always(endpoint, door)
+    receiver.always(endpoint, blocking_receiver)
     worker()
     until(lambda: claimed() == 4)
-    enough = len(looks) + 3
-    until(lambda: len(looks) >= enough)
+    enough = len(polls) + 3
+    until(lambda: len(polls) >= enough)
     assert claimed() == 4
 
 
 def test_endpoint_at_concurrency_limit_gets_no_more_requests(
-    worker: GetWorker, receiver: Receiver, door: Door, until: Until
+    worker: GetWorker, receiver: Receiver, blocking_receiver: BlockingReceiver, until: Until
 ):
     endpoint = EndpointFactory(state__window=3)
     waiting(endpoint, 5)
-    receiver.always(endpoint, door)
+    receiver.always(endpoint, blocking_receiver)
     worker().wake()
-    until(lambda: door.count == 3)
+    until(lambda: blocking_receiver.count == 3)
     assert not claim(endpoint).deliveries
 
 
 def test_other_endpoints_are_served_between_batches_of_busy_endpoint(
-    worker: GetWorker, receiver: Receiver, until: Until, door: Door
+    worker: GetWorker, receiver: Receiver, until: Until, blocking_receiver: BlockingReceiver
 ):
     many, few = EndpointFactory(max_in_flight=1), EndpointFactory()
-    receiver.always(many, door)
+    receiver.always(many, blocking_receiver)
     waiting(many, 3)
     worker().wake()
-    assert door.arrived.acquire(timeout=PATIENCE)
+    assert blocking_receiver.arrived.acquire(timeout=PATIENCE)
     emit_for(few)
     until(lambda: delivered(few) == 1)
-    door.permits.release(3)
+    blocking_receiver.permits.release(3)
     until(lambda: delivered(many) == 3)
 
 
 def test_new_delivery_is_sent_while_earlier_lease_is_in_flight(
-    worker: GetWorker, receiver: Receiver, until: Until, door: Door
+    worker: GetWorker, receiver: Receiver, until: Until, blocking_receiver: BlockingReceiver
 ):
     endpoint = EndpointFactory(state__window=100)
-    receiver.always(endpoint, door)
+    receiver.always(endpoint, blocking_receiver)
     waiting(endpoint, MAX_REQUESTS_PER_ENDPOINT)
     worker().wake()
     for _ in range(MAX_REQUESTS_PER_ENDPOINT):
-        assert door.arrived.acquire(timeout=PATIENCE)
+        assert blocking_receiver.arrived.acquire(timeout=PATIENCE)
     emit_for(endpoint, 3)
     for _ in range(3):
-        assert door.arrived.acquire(timeout=PATIENCE)
-    door.opened.set()
+        assert blocking_receiver.arrived.acquire(timeout=PATIENCE)
+    blocking_receiver.opened.set()
     until(lambda: delivered(endpoint) == MAX_REQUESTS_PER_ENDPOINT + 3)
 
 
@@ -308,26 +317,26 @@ def test_live_work_is_sent_while_bulk_work_is_throttled(
     assert len(early) <= THROTTLED_BULK_LIMIT, "a tenth of the first lease at most"
 
 
-@pytest.mark.parametrize(("live", "most"), [(False, 60), (True, THROTTLED_BULK_LIMIT)])
+@pytest.mark.parametrize(("live", "maximum"), [(False, 60), (True, THROTTLED_BULK_LIMIT)])
 def test_live_traffic_limits_bulk_requests_in_flight(
     live: bool,
-    most: int,
+    maximum: int,
     bulk_throttle: BulkThrottle,
     worker: GetWorker,
     receiver: Receiver,
     until: Until,
-    door: Door,
+    blocking_receiver: BlockingReceiver,
 ):
     endpoint = EndpointFactory(state__window=100)
-    receiver.always(endpoint, door)
+    receiver.always(endpoint, blocking_receiver)
     bulk_work(endpoint, 60)
     if live:
         bulk_throttle.record_live_traffic()
     worker().wake()
-    for _ in range(most):
-        assert door.arrived.acquire(timeout=PATIENCE)
-    assert claimed() == most
-    door.opened.set()
+    for _ in range(maximum):
+        assert blocking_receiver.arrived.acquire(timeout=PATIENCE)
+    assert claimed() == maximum
+    blocking_receiver.opened.set()
     until(lambda: delivered(endpoint) == 60)
 
 
@@ -358,7 +367,7 @@ def test_locked_row_does_not_block_other_endpoints(worker: GetWorker, receiver: 
 def test_drain_releases_unsent_and_records_in_flight_deliveries(
     worker: GetWorker,
     receiver: Receiver,
-    door: Door,
+    blocking_receiver: BlockingReceiver,
     configure: Configure,
     monkeypatch: pytest.MonkeyPatch,
 ):
@@ -366,30 +375,32 @@ def test_drain_releases_unsent_and_records_in_flight_deliveries(
     monkeypatch.setattr(senders, "SLOW_REQUEST_SECONDS", 60)
     endpoint = EndpointFactory(state__window=8)
     waiting(endpoint, 8)
-    receiver.always(endpoint, door)
+    receiver.always(endpoint, blocking_receiver)
     worker().wake()
     for _ in range(2):
-        assert door.arrived.acquire(timeout=PATIENCE)
+        assert blocking_receiver.arrived.acquire(timeout=PATIENCE)
     assert claimed() == 8
-    threading.Timer(0.2, door.opened.set).start()
+    threading.Timer(0.2, blocking_receiver.opened.set).start()
     assert loop.shut_down(PATIENCE)
-    assert delivered() == door.count == 2
+    assert delivered() == blocking_receiver.count == 2
     left = Delivery.objects.filter(state="pending")
     assert set(left.values_list("attempts", "lapses", "lease_token")) == {(0, 0, None)}
     check_books()
 
 
-def test_drain_respects_timeout_and_starts_no_requests(worker: GetWorker, receiver: Receiver, door: Door):
+def test_drain_respects_timeout_and_starts_no_requests(
+    worker: GetWorker, receiver: Receiver, blocking_receiver: BlockingReceiver
+):
     hanging, other = EndpointFactory(), EndpointFactory()
-    receiver.always(hanging, door)
+    receiver.always(hanging, blocking_receiver)
     waiting(hanging)
     worker().wake()
-    assert door.arrived.acquire(timeout=PATIENCE)
+    assert blocking_receiver.arrived.acquire(timeout=PATIENCE)
     assert not loop.shut_down(0.05)
     waiting(other)
     assert loop.running.present is not None
     loop.running.present.wake()
-    door.opened.set()
+    blocking_receiver.opened.set()
     assert loop.shut_down(PATIENCE)
     assert delivered(hanging) == 1
     assert not receiver.to(other)

@@ -19,8 +19,8 @@ from .factories import EndpointFactory, emit_for
 
 pytestmark = [committed, pytest.mark.pg]
 
-ENDPOINTS, EACH = 50, 20
-ANSWER = b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n"
+ENDPOINTS, EVENTS_PER_ENDPOINT = 50, 20
+RESPONSE = b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n"
 
 
 class Slow(asyncio.Protocol):
@@ -38,13 +38,13 @@ class Slow(asyncio.Protocol):
             self.request = b""
             Slow.waiting.add(self.transport)  # type: ignore[arg-type]
             if Slow.is_open:
-                answer_all()
+                respond_to_all()
 
 
-def answer_all() -> None:
+def respond_to_all() -> None:
     Slow.is_open = True
     while Slow.waiting:
-        Slow.waiting.pop().write(ANSWER)
+        Slow.waiting.pop().write(RESPONSE)
 
 
 @pytest.fixture
@@ -65,7 +65,7 @@ def slow(configure: Callable[..., None]) -> Iterator[tuple[int, Callable[[], Non
         ALLOW_NETWORKS=["127.0.0.0/8"],
     )
     https.reset()
-    yield port, lambda: events.call_soon_threadsafe(answer_all)
+    yield port, lambda: events.call_soon_threadsafe(respond_to_all)
     https.reset()
     events.call_soon_threadsafe(events.stop)
     thread.join(PATIENCE)
@@ -77,8 +77,8 @@ def slow(configure: Callable[..., None]) -> Iterator[tuple[int, Callable[[], Non
 def test_stalled_key_service_does_not_delay_other_endpoints(
     slow, worker, until, configure, monkeypatch
 ) -> None:
-    port, answer = slow
-    answer()
+    port, response = slow
+    response()
     called, resume, sign = threading.Event(), threading.Event(), Kms.sign
     monkeypatch.setattr(Kms, "sign", lambda *args: (called.set(), resume.wait(), sign(*args))[-1])
     configure(KEY_SERVICE=f"{Kms.__module__}.Kms")
@@ -97,16 +97,16 @@ def test_stalled_key_service_does_not_delay_other_endpoints(
 def test_warm_shutdown_finishes_thousand_open_requests_without_duplicates(
     slow: tuple[int, Callable[[], None]], worker: Callable[[], Worker], until: Callable[..., None]
 ) -> None:
-    port, answer = slow
+    port, response = slow
     for number in range(ENDPOINTS):
         url = f"http://r{number}.test:{port}/in"
-        emit_for(EndpointFactory(url=url, state__window=EACH), EACH)
+        emit_for(EndpointFactory(url=url, state__window=EVENTS_PER_ENDPOINT), EVENTS_PER_ENDPOINT)
     threads = threading.active_count()
     worker()
-    until(lambda: len(Slow.waiting) == ENDPOINTS * EACH)
+    until(lambda: len(Slow.waiting) == ENDPOINTS * EVENTS_PER_ENDPOINT)
     assert threading.active_count() < threads + 10
-    threading.Timer(0.2, answer).start()
+    threading.Timer(0.2, response).start()
     assert loop.shut_down(PATIENCE)
-    assert Delivery.objects.filter(state="delivered", attempts=1).count() == ENDPOINTS * EACH
-    assert Attempt.objects.count() == ENDPOINTS * EACH
+    assert Delivery.objects.filter(state="delivered", attempts=1).count() == ENDPOINTS * EVENTS_PER_ENDPOINT
+    assert Attempt.objects.count() == ENDPOINTS * EVENTS_PER_ENDPOINT
     check_books()

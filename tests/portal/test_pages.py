@@ -35,12 +35,12 @@ ROOT_OF_APP = Path(event_types.__file__).parents[1]
 
 
 @pytest.fixture
-def jo(visitor: Enter) -> Client:
+def customer_client(visitor: Enter) -> Client:
     return visitor("jo@acme")
 
 
 @pytest.fixture
-def answers(monkeypatch: pytest.MonkeyPatch) -> list[AttemptResult]:
+def queued_results(monkeypatch: pytest.MonkeyPatch) -> list[AttemptResult]:
     """A queue of results for test events and resends."""
     results: list[AttemptResult] = []
     monkeypatch.setattr(attempt_module.batches, "send", lambda *_: SentRequest(results.pop(0)))
@@ -59,33 +59,35 @@ def form(client: Client, path: str, **changes: Any) -> dict[str, Any]:
 
 
 def test_create_endpoint_and_send_test_event(
-    jo: Client, answers: list[AttemptResult], monkeypatch: pytest.MonkeyPatch
+    customer_client: Client, queued_results: list[AttemptResult], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(event_types, "_types", {})
     event_type("order.paid", title="Order paid")
-    assert "No webhooks yet" in text_of(jo.get(ROOT))
-    wrong = jo.post(f"{ROOT}add/", {"url": "http://localhost/hooks", "events": ["order.paid"]})
+    assert "No webhooks yet" in text_of(customer_client.get(ROOT))
+    wrong = customer_client.post(f"{ROOT}add/", {"url": "http://localhost/hooks", "events": ["order.paid"]})
     assert "The webhook was not added" in text_of(wrong)
     assert 'value="http://localhost/hooks"' in wrong.content.decode(), "nothing typed is lost"
     assert re.search('value="order.paid" checked', wrong.content.decode())
     data = {"url": "https://new.hooks.test/in", "description": "Order sync", "events": ["order.paid"]}
-    assert "This URL is valid" in text_of(jo.post(f"{ROOT}add/", {**data, "check": "1"}))
+    assert "This URL is valid" in text_of(customer_client.post(f"{ROOT}add/", {**data, "check": "1"}))
     assert not Endpoint.objects.exists()
-    created = jo.post(f"{ROOT}add/", data)
+    created = customer_client.post(f"{ROOT}add/", data)
     assert "whsec_" in text_of(created)
     assert "no-store" in created["Cache-Control"]
     endpoint = Endpoint.objects.get()
     assert (endpoint.tenant_id, endpoint.events) == ("acme", ["order.paid"])
-    answers += [AttemptResult(error="status_5xx", http_status=500, body=b'{"error": "locked"}')]
-    answers += [AttemptResult(http_status=204, duration_ms=84)]
-    failed = jo.post(f"{ROOT}{endpoint.public_id}/test/", follow=True)
+    queued_results += [AttemptResult(error="status_5xx", http_status=500, body=b'{"error": "locked"}')]
+    queued_results += [AttemptResult(http_status=204, duration_ms=84)]
+    failed = customer_client.post(f"{ROOT}{endpoint.public_id}/test/", follow=True)
     assert "Your server returned 500 Internal Server Error" in text_of(failed)
     assert "“locked”" in text_of(failed)
-    assert "Order sync is ready" in text_of(jo.post(f"{ROOT}{endpoint.public_id}/test/", follow=True))
-    assert "whsec_" not in text_of(jo.get(f"{ROOT}{endpoint.public_id}/"))
+    assert "Order sync is ready" in text_of(
+        customer_client.post(f"{ROOT}{endpoint.public_id}/test/", follow=True)
+    )
+    assert "whsec_" not in text_of(customer_client.get(f"{ROOT}{endpoint.public_id}/"))
 
 
-def test_a_failing_webhook_comes_first_and_says_why(jo: Client) -> None:
+def test_failing_webhook_is_listed_first_with_its_cause(customer_client: Client) -> None:
     rows.endpoint(tenant_id="acme", description="Fine")
     failing = rows.endpoint(tenant_id="acme", description="Sad")
     for _ in range(2):
@@ -93,68 +95,72 @@ def test_a_failing_webhook_comes_first_and_says_why(jo: Client) -> None:
     EndpointState.objects.filter(pk=failing.pk).update(
         consecutive_failures=3, first_failure_at=rows.NOW, last_failure_at=rows.NOW, last_error="tls"
     )
-    page = text_of(jo.get(ROOT))
+    page = text_of(customer_client.get(ROOT))
     assert page.index("Sad has been failing") < page.index("Fine")
     assert "Your server has a TLS or certificate error" in page
 
 
-def test_pause_disable_edit_rotate_and_delete(jo: Client) -> None:
+def test_pause_disable_edit_rotate_and_delete(customer_client: Client) -> None:
     endpoint = rows.endpoint(tenant_id="acme", events=["order.paid"])
     url = f"{ROOT}{endpoint.public_id}/"
 
     def state() -> EndpointState:
         return EndpointState.objects.get(pk=endpoint.pk)
 
-    assert "Webhook paused." in text_of(jo.post(f"{url}pause/", follow=True))
+    assert "Webhook paused." in text_of(customer_client.post(f"{url}pause/", follow=True))
     assert state().paused
-    jo.post(f"{url}resume/")
-    jo.post(f"{url}turn-off/")
+    customer_client.post(f"{url}resume/")
+    customer_client.post(f"{url}turn-off/")
     assert (state().paused, state().enabled) == (False, False)
-    jo.post(f"{url}turn-on/")
+    customer_client.post(f"{url}turn-on/")
     assert state().enabled
-    sent = form(jo, f"{url}settings/", description="Named", events_typed="invoice.*")
-    assert "Saved." in text_of(jo.post(f"{url}settings/", sent, follow=True))
+    sent = form(customer_client, f"{url}settings/", description="Named", events_typed="invoice.*")
+    assert "Saved." in text_of(customer_client.post(f"{url}settings/", sent, follow=True))
     fresh = Endpoint.objects.get()
     assert (fresh.description, fresh.events) == ("Named", ["order.paid", "invoice.*"])
-    assert "whsec_" in text_of(jo.post(f"{url}secret/", {"overlap": "24"}))
+    assert "whsec_" in text_of(customer_client.post(f"{url}secret/", {"overlap": "24"}))
     assert endpoint.secrets.count() == 2
-    assert "was deleted" in text_of(jo.post(f"{url}delete/", follow=True))
+    assert "was deleted" in text_of(customer_client.post(f"{url}delete/", follow=True))
 
 
-def test_deliveries_are_found_resent_and_replayed(jo: Client, answers: list[AttemptResult]) -> None:
+def test_deliveries_are_found_resent_and_replayed(
+    customer_client: Client, queued_results: list[AttemptResult]
+) -> None:
     endpoint = rows.endpoint(tenant_id="acme")
     results = [rows.delivery(endpoint) for _ in range(30)]
     Delivery.objects.filter(pk=results[3].pk).update(
         state="exhausted", last_error="timeout", finished_at=rows.NOW
     )
-    first = jo.get(f"{ROOT}deliveries/").content.decode()
+    first = customer_client.get(f"{ROOT}deliveries/").content.decode()
     older = re.search(r'href="\?([^"]+)">Older', first)
     assert older is not None
-    second = jo.get(f"{ROOT}deliveries/?{older[1].replace('&amp;', '&')}").content.decode()
+    second = customer_client.get(f"{ROOT}deliveries/?{older[1].replace('&amp;', '&')}").content.decode()
     ids = [re.findall(r'name="id" value="(dlv_\w+)"', page) for page in (first, second)]
     assert (len(ids[0]), len(ids[1]), len({*ids[0], *ids[1]})) == (25, 5, 30)
-    failed = jo.get(f"{ROOT}deliveries/?state=failed&webhook={endpoint.public_id}").content.decode()
+    failed = customer_client.get(
+        f"{ROOT}deliveries/?state=failed&webhook={endpoint.public_id}"
+    ).content.decode()
     assert re.findall(r'name="id" value="(dlv_\w+)"', failed) == [results[3].public_id]
     assert "Your server did not respond in time" in text_of(
-        jo.get(f"{ROOT}deliveries/{results[3].public_id}/")
+        customer_client.get(f"{ROOT}deliveries/{results[3].public_id}/")
     )
-    assert "no longer stored" in jo.post(f"{ROOT}deliveries/", {"id": ids[1]}).text
-    assert "Select the deliveries" in text_of(jo.post(f"{ROOT}deliveries/"))
+    assert "no longer stored" in customer_client.post(f"{ROOT}deliveries/", {"id": ids[1]}).text
+    assert "Select the deliveries" in text_of(customer_client.post(f"{ROOT}deliveries/"))
 
 
-def test_missed_events_are_counted_and_recovered(jo: Client) -> None:
+def test_missed_events_are_counted_and_recovered(customer_client: Client) -> None:
     endpoint, now = rows.endpoint(tenant_id="acme"), timezone.now()
     lost = rows.delivery(endpoint, rows.event("acme", occurred_at=now), occurred_at=now)
     Delivery.objects.filter(pk=lost.pk).update(state="exhausted", last_error="timeout", finished_at=rows.NOW)
     url = f"{ROOT}{endpoint.public_id}/recover/"
-    assert jo.get(url).status_code == 200
+    assert customer_client.get(url).status_code == 200
     since = "2020-01-01T00:00:00"
-    assert "Recover 1 event?" in text_of(jo.post(url, {"since": since}))
+    assert "Recover 1 event?" in text_of(customer_client.post(url, {"since": since}))
     assert not Job.objects.exists()
-    page = jo.post(url, {"since": since, "confirmed": "1"}, follow=True)
+    page = customer_client.post(url, {"since": since, "confirmed": "1"}, follow=True)
     assert "Recovering 1 event" in text_of(page)
     assert "Stop" in text_of(page)
-    jo.post(page.redirect_chain[-1][0])
+    customer_client.post(page.redirect_chain[-1][0])
     assert Job.objects.get().cancel_requested_at
 
 
@@ -192,7 +198,7 @@ def all_states() -> tuple[Endpoint, Endpoint, Endpoint]:
 
 
 @pytest.mark.pg
-def test_pages_stay_within_query_and_size_budgets(jo: Client, settings: Any) -> None:
+def test_pages_stay_within_query_and_size_budgets(customer_client: Client, settings: Any) -> None:
     """A page uses at most 15 queries, including sessions and rate limits, and 60 kB after gzip."""
     settings.WEBHOOKS = {**settings.WEBHOOKS, "MAX_ENDPOINTS": 100}
     for number in range(60):
@@ -203,10 +209,10 @@ def test_pages_stay_within_query_and_size_budgets(jo: Client, settings: Any) -> 
     for endpoint in all_states():
         for name, path in paths(endpoint).items():
             with CaptureQueriesContext(connection) as queries:
-                page = jo.get(path)
-            asked = [each for each in queries if not each["sql"].startswith(transaction_control)]
+                page = customer_client.get(path)
+            page_queries = [each for each in queries if not each["sql"].startswith(transaction_control)]
             weight = static + len(gzip.compress(page.content))
-            heaviest[name] = max(heaviest.get(name, (0, 0)), (len(asked), weight))
+            heaviest[name] = max(heaviest.get(name, (0, 0)), (len(page_queries), weight))
     assert {name: each for name, each in heaviest.items() if each[0] > 15 or each[1] > 60_000} == {}
 
 
@@ -217,8 +223,8 @@ def test_objects_of_other_tenants_return_404(visitor: Enter) -> None:
     mine, other = rows.endpoint(tenant_id="acme"), visitor("eve@other")
     owner = visitor("jo@acme")
     for name, path in paths(mine).items():
-        asked = owner.get(path).status_code
-        assert asked == (405 if name in ("act", "resend", "example") else 200), name
+        response = owner.get(path).status_code
+        assert response == (405 if name in ("act", "resend", "example") else 200), name
         for ask in (other.get, other.post):
             status = ask(path).status_code
             if name not in OPEN:
@@ -256,7 +262,7 @@ def test_login_and_csrf_token_are_required(visitor: Enter) -> None:
     assert csrf_client.post(f"{ROOT}{endpoint.public_id}/pause/").status_code == 403
 
 
-def test_untrusted_text_is_escaped(jo: Client) -> None:
+def test_untrusted_text_is_escaped(customer_client: Client) -> None:
     evil = "<script>alert(1)</script>"
     endpoint = rows.endpoint(tenant_id="acme", description=evil)
     attempt = rows.attempt(
@@ -269,7 +275,7 @@ def test_untrusted_text_is_escaped(jo: Client) -> None:
         f"tests/{attempt.public_id}/",
         "deliveries/",
     ):
-        page = jo.get(ROOT + path)
+        page = customer_client.get(ROOT + path)
         assert evil not in page.content.decode(), path
         assert "frame-ancestors 'self'" in page["Content-Security-Policy"]
 
@@ -285,13 +291,13 @@ def test_partner_cannot_read_events_from_before_the_tenant_joined(visitor: Enter
         assert all(page.status_code == 200 for page in pages)
 
 
-def test_delivery_page_shows_emitted_payload(jo: Client) -> None:
+def test_delivery_page_shows_emitted_payload(customer_client: Client) -> None:
     """The body of an emitted event is read from the outbox."""
     pause(rows.OPERATOR, rows.endpoint(tenant_id="acme"))
     with transaction.atomic():
         emit("order.paid", {"total": "129.90"}, tenant="acme")
     inline.run()
-    page = jo.get(f"{ROOT}deliveries/{Delivery.objects.get().public_id}/")
+    page = customer_client.get(f"{ROOT}deliveries/{Delivery.objects.get().public_id}/")
     assert "129.90" in text_of(page)
 
 
@@ -308,53 +314,55 @@ def test_delivery_page_shows_emitted_payload(jo: Client) -> None:
         "period=x",
     ],
 )
-def test_invalid_query_parameters_are_tolerated(jo: Client, query: str) -> None:
+def test_invalid_query_parameters_are_tolerated(customer_client: Client, query: str) -> None:
     endpoint = rows.endpoint(tenant_id="acme")
     for path in ("", "deliveries/", f"{endpoint.public_id}/"):
-        page = jo.get(f"{ROOT}{path}?{query}")
+        page = customer_client.get(f"{ROOT}{path}?{query}")
         assert page.status_code == 200
         assert "No webhooks yet" not in text_of(page)
 
 
-def test_stale_form_does_not_overwrite_newer_changes(jo: Client) -> None:
+def test_stale_form_does_not_overwrite_newer_changes(customer_client: Client) -> None:
     endpoint = rows.endpoint(tenant_id="acme", events=["order.paid"])
     url = f"{ROOT}{endpoint.public_id}/settings/"
-    stale = form(jo, url, description="Mine")
+    stale = form(customer_client, url, description="Mine")
     update_endpoint(rows.OPERATOR, endpoint, {"events": ["order.sent"]})
-    assert "This item has changed since you opened the page" in text_of(jo.post(url, stale))
+    assert "This item has changed since you opened the page" in text_of(customer_client.post(url, stale))
     assert Endpoint.objects.get().events == ["order.sent"]
-    jo.post(url, form(jo, url, description="Mine"))
+    customer_client.post(url, form(customer_client, url, description="Mine"))
     assert Endpoint.objects.get().description == "Mine"
 
 
-def test_a_double_click_acts_once(jo: Client) -> None:
-    sent = form(jo, f"{ROOT}add/", url="https://new.hooks.test/in", events_typed="order.paid")
-    assert "whsec_" in text_of(jo.post(f"{ROOT}add/", sent))
-    assert "already been submitted" in text_of(jo.post(f"{ROOT}add/", sent)).lower()
+def test_a_double_click_acts_once(customer_client: Client) -> None:
+    sent = form(customer_client, f"{ROOT}add/", url="https://new.hooks.test/in", events_typed="order.paid")
+    assert "whsec_" in text_of(customer_client.post(f"{ROOT}add/", sent))
+    assert "already been submitted" in text_of(customer_client.post(f"{ROOT}add/", sent)).lower()
     url = f"{ROOT}{Endpoint.objects.get().public_id}/secret/"
-    sent = form(jo, url, overlap="0")
-    assert ["whsec_" in text_of(jo.post(url, sent)) for _ in range(2)] == [True, False]
+    sent = form(customer_client, url, overlap="0")
+    assert ["whsec_" in text_of(customer_client.post(url, sent)) for _ in range(2)] == [True, False]
 
 
-def test_rejected_form_can_be_resubmitted(jo: Client) -> None:
-    sent = form(jo, f"{ROOT}add/", url="http://localhost/", events_typed="order.paid")
-    jo.post(f"{ROOT}add/", sent)
-    assert "whsec_" in text_of(jo.post(f"{ROOT}add/", {**sent, "url": "https://new.hooks.test/in"}))
+def test_rejected_form_can_be_resubmitted(customer_client: Client) -> None:
+    sent = form(customer_client, f"{ROOT}add/", url="http://localhost/", events_typed="order.paid")
+    customer_client.post(f"{ROOT}add/", sent)
+    assert "whsec_" in text_of(
+        customer_client.post(f"{ROOT}add/", {**sent, "url": "https://new.hooks.test/in"})
+    )
 
 
-def test_api_rate_limits_apply(jo: Client, settings: Any) -> None:
+def test_api_rate_limits_apply(customer_client: Client, settings: Any) -> None:
     cache.clear()
     endpoint = rows.endpoint(tenant_id="acme")
     settings.WEBHOOKS = {**settings.WEBHOOKS, "API_RATE_LIMITS": {"operation": 2}}
-    asked = [jo.post(f"{ROOT}{endpoint.public_id}/pause/").status_code for _ in range(4)]
-    assert asked == [302, 302, 429, 429]
+    statuses = [customer_client.post(f"{ROOT}{endpoint.public_id}/pause/").status_code for _ in range(4)]
+    assert statuses == [302, 302, 429, 429]
     cache.clear()
 
 
 @pytest.mark.parametrize("since", ["", "yesterday", "0001-01-01T00:00:00", "9999-12-31T23:59:59"])
-def test_invalid_recovery_time_causes_no_server_error(jo: Client, since: str) -> None:
+def test_invalid_recovery_time_causes_no_server_error(customer_client: Client, since: str) -> None:
     url = f"{ROOT}{rows.endpoint(tenant_id='acme').public_id}/recover/"
-    assert jo.post(url, {"since": since}).status_code == 200
+    assert customer_client.post(url, {"since": since}).status_code == 200
 
 
 def test_user_without_a_tenant_gets_403(visitor: Enter) -> None:
@@ -371,8 +379,8 @@ def test_form_input_is_restored_after_login(visitor: Enter) -> None:
         client, f"{ROOT}add/", url="https://x.hooks.test/new", description="Mine", events="order.paid"
     )
     client.cookies.pop("sessionid")
-    answer = client.post(f"{ROOT}add/", fields)
-    assert answer["Location"] == f"/accounts/login/?next={ROOT}add/"
+    response = client.post(f"{ROOT}add/", fields)
+    assert response["Location"] == f"/accounts/login/?next={ROOT}add/"
     client.force_login(User.objects.get())
     page = client.get(f"{ROOT}add/").content.decode()
     assert 'value="https://x.hooks.test/new"' in page
@@ -380,18 +388,18 @@ def test_form_input_is_restored_after_login(visitor: Enter) -> None:
     assert "https://x.hooks.test/new" not in client.get(f"{ROOT}add/").content.decode(), "once"
 
 
-def test_stalled_scheduler_shows_delay_warning(jo: Client) -> None:
-    assert "a problem on our side" not in text_of(jo.get(ROOT))
+def test_stalled_scheduler_shows_delay_warning(customer_client: Client) -> None:
+    assert "a problem on our side" not in text_of(customer_client.get(ROOT))
     PipelineLock.objects.update(value=0)
-    assert "Deliveries are delayed because of a problem on our side" in text_of(jo.get(ROOT))
+    assert "Deliveries are delayed because of a problem on our side" in text_of(customer_client.get(ROOT))
 
 
-def test_missed_events_say_why(jo: Client) -> None:
+def test_missed_events_show_the_reason(customer_client: Client) -> None:
     endpoint, now = rows.endpoint(tenant_id="acme", events=["order.*"]), timezone.now()
     lost = rows.delivery(endpoint, rows.event("acme", occurred_at=now), occurred_at=now)
     Delivery.objects.filter(pk=lost.pk).update(state="exhausted", last_error="timeout", finished_at=now)
     never = rows.event("acme", occurred_at=now, fanned_out_at=now)
-    page = text_of(jo.get(f"{ROOT}{endpoint.public_id}/missed/"))
+    page = text_of(customer_client.get(f"{ROOT}{endpoint.public_id}/missed/"))
     assert "Your server did not respond in time" in page
     assert never.public_id in page
     assert "Not sent because the webhook was disabled or did not exist yet." in page
@@ -405,18 +413,20 @@ def test_every_error_code_has_a_portal_message() -> None:
     assert {code for code in codes if not code.endswith("_not_found")} - elsewhere <= set(ERROR_MESSAGES)
 
 
-def test_broker_password_is_saved_but_never_shown(jo: Client, settings: Any) -> None:
+def test_broker_password_is_saved_but_never_shown(customer_client: Client, settings: Any) -> None:
     settings.WEBHOOKS = {**settings.WEBHOOKS, "DEV_RECEIVERS": True, "DESTINATIONS": ["memory"]}
-    sent = form(jo, f"{ROOT}add/", url="memory://localhost/orders", events_typed="order.paid")
-    jo.post(f"{ROOT}add/", {**sent, "username": "shop", "password": "hunter2"})
+    sent = form(customer_client, f"{ROOT}add/", url="memory://localhost/orders", events_typed="order.paid")
+    customer_client.post(f"{ROOT}add/", {**sent, "username": "shop", "password": "hunter2"})
     endpoint = Endpoint.objects.get()
     assert endpoint.kind == "memory"
-    page = jo.get(f"{ROOT}{endpoint.public_id}/settings/").content.decode()
+    page = customer_client.get(f"{ROOT}{endpoint.public_id}/settings/").content.decode()
     assert 'value="shop"' in page
     assert "hunter2" not in page
     before = endpoint.authentication
-    sent = form(jo, f"{ROOT}{endpoint.public_id}/settings/", description="Orders", username="shop")
-    jo.post(f"{ROOT}{endpoint.public_id}/settings/", sent)
+    sent = form(
+        customer_client, f"{ROOT}{endpoint.public_id}/settings/", description="Orders", username="shop"
+    )
+    customer_client.post(f"{ROOT}{endpoint.public_id}/settings/", sent)
     endpoint.refresh_from_db()
     assert (endpoint.description, endpoint.authentication) == ("Orders", before)
     Client().post(f"{ROOT}add/", {**sent, "password": "hunter2"})

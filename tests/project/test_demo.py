@@ -47,7 +47,7 @@ def wait_until_gone(folder: Path, seconds: float) -> None:
 
 
 @pytest.fixture(autouse=True)
-def alone() -> Iterator[None]:
+def exclusive_lock() -> Iterator[None]:
     """Serialize these tests across processes, because they inspect the directories of all runs."""
     with (Path(tempfile.gettempdir()) / f"webhooks-demo-tests-{os.getuid()}.lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)

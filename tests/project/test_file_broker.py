@@ -53,7 +53,7 @@ def test_message_is_invisible_until_fully_written(channel: Any, monkeypatch: pyt
     assert channel._get("webhooks") == {"a": "ü"}
 
 
-def test_an_exchange_that_is_being_made_has_no_bindings_yet(channel: Any, tmp_path: Path) -> None:
+def test_partially_created_exchange_has_no_bindings(channel: Any, tmp_path: Path) -> None:
     (tmp_path / "control" / "webhooks.exchange").touch()
     assert channel.get_table("webhooks") == []
 

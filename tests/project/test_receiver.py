@@ -49,11 +49,11 @@ def receiver(tmp_path: Path, authority: trustme.CA, seen: list[ReceivedRequest])
     certificate = tmp_path / "customers.pem"
     authority.issue_cert(HOST).private_key_and_cert_chain_pem.write_to_path(str(certificate))
     _, port, dead_port = free_ports(0)
-    made = Receiver(port, dead_port, certificate, seen.append)
-    made.secrets[HOST] = SECRET
-    made.start()
-    yield made
-    made.stop()
+    instance = Receiver(port, dead_port, certificate, seen.append)
+    instance.secrets[HOST] = SECRET
+    instance.start()
+    yield instance
+    instance.stop()
 
 
 def test_a_signed_message_is_accepted(receiver: Receiver, seen: list[ReceivedRequest]) -> None:
@@ -77,24 +77,24 @@ def test_wrong_secret_wrong_host_and_missing_signature_are_rejected(receiver: Re
 def test_failures_per_event(receiver: Receiver) -> None:
     receiver.configure_failures(HOST, failures_per_event=2)
     for event in ("evt_1", "evt_2"):
-        answers = [
+        responses = [
             receiver.handle(HOST, headers(number=each, event=event), BODY.encode()) for each in (1, 2, 3)
         ]
-        assert answers == [503, 503, 200]
+        assert responses == [503, 503, 200]
 
 
 def test_initial_failures(receiver: Receiver) -> None:
     receiver.configure_failures(HOST, initial_failures=1)
-    answers = [receiver.handle(HOST, headers(event=each), BODY.encode()) for each in ("evt_1", "evt_2")]
-    assert answers == [503, 200]
+    responses = [receiver.handle(HOST, headers(event=each), BODY.encode()) for each in ("evt_1", "evt_2")]
+    assert responses == [503, 200]
 
 
 def test_requests_fail_during_an_outage(receiver: Receiver, seen: list[ReceivedRequest]) -> None:
     receiver.start_outage(HOST)
-    answers = [receiver.handle(HOST, headers(), BODY.encode()) for _ in range(2)]
+    responses = [receiver.handle(HOST, headers(), BODY.encode()) for _ in range(2)]
     receiver.end_outage(HOST)
-    answers += [receiver.handle(HOST, headers(), BODY.encode()) for _ in range(2)]
-    assert answers == [503, 503, 200, 200]
+    responses += [receiver.handle(HOST, headers(), BODY.encode()) for _ in range(2)]
+    assert responses == [503, 503, 200, 200]
     assert [each.ends_outage for each in seen] == [False, False, True, False]
 
 

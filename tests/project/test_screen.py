@@ -12,7 +12,7 @@ class Terminal(io.StringIO):
         return True
 
 
-def told(out: io.StringIO) -> str:
+def render_output(out: io.StringIO) -> str:
     """Write lines and progress updates, and return the output."""
     screen = Screen(out)
     screen.progress("0 of 2")
@@ -25,12 +25,12 @@ def told(out: io.StringIO) -> str:
 
 
 def test_log_gets_only_the_final_progress_line() -> None:
-    assert told(io.StringIO()) == "first\n1 of 2\nend\n"
+    assert render_output(io.StringIO()) == "first\n1 of 2\nend\n"
 
 
 def test_terminal_updates_progress_in_place() -> None:
     clear = "\r\033[2K"
-    assert told(Terminal()) == f"{clear}0 of 2{clear}first\n0 of 2{clear}1 of 2\nend\n"
+    assert render_output(Terminal()) == f"{clear}0 of 2{clear}first\n0 of 2{clear}1 of 2\nend\n"
 
 
 def test_unencodable_characters_are_replaced() -> None:

@@ -47,9 +47,9 @@ def complete(shortened: str) -> str:
 
 def values(text: str) -> list[Any]:
     """Return the JSON values in the text, skipping anything else."""
-    decoder, found, place = json.JSONDecoder(), [], 0
-    while match := re.compile(r"[\[{]").search(text, place):
-        value, place = decoder.raw_decode(text, match.start())
+    decoder, found, offset = json.JSONDecoder(), [], 0
+    while match := re.compile(r"[\[{]").search(text, offset):
+        value, offset = decoder.raw_decode(text, match.start())
         found.append(value)
     return found
 
@@ -114,8 +114,8 @@ def test_commands_return_the_documented_responses(environment: dict[str, str]) -
     for (text, shown), part in zip(steps(), parts, strict=False):
         real = values(part)
         assert len(shown) == len(real), text + part + errors
-        for each, answer in zip(shown, real, strict=True):
-            assert fits(each, answer), f"{text}\nthe page says {each}\nthe answer was {answer}\n{errors}"
+        for each, response in zip(shown, real, strict=True):
+            assert fits(each, response), f"{text}\nthe page says {each}\nthe answer was {response}\n{errors}"
     assert process.returncode == 0, errors
     assert not list(Path(environment["TMPDIR"]).iterdir())
 

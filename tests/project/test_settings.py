@@ -69,7 +69,7 @@ def test_production_needs_a_secret_key(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.parametrize(
-    ("variable", "value", "complaint"),
+    ("variable", "value", "error_message"),
     [
         ("WEBHOOKS_MASTER_KEYS", "", "webhooks_app.E002"),
         ("WEBHOOKS_MASTER_KEYS", "short", "webhooks_app.E001"),
@@ -79,11 +79,11 @@ def test_production_needs_a_secret_key(monkeypatch: pytest.MonkeyPatch) -> None:
     ],
 )
 def test_production_checks_report_misconfiguration(
-    monkeypatch: pytest.MonkeyPatch, variable: str, value: str, complaint: str
+    monkeypatch: pytest.MonkeyPatch, variable: str, value: str, error_message: str
 ) -> None:
     found = settings_for(monkeypatch, **{**PRODUCTION, variable: value})
     with override_settings(**{name: found[name] for name in ("WEBHOOKS", "DEBUG")}):
-        assert [each.id for each in checks.check_settings()] == [complaint]
+        assert [each.id for each in checks.check_settings()] == [error_message]
 
 
 def test_every_variable_reaches_its_setting(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:

@@ -101,7 +101,7 @@ def test_a_handler_that_fails_for_a_day_loses_nothing(caplog: pytest.LogCaptureF
         if is_broken:
             raise RuntimeError("secret of a customer")
 
-    event, began = received(), db_now("default")
+    event, started_at = received(), db_now("default")
     waited = timedelta()
     while waited < timedelta(days=1):
         processing.process_due()
@@ -109,7 +109,7 @@ def test_a_handler_that_fails_for_a_day_loses_nothing(caplog: pytest.LogCaptureF
         assert event.state == State.PENDING
         assert event.error.startswith("RuntimeError in tests.sources.test_processing")
         assert event.next_at is not None
-        waited += event.next_at - began
+        waited += event.next_at - started_at
         later(event)
     is_broken = False
     processing.process_due()
@@ -119,16 +119,16 @@ def test_a_handler_that_fails_for_a_day_loses_nothing(caplog: pytest.LogCaptureF
 
 
 @pytest.mark.django_db
-@pytest.mark.parametrize("fault", [SystemExit, CancelledError, GeneratorExit])
-def test_a_handler_cannot_end_its_thread(fault: type[BaseException]) -> None:
+@pytest.mark.parametrize("error", [SystemExit, CancelledError, GeneratorExit])
+def test_a_handler_cannot_end_its_thread(error: type[BaseException]) -> None:
     @webhook_handler("stripe")
     def paid(webhook: InboundWebhook) -> None:
-        raise fault
+        raise error
 
     event = received()
     processing.process_due()
     event.refresh_from_db()
-    assert (event.state, event.error.partition(" ")[0]) == (State.PENDING, fault.__name__)
+    assert (event.state, event.error.partition(" ")[0]) == (State.PENDING, error.__name__)
 
 
 @pytest.mark.django_db
@@ -200,12 +200,12 @@ def until(condition: Callable[[], bool]) -> None:
 def test_two_workers_share_the_events(begin: Callable[[], InboundThreads]) -> None:
     """No event is handled twice, and a slow handler does not delay the others."""
     seen: list[str] = []
-    go_on = threading.Event()
+    proceed = threading.Event()
 
     @webhook_handler("stripe")
     def paid(webhook: InboundWebhook) -> None:
         if webhook.id == "slow":
-            go_on.wait(PATIENCE)
+            proceed.wait(PATIENCE)
         seen.append(webhook.id)
 
     received(event_id="slow")
@@ -215,7 +215,7 @@ def test_two_workers_share_the_events(begin: Callable[[], InboundThreads]) -> No
     begin()
     until(lambda: len(seen) == 8 * MAX_HANDLER_THREADS)
     assert sorted(seen) == sorted(map(str, range(8 * MAX_HANDLER_THREADS)))
-    go_on.set()
+    proceed.set()
     until(lambda: not InboundEvent.objects.filter(state=State.PENDING).exists())
     assert seen[-1] == "slow"
     assert set(InboundEvent.objects.values_list("attempts", flat=True)) == {1}
@@ -224,12 +224,12 @@ def test_two_workers_share_the_events(begin: Callable[[], InboundThreads]) -> No
 @pytest.mark.django_db(transaction=True)
 def test_wakeup_message_runs_handlers(monkeypatch: pytest.MonkeyPatch) -> None:
     """A warm shutdown waits for the running handler."""
-    running, go_on = threading.Event(), threading.Event()
+    running, proceed = threading.Event(), threading.Event()
 
     @webhook_handler("stripe")
     def paid(webhook: InboundWebhook) -> None:
         running.set()
-        go_on.wait(PATIENCE)
+        proceed.wait(PATIENCE)
 
     received()
     with override_settings(WEBHOOKS={"TESTING": True}):
@@ -238,7 +238,7 @@ def test_wakeup_message_runs_handlers(monkeypatch: pytest.MonkeyPatch) -> None:
     with override_settings(WEBHOOKS={"TESTING": True, "INBOUND_SECRETS": {"stripe": "k"}}):
         tasks.run_jobs()
         assert running.wait(PATIENCE)
-        threading.Timer(0.1, go_on.set).start()
+        threading.Timer(0.1, proceed.set).start()
         tasks.drain()
     assert InboundEvent.objects.get().state == State.PROCESSED
     inbound.threads.present = jobs.thread.present = None
@@ -265,12 +265,12 @@ def test_claim_is_extended_for_a_slow_handler(
     begin: Callable[[], InboundThreads], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(processing, "CLAIM_DURATION", timedelta(seconds=1))
-    calls, go_on = [], threading.Event()
+    calls, proceed = [], threading.Event()
 
     @webhook_handler("stripe")
     def paid(webhook: InboundWebhook) -> None:
         calls.append(webhook.attempt)
-        go_on.wait(PATIENCE)
+        proceed.wait(PATIENCE)
 
     event = received()
     begin()
@@ -279,7 +279,7 @@ def test_claim_is_extended_for_a_slow_handler(
     first = InboundEvent.objects.get().next_at
     assert first is not None
     until(lambda: db_now("default") > first + timedelta(seconds=1))
-    go_on.set()
+    proceed.set()
     until(lambda: InboundEvent.objects.get().state == State.PROCESSED)
     event.refresh_from_db()
     assert (calls, event.attempts) == ([1], 1)
@@ -304,12 +304,12 @@ def test_hung_handlers_release_their_slots(
 ) -> None:
     monkeypatch.setattr(processing, "CLAIM_DURATION", timedelta(seconds=1))
     monkeypatch.setattr(inbound, "HANDLER_TIMEOUT_SECONDS", 0.5)
-    seen, go_on = [], threading.Event()
+    seen, proceed = [], threading.Event()
 
     @webhook_handler("stripe")
     def paid(webhook: InboundWebhook) -> None:
         if webhook.id != "next" and webhook.attempt == 1:
-            go_on.wait(PATIENCE)
+            proceed.wait(PATIENCE)
         seen.append((webhook.id, webhook.attempt))
 
     for number in range(MAX_HANDLER_THREADS):
@@ -319,7 +319,7 @@ def test_hung_handlers_release_their_slots(
     until(lambda: len(seen) == MAX_HANDLER_THREADS + 1)
     assert sorted(seen) == [*((str(number), 2) for number in range(MAX_HANDLER_THREADS)), ("next", 1)]
     assert "timed out. The event will be retried" in caplog.text
-    go_on.set()
+    proceed.set()
     until(lambda: all(thread.name != "webhooks-handler" for thread in threading.enumerate()))
 
 

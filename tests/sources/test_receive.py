@@ -33,7 +33,7 @@ def configured(**secrets: Any) -> Any:
 
 
 @pytest.fixture(autouse=True)
-def then(monkeypatch: pytest.MonkeyPatch) -> None:
+def signing_time(monkeypatch: pytest.MonkeyPatch) -> None:
     """Set the clock to the time at which the requests were signed."""
     monkeypatch.setattr(views, "now", lambda: float(NOW))
 
@@ -41,10 +41,10 @@ def then(monkeypatch: pytest.MonkeyPatch) -> None:
 def send(request: Genuine = STRIPE, path: str = "/webhooks/in/stripe/", **more: Any) -> HttpResponse:
     headers = {name: value for name, value in request.headers.items() if name != "content-type"}
     body = more.pop("body", request.body)
-    answer: Any = Client().post(
+    response: Any = Client().post(
         path, body.encode(), content_type=request.headers["content-type"], headers={**headers, **more}
     )
-    return answer
+    return response
 
 
 @pytest.mark.django_db
@@ -109,8 +109,8 @@ def test_invalid_request_is_rejected() -> None:
 def test_verified_event_of_any_format_is_stored(body: str, id: str | None, kind: str) -> None:
     signature = hmac.digest(b"k", f"{NOW}.{body}".encode(), "sha256").hex()
     with configured(stripe="k"):
-        answer = send(body=body, **{"stripe-signature": f"t={NOW},v1={signature}"})
-    assert answer.status_code == 200
+        response = send(body=body, **{"stripe-signature": f"t={NOW},v1={signature}"})
+    assert response.status_code == 200
     event = InboundEvent.objects.get()
     assert event.event_id == id or (id is None and event.event_id.startswith("sha256:"))
     assert (event.type, bytes(event.body or b"")) == (kind, body.encode())
@@ -137,8 +137,8 @@ def test_slack_challenge_is_echoed() -> None:
     signature = hmac.digest(b"k", f"v0:{NOW}:{body}".encode(), "sha256").hex()
     with configured(slack="k"):
         signed = {"x-slack-signature": f"v0={signature}", "x-slack-request-timestamp": str(NOW)}
-        answer = send(REQUESTS["slack"], "/webhooks/in/slack/", body=body, **signed)
-    assert (answer.content, answer["Content-Type"]) == (b"3eZb", "text/plain")
+        response = send(REQUESTS["slack"], "/webhooks/in/slack/", body=body, **signed)
+    assert (response.content, response["Content-Type"]) == (b"3eZb", "text/plain")
     assert not InboundEvent.objects.exists()
 
 

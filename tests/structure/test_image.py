@@ -32,14 +32,14 @@ def port(tmp_path_factory: pytest.TempPathFactory) -> Iterator[int]:
     }
     with log.open("wb") as out, subprocess.Popen(command, cwd=ROOT, env=environment, stderr=out) as process:
         try:
-            wait_until(lambda: process.poll() is not None or _answers(number), seconds=20)
-            assert _answers(number), log.read_text()
+            wait_until(lambda: process.poll() is not None or _responds(number), seconds=20)
+            assert _responds(number), log.read_text()
             yield number
         finally:
             process.terminate()
 
 
-def _answers(port: int) -> bool:
+def _responds(port: int) -> bool:
     return bool(ask(port, b"GET / HTTP/1.0\r\n\r\n"))
 
 

@@ -113,12 +113,12 @@ class TestJetStream(Topics):
 def _publish(server: Server, subject: str, headers: str, bodies: Sequence[bytes]) -> None:
     head = f"NATS/1.0\r\n{headers}\r\n\r\n".encode()
     with socket.create_connection(("127.0.0.1", server.port)) as connection:
-        said = connection.makefile("rb")
+        stream = connection.makefile("rb")
         connection.sendall(b'CONNECT {"headers": true, "user": "admin", "pass": "admin"}\r\n')
         for body in bodies:
             sizes = f"{len(head)} {len(head) + len(body)}"
             connection.sendall(f"HPUB {subject} {sizes}\r\n".encode("latin-1") + head + body + b"\r\n")
         connection.sendall(b"PING\r\n")
-        while said.readline() != b"PONG\r\n":
+        while stream.readline() != b"PONG\r\n":
             pass
-        said.close()
+        stream.close()

@@ -68,31 +68,33 @@ def plain(number: int, body: bytes = b'{"n": 1}', **values: Any) -> Record:
 
 
 def test_changes_are_audited_and_secrets_are_encrypted() -> None:
-    made = subscribe(authentication=LOGIN)
-    update_subscription(OPERATOR, made, {"tenant_id": "acme", "authentication": {"login": {"username": "x"}}})
-    pause(OPERATOR, made)
+    created = subscribe(authentication=LOGIN)
+    update_subscription(
+        OPERATOR, created, {"tenant_id": "acme", "authentication": {"login": {"username": "x"}}}
+    )
+    pause(OPERATOR, created)
     assert claim_subscription("default") is None
-    resume(OPERATOR, made)
-    assert claim_subscription("default") == made
-    row = get_subscription(OPERATOR, made.public_id)
+    resume(OPERATOR, created)
+    assert claim_subscription("default") == created
+    row = get_subscription(OPERATOR, created.public_id)
     assert "hunter2" not in repr(row.__dict__)
-    delete_subscription(OPERATOR, made)
+    delete_subscription(OPERATOR, created)
     actions = AuditEntry.objects.order_by("pk").values_list("action", "target_id")
     verbs = ["created", "updated", "updated", "updated", "deleted"]
-    assert list(actions) == [(f"subscription.{verb}", made.public_id) for verb in verbs]
+    assert list(actions) == [(f"subscription.{verb}", created.public_id) for verb in verbs]
     assert "hunter2" not in str(AuditEntry.objects.values_list("details", flat=True))
 
 
 def test_subscriptions_require_the_platform_scope() -> None:
-    made = subscribe()
+    created = subscribe()
     with pytest.raises(PermissionDenied, match="only the platform"):
         create_subscription(tenant(), url=URL)
     with pytest.raises(NotFound):
-        get_subscription(tenant(), made.public_id)
+        get_subscription(tenant(), created.public_id)
     testing = Actor("key", "k", "platform", environment="test", permissions=frozenset({"webhooks:manage"}))
     assert not visible_subscriptions(testing).exists()
     with pytest.raises(NotFound):
-        update_subscription(testing, made, {"enabled": False})
+        update_subscription(testing, created, {"enabled": False})
 
 
 @pytest.mark.parametrize(
@@ -211,7 +213,7 @@ def test_record_rejected_by_the_database_is_isolated_by_bisection(monkeypatch: p
     assert len(tried) < 20
 
 
-def test_refused_records_are_bounded_erased_and_pruned(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_rejected_records_are_bounded_erased_and_pruned(monkeypatch: pytest.MonkeyPatch) -> None:
     subscription = claimed(tenant_id="acme")
     for start in (0, 0, 600):  # The first records are redelivered after a crash.
         store_records("default", subscription, [plain(start + number) for number in range(600)])
@@ -226,10 +228,10 @@ def test_refused_records_are_bounded_erased_and_pruned(monkeypatch: pytest.Monke
 
 
 def test_login_is_reencrypted_with_a_new_master_key(settings: Any) -> None:
-    made, (old, *_) = subscribe(authentication=LOGIN), settings.WEBHOOKS["MASTER_KEYS"]
+    created, (old, *_) = subscribe(authentication=LOGIN), settings.WEBHOOKS["MASTER_KEYS"]
     new = base64.b64encode(bytes(range(32))).decode()
     settings.WEBHOOKS = {**settings.WEBHOOKS, "MASTER_KEYS": [new, old]}
     assert reencrypt_secrets().done == 1
     settings.WEBHOOKS = {**settings.WEBHOOKS, "MASTER_KEYS": [new]}
-    made.refresh_from_db()
-    assert build_place(made, get_source(URL)).login == Login("shop", "hunter2")
+    created.refresh_from_db()
+    assert build_place(created, get_source(URL)).login == Login("shop", "hunter2")

@@ -12,21 +12,23 @@ from .factories import EndpointFactory
 
 pytestmark = pytest.mark.django_db
 
-MOMENTS = [
+TIMESTAMPS = [
     datetime(2026, 10, 22, 10, 1, 41, microsecond, tzinfo=UTC)
     for microsecond in (0, 1, 499, 500, 999, 1000, 123_456, 500_000, 999_499, 999_500, 999_999)
 ]
 
 
-@pytest.mark.parametrize("moment", MOMENTS, ids=lambda moment: f"{moment:%f}")
-def test_claimed_delivery_has_exact_timestamps(moment: datetime):
+@pytest.mark.parametrize("timestamp", TIMESTAMPS, ids=lambda timestamp: f"{timestamp:%f}")
+def test_claimed_delivery_has_exact_timestamps(timestamp: datetime):
     endpoint = EndpointFactory()
     (delivery,) = waiting(endpoint)
-    Delivery.objects.update(created_at=moment, started_at=None, expires_at=datetime(2090, 1, 1, tzinfo=UTC))
+    Delivery.objects.update(
+        created_at=timestamp, started_at=None, expires_at=datetime(2090, 1, 1, tzinfo=UTC)
+    )
     delivery.refresh_from_db()
     (claimed,) = claim(endpoint).deliveries
-    assert datetime.fromtimestamp(claimed.created, UTC) == moment
-    assert datetime.fromtimestamp(claimed.started, UTC) == moment
+    assert datetime.fromtimestamp(claimed.created, UTC) == timestamp
+    assert datetime.fromtimestamp(claimed.started, UTC) == timestamp
     assert claimed.expires == datetime(2090, 1, 1, tzinfo=UTC).timestamp()
     assert delivery_id(claimed.id, datetime.fromtimestamp(claimed.created, UTC)) == delivery.public_id
 

@@ -47,8 +47,8 @@ def release(client: Client, entry: OutboxEntry, run: Any) -> str:
     """Choose the entry and the action in the admin; return the page that follows."""
     sent = {"action": "release_selected", "_selected_action": [entry.pk]}
     with run(execute=True):
-        answer = client.post(reverse(LIST) + "?progress=set_aside", sent, follow=True)
-    return str(answer.content.decode())
+        response = client.post(reverse(LIST) + "?progress=set_aside", sent, follow=True)
+    return str(response.content.decode())
 
 
 def test_doctor_reports_quarantined_event_and_admin_releases_it(

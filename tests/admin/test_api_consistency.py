@@ -80,13 +80,16 @@ def _minute(text: str | None) -> str:
     return "-" if text is None else parse_datetime(text).strftime("%Y-%m-%d %H:%M")  # type: ignore[union-attr]
 
 
-def _breaker(told: dict[str, Any]) -> list[str]:
-    if told["state"] == "closed":
+def _breaker(reported: dict[str, Any]) -> list[str]:
+    if reported["state"] == "closed":
         return ["closed"]
-    parts = [f"{told['state'].replace('_', '-')}: {told['reason']}", f"since {_minute(told['since'])}"]
-    if told["next_probe_at"]:
-        parts.append(f"next probe {_minute(told['next_probe_at'])}")
-    return [*parts, f"consecutive successes: {told['successes']}"]
+    parts = [
+        f"{reported['state'].replace('_', '-')}: {reported['reason']}",
+        f"since {_minute(reported['since'])}",
+    ]
+    if reported["next_probe_at"]:
+        parts.append(f"next probe {_minute(reported['next_probe_at'])}")
+    return [*parts, f"consecutive successes: {reported['successes']}"]
 
 
 def _lines(text: str) -> list[str]:
@@ -97,8 +100,8 @@ def _lines(text: str) -> list[str]:
 def _situation(health: dict[str, Any]) -> list[str]:
     disabled = [] if health["enabled"] else [f"disabled ({health['disabled_reason']})"]
     silent = ["on hold at the receiver's request until"] if health["hold_until"] else []
-    well = "working" if health["last_success_at"] else "new"
-    present = "failing since" if health["consecutive_failures"] else well
+    healthy_status = "working" if health["last_success_at"] else "new"
+    present = "failing since" if health["consecutive_failures"] else healthy_status
     return disabled + ["paused"] * health["paused"] + silent or [present]
 
 
@@ -129,8 +132,8 @@ def check_page(fields: dict[str, str], health: dict[str, Any], status: dict[str,
     assert fields["warnings_display"] == _warned(health)
     assert fields["state__consecutive_failures"] == str(health["consecutive_failures"])
     assert fields["concurrency_limit"] == str(health["window"])
-    moments = (health[name] for name in ("last_success_at", "last_failure_at", "failing_since"))
-    assert fields["attempt_times"] == " / ".join(map(_minute, moments))
+    timestamps = (health[name] for name in ("last_success_at", "last_failure_at", "failing_since"))
+    assert fields["attempt_times"] == " / ".join(map(_minute, timestamps))
     progress = health["disable_progress"]
     assert fields["disable_progress"] == (
         "not applicable under this policy" if progress is None else f"{progress:.0%}"

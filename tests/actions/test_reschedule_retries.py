@@ -26,13 +26,13 @@ LATER = timezone.now() + timedelta(hours=8)
 
 
 @pytest.fixture(autouse=True)
-def few(monkeypatch: pytest.MonkeyPatch) -> None:
+def small_limits(monkeypatch: pytest.MonkeyPatch) -> None:
     """Lower the inline limit and the batch size to two."""
     monkeypatch.setattr(hasten_module, "MAX_INLINE_DELIVERIES", 2)
     monkeypatch.setattr(hasten_module, "BATCH_SIZE", 2)
 
 
-def waiting(endpoint: Endpoint, count: int) -> list[Delivery]:
+def create_retries(endpoint: Endpoint, count: int) -> list[Delivery]:
     return [make_delivery(endpoint, due_at=LATER, attempts=7, step=7) for _ in range(count)]
 
 
@@ -50,7 +50,7 @@ def later() -> list[int]:
 
 def test_small_backlog_becomes_due_immediately() -> None:
     row = make_endpoint()
-    waiting(row, 2)
+    create_retries(row, 2)
     move(row)
     assert later() == []
     assert not Job.objects.exists()
@@ -58,8 +58,8 @@ def test_small_backlog_becomes_due_immediately() -> None:
 
 def test_large_backlog_becomes_due_in_batches() -> None:
     row = make_endpoint()
-    made = waiting(row, 5)
-    other = waiting(make_endpoint(), 1)
+    created = create_retries(row, 5)
+    other = create_retries(make_endpoint(), 1)
     with CaptureQueriesContext(connection) as queries:
         move(row)
     assert not [query for query in queries if query["sql"].startswith('UPDATE "webhooks_app_delivery"')]
@@ -67,21 +67,21 @@ def test_large_backlog_becomes_due_in_batches() -> None:
     job = Job.objects.get()
     assert (job.kind, job.endpoint_id, counts(job)) == ("hasten", row.pk, ("queued", None, 0, 0))
     assert counts(one_batch(job)) == ("running", None, 2, 0)
-    assert later() == [each.pk for each in (*made[2:], *other)]
+    assert later() == [each.pk for each in (*created[2:], *other)]
     assert counts(finished(job)) == ("succeeded", 5, 5, 0)
     assert later() == [other[0].pk]
     assert set(Delivery.objects.values_list("attempts", "step", "state")) == {(7, 7, "pending")}
-    begun = AuditEntry.objects.get(action="webhook.hastening_begun")
-    assert (begun.target_id, begun.details) == (row.public_id, {"job": job.public_id, "total": None})
+    started = AuditEntry.objects.get(action="webhook.hastening_begun")
+    assert (started.target_id, started.details) == (row.public_id, {"job": job.public_id, "total": None})
 
 
 def test_one_job_is_enough_however_often_the_url_changes() -> None:
     row = make_endpoint()
-    made = waiting(row, 5)
+    created = create_retries(row, 5)
     move(row)
     job = Job.objects.get()
     one_batch(job)
-    Delivery.objects.filter(pk=made[0].pk).update(due_at=LATER)
+    Delivery.objects.filter(pk=created[0].pk).update(due_at=LATER)
     Job.objects.update(claimed_until=LATER)  # a worker is in the middle of a batch
     for host in ("second", "third"):
         update_endpoint(tenant(), row, {"url": f"https://{host}.customer.com/", "retarget_pending": True})
@@ -94,7 +94,7 @@ def test_one_job_is_enough_however_often_the_url_changes() -> None:
 @pytest.mark.django_db(transaction=True)
 def test_url_change_does_not_deadlock_with_a_running_batch() -> None:
     row = make_endpoint()
-    waiting(row, 5)
+    create_retries(row, 5)
     move(row)
     job = one_batch(Job.objects.get())
     written, locked = threading.Event(), threading.Event()
@@ -119,22 +119,22 @@ def test_url_change_does_not_deadlock_with_a_running_batch() -> None:
 
 def test_failure_at_the_new_url_keeps_its_backoff() -> None:
     row = make_endpoint()
-    made = waiting(row, 5)
+    created = create_retries(row, 5)
     move(row)
     job = one_batch(Job.objects.get())
-    Delivery.objects.filter(pk=made[0].pk).update(due_at=LATER, attempts=8)
+    Delivery.objects.filter(pk=created[0].pk).update(due_at=LATER, attempts=8)
     assert counts(finished(job)) == ("succeeded", 5, 5, 0)
-    assert later() == [made[0].pk]
+    assert later() == [created[0].pk]
 
 
 def test_in_flight_and_finished_deliveries_are_unchanged() -> None:
     row = make_endpoint()
-    made = waiting(row, 4)
+    created = create_retries(row, 4)
     move(row)
-    Delivery.objects.filter(pk=made[0].pk).update(**leased())
-    Delivery.objects.filter(pk=made[1].pk).update(state="delivered", due_at=None)
+    Delivery.objects.filter(pk=created[0].pk).update(**leased())
+    Delivery.objects.filter(pk=created[1].pk).update(state="delivered", due_at=None)
     assert counts(finished(Job.objects.get())) == ("succeeded", 3, 2, 1)
-    assert later() == [made[0].pk]
+    assert later() == [created[0].pk]
 
 
 @pytest.mark.parametrize("count", [1, 2])
@@ -156,27 +156,27 @@ def test_only_the_first_delivery_of_each_ordering_group_becomes_due(count: int) 
 @pytest.mark.parametrize("number", [2, 3])
 def test_disabled_endpoint_keeps_its_schedule(number: int) -> None:
     row = make_endpoint()
-    made = waiting(row, number)
+    created = create_retries(row, number)
     disable(OPERATOR, row)
     moved = move(row)
-    assert later() == [each.pk for each in made]
+    assert later() == [each.pk for each in created]
     assert not Job.objects.exists()
     enable(OPERATOR, moved)
-    assert later() == [each.pk for each in made]
+    assert later() == [each.pk for each in created]
 
 
 def test_retries_become_due_when_enabling_but_not_when_disabling() -> None:
     row = make_endpoint()
-    made = waiting(row, 1)
+    created = create_retries(row, 1)
     moved = move(row, enabled=False)
-    assert later() == [made[0].pk]
+    assert later() == [created[0].pk]
     update_endpoint(tenant(), moved, {"url": URL, "enabled": True, "retarget_pending": True})
     assert later() == []
 
 
 def test_disabling_the_endpoint_fails_the_job() -> None:
     row = make_endpoint()
-    waiting(row, 3)
+    create_retries(row, 3)
     disable(OPERATOR, move(row))
     job = finished(Job.objects.get())
     assert (job.state, job.error, len(later())) == ("failed", "webhook_disabled", 3)
@@ -184,20 +184,20 @@ def test_disabling_the_endpoint_fails_the_job() -> None:
 
 def test_deleted_endpoint_is_skipped() -> None:
     row = make_endpoint()
-    made = waiting(row, 3)
+    created = create_retries(row, 3)
     move(row)
-    Delivery.objects.filter(pk=made[0].pk).update(**leased())
+    Delivery.objects.filter(pk=created[0].pk).update(**leased())
     delete_endpoint(OPERATOR, row)
     assert counts(finished(Job.objects.get())) == ("succeeded", 1, 0, 1)
     Endpoint.objects.filter(pk=row.pk).delete()
-    assert Delivery.objects.get(pk=made[0].pk).due_at == LATER
+    assert Delivery.objects.get(pk=created[0].pk).due_at == LATER
 
 
 def test_verifying_a_url_starts_a_job_for_a_large_backlog(
     endpoint: Endpoint, receiver: Receiver, network: Any
 ) -> None:
     network(URL_CHANGE="disable")
-    waiting(endpoint, 3)
+    create_retries(endpoint, 3)
     moved = move(endpoint)
     assert not Job.objects.exists()
     sending.send_test(tenant(), moved)
@@ -207,7 +207,7 @@ def test_verifying_a_url_starts_a_job_for_a_large_backlog(
 
 def test_url_change_without_a_backlog(monkeypatch: pytest.MonkeyPatch) -> None:
     row = make_endpoint()
-    made = make_delivery(row, due_at=timezone.now() - timedelta(hours=1))
-    before: datetime | None = made.due_at
+    created = make_delivery(row, due_at=timezone.now() - timedelta(hours=1))
+    before: datetime | None = created.due_at
     move(row)
     assert (Delivery.objects.get().due_at, Job.objects.count()) == (before, 0)

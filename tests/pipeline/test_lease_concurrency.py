@@ -45,15 +45,15 @@ class Counting:
         return reply(200)
 
 
-def work_off(endpoints: list[Endpoint], seconds: float = PATIENCE) -> Callable[[], int]:
+def drain_backlog(endpoints: list[Endpoint], seconds: float = PATIENCE) -> Callable[[], int]:
     def run() -> int:
         sent = 0
         deadline = time.monotonic() + seconds
         while Delivery.objects.filter(attempts=0).exists() and time.monotonic() < deadline:
-            held = claim(*endpoints)
-            sent += len(held.deliveries)
-            if held.deliveries:
-                insist(send(held))
+            lease = claim(*endpoints)
+            sent += len(lease.deliveries)
+            if lease.deliveries:
+                insist(send(lease))
         return sent
 
     return run
@@ -65,7 +65,7 @@ def test_eight_workers_never_exceed_max_in_flight(receiver: Receiver):
     for endpoint in endpoints:
         waiting(endpoint, 60)
         receiver.always(endpoint, counting)
-    assert sum(in_threads(*[work_off(endpoints)] * 8)) == 120
+    assert sum(in_threads(*[drain_backlog(endpoints)] * 8)) == 120
     assert max(counting.most.values()) <= CAP
     assert max(Counter(receiver.ids()).values()) == 1
     assert set(Delivery.objects.values_list("attempts", "state")) == {(1, "delivered")}
@@ -77,7 +77,7 @@ def test_active_leases_never_exceed_max_in_flight():
     waiting(endpoint, 60)
     for _ in range(5):
         leases = in_threads(*[lambda: claim(endpoint)] * 8)
-        jobs = [each.id for held in leases for each in held.deliveries]
+        jobs = [each.id for lease in leases for each in lease.deliveries]
         assert len(jobs) == len(set(jobs)) == CAP
         Delivery.objects.filter(pk__in=jobs).update(lease_token=None, lease_until=None)
         EndpointState.objects.update(claims=None)
@@ -91,7 +91,9 @@ def test_workers_that_name_endpoints_in_opposite_order_do_not_deadlock(
         waiting(endpoint, 20)
         receiver.script(endpoint, *[reply(500)] * 5)
     with caplog.at_level("INFO", "webhooks_app.pipeline"):
-        in_threads(*[work_off(some) for some in (endpoints, endpoints[::-1], endpoints[3:] + endpoints[:3])])
+        in_threads(
+            *[drain_backlog(some) for some in (endpoints, endpoints[::-1], endpoints[3:] + endpoints[:3])]
+        )
     assert not [line for line in caplog.messages if "Deadlock" in line]
     assert Delivery.objects.filter(state="delivered").count() == 90
 
@@ -112,14 +114,14 @@ def test_a_locked_row_does_not_hold_up_the_leases_of_the_others():
     def lease() -> tuple[object, float]:
         locked.wait(PATIENCE)
         started = time.monotonic()
-        held = leasing(ALIAS, Capacity(10, 10), db_now(ALIAS))
-        took = time.monotonic() - started
+        lease = leasing(ALIAS, Capacity(10, 10), db_now(ALIAS))
+        elapsed = time.monotonic() - started
         done.set()
-        return held, took
+        return lease, elapsed
 
-    _, (held, took) = in_threads(lambda: hold_row(busy, locked, done), lease)
-    assert [each.endpoint_id for each in held.deliveries] == [free.pk]
-    assert took < 1.5
+    _, (current_lease, duration) = in_threads(lambda: hold_row(busy, locked, done), lease)
+    assert [each.endpoint_id for each in current_lease.deliveries] == [free.pk]
+    assert duration < 1.5
     assert [each.endpoint_id for each in claim(busy).deliveries] == [busy.pk]
 
 
@@ -133,8 +135,8 @@ def test_short_lock_wait_does_not_lose_wakeup():
         threading.Timer(0.05, done.set).start()
         return claim(endpoint)
 
-    _, held = in_threads(lambda: hold_row(endpoint, locked, done), lease)
-    assert len(held.deliveries) == 1
+    _, current_lease = in_threads(lambda: hold_row(endpoint, locked, done), lease)
+    assert len(current_lease.deliveries) == 1
 
 
 def test_lease_time_is_read_after_lock_is_acquired():
@@ -149,8 +151,8 @@ def test_lease_time_is_read_after_lock_is_acquired():
         threading.Timer(0.08, done.set).start()
         return before, claim(endpoint)
 
-    _, (before, held) = in_threads(lambda: hold_row(endpoint, locked, done), lease)
-    assert (held.claimed_at - before).total_seconds() > 0.06
+    _, (before, current_lease) = in_threads(lambda: hold_row(endpoint, locked, done), lease)
+    assert (current_lease.claimed_at - before).total_seconds() > 0.06
 
 
 def test_a_pause_that_commits_while_a_lease_waits_is_seen():
@@ -168,8 +170,8 @@ def test_a_pause_that_commits_while_a_lease_waits_is_seen():
         locked.wait(PATIENCE)
         return claim(endpoint)
 
-    _, held = in_threads(pause, lease)
-    assert not held.deliveries
+    _, current_lease = in_threads(pause, lease)
+    assert not current_lease.deliveries
 
 
 def test_locked_row_defers_only_its_own_results(receiver: Receiver):

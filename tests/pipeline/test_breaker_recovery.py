@@ -25,11 +25,11 @@ from .receiver import OK, TIMEOUT, Receiver, reply
 pytestmark = [pytest.mark.django_db, pytest.mark.once]
 
 FAILED = reply(500)
-EVERY = pytest.mark.parametrize("policy", list(PROBES))
+EVERY_POLICY = pytest.mark.parametrize("policy", list(PROBES))
 ALLOWED = 20
 
 
-def look_and_send(times: int = 1) -> None:
+def poll_and_send(times: int = 1) -> None:
     """Poll the due endpoints and send their deliveries."""
     for _ in range(times):
         inline.deliver()
@@ -67,7 +67,7 @@ class Limited:
         pytest.param({"retry_after": "1"}, id="retry-after", marks=pytest.mark.chaos),
     ],
 )
-@EVERY
+@EVERY_POLICY
 def test_backlog_does_not_reopen_breaker(
     policy: str, headers: dict[str, str], receiver: Receiver, clock: Clock
 ):
@@ -77,11 +77,11 @@ def test_backlog_does_not_reopen_breaker(
     limited = Limited(clock, **headers)
     receiver.always(endpoint, limited)
     for _ in range(3):
-        look_and_send()
+        poll_and_send()
         clock.advance(seconds=61)
     assert breaker_of(endpoint) == "closed"
     for _ in range(20):
-        look_and_send(3)
+        poll_and_send(3)
         clock.advance(seconds=1.1)
     assert changes(endpoint) == (["closed"] if policy == "strict" else ["half_opened", "closed"])
     busy = sorted(limited.taken)[-20:]
@@ -94,15 +94,15 @@ def test_concurrency_limit_adapts_without_opening_breaker(receiver: Receiver, cl
     """The receiver accepts five concurrent requests and returns 429 for the rest."""
     endpoint = opened("strict")
     waiting(endpoint, 300)
-    at_once = {"open": 0}
+    concurrent = {"open": 0}
 
-    def few(request: Request) -> AttemptResult:
-        at_once["open"] += 1
-        return OK if at_once["open"] <= 5 else reply(429)
+    def limit_concurrency(request: Request) -> AttemptResult:
+        concurrent["open"] += 1
+        return OK if concurrent["open"] <= 5 else reply(429)
 
-    receiver.always(endpoint, few)
+    receiver.always(endpoint, limit_concurrency)
     for _ in range(40):
-        at_once["open"] = 0
+        concurrent["open"] = 0
         send(claim(endpoint))()
         clock.advance(seconds=1.1)
     assert changes(endpoint) == ["closed"]
@@ -141,7 +141,7 @@ def test_concurrency_limit_restarts_low(receiver: Receiver, clock: Clock):
     assert len(claim(endpoint).deliveries) == 4
 
 
-@EVERY
+@EVERY_POLICY
 def test_held_deliveries_expire_on_time(policy: str, receiver: Receiver, clock: Clock):
     """While the breaker is open, each poll ends a batch of the deliveries whose retry window has passed."""
     endpoint = opened(policy)
@@ -151,7 +151,7 @@ def test_held_deliveries_expire_on_time(policy: str, receiver: Receiver, clock: 
     (fresh,) = waiting(endpoint)
     Delivery.objects.filter(pk=fresh.pk).update(started_at=timezone.now() + clock.ahead)
     for _ in range(6):
-        look_and_send()
+        poll_and_send()
         clock.advance(seconds=61)
     states = Counter(Delivery.objects.values_list("state", flat=True))
     assert states == {"window_exceeded": 150, "pending": 1}
@@ -160,7 +160,7 @@ def test_held_deliveries_expire_on_time(policy: str, receiver: Receiver, clock: 
     check_books()
 
 
-@EVERY
+@EVERY_POLICY
 def test_alternating_success_and_failure_does_not_open_breaker(policy: str, receiver: Receiver, clock: Clock):
     """Every second response is a 500. The endpoint is not held or disabled, and no notification is sent."""
     own = {"waits": [1] * 20, "jitter": 0}
@@ -176,17 +176,17 @@ def test_alternating_success_and_failure_does_not_open_breaker(policy: str, rece
     assert not Event.objects.filter(type__startswith="webhook.").exists()
 
 
-@EVERY
+@EVERY_POLICY
 def test_occasional_success_keeps_breaker_closed(policy: str, receiver: Receiver):
     endpoint = EndpointFactory(policy=policy, state__window=100)
-    most = 9 if policy == "strict" else 29
-    receiver.script(endpoint, *([FAILED] * most + [OK]) * 3)
-    waiting(endpoint, 3 * (most + 1))
+    maximum = 9 if policy == "strict" else 29
+    receiver.script(endpoint, *([FAILED] * maximum + [OK]) * 3)
+    waiting(endpoint, 3 * (maximum + 1))
     run_path()
     assert (breaker_of(endpoint), state_of(endpoint).consecutive_failures) == ("closed", 0)
 
 
-@EVERY
+@EVERY_POLICY
 def test_responses_after_timeout_are_failures(policy: str, receiver: Receiver, clock: Clock):
     """The receiver accepts each request too late. Its concurrency drops, and then its deliveries are held."""
     endpoint = EndpointFactory(policy=policy, state__window=64)
@@ -233,7 +233,7 @@ def test_410_after_breaker_opens_still_disables(receiver: Receiver):
     assert (breaker_of(endpoint), state_of(endpoint).disabled_reason) == ("open", "gone")
 
 
-@EVERY
+@EVERY_POLICY
 def test_always_rejected_delivery_does_not_keep_breaker_open(policy: str, receiver: Receiver, clock: Clock):
     """The receiver is healthy, but rejects the oldest held delivery."""
     endpoint = opened(policy)
@@ -241,7 +241,7 @@ def test_always_rejected_delivery_does_not_keep_breaker_open(policy: str, receiv
     bad = poison.event.public_id
     receiver.always(endpoint, lambda request: reply(404) if bad in str(request.headers) else OK)
     for _ in range(8):
-        look_and_send()
+        poll_and_send()
         clock.advance(seconds=61)
     assert breaker_of(endpoint) == "closed"
     assert Delivery.objects.filter(state="delivered").count() == 29
@@ -250,7 +250,7 @@ def test_always_rejected_delivery_does_not_keep_breaker_open(policy: str, receiv
 
 
 @pytest.mark.parametrize("ordering", ["fifo", "subject"])
-@EVERY
+@EVERY_POLICY
 def test_always_rejected_head_does_not_block_ordering_group_forever(
     policy: str, ordering: str, receiver: Receiver, clock: Clock
 ):
@@ -264,7 +264,7 @@ def test_always_rejected_head_does_not_block_ordering_group_forever(
     bad = rows[0].event.public_id
     receiver.always(endpoint, lambda request: reply(404) if bad in str(request.headers) else OK)
     for _ in range(9):
-        look_and_send(2)
+        poll_and_send(2)
         clock.advance(seconds=61)
     states = [row.state for row in Delivery.objects.order_by("pk")]
     assert states == ["failed_permanent", *["delivered"] * 7]
@@ -277,14 +277,14 @@ def test_always_rejected_head_does_not_block_ordering_group_forever(
 
 
 @pytest.mark.parametrize("count", [1, 30])
-@EVERY
+@EVERY_POLICY
 def test_breaker_recovers_after_any_idle_period(policy: str, count: int, receiver: Receiver, clock: Clock):
     """The next poll sends a probe, and every delivery still within its retry window arrives once."""
     endpoint = opened(policy)
     waiting(endpoint, count)
     clock.advance(hours=50)
     for _ in range(4):
-        look_and_send()
+        poll_and_send()
         clock.advance(seconds=61)
     waiting(endpoint)
     run_path()
@@ -297,12 +297,12 @@ def test_breaker_recovers_after_any_idle_period(policy: str, count: int, receive
 def test_open_breaker_does_not_affect_other_endpoints(
     receiver: Receiver, clock: Clock, until: Callable[..., Any]
 ):
-    sick, well = opened("strict", due=False), EndpointFactory(policy="strict")
-    for endpoint in (sick, well):
+    failing, healthy = opened("strict", due=False), EndpointFactory(policy="strict")
+    for endpoint in (failing, healthy):
         waiting(endpoint, 10)
     run_path()
-    assert (untouched(sick), untouched(well)) == (10, 0)
-    assert next_look(well) is None
+    assert (untouched(failing), untouched(healthy)) == (10, 0)
+    assert next_look(healthy) is None
 
 
 @pytest.mark.parametrize("policy", ["quick", "strict", "exponential"])
@@ -314,7 +314,7 @@ def test_always_failing_head_exhausts_its_retry_schedule(policy: str, receiver: 
     bad = rows[0].event.public_id
     receiver.always(endpoint, lambda request: FAILED if bad in str(request.headers) else OK)
     for _ in range(240):
-        look_and_send(2)
+        poll_and_send(2)
         clock.advance(seconds=15)
         if not Delivery.objects.filter(state="pending").exists():
             break
@@ -328,17 +328,17 @@ def test_always_failing_head_exhausts_its_retry_schedule(policy: str, receiver: 
     check_books()
 
 
-@EVERY
+@EVERY_POLICY
 def test_resume_also_sends_deferred_probe_delivery(policy: str, receiver: Receiver, clock: Clock):
     endpoint = opened(policy)
     (row,) = waiting(endpoint)
     receiver.always(endpoint, FAILED)
-    look_and_send()
+    poll_and_send()
     row.refresh_from_db()
     assert (triggers(endpoint), row.state) == (["probe"], "pending")
     assert row.due_at > timezone.now() + timedelta(seconds=30)
     receiver.always(endpoint, OK)
     resume(operator("system", "test"), endpoint)
-    look_and_send()
+    poll_and_send()
     row.refresh_from_db()
     assert (row.state, breaker_of(endpoint)) == ("delivered", "closed")

@@ -16,13 +16,13 @@ from webhooks_app.models import Attempt, Delivery, EndpointState, Tenant
 pytestmark = pytest.mark.django_db
 
 
-def answering(monkeypatch: pytest.MonkeyPatch, **result: Any) -> None:
+def stub_response(monkeypatch: pytest.MonkeyPatch, **result: Any) -> None:
     sent = SentRequest(AttemptResult(**result), signature="v1,x", body_sha256=b"\0" * 32)
     monkeypatch.setattr(test_send_module.batches, "send", lambda *_, **__: sent)
 
 
 def test_successful_test_event(mine: Api, monkeypatch: pytest.MonkeyPatch) -> None:
-    answering(monkeypatch, http_status=200, duration_ms=7, headers=(("X-A", "1"),), body=b"ok\0\xff")
+    stub_response(monkeypatch, http_status=200, duration_ms=7, headers=(("X-A", "1"),), body=b"ok\0\xff")
     endpoint = rows.endpoint(url="https://x.hooks.test/in?token=S3CRET")
     response = mine.post(f"/webhooks/{endpoint.public_id}/test")
     assert response.status_code == 200
@@ -50,7 +50,7 @@ def test_successful_test_event(mine: Api, monkeypatch: pytest.MonkeyPatch) -> No
 
 
 def test_failed_test_event_returns_the_attempt(mine: Api, monkeypatch: pytest.MonkeyPatch) -> None:
-    answering(monkeypatch, error="timeout", duration_ms=15_000)
+    stub_response(monkeypatch, error="timeout", duration_ms=15_000)
     endpoint = rows.endpoint()
     EndpointState.objects.filter(endpoint=endpoint).update(enabled=False, paused_at=rows.NOW)
     response = mine.post(f"/webhooks/{endpoint.public_id}/test", {})

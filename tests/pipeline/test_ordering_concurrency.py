@@ -29,7 +29,7 @@ OWNERS = ("a", "b", "c")
 QUICK_RETRY = {"waits": [1] * 5, "jitter": 0}
 
 
-def lanes_of(ordering: str, emitted: dict[str, list[str]]) -> dict[str, str]:
+def groups_of(ordering: str, emitted: dict[str, list[str]]) -> dict[str, str]:
     return {
         event_id: "" if ordering == "fifo" else owner for owner, ids in emitted.items() for event_id in ids
     }
@@ -48,7 +48,7 @@ def check_order(watch: Watch) -> None:
         expected = order_of(lane)
         seen = watch.seen[watch.lanes[expected[0]]]
         # A failed delivery is retried before the next is sent, so equal IDs are consecutive.
-        runs = [event_id for place, event_id in enumerate(seen) if not place or seen[place - 1] != event_id]
+        runs = [event_id for index, event_id in enumerate(seen) if not index or seen[index - 1] != event_id]
         assert runs == expected
 
 
@@ -58,7 +58,7 @@ def test_eight_workers_never_overlap_and_never_overtake(ordering: str, receiver:
     """The workers run independently. Some requests fail and block their ordering group for a second."""
     endpoint = ordered(ordering, policy_overrides=QUICK_RETRY)
     emitted = {owner: emit_owned(endpoint, owner, 60) for owner in OWNERS}
-    watch = Watch(lanes_of(ordering, emitted), pause=0.001)
+    watch = Watch(groups_of(ordering, emitted), pause=0.001)
     for ids in emitted.values():
         for event_id in random.sample(ids, 1):
             watch.answers[event_id] = [reply(500)]
@@ -77,7 +77,7 @@ def test_eight_workers_never_overlap_and_never_overtake(ordering: str, receiver:
     assert Counter(Attempt.objects.values_list("status", flat=True)) == {"succeeded": 180, "failed": 3}
 
 
-class Bustle:
+class Workload:
     """Threads that continuously emit, deliver and cancel."""
 
     def __init__(self, endpoint: Endpoint) -> None:
@@ -120,13 +120,13 @@ class Bustle:
 def test_ordering_invariant_holds_during_continuous_traffic(receiver: Receiver):
     """The invariant is checked repeatedly while fan-out, six workers and cancellation run."""
     endpoint = ordered("subject", policy_overrides=QUICK_RETRY)
-    bustle = Bustle(endpoint)
-    receiver.always(endpoint, bustle.watch)
-    in_threads(bustle.emit, bustle.cancel, *[bustle.work] * (WORKERS - 2))
-    assert bustle.watch.overlaps == []
+    workload = Workload(endpoint)
+    receiver.always(endpoint, workload.watch)
+    in_threads(workload.emit, workload.cancel, *[workload.work] * (WORKERS - 2))
+    assert workload.watch.overlaps == []
     cancelled = set(Delivery.objects.filter(state="cancelled").values_list("event__public_id", flat=True))
-    for owner, emitted in bustle.emitted.items():
-        seen = list(dict.fromkeys(bustle.watch.seen[owner]))
+    for owner, emitted in workload.emitted.items():
+        seen = list(dict.fromkeys(workload.watch.seen[owner]))
         assert seen == [event_id for event_id in emitted if event_id in set(seen)]
         assert set(emitted) - set(seen) <= cancelled
 

@@ -103,20 +103,20 @@ def test_ordering_change_applies_to_next_batch():
 @pytest.mark.parametrize(("ordering", "expected"), [("fifo", ("", 3)), ("subject", (None, 0))])
 def test_operational_events_follow_ordering_mode(ordering: str, expected: tuple[str | None, int]):
     endpoint = EndpointFactory(tenant_id=None, ordering=ordering)
-    moment = timezone.now() - timedelta(minutes=5)
+    timestamp = timezone.now() - timedelta(minutes=5)
     Event.objects.create(
         public_id="evt_own",
         type="webhook.disabled",
         environment="live",
-        occurred_at=moment - timedelta(minutes=5),
-        recorded_at=moment,
+        occurred_at=timestamp - timedelta(minutes=5),
+        recorded_at=timestamp,
         body=b"{}",
         about_endpoint_id=EndpointFactory().pk,
     )
     inline.fan_out()
     assert rows_of(endpoint) == [expected]
     row = Delivery.objects.get(endpoint=endpoint)
-    assert (row.occurred_at, row.started_at) == (moment - timedelta(minutes=5), moment)
+    assert (row.occurred_at, row.started_at) == (timestamp - timedelta(minutes=5), timestamp)
 
 
 @pytest.mark.django_db(databases=["default", "second"])

@@ -32,10 +32,10 @@ def test_backlog_of_one_tenant_does_not_delay_another(owner: str, priority: int,
     endpoint, loud, quiet = shared(
         owner, ordering="subject" if priority == Delivery.Priority.ORDERED else "none"
     )
-    for place in range(300):
-        emit_for(loud, owner=("order", str(place)))
+    for index in range(300):
+        emit_for(loud, owner=("order", str(index)))
     inline.fan_out()
-    others = {each.id for place in range(12) for each in emit_for(quiet, owner=("order", str(place)))}
+    others = {each.id for index in range(12) for each in emit_for(quiet, owner=("order", str(index)))}
     inline.fan_out()
     Delivery.objects.filter(lane=None).update(priority=priority)
     while not others <= set(receiver.ids()):

@@ -70,10 +70,10 @@ def test_failing_entry_does_not_block_others(poison: Callable[..., None]):
 def test_failing_entry_is_quarantined_after_three_tries(
     poison: Callable[..., None], caplog: pytest.LogCaptureFixture
 ):
-    told = []
+    received = []
 
     def listen(**values: Any) -> None:
-        told.append((values["event_id"], values["outbox_alias"]))
+        received.append((values["event_id"], values["outbox_alias"]))
 
     entry_set_aside.connect(listen)
     endpoint = EndpointFactory()
@@ -85,7 +85,7 @@ def test_failing_entry_is_quarantined_after_three_tries(
         assert OutboxEntry.objects.get().failures == failures
     assert OutboxEntry.objects.get().set_aside_at is not None
     assert not has_pending_entries(ALIAS)
-    assert told == [(bad.id, ALIAS)]
+    assert received == [(bad.id, ALIAS)]
     assert "was quarantined after 3 failed fan-outs" in caplog.text
     inline.fan_out()
     assert OutboxEntry.objects.get().failures == 3
@@ -134,7 +134,7 @@ def test_control_fan_out_of_healthy_entry_leaves_no_rows(poison: Callable[..., N
     assert (Event.objects.count(), Delivery.objects.count()) == (2, 2)
 
 
-class Away:
+class UnavailableTenancy:
     """A custom tenancy class that is unavailable."""
 
     def partner_of(self, tenant_id: str) -> str | None:
@@ -151,7 +151,7 @@ def test_error_affecting_all_events_is_not_counted_against_entries(
 ):
     """Such an outage can last for days. No entry is quarantined, and fan-out resumes automatically."""
     emit_for(EndpointFactory(tenant_id="acme\x1b[2J\nERROR"), count)
-    configure(TENANCY="tests.pipeline.test_fan_out_faults.Away")
+    configure(TENANCY="tests.pipeline.test_fan_out_errors.UnavailableTenancy")
     for _ in range(4):
         inline.fan_out()
     assert failures() == [0] * count
@@ -172,9 +172,9 @@ def test_a_tenant_whose_events_all_fail_does_not_hold_up_the_others(
             raise ConnectionError("away")
         return None
 
-    monkeypatch.setattr(Away, "partner_of", partner_of)
+    monkeypatch.setattr(UnavailableTenancy, "partner_of", partner_of)
     monkeypatch.setattr(batch, "MAX_EVENTS", 4)
-    configure(TENANCY="tests.pipeline.test_fan_out_faults.Away")
+    configure(TENANCY="tests.pipeline.test_fan_out_errors.UnavailableTenancy")
     mine = EndpointFactory(tenant_id="a")
     emit_for("z", 9)
     emit_for("a", 9)
@@ -272,17 +272,17 @@ def test_duplicate_id_signal_is_sent_after_commit():
     emit_for(endpoint, event_id="mine", using="second")
     emit_for(endpoint, event_id="mine")
     fan_out_batch(ALIAS, "second")
-    outside, told = list(connections[ALIAS].savepoint_ids), []
+    outside, reported = list(connections[ALIAS].savepoint_ids), []
 
     def listen(**_: object) -> None:
-        told.append(list(connections[ALIAS].savepoint_ids))
+        reported.append(list(connections[ALIAS].savepoint_ids))
 
     entry_set_aside.connect(listen)
     try:
         fan_out_batch(ALIAS, ALIAS)
     finally:
         entry_set_aside.disconnect(listen)
-    assert told == [outside]
+    assert reported == [outside]
 
 
 @in_both
@@ -407,12 +407,12 @@ def lose() -> Iterator[Callable[[str], None]]:
 def test_timestamps_are_preserved_from_database_in_another_time_zone():
     with connections["second"].cursor() as cursor:
         cursor.execute("SET LOCAL TimeZone = 'Asia/Kolkata'")
-    moment = timezone.now() - timedelta(days=2)
+    timestamp = timezone.now() - timedelta(days=2)
     EndpointFactory(tenant_id="acme")
-    emit_for("acme", using="second", occurred_at=moment)
+    emit_for("acme", using="second", occurred_at=timestamp)
     inline.fan_out()
-    assert Event.objects.get().occurred_at == moment
-    assert Delivery.objects.get().occurred_at == moment
+    assert Event.objects.get().occurred_at == timestamp
+    assert Delivery.objects.get().occurred_at == timestamp
 
 
 @committed_in_both

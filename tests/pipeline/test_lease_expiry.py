@@ -16,7 +16,7 @@ from .receiver import OK, Receiver, reply
 pytestmark = pytest.mark.django_db
 
 
-def lapse(clock: Clock) -> None:
+def expire_leases(clock: Clock) -> None:
     clock.advance(seconds=31)
 
 
@@ -26,7 +26,7 @@ def test_expired_lease_is_claimed_again(receiver: Receiver, clock: Clock):
     claim(endpoint)
     inline.deliver([endpoint.pk])
     assert not receiver.requests
-    lapse(clock)
+    expire_leases(clock)
     inline.deliver([endpoint.pk])
     assert len(receiver.requests) == 3
     assert set(Delivery.objects.values_list("attempts", "lapses", "state")) == {(1, 0, "delivered")}
@@ -37,15 +37,15 @@ def test_expired_leases_are_counted_and_suspect_delivery_is_isolated(receiver: R
     endpoint = EndpointFactory(state__window=100)
     waiting(endpoint, 2)
     claim(endpoint)
-    lapse(clock)
+    expire_leases(clock)
     assert {each.lapses for each in claim(endpoint).deliveries} == {1}
     waiting(endpoint, 5)
-    lapse(clock)
-    held = claim(endpoint)
-    assert [each.lapses for each in held.deliveries] == [2]
-    assert held.has_more
-    assert Delivery.objects.get(pk=held.deliveries[0].id).lapses == 2
-    send(held)()
+    expire_leases(clock)
+    lease = claim(endpoint)
+    assert [each.lapses for each in lease.deliveries] == [2]
+    assert lease.has_more
+    assert Delivery.objects.get(pk=lease.deliveries[0].id).lapses == 2
+    send(lease)()
     others = claim(endpoint)
     assert [each.lapses for each in others.deliveries] == [2]
     send(others)()
@@ -57,11 +57,11 @@ def test_third_expired_lease_counts_as_failed_attempt(receiver: Receiver, clock:
     (delivery,) = waiting(endpoint)
     for _ in range(3):
         claim(endpoint)
-        lapse(clock)
-    held = claim(endpoint)
-    assert not held.deliveries
-    assert [job.id for job in held.lost] == [delivery.pk]
-    send(held)()
+        expire_leases(clock)
+    lease = claim(endpoint)
+    assert not lease.deliveries
+    assert [job.id for job in lease.lost] == [delivery.pk]
+    send(lease)()
     delivery.refresh_from_db()
     assert (delivery.state, delivery.attempts, delivery.lapses) == ("pending", 1, 0)
     assert (delivery.last_error, delivery.step) == ("worker_lost", 1)
@@ -80,7 +80,7 @@ def test_worker_crash_does_not_affect_endpoint_health(receiver: Receiver, clock:
     waiting(endpoint)
     for _ in range(3):
         claim(endpoint)
-        lapse(clock)
+        expire_leases(clock)
     attempt(endpoint)
     assert EndpointState.objects.get().consecutive_failures == 7
 
@@ -91,7 +91,7 @@ def test_delivery_that_crashes_every_worker_exhausts_its_retries(clock: Clock, r
     for _ in range(3):
         for _ in range(3):
             claim(endpoint)
-            lapse(clock)
+            expire_leases(clock)
         attempt(endpoint)
         clock.advance(seconds=2)
     delivery.refresh_from_db()
@@ -103,7 +103,7 @@ def test_recorded_attempt_resets_expired_lease_count(receiver: Receiver, clock: 
     endpoint = EndpointFactory()
     (delivery,) = waiting(endpoint)
     claim(endpoint)
-    lapse(clock)
+    expire_leases(clock)
     receiver.script(endpoint, reply(500))
     attempt(endpoint)
     delivery.refresh_from_db()
@@ -115,12 +115,12 @@ def test_worker_that_lost_its_lease_records_nothing(receiver: Receiver, clock: C
     (delivery,) = waiting(endpoint)
     receiver.script(endpoint, reply(500), OK)
     zombie = send(claim(endpoint))
-    lapse(clock)
-    rival = send(claim(endpoint))
+    expire_leases(clock)
+    competitor = send(claim(endpoint))
     assert not zombie().attempts
     delivery.refresh_from_db()
     assert (delivery.state, delivery.attempts) == ("pending", 0)
-    assert len(rival().attempts) == 1
+    assert len(competitor().attempts) == 1
     assert not zombie().attempts
     delivery.refresh_from_db()
     assert (delivery.state, delivery.attempts) == ("delivered", 1)
@@ -132,10 +132,10 @@ def test_worker_that_lost_its_lease_releases_nothing(receiver: Receiver, clock: 
     endpoint = EndpointFactory()
     waiting(endpoint)
     zombie = send(claim(endpoint), stopping=True)
-    lapse(clock)
-    rival = claim(endpoint)
+    expire_leases(clock)
+    competitor = claim(endpoint)
     assert zombie().released == 0
-    assert Delivery.objects.get().lease_token == rival.token
+    assert Delivery.objects.get().lease_token == competitor.token
     assert not claim(endpoint).deliveries
 
 
@@ -162,8 +162,8 @@ def test_recording_is_idempotent(receiver: Receiver):
     endpoint = EndpointFactory()
     (delivery,) = waiting(endpoint)
     receiver.script(endpoint, reply(500))
-    held = claim(endpoint)
-    first, second = send(held), send(held)
+    lease = claim(endpoint)
+    first, second = send(lease), send(lease)
     first()
     before = Delivery.objects.values().get()
     assert not second().attempts
@@ -176,10 +176,12 @@ def test_nothing_is_sent_if_lease_could_expire_before_response(
 ):
     endpoint = EndpointFactory()
     (delivery,) = waiting(endpoint)
-    held = claim(endpoint)
-    spare = held.until - held.claimed_at - timedelta(seconds=15 + sending.SPARE_SECONDS)
-    monkeypatch.setattr(sending.time, "monotonic", lambda: held.monotonic_start + spare.total_seconds() + 0.1)
-    recorded = send(held)()
+    lease = claim(endpoint)
+    spare = lease.until - lease.claimed_at - timedelta(seconds=15 + sending.SPARE_SECONDS)
+    monkeypatch.setattr(
+        sending.time, "monotonic", lambda: lease.monotonic_start + spare.total_seconds() + 0.1
+    )
+    recorded = send(lease)()
     assert (recorded.released, recorded.attempts, recorded.has_more) == (1, [], True)
     assert not receiver.requests
     delivery.refresh_from_db()

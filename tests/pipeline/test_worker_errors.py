@@ -234,14 +234,14 @@ def test_worker_continues_when_no_thread_can_start(
     worker()
     left = [3]
 
-    class Scarce(threading.Thread):
+    class UnstartableThread(threading.Thread):
         def start(self) -> None:
             if left[0]:
                 left[0] -= 1
                 raise RuntimeError("can't start new thread")
             super().start()
 
-    monkeypatch.setattr(senders.threading, "Thread", Scarce)
+    monkeypatch.setattr(senders.threading, "Thread", UnstartableThread)
     emit_for(EndpointFactory(), 3)
     until(lambda: states() == {"delivered"})
     assert not left[0]
@@ -320,19 +320,19 @@ def test_failing_entry_is_retried_with_delay(
             raise ValueError("a poisonous entry")
         return real(entry, *rest)
 
-    looks: list[float] = []
-    look = loop.Worker._poll
+    polls: list[float] = []
+    original_poll = loop.Worker._poll
     monkeypatch.setattr(batch.Item, "from_entry", of)
     monkeypatch.setattr(scheduler_state, "FAILED_FAN_OUT_DELAY_SECONDS", 10 * PATIENCE)
-    monkeypatch.setattr(loop.Worker, "_poll", lambda self, now: (looks.append(now), look(self, now)))
+    monkeypatch.setattr(loop.Worker, "_poll", lambda self, now: (polls.append(now), original_poll(self, now)))
     worker()
     with transaction.atomic():
         (bad,) = emit_for("acme", type="order.bad")
         (good,) = emit_for("acme")
     until(lambda: OutboxEntry.objects.get(event_id=bad.id).failures)
     until(lambda: Delivery.objects.exists())
-    seen = len(looks)
-    until(lambda: len(looks) > seen + 3)
+    seen = len(polls)
+    until(lambda: len(polls) > seen + 3)
     # One try from the worker's poll, and another if the commit's wake-up message arrived later.
     assert OutboxEntry.objects.get(event_id=bad.id).failures in {1, 2}
     assert Delivery.objects.get().event.public_id == good.id
@@ -402,16 +402,16 @@ def test_slow_polls_are_throttled_without_delaying_new_events(
     worker: GetWorker, receiver: Receiver, monkeypatch: pytest.MonkeyPatch, until: Until
 ):
     """While an old snapshot is open, each poll has to scan past all finished rows."""
-    looks: list[polling.PollResult] = []
+    polls: list[polling.PollResult] = []
     real = polling.poll_database
 
     def slow(*args: Any) -> polling.PollResult:
-        looks.append(real(*args))
-        looks[-1].query_seconds = 60.0
-        return looks[-1]
+        polls.append(real(*args))
+        polls[-1].query_seconds = 60.0
+        return polls[-1]
 
     monkeypatch.setattr(polling, "poll_database", slow)
-    began = time.monotonic()
+    started_at = time.monotonic()
     worker()
     endpoint = EndpointFactory()
     for number in range(1, 21):
@@ -419,7 +419,7 @@ def test_slow_polls_are_throttled_without_delaying_new_events(
         until(lambda number=number: len(receiver.to(endpoint)) == number)
     until(lambda: states() == {"delivered"})
     # One poll per wake-up message, plus an occasional periodic poll.
-    assert len(looks) <= 23 + (time.monotonic() - began) / polling.IDLE_POLL_SECONDS
+    assert len(polls) <= 23 + (time.monotonic() - started_at) / polling.IDLE_POLL_SECONDS
 
 
 @pytest.mark.usefixtures("receiver")

@@ -40,10 +40,10 @@ def receiver(monkeypatch: pytest.MonkeyPatch) -> Receiver:
 
 @pytest.fixture
 def api() -> Api:
-    made = create_api_key(
+    new_key = create_api_key(
         OPERATOR, scope="tenant", scope_id="acme", permissions=["events:write", "webhooks:manage"]
     )
-    return Api(made.key)
+    return Api(new_key.key)
 
 
 def guessed(texts: Texts) -> set[str]:
@@ -61,7 +61,7 @@ def digests(text: bytes) -> Iterable[bytes]:
         yield from (raw, raw.hex().encode(), base64.b64encode(raw), base64.urlsafe_b64encode(raw))
 
 
-def asked(path: str, body: object) -> bytes:
+def legacy_hash_input(path: str, body: object) -> bytes:
     """Return the input that version 0.1.0 hashed for a request with an Idempotency-Key."""
     return json.dumps(["POST", ROOT + path, "", body], sort_keys=True, separators=(",", ":")).encode()
 
@@ -85,7 +85,7 @@ def test_removed_payload_cannot_be_guessed(way: str, api: Api, receiver: Receive
             json.dumps(data, separators=(",", ":")).encode(),
         )
         yield request.body.replace(RIGHT.encode(), guess.encode())
-        yield asked("/events", {**event, "data": data})
+        yield legacy_hash_input("/events", {**event, "data": data})
 
     def signed() -> set[str]:
         """The receiver's owner knows the secret and can sign guesses."""
@@ -117,4 +117,4 @@ def test_encrypted_value_cannot_be_guessed_from_the_request_fingerprint(api: Api
 
     assert api.post("/webhooks", create(RIGHT), **KEY).status_code == 201
     assert IdempotencyRecord.objects.exists()
-    assert guessed(lambda guess: [guess.encode(), asked("/webhooks", create(guess))]) == set()
+    assert guessed(lambda guess: [guess.encode(), legacy_hash_input("/webhooks", create(guess))]) == set()

@@ -35,8 +35,8 @@ def test_another_endpoint_gets_the_events():
         make_delivery(old, event, state=DELIVERED)
     before = list(Delivery.objects.filter(endpoint=old).values())
     assert by_id(old, *events, to=new, actor=tenant()) == 3
-    made = Delivery.objects.filter(endpoint=new, state=PENDING)
-    assert set(made.values_list("event_id", flat=True)) == {event.pk for event in events}
+    created = Delivery.objects.filter(endpoint=new, state=PENDING)
+    assert set(created.values_list("event_id", flat=True)) == {event.pk for event in events}
     assert list(Delivery.objects.filter(endpoint=old).values()) == before
     entry = AuditEntry.objects.latest("id")
     assert (entry.target_id, entry.details["from"]) == (new.public_id, old.public_id)
@@ -66,9 +66,9 @@ def test_target_must_be_visible_undeleted_and_in_the_same_environment():
     assert caught.value.code == "webhook_not_found"
     with pytest.raises(NotFound):
         by_id(make_endpoint(tenant_id="other"), event, to=old, actor=tenant())
-    with pytest.raises(InvalidRequest) as refused:
+    with pytest.raises(InvalidRequest) as rejected:
         by_id(old, event, to=make_endpoint(environment="test"))
-    assert [path for path, _ in refused.value.errors] == ["to"]
+    assert [path for path, _ in rejected.value.errors] == ["to"]
     off = disable(OPERATOR, make_endpoint())
     with pytest.raises(Conflict) as closed:
         by_id(old, event, to=off)
@@ -90,7 +90,7 @@ def test_policy_decides_whether_an_open_breaker_rejects_a_replay(policy, queued,
     assert not Delivery.objects.exists()
 
 
-def test_one_delivery_that_is_being_sent_is_a_conflict_and_several_are_skipped():
+def test_in_flight_delivery_conflicts_individually_and_is_skipped_in_bulk():
     row = make_endpoint()
     one, two = make_delivery(row, **leased()), make_delivery(row, state=EXHAUSTED, **leased())
     for sending in (one, two):

@@ -22,7 +22,7 @@ IMAGE, BREAKOUT = "<img src=x onerror=alert(1)>", '"><script>alert(2)</script>'
 
 
 @pytest.mark.parametrize(
-    ("answer", "detail", "kept"),
+    ("response", "detail", "kept"),
     [
         (reply("200 OK", b"plain text", "Content-Encoding: gzip"), "", b"plain text"),
         (b"HTTP/1.1 200 OK\r\nContent-Length: 500\r\n\r\nshort", "body_incomplete", b"short"),
@@ -32,9 +32,9 @@ IMAGE, BREAKOUT = "<img src=x onerror=alert(1)>", '"><script>alert(2)</script>'
     ],
 )
 def test_a_broken_body_after_a_2xx_is_a_success(
-    endpoint: Endpoint, emit: Emit, consumer: Consumer, answer: bytes, detail: str, kept: bytes
+    endpoint: Endpoint, emit: Emit, consumer: Consumer, response: bytes, detail: str, kept: bytes
 ):
-    consumer.answer(answer, close=True)
+    consumer.answer(response, close=True)
     emit()
     (attempt,) = attempts()
     assert (attempt.status, delivery().state, attempt.http_status) == ("succeeded", "delivered", 200)
@@ -43,7 +43,7 @@ def test_a_broken_body_after_a_2xx_is_a_success(
 
 
 @pytest.mark.parametrize(
-    ("answer", "error"),
+    ("response", "error"),
     [
         (b"SSH-2.0-OpenSSH_9.2\r\n", "invalid_response"),
         (b"HTTP/1.1 0200 OK\r\n\r\n", "invalid_response"),
@@ -53,9 +53,9 @@ def test_a_broken_body_after_a_2xx_is_a_success(
     ],
 )
 def test_invalid_response_is_retried(
-    endpoint: Endpoint, emit: Emit, consumer: Consumer, answer: bytes, error: str
+    endpoint: Endpoint, emit: Emit, consumer: Consumer, response: bytes, error: str
 ):
-    consumer.answer(answer, close=True)
+    consumer.answer(response, close=True)
     emit()
     (attempt,) = attempts()
     assert (attempt.status, attempt.error, attempt.http_status) == ("failed", error, None)
@@ -89,10 +89,10 @@ def test_api_returns_response_as_json_string(hostile: str, endpoint: Endpoint):
         operator("command", "tests"), scope="tenant", scope_id="acme", permissions=["webhooks:read"]
     )
     path = f"/webhooks/v1/webhooks/{endpoint.public_id}/attempts"
-    answer = Client().get(path, HTTP_AUTHORIZATION=f"Bearer {key.key}")
-    assert answer["Content-Type"] == "application/json"
-    assert answer["X-Content-Type-Options"] == "nosniff"
-    shown = json.loads(answer.content)["data"][0]["reply"]
+    response = Client().get(path, HTTP_AUTHORIZATION=f"Bearer {key.key}")
+    assert response["Content-Type"] == "application/json"
+    assert response["X-Content-Type-Options"] == "nosniff"
+    shown = json.loads(response.content)["data"][0]["reply"]
     assert shown["body"] == IMAGE
     assert {"name": "X-Odd", "value": BREAKOUT} in shown["headers"]
 

@@ -81,15 +81,15 @@ def test_manual_retry_has_a_new_deduplication_id():
 
 
 @pytest.mark.parametrize(
-    ("url", "told"),
+    ("url", "expected"),
     [
         ("memory://localhost/orders?wat=1", "has the unknown option wat"),
         ("kafka://localhost/orders", "must start with"),
         ("memory://10.0.0.1/orders", "must be a name"),
     ],
 )
-def test_invalid_url_is_rejected(url: str, told: str):
-    with pytest.raises(InvalidRequest, match=told):
+def test_invalid_url_is_rejected(url: str, expected: str):
+    with pytest.raises(InvalidRequest, match=expected):
         registered(url)
 
 

@@ -43,13 +43,13 @@ def test_breaker_holds_deliveries_during_outage(stage, good_probes):
     stage.settle()
     check(stage.receiver.posts, before + held, endpoints=1)
     assert breaker_of(stage) == "closed"
-    tried_in_vain = "SELECT DISTINCT number FROM webhooks_app_attempt WHERE error <> '' AND trigger = %s"
-    assert stage.rows(tried_in_vain, "schedule") == [(1,)], "a retry left while it was open"
+    failed_attempts = "SELECT DISTINCT number FROM webhooks_app_attempt WHERE error <> '' AND trigger = %s"
+    assert stage.rows(failed_attempts, "schedule") == [(1,)], "a retry left while it was open"
     used = """SELECT DISTINCT d.attempts, d.step FROM webhooks_app_delivery d
         JOIN webhooks_app_event e ON e.id = d.event_id WHERE e.public_id = ANY(%s)"""
     assert stage.rows(used, held) == [(1, 0)], "what was held used an attempt"
-    moments = [post.at for post in probes(stage)]
-    rounds = zip(moments, moments[BREAKER["probes"] :], strict=False)
+    timestamps = [post.at for post in probes(stage)]
+    rounds = zip(timestamps, timestamps[BREAKER["probes"] :], strict=False)
     assert all(later - earlier > 0.95 for earlier, later in rounds), "more probes than a round may have"
 
 
@@ -74,8 +74,8 @@ def test_rate_limit_is_shared_by_two_workers(stage):
     assert check(stage.receiver.posts, events, endpoints=1).attempts == 100
     for number, post in enumerate(stage.receiver.posts, 1):
         assert number <= burst + rate * (post.at - started), "too many"
-    lasted = stage.receiver.posts[-1].at - started
-    assert lasted < 10 * (100 - burst) / rate, "too few"
+    duration = stage.receiver.posts[-1].at - started
+    assert duration < 10 * (100 - burst) / rate, "too few"
     assert len({post.headers["user-agent"] for post in stage.receiver.posts}) == 2
 
 
@@ -160,7 +160,9 @@ def test_two_hundred_concurrent_failures_disable_endpoint_once(make_stage, redis
     report = check(stage.receiver.posts, events, endpoints=1, ends=("dead_lettered",))
     assert (report.posts, report.attempts) == (200, 200)
     assert senders(stage, "a", events) == {"one", "two"}
-    told = "SELECT type, count(*) FROM webhooks_app_event WHERE type LIKE 'webhook.%%' GROUP BY type"
-    assert dict(stage.rows(told))["webhook.disabled"] == 1
-    noted = "SELECT action, count(*) FROM webhooks_app_auditentry WHERE actor_kind = 'system' GROUP BY action"
-    assert dict(stage.rows(noted)).pop("webhook.disabled") == 1
+    events_sql = "SELECT type, count(*) FROM webhooks_app_event WHERE type LIKE 'webhook.%%' GROUP BY type"
+    assert dict(stage.rows(events_sql))["webhook.disabled"] == 1
+    recorded = (
+        "SELECT action, count(*) FROM webhooks_app_auditentry WHERE actor_kind = 'system' GROUP BY action"
+    )
+    assert dict(stage.rows(recorded)).pop("webhook.disabled") == 1

@@ -26,7 +26,7 @@ SNS = "sns://sns.eu-west-1.amazonaws.com/arn:aws:sns:eu-west-1:123456789012:orde
 EVENTS = "events://events.eu-west-1.amazonaws.com/default"
 KINESIS = "kinesis://kinesis.eu-west-1.amazonaws.com/orders"
 S3 = "s3://s3.eu-west-1.amazonaws.com/bucket/prefix"
-Answer = Callable[[Request], AttemptResult]
+Responder = Callable[[Request], AttemptResult]
 
 
 @pytest.fixture(autouse=True)
@@ -38,8 +38,8 @@ def _settings(settings: Any) -> None:
 class Service:
     """A fake transport that records requests."""
 
-    def __init__(self, answer: Answer) -> None:
-        self.answer = answer
+    def __init__(self, response: Responder) -> None:
+        self.answer = response
         self.asked: list[Request] = []
 
     def post(self, request: Request) -> AttemptResult:
@@ -47,16 +47,16 @@ class Service:
         return self.answer(request)
 
 
-def says(status: int, body: str | dict[str, Any], **headers: str) -> Answer:
+def json_response(status: int, body: str | dict[str, Any], **headers: str) -> Responder:
     """Return a service with a fixed response."""
     text = body if isinstance(body, str) else json.dumps(body)
     result = AttemptResult(http_status=status, body=text.encode(), headers=tuple(headers.items()))
     return lambda _: result
 
 
-def ask(monkeypatch: Any, url: str, answer: Answer, count: int = 1) -> tuple[list[str], Service]:
+def send_events(monkeypatch: Any, url: str, response: Responder, count: int = 1) -> tuple[list[str], Service]:
     """Send some events; return their error codes."""
-    service = Service(answer)
+    service = Service(response)
     monkeypatch.setattr(https, "transport", lambda: service)
     sent = send(Case().config(url), [event(number) for number in range(count)])
     assert "hunter2" not in repr(sent)
@@ -102,7 +102,7 @@ def as_xml(code: str, text: str = "") -> str:
     ],
 )
 def test_request_errors_are_classified(monkeypatch: Any, url: str, status: int, body: Any, error: str):
-    found, service = ask(monkeypatch, url, says(status, body))
+    found, service = send_events(monkeypatch, url, json_response(status, body))
     assert found == [error]
     assert len(service.asked) == 1, "nothing is repeated, and nobody followed"
 
@@ -145,7 +145,7 @@ def _entries(rows: Sequence[str], **more: str) -> list[dict[str, str]]:
     ],
 )
 def test_each_event_has_its_own_result(monkeypatch: Any, url: str, body: Any, expected: list[str]):
-    assert ask(monkeypatch, url, says(200, body), 3)[0] == expected
+    assert send_events(monkeypatch, url, json_response(200, body), 3)[0] == expected
 
 
 @pytest.mark.parametrize("code", ["InternalFailure", "InternalException", "KmsDisabled", "SomethingNew"])
@@ -153,31 +153,37 @@ def test_each_event_has_its_own_result(monkeypatch: Any, url: str, body: Any, ex
 def test_entry_error_that_is_not_about_the_content_is_temporary(monkeypatch: Any, url: str, code: str):
     failed = [{"Id": "0", "SenderFault": True, "Code": code}]
     body = {"Entries": _entries([code]), "Records": _entries([code]), "Failed": failed}
-    assert ask(monkeypatch, url, says(200, body))[0] == ["unavailable"]
+    assert send_events(monkeypatch, url, json_response(200, body))[0] == ["unavailable"]
 
 
 @pytest.mark.parametrize(
     ("code", "error", "checks"), [("ResourceNotFoundException", "target_missing", 2), ("AccessDenied", "", 1)]
 )
 def test_eventbridge_bus_is_checked_if_permitted(monkeypatch: Any, code: str, error: str, checks: int):
-    def answer(request: Request) -> AttemptResult:
+    def respond(request: Request) -> AttemptResult:
         is_put = b"Entries" in request.body
-        return (says(200, {"Entries": [{"EventId": "e"}]}) if is_put else says(400, as_json(code)))(request)
+        return (
+            json_response(200, {"Entries": [{"EventId": "e"}]})
+            if is_put
+            else json_response(400, as_json(code))
+        )(request)
 
-    service, config = Service(answer), Case().config(EVENTS.replace("default", "typo"))
+    service, config = Service(respond), Case().config(EVENTS.replace("default", "typo"))
     monkeypatch.setattr(https, "transport", lambda: service)
     assert errors(send(config, [event(1)]) + send(config, [event(2)])) == [error] * 2
     assert sum(b"Entries" not in request.body for request in service.asked) == checks
 
 
 def test_event_that_fails_a_request_is_isolated(monkeypatch: Any):
-    def answer(request: Request) -> AttemptResult:
+    def respond(request: Request) -> AttemptResult:
         entries = json.loads(request.body)["Entries"]
         if any("evt_3" in each["MessageBody"] for each in entries):
-            return says(400, as_json("BatchRequestTooLong"))(request)
-        return says(200, {"Successful": [{"Id": each["Id"], "MessageId": "m"} for each in entries]})(request)
+            return json_response(400, as_json("BatchRequestTooLong"))(request)
+        return json_response(200, {"Successful": [{"Id": each["Id"], "MessageId": "m"} for each in entries]})(
+            request
+        )
 
-    assert ask(monkeypatch, SQS, answer, 6)[0] == ["", "", "", "payload_too_large", "", ""]
+    assert send_events(monkeypatch, SQS, respond, 6)[0] == ["", "", "", "payload_too_large", "", ""]
 
 
 def test_server_environment_does_not_leak_into_requests(monkeypatch: Any, caplog: Any):
@@ -194,7 +200,7 @@ def test_server_environment_does_not_leak_into_requests(monkeypatch: Any, caplog
     }
     for name, value in ours.items():
         monkeypatch.setenv(name, value)
-    _, service = ask(monkeypatch, SQS.replace("eu-west-1", "ap-south-2"), says(500, ""))
+    _, service = send_events(monkeypatch, SQS.replace("eu-west-1", "ap-south-2"), json_response(500, ""))
     (request,) = service.asked
     headers = {name.lower(): value for name, value in request.headers}
     assert request.url == "https://sqs.ap-south-2.amazonaws.com/"
@@ -208,7 +214,7 @@ def test_server_environment_does_not_leak_into_requests(monkeypatch: Any, caplog
 
 
 def test_each_webhook_signs_with_its_own_login(monkeypatch: Any):
-    _, service = ask(monkeypatch, S3, says(500, ""))
+    _, service = send_events(monkeypatch, S3, json_response(500, ""))
     send(Case().config(S3, login=Login("AKIDOTHER", "other")), [event(0)])
     keys = [dict(request.headers)["Authorization"].split("/")[0] for request in service.asked]
     assert keys == [f"AWS4-HMAC-SHA256 Credential={KEYS.username}", "AWS4-HMAC-SHA256 Credential=AKIDOTHER"]
@@ -219,7 +225,7 @@ def test_each_webhook_signs_with_its_own_login(monkeypatch: Any):
 )
 def test_signature_matches_the_sent_request(monkeypatch: Any, url: str):
     """moto does not verify signatures, so the test recomputes the signature of the outgoing request."""
-    _, service = ask(monkeypatch, url, says(500, ""))
+    _, service = send_events(monkeypatch, url, json_response(500, ""))
     (request,) = service.asked
     assert (
         _signature(request, KEYS.password)
@@ -231,15 +237,17 @@ def _signature(request: Request, secret: str) -> str:
     """Return the AWS Signature Version 4 of a request."""
     parts = urlsplit(request.url)
     headers = {name.lower(): value for name, value in request.headers} | {"host": parts.netloc}
-    said = headers["authorization"]
+    authorization = headers["authorization"]
     scope, signed = (
-        said.partition("/")[2].partition(",")[0],
-        said.partition("SignedHeaders=")[2].partition(",")[0],
+        authorization.partition("/")[2].partition(",")[0],
+        authorization.partition("SignedHeaders=")[2].partition(",")[0],
     )
     body = headers.get("x-amz-content-sha256") or sha256(request.body).hexdigest()
     rows = [f"{name}:{headers[name]}" for name in signed.split(";")]
-    asked = "\n".join([request.method, parts.path, parts.query, *rows, "", signed, body])
-    text = "\n".join(["AWS4-HMAC-SHA256", headers["x-amz-date"], scope, sha256(asked.encode()).hexdigest()])
+    canonical_request = "\n".join([request.method, parts.path, parts.query, *rows, "", signed, body])
+    text = "\n".join(
+        ["AWS4-HMAC-SHA256", headers["x-amz-date"], scope, sha256(canonical_request.encode()).hexdigest()]
+    )
     key = f"AWS4{secret}".encode()
     for step in scope.split("/"):
         key = hmac.digest(key, step.encode(), "sha256")
@@ -247,7 +255,9 @@ def _signature(request: Request, secret: str) -> str:
 
 
 def test_objects_use_only_an_md5_checksum(monkeypatch: Any):
-    _, service = ask(monkeypatch, "s3://storage.googleapis.com/bucket?region=auto", says(500, ""))
+    _, service = send_events(
+        monkeypatch, "s3://storage.googleapis.com/bucket?region=auto", json_response(500, "")
+    )
     (request,) = service.asked
     headers = {name.lower(): value for name, value in request.headers}
     assert headers["content-md5"] == b64encode(md5(request.body).digest()).decode()

@@ -41,7 +41,7 @@ LISTS = {
     for _, path, each in operations()
     if each.query and "cursor" in each.query().fields and "{" not in path and path[1:] not in PLATFORM
 }
-STRANGERS = ["tenant:b", "tenant:c", "tenant:d", "tenant:nobody", "partner:q", "partner:nobody"]
+OTHER_SCOPES = ["tenant:b", "tenant:c", "tenant:d", "tenant:nobody", "partner:q", "partner:nobody"]
 each_operation = pytest.mark.parametrize(
     ("method", "path", "operation"), WALK, ids=[operation for _, _, operation in WALK]
 )
@@ -104,23 +104,23 @@ def test_out_of_scope_and_missing_ids_are_indistinguishable(
     api: Callable[..., Api], owned: Owned, method: str, path: str, operation: str
 ) -> None:
     body, foreign = body_of(method, operation), owned.of(path)
-    strangers = [api(scope) for scope in STRANGERS] + [api("tenant:a", environment="test")]
+    outsiders = [api(scope) for scope in OTHER_SCOPES] + [api("tenant:a", environment="test")]
     entitled = [api("tenant:a"), api("platform")]
     before = rows.snapshot()
-    answers = {
-        without_id(stranger.send(method, path.format(id=given), body))
-        for stranger in strangers
+    responses = {
+        without_id(outsider.send(method, path.format(id=given), body))
+        for outsider in outsiders
         for given in foreign
     }
-    for caller, several in ((strangers[0], 1), (entitled[0], 99), (entitled[1], 1)):
+    for caller, several in ((outsiders[0], 1), (entitled[0], 99), (entitled[1], 1)):
         ids = missing(path)[:several]
-        answers |= {without_id(caller.send(method, path.format(id=given), body)) for given in ids}
-    answers |= {without_id(strangers[0].send(method, path.format(id=foreign[0]), {"wrong": 1}))}
-    (answer,) = answers
+        responses |= {without_id(caller.send(method, path.format(id=given), body)) for given in ids}
+    responses |= {without_id(outsiders[0].send(method, path.format(id=foreign[0]), {"wrong": 1}))}
+    (response,) = responses
     noun = {"deliveries": "delivery", "portal-links": "portal_link"}.get(
         path.split("/")[1], path.split("/")[1].removesuffix("s")
     )
-    assert json.loads(answer)["code"] == f"{noun}_not_found"
+    assert json.loads(response)["code"] == f"{noun}_not_found"
     changed = {name for name, found in rows.snapshot().items() if found != before[name]}
     assert not changed
 
@@ -155,7 +155,7 @@ def test_lists_exclude_other_scopes(api: Callable[..., Api], owned: Owned, path:
     (webhook,) = owned.ids["webhooks"]
     filters = {"tenant_id": "a", "webhook_id": webhook, "target_id": webhook}
     assert api("tenant:a").get(path).json()["data"]
-    for scope in STRANGERS:
+    for scope in OTHER_SCOPES:
         found = api(scope).get(path).json()["data"]
         # Another tenant sees only the audit entry for the creation of its own key.
         assert {row["target"]["type"] for row in found} <= {"api_key"}
@@ -187,8 +187,8 @@ def test_filters_with_unknown_and_malformed_values(api: Callable[..., Api], owne
 
 def test_unauthenticated_responses_do_not_reveal_existence(owned: Owned) -> None:
     for method, path, _ in WALK:
-        answers = {
+        responses = {
             without_id(Api().send(method, path.format(id=given), None)) for given in (*owned.of(path), "x")
         }
-        assert len(answers) == 1
-        assert json.loads(answers.pop())["code"] == "unauthenticated"
+        assert len(responses) == 1
+        assert json.loads(responses.pop())["code"] == "unauthenticated"

@@ -41,14 +41,14 @@ from .receiver import OK, TIMEOUT, Receiver, reply
 pytestmark = [committed, pytest.mark.pg]
 
 FAILED = reply(500)
-EVERY = pytest.mark.parametrize("policy", list(PROBES))
+EVERY_POLICY = pytest.mark.parametrize("policy", list(PROBES))
 
 
 class Hanging:
     """A receiver that blocks requests until it is released, and counts them."""
 
-    def __init__(self, answer: AttemptResult) -> None:
-        self.answer, self.go_on = answer, threading.Event()
+    def __init__(self, response: AttemptResult) -> None:
+        self.answer, self.go_on = response, threading.Event()
         self.lock = threading.Lock()
         self.open = self.most = 0
 
@@ -68,10 +68,10 @@ def worker(endpoint: Endpoint, stop: threading.Event) -> Callable[[], int]:
     def run() -> int:
         sent, threads = 0, []
         while not stop.is_set():
-            held = claim(endpoint)
-            sent += len(held.deliveries)
-            if held.deliveries:
-                threads.append(threading.Thread(target=partial(_send, held), daemon=True))
+            lease = claim(endpoint)
+            sent += len(lease.deliveries)
+            if lease.deliveries:
+                threads.append(threading.Thread(target=partial(_send, lease), daemon=True))
                 threads[-1].start()
             time.sleep(0.005)
         for thread in threads:
@@ -81,14 +81,14 @@ def worker(endpoint: Endpoint, stop: threading.Event) -> Callable[[], int]:
     return run
 
 
-def _send(held: Lease) -> None:
+def _send(lease: Lease) -> None:
     try:
-        insist(send(held))
+        insist(send(lease))
     finally:
         connections.close_all()
 
 
-@EVERY
+@EVERY_POLICY
 def test_eight_workers_respect_probe_limit(policy: str, receiver: Receiver, until: Callable[..., None]):
     """Fifty deliveries are held and the receiver hangs. Only the probes are attempted."""
     endpoint = opened(policy)
@@ -112,16 +112,16 @@ def test_eight_workers_respect_probe_limit(policy: str, receiver: Receiver, unti
     check_books()
 
 
-@EVERY
+@EVERY_POLICY
 def test_two_workers_at_threshold_open_breaker_once(policy: str, receiver: Receiver):
     """Both workers have enough failures. The second worker's results belong to the previous generation."""
     endpoint = EndpointFactory(policy=policy, state__window=100)
     waiting(endpoint, 60)
     receiver.always(endpoint, FAILED)
-    told: list[str] = []
+    received: list[str] = []
 
     def listen(**values: Any) -> None:
-        told.append(values["state"])
+        received.append(values["state"])
 
     breaker_changed.connect(listen)
     try:
@@ -131,7 +131,7 @@ def test_two_workers_at_threshold_open_breaker_once(policy: str, receiver: Recei
         breaker_changed.disconnect(listen)
     state = state_of(endpoint)
     assert (state.breaker, state.generation) == ("open", 2)
-    assert (changes(endpoint), told) == (["opened"], ["open"])
+    assert (changes(endpoint), received) == (["opened"], ["open"])
     assert Attempt.objects.count() == 60
     check_books()
 
@@ -139,8 +139,8 @@ def test_two_workers_at_threshold_open_breaker_once(policy: str, receiver: Recei
 def test_one_success_among_concurrent_probes_closes_breaker_once(receiver: Receiver):
     endpoint = opened("strict")
     waiting(endpoint, 3)
-    held = claim(endpoint)
-    records = [send(_part(held, place)) for place in range(3)]
+    lease = claim(endpoint)
+    records = [send(_part(lease, index)) for index in range(3)]
     in_threads(*[partial(insist, record) for record in records])
     assert changes(endpoint) == ["closed"]
     assert Event.objects.filter(type="webhook.recovered").count() == 1
@@ -148,8 +148,8 @@ def test_one_success_among_concurrent_probes_closes_breaker_once(receiver: Recei
     assert set(Delivery.objects.values_list("state", flat=True)) == {"delivered"}
 
 
-def _part(held: Lease, place: int) -> Lease:
-    return replace(held, groups=held.groups[place : place + 1])
+def _part(lease: Lease, index: int) -> Lease:
+    return replace(lease, groups=lease.groups[index : index + 1])
 
 
 def test_twenty_failures_from_two_workers_disable_once(receiver: Receiver):
@@ -191,7 +191,7 @@ def test_failures_from_eight_workers_are_all_counted(receiver: Receiver):
     assert set(Delivery.objects.values_list("attempts", "step")) == {(1, 1)}
 
 
-@EVERY
+@EVERY_POLICY
 def test_lease_waits_for_transaction_that_opens_breaker(policy: str, receiver: Receiver):
     """Whichever transaction runs second sees the changes of the first."""
     for _ in range(5):
@@ -218,14 +218,14 @@ def test_concurrent_workers_lose_nothing_with_flapping_receiver(receiver: Receiv
     }
     endpoint = EndpointFactory(policy="strict", policy_overrides=waits, state__window=100)
     waiting(endpoint, 60)
-    mood = {"dead": False}
-    receiver.always(endpoint, lambda request: FAILED if mood["dead"] else OK)
+    behavior = {"dead": False}
+    receiver.always(endpoint, lambda request: FAILED if behavior["dead"] else OK)
     stop = threading.Event()
 
     def rule() -> None:
         deadline = time.monotonic() + PATIENCE
         for turn in range(200):
-            mood["dead"] = turn % 4 < 2 and turn < 40
+            behavior["dead"] = turn % 4 < 2 and turn < 40
             clock.advance(seconds=1.1)
             time.sleep(0.02)
             if not Delivery.objects.filter(state="pending").exists() or time.monotonic() > deadline:
@@ -241,6 +241,6 @@ def test_concurrent_workers_lose_nothing_with_flapping_receiver(receiver: Receiv
 
 def test_eight_workers_probe_once():
     endpoint = opened("strict")
-    held = in_threads(*[partial(claim_deliveries, ALIAS, Capacity(10, 10), timezone.now())] * 8)
-    assert [unit[0].endpoint_id for each in held for unit in each.groups] == [endpoint.pk]
+    lease = in_threads(*[partial(claim_deliveries, ALIAS, Capacity(10, 10), timezone.now())] * 8)
+    assert [group[0].endpoint_id for each in lease for group in each.groups] == [endpoint.pk]
     assert timezone.now() - state_of(endpoint).breaker_at < timedelta(minutes=5)

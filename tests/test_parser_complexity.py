@@ -88,10 +88,10 @@ def seconds(read: Callable[[str], Any], unit: str, length: int) -> float:
     text = unit * (length // len(unit)) + "\x01"
     taken = []
     for _ in range(3):
-        begun = time.thread_time()
+        started = time.thread_time()
         with suppress(Exception):
             read(text)
-        taken.append(time.thread_time() - begun)
+        taken.append(time.thread_time() - started)
         if taken[-1] < QUICK:
             break
     return min(taken)

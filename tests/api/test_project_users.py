@@ -62,13 +62,15 @@ def member(*groups: str) -> Client:
 
 def test_members_read_and_admins_manage_their_company(host: None) -> None:
     admin, reader, other = member("company:1", "admins"), member("company:1"), member("company:4")
-    made = Api(client=admin).post("/webhooks", BODY)
-    assert (made.status_code, made.json()["tenant_id"]) == (201, "1")
+    response = Api(client=admin).post("/webhooks", BODY)
+    assert (response.status_code, response.json()["tenant_id"]) == (201, "1")
     entry = AuditEntry.objects.get(action="webhook.registered")
     assert (entry.actor_kind, entry.actor_id) == ("user", str(admin.session["_auth_user_id"]))
-    assert [each["id"] for each in Api(client=reader).get("/webhooks").json()["data"]] == [made.json()["id"]]
+    assert [each["id"] for each in Api(client=reader).get("/webhooks").json()["data"]] == [
+        response.json()["id"]
+    ]
     assert Api(client=reader).post("/webhooks", BODY).status_code == 403
-    assert Api(client=other).get(f"/webhooks/{made.json()['id']}").status_code == 404
+    assert Api(client=other).get(f"/webhooks/{response.json()['id']}").status_code == 404
 
 
 def test_user_without_exactly_one_company_is_rejected(host: None) -> None:
@@ -92,6 +94,6 @@ def test_tenancy_lookups(host: None) -> None:
         resolve_retention_days("nobody"),
         resolve_retention_days(None),
     ] == [7, 30, 30, 30]
-    asked = [("1", None), ("2", None), ("3", None), (None, "big"), (None, "blocked"), (None, None)]
-    assert [tenancy.is_suspended(*each) for each in asked] == [False, True, True, False, True, False]
+    requested = [("1", None), ("2", None), ("3", None), (None, "big"), (None, "blocked"), (None, None)]
+    assert [tenancy.is_suspended(*each) for each in requested] == [False, True, True, False, True, False]
     assert tenancy.is_suspended("nobody", None) is False

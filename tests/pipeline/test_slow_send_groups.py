@@ -21,7 +21,7 @@ ROWS = 5
 
 
 @pytest.fixture
-def short_units(monkeypatch: pytest.MonkeyPatch) -> None:
+def short_send_groups(monkeypatch: pytest.MonkeyPatch) -> None:
     """Reduce the time limit of a send group from 1 second to 0.2 seconds."""
     monkeypatch.setattr(in_flight, "MAX_GROUP_SECONDS", 0.2)
 
@@ -55,7 +55,7 @@ def test_lease_claims_only_deliveries_that_fit_time_limit(latency_ms: int | None
 
 
 @committed
-@pytest.mark.usefixtures("short_units")
+@pytest.mark.usefixtures("short_send_groups")
 def test_slow_receiver_causes_no_extra_attempts_or_expired_leases(
     receiver: Receiver, worker: Callable[[], Worker], until: Callable[..., None]
 ):
@@ -72,7 +72,7 @@ def test_slow_receiver_causes_no_extra_attempts_or_expired_leases(
 
 
 @committed
-@pytest.mark.usefixtures("short_units")
+@pytest.mark.usefixtures("short_send_groups")
 def test_pause_stops_slow_send_group(
     receiver: Receiver, worker: Callable[[], Worker], until: Callable[..., None]
 ):
@@ -94,10 +94,10 @@ def test_active_send_group_applies_endpoint_change_within_a_second(
     receiver: Receiver, worker: Callable[[], Worker], until: Callable[..., None]
 ):
     """A lease can last for minutes, but later requests use the endpoint's current URL."""
-    endpoint, go_on = ordered("fifo"), threading.Event()
+    endpoint, proceed = ordered("fifo"), threading.Event()
 
     def slow(_: Any) -> Any:
-        assert go_on.wait(30)
+        assert proceed.wait(30)
         return OK
 
     receiver.script(endpoint, slow)
@@ -107,7 +107,7 @@ def test_active_send_group_applies_endpoint_change_within_a_second(
     Endpoint.objects.update(url="https://new.customer.com/in", revision=F("revision") + 1)
     assert MAX_GROUP_SECONDS <= 1
     threading.Event().wait(MAX_GROUP_SECONDS)
-    go_on.set()
+    proceed.set()
     until(lambda: Delivery.objects.filter(state="delivered").count() == 3)
     assert receiver.ids() == ids
     assert [request.url for request in receiver.requests[1:]] == ["https://new.customer.com/in"] * 2

@@ -65,8 +65,8 @@ def test_deliveries_of_held_endpoint_are_unchanged(close: Callable[[Endpoint], N
     waiting(endpoint, 3)
     before = list(Delivery.objects.order_by("pk").values())
     close(endpoint)
-    held = claim(endpoint)
-    assert (held.deliveries, held.ended, held.has_more) == ((), (), False)
+    lease = claim(endpoint)
+    assert (lease.deliveries, lease.ended, lease.has_more) == ((), (), False)
     assert list(Delivery.objects.order_by("pk").values()) == before
     open_again()
     run_path()
@@ -120,9 +120,9 @@ def test_disabling_or_deleting_endpoint_ends_due_deliveries(name: str, receiver:
         set_state(endpoint, enabled=False)
     else:
         Endpoint.objects.update(deleted_at=timezone.now())
-    held = claim(endpoint)
-    assert not held.deliveries
-    assert [(each.delivery_id, each.state, each.error) for each in held.ended] == [
+    lease = claim(endpoint)
+    assert not lease.deliveries
+    assert [(each.delivery_id, each.state, each.error) for each in lease.ended] == [
         (due.pk, "dead_lettered", f"endpoint_{name}")
     ]
     due.refresh_from_db()
@@ -157,8 +157,8 @@ def test_backlog_of_dead_endpoint_is_ended_in_batches(
     endpoint = EndpointFactory()
     waiting(endpoint, 10)
     set_state(endpoint, enabled=False)
-    held = claim(endpoint)
-    assert (len(held.ended), held.has_more) == (4, True)
+    lease = claim(endpoint)
+    assert (len(lease.ended), lease.has_more) == (4, True)
     inline.deliver([endpoint.pk])
     assert Delivery.objects.filter(state="dead_lettered").count() == 10
     assert len([line for line in caplog.messages if "endpoint_disabled" in line]) == 6
@@ -167,11 +167,11 @@ def test_backlog_of_dead_endpoint_is_ended_in_batches(
 def test_in_flight_request_is_recorded_after_disabling(receiver: Receiver):
     endpoint = EndpointFactory()
     (delivery,) = waiting(endpoint)
-    held = claim(endpoint)
+    lease = claim(endpoint)
     set_state(endpoint, enabled=False)
     assert not claim(endpoint).ended
 
-    send(held)()
+    send(lease)()
     delivery.refresh_from_db()
     assert delivery.state == "delivered"
 
@@ -182,9 +182,9 @@ def test_in_flight_request_is_recorded_after_disabling(receiver: Receiver):
 def test_lease_respects_concurrency_limit_and_max_in_flight(window: int, cap: int, expected: int):
     endpoint = EndpointFactory(state__window=window, max_in_flight=cap)
     waiting(endpoint, 12)
-    held = claim(endpoint)
-    assert len(held.deliveries) == expected
-    assert held.has_more is False, "its places are taken, or nothing is left"
+    lease = claim(endpoint)
+    assert len(lease.deliveries) == expected
+    assert lease.has_more is False, "its places are taken, or nothing is left"
 
 
 def test_active_leases_count_toward_concurrency_limit_until_expiry(clock: Clock):
@@ -212,8 +212,8 @@ def test_active_lease_is_never_reclaimed(clock: Clock):
 def test_lease_outlasts_longest_attempt():
     endpoint = EndpointFactory(policy_overrides={"total_timeout": 60})
     waiting(endpoint)
-    held = claim(endpoint)
-    assert held.until - held.claimed_at == timedelta(seconds=75)
+    lease = claim(endpoint)
+    assert lease.until - lease.claimed_at == timedelta(seconds=75)
 
 
 def test_expired_events_end_without_a_request(receiver: Receiver, clock: Clock):
@@ -312,10 +312,10 @@ def test_freed_slot_marks_waiting_endpoint_due(receiver: Receiver):
     endpoint = EndpointFactory(state__window=2, max_in_flight=2)
     waiting(endpoint, 4)
 
-    held = claim(endpoint)
+    lease = claim(endpoint)
     assert not claim(endpoint).deliveries
     assert ringing() == []
-    send(held)()
+    send(lease)()
     assert ringing() == [endpoint.pk]
     attempt(endpoint)
     assert next_look(endpoint) is None

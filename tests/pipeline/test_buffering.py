@@ -36,10 +36,10 @@ from .receiver import Receiver
 
 pytestmark = pytest.mark.django_db
 
-SECONDS, MOST = 60, 5
+SECONDS, MAXIMUM = 60, 5
 
 
-class Heap(Memory):
+class BufferingDestination(Memory):
     """A destination type that buffers events."""
 
     kind = "heap"
@@ -47,24 +47,24 @@ class Heap(Memory):
     plain = ("heap",)
     options = ("every",)
     every = SECONDS
-    most_events = MOST
+    most_events = MAXIMUM
 
 
 @pytest.fixture(autouse=True)
 def _kind(configure: Callable[..., None]) -> Iterator[None]:
-    configure(DEV_RECEIVERS=True, DESTINATIONS=[f"{__name__}.Heap"])
+    configure(DEV_RECEIVERS=True, DESTINATIONS=[f"{__name__}.BufferingDestination"])
     get_batch_limits.cache_clear()
     memory.forget()
     yield
     memory.forget()
 
 
-def heap(**values: object) -> Endpoint:
+def buffering_endpoint(**values: object) -> Endpoint:
     return EndpointFactory(url="heap://localhost/heap", kind="heap", **values)
 
 
 def test_events_wait_until_the_first_is_old_enough(receiver: Receiver, clock: Clock):
-    endpoint = heap()
+    endpoint = buffering_endpoint()
     waiting(endpoint, 3)
     run_path()
     assert memory.records_in("heap") == []
@@ -74,24 +74,24 @@ def test_events_wait_until_the_first_is_old_enough(receiver: Receiver, clock: Cl
     run_path()
     assert memory.records_in("heap") == []
     clock.advance(seconds=6)
-    assert [len(unit) for unit in claim(endpoint).groups] == [4]
+    assert [len(group) for group in claim(endpoint).groups] == [4]
 
 
 @pytest.mark.parametrize("ordering", ["none", "fifo"])
 def test_full_batch_is_sent_immediately_in_order(receiver: Receiver, ordering: str):
-    endpoint = heap(ordering=ordering)
-    rows = waiting(endpoint, 2 * MOST + 2)
+    endpoint = buffering_endpoint(ordering=ordering)
+    rows = waiting(endpoint, 2 * MAXIMUM + 2)
     run_path()
     ids = [record.id for record in memory.records_in("heap")]
-    assert ids == [row.event.public_id for row in rows[: 2 * MOST]]
+    assert ids == [row.event.public_id for row in rows[: 2 * MAXIMUM]]
     assert Delivery.objects.filter(state="pending").count() == 2
 
 
 def test_a_batch_is_one_request_in_flight(receiver: Receiver):
-    endpoint = heap(max_in_flight=1)
-    waiting(endpoint, 2 * MOST)
-    held = claim(endpoint)
-    assert [len(unit) for unit in held.groups] == [MOST]
+    endpoint = buffering_endpoint(max_in_flight=1)
+    waiting(endpoint, 2 * MAXIMUM)
+    lease = claim(endpoint)
+    assert [len(group) for group in lease.groups] == [MAXIMUM]
     assert not claim(endpoint).groups
 
 
@@ -103,7 +103,7 @@ def test_url_option_disables_buffering(receiver: Receiver):
 
 
 def test_events_are_not_buffered_past_their_deadline(receiver: Receiver, clock: Clock):
-    endpoint = heap()
+    endpoint = buffering_endpoint()
     waiting(endpoint, expires_at=timezone.now() + timedelta(seconds=30))
     run_path()
     assert memory.records_in("heap") == []
@@ -112,9 +112,11 @@ def test_events_are_not_buffered_past_their_deadline(receiver: Receiver, clock: 
 
 
 def test_failed_batch_is_retried_as_a_whole(receiver: Receiver, monkeypatch: pytest.MonkeyPatch):
-    endpoint = heap()
-    monkeypatch.setattr(Heap, "send", lambda *_: (_ for _ in ()).throw(ConnectionResetError()))
-    waiting(endpoint, MOST)
+    endpoint = buffering_endpoint()
+    monkeypatch.setattr(
+        BufferingDestination, "send", lambda *_: (_ for _ in ()).throw(ConnectionResetError())
+    )
+    waiting(endpoint, MAXIMUM)
     attempt(endpoint)
     assert len(set(Delivery.objects.values_list("due_at", flat=True))) == 1
 
@@ -124,42 +126,42 @@ def test_later_events_do_not_overtake_failed_batch(
     receiver: Receiver, monkeypatch: pytest.MonkeyPatch, ordering: str
 ):
     """A batch that is too large for one call is sent in parts."""
-    endpoint = heap(ordering=ordering)
-    monkeypatch.setattr(Heap, "most_bytes", 1)
-    rows = waiting(endpoint, MOST, owner=("order", "1"))
-    calls, whole = count(), Heap.send
+    endpoint = buffering_endpoint(ordering=ordering)
+    monkeypatch.setattr(BufferingDestination, "most_bytes", 1)
+    rows = waiting(endpoint, MAXIMUM, owner=("order", "1"))
+    calls, whole = count(), BufferingDestination.send
 
     def send(*arguments: Any) -> None:
         if next(calls) == 1:
             raise ConnectionResetError
         whole(*arguments)
 
-    monkeypatch.setattr(Heap, "send", send)
+    monkeypatch.setattr(BufferingDestination, "send", send)
     attempt(endpoint)
     assert [record.id for record in memory.records_in("heap")] == [rows[0].event.public_id]
     assert [Delivery.objects.get(pk=row.pk).attempts for row in rows] == [1, 1, 0, 0, 0]
 
 
 def test_bytes_per_read_are_limited(receiver: Receiver, monkeypatch: pytest.MonkeyPatch):
-    endpoint = heap()
+    endpoint = buffering_endpoint()
     monkeypatch.setattr(buffering, "MAX_BATCH_BYTES", 600)
-    waiting(endpoint, MOST)
+    waiting(endpoint, MAXIMUM)
     recorded = attempt(endpoint)
-    assert 0 < len(recorded.attempts) < MOST
-    assert Delivery.objects.filter(state="pending", batch=None).count() == MOST - len(recorded.attempts)
+    assert 0 < len(recorded.attempts) < MAXIMUM
+    assert Delivery.objects.filter(state="pending", batch=None).count() == MAXIMUM - len(recorded.attempts)
 
 
-def written_to(monkeypatch: pytest.MonkeyPatch, *answers: bool) -> list[list[str]]:
-    """Capture the event IDs of each written object. `answers` selects the writes that get a response."""
-    written, arrives, whole = list[list[str]](), iter(answers), Heap.send
+def written_to(monkeypatch: pytest.MonkeyPatch, *responses: bool) -> list[list[str]]:
+    """Capture the event IDs of each written object. `responses` selects the writes that get a response."""
+    written, arrives, whole = list[list[str]](), iter(responses), BufferingDestination.send
 
-    def send(self: Heap, place: Any, records: Any, results: Any, budget: Any) -> None:
+    def send(self: BufferingDestination, index: Any, records: Any, results: Any, budget: Any) -> None:
         written.append([record.id for record in records])
         if not next(arrives, True):
             raise TimeoutError
-        whole(self, place, records, results, budget)
+        whole(self, index, records, results, budget)
 
-    monkeypatch.setattr(Heap, "send", send)
+    monkeypatch.setattr(BufferingDestination, "send", send)
     return written
 
 
@@ -167,19 +169,19 @@ def written_to(monkeypatch: pytest.MonkeyPatch, *answers: bool) -> list[list[str
 def test_same_object_is_rewritten_after_lost_response(
     receiver: Receiver, clock: Clock, monkeypatch: pytest.MonkeyPatch, ordering: str
 ):
-    endpoint = heap(ordering=ordering)
+    endpoint = buffering_endpoint(ordering=ordering)
     written = written_to(monkeypatch, False, False)
     rows = waiting(endpoint, 3)
     ids = [row.event.public_id for row in rows]
     clock.advance(seconds=SECONDS + 1)
     attempt(endpoint)
-    waiting(endpoint, MOST)  # Enough to be sent immediately, unless they are ordered.
+    waiting(endpoint, MAXIMUM)  # Enough to be sent immediately, unless they are ordered.
     clock.advance(seconds=3_600)
     run_path()
     assert written[:2] == [ids, ids], "whatever else waits"
     clock.advance(seconds=24 * 3_600)
     run_path()
-    behind = [3, MOST] if ordering == "fifo" else [MOST, 3]
+    behind = [3, MAXIMUM] if ordering == "fifo" else [MAXIMUM, 3]
     assert [len(each) for each in written[2:]] == behind
     assert ids in written[2:]
 
@@ -187,7 +189,7 @@ def test_same_object_is_rewritten_after_lost_response(
 def test_after_a_crash_the_same_object_is_written(
     receiver: Receiver, clock: Clock, monkeypatch: pytest.MonkeyPatch
 ):
-    endpoint = heap()
+    endpoint = buffering_endpoint()
     written = written_to(monkeypatch)
     waiting(endpoint, 3)
     clock.advance(seconds=SECONDS + 1)
@@ -210,40 +212,40 @@ def test_a_breaker_is_probed_with_a_whole_object(receiver: Receiver, monkeypatch
 
 @pytest.mark.parametrize("ordering", ["fifo", "subject"])
 def test_one_ordering_group_can_fill_an_object(monkeypatch: pytest.MonkeyPatch, ordering: str):
-    monkeypatch.setattr(Heap, "most_events", 2 * MAX_GROUP_SIZE)
-    endpoint = heap(ordering=ordering)
+    monkeypatch.setattr(BufferingDestination, "most_events", 2 * MAX_GROUP_SIZE)
+    endpoint = buffering_endpoint(ordering=ordering)
     waiting(endpoint, 2 * MAX_GROUP_SIZE, owner=("order", "1"))
-    assert [len(unit) for unit in claim(endpoint).groups] == [2 * MAX_GROUP_SIZE]
+    assert [len(group) for group in claim(endpoint).groups] == [2 * MAX_GROUP_SIZE]
 
 
 def test_object_that_fills_up_is_written_before_buffer_timeout(clock: Clock):
     """New events do not change the next poll time when other deliveries are already due."""
-    endpoint = heap()
+    endpoint = buffering_endpoint()
     waiting(endpoint)
     inline.run()
-    waiting(endpoint, MOST - 1)
+    waiting(endpoint, MAXIMUM - 1)
     clock.advance(seconds=6)
     inline.run()
-    assert len(memory.records_in("heap")) == MOST
+    assert len(memory.records_in("heap")) == MAXIMUM
 
 
 def test_buffered_deliveries_are_not_reread_for_each_new_event():
-    endpoint = heap()
+    endpoint = buffering_endpoint()
     waiting(endpoint)
     inline.run()
-    alarm = EndpointState.objects.get().next_at
+    next_poll = EndpointState.objects.get().next_at
     emit_for(endpoint)
     with CaptureQueriesContext(connection) as queries:
         done = fan_out_batch(ALIAS, ALIAS, lambda lock, now: claim_due(lock, Capacity(10, 10), due_at=now))
     assert done.lease is not None
     assert [each["sql"] for each in queries if "FROM webhooks_app_delivery" in each["sql"]] == []
-    assert EndpointState.objects.get().next_at == alarm
+    assert EndpointState.objects.get().next_at == next_poll
 
 
 def test_replayed_event_is_detached_from_its_old_object(clock: Clock, monkeypatch: pytest.MonkeyPatch):
-    endpoint = heap(ordering="fifo")
+    endpoint = buffering_endpoint(ordering="fifo")
     written = written_to(monkeypatch, True, False)
-    waiting(endpoint, 2 * MOST)
+    waiting(endpoint, 2 * MAXIMUM)
     run_path()
     replay(OPERATOR, endpoint, event_ids=written[0][:1])
     run_path()
@@ -255,14 +257,14 @@ def test_replayed_event_is_detached_from_its_old_object(clock: Clock, monkeypatc
 def test_the_outcomes_of_an_object_are_recorded_together(monkeypatch: pytest.MonkeyPatch):
     """Otherwise, a crash could leave part of the object to be written again under another name."""
     monkeypatch.setattr(in_flight, "RECORD_BATCH_SIZE", 2)
-    endpoint, configs, counts = heap(), ConfigCache(), list[int]()
-    waiting(endpoint, MOST)
+    endpoint, configs, counts = buffering_endpoint(), ConfigCache(), list[int]()
+    waiting(endpoint, MAXIMUM)
     sending = in_flight.prepare_sending(
         ALIAS, claim(endpoint), configs, lambda each: counts.append(len(each.record(ALIAS).attempts))
     )
     for steps in sending.iter_send_steps(configs, lambda: False):
         run_steps(steps, post)
-    assert counts == [MOST]
+    assert counts == [MAXIMUM]
 
 
 @pytest.mark.parametrize("ordering", ["none", "fifo", "subject"])
@@ -270,18 +272,18 @@ def test_the_outcomes_of_an_object_are_recorded_together(monkeypatch: pytest.Mon
 def test_each_event_is_in_one_object_in_order_despite_failures(
     clock: Clock, monkeypatch: pytest.MonkeyPatch, ordering: str, seed: int
 ):
-    chance, endpoint = Random(seed), heap(ordering=ordering)
+    rng, endpoint = Random(seed), buffering_endpoint(ordering=ordering)
     if seed % 2:
         monkeypatch.setattr(buffering, "MAX_BATCH_BYTES", 700)
-    answers = [chance.random() < 0.5 for _ in range(10)]
-    written, rows = written_to(monkeypatch, *answers), list[Delivery]()
+    responses = [rng.random() < 0.5 for _ in range(10)]
+    written, rows = written_to(monkeypatch, *responses), list[Delivery]()
     for turn in range(25):
-        rows += waiting(endpoint, chance.randint(0, 2), owner=("order", chance.choice("abc")))
-        clock.advance(seconds=chance.choice([0, 10, SECONDS]))
+        rows += waiting(endpoint, rng.randint(0, 2), owner=("order", rng.choice("abc")))
+        clock.advance(seconds=rng.choice([0, 10, SECONDS]))
         record = send(claim(endpoint))
         if turn % 4:  # Otherwise, the worker dies before recording.
             record()
-    for _ in answers:
+    for _ in responses:
         clock.advance(hours=13)
         run_path()
     assert set(Delivery.objects.values_list("state", flat=True)) == {"delivered"}
@@ -298,19 +300,19 @@ def test_object_is_not_split_after_repeated_worker_crashes(
     clock: Clock, monkeypatch: pytest.MonkeyPatch, make: Callable[..., Endpoint]
 ):
     endpoint, written = make(url="heap://localhost/heap", kind="heap"), written_to(monkeypatch)
-    waiting(endpoint, MOST)
+    waiting(endpoint, MAXIMUM)
     for _ in range(3):
         send(claim(endpoint))
         clock.advance(seconds=300)
-    assert [each.result.error for each in attempt(endpoint).attempts] == ["worker_lost"] * MOST
+    assert [each.result.error for each in attempt(endpoint).attempts] == ["worker_lost"] * MAXIMUM
     clock.advance(seconds=300)
     run_path()
     assert written == [written[0]] * 4
 
 
 def test_nothing_overtakes_a_body_that_cannot_be_read(clock: Clock, monkeypatch: pytest.MonkeyPatch):
-    endpoint, read = heap(ordering="fifo"), in_flight.read_payloads
-    rows = waiting(endpoint, MOST)
+    endpoint, read = buffering_endpoint(ordering="fifo"), in_flight.read_payloads
+    rows = waiting(endpoint, MAXIMUM)
     with monkeypatch.context() as patch:
         patch.setattr(in_flight, "read_payloads", lambda alias, keys: read(alias, keys - {rows[1].event_id}))
         run_path()
@@ -320,12 +322,15 @@ def test_nothing_overtakes_a_body_that_cannot_be_read(clock: Clock, monkeypatch:
 
 
 def test_buffers_are_leased_without_delay_and_skip_owners_without_slots():
-    endpoints, room = [heap() for _ in range(4 * buffering.MAX_BUFFERS_PER_LEASE)], Capacity(40, 40)
+    endpoints, capacity = (
+        [buffering_endpoint() for _ in range(4 * buffering.MAX_BUFFERS_PER_LEASE)],
+        Capacity(40, 40),
+    )
     for endpoint in endpoints:
-        waiting(endpoint, MOST)
+        waiting(endpoint, MAXIMUM)
     for endpoint in endpoints[: 2 * buffering.MAX_BUFFERS_PER_LEASE]:
-        room.used_by_owner[endpoint.tenant_id, None] = 200
-    leases = [claim_deliveries(ALIAS, room, db_now(ALIAS)) for _ in range(2)]
+        capacity.used_by_owner[endpoint.tenant_id, None] = 200
+    leases = [claim_deliveries(ALIAS, capacity, db_now(ALIAS)) for _ in range(2)]
     assert [(len(each.groups), each.has_more) for each in leases] == [
         (buffering.MAX_BUFFERS_PER_LEASE, True),
         (buffering.MAX_BUFFERS_PER_LEASE, False),
@@ -335,7 +340,7 @@ def test_buffers_are_leased_without_delay_and_skip_owners_without_slots():
 def test_object_consumes_rate_tokens_by_size(configure: Callable[..., None]):
     """Otherwise, a single token could occupy 16 MB of a worker's memory."""
     configure(TENANT_RATE_LIMIT={"per_second": 0.1, "burst": 4})
-    endpoint = heap()
-    waiting(endpoint, 2 * MOST, data={"text": "x" * 60_000})
+    endpoint = buffering_endpoint()
+    waiting(endpoint, 2 * MAXIMUM, data={"text": "x" * 60_000})
     run_path()
-    assert len(memory.records_in("heap")) == MOST
+    assert len(memory.records_in("heap")) == MAXIMUM

@@ -62,7 +62,7 @@ def without_defaults(schema: dict[str, Any]) -> dict[str, Any]:
     return {table: ([kept(*each) for each in columns], rest) for table, (columns, rest) in schema.items()}
 
 
-def test_every_migration_goes_back_and_forward_again(database: Database):
+def test_every_migration_can_be_reversed_and_reapplied(database: Database):
     names = migrations()
     after = database.walk(names[-1])
     assert list(after) == names

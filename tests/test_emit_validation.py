@@ -28,7 +28,7 @@ def nested(depth: int) -> list[Any]:
     return value
 
 
-def check_refused(call: Callable[[], object], path: str, kind: type[InvalidEvent] = InvalidEvent) -> None:
+def check_rejected(call: Callable[[], object], path: str, kind: type[InvalidEvent] = InvalidEvent) -> None:
     with pytest.raises(kind) as caught:
         call()
     assert caught.value.path == path
@@ -68,18 +68,18 @@ def test_bad_data(name: str):
     with pytest.raises(InvalidEvent) as caught:
         emit("order.paid", data, owner=("order", "1"))
     assert caught.value.path.startswith("/data")
-    check_refused(lambda: emit("order.paid", data, owner=("order", "1")), path or caught.value.path)
+    check_rejected(lambda: emit("order.paid", data, owner=("order", "1")), path or caught.value.path)
 
 
 @pytest.mark.django_db
 def test_model_instance_is_rejected_as_data():
     customer = Customer.objects.create(name="Acme")
-    check_refused(lambda: emit("order.paid", {"who": customer}), "/data/who")
+    check_rejected(lambda: emit("order.paid", {"who": customer}), "/data/who")
 
 
 @pytest.mark.django_db
 def test_body_over_the_limit_is_rejected():
-    check_refused(lambda: emit("order.paid", {"x": "y" * 262_144}), "/data", EventTooLarge)
+    check_rejected(lambda: emit("order.paid", {"x": "y" * 262_144}), "/data", EventTooLarge)
     assert EventTooLarge.code == "payload_too_large"
 
 
@@ -138,7 +138,7 @@ BAD_ARGUMENTS: dict[str, tuple[dict[str, Any], str]] = {
 def test_bad_arguments(name: str):
     """Includes values that are too long for an index."""
     values, path = BAD_ARGUMENTS[name]
-    check_refused(lambda: emit(**{"type": "order.paid", "data": {}, **values}), path)
+    check_rejected(lambda: emit(**{"type": "order.paid", "data": {}, **values}), path)
 
 
 @pytest.mark.django_db
@@ -146,7 +146,7 @@ def test_bad_arguments(name: str):
 def test_batch_error_includes_the_item_index(name: str):
     values, path = BAD_ARGUMENTS[name]
     good = {"type": "order.paid", "data": {}}
-    check_refused(lambda: emit_many([good, {**good, **values}]), f"/1/{path}")
+    check_rejected(lambda: emit_many([good, {**good, **values}]), f"/1/{path}")
 
 
 @pytest.mark.django_db
@@ -175,10 +175,10 @@ def test_require_tenant_rejects_an_event_without_a_tenant(settings: Any):
 def test_unsaved_instance_is_rejected(name: str):
     unsaved = Customer(name="Acme")
     keyed = Order(pk=5, number="1")
-    check_refused(lambda: emit("order.paid", {}, **{name: unsaved}), name)
+    check_rejected(lambda: emit("order.paid", {}, **{name: unsaved}), name)
     OutboxEntry.objects.all().delete()
     OwnerSequence.objects.all().delete()
-    check_refused(lambda: emit("order.paid", {}, **{name: keyed}), name)
+    check_rejected(lambda: emit("order.paid", {}, **{name: keyed}), name)
 
 
 @pytest.mark.django_db
@@ -192,12 +192,12 @@ def test_unsaved_instance_is_rejected(name: str):
     ],
 )
 def test_occurred_at_lies_within_the_retention_and_an_hour(offset: timedelta, taken: bool):
-    moment = timezone.now() + offset
+    timestamp = timezone.now() + offset
     if taken:
-        emit("order.paid", {}, occurred_at=moment)
-        assert OutboxEntry.objects.get().occurred_at == moment
+        emit("order.paid", {}, occurred_at=timestamp)
+        assert OutboxEntry.objects.get().occurred_at == timestamp
     else:
-        check_refused(lambda: emit("order.paid", {}, occurred_at=moment), "occurred_at")
+        check_rejected(lambda: emit("order.paid", {}, occurred_at=timestamp), "occurred_at")
 
 
 @pytest.mark.django_db
@@ -206,12 +206,12 @@ def test_occurred_at_lies_within_the_retention_and_an_hour(offset: timedelta, ta
 )
 def test_occurred_at_lies_within_the_tenants_own_retention(own: int, age: int, taken: bool):
     Tenant.objects.create(id="acme", retention_days=own)
-    moment = timezone.now() - timedelta(days=age)
+    timestamp = timezone.now() - timedelta(days=age)
     if taken:
-        assert emit("order.paid", {}, tenant="acme", occurred_at=moment).created
+        assert emit("order.paid", {}, tenant="acme", occurred_at=timestamp).created
     else:
         with pytest.raises(InvalidEvent, match=f"at most {own} days in the past"):
-            emit("order.paid", {}, tenant="acme", occurred_at=moment)
+            emit("order.paid", {}, tenant="acme", occurred_at=timestamp)
 
 
 @pytest.mark.django_db
@@ -230,10 +230,10 @@ def test_emit_works_while_a_separate_delivery_database_is_down(
 ):
     settings.WEBHOOKS = {**settings.WEBHOOKS, "OUTBOX_DATABASES": ["default", "second"]}
 
-    def away(*_: object) -> int:
+    def raise_unavailable(*_: object) -> int:
         raise OperationalError
 
-    monkeypatch.setattr(events, "load_retention_days", away)
+    monkeypatch.setattr(events, "load_retention_days", raise_unavailable)
     old = timezone.now() - timedelta(days=29)
     assert emit("order.paid", {}, tenant="acme", occurred_at=old, using="second").created
     with pytest.raises(OperationalError):
@@ -267,7 +267,7 @@ def test_unknown_keywords_are_rejected():
 )
 def test_invalid_item_rejects_the_whole_batch(item: Any, path: str):
     good = {"type": "order.paid", "data": {}, "owner": ("order", "1")}
-    check_refused(lambda: emit_many([good, item, good]), path)
+    check_rejected(lambda: emit_many([good, item, good]), path)
 
 
 @pytest.mark.django_db

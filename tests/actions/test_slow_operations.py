@@ -27,12 +27,12 @@ PLATFORM = Actor("key", "key_9", scope="platform", permissions=tenant().permissi
 
 
 @pytest.fixture(autouse=True)
-def crowd(network: Callable[..., None]) -> None:
+def high_process_limit(network: Callable[..., None]) -> None:
     """Raise the process limit so that only the callers' budgets apply."""
     network(MAX_WAITING_REQUESTS=100)
 
 
-def left_for(actor: Actor, *, seconds: float = 10) -> int:
+def remaining_slots(actor: Actor, *, seconds: float = 10) -> int:
     """Return how many more concurrent slow operations a caller can start, up to 20."""
     with ExitStack() as stack:
         for count in range(20):
@@ -45,9 +45,9 @@ def left_for(actor: Actor, *, seconds: float = 10) -> int:
 
 @pytest.mark.parametrize("actor", [tenant(), partner(), PLATFORM], ids=["tenant", "partner", "platform key"])
 def test_three_receivers_that_hang_use_up_a_budget(actor: Actor):
-    assert left_for(actor) == 3
+    assert remaining_slots(actor) == 3
     # No time was used, so the whole reservation is refunded.
-    assert left_for(actor) == 3
+    assert remaining_slots(actor) == 3
 
 
 def test_budget_is_shared_per_owner():
@@ -55,15 +55,15 @@ def test_budget_is_shared_per_owner():
     same_name = partner("acme")
     other_platform = Actor("key", "key_8", scope="platform", permissions=tenant().permissions)
     with limit_waiting(tenant(), WAIT_BUDGET.burst), limit_waiting(PLATFORM, WAIT_BUDGET.burst):
-        assert [left_for(each) for each in (tenant(), other_key, PLATFORM)] == [0, 0, 0]
-        assert [left_for(each) for each in (tenant("globex"), same_name, other_platform)] == [3, 3, 3]
-        assert left_for(OPERATOR) == 20
+        assert [remaining_slots(each) for each in (tenant(), other_key, PLATFORM)] == [0, 0, 0]
+        assert [remaining_slots(each) for each in (tenant("globex"), same_name, other_platform)] == [3, 3, 3]
+        assert remaining_slots(OPERATOR) == 20
 
 
 def test_budget_reserved_by_a_dead_process_refills():
     at_death = timezone.now() - timedelta(seconds=45)
     RateBucket.objects.create(key="waiting:tenant:acme", tokens=0, updated_at=at_death)
-    assert left_for(tenant()) == 2
+    assert remaining_slots(tenant()) == 2
 
 
 @pytest.mark.parametrize("ask", [count_recoverable, count_retryable])
@@ -77,8 +77,8 @@ def test_counting_millions_of_rows_is_charged_like_waiting(ask: Callable[..., in
 
 
 def test_used_time_is_not_refunded(monkeypatch: pytest.MonkeyPatch):
-    moments = iter([0.0, 25.0])
-    monkeypatch.setattr(module, "monotonic", lambda: next(moments))
+    timestamps = iter([0.0, 25.0])
+    monkeypatch.setattr(module, "monotonic", lambda: next(timestamps))
     with limit_waiting(tenant(), WAIT_BUDGET.burst):
         pass
     assert RateBucket.objects.get().tokens == pytest.approx(WAIT_BUDGET.burst - 25, abs=0.5)
@@ -132,7 +132,7 @@ def test_forked_process_has_all_slots_free(network: Callable[..., None]):
 
 
 @pytest.fixture
-def silent(network: Callable[..., None]) -> Iterator[Endpoint]:
+def unresponsive_endpoint(network: Callable[..., None]) -> Iterator[Endpoint]:
     """An endpoint whose receiver never responds and whose policy has a one-minute timeout."""
     server = Server(hangs)
     network(REQUIRE_HTTPS=False, EXTRA_PORTS=[server.port])
@@ -142,9 +142,12 @@ def silent(network: Callable[..., None]) -> Iterator[Endpoint]:
     server.close()
 
 
-def test_policy_cannot_extend_the_wait(silent: Endpoint, monkeypatch: pytest.MonkeyPatch):
+def test_policy_cannot_extend_the_wait(unresponsive_endpoint: Endpoint, monkeypatch: pytest.MonkeyPatch):
     for each in (sending, manual):
         monkeypatch.setattr(each, "LONGEST_WAIT", 0.2)
-    attempts = [sending.send_test(tenant(), silent), resend(tenant(), make_delivery(silent))]
+    attempts = [
+        sending.send_test(tenant(), unresponsive_endpoint),
+        resend(tenant(), make_delivery(unresponsive_endpoint)),
+    ]
     assert [each.error for each in attempts] == ["timeout", "timeout"]
     assert all(each.duration_ms < 30_000 for each in attempts)

@@ -138,19 +138,19 @@ def test_server_stays_responsive_while_third_parties_hang(
 ) -> None:
     key = api("tenant:a").headers["HTTP_AUTHORIZATION"]
     endpoint = rows.endpoint("a", url=f"http://x.hooks.test:{silence.receiver.port}/")
-    answers: list[int] = []
+    responses: list[int] = []
     with ThreadPoolExecutor(CALLS) as callers:
         for _ in range(CALLS):
-            callers.submit(lambda: answers.append(web.ask(*request_of(endpoint), key=key)))
+            callers.submit(lambda: responses.append(web.ask(*request_of(endpoint), key=key)))
         deadline = time.monotonic() + PATIENCE
-        while silence.waiting + len(answers) < THREADS:
+        while silence.waiting + len(responses) < THREADS:
             assert time.monotonic() < deadline, "the requests do not arrive"
             time.sleep(0.01)
         assert web.ask("GET", "/openapi.json") == 200
         assert silence.waiting > 0
-        assert set(answers) <= {429}
+        assert set(responses) <= {429}
         silence.end()
-    assert len(answers) == CALLS
+    assert len(responses) == CALLS
 
 
 @pytest.fixture
@@ -176,7 +176,7 @@ def test_rejected_request_can_reuse_idempotency_key(
 
 @pytest.mark.django_db
 def test_rejected_url_releases_key_despite_wait_charge(mine: Api) -> None:
-    refused = {"url": "https://x.hooks.test:9999/", "events": ["*"]}
-    assert mine.post("/webhooks", refused, HTTP_IDEMPOTENCY_KEY="k").status_code == 400
+    rejected = {"url": "https://x.hooks.test:9999/", "events": ["*"]}
+    assert mine.post("/webhooks", rejected, HTTP_IDEMPOTENCY_KEY="k").status_code == 400
     assert RateBucket.objects.filter(key="waiting:tenant:a").exists()
     assert not IdempotencyRecord.objects.exists()

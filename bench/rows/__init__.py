@@ -76,6 +76,7 @@ ROWS = {
     "fairness": Row("fairness", "latency_during_backlog"),
     "ordering": Row("ordering", "ordering_overhead", in_quick=False),
     "gates": Row("gates", "admission_overhead", in_quick=False),
+    "filters": Row("filtering", "filter_overhead", in_quick=False),
     "held": Row("held", "held_deliveries", in_quick=False),
     "recovery": Row("recovering", "recovery_during_traffic", in_quick=False),
     "listing": Row("listing", "list_deliveries", in_quick=False),

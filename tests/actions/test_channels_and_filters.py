@@ -11,8 +11,8 @@ from django.utils import timezone
 from tests.actions.builders import OPERATOR
 from webhooks_app import create_endpoint, emit, endpoints
 from webhooks_app.actions.deliveries.missed import list_missed_events
-from webhooks_app.exceptions import InvalidEvent, InvalidRequest
-from webhooks_app.models import Delivery, OutboxEntry
+from webhooks_app.exceptions import ActionError, InvalidEvent, InvalidRequest
+from webhooks_app.models import Delivery, Event, OutboxEntry
 from webhooks_app.worker import inline
 
 pytestmark = pytest.mark.django_db
@@ -38,7 +38,7 @@ def create(receiver, network):
 
 
 def record(data=None, tenant="acme", **options):
-    with transaction.atomic():
+    with transaction.atomic(using=options.get("using")):
         return emit("order.paid", data or {}, tenant=tenant, **options).id
 
 
@@ -172,6 +172,48 @@ def test_filter_sees_only_the_fields_that_are_sent(create, settings):
     visible = create(filter={"data.paid": True})
     assert [record(ORDER)] == queued(visible)
     assert [queued(each) + missed(each) for each in hidden] == [[], [], []]
+
+
+@pytest.mark.django_db(databases=["default", "second"], transaction=True)
+def test_filter_reads_a_separate_outbox(create, settings):
+    settings.WEBHOOKS = {**settings.WEBHOOKS, "OUTBOX_DATABASES": ["default", "second"]}
+    endpoint = create(filter=LARGE)
+    wanted, _ = (record({"total": total}, using="second") for total in (100, 1))
+    assert queued(endpoint) == [wanted]
+    late = create(filter=LARGE)
+    assert missed(late) == [wanted]
+    Event.objects.update(outbox_alias="offline")
+    with pytest.raises(ActionError, match="temporarily unavailable"):
+        missed(late)
+
+
+def convert(event_type, data, source, target):
+    assert OutboxEntry.objects.exists()  # A converter can use the ORM.
+    return {"total": data["amount"]}
+
+
+@pytest.mark.django_db(transaction=True)
+def test_filter_sees_converted_data_and_a_converter_error_loses_nothing(create, settings):
+    endpoint = create(filter=LARGE, api_version="latest")
+    settings.WEBHOOKS = {
+        **settings.WEBHOOKS,
+        "API_VERSION": "next",
+        "PAYLOAD_CONVERTER": f"{__name__}.convert",
+    }
+    wanted, _, unconvertible = record({"amount": 100}), record({"amount": 1}), record()
+    assert queued(endpoint) == [wanted, unconvertible]
+
+
+def test_filter_applies_to_operational_events(create, receiver):
+    failing = create()
+    watchers = [
+        create_endpoint(failing.url, ["webhook.disabled"], filter={"data.webhook_id": name}).endpoint
+        for name in (failing.public_id, "another")
+    ]
+    receiver.status = 410
+    record()
+    inline.run()
+    assert [len(queued(each)) for each in watchers] == [1, 0]
 
 
 def test_filter_applies_to_a_large_batch(create):

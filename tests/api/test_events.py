@@ -194,6 +194,7 @@ def test_event_visibility_by_scope(
 def test_get_event_after_fan_out(mine: Api) -> None:
     event = rows.event(owner_kind="order", owner_id="9", sequence=3, subject="s", identity_id="u")
     assert mine.get(f"/events/{event.public_id}").json() == {
+        "channels": [],
         "id": event.public_id,
         "type": "order.paid",
         "tenant_id": "a",

@@ -100,7 +100,7 @@ def check_event_sendable(actor: Actor, row: Delivery) -> None:
         raise Conflict(
             "the webhook no longer subscribes to the event",
             code="not_subscribed",
-            fix="Add the event type to the webhook's events, then retry the request.",
+            fix="Change the webhook's events or filters to include it, then retry the request.",
         )
     if is_payload_removed(event) or not eligible.is_available(event):
         raise Conflict(

@@ -103,7 +103,9 @@ ERROR_CATALOG: Final[Mapping[str, ErrorKind]] = {
         "receiver still needs it.",
     ),
     "not_subscribed": ErrorKind(
-        409, "The webhook does not subscribe to the event", "Add the event's type to the webhook's `events`."
+        409,
+        "The webhook does not subscribe to the event",
+        "Add the event's type to the webhook's `events`, and check its `channels` and `filter`.",
     ),
     "breaker_open": ErrorKind(
         409,

@@ -37,7 +37,7 @@ class FilterField(TextField):
 
     widget = forms.Textarea({"rows": 6, "dir": "ltr", "spellcheck": "false", "autocapitalize": "off"})
 
-    def to_python(self, value: Any) -> dict[str, Any] | None:
+    def to_python(self, value: Any) -> Any:
         """Return the validated filter, or None for blank input."""
         try:
             cleaned = clean_filter(strict_json.loads(super().to_python(value) or "null"))

@@ -2,25 +2,16 @@
 
 import re
 
-from hypothesis import example, given
+from hypothesis import given
 from hypothesis import strategies as st
 
-from webhooks_app.pages.charts import (
-    AXIS_Y,
-    GAP,
-    HEIGHT,
-    HEIGHT_ABOVE_AXIS,
-    HEIGHT_BELOW_AXIS,
-    MIN_BAR_HEIGHT,
-    build_chart,
-    build_latency_curves,
-)
+from webhooks_app.pages.charts import HEIGHT, MIN_BAR_HEIGHT, build_chart, build_latency_curves
 
 COUNTS = st.integers(0, 10**7)
 
 
 @given(st.lists(st.tuples(st.just("07:00–08:00"), COUNTS, COUNTS, COUNTS), min_size=1, max_size=60))
-def test_bars_are_visible_and_stay_within_their_half(spans: list[tuple[str, int, int, int]]) -> None:
+def test_bars_are_visible_and_stay_within_the_chart(spans: list[tuple[str, int, int, int]]) -> None:
     drawn = build_chart(spans)
     for (name, delivered, retried, failed), column in zip(spans, drawn.columns, strict=True):
         bars = {bar.kind: bar for bar in column.bars}
@@ -28,37 +19,27 @@ def test_bars_are_visible_and_stay_within_their_half(spans: list[tuple[str, int,
             kind for kind, count in (("wh-ok", delivered), ("wh-re", retried), ("wh-no", failed)) if count
         }
         assert column.title.startswith(name)
-        if delivered:
-            assert MIN_BAR_HEIGHT / 4 <= bars["wh-ok"].height <= HEIGHT_ABOVE_AXIS
-            assert abs(bars["wh-ok"].top + bars["wh-ok"].height - AXIS_Y) < 0.02
-        below = [bars[kind] for kind in ("wh-re", "wh-no") if kind in bars]
-        assert all(bar.height >= MIN_BAR_HEIGHT for bar in below)
-        assert all(
-            bar.top >= AXIS_Y and bar.top + bar.height <= AXIS_Y + GAP + HEIGHT_BELOW_AXIS + MIN_BAR_HEIGHT
-            for bar in below
-        )
+        assert all(bar.height >= MIN_BAR_HEIGHT for bar in column.bars)
+        assert all(bar.top >= 0 and bar.top + bar.height <= HEIGHT + 0.02 for bar in column.bars)
 
 
-@given(COUNTS, COUNTS, COUNTS)
-@example(6, 0, 18)
-def test_failures_are_never_on_a_smaller_scale(delivered: int, retried: int, failed: int) -> None:
-    drawn = build_chart([("a", delivered, retried, failed)])
-    bars = drawn.columns[0].bars
-    heights = {bar.kind: bar.height for bar in bars}
-    assert heights.get("wh-no", 0) >= HEIGHT_ABOVE_AXIS * failed / drawn.up - 0.01
-    assert heights.get("wh-re", 0) >= HEIGHT_ABOVE_AXIS * retried / drawn.up - 0.01
-    assert all(bar.top + bar.height <= HEIGHT + 0.02 for bar in bars)
+def test_all_outcomes_share_one_scale() -> None:
+    chart = build_chart([("a", 6, 0, 18), ("b", 27, 2, 1)])
+    assert [{bar.kind: bar.height for bar in column.bars} for column in chart.columns] == [
+        {"wh-ok": 18, "wh-no": 54},
+        {"wh-ok": 81, "wh-re": 6, "wh-no": 3},
+    ]
 
 
 def test_scales_end_with_round_numbers() -> None:
     drawn = build_chart([("a", 10_631, 34, 0), ("b", 0, 0, 6)])
-    assert (drawn.up, drawn.half, drawn.down) == (12_000, 6_000, 120)
+    assert (drawn.up, drawn.half) == (12_000, 6_000)
     assert drawn.columns[0].title == "a: 10,631 delivered, 34 retried"
 
 
 def test_chart_without_deliveries() -> None:
     drawn = build_chart([("a", 0, 0, 0)])
-    assert (drawn.down, drawn.columns[0].bars, drawn.columns[0].title) == (None, [], "a: no deliveries")
+    assert (drawn.columns[0].bars, drawn.columns[0].title) == ([], "a: no deliveries")
 
 
 TIMES = st.none() | st.integers(1, 60_000).flatmap(lambda ms: st.tuples(st.just(ms), st.integers(ms, 60_000)))

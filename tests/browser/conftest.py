@@ -8,7 +8,9 @@ from typing import Any
 
 import pytest
 from django.contrib.auth import get_user_model
+from django.core.management import call_command
 from django.core.servers.basehttp import WSGIRequestHandler
+from django.test import override_settings
 from playwright.sync_api import Browser, sync_playwright
 
 from scripts import packages
@@ -20,6 +22,9 @@ from tests.patience import PATIENCE
 from webhooks_app.destinations import https
 
 PROGRAMS = ("chromium", "chromium-browser", "google-chrome")
+MANIFEST_STORAGES = {
+    "staticfiles": {"BACKEND": "django.contrib.staticfiles.storage.ManifestStaticFilesStorage"}
+}
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
@@ -51,6 +56,24 @@ def browser() -> Iterator[Browser]:
         patch.setenv("DJANGO_ALLOW_ASYNC_UNSAFE", "1")
         # Chromium's sandbox refuses to start as root.
         yield playwright.chromium.launch(executable_path=program, chromium_sandbox=os.geteuid() != 0)
+
+
+@pytest.fixture(scope="session")
+def static_root(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """The directory of the collected static files and their manifest."""
+    root = tmp_path_factory.mktemp("static")
+    with override_settings(STATIC_ROOT=root, STORAGES=MANIFEST_STORAGES):
+        call_command("collectstatic", interactive=False, verbosity=0)
+    return root
+
+
+@pytest.fixture(autouse=True)
+def _production_settings(settings: Any, static_root: Path) -> None:
+    """Run every browser test with DEBUG off and hashed static file names."""
+    settings.DEBUG, settings.STATIC_ROOT = False, static_root
+    settings.STORAGES = {**settings.STORAGES, **MANIFEST_STORAGES}
+    # The live server uses the finders, so they must find the collected files.
+    settings.STATICFILES_DIRS = [static_root]
 
 
 @pytest.fixture

@@ -1,11 +1,8 @@
-"""Customers and operators edit endpoints, with DEBUG off and static files served from a manifest."""
+"""Customers and operators edit endpoints."""
 
 import re
-from pathlib import Path
 from typing import Any
 
-import pytest
-from django.core.management import call_command
 from playwright.sync_api import expect
 
 from tests.browser.inspector import Inspector
@@ -16,16 +13,6 @@ from tests.e2e.receiver import Post, Reply
 from webhooks_app.models import Endpoint
 
 __all__ = ["_catalogue"]
-
-
-@pytest.fixture(autouse=True)
-def _manifest_static_files(settings: Any, tmp_path: Path) -> None:
-    settings.DEBUG, settings.STATIC_ROOT = False, tmp_path
-    backend = "django.contrib.staticfiles.storage.ManifestStaticFilesStorage"
-    settings.STORAGES = {**settings.STORAGES, "staticfiles": {"BACKEND": backend}}
-    call_command("collectstatic", interactive=False, verbosity=0, ignore_patterns=["rest_framework"])
-    # The live server uses the finders, so they must find the collected files.
-    settings.STATICFILES_DIRS = [tmp_path]
 
 
 def test_customer_fixes_a_401_with_a_header_and_recovers(

@@ -6,11 +6,10 @@ from playwright.sync_api import expect
 
 from tests.browser.inspector import Inspector
 from tests.browser.scene import BROKEN, HEALTHY, Scene
-from tests.browser.test_endpoint_forms import _manifest_static_files
 from tests.browser.test_portal import HOME, Customer, _catalogue
 from webhooks_app.models import Attempt, Event
 
-__all__ = ["_catalogue", "_manifest_static_files"]
+__all__ = ["_catalogue"]
 
 
 def test_customer_finds_an_order_and_resends_it(scene: Scene, inspector: Inspector, live_server: Any) -> None:

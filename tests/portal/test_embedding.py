@@ -87,7 +87,7 @@ def test_session_ends_when_link_expires_or_is_revoked(service: Api) -> None:
             assert service.delete(f"/portal-links/{row.public_id}").status_code == 204
         else:
             ApiKey.objects.filter(pk=row.pk).update(expires_at=row.created_at - timedelta(seconds=1))
-        assert client.get("/portal/", secure=True)["Location"].startswith("/accounts/login/")
+        assert b"Your link has expired" in client.get("/portal/", secure=True).content
 
 
 @pytest.mark.parametrize(

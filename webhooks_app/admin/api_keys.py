@@ -10,7 +10,7 @@ from django.db.models import Q, QuerySet
 from django.http import HttpRequest, HttpResponse
 
 from ..actions.access.actor import PERMISSIONS, Actor, find_missing_permissions, get_django_permissions
-from ..actions.access.api_keys import create_api_key, revoke_api_key
+from ..actions.access.api_keys import LINK_PREFIX, create_api_key, revoke_api_key
 from ..core.ids import parse_id
 from ..exceptions import ActionError
 from ..models import ApiKey, Endpoint
@@ -47,11 +47,34 @@ class CreateForm(ActionForm):
             field.help_text = f"You can only grant permissions that you have: {'; '.join(unavailable)}."
 
 
+class KindFilter(admin.SimpleListFilter):
+    """Lists either API keys or portal links, which share a table."""
+
+    title = "kind"
+    parameter_name = "kind"
+
+    def lookups(self, request: HttpRequest, model_admin: Any) -> list[tuple[str, str]]:
+        """Return the alternative to the default choice."""
+        return [("links", "Portal links")]
+
+    def choices(self, changelist: Any) -> Any:
+        """Rename the default choice, which does not include all rows."""
+        default, *others = super().choices(changelist)
+        return [{**default, "display": "API keys"}, *others]
+
+    def queryset(self, request: HttpRequest, queryset: QuerySet[ApiKey]) -> QuerySet[ApiKey]:
+        """Hide portal links unless the user selects them or searches for a link's ID."""
+        is_link = Q(public_id__startswith=f"{LINK_PREFIX}_")
+        shows_links = self.value() == "links" or f"{LINK_PREFIX}_" in request.GET.get("q", "").lower()
+        return queryset.filter(is_link if shows_links else ~is_link)
+
+
 class ApiKeyAdmin(ReadOnlyAdmin):
     """Lists, creates and revokes keys for the REST API."""
 
     list_display = ("public_id", "name", "scope", "scope_id", "environment", "last_used_at", "revoked_at")
-    search_help_text = "Search by key, tenant or partner ID, or by name."
+    list_filter = (KindFilter,)
+    search_help_text = "Search by key, link, tenant or partner ID, or by name."
     actions = ("revoke_selected",)
     fields = ("public_id", *FIELDS, "created_at", "last_used_at", "revoked_at")
 
@@ -63,6 +86,8 @@ class ApiKeyAdmin(ReadOnlyAdmin):
         """Search by key ID, tenant or partner ID, or name."""
         if parse_id("key", term) is not None:
             return queryset.filter(public_id=term)
+        if term.lower().startswith(f"{LINK_PREFIX}_"):
+            return queryset.filter(public_id__iexact=term)
         return queryset.filter(Q(scope_id__iexact=term) | Q(name__icontains=term))
 
     # Unlike the other read-only models, API keys can be added.

@@ -35,7 +35,7 @@ class AttemptAdmin(ExportAdmin):
     hide_from_menu = True
     exports = ("attempts",)
     change_list_template = "admin/webhooks_app/attempt_change_list.html"
-    list_display = ("created_at", "status_name", "result", "event_type", "number", "endpoint_link")
+    list_display = ("created_at", "endpoint_link", "status_name", "result", "event_type", "number")
     list_filter = (
         AttemptPeriodFilter,
         make_recent_filter("status", STATUS_LABELS.items()),

@@ -31,6 +31,7 @@ from ..exceptions import ActionError
 from ..models import Attempt
 from ..pages import texts
 from . import display
+from .language import english_view
 
 if TYPE_CHECKING or not apps.is_installed("unfold"):
     ModelAdmin = admin.ModelAdmin
@@ -233,6 +234,7 @@ class WebhooksAdmin(ModelAdmin):  # type: ignore[type-arg]
 
     class Media:
         css = {"all": ["webhooks_app/admin.css"]}
+        js = ["webhooks_app/admin_language.js"]
 
     def get_model_perms(self, request: HttpRequest) -> dict[str, bool]:
         """Return the user's permissions, or an empty dict to hide the model from menus."""
@@ -250,7 +252,8 @@ class WebhooksAdmin(ModelAdmin):  # type: ignore[type-arg]
         """
         patterns: list[URLPattern] = self.get_urls()
         for pattern in patterns:
-            pattern.callback = sensitive_variables()(sensitive_post_parameters()(pattern.callback))
+            view = english_view(pattern.callback, self.admin_site)
+            pattern.callback = sensitive_variables()(sensitive_post_parameters()(view))
             pattern.callback._non_atomic_requests = set(connections)  # type: ignore[attr-defined]
         return patterns
 
@@ -280,7 +283,8 @@ class WebhooksAdmin(ModelAdmin):  # type: ignore[type-arg]
             posted.setlist(ACTION_CHECKBOX_NAME, keys)
             request.POST = posted  # type: ignore[assignment]
         title = str(self.opts.verbose_name_plural)
-        return super().changelist_view(request, {"title": capfirst(title), **(extra_context or {})})
+        context = {"title": capfirst(title), "is_unfold": apps.is_installed("unfold")}
+        return super().changelist_view(request, {**context, **(extra_context or {})})
 
     def response_action(  # type: ignore[override]
         self, request: HttpRequest, queryset: QuerySet[Any]

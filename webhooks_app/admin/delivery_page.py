@@ -16,7 +16,7 @@ from ..db import transactions
 from ..models import Attempt, Delivery, Event
 from ..ops.health import format_owner_possessive
 from ..pages import texts
-from ..pages.attempts import describe_attempt
+from ..pages.attempts import describe_attempt, get_latest_cause
 from ..pages.resending import explain_unavailable_endpoint, explain_unsendable_event
 from ..pages.sent_requests import RequestDisplay
 from ..tenancy import attach_owner_names
@@ -69,10 +69,7 @@ def build_delivery_context(context: RequestContext, delivery: Delivery) -> dict[
         "delivery": delivery,
         "endpoint": endpoint,
         "tries": attempt_views,
-        "cause": next(
-            (each.cause for each in attempt_views if each.cause),
-            explain_failure(last_result, whose=possessive),
-        ),
+        "cause": get_latest_cause(attempt_views) or explain_failure(last_result, whose=possessive),
         "preview": requests and requests.preview(attempts, may_sign=may_resend and not unsendable),
         "resend_error": resend_error if may_replay else "",
         "is_delivered": delivery.state == DELIVERED,

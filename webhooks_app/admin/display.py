@@ -29,9 +29,9 @@ def admin_url(site: AdminSite, name: str, *args: Any) -> str:
     return reverse(f"admin:webhooks_app_{name}", args=args, current_app=site.name)
 
 
-def recover_url(site: AdminSite, endpoint: Endpoint, now: datetime) -> str:
-    """Return the recovery page's URL, prefilled with the last 24 hours of the endpoint's lifetime."""
-    since = texts.format_timestamp(max(now - timedelta(days=1), endpoint.created_at), seconds=True)
+def recover_url(site: AdminSite, endpoint: Endpoint, now: datetime, start: datetime | None = None) -> str:
+    """Return the recovery page's URL, prefilled with `start` or else the last 24 hours."""
+    since = texts.format_timestamp(start or max(now - timedelta(days=1), endpoint.created_at), seconds=True)
     url = admin_url(site, "endpoint_verb", endpoint.pk, "recover")
     return f"{url}?{urlencode({'since': since})}"
 

@@ -13,8 +13,10 @@ from django.utils.timezone import get_current_timezone_name
 
 from .. import conf
 from ..ops.overview import Overview, build_overview
+from ..pages.permissions import may_read_responses
 from ..pages.webhook import OUTCOMES, build_day_chart, delivered_percentage
 from . import display
+from .base import staff_actor
 from .setup import get_setup
 
 
@@ -26,6 +28,7 @@ def build_overview_context(context: RequestContext) -> dict[str, Any]:
         **_build_metrics_context(context, summary),
         "overview": summary,
         "setup": get_setup(summary),
+        "may_read_responses": may_read_responses(staff_actor(context["request"])),
         "may_add": context["request"].user.has_perm("webhooks_app.add_endpoint"),
         "may_see_jobs": context["request"].user.has_perm("webhooks_app.view_job"),
         "tables": _get_changelist_links(site, context["request"]),

@@ -5,6 +5,7 @@ from dataclasses import dataclass
 from typing import Any, cast
 
 from django import forms
+from django.apps import apps
 from django.contrib import messages
 from django.contrib.admin import helpers
 from django.contrib.admin.utils import flatten_fieldsets
@@ -173,6 +174,7 @@ def render(
         "original": obj,
         "subtitle": obj and texts.get_display_name(obj),
         "media": page.media,
+        "is_unfold": apps.is_installed("unfold"),
     }
     request.current_app = page.admin_site.name
     return TemplateResponse(request, f"admin/webhooks_app/{template}.html", {**common, **context})

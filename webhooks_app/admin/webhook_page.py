@@ -3,6 +3,7 @@
 The tabs are links to the settings form and to the filtered delivery and audit changelists.
 """
 
+from dataclasses import replace
 from typing import Any
 
 from django.contrib.admin import AdminSite
@@ -18,6 +19,8 @@ from ..models import Endpoint
 from ..ops.health import get_endpoint_status
 from ..ops.report import PERIODS, Report, build_report
 from ..pages import texts
+from ..pages.downtime import find_missed_while_disabled
+from ..pages.permissions import may_read_responses
 from ..pages.webhook import (
     DISABLED_REASONS,
     build_metrics_context,
@@ -78,6 +81,8 @@ def build_webhook_context(context: RequestContext, endpoint: Endpoint) -> dict[s
     heading = build_heading_context(context, endpoint, "Overview")
     period = PERIODS.get(request.GET.get("period", ""), PERIODS["24h"])
     summary = build_report(conf.current().DATABASE, endpoint, period)
+    if missed := find_missed_while_disabled(actor, endpoint, summary.now):
+        summary = replace(summary, missing=missed.total)
     deliveries = _get_changelist_url(site, actor, "delivery", endpoint)
     return {
         **heading,
@@ -95,7 +100,9 @@ def build_webhook_context(context: RequestContext, endpoint: Endpoint) -> dict[s
         "secret": endpoint.secrets.defer("sealed").order_by("-version").first(),
         "deliveries": deliveries,
         "undelivered": build_delivery_rows(request, summary.undelivered) if deliveries else [],
-        "recover": display.recover_url(site, endpoint, summary.now),
+        "recover": display.recover_url(site, endpoint, summary.now, missed.since if missed else None),
+        "was_disabled": missed is not None,
+        "may_read_responses": may_read_responses(actor),
         "may_change": request.user.has_perm("webhooks_app.change_endpoint"),
         "may_resend": not find_missing_permissions(actor, RESEND_PERMISSIONS),
         "here": request.get_full_path(),

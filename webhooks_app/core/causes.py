@@ -4,8 +4,9 @@ The API, admin, portal and alerts share these messages. They never quote the rec
 user who can see a cause may not have permission to read responses.
 """
 
+import re
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import StrEnum
 from http import HTTPStatus
 from typing import Final
@@ -31,7 +32,13 @@ class Cause:
     message: str
     fix: str
     fixed_by: FixedBy = FixedBy.RECEIVER
+    # This value comes from the response. Show it only to users who may read responses.
+    redirect_url: str = field(default="", repr=False, compare=False)
 
+
+MAX_REDIRECT_URL_LENGTH: Final = 200
+# The credentials, query string and fragment of a URL.
+_SECRET_URL_PARTS: Final = re.compile(r"(?<=//)[^/?#]*@|[?#].*", re.DOTALL)
 
 # Response headers that firewalls and CDNs add when they block a request.
 _FIREWALL_HEADERS: Final = {
@@ -214,7 +221,11 @@ def _explain_redirect(result: AttemptResult, whose: str, host: str) -> Cause:
             "The receiver may already have processed the event, so each retry can be a duplicate. "
             "It must respond with a 2xx status. If the receiver has moved, update the webhook's URL."
         )
-    return Cause("redirect", message, fix)
+    location = next((value for name, value in result.headers if name.lower() == "location"), "")
+    url = _SECRET_URL_PARTS.sub("", location)
+    if len(url) > MAX_REDIRECT_URL_LENGTH:
+        url = f"{url[:MAX_REDIRECT_URL_LENGTH]}…"
+    return Cause("redirect", message, fix, redirect_url=url)
 
 
 def _explain_timeout(result: AttemptResult, whose: str, host: str) -> Cause:

@@ -5,12 +5,13 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from itertools import zip_longest
 from typing import Final, NamedTuple
+from urllib.parse import urlsplit
 
 from django.db.models import Count, F, Min, OrderBy, Q, QuerySet, Window
 from django.db.models.functions import RowNumber
 
 from ..core.causes import Cause, explain_failure
-from ..core.states import CANCELLED, PENDING, UNDELIVERED_STATES, AttemptResult
+from ..core.states import CANCELLED, PENDING, UNDELIVERED_STATES
 from ..db import transactions
 from ..db.transactions import open_cursor
 from ..models import Delivery, Endpoint, EndpointState, Job, Statistic
@@ -28,6 +29,7 @@ from .doctor.flow import (
 )
 from .failures import UNRESOLVED, count_failures, count_recovered
 from .health import EndpointStatus, format_owner_possessive, get_endpoint_status, get_failure_cause
+from .sample import get_latest_failures
 from .statistics import Metrics, aggregate_statistics, sum_metrics
 from .subscriptions import FailingSubscription, failing_subscriptions
 
@@ -213,7 +215,7 @@ def summarize_endpoints(
     whose: str = "Their",
     include_ignored: bool = False,
 ) -> list[EndpointSummary]:
-    """Summarize a page of endpoints in a fixed number of queries. Causes come from error codes only."""
+    """Summarize a page of endpoints in a fixed number of queries."""
     endpoint_ids = [endpoint.pk for endpoint in endpoints]
     counted = Statistic.objects.using(alias).filter(endpoint_id__in=endpoint_ids, at__gte=now - DAY)
     hours: dict[str | None, list[Metrics]] = {}
@@ -222,13 +224,14 @@ def summarize_endpoints(
     failures = count_failures(alias, now - DAY, now, endpoint_ids=endpoint_ids)
     counts = count_undelivered(alias, endpoint_ids, now - DAY, include_ignored=include_ignored)
     attach_owner_names(endpoints)
+    failing = [each for each in endpoints if get_endpoint_status(each) is EndpointStatus.FAILING]
+    latest_failures = get_latest_failures(alias, failing)
     found = []
     for endpoint in endpoints:
         hourly = failures.apply(hours.get(endpoint.public_id, []), endpoint.pk)
         situation = get_endpoint_status(endpoint)
-        is_failing = situation is EndpointStatus.FAILING
-        last_result = AttemptResult(error=endpoint.state.last_error)
-        cause = explain_failure(last_result, whose=whose) if is_failing else None
+        failure, host = latest_failures.get(endpoint.pk), urlsplit(endpoint.url).hostname or ""
+        cause = explain_failure(failure, whose=whose, host=host) if failure else None
         found.append(
             EndpointSummary(
                 endpoint, situation, cause, sum_metrics(hourly), hourly, counts[endpoint.pk].missing

@@ -18,6 +18,7 @@ MIN_SAMPLE_SIZE, MAX_SAMPLE_SIZE = 100, 1_000
 # Number of recent attempts to search for a failure's stored response.
 MAX_SEARCHED_ATTEMPTS = 20
 MAX_ERRORS = 10
+_FAILURE_COLUMNS = ("error", "http_status", "detail", "duration_ms", "reply_headers")
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,12 +79,28 @@ def get_latest_failure(alias: str, endpoint: Endpoint) -> AttemptResult:
     Most repeated failures do not store their response, so the headers can come from an earlier attempt with
     the same error and status.
     """
-    columns = ("error", "http_status", "detail", "duration_ms", "reply_headers")
-    failed = [
-        row
-        for row in _get_recent_attempts(alias, endpoint.pk).only(*columns)[:MAX_SEARCHED_ATTEMPTS]
-        if row.error
-    ]
+    return _find_failure(
+        endpoint, _get_recent_attempts(alias, endpoint.pk).only(*_FAILURE_COLUMNS)[:MAX_SEARCHED_ATTEMPTS]
+    )
+
+
+def get_latest_failures(alias: str, endpoints: Sequence[Endpoint]) -> dict[int, AttemptResult]:
+    """Return the result of `get_latest_failure()` for each endpoint ID, in one query."""
+    if not endpoints:
+        return {}
+    rows = Attempt.objects.using(alias).only("endpoint_id", *_FAILURE_COLUMNS)
+    first, *others = (
+        rows.filter(pk__in=_get_recent_attempts(alias, each.pk).values("pk")[:MAX_SEARCHED_ATTEMPTS])
+        for each in endpoints
+    )
+    attempts: dict[int, list[Attempt]] = {each.pk: [] for each in endpoints}
+    for row in sorted(first.union(*others, all=True), key=lambda row: row.pk, reverse=True):
+        attempts[row.endpoint_id].append(row)
+    return {each.pk: _find_failure(each, attempts[each.pk]) for each in endpoints}
+
+
+def _find_failure(endpoint: Endpoint, newest_first: Iterable[Attempt]) -> AttemptResult:
+    failed = [row for row in newest_first if row.error]
     if not failed:
         return AttemptResult(error=endpoint.state.last_error or "other")
     last = failed[0]

@@ -1,6 +1,7 @@
 """Formatting of an attempt's request and response for display."""
 
-from dataclasses import dataclass
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
 
 from django.utils.safestring import SafeString
 from django.utils.translation import gettext
@@ -36,6 +37,16 @@ class AttemptDetails:
         return self.result
 
 
+def get_latest_cause(attempts: Sequence[AttemptDetails]) -> Cause | None:
+    """Return the cause of the newest failure. `attempts` must be newest first.
+
+    Most repeated failures do not store their response, so a redirect target can come from an earlier attempt.
+    """
+    causes = [each.cause for each in attempts if each.cause]
+    with_target = (cause for cause in causes if cause == causes[0] and cause.redirect_url)
+    return next(with_target, causes[0]) if causes else None
+
+
 def describe_attempt(
     attempt: Attempt, whose: str, *, may_read: bool, requests: RequestDisplay | None = None
 ) -> AttemptDetails:
@@ -60,7 +71,7 @@ def describe_attempt(
     if attempt.http_status:
         summary = texts.isolate_bidi(format_status(attempt.http_status))
     if not may_read:
-        return AttemptDetails(attempt, cause, summary)
+        return AttemptDetails(attempt, cause and replace(cause, redirect_url=""), summary)
     response_headers = "\n".join(escape_unprintable(f"{name}: {value}") for name, value in headers)
     requests = requests or RequestDisplay(attempt.endpoint, attempt.delivery)
     return AttemptDetails(

@@ -1,12 +1,12 @@
 """Chart geometry. Templates render the shapes as SVG and the labels as HTML.
 
-Successes are drawn above the axis and failures below it. Rare failures are magnified so that they stay
-visible, and failures are never drawn on a smaller scale than successes.
+Each column stacks failed, retried and delivered requests on one scale. A segment has a minimum height, so
+that rare failures stay visible.
 """
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from math import ceil, floor, log10
+from math import floor, log10
 from typing import Final
 
 from django.utils.translation import gettext
@@ -14,9 +14,7 @@ from django.utils.translation import gettext
 from .texts import format_number
 
 # Dimensions in SVG units.
-HEIGHT_ABOVE_AXIS, HEIGHT_BELOW_AXIS = 56.0, 28.0
-GAP, MIN_BAR_HEIGHT = 2.0, 4.0
-AXIS_Y, HEIGHT = 60.0, 90.0
+HEIGHT, MIN_BAR_HEIGHT = 90.0, 1.5
 _SCALE_STEPS: Final = (1, 1.2, 1.6, 2, 3, 4, 5, 6, 8, 10)
 
 
@@ -45,20 +43,15 @@ class Column:
 
 @dataclass(frozen=True, slots=True)
 class Chart:
-    """A bar chart.
-
-    `up` and `down` are the maximums of the scales above and below the axis. `down` is None if nothing failed.
-    `names` holds the x-axis labels.
-    """
+    """A bar chart. `up` is the top of the scale, and `names` holds the x-axis labels."""
 
     columns: Sequence[Column]
     up: int
-    down: int | None
     names: Sequence[str] = ()
 
     @property
     def half(self) -> int:
-        """The middle of the upper scale."""
+        """The middle of the scale."""
         return self.up // 2
 
     @property
@@ -107,33 +100,28 @@ def _build_path(times: Sequence[int | None], up: int) -> str:
 
 def build_chart(spans: Sequence[tuple[str, int, int, int]]) -> Chart:
     """Build a chart from (label, delivered, retried, failed) tuples."""
-    delivered = max([count for _, count, _, _ in spans], default=0)
-    failures = max([retried + failed for _, _, retried, failed in spans], default=0)
-    # The lower scale leaves space for a bar of the minimum height below the tallest one.
-    needed = ceil(failures * HEIGHT_BELOW_AXIS / (HEIGHT_BELOW_AXIS - MIN_BAR_HEIGHT))
-    down = _round_up_scale(max(needed, _round_up_scale(delivered) // 100)) if failures else None
-    up = _round_up_scale(max(delivered, ceil((down or 0) * HEIGHT_ABOVE_AXIS / HEIGHT_BELOW_AXIS)))
-    return Chart([_build_column(*each, up=up, down=down or 1) for each in spans], up, down)
+    up = _round_up_scale(max((sum(counts) for _, *counts in spans), default=0))
+    return Chart([_build_column(*each, up=up) for each in spans], up)
 
 
 def _round_up_scale(value: int) -> int:
     """Round a value up to a convenient maximum for a scale."""
     if value < 4:
         return 4
+    value += value % 2  # The middle of the scale must be a whole number.
     power = 10 ** floor(log10(value))
     return int(next(step * power for step in _SCALE_STEPS if step * power >= value))
 
 
-def _build_column(name: str, delivered: int, retried: int, failed: int, *, up: int, down: int) -> Column:
-    bars, depth = [], AXIS_Y + GAP
-    if delivered:
-        height = max(MIN_BAR_HEIGHT / 4, HEIGHT_ABOVE_AXIS * delivered / up)
-        bars.append(Bar("wh-ok", round(AXIS_Y - height, 2), round(height, 2)))
-    for kind, count in (("wh-no", failed), ("wh-re", retried)):
-        if count:
-            height = max(MIN_BAR_HEIGHT, HEIGHT_BELOW_AXIS * count / down)
-            bars.append(Bar(kind, round(depth, 2), round(height, 2)))
-            depth += height
+def _build_column(name: str, delivered: int, retried: int, failed: int, *, up: int) -> Column:
+    counts = {"wh-no": failed, "wh-re": retried, "wh-ok": delivered}
+    heights = {kind: max(MIN_BAR_HEIGHT, HEIGHT * count / up) for kind, count in counts.items() if count}
+    if (overflow := sum(heights.values()) - HEIGHT) > 0:
+        heights[max(heights, key=lambda kind: heights[kind])] -= overflow
+    bars, top = [], HEIGHT
+    for kind, height in heights.items():
+        top -= height
+        bars.append(Bar(kind, round(top, 2), round(height, 2)))
     return Column(name, (delivered, retried, failed), bars)
 
 

@@ -19,6 +19,7 @@ from ..core.untrusted import escape_unprintable
 from ..models import Endpoint
 
 EMPTY_VALUE = "-"
+ID_SUFFIX_LENGTH = 5
 
 
 def translated(text: str) -> str:
@@ -126,11 +127,14 @@ def get_endpoint_names(endpoint: Endpoint) -> EndpointNames:
     """Return the owner and label of an endpoint.
 
     The owner is "" for a platform endpoint. The label is the description, falling back to the host name or
-    the broker destination.
+    the broker destination. A host name is followed by the end of the endpoint's ID, because several endpoints
+    can share a host and their paths can be secret.
     """
     owner = endpoint.owner_name or endpoint.tenant_id or endpoint.partner_id or ""
     is_http = endpoint.kind == "https"
     destination = urlsplit(endpoint.url).hostname if is_http else endpoint.url.partition("://")[2]
+    if is_http:
+        destination = f"{destination or ''} (…{endpoint.public_id[-ID_SUFFIX_LENGTH:]})"
     return EndpointNames(
         escape_unprintable(owner), escape_unprintable(endpoint.description or destination or "")
     )

@@ -33,7 +33,7 @@ from ..event_types import event_types
 from ..exceptions import Conflict, InvalidRequest
 from ..models import Attempt, Delivery
 from ..pages import texts
-from ..pages.attempts import describe_attempt
+from ..pages.attempts import describe_attempt, get_latest_cause
 from ..pages.deliveries import (
     STATUS_LABELS,
     STATUS_STYLES,
@@ -201,7 +201,7 @@ def detail(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
         row=row,
         delivery=delivery,
         tries=details,
-        cause=next((each.cause for each in details if each.cause), fallback_cause),
+        cause=get_latest_cause(details) or fallback_cause,
         response_excerpt=excerpt,
         preview=preview,
         resend_error=unsendable or explain_unavailable_endpoint(delivery),

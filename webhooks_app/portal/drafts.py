@@ -8,6 +8,7 @@ from django.views.decorators.csrf import csrf_protect
 
 from ..pages.endpoint_form.secrets import remove_secrets
 from ..routing import reverse_url
+from . import embedding, link_drafts
 
 SESSION_KEY: Final = "webhooks_portal_typed"
 # The draft must fit in a cookie, because some projects use cookie-based sessions.
@@ -26,6 +27,7 @@ _EXCLUDED_FIELDS: Final = {
 }
 # Views that display and process a form at the same URL.
 _FORM_VIEWS: Final = {"add", "settings", "secret", "recover"}
+_RESTORABLE_VIEWS: Final = _FORM_VIEWS - {"secret"}
 
 
 def require_login(request: HttpRequest) -> HttpResponse:
@@ -41,19 +43,38 @@ def require_login(request: HttpRequest) -> HttpResponse:
 
 def _save_draft(request: HttpRequest) -> HttpResponse:
     """Save the form in the session, which survives the login. The caller must check the CSRF token."""
+    if (text := _encode_draft(request)) and hasattr(request, "session"):
+        request.session[SESSION_KEY] = {"path": request.path, "form": text}
+    return redirect_to_login(request.path)
+
+
+def sign_link_draft(request: HttpRequest) -> str:
+    """Return the draft cookie for a form of an expired link session, or "" if it cannot be restored."""
+    match = request.resolver_match
+    if request.method != "POST" or match is None or match.url_name not in _RESTORABLE_VIEWS:
+        return ""
+    account = embedding.find_account(embedding.get_session_secret(request))
+    if account is None or not embedding.has_valid_csrf_token(request):
+        return ""
+    text = _encode_draft(request)
+    return text and link_drafts.sign_draft(link_drafts.LinkDraft(request.path, text), account)
+
+
+def _encode_draft(request: HttpRequest) -> str:
+    """Return the URL-encoded form without its secrets, or "" if it is too large."""
     form = remove_secrets(request.POST)
     # Drop long values such as certificates, so that the other fields still fit.
     for name in [name for name in form if len(form.get(name, "")) > MAX_DRAFT_LENGTH // 4]:
         if len(form.urlencode()) > MAX_DRAFT_LENGTH:
             del form[name]
     text = form.urlencode()
-    if len(text) <= MAX_DRAFT_LENGTH and hasattr(request, "session"):
-        request.session[SESSION_KEY] = {"path": request.path, "form": text}
-    return redirect_to_login(request.path)
+    return text if len(text) <= MAX_DRAFT_LENGTH else ""
 
 
 def pop_draft(request: HttpRequest) -> QueryDict | None:
-    """Remove and return the input that was saved for this page before the login."""
+    """Remove and return the input that was saved for this page before the session expired."""
+    if draft := getattr(request, "link_draft", None):
+        return QueryDict(draft.form)
     session = getattr(request, "session", {})
     if request.method != "GET" or session.get(SESSION_KEY, {}).get("path") != request.path:
         return None
@@ -62,7 +83,14 @@ def pop_draft(request: HttpRequest) -> QueryDict | None:
 
 def get_unsaved_input(request: HttpRequest) -> list[str]:
     """Return the values of a same-origin form submission, so that the user can copy them."""
-    is_same_origin = request.META.get("HTTP_SEC_FETCH_SITE") == "same-origin"
+    is_same_origin = (
+        request.META.get("HTTP_SEC_FETCH_SITE") == "same-origin"
+        or (
+            # Browsers send Fetch Metadata only to HTTPS sites and localhost.
+            request.META.get("HTTP_ORIGIN") == f"{request.scheme}://{request.get_host()}"
+        )
+        or (embedding.COOKIE in request.COOKIES and embedding.has_valid_csrf_token(request))
+    )
     submitted = remove_secrets(request.POST) if request.method == "POST" and is_same_origin else QueryDict()
     names = (name for name in submitted if name not in _EXCLUDED_FIELDS)
     return [text for name in names for text in submitted.getlist(name) if text.strip()]

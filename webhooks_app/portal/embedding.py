@@ -2,23 +2,71 @@
 
 import hashlib
 import hmac
+import re
 from contextlib import AbstractContextManager, nullcontext
-from typing import Final
+from typing import Final, NamedTuple
 
 from django.conf import settings
-from django.http import HttpRequest
+from django.http import HttpRequest, HttpResponse
 from django.utils.translation import get_supported_language_variant, override
 
 from ..actions.access.actor import Actor
-from ..actions.access.portal_links import session_actor
+from ..actions.access.portal_links import find_session_link, session_actor
+from ..routing import reverse_url
 
 COOKIE: Final = "webhooks_portal"
+# Marks a browser in which a link replaced the session of another account.
+SWITCH_COOKIE: Final = "webhooks_portal_switched"
+# The cookie outlives its session, so that the portal can explain that the link has expired.
+COOKIE_MAX_AGE_SECONDS: Final = 7 * 24 * 3600
+# Django's own CSRF tokens have the same length but use all letters.
+_CSRF_TOKEN: Final = re.compile(r"[0-9a-f]{64}")
+
+
+class Account(NamedTuple):
+    """The tenant or partner that a link opens, and its environment."""
+
+    scope: str
+    id: str | None
+    environment: str | None
+
+
+def get_session_secret(request: HttpRequest) -> str:
+    """Return the secret in the link session's cookie, or "" if there is no cookie."""
+    return request.COOKIES.get(COOKIE, "").partition(".")[0][:100]
+
+
+def find_account(secret: str) -> Account | None:
+    """Return the account of an active or expired link session."""
+    link = find_session_link(secret) if secret else None
+    return Account(link.scope, link.scope_id, link.environment) if link else None
+
+
+def is_link_form(request: HttpRequest) -> bool:
+    """Return whether the submitted form was displayed in a link session."""
+    return bool(_CSRF_TOKEN.fullmatch(request.POST.get("csrfmiddlewaretoken", "")))
+
+
+def has_used_link(request: HttpRequest) -> bool:
+    """Return whether the visitor came through a link. For a submission, the form's token decides."""
+    return is_link_form(request) if request.method == "POST" else COOKIE in request.COOKIES
+
+
+def set_cookie(request: HttpRequest, response: HttpResponse, name: str, value: str, *, max_age: int) -> None:
+    """Set a cookie that is limited to the portal and also works in a cross-site iframe."""
+    path, is_secure = reverse_url("webhooks_portal:webhooks", request=request), request.is_secure()
+    response.set_cookie(
+        name, value, max_age=max_age, path=path, secure=is_secure, httponly=True, samesite="Lax"
+    )
+    if is_secure:
+        # Python supports the Partitioned attribute only from version 3.14.
+        response.cookies[name]["samesite"] = "None; Partitioned"
 
 
 def get_link_actor(request: HttpRequest) -> Actor | None:
     """Return the actor of the link session, or None if there is no active session."""
-    secret, _, _ = request.COOKIES.get(COOKIE, "").partition(".")
-    actor = session_actor(secret[:100]) if secret else None
+    secret = get_session_secret(request)
+    actor = session_actor(secret) if secret else None
     request.has_link = actor is not None  # type: ignore[attr-defined]
     return actor
 

@@ -2,13 +2,15 @@
 
 from django.http import HttpRequest, HttpResponse
 from django.shortcuts import redirect
+from django.utils.encoding import escape_uri_path
 from django.views.decorators.cache import never_cache
 from django.views.decorators.http import require_GET
 
+from ..actions.access.callers import resolve_actor
 from ..actions.access.portal_links import MAX_LIFETIME_SECONDS, redeem_link
 from ..exceptions import PermissionDenied
 from ..routing import reverse_url
-from .embedding import COOKIE, match_language
+from . import embedding, link_drafts
 from .page import add_security_headers, portal_view, render_error
 
 
@@ -18,24 +20,27 @@ from .page import add_security_headers, portal_view, render_error
 def use_link(request: HttpRequest, token: str) -> HttpResponse:
     """Exchange a link for a session."""
     secret = redeem_link(token[:100])
-    if secret is None:
+    account = embedding.find_account(secret or "")
+    if secret is None or account is None:
         return add_security_headers(
             render_error(request, PermissionDenied("the link was used", code="link_used"))
         )
-    if language := match_language(request.GET.get("lang", "")):
+    if language := embedding.match_language(request.GET.get("lang", "")):
         secret += f".{language}"
-    response = add_security_headers(redirect(reverse_url("webhooks_portal:webhooks", request=request)))
-    is_secure = request.is_secure()
-    response.set_cookie(
-        COOKIE,
-        secret,
-        max_age=MAX_LIFETIME_SECONDS,
-        path=reverse_url("webhooks_portal:webhooks", request=request),
-        secure=is_secure,
-        httponly=True,
-        samesite="None" if is_secure else "Lax",
+    response = add_security_headers(redirect(_get_start_url(request, account)))
+    embedding.set_cookie(
+        request, response, embedding.COOKIE, secret, max_age=embedding.COOKIE_MAX_AGE_SECONDS
     )
-    if is_secure:
-        # Cross-site iframes need a partitioned cookie. Python supports the attribute only from 3.14.
-        response.cookies[COOKIE]["samesite"] = "None; Partitioned"
+    if embedding.find_account(embedding.get_session_secret(request)) not in (None, account):
+        embedding.set_cookie(request, response, embedding.SWITCH_COOKIE, "1", max_age=MAX_LIFETIME_SECONDS)
     return response
+
+
+def _get_start_url(request: HttpRequest, account: embedding.Account) -> str:
+    """Return the URL of the account's unsaved form if it has one, or else of the endpoint list."""
+    home = reverse_url("webhooks_portal:webhooks", request=request)
+    if user := resolve_actor(request):
+        is_same_account = (user.scope, user.scope_id) == (account.scope, account.id)
+        return home if is_same_account else f"{home}?done=link_ignored"
+    draft = link_drafts.load_draft(request, account)
+    return f"{escape_uri_path(draft.path)}?done=restored" if draft else home

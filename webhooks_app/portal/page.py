@@ -9,12 +9,14 @@ from urllib.parse import urlsplit
 
 from django.conf import settings
 from django.contrib.auth.decorators import login_not_required
+from django.contrib.auth.views import redirect_to_login
 from django.db import connections, transaction
 from django.http import HttpRequest, HttpResponse
 from django.shortcuts import render as render_template
 from django.templatetags.static import static
+from django.urls import NoReverseMatch
 from django.utils import timezone
-from django.utils.translation import get_language_info, pgettext
+from django.utils.translation import get_language_info, gettext, pgettext
 from django.utils.translation import gettext_lazy as _
 from django.views.decorators.cache import never_cache
 from django.views.decorators.csrf import csrf_exempt, csrf_protect
@@ -30,11 +32,15 @@ from ..actions.access.actor import (
     require,
 )
 from ..actions.access.callers import count_requests, resolve_actor
+from ..core.untrusted import escape_unprintable
 from ..exceptions import ActionError, Conflict, InvalidRequest, NotFound, PermissionDenied, TooManyRequests
 from ..ops.doctor.finding import Level
 from ..ops.doctor.flow import check_tick
-from . import embedding
-from .drafts import get_unsaved_input, require_login
+from ..pages.permissions import may_read_responses
+from ..pages.texts import isolate_bidi
+from ..tenancy import load_tenant_names
+from . import embedding, link_drafts
+from .drafts import get_unsaved_input, require_login, sign_link_draft
 from .errors import describe_error
 
 logger = logging.getLogger("webhooks_app.portal")
@@ -64,8 +70,14 @@ RESULT_MESSAGES: Final = {
     "resent": _("Resent successfully."),
     "refused": _("The event was resent, but the attempt failed."),
     "replayed": _("The deliveries are queued and will be retried if they fail."),
+    "restored": _(
+        "Your unsaved input was restored, except for secrets. Review it and submit the form again."
+    ),
+    "link_ignored": _(
+        "The link is for another account. To open that account, log out and request a new link."
+    ),
 }
-WARNING_RESULTS: Final = {"refused"}
+WARNING_RESULTS: Final = {"refused", "restored", "link_ignored"}
 
 _MENU: Final = {
     "deliveries": "deliveries",
@@ -97,7 +109,7 @@ def customer_view(view: View) -> View:
             if actor is None or actor.scope == "platform":
                 return _reject_non_customer(request, actor)
             require(actor, WEBHOOKS_READ)
-            request.buttons = _get_permission_flags(actor)  # type: ignore[attr-defined]
+            request.portal_actor = actor  # type: ignore[attr-defined]
             _enforce_rate_limit(request, actor)
             return view(request, actor, *args, **kwargs)
         except ActionError as error:
@@ -112,18 +124,35 @@ def customer_view(view: View) -> View:
         actor, user = resolve_actor(request), getattr(request, "user", None)
         if actor is None and (link_actor := embedding.get_link_actor(request)):
             with embedding.override_language(request):
-                if request.method != "POST" or embedding.has_valid_csrf_token(request):
-                    return add_security_headers(call_view(request, link_actor, *args, **kwargs))
+                return add_security_headers(_call_with_link(call_view, request, link_actor, *args, **kwargs))
+        is_anonymous = not (user and user.is_authenticated)
+        if actor is None and (
+            embedding.has_used_link(request) or (is_anonymous and embedding.is_framed(request))
+        ):
+            with embedding.override_language(request):
                 return add_security_headers(render_session_expired(request))
-        if actor is None and not (user and user.is_authenticated):
-            return (
-                add_security_headers(render_session_expired(request))
-                if embedding.is_framed(request)
-                else require_login(request)
-            )
+        if actor is None and is_anonymous:
+            return require_login(request)
+        if actor is not None and embedding.is_link_form(request):
+            return add_security_headers(_render_session_changed(request, actor))
         return add_security_headers(csrf_protect(call_view)(request, actor, *args, **kwargs))
 
     return portal_view(wrapper)
+
+
+def _call_with_link(
+    view: View, request: HttpRequest, actor: Actor, *args: Any, **kwargs: Any
+) -> HttpResponse:
+    """Call a view in a link session, after checking the CSRF token and loading any draft of its form."""
+    if request.method == "POST" and not embedding.has_valid_csrf_token(request):
+        return _render_session_changed(request, actor)
+    draft = link_drafts.load_draft(request, embedding.Account(actor.scope, actor.scope_id, actor.environment))
+    if request.method != "GET" or draft is None or draft.path != request.path:
+        return view(request, actor, *args, **kwargs)
+    request.link_draft = draft  # type: ignore[attr-defined]
+    response = view(request, actor, *args, **kwargs)
+    link_drafts.store_draft(request, response, "")
+    return response
 
 
 def _reject_non_customer(request: HttpRequest, actor: Actor | None) -> HttpResponse:
@@ -183,21 +212,54 @@ def render_error(request: HttpRequest, error: ActionError) -> HttpResponse:
 
 
 def render_session_expired(request: HttpRequest) -> HttpResponse:
-    """Render the expired-session page with the unsaved input, because an iframe cannot show a login."""
-    return render(request, "ended", status=403, texts=get_unsaved_input(request))
+    """Explain that the link has expired, and keep the unsaved input for the next link."""
+    draft = sign_link_draft(request)
+    response = render(
+        request,
+        "link_expired",
+        status=403,
+        unsaved_input=get_unsaved_input(request),
+        has_draft=bool(draft),
+        login_url=_get_login_url(request),
+    )
+    if draft:
+        link_drafts.store_draft(request, response, draft)
+    return response
+
+
+def _get_login_url(request: HttpRequest) -> str:
+    """Return the URL of the project's login page, or "" if the visitor cannot continue by logging in."""
+    if request.method != "GET" or embedding.is_framed(request) or conf.current().ACTOR_RESOLVER is None:
+        return ""
+    try:
+        return redirect_to_login(request.get_full_path()).url
+    except NoReverseMatch:
+        return ""
+
+
+def _render_session_changed(request: HttpRequest, actor: Actor) -> HttpResponse:
+    """Reject a form from an earlier session, which may have belonged to another account."""
+    request.portal_actor = actor  # type: ignore[attr-defined]
+    return render(request, "session_changed", status=403, unsaved_input=get_unsaved_input(request))
 
 
 def render(request: HttpRequest, page: str, /, *, status: int = 200, **context: Any) -> HttpResponse:
     """Render a portal template with the shared context. Projects can override the templates."""
     match = request.resolver_match
-    done = request.GET.get("done", "") if request.method == "GET" else ""
+    actor = getattr(request, "portal_actor", None)
+    account_name = _get_account_name(actor) if actor else ""
+    notice, is_warning = _get_notice(request, account_name, status)
     common = {
         "zone": timezone.get_current_timezone_name(),
         **_get_language_context(),
         "is_delayed": is_delayed,
-        **getattr(request, "buttons", {}),
-        "done": RESULT_MESSAGES.get(done, ""),
-        "is_partly": done in WARNING_RESULTS,
+        **(_get_permission_flags(actor) if actor else {}),
+        "account_name": account_name,
+        "notice": notice,
+        "notice_is_warning": is_warning,
+        # Projects' copies of base.html from version 0.2.0 use these two names.
+        "done": notice,
+        "is_partly": is_warning,
         "once": token_urlsafe(12),
         "menu": _MENU.get(match.url_name or "", "webhooks") if match else "",
     }
@@ -205,6 +267,24 @@ def render(request: HttpRequest, page: str, /, *, status: int = 200, **context: 
         common["csrf_token"] = embedding.get_csrf_token(request)
     template = f"webhooks_app/portal/{page}.html"
     return render_template(request, template, {**common, **context}, status=status)
+
+
+def _get_account_name(actor: Actor) -> str:
+    """Return the display name of the tenant or partner, marking the test environment."""
+    account_id = actor.scope_id or ""
+    names = load_tenant_names({account_id}) if actor.scope == "tenant" else {}
+    name = isolate_bidi(escape_unprintable(str(names.get(account_id) or account_id)))
+    return f"{name} ({gettext('Test')})" if actor.environment == "test" else name
+
+
+def _get_notice(request: HttpRequest, account_name: str, status: int) -> tuple[str, bool]:
+    """Return the message for the top of the page, and whether it is a warning."""
+    result = request.GET.get("done", "") if request.method == "GET" and status == 200 else ""
+    message = str(RESULT_MESSAGES.get(result, ""))
+    if account_name and getattr(request, "has_link", False) and embedding.SWITCH_COOKIE in request.COOKIES:
+        warning = gettext("A link switched this browser to another account. All tabs now use {account}.")
+        return f"{message} {warning.format(account=account_name)}".strip(), True
+    return message, result in WARNING_RESULTS
 
 
 def _get_language_context() -> dict[str, Any]:
@@ -223,5 +303,6 @@ def _get_permission_flags(actor: Actor) -> dict[str, bool]:
     return {
         "may_manage": actor.may(WEBHOOKS_MANAGE),
         "may_replay": actor.may(WEBHOOKS_REPLAY),
+        "may_read_responses": may_read_responses(actor),
         "may_renew": actor.may(WEBHOOKS_SECRETS),
     }

@@ -20,6 +20,7 @@ from ..models import Endpoint
 from ..ops.recovered import count_recovery_outcomes
 from ..pages import texts
 from ..pages.deliveries import fetch_last_attempts, summarize_response
+from ..pages.downtime import find_missed_while_disabled
 from ..pages.forms import add_action_errors
 from ..routing import reverse_url
 from .drafts import pop_draft
@@ -69,8 +70,10 @@ def _list_presets(
 ) -> list[tuple[str, datetime, int]]:
     """Return the label, start time and event count of each available preset time range."""
     now = timezone.now()
+    missed = find_missed_while_disabled(actor, endpoint, now)
     spans = {
         gettext("Since the first failure"): failure_start,
+        gettext("Since the first missed event"): missed.since if missed else None,
         gettext("Last hour"): now - timedelta(hours=1),
         gettext("Last 24 hours"): now - timedelta(days=1),
     }

@@ -1,6 +1,7 @@
 """Views for listing, inspecting and changing a customer's endpoints."""
 
 from collections.abc import Callable, Mapping
+from dataclasses import replace
 from typing import Any, Final
 
 from django.db.models import Case, When
@@ -19,10 +20,11 @@ from ..actions.endpoints.update import update_endpoint
 from ..exceptions import ActionError, Conflict, NotFound
 from ..models import Endpoint
 from ..models.endpoint import FAILING
-from ..ops.health import get_endpoint_status, get_failure_cause
+from ..ops.health import get_endpoint_status
 from ..ops.overview import AUTO_DISABLED, is_auto_disabled
 from ..ops.report import PERIODS, build_report
 from ..pages import texts
+from ..pages.downtime import find_missed_while_disabled
 from ..pages.webhook import (
     DISABLED_REASONS,
     build_endpoint_rows,
@@ -44,7 +46,6 @@ PAGE_SIZE: Final = 25
 @customer_view
 def index(request: HttpRequest, actor: Actor) -> HttpResponse:
     """List the endpoints, starting with those that are failing or were disabled automatically."""
-    alias = conf.current().DATABASE
     severity = Case(When(FAILING, state__enabled=True, then=0), When(AUTO_DISABLED, then=1), default=2)
     rows = visible_endpoints(actor).select_related("state").order_by(severity, "-pk")
     number = _parse_page_number(request.GET.get("page"))
@@ -59,7 +60,7 @@ def index(request: HttpRequest, actor: Actor) -> HttpResponse:
         now=now,
         worst=worst,
         disabled=next((row.glance for row in page_rows if is_auto_disabled(row.glance.endpoint)), None),
-        cause=worst and get_failure_cause(alias, worst.endpoint, "Your"),
+        cause=worst and worst.cause,
         following=number + 1 if len(results) > PAGE_SIZE else None,
         is_first=number == 1,
         has_tenants=actor.scope == "partner",
@@ -90,12 +91,15 @@ def detail(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
     endpoint = get_endpoint(actor, id)
     period = PERIODS.get(request.GET.get("period", ""), PERIODS["24h"])
     results = build_report(conf.current().DATABASE, endpoint, period, include_ignored=True)
+    if missed := find_missed_while_disabled(actor, endpoint, results.now):
+        results = replace(results, missing=missed.total)
     return render(
         request,
         "webhook",
         **get_header_context(endpoint, "Overview"),
         **build_metrics_context(results, period),
         report=results,
+        was_disabled=missed is not None,
         now=results.now,
         state=endpoint.state,
         needs_test=is_unverified(endpoint.state),

@@ -4,9 +4,10 @@ Django loads this module even if the admin is not installed, so the tags import 
 """
 
 from datetime import datetime, timedelta
-from typing import Any
+from typing import Any, cast
 
 from django import template
+from django.apps import apps
 from django.template.context import RequestContext
 from django.utils.formats import date_format
 from django.utils.html import format_html
@@ -21,6 +22,18 @@ from ..models import Delivery, Endpoint
 from ..routing import reverse_url
 
 register = template.Library()
+
+
+@register.simple_tag(takes_context=True)
+def webhooks_app_index(context: RequestContext) -> SafeString:
+    """Render the app's index page in English. The admin site owns its view, so it cannot be decorated."""
+    from ..admin.display import current_site
+    from ..admin.language import use_english
+
+    page = cast(template.Template, context.template).engine.get_template("admin/webhooks_app/index_page.html")
+    title = f"{apps.get_app_config('webhooks_app').verbose_name} administration"
+    with use_english(current_site(context.request)), context.push(title=title):
+        return page.render(context)
 
 
 @register.inclusion_tag("admin/webhooks_app/overview.html", takes_context=True)

@@ -188,6 +188,13 @@ def redeem_link(token: str) -> str | None:
     return secret if unused.update(sha256=hash_token(f"session:{secret}")) else None
 
 
+def find_session_link(secret: str) -> ApiKey | None:
+    """Return the link that started a session, even if the session has ended. This grants no access."""
+    return (
+        ApiKey.objects.using(conf.current().DATABASE).filter(sha256=hash_token(f"session:{secret}")).first()
+    )
+
+
 def session_actor(secret: str) -> Actor | None:
     """Return the actor for a portal session, or None if the session has ended."""
     row = _find_valid_link(f"session:{secret}")

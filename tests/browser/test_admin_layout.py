@@ -1,0 +1,64 @@
+"""The admin's lists and action pages work with Django's theme and with django-unfold."""
+
+import os
+import subprocess
+import sys
+
+import pytest
+from django.apps import apps
+from playwright.sync_api import expect
+
+from tests.admin.pages import list_url, verb_url
+from tests.browser.inspector import PICTURES
+from tests.browser.scene import BROKEN
+from webhooks_app.models import Delivery
+
+
+@pytest.fixture
+def page(inspector, admin_client, live_server):
+    cookie = {"name": "sessionid", "value": admin_client.cookies["sessionid"].value, "url": live_server.url}
+    inspector.page.context.add_cookies([cookie])
+    return inspector.page
+
+
+def test_select_all_and_recovery_form(scene, page, settings):
+    settings.LANGUAGE_CODE = "de"
+    theme = "unfold" if apps.is_installed("unfold") else "django"
+    endpoint = scene.webhook("acme", "Order sync")
+    scene.set_response("acme", BROKEN)
+    scene.orders("acme", 1, 2, 3)
+    page.goto(verb_url(endpoint.pk, "recover"))
+    page.screenshot(path=PICTURES / f"{theme}-recover.png", full_page=True)
+    expect(page.locator("#content h1")).to_contain_text("Recover")
+    expect(page.get_by_label("Since")).to_have_css("border-top-width", "1px")
+    expect(page.get_by_role("button", name="Count", exact=True)).not_to_have_css(
+        "background-color", "rgba(0, 0, 0, 0)"
+    )
+
+    page.goto(list_url("delivery"))
+    page.get_by_label("Select all deliveries").check()
+    page.screenshot(path=PICTURES / f"{theme}-deliveries.png")
+    expect(page.locator(".action-counter")).to_have_text("3 of 3 selected")
+    page.locator("select[name=action]").select_option("send_again")
+    page.locator("button[name=index]").click()
+    expect(page.locator("body")).to_contain_text("3 queued.")
+    assert Delivery.objects.filter(state="pending").count() == 3
+
+
+@pytest.mark.usefixtures("browser")
+def test_unfold():
+    """Repeat the test above in a new process, because the admin chooses its base class at import time."""
+    environment = {name: value for name, value in os.environ.items() if "TEST_" not in name}
+    test = f"{__file__}::{test_select_all_and_recovery_form.__name__}"
+    command = [sys.executable, "-m", "pytest", "-m", "browser", "--ds=tests.browser.unfold_settings", test]
+    result = subprocess.run(command, env=environment, capture_output=True, text=True)
+    assert result.returncode == 0, result.stdout + result.stderr
+
+
+def test_attempt_columns_fit_on_a_laptop_screen(scene, page, inspector):
+    scene.webhook("acme", "Order sync")
+    scene.set_response("acme", BROKEN)
+    scene.orders("acme", 1)
+    page.goto(list_url("attempt"))
+    inspector.check("attempts")
+    assert page.locator(".results").evaluate("list => list.scrollWidth - list.clientWidth") == 0

@@ -1,0 +1,68 @@
+"""Count the events that an endpoint missed while it was disabled.
+
+These events have no deliveries, so the counts of failed deliveries do not include them.
+"""
+
+from dataclasses import replace
+from datetime import datetime, timedelta
+from typing import Final, NamedTuple
+
+from .. import conf
+from ..actions.access.actor import WEBHOOKS_REPLAY, Actor
+from ..actions.jobs.recover import count_recoverable
+from ..core.incidents import ATTEMPT_DELAY
+from ..exceptions import ActionError
+from ..models import AuditEntry, Endpoint
+from ..ops.failures import FAILED_STATES
+from ..ops.overview import MAX_COUNTED_DELIVERIES
+
+# Pages offer the recovery for this long after the endpoint is enabled.
+REMINDER_PERIOD: Final = timedelta(days=7)
+
+
+class MissedEvents(NamedTuple):
+    """The start time of a recovery, and the number of events that it would send."""
+
+    since: datetime
+    total: int
+
+
+def find_missed_while_disabled(actor: Actor, endpoint: Endpoint, now: datetime) -> MissedEvents | None:
+    """Return the unrecovered events of a recently enabled endpoint, including its failed deliveries."""
+    period = _find_disabled_period(endpoint, now)
+    if period is None:
+        return None
+    since, enabled_at = period
+    # Counting changes nothing, and a read-only user can already list the same events.
+    actor = replace(actor, permissions=frozenset({*actor.permissions, WEBHOOKS_REPLAY}))
+    try:
+        # Check the disabled period first, so that a recovered endpoint's later events are not scanned.
+        if not count_recoverable(actor, endpoint, since=since, until=enabled_at):
+            return None
+        since = min([since, *_list_failed_event_times(endpoint)])
+        return MissedEvents(since, count_recoverable(actor, endpoint, since=since))
+    except ActionError:  # The count is too large or too slow. The page shows only the failed deliveries.
+        return None
+
+
+def _find_disabled_period(endpoint: Endpoint, now: datetime) -> tuple[datetime, datetime] | None:
+    """Return the time range that covers every disabled period that ended within REMINDER_PERIOD."""
+    if not endpoint.state.enabled or not endpoint.state.generation:
+        return None
+    entries = AuditEntry.objects.using(conf.current().DATABASE).filter(
+        target_type="webhook", target_id=endpoint.public_id
+    )
+    times = entries.order_by("pk").values_list("created_at", flat=True)
+    enabled_times = list(times.filter(action="webhook.enabled", created_at__gte=now - REMINDER_PERIOD))
+    if not enabled_times:
+        return None
+    disabled_at = times.filter(action="webhook.disabled", created_at__lte=enabled_times[0]).last()
+    since = (disabled_at or endpoint.created_at) - ATTEMPT_DELAY
+    return max(since, endpoint.created_at), enabled_times[-1]
+
+
+def _list_failed_event_times(endpoint: Endpoint) -> list[datetime]:
+    failed = endpoint.deliveries.using(conf.current().DATABASE).filter(
+        state__in=FAILED_STATES, first_delivered_at=None
+    )
+    return list(failed.order_by("-event_id").values_list("occurred_at", flat=True)[:MAX_COUNTED_DELIVERIES])

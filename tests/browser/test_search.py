@@ -56,3 +56,23 @@ def test_customer_finds_an_order_and_resends_it(scene: Scene, inspector: Inspect
     inspector.check("search-replay")
     customer.presses("Replay 26 events")
     customer.reads("26 events queued")
+
+
+def test_operator_finds_an_order_and_copies_its_request(
+    scene: Scene, inspector: Inspector, admin_client: Any, live_server: Any
+) -> None:
+    scene.webhook("acme", "Order sync")
+    scene.orders("acme", 4711, 4712)
+    page, session = inspector.page, admin_client.cookies["sessionid"].value
+    page.context.add_cookies([{"name": "sessionid", "value": session, "url": live_server.url}])
+    page.context.grant_permissions(["clipboard-read", "clipboard-write"])
+    page.goto("/admin/webhooks_app/delivery/?q=Acme+4711")
+    inspector.check("search-admin-results")
+    page.get_by_role("link", name="order.paid").click()
+    page.get_by_text("Copy as curl").click()
+    page.get_by_role("button", name="Copy").click()
+    expect(page.get_by_role("button", name="Copied")).to_be_visible()
+    assert '"order":4711' in page.evaluate("navigator.clipboard.readText()")
+    inspector.check("search-admin-delivery")
+    page.goto("/admin/webhooks_app/attempt/")
+    inspector.check("search-admin-attempts")

@@ -12,7 +12,7 @@ from tests.admin.pages import listed
 from tests.api import rows
 from tests.plans import explained
 from webhooks_app import event_types
-from webhooks_app.actions.deliveries import search
+from webhooks_app.actions.deliveries import listing, search
 from webhooks_app.db import keyset
 from webhooks_app.ids import new_id
 from webhooks_app.models import Delivery, Partner, Tenant
@@ -76,6 +76,22 @@ def test_labels_and_common_words_are_scanned(
     client = visitor("jo@acme")
     assert find(client, q="4711") == [orders["sent"].public_id, orders["paid"].public_id]
     assert find(client, q="Invoice") == find(client, q="bill.due") == [orders["owned"].public_id]
+
+
+def test_second_page_skips_to_old_matches(visitor: Visitor, monkeypatch: pytest.MonkeyPatch) -> None:
+    for module in (search, listing):
+        monkeypatch.setattr(module, "MAX_INDEX_MATCHES", 3)
+    monkeypatch.setattr(listing, "FIRST_SEARCH_SCAN_ROWS", 2)
+    endpoint, client = rows.endpoint("acme"), visitor("jo@acme")
+    matches = [rows.delivery(endpoint, rows.event("acme", subject="account 7")) for _ in range(4)][::-1]
+    for _ in range(10):
+        rows.delivery(endpoint)
+    query, pages = "q=7", []
+    while query:
+        context = client.get(f"{LIST}?{query}").context
+        query = context["older"]
+        pages.append([row.delivery for row in context["rows"]])
+    assert pages == [[], matches[:3], matches[3:]]
 
 
 def test_api_has_exact_filters(visitor: Visitor, orders: dict[str, Delivery]) -> None:

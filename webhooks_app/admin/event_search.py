@@ -2,12 +2,15 @@
 
 import re
 from collections.abc import Sequence
+from heapq import nlargest
+from itertools import chain
 from typing import Final, NamedTuple
 
-from django.db.models import Max, Q, QuerySet
+from django.db.models import F, Q, QuerySet
 
-from ..actions.deliveries.search import match_keys, match_word
+from ..actions.deliveries.search import MAX_INDEX_MATCHES, match_keys, match_word
 from ..core.search import MAX_SEARCH_LENGTH, has_digit, normalize_id, split_words
+from ..db.keyset import InArray
 from ..models import Endpoint, Event
 from ..tenancy import find_tenants
 from .base import MAX_SCANNED_ROWS, match_prefix
@@ -15,6 +18,8 @@ from .base import MAX_SCANNED_ROWS, match_prefix
 # Limits on the tenants that a name can match and the events returned per searched field.
 MAX_MATCHED_TENANTS: Final = 10
 MAX_MATCHES_PER_FIELD: Final = 250
+# Only a search for a rare event type scans more rows than this.
+FIRST_SCAN_ROWS: Final = 5_000
 
 
 class FoundEvents(NamedTuple):
@@ -47,20 +52,20 @@ def find_events(rows: QuerySet[Event], text: str) -> FoundEvents:
     # A search without a number can also name the label of a subject, which is not indexed.
     is_numbered = any(map(has_digit, words))
     unindexed = (labels if is_numbered else anywhere) | Q(tenant_id__in=tenants[text])
-    scanned = rows.filter(unindexed) | matches.rows if matches.ids is None else rows.filter(unindexed)
-    newest = rows.aggregate(newest=Max("pk", default=0))["newest"]
-    searches = [rows.filter(by_id, anywhere).order_by("-public_id")]
+    results = [_list_ids(rows.filter(by_id, anywhere).order_by("-public_id"))]
     # Several words that the index has matched, such as "acme 4711", need no scan for tenants and types.
     if not (matches.ids and is_numbered and len(words) > 1) or tenants[text]:
-        searches += [
-            scanned.filter(pk__gt=newest - MAX_SCANNED_ROWS).order_by("-pk"),
-            *(_limit_to_tenant(rows, scanned, each) for each in set[str]().union(*tenants.values())),
-        ]
-    results = [list(each.values_list("pk", flat=True)[:MAX_MATCHES_PER_FIELD]) for each in searches]
+        scanned = rows.filter(unindexed) | (matches.rows if matches.ids is None else rows.none())
+        has_type = any("." in word or "*" in word for word in words)
+        sizes = (FIRST_SCAN_ROWS, MAX_SCANNED_ROWS) if has_type else (FIRST_SCAN_ROWS,)
+        results += [_scan(rows, scanned, each, sizes) for each in {None, *chain(*tenants.values())}]
+    if matches.candidates is not None:
+        ids = nlargest(MAX_INDEX_MATCHES, matches.candidates.values_list("pk", flat=True)[:FIRST_SCAN_ROWS])
+        results.append(_list_ids(rows.filter(InArray(F("pk"), ids), anywhere).order_by("-pk")))
     return FoundEvents(
         list(set(matches.ids or ()).union(*results)),
         rows.filter((by_id & anywhere) | unindexed) | matches.rows,
-        is_truncated=MAX_MATCHES_PER_FIELD in map(len, results),
+        is_truncated=matches.candidates is not None or MAX_MATCHES_PER_FIELD in map(len, results),
     )
 
 
@@ -74,11 +79,22 @@ def resolve_tenants(alias: str, name: str) -> list[str]:
     return similar or find_tenants(alias, name, MAX_MATCHED_TENANTS)
 
 
-def _limit_to_tenant(rows: QuerySet[Event], matches: QuerySet[Event], tenant_id: str) -> QuerySet[Event]:
-    """Restrict a search to a tenant's newest events, which can be older than those of other tenants."""
-    times = rows.filter(tenant_id=tenant_id).order_by("-occurred_at").values_list("occurred_at", flat=True)
-    bounds = [Q(occurred_at__gte=time) for time in times[MAX_SCANNED_ROWS - 1 : MAX_SCANNED_ROWS]]
-    return matches.filter(*bounds, tenant_id=tenant_id).order_by("-occurred_at", "-pk")
+def _scan(
+    rows: QuerySet[Event], matches: QuerySet[Event], tenant_id: str | None, sizes: Sequence[int]
+) -> list[int]:
+    """Search the newest events, of one tenant or of all, in windows of growing size until enough match."""
+    scope, column = (Q(), "pk") if tenant_id is None else (Q(tenant_id=tenant_id), "occurred_at")
+    positions = rows.filter(scope).order_by(f"-{column}").values_list(column, flat=True)
+    for size in sizes:
+        bounds = [Q(**{f"{column}__gte": oldest}) for oldest in positions[size - 1 : size]]
+        ids = _list_ids(matches.filter(scope, *bounds).order_by(f"-{column}", "-pk"))
+        if not bounds or len(ids) == MAX_MATCHES_PER_FIELD:
+            break
+    return ids
+
+
+def _list_ids(rows: QuerySet[Event]) -> list[int]:
+    return list(rows.values_list("pk", flat=True)[:MAX_MATCHES_PER_FIELD])
 
 
 def _match_types(word: str, *, match_group: bool) -> Q:

@@ -69,8 +69,8 @@ def replay_period(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
 
 def replay_selected(request: HttpRequest, actor: Actor) -> HttpResponse:
     """Queue the selected deliveries again with the full retry schedule."""
-    requested = {parse_delivery_id(each): each for each in request.POST.getlist("id")[:MAX_IDS]}
-    requested.pop(None, None)
+    ids = request.POST.getlist("id")[:MAX_IDS]
+    requested = {key: each for each in ids if (key := parse_delivery_id(each)) is not None}
     rows = visible_deliveries(actor).filter(pk__in=requested).select_related("endpoint__state", "event")
     selected = {row.pk: row for row in rows}
     if not selected:

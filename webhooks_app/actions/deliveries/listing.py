@@ -2,6 +2,7 @@
 
 from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
+from heapq import nlargest
 from typing import Final, Self
 
 from django.db.models import F, OuterRef, Q, QuerySet, Subquery
@@ -15,10 +16,12 @@ from ...db.transactions import open_cursor
 from ...models import Delivery, Endpoint, Event
 from ..access.actor import Actor
 from .newest import limit_delivery_scan, limit_scan_per_endpoint
-from .search import EventMatches, search_events
+from .search import MAX_INDEX_MATCHES, EventMatches, search_events
 
 # Matching text is slow, so the first page of an unindexed search scans fewer rows than later pages.
 FIRST_SEARCH_SCAN_ROWS: Final = 250
+# Later pages read this many matches from the index, to skip to old events that a scan would reach slowly.
+MAX_CANDIDATES: Final = 50_000
 # Bisects the primary keys until 32 remain. The result is NULL if no event is known to be that recent.
 _LATER_EVENT_SQL: Final = """WITH RECURSIVE step(low, size) AS (
 SELECT (SELECT min(id) FROM webhooks_app_event),
@@ -92,6 +95,9 @@ class DeliverySelection:
             return lambda last, limit: (Q(), None)
 
         def bound_scan(last: Key | None, limit: int) -> tuple[Q, Key | None]:
+            if last is not None and (ids := self._find_candidates(last[0])) is not None:
+                end = [ids[-1], 0][: len(keys)] if len(ids) == MAX_INDEX_MATCHES else None
+                return Q(InArray(F("event_id"), ids)), end
             is_filtered = bool(self.condition or self.events or self.until)
             if self.has_search and last is None:
                 is_filtered, limit = False, FIRST_SEARCH_SCAN_ROWS
@@ -103,6 +109,15 @@ class DeliverySelection:
             return limiter(last, limit)
 
         return bound_scan
+
+    def _find_candidates(self, newest: int) -> list[int] | None:
+        """Return the next events that can match, from the key `newest` down, or None if a scan is needed."""
+        for each in self.events:
+            if each.candidates is not None:
+                ids = list(each.candidates.values_list("pk", flat=True)[: MAX_CANDIDATES + 1])
+                if len(ids) <= MAX_CANDIDATES:
+                    return nlargest(MAX_INDEX_MATCHES, (key for key in ids if key <= newest))
+        return None
 
     def _build_limiter(self, *keys: str, **options: bool) -> ScanLimiter:
         if self.endpoint_id:

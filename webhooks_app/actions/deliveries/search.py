@@ -36,10 +36,12 @@ class EventMatches:
     Attributes:
         rows: All matching events. Unless `ids` is set, evaluating this queryset can scan the table.
         ids: The primary keys of all matches, or None if they could not be read from an index.
+        candidates: If there were too many matches for `ids`, a superset of them that an index serves.
     """
 
     rows: QuerySet[Event]
     ids: Sequence[int] | None = None
+    candidates: QuerySet[Event] | None = None
 
 
 def readable_events(actor: Actor) -> QuerySet[Event]:
@@ -75,7 +77,7 @@ def find_exact_matches(events: QuerySet[Event], **values: str) -> EventMatches:
     if values.keys().isdisjoint({"public_id", *_INDEXED_COLUMNS}):
         return EventMatches(rows)
     ids = list(rows.values_list("pk", flat=True)[: MAX_INDEX_MATCHES + 1])
-    return EventMatches(rows) if len(ids) > MAX_INDEX_MATCHES else _select(events, ids)
+    return EventMatches(rows, candidates=rows) if len(ids) > MAX_INDEX_MATCHES else _select(events, ids)
 
 
 def match_word(word: str) -> Q:
@@ -115,7 +117,8 @@ def match_keys(events: QuerySet[Event], words: Sequence[str], condition: Q) -> E
         if ids and (not common or len(numbers or words) > 1):
             return _select(events, ids)
         if common:
-            return EventMatches(events.filter(common | Q(pk__in=ids), condition))
+            candidates = events.filter(common | Q(pk__in=ids))
+            return EventMatches(candidates.filter(condition), candidates=candidates)
     # Labels, such as "order", and event types are not indexed.
     if all(_EVENT_TYPE.match(word) for word in numbers):
         return EventMatches(events.filter(condition))

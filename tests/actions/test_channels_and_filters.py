@@ -1,6 +1,6 @@
 """Channels and payload filters select the same events in fan-out, replays, recovery and the missed list."""
 
-from datetime import timedelta
+from datetime import datetime, timedelta
 from decimal import Decimal
 
 import pytest
@@ -11,8 +11,9 @@ from django.utils import timezone
 from tests.actions.builders import OPERATOR
 from webhooks_app import create_endpoint, emit, endpoints
 from webhooks_app.actions.deliveries.missed import list_missed_events
+from webhooks_app.actions.retention.erase import erase
 from webhooks_app.exceptions import ActionError, InvalidEvent, InvalidRequest
-from webhooks_app.models import Delivery, Event, OutboxEntry
+from webhooks_app.models import Delivery, Event, Job, OutboxEntry
 from webhooks_app.worker import inline
 
 pytestmark = pytest.mark.django_db
@@ -95,6 +96,10 @@ def test_erasure_by_channel(create):
     record(channels=["eu"])
     call_command("webhooks_erase", channel="eu", yes=True)
     assert [entry.event_id for entry in OutboxEntry.objects.all()] == [kept]
+    assert "channel" not in Job.objects.get().params
+    # Version 0.2.0 would ignore the channel, so it must be unable to read the job.
+    with pytest.raises(ValueError, match="Invalid isoformat"):
+        datetime.fromisoformat(erase(OPERATOR, channel="eu").params["before"])
     endpoint = create(filter=LARGE)
     assert missed(endpoint) == [kept]
     assert endpoints.replay(endpoint, [erased]).skipped[0].reason == "event_unavailable"

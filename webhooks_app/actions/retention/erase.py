@@ -28,6 +28,7 @@ from .erase_outbox import (
     count_undispatched,
     delete_from_outbox,
     erase_from_outboxes,
+    format_cutoff,
     match_labels,
     read_latest_time,
     wait_for_fan_outs,
@@ -76,7 +77,7 @@ def erase(
         Job.Kind.ERASE,
         endpoint=None,
         total=total,
-        params={**labels, "before": read_latest_time().isoformat()},
+        params={**labels, "before": format_cutoff(read_latest_time(), labels)},
         action="payloads.erasure_begun",
         target=tenant_id,
         # Record only the field names. The audit log would otherwise keep a personal identifier.

@@ -27,6 +27,16 @@ MAX_LABEL_LENGTHS: Final = {"tenant_id": 128, "identity_id": 128, "subject": 256
 MAX_ERROR_LENGTH: Final = 200
 UNREACHABLE: Final = "outbox_unreachable"
 _FIX: Final = "make these DATABASES aliases reachable, then erase again"
+_CHANNEL_PREFIX: Final = "channel:"
+
+
+def format_cutoff(before: datetime, labels: Mapping[str, str]) -> str:
+    """Return an erasure's `before` parameter.
+
+    Workers up to version 0.2.0 would ignore a channel and erase other events too. They cannot parse a
+    timestamp with the prefix, so they fail the job before they erase anything.
+    """
+    return (_CHANNEL_PREFIX if "channel" in labels else "") + before.isoformat()
 
 
 @dataclass(slots=True)
@@ -56,7 +66,9 @@ class Progress:
         before = params.get("before")
         return cls(
             labels={name: params[name] for name in MAX_LABEL_LENGTHS if name in params},
-            before=job.created_at if before is None else datetime.fromisoformat(before),
+            before=job.created_at
+            if before is None
+            else datetime.fromisoformat(before.removeprefix(_CHANNEL_PREFIX)),
             outboxes={
                 alias: (reached, last) for alias, (reached, last) in _load_outbox_cursors(params).items()
             },
@@ -69,7 +81,7 @@ class Progress:
         """Serialize the progress as job parameters."""
         return {
             **self.labels,
-            "before": self.before.isoformat(),
+            "before": format_cutoff(self.before, self.labels),
             "outboxes": self.outboxes,
             "unreachable": self.unreachable,
             "last": self.last,

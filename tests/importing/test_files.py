@@ -1,6 +1,7 @@
 """Importing CSV and JSON files, and the rules that apply to every source."""
 
 import csv
+import hmac
 import io
 import json
 from pathlib import Path
@@ -9,8 +10,10 @@ from typing import Any
 import pytest
 from django.db.models.signals import post_save
 
+from tests.hosts.receiver import receiving
 from tests.management.calling import Ran, run
-from webhooks_app import endpoints, event_type, event_types
+from tests.pipeline.driving import tick
+from webhooks_app import emit, endpoints, event_type, event_types
 from webhooks_app.models import AuditEntry, Endpoint, EndpointState
 
 pytestmark = pytest.mark.django_db
@@ -59,6 +62,8 @@ VARIANTS = {
     "csv headings": HEADER.title().replace("_", " ") + "\n" + ROWS.replace("false", " FALSE\xa0"),
     "csv title": f"Webhooks; by URL,,\n\n{HEADER}\n,,,\n{ROWS}\n{HEADER}\n",
     "csv empty columns": "".join(f",{line},,\n" for line in CSV.splitlines()),
+    "csv remarks": "".join(f"{line},Remarks\n" for line in CSV.splitlines()),
+    "json float": JSON.replace('"id": 1', '"id": 1.0'),
     "json clean": JSON,
     "json powershell": JSON.encode("utf-16"),
     "json wrapped": f'{{"data": {JSON}}}'.replace("event_types", "eventTypes"),
@@ -78,7 +83,8 @@ def test_file_variants(load: Any, name: str):
     ("old", "new", "reason"),
     [
         (",acme,", ",,", "tenant: is required"),
-        (",acme,", ",1.23E+15,", "tenant: is a rounded number"),
+        (",acme,", ",1.23E+15,", "tenant: is a reformatted number"),
+        (",acme,", ",12.0,", "tenant: is a reformatted number"),
         (",acme,", ",ac\0me,", "NUL"),
         ("https://a", "http://a", "url:"),
         ("a.customer.com", "user:query-secret/@a.customer.com", "url:"),
@@ -119,9 +125,20 @@ def test_malformed_file_imports_nothing(load: Any, source: str, content: str, re
     assert not Endpoint.objects.exists()
 
 
+def test_receiver_verifies_with_its_old_secret(load: Any, network: Any):
+    network(DEV_RECEIVERS=True, QUEUE="inline")
+    with receiving() as receiver:
+        load(f"tenant,url,events,secret\nacme,{receiver.url},*,shared-secret", "--signing", "sha256")
+        emit("order.paid", {"id": 1}, tenant="acme")
+        tick()
+    ((_, body, headers),) = receiver.requests
+    assert body == b'{"id":1}'
+    assert f"sha256={hmac.digest(b'shared-secret', body, 'sha256').hex()}" in headers.values()
+
+
 def test_dry_run_predicts_limits_and_duplicates(load: Any, network: Any):
     network(MAX_ENDPOINTS=2)
-    content = "url,events,notes\n" + "".join(f"https://{host}.customer.com,*,x\n" for host in "aabc")
+    content = "url,events,plan\n" + "".join(f"https://{host}.customer.com,*,x\n" for host in "aabc")
     for arguments, count in ((["--dry-run"], 0), ([], 2), ([], 2)):
         result = load(content, "--platform", "--generate-secrets", "--ignore-unknown", *arguments)
         assert "line 3 (a.customer.com): it duplicates line 2" in result.out

@@ -15,6 +15,8 @@ _BOOLEANS: Final = {
 
 
 def _parse_text(value: object) -> str:
+    if isinstance(value, float) and value.is_integer() and abs(value) < 1e15:
+        value = int(value)  # Data frames convert integer columns with empty cells to floats.
     if isinstance(value, bool) or not isinstance(value, str | int):
         raise ValueError("must be a string")
     return str(value)
@@ -86,11 +88,21 @@ _NAMES: Final = {
     "partner": "partner_id",
     "secrets": "existing_secrets",
 }
+_INFORMATIONAL: Final = re.compile(r"(note|remark|comment)s?|name|(created|updated|modified)(at|on)?")
+
+
+def _normalize(heading: str) -> str:
+    return re.sub(r"[\W_]", "", heading).lower()
+
+
+def is_unknown(heading: str) -> bool:
+    """Return whether a column is neither a field nor one that is safe to skip, such as `notes`."""
+    return find_field(heading) is None and not _INFORMATIONAL.fullmatch(_normalize(heading))
 
 
 def find_field(heading: str) -> str | None:
     """Return the field for a heading, ignoring case, spaces and punctuation."""
-    return _NAMES.get(re.sub(r"[\W_]", "", heading).lower())
+    return _NAMES.get(_normalize(heading))
 
 
 def build_record(location: str, cells: Iterable[tuple[str, object]]) -> Record:

@@ -10,12 +10,12 @@ from typing import Any, Final
 
 from ..core.trimming import trim
 from ..core.untrusted import format_field_name
-from .columns import build_record, find_field
+from .columns import build_record, find_field, is_unknown
 from .records import Record, SourceError
 
 _DELIMITERS: Final = ",;\t|"
-# Spreadsheets round long numbers and evaluate text that resembles a formula. Database tools spell out NULL.
-_DAMAGED_VALUE: Final = re.compile(r"\d([.,]\d+)?E\+\d+|#[A-Z/0]+[!?]|#N/A|NULL|\\N")
+# Spreadsheets reformat numbers and evaluate text that resembles a formula. Database tools spell out NULL.
+_DAMAGED_VALUE: Final = re.compile(r"\d([.,]\d+)?[Ee]\+\d+|\d+\.0+|#[A-Z/0]+[!?]|#N/A|NULL|\\N")
 _NON_SPACE: Final = re.compile(r"\S")
 
 
@@ -34,7 +34,7 @@ def read_csv(content: bytes, *, encoding: str | None, ignore_unknown: bool) -> l
         pairs = list(zip_longest(headings, cells, fillvalue=""))
         record = build_record(f"line {number}", pairs)
         record.errors += [
-            f"{heading}: is a rounded number, a formula error or NULL; restore the value or clear the cell"
+            f"{heading}: is a reformatted number, a formula error or NULL; restore the original value"
             for heading, cell in pairs
             if find_field(heading) not in (None, "description") and _DAMAGED_VALUE.fullmatch(cell)
         ]
@@ -109,7 +109,7 @@ def _read_rows(lines: list[str], start: int, delimiter: str) -> Iterator[tuple[i
 
 def _check_headings(headings: Iterable[str]) -> None:
     """Reject unknown columns, because one such as `deleted` could decide who receives events."""
-    if unknown := sorted(format_field_name(each) for each in set(headings) if find_field(each) is None):
+    if unknown := sorted(format_field_name(each) for each in set(headings) if is_unknown(each)):
         raise SourceError(
             f"The file has unknown columns: {', '.join(unknown[:20])}. Rename them, or pass --ignore-unknown."
         )

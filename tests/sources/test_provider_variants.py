@@ -8,7 +8,7 @@ from datetime import UTC, datetime
 from hashlib import sha256
 from threading import Barrier
 from typing import Any
-from urllib.parse import urlencode
+from urllib.parse import parse_qsl, urlencode
 
 import pytest
 from django.core.cache import cache
@@ -20,6 +20,7 @@ from twilio.request_validator import RequestValidator
 
 from webhooks_app.inbound import PROOFS, InboundWebhook, Proof, handlers, verify
 from webhooks_app.inbound.providers import certificates
+from webhooks_app.models import InboundEvent
 
 from .requests import CERTIFICATE, REQUESTS
 from .test_event_identity import SECRET, handled, headers_of, sign
@@ -45,6 +46,12 @@ def project(settings: Any, monkeypatch: pytest.MonkeyPatch) -> None:
 
 def post(path: str, body: str, content_type: str = JSON, headers: Any = None) -> int:
     return Client().post(f"/webhooks/in/{path}", body, content_type, headers=headers).status_code
+
+
+def post_twilio_json(body: str, headers: Any = None) -> None:
+    path = f"twilio/?bodySHA256={sha256(body.encode()).hexdigest()}"
+    signature = RequestValidator(SECRET).compute_signature(f"http://testserver/webhooks/in/{path}", {})
+    assert post(path, body, JSON, {"x-twilio-signature": signature, **(headers or {})}) == 200
 
 
 def sign_for_mailgun() -> dict[str, str]:
@@ -131,7 +138,10 @@ def test_unpadded_secret() -> None:
     ("form", "expected"),
     [
         ({"command": "/deploy", "text": "a b"}, [("/deploy", {"command": "/deploy", "text": "a b"})]),
-        ({"payload": '{"type": "block_actions"}'}, [("block_actions", {"type": "block_actions"})]),
+        (
+            {"payload": '{"type": "block_actions"}'},
+            [("block_actions", {"type": "block_actions", "payload": '{"type": "block_actions"}'})],
+        ),
         ({"ssl_check": "1"}, []),
     ],
 )
@@ -168,10 +178,8 @@ def test_twilio_types(form: dict[str, str], event_type: str) -> None:
 def test_overlapping_twilio_batches_are_split_and_deduplicated() -> None:
     events = [{"id": f"EZ{index}", "type": "com.twilio.messaging.message.delivered"} for index in range(3)]
     for body in (json.dumps(events[:2]), json.dumps(events[1:])):
-        path = f"twilio/?bodySHA256={sha256(body.encode()).hexdigest()}"
-        signature = RequestValidator(SECRET).compute_signature(f"http://testserver/webhooks/in/{path}", {})
-        assert post(path, body, JSON, {"x-twilio-signature": signature}) == 200
-    webhooks = sorted(handled("twilio"), key=lambda each: each.id)
+        post_twilio_json(body)
+    webhooks = sorted(handled("twilio", "com.twilio.*"), key=lambda each: each.id)
     assert [(each.data, each.proves) for each in webhooks] == [(event, Proof.DELIVERED) for event in events]
 
 
@@ -179,8 +187,7 @@ def test_github_form_is_parsed_and_keeps_its_payload_field() -> None:
     body = urlencode({"payload": '{"action": "opened"}'})
     post("github/", body, FORM, {**headers_of("github", "1", body), "x-github-event": "issues"})
     [webhook] = handled("github", "issues.opened")
-    assert webhook.data == json.loads(webhook.data["payload"]) == {"action": "opened"}
-    assert webhook.data.get("payload") == '{"action": "opened"}'
+    assert webhook.data == {"action": "opened", "payload": '{"action": "opened"}'}
 
 
 def test_second_account_inherits_outcomes(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -194,3 +201,41 @@ def test_shopify_trigger_time_reaches_handlers() -> None:
     headers = {**headers_of("shopify", "1", "{}"), "X-Shopify-Triggered-At": "2026-01-02T03:04:05Z"}
     post("shopify/", "{}", JSON, headers)
     assert handled("shopify")[0].headers["x-shopify-triggered-at"] == "2026-01-02T03:04:05Z"
+
+
+@pytest.mark.parametrize("types", [(), ("*",), ("",)])
+def test_existing_event_streams_handlers_receive_arrays(types: tuple[str, ...]) -> None:
+    events = [{"id": f"EZ{index}", "type": "com.twilio.messaging.message.sent"} for index in range(2)]
+    post_twilio_json(json.dumps(events))
+    assert sorted(item["id"] for each in handled("twilio", *types) for item in each.data) == ["EZ0", "EZ1"]
+
+
+@pytest.mark.parametrize("token", ["", "abc"])
+def test_retry_of_a_batch_that_was_stored_whole_is_a_duplicate(token: str) -> None:
+    body = b'[{"id": "EZ0", "type": "com.twilio.messaging.message.sent"}]'
+    headers = {"i-twilio-idempotency-token": token} if token else {}
+    event_id = token or f"sha256:{sha256(body).hexdigest()}"
+    InboundEvent.objects.create(provider="twilio", event_id=event_id, type="", body=body, headers=headers)
+    post_twilio_json(body.decode(), headers)
+    assert InboundEvent.objects.get().repeats == 1
+
+
+@pytest.mark.parametrize(
+    ("provider", "untyped", "typed"),
+    [
+        ("twilio", "RecordingStatus=failed", "CallStatus=failed"),
+        ("slack", "command=%2Fdeploy", '{"event_id": "1", "event": {"type": "message"}}'),
+        ("postmark", '{"MessageStream": "inbound"}', '{"RecordType": "Delivery"}'),
+    ],
+)
+def test_handler_for_the_empty_type_keeps_its_events(provider: str, untyped: str, typed: str) -> None:
+    timestamp, url = str(int(time.time())), "http://testserver/webhooks/in/twilio/"
+    for body in (untyped, typed):
+        headers = {
+            "authorization": "Basic YTpi",
+            "x-slack-request-timestamp": timestamp,
+            "x-slack-signature": SignatureVerifier(SECRET).generate_signature(timestamp=timestamp, body=body),
+            "x-twilio-signature": RequestValidator(SECRET).compute_signature(url, dict(parse_qsl(body))),
+        }
+        assert post(f"{provider}/", body, JSON if body.startswith("{") else FORM, headers) == 200
+    assert [(each.type, each.body.decode()) for each in handled(provider, "")] == [("", untyped)]

@@ -51,9 +51,10 @@ def record_if_duplicate_request(
 ) -> bool:
     """Count a retry of a request that is stored as one untyped event, and return whether this is one.
 
-    Version 0.2.0 stored every request with a missing field that way, under the digest of its body.
+    Version 0.2.0 stored Twilio batches and every request with a missing field that way.
     """
-    whole = rows.filter(event_id=compute_digest_id(request.body), type="")
+    ids = [request.headers[name] for name in provider.id_headers if name in request.headers]
+    whole = rows.filter(event_id__in=[*ids, compute_digest_id(request.body)], type="")
     headers = whole.values_list("headers", flat=True).first()
     if headers is None or any(headers.get(name) != request.headers.get(name) for name in provider.id_headers):
         return False

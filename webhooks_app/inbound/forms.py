@@ -19,24 +19,6 @@ MAX_FIELDS: Final = 2_000
 MAX_PART_HEADER_BYTES: Final = 4_096
 
 
-class FormPayload(dict[str, Any]):
-    """The JSON object in a form's `payload` field.
-
-    Looking up "payload" returns the field's text, because handlers written for version 0.2.0 parse it.
-    """
-
-    text: str
-
-    def __missing__(self, key: str) -> str:
-        if key != "payload":
-            raise KeyError(key)
-        return self.text
-
-    def get(self, key: str, default: Any = None) -> Any:
-        """Return the value of a key, or the default if it is missing."""
-        return self[key] if key == "payload" else super().get(key, default)
-
-
 def is_form(content_type: str) -> bool:
     """Return whether a content type is one of the two form encodings."""
     return content_type.lower().startswith((URLENCODED, MULTIPART))
@@ -57,17 +39,13 @@ def parse_fields(body: bytes, content_type: str, names: Collection[str] | None =
 
 
 def parse_data(body: bytes, content_type: str) -> dict[str, Any]:
-    """Return a form's text fields, or the JSON object that GitHub and Slack send as its only field."""
+    """Return a form's text fields, merged with the JSON object that GitHub and Slack send as `payload`."""
     fields = parse_fields(body, content_type)
     try:
         data = json.loads(fields["payload"]) if fields.keys() == {"payload"} else None
     except ValueError:
         return fields
-    if not isinstance(data, dict):
-        return fields
-    payload = FormPayload(data)
-    payload.text = fields["payload"]
-    return payload
+    return data | fields if isinstance(data, dict) else fields
 
 
 def parse_files(body: bytes, content_type: str) -> dict[str, SimpleUploadedFile]:

@@ -2,8 +2,8 @@
 
 import glob
 import json
-from collections.abc import Callable, Mapping
-from dataclasses import dataclass, field
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import dataclass, field, replace
 from datetime import datetime
 from fnmatch import fnmatchcase
 from inspect import iscoroutinefunction
@@ -18,6 +18,9 @@ from .proofs import Proof, get_proof
 
 # The key of the signed query string in `InboundEvent.headers`. It is not a valid header name.
 QUERY_KEY = ":query"
+# This key marks events that had the type "" in version 0.2.0. The body of a BATCH is an array of one event.
+LEGACY_KEY = ":legacy"
+UNTYPED, BATCH = "untyped", "batch"
 
 
 @dataclass(frozen=True, slots=True)
@@ -110,9 +113,18 @@ def webhook_handler(provider: str, *types: str) -> Callable[[Handler], Handler]:
     return register
 
 
-def get_handlers(provider: str, event_type: str) -> list[Handler]:
-    """Return the handlers that match an event."""
-    return [entry.handler for entry in _entries if entry.matches(provider, event_type)]
+def match_handlers(webhook: InboundWebhook, legacy: str = "") -> Iterator[tuple[Handler, InboundWebhook]]:
+    """Yield each matching handler with its argument.
+
+    A handler that received a `legacy` event in version 0.2.0 still receives it, with the same kind of body.
+    """
+    for entry in _entries:
+        argument = replace(webhook, headers=dict(webhook.headers), query=dict(webhook.query))
+        matches_type = entry.matches(webhook.provider, webhook.type)
+        if legacy and entry.matches(webhook.provider, ""):
+            yield entry.handler, argument if matches_type else replace(argument, type="")
+        elif matches_type:
+            yield entry.handler, replace(argument, body=webhook.body[1:-1]) if legacy == BATCH else argument
 
 
 def get_handled_providers() -> frozenset[str]:

@@ -18,7 +18,7 @@ from ..core.policies import STANDARD
 from ..core.retry import get_retry_delay
 from ..db.transactions import db_now
 from ..models import InboundEvent
-from .handlers import QUERY_KEY, InboundWebhook, get_handler_name, get_handlers
+from .handlers import LEGACY_KEY, QUERY_KEY, InboundWebhook, get_handler_name, match_handlers
 
 logger = logging.getLogger("webhooks_app.inbound")
 
@@ -59,10 +59,10 @@ def process_event(alias: str, event: InboundEvent) -> None:
     if event.attempts > STANDARD.max_attempts:  # The worker died during the last allowed attempt.
         _finish_event(alias, event, InboundEvent.State.FAILED, error="worker_lost")
         return
-    handlers, error = get_handlers(event.provider, event.type), ""
-    for handler in handlers:
+    handlers, error = list(match_handlers(_build_webhook(event), event.headers.get(LEGACY_KEY, ""))), ""
+    for handler, webhook in handlers:
         try:
-            handler(_build_webhook(event))
+            handler(webhook)
         except KeyboardInterrupt:
             raise
         except BaseException as exception:  # Handlers can raise anything, including CancelledError.
@@ -97,7 +97,7 @@ def _build_webhook(event: InboundEvent) -> InboundWebhook:
         id=event.event_id,
         type=event.type,
         body=bytes(event.body or b""),
-        headers={name: value for name, value in event.headers.items() if name != QUERY_KEY},
+        headers={name: value for name, value in event.headers.items() if name not in (QUERY_KEY, LEGACY_KEY)},
         query=dict(parse_qsl(event.headers.get(QUERY_KEY, ""), keep_blank_values=True)),
         received_at=event.received_at,
         attempt=event.attempts,

@@ -15,7 +15,7 @@ from ..db.transactions import open_cursor
 from ..models import InboundEvent
 from ..pipeline import publisher
 from .deduplication import assign_ids, has_collision, record_if_duplicate_request
-from .handlers import QUERY_KEY
+from .handlers import BATCH, LEGACY_KEY, QUERY_KEY
 from .providers import InboundRequest, Provider, ProviderEvent
 
 logger = logging.getLogger("webhooks_app.inbound")
@@ -60,9 +60,11 @@ def store_request(
         return
     alias, account = current().DATABASE, (provider_name, tenant or "")
     rows = InboundEvent.objects.using(alias).filter(provider=provider_name, tenant_id=tenant or "")
-    if any(event.problem for event in events) and record_if_duplicate_request(rows, provider, request):
+    may_be_stored_whole = any(event.problem or event.legacy == BATCH for event in events)
+    if may_be_stored_whole and record_if_duplicate_request(rows, provider, request):
         return
-    headers = json.dumps(select_headers(provider, request))
+    marker = {LEGACY_KEY: events[0].legacy} if events[0].legacy else {}
+    headers = json.dumps(select_headers(provider, request) | marker)
     needs_transaction = len(events) > 1 or events[0].fingerprint
     while True:
         assigned = assign_ids(rows, provider, request, events)

@@ -70,6 +70,8 @@ class ProviderEvent:
     fingerprint: str = ""
     # Describes what is missing from the event.
     problem: str = ""
+    # UNTYPED or BATCH if version 0.2.0 passed such a request to handlers without a type.
+    legacy: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -2,6 +2,7 @@
 
 import base64
 
+from ..handlers import UNTYPED
 from .base import (
     MEBIBYTE,
     InboundRequest,
@@ -29,7 +30,7 @@ def _parse_events(request: InboundRequest) -> list[ProviderEvent]:
     data = parse_leniently(request.body)
     event_type = get_string(data, "RecordType")
     if not event_type and (get_string(data, "FromFull") or get_string(data, "MessageStream") == "inbound"):
-        event_type = "Inbound"
+        return [ProviderEvent("", "Inbound", request.body, legacy=UNTYPED)]
     if event_type == "Bounce" and get_string(data, "Type"):
         event_type = f"Bounce.{data['Type']}"
     return [

@@ -1,5 +1,6 @@
 """Slack signs the version, timestamp and body with HMAC-SHA256, and verifies new URLs with a challenge."""
 
+from ..handlers import UNTYPED
 from .base import (
     InboundRequest,
     Provider,
@@ -29,7 +30,7 @@ def _parse_events(request: InboundRequest) -> list[ProviderEvent]:
     other_type = get_string(data, "command") or outer_type
     if other_type and other_type != "event_callback" and not event_type:
         # Commands, interactions and rate limit notices have no event ID, so their content identifies them.
-        return [ProviderEvent(event_id, other_type, request.body)]
+        return [ProviderEvent(event_id, other_type, request.body, legacy=UNTYPED)]
     return [make_event(event_id, event_type, request.body)]
 
 

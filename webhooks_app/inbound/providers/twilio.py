@@ -5,10 +5,12 @@ Callbacks of other products are named after their event or their own status.
 """
 
 from collections.abc import Mapping
+from dataclasses import replace
 from hashlib import sha256
 from urllib.parse import parse_qsl, urlsplit, urlunsplit
 
 from ...core.json_slices import array_items
+from ..handlers import BATCH, UNTYPED
 from .base import (
     InboundRequest,
     Provider,
@@ -71,16 +73,21 @@ def _parse_form(request: InboundRequest) -> list[tuple[str, str]]:
 
 def _parse_events(request: InboundRequest) -> list[ProviderEvent]:
     query = parse_qsl(urlsplit(request.url).query, keep_blank_values=True, errors="surrogateescape")
-    data = parse_leniently(request.body) if dict(query).get("bodySHA256") else dict(_parse_form(request))
+    is_json = bool(dict(query).get("bodySHA256"))
+    data = parse_leniently(request.body) if is_json else dict(_parse_form(request))
     if isinstance(data, list) and any(get_string(item, "type") for item in data):
         # Event Streams sends an array of CloudEvents.
         return [
-            make_event(get_string(item, "id"), get_string(item, "type"), body)
+            replace(
+                make_event(get_string(item, "id"), get_string(item, "type"), b"[%b]" % body), legacy=BATCH
+            )
             for item, body in zip(data, array_items(request.body), strict=True)
         ]
     types = (prefix + value for name, prefix in TYPE_PREFIXES.items() if (value := get_string(data, name)))
     token = request.headers.get(IDEMPOTENCY_HEADER, "")
-    return [ProviderEvent(token, next(types, ""), request.body, "" if token else compute_fingerprint(query))]
+    fingerprint = "" if token else compute_fingerprint(query)
+    legacy = UNTYPED if is_json or not any(get_string(data, name) for name in STATUSES) else ""
+    return [ProviderEvent(token, next(types, ""), request.body, fingerprint, legacy=legacy)]
 
 
 def _matches_stored(

@@ -102,3 +102,22 @@ def test_token_server_tls(mine, settings, transport, server, error):
         register(mine, receiver.url, authentication=client_of(issuer) | tls)
         assert deliver().error == error
     assert len(issuer.requests) == len(receiver.requests) == (0 if error else 1)
+
+
+def test_client_certificate_can_be_rejected_after_the_handshake(mine):
+    """A proxy such as nginx responds to an unknown client certificate with a 400."""
+    leaf, connections = PRIVATE_CA.issue_cert("sender.example.com"), []
+    pair = {
+        "certificate": leaf.cert_chain_pems[0].bytes().decode(),
+        "key": leaf.private_key_pem.bytes().decode(),
+    }
+    tls = {"client_certificate": pair, "ca_certificates": PRIVATE_CA.cert_pem.bytes().decode()}
+    context = tls_context(PRIVATE_CA, ssl.CERT_OPTIONAL)
+    context.sni_callback = lambda connection, *_: connections.append(connection)
+
+    def respond(request):
+        return (400, b"") if connections[-1].getpeercert() else issue()(request)
+
+    with http_server(respond, context) as issuer, http_server(tls=tls_context(PRIVATE_CA)) as receiver:
+        register(mine, receiver.url, authentication=client_of(issuer) | tls)
+        assert (deliver().error, len(issuer.requests)) == ("", 2)

@@ -244,3 +244,16 @@ def test_receipt_is_verified_with_the_referenced_secret(mine, receiver):
         put(value)
         assert mine.post("/receipts", body).status_code == status
     assert Delivery.objects.get().state == "delivered"
+
+
+def test_credentials_are_literal_without_a_resolver(mine, receiver, settings):
+    settings.WEBHOOKS = {**settings.WEBHOOKS, "SECRET_RESOLVER": None}
+    with http_server(lambda _: (200, b'{"access_token": "token"}')) as issuer:
+        oauth = {"token_url": issuer.url, "client_id": REFERENCE, "client_secret": "a${b://"}
+        headers = [{"name": "X-Key", "value": REFERENCE}]
+        register(mine, receiver.url, headers=headers, authentication={"oauth": oauth})
+        assert deliver().error == ""
+    assert receiver.requests[0].headers["x-key"] == REFERENCE
+    params = {"taskId": "task", "url": receiver.url, "token": REFERENCE}
+    request = {"id": 1, "method": "CreateTaskPushNotificationConfig", "params": params}
+    assert "result" in a2a.answer(tenant(), request, lambda _: True)

@@ -14,10 +14,10 @@ from django.db.models import Exists, OuterRef, Q, QuerySet
 from .. import conf
 from ..actions.access.actor import Actor
 from ..actions.endpoints.fields import MAX_ID_LENGTH, ErrorCollector, clean_text
+from ..actions.endpoints.references import is_reference
 from ..actions.endpoints.register import register_endpoint
 from ..actions.endpoints.update import EXPIRED, update_endpoint
 from ..core.matching import FIFO
-from ..core.secret_references import contains_reference
 from ..core.states import PENDING
 from ..db import transactions
 from ..destinations.config import load_configs
@@ -202,7 +202,7 @@ def _build_headers(params: Json) -> dict[str, dict[str, Any]]:
             result["authentication"] = {"name": "Authorization", "value": value, "secret": True}
     for name, header in result.items():
         # A client must not be able to send its tenant's stored secrets to its own URL.
-        if contains_reference(header["value"]):
+        if is_reference(header["value"]):
             raise InvalidRequest([(name, "cannot be a secret reference")])
     return result
 

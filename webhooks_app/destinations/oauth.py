@@ -66,6 +66,11 @@ class _Variant(NamedTuple):
     auth_method: str
     certificates: Certificates | None
 
+    @property
+    def login(self) -> tuple[str, bool]:
+        """The method and whether a client certificate is offered. An HTTP error can reject either."""
+        return self.auth_method, bool(self.certificates and self.certificates.own)
+
 
 @dataclass(slots=True)
 class Token:
@@ -147,7 +152,7 @@ def _request_token(request: Request, client: Client, deadline: float) -> Steps[T
         elif outcome.detail == "invalid_scope":  # The server has accepted the credentials.
             return outcome
         elif result.http_status in (400, 401, 403, 422) or outcome.detail == "invalid_client":
-            remaining = [each for each in remaining if each.auth_method != variant.auth_method]
+            remaining = [each for each in remaining if each.login != variant.login]
             if rejection is None or outcome.detail == "invalid_client":
                 rejection = outcome
         else:

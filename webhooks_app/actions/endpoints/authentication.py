@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING, Any, Final
 
 from ... import conf
 from ...core.encryption import EncryptionError
-from ...core.secret_references import contains_reference
 from ...core.ssrf import CREDENTIALS_IN_URL
 from ...core.untrusted import format_field_name
 from ...core.validation import InvalidValue, check_choice
@@ -20,7 +19,7 @@ from ...destinations.secret_resolver import MAX_CREDENTIAL_LENGTH
 from ...exceptions import InvalidRequest
 from ..access.actor import Actor
 from ..access.quotas import validate_url
-from .references import clean_secret
+from .references import clean_secret, is_reference
 from .roles import ROLE_PATH, clean_role_arn
 
 if TYPE_CHECKING:
@@ -280,7 +279,7 @@ def _clean_credential(path: str, value: object) -> str:
 
 
 def _clean_text(path: str, value: object, *, max_length: int = MAX_TEXT_LENGTH) -> str:
-    if contains_reference(value):
+    if is_reference(value):
         raise InvalidValue(path, "cannot be a secret reference; enter the value itself")
     return _clean_ascii(path, value, max_length)
 

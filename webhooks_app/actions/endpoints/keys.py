@@ -76,6 +76,8 @@ def parse_supplied_key(value: object, schemes: object = ()) -> Key | None:
         return None
     text = trim_value(value)
     if contains_reference(text):
+        if conf.current().SECRET_RESOLVER is None:
+            raise InvalidValue("secret", "cannot be a reference until the operator sets SECRET_RESOLVER")
         return ReferencedKey(clean_secret("secret", text))
     if isinstance(text, str) and text.startswith("${"):
         raise InvalidValue("secret", "must be a secret reference such as ${vault://billing/api-key}")

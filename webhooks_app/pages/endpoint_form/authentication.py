@@ -13,8 +13,9 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
 from ...actions.endpoints.fields import redact_headers
+from ...actions.endpoints.references import is_reference
 from ...core.encryption import EncryptionError
-from ...core.secret_references import MARKER, contains_reference
+from ...core.secret_references import MARKER
 from ...core.trimming import trim
 from ...destinations.encryption import decrypt_header
 from ...exceptions import ConfigurationError
@@ -153,7 +154,7 @@ class AuthenticationSection(CredentialsSection):
                     self.form.add_error(name, self.fields[name].error_messages["required"])
         if method == "basic" and ":" in data.get("basic_username", ""):
             self.form.add_error("basic_username", _("A username cannot contain a colon."))
-        if method == "basic" and contains_reference(data.get("basic_password")):
+        if method == "basic" and is_reference(data.get("basic_password")):
             message = _("Enter the password itself. To use a reference, add a custom Authorization header.")
             self.form.add_error("basic_password", message)
 

@@ -56,14 +56,14 @@ def dump_database() -> str:
 @pytest.mark.parametrize("name", CHATS)
 def test_pasted_url_works_and_stays_secret(urls: Any, consumer: Consumer, emit: Emit, caplog: Any, name: str):
     caplog.set_level(logging.DEBUG)
-    endpoint, _ = endpoints.create(f" {urls[name]}\n", ["*"], "acme")
-    assert endpoint.format == name
+    endpoint, _ = endpoints.create(f" {urls[name]}\n", ["*"], "acme", format=name)
+    path = SERVICES[name][1] + ("&wait=true" if name == "discord" else "")
     consumer.answer(reply("404 Not Found", body=f"Cannot POST {SERVICES[name][1]}".encode()))
     emit({"customer": {"name": "Jürgen"}})
     for url in (endpoint.url, urls[name]):
         assert endpoints.update(endpoint, url=url).revision == endpoint.revision
     assert endpoints.test(endpoint).error == ""
-    assert [request.line for request in consumer.requests] == [f"POST {SERVICES[name][1]} HTTP/1.1"] * 2
+    assert [request.line for request in consumer.requests] == [f"POST {path} HTTP/1.1"] * 2
     assert "customer.name: Jürgen" in consumer.requests[0].body.decode()
     assert TOKEN not in dump_database() + caplog.text
     with pytest.raises(InvalidRequest, match="is masked"):
@@ -89,7 +89,7 @@ def test_switching_to_chat_covers_earlier_deliveries(consumer: Consumer, emit: E
 
 
 def test_new_url_changes_the_service(urls: Any, consumer: Consumer):
-    endpoint, _ = endpoints.create(urls["slack"], ["*"])
+    endpoint, _ = endpoints.create(urls["slack"], ["*"], format="slack")
     assert endpoints.update(endpoint, url=urls["discord"]).format == "discord"
     assert TOKEN not in dump_database()
     assert endpoints.update(endpoint, url=consumer.url, format="raw").url == consumer.url
@@ -98,7 +98,7 @@ def test_new_url_changes_the_service(urls: Any, consumer: Consumer):
 
 
 def test_url_survives_a_new_master_key(urls: Any, product: Any, settings: Any):
-    endpoint, _ = endpoints.create(urls["slack"], ["*"])
+    endpoint, _ = endpoints.create(urls["slack"], ["*"], format="slack")
     key = base64.b64encode(bytes(range(100, 132))).decode()
     product(MASTER_KEYS=[key, *settings.WEBHOOKS["MASTER_KEYS"]])
     assert reencrypt_secrets().remaining == 0
@@ -152,7 +152,7 @@ def test_pages_and_exports_hide_the_url(
 ):
     product(ACTOR_RESOLVER="tests.portal.conftest.actor_of")
     client.force_login(django_user_model.objects.create_superuser("admin@acme"))
-    endpoint, _ = endpoints.create(urls["slack"], ["*"], "acme")
+    endpoint, _ = endpoints.create(urls["slack"], ["*"], "acme", format="slack")
     emit()
     for name, *arguments in (
         ("admin:webhooks_app_endpoint_change", endpoint.pk),
@@ -164,3 +164,14 @@ def test_pages_and_exports_hide_the_url(
         text = response.getvalue().decode()
         assert (response.status_code, TOKEN in text) == (200, False)
     assert "curl " in text
+
+
+@pytest.mark.parametrize(
+    ("options", "expected"),
+    [({}, "envelope"), ({"format": "raw"}, "raw")],
+)
+def test_api_clients_with_other_formats_read_the_url_back(urls: Any, options: Any, expected: str):
+    endpoint, _ = endpoints.create(urls["slack"], ["*"], **options)
+    assert (endpoint.url, endpoint.format, endpoint.rate_limit) == (urls["slack"], expected, None)
+    endpoint = endpoints.update(endpoint, url=urls["discord"])
+    assert (endpoint.url, endpoint.format) == (urls["discord"], expected)

@@ -68,13 +68,17 @@ def test_invalid_filters_match_nothing_and_do_not_block_others(
     assert delivery().state == "delivered"
 
 
-@pytest.mark.parametrize("changes", [{"scheme": "v9"}, {"sealed": "whs1.not"}])
+@pytest.mark.parametrize(
+    ("changes", "error"),
+    [({"scheme": "v9"}, "internal_error"), ({"sealed": "whs1.not"}, "secret_unavailable")],
+)
 def test_invalid_key_signs_nothing(
-    endpoint: Endpoint, emit: Emit, consumer: Consumer, changes: dict[str, Any]
+    endpoint: Endpoint, emit: Emit, consumer: Consumer, changes: dict[str, Any], error: str
 ):
+    """An unknown scheme is treated as a custom scheme that is missing from the settings."""
     EndpointSecret.objects.update(**changes)
     emit()
-    assert (consumer.requests, delivery().last_error) == ([], "secret_unavailable")
+    assert (consumer.requests, delivery().last_error) == ([], error)
 
 
 def test_an_endpoint_without_any_key_signs_nothing(endpoint: Endpoint, emit: Emit, consumer: Consumer):

@@ -87,3 +87,13 @@ def test_migration_pins_existing_snapshots(consumer: Consumer):
     migration = import_module("webhooks_app.migrations.0033_pin_snapshot_versions")
     migration.pin_snapshots(apps, SimpleNamespace(connection=connection))
     assert endpoints.get(endpoint).api_version == "2026-10-01"
+
+
+def test_existing_receiver_keeps_its_schema_url(upgrade: Any, consumer: Consumer, emit: Emit):
+    endpoint, _ = endpoints.create(consumer.url, ["*"])
+    endpoints.list().update(formats=[{"since": 0.0, "format": "cloudevents", "source": "/shop"}])
+    for changes in ({"description": "Orders"}, {"source": "/store"}, {"api_version": "latest"}):
+        endpoints.update(endpoint, **changes)
+        emit()
+    names = [json.loads(each.body)["dataschema"].rpartition("/")[2] for each in consumer.requests]
+    assert names == ["order.paid.json", "order.paid.json", "order.paid@v7.json"]

@@ -3,7 +3,7 @@
 import hashlib
 import re
 from typing import Final
-from urllib.parse import urlsplit
+from urllib.parse import parse_qs, urlsplit
 
 MASK: Final = "/***"
 _MIN_TOKEN_LENGTH: Final = 16
@@ -29,12 +29,12 @@ _WORKFLOW: Final = _compile(
 )
 
 
-def detect_chat_format(url: str, *, workflows: bool = True) -> str | None:
+def detect_chat_format(url: str) -> str | None:
     """Return the format that a chat service's URL needs, or None for other URLs.
 
-    Teams workflows have the same URLs as other Power Automate flows. `workflows` treats them all as Teams.
+    Teams workflows have the same URLs as other Power Automate flows, so all of them count as Teams.
     """
-    if workflows and _WORKFLOW.match(url):
+    if _WORKFLOW.match(url):
         return "teams"
     return next((name for name, pattern in _SERVICES.items() if pattern.match(url)), None)
 
@@ -42,6 +42,14 @@ def detect_chat_format(url: str, *, workflows: bool = True) -> str | None:
 def is_secret_url(url: str) -> bool:
     """Return whether a URL is a chat service's credential, regardless of the endpoint's format."""
     return any(pattern.match(url) for pattern in (*_SERVICES.values(), *_OTHER_SECRET_URLS))
+
+
+def request_confirmation(url: str) -> str:
+    """Add `wait=true` to a Discord URL. Otherwise, Discord reports success for an unsaved message."""
+    parts = urlsplit(url)
+    if detect_chat_format(url) != "discord" or "wait" in parse_qs(parts.query):
+        return url
+    return parts._replace(query=f"{parts.query}&wait=true".lstrip("&")).geturl()
 
 
 def mask_url(url: str) -> str:

@@ -8,7 +8,7 @@ from datetime import datetime
 from typing import Any, Final
 
 from ..core import stored_json
-from ..core.chat_urls import find_url_tokens, is_masked
+from ..core.chat_urls import find_url_tokens, is_masked, request_confirmation
 from ..core.encryption import EncryptionError
 from ..core.extensions import NO_ENDPOINT, EndpointInfo
 from ..core.formats import ENVELOPE, FormatOptions
@@ -168,8 +168,9 @@ def _build_config(endpoint: Any, secrets: list[Any]) -> EndpointConfig:
             credentials = decrypt_authentication(endpoint.public_id, endpoint.authentication)
         # An earlier release can change the URL without clearing the encrypted one.
         if endpoint.sealed_url and is_masked(endpoint.url):
-            credentials["secret_url"] = decrypt_credential(endpoint.public_id, "url", endpoint.sealed_url)
-            sealed += find_url_tokens(credentials["secret_url"])
+            url = decrypt_credential(endpoint.public_id, "url", endpoint.sealed_url)
+            credentials["secret_url"] = request_confirmation(url)
+            sealed += find_url_tokens(url)
     except (EncryptionError, SecretError, SigningError):
         fault = "secret_unavailable"
     except (AttributeError, KeyError, TypeError, ValueError):
@@ -259,6 +260,7 @@ def _parse_format_history(endpoint: Any) -> Iterator[tuple[float, FormatOptions]
             acknowledged=frozenset(history[0]["acknowledged_fields"]),
             endpoint=_build_info(endpoint) if body_format and body_format.uses_endpoint else NO_ENDPOINT,
             pinned=read_pinned_versions(entry.get("api_version"), entry.get("schema_versions")),
+            versioned_schema_url=entry.get("versioned_schema_url") is True,
         )
         yield entry["since"], options
 

@@ -33,10 +33,12 @@ def render_content(
     from retries. `cache` shares the filtered versions of this event between endpoints. Raises ValueError if
     the stored body is not a valid envelope.
     """
-    event = get_visible_event(event_type, event, options, cache)
+    visible = get_visible_event(event_type, event, options, cache)
     if options.format.startswith("cloudevents"):
-        event = replace(event, schema_url=get_schema_url(event_type, event.metadata.get(SCHEMA_VERSION)))
-    return render(event, options, get_format(options.format))
+        version = visible.metadata.get(SCHEMA_VERSION)
+        needs_version = options.versioned_schema_url or version != event.metadata.get(SCHEMA_VERSION)
+        visible = replace(visible, schema_url=get_schema_url(event_type, version if needs_version else None))
+    return render(visible, options, get_format(options.format))
 
 
 def get_visible_event(

@@ -1,4 +1,4 @@
-"""Choose the format for a chat URL, and encrypt URLs that are credentials."""
+"""Apply the defaults of the chat formats, and encrypt their URLs."""
 
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
@@ -19,36 +19,38 @@ _BATCH_SIZE: Final = 500
 
 
 def apply_chat_defaults(url: object, data: Mapping[str, Any]) -> dict[str, Any]:
-    """Fill in a new endpoint's format and rate limit if its URL belongs to a chat service."""
+    """Fill in a new endpoint's rate limit if it has the URL and the format of a chat service."""
     values = dict(data)
-    if isinstance(url, str) and (name := detect_chat_format(url)):
-        if values["format"] is None:
-            values["format"] = detect_chat_format(url, workflows=False)
-        if values["format"] == name and values["rate_limit"] is None:
-            values["rate_limit"] = {"per_second": CHAT_FORMATS[name].per_second, "burst": _BURST}
+    name = detect_chat_format(url) if isinstance(url, str) else None
+    if name and values["format"] == name and values["rate_limit"] is None:
+        values["rate_limit"] = {"per_second": CHAT_FORMATS[name].per_second, "burst": _BURST}
     return values
 
 
 def resolve_url_change(endpoint: Endpoint, changes: Mapping[str, Any]) -> Mapping[str, Any]:
-    """Return validated `changes` with the format that a new chat URL needs.
+    """Return validated `changes` with the format that a chat endpoint's new URL needs.
 
     If the current secret URL is submitted again, it is replaced with its masked form and so is not a change.
     """
     url = changes["url"]
     if url == endpoint.url or (endpoint.sealed_url and mask_url(url) == endpoint.url):
         return {**changes, "url": endpoint.url}
-    name = detect_chat_format(url, workflows=endpoint.format in CHAT_FORMATS)
-    # The owner of a `raw` endpoint builds the chat messages in the event data.
-    return {"format": name, **changes} if name and endpoint.format != "raw" else changes
+    name = detect_chat_format(url)
+    return {"format": name, **changes} if name and endpoint.format in CHAT_FORMATS else changes
 
 
-def build_url_columns(public_id: str, url: str, format_name: str) -> dict[str, Any]:
-    """Return the columns that store a validated URL. Raise InvalidRequest if it is a masked URL."""
+def build_url_columns(
+    public_id: str, url: str, format_name: str, *, was_secret: bool = False
+) -> dict[str, Any]:
+    """Return the columns that store a validated URL. Raise InvalidRequest if it is a masked URL.
+
+    The host alone does not make a URL secret, because API clients that use other formats read it back.
+    """
     if is_masked(url):
         raise InvalidRequest([("url", say("is masked; paste the complete URL from your chat service"))])
     body_format = get_formats().get(format_name)
     has_secret_url = body_format is not None and body_format.has_secret_url and url.lower().startswith("http")
-    if has_secret_url or is_secret_url(url):
+    if has_secret_url or (was_secret and is_secret_url(url)):
         return {"url": mask_url(url), "sealed_url": encrypt_credential(public_id, "url", url)}
     return {"url": url, "sealed_url": None}
 

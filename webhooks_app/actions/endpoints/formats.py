@@ -60,6 +60,13 @@ def _pin_versions(columns: Mapping[str, Any], endpoint: Endpoint) -> dict[str, A
     return {}
 
 
+def _has_unversioned_schema_url(endpoint: Endpoint) -> bool:
+    """Return whether the receiver has had the `dataschema` of version 0.2.0 so far, and may depend on it."""
+    if not endpoint.formats or not endpoint.format.startswith("cloudevents"):
+        return False
+    return not endpoint.formats[0].get("versioned_schema_url")
+
+
 def _clean_payload_mode(value: object) -> str:
     return check_choice("payload_mode", value, PAYLOAD_MODES)
 
@@ -153,6 +160,7 @@ def apply_format_history(columns: Mapping[str, Any], endpoint: Endpoint, *, sinc
         first["custom"] = True
     if first["format"].startswith("cloudevents"):
         first["source"] = first["source"] or conf.current().event_source
+        first["versioned_schema_url"] = "api_version" in columns or not _has_unversioned_schema_url(endpoint)
     if endpoint.formats or first | {"since": 0.0} != default:
         earlier = endpoint.formats or ([default] if since else [])
         # Only the current acknowledgments decide which personal fields are sent, even for earlier events.

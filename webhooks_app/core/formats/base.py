@@ -32,6 +32,7 @@ class FormatOptions:
         acknowledged: The personal fields that may be sent, each qualified with its event type.
         endpoint: The endpoint, if the format sets `uses_endpoint`.
         pinned: The payload versions that the endpoint expects, or None if it follows the current ones.
+        versioned_schema_url: Whether `dataschema` always includes the version.
     """
 
     format: str = "envelope"
@@ -41,6 +42,7 @@ class FormatOptions:
     acknowledged: frozenset[str] = frozenset()
     endpoint: EndpointInfo = NO_ENDPOINT
     pinned: PinnedVersions | None = None
+    versioned_schema_url: bool = False
 
 
 @dataclass(frozen=True, slots=True)

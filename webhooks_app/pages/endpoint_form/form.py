@@ -11,7 +11,7 @@ from ...actions.access.actor import Actor
 from ...actions.access.visible import get_forbidden_types
 from ...actions.endpoints.authentication import check_credentials_resubmitted
 from ...actions.endpoints.fields import redact_headers
-from ...core.chat_urls import detect_chat_format
+from ...core.chat_urls import detect_chat_format, is_secret_url
 from ...core.validation import InvalidValue
 from ...destinations.network import parse_stored_url
 from ...event_types import event_types
@@ -110,7 +110,8 @@ class EndpointForm(SectionedForm):
                 values.setdefault("format", chat_format)
             elif values.get("format", endpoint.format) == endpoint.format != "raw":
                 is_new_service = detect_chat_format(endpoint.url) != chat_format
-                values |= {"format": chat_format} if is_new_service else {}
+                is_new_channel = values["url"] != endpoint.url and is_secret_url(values["url"])
+                values |= {"format": chat_format} if is_new_service or is_new_channel else {}
         return values
 
     def clean(self) -> dict[str, Any]:

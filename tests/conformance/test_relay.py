@@ -70,10 +70,32 @@ def test_cloudevent_keeps_its_identity(relay: Relay, record: Record, format: str
     assert request.headers["webhook-id"] == Event.objects.get(type=REQUIRED["type"]).public_id
 
 
-@pytest.mark.parametrize(("content_type", "expected"), [("", REQUIRED["type"]), ("application/json", "a.b")])
-def test_event_type_applies_to_records_labeled_as_plain_json(relay: Relay, content_type: str, expected: str):
+@pytest.mark.parametrize("content_type", ["", "application/json"])
+def test_event_type_applies_to_records_that_are_not_labeled_as_cloudevents(relay: Relay, content_type: str):
     (request,) = relay(structured(content_type), event_type="a.b")
-    assert json.loads(request.body)["type"] == expected
+    event = json.loads(request.body)
+    assert (event["type"], event["data"]) == ("a.b", REQUIRED)
+
+
+def test_unlabeled_cloudevent_can_name_its_tenant(relay: Relay):
+    (request,) = relay(structured("", org="acme"), event_type="a.b", tenant_id=None, tenant_attribute="org")
+    assert json.loads(request.body)["type"] == REQUIRED["type"]
+
+
+@pytest.mark.parametrize(
+    ("body", "content_type", "expected"),
+    [
+        (b"42", "text/plain; charset=utf-8", 42),
+        (b'"paid"', "application/octet-stream", "paid"),
+        (b"007", "text/plain", "007"),
+        (b"42", "text/csv", "42"),
+    ],
+)
+def test_scalar_is_json_only_with_a_generic_label(
+    relay: Relay, body: bytes, content_type: str, expected: Any
+):
+    (request,) = relay(Record("1", body, content_type), "envelope", event_type="a.b")
+    assert json.loads(request.body)["data"] == expected
 
 
 def test_extensions_are_made_valid_and_internal_ones_are_withheld(relay: Relay):

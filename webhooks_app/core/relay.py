@@ -30,6 +30,8 @@ ATTRIBUTE_NAME: Final = re.compile(r"[A-Za-z0-9]{1,64}")
 _FORBIDDEN: Final = re.compile("[\x00-\x1f\x7f-\x9f\ud800-\udfff\ufdd0-\ufdef\ufffe\uffff]")
 # AMQP limits a content type to 255 bytes.
 _CONTENT_TYPE: Final = re.compile(r"(?=.{3,255}\Z)[\w!#$&^.+-]+/[\w!#$&^.+-]+(?: *;[ -~]*)?", re.ASCII)
+# Many clients use one of these types for every message, including JSON.
+_GENERIC_TYPES: Final = ("text/plain", OCTET_STREAM)
 _TEXT_TYPE: Final = re.compile(r"text/.*|.*[/+](?:xml|yaml|x-ndjson|x-www-form-urlencoded)")
 
 
@@ -65,8 +67,7 @@ def convert_bytes(body: bytes, content_type: str) -> Data:
     if is_json(content_type):
         return convert_value(loads(body), content_type)
     with suppress(PayloadError):
-        # Many clients label every message as plain text or as bytes.
-        if isinstance(value := loads(body), dict | list):
+        if isinstance(value := loads(body), dict | list) or get_media_type(content_type) in _GENERIC_TYPES:
             return Data(value, {})
     if _TEXT_TYPE.fullmatch(get_media_type(content_type)) and b"\0" not in body:
         with suppress(UnicodeDecodeError):

@@ -84,7 +84,7 @@ def convert_record(subscription: TopicSubscription, record: Record) -> TopicEven
         data = relay.convert_bytes(record.body, content_type) if record.body else relay.Data({}, {})
         return _convert_cloudevent(subscription, record.attributes, data)
     data = relay.convert_bytes(record.body, content_type if record.body else "")
-    if _is_unlabeled_cloudevent(subscription, record, data.value):
+    if _is_unlabeled_cloudevent(subscription, data.value):
         return _convert_cloudevent(subscription, data.value, _extract_data(data.value))
     if subscription.event_type is None:
         raise InvalidValue(
@@ -100,19 +100,12 @@ def convert_record(subscription: TopicSubscription, record: Record) -> TopicEven
     return TopicEvent(arguments, data.attributes)
 
 
-def _is_unlabeled_cloudevent(subscription: TopicSubscription, record: Record, value: object) -> bool:
+def _is_unlabeled_cloudevent(subscription: TopicSubscription, value: object) -> bool:
     """Recognize a structured event without its content type. The NATS binding has no headers."""
     if not isinstance(value, dict) or "specversion" not in value:
         return False
-    if subscription.event_type is None:
-        return True
-    # The record could also be ordinary data, so it must be unambiguous.
-    return (
-        not record.media_type
-        and value["specversion"] == "1.0"
-        and all(isinstance(value.get(name), str) for name in _REQUIRED_ATTRIBUTES)
-        and all(relay.ATTRIBUTE_NAME.fullmatch(name) for name in value.keys() - {"data_base64"})
-    )
+    # If the subscription accepts plain records, its endpoints expect them under its `event_type`.
+    return subscription.event_type is None or subscription.tenant_attribute is not None
 
 
 def _extract_data(event: Mapping[str, Any]) -> relay.Data:

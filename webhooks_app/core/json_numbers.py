@@ -31,14 +31,18 @@ class _NegativeZero(ExactNumber, int):
 class NumberParser:
     """A JSON parser that preserves digits. `found_exact` is true once it has created an `ExactNumber`."""
 
-    found_exact = False
+    def __init__(self, **options: Any) -> None:
+        """Accept the options of `json.JSONDecoder`."""
+        self.found_exact = False
+        self._options = options
+        self._decoder = json.JSONDecoder(parse_float=self.parse_float, **options)
 
-    def parse(self, document: str | bytes, **options: Any) -> Any:
-        """Return the value of a UTF-8 document. Options and exceptions are those of `json.loads()`."""
+    def parse(self, document: str | bytes) -> Any:
+        """Return the value of a UTF-8 document. The exceptions are those of `json.loads()`."""
         text = document if isinstance(document, str) else document.decode()
-        # The integer hook is slow, and only -0 needs it.
-        parse_int = self._parse_int if _NEGATIVE_ZERO.search(text) else None
-        return json.loads(text, parse_float=self.parse_float, parse_int=parse_int, **options)
+        if _NEGATIVE_ZERO.search(text):  # The integer hook is slow, and only -0 needs it.
+            return json.loads(text, parse_float=self.parse_float, parse_int=self._parse_int, **self._options)
+        return self._decoder.decode(text)
 
     def parse_float(self, text: str) -> float:
         """Return the value of a number that has a fraction or an exponent."""
@@ -57,9 +61,12 @@ class NumberParser:
         return _NegativeZero()
 
 
+_PARSER: Final = NumberParser()
+
+
 def loads_exact(document: str | bytes) -> Any:
     """Parse stored JSON so that `ExactEncoder` can write its numbers unchanged."""
-    return NumberParser().parse(document)
+    return _PARSER.parse(document)
 
 
 class ExactEncoder(json.JSONEncoder):

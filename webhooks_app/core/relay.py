@@ -93,9 +93,10 @@ def select_attributes(event: Mapping[str, Any], internal: Collection[str | None]
     """Return the attributes to pass on, in a form that is valid in a CloudEvent."""
     selected: Attributes = {}
     for name, value in event.items():
-        key = name.lower()
+        if (key := name.lower()) in _NOT_RELAYED:
+            continue
         is_shadowed = key != name and key in event
-        if key in _NOT_RELAYED or name in internal or is_shadowed or not ATTRIBUTE_NAME.fullmatch(name):
+        if name in internal or is_shadowed or not ATTRIBUTE_NAME.fullmatch(name):
             continue
         if isinstance(value, int) and -(2**31) <= value < 2**31 and key not in ("subject", "dataschema"):
             selected[key] = value

@@ -34,6 +34,8 @@ _EXACT_NUMBERS: Final = "has numbers that must keep their digits"
 _CONTAINERS: Final = (dict, list, tuple)
 _INSPECTED: Final = (*_CONTAINERS, ExactNumber)
 _SCALARS: Final = (str, int, float, type(None))
+# Looking up the exact type is faster than an isinstance() check that fails.
+_PLAIN_TYPES: Final = frozenset({*_SCALARS, bool})
 _CONSTANT_KEYS: Final = {True: "true", False: "false", None: "null"}
 
 
@@ -56,7 +58,7 @@ def loads(text: str | bytes) -> Any:
     """
     try:
         text = (text if isinstance(text, str) else text.decode()).removeprefix("\ufeff")
-        return _FiniteParser().parse(text, parse_constant=_reject_constant, object_pairs_hook=_build_object)
+        return _PARSER.parse(text)
     except PayloadError:
         raise
     except UnicodeDecodeError:
@@ -88,6 +90,9 @@ def _build_object(pairs: Sequence[tuple[str, Any]]) -> dict[str, Any]:
         duplicate, _ = Counter(name for name, _ in pairs).most_common(1)[0]
         raise PayloadError("", f"The key {format_field_name(duplicate)} appears more than once in an object.")
     return result
+
+
+_PARSER: Final = _FiniteParser(parse_constant=_reject_constant, object_pairs_hook=_build_object)
 
 
 class UnserializableValue(ValueError):
@@ -180,7 +185,7 @@ def _inspect(value: object, max_depth: int) -> str | None:
                     return _NON_STRING_KEYS
                 node = node.values()
             for child in node:  # A comprehension per node would be a third slower.
-                if isinstance(child, _INSPECTED):
+                if type(child) not in _PLAIN_TYPES and isinstance(child, _INSPECTED):
                     if isinstance(child, _CONTAINERS):
                         children.append(child)
                     else:

@@ -16,6 +16,8 @@ _MONTHS: Final = ("jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep",
 
 # Units are case-sensitive, because "1M" could mean a month.
 _AGE: Final = re.compile(r"([0-9]{1,6})([smhdw])")
+# Nearly all machine-written times have this form, which the standard library parses much faster.
+_RFC_3339: Final = re.compile(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(?:\.\d{1,9})?(?:Z|[-+]\d\d:[0-5]\d)", re.ASCII)
 _CLOCK: Final = r"(?P<clock>\d\d?:\d\d?(?::\d\d?)?|(?:\d\d){1,3})(?:[.,](?P<fraction>\d+))?(?P<zone>.*)"
 _MONTH: Final = f"(?P<month>{'|'.join(_MONTHS)})"
 _WEEKDAY: Final = r"(?:(?:mon|tue|wed|thu|fri|sat|sun),? +)?"
@@ -65,6 +67,8 @@ def parse_time(text: str, *, now: datetime | None = None, default_zone: tzinfo |
     """
     text = trim(text)
     try:
+        if _RFC_3339.fullmatch(text):
+            return datetime.fromisoformat(text).astimezone(UTC)
         if now is not None and (age := _AGE.fullmatch(text)):
             return now.astimezone(UTC) - timedelta(**{_UNITS[age[2]]: int(age[1])})
         for pattern in _FORMATS if len(text) <= _MAX_LENGTH else ():

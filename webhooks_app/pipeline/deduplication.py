@@ -53,14 +53,16 @@ def resolve_ids(tx: Tx, keys: Iterable[EventKey]) -> dict[EventKey, tuple[str, S
         stored = _find(tx, [each.event_id for pair in candidates.values() for each in pair])
         taken.update(each.event_id for each in stored)
         pending = {}
-        for key, pair in candidates.items():
-            usable = [each for each in pair if each in stored]
-            usable += [each for each in pair if each.event_id not in taken]
-            if usable:
-                resolved[key] = usable[0].event_id, stored.get(usable[0])
-                taken.add(usable[0].event_id)
+        for key, (first, second) in candidates.items():
+            if first in stored or (second not in stored and first.event_id not in taken):
+                chosen = first
+            elif second in stored or second.event_id not in taken:
+                chosen = second
             else:
-                pending[key] = pair[-1].alternate()
+                pending[key] = second.alternate()
+                continue
+            resolved[key] = chosen.event_id, stored.get(chosen)
+            taken.add(chosen.event_id)
     return resolved
 
 

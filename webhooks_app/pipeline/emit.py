@@ -57,7 +57,8 @@ _MAX_LENGTHS = {
 }
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+# The class is not frozen, because creating and copying frozen instances is several times slower.
+@dataclass(slots=True, kw_only=True)
 class Draft:
     """An event whose values, except `data`, have been validated.
 
@@ -164,6 +165,8 @@ def _clean_reference(name: str, value: object) -> str | None:
 
 
 def _clean_channels(value: object) -> str | None:
+    if value is None:
+        return None
     try:
         return join_channels(clean_channels(value))
     except InvalidValue as error:

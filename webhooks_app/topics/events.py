@@ -6,10 +6,9 @@ subscription's `event_type`.
 
 from base64 import b64decode
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from functools import cache, partial
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from ..conf import current
 from ..core import relay
@@ -30,27 +29,25 @@ MIN_DELIVERY_TIME: Final = timedelta(hours=12)
 _REQUIRED_ATTRIBUTES: Final = ("specversion", "id", "source", "type")
 
 
-@dataclass(frozen=True, slots=True)
-class TopicEvent:
+class TopicEvent(NamedTuple):
     """The `emit()` arguments for a record, with its original time and the attributes to pass on."""
 
     arguments: Mapping[str, Any]
     attributes: relay.Attributes
     time: datetime | None = None
+    # The `Record.previous_id` of a plain record. The IDs of CloudEvents have never changed.
+    previous_id: str = ""
 
 
 def build_drafts(alias: str, events: Sequence[TopicEvent]) -> list[Draft]:
     """Validate events for the outbox. Raises InvalidEvent with a path that starts with the event's index."""
     get_days = cache(partial(load_retention_days, alias))
-    return [
-        replace(
-            draft,
-            attributes=encode_unchecked(event.attributes).decode() if event.attributes else None,
-            original_time=event.time,
-            occurred_at=_choose_retention_start(event.time, draft, get_days),
-        )
-        for event, draft in zip(events, prepare_many([each.arguments for each in events], alias), strict=True)
-    ]
+    drafts = prepare_many([event.arguments for event in events], alias)
+    for event, draft in zip(events, drafts, strict=True):
+        draft.attributes = encode_unchecked(event.attributes).decode() if event.attributes else None
+        draft.original_time = event.time
+        draft.occurred_at = _choose_retention_start(event.time, draft, get_days)
+    return drafts
 
 
 def _choose_retention_start(
@@ -97,7 +94,7 @@ def convert_record(subscription: TopicSubscription, record: Record) -> TopicEven
         "event_id": topic_event_id(subscription.public_id, "", record.id),
         "environment": subscription.environment,
     }
-    return TopicEvent(arguments, data.attributes)
+    return TopicEvent(arguments, data.attributes, previous_id=record.previous_id)
 
 
 def _is_unlabeled_cloudevent(subscription: TopicSubscription, value: object) -> bool:

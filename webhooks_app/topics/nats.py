@@ -181,8 +181,9 @@ class _Reader:
 
     def _fetch(self, stream: str, request: Mapping[str, Any]) -> list[Record]:
         messages = self._unacknowledged = self._run(self._pull_messages(stream, request))
-        records = [_convert_message(message) for message in messages]
-        if any(_parse_metadata(message).deliveries > 1 for message in messages):
+        metadata = [_parse_metadata(message) for message in messages]
+        records = list(map(_convert_message, messages, metadata))
+        if any(each.deliveries > 1 for each in metadata):
             # Redeliveries are read singly, so that a message that fails uses up only its own attempts.
             self._batch_sizes[stream] = 1
         elif records:
@@ -254,9 +255,12 @@ def _parse_metadata(message: Msg) -> _Metadata:
     return _Metadata(stream, int(deliveries), sequence, timestamp)
 
 
-def _convert_message(message: Msg) -> Record:
-    stream, deliveries, sequence, timestamp = _parse_metadata(message)
-    headers = {name.lower(): unquote(value) for name, value in (message.headers or {}).items()}
+def _convert_message(message: Msg, metadata: _Metadata) -> Record:
+    stream, deliveries, sequence, timestamp = metadata
+    headers = {
+        name.lower(): unquote(value) if "%" in value else value
+        for name, value in (message.headers or {}).items()
+    }
     return Record(
         id=record_id(f"{stream}/{sequence}", message.data, timestamp),
         previous_id=sequence if deliveries > 1 else "",

@@ -16,7 +16,7 @@ from ..db.drivers import sqlstate
 from ..db.transactions import db_now, open_cursor
 from ..events import record_drafts
 from ..exceptions import InvalidEvent
-from ..models import Event, OutboxEntry, RefusedRecord, TopicSubscription
+from ..models import OutboxEntry, RefusedRecord, TopicSubscription
 from .base import IN_USE, Record
 from .claims import CLAIM_DURATION, ClaimLostError, filter_claimed
 from .events import TopicEvent, build_drafts, convert_record
@@ -79,7 +79,7 @@ def _write_batch(
                 rejected[index] = (
                     f"could not be converted because of an internal error ({type(error).__name__})"
                 )
-    for index in _find_stored_before_upgrade(alias, subscription, records, events):
+    for index in _find_stored_before_upgrade(alias, subscription, events):
         del events[index]
     with transaction.atomic(using=alias):
         with open_cursor(alias) as tx:
@@ -105,17 +105,16 @@ def _write_batch(
 
 
 def _find_stored_before_upgrade(
-    alias: str,
-    subscription: TopicSubscription,
-    records: Sequence[Record],
-    events: Mapping[int, TopicEvent],
+    alias: str, subscription: TopicSubscription, events: Mapping[int, TopicEvent]
 ) -> list[int]:
     """Return the indexes of the records that version 0.2.0 stored under another ID but with the same data."""
     ids = {
-        index: topic_event_id(subscription.public_id, "", records[index].previous_id)
-        for index in events
-        if records[index].previous_id
+        index: topic_event_id(subscription.public_id, "", event.previous_id)
+        for index, event in events.items()
+        if event.previous_id
     }
+    if not ids:
+        return []
     entries = OutboxEntry.objects.using(alias).filter(event_id__in=set(ids.values()))
     bodies = entries.values_list("event_id", "body")
     data = {event_id: loads(bytes(body)).get("data") for event_id, body in bodies if body}
@@ -129,8 +128,10 @@ def _find_own_events(alias: str, records: Sequence[Record]) -> Collection[int]:
     sent = {index: record.sent_as for index, record in enumerate(records) if parse_id("evt", record.sent_as)}
     if not sent:
         return ()
-    events = Event.objects.using(alias).filter(public_id__in=set(sent.values()))
-    own_ids = set(events.values_list("public_id", flat=True))
+    with open_cursor(alias) as tx:  # The ORM is slow with hundreds of parameters.
+        condition, parameters = tx.dialect.in_condition("public_id", set(sent.values()))
+        tx.execute(f"SELECT public_id FROM webhooks_app_event WHERE {condition}", parameters)
+        own_ids = {event_id for (event_id,) in tx.fetchall()}
     return [index for index, event_id in sent.items() if event_id in own_ids]
 
 

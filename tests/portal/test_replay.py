@@ -89,6 +89,16 @@ def test_skipped_deliveries_are_reported(visitor: Visitor, admin_client: Client,
         assert all(text in page.text for text in ("no longer stored", "does not subscribe", "in progress"))
 
 
+def test_endpoint_page_does_not_offer_to_resend_a_gap(admin_client: Client) -> None:
+    endpoint = rows.endpoint("acme")
+    add_delivery(endpoint)
+    add_delivery(endpoint, type="webhook.attempt_exhausted", about_endpoint_id=endpoint.pk)
+    Delivery.objects.update(finished_at=timezone.now())
+    page = admin_client.get(page_url("endpoint", endpoint.pk)).text
+    assert "webhook.attempt_exhausted" in page
+    assert page.count('value="send_once"') == 1
+
+
 def test_resend_is_offered_only_if_it_is_possible(
     visitor: Visitor, admin_client: Client, endpoint: Endpoint
 ) -> None:

@@ -9,7 +9,9 @@ from django.db.models import Q, QuerySet, prefetch_related_objects
 from django.http import HttpRequest
 
 from .. import conf
-from ..core.states import UNDELIVERED_STATES
+from ..actions.deliveries.attempt import is_gap_notice
+from ..core.matching import matches
+from ..core.states import EXPIRED, UNDELIVERED_STATES
 from ..db import transactions
 from ..models import Delivery, Endpoint, Event
 from ..pages.deliveries import (
@@ -128,6 +130,17 @@ class DeliveryRow:
     state: str
     response: str
     at: datetime
+
+    @property
+    def is_resendable(self) -> bool:
+        """Whether a list offers a resend. This omits the checks that would need a query for each row."""
+        endpoint, event = getattr(self.delivery, "endpoint", None), self.event
+        if endpoint is None or event is None or is_gap_notice(self.delivery):
+            return False
+        is_stored = self.delivery.last_error != "event_unavailable"
+        is_active = endpoint.state.enabled and not endpoint.state.held_from
+        is_subscribed = any(matches(pattern, event.type) for pattern in endpoint.events)
+        return is_stored and is_active and is_subscribed and self.delivery.state != EXPIRED
 
     @property
     def state_label(self) -> str:

@@ -28,7 +28,7 @@ def test_select_all_and_recovery_form(scene, page, settings):
     scene.set_response("acme", BROKEN)
     scene.orders("acme", 1, 2, 3)
     page.goto(verb_url(endpoint.pk, "recover"))
-    page.screenshot(path=PICTURES / f"{theme}-recover.png", full_page=True)
+    (PICTURES / f"{theme}-recover.png").write_bytes(page.screenshot(full_page=True))
     expect(page.locator("#content h1")).to_contain_text("Recover")
     expect(page.get_by_label("Since")).to_have_css("border-top-width", "1px")
     expect(page.get_by_role("button", name="Count", exact=True)).not_to_have_css(
@@ -37,7 +37,7 @@ def test_select_all_and_recovery_form(scene, page, settings):
 
     page.goto(list_url("delivery"))
     page.get_by_label("Select all deliveries").check()
-    page.screenshot(path=PICTURES / f"{theme}-deliveries.png")
+    (PICTURES / f"{theme}-deliveries.png").write_bytes(page.screenshot())
     expect(page.locator(".action-counter")).to_have_text("3 of 3 selected")
     page.locator("select[name=action]").select_option("send_again")
     page.locator("button[name=index]").click()

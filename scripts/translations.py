@@ -38,8 +38,8 @@ class MakeMessages(makemessages.Command):
         # Without a date, a catalog changes only when its messages do.
         template.metadata.pop("POT-Creation-Date", None)
         for entry in template:
-            # Translations replace {whose} with an inflected "your", which fails gettext's format check.
-            if "{whose}" in entry.msgid:
+            # Translations replace {possessive} with an inflected "your", which fails gettext's format check.
+            if "{possessive}" in entry.msgid:
                 entry.flags = []
         template.save()
         super().write_po_file(potfile, locale)

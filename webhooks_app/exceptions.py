@@ -117,9 +117,11 @@ class ActionError(WebhooksError):
         self.fix = fix
 
     @property
-    def told(self) -> str:
+    def full_message(self) -> str:
         """The message and the suggested fix, for display to users."""
         return escape_unprintable(f"{self.message}. {self.fix}".strip())
+
+    told = full_message  # The name in versions 0.1.0 and 0.2.0.
 
 
 class InvalidRequest(ActionError, ValueError):

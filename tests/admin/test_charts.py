@@ -12,8 +12,8 @@ COUNTS = st.integers(0, 10**7)
 
 @given(st.lists(st.tuples(st.just("07:00–08:00"), COUNTS, COUNTS, COUNTS), min_size=1, max_size=60))
 def test_bars_are_visible_and_stay_within_the_chart(spans: list[tuple[str, int, int, int]]) -> None:
-    drawn = build_chart(spans)
-    for (name, delivered, retried, failed), column in zip(spans, drawn.columns, strict=True):
+    chart = build_chart(spans)
+    for (name, delivered, retried, failed), column in zip(spans, chart.columns, strict=True):
         bars = {bar.kind: bar for bar in column.bars}
         assert set(bars) == {
             kind for kind, count in (("wh-ok", delivered), ("wh-re", retried), ("wh-no", failed)) if count
@@ -32,14 +32,14 @@ def test_all_outcomes_share_one_scale() -> None:
 
 
 def test_scales_end_with_round_numbers() -> None:
-    drawn = build_chart([("a", 10_631, 34, 0), ("b", 0, 0, 6)])
-    assert (drawn.up, drawn.half) == (12_000, 6_000)
-    assert drawn.columns[0].title == "a: 10,631 delivered, 34 retried"
+    chart = build_chart([("a", 10_631, 34, 0), ("b", 0, 0, 6)])
+    assert (chart.maximum, chart.midpoint) == (12_000, 6_000)
+    assert chart.columns[0].title == "a: 10,631 delivered, 34 retried"
 
 
 def test_chart_without_deliveries() -> None:
-    drawn = build_chart([("a", 0, 0, 0)])
-    assert (drawn.columns[0].bars, drawn.columns[0].title) == ([], "a: no deliveries")
+    chart = build_chart([("a", 0, 0, 0)])
+    assert (chart.columns[0].bars, chart.columns[0].title) == ([], "a: no deliveries")
 
 
 TIMES = st.none() | st.integers(1, 60_000).flatmap(lambda ms: st.tuples(st.just(ms), st.integers(ms, 60_000)))
@@ -47,10 +47,10 @@ TIMES = st.none() | st.integers(1, 60_000).flatmap(lambda ms: st.tuples(st.just(
 
 @given(st.lists(TIMES, min_size=1, max_size=60))
 def test_latency_line_has_gaps_for_empty_intervals(times: list[tuple[int, int] | None]) -> None:
-    drawn = build_latency_curves([each or (None, None) for each in times])
-    for path in (drawn.typical, drawn.most):
-        levels = {int(place): float(top) for place, top in re.findall(r"[ML](\d+)\.12 ([\d.]+)h\.76", path)}
-        assert list(levels) == [place for place, each in enumerate(times) if each]
+    chart = build_latency_curves([each or (None, None) for each in times])
+    for path in (chart.median_path, chart.p95_path):
+        levels = {int(index): float(top) for index, top in re.findall(r"[ML](\d+)\.12 ([\d.]+)h\.76", path)}
+        assert list(levels) == [index for index, each in enumerate(times) if each]
         assert all(0 <= top <= HEIGHT for top in levels.values())
-        begins = [place for place in levels if place - 1 not in levels]
-        assert [int(place) for place in re.findall(r"M(\d+)", path)] == begins
+        begins = [index for index in levels if index - 1 not in levels]
+        assert [int(index) for index in re.findall(r"M(\d+)", path)] == begins

@@ -64,7 +64,7 @@ def test_pages_are_complete_and_do_not_overlap(boss: Client, monkeypatch: pytest
     while query:
         response = boss.get(f"{missed_url(row.pk)}?{query}")
         seen.append([each for each in created if each in response.content.decode()])
-        query = response.context["following"]
+        query = response.context["next_page"]
         assert query is None or "since=" in query
     assert [len(page) for page in seen] == [3, 3, 2]
     assert [each for page in seen for each in page] == created

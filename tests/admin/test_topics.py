@@ -40,7 +40,11 @@ def test_page_shows_status_and_rejected_records(boss: Client) -> None:
 
 def test_pause_resume_and_delete(boss: Client) -> None:
     row = subscription()
-    for action, left in (("pause_selected", [False]), ("resume_selected", [True]), ("delete_chosen", [])):
+    for action, left in (
+        ("pause_selected", [False]),
+        ("resume_selected", [True]),
+        ("delete_subscriptions", []),
+    ):
         sent = {"action": action, "_selected_action": [row.pk]}
         assert (
             "Action completed for 1 item."

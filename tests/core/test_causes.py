@@ -17,7 +17,7 @@ def cause_for(
     named = tuple((name.replace("_", "-"), value) for name, value in headers.items())
     error = error or get_status_error(status or 0)
     cause = explain_failure(
-        AttemptResult(error, status, detail, duration_ms, headers=named), whose="Acme's", host=HOST
+        AttemptResult(error, status, detail, duration_ms, headers=named), possessive="Acme's", host=HOST
     )
     assert cause is not None
     return cause

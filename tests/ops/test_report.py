@@ -23,7 +23,7 @@ OFFSETS = st.integers(-48, 56).map(lambda quarters: timezone(timedelta(minutes=1
 def test_intervals_are_contiguous_and_end_now(name: str, now: datetime, zone: timezone) -> None:
     period = PERIODS[name]
     with present.override(zone):
-        timestamps = period.moments(now)
+        timestamps = period.get_interval_starts(now)
     assert len(timestamps) == period.spans
     assert {later - earlier for earlier, later in pairwise(timestamps)} == {period.length}
     assert timedelta() <= now - timestamps[-1] < period.length
@@ -31,7 +31,7 @@ def test_intervals_are_contiguous_and_end_now(name: str, now: datetime, zone: ti
 
 def test_days_begin_at_midnight() -> None:
     with present.override("America/New_York"):
-        *_, today = PERIODS["30d"].moments(datetime(2026, 12, 24, 3, 30, tzinfo=UTC))
+        *_, today = PERIODS["30d"].get_interval_starts(datetime(2026, 12, 24, 3, 30, tzinfo=UTC))
     assert today == datetime(2026, 12, 23, 5, tzinfo=UTC)
 
 
@@ -40,7 +40,7 @@ def test_days_begin_at_midnight() -> None:
 def test_counts_are_assigned_to_their_intervals(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     now, period, endpoint = NOON + timedelta(minutes=59, seconds=30), PERIODS[name], EndpointFactory()
     monkeypatch.setattr(transactions, "db_now", lambda alias: now)
-    timestamps = period.moments(now)
+    timestamps = period.get_interval_starts(now)
     count(at=timestamps[0] - timedelta(minutes=1), endpoint_id=endpoint.pk, number=10_000)
     count(at=timestamps[5], endpoint_id=endpoint.pk + 1, number=10_000)
     positions = (0, 7, period.spans - 1)
@@ -55,5 +55,5 @@ def test_counts_are_assigned_to_their_intervals(name: str, monkeypatch: pytest.M
     for index, each in enumerate(found.spans):
         assert +each.outcomes == ({"delivered": index + 1, "failed": 2} if index in positions else {})
     assert (found.spans[0].latency.p50_ms, found.spans[7].latency.p50_ms) == (16_384, 64)
-    responses = [(each.http_status, each.error, each.attempts) for each in found.answers]
+    responses = [(each.http_status, each.error, each.attempts) for each in found.responses]
     assert responses == [(200, None, sum(positions) + 3), (None, "timeout", 6)]

@@ -92,7 +92,7 @@ def test_enabled_endpoint_offers_the_events_that_it_missed(visitor, admin_client
     assert "2 events are missing" in visitor("reader@acme!").get(url).text
     assert "Recover 2<" in admin_client.get(page_url("endpoint", endpoint.pk)).text
 
-    label, since, count = customer.get(f"{url}recover/").context["offers"][0]
+    label, since, count = customer.get(f"{url}recover/").context["presets"][0]
     assert (label, count) == ("Since the first missed event", 2)
     customer.post(f"{url}recover/", {"since": since.isoformat(), "confirmed": "1"})
     inline.run_jobs()

@@ -19,7 +19,7 @@ UNTRANSLATABLE = re.compile(
     r"|[45]\d\d [A-Z][a-z]+( [A-Z][a-z]+)*|Order paid|\bOrder\b|Python|JavaScript|Cloudflare|AWS WAF|Akamai"
     r"|Slack|Discord|Microsoft Teams|Svix|django-webhook|POST|PUT|PATCH|CSV|JSON Lines"
     r"|\bstandard\b|\((v1a|sha256|rfc9421\S*)\)"
-    r"|yours|\(…\w+\)"
+    r"|\$[a-z]+|\{&quot;[^\"]*\}|yours|\(…\w+\)"
 )
 
 

@@ -37,12 +37,12 @@ class CreateForm(ActionForm):
 
     def __init__(self, actor: Actor, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
-        lacking = {
+        missing = {
             name: find_missing_permissions(actor, get_django_permissions(name)) for name in PERMISSIONS
         }
         field = self.fields["permissions"]
-        field.choices = [(name, name) for name in PERMISSIONS if not lacking[name]]  # type: ignore[attr-defined]
-        unavailable = [f"{name} needs {', '.join(names)}" for name, names in lacking.items() if names]
+        field.choices = [(name, name) for name in PERMISSIONS if not missing[name]]  # type: ignore[attr-defined]
+        unavailable = [f"{name} needs {', '.join(names)}" for name, names in missing.items() if names]
         if unavailable:
             field.help_text = f"You can only grant permissions that you have: {'; '.join(unavailable)}."
 
@@ -95,7 +95,7 @@ class ApiKeyAdmin(ReadOnlyAdmin):
 
     def has_revoke_permission(self, request: HttpRequest) -> bool:
         """Return whether the user can change or delete API keys."""
-        return any(request.user.has_perm(f"webhooks_app.{verb}_apikey") for verb in ("change", "delete"))
+        return any(request.user.has_perm(f"webhooks_app.{action}_apikey") for action in ("change", "delete"))
 
     def add_view(self, request: HttpRequest, form_url: str = "", extra_context: Any = None) -> HttpResponse:
         """Create a key and show it once."""

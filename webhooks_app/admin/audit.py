@@ -54,7 +54,7 @@ class AuditEntryAdmin(ReadOnlyAdmin):
         term = trim(changelist.query)
         if parse_id("whk", term) is not None and request.user.has_perm("webhooks_app.view_endpoint"):
             endpoints = Endpoint.objects.using(self.alias(request)).select_related("state")
-            changelist.about = endpoints.filter(public_id=term).first()
+            changelist.endpoint = endpoints.filter(public_id=term).first()
         return changelist
 
     @admin.display(description="action")

@@ -87,7 +87,7 @@ def run_for_each(request: HttpRequest, rows: Sequence[Any], action: Callable[[Ac
         try:
             result = action(actor, row)
         except ActionError as error:
-            messages.error(request, f"{name}: {error.told}")
+            messages.error(request, f"{name}: {error.full_message}")
         else:
             if isinstance(result, Attempt):
                 report_attempt(request, f"{name}:", result)

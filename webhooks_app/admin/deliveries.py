@@ -116,7 +116,7 @@ class DeliveryAdmin(ExportAdmin):
     fields = (
         ("public_id", "state", "last_error"),
         ("endpoint_link", "event_link", "attempts_link"),
-        ("attempts", "step", "deferrals", "lapses"),
+        ("attempts", "step", "deferrals", "expired_leases"),
         ("priority", "due_at", "lease_until"),
         ("occurred_at", "created_at", "expires_at"),
         ("first_delivered_at", "finished_at"),
@@ -175,9 +175,14 @@ class DeliveryAdmin(ExportAdmin):
             changelist.scanned_rows = len(found.ids)
         term = trim(changelist.query)
         if parse_id("whk", term) is not None and request.user.has_perm("webhooks_app.view_endpoint"):
-            changelist.about = Endpoint.objects.using(self.alias(request)).filter(public_id=term).first()
-            attach_owner_names([changelist.about] if changelist.about else [])
+            changelist.endpoint = Endpoint.objects.using(self.alias(request)).filter(public_id=term).first()
+            attach_owner_names([changelist.endpoint] if changelist.endpoint else [])
         return changelist
+
+    @admin.display(description="expired leases")
+    def expired_leases(self, delivery: Delivery) -> int:
+        """Return how often a worker's lease expired before it recorded a result."""
+        return delivery.lapses
 
     @admin.display(description="event")
     def event_link(self, delivery: Delivery) -> str:
@@ -219,7 +224,7 @@ class DeliveryAdmin(ExportAdmin):
             try:
                 result = replay(staff_actor(request), endpoint, event_ids=event_ids)
             except ActionError as error:
-                messages.error(request, f"{texts.get_display_name(endpoint)}: {error.told}")
+                messages.error(request, f"{texts.get_display_name(endpoint)}: {error.full_message}")
             else:
                 add_message = messages.warning if result.skipped else messages.success
                 summary = f"{texts.get_display_name(endpoint)}: {result.queued} queued."

@@ -44,7 +44,7 @@ class StateFilter(RecentFilter):
 
     title = "state"
     parameter_name = "state"
-    template = "admin/webhooks_app/chips.html"
+    template = "admin/webhooks_app/chip_filter.html"
 
     def lookups(self, request: HttpRequest, model_admin: Any) -> list[tuple[str, str]]:
         """Return the names of the states."""
@@ -76,7 +76,7 @@ class PeriodFilter(RecentFilter):
 
     title = "period"
     parameter_name = "period"
-    template = "admin/webhooks_app/chips.html"
+    template = "admin/webhooks_app/chip_filter.html"
     spans = {
         "1h": ("last hour", timedelta(hours=1)),
         "24h": ("24 hours", timedelta(days=1)),
@@ -108,7 +108,7 @@ class LastErrorFilter(RecentFilter):
 
     title = "response"
     parameter_name = "last_error"
-    template = "admin/webhooks_app/folded.html"
+    template = "admin/webhooks_app/collapsed_filter.html"
 
     def lookups(self, request: HttpRequest, model_admin: Any) -> list[tuple[str, str]]:
         """Return the error codes and their names."""
@@ -119,14 +119,14 @@ class LastErrorFilter(RecentFilter):
 class DeliveryRow:
     """Display data for one delivery.
 
-    `endpoint` and `event` are None if they were pruned or are hidden from the user. `about` is the event's
-    subject or owner, or its ID if it has neither or the user cannot view events.
+    `endpoint` and `event` are None if they were pruned or are hidden from the user. `event_title` is the
+    event's subject or owner, or its ID if it has neither or the user cannot view events.
     """
 
     delivery: Delivery
     endpoint: Endpoint | None
     event: Event | None
-    about: str
+    event_title: str
     state: str
     response: str
     at: datetime
@@ -148,7 +148,7 @@ class DeliveryRow:
         return str(STATUS_LABELS[self.state])
 
     @property
-    def look(self) -> str:
+    def style(self) -> str:
         """The CSS class suffix of the state badge."""
         return STATUS_STYLES[self.state]
 
@@ -163,7 +163,7 @@ def build_delivery_rows(request: HttpRequest, deliveries: Sequence[Delivery]) ->
     rows = []
     for row in deliveries:
         endpoint, event = get_visible_endpoint(request, row), getattr(row, "event", None)
-        about = event and ((may_read and get_event_title(event)) or event.public_id)
+        event_title = event and ((may_read and get_event_title(event)) or event.public_id)
         state = get_display_status(row)
         response = (
             get_hold_reason(row.endpoint.state)
@@ -171,5 +171,5 @@ def build_delivery_rows(request: HttpRequest, deliveries: Sequence[Delivery]) ->
             else summarize_response(row, last.get(row.pk))
         )
         at = getattr(row, column) or row.created_at
-        rows.append(DeliveryRow(row, endpoint, event, about or "", state, response, at))
+        rows.append(DeliveryRow(row, endpoint, event, event_title or "", state, response, at))
     return rows

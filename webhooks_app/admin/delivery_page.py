@@ -59,7 +59,9 @@ def build_delivery_context(context: RequestContext, delivery: Delivery) -> dict[
         "row": row,
         "others": others,
         # Use the event's subject if it is available, and its type otherwise.
-        "title": event.type if event and row.about == event.public_id else row.about or delivery.public_id,
+        "title": event.type
+        if event and row.event_title == event.public_id
+        else row.event_title or delivery.public_id,
         "response_excerpt": next(
             (texts.extract_error_message(each.reply_body) for each in attempts[:1] if each.pk not in hidden),
             "",
@@ -68,14 +70,14 @@ def build_delivery_context(context: RequestContext, delivery: Delivery) -> dict[
         "zone": get_current_timezone_name(),
         "delivery": delivery,
         "endpoint": endpoint,
-        "tries": attempt_views,
-        "cause": get_latest_cause(attempt_views) or explain_failure(last_result, whose=possessive),
+        "attempts": attempt_views,
+        "cause": get_latest_cause(attempt_views) or explain_failure(last_result, possessive=possessive),
         "preview": requests and requests.preview(attempts, may_sign=may_resend and not unsendable),
         "resend_error": resend_error if may_replay else "",
         "is_delivered": delivery.state == DELIVERED,
         "is_missing": delivery.state != DELIVERED,
-        "here": request.get_full_path(),
-        "is_open": delivery.state == PENDING,
+        "next_url": request.get_full_path(),
+        "is_pending": delivery.state == PENDING,
         "may_resend": may_resend and not resend_error,
         "may_replay": may_replay and not resend_error and delivery.event.replay_of is None,
         "now": transactions.db_now(alias),

@@ -225,7 +225,7 @@ def render_missed_page(page: WebhooksAdmin, request: HttpRequest, endpoint: Endp
     rows = [
         {
             "event": display.link(page.admin_site, "event", each.event.pk, each.event.type),
-            "about": escape_unprintable(
+            "event_title": escape_unprintable(
                 (may_read_events(request) and each.event.subject) or each.event.public_id
             ),
             "tenant": escape_unprintable(each.event.tenant_id or texts.EMPTY_VALUE),
@@ -237,7 +237,7 @@ def render_missed_page(page: WebhooksAdmin, request: HttpRequest, endpoint: Endp
                 each.delivery.pk,
                 str(STATUS_LABELS[get_display_status(each.delivery)]),
             ),
-            "answer": ERROR_LABELS.get(each.delivery.last_error, "") if each.delivery else "",
+            "response": ERROR_LABELS.get(each.delivery.last_error, "") if each.delivery else "",
         }
         for each in missed_events.rows
     ]
@@ -249,8 +249,8 @@ def render_missed_page(page: WebhooksAdmin, request: HttpRequest, endpoint: Endp
         title="Missed events",
         form=form,
         rows=rows,
-        following=missed_events.cursor and urlencode({**window, "cursor": missed_events.cursor}),
-        is_first="cursor" not in request.GET,
+        next_page=missed_events.cursor and urlencode({**window, "cursor": missed_events.cursor}),
+        is_first_page="cursor" not in request.GET,
         window=urlencode(window),
         may_recover=page.has_change_permission(request, endpoint),
     )

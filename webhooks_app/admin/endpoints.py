@@ -63,7 +63,7 @@ class StatusFilter(ConditionFilter):
 
     title = "state"
     parameter_name = "state"
-    template = "admin/webhooks_app/chips.html"
+    template = "admin/webhooks_app/chip_filter.html"
     default_condition = _NOT_DELETED
     conditions = {
         "failing": _ACTIVE & FAILING,
@@ -274,7 +274,9 @@ class EndpointAdmin(EndpointColumns, WebhooksAdmin):
         patterns = [
             path("event-types/", view(self.event_types_view), name="webhooks_app_endpoint_event_types"),
             path("portal-link/", view(self.portal_link_view), name="webhooks_app_endpoint_portal_link"),
-            path("<int:object_id>/do/<slug:verb>/", view(self.verb_view), name="webhooks_app_endpoint_verb"),
+            path(
+                "<int:object_id>/do/<slug:verb>/", view(self.action_view), name="webhooks_app_endpoint_verb"
+            ),
             path("<int:object_id>/missed/", view(self.missed_view), name="webhooks_app_endpoint_missed"),
         ]
         return [*patterns, *super().get_urls()]
@@ -287,7 +289,7 @@ class EndpointAdmin(EndpointColumns, WebhooksAdmin):
         """Create a link to the customer portal."""
         return render_portal_link_page(self, request)
 
-    def verb_view(self, request: HttpRequest, object_id: int, verb: str) -> HttpResponse:
+    def action_view(self, request: HttpRequest, object_id: int, verb: str) -> HttpResponse:
         """Show or run one of ACTIONS."""
         endpoint = self._get_endpoint_or_404(request, str(object_id))
         if verb not in ACTIONS:

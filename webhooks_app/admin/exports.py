@@ -70,7 +70,7 @@ class ExportAdmin(ReadOnlyAdmin):
         except InvalidRequest as error:
             messages.error(request, " ".join(message for _, message in error.errors))
         except ActionError as error:
-            messages.error(request, error.told)
+            messages.error(request, error.full_message)
         list_url = display.admin_url(self.admin_site, f"{self.opts.model_name}_changelist")
         return redirect(f"{list_url}?{request.GET.urlencode()}")
 

@@ -111,9 +111,9 @@ def handle_action_page(
         "text": text,
         "button": button,
         "counted": counted,
-        "back": return_url,
+        "return_url": return_url,
     }
-    return render(page, request, "action", obj, form=form, confirmed=CONFIRMED, offers=presets, **context)
+    return render(page, request, "action", obj, form=form, confirmed=CONFIRMED, presets=presets, **context)
 
 
 def _report_result(page: WebhooksAdmin, request: HttpRequest, result: str | Job | Attempt) -> str | None:
@@ -155,7 +155,7 @@ def render_secret_page(
     public_keys: Sequence[str] = (),
 ) -> HttpResponse:
     """Show a new secret directly in the response, so that it is never stored in a cookie, URL or cache."""
-    context = {"what": label, "secret": secret, "public_keys": public_keys}
+    context = {"secret_label": label, "secret": secret, "public_keys": public_keys}
     response = render(page, request, "shown_once", obj, title=f"New {label}", **context)
     # Render inside the view, where sensitive_variables() hides the secret from error reports.
     response.render()
@@ -205,10 +205,10 @@ def change_form(
     obj = form.instance if form.instance.pk else None
     readonly = [name for name in flatten_fieldsets(fieldsets) if not editable or name not in form.fields]
     admin_form = helpers.AdminForm(form, fieldsets, {}, readonly, model_admin=page)
-    verb = ("Change" if editable else "View") if obj else "Add"
+    action = ("Change" if editable else "View") if obj else "Add"
     context = {
         **page.admin_site.each_context(request),
-        "title": f"{verb} {page.opts.verbose_name}",
+        "title": f"{action} {page.opts.verbose_name}",
         "subtitle": obj and texts.get_display_name(obj),
         "adminform": admin_form,
         "original": obj,

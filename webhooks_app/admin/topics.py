@@ -38,21 +38,21 @@ class TopicsAdmin(ReadOnlyAdmin):
 
     def has_view_permission(self, request: HttpRequest, obj: Any = None) -> bool:
         """Return whether the user can view or change endpoints."""
-        return any(request.user.has_perm(f"{APP_LABEL}.{verb}_endpoint") for verb in ("view", "change"))
+        return any(request.user.has_perm(f"{APP_LABEL}.{action}_endpoint") for action in ("view", "change"))
 
 
 class TopicSubscriptionAdmin(TopicsAdmin):
     """Adds and edits subscriptions, and shows their consumers and lag."""
 
-    list_display = ("public_id", "url", "enabled", "error", "lag", "owner", "last_event_at", "refused")
+    list_display = ("public_id", "url", "enabled", "error", "lag", "owner", "last_event_at", "rejected_link")
     search_help_text = "Search by subscription ID."
-    actions = ("pause_selected", "resume_selected", "delete_chosen")
+    actions = ("pause_selected", "resume_selected", "delete_subscriptions")
     change_form_template = "admin/webhooks_app/sectioned_change_form.html"
     fields = (
         ("public_id", "url"),
         ("error", "fix"),
         ("owner", "next_at", "lag"),
-        ("events", "repeats", "refused_link", "last_event_at"),
+        ("events", "repeats", "rejected_link", "last_event_at"),
         ("start", "environment"),
         "positions",
         ("created_at", "updated_at"),
@@ -114,7 +114,7 @@ class TopicSubscriptionAdmin(TopicsAdmin):
         return get_topic_fix(subscription.error) or texts.EMPTY_VALUE
 
     @admin.display(description="rejected")
-    def refused_link(self, subscription: TopicSubscription) -> str:
+    def rejected_link(self, subscription: TopicSubscription) -> str:
         """Return the number of rejected records, linked to the stored ones."""
         url = display.admin_url(self.admin_site, "refusedrecord_changelist")
         return format_html('<a href="{}?q={}">{}</a>', url, subscription.public_id, subscription.refused)
@@ -130,7 +130,7 @@ class TopicSubscriptionAdmin(TopicsAdmin):
         run_for_each(request, get_selected_rows(request, queryset, MAX_SELECTED), resume)
 
     @admin.action(description="Delete", permissions=["manage"])
-    def delete_chosen(self, request: HttpRequest, queryset: QuerySet[Any]) -> None:
+    def delete_subscriptions(self, request: HttpRequest, queryset: QuerySet[Any]) -> None:
         """Delete the selected subscriptions. The topics on the broker are not affected."""
         run_for_each(request, get_selected_rows(request, queryset, MAX_SELECTED), delete_subscription)
 
@@ -139,9 +139,9 @@ class RefusedRecordAdmin(TopicsAdmin):
     """Shows records that could not be converted to events."""
 
     hide_from_menu = True
-    list_display = ("record_id", "subscription", "reason", "size", "refused_at")
+    list_display = ("record_id", "subscription", "reason", "size", "rejected_at")
     search_help_text = "Search by subscription ID."
-    fields = ("subscription", "record_id", "reason", ("size", "refused_at"), "body_display")
+    fields = ("subscription", "record_id", "reason", ("size", "rejected_at"), "body_display")
     payload_fields = ("body_display",)
 
     def get_queryset(self, request: HttpRequest) -> QuerySet[RefusedRecord]:
@@ -151,6 +151,11 @@ class RefusedRecordAdmin(TopicsAdmin):
     def search(self, queryset: QuerySet[RefusedRecord], term: str) -> QuerySet[RefusedRecord]:
         """Return the records of a subscription."""
         return queryset.filter(subscription__public_id=term)
+
+    @admin.display(description="rejected at")
+    def rejected_at(self, record: RefusedRecord) -> str:
+        """Return when the record was rejected."""
+        return texts.format_timestamp(record.refused_at, seconds=True)
 
     @admin.display(description="body")
     def body_display(self, record: RefusedRecord) -> str:

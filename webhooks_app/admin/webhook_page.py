@@ -43,7 +43,7 @@ def build_heading_context(context: RequestContext, endpoint: Endpoint, tab: str)
         "endpoint": endpoint,
         "owner": owner,
         "name": name,
-        "situation": get_endpoint_status(endpoint).value,
+        "endpoint_status": get_endpoint_status(endpoint).value,
         "tabs": _build_tabs(
             display.current_site(context["request"]), staff_actor(context["request"]), endpoint
         ),
@@ -90,13 +90,13 @@ def build_webhook_context(context: RequestContext, endpoint: Endpoint) -> dict[s
         "report": summary,
         "now": summary.now,
         "state": endpoint.state,
-        "why_off": DISABLED_REASONS.get(endpoint.state.disabled_reason or "", ""),
-        "why_waiting": get_waiting_reason(endpoint, summary),
+        "disabled_reason": DISABLED_REASONS.get(endpoint.state.disabled_reason or "", ""),
+        "waiting_reason": get_waiting_reason(endpoint, summary),
         "periods": PERIODS,
         "period": period,
-        "answers": count_responses(summary.answers),
+        "responses": count_responses(summary.responses),
         "note": _draft_owner_message(endpoint, summary, zone),
-        "about": summarize_configuration(endpoint, summary.now),
+        "configuration": summarize_configuration(endpoint, summary.now),
         "secret": endpoint.secrets.defer("sealed").order_by("-version").first(),
         "deliveries": deliveries,
         "undelivered": build_delivery_rows(request, summary.undelivered) if deliveries else [],
@@ -105,7 +105,7 @@ def build_webhook_context(context: RequestContext, endpoint: Endpoint) -> dict[s
         "may_read_responses": may_read_responses(actor),
         "may_change": request.user.has_perm("webhooks_app.change_endpoint"),
         "may_resend": not find_missing_permissions(actor, RESEND_PERMISSIONS),
-        "here": request.get_full_path(),
+        "next_url": request.get_full_path(),
         "csrf_token": context.get("csrf_token"),
         "zone": zone,
     }
@@ -116,7 +116,7 @@ def _draft_owner_message(endpoint: Endpoint, summary: Report, zone: str) -> str:
 
     The message omits the URL's path, which can contain a secret, because it may be forwarded.
     """
-    since, cause = endpoint.state.first_failure_at, summary.told
+    since, cause = endpoint.state.first_failure_at, summary.owner_cause
     if since is None or cause is None or cause.fixed_by is not FixedBy.RECEIVER:
         return ""
     local, host = localtime(since), escape_unprintable(texts.host(endpoint.url))

@@ -260,9 +260,9 @@ def answer(actor: Actor, request: Json) -> dict[str, Any]:
             raise InvalidRequest([("params", "must be an object")])
         return {**response, "result": method(actor, params)}
     except Refusal as error:
-        payload = {"code": error.rpc_code, "message": error.told, "data": error.data}
+        payload = {"code": error.rpc_code, "message": error.full_message, "data": error.data}
     except ActionError as error:
-        payload = {"code": CODES.get(type(error), SERVER_ERROR), "message": error.told}
+        payload = {"code": CODES.get(type(error), SERVER_ERROR), "message": error.full_message}
         if payload["code"] == EXHAUSTED:
             payload["data"] = {"limit": getattr(error, "limit", "subscriptions")}
     return {**response, "error": payload}

@@ -58,74 +58,76 @@ _FIREWALL_STATUSES: Final = frozenset({403, 406, 429, 503})
 
 _STATUS_MESSAGES: Final[Mapping[int, tuple[Text, Text]]] = {
     400: (
-        say("{whose} server rejected the request as invalid ({status})."),
+        say("{possessive} server rejected the request as invalid ({status})."),
         say("Check the server logs, and update the webhook handler to accept the payload."),
     ),
     401: (
-        say("{whose} server requires authentication ({status})."),
+        say("{possessive} server requires authentication ({status})."),
         say("Exempt this URL from authentication, or add the required header to the webhook."),
     ),
     403: (
-        say("{whose} server denied access ({status})."),
+        say("{possessive} server denied access ({status})."),
         say("Allow POST requests from us to this URL."),
     ),
-    404: (say("{whose} server could not find this URL ({status})."), say("Correct the webhook's URL.")),
+    404: (say("{possessive} server could not find this URL ({status})."), say("Correct the webhook's URL.")),
     405: (
-        say("{whose} server does not allow the HTTP method at this URL ({status})."),
+        say("{possessive} server does not allow the HTTP method at this URL ({status})."),
         say("Correct the webhook's URL or its method."),
     ),
     407: (
-        say("{whose} server is behind a proxy that requires authentication ({status})."),
+        say("{possessive} server is behind a proxy that requires authentication ({status})."),
         say("Allow external requests to this URL."),
     ),
     410: (
-        say("{whose} server reported that this URL no longer exists ({status})."),
+        say("{possessive} server reported that this URL no longer exists ({status})."),
         say("Update the URL, or delete the webhook."),
     ),
     413: (
-        say("{whose} server rejected the request as too large ({status})."),
+        say("{possessive} server rejected the request as too large ({status})."),
         say("Increase the request size limit. Events can be up to 320 kB."),
     ),
     415: (
-        say("{whose} server does not accept JSON ({status})."),
+        say("{possessive} server does not accept JSON ({status})."),
         say("Accept the content type application/json."),
     ),
     429: (
-        say("{whose} server is rate limiting requests ({status})."),
+        say("{possessive} server is rate limiting requests ({status})."),
         say("Increase the server's rate limit, or set a lower rate limit on the webhook."),
     ),
 }
 _DEFAULT_STATUS_MESSAGE: Final = (
-    say("{whose} server rejected the request ({status})."),
+    say("{possessive} server rejected the request ({status})."),
     say("Check the server logs for the cause."),
 )
 
 _CERTIFICATES: Final[Mapping[str, tuple[Text, Text]]] = {
-    "expired": (say("{whose} certificate has expired."), say("Renew the certificate.")),
+    "expired": (say("{possessive} certificate has expired."), say("Renew the certificate.")),
     "not_yet_valid": (
-        say("{whose} certificate is not valid yet."),
+        say("{possessive} certificate is not valid yet."),
         say("Check the certificate's validity period and the server's clock."),
     ),
     "wrong_host": (
-        say("{whose} certificate does not match the host name."),
+        say("{possessive} certificate does not match the host name."),
         say("Install a certificate for the host name in the webhook's URL."),
     ),
     "self_signed": (
-        say("{whose} certificate is self-signed."),
+        say("{possessive} certificate is self-signed."),
         say("Install a certificate from a public certificate authority."),
     ),
     "unknown_ca": (
-        say("{whose} certificate has an unknown issuer, or intermediate certificates are missing."),
+        say("{possessive} certificate has an unknown issuer, or intermediate certificates are missing."),
         say("Serve the full certificate chain from a public certificate authority."),
     ),
 }
 
 
-def explain_failure(result: AttemptResult, *, whose: str = "The receiver's", host: str = "") -> Cause | None:
+def explain_failure(
+    result: AttemptResult, *, possessive: str = "The receiver's", host: str = ""
+) -> Cause | None:
     """Return the cause of a failed attempt, or None if the attempt succeeded.
 
     Args:
-        whose: The possessive that starts the message, such as `Your` or `Acme's`.
+        possessive: The possessive that starts the message, such as `Your` or `Acme's`.
         host: The host name of the endpoint URL.
     """
     if result.ok:
@@ -135,36 +137,36 @@ def explain_failure(result: AttemptResult, *, whose: str = "The receiver's", hos
     if result.error == "secret_unavailable" and result.detail in SENDER_ERRORS:
         return Cause(result.detail, *SENDER_ERRORS[result.detail], FixedBy.SENDER)
     explain = _EXPLAINERS.get(result.error, _explain_unknown)
-    return explain(result, whose, host)
+    return explain(result, possessive, host)
 
 
 _CLIENT_CERTIFICATES: Final[Mapping[str, tuple[Text, Text]]] = {
     "client_certificate_expired": (
-        say("{whose} webhook's client certificate has expired."),
+        say("{possessive} webhook's client certificate has expired."),
         say("Get a new client certificate from the same issuer, and add it to the webhook."),
     ),
     "client_certificate_required": (
-        say("{whose} server requires a client certificate."),
+        say("{possessive} server requires a client certificate."),
         say("Add a trusted client certificate to the webhook, or allow requests without one."),
     ),
     "client_certificate_refused": (
-        say("{whose} server rejected the webhook's client certificate."),
+        say("{possessive} server rejected the webhook's client certificate."),
         say("Use a client certificate from a certificate authority that the server trusts."),
     ),
 }
 
 
-def _explain_client_certificate(result: AttemptResult, whose: str) -> Cause:
+def _explain_client_certificate(result: AttemptResult, possessive: str) -> Cause:
     message, fix = _CLIENT_CERTIFICATES[result.detail]
-    return Cause(result.detail, message.with_params(whose=whose), fix)
+    return Cause(result.detail, message.with_params(possessive=possessive), fix)
 
 
-def _explain_status(result: AttemptResult, whose: str, host: str) -> Cause:
+def _explain_status(result: AttemptResult, possessive: str, host: str) -> Cause:
     if result.detail in _CLIENT_CERTIFICATES:
-        return _explain_client_certificate(result, whose)
+        return _explain_client_certificate(result, possessive)
     status = result.http_status
     if status is None:  # Only the error code is known.
-        message = say("{whose} server returned an error.", whose=whose)
+        message = say("{possessive} server returned an error.", possessive=possessive)
         return Cause(result.error, message, say("See the latest attempt for details."))
     name = format_status(status)
     firewall = _detect_firewall(result) if status in _FIREWALL_STATUSES else None
@@ -172,8 +174,8 @@ def _explain_status(result: AttemptResult, whose: str, host: str) -> Cause:
         return Cause(
             "blocked",
             say(
-                "{whose} firewall ({guard}) blocked the request with {status}.",
-                whose=whose,
+                "{possessive} firewall ({guard}) blocked the request with {status}.",
+                possessive=possessive,
                 guard=firewall,
                 status=name,
             ),
@@ -182,11 +184,11 @@ def _explain_status(result: AttemptResult, whose: str, host: str) -> Cause:
     if status >= 500:
         return Cause(
             f"status_{status}",
-            say("{whose} server returned {status}.", whose=whose, status=name),
+            say("{possessive} server returned {status}.", possessive=possessive, status=name),
             say("Check the server logs at the time of the attempt."),
         )
     message, fix = _STATUS_MESSAGES.get(status, _DEFAULT_STATUS_MESSAGE)
-    return Cause(f"status_{status}", message.with_params(whose=whose, status=name), fix)
+    return Cause(f"status_{status}", message.with_params(possessive=possessive, status=name), fix)
 
 
 def _detect_firewall(result: AttemptResult) -> str | None:
@@ -207,11 +209,11 @@ def format_status(status: int) -> str:
         return str(status)
 
 
-def _explain_redirect(result: AttemptResult, whose: str, host: str) -> Cause:
+def _explain_redirect(result: AttemptResult, possessive: str, host: str) -> Cause:
     status = format_status(result.http_status) if result.http_status else "3xx"
     message = say(
-        "{whose} server returned a redirect ({status}). Redirects are not followed.",
-        whose=whose,
+        "{possessive} server returned a redirect ({status}). Redirects are not followed.",
+        possessive=possessive,
         status=status,
     )
     fix = say("Change the webhook's URL to the redirect target.")
@@ -228,44 +230,48 @@ def _explain_redirect(result: AttemptResult, whose: str, host: str) -> Cause:
     return Cause("redirect", message, fix, redirect_url=url)
 
 
-def _explain_timeout(result: AttemptResult, whose: str, host: str) -> Cause:
-    message = say("{whose} server did not respond in time.", whose=whose)
+def _explain_timeout(result: AttemptResult, possessive: str, host: str) -> Cause:
+    message = say("{possessive} server did not respond in time.", possessive=possessive)
     if seconds := round(result.duration_ms / 1000):
-        message = say("{whose} server did not respond within {seconds} s.", whose=whose, seconds=seconds)
+        message = say(
+            "{possessive} server did not respond within {seconds} s.", possessive=possessive, seconds=seconds
+        )
     return Cause("timeout", message, say("Respond immediately, and process the event in the background."))
 
 
-def _explain_token(result: AttemptResult, whose: str, host: str) -> Cause:
+def _explain_token(result: AttemptResult, possessive: str, host: str) -> Cause:
     if result.detail == "invalid_client":
-        message = say("{whose} OAuth server rejected the webhook's client ID or secret.", whose=whose)
+        message = say(
+            "{possessive} OAuth server rejected the webhook's client ID or secret.", possessive=possessive
+        )
         return Cause("token_client", message, say("Update the OAuth credentials."))
     if result.detail == "tls":
-        message = say("{whose} OAuth server has a TLS or certificate error.", whose=whose)
+        message = say("{possessive} OAuth server has a TLS or certificate error.", possessive=possessive)
         fix = say("Check the server's certificate, and the webhook's CA certificates and client certificate.")
         return Cause("token", message, fix)
     if result.detail == "token_refused":
-        message = say("{whose} server rejected the webhook's access token.", whose=whose)
+        message = say("{possessive} server rejected the webhook's access token.", possessive=possessive)
         fix = say("Check the webhook's scope and audience, and the server logs.")
         return Cause("token_refused", message, fix)
-    message = say("{whose} OAuth server did not issue an access token.", whose=whose)
+    message = say("{possessive} OAuth server did not issue an access token.", possessive=possessive)
     fix = say("Check the webhook's token URL, scope and audience, and the OAuth server logs.")
     return Cause("token", message, fix)
 
 
-def _explain_tls(result: AttemptResult, whose: str, host: str) -> Cause:
+def _explain_tls(result: AttemptResult, possessive: str, host: str) -> Cause:
     if result.detail in _CLIENT_CERTIFICATES:
-        return _explain_client_certificate(result, whose)
+        return _explain_client_certificate(result, possessive)
     if result.detail in _CERTIFICATES:
         message, fix = _CERTIFICATES[result.detail]
-        return Cause(f"certificate_{result.detail}", message.with_params(whose=whose), fix)
+        return Cause(f"certificate_{result.detail}", message.with_params(possessive=possessive), fix)
     return Cause(
         "tls",
-        say("{whose} server has a TLS or certificate error.", whose=whose),
+        say("{possessive} server has a TLS or certificate error.", possessive=possessive),
         say("Use TLS 1.2 or 1.3 with a certificate from a public certificate authority."),
     )
 
 
-def _explain_dns(result: AttemptResult, whose: str, host: str) -> Cause:
+def _explain_dns(result: AttemptResult, possessive: str, host: str) -> Cause:
     name = host or say("The host name")
     if result.detail == "not_found":
         fix = say("Correct the webhook's URL or the host's DNS records.")
@@ -274,18 +280,18 @@ def _explain_dns(result: AttemptResult, whose: str, host: str) -> Cause:
     return Cause("dns", say("{host} could not be resolved.", host=name), fix)
 
 
-def _explain_connect(result: AttemptResult, whose: str, host: str) -> Cause:
+def _explain_connect(result: AttemptResult, possessive: str, host: str) -> Cause:
     if result.detail == "refused":
-        message = say("{whose} server refused the connection.", whose=whose)
+        message = say("{possessive} server refused the connection.", possessive=possessive)
         return Cause("connect_refused", message, say("Start the server, or correct the port in the URL."))
-    message = say("{whose} server cannot be reached.", whose=whose)
+    message = say("{possessive} server cannot be reached.", possessive=possessive)
     return Cause("connect", message, say("Make sure that the server is reachable from the internet."))
 
 
-def _explain_reset(result: AttemptResult, whose: str, host: str) -> Cause:
+def _explain_reset(result: AttemptResult, possessive: str, host: str) -> Cause:
     if result.detail in _CLIENT_CERTIFICATES:
-        return _explain_client_certificate(result, whose)
-    message = say("{whose} server closed the connection before responding.", whose=whose)
+        return _explain_client_certificate(result, possessive)
+    message = say("{possessive} server closed the connection before responding.", possessive=possessive)
     return Cause("reset", message, say("Check the server logs for the cause."))
 
 
@@ -293,17 +299,19 @@ def _explain_reset(result: AttemptResult, whose: str, host: str) -> Cause:
 NOT_UNDERSTOOD: Final = "not_understood"
 
 
-def _explain_invalid_response(result: AttemptResult, whose: str, host: str) -> Cause:
-    message = say("{whose} server returned an invalid HTTP response.", whose=whose)
+def _explain_invalid_response(result: AttemptResult, possessive: str, host: str) -> Cause:
+    message = say("{possessive} server returned an invalid HTTP response.", possessive=possessive)
     if result.detail == NOT_UNDERSTOOD:
-        message = say("{whose} broker returned an unexpected response.", whose=whose)
+        message = say("{possessive} broker returned an unexpected response.", possessive=possessive)
     return Cause("invalid_response", message, say("Check that the URL points to the right service."))
 
 
 def _make_explainer(
     code: str, message: Text, fix: Text, fixed_by: FixedBy = FixedBy.RECEIVER
 ) -> Callable[..., Cause]:
-    return lambda result, whose, host: Cause(code, message.with_params(whose=whose), fix, fixed_by)
+    return lambda result, possessive, host: Cause(
+        code, message.with_params(possessive=possessive), fix, fixed_by
+    )
 
 
 _explain_unknown = _make_explainer(
@@ -332,35 +340,35 @@ _EXPLAINERS: Final[Mapping[str, Callable[..., Cause]]] = {
         ("receipt_missing", "receipt_mismatch"),
         _make_explainer(
             "no_receipt",
-            say("{whose} server did not return the receipt that the webhook's policy requires."),
+            say("{possessive} server did not return the receipt that the webhook's policy requires."),
             say("Return the receipt, or choose another policy."),
         ),
     ),
     "unauthorized": _make_explainer(
         "unauthorized",
-        say("{whose} broker rejected the webhook's credentials or denied write access."),
+        say("{possessive} broker rejected the webhook's credentials or denied write access."),
         say("Correct the credentials, or grant write permission."),
     ),
     "target_missing": _make_explainer(
         "target_missing",
-        say("{whose} broker has no such queue, topic or stream."),
+        say("{possessive} broker has no such queue, topic or stream."),
         say("Create it, or correct the webhook's URL."),
     ),
     "throttled": _make_explainer(
         "throttled",
-        say("{whose} broker is throttling events or is full."),
+        say("{possessive} broker is throttling events or is full."),
         say("Increase the broker's limits, or free up space."),
     ),
     "unavailable": _make_explainer(
         "unavailable",
-        say("{whose} broker cannot store events at the moment."),
+        say("{possessive} broker cannot store events at the moment."),
         say("Check the broker logs for the cause."),
     ),
     **dict.fromkeys(
         ("refused", "aborted_by_consumer"),
         _make_explainer(
             "refused",
-            say("{whose} server permanently rejected this event."),
+            say("{possessive} server permanently rejected this event."),
             say("No action is required."),
             FixedBy.NOBODY,
         ),

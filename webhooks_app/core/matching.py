@@ -37,7 +37,7 @@ def check_patterns(events: Sequence[str]) -> None:
     if not isinstance(events, list | tuple):
         raise InvalidValue("events", 'must be a list such as ["order.*"]')
     if len(events) > MAX_PATTERNS:
-        raise InvalidValue("events", say("must have at most {most} entries", most=MAX_PATTERNS))
+        raise InvalidValue("events", say("must have at most {limit} entries", limit=MAX_PATTERNS))
     seen: set[str] = set()
     for index, name in enumerate(events):
         problem = _find_pattern_error(name, is_only_entry=len(events) == 1, seen=seen)
@@ -54,7 +54,7 @@ def _find_pattern_error(name: object, *, is_only_entry: bool, seen: set[str]) ->
             None if is_only_entry else say('"*" matches all events and cannot be combined with other entries')
         )
     if len(name) > MAX_PATTERN_LENGTH:
-        return say("must have at most {most} characters", most=MAX_PATTERN_LENGTH)
+        return say("must have at most {limit} characters", limit=MAX_PATTERN_LENGTH)
     if not EVENT_PATTERN.fullmatch(name):
         return say('must be "*", an event type such as order.created, or a prefix such as order.*')
     return say("must not be repeated") if name in seen else None

@@ -182,7 +182,7 @@ def check_url(url: str, rules: Rules) -> Target:
 def parse_url(url: str, rules: Rules) -> Target:
     """Parse a URL without applying `check_name()`. Raise Refused if its syntax or port is not allowed."""
     if len(url) > MAX_URL_LENGTH:
-        raise Refused("R7", say("the URL is longer than {most} characters", most=MAX_URL_LENGTH))
+        raise Refused("R7", say("the URL is longer than {limit} characters", limit=MAX_URL_LENGTH))
     if invalid := _FORBIDDEN_CHARACTER.search(url):
         raise Refused("R2", _explain_character(url, invalid.start()))
     scheme, rest = _split_scheme(url, rules)
@@ -290,7 +290,7 @@ def _split_authority(authority: str, scheme: str, rules: Rules) -> tuple[str, in
 
 def _check_host(host: str) -> None:
     if len(host) > MAX_HOST_LENGTH:
-        raise Refused("R7", say("the host name is longer than {most} characters", most=MAX_HOST_LENGTH))
+        raise Refused("R7", say("the host name is longer than {limit} characters", limit=MAX_HOST_LENGTH))
     if _IP_LITERAL.fullmatch(host):
         raise Refused("R5", say("the host must be a name, not an IP address"), code="ssrf_blocked")
     if invalid := _NOT_IN_HOST.search(host):

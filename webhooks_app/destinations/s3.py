@@ -48,7 +48,7 @@ class S3(AWS):
             and int(seconds) <= MAX_BUFFER_SECONDS
         ):
             raise InvalidValue(
-                "url", say("must set `every` to between 0 and {most} seconds", most=MAX_BUFFER_SECONDS)
+                "url", say("must set `every` to between 0 and {limit} seconds", limit=MAX_BUFFER_SECONDS)
             )
 
     def put(self, client: Any, place: Place, records: Sequence[Record]) -> list[AttemptResult]:

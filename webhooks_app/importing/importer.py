@@ -106,7 +106,7 @@ class Importer:
         except InvalidValue as error:
             return Outcome(Status.FAILED, [f"{error.path}: {error.message}"])
         except ActionError as error:
-            return Outcome(Status.FAILED, [error.told.rstrip(".")])
+            return Outcome(Status.FAILED, [error.full_message.rstrip(".")])
 
     def _import(self, record: Record) -> Outcome:
         fields = record.fields = {"enabled": True, **self._options.defaults, **record.fields}

@@ -26,7 +26,7 @@ class DatabaseCommand(BaseCommand):
         try:
             return super().execute(*args, **options)
         except ActionError as error:
-            raise CommandError(error.told) from error
+            raise CommandError(error.full_message) from error
         except ConfigurationError as error:
             raise CommandError(str(error)) from error
         except DatabaseError as error:

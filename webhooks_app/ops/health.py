@@ -39,7 +39,9 @@ def get_endpoint_status(endpoint: Endpoint) -> EndpointStatus:
         EndpointStatus.FAILING: state.is_failing,
         EndpointStatus.WORKING: (state.last_success_at or state.tested_at) is not None,
     }
-    return next((situation for situation, applies in conditions.items() if applies), EndpointStatus.NEW)
+    return next(
+        (endpoint_status for endpoint_status, applies in conditions.items() if applies), EndpointStatus.NEW
+    )
 
 
 def format_owner_possessive(endpoint: Endpoint) -> str:
@@ -47,12 +49,12 @@ def format_owner_possessive(endpoint: Endpoint) -> str:
     return f"{escape_unprintable(endpoint.owner_name)}'s" if endpoint.owner_name else "The receiver's"
 
 
-def get_failure_cause(alias: str, endpoint: Endpoint, whose: str = "The receiver's") -> Cause | None:
+def get_failure_cause(alias: str, endpoint: Endpoint, possessive: str = "The receiver's") -> Cause | None:
     """Return why an endpoint is failing, or None. This runs one query for a failing endpoint."""
     if not endpoint.state.is_failing:
         return None
     host = urlsplit(endpoint.url).hostname or ""
-    return explain_failure(get_latest_failure(alias, endpoint), whose=whose, host=host)
+    return explain_failure(get_latest_failure(alias, endpoint), possessive=possessive, host=host)
 
 
 class Health:

@@ -64,7 +64,7 @@ class Issue:
     waiting: int
 
     @property
-    def works_again(self) -> bool:
+    def has_recovered(self) -> bool:
         """Whether the endpoint is receiving events again."""
         return get_endpoint_status(self.endpoint) in (EndpointStatus.WORKING, EndpointStatus.NEW)
 
@@ -91,7 +91,7 @@ class Overview:
     subscriptions: Sequence[FailingSubscription]
 
     @property
-    def is_flowing(self) -> bool:
+    def is_healthy(self) -> bool:
         """Whether no event is delayed by a problem on the sending side."""
         return not self.subscriptions and all(each.level is Level.OK for each in self.findings)
 
@@ -200,7 +200,7 @@ class EndpointSummary:
     """An endpoint's status, metrics and failed deliveries in the last 24 hours, for use in lists."""
 
     endpoint: Endpoint
-    situation: EndpointStatus
+    endpoint_status: EndpointStatus
     cause: Cause | None
     day: Metrics
     hours: Sequence[Metrics]
@@ -212,7 +212,7 @@ def summarize_endpoints(
     endpoints: Sequence[Endpoint],
     now: datetime,
     *,
-    whose: str = "Their",
+    possessive: str = "Their",
     include_ignored: bool = False,
 ) -> list[EndpointSummary]:
     """Summarize a page of endpoints in a fixed number of queries."""
@@ -229,12 +229,12 @@ def summarize_endpoints(
     found = []
     for endpoint in endpoints:
         hourly = failures.apply(hours.get(endpoint.public_id, []), endpoint.pk)
-        situation = get_endpoint_status(endpoint)
+        endpoint_status = get_endpoint_status(endpoint)
         failure, host = latest_failures.get(endpoint.pk), urlsplit(endpoint.url).hostname or ""
-        cause = explain_failure(failure, whose=whose, host=host) if failure else None
+        cause = explain_failure(failure, possessive=possessive, host=host) if failure else None
         found.append(
             EndpointSummary(
-                endpoint, situation, cause, sum_metrics(hourly), hourly, counts[endpoint.pk].missing
+                endpoint, endpoint_status, cause, sum_metrics(hourly), hourly, counts[endpoint.pk].missing
             )
         )
     return found

@@ -31,16 +31,16 @@ _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 class Period:
     """A reporting period that ends now and consists of `spans` intervals of equal `length`.
 
-    `clock` and `mark` are the long and short formats of an interval's start, for Django's `date` filter.
+    `long_format` and `short_format` format an interval's start with Django's `date` filter.
     """
 
     name: str
     spans: int
     length: timedelta
-    clock: str
-    mark: str
+    long_format: str
+    short_format: str
 
-    def moments(self, now: datetime) -> list[datetime]:
+    def get_interval_starts(self, now: datetime) -> list[datetime]:
         """Return each interval's start, oldest first. Days start at midnight in the current time zone."""
         # Round the offset down to whole hours, because older statistics are aggregated by UTC hour.
         offset = (localtime(now).utcoffset() or timedelta()) // _HOUR * _HOUR
@@ -62,24 +62,24 @@ class Report:
 
     Attributes:
         cause: Why the endpoint is failing, worded for an operator. None if it is not failing.
-        told: The same cause, worded for the endpoint's owner.
+        owner_cause: The same cause, worded for the endpoint's owner.
         missing: The number of deliveries that failed permanently in the last 24 hours.
         waiting: The number of pending deliveries.
         undelivered: The newest deliveries that failed or are being retried.
         spans: Metrics for each interval of the period, oldest first.
-        answers: Counts of the most frequent HTTP statuses and errors.
+        responses: Counts of the most frequent HTTP statuses and errors.
     """
 
     now: datetime
     cause: Cause | None
-    told: Cause | None
+    owner_cause: Cause | None
     missing: int
     waiting: int
     # Deliveries that arrived in the period after having failed permanently.
     recovered: int
     undelivered: Sequence[Delivery]
     spans: Sequence[Metrics]
-    answers: Sequence[Metrics]
+    responses: Sequence[Metrics]
 
 
 def build_report(alias: str, endpoint: Endpoint, period: Period, *, include_ignored: bool = False) -> Report:
@@ -88,22 +88,22 @@ def build_report(alias: str, endpoint: Endpoint, period: Period, *, include_igno
     cause = owner_cause = None
     if endpoint.state.is_failing:
         failure, host = get_latest_failure(alias, endpoint), urlsplit(endpoint.url).hostname or ""
-        cause = explain_failure(failure, whose=format_owner_possessive(endpoint), host=host)
-        owner_cause = explain_failure(failure, whose="Your", host=host)
+        cause = explain_failure(failure, possessive=format_owner_possessive(endpoint), host=host)
+        owner_cause = explain_failure(failure, possessive="Your", host=host)
     counts = count_undelivered(alias, [endpoint.pk], now - DAY, include_ignored=include_ignored)[endpoint.pk]
-    spans, answers = _read_statistics(alias, endpoint.pk, period, now)
-    since = period.moments(now)[0]
+    spans, responses = _read_statistics(alias, endpoint.pk, period, now)
+    since = period.get_interval_starts(now)[0]
     failures = count_failures(alias, since, now, interval=period.length, endpoint_ids=[endpoint.pk])
     return Report(
         now=now,
         cause=cause,
-        told=owner_cause,
+        owner_cause=owner_cause,
         missing=counts.missing,
         waiting=counts.waiting,
         undelivered=_get_recent_undelivered(alias, endpoint, now - DAY),
         recovered=count_recovered(alias, since, endpoint.pk),
         spans=failures.apply(spans, endpoint.pk),
-        answers=answers,
+        responses=responses,
     )
 
 
@@ -123,8 +123,8 @@ def _read_statistics(
     alias: str, endpoint_id: int, period: Period, now: datetime
 ) -> tuple[list[Metrics], list[Metrics]]:
     """Return the metrics for each interval, and the counts of the most frequent responses."""
-    spans, answers = [Metrics(start) for start in period.moments(now)], []
-    first = period.moments(now)[0]
+    spans, responses = [Metrics(start) for start in period.get_interval_starts(now)], []
+    first = period.get_interval_starts(now)[0]
     with open_cursor(alias) as tx:
         # Stop at `now`, because a minute that starts later belongs to no interval.
         begin, end = tx.dialect.adapt_datetime(first), tx.dialect.adapt_datetime(now)
@@ -139,9 +139,9 @@ def _read_statistics(
                 spans[index].times[latency] += count
         tx.execute(_RESPONSES_SQL, range_params)
         for status, error, count in tx.fetchall():
-            answers.append(Metrics(None, http_status=status or None, error=error or None))
-            answers[-1].outcomes.update({"all": count})
-    return spans, answers
+            responses.append(Metrics(None, http_status=status or None, error=error or None))
+            responses[-1].outcomes.update({"all": count})
+    return spans, responses
 
 
 def _get_recent_undelivered(alias: str, endpoint: Endpoint, since: datetime) -> list[Delivery]:

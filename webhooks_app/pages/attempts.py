@@ -31,11 +31,6 @@ class AttemptDetails:
     request: str = ""
     request_note: str = ""
 
-    @property
-    def answer(self) -> str:
-        """An alias of `result` for templates that projects have overridden."""
-        return self.result
-
 
 def get_latest_cause(attempts: Sequence[AttemptDetails]) -> Cause | None:
     """Return the cause of the newest failure. `attempts` must be newest first.
@@ -48,12 +43,12 @@ def get_latest_cause(attempts: Sequence[AttemptDetails]) -> Cause | None:
 
 
 def describe_attempt(
-    attempt: Attempt, whose: str, *, may_read: bool, requests: RequestDisplay | None = None
+    attempt: Attempt, possessive: str, *, may_read: bool, requests: RequestDisplay | None = None
 ) -> AttemptDetails:
     """Prepare an attempt for display.
 
     Args:
-        whose: The possessive in failure messages, such as `Your`.
+        possessive: The possessive in failure messages, such as `Your`.
         requests: The display of the attempt's delivery. Pass it to share its queries between attempts.
     """
     headers = tuple((name, value) for name, value in attempt.reply_headers)
@@ -64,7 +59,7 @@ def describe_attempt(
         duration_ms=attempt.duration_ms,
         headers=headers,
     )
-    cause = explain_failure(result, whose=whose)
+    cause = explain_failure(result, possessive=possessive)
     summary = str(ERROR_LABELS.get(attempt.error, attempt.error))
     if not attempt.error and attempt.http_status is None:
         summary = gettext("Stored")

@@ -38,21 +38,21 @@ class Column:
     @property
     def title(self) -> str:
         """The tooltip text."""
-        return f"{self.name}: {outcomes(*self.counts)}"
+        return f"{self.name}: {format_outcomes(*self.counts)}"
 
 
 @dataclass(frozen=True, slots=True)
 class Chart:
-    """A bar chart. `up` is the top of the scale, and `names` holds the x-axis labels."""
+    """A bar chart. `maximum` is the top of the scale, and `labels` holds the x-axis labels."""
 
     columns: Sequence[Column]
-    up: int
-    names: Sequence[str] = ()
+    maximum: int
+    labels: Sequence[str] = ()
 
     @property
-    def half(self) -> int:
+    def midpoint(self) -> int:
         """The middle of the scale."""
-        return self.up // 2
+        return self.maximum // 2
 
     @property
     def paths(self) -> dict[str, str]:
@@ -67,32 +67,32 @@ class Chart:
 
 @dataclass(frozen=True, slots=True)
 class Curves:
-    """SVG paths of the median (`typical`) and p95 (`most`) latency. `up` is the scale's maximum in ms."""
+    """SVG paths of the median and p95 latency. `maximum` is the scale's maximum in ms."""
 
-    typical: str
-    most: str
-    up: int
+    median_path: str
+    p95_path: str
+    maximum: int
 
     @property
-    def half(self) -> int:
+    def midpoint(self) -> int:
         """The middle of the scale."""
-        return self.up // 2
+        return self.maximum // 2
 
 
 def build_latency_curves(spans: Sequence[tuple[int | None, int | None]]) -> Curves:
     """Build the curves from (median, p95) pairs in ms. Intervals without requests have None values."""
-    up = _round_up_scale(max([p95 or 0 for _, p95 in spans], default=0))
-    median_path = _build_path([median for median, _ in spans], up)
-    p95_path = _build_path([p95 for _, p95 in spans], up)
-    return Curves(median_path, p95_path, up)
+    maximum = _round_up_scale(max([p95 or 0 for _, p95 in spans], default=0))
+    median_path = _build_path([median for median, _ in spans], maximum)
+    p95_path = _build_path([p95 for _, p95 in spans], maximum)
+    return Curves(median_path, p95_path, maximum)
 
 
-def _build_path(times: Sequence[int | None], up: int) -> str:
+def _build_path(times: Sequence[int | None], maximum: int) -> str:
     """Return an SVG path with a horizontal segment for each value and a gap for each None."""
     path, previous = "", None
     for index, time in enumerate(times):
         if time is not None:
-            height = round(HEIGHT * (1 - time / up), 2)
+            height = round(HEIGHT * (1 - time / maximum), 2)
             path += f"{'M' if previous is None else 'L'}{index}.12 {height}h.76"
         previous = time
     return path
@@ -100,8 +100,8 @@ def _build_path(times: Sequence[int | None], up: int) -> str:
 
 def build_chart(spans: Sequence[tuple[str, int, int, int]]) -> Chart:
     """Build a chart from (label, delivered, retried, failed) tuples."""
-    up = _round_up_scale(max((sum(counts) for _, *counts in spans), default=0))
-    return Chart([_build_column(*each, up=up) for each in spans], up)
+    maximum = _round_up_scale(max((sum(counts) for _, *counts in spans), default=0))
+    return Chart([_build_column(*each, maximum=maximum) for each in spans], maximum)
 
 
 def _round_up_scale(value: int) -> int:
@@ -113,9 +113,9 @@ def _round_up_scale(value: int) -> int:
     return int(next(step * power for step in _SCALE_STEPS if step * power >= value))
 
 
-def _build_column(name: str, delivered: int, retried: int, failed: int, *, up: int) -> Column:
+def _build_column(name: str, delivered: int, retried: int, failed: int, *, maximum: int) -> Column:
     counts = {"wh-no": failed, "wh-re": retried, "wh-ok": delivered}
-    heights = {kind: max(MIN_BAR_HEIGHT, HEIGHT * count / up) for kind, count in counts.items() if count}
+    heights = {kind: max(MIN_BAR_HEIGHT, HEIGHT * count / maximum) for kind, count in counts.items() if count}
     if (overflow := sum(heights.values()) - HEIGHT) > 0:
         heights[max(heights, key=lambda kind: heights[kind])] -= overflow
     bars, top = [], HEIGHT
@@ -125,7 +125,7 @@ def _build_column(name: str, delivered: int, retried: int, failed: int, *, up: i
     return Column(name, (delivered, retried, failed), bars)
 
 
-def outcomes(delivered: int, retried: int, failed: int) -> str:
+def format_outcomes(delivered: int, retried: int, failed: int) -> str:
     """Return a summary such as "12 delivered, 3 failed"."""
     counts = {
         gettext("{count} delivered"): delivered,

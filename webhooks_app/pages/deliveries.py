@@ -98,8 +98,8 @@ def fetch_last_attempts(deliveries: Collection[Delivery]) -> Mapping[int | None,
     }
 
 
-def summarize_response(delivery: Delivery, last: Attempt | None, *, whose: str = "Their") -> str:
-    """Summarize the latest response. `whose` is the possessive that starts a failure message."""
+def summarize_response(delivery: Delivery, last: Attempt | None, *, possessive: str = "Their") -> str:
+    """Summarize the latest response. `possessive` is the possessive that starts a failure message."""
     if delivery.state == DELIVERED:
         if last is None or not last.http_status:
             return ""
@@ -111,7 +111,7 @@ def summarize_response(delivery: Delivery, last: Attempt | None, *, whose: str =
     result = AttemptResult(error=delivery.last_error)
     if last and last.error:
         result = AttemptResult(last.error, last.http_status, last.detail, last.duration_ms)
-    cause = explain_failure(result, whose=whose)
+    cause = explain_failure(result, possessive=possessive)
     return translated(cause.message) if cause else ""
 
 

@@ -10,7 +10,7 @@ from ..core.trimming import trim
 from ..core.type_names import group_title, url_name
 from ..event_types import EventType, event_types
 from .event_schemas import data_schema, envelope_example
-from .schema_tables import field_rows, prose
+from .schema_tables import field_rows, render_description
 
 # If the fields and examples of all types need more lines than this, each type gets its own page.
 _MAX_LINES: Final = 3_000
@@ -45,7 +45,7 @@ def describe_event_type(event_type: EventType) -> dict[str, Any]:
 def _summary(event_type: EventType) -> dict[str, Any]:
     return {
         "type": event_type,
-        "description": prose(event_type.description),
+        "description": render_description(event_type.description),
         "url_name": url_name(event_type.name),
     }
 

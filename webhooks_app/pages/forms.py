@@ -22,14 +22,14 @@ _MONTHS_PER_YEAR = 12
 def add_action_errors(form: forms.BaseForm, error: ActionError, *, summary: str = "") -> None:
     """Add an action's errors to the form. `summary` replaces the text of an error that names no field."""
     if not isinstance(error, InvalidRequest):
-        form.add_error(None, summary or error.told)
+        form.add_error(None, summary or error.full_message)
         return
     for path, message in error.errors:
-        name, _, rest = path.partition("/")
+        name, _, subpath = path.partition("/")
         message = translated(message)
         if path.startswith("authentication/login/"):
-            name, rest = path.rpartition("/")[2], ""
-        form.add_error(name if name in form.fields else None, f"{rest}: {message}" if rest else message)
+            name, subpath = path.rpartition("/")[2], ""
+        form.add_error(name if name in form.fields else None, f"{subpath}: {message}" if subpath else message)
 
 
 class TrimMixin(forms.BaseForm):

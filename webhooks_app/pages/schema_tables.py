@@ -49,7 +49,7 @@ def field_rows(schema: Any, root: Schema) -> list[Row]:
 def field_row(name: str, schema: Any, root: Schema, *, required: bool, description: str = "") -> Row:
     """Return the row for one field or parameter."""
     descriptions = (part["description"] for part in alternatives(schema, root) if "description" in part)
-    text = prose(description or next(descriptions, ""))
+    text = render_description(description or next(descriptions, ""))
     return {"name": name, "type": _type_label(schema, root), "required": required, "description": text}
 
 
@@ -113,6 +113,6 @@ def _type_label(schema: Any, root: Schema, depth: int = 0) -> str:
     return " | ".join(labels) + (f": {', '.join(choices)}" if choices else "")
 
 
-def prose(text: str) -> SafeString:
+def render_description(text: str) -> SafeString:
     """Escape text for HTML and mark up the parts between backticks as code."""
     return mark_safe(re.sub("`(.*?)`", r"<code>\1</code>", escape(text)))  # noqa: S308 - escaped

@@ -27,7 +27,7 @@ def translated(text: str) -> str:
 
     Messages about another party's server stay in English, because the translations say "your server".
     """
-    if not text or not isinstance(text, Text) or text.parts.get("whose", "Your") != "Your":
+    if not text or not isinstance(text, Text) or text.parts.get("possessive", "Your") != "Your":
         return text
     parts = {
         name: (translated(part) if isinstance(part, Text) else isolate_bidi(part))

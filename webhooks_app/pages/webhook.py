@@ -67,8 +67,8 @@ def get_waiting_reason(endpoint: Endpoint, metrics: Report) -> str:
             time=isolate_bidi(until)
         )
     if health.limited_by:
-        outlook = gettext("The events are sent automatically as the limit allows.")
-        return f"{_RATE_LIMITS[health.limited_by]} {outlook}"
+        explanation = gettext("The events are sent automatically as the limit allows.")
+        return f"{_RATE_LIMITS[health.limited_by]} {explanation}"
     return ""
 
 
@@ -104,8 +104,11 @@ def _count_outcomes(metrics: Metrics) -> tuple[int, int, int]:
 def _build_period_chart(metrics: Report, period: Period) -> Chart:
     # Use the current UTC offset for all labels, so that a daylight saving change does not shift them.
     local_now = localtime(metrics.now)
-    timestamps = [*(local_now - (metrics.now - each) for each in period.moments(metrics.now)), local_now]
-    names = [date_format(each, period.clock) for each in timestamps]
+    timestamps = [
+        *(local_now - (metrics.now - each) for each in period.get_interval_starts(metrics.now)),
+        local_now,
+    ]
+    names = [date_format(each, period.long_format) for each in timestamps]
     spans = [
         (begin if period.length == DAY else f"{begin}–{end}", *_count_outcomes(each))
         for (begin, end), each in zip(pairwise(names), metrics.spans, strict=True)
@@ -113,7 +116,7 @@ def _build_period_chart(metrics: Report, period: Period) -> Chart:
     # The x-axis has space for four or five labels, followed by the current time.
     step = period.spans // (5 if period.spans % 4 else 4)
     marks = (*timestamps[:-1:step], timestamps[-1])
-    return replace(build_chart(spans), names=[date_format(each, period.mark) for each in marks])
+    return replace(build_chart(spans), labels=[date_format(each, period.short_format) for each in marks])
 
 
 @dataclass(frozen=True, slots=True)
@@ -123,27 +126,27 @@ class ResponseCount:
     name: str
     count: int
     share: float
-    is_bad: bool
+    is_failure: bool
 
 
-def count_responses(metrics: Sequence[Metrics], *, whose: str = "Their") -> list[ResponseCount]:
-    """Return the response breakdown. `whose` is the possessive that starts a failure message."""
+def count_responses(metrics: Sequence[Metrics], *, possessive: str = "Their") -> list[ResponseCount]:
+    """Return the response breakdown. `possessive` is the possessive that starts a failure message."""
     max_count = max((each.attempts for each in metrics), default=1)
     return [
         ResponseCount(
-            _label_response(each, whose),
+            _label_response(each, possessive),
             each.attempts,
             round(100 * each.attempts / max_count, 1),
-            is_bad=bool(each.error),
+            is_failure=bool(each.error),
         )
         for each in metrics
     ]
 
 
-def _label_response(metrics: Metrics, whose: str) -> str:
+def _label_response(metrics: Metrics, possessive: str) -> str:
     if metrics.http_status is not None:
         return isolate_bidi(format_status(metrics.http_status))
-    cause = explain_failure(AttemptResult(error=metrics.error or ""), whose=whose)
+    cause = explain_failure(AttemptResult(error=metrics.error or ""), possessive=possessive)
     return translated(cause.message).rstrip(".") if cause else gettext("Accepted")
 
 
@@ -162,7 +165,7 @@ def summarize_configuration(endpoint: Endpoint, now: datetime) -> dict[str, str]
         gettext("Payload filter"): gettext("Only matching events are sent") if endpoint.filter else "",
     }
     return {
-        gettext("Subscribed events"): receives(endpoint.events),
+        gettext("Subscribed events"): summarize_event_types(endpoint.events),
         **{label: text for label, text in filters.items() if text},
         gettext("Payload format"): payload_format,
         gettext("Signature scheme"): ", ".join(get_current_schemes(endpoint.secrets.all()))
@@ -171,7 +174,7 @@ def summarize_configuration(endpoint: Endpoint, now: datetime) -> dict[str, str]
     }
 
 
-def receives(events: Sequence[str]) -> str:
+def summarize_event_types(events: Sequence[str]) -> str:
     """Return a list of subscribed event types as text, abbreviated if it is long."""
     if EVERYTHING in events:
         return gettext("All event types")
@@ -191,7 +194,7 @@ def build_day_chart(metrics: Overview, now: datetime) -> Chart:
         (f"{begin}–{end}", *counts)
         for begin, end, counts in zip(names, names[1:], _count_by_hour(metrics, timestamps), strict=False)
     ]
-    return replace(build_chart(spans), names=(*names[:24:6], names[-1]))
+    return replace(build_chart(spans), labels=(*names[:24:6], names[-1]))
 
 
 def _list_hours(now: datetime) -> list[datetime]:
@@ -211,7 +214,7 @@ def _count_by_hour(
 class EndpointRow:
     """A row of the endpoint list, with a chart of the last 24 hours."""
 
-    glance: EndpointSummary
+    summary: EndpointSummary
     chart: Chart
     delivered: int
     retried: int
@@ -219,11 +222,11 @@ class EndpointRow:
 
 
 def build_endpoint_rows(
-    endpoints: Sequence[Endpoint], now: datetime, *, whose: str = "Their", include_ignored: bool = False
+    endpoints: Sequence[Endpoint], now: datetime, *, possessive: str = "Their", include_ignored: bool = False
 ) -> list[EndpointRow]:
-    """Build the rows of the endpoint list. `whose` is the possessive that starts a failure message."""
+    """Build the rows of the endpoint list. `possessive` is the possessive that starts a failure message."""
     metrics = summarize_endpoints(
-        conf.current().DATABASE, endpoints, now, whose=whose, include_ignored=include_ignored
+        conf.current().DATABASE, endpoints, now, possessive=possessive, include_ignored=include_ignored
     )
     timestamps = _list_hours(now)
     return [

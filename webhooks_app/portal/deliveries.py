@@ -60,11 +60,11 @@ _CURSOR: Final = re.compile(r"([0-9]{1,18})-([0-9]{1,18})")
 
 @dataclass(frozen=True, slots=True)
 class DeliveryRow:
-    """A row of the delivery list. `about` is the event's subject, owner or ID."""
+    """A row of the delivery list. `event_title` is the event's subject, owner or ID."""
 
     delivery: Delivery
     name: str
-    about: str
+    event_title: str
     state: str
     response: str
     is_readable: bool
@@ -84,10 +84,6 @@ class DeliveryRow:
         """Whether the delivery can be selected for a replay."""
         return not is_gap_notice(self.delivery)
 
-    # Aliases for templates that projects have overridden.
-    look = style
-    answer = property(lambda self: self.response)
-
 
 def build_delivery_rows(actor: Actor, deliveries: Sequence[Delivery]) -> list[DeliveryRow]:
     """Build the rows of a delivery list, hiding the subjects of events that the actor may not read."""
@@ -97,13 +93,13 @@ def build_delivery_rows(actor: Actor, deliveries: Sequence[Delivery]) -> list[De
     for row in deliveries:
         state, event = get_display_status(row), row.event
         held = get_hold_reason(row.endpoint.state) if state == "held" else ""
-        about = get_event_title(event) if event.pk in readable else ""
-        response = held or summarize_response(row, last.get(row.pk), whose="Your")
+        event_title = get_event_title(event) if event.pk in readable else ""
+        response = held or summarize_response(row, last.get(row.pk), possessive="Your")
         results.append(
             DeliveryRow(
                 row,
                 texts.get_endpoint_names(row.endpoint).label,
-                about or event.public_id,
+                event_title or event.public_id,
                 state,
                 response,
                 event.pk in readable,
@@ -135,7 +131,7 @@ def index(request: HttpRequest, actor: Actor) -> HttpResponse:
         state=state,
         types=[each.name for each in event_types() if each.name not in forbidden],
         webhooks=[(each.public_id, texts.get_endpoint_names(each).label) for each in endpoints],
-        chosen=selected,
+        selected_webhook=selected,
         now=timezone.now(),
         older=next_cursor and urlencode({**query, "state": state, "before": next_cursor}),
         query=urlencode(query),
@@ -187,7 +183,7 @@ def detail(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
     details = [
         describe_attempt(each, "Your", may_read=each.pk not in hidden, requests=requests) for each in attempts
     ]
-    fallback_cause = explain_failure(AttemptResult(error=delivery.last_error), whose="Your")
+    fallback_cause = explain_failure(AttemptResult(error=delivery.last_error), possessive="Your")
     (row,) = build_delivery_rows(actor, [delivery])
     unsendable = explain_unsendable_event(actor, delivery)
     may_sign = not unsendable and actor.may(WEBHOOKS_REPLAY) and actor.may(WEBHOOKS_SECRETS)
@@ -200,17 +196,14 @@ def detail(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
         "delivery",
         row=row,
         delivery=delivery,
-        tries=details,
+        attempts=details,
         cause=get_latest_cause(details) or fallback_cause,
         response_excerpt=excerpt,
         preview=preview,
         resend_error=unsendable or explain_unavailable_endpoint(delivery),
-        is_open=delivery.state == PENDING,
+        is_pending=delivery.state == PENDING,
         is_delivered=delivery.state == DELIVERED,
         now=timezone.now(),
-        # Aliases for templates that projects have overridden.
-        said=excerpt,
-        shown=preview,
     )
 
 

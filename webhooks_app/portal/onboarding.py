@@ -44,7 +44,7 @@ def add_endpoint(request: HttpRequest, actor: Actor) -> HttpResponse:
                 )
         except ActionError as error:
             form.add_action_error(error, summary=" ".join(describe_error(error)))
-    return render(request, "add", form=form, is_good=is_url_valid)
+    return render(request, "add", form=form, is_url_valid=is_url_valid)
 
 
 @customer_view
@@ -62,7 +62,7 @@ def rotate_endpoint_secret(request: HttpRequest, actor: Actor, id: str) -> HttpR
         else:
             return _show_keys(request, endpoint, rotated.keys, warnings=rotated.warnings)
     return render(
-        request, "renew", form=form, endpoint=endpoint, name=texts.get_endpoint_names(endpoint).label
+        request, "rotate_secret", form=form, endpoint=endpoint, name=texts.get_endpoint_names(endpoint).label
     )
 
 
@@ -96,14 +96,14 @@ def show_test_result(request: HttpRequest, actor: Actor, id: str) -> HttpRespons
     is_forged, status = attempt.trigger == Attempt.Trigger.FORGED, attempt.http_status or 0
     return render(
         request,
-        "forged" if is_forged else "tested",
+        "signature_test_result" if is_forged else "test_result",
         attempt=attempt,
-        shown=describe_attempt(attempt, "Your", may_read=may_read),
-        said=texts.extract_error_message(attempt.reply_body) if may_read else "",
+        details=describe_attempt(attempt, "Your", may_read=may_read),
+        response_excerpt=texts.extract_error_message(attempt.reply_body) if may_read else "",
         endpoint=endpoint,
         name=texts.get_endpoint_names(endpoint).label,
         is_chat=endpoint.format in CHAT_FORMATS,
         is_example=attempt.event_type != TEST_EVENT_TYPE,
-        is_refused=status in REJECTION_STATUSES,
-        is_taken=not attempt.error,
+        is_rejected=status in REJECTION_STATUSES,
+        is_accepted=not attempt.error,
     )

@@ -170,7 +170,7 @@ def _reject_non_customer(request: HttpRequest, actor: Actor | None) -> HttpRespo
             'The portal requires an Actor with the scope "tenant" or "partner".'
         )
     show_hint = settings.DEBUG or getattr(getattr(request, "user", None), "is_staff", False)
-    return render(request, "problem", status=403, message=message, fix=hint if show_hint else fix)
+    return render(request, "error", status=403, message=message, fix=hint if show_hint else fix)
 
 
 def add_security_headers(response: HttpResponse) -> HttpResponse:
@@ -208,7 +208,7 @@ def render_error(request: HttpRequest, error: ActionError) -> HttpResponse:
     """Render an error page with the reason and a suggested fix."""
     status = next((status for kind, status in _ERROR_STATUSES.items() if isinstance(error, kind)), 400)
     message, fix = describe_error(error)
-    return render(request, "problem", status=status, message=message, fix=fix)
+    return render(request, "error", status=status, message=message, fix=fix)
 
 
 def render_session_expired(request: HttpRequest) -> HttpResponse:
@@ -304,5 +304,6 @@ def _get_permission_flags(actor: Actor) -> dict[str, bool]:
         "may_manage": actor.may(WEBHOOKS_MANAGE),
         "may_replay": actor.may(WEBHOOKS_REPLAY),
         "may_read_responses": may_read_responses(actor),
-        "may_renew": actor.may(WEBHOOKS_SECRETS),
+        "may_rotate": actor.may(WEBHOOKS_SECRETS),
+        "may_renew": actor.may(WEBHOOKS_SECRETS),  # The name in version 0.2.0.
     }

@@ -52,7 +52,7 @@ def recover_events(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
         else _list_presets(actor, endpoint, _get_failure_start(request, endpoint))
     )
     name = texts.get_endpoint_names(endpoint).label
-    return render(request, "recover", endpoint=endpoint, name=name, form=form, total=total, offers=presets)
+    return render(request, "recover", endpoint=endpoint, name=name, form=form, total=total, presets=presets)
 
 
 def _get_failure_start(request: HttpRequest, endpoint: Endpoint) -> datetime | None:
@@ -100,7 +100,8 @@ def missed_events(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
             each.event,
             (each.event.subject or "") if each.event.pk in readable else "",
             each.delivery,
-            each.delivery and summarize_response(each.delivery, last.get(each.delivery.pk), whose="Your"),
+            each.delivery
+            and summarize_response(each.delivery, last.get(each.delivery.pk), possessive="Your"),
         )
         for each in result.rows
     ]

@@ -51,18 +51,18 @@ def index(request: HttpRequest, actor: Actor) -> HttpResponse:
     number = _parse_page_number(request.GET.get("page"))
     results = list(rows[(number - 1) * PAGE_SIZE : number * PAGE_SIZE + 1])
     now = timezone.now()
-    page_rows = build_endpoint_rows(results[:PAGE_SIZE], now, whose="Your", include_ignored=True)
-    worst = next((row.glance for row in page_rows if row.glance.cause), None)
+    page_rows = build_endpoint_rows(results[:PAGE_SIZE], now, possessive="Your", include_ignored=True)
+    first_failing = next((row.summary for row in page_rows if row.summary.cause), None)
     return render(
         request,
         "webhooks",
         rows=page_rows,
         now=now,
-        worst=worst,
-        disabled=next((row.glance for row in page_rows if is_auto_disabled(row.glance.endpoint)), None),
-        cause=worst and worst.cause,
-        following=number + 1 if len(results) > PAGE_SIZE else None,
-        is_first=number == 1,
+        first_failing=first_failing,
+        disabled=next((row.summary for row in page_rows if is_auto_disabled(row.summary.endpoint)), None),
+        cause=first_failing and first_failing.cause,
+        next_page=number + 1 if len(results) > PAGE_SIZE else None,
+        is_first_page=number == 1,
         has_tenants=actor.scope == "partner",
     )
 
@@ -80,7 +80,7 @@ def get_header_context(endpoint: Endpoint, tab: str) -> dict[str, Any]:
         "endpoint": endpoint,
         "name": name,
         "owner": owner,
-        "situation": get_endpoint_status(endpoint).value,
+        "endpoint_status": get_endpoint_status(endpoint).value,
         "tab": tab,
     }
 
@@ -103,12 +103,12 @@ def detail(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
         now=results.now,
         state=endpoint.state,
         needs_test=is_unverified(endpoint.state),
-        why_off=DISABLED_REASONS.get(endpoint.state.disabled_reason or "", ""),
-        why_waiting=get_waiting_reason(endpoint, results),
+        disabled_reason=DISABLED_REASONS.get(endpoint.state.disabled_reason or "", ""),
+        waiting_reason=get_waiting_reason(endpoint, results),
         periods=PERIODS,
         period=period,
-        answers=count_responses(results.answers, whose="Your"),
-        about=summarize_configuration(endpoint, results.now),
+        responses=count_responses(results.responses, possessive="Your"),
+        configuration=summarize_configuration(endpoint, results.now),
         undelivered=build_delivery_rows(actor, results.undelivered),
     )
 
@@ -180,11 +180,11 @@ def run_action(request: HttpRequest, actor: Actor, id: str, verb: str) -> HttpRe
     if verb in _TEST_ACTIONS:
         attempt = send_test(actor, endpoint, forged=verb == "forged-test")
         return redirect(reverse_url("webhooks_portal:tested", [attempt.public_id], request=request))
-    run, done = _ACTIONS[verb]
+    run, result = _ACTIONS[verb]
     run(actor, endpoint)
     url = (
         reverse_url("webhooks_portal:webhooks", request=request)
         if verb == "delete"
         else reverse_url("webhooks_portal:webhook", [id], request=request)
     )
-    return redirect(f"{url}?done={done}")
+    return redirect(f"{url}?done={result}")

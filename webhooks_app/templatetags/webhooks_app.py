@@ -99,13 +99,13 @@ def unlocalized(number: float) -> str:
 
 
 @register.filter
-def shown(text: str) -> str:
+def printable(text: str) -> str:
     """Escape unprintable characters and bidirectional overrides in untrusted text."""
     return escape_unprintable(text)
 
 
 @register.filter
-def called(endpoint: Any) -> str:
+def display_name(endpoint: Any) -> str:
     """Return an endpoint's display name, or the ID of any other object."""
     from ..pages import texts
 
@@ -117,7 +117,7 @@ def label(endpoint: Endpoint) -> str:
     """Return an endpoint's description, or its host if it has none."""
     from ..pages import texts
 
-    return texts.get_endpoint_names(endpoint)[1]
+    return texts.get_endpoint_names(endpoint).label
 
 
 @register.filter
@@ -125,23 +125,23 @@ def owner(endpoint: Endpoint) -> str:
     """Return the name of an endpoint's owner."""
     from ..pages import texts
 
-    return texts.get_endpoint_names(endpoint)[0]
+    return texts.get_endpoint_names(endpoint).owner
 
 
 @register.filter
-def receives(events: list[str]) -> str:
+def event_summary(events: list[str]) -> str:
     """Summarize an endpoint's event types, truncating a long list."""
-    from ..pages.webhook import receives
+    from ..pages.webhook import summarize_event_types
 
-    return receives(events)
+    return summarize_event_types(events)
 
 
 @register.simple_tag
 def outcomes(delivered: int, retried: int, failed: int) -> str:
     """Describe the numbers of delivered, retried and failed requests."""
-    from ..pages.charts import outcomes
+    from ..pages.charts import format_outcomes
 
-    return outcomes(delivered, retried, failed)
+    return format_outcomes(delivered, retried, failed)
 
 
 @register.filter
@@ -167,9 +167,9 @@ def recover_url(context: RequestContext, endpoint: Endpoint, now: datetime) -> s
 
 
 @register.filter
-def why(code: str) -> str:
+def failure_message(code: str) -> str:
     """Return a readable description of an error code."""
-    cause = explain_failure(AttemptResult(error=code), whose="Their")
+    cause = explain_failure(AttemptResult(error=code), possessive="Their")
     return cause.message if cause else ""
 
 
@@ -182,7 +182,7 @@ def host(endpoint: Endpoint) -> str:
 
 
 @register.filter
-def when(at: datetime, now: datetime) -> str:
+def short_time(at: datetime, now: datetime) -> str:
     """Format a timestamp in local time, omitting the date if it is today."""
     local, today = localtime(at), localtime(now).date()
     clock = date_format(local, "H:i")
@@ -194,12 +194,22 @@ def when(at: datetime, now: datetime) -> str:
 
 
 @register.filter
-def when_exactly(at: datetime, now: datetime) -> str:
-    """Format a timestamp like `when`, with seconds."""
-    return f"{when(at, now)}:{localtime(at):%S}"
+def precise_time(at: datetime, now: datetime) -> str:
+    """Format a timestamp like `short_time`, with seconds."""
+    return f"{short_time(at, now)}:{localtime(at):%S}"
 
 
 @register.filter
-def moment(at: datetime, now: datetime) -> SafeString:
-    """Format a timestamp like `when`, inside a `<time>` element."""
-    return format_html('<time datetime="{}">{}</time>', localtime(at).isoformat(), when(at, now))
+def time_element(at: datetime, now: datetime) -> SafeString:
+    """Format a timestamp like `short_time`, inside a `<time>` element."""
+    return format_html('<time datetime="{}">{}</time>', localtime(at).isoformat(), short_time(at, now))
+
+
+# The filters' names in version 0.2.0, which projects' templates may use.
+register.filter("shown", printable)
+register.filter("called", display_name)
+register.filter("moment", time_element)
+register.filter("receives", event_summary)
+register.filter("when", short_time)
+register.filter("when_exactly", precise_time)
+register.filter("why", failure_message)

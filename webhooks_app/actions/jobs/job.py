@@ -86,7 +86,7 @@ def count_rows(rows: QuerySet[Any], path: str) -> int:
     total = rows.order_by()[: MAX_TOTAL + 1].count()
     if total > MAX_TOTAL:
         raise InvalidRequest(
-            [(path, say("selects more than {most} events; narrow the selection", most=f"{MAX_TOTAL:,}"))]
+            [(path, say("selects more than {limit} events; narrow the selection", limit=f"{MAX_TOTAL:,}"))]
         )
     return total
 

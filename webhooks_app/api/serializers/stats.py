@@ -3,6 +3,7 @@
 from collections.abc import Mapping
 from typing import Any
 
+from drf_spectacular.utils import extend_schema_serializer
 from rest_framework import serializers
 
 from ...models import Statistic
@@ -36,7 +37,9 @@ class StatsQuery(StrictSerializer):
         return {**attrs, "group_by": frozenset(groups)}
 
 
-class Figures(serializers.Serializer):
+# Generated clients depend on the released component name.
+@extend_schema_serializer(component_name="Figures")
+class IntervalStatistics(serializers.Serializer):
     """The statistics of one interval and group. Dimensions that are not grouped by are null."""
 
     at = Timestamp(allow_null=True, help_text="When the interval begins.")

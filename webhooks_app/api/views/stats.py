@@ -16,7 +16,7 @@ from ...exceptions import InvalidRequest
 from ...models import Statistic
 from ...ops.statistics import TooManyGroups, aggregate_statistics
 from ..schema import Operation
-from ..serializers.stats import Figures, StatsQuery
+from ..serializers.stats import IntervalStatistics, StatsQuery
 from .base import ApiViewSet
 
 
@@ -25,7 +25,11 @@ class StatsViewSet(ApiViewSet):
     """Counts of attempts."""
 
     @Operation(
-        "getStats", query=StatsQuery, response=Figures, errors=("webhook_not_found",), is_expensive=True
+        "getStats",
+        query=StatsQuery,
+        response=IntervalStatistics,
+        errors=("webhook_not_found",),
+        is_expensive=True,
     )
     def list(self, request: Request) -> Response:
         """Get statistics.

@@ -234,8 +234,8 @@ def _has_worked_since(endpoint: Endpoint, failed_at: datetime) -> bool:
 
 def _describe_endpoint(endpoint: Endpoint) -> Affected:
     """Name an endpoint by its ID. Its description and URL are untrusted and may contain secrets."""
-    situation = get_endpoint_status(endpoint)
-    status = "is disabled." if situation is EndpointStatus.OFF else f"is {situation.lower()}."
+    endpoint_status = get_endpoint_status(endpoint)
+    status = "is disabled." if endpoint_status is EndpointStatus.OFF else f"is {endpoint_status.lower()}."
     if is_auto_disabled(endpoint):
         status = "was disabled automatically and receives no events until it is enabled."
     return Affected(f"{endpoint.public_id} {status}", admin_url("webhooks_app_endpoint_change", endpoint.pk))
@@ -252,7 +252,7 @@ def _get_cause(alias: str, kind: str, owner: str, endpoint: Endpoint) -> Cause:
     latest = get_latest_failure(alias, endpoint)
     result = latest if latest.error in alerts.get_error_codes(kind) else AttemptResult(error=kind)
     # Omit the host name. A spam filter could reject the whole email because of one listed domain.
-    cause = explain_failure(result, whose=f"{owner}'s" if owner else "The receiver's")
+    cause = explain_failure(result, possessive=f"{owner}'s" if owner else "The receiver's")
     return cause or Cause(kind, "", "")
 
 

@@ -170,7 +170,7 @@ class SectionedForm(TrimMixin, forms.Form):
     def add_action_error(self, error: ActionError, *, summary: str = "") -> None:
         """Show an action's errors at their fields. `summary` replaces an error that names no field."""
         if not isinstance(error, InvalidRequest):
-            self.add_error(None, summary or error.told)
+            self.add_error(None, summary or error.full_message)
             return
         for path, message in error.errors:
             self.add_path_error(path, capfirst(translated(message)))

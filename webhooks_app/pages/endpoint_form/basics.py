@@ -74,12 +74,12 @@ class EventsSection(Section):
 
 
 def group_event_choices(
-    chosen: list[str], hidden: Collection[str]
+    selected_events: list[str], hidden: Collection[str]
 ) -> list[tuple[str, list[tuple[str, str]]]]:
     """Group the event types by prefix. Selected patterns that are not listed form a final group."""
     types = [(each.name, each.title or each.description) for each in event_types() if each.name not in hidden]
     known = dict(types)
-    others = [(name, "") for name in chosen if name not in known and name != EVERYTHING]
+    others = [(name, "") for name in selected_events if name not in known and name != EVERYTHING]
     groups: dict[str, list[tuple[str, str]]] = {}
     for name, title in types:
         groups.setdefault(group_title(name), []).append((name, title))

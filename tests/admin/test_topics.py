@@ -64,3 +64,7 @@ def test_permissions(staff: Any) -> None:
     )
     reader.post(list_url("topicsubscription"), {"action": "pause_selected", "_selected_action": [row.pk]})
     assert TopicSubscription.objects.get().enabled
+
+
+def test_rejected_records_page_title(boss: Client) -> None:
+    assert "<h1>Rejected records</h1>" in boss.get("/admin/webhooks_app/refusedrecord/").text

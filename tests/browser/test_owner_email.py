@@ -39,6 +39,8 @@ def test_customer_goes_from_the_email_to_a_recovered_endpoint(scene, inspector, 
 
     scene.set_response("acme", HEALTHY)
     customer.presses("Enable")
+    customer.reads("3 events are missing", "Recover 3")
+    inspector.check("portal-enabled-again")
     customer.presses("Send test event")
     customer.reads("Order sync is ready")
     follow_email("Webhook is working again: Order sync")

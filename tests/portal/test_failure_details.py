@@ -6,7 +6,7 @@ import pytest
 from django.contrib.auth.models import Permission, User
 from django.utils import timezone
 
-from tests.admin.pages import list_url, page_url
+from tests.admin.pages import list_url, page_url, verb_url
 from tests.api import rows
 from webhooks_app.actions.endpoints.lifecycle import disable
 from webhooks_app.models import AuditEntry, Delivery, Endpoint, EndpointState
@@ -91,6 +91,7 @@ def test_enabled_endpoint_offers_the_events_that_it_missed(visitor, admin_client
     assert "Recover 2<" in page
     assert "2 events are missing" in visitor("reader@acme!").get(url).text
     assert "Recover 2<" in admin_client.get(page_url("endpoint", endpoint.pk)).text
+    assert admin_client.get(verb_url(endpoint.pk, "recover")).context["presets"][0].total == 2
 
     label, since, count = customer.get(f"{url}recover/").context["presets"][0]
     assert (label, count) == ("Since the first missed event", 2)

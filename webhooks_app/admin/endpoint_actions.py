@@ -21,6 +21,7 @@ from ..exceptions import ActionError
 from ..models import Endpoint
 from ..pages import texts
 from ..pages.deliveries import ERROR_LABELS, STATUS_LABELS, get_display_status
+from ..pages.downtime import find_missed_while_disabled
 from ..pages.endpoint_form.delivery import SigningField, build_keep_secret_field, build_secret_field
 from ..pages.forms import TimestampField, TrimMixin, add_action_errors
 from . import display
@@ -58,8 +59,10 @@ def _build_recovery_presets(actor: Actor, endpoint: Endpoint) -> list[Preset]:
     now, failing_since = transactions.db_now(conf.current().DATABASE), endpoint.state.first_failure_at
     # The first failed event occurred shortly before its request, normally by less than a minute.
     failing_since = failing_since and failing_since - timedelta(minutes=1)
+    missed = find_missed_while_disabled(actor, endpoint, now)
     start_times = {
         "Since the first failure": failing_since,
+        "Since the first missed event": missed.since if missed else None,
         "The last hour": now - timedelta(hours=1),
         "The last 24 hours": now - timedelta(days=1),
     }

@@ -85,6 +85,7 @@ class RefusedRecord(models.Model):
     refused_at = models.DateTimeField()
 
     class Meta:
+        verbose_name = "rejected record"
         constraints = [
             models.UniqueConstraint(fields=["subscription", "record_id"], name="webhooks_refused_once"),
         ]

@@ -8,7 +8,7 @@ from typing import Any
 # These statements hold a strong lock only briefly. See "ALTER TABLE" and "CREATE INDEX" in PostgreSQL's
 # manual.
 _CONSTANT = r"(?:'[^']*'(?:::\w+)?|-?[0-9.]+|true|false)"
-_COLUMN = r'ADD COLUMN "\w+" [a-z ]+(?:\([0-9, ]+\))?'
+_COLUMN = r'ADD COLUMN (?:IF NOT EXISTS )?"\w+" [a-z ]+(?:\([0-9, ]+\))?'
 _DEFAULT = rf"DEFAULT \(?{_CONSTANT}\)?"
 _NULL = "(?:NOT )?NULL"
 _ADDED = rf"{_COLUMN} ?(?:NULL|{_DEFAULT} {_NULL}|{_NULL} {_DEFAULT})?"
@@ -17,7 +17,7 @@ _SMALL = r'"webhooks_app_(?:endpoint|endpointstate|endpointsecret|tenant|partner
 _HARMLESS = [
     rf"ALTER TABLE \S+ {_ADDED}",
     rf"ALTER TABLE {_SMALL} {_ADDED} CHECK \([^;]*\)",
-    r"ALTER TABLE \S+ SET \([^)]*\)",
+    r"ALTER TABLE \S+ (?:RE)?SET \([^)]*\)",
     # This affects only new rows.
     r'ALTER TABLE \S+ ALTER COLUMN "\w+" SET DEFAULT [^;]*',
     r'ALTER TABLE \S+ (?:(?:, )?ALTER COLUMN "\w+" SET STATISTICS -?\d+)+',
@@ -25,6 +25,7 @@ _HARMLESS = [
     r"ALTER TABLE \S+ VALIDATE CONSTRAINT \S+",
     r"CREATE (?:UNIQUE )?INDEX CONCURRENTLY .*",
     r"DROP INDEX CONCURRENTLY .*",
+    r"(?:CREATE|DROP) STATISTICS [^;]*",  # These block neither reads nor writes.
     # These columns were varchar, which has the same storage format.
     r'ALTER TABLE \S+ ALTER COLUMN "(?:signature|scheme)" TYPE text USING "\w+"::text',
     r'DELETE FROM "django_migrations" .*',

@@ -34,10 +34,11 @@ def try_lock(tx: Tx, name: str) -> datetime | None:
     Return the current time, or None if another transaction holds the lock.
     """
     for _ in range(2):
-        if now := request_lock(tx, name)():
+        get_lock_time = request_lock(tx, name)
+        existing = tx.query("SELECT 1 FROM webhooks_app_pipelinelock WHERE name = %s", [name])
+        if now := get_lock_time():
             return now
-        tx.execute("SELECT 1 FROM webhooks_app_pipelinelock WHERE name = %s", [name])
-        if tx.fetchone():
+        if list(existing):
             return None
         _create_lock_row(tx.cursor, name)
     return None

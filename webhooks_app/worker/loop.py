@@ -6,6 +6,7 @@ does not affect.
 """
 
 import logging
+import math
 import threading
 import time
 from dataclasses import replace
@@ -148,17 +149,23 @@ class Worker:
             return RESULT_CHECK_SECONDS  # A draining worker does not poll, so its deadlines have passed.
         if self._has_work():
             return 0.0
-        wait = max(0.0, min(self._poller.next_poll_at, self._tick_at) - time.monotonic())
+        wait = max(0.0, min(self._get_poll_time(), self._tick_at) - time.monotonic())
         return min(RESULT_CHECK_SECONDS, wait) if self._in_flight else wait
 
     def _has_work(self) -> bool:
         return bool(self._outboxes) or (self._has_due_endpoints and self._has_capacity())
 
     def _has_capacity(self) -> bool:
+        return self._capacity.slots > 0 and not self._awaits_lease()
+
+    def _awaits_lease(self) -> bool:
+        """Return whether the next lease must wait for a recent one."""
         recent = time.monotonic() - LEASE_WAIT_SECONDS
-        return self._capacity.slots > 0 and all(
-            in_flight.is_for_brokers or in_flight.sent_at < recent for in_flight in self._in_flight
-        )
+        return any(not each.is_for_brokers and each.sent_at >= recent for each in self._in_flight)
+
+    def _get_poll_time(self) -> float:
+        """Return when to poll. A poll would only interrupt the requests of a recent, full lease."""
+        return math.inf if self._last_lease_full and self._awaits_lease() else self._poller.next_poll_at
 
     def _wait(self, seconds: float) -> None:
         """Wait for a wake-up or a result. Requests continue meanwhile."""
@@ -176,10 +183,11 @@ class Worker:
             discard_plans(self.alias)
             self.configs.evict_expired()
             tick(self.alias)
-        if self._last_lease_full and self._has_due_endpoints and self._has_capacity():
-            self._claim_and_send()  # Claim first, because request slots are idle.
-        if now >= self._poller.next_poll_at:
+        has_backlog = self._last_lease_full and bool(self._outboxes)
+        if now >= self._get_poll_time():
             self._poll(now)
+        if has_backlog and self._has_due_endpoints and self._has_capacity():
+            self._claim_and_send()  # Claim before a long fan-out, because request slots are idle.
         if self._outboxes:
             self._fan_out()
         if self._has_due_endpoints and self._has_capacity():
@@ -259,6 +267,8 @@ class Worker:
         self._has_due_endpoints = lease.has_more or len(lease.endpoints) == self._max_endpoints
         if lease.groups:
             poller.record_activity()
+        if lease.has_more or len(lease.deliveries) >= FULL_LEASE_SIZE:
+            poller.record_backlog()
         # A due endpoint is skipped if another worker has locked its row, so poll again soon.
         self._poll_soon()
         self._send(lease)

@@ -120,7 +120,7 @@ class Poller:
         self.next_poll_at, self.since = 0.0, EPOCH
         self._alias, self._idle, self._pool_index = alias, idle, pool_index
         self._busy_at = self._woken_at = self._next_due_at = self._min_interval = 0.0
-        self._events_at = 0.0
+        self._events_at = self._backlog_at = 0.0
         # Whether the outbox probably has events, so that a query to find out would be wasted.
         self._expects_events = False
         self._skipped_polls = MAX_SKIPPED_POLLS
@@ -147,6 +147,10 @@ class Poller:
     def record_activity(self) -> None:
         """Record activity, so that polling stays frequent for a while."""
         self._busy_at = time.monotonic()
+
+    def record_backlog(self) -> None:
+        """Record that more deliveries are due than one lease can take, so that this process keeps helping."""
+        self._backlog_at = time.monotonic()
 
     def get_database_time(self) -> datetime:
         """Estimate the current database time from the last poll."""
@@ -211,7 +215,8 @@ class Poller:
 
         This process then helps only with overdue work, because sharing a light load causes lock contention.
         """
-        return self._pool_index is not None and now - self._woken_at > RECENT_WAKEUP_SECONDS
+        needed_at = max(self._woken_at, self._backlog_at)
+        return self._pool_index is not None and now - needed_at > RECENT_WAKEUP_SECONDS
 
 
 def _poll_outbox(outbox_alias: str) -> bool:

@@ -118,7 +118,7 @@ e.chosen_by_partner, e.ordering, e.created_at, CASE WHEN e.created_at > %s THEN 
 e.channels, e."filter", CASE WHEN e."filter" IS NOT NULL THEN e.formats END
 FROM webhooks_app_endpoint e JOIN webhooks_app_endpointstate s ON s.endpoint_id = e.id
 WHERE e.deleted_at IS NULL AND s.enabled AND ({tenants} OR {partners}
-OR (e.tenant_id IS NULL AND e.partner_id IS NULL)) ORDER BY e.id"""
+OR (e.tenant_id IS NULL AND e.partner_id IS NULL))"""
 
 
 class _EndpointRow(NamedTuple):
@@ -219,7 +219,8 @@ def read_subscribers(
         _ENDPOINTS.format(identities=identity_sql, tenants=tenant_condition, partners=partner_condition),
         [*identity_values, tx.dialect.adapt_datetime(oldest), *tenant_values, *partner_values],
     )
-    rows = list(map(_EndpointRow._make, tx.fetchall()))
+    # With ORDER BY, PostgreSQL could scan all endpoints by primary key.
+    rows = sorted(map(_EndpointRow._make, tx.fetchall()), key=attrgetter("id"))
     result = _group_by_scope(rows)
     for row in rows:
         created_at, snapshots = (

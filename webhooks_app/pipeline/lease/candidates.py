@@ -23,10 +23,9 @@ from ..ending import finish_without_request
 from ..ordering import FIFO_LANE, MAX_GROUP_SIZE, Lane, OrderedRow, deschedule_blocked, read_heads
 from ..scheduler_state import get_scheduler_state
 from ..states import EPOCH
-from ..work import ClaimedDelivery, FailedDelivery, SendGroup
+from ..work import SECONDS_PER_DAY, ClaimedDelivery, FailedDelivery, SendGroup
 
 MAX_FINISHED_PER_LEASE = 500
-SECONDS_PER_DAY = 86_400.0
 ORDERED = 3
 
 _COLUMNS = """id, endpoint_id, event_id, attempts, step, deferrals, lapses, {occurred}, {created}, {started},

@@ -2,7 +2,8 @@
 
 The transaction locks the state rows, reads the endpoints, selects candidates, claims them by ID and sets the
 next poll times. Do not merge these statements. The endpoints must be read by a later statement than the lock,
-so that it sees everything committed while it waited. Otherwise limits could be exceeded.
+so that it sees everything committed while it waited. Otherwise limits could be exceeded. The two can share a
+round trip, because each statement of a batch has its own snapshot.
 """
 
 from collections import Counter

@@ -17,6 +17,10 @@ _FIXES: Final = {
     "ssrf_blocked": "Allow every node of the broker in your project's ALLOW_HOSTS or ALLOW_NETWORKS setting.",
     "invalid_url": "Check that your project's TOPIC_SOURCES and EXTRA_PORTS settings allow every node.",
     "secret_unavailable": "Restore your project's master key or secret store, or update the password.",
+    "unsupported_format": (
+        "Reinstall your project's kafka extra. If the error remains, ask the broker's administrator to use "
+        "the record format of Kafka 0.11 or later."
+    ),
     "database": "Check your project's database.",
     "internal_error": "See the traceback in your project's webhooks_app.topics log.",
     "outbox_full": "Wait until your workers have processed the outbox, or add workers.",

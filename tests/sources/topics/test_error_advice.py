@@ -20,6 +20,7 @@ from .reading import OPERATOR
         ("unauthorized login", "administrator to let its user read"),
         ("target_missing", "administrator to create the topic"),
         ("connect refused", "the broker is running"),
+        ("unsupported_format", "kafka extra"),
     ],
 )
 def test_advice_is_shown_with_the_error(error: str, advice: str, settings: Any, admin_client: Any):

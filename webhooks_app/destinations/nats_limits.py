@@ -3,6 +3,7 @@
 This is the only module that uses private members of nats-py.
 """
 
+import re
 from collections.abc import Callable
 from typing import Any, Final
 
@@ -29,6 +30,8 @@ class LimitedClient(Client):
         self._ps = _LimitedParser(self, on_error)
         self.is_clustered = False
         self.advertised_nodes: list[Node] = []
+        # If set, only the matching headers are parsed, because nats-py's header parser is slow.
+        self.header_filter: re.Pattern[bytes] | None = None
 
     def set_public_key(self, public_key: str) -> None:
         """Set the NKey that belongs to `signature_cb`. `connect()` has no argument for it."""
@@ -49,6 +52,11 @@ class LimitedClient(Client):
             return await super()._process_headers(headers)
         except (IndexError, UnicodeDecodeError):
             return None
+
+    def _parse_header_lines(self, raw: bytes) -> dict[str, str]:  # type: ignore[override]
+        if self.header_filter is not None:
+            raw = b"".join(self.header_filter.findall(b"\r\n" + raw))
+        return super()._parse_header_lines(raw)
 
     def _build_message(self, sid: int, subject: bytes, *args: Any, **kwargs: Any) -> Msg:
         """Accept a subject that is not UTF-8, as the server does."""

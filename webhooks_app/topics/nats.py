@@ -44,6 +44,8 @@ from .claims import CLAIM_DURATION
 _SUBJECT: Final = re.compile(r"(?!.{901})[^\s\x00-\x1f\x7f.$]+(?:\.[^\s\x00-\x1f\x7f.$]+)*").fullmatch
 _NANOSECONDS: Final = 1_000_000_000
 _ATTRIBUTE_PREFIX: Final = "ce-"
+# The headers that `_convert_message()` reads.
+_USED_HEADERS: Final = re.compile(rb"\r\n[ \t]*(?i:ce-|content-type|webhook-id)[^\r]*")
 # Seconds between polls of several idle streams. A single stream is read with a waiting request.
 _POLL_INTERVAL_SECONDS: Final = 0.2
 # A work queue already has a consumer for these subjects.
@@ -95,6 +97,7 @@ class JetStream(Source):
 class _Reader:
     def __init__(self, connection: Connection, place: Place, budget: Budget) -> None:
         self._connection, self._budget = connection, budget
+        connection.client.header_filter = _USED_HEADERS
         self._manager = connection.client.jsm(timeout=UNLIMITED_SECONDS)
         self._subject, self._name = place.path, place.name
         self._streams = deque[str]()

@@ -74,6 +74,14 @@ class TestJetStream(Topics):
             until(lambda: bool(written()))
         assert written() == [0]
 
+    def test_attributes_are_found_among_other_headers(self, server: Server) -> None:
+        self.subscribe(self.make(server, "headers"))
+        headers = "CE-Type:a.b|Status: 503|ce-id: 1|X-ce-type: c.d|Ce-Source: /shop|ce-specversion: 1.0"
+        _publish(server, "headers", headers.replace("|", "\r\n"), [b'{"n":1}'])
+        with worker():
+            until(lambda: written() == [1])
+        assert OutboxEntry.objects.get().type == "a.b"
+
     def test_work_queue_is_in_use_until_its_subscription_is_deleted(self, server: Server) -> None:
         with administrator(server) as ask:
             ask("STREAM.CREATE.work", {"name": "work", "subjects": ["work"], "retention": "workqueue"})

@@ -27,6 +27,7 @@ ORDER = {
     "a.b": 2,
     "id": 2**63 + 1,
     "day": "2026-03-01",
+    "at": "2026-03-01T12:00:00.250Z",
     "lines": [{"sku": "book-1", "price": 0.1}, {"sku": "pen-2", "price": 9}],
 }
 
@@ -126,6 +127,8 @@ def test_invalid_channels_are_rejected(create, channels):
         ({"data.lines.price": {"$lte": "0.1"}}, {"data.lines.price": {"$gt": 9}}),
         ({"data.day": {"$gte": "2026-02-01"}}, {"data.day": {"$gte": 0}}),
         ({"data.lines.sku": {"$startsWith": "pen-"}}, {"data.lines.sku": {"$startsWith": ".*"}}),
+        ({"data.at": {"$gte": "2026-03-01T12:00:00Z"}}, {"data.at": {"$lt": "2026-03-01T13:00+02:00"}}),
+        ({"data.at": {"$gte": "2026-03-01"}}, {"data.day": {"$gt": "2026-03-02T00:00:00Z"}}),
         ({"data.tags": {"$exists": True}}, {"data.note": {"$exists": False}}),
         ({"$or": [LARGE, {"type": "order.paid"}]}, {"$and": [LARGE, {"type": "order.paid"}]}),
         ({"$not": LARGE}, {"tenant_id": {"$not": {"$eq": "acme"}}}),
@@ -151,6 +154,9 @@ def nest(depth):
         ({"total": 1}, "/total"),
         ({"$eq": 1}, "/$eq"),
         ({"data.a ": 1}, "/data.a "),
+        ({"data.lines[0].sku": 1}, "/data.lines[0].sku"),
+        ({"data.lines.*.sku": 1}, "/data.lines.*.sku"),
+        ({"data.total.$gte": 1}, "/data.total.$gte"),
         ({"data.a": [1]}, "/data.a"),
         ({"data.a": "\x00"}, "/data.a"),
         ({"data.a": {"$in": [1, float("nan")]}}, "/data.a/$in/1"),

@@ -2,11 +2,13 @@
 
 import re
 from bisect import bisect_left
+from datetime import datetime
 from decimal import Decimal
 from functools import cached_property
 from typing import Any, Final
 
 _DECIMAL: Final = re.compile(r"-?[0-9]{1,100}(?:\.[0-9]{1,100})?(?:[eE][+-]?[0-9]{1,4})?")
+_TIMESTAMP: Final = re.compile(r"\d{4}-\d\d-\d\d[T ][\d:.]{5,18}(?:Z|[+-][\d:]{2,5})", re.ASCII)
 
 
 def to_number(value: object) -> Decimal | None:
@@ -14,6 +16,16 @@ def to_number(value: object) -> Decimal | None:
     if isinstance(value, str):
         return Decimal(value) if _DECIMAL.fullmatch(value) else None
     return Decimal(repr(value)) if isinstance(value, int | float) and not isinstance(value, bool) else None
+
+
+def to_timestamp(value: object) -> datetime | None:
+    """Return the time in an ISO 8601 string that ends with `Z` or an offset."""
+    if not isinstance(value, str) or not _TIMESTAMP.fullmatch(value):
+        return None
+    try:
+        return datetime.fromisoformat(value)
+    except ValueError:
+        return None
 
 
 def to_key(value: object) -> object:
@@ -66,6 +78,11 @@ class Values:
     def numbers(self) -> list[Decimal]:
         """The numbers and numeric strings in ascending order."""
         return sorted(number for item in self.scalars if (number := to_number(item)) is not None)
+
+    @cached_property
+    def timestamps(self) -> list[datetime]:
+        """The times that have a zone, in ascending order."""
+        return sorted(filter(None, map(to_timestamp, self.scalars)))
 
     @cached_property
     def strings(self) -> list[str]:

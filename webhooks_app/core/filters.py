@@ -2,10 +2,11 @@
 
 import json
 import operator
+import re
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final
 
-from .filter_values import Values, to_key, to_number
+from .filter_values import Values, to_key, to_number, to_timestamp
 from .texts import say
 from .trimming import trim
 from .validation import InvalidValue
@@ -21,6 +22,8 @@ MAX_PATH_SEGMENTS: Final = 16
 MAX_NUMBER: Final = 10**100
 _COMPARISONS: Final = {"$gt": operator.gt, "$gte": operator.ge, "$lt": operator.lt, "$lte": operator.le}
 _FIELD_OPERATORS: Final = ("$eq", "$ne", "$in", "$nin", *_COMPARISONS, "$startsWith", "$exists")
+# Other query languages use these to select list items. As field names, they would silently match nothing.
+_ITEM_SELECTOR: Final = re.compile(r"^\*$|\[(?:\*|-?[0-9]*)\]$")
 
 
 def clean_filter(value: object) -> dict[str, Any] | None:
@@ -117,10 +120,13 @@ def _compile_comparison(name: str, operand: object, path: Path, location: str) -
     if isinstance(operand, bool) or not isinstance(operand, str | int | float):
         raise InvalidValue(location, say("must be a number or a string"))
     number = to_number(_check_scalar(operand, location))
+    timestamp = to_timestamp(operand)
     compare, index = _COMPARISONS[name], -1 if name in ("$gt", "$gte") else 0
 
     def test(event: Values) -> bool:
         values = event.find(path)
+        if timestamp and values.timestamps:
+            return bool(compare(values.timestamps[index], timestamp))
         ordered: Sequence[Any] = values.strings if number is None else values.numbers
         return bool(ordered and compare(ordered[index], operand if number is None else number))
 
@@ -132,6 +138,11 @@ def _check_path(path: Path, location: str) -> Path:
         raise InvalidValue(location, say("must be type, tenant_id or a path in data, such as data.total"))
     if not all(name and name == trim(name) for name in path):
         raise InvalidValue(location, say("must be field names separated by dots, without surrounding spaces"))
+    if any(map(_ITEM_SELECTOR.search, path)):
+        message = say("must not contain an index or *; a path such as data.lines.sku tests every list item")
+        raise InvalidValue(location, message)
+    if any(name in _FIELD_OPERATORS for name in path):
+        raise InvalidValue(location, say("must not contain an operator; put the operator in a nested object"))
     if len(path) > MAX_PATH_SEGMENTS:
         raise InvalidValue(
             location, say("must be nested at most {limit} levels deep", limit=MAX_PATH_SEGMENTS)

@@ -63,6 +63,10 @@ VARIANTS = {
     "csv title": f"Webhooks; by URL,,\n\n{HEADER}\n,,,\n{ROWS}\n{HEADER}\n",
     "csv empty columns": "".join(f",{line},,\n" for line in CSV.splitlines()),
     "csv remarks": "".join(f"{line},Remarks\n" for line in CSV.splitlines()),
+    "csv python": CSV.replace('""', "'").replace(
+        "order.paid, order.shipped", "['order.paid', 'order.shipped']"
+    ),
+    "csv short rows": CSV.replace("false,,", "false"),
     "json float": JSON.replace('"id": 1', '"id": 1.0'),
     "json clean": JSON,
     "json powershell": JSON.encode("utf-16"),
@@ -92,6 +96,9 @@ def test_file_variants(load: Any, name: str):
         ('"order.paid, order.shipped"', "a,b", "no column heading"),
         ("the-first-shared-secret-of-acme", "", "--generate-secrets"),
         ("the-first-shared-secret-of-acme", "#NAME?", "formula error"),
+        ("the-first-shared-secret-of-acme", "********", "secret: is a placeholder"),
+        ("the-first-shared-secret-of-acme", "[REDACTED]", "secret: is a placeholder"),
+        (",acme,", ",None,", "or NULL"),
         ("the-first", "ü", "--encoding"),
         ("sha256", "", "signing: is required"),
         ("sha256", "sha256 v1a", "signing: must list only"),
@@ -123,6 +130,19 @@ def test_invalid_row_is_listed_and_others_are_imported(load: Any, old: str, new:
 def test_malformed_file_imports_nothing(load: Any, source: str, content: str, reason: str):
     assert reason in load(content, source=source).fault
     assert not Endpoint.objects.exists()
+
+
+def test_truncated_row_is_not_imported(load: Any):
+    result = load(CSV[: CSV.index("-of-acme")], "--signing", "sha256")
+    assert "the file ends in the middle of this row" in result.out
+    assert not Endpoint.objects.exists()
+
+
+def test_filter_and_capitalized_choices(load: Any):
+    item = json.loads(JSON)[0] | {"filter": {"data.paid": True}, "method": "Put", "environment": "Test"}
+    load(json.dumps(item), source="json")
+    endpoint = Endpoint.objects.get()
+    assert (endpoint.filter, endpoint.method, endpoint.environment) == ({"data.paid": True}, "PUT", "test")
 
 
 def test_receiver_verifies_with_its_old_secret(load: Any, network: Any):

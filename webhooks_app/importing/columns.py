@@ -1,8 +1,10 @@
 """Convert the names and values in a CSV row or JSON object to the arguments of `register_endpoint()`."""
 
+import ast
 import json
 import re
 from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
 from typing import Any, Final
 
 from ..core.trimming import trim
@@ -30,9 +32,14 @@ def _parse_boolean(value: object) -> bool:
 
 
 def _parse_json(value: object) -> Any:
+    """Parse JSON, or the Python literal that the `csv` module writes for a list or a dictionary."""
+    if not isinstance(value, str):
+        return value
+    with suppress(ValueError, RecursionError):
+        return json.loads(value)
     try:
-        return json.loads(value) if isinstance(value, str) else value
-    except (ValueError, RecursionError):
+        return json.loads(json.dumps(ast.literal_eval(value)))
+    except (ValueError, TypeError, SyntaxError, MemoryError, RecursionError):
         raise ValueError("must be valid JSON") from None
 
 
@@ -70,11 +77,13 @@ def _parse_secrets(value: object) -> list[str]:
 
 _PARSERS: Final[Mapping[str, Callable[[object], Any]]] = {
     **dict.fromkeys(("url", "external_id", "tenant_id", "partner_id", "secret", "description"), _parse_text),
-    **dict.fromkeys(("format", "policy", "method", "environment", "ordering"), _parse_text),
-    **dict.fromkeys(("metadata", "rate_limit", "policy_overrides", "authentication"), _parse_json),
+    **dict.fromkeys(("format", "policy"), _parse_text),
+    **dict.fromkeys(("environment", "ordering"), lambda value: _parse_text(value).lower()),
+    **dict.fromkeys(("filter", "metadata", "rate_limit", "policy_overrides", "authentication"), _parse_json),
     **dict.fromkeys(("events", "signing"), _parse_names),
     **dict.fromkeys(("channels", "identity_ids"), _parse_list),
     **dict.fromkeys(("enabled", "disabled"), _parse_boolean),
+    "method": lambda value: _parse_text(value).upper(),
     "headers": _parse_headers,
     "existing_secrets": _parse_secrets,
 }
@@ -89,6 +98,8 @@ _NAMES: Final = {
     "secrets": "existing_secrets",
 }
 _INFORMATIONAL: Final = re.compile(r"(note|remark|comment)s?|name|(created|updated|modified)(at|on)?")
+# Exports write these for missing or hidden values. Anyone could forge a signature with such a secret.
+_PLACEHOLDER: Final = re.compile(r"\W*(none|null|nan|n/a|undefined|redacted)\W*|[-*•]+", re.IGNORECASE)
 
 
 def _normalize(heading: str) -> str:
@@ -124,4 +135,6 @@ def build_record(location: str, cells: Iterable[tuple[str, object]]) -> Record:
             name, parsed = "existing_secrets", [parsed]
         if record.fields.setdefault(name, parsed) != parsed:
             record.errors.append(f"{heading}: contradicts another column")
+    if any(map(_PLACEHOLDER.fullmatch, record.fields.get("existing_secrets", ()))):
+        record.errors.append("secret: is a placeholder for a missing or hidden value; export the real secret")
     return record

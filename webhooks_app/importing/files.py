@@ -15,7 +15,7 @@ from .records import Record, SourceError
 
 _DELIMITERS: Final = ",;\t|"
 # Spreadsheets reformat numbers and evaluate text that resembles a formula. Database tools spell out NULL.
-_DAMAGED_VALUE: Final = re.compile(r"\d([.,]\d+)?[Ee]\+\d+|\d+\.0+|#[A-Z/0]+[!?]|#N/A|NULL|\\N")
+_DAMAGED_VALUE: Final = re.compile(r"\d([.,]\d+)?[Ee]\+\d+|\d+\.0+|#[A-Z/0]+[!?]|#N/A|NULL|None|NaN|nan|\\N")
 _NON_SPACE: Final = re.compile(r"\S")
 
 
@@ -36,11 +36,14 @@ def read_csv(content: bytes, *, encoding: str | None, ignore_unknown: bool) -> l
         record.errors += [
             f"{heading}: is a reformatted number, a formula error or NULL; restore the original value"
             for heading, cell in pairs
-            if find_field(heading) not in (None, "description") and _DAMAGED_VALUE.fullmatch(cell)
+            if find_field(heading) not in (None, "description", "ordering") and _DAMAGED_VALUE.fullmatch(cell)
         ]
         has_unnamed_value = any(cell and not heading for heading, cell in pairs)
         if any(cells[len(headings) :]) or (has_unnamed_value and not ignore_unknown):
             record.errors = ["a value has no column heading; quote values that contain the delimiter"]
+        # Some programs omit empty cells at the end of a row, but they still end the row with a line break.
+        if number == len(lines) and not lines[-1].endswith("\n") and any(headings[len(cells) :]):
+            record.errors.append("the file ends in the middle of this row; export it again")
         records.append(record)
     return _check_guessed_text(records) if is_guess else records
 

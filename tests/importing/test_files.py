@@ -145,6 +145,19 @@ def test_filter_and_capitalized_choices(load: Any):
     assert (endpoint.filter, endpoint.method, endpoint.environment) == ({"data.paid": True}, "PUT", "test")
 
 
+def test_url_is_stored_as_http_clients_send_it(load: Any):
+    content = CSV.replace("a.customer.com/hooks", "a.customer.com/café%2F?to=ü#top")
+    load(content)
+    assert Endpoint.objects.get(external_id="1").url == "https://a.customer.com/caf%C3%A9%2F?to=%C3%BC"
+    assert "differs" not in load(content).out
+
+
+def test_warning_about_operational_events(load: Any):
+    assert "operational events" not in load(CSV, "--dry-run").out
+    assert "line 3: * includes operational events" in load(CSV, "--dry-run", "--policy", "strict").out
+    assert "line 3: * includes operational events" in load(CSV.replace("0042", ""), "--platform").out
+
+
 def test_receiver_verifies_with_its_old_secret(load: Any, network: Any):
     network(DEV_RECEIVERS=True, QUEUE="inline")
     with receiving() as receiver:

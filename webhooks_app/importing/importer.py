@@ -1,14 +1,11 @@
 """Create endpoints from records, each in its own transaction. External IDs make the import repeatable."""
 
-import base64
-import re
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import Enum, auto
 from hashlib import sha256
 from typing import Any, Final, NamedTuple
-from urllib.parse import unquote_to_bytes
 
 from django.db import transaction
 from django.views.decorators.debug import sensitive_variables
@@ -19,17 +16,19 @@ from ..actions.endpoints import fields as checks
 from ..actions.endpoints.keys import clean_signing
 from ..actions.endpoints.register import register_endpoint
 from ..actions.endpoints.update import update_endpoint
+from ..core.matching import EVERYTHING
 from ..core.signing.keys import SECRET
 from ..core.trimming import trim
 from ..core.validation import InvalidValue
 from ..destinations.extensions import group_by_key_type
+from ..destinations.policy import get_endpoint_policy
 from ..event_types import match_event_types
 from ..exceptions import ActionError
 from ..models import Endpoint, EndpointState
 from .records import Record
+from .urls import normalize_url, split_login
 
 _ACTOR: Final = operator("command", "webhooks_import")
-_URL_WITH_LOGIN: Final = re.compile(r"(https?://)([^/?#\\]+)@(.*)", re.IGNORECASE)
 _UNVERIFIED: Final = "URL_PROOF requires a successful test of its URL"
 
 
@@ -111,7 +110,8 @@ class Importer:
     def _import(self, record: Record) -> Outcome:
         fields = record.fields = {"enabled": True, **self._options.defaults, **record.fields}
         self._check_required(fields)
-        fields["url"], authorization = _split_login(trim(fields["url"]))
+        url, authorization = split_login(trim(fields["url"]))
+        fields["url"] = normalize_url(url)
         fields["external_id"] = trim(fields.get("external_id", "")) or _derive_external_id(fields["url"])
         owner = Owner(fields.get("tenant_id"), fields.get("partner_id"), trim(fields["environment"]))
         key = owner, fields["external_id"]
@@ -176,6 +176,10 @@ class Importer:
 
         created = register_endpoint(_ACTOR, **fields | changes, check_siblings=False, before_commit=finish)
         record.warnings += created.warnings
+        if _receives_operational_events(created.endpoint):
+            record.warnings.append(
+                "* includes operational events such as webhook.disabled. To avoid them, list the event types."
+            )
         if fields["enabled"] and conf.current().URL_PROOF != "none":
             record.missing.append(_UNVERIFIED)
         endpoint_id = "" if self._options.dry_run else created.endpoint.public_id
@@ -210,18 +214,14 @@ class Importer:
         return Outcome(Status.EXISTING, reasons, endpoint.public_id)
 
 
+def _receives_operational_events(endpoint: Endpoint) -> bool:
+    if EVERYTHING not in endpoint.events or endpoint.channels or endpoint.identity_ids is not None:
+        return False
+    return endpoint.scope != "tenant" or get_endpoint_policy(endpoint).notify_tenant
+
+
 def _derive_external_id(url: str) -> str:
     return "url:" + sha256(url.encode(errors="surrogatepass")).hexdigest()[:32]
-
-
-def _split_login(url: str) -> tuple[str, str | None]:
-    """Return the URL without `user:password@`, and the equivalent Authorization header."""
-    match = _URL_WITH_LOGIN.fullmatch(url)
-    if match is None or not url.isprintable():
-        return url, None
-    scheme, login, remainder = match.groups()
-    credentials = unquote_to_bytes(login if ":" in login else f"{login}:")
-    return scheme + remainder, f"Basic {base64.b64encode(credentials).decode()}"
 
 
 def _add_authorization(fields: dict[str, Any], value: str | None) -> None:

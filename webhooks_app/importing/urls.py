@@ -1,0 +1,33 @@
+"""Rewrite URLs that other senders accept, so that the receiver still gets the same request."""
+
+import base64
+import re
+from string import punctuation
+from typing import Final
+from urllib.parse import quote, unquote_to_bytes
+
+_URL_WITH_LOGIN: Final = re.compile(r"(https?://)([^/?#\\]+)@(.*)", re.IGNORECASE)
+# If an `@` follows the `#`, both may belong to a password, so the URL does not match.
+_URL_PARTS: Final = re.compile(r"(https?://[^/?#]+)([/?][^#]*|)(?:#[^@ ]*)?", re.IGNORECASE)
+
+
+def split_login(url: str) -> tuple[str, str | None]:
+    """Return the URL without `user:password@`, and the equivalent Authorization header."""
+    match = _URL_WITH_LOGIN.fullmatch(url)
+    if match is None or not url.isprintable():
+        return url, None
+    scheme, login, remainder = match.groups()
+    credentials = unquote_to_bytes(login if ":" in login else f"{login}:")
+    return scheme + remainder, f"Basic {base64.b64encode(credentials).decode()}"
+
+
+def normalize_url(url: str) -> str:
+    """Remove the fragment and percent-encode non-ASCII text in the path and query, as HTTP clients do.
+
+    Spaces are left for validation to reject, because they often separate a URL from other text.
+    """
+    match = _URL_PARTS.fullmatch(url)
+    if match is None or not url.isprintable():
+        return url
+    origin, target = match.groups()
+    return origin + quote(target, safe=punctuation + " ")

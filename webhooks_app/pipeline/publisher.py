@@ -32,6 +32,8 @@ ALERT = "webhooks_app.alert"
 # `worker.polling`), so the interval between messages doubles from the minimum to the maximum.
 STREAM_GAP_SECONDS = 0.06
 MIN_INTERVAL_SECONDS, MAX_INTERVAL_SECONDS = 0.0125, 0.4
+# Workers rarely poll for jobs and inbound events, so these messages have a lower maximum.
+MAX_JOB_INTERVAL_SECONDS = 0.05
 # Each emitting process sends about 20 wake-up messages per second at most, and each counts as a task.
 MIN_TASKS_PER_CHILD = 1_000
 EXIT_TIMEOUT_SECONDS = 0.5
@@ -191,6 +193,8 @@ class Publisher:
             previous, self._woken_at = self._woken_at, time.monotonic()
             if self._woken_at - previous > STREAM_GAP_SECONDS:
                 self._interval = MIN_INTERVAL_SECONDS
+            elif task == RUN_JOBS:
+                self._interval = min(self._interval, MAX_JOB_INTERVAL_SECONDS)
         if self._has_thread():
             self._wakeup.set()
         elif time.monotonic() >= self._paused_until and not self._publish():

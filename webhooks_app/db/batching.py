@@ -16,6 +16,8 @@ from itertools import count
 from typing import Any
 from uuid import UUID
 
+from django.db.backends.base.base import BaseDatabaseWrapper
+
 from .drivers import is_psycopg3
 
 # The key in a connection's settings that allows prepared statements. They require a direct connection.
@@ -62,11 +64,13 @@ def can_batch(connection: Any) -> bool:
     """Return whether a Django connection supports batches.
 
     Batches bypass Django's cursor, so they are not used while the project instruments or captures queries.
+    They are also not used if the backend sets up each cursor, as django-tenants does to select a schema.
     """
     return (
         is_psycopg3(connection)
         and hasattr(select, "poll")
         and not (connection.execute_wrappers or connection.force_debug_cursor)
+        and type(connection)._cursor is vars(BaseDatabaseWrapper)["_cursor"]
     )
 
 

@@ -16,6 +16,8 @@ from ..core.relay import DATA_ENCODING
 from ..core.strict_json import encode
 from ..core.type_names import url_name
 from ..core.versions import SCHEMA_VERSION, PayloadVersion
+from ..db.callbacks import savepoint_if_atomic
+from ..db.reconnect import close_broken_connections
 from ..event_types import get_event_type
 from ..routing import reverse_url
 from .encryption import get_fingerprints
@@ -68,7 +70,9 @@ def _convert_event(event: Event, target: PayloadVersion, rules: Rules, cache: di
     else:
         # Privacy rules use the current field names, but a snapshot uses those of the pinned version.
         event = _get_filtered_event(event, replace(rules, only=None), cache)
-        with isolate_errors("payload_converter", converter):
+        close_broken_connections()
+        # For a payload filter, the converter runs inside the fan-out's transaction.
+        with savepoint_if_atomic(current().DATABASE), isolate_errors("payload_converter", converter):
             data = import_string(converter)(event.type, loads_exact(event.data), source, target)
             if data is None and event.data != b"null":
                 raise TypeError("The converter must return the data.")

@@ -6,14 +6,12 @@ The delays are kept in memory. After a restart, or in another process, the work 
 import logging
 import time
 from collections.abc import Callable, Collection, Hashable, Iterable
-from contextlib import nullcontext
 from typing import Generic, NamedTuple, TypeVar
-
-from django.db import connections, transaction
 
 from ..conf import current
 from ..core.retry import backoff
 from ..db import transactions
+from ..db.callbacks import savepoint_if_atomic
 from ..db.reconnect import close_broken_connections
 from ..db.transactions import Tx
 from ..tenancy import ask_backend_for_partner, get_tenancy_backend, is_tenancy_backend_error, load_partner_ids
@@ -70,7 +68,7 @@ class Backoff(Generic[K]):
         remaining, results = list(set(keys) - self.postponed()), dict[K, V]()
         while remaining:
             try:
-                with transaction.atomic(using=alias) if connections[alias].in_atomic_block else nullcontext():
+                with savepoint_if_atomic(alias):
                     while remaining:
                         key, started = remaining.pop(), time.monotonic()
                         results[key] = lookup(key)

@@ -117,6 +117,18 @@ def test_credentials_in_the_url_become_basic_authentication(editor: Editor, rece
     assert sent_headers(receiver)["authorization"] == _basic_auth_str("shop", "p@ss")
 
 
+def test_basic_authentication_with_an_empty_password(editor: Editor, receiver: Receiver) -> None:
+    editor.add(url=receiver.url("acme").replace("://", "://key1:@"))
+    editor.save(description="The credentials are kept.")
+    assert sent_headers(receiver)["authorization"] == _basic_auth_str("key1", "")
+    values = {"basic_username": "hush", "basic_password_is_empty": "on"}
+    rejected = editor.edit(**values, basic_password="unused")
+    assert "basic_password_is_empty" in summary_links(rejected)
+    assert "hush" not in rejected.text + editor.edit(url="https://hush:@/").text
+    editor.save(**values)
+    assert sent_headers(receiver)["authorization"] == _basic_auth_str("hush", "")
+
+
 def test_oauth_and_certificates_are_edited_independently(editor: Editor) -> None:
     authority = trustme.CA()
     issued = authority.issue_cert("client.hooks.test")

@@ -29,13 +29,14 @@ from .fields import (
     TextField,
     get_reference_help,
 )
+from .secrets import EMPTY_PASSWORD
 
 METHODS: Final = {
     "basic": gettext_lazy("Basic (username and password)"),
     "bearer": gettext_lazy("Bearer token"),
     "oauth": gettext_lazy("OAuth 2.0 client credentials"),
 }
-_URL_WITH_CREDENTIALS: Final = re.compile(r"(https?://)([^/?#:\\]+):([^/?#\\]+)@(.*)", re.I | re.DOTALL)
+_URL_WITH_CREDENTIALS: Final = re.compile(r"(https?://)([^/?#:\\]+):([^/?#\\]*)@(.*)", re.I | re.DOTALL)
 
 
 def is_authorization(header: Mapping[str, Any]) -> bool:
@@ -69,6 +70,17 @@ def move_url_credentials(data: QueryDict) -> None:
         scheme, username, password, address = match.groups()
         data["url"], data["auth_method"] = scheme + address, "basic"
         data["basic_username"], data["basic_password"] = unquote(username), unquote(password)
+        data[EMPTY_PASSWORD] = "" if password else "on"
+
+
+class _UsernameField(TextField):
+    """A username, which is a secret if it is used without a password."""
+
+    is_secret = False
+
+    def bound_data(self, data: Any, initial: Any) -> Any:
+        """Hide the submitted value if it is a secret."""
+        return "" if self.is_secret else data
 
 
 class AuthenticationSection(CredentialsSection):
@@ -93,9 +105,12 @@ class AuthenticationSection(CredentialsSection):
         if not methods or (not self._stored_method and self._has_hidden_credentials()):
             return {}
         has_basic = self._stored_method == "basic"
+        self._username = _UsernameField(_("Username"), placeholder=has_basic and STORED_SECRET_PLACEHOLDER)
         fields = {
-            "basic_username": TextField(_("Username"), placeholder=has_basic and STORED_SECRET_PLACEHOLDER),
+            "basic_username": self._username,
             "basic_password": SecretField(_("Password"), is_stored=has_basic, strip=False),
+            # A blank password is not enough, because a rejected form comes back without its password.
+            EMPTY_PASSWORD: forms.BooleanField(label=_("Use an empty password"), required=False),
             "bearer_token": SecretField(
                 _("Token"),
                 get_reference_help(),
@@ -143,20 +158,25 @@ class AuthenticationSection(CredentialsSection):
     def validate(self, data: Data) -> None:
         """Require the credentials of the selected method, unless the saved ones are kept."""
         method = data.get("auth_method", "")
+        is_empty = method == "basic" and data.get(EMPTY_PASSWORD)
+        secret_field = "basic_username" if is_empty else "basic_password"
+        self._username.is_secret = bool(data.get(EMPTY_PASSWORD))
         required = {
-            "basic": ("basic_username", "basic_password"),
+            "basic": ("basic_username",) if is_empty else ("basic_username", "basic_password"),
             "bearer": ("bearer_token",),
             "oauth": ("oauth_token_url", "oauth_client_id"),
         }.get(method, ())
-        if method == "oauth" or method != self._stored_method or any(map(data.get, required)):
+        if method == "oauth" or is_empty or method != self._stored_method or any(map(data.get, required)):
             for name in required:
                 if data.get(name) == "":
                     self.form.add_error(name, self.fields[name].error_messages["required"])
+        if is_empty and data.get("basic_password"):
+            self.form.add_error(EMPTY_PASSWORD, _("Clear this checkbox to use a password."))
         if method == "basic" and ":" in data.get("basic_username", ""):
             self.form.add_error("basic_username", _("A username cannot contain a colon."))
-        if method == "basic" and is_reference(data.get("basic_password")):
+        if method == "basic" and is_reference(data.get(secret_field)):
             message = _("Enter the password itself. To use a reference, add a custom Authorization header.")
-            self.form.add_error("basic_password", message)
+            self.form.add_error(secret_field, message)
 
     def apply(self, data: Data, values: Values) -> None:
         """Set the Authorization header or the OAuth client, and remove the other."""
@@ -179,7 +199,7 @@ def _build_authorization(method: str, data: Data) -> str:
     if method == "bearer":
         token = re.sub(r"(?i)\A(authorization:\s*)?bearer\s+", "", data["bearer_token"])
         return token and f"Bearer {token}"
-    if not data["basic_password"]:
+    if not data["basic_password"] and not data.get(EMPTY_PASSWORD):
         return ""
     credentials = f"{data['basic_username']}:{data['basic_password']}"
     return f"Basic {b64encode(credentials.encode()).decode()}"

@@ -12,6 +12,8 @@ from ...core.trimming import trim
 from ...destinations.extensions import get_formats
 
 SECRET_SUFFIXES: Final = ("password", "secret", "token", "private_key")
+# The checkbox for Basic authentication without a password. The username is then a secret, such as an API key.
+EMPTY_PASSWORD: Final = "basic_password_is_empty"  # noqa: S105
 _PRIVATE_KEY: Final = re.compile(
     r"-----BEGIN [A-Z ]{0,20}PRIVATE KEY-----.*?(?:-----END [A-Z ]{0,20}PRIVATE KEY-----|\Z)", re.DOTALL
 )
@@ -44,6 +46,8 @@ def remove_secrets(data: QueryDict) -> QueryDict:
             continue
         elif not key.endswith(SECRET_SUFFIXES):
             result.setlist(key, [remove_embedded_secrets(text) for text in texts])
+    if data.get(EMPTY_PASSWORD):
+        result.pop("basic_username", None)
     if has_secret_url(data):
         result.pop("url", None)
     return result

@@ -78,20 +78,55 @@ def test_labels_and_common_words_are_scanned(
     assert find(client, q="Invoice") == find(client, q="bill.due") == [orders["owned"].public_id]
 
 
-def test_second_page_skips_to_old_matches(visitor: Visitor, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_search_skips_to_old_matches(visitor: Visitor, monkeypatch: pytest.MonkeyPatch) -> None:
     for module in (search, listing):
         monkeypatch.setattr(module, "MAX_INDEX_MATCHES", 3)
-    monkeypatch.setattr(listing, "FIRST_SEARCH_SCAN_ROWS", 2)
+    monkeypatch.setattr(keyset, "MAX_SCANNED_ROWS", 2)
     endpoint, client = rows.endpoint("acme"), visitor("jo@acme")
     matches = [rows.delivery(endpoint, rows.event("acme", subject="account 7")) for _ in range(4)][::-1]
-    for _ in range(10):
+    for _ in range(30):
         rows.delivery(endpoint)
     query, pages = "q=7", []
     while query:
         context = client.get(f"{LIST}?{query}").context
         query = context["older"]
         pages.append([row.delivery for row in context["rows"]])
-    assert pages == [[], matches[:3], matches[3:]]
+    assert pages == [matches[:3], matches[3:]]
+
+
+def test_last_number_is_found(visitor: Visitor, admin_client: Client) -> None:
+    endpoint, client = rows.endpoint("acme"), visitor("jo@acme")
+    subjects = ("INV-2026-0042", "shops/7/orders/42", "order 42", "00042", "INV-2026-1042", "9f-3a42")
+    deliveries = [rows.delivery(endpoint, rows.event("acme", subject=each)) for each in subjects]
+    deliveries.append(rows.delivery(endpoint, rows.event("acme", owner_kind="bill", owner_id="26/0042")))
+    for text, indexes in {"0042": [6, 3, 0], "42": [6, 3, 2, 1, 0], "inv 42": [0], "orders/42": [1]}.items():
+        assert find(client, q=text) == [deliveries[index].public_id for index in indexes], text
+        assert listed(admin_client, "delivery", q=text) == [deliveries[index].pk for index in indexes], text
+    assert find(visitor("jo@birch"), q="0042") == []
+
+
+def test_empty_pages_are_skipped(
+    visitor: Visitor, orders: dict[str, Delivery], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(listing, "FIRST_SEARCH_SCAN_ROWS", 2)
+    monkeypatch.setattr(keyset, "MAX_SCANNED_ROWS", 2)
+    monkeypatch.setattr(keyset, "MAX_SKIP_SECONDS", 60)
+    client, owned = visitor("jo@acme"), orders["owned"]
+    for _ in range(60):
+        rows.delivery(owned.endpoint)
+    assert find(client, type="bill.due") == find(client, q="bill.due") == [owned.public_id]
+    next_page = LIST + client.get(LIST, {"q": "invoice"})["Refresh"].removeprefix("0; url=")
+    assert [row.delivery for row in client.get(next_page).context["rows"]] == [owned]
+    monkeypatch.setattr(keyset, "MAX_SKIP_SECONDS", 0)
+    timed_out = client.get(next_page)
+    assert "Search older events" in timed_out.text
+    assert "Refresh" not in timed_out
+
+
+def test_admin_tenant_prefix_ignores_case(admin_client: Client, orders: Any) -> None:
+    for model in ("event", "auditentry"):
+        (expected,) = listed(admin_client, model, q="tenant:Birch")
+        assert listed(admin_client, model, q="Tenant: bIRCH") == [expected]
 
 
 def test_api_has_exact_filters(visitor: Visitor, orders: dict[str, Delivery]) -> None:
@@ -121,6 +156,13 @@ def test_hidden_subjects_cannot_be_searched(
         assert len(find(client)) == len(orders)
         assert find(client, q=subject) == []
         assert client.get("/webhooks/v1/deliveries", {"subject": subject}).json()["data"] == []
+        assert (
+            client.get("/webhooks/v1/deliveries/export", {"q": subject, "format": "jsonl"}).getvalue() == b""
+        )
+        # The event list's filter reveals only what the unfiltered list shows.
+        events = client.get("/webhooks/v1/events").json()["data"]
+        filtered = client.get("/webhooks/v1/events", {"subject": subject}).json()["data"]
+        assert filtered == [each for each in events if each["subject"] == subject]
         assert subject.encode() not in client.get("/portal/export/deliveries.csv").getvalue()
     assert find(visitor("jo@acme"), q=orders["named"].event.public_id) == [orders["named"].public_id]
 
@@ -183,7 +225,8 @@ def test_search_uses_the_indexes(visitor: Visitor, orders: Any) -> None:
         cursor.execute(
             """INSERT INTO webhooks_app_event (public_id, type, tenant_id, environment, subject, owner_kind,
             owner_id, occurred_at, recorded_at, fan_out_cursor)
-            SELECT 'old' || n, 'order.paid', 'acme', 'live', 'order ' || n, 'cart', n, now(), now(), 0
+            SELECT 'old' || n, 'order.paid', 'acme', 'live', 'order ' || n, 'cart', 'C-9-' || n,
+            now(), now(), 0
             FROM generate_series(1, 10000) n"""
         )
         cursor.execute("ANALYZE webhooks_app_event")

@@ -13,8 +13,8 @@ from ..core.untrusted import escape_unprintable
 from ..models import AuditEntry, Endpoint
 from ..pages import texts
 from .base import ReadOnlyAdmin
+from .event_search import filter_by_scope
 
-TENANT_PREFIX = "tenant:"
 STAFF = "staff"
 TARGET_TYPES_BY_PREFIX = {"whk": "webhook", "key": "api_key"}
 
@@ -36,8 +36,8 @@ class AuditEntryAdmin(ReadOnlyAdmin):
 
     def search(self, queryset: QuerySet[AuditEntry], term: str) -> QuerySet[AuditEntry]:
         """Search by entry, endpoint or API key ID, or by `tenant:ID`."""
-        if term.startswith(TENANT_PREFIX):
-            return queryset.filter(tenant_id=term.removeprefix(TENANT_PREFIX))
+        if (matches := filter_by_scope(queryset, term, "tenant")) is not None:
+            return matches
         for prefix, target_type in TARGET_TYPES_BY_PREFIX.items():
             if parse_id(prefix, term) is not None:
                 return queryset.filter(target_type=target_type, target_id=term)

@@ -4,14 +4,15 @@ import re
 from collections.abc import Sequence
 from heapq import nlargest
 from itertools import chain
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from django.db.models import F, Q, QuerySet
 
 from ..actions.deliveries.search import MAX_INDEX_MATCHES, match_keys, match_word
 from ..core.search import MAX_SEARCH_LENGTH, has_digit, normalize_id, split_words
+from ..core.trimming import trim
 from ..db.keyset import InArray
-from ..models import Endpoint, Event
+from ..models import Endpoint, Event, Partner, Tenant
 from ..tenancy import find_tenants
 from .base import MAX_SCANNED_ROWS, match_prefix
 
@@ -77,6 +78,24 @@ def resolve_tenants(alias: str, name: str) -> list[str]:
     owners = Endpoint.objects.using(alias).filter(tenant_id__iexact=name).values_list("tenant_id", flat=True)
     similar = [str(each) for each in owners.distinct()[:MAX_MATCHED_TENANTS]]
     return similar or find_tenants(alias, name, MAX_MATCHED_TENANTS)
+
+
+def filter_by_scope(rows: QuerySet[Any], term: str, *scopes: str) -> QuerySet[Any] | None:
+    """Apply a search such as `tenant:acme`. Return None if the term starts with none of the scopes.
+
+    The ID's letter case is looked up in the smaller tables, so that the query on `rows` can use an index.
+    """
+    scope, colon, name = map(trim, term.partition(":"))
+    scope = scope.lower()
+    if not colon or scope not in scopes:
+        return None
+    column, model = f"{scope}_id", Tenant if scope == "tenant" else Partner
+    endpoints = Endpoint.objects.using(rows.db).filter(**{f"{column}__iexact": name})
+    known = {
+        *endpoints.values_list(column, flat=True).distinct(),
+        *model.objects.using(rows.db).filter(pk__iexact=name).values_list("pk", flat=True),
+    }
+    return rows.filter(**{f"{column}__in": [name] if name in known else {name, name.lower(), *known}})
 
 
 def _scan(

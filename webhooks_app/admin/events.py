@@ -18,7 +18,7 @@ from ..tenancy import load_tenant_names
 from . import display, event_search
 from .base import ConditionFilter, ReadOnlyAdmin, match_prefix, staff_actor
 
-COLUMNS_BY_PREFIX = {"tenant:": "tenant_id", "partner:": "partner_id"}
+SCOPES = ("tenant", "partner")
 MAX_RELEASED = 1_000
 
 
@@ -44,18 +44,15 @@ class EventAdmin(ReadOnlyAdmin):
 
     def search(self, queryset: QuerySet[Event], term: str) -> QuerySet[Event]:
         """Search by `tenant:ID` or `partner:ID`, or fall back to `find_events()`."""
-        for prefix, column in COLUMNS_BY_PREFIX.items():
-            if term.startswith(prefix):
-                matches = queryset.filter(**{column: term.removeprefix(prefix)})
-                # This ordering matches the index.
-                return matches.order_by("-occurred_at", "-pk")
+        if (matches := event_search.filter_by_scope(queryset, term, *SCOPES)) is not None:
+            return matches.order_by("-occurred_at", "-pk")  # This ordering matches the index.
         return queryset.filter(pk__in=event_search.find_events(queryset, term).ids)
 
     def get_changelist_instance(self, request: HttpRequest) -> Any:
         """Add each event's customer name to the changelist."""
         changelist: Any = super().get_changelist_instance(request)
         changelist.now = transactions.db_now(self.alias(request))
-        is_searched = changelist.query and not changelist.query.startswith(tuple(COLUMNS_BY_PREFIX))
+        is_searched = changelist.query and changelist.query.partition(":")[0].strip().lower() not in SCOPES
         if (
             is_searched and changelist.result_count >= event_search.MAX_MATCHES_PER_FIELD
         ):  # The search results may be truncated.

@@ -20,6 +20,7 @@ from .base import (
     make_recent_filter,
     run_for_each,
 )
+from .event_search import filter_by_scope
 
 MAX_SELECTED = 1_000
 
@@ -80,8 +81,8 @@ class InboundEventAdmin(ReadOnlyAdmin):
 
     def search(self, queryset: QuerySet[InboundEvent], term: str) -> QuerySet[InboundEvent]:
         """Search by the provider's event ID or by `tenant:ID`."""
-        if term.startswith("tenant:"):
-            return queryset.filter(tenant_id=term.removeprefix("tenant:")).exclude(tenant_id="")
+        if (matches := filter_by_scope(queryset, term, "tenant")) is not None:
+            return matches.exclude(tenant_id="")
         return queryset.filter(event_id=term)
 
     @admin.display(description="headers")

@@ -23,7 +23,7 @@ from rest_framework.response import Response
 
 from ..actions.access.callers import hash_caller
 from ..core.times import is_age
-from ..db.keyset import Key, ScanLimiter, build_range_filter
+from ..db.keyset import Key, ScanLimiter, build_range_filter, skip_empty_pages
 from .exceptions import ApiError
 
 DEFAULT_LIMIT: Final = 25
@@ -38,10 +38,12 @@ class KeysetPagination(BasePagination):
 
     Attributes:
         scan_limiter: Limits the rows that one page scans. None means no limit.
+        skips_empty: Takes the cursor's key, and returns whether to keep scanning while no row matches.
         weight: Estimates a row's size in bytes. A page ends early when it reaches `MAX_PAGE_BYTES`.
     """
 
     scan_limiter: ScanLimiter | None = None
+    skips_empty: Callable[[Key | None], bool] = staticmethod(lambda last: False)
     weight: Callable[[Any], int] = staticmethod(lambda row: 0)
     next_cursor: str | None = None
 
@@ -86,7 +88,11 @@ class KeysetPagination(BasePagination):
         except BadSignature:
             message = "Must be a next_cursor of this list, with the same filters and the same key."
             raise ValidationError({"cursor": [message]}) from None
-        results, next_key = read(last, view.query["limit"])
+        limit = view.query["limit"]
+        if self.skips_empty(last):
+            results, next_key = skip_empty_pages(lambda key: read(key, limit), last)
+        else:
+            results, next_key = read(last, limit)
         if next_key is not None:
             plain = [part if isinstance(part, int) else str(part) for part in next_key]
             self.next_cursor = signer.sign_object(plain)

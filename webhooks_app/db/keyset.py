@@ -1,5 +1,6 @@
 """Keyset pagination that limits how many rows a page query scans."""
 
+import time
 from collections.abc import Callable, Collection, Mapping, Sequence
 from itertools import groupby
 from typing import Any, Final
@@ -17,6 +18,21 @@ Key = Sequence[Any]
 ScanLimiter = Callable[[Key | None, int], tuple[Q, Key | None]]
 
 MAX_SCANNED_ROWS: Final = 2_000
+MAX_SKIP_SECONDS: Final = 2.0
+
+
+def skip_empty_pages(
+    read: Callable[[Key | None], tuple[list[Any], Key | None]], last: Key | None
+) -> tuple[list[Any], Key | None]:
+    """Read pages until one has rows, the list ends or `MAX_SKIP_SECONDS` have passed.
+
+    `read` takes the previous page's last key, and returns the rows and the key to continue from.
+    """
+    deadline = time.monotonic() + MAX_SKIP_SECONDS
+    while True:
+        rows, last = read(last)
+        if rows or last is None or time.monotonic() >= deadline:
+            return rows, last
 
 
 def build_after_filter(keys: Sequence[str], last: Key) -> Q:

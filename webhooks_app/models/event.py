@@ -5,8 +5,9 @@ from typing import Any, Final
 from django.db import models
 from django.db.models import Func, Q, Value
 from django.db.models.functions import Coalesce, Now
+from django.db.models.lookups import IsNull
 
-from .search_key import SearchKey
+from .search_key import NumberSuffix, SearchKey
 
 # The `outbox_alias` of a replay copy, whose body is built from the original event's body. Version 0.1.0
 # workers treat it as an unreachable outbox and leave the delivery to newer workers.
@@ -56,7 +57,7 @@ class Event(models.Model):
                 name="webhooks_event_by_partner",
                 condition=Q(partner_id__isnull=False),
             ),
-            # These two serve searches, such as for an order number.
+            # These four serve searches, such as for an order number.
             models.Index(
                 SearchKey("subject"),
                 "tenant_id",
@@ -68,6 +69,18 @@ class Event(models.Model):
                 "tenant_id",
                 name="webhooks_event_owner_key",
                 condition=Q(owner_id__isnull=False),
+            ),
+            models.Index(
+                NumberSuffix("subject"),
+                "tenant_id",
+                name="webhooks_event_subject_suffix",
+                condition=Q(IsNull(NumberSuffix("subject"), False)),
+            ),
+            models.Index(
+                NumberSuffix("owner_id"),
+                "tenant_id",
+                name="webhooks_event_owner_suffix",
+                condition=Q(IsNull(NumberSuffix("owner_id"), False)),
             ),
             models.Index(
                 fields=["replay_of"], name="webhooks_event_copies", condition=Q(replay_of__isnull=False)

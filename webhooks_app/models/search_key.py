@@ -1,4 +1,4 @@
-"""The expression by which subjects and owner IDs are indexed."""
+"""The expressions by which subjects and owner IDs are indexed."""
 
 from string import digits
 from typing import Any
@@ -21,14 +21,36 @@ class SearchKey(Func):
     def as_sql(self, compiler: Any, connection: Any, *args: Any, **extra: Any) -> Any:
         """Return the SQL and its parameters."""
         text, params = compiler.compile(self.get_source_expressions()[0])
-        if connection.vendor == "postgresql":
+        template = self.build_sql("{0}", connection.vendor)
+        return template.format(text), list(params) * template.count("{0}")
+
+    @staticmethod
+    def build_sql(text: str, vendor: str) -> str:
+        """Return the SQL for the key of the expression `text`."""
+        if vendor == "postgresql":
             non_digits, collation = f"translate({text}, '{digits}', '')", ' COLLATE "C"'
         else:
             non_digits, collation = text, ""
             for digit in digits:
                 non_digits = f"replace({non_digits}, '{digit}', '')"
-        sql = f"lower(COALESCE(NULLIF(ltrim({text}, {non_digits}), ''), {text})){collation}"
-        return sql, list(params) * 3
+        return f"lower(COALESCE(NULLIF(ltrim({text}, {non_digits}), ''), {text})){collation}"
+
+
+class NumberSuffix(SearchKey):
+    """The number that follows a string's last separator, without leading zeros: "42" for "INV-2026-0042".
+
+    It is NULL if there is none or if it equals the `SearchKey`, so most events need no second index entry.
+    """
+
+    @staticmethod
+    def build_sql(text: str, vendor: str) -> str:
+        """Return the SQL for the suffix of the expression `text`."""
+        offset = f"length(rtrim({text}, '{digits}'))"
+        number = f"NULLIF(ltrim(substr({text}, {offset} + 1), '0'), '')"
+        return (
+            f"(CASE WHEN ltrim(substr({text}, {offset}, 1), ' -/_.:#') = '' "
+            f"THEN NULLIF({number}, {SearchKey.build_sql(text, vendor)}) END)"
+        )
 
 
 def match_exactly(**values: str) -> Q:

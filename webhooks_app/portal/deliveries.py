@@ -28,7 +28,7 @@ from ..actions.deliveries.listing import DeliverySelection
 from ..actions.deliveries.search import get_readable_event_ids
 from ..core.causes import explain_failure
 from ..core.states import DELIVERED, PENDING, AttemptResult
-from ..db.keyset import build_range_filter
+from ..db.keyset import Key, build_range_filter, skip_empty_pages
 from ..event_types import event_types
 from ..exceptions import Conflict, InvalidRequest
 from ..models import Attempt, Delivery
@@ -122,7 +122,8 @@ def index(request: HttpRequest, actor: Actor) -> HttpResponse:
     if selected and all(each.public_id != selected for each in endpoints):
         endpoints.append(get_endpoint(actor, selected))
     forbidden = get_forbidden_types(actor)
-    return render(
+    older = next_cursor and urlencode({**query, "state": state, "before": next_cursor})
+    response = render(
         request,
         "deliveries",
         form=form,
@@ -133,11 +134,15 @@ def index(request: HttpRequest, actor: Actor) -> HttpResponse:
         webhooks=[(each.public_id, texts.get_endpoint_names(each).label) for each in endpoints],
         selected_webhook=selected,
         now=timezone.now(),
-        older=next_cursor and urlencode({**query, "state": state, "before": next_cursor}),
+        older=older,
         query=urlencode(query),
         exports=EXPORT_LABELS,
         export_limit=conf.current().MAX_EXPORT_ROWS,
     )
+    # The first page of a text search can cover only the newest rows, so the browser continues once.
+    if older and not results and "q" in query and "before" not in request.GET:
+        response["Refresh"] = f"0; url=?{older}"
+    return response
 
 
 def _fetch_page(selection: DeliverySelection, before: str) -> tuple[list[Delivery], str]:
@@ -147,13 +152,17 @@ def _fetch_page(selection: DeliverySelection, before: str) -> tuple[list[Deliver
     """
     keys, cursor = ("event_id", "pk"), _CURSOR.fullmatch(before)
     last = [int(part) for part in cursor.groups()] if cursor else None
-    candidates, lowest = selection.limit_scan(*keys)(last, PAGE_SIZE)
-    rows = selection.select_page().filter(candidates, build_range_filter(keys, last, lowest))
-    results = list(rows.order_by("-event_id", "-pk")[: PAGE_SIZE + 1])
-    if len(results) > PAGE_SIZE:
-        lowest = [results[PAGE_SIZE - 1].event_id, results[PAGE_SIZE - 1].pk]
-    next_cursor = "-".join(str(part) for part in lowest) if lowest else ""
-    return results[:PAGE_SIZE], next_cursor
+
+    def read(after: Key | None) -> tuple[list[Delivery], Key | None]:
+        candidates, lowest = selection.limit_scan(*keys)(after, PAGE_SIZE)
+        rows = selection.select_page().filter(candidates, build_range_filter(keys, after, lowest))
+        results = list(rows.order_by("-event_id", "-pk")[: PAGE_SIZE + 1])
+        if len(results) > PAGE_SIZE:
+            lowest = [results[PAGE_SIZE - 1].event_id, results[PAGE_SIZE - 1].pk]
+        return results[:PAGE_SIZE], lowest
+
+    page, next_key = read(last) if selection.is_quick_scan(last) else skip_empty_pages(read, last)
+    return page, "-".join(map(str, next_key or ()))
 
 
 @customer_view

@@ -45,7 +45,6 @@ class DeliverySelection:
         until: The exclusive upper bound of `created_at`.
         is_dead: Whether `condition` selects only undelivered final states, which have their own index.
         events: Searches that the event must match.
-        has_search: Whether `events` includes a text search.
     """
 
     endpoints: QuerySet[Endpoint]
@@ -54,7 +53,6 @@ class DeliverySelection:
     until: datetime | None = None
     is_dead: bool = False
     events: tuple[EventMatches, ...] = ()
-    has_search: bool = False
 
     def filter_events(self, matches: EventMatches) -> Self:
         """Keep the deliveries of these events."""
@@ -72,7 +70,7 @@ class DeliverySelection:
         if not text:
             return self
         if (pk := parse_delivery_id(normalize_id(text))) is None:
-            return replace(self, has_search=True).filter_events(search_events(actor, text))
+            return self.filter_events(search_events(actor, text))
         selection = replace(self, condition=self.condition & Q(pk=pk))
         ids = list(selection.select_all().values_list("event_id", flat=True))
         events = Event.objects.using(conf.current().DATABASE).filter(pk__in=ids)
@@ -89,6 +87,10 @@ class DeliverySelection:
         scanned = (each.rows.filter(pk=OuterRef("event_id")) for each in self.events if each.ids is None)
         return self._filter(*(Q(IsNull(Subquery(rows.values("pk")), False)) for rows in scanned))
 
+    def is_quick_scan(self, last: Key | None) -> bool:
+        """Return whether the page after `last` searches only the newest rows, even if none of them match."""
+        return last is None and any(each.is_partial_text for each in self.events)
+
     def limit_scan(self, *keys: str) -> ScanLimiter:
         """Return the scan bounds for pages that are ordered by `keys`, which start with `event_id`."""
         if any(each.ids is not None for each in self.events):
@@ -99,7 +101,7 @@ class DeliverySelection:
                 end = [ids[-1], 0][: len(keys)] if len(ids) == MAX_INDEX_MATCHES else None
                 return Q(InArray(F("event_id"), ids)), end
             is_filtered = bool(self.condition or self.events or self.until)
-            if self.has_search and last is None:
+            if self.is_quick_scan(last):
                 is_filtered, limit = False, FIRST_SEARCH_SCAN_ROWS
             limiter = self._build_limiter(*keys, is_dead=self.is_dead, is_filtered=is_filtered)
             if last is None and self.until and (event_id := _find_later_event(self.until)):

@@ -4,19 +4,19 @@ Payloads are never searched, because they can contain fields that an endpoint ma
 """
 
 import re
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final
 
 from django.db.models import F, Q, QuerySet, TextField, Value
 from django.db.models.functions import Concat
-from django.db.models.lookups import GreaterThanOrEqual, IContains, LessThan
+from django.db.models.lookups import Exact, GreaterThanOrEqual, IContains, LessThan
 
 from ...core.ids import EVENT_ID
 from ...core.search import has_digit, normalize_id, split_words
 from ...db.keyset import InArray
 from ...models import Event
-from ...models.search_key import SearchKey, match_exactly
+from ...models.search_key import NumberSuffix, SearchKey, match_exactly
 from ..access.actor import VIEW_EVENT, Actor, find_missing_permissions
 from ..access.visible import get_forbidden_types, visible_events
 
@@ -26,6 +26,7 @@ _INDEXED_COLUMNS: Final = ("subject", "owner_id")
 _LAST_CHARACTER: Final = "\U0010ffff"
 # Spaces and separators such as "-" and "/" sort before this character.
 _WORD_END: Final = "0"
+_LAST_NUMBER: Final = re.compile(r"[^0-9]*0*([1-9][0-9]*)")
 _EVENT_TYPE: Final = re.compile(r"[A-Za-z][\w-]*\.[A-Za-z]")
 
 
@@ -37,11 +38,13 @@ class EventMatches:
         rows: All matching events. Unless `ids` is set, evaluating this queryset can scan the table.
         ids: The primary keys of all matches, or None if they could not be read from an index.
         candidates: If there were too many matches for `ids`, a superset of them that an index serves.
+        is_partial_text: Whether the search is for unindexed text or the start of many numbers.
     """
 
     rows: QuerySet[Event]
     ids: Sequence[int] | None = None
     candidates: QuerySet[Event] | None = None
+    is_partial_text: bool = False
 
 
 def readable_events(actor: Actor) -> QuerySet[Event]:
@@ -94,18 +97,10 @@ def match_keys(events: QuerySet[Event], words: Sequence[str], condition: Q) -> E
     Whole numbers take precedence over prefixes, so "order 12" finds order 123 only if there is no order 12.
     """
     numbers = [word for word in words if has_digit(word)]
-    lookups = [(column, word) for word in numbers or words for column in _INDEXED_COLUMNS]
     for end in (_WORD_END, _LAST_CHARACTER) if numbers else (_LAST_CHARACTER,):
         ids, common = list[int](), Q()
-        for column, word in lookups:
-            key, start = SearchKey(column), SearchKey(Value(word))
-            in_range = Q(
-                GreaterThanOrEqual(key, start),
-                LessThan(key, Concat(start, Value(end), output_field=TextField())),
-                **{f"{column}__isnull": False},
-            )
-            # The ordering keeps the planner from scanning the table in the hope of early matches.
-            rows = events.filter(in_range).order_by(key).values_list("pk", flat=True)
+        for in_range, ordering in _build_lookups(numbers or words, end):
+            rows = events.filter(in_range).order_by(*ordering).values_list("pk", flat=True)
             found = list(rows[: MAX_INDEX_MATCHES + 1])
             if len(found) > MAX_INDEX_MATCHES:
                 common |= in_range
@@ -118,11 +113,31 @@ def match_keys(events: QuerySet[Event], words: Sequence[str], condition: Q) -> E
             return _select(events, ids)
         if common:
             candidates = events.filter(common | Q(pk__in=ids))
-            return EventMatches(candidates.filter(condition), candidates=candidates)
+            is_prefix = bool(numbers) and end == _LAST_CHARACTER
+            return EventMatches(
+                candidates.filter(condition), candidates=candidates, is_partial_text=is_prefix
+            )
     # Labels, such as "order", and event types are not indexed.
     if all(_EVENT_TYPE.match(word) for word in numbers):
-        return EventMatches(events.filter(condition))
+        return EventMatches(events.filter(condition), is_partial_text=not any(map(_EVENT_TYPE.match, words)))
     return _select(events, [])
+
+
+def _build_lookups(words: Sequence[str], end: str) -> Iterator[tuple[Q, list[SearchKey]]]:
+    """Yield the condition and ordering of each index lookup for the keys from `word` to `word + end`."""
+    for word in words:
+        for column in _INDEXED_COLUMNS:
+            key, start = SearchKey(column), SearchKey(Value(word))
+            in_range = Q(
+                GreaterThanOrEqual(key, start),
+                LessThan(key, Concat(start, Value(end), output_field=TextField())),
+                **{f"{column}__isnull": False},
+            )
+            # The ordering keeps the planner from scanning the table in the hope of early matches.
+            yield in_range, [key]
+        if end == _WORD_END and (number := _LAST_NUMBER.fullmatch(word)):
+            subject, owner = (Q(Exact(NumberSuffix(column), number[1])) for column in _INDEXED_COLUMNS)
+            yield subject | owner, []
 
 
 def _select(events: QuerySet[Event], ids: Sequence[int]) -> EventMatches:

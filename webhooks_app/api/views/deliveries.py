@@ -67,7 +67,7 @@ class DeliveryViewSet(ApiViewSet):
     def list(self, request: Request) -> Response:
         """List deliveries."""
         selection = _select_deliveries(self.actor, self.filters)
-        self.paginator.scan_limiter = selection.limit_scan("event_id", "pk")
+        _limit_scan(self, selection, "event_id", "pk")
         rows = selection.select_page().order_by("-event_id", "-pk")
         page = self.paginate_queryset(rows.select_related("endpoint").prefetch_related("event"))
         return self.respond_with_page(page)
@@ -177,7 +177,7 @@ class WebhookDeliveryViewSet(ApiViewSet):
         """List a webhook's deliveries."""
         endpoint = get_endpoint(self.actor, id)
         selection = replace(_select_deliveries(self.actor, self.filters), endpoint_id=endpoint.pk)
-        self.paginator.scan_limiter = selection.limit_scan("event_id")
+        _limit_scan(self, selection, "event_id")
         page = self.paginate_queryset(selection.select_page().order_by("-event_id").prefetch_related("event"))
         for delivery in page:
             delivery.endpoint = endpoint
@@ -363,6 +363,12 @@ def _select_deliveries(actor: Actor, filters: Mapping[str, Any]) -> DeliverySele
     if values := pick("subject", "owner_kind", "owner_id"):
         selection = selection.filter_events(find_exact_matches(readable_events(actor), **values))
     return selection.filter_type(filters.get("event_type")).search(actor, filters.get("q"))
+
+
+def _limit_scan(view: ApiViewSet, selection: DeliverySelection, *keys: str) -> None:
+    """Limit the rows that each query scans. A search for events continues until it finds a match."""
+    view.paginator.scan_limiter = selection.limit_scan(*keys)
+    view.paginator.skips_empty = lambda last: bool(selection.events) and not selection.is_quick_scan(last)
 
 
 def _get_min_attempt_id(time: datetime, shift: timedelta) -> UUID:

@@ -114,7 +114,8 @@ def test_empty_pages_are_skipped(
     client, owned = visitor("jo@acme"), orders["owned"]
     for _ in range(60):
         rows.delivery(owned.endpoint)
-    assert find(client, type="bill.due") == find(client, q="bill.due") == [owned.public_id]
+    assert [row.delivery for row in client.get(LIST, {"type": "bill.due"}).context["rows"]] == [owned]
+    assert find(client, q="bill.due") == [owned.public_id]
     next_page = LIST + client.get(LIST, {"q": "invoice"})["Refresh"].removeprefix("0; url=")
     assert [row.delivery for row in client.get(next_page).context["rows"]] == [owned]
     monkeypatch.setattr(keyset, "MAX_SKIP_SECONDS", 0)

@@ -61,7 +61,9 @@ def test_admin_choice_named_failed_selects_failed_deliveries(
     assert "Selected deliveries: 3." in page
     assert "State: Failed or canceled" in page
     assert count_pending() == 0
-    admin_client.post(url, {"since": "1h", "status": status, "confirmed": "yes"})
+    (until,) = re.findall(r'name="until" value="([^"]+)"', page)
+    add_delivery(endpoint)  # This event was not counted.
+    admin_client.post(url, {"since": "1h", "until": until, "status": status, "confirmed": "yes"})
     assert count_pending() == 3
 
 

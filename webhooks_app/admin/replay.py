@@ -4,6 +4,7 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from django import forms
+from django.utils import timezone
 
 from ..actions.access.actor import Actor
 from ..actions.deliveries.replay import SkippedEvent, preview_replay, replay
@@ -25,6 +26,13 @@ class ReplayForm(TrimMixin, forms.Form):
     status = forms.ChoiceField(
         required=False, label="State", choices={"": "All, including delivered", **REPLAY_STATUS_LABELS}
     )
+
+    def clean(self) -> None:
+        """Fill in a blank end, so that the confirmation excludes events that occur after the count."""
+        super().clean()
+        if not self.errors and self.cleaned_data["until"] is None:
+            until = self.cleaned_data["until"] = timezone.now()
+            self.data = dict(self.data.items(), until=until.isoformat(" "))
 
 
 def format_skipped(skipped: Sequence[SkippedEvent]) -> str:

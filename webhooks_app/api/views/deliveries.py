@@ -366,9 +366,10 @@ def _select_deliveries(actor: Actor, filters: Mapping[str, Any]) -> DeliverySele
 
 
 def _limit_scan(view: ApiViewSet, selection: DeliverySelection, *keys: str) -> None:
-    """Limit the rows that each query scans. A search for events continues until it finds a match."""
+    """Limit the rows that each query scans. A search skips empty pages, but a plain filter does not."""
     view.paginator.scan_limiter = selection.limit_scan(*keys)
-    view.paginator.skips_empty = lambda last: bool(selection.events) and not selection.is_quick_scan(last)
+    if view.filters.keys() & {"q", "subject", "owner_id"}:
+        view.paginator.skips_empty = lambda last: not selection.is_quick_scan(last)
 
 
 def _get_min_attempt_id(time: datetime, shift: timedelta) -> UUID:

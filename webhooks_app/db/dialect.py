@@ -4,7 +4,7 @@ The shared part of each statement is written where it is used. SQLite stores dat
 pass parameters through `adapt_datetime()` and `adapt_uuid()`, and read datetimes with `parse_datetime()`.
 """
 
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Hashable, Iterable, Sequence
 from datetime import UTC, datetime
 from json import dumps
 from typing import Any, Protocol
@@ -61,7 +61,7 @@ _FORMATTERS: dict[str, Callable[[Any], str]] = {
 Row = tuple[Any, ...]
 
 
-class Dialect(Protocol):
+class Dialect(Hashable, Protocol):
     """The SQL fragments and value conversions for one database vendor."""
 
     now_sql: str

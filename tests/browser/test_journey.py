@@ -27,7 +27,7 @@ def test_from_the_overview_to_the_recovery(scene: Scene, inspector: Inspector, o
     operator.reads("Failing since", "Response time")
     inspector.check("webhook-month")
     operator.opens("Settings")
-    operator.reads("Retries and limits")
+    operator.reads("Endpoint URL", "Advanced options")
     inspector.check("webhook-settings")
     operator.opens("Overview")
     operator.opens_the_newest_failure()

@@ -4,7 +4,7 @@ import ast
 import inspect
 import re
 from collections.abc import Collection
-from dataclasses import fields, is_dataclass
+from dataclasses import fields
 from pathlib import Path
 
 import pytest
@@ -12,7 +12,7 @@ from django.core.management import get_commands, load_command_class
 from django.dispatch import Signal
 
 import webhooks_app
-from webhooks_app import emit, signals
+from webhooks_app import conf, emit, signals
 from webhooks_app.api.schema import document
 from webhooks_app.conf import Settings
 from webhooks_app.core.formats import FORMATS
@@ -31,16 +31,13 @@ def table(page: str) -> list[list[str]]:
     return [row for row in rows if not set(row[0]) <= set("-: ")]
 
 
-def test_every_setting_is_documented_with_its_default():
+def test_every_setting_is_documented_with_its_default(settings):
     text = (REFERENCE / "settings.md").read_text("utf-8")
     documented = dict(re.findall(r"(?s)### `(\w+)`\s+Type:.*?Default:\s`(.*?)`", text))
     assert documented.keys() == {field.name for field in fields(Settings)}
-    defaults = Settings()
-    for name, literal in documented.items():
-        value, default = ast.literal_eval(literal), getattr(defaults, name)
-        if is_dataclass(default):
-            value = type(default)(**value)
-        assert (tuple(value) if isinstance(value, list) else value) == default, name
+    # A project that copies every documented default must get the same settings as one that sets nothing.
+    settings.WEBHOOKS = {name: ast.literal_eval(literal) for name, literal in documented.items()}
+    assert conf.current() == Settings()
 
 
 @pytest.mark.parametrize(("page", "known"), [("signatures.md", SCHEMES), ("formats.md", FORMATS)])

@@ -3,14 +3,18 @@
 import django.db.models.deletion
 from django.db import migrations, models
 
+from ._concurrently import CreateModel
+
 
 class Migration(migrations.Migration):
+    atomic = False
+
     dependencies = [
         ("webhooks_app", "0028_endpoint_external_id"),
     ]
 
     operations = [
-        migrations.CreateModel(
+        CreateModel(
             name="Incident",
             fields=[
                 (

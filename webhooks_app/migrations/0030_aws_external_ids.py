@@ -2,14 +2,18 @@
 
 from django.db import migrations, models
 
+from ._concurrently import CreateModel
+
 
 class Migration(migrations.Migration):
+    atomic = False
+
     dependencies = [
         ("webhooks_app", "0029_incidents"),
     ]
 
     operations = [
-        migrations.CreateModel(
+        CreateModel(
             name="AwsExternalId",
             fields=[
                 ("owner_digest", models.CharField(max_length=64, primary_key=True, serialize=False)),

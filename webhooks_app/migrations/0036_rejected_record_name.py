@@ -4,6 +4,8 @@ from django.db import migrations
 
 
 class Migration(migrations.Migration):
+    atomic = False
+
     dependencies = [("webhooks_app", "0035_channels_and_filters")]
 
     operations = [

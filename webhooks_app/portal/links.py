@@ -1,11 +1,13 @@
 """The view that exchanges a single-use portal link for a session."""
 
+from django.db import transaction
 from django.http import HttpRequest, HttpResponse
 from django.shortcuts import redirect
 from django.utils.encoding import escape_uri_path
 from django.views.decorators.cache import never_cache
 from django.views.decorators.http import require_GET
 
+from .. import conf
 from ..actions.access.callers import resolve_actor
 from ..actions.access.portal_links import MAX_LIFETIME_SECONDS, redeem_link
 from ..exceptions import PermissionDenied
@@ -18,7 +20,12 @@ from .page import add_security_headers, portal_view, render_error
 @require_GET
 @never_cache
 def use_link(request: HttpRequest, token: str) -> HttpResponse:
-    """Exchange a link for a session."""
+    """Exchange a link for a session. After an error, the link stays unused so that the user can retry."""
+    with transaction.atomic(using=conf.current().DATABASE):
+        return _start_session(request, token)
+
+
+def _start_session(request: HttpRequest, token: str) -> HttpResponse:
     secret = redeem_link(token[:100])
     account = embedding.find_account(secret or "")
     if secret is None or account is None:

@@ -11,13 +11,11 @@ from .clients import Client, admin_client, api_client, place_order, portal_clien
 from .host import Host
 
 API, PORTAL, ADMIN = "/webhooks/v1", "/webhooks/portal", "/admin/webhooks_app"
-READ_ONLY_MODELS = (
-    "attempt|auditentry|delivery|event|inboundevent|job|outboxentry|refusedrecord|topicsubscription"
-)
+READ_ONLY_MODELS = "attempt|auditentry|delivery|event|inboundevent|job|outboxentry|refusedrecord"
 # The routes that do not respond to GET with 200, as patterns of "area:name".
 OTHER_STATUSES = {
     rf"admin:webhooks_app_({READ_ONLY_MODELS})_(add|delete)": 403,
-    r"admin:webhooks_app_apikey_delete": 403,
+    r"admin:webhooks_app_(apikey|topicsubscription)_delete": 403,
     r"api:receipts|portal:(resend|example)": 405,
     r"api:docs-redirect": 302,
 }

@@ -340,8 +340,8 @@ _EXPLAINERS: Final[Mapping[str, Callable[..., Cause]]] = {
         ("receipt_missing", "receipt_mismatch"),
         _make_explainer(
             "no_receipt",
-            say("{possessive} server did not return the receipt that the webhook's policy requires."),
-            say("Return the receipt, or choose another policy."),
+            say("{possessive} server did not send a valid receipt, which this webhook requires."),
+            say("Send a receipt for each event, or turn off receipts for the webhook."),
         ),
     ),
     "unauthorized": _make_explainer(

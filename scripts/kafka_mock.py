@@ -7,9 +7,10 @@ import ctypes
 import socket
 import sys
 from collections.abc import Callable
+from contextlib import suppress
 from importlib.metadata import files
 
-# Errors and addresses of Kafka's protocol are 16 and 32 bits wide.
+# The C type of librdkafka's error codes.
 _ERROR = ctypes.c_int
 
 
@@ -91,7 +92,8 @@ def main() -> None:
     with socket.create_server(("127.0.0.1", int(sys.argv[1]))) as listener:
         while True:
             connection, _ = listener.accept()
-            with connection, connection.makefile("rw") as lines:
+            # A client that has timed out must not stop the cluster.
+            with suppress(ConnectionError), connection, connection.makefile("rw") as lines:
                 if words := lines.readline().split():
                     print(commands[words[0]](*words[1:]) or "done", file=lines)
 

@@ -10,6 +10,8 @@ from pathlib import Path
 from scripts.processes import Server, ServerError, ask
 
 PROGRAM = Path(__file__).with_name("kafka_mock.py")
+# librdkafka's mock thread can miss the wake-up for a command, which then waits a second for the next poll.
+COMMAND_TIMEOUT_SECONDS = 60.0
 
 
 class OptionalServerError(ServerError):
@@ -46,8 +48,8 @@ class Kafka(Server):
     def send_command(self, command: str, *arguments: object) -> None:
         """Send a command to the cluster. See `kafka_mock.MockCluster`."""
         line = " ".join(map(str, (command, *arguments)))
-        if ask(self._control_port, f"{line}\n".encode()) != b"done\n":
-            raise ServerError(f"{self.name} rejected the command {line}:\n{self.tail()}")
+        if ask(self._control_port, f"{line}\n".encode(), seconds=COMMAND_TIMEOUT_SECONDS) != b"done\n":
+            raise ServerError(f"{self.name} did not confirm the command {line}:\n{self.tail()}")
 
 
 class Tansu(Server):

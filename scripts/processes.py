@@ -11,6 +11,7 @@ import subprocess
 import sys
 import tempfile
 import time
+from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Self
@@ -18,6 +19,8 @@ from typing import Any, Self
 GUARD = Path(__file__).with_name("guard.py")
 # These ports are below the kernel's ephemeral range, so a restarted server finds its port still free.
 PORTS = range(20_000, 32_000)
+# A cluster chooses all of its ports before its nodes bind them, so recent ports are not returned again.
+_recent_ports: deque[int] = deque(maxlen=1_000)
 
 
 class ServerError(RuntimeError):
@@ -27,10 +30,13 @@ class ServerError(RuntimeError):
 def free_port() -> int:
     """Return an unused loopback port."""
     for port in random.SystemRandom().sample(PORTS, 200):
+        if port in _recent_ports:
+            continue
         with contextlib.closing(socket.socket()) as probe:
             probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             with contextlib.suppress(OSError):
                 probe.bind(("127.0.0.1", port))
+                _recent_ports.append(port)
                 return port
     raise ServerError("no free port on loopback")
 

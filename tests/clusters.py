@@ -98,7 +98,6 @@ class RedisNode(Redis):
             *super().command(),
             *("--cluster-enabled", "yes"),
             *("--cluster-port", str(self.bus_port)),
-            *("--cluster-node-timeout", "2000"),
             *("--cluster-require-full-coverage", "no"),
             *("--repl-diskless-sync-delay", "0"),
         ]
@@ -132,6 +131,12 @@ class RedisCluster:
         eventually(lambda: replica.call("INFO")["master_link_status"] == "up")
         eventually(lambda: all("slave" in node.call("CLUSTER", "NODES") for node in self.nodes))
         eventually(lambda: all("cluster_state:ok" in node.call("CLUSTER", "INFO") for node in self.nodes))
+
+    def detect_failures_quickly(self) -> None:
+        """Shorten the node timeout. On a busy machine, this can also cause a failover of a healthy node."""
+        for node in self.nodes:
+            if node.running:
+                node.call("CONFIG", "SET", "cluster-node-timeout", 2_000)
 
     def create(self, name: str) -> RedisNode:
         """Create a stream and return its primary."""

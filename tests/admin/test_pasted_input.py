@@ -67,6 +67,16 @@ def test_split_time_inputs(boss: Client, settings: Any, date: str, time: str) ->
     assert Tenant.objects.get(id="acme").suspended_at == NOON
 
 
+@pytest.mark.parametrize(("language", "expected"), [("en-gb", [NOON]), ("tr", [NOON]), ("en-us", [])])
+def test_day_and_month_are_never_swapped(
+    boss: Client, settings: Any, language: str, expected: list[datetime]
+) -> None:
+    settings.LANGUAGE_CODE = language
+    data = {"id": "acme", "suspended_at_0": "01/10/2026", "suspended_at_1": "14:00"}
+    boss.post(f"{list_url('tenant')}add/", data)
+    assert list(Tenant.objects.values_list("suspended_at", flat=True)) == expected
+
+
 def test_new_endpoints_are_trimmed(boss: Client, customer: Client) -> None:
     url, events = f"{list_url('endpoint')}add/", f"{pasted('order.paid')}\n{pasted('order.sent')}"
     data = {"url": pasted(rows.URL), "description": pasted("Orders")}

@@ -16,6 +16,8 @@ from django.urls import reverse
 from django.utils import translation
 from django.utils.translation import trans_real
 
+from ..pages.forms import input_language
+
 View = Callable[..., HttpResponseBase]
 
 
@@ -24,13 +26,22 @@ def _is_english() -> bool:
 
 
 @contextmanager
+def _read_input_as(language: str | None) -> Iterator[None]:
+    token = input_language.set(language)
+    try:
+        yield
+    finally:
+        input_language.reset(token)
+
+
+@contextmanager
 def use_english(site: AdminSite) -> Iterator[None]:
-    """Activate English without changing the URLs of the site."""
+    """Activate English without changing the URLs of the site or the date formats that forms accept."""
     if _is_english():
         yield
         return
     language, index_url = translation.get_language(), reverse("admin:index", current_app=site.name)
-    with translation.override("en"):
+    with translation.override("en"), _read_input_as(language):
         if reverse("admin:index", current_app=site.name) != index_url:
             # Under i18n_patterns(), links must keep their prefix, and the project may have no English URLs.
             # Use an empty catalog that reports the user's language.

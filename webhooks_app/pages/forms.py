@@ -1,6 +1,7 @@
 """Form fields and error handling for forms that pass their values to an action."""
 
 from contextlib import suppress
+from contextvars import ContextVar
 from copy import copy
 from datetime import datetime
 from typing import Any
@@ -8,6 +9,7 @@ from typing import Any
 from django import forms
 from django.core.exceptions import ValidationError
 from django.utils import timezone
+from django.utils.formats import get_format
 from django.utils.text import capfirst
 
 from ..core.times import parse_time
@@ -17,6 +19,8 @@ from ..exceptions import ActionError, InvalidRequest
 from .texts import translated
 
 _MONTHS_PER_YEAR = 12
+# The user's language, while a page is displayed in another one. It determines how typed dates are read.
+input_language: ContextVar[str | None] = ContextVar("input_language", default=None)
 
 
 def add_action_errors(form: forms.BaseForm, error: ActionError, *, summary: str = "") -> None:
@@ -55,6 +59,18 @@ def _parse_time(text: str, now: datetime | None = None) -> datetime:
         raise ValidationError(f"{summary} {capfirst(translated(error.message))}.", code="invalid") from None
 
 
+def _parse_localized(text: str, *format_names: str) -> datetime | None:
+    """Parse text with the named formats of the user's language. Return None if it is invalid or ambiguous."""
+    for name in format_names:
+        for input_format in get_format(name, lang=input_language.get()):
+            with suppress(ValueError):
+                parsed = datetime.strptime(text, input_format)
+                # The meaning of 01/02/2026 depends on the reader's country, not only on the language.
+                can_be_swapped = parsed.day <= _MONTHS_PER_YEAR and parsed.day != parsed.month
+                return None if can_be_swapped and input_format.startswith("%m") else parsed
+    return None
+
+
 class TimestampField(forms.DateTimeField):
     """A time in a format of the API or the active language, by default in the current time zone."""
 
@@ -73,18 +89,9 @@ class TimestampField(forms.DateTimeField):
         try:
             return _parse_time(text, timezone.now() if self.allow_age else None)
         except ValidationError:
-            if localized := self._parse_localized(text):
+            if localized := _parse_localized(text, "DATETIME_INPUT_FORMATS", "DATE_INPUT_FORMATS"):
                 return _parse_time(localized.isoformat())
             raise
-
-    def _parse_localized(self, text: str) -> datetime | None:
-        for input_format in self.input_formats or ():
-            with suppress(ValueError):
-                parsed: datetime = self.strptime(text, input_format)
-                # The meaning of 01/02/2026 depends on the reader's country, not only on the language.
-                can_be_swapped = parsed.day <= _MONTHS_PER_YEAR and parsed.day != parsed.month
-                return None if can_be_swapped and input_format.startswith("%m") else parsed
-        return None
 
 
 class SplitTimestampField(forms.SplitDateTimeField):
@@ -95,8 +102,9 @@ class SplitTimestampField(forms.SplitDateTimeField):
         parts = [trim(part or "") for part in value or ()]
         if not any(parts):
             return super().clean(parts)  # type: ignore[no-any-return]
-        # The admin's calendar and clock fill in the formats of the active language.
-        for index, field in enumerate(self.fields):
-            with suppress(ValidationError):
-                parts[index] = str(field.to_python(parts[index]) or "")
-        return _parse_time(" ".join(parts))
+        date, time = parts
+        if parsed := _parse_localized(date, "DATE_INPUT_FORMATS"):
+            date = parsed.date().isoformat()
+        if parsed := _parse_localized(time, "TIME_INPUT_FORMATS"):
+            time = parsed.time().isoformat()
+        return _parse_time(f"{date} {time}")

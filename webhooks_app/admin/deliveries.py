@@ -31,7 +31,7 @@ from ..pages.deliveries import ERROR_LABELS
 from ..pages.forms import TimestampField, TrimMixin
 from ..tenancy import attach_owner_names
 from . import display
-from .base import get_selected_rows, may_read_events, run_for_each, staff_actor
+from .base import get_selected_rows, make_printable, may_read_events, run_for_each, staff_actor
 from .delivery_list import LastErrorFilter, PeriodFilter, StateFilter, build_delivery_rows, get_time_column
 from .event_search import find_events
 from .exports import ExportAdmin, is_export
@@ -126,6 +126,15 @@ class DeliveryAdmin(ExportAdmin):
         """Return deliveries with their endpoints and events prefetched."""
         events = Prefetch("event", Event.objects.using(self.alias(request)).defer("body"))
         return super().get_queryset(request).prefetch_related("endpoint", events)
+
+    def get_object(self, request: HttpRequest, object_id: str, from_field: str | None = None) -> Any:
+        """Return the delivery with its endpoint and event, or None."""
+        if from_field is None and self._is_valid_pk(object_id):
+            rows = self.get_queryset(request).select_related("endpoint__state", "event").defer("event__body")
+            if delivery := rows.filter(pk=object_id).first():
+                return make_printable(delivery)
+        # The joins omit a delivery whose endpoint or event has been pruned.
+        return super().get_object(request, object_id, from_field)
 
     def get_search_results(
         self, request: HttpRequest, queryset: QuerySet[Delivery], search_term: str

@@ -5,14 +5,13 @@ from typing import Any
 
 from django.db.models import Prefetch, QuerySet
 from django.template.context import RequestContext
-from django.utils.timezone import get_current_timezone_name
+from django.utils import timezone
 
 from .. import conf
 from ..actions.access.actor import find_missing_permissions
 from ..actions.access.visible import find_hidden_responses
 from ..core.causes import explain_failure
 from ..core.states import DELIVERED, PENDING, AttemptResult
-from ..db import transactions
 from ..models import Attempt, Delivery, Event
 from ..ops.health import format_owner_possessive
 from ..pages import texts
@@ -67,7 +66,7 @@ def build_delivery_context(context: RequestContext, delivery: Delivery) -> dict[
             "",
         ),
         "ids": _collect_ids(delivery, event, attempts[:1]),
-        "zone": get_current_timezone_name(),
+        "zone": timezone.get_current_timezone_name(),
         "delivery": delivery,
         "endpoint": endpoint,
         "attempts": attempt_views,
@@ -80,7 +79,7 @@ def build_delivery_context(context: RequestContext, delivery: Delivery) -> dict[
         "is_pending": delivery.state == PENDING,
         "may_resend": may_resend and not resend_error,
         "may_replay": may_replay and not resend_error and delivery.event.replay_of is None,
-        "now": transactions.db_now(alias),
+        "now": timezone.now(),
         "csrf_token": context.get("csrf_token"),
     }
 

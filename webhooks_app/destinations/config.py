@@ -139,6 +139,11 @@ def load_configs(alias: str, ids: Collection[int]) -> dict[int, EndpointConfig]:
     return {endpoint.id: _build_config(endpoint, secrets.get(endpoint.id, [])) for endpoint in endpoints}
 
 
+def load_config(alias: str, endpoint: Endpoint) -> EndpointConfig:
+    """Load the secrets of an endpoint that is already in memory, in one query."""
+    return _build_config(endpoint, list(_load_secrets(alias, [endpoint.pk])))
+
+
 def load_keys(alias: str, endpoint: Any, now: datetime) -> list[SigningKey]:
     """Load only an endpoint's currently valid signing keys, newest first."""
     keys = _decrypt_keys(endpoint, list(_load_secrets(alias, [endpoint.pk])))

@@ -18,6 +18,7 @@ from ..ops.overview import MAX_COUNTED_DELIVERIES
 
 # Pages offer the recovery for this long after the endpoint is enabled.
 REMINDER_PERIOD: Final = timedelta(days=7)
+FIRST_GENERATION: Final = 1
 
 
 class MissedEvents(NamedTuple):
@@ -47,7 +48,8 @@ def find_missed_while_disabled(actor: Actor, endpoint: Endpoint, now: datetime) 
 
 def _find_disabled_period(endpoint: Endpoint, now: datetime) -> tuple[datetime, datetime] | None:
     """Return the time range that covers every disabled period that ended within REMINDER_PERIOD."""
-    if not endpoint.state.enabled or not endpoint.state.generation:
+    # Enabling an endpoint starts a new generation.
+    if not endpoint.state.enabled or endpoint.state.generation == FIRST_GENERATION:
         return None
     entries = AuditEntry.objects.using(conf.current().DATABASE).filter(
         target_type="webhook", target_id=endpoint.public_id

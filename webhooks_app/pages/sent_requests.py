@@ -22,7 +22,7 @@ from ..core.signing import SigningError
 from ..core.untrusted import escape_unprintable
 from ..destinations import https
 from ..destinations.base import Message, run_steps
-from ..destinations.config import EndpointConfig, load_configs
+from ..destinations.config import EndpointConfig, load_config
 from ..destinations.lookups import CredentialError
 from ..destinations.references import resolve_config
 from ..exceptions import OutOfResources
@@ -54,7 +54,7 @@ class RequestDisplay:
 
     def __init__(self, endpoint: Endpoint, delivery: Delivery | None, *, show_settings: bool = True) -> None:
         self._endpoint, self._delivery, self._show_settings = endpoint, delivery, show_settings
-        self._config = load_configs(conf.current().DATABASE, [endpoint.pk])[endpoint.pk]
+        self._config = load_config(conf.current().DATABASE, endpoint)
         self._content = _render_content(self._config, delivery) if delivery else None
 
     def format_head(self, attempt: Attempt) -> str:

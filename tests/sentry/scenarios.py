@@ -13,6 +13,7 @@ import secrets
 import sys
 import threading
 from collections.abc import Callable
+from datetime import UTC, datetime
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 from typing import Any
@@ -21,13 +22,16 @@ from unittest import mock
 import django
 from asgiref.sync import async_to_sync
 from asgiref.testing import ApplicationCommunicator
+from django import urls
 from django.conf import settings
 from django.core.handlers.asgi import ASGIHandler
 from django.core.handlers.wsgi import WSGIHandler
 from django.core.management import call_command
 from django.db import OperationalError, connection, transaction
 from django.db.backends.utils import CursorWrapper
+from django.http import HttpResponse
 from django.test import Client, RequestFactory, override_settings
+from standardwebhooks import Webhook
 
 import webhooks_app
 
@@ -136,6 +140,21 @@ class Scenarios:
         factory = RequestFactory(headers={"Authorization": f"Basic {Secrets.basic}"})
         path = f"/webhooks/in/postmark/?code={Secrets.query}"
         serve(factory.post(path, {"RecordType": "Open"}, "application/json"), 200)
+
+    def run_receiving_view(self) -> None:
+        """The URL belongs to the project, so only the traceback shows that the request is a webhook."""
+        from webhooks_app.inbound import webhook
+
+        secret, event_id, now = f"whsec_{Secrets.signing}", secrets.token_hex(8), datetime.now(UTC)
+        body = '{"note": "order-1003"}'
+        headers = {
+            "webhook-id": event_id,
+            "webhook-timestamp": str(int(now.timestamp())),
+            "webhook-signature": Webhook(secret).sign(event_id, now, body),
+        }
+        view = webhook(secret)(lambda request: HttpResponse())
+        with override_settings(ROOT_URLCONF=(urls.path("hooks/", view),), MIDDLEWARE=[]):
+            serve(RequestFactory(headers=headers).post("/hooks/", body, "application/json"), 200)
 
     def run_python(self) -> None:
         order = "order-1001"  # noqa: F841 - The report must keep the variables of the project's own code.

@@ -52,6 +52,8 @@ def test_no_entry_point_sends_secrets(tmp_path: Path, mode: str) -> None:
     assert ("/api/exception/values/stacktrace/frames/function", "register_endpoint") in sent
     assert ("/python/exception/values/stacktrace/frames/vars/order", "'order-1001'") in sent
     assert ("/unrelated/request/data/note", "order-1002") in sent
+    errors = [report for report in result["reports"]["receiving_view"] if "exception" in report]
+    assert {str(report["request"]["data"]) for report in errors} == {"[Filtered]"}
     if mode == "tracing":
         assert ("/api/dist", "own") in sent
         assert ("/library/logger", "library") in sent

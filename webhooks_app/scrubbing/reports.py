@@ -18,8 +18,7 @@ _APP: Final = "webhooks_app"
 _NAMESPACES: Final = frozenset({_APP, "webhooks_portal", "webhooks_in"})
 # If one of the project's views calls these modules, its request probably contains a secret.
 _MODULES_GIVEN_SECRETS: Final = tuple(
-    f"{_APP}.{name}"
-    for name in ("actions", "admin", "agents", "api", "endpoints", "portal", "receiving", "sources")
+    f"{_APP}.{name}" for name in ("actions", "admin", "agents", "api", "endpoints", "inbound", "portal")
 )
 # Frames of these packages hold the arguments that they forward to the app.
 _FRAMEWORKS: Final = sys.stdlib_module_names | {"asgiref", "django", "rest_framework"}

@@ -163,7 +163,7 @@ def test_require_tenant_rejects_an_event_without_a_tenant(settings: Any):
     settings.WEBHOOKS = {**settings.WEBHOOKS, "REQUIRE_TENANT": True}
     good = {"type": "order.paid", "data": {}, "tenant": "acme"}
     emit(**good)
-    with pytest.raises(InvalidEvent, match=r"^tenant: is missing: no customer would get this event"):
+    with pytest.raises(InvalidEvent, match=r"^tenant: is required, because REQUIRE_TENANT is enabled"):
         emit("order.paid", {})
     with pytest.raises(InvalidEvent, match=r"^/1/tenant"):
         emit_many([good, {**good, "tenant": None}])

@@ -7,7 +7,7 @@ import pytest
 from django.conf import settings as django_settings
 
 from webhooks_app import tasks
-from webhooks_app.tasks import refuse_to_start
+from webhooks_app.tasks import check_worker_at_startup
 from webhooks_app.worker import loop, topics
 from webhooks_app.worker.background import PerProcess
 
@@ -18,20 +18,20 @@ def worker(pool: str = "celery.concurrency.prefork:TaskPool", queue: str = "webh
 
 
 def test_correctly_configured_worker_starts():
-    refuse_to_start(worker())
+    check_worker_at_startup(worker())
 
 
 def test_invalid_settings_stop_the_worker_with_a_hint(settings: Any):
     settings.WEBHOOKS = {**django_settings.WEBHOOKS, "MASTER_KEYS": []}
     with pytest.raises(SystemExit, match="E002") as caught:
-        refuse_to_start(worker())
+        check_worker_at_startup(worker())
     assert "MASTER_KEYS" in str(caught.value)
 
 
 def test_silenced_check_does_not_stop_the_worker(settings: Any):
     settings.WEBHOOKS = {**django_settings.WEBHOOKS, "MASTER_KEYS": []}
     settings.SILENCED_SYSTEM_CHECKS = ["webhooks_app.E002"]
-    assert refuse_to_start(worker()) is None
+    assert check_worker_at_startup(worker()) is None
 
 
 @pytest.mark.parametrize(
@@ -41,13 +41,13 @@ def test_silenced_check_does_not_stop_the_worker(settings: Any):
 def test_frequent_recycling_logs_a_warning(pool: str, limit: int | None, warns: bool, caplog: Any):
     sender = worker(pool)
     sender.max_tasks_per_child = limit
-    refuse_to_start(sender)
+    check_worker_at_startup(sender)
     assert ("max-tasks-per-child" in caplog.text) is warns
 
 
 def test_worker_for_other_queues_is_ignored(settings: Any):
     settings.WEBHOOKS = {**django_settings.WEBHOOKS, "MASTER_KEYS": []}
-    refuse_to_start(worker(pool="gevent", queue="mail"))
+    check_worker_at_startup(worker(pool="gevent", queue="mail"))
 
 
 @pytest.mark.parametrize(
@@ -55,7 +55,7 @@ def test_worker_for_other_queues_is_ignored(settings: Any):
 )
 def test_green_threads_are_rejected(pool: str):
     with pytest.raises(SystemExit, match="prefork, threads or solo"):
-        refuse_to_start(worker(pool=pool))
+        check_worker_at_startup(worker(pool=pool))
 
 
 @pytest.mark.parametrize(("queue", "begins"), [("webhooks", True), ("mail", False)])
@@ -64,7 +64,7 @@ def test_pool_process_starts_polling_immediately(monkeypatch: pytest.MonkeyPatch
     started: list[bool] = []
     monkeypatch.setattr(loop, "worker", lambda place: started.append(True))
     monkeypatch.setattr(tasks, "current_app", worker(queue=queue).app)
-    tasks.begin()
+    tasks.start_pool_process()
     assert bool(started) is begins
 
 

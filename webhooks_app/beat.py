@@ -6,10 +6,10 @@ from .pipeline.publisher import ALERT, PRUNE, RUN_JOBS, TICK
 
 __all__ = ["beat_schedule"]
 
-TICK_SECONDS = 5.0
-JOBS_SECONDS = 5.0
-PRUNE_SECONDS = 3600.0
-ALERT_SECONDS = 60.0
+SWEEP_INTERVAL_SECONDS = 5.0
+JOBS_INTERVAL_SECONDS = 5.0
+PRUNE_INTERVAL_SECONDS = 3600.0
+ALERT_INTERVAL_SECONDS = 60.0
 
 
 def beat_schedule(*, queue: str = "webhooks", bulk_queue: str | None = None) -> dict[str, dict[str, Any]]:
@@ -22,10 +22,10 @@ def beat_schedule(*, queue: str = "webhooks", bulk_queue: str | None = None) -> 
     A missed, late or duplicate run is harmless. Each message expires when the next one is due.
     """
     return {
-        "webhooks-tick": _build_entry(TICK, TICK_SECONDS, queue),
-        "webhooks-jobs": _build_entry(RUN_JOBS, JOBS_SECONDS, bulk_queue or queue),
-        "webhooks-prune": _build_entry(PRUNE, PRUNE_SECONDS, queue),
-        "webhooks-alert": _build_entry(ALERT, ALERT_SECONDS, queue),
+        "webhooks-tick": _build_entry(TICK, SWEEP_INTERVAL_SECONDS, queue),
+        "webhooks-jobs": _build_entry(RUN_JOBS, JOBS_INTERVAL_SECONDS, bulk_queue or queue),
+        "webhooks-prune": _build_entry(PRUNE, PRUNE_INTERVAL_SECONDS, queue),
+        "webhooks-alert": _build_entry(ALERT, ALERT_INTERVAL_SECONDS, queue),
     }
 
 

@@ -26,7 +26,14 @@ from .actions.endpoints.secrets import rotate_secret
 from .actions.endpoints.trust_policy import TrustPolicy, get_trust_policy
 from .actions.endpoints.update import update_endpoint
 from .actions.jobs import recover as recovery
-from .actions.python_caller import PYTHON, Reference, argument_names, owner_id, plain_value, reference_id
+from .actions.python_caller import (
+    PYTHON,
+    Reference,
+    owner_id,
+    reference_id,
+    to_plain_value,
+    use_argument_names,
+)
 from .core.trimming import trim
 from .models import Attempt, Endpoint, Job
 
@@ -140,13 +147,13 @@ def create_endpoint(
         LimitReached: The owner already has MAX_ENDPOINTS endpoints.
     """
     _check_keywords("create_endpoint", options, CreateOptions.__optional_keys__)
-    with argument_names():
+    with use_argument_names():
         created = register_endpoint(
             actor,
             url=url,
             tenant_id=owner_id("tenant", tenant),
             partner_id=owner_id("partner", partner),
-            **_action_fields(actor, {**options, "event_types": event_types}),
+            **_build_action_fields(actor, {**options, "event_types": event_types}),
         )
     _log_warnings(created.endpoint, created.warnings)
     return EndpointWithSecret(created.endpoint, created.secret)
@@ -162,7 +169,7 @@ def aws_trust_policy(
 
     The owner is given as in `create_endpoint()`. All fields are None unless AWS_PRINCIPAL_ARN is set.
     """
-    with argument_names():
+    with use_argument_names():
         return get_trust_policy(actor, owner_id("tenant", tenant), owner_id("partner", partner))
 
 
@@ -207,11 +214,11 @@ def list(
     errors, filters = fields.ErrorCollector(), {}
     for name, owner in (("tenant", tenant), ("partner", partner)):
         if owner is not ...:
-            filters[f"{name}_id"] = errors.check(_owner_filter, name, owner)
+            filters[f"{name}_id"] = errors.check(_clean_owner_filter, name, owner)
     if environment is not ...:
         filters["environment"] = errors.check(fields.clean_environment, environment)
     if external_id is not ...:
-        filters["external_id"] = errors.check(_external_id_filter, external_id)
+        filters["external_id"] = errors.check(_clean_external_id_filter, external_id)
     errors.raise_if_any()
     return visible.visible_endpoints(actor).filter(**filters).select_related("state").order_by("pk")
 
@@ -225,8 +232,8 @@ def update(endpoint: EndpointRef, *, actor: Actor = PYTHON, **changes: Unpack[Up
         Conflict: The URL changes while deliveries are pending, and `retarget_pending` is not set.
     """
     _check_keywords("update", changes, UpdateOptions.__optional_keys__)
-    with argument_names():
-        updated = update_endpoint(actor, get(endpoint, actor=actor), _action_fields(actor, changes))
+    with use_argument_names():
+        updated = update_endpoint(actor, get(endpoint, actor=actor), _build_action_fields(actor, changes))
     if "event_types" in changes:
         _log_warnings(updated, advice.get_event_warnings(updated.events))
     if changes.keys() & {"policy", "policy_overrides"}:
@@ -328,7 +335,7 @@ def replay(
     return replay_events(
         actor,
         get(endpoint, actor=actor),
-        event_ids=trim_value(plain_value(event_ids)),
+        event_ids=trim_value(to_plain_value(event_ids)),
         since=since,
         until=until,
         status=status,
@@ -344,11 +351,11 @@ def recover(
     return recovery.recover(actor, get(endpoint, actor=actor), since=since, until=until)
 
 
-def _owner_filter(name: str, owner: object) -> str:
+def _clean_owner_filter(name: str, owner: object) -> str:
     return fields.clean_text(name, owner_id(name, owner), at_most=fields.MAX_ID_LENGTH)
 
 
-def _external_id_filter(value: object) -> str:
+def _clean_external_id_filter(value: object) -> str:
     text = trim_value(reference_id("external_id", value))
     return fields.clean_text("external_id", text, at_most=fields.MAX_EXTERNAL_ID_LENGTH)
 
@@ -362,9 +369,9 @@ def _check_keywords(function: str, keywords: Collection[str], allowed: frozenset
             )
 
 
-def _action_fields(actor: Actor, options: Mapping[str, Any]) -> dict[str, Any]:
+def _build_action_fields(actor: Actor, options: Mapping[str, Any]) -> dict[str, Any]:
     """Convert keyword arguments to the JSON values that the actions validate."""
-    values = {name: plain_value(value) for name, value in options.items()}
+    values = {name: to_plain_value(value) for name, value in options.items()}
     if "event_types" in values:
         values["events"] = values.pop("event_types")
     if isinstance(values.get("headers"), Mapping):

@@ -52,8 +52,8 @@ def emit(
         tenant: The tenant as a string, integer, UUID or saved model instance. Without a tenant, only platform
             endpoints receive the event.
         identity: A user or account within the tenant. Endpoints can filter by it.
-        owner: The object whose sequence numbers the event, as `(kind, id)` or a saved model instance. Its
-            counter stays locked until the transaction ends.
+        owner: An object, such as an order, whose events are numbered consecutively. Pass `(kind, id)` or a
+            saved model instance. Its sequence counter stays locked until the transaction ends.
         subject: What the event is about, in at most 256 characters. Events without an owner are numbered and
             ordered by their subject. The worker assigns those numbers, so the returned `sequence` is None.
         event_id: Your own ID, with 1 to 64 characters of `A-Z a-z 0-9 _ -`. Using it again in the same tenant
@@ -122,7 +122,7 @@ async def aemit(
     To commit the event together with other changes, call `emit()` in a synchronous function that uses
     `transaction.atomic()`, and await that function with `sync_to_async()`.
     """
-    atomic = transaction.atomic(using=_outbox_alias(using))
+    atomic = transaction.atomic(using=_get_outbox_alias(using))
     return await sync_to_async(atomic(emit))(
         type,
         data,
@@ -141,7 +141,7 @@ async def aemit(
 
 async def aemit_many(events: Iterable[Mapping[str, Any]], *, using: str | None = None) -> list[EventRef]:
     """Record several events from async code, in one transaction of their own. See `emit_many()`."""
-    atomic = transaction.atomic(using=_outbox_alias(using))
+    atomic = transaction.atomic(using=_get_outbox_alias(using))
     return await sync_to_async(atomic(emit_many))(events, using=using)
 
 
@@ -153,10 +153,10 @@ def prepare(values: Mapping[str, Any], using: str | None) -> Draft:
 def prepare_many(events: Iterable[Mapping[str, Any]], using: str | None) -> list[Draft]:
     """Validate the items of `emit_many()`, except for their `data`, and return them as drafts."""
     days, now = _build_retention_lookup(using), timezone.now()
-    return [_draft_item(index, item, days, now) for index, item in enumerate(events)]
+    return [_build_item_draft(index, item, days, now) for index, item in enumerate(events)]
 
 
-def _draft_item(index: int, item: Mapping[str, Any], days: RetentionLookup, now: datetime) -> Draft:
+def _build_item_draft(index: int, item: Mapping[str, Any], days: RetentionLookup, now: datetime) -> Draft:
     if not isinstance(item, Mapping) or not {"type", "data"} <= item.keys():
         raise InvalidEvent(f"/{index}", 'must be a dict with at least "type" and "data"')
     for key in item.keys() - _EMIT_ARGUMENTS:
@@ -170,7 +170,7 @@ def _draft_item(index: int, item: Mapping[str, Any], days: RetentionLookup, now:
 def _build_retention_lookup(using: str | None) -> RetentionLookup:
     """Return a cached function that gives a tenant's retention in days.
 
-    If a separate delivery database is down, that is the default retention, so that `emit` still works.
+    If a separate delivery database is down, the function returns the default, so that `emit()` still works.
     """
     settings = current()
 
@@ -191,12 +191,12 @@ def _validate_draft(event: Draft) -> Draft:
     if event.expires_at and event.expires_at > _MAX_DATETIME:
         raise InvalidEvent(f"{prefix}expires_at", "must not be after the year 9999 in UTC")
     if event.tenant_id is None and current().REQUIRE_TENANT:
-        message = "is missing: no customer would get this event (REQUIRE_TENANT is on)"
+        message = "is required, because REQUIRE_TENANT is enabled"
         raise InvalidEvent(f"{prefix}tenant", message)
     return event
 
 
-def _outbox_alias(using: str | None) -> str:
+def _get_outbox_alias(using: str | None) -> str:
     settings = current()
     alias = using or settings.DATABASE
     if alias not in settings.OUTBOX_DATABASES:
@@ -206,7 +206,7 @@ def _outbox_alias(using: str | None) -> str:
 
 def record_drafts(drafts: list[Draft], using: str | None) -> list[EventRef]:
     """Write validated drafts to the outbox, and wake the workers when the transaction commits."""
-    settings, alias = current(), _outbox_alias(using)
+    settings, alias = current(), _get_outbox_alias(using)
     is_atomic = connections[alias].in_atomic_block
     if settings.REQUIRE_ATOMIC and not is_atomic:
         argument = "" if alias == DEFAULT_DB_ALIAS else f'using="{alias}"'

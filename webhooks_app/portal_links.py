@@ -15,7 +15,7 @@ from . import conf
 from .actions.access.actor import WEBHOOKS_READ
 from .actions.access.portal_links import MAX_LIFETIME_SECONDS, create_link, revoke_link
 from .actions.endpoints import fields
-from .actions.python_caller import PYTHON, Reference, argument_names, owner_id, plain_value
+from .actions.python_caller import PYTHON, Reference, owner_id, to_plain_value, use_argument_names
 from .exceptions import ConfigurationError
 from .routing import reverse_url
 
@@ -65,12 +65,12 @@ def create_portal_link(
     errors.check(fields.clean_environment, environment)
     errors.raise_if_any()
     site = conf.current().SITE_URL or (request.build_absolute_uri("/") if request else "")
-    with argument_names():
+    with use_argument_names():
         link = create_link(
             replace(PYTHON, environment=environment),
             tenant_id=owner_id("tenant", tenant),
             partner_id=owner_id("partner", partner),
-            permissions=plain_value(permissions),
+            permissions=to_plain_value(permissions),
             expires_in=expires_in,
         )
     url = urljoin(site, reverse_url(_VIEW, [link.token], request=request))

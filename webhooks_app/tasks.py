@@ -18,7 +18,7 @@ from .pipeline.publisher import ALERT, DELIVER, FAN_OUT, MIN_TASKS_PER_CHILD, PR
 
 logger = logging.getLogger("webhooks_app.pipeline")
 
-PRUNE_SECONDS = 60.0
+MAX_PRUNE_SECONDS = 60.0
 GREEN_POOLS = ("gevent", "eventlet")
 
 
@@ -43,9 +43,9 @@ def tick() -> None:
 @shared_task(name=PRUNE, ignore_result=True, acks_late=False)
 def prune() -> None:
     """Delete data older than the retention period, for at most a minute. The next run resumes from there."""
-    from .actions.retention.prune import prune as remove_old
+    from .actions.retention.prune import prune as prune_expired_data
 
-    remove_old(max_seconds=PRUNE_SECONDS)
+    prune_expired_data(max_seconds=MAX_PRUNE_SECONDS)
 
 
 @shared_task(name=ALERT, ignore_result=True, acks_late=False)
@@ -61,7 +61,7 @@ def alert() -> None:
 
 @shared_task(name=RUN_JOBS, ignore_result=True, acks_late=False)
 def run_jobs(*_: Any) -> None:
-    """Wake the threads that run jobs and handle providers' webhooks."""
+    """Wake the threads that run jobs and process inbound events."""
     _wake(RUN_JOBS)
 
 
@@ -85,7 +85,7 @@ class _WorkerThreads:
                 inbound.threads.get().wake()
         else:
             loop.worker().wake()
-            read_topics()
+            start_topic_threads()
 
 
 def _create_inline_queue() -> publisher.Queue:
@@ -103,7 +103,7 @@ def _avoid_inline_delivery() -> None:
         publisher.install(_WorkerThreads())
 
 
-def read_topics() -> None:
+def start_topic_threads() -> None:
     """Start the threads that read topics, if any topic source is enabled."""
     if conf.current().TOPIC_SOURCES:
         from .worker import topics
@@ -112,15 +112,15 @@ def read_topics() -> None:
 
 
 @signals.worker_process_init.connect(dispatch_uid="webhooks_app.begin")
-def begin(**_: Any) -> None:
-    """Start the worker of a new pool process, which may receive no message while the load is low."""
+def start_pool_process(**_: Any) -> None:
+    """Start the worker in a new pool process, because under light load it may never receive a message."""
     if conf.current().QUEUE_NAME in current_app.amqp.queues.consume_from:
         from .worker.loop import worker
 
         gc.freeze()  # Otherwise requests wait while each full collection traverses all loaded code.
         _avoid_inline_delivery()
         worker(getattr(current_process(), "index", None))
-        read_topics()
+        start_topic_threads()
 
 
 @signals.worker_process_shutdown.connect(dispatch_uid="webhooks_app.drain")
@@ -137,12 +137,12 @@ def drain(**_: Any) -> None:
 
 
 @signals.worker_init.connect(dispatch_uid="webhooks_app.start")
-def refuse_to_start(sender: Any, **_: Any) -> None:
+def check_worker_at_startup(sender: Any, **_: Any) -> None:
     """Stop a Celery worker that consumes a webhook queue but cannot serve it.
 
     Raises:
-        SystemExit: a system check reports an error, or the pool uses green threads, which one slow database
-            call would all block.
+        SystemExit: A system check reports an error, or the pool uses green threads. One slow database call
+            would block all green threads.
     """
     settings = conf.load()[0]
     webhook_queues = {settings.QUEUE_NAME, settings.BULK_QUEUE_NAME}

@@ -38,11 +38,11 @@ UNKNOWN_RETENTION_DAYS = 15_000
 
 def get_tenancy_backend() -> Any:
     """Return the instance of the TENANCY class, or None if none is configured."""
-    return _instance(current().TENANCY)
+    return _create_backend(current().TENANCY)
 
 
 @lru_cache(maxsize=4)
-def _instance(path: str | None) -> Any:
+def _create_backend(path: str | None) -> Any:
     if path is None:
         return None
     try:
@@ -52,7 +52,7 @@ def _instance(path: str | None) -> Any:
         raise
 
 
-def _call(instance: Any, method: str, *args: str | None) -> Any:
+def _call_backend(instance: Any, method: str, *args: str | None) -> Any:
     """Call a method of the TENANCY class.
 
     An exception keeps its type and is marked for `is_tenancy_backend_error()`.
@@ -72,7 +72,7 @@ def is_tenancy_backend_error(error: Exception) -> bool:
 
 def ask_backend_for_partner(backend: Any, tenant_id: str) -> str | None:
     """Return the tenant's partner ID from the TENANCY class, converting an integer or UUID to a string."""
-    return stringify_id(_call(backend, "partner_of", tenant_id))  # type: ignore[return-value]
+    return stringify_id(_call_backend(backend, "partner_of", tenant_id))  # type: ignore[return-value]
 
 
 def is_suspended(tenant_id: str | None, partner_id: str | None) -> bool:
@@ -81,7 +81,7 @@ def is_suspended(tenant_id: str | None, partner_id: str | None) -> bool:
     return (
         backend is not None
         and (tenant_id or partner_id) is not None
-        and _call(backend, "is_suspended", tenant_id, partner_id)
+        and _call_backend(backend, "is_suspended", tenant_id, partner_id)
     )
 
 
@@ -199,7 +199,8 @@ def load_retention(alias: str, *, keep_on_error: bool = False) -> Retention:
     default = current().RETENTION_DAYS
     if get_tenancy_backend() is not None:
         return Retention(
-            lru_cache(maxsize=None)(_days_or_unknown if keep_on_error else resolve_retention_days), 0
+            lru_cache(maxsize=None)(_resolve_days_or_keep_data if keep_on_error else resolve_retention_days),
+            0,
         )
     rows = Tenant.objects.using(alias).filter(retention_days__gt=0)
     overrides: dict[str | None, int | None] = dict(rows.values_list("pk", "retention_days"))
@@ -207,7 +208,7 @@ def load_retention(alias: str, *, keep_on_error: bool = False) -> Retention:
     return Retention(lambda tenant_id: overrides.get(tenant_id) or default, shortest)
 
 
-def _days_or_unknown(tenant_id: str | None) -> int:
+def _resolve_days_or_keep_data(tenant_id: str | None) -> int:
     try:
         return resolve_retention_days(tenant_id)
     except Exception:
@@ -230,5 +231,5 @@ def resolve_retention_days(tenant_id: str | None, stored_days: int | None = None
     """
     backend, days = get_tenancy_backend(), stored_days
     if backend is not None:
-        days = None if tenant_id is None else _call(backend, "retention_days", tenant_id)
+        days = None if tenant_id is None else _call_backend(backend, "retention_days", tenant_id)
     return days or current().RETENTION_DAYS

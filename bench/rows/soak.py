@@ -13,7 +13,7 @@ from bench.rows.cost import read_table_sizes
 from bench.rows.latency import TENANT, emit_now
 from bench.stage import Stage, send_tick
 from bench.traffic import paced
-from webhooks_app.beat import TICK_SECONDS
+from webhooks_app.beat import SWEEP_INTERVAL_SECONDS
 from webhooks_app.models import Delivery
 
 PER_SECOND = 50
@@ -47,7 +47,7 @@ def soak(run: Run) -> Iterator[Result]:
 def _emit_and_sample(stage: Stage, events: int) -> dict[str, float]:
     stage.receiver.reset()
     for number in paced(events, PER_SECOND):
-        if number % (TICK_SECONDS * PER_SECOND) == 0:
+        if number % (SWEEP_INTERVAL_SECONDS * PER_SECOND) == 0:
             send_tick()
         emit_now()
     stage.wait(lambda: stage.receiver.count() >= events, progress=stage.receiver.count)

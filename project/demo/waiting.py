@@ -1,4 +1,4 @@
-"""Waiting with a deadline."""
+"""Wait for a condition, with a timeout."""
 
 import time
 from collections.abc import Callable

@@ -78,7 +78,9 @@ def test_failure_count_limit_applies_per_endpoint(
     state(failing, consecutive_failures=0, last_success_at=NOW, last_failure_at=NOW - HOUR)
     other = rows.endpoint(description="Flood")
     lose(other, 5)
-    monkeypatch.setattr(overview, "_UNDELIVERED", overview._UNDELIVERED.replace("LIMIT 2000", "LIMIT 3"))
+    monkeypatch.setattr(
+        overview, "_UNDELIVERED_SQL", overview._UNDELIVERED_SQL.replace("LIMIT 2000", "LIMIT 3")
+    )
     page_text = text(boss)
     assert "Recover 2" in page_text
     assert "Recover 3" in page_text
@@ -166,7 +168,7 @@ def test_missing_workers_are_reported(boss: Client) -> None:
     state(rows.endpoint(), next_at=NOW - HOUR)
     page_text = text(boss)
     assert "no worker has claimed them" in page_text
-    assert "Tick: the scheduler has never run" in page_text
+    assert "Periodic sweep: no worker has run it yet" in page_text
     assert page_text.index("Deliveries are delayed") < page_text.index("Delivered in 24 h")
 
 

@@ -42,14 +42,14 @@ def host(monkeypatch: pytest.MonkeyPatch, settings: Any) -> Iterator[None]:
     assert len(blocks) == 2
     for block in blocks:
         exec(block, webhooks.__dict__)
-    tenancy._instance.cache_clear()
+    tenancy._create_backend.cache_clear()
     paths = {
         "ACTOR_RESOLVER": "yourproject.webhooks.resolve_actor",
         "TENANCY": "yourproject.webhooks.Tenancy",
     }
     settings.WEBHOOKS = {**settings.WEBHOOKS, **paths}
     yield
-    tenancy._instance.cache_clear()
+    tenancy._create_backend.cache_clear()
 
 
 def member(*groups: str) -> Client:

@@ -30,7 +30,7 @@ def frozen_time(monkeypatch: pytest.MonkeyPatch) -> Iterator[list[float]]:
     """Keep the clock at 20 s after a full minute; the list's only item is the time."""
     at = [1_790_000_000.0 // 60 * 60 + 20]
     monkeypatch.setattr(callers, "now_seconds", lambda: at[0])
-    monkeypatch.setattr(callers._Cache, "unavailable_until", -math.inf)
+    monkeypatch.setattr(callers._RequestCounters, "unavailable_until", -math.inf)
     cache.clear()
     yield at
     cache.clear()
@@ -197,14 +197,14 @@ def test_cache_failure_allows_requests(
         "The cache is unavailable, so requests are not counted against the API rate limits."
     ]
     assert len(calls) == 1
-    monkeypatch.setattr(callers._Cache, "unavailable_until", -math.inf)
+    monkeypatch.setattr(callers._RequestCounters, "unavailable_until", -math.inf)
     mine.get("/webhooks")
     assert len(calls) == 2
 
 
 def test_concurrent_requests_are_all_counted() -> None:
     with ThreadPoolExecutor(8) as pool:
-        counts = list(pool.map(lambda _: callers._Cache.add("webhooks:test", 1), range(200)))
+        counts = list(pool.map(lambda _: callers._RequestCounters.add("webhooks:test", 1), range(200)))
     assert sorted(counts) == list(range(1, 201))
 
 
@@ -213,7 +213,7 @@ def test_redis_counters_are_shared(settings: Any, redis_url: str) -> None:
         "default": {"BACKEND": "django.core.cache.backends.redis.RedisCache", "LOCATION": redis_url}
     }
     with ThreadPoolExecutor(8) as pool:
-        counts = list(pool.map(lambda _: callers._Cache.add("webhooks:test", 1), range(200)))
+        counts = list(pool.map(lambda _: callers._RequestCounters.add("webhooks:test", 1), range(200)))
     assert sorted(counts) == list(range(1, 201))
     assert 0 < redis.Redis.from_url(redis_url).ttl(cache.make_key("webhooks:test")) <= 120
 

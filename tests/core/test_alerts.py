@@ -33,30 +33,30 @@ def alert_action(
 
 def test_sustained_failure_alerts_once() -> None:
     assert alert_action(14, failing=0) is AlertAction.NONE
-    assert alert_action(15, failing=0) is AlertAction.TROUBLE
+    assert alert_action(15, failing=0) is AlertAction.REPORT_FAILURE
     assert alert_action(10 * DAY, failing=0, reported=9 * DAY) is AlertAction.NONE
 
 
 def test_brief_failure_does_not_alert() -> None:
     assert alert_action(16, failing=1) is AlertAction.NONE
-    assert alert_action(30, failing=15) is AlertAction.FORGET
+    assert alert_action(30, failing=15) is AlertAction.DELETE
 
 
 def test_alert_resolves_after_sustained_recovery() -> None:
     assert alert_action(60, failing=14, reported=45) is AlertAction.NONE
-    assert alert_action(60, failing=15, reported=45) is AlertAction.OVER
+    assert alert_action(60, failing=15, reported=45) is AlertAction.REPORT_RECOVERY
 
 
 def test_lost_events_alert_once_a_day() -> None:
     assert alert_action(14, lost=1) is AlertAction.NONE
-    assert alert_action(15, lost=1) is AlertAction.TROUBLE
+    assert alert_action(15, lost=1) is AlertAction.REPORT_FAILURE
     assert alert_action(60, reported=45, lost=9) is AlertAction.NONE
-    assert alert_action(2 * DAY, reported=DAY, lost=9) is AlertAction.TROUBLE
-    assert alert_action(2 * DAY, reported=DAY) is AlertAction.FORGET
+    assert alert_action(2 * DAY, reported=DAY, lost=9) is AlertAction.REPORT_FAILURE
+    assert alert_action(2 * DAY, reported=DAY) is AlertAction.DELETE
 
 
 def test_outage_alerts_after_earlier_lost_event_alert() -> None:
-    assert alert_action(20, failing=0, reported=30) is AlertAction.TROUBLE
+    assert alert_action(20, failing=0, reported=30) is AlertAction.REPORT_FAILURE
 
 
 def test_outage_errors_are_grouped_as_one_cause() -> None:

@@ -302,7 +302,7 @@ def test_ipv6_outside_global_unicast_never_passes(address):
 
 
 def removed(rows, row):
-    return ssrf._table(r for r in rows if r is not row)
+    return ssrf._build_table(r for r in rows if r is not row)
 
 
 @pytest.mark.parametrize(

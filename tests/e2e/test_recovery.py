@@ -13,8 +13,8 @@ FAST_TIMINGS = {
     "webhooks_app.actions.jobs.recover:BATCH_SIZE": 10,
     "webhooks_app.worker.jobs:LOCK_SECONDS": 1.0,
     "webhooks_app.worker.jobs:CLAIM_SECONDS": 1.0,
-    "webhooks_app.beat:JOBS_SECONDS": 0.3,
-    "webhooks_app.beat:TICK_SECONDS": 0.3,
+    "webhooks_app.beat:JOBS_INTERVAL_SECONDS": 0.3,
+    "webhooks_app.beat:SWEEP_INTERVAL_SECONDS": 0.3,
 }
 EVENTS = 600
 

@@ -192,6 +192,18 @@ def test_internal_problems_are_reported(pass_by: Callable[..., None]) -> None:
     assert mail.outbox[1].subject == "Outbox default: resolved."
 
 
+def test_stopped_sweep_is_stored_under_the_cause_of_earlier_versions(
+    clock: Clock, pass_by: Callable[..., None]
+) -> None:
+    for _ in range(4):
+        clock.advance(minutes=6)
+        send_alerts()
+    assert [message.subject for message in mail.outbox] == ["Periodic sweep: no worker has run it yet."]
+    assert Alert.objects.get().cause == "check_tick tick"
+    pass_by(20, step=5)
+    assert mail.outbox[1].subject == "Periodic sweep: resolved."
+
+
 def test_chat_receives_alerts_without_leaking_its_url(
     receiver: Receiver,
     chat: Receiver,

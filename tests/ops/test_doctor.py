@@ -71,8 +71,8 @@ def test_a_healthy_installation():
     findings = list(run_diagnostics())
     assert {finding.level for finding in findings} == {Level.OK}
     subjects = ["settings", "database default", "broker", "master keys", "clock"]
-    subjects += ["transport", "DNS", "guard", "headers"]
-    subjects += ["outbox default", "tick", "deliveries", "jobs", "webhooks"]
+    subjects += ["transport", "DNS", "SSRF protection", "headers"]
+    subjects += ["outbox default", "periodic sweep", "deliveries", "jobs", "webhooks"]
     assert list(dict.fromkeys(finding.subject for finding in findings)) == subjects
 
 
@@ -97,13 +97,14 @@ def test_inline_delivery_needs_no_scheduler(network, settings, queue, eager, las
     PipelineLock.objects.update(value=last_run)
     ran = run("webhooks_doctor")
     assert ran.code == 0
-    assert "ok    tick: events are sent on commit; run 'manage.py webhooks_run' for retries" in ran.out
+    expected = "ok    periodic sweep: events are sent on commit; run 'manage.py webhooks_run' for retries"
+    assert expected in ran.out
 
 
 def test_polling_mode_does_not_suggest_celery(network):
     network(QUEUE="poll")
     PipelineLock.objects.all().delete()
-    finding = worst("tick")
+    finding = worst("periodic sweep")
     assert (finding.level, finding.fix) == (Level.FAILED, "Run 'manage.py webhooks_run'.")
 
 
@@ -113,8 +114,8 @@ def test_command_fails_and_suggests_a_fix(network):
     ran = run("webhooks_doctor")
     assert ran.code == 1
     assert (
-        "FAIL  tick: the scheduler has never run\n      -> Run 'celery -A yourproject worker -Q webhooks'"
-        in ran.out
+        "FAIL  periodic sweep: no worker has run it yet\n"
+        "      -> Run 'celery -A yourproject worker -Q webhooks'" in ran.out
     )
     assert "1 of the checks failed" in ran.fault
 
@@ -130,7 +131,7 @@ def test_invalid_settings_skip_the_other_checks(network):
 def test_missing_master_keys_do_not_skip_the_other_checks(network):
     network(MASTER_KEYS=[])
     assert worst("settings").level is Level.FAILED
-    assert findings_for("tick")
+    assert findings_for("periodic sweep")
 
 
 def test_unreachable_database(monkeypatch):
@@ -148,7 +149,7 @@ def test_database_error_does_not_stop_later_checks(monkeypatch):
 
     monkeypatch.setattr(transactions, "db_now", fail)
     assert worst("clock").level is Level.SKIPPED
-    assert findings_for("guard")[0].level is Level.OK
+    assert findings_for("SSRF protection")[0].level is Level.OK
 
 
 def test_missing_migrations(monkeypatch):
@@ -304,9 +305,9 @@ def test_dns_check_uses_the_newest_endpoint(monkeypatch):
 
 def test_loopback_is_allowed_only_in_development(network):
     network(ALLOW_NETWORKS=["127.0.0.0/8"])
-    assert worst("guard").level is Level.WARNING
+    assert worst("SSRF protection").level is Level.WARNING
     network(TESTING=False)
-    assert [finding.level for finding in findings_for("guard")] == [Level.OK]
+    assert [finding.level for finding in findings_for("SSRF protection")] == [Level.OK]
 
 
 @pytest.mark.parametrize(("age", "level"), [(1, Level.OK), (60, Level.WARNING), (600, Level.FAILED)])
@@ -369,7 +370,7 @@ def test_nothing_is_overdue():
 
 def test_stale_periodic_sweep():
     PipelineLock.objects.update(value=int(time.time()) - 3600)
-    assert worst("tick").level is Level.FAILED
+    assert worst("periodic sweep").level is Level.FAILED
 
 
 def make_job(*, age: float, **values: Any) -> Job:

@@ -44,7 +44,7 @@ def owner_id(argument: str, value: object) -> str | None:
     return None if value is ... else reference_id(argument, value)
 
 
-def plain_value(value: Any) -> Any:
+def to_plain_value(value: Any) -> Any:
     """Convert a set or QuerySet to a list, and lazy text to a string. Return other values unchanged."""
     if isinstance(value, Set):
         return sorted(value, key=str)
@@ -62,7 +62,7 @@ _ARGUMENTS: Final = {
 
 
 @contextmanager
-def argument_names() -> Iterator[None]:
+def use_argument_names() -> Iterator[None]:
     """Make validation errors name Python arguments instead of REST API fields."""
     try:
         yield

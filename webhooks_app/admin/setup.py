@@ -6,6 +6,7 @@ from .. import conf
 from ..event_types import event_types
 from ..models import Event, OutboxEntry, Statistic
 from ..ops.doctor.finding import Finding, Level
+from ..ops.doctor.flow import SWEEP_SUBJECT
 from ..ops.overview import Overview
 
 
@@ -32,7 +33,7 @@ def get_setup(overview: Overview) -> Setup | None:
     if has_history and overview.webhooks:
         return None
     problems = [finding for finding in overview.findings if finding.level is not Level.OK]
-    worker_problem = next((finding for finding in problems if finding.subject == "tick"), None)
+    worker_problem = next((finding for finding in problems if finding.subject == SWEEP_SUBJECT), None)
     has_other_problems = bool(overview.subscriptions) or any(each is not worker_problem for each in problems)
     # One of the other problems can be an unreachable outbox database.
     is_waiting = not has_other_problems and any(

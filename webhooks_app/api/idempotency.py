@@ -160,7 +160,7 @@ def claim(key: str, request: HttpRequest, actor: Actor, *, operation: Operation,
         "fingerprint": get_fingerprints(_PURPOSE).compute(serialized),
         "state": State.IN_PROGRESS,
         "started_at": now,
-        "expires_at": now + IdempotencyRecord.KEPT,
+        "expires_at": now + IdempotencyRecord.RETENTION_PERIOD,
     }
     existing = _get_records().filter(caller=caller, key=key).first()
     if existing is None:

@@ -28,7 +28,7 @@ def check_testing_mode(settings: conf.Settings) -> Iterator[CheckMessage]:
 
 
 def check_development_settings(settings: conf.Settings) -> Iterator[CheckMessage]:
-    if settings.relaxed:
+    if settings.allows_insecure_urls:
         return
     if settings.DEV_RECEIVERS:
         yield build_message(
@@ -65,7 +65,7 @@ def check_allowed_networks(settings: conf.Settings) -> Iterator[CheckMessage]:
                 f'WEBHOOKS["ALLOW_NETWORKS"] contains the link-local or cloud metadata network {network}.',
                 "Remove the entry. Metadata addresses are always blocked.",
             )
-        elif includes_loopback and not (settings.relaxed or is_development()):
+        elif includes_loopback and not (settings.allows_insecure_urls or is_development()):
             yield build_message(
                 "E008",
                 f'WEBHOOKS["ALLOW_NETWORKS"] contains {network}, which includes loopback addresses.',

@@ -8,7 +8,7 @@ from django.core.checks import CheckMessage
 from .. import conf
 from ..conf.development import is_development
 from ..core.matching import matches
-from ..core.overrides import clamping_warnings
+from ..core.overrides import get_clamping_warnings
 from ..core.policies import PRESETS
 from .messages import build_message
 
@@ -51,7 +51,7 @@ def check_default_policy(settings: conf.Settings) -> Iterator[CheckMessage]:
 def check_clamped_policies(settings: conf.Settings) -> Iterator[CheckMessage]:
     raw = getattr(django_settings, "WEBHOOKS", {})
     for name, policy in settings.POLICIES.items():
-        for text in clamping_warnings(raw["POLICIES"][name], policy):
+        for text in get_clamping_warnings(raw["POLICIES"][name], policy):
             yield build_message(
                 "W012",
                 f'WEBHOOKS["POLICIES"]["{name}"]: {text}',

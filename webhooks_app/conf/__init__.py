@@ -32,13 +32,13 @@ from .definition import (
     URL_PROOFS,
     Settings,
 )
-from .parsers import API_RATE_LIMITS, KEY_BYTES, MAX_NODE_NAME
+from .parsers import API_RATE_LIMITS, KEY_BYTES, MAX_NODE_NAME_LENGTH
 
 __all__ = [
     "API_RATE_LIMITS",
     "HOST_RATE_LIMIT",
     "KEY_BYTES",
-    "MAX_NODE_NAME",
+    "MAX_NODE_NAME_LENGTH",
     "QUEUES",
     "RETIRED_SETTINGS",
     "TENANT_RATE_LIMIT",
@@ -94,7 +94,7 @@ def policies() -> Mapping[str, Policy]:
 def node_name() -> str:
     """Return the name of this process: NODE_NAME, or the host name and process ID."""
     pid = f":{os.getpid()}"
-    return current().NODE_NAME or platform.node()[: MAX_NODE_NAME - len(pid)] + pid
+    return current().NODE_NAME or platform.node()[: MAX_NODE_NAME_LENGTH - len(pid)] + pid
 
 
 def deny_patterns(settings: Settings) -> tuple[str, ...]:

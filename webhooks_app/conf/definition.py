@@ -37,202 +37,211 @@ HOST_RATE_LIMIT = Rate(per_second=400, burst=2_000)
 UNPROVEN_RATE_LIMIT = Rate(per_second=1, burst=10)
 
 _RATE_HINT = 'Write {"per_second": 50, "burst": 100}, or None for no limit.'
-POLICIES_HINT = 'Write {"patient": {"base": "standard", "jitter": 0.2}}: a preset and its overrides.'
+POLICIES_HINT = 'Write {"patient": {"base": "standard", "jitter": 0.2}}, where "base" names a preset.'
 
 
-def _read(parser: Callable[[Any], Any], hint: str = "Correct the value.") -> Mapping[str, Any]:
+def _parsed_by(parser: Callable[[Any], Any], hint: str = "Correct the value.") -> Mapping[str, Any]:
     """Return field metadata: the parser of a setting, and the hint shown for an invalid value."""
     return {"parser": parser, "hint": hint}
 
 
 @dataclass(frozen=True, slots=True)
 class Settings:
-    """The WEBHOOKS dict with defaults; times in seconds, sizes in bytes."""
+    """The parsed WEBHOOKS dict, including defaults. `docs/reference/settings.md` describes each setting."""
 
     MASTER_KEYS: tuple[bytes, ...] = field(
         default=(),
         repr=False,
-        metadata=_read(
+        metadata=_parsed_by(
             parse.master_keys, "Check the value. To generate a new key, run: openssl rand -base64 32"
         ),
     )
-    DATABASE: str = field(default="default", metadata=_read(parse.string))
+    DATABASE: str = field(default="default", metadata=_parsed_by(parse.string))
     OUTBOX_DATABASES: tuple[str, ...] = field(
-        default=("default",), metadata=_read(parse.list_of(parse.string))
+        default=("default",), metadata=_parsed_by(parse.list_of(parse.string))
     )
-    QUEUE: str = field(default="celery", metadata=_read(parse.choice(*QUEUES)))
-    QUEUE_NAME: str = field(default="webhooks", metadata=_read(parse.string))
-    BULK_QUEUE_NAME: str | None = field(default=None, metadata=_read(parse.optional(parse.string)))
-    NODE_NAME: str | None = field(default=None, metadata=_read(parse.optional(parse.node_name)))
-    REQUIRE_ATOMIC: bool = field(default=True, metadata=_read(parse.boolean))
-    REQUIRE_TENANT: bool = field(default=False, metadata=_read(parse.boolean))
-    SUBJECT_SEQUENCES: bool = field(default=True, metadata=_read(parse.boolean))
-    API_VERSION: str = field(default="2026-10-01", metadata=_read(parse.string))
-    PAYLOAD_CONVERTER: str | None = field(default=None, metadata=_read(parse.optional(parse.string)))
-    MAX_BODY_BYTES: int = field(default=262_144, metadata=_read(parse.integer(1_000, 4_000_000)))
-    WARN_BODY_BYTES: int = field(default=20_000, metadata=_read(parse.integer(1_000, 4_000_000)))
-    RETENTION_DAYS: int = field(default=30, metadata=_read(parse.integer(1, 3_650)))
-    AUDIT_DAYS: int | None = field(default=None, metadata=_read(parse.optional(parse.integer(30, 36_500))))
-    MAX_ENDPOINTS: int = field(default=20, metadata=_read(parse.integer(1, 1_000_000)))
-    DEFAULT_POLICY: str = field(default="standard", metadata=_read(parse.string))
+    QUEUE: str = field(default="celery", metadata=_parsed_by(parse.choice(*QUEUES)))
+    QUEUE_NAME: str = field(default="webhooks", metadata=_parsed_by(parse.string))
+    BULK_QUEUE_NAME: str | None = field(default=None, metadata=_parsed_by(parse.optional(parse.string)))
+    NODE_NAME: str | None = field(default=None, metadata=_parsed_by(parse.optional(parse.node_name)))
+    REQUIRE_ATOMIC: bool = field(default=True, metadata=_parsed_by(parse.boolean))
+    REQUIRE_TENANT: bool = field(default=False, metadata=_parsed_by(parse.boolean))
+    SUBJECT_SEQUENCES: bool = field(default=True, metadata=_parsed_by(parse.boolean))
+    API_VERSION: str = field(default="2026-10-01", metadata=_parsed_by(parse.string))
+    PAYLOAD_CONVERTER: str | None = field(default=None, metadata=_parsed_by(parse.optional(parse.string)))
+    MAX_BODY_BYTES: int = field(default=262_144, metadata=_parsed_by(parse.integer(1_000, 4_000_000)))
+    WARN_BODY_BYTES: int = field(default=20_000, metadata=_parsed_by(parse.integer(1_000, 4_000_000)))
+    RETENTION_DAYS: int = field(default=30, metadata=_parsed_by(parse.integer(1, 3_650)))
+    AUDIT_DAYS: int | None = field(
+        default=None, metadata=_parsed_by(parse.optional(parse.integer(30, 36_500)))
+    )
+    MAX_ENDPOINTS: int = field(default=20, metadata=_parsed_by(parse.integer(1, 1_000_000)))
+    DEFAULT_POLICY: str = field(default="standard", metadata=_parsed_by(parse.string))
     POLICIES: Mapping[str, Policy] = field(
-        default_factory=dict, metadata=_read(parse.dictionary, POLICIES_HINT)
+        default_factory=dict, metadata=_parsed_by(parse.dictionary, POLICIES_HINT)
     )
     POLICY_BOUNDS: Bounds = field(
         default_factory=Bounds,
-        metadata=_read(parse_bounds, f'Write {{"max_attempts": 30}}; there are {", ".join(BOUND_LIMITS)}.'),
+        metadata=_parsed_by(
+            parse_bounds, f'Write {{"max_attempts": 30}}. The bounds are {", ".join(BOUND_LIMITS)}.'
+        ),
     )
-    TENANT_RATE_LIMIT: Rate | None = field(default=TENANT_RATE_LIMIT, metadata=_read(parse_rate, _RATE_HINT))
-    HOST_RATE_LIMIT: Rate | None = field(default=HOST_RATE_LIMIT, metadata=_read(parse_rate, _RATE_HINT))
+    TENANT_RATE_LIMIT: Rate | None = field(
+        default=TENANT_RATE_LIMIT, metadata=_parsed_by(parse_rate, _RATE_HINT)
+    )
+    HOST_RATE_LIMIT: Rate | None = field(default=HOST_RATE_LIMIT, metadata=_parsed_by(parse_rate, _RATE_HINT))
     UNPROVEN_RATE_LIMIT: Rate | None = field(
-        default=UNPROVEN_RATE_LIMIT, metadata=_read(parse_rate, _RATE_HINT)
+        default=UNPROVEN_RATE_LIMIT, metadata=_parsed_by(parse_rate, _RATE_HINT)
     )
     API_RATE_LIMITS: Mapping[str, int] = field(
         default_factory=lambda: dict(parse.API_RATE_LIMITS),
-        metadata=_read(
+        metadata=_parsed_by(
             parse.api_rate_limits, 'Write {"key": 600, "operation": None}, or None for no limit at all.'
         ),
     )
-    MAX_WAITING_REQUESTS: int = field(default=4, metadata=_read(parse.integer(1, 10_000)))
-    MAX_EXPORT_ROWS: int = field(default=1_000_000, metadata=_read(parse.integer(1, 100_000_000)))
-    MAX_CONCURRENT_EXPORTS: int = field(default=4, metadata=_read(parse.integer(1, 1_000)))
-    URL_CHANGE: str = field(default="keep", metadata=_read(parse.choice(*URL_CHANGES)))
-    TENANCY: str | None = field(default=None, metadata=_read(parse.optional(parse.string)))
-    ACTOR_RESOLVER: str | None = field(default=None, metadata=_read(parse.optional(parse.string)))
-    DEV_RECEIVERS: bool = field(default=False, metadata=_read(parse.boolean))
-    REQUIRE_HTTPS: bool = field(default=True, metadata=_read(parse.boolean))
-    EXTRA_PORTS: tuple[int, ...] = field(default=(), metadata=_read(parse.list_of(parse.integer(1, 65_535))))
-    ALLOW_NETWORKS: tuple[str, ...] = field(default=(), metadata=_read(parse.list_of(parse.network)))
+    MAX_WAITING_REQUESTS: int = field(default=4, metadata=_parsed_by(parse.integer(1, 10_000)))
+    MAX_EXPORT_ROWS: int = field(default=1_000_000, metadata=_parsed_by(parse.integer(1, 100_000_000)))
+    MAX_CONCURRENT_EXPORTS: int = field(default=4, metadata=_parsed_by(parse.integer(1, 1_000)))
+    URL_CHANGE: str = field(default="keep", metadata=_parsed_by(parse.choice(*URL_CHANGES)))
+    TENANCY: str | None = field(default=None, metadata=_parsed_by(parse.optional(parse.string)))
+    ACTOR_RESOLVER: str | None = field(default=None, metadata=_parsed_by(parse.optional(parse.string)))
+    DEV_RECEIVERS: bool = field(default=False, metadata=_parsed_by(parse.boolean))
+    REQUIRE_HTTPS: bool = field(default=True, metadata=_parsed_by(parse.boolean))
+    EXTRA_PORTS: tuple[int, ...] = field(
+        default=(), metadata=_parsed_by(parse.list_of(parse.integer(1, 65_535)))
+    )
+    ALLOW_NETWORKS: tuple[str, ...] = field(default=(), metadata=_parsed_by(parse.list_of(parse.network)))
     ALLOW_HOSTS: tuple[str, ...] = field(
         default=(),
-        metadata=_read(
+        metadata=_parsed_by(
             parse.list_of(parse.host_name),
             'Write ["billing.internal"], or [".internal"] for every name under it.',
         ),
     )
-    DENY_NETWORKS: tuple[str, ...] = field(default=(), metadata=_read(parse.list_of(parse.network)))
+    DENY_NETWORKS: tuple[str, ...] = field(default=(), metadata=_parsed_by(parse.list_of(parse.network)))
     DENY_HOSTS: tuple[str, ...] | None = field(
-        default=None, metadata=_read(parse.optional(parse.list_of(parse.string)))
+        default=None, metadata=_parsed_by(parse.optional(parse.list_of(parse.string)))
     )
-    NAT64_PREFIXES: tuple[str, ...] = field(default=(), metadata=_read(parse.list_of(parse.network)))
+    NAT64_PREFIXES: tuple[str, ...] = field(default=(), metadata=_parsed_by(parse.list_of(parse.network)))
     STATIC_HOSTS: Mapping[str, tuple[str, ...]] = field(
-        default_factory=dict, metadata=_read(parse.static_hosts)
+        default_factory=dict, metadata=_parsed_by(parse.static_hosts)
     )
-    CA_BUNDLE: str | None = field(default=None, metadata=_read(parse.optional(parse.file_path)))
-    TRANSPORT: str = field(default="auto", metadata=_read(parse.choice("auto", "curl", "requests")))
+    CA_BUNDLE: str | None = field(default=None, metadata=_parsed_by(parse.optional(parse.file_path)))
+    TRANSPORT: str = field(default="auto", metadata=_parsed_by(parse.choice("auto", "curl", "requests")))
     # The URL may contain a password.
     PROXY_URL: str | None = field(
         default=None,
         repr=False,
-        metadata=_read(parse.optional(parse.proxy_url), 'Write "http://proxy.example.com:3128".'),
+        metadata=_parsed_by(parse.optional(parse.proxy_url), 'Write "http://proxy.example.com:3128".'),
     )
-    MAX_OPEN_REQUESTS: int = field(default=4_096, metadata=_read(parse.integer(1, 50_000)))
+    MAX_OPEN_REQUESTS: int = field(default=4_096, metadata=_parsed_by(parse.integer(1, 50_000)))
     # Destination kinds other than HTTPS, as names or dotted class paths.
     DESTINATIONS: tuple[str, ...] = field(
         default=(),
-        metadata=_read(parse.list_of(parse.string), 'Write ["rabbitmq"], or ["shop.destinations.Fax"].'),
+        metadata=_parsed_by(parse.list_of(parse.string), 'Write ["rabbitmq"], or ["shop.destinations.Fax"].'),
     )
     # Topic source kinds, as names or dotted class paths.
     TOPIC_SOURCES: tuple[str, ...] = field(
-        default=(), metadata=_read(parse.list_of(parse.string), 'Write ["redis"], or ["shop.sources.Faxes"].')
+        default=(),
+        metadata=_parsed_by(parse.list_of(parse.string), 'Write ["redis"], or ["shop.sources.Faxes"].'),
     )
-    SENDER_THREADS: int = field(default=4, metadata=_read(parse.integer(1, 1_000)))
-    MAX_SENDER_THREADS: int = field(default=256, metadata=_read(parse.integer(1, 1_000)))
+    SENDER_THREADS: int = field(default=4, metadata=_parsed_by(parse.integer(1, 1_000)))
+    MAX_SENDER_THREADS: int = field(default=256, metadata=_parsed_by(parse.integer(1, 1_000)))
     ALERT_EMAILS: tuple[str, ...] = field(
-        default=(), metadata=_read(parse.list_of(parse.email), 'Write ["ops@example.com"].')
+        default=(), metadata=_parsed_by(parse.list_of(parse.email), 'Write ["ops@example.com"].')
     )
     # Anyone with this URL can post to the chat. Django's error reports hide names that contain SECRET.
     ALERT_SECRET_URL: str | None = field(
         default=None,
         repr=False,
-        metadata=_read(
-            parse.optional(parse.url("https")), "Copy the address of the incoming webhook from your chat."
+        metadata=_parsed_by(
+            parse.optional(parse.url("https")), "Copy the incoming webhook's URL from your chat service."
         ),
     )
     OWNER_EMAILS: str | None = field(
         default=None,
-        metadata=_read(parse.optional(parse.string), "Write the dotted path of a function."),
+        metadata=_parsed_by(parse.optional(parse.string), "Write the dotted path of a function."),
     )
     SITE_URL: str | None = field(
         default=None,
-        metadata=_read(parse.optional(parse.url("https", "http")), 'Write "https://www.example.com".'),
+        metadata=_parsed_by(parse.optional(parse.url("https", "http")), 'Write "https://www.example.com".'),
     )
     SHA256_HEADER: str = field(
         default="X-Hub-Signature-256",
-        metadata=_read(parse.header_name, 'Write a name that no other header has: "X-Signature".'),
+        metadata=_parsed_by(parse.header_name, 'Write an unused header name, such as "X-Signature".'),
     )
     SIGNATURE_SCHEMES: tuple[str, ...] = field(
-        default=(), metadata=_read(parse.list_of(parse.string), 'Write ["shop.webhooks.ShopSignature"].')
+        default=(), metadata=_parsed_by(parse.list_of(parse.string), 'Write ["shop.webhooks.ShopSignature"].')
     )
     BODY_FORMATS: tuple[str, ...] = field(
-        default=(), metadata=_read(parse.list_of(parse.string), 'Write ["shop.webhooks.ShopFormat"].')
+        default=(), metadata=_parsed_by(parse.list_of(parse.string), 'Write ["shop.webhooks.ShopFormat"].')
     )
     CE_SOURCE: str | None = field(
         default=None,
-        metadata=_read(parse.optional(parse.event_source), 'Write "https://www.example.com/orders".'),
+        metadata=_parsed_by(parse.optional(parse.event_source), 'Write "https://www.example.com/orders".'),
     )
-    VALIDATE_EVENTS: str = field(default="warn", metadata=_read(parse.choice("off", "warn", "error")))
+    VALIDATE_EVENTS: str = field(default="warn", metadata=_parsed_by(parse.choice("off", "warn", "error")))
     # Maps each event pattern to data paths and their actions, which are applied in order.
     REDACT: Mapping[str, Mapping[str, str]] = field(
         default_factory=dict,
-        metadata=_read(
+        metadata=_parsed_by(
             parse.redactions, 'Write {"*": {"customer.email": "drop", "customer.phone": "hash"}}.'
         ),
     )
     MAX_TEXT_BYTES: int | None = field(
-        default=None, metadata=_read(parse.optional(parse.integer(1, 1_048_576)))
+        default=None, metadata=_parsed_by(parse.optional(parse.integer(1, 1_048_576)))
     )
     # The advanced endpoint options that customers can edit in the portal.
     PORTAL_OPTIONS: tuple[str, ...] = field(
         default=PORTAL_OPTIONS,
-        metadata=_read(parse.list_of(parse.choice(*PORTAL_OPTIONS)), 'Write ["headers", "bearer"].'),
+        metadata=_parsed_by(parse.list_of(parse.choice(*PORTAL_OPTIONS)), 'Write ["headers", "bearer"].'),
     )
-    # Sites whose pages may frame the portal.
+    # The origins that can embed the portal in a frame.
     PORTAL_ORIGINS: tuple[str, ...] = field(
         default=(),
-        metadata=_read(parse.list_of(parse.url("https", "http")), 'Write ["https://app.example.com"].'),
+        metadata=_parsed_by(parse.list_of(parse.url("https", "http")), 'Write ["https://app.example.com"].'),
     )
     # The outbound addresses that customers should allow in their firewalls.
-    SOURCE_ADDRESSES: tuple[str, ...] = field(default=(), metadata=_read(parse.list_of(parse.network)))
-    URL_PROOF: str = field(default="none", metadata=_read(parse.choice(*URL_PROOFS)))
-    EVIDENCE: bool = field(default=False, metadata=_read(parse.boolean))
-    RECEIPT_SECONDS: int = field(default=300, metadata=_read(parse.integer(1, 86_400)))
+    SOURCE_ADDRESSES: tuple[str, ...] = field(default=(), metadata=_parsed_by(parse.list_of(parse.network)))
+    URL_PROOF: str = field(default="none", metadata=_parsed_by(parse.choice(*URL_PROOFS)))
+    EVIDENCE: bool = field(default=False, metadata=_parsed_by(parse.boolean))
+    RECEIPT_SECONDS: int = field(default=300, metadata=_parsed_by(parse.integer(1, 86_400)))
     # The providers' signing secrets, or the dotted path of a function that returns them.
     INBOUND_SECRETS: Mapping[str, Account] | str = field(
         default_factory=dict,
         repr=False,
-        metadata=_read(parse_accounts, 'Write {"stripe": "whsec_…"}, or the path of a function.'),
+        metadata=_parsed_by(parse_accounts, 'Write {"stripe": "whsec_…"}, or the path of a function.'),
     )
     INBOUND_MAX_BODY_BYTES: int | None = field(
-        default=None, metadata=_read(parse.optional(parse.integer(1, 200_000_000)))
+        default=None, metadata=_parsed_by(parse.optional(parse.integer(1, 200_000_000)))
     )
-    MCP_EVENTS: bool = field(default=False, metadata=_read(parse.boolean))
-    KEY_SERVICE: str | None = field(default=None, metadata=_read(parse.optional(parse.string)))
-    SECRET_RESOLVER: str | None = field(default=None, metadata=_read(parse.optional(parse.string)))
+    MCP_EVENTS: bool = field(default=False, metadata=_parsed_by(parse.boolean))
+    KEY_SERVICE: str | None = field(default=None, metadata=_parsed_by(parse.optional(parse.string)))
+    SECRET_RESOLVER: str | None = field(default=None, metadata=_parsed_by(parse.optional(parse.string)))
     AWS_PRINCIPAL_ARN: str | None = field(
         default=None,
-        metadata=_read(
+        metadata=_parsed_by(
             parse.optional(parse_principal_arn), 'Write "arn:aws:iam::123456789012:role/webhooks".'
         ),
     )
     EVENT_CLASSES: EventClasses = field(
-        default=(), metadata=_read(parse_event_classes, 'Write {"orders": ["order.*"]}.')
+        default=(), metadata=_parsed_by(parse_event_classes, 'Write {"orders": ["order.*"]}.')
     )
-    KEEP_ALL_RESPONSES: bool = field(default=False, metadata=_read(parse.boolean))
-    TRACING: bool = field(default=False, metadata=_read(parse.boolean))
-    TESTING: bool = field(default=False, metadata=_read(parse.boolean))
+    KEEP_ALL_RESPONSES: bool = field(default=False, metadata=_parsed_by(parse.boolean))
+    TRACING: bool = field(default=False, metadata=_parsed_by(parse.boolean))
+    TESTING: bool = field(default=False, metadata=_parsed_by(parse.boolean))
     # The minimum is enough for the largest recovery job.
     TENANT_STORAGE_BYTES: int | None = field(
-        default=10 * 1024**3, metadata=_read(parse.optional(parse.integer(2 * 1024**3, 1024**5)))
+        default=10 * 1024**3, metadata=_parsed_by(parse.optional(parse.integer(2 * 1024**3, 1024**5)))
     )
 
     @property
     def event_source(self) -> str:
-        """The CloudEvents attribute `source` of webhooks that have none of their own."""
+        """The CloudEvents `source` attribute for endpoints that do not set their own."""
         return self.CE_SOURCE or self.SITE_URL or "/webhooks"
 
     @property
-    def relaxed(self) -> bool:
+    def allows_insecure_urls(self) -> bool:
         """Whether loopback, plain HTTP and static hosts may be used: only in development and tests."""
         return self.TESTING or bool(django_settings.DEBUG) or (self.DEV_RECEIVERS and is_test_run())
 

@@ -24,8 +24,9 @@ from ..core.trimming import trim
 from ..core.validation import InvalidValue
 
 KEY_BYTES = 32
-MAX_NODE_NAME = 64
-# Requests per minute for one caller, one tenant, one partner, and one caller at an expensive operation.
+MAX_NODE_NAME_LENGTH = 64
+# The requests per minute for each caller, tenant and partner. `operation` limits one caller's requests to
+# one expensive operation.
 API_RATE_LIMITS = {"key": 600, "tenant": 1_800, "partner": 1_800, "operation": 30}
 
 
@@ -50,21 +51,21 @@ def boolean(value: Any) -> bool:
 
 
 def integer(low: int, high: int) -> Callable[[Any], int]:
-    def read(value: Any) -> int:
+    def parse(value: Any) -> int:
         if isinstance(value, bool) or not isinstance(value, int) or not low <= value <= high:
             raise ValueError(f"must be a whole number from {low} to {high}")
         return value
 
-    return read
+    return parse
 
 
 def choice(*names: str) -> Callable[[Any], str]:
-    def read(value: Any) -> str:
+    def parse(value: Any) -> str:
         if not isinstance(value, str) or trim(value) not in names:
             raise ValueError(f"must be one of {', '.join(names)}")
         return string(value)
 
-    return read
+    return parse
 
 
 def optional(parser: Callable[[Any], Any]) -> Callable[[Any], Any]:
@@ -74,12 +75,12 @@ def optional(parser: Callable[[Any], Any]) -> Callable[[Any], Any]:
 def list_of(parser: Callable[[Any], Any]) -> Callable[[Any], tuple[Any, ...]]:
     """Return a parser for a list. It skips blank entries, which `"a,".split(",")` produces."""
 
-    def read(value: Any) -> tuple[Any, ...]:
+    def parse(value: Any) -> tuple[Any, ...]:
         if isinstance(value, str | bytes) or not isinstance(value, list | tuple | set | frozenset):
             raise TypeError("must be a list")
         return tuple(parser(item) for item in value if not _is_blank(item))
 
-    return read
+    return parse
 
 
 def network(value: Any) -> str:
@@ -146,13 +147,13 @@ def api_rate_limits(value: Any) -> dict[str, int]:
     given = dictionary(value)
     if given.keys() - API_RATE_LIMITS.keys():
         raise ValueError(f"contains an unknown bucket; the buckets are {', '.join(API_RATE_LIMITS)}")
-    read, limits = integer(1, 1_000_000), {**API_RATE_LIMITS, **given}
-    return {name: read(limit) for name, limit in limits.items() if limit is not None}
+    parse, limits = integer(1, 1_000_000), {**API_RATE_LIMITS, **given}
+    return {name: parse(limit) for name, limit in limits.items() if limit is not None}
 
 
 def node_name(value: Any) -> str:
-    if len(string(value)) > MAX_NODE_NAME:
-        raise ValueError(f"must have at most {MAX_NODE_NAME} characters")
+    if len(string(value)) > MAX_NODE_NAME_LENGTH:
+        raise ValueError(f"must have at most {MAX_NODE_NAME_LENGTH} characters")
     return string(value)
 
 
@@ -160,19 +161,19 @@ def email(value: Any) -> str:
     try:
         validate_email(string(value))
     except ValidationError:
-        raise ValueError("must contain e-mail addresses") from None
+        raise ValueError("must contain email addresses") from None
     return string(value)
 
 
 def url(*schemes: str) -> Callable[[Any], str]:
-    def read(value: Any) -> str:
+    def parse(value: Any) -> str:
         try:
             parse_url(string(value), Rules(schemes=schemes, ports=range(1, 65_536)))
         except Refused as error:  # The message omits the URL, which may be a secret.
             raise ValueError(f"cannot be used: {error.message}") from None
         return string(value)
 
-    return read
+    return parse
 
 
 def proxy_url(value: Any) -> str:

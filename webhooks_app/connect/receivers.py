@@ -49,7 +49,7 @@ def watch_model(binding: Binding) -> None:
     """Start detecting saves and deletions of the connected model."""
     hooks.listen(concrete(binding.model), pre_delete, _on_pre_delete)
     if binding.has_snapshots:
-        hooks.wrap(binding.model, "save_base", _writing)
+        hooks.wrap(binding.model, "save_base", _track_write)
         hooks.listen(binding.model, post_save, _on_post_save)
 
 
@@ -63,29 +63,29 @@ def watch_relations(binding: Binding, watches: Iterable[Watch]) -> None:
             m2m_changed.connect(_on_m2m_changed, sender=watch.model)
             hooks.listen(watch.field.model, post_save, _mark_fixture)
         if watch.includes_saves:
-            hooks.wrap(watch.model, "save_base", _writing)
+            hooks.wrap(watch.model, "save_base", _track_write)
         if watch.model._meta.auto_created:
             # Admin inlines delete these links directly, and Django sends no signals for them.
-            hooks.wrap(watch.model, "delete", _writing)
+            hooks.wrap(watch.model, "delete", _track_write)
         else:
             hooks.listen(watch.model, pre_delete, _on_related_pre_delete)
             hooks.listen(watch.model, post_delete, _on_related_post_delete)
 
 
 @contextmanager
-def _writing(model: type[Model], instance: Model, using: str) -> Iterator[None]:
+def _track_write(model: type[Model], instance: Model, using: str) -> Iterator[None]:
     """Run a write in a transaction, and report it to the rows that were or now are related to `instance`."""
     watches = [(binding, watch) for binding, watch in watches_on(model) if watch.includes_saves]
     needs_transaction = (watches or model in registry) and not connections[using].in_atomic_block
     with transaction.atomic(using=using) if needs_transaction else nullcontext():
-        before = _affected_rows(watches, instance, using)
+        before = _lock_affected_rows(watches, instance, using)
         save = _Save(instance, using)
         token = _saves.set((*_saves.get(), save))
         try:
             yield
         finally:
             _saves.reset(token)
-        _report([*before, *_affected_rows(watches, instance, using), *save.postponed], using)
+        _record_changes([*before, *_lock_affected_rows(watches, instance, using), *save.postponed], using)
 
 
 def _on_post_save(instance: Model, using: str, *, created: bool, raw: bool = False, **details: Any) -> None:
@@ -109,11 +109,11 @@ def _on_related_pre_delete(instance: Model, using: str, **_: Any) -> None:
         for binding, watch in watches_on(concrete(type(instance)))
         if isinstance(watch, RowWatch) or watch.is_standard
     ]
-    vars(instance._state)[_AFFECTED_BY_DELETE] = _affected_rows(watches, instance, using)
+    vars(instance._state)[_AFFECTED_BY_DELETE] = _lock_affected_rows(watches, instance, using)
 
 
 def _on_related_post_delete(instance: Model, using: str, **_: Any) -> None:
-    _report(vars(instance._state).pop(_AFFECTED_BY_DELETE, ()), using)
+    _record_changes(vars(instance._state).pop(_AFFECTED_BY_DELETE, ()), using)
 
 
 def _on_m2m_changed(sender: type[Model], instance: Model, action: str, using: str, **details: Any) -> None:
@@ -124,17 +124,17 @@ def _on_m2m_changed(sender: type[Model], instance: Model, action: str, using: st
     with nullcontext() if connections[using].in_atomic_block else transaction.atomic(using=using):
         pending = f"{_AFFECTED_BY_UNLINK}:{sender._meta.label}"
         if action in ("post_remove", "post_clear"):
-            _report(state.pop(pending, ()), using)
+            _record_changes(state.pop(pending, ()), using)
             return
         is_add = action == "post_add"
-        rows = _linked_rows(sender, instance, keys, using, reverse=details["reverse"], is_add=is_add)
+        rows = _lock_linked_rows(sender, instance, keys, using, reverse=details["reverse"], is_add=is_add)
         if is_add:
-            _report(rows, using)
+            _record_changes(rows, using)
         else:
             state[pending] = rows
 
 
-def _linked_rows(
+def _lock_linked_rows(
     through: type[Model], instance: Model, keys: Any, using: str, *, reverse: bool, is_add: bool
 ) -> list[_Row]:
     """Return the connected rows that are affected by the existing links between `instance` and `keys`."""
@@ -145,20 +145,20 @@ def _linked_rows(
         is_source = reverse == watch.reverse
         # Several models can share a generic through model.
         if is_source and (watch.is_standard or isinstance(instance, watch.field.model)):
-            rows += _source_rows(binding, watch, instance, using)
+            rows += _lock_source_rows(binding, watch, instance, using)
         if watch.is_standard and (not is_source or watch.field.remote_field.symmetrical):
             if is_source and is_add and through._meta.auto_created:
                 _add_mirror_links(watch, instance, keys, using)
-            rows += _lock(binding, watch.linked_to(instance, keys), using)
+            rows += _lock_rows(binding, watch.linked_to(instance, keys), using)
     return rows
 
 
-def _source_rows(binding: Binding, watch: LinkWatch, instance: Model, using: str) -> list[_Row]:
+def _lock_source_rows(binding: Binding, watch: LinkWatch, instance: Model, using: str) -> list[_Row]:
     if watch.prefix:
-        return _lock(binding, Q(**{f"{watch.prefix}pk": instance.pk}), using)
+        return _lock_rows(binding, Q(**{f"{watch.prefix}pk": instance.pk}), using)
     if binding not in bindings_for(instance._meta.model):
         return []
-    return _lock(binding, Q(pk=binding.get_pk(instance)), using, instance)
+    return _lock_rows(binding, Q(pk=binding.get_pk(instance)), using, instance)
 
 
 def _add_mirror_links(watch: LinkWatch, instance: Model, keys: Collection[Any], using: str) -> None:
@@ -168,15 +168,15 @@ def _add_mirror_links(watch: LinkWatch, instance: Model, keys: Collection[Any], 
     watch.model._base_manager.using(using).bulk_create(links, ignore_conflicts=True)
 
 
-def _affected_rows(watches: Iterable[tuple[Binding, Watch]], instance: Model, using: str) -> list[_Row]:
+def _lock_affected_rows(watches: Iterable[tuple[Binding, Watch]], instance: Model, using: str) -> list[_Row]:
     rows: list[_Row] = []
     for binding, watch in watches:
         if (pk := getattr(instance, watch.model._meta.pk.attname)) is not None:
-            rows += _lock(binding, watch.affected_by(pk), using)
+            rows += _lock_rows(binding, watch.affected_by(pk), using)
     return rows
 
 
-def _lock(binding: Binding, condition: Q, using: str, instance: Model | None = None) -> list[_Row]:
+def _lock_rows(binding: Binding, condition: Q, using: str, instance: Model | None = None) -> list[_Row]:
     """Lock and return the matching rows, so that the later of two concurrent events includes both changes."""
     model = binding.model
     # Without an instance, only the default manager determines which rows belong to a proxy.
@@ -187,7 +187,7 @@ def _lock(binding: Binding, condition: Q, using: str, instance: Model | None = N
     return [_Row(model, pk, instance) for pk in rows.order_by("pk").values_list("pk", flat=True)]
 
 
-def _report(rows: Iterable[_Row], using: str) -> None:
+def _record_changes(rows: Iterable[_Row], using: str) -> None:
     for row in {(row.model, row.pk): row for row in rows}.values():
         # A post_save receiver of the project can change a relation before the "created" event exists.
         if save := next((save for save in _saves.get() if save.writes(row, using)), None):

@@ -99,10 +99,10 @@ def record_save(instance: Model, action: str, using: str, *, is_partial: bool) -
         if action in binding.events:
             by_type.setdefault(binding.events[action], binding)
     for event_type, binding in by_type.items():
-        event = _RowEvent(binding, event_type, binding.get_pk(instance), _custom_attributes(instance))
+        event = _RowEvent(binding, event_type, binding.get_pk(instance), _get_custom_attributes(instance))
         reload = is_partial or binding.related or type(instance) is not binding.model or _is_stale(instance)
         loaded = event.load(using) if reload else None
-        _write(event, instance if loaded is None else loaded, using)
+        _write_event(event, instance if loaded is None else loaded, using)
         if binding.watches:
             _history.add(using, row_key(binding.model, event.pk), event)
 
@@ -119,9 +119,9 @@ def record_deletion(instance: Model, using: str) -> None:
     _history.add(using, key, _Deletion(table, event_type))
     if binding is None or event_type is None:
         return
-    event = _RowEvent(binding, event_type, instance.pk, _custom_attributes(instance))
+    event = _RowEvent(binding, event_type, instance.pk, _get_custom_attributes(instance))
     loaded = None if type(instance) is binding.model else event.load(using)
-    _write(event, instance if loaded is None else loaded, using)
+    _write_event(event, instance if loaded is None else loaded, using)
 
 
 def record_related_change(binding: Binding, pk: Any, using: str, instance: Model | None = None) -> None:
@@ -147,23 +147,25 @@ def _resolve_failures(event: _RowEvent, using: str) -> None:
 
 def _amend_or_write(binding: Binding, pk: Any, using: str, instance: Model | None) -> None:
     key = row_key(binding.model, pk)
-    last = next((each for each in _history.newest_first(using, key) if _covers(each, binding)), None)
-    if isinstance(last, _Deletion) or (last and _amend(last, using)) or UPDATED not in binding.events:
+    last = next(
+        (each for each in _history.newest_first(using, key) if _belongs_to_binding(each, binding)), None
+    )
+    if isinstance(last, _Deletion) or (last and _amend_event(last, using)) or UPDATED not in binding.events:
         return
-    attributes = {} if instance is None else _custom_attributes(instance)
+    attributes = {} if instance is None else _get_custom_attributes(instance)
     event = _RowEvent(binding, binding.events[UPDATED], pk, attributes, omitted_arguments=_SAVE_ARGUMENTS)
     if (loaded := event.load(using)) is not None:
-        _write(event, loaded, using)
+        _write_event(event, loaded, using)
         _history.add(using, key, event)
 
 
-def _covers(entry: _RowEvent | _Deletion, binding: Binding) -> bool:
+def _belongs_to_binding(entry: _RowEvent | _Deletion, binding: Binding) -> bool:
     if isinstance(entry, _Deletion):
         return entry.table is concrete(binding.model)
     return concrete(entry.binding.model) is concrete(binding.model) or entry.type in binding.events.values()
 
 
-def _write(event: _RowEvent, instance: Model, using: str) -> None:
+def _write_event(event: _RowEvent, instance: Model, using: str) -> None:
     draft = event.draft(instance, using)
     _resolve_failures(event, using)
     if connections[using].vendor in OUTBOX_VENDORS:
@@ -191,7 +193,7 @@ def _write_after_commit(event: _RowEvent, draft: Draft, using: str) -> None:
         )
 
 
-def _amend(event: _RowEvent, using: str) -> bool:
+def _amend_event(event: _RowEvent, using: str) -> bool:
     """Make the event show the row's current state. Return False if a new event is needed instead."""
     if connections[using].vendor not in OUTBOX_VENDORS:
         event.is_stale = True
@@ -210,21 +212,21 @@ def _is_stale(instance: Model) -> bool:
     return any(
         name == _PREFETCH_CACHE
         or hasattr(type(value), "resolve_expression")
-        or isinstance(_class_attribute(instance, name), cached_property | functools.cached_property)
+        or isinstance(_get_class_attribute(instance, name), cached_property | functools.cached_property)
         for name, value in vars(instance).items()
     )
 
 
-def _custom_attributes(instance: Model) -> dict[str, Any]:
+def _get_custom_attributes(instance: Model) -> dict[str, Any]:
     """Return the instance attributes that are neither fields nor caches."""
     return {
         name: value
         for name, value in vars(instance).items()
         if name not in ("_state", _PREFETCH_CACHE)
-        and not hasattr(_class_attribute(instance, name), "__get__")
+        and not hasattr(_get_class_attribute(instance, name), "__get__")
     }
 
 
-def _class_attribute(instance: Model, name: str) -> object:
+def _get_class_attribute(instance: Model, name: str) -> object:
     """Look up `name` on the instance's class without invoking descriptors."""
     return next((vars(cls)[name] for cls in type(instance).__mro__ if name in vars(cls)), None)

@@ -99,7 +99,7 @@ def watches_for(model: type[Model], related: Sequence[str]) -> list[Watch]:
     for path in related:
         current, prefix = model, ""
         for name in path.split("__"):
-            relation = _relation(current, name)
+            relation = _get_relation(current, name)
             if relation.many_to_many:
                 reverse = isinstance(relation, ForeignObjectRel)
                 field = relation.field if reverse else relation
@@ -109,7 +109,7 @@ def watches_for(model: type[Model], related: Sequence[str]) -> list[Watch]:
     return watches
 
 
-def _relation(model: type[Model], name: str) -> Any:
+def _get_relation(model: type[Model], name: str) -> Any:
     relations = {
         str(field.get_accessor_name() if isinstance(field, ForeignObjectRel) else field.name): field
         for field in model._meta.get_fields()

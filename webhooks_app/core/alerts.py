@@ -45,12 +45,12 @@ def get_error_codes(kind: str) -> frozenset[str]:
 
 
 class AlertAction(Enum):
-    """The action to take for a cause: none, report the failure, report the recovery, or delete the record."""
+    """The action to take for a stored alert."""
 
     NONE = auto()
-    TROUBLE = auto()
-    OVER = auto()
-    FORGET = auto()
+    REPORT_FAILURE = auto()
+    REPORT_RECOVERY = auto()
+    DELETE = auto()
 
 
 class AlertState(Protocol):
@@ -58,7 +58,7 @@ class AlertState(Protocol):
 
     Attributes:
         since: When the failures started.
-        failing_at: When an endpoint was last seen failing. None if the cause only loses events.
+        failing_at: When an endpoint was last seen failing. None if the alert is only about failed deliveries.
         told_at: When the last alert was sent.
         lost: The number of permanently failed events that have not been reported yet.
     """
@@ -69,23 +69,23 @@ class AlertState(Protocol):
     lost: int
 
 
-def decide_alert(facts: AlertState, now: datetime) -> AlertAction:
+def decide_alert(alert: AlertState, now: datetime) -> AlertAction:
     """Return the action to take for a cause at `now`."""
-    seen_at, alerted_at = facts.failing_at, facts.told_at
+    seen_at, alerted_at = alert.failing_at, alert.told_at
     is_resolved = seen_at is not None and seen_at <= now - ALERT_DELAY
     if is_resolved and alerted_at is not None:
-        return AlertAction.OVER
+        return AlertAction.REPORT_RECOVERY
     is_new_failure = (
-        seen_at is not None and seen_at >= now and (alerted_at is None or alerted_at < facts.since)
+        seen_at is not None and seen_at >= now and (alerted_at is None or alerted_at < alert.since)
     )
     is_due = alerted_at is None or alerted_at <= now - ALERT_REPEAT_INTERVAL
-    if is_new_failure or (facts.lost and is_due):
-        return AlertAction.TROUBLE if facts.since <= now - ALERT_DELAY else AlertAction.NONE
-    return AlertAction.FORGET if is_due and (seen_at is None or is_resolved) else AlertAction.NONE
+    if is_new_failure or (alert.lost and is_due):
+        return AlertAction.REPORT_FAILURE if alert.since <= now - ALERT_DELAY else AlertAction.NONE
+    return AlertAction.DELETE if is_due and (seen_at is None or is_resolved) else AlertAction.NONE
 
 
 @dataclass(frozen=True, slots=True)
-class Affected:
+class AffectedObject:
     """An endpoint or subscription that an alert names. `url` is its admin page, if that is known."""
 
     text: str
@@ -98,7 +98,7 @@ class AlertSection:
 
     headline: str
     more: str = ""
-    affected: Sequence[Affected] = ()
+    affected: Sequence[AffectedObject] = ()
 
 
 def describe_failures(name: str, cause: Cause, since: str, *, webhooks: int, counts: str) -> AlertSection:
@@ -140,22 +140,22 @@ def _describe_fix(cause: Cause) -> str:
     return f"{prefixes.get(cause.fixed_by, '')}{cause.fix}"
 
 
-def format_subject(stories: Sequence[AlertSection]) -> str:
+def format_subject(sections: Sequence[AlertSection]) -> str:
     """Return the subject line of an alert message."""
-    first = stories[0].headline
-    subject = escape_unprintable(first if len(stories) == 1 else f"{first} And {len(stories) - 1:,} more")
+    first = sections[0].headline
+    subject = escape_unprintable(first if len(sections) == 1 else f"{first} And {len(sections) - 1:,} more")
     return subject if len(subject) <= MAX_SUBJECT_LENGTH else f"{subject[: MAX_SUBJECT_LENGTH - 1]}…"
 
 
-def format_body(stories: Sequence[AlertSection]) -> str:
+def format_body(sections: Sequence[AlertSection]) -> str:
     """Return the message body, with one paragraph per cause."""
     paragraphs = []
-    for story in stories:
-        named = story.affected[: max(1, MAX_LISTED_ENDPOINTS // len(stories))]
-        lines = [story.headline, story.more]
-        for each in named:
+    for section in sections:
+        listed = section.affected[: max(1, MAX_LISTED_ENDPOINTS // len(sections))]
+        lines = [section.headline, section.more]
+        for each in listed:
             lines += [f"- {each.text}", each.url]
-        if omitted := len(story.affected) - len(named):
+        if omitted := len(section.affected) - len(listed):
             lines.append(f"- and {omitted:,} more")
         paragraphs.append("\n".join(filter(None, lines)))
     return escape_unprintable("\n\n".join(paragraphs), keep="\n")

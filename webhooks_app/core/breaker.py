@@ -44,32 +44,32 @@ class BreakerSnapshot:
 
 
 def check_admission(
-    breaker: Breaker | None, facts: BreakerSnapshot, now: datetime, *, probing: bool
+    breaker: Breaker | None, snapshot: BreakerSnapshot, now: datetime, *, probing: bool
 ) -> Admission:
     """Return whether the endpoint can be sent all requests, one round of probes, or nothing.
 
     ``probing`` is true while a round of probes is in flight and its lease has not expired.
     """
-    if breaker is None or facts.state == CLOSED:
+    if breaker is None or snapshot.state == CLOSED:
         return "all"
-    if facts.state == HALF_OPEN and breaker.probes_to_half_open:
+    if snapshot.state == HALF_OPEN and breaker.probes_to_half_open:
         return "all"
-    early = facts.probe_at is not None and now < facts.probe_at
-    return "none" if probing or early else "probe"
+    is_too_early = snapshot.probe_at is not None and now < snapshot.probe_at
+    return "none" if probing or is_too_early else "probe"
 
 
-def begin_probe(breaker: Breaker, facts: BreakerSnapshot, now: datetime) -> BreakerSnapshot:
+def begin_probe(breaker: Breaker, snapshot: BreakerSnapshot, now: datetime) -> BreakerSnapshot:
     """Return the state after a round of probes starts. The caller stores it together with the lease.
 
     The next round waits for ``probe_seconds``, even if this one never finishes or has an internal error.
     """
-    is_timed = breaker.probes_to_half_open == 0
-    if facts.state == CLOSED or (facts.state == HALF_OPEN and not is_timed):
-        return facts
+    half_opens_after_delay = breaker.probes_to_half_open == 0
+    if snapshot.state == CLOSED or (snapshot.state == HALF_OPEN and not half_opens_after_delay):
+        return snapshot
     next_at = _add_seconds(now, breaker.probe_seconds)
-    if facts.state == OPEN and is_timed:
-        return BreakerSnapshot(HALF_OPEN, facts.at, facts.error, probe_at=next_at)
-    return replace(facts, probe_at=next_at)
+    if snapshot.state == OPEN and half_opens_after_delay:
+        return BreakerSnapshot(HALF_OPEN, snapshot.at, snapshot.error, probe_at=next_at)
+    return replace(snapshot, probe_at=next_at)
 
 
 def get_probe_retry_time(breaker: Breaker, at: datetime) -> datetime:
@@ -84,7 +84,7 @@ def get_probe_retry_time(breaker: Breaker, at: datetime) -> datetime:
 
 def apply_attempt(
     breaker: Breaker | None,
-    facts: BreakerSnapshot,
+    snapshot: BreakerSnapshot,
     *,
     health: Health,
     probe: bool,
@@ -102,44 +102,46 @@ def apply_attempt(
         at: When the attempt finished.
     """
     if health == "none":
-        return facts
+        return snapshot
     if breaker is None:
         # The breaker may have been removed from the policy while it was open.
-        return facts if facts.state == CLOSED else BreakerSnapshot(CLOSED, at)
-    if facts.state == CLOSED:
+        return snapshot if snapshot.state == CLOSED else BreakerSnapshot(CLOSED, at)
+    if snapshot.state == CLOSED:
         tripped = health == "failure" and (consecutive >= breaker.failures or error in _CONFIGURATION_ERRORS)
-        return _open_breaker(breaker, error, at) if tripped else facts
-    is_timed = breaker.probes_to_half_open == 0
-    if not probe and (facts.state == OPEN or is_timed):
-        return facts
-    if facts.state == OPEN and not is_timed:
-        return _apply_probe(breaker, facts, health, at)
+        return _open_breaker(breaker, error, at) if tripped else snapshot
+    half_opens_after_delay = breaker.probes_to_half_open == 0
+    if not probe and (snapshot.state == OPEN or half_opens_after_delay):
+        return snapshot
+    if snapshot.state == OPEN and not half_opens_after_delay:
+        return _apply_probe(breaker, snapshot, health, at)
     if health == "failure":
         reopened = _open_breaker(breaker, error, at)
-        return replace(reopened, at=facts.at) if is_timed else reopened
-    return _apply_success(breaker, facts, at)
+        return replace(reopened, at=snapshot.at) if half_opens_after_delay else reopened
+    return _apply_success(breaker, snapshot, at)
 
 
 def _open_breaker(breaker: Breaker, error: str, at: datetime) -> BreakerSnapshot:
     return BreakerSnapshot(OPEN, at, error, probe_at=_add_seconds(at, breaker.open_seconds))
 
 
-def _apply_probe(breaker: Breaker, facts: BreakerSnapshot, health: Health, at: datetime) -> BreakerSnapshot:
+def _apply_probe(
+    breaker: Breaker, snapshot: BreakerSnapshot, health: Health, at: datetime
+) -> BreakerSnapshot:
     """Return the state of an open breaker after a probe that can make it half-open."""
     if health == "failure":
-        return replace(facts, successes=0, probe_at=_add_seconds(at, breaker.probe_seconds))
-    successes = facts.successes + 1
+        return replace(snapshot, successes=0, probe_at=_add_seconds(at, breaker.probe_seconds))
+    successes = snapshot.successes + 1
     if successes >= breaker.probes_to_half_open:
-        return BreakerSnapshot(HALF_OPEN, at, facts.error)
-    return replace(facts, successes=successes, probe_at=_add_seconds(at, breaker.probe_seconds))
+        return BreakerSnapshot(HALF_OPEN, at, snapshot.error)
+    return replace(snapshot, successes=successes, probe_at=_add_seconds(at, breaker.probe_seconds))
 
 
-def _apply_success(breaker: Breaker, facts: BreakerSnapshot, at: datetime) -> BreakerSnapshot:
-    successes = facts.successes + 1
+def _apply_success(breaker: Breaker, snapshot: BreakerSnapshot, at: datetime) -> BreakerSnapshot:
+    successes = snapshot.successes + 1
     if successes >= breaker.successes_to_close:
         return BreakerSnapshot(CLOSED, at)
     probe_at = at if breaker.probes_to_half_open == 0 else None
-    return BreakerSnapshot(HALF_OPEN, facts.at, facts.error, successes, probe_at)
+    return BreakerSnapshot(HALF_OPEN, snapshot.at, snapshot.error, successes, probe_at)
 
 
 def _add_seconds(at: datetime, seconds: float) -> datetime:

@@ -3,14 +3,14 @@
 ``decide`` combines the retry and health rules as follows:
 
 - A failed scheduled attempt advances ``step``. The delivery becomes ``failed_permanent`` after a final
-  response, and ``exhausted`` when no wait is left.
+  response, and ``exhausted`` when the retry schedule has no delays left.
 - A delivery's deadline is the earliest of the policy's ``window`` and ``time_to_live``, the event's
-  ``expires_at`` and the end of its replay window. A wait or Retry-After that leads past the deadline is
+  ``expires_at`` and the end of its retention period. A delay or Retry-After that leads past the deadline is
   shortened, so that a last attempt happens just before it. If that attempt fails, the delivery finishes
   immediately and keeps the error. At the ``window`` it becomes ``exhausted``, or ``window_exceeded`` if only
   Retry-After prevents another attempt. At the other deadlines it becomes ``expired``.
 - A delivery that cannot be attempted is ``dead_lettered``, or ``expired`` if its body was removed at the end
-  of the replay window. ``check_deadlines`` finishes deliveries that were held past their deadline.
+  of the retention period. ``check_deadlines`` finishes deliveries that were held past their deadline.
 - A ``manual`` attempt or a ``probe`` does not advance the retry schedule, but completes the delivery if it
   succeeds. A non-retryable response to a probe fails the delivery permanently. After a manual attempt, only
   the receiver's ``abort-message`` does so.
@@ -18,8 +18,8 @@
 - A ``test`` is attempted once. It does not affect health, and never holds or disables the endpoint.
 - ``webhook-delivery: disable`` on a failure disables the endpoint and schedules the retry as usual.
   The delivery is dead-lettered only if the endpoint is still disabled when the retry is due.
-- Internal errors do not affect health. They use a step like any failure, except for an
-  outage of the key service, the secret resolver or AWS STS, which is retried with backoff until the deadline.
+- Internal errors do not affect health. An ``internal_error`` or an outage of the key service, the secret
+  resolver or AWS STS is retried with backoff until the deadline. The others advance ``step`` as usual.
 """
 
 from dataclasses import dataclass, replace
@@ -65,7 +65,7 @@ MESSAGE_ERROR_STATUSES = frozenset({400, 413, 415, 422})
 MIN_HOLD_SECONDS = 1.0
 # The last attempt is due this many seconds before the deadline, or a tenth of the retry period if shorter.
 DEADLINE_MARGIN_SECONDS = 60.0
-MAX_KEY_SERVICE_WAIT = 3_600.0
+MAX_OUTAGE_DELAY_SECONDS = 3_600.0
 NEVER = datetime.max.replace(tzinfo=UTC)
 
 _FINAL_STATE_BY_ERROR: dict[str, State] = {
@@ -85,6 +85,7 @@ class DeliveryContext:
         deferrals: The number of Retry-After delays that did not use a step.
         recorded_at: When the retry schedule started, which is when the event was recorded or replayed.
         expires_at: The event's expiry time.
+        replay_until: The end of the event's retention period, after which it cannot be sent or replayed.
         held: The seconds since ``recorded_at`` that do not count toward the retry window.
         state: The delivery's state. Empty for a ping, which has no delivery.
         accepts_other_events: Whether several tenants share the receiver and it recently accepted a request.
@@ -130,7 +131,7 @@ class Outcome:
 
 
 def decide(
-    policy: Policy, facts: DeliveryContext, result: AttemptResult, *, now: datetime, jitter: float
+    policy: Policy, delivery: DeliveryContext, result: AttemptResult, *, now: datetime, jitter: float
 ) -> Outcome:
     """Return the outcome of ``result``, which was received at ``now`` (timezone-aware).
 
@@ -139,17 +140,17 @@ def decide(
     retry_after = _get_retry_after(policy, result, now)
     control = parse_control_header(result, policy)
     outcome = _decide_delivery(
-        policy, facts, result, now=now, jitter=jitter, retry_after=retry_after, control=control
+        policy, delivery, result, now=now, jitter=jitter, retry_after=retry_after, control=control
     )
     error = "receipt_missing" if outcome.attempt_status == "awaiting_receipt" else result.error
     outcome = replace(outcome, error="aborted_by_consumer" if control == ABORT else error)
-    if facts.trigger == "test":
+    if delivery.trigger == "test":
         return outcome
     return replace(
         outcome,
         hold_until=_get_hold_end(policy, result, outcome.due_at, now=now, retry_after=retry_after),
         disable=_get_disable_reason(policy, result, control),
-        health=_classify_health(facts, result, control),
+        health=_classify_health(delivery, result, control),
     )
 
 
@@ -172,7 +173,7 @@ def check_deadlines(
 ) -> State | None:
     """Return the final state of a delivery that is past its deadline, or None if it can be attempted.
 
-    The state is ``expired`` if the event or its replay window has expired, and ``window_exceeded`` if the
+    The state is ``expired`` if the event is expired or past its retention, and ``window_exceeded`` if the
     policy's retry window has passed. Times are Unix timestamps. ``started`` is the start of the retry
     schedule, and ``held`` is the number of seconds spent paused or suspended since then.
     """
@@ -187,7 +188,7 @@ def check_deadlines(
 
 def _decide_delivery(
     policy: Policy,
-    facts: DeliveryContext,
+    delivery: DeliveryContext,
     result: AttemptResult,
     *,
     now: datetime,
@@ -197,81 +198,93 @@ def _decide_delivery(
 ) -> Outcome:
     """Return the part of the outcome that concerns the delivery."""
     classification = classify_result(result, policy)
-    if classification is Verdict.SUCCESS and facts.receipt_seconds is not None and facts.trigger != "test":
-        return _await_receipt(policy, facts, now=now, jitter=jitter, seconds=facts.receipt_seconds)
+    if (
+        classification is Verdict.SUCCESS
+        and delivery.receipt_seconds is not None
+        and delivery.trigger != "test"
+    ):
+        return _await_receipt(policy, delivery, now=now, jitter=jitter, seconds=delivery.receipt_seconds)
     if classification is Verdict.SUCCESS:
-        return _keep_schedule(facts, DELIVERED, "succeeded")
-    if facts.trigger == "test":
-        return _keep_schedule(facts, EXHAUSTED, "failed")
-    is_final = classification is Verdict.PERMANENT and (facts.trigger != "manual" or control == ABORT)
-    if is_final and facts.state == PENDING:
-        return _keep_schedule(facts, _get_final_state(facts, result, now), "dead")
-    if facts.trigger != "schedule":
-        return _keep_schedule(facts, facts.state, "failed")
+        return _keep_schedule(delivery, DELIVERED, "succeeded")
+    if delivery.trigger == "test":
+        return _keep_schedule(delivery, EXHAUSTED, "failed")
+    is_final = classification is Verdict.PERMANENT and (delivery.trigger != "manual" or control == ABORT)
+    if is_final and delivery.state == PENDING:
+        return _keep_schedule(delivery, _get_final_state(delivery, result, now), "dead")
+    if delivery.trigger != "schedule":
+        return _keep_schedule(delivery, delivery.state, "failed")
     if result.error == "internal_error" or (
         result.error == "secret_unavailable" and result.detail in OUTAGES
     ):
         # No request was sent, so the receiver keeps all of its attempts.
-        age = (now - facts.recorded_at).total_seconds() - facts.held
-        wait = backoff(age, minimum=min(policy.waits, default=MIN_WAIT_SECONDS), maximum=MAX_KEY_SERVICE_WAIT)
-        return replace(_schedule_retry(policy, facts, now=now, wait=wait, retry_after=None), step=facts.step)
+        age = (now - delivery.recorded_at).total_seconds() - delivery.held
+        wait = backoff(
+            age, minimum=min(policy.waits, default=MIN_WAIT_SECONDS), maximum=MAX_OUTAGE_DELAY_SECONDS
+        )
+        return replace(
+            _schedule_retry(policy, delivery, now=now, wait=wait, retry_after=None), step=delivery.step
+        )
     return _schedule_retry(
-        policy, facts, now=now, wait=get_retry_delay(policy, facts.step, jitter), retry_after=retry_after
+        policy,
+        delivery,
+        now=now,
+        wait=get_retry_delay(policy, delivery.step, jitter),
+        retry_after=retry_after,
     )
 
 
 def _await_receipt(
-    policy: Policy, facts: DeliveryContext, *, now: datetime, jitter: float, seconds: float
+    policy: Policy, delivery: DeliveryContext, *, now: datetime, jitter: float, seconds: float
 ) -> Outcome:
     """Return an outcome that waits for a receipt. The delivery is retried if no receipt arrives.
 
     The last attempt also leaves the delivery pending, because its receipt can still arrive. ``step`` is then
     past the end of the schedule, so the next lease finishes the delivery.
     """
-    if facts.trigger != "schedule":
-        due_at = now + timedelta(seconds=seconds) if facts.trigger == "probe" else None
-        return replace(_keep_schedule(facts, facts.state, "awaiting_receipt"), due_at=due_at)
-    wait = get_retry_delay(policy, facts.step, jitter) or 0.0
+    if delivery.trigger != "schedule":
+        due_at = now + timedelta(seconds=seconds) if delivery.trigger == "probe" else None
+        return replace(_keep_schedule(delivery, delivery.state, "awaiting_receipt"), due_at=due_at)
+    wait = get_retry_delay(policy, delivery.step, jitter) or 0.0
     due_at = now + timedelta(seconds=wait)
-    deadline = min(_get_expiry(policy, facts), _add_to_start(facts, policy.window, held=facts.held))
+    deadline = min(_get_expiry(policy, delivery), _add_to_start(delivery, policy.window, held=delivery.held))
     if due_at >= deadline and now < (last_attempt_at := _get_last_attempt_time(policy, deadline)):
         due_at = last_attempt_at
     due_at = max(due_at, now + timedelta(seconds=seconds))
     return Outcome(
         state=PENDING,
         attempt_status="awaiting_receipt",
-        step=facts.step + 1,
-        deferrals=facts.deferrals,
+        step=delivery.step + 1,
+        deferrals=delivery.deferrals,
         due_at=due_at,
     )
 
 
-def _get_final_state(facts: DeliveryContext, result: AttemptResult, now: datetime) -> State:
-    is_expired = facts.replay_until is not None and now >= facts.replay_until
+def _get_final_state(delivery: DeliveryContext, result: AttemptResult, now: datetime) -> State:
+    is_expired = delivery.replay_until is not None and now >= delivery.replay_until
     if result.error == "event_unavailable" and is_expired:
         return EXPIRED
     return _FINAL_STATE_BY_ERROR.get(result.error, FAILED_PERMANENT)
 
 
 def _schedule_retry(
-    policy: Policy, facts: DeliveryContext, *, now: datetime, wait: float | None, retry_after: float | None
+    policy: Policy, delivery: DeliveryContext, *, now: datetime, wait: float | None, retry_after: float | None
 ) -> Outcome:
-    step, deferrals = facts.step + 1, facts.deferrals
+    step, deferrals = delivery.step + 1, delivery.deferrals
     if retry_after is not None and deferrals < policy.free_deferrals:
-        step, deferrals = facts.step, deferrals + 1
+        step, deferrals = delivery.step, deferrals + 1
     elif wait is None:
-        return _keep_schedule(facts, EXHAUSTED, "dead")
+        return _keep_schedule(delivery, EXHAUSTED, "dead")
     soonest = now + timedelta(seconds=wait or 0.0)
     due_at = max(soonest, now + timedelta(seconds=retry_after or 0.0))
-    expiry, window = _get_expiry(policy, facts), _add_to_start(facts, policy.window, held=facts.held)
+    expiry, window = _get_expiry(policy, delivery), _add_to_start(delivery, policy.window, held=delivery.held)
     deadline = min(expiry, window)
     if due_at >= deadline and now < (last_attempt_at := _get_last_attempt_time(policy, deadline)):
         due_at = max(soonest, last_attempt_at) if soonest < deadline else last_attempt_at
     if due_at >= expiry:
-        return _keep_schedule(facts, EXPIRED, "dead")
+        return _keep_schedule(delivery, EXPIRED, "dead")
     if due_at >= window:
         is_last = wait is not None and soonest >= window
-        return _keep_schedule(facts, EXHAUSTED if is_last else WINDOW_EXCEEDED, "dead")
+        return _keep_schedule(delivery, EXHAUSTED if is_last else WINDOW_EXCEEDED, "dead")
     return Outcome(state=PENDING, attempt_status="failed", step=step, deferrals=deferrals, due_at=due_at)
 
 
@@ -280,18 +293,18 @@ def _get_last_attempt_time(policy: Policy, deadline: datetime) -> datetime:
     return deadline - timedelta(seconds=min([DEADLINE_MARGIN_SECONDS, *tenths]))
 
 
-def _get_expiry(policy: Policy, facts: DeliveryContext) -> datetime:
-    policy_expiry = _add_to_start(facts, policy.time_to_live)
-    return min(facts.expires_at or NEVER, facts.replay_until or NEVER, policy_expiry)
+def _get_expiry(policy: Policy, delivery: DeliveryContext) -> datetime:
+    policy_expiry = _add_to_start(delivery, policy.time_to_live)
+    return min(delivery.expires_at or NEVER, delivery.replay_until or NEVER, policy_expiry)
 
 
-def _add_to_start(facts: DeliveryContext, seconds: float | None, *, held: float = 0.0) -> datetime:
-    return NEVER if seconds is None else facts.recorded_at + timedelta(seconds=seconds + held)
+def _add_to_start(delivery: DeliveryContext, seconds: float | None, *, held: float = 0.0) -> datetime:
+    return NEVER if seconds is None else delivery.recorded_at + timedelta(seconds=seconds + held)
 
 
-def _keep_schedule(facts: DeliveryContext, state: str, status: AttemptStatus) -> Outcome:
+def _keep_schedule(delivery: DeliveryContext, state: str, status: AttemptStatus) -> Outcome:
     """Return an outcome that does not advance the retry schedule."""
-    return Outcome(state=state, attempt_status=status, step=facts.step, deferrals=facts.deferrals)
+    return Outcome(state=state, attempt_status=status, step=delivery.step, deferrals=delivery.deferrals)
 
 
 def _get_retry_after(policy: Policy, result: AttemptResult, now: datetime) -> float | None:
@@ -310,9 +323,9 @@ def _get_hold_end(
     now: datetime,
     retry_after: float | None,
 ) -> datetime | None:
-    """Return when requests to the endpoint can resume.
+    """Return when requests to the endpoint can resume, or None if the response causes no hold.
 
-    The cap keeps one response from blocking it for long.
+    A hold is no longer than the policy's longest delay, so that one response cannot block the endpoint.
     """
     if result.http_status not in HOLD_STATUSES or (
         retry_after is None and result.http_status != TOO_MANY_REQUESTS
@@ -331,9 +344,9 @@ def _get_disable_reason(policy: Policy, result: AttemptResult, control: str | No
     return "consumer" if control == DISABLE else None
 
 
-def _classify_health(facts: DeliveryContext, result: AttemptResult, control: str | None) -> Health:
+def _classify_health(delivery: DeliveryContext, result: AttemptResult, control: str | None) -> Health:
     if result.ok:
         return "success"
     # If these counted as failures, one tenant's rejected messages could block a shared receiver for all.
-    is_message_error = facts.accepts_other_events and result.http_status in MESSAGE_ERROR_STATUSES
+    is_message_error = delivery.accepts_other_events and result.http_status in MESSAGE_ERROR_STATUSES
     return "none" if result.error in INTERNAL_ERRORS or control == ABORT or is_message_error else "failure"

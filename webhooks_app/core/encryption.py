@@ -138,8 +138,7 @@ def _decode_base64url(text: str) -> bytes:
         raw = base64.urlsafe_b64decode(text + "=" * (-len(text) % 4))
     except ValueError:
         raise EncryptionError("malformed") from None
-    if (
-        _encode_base64url(raw) != text
-    ):  # Unused trailing bits would allow several encodings of one ciphertext.
+    # Unused trailing bits would allow several encodings of one ciphertext.
+    if _encode_base64url(raw) != text:
         raise EncryptionError("malformed")
     return raw

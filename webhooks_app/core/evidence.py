@@ -54,7 +54,7 @@ def _check_chain(delivery_id: str, hops: Sequence[Mapping[str, Any]], event_id: 
             yield f"{label} refers to a different event"
         previous = hash_entry(previous, serialize_entry(entry))
         if previous.hex() != hop["hash"]:
-            yield f"{label} was changed, or an earlier entry was"
+            yield f"{label} was changed, or an earlier entry was changed"
             return
         salt, digest = hop.get("salt"), hop.get("body_sha256")
         if (

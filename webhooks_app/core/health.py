@@ -49,10 +49,10 @@ class FailureStreak:
             consecutive=self.consecutive + 1,
             first_failure_at=self.first_failure_at or at,
             last_failure_at=at if self.last_failure_at is None else max(at, self.last_failure_at),
-            failing_from=self._failing_from(at, rule),
+            failing_from=self._get_next_failing_from(at, rule),
         )
 
-    def _failing_from(self, at: datetime, rule: AutoDisable | None) -> datetime:
+    def _get_next_failing_from(self, at: datetime, rule: AutoDisable | None) -> datetime:
         start = self.failing_from or self.first_failure_at
         if start is None:
             return at
@@ -62,49 +62,49 @@ class FailureStreak:
         return at if at - last > timedelta(seconds=rule.start_within) else start
 
 
-def get_disable_progress(rule: AutoDisable, facts: FailureStreak, now: datetime) -> float:
+def get_disable_progress(rule: AutoDisable, streak: FailureStreak, now: datetime) -> float:
     """Return the progress toward automatic disabling. The endpoint is disabled at 1 or more.
 
     The result is the smaller of two fractions: of the required failures and of the required duration.
     Requiring both protects endpoints that have a brief outage and endpoints that are rarely used.
     """
-    start = _get_failure_period_start(rule, facts)
+    start = _get_failure_period_start(rule, streak)
     if start is None:
         return 0.0
     failing_seconds = max(0.0, (now - start).total_seconds())
-    return min(facts.consecutive / rule.failures, failing_seconds / rule.span if rule.span else 1.0)
+    return min(streak.consecutive / rule.failures, failing_seconds / rule.span if rule.span else 1.0)
 
 
-def _get_failure_period_start(rule: AutoDisable, facts: FailureStreak) -> datetime | None:
+def _get_failure_period_start(rule: AutoDisable, streak: FailureStreak) -> datetime | None:
     """Return the start of the failure period that counts toward disabling, or None if it has not begun."""
-    start, last = facts.failing_from or facts.first_failure_at, facts.last_failure_at
+    start, last = streak.failing_from or streak.first_failure_at, streak.last_failure_at
     if start is None or not rule.start_span:
         return start
     return start if last is not None and last - start >= timedelta(seconds=rule.start_span) else None
 
 
-def should_disable(policy: Policy, facts: FailureStreak, now: datetime) -> bool:
+def should_disable(policy: Policy, streak: FailureStreak, now: datetime) -> bool:
     """Return whether the endpoint has reached the policy's thresholds for automatic disabling."""
     rule = policy.auto_disable
-    return rule is not None and get_disable_progress(rule, facts, now) >= 1.0
+    return rule is not None and get_disable_progress(rule, streak, now) >= 1.0
 
 
-def count_due_warnings(policy: Policy, facts: FailureStreak, now: datetime) -> int:
+def count_due_warnings(policy: Policy, streak: FailureStreak, now: datetime) -> int:
     """Return how many of the policy's warning thresholds have been reached."""
     rule = policy.auto_disable
     if rule is None or not rule.warnings:
         return 0
-    reached = get_disable_progress(rule, facts, now)
+    reached = get_disable_progress(rule, streak, now)
     return sum(reached >= fraction for fraction in rule.warnings)
 
 
-def get_next_warning_time(policy: Policy, facts: FailureStreak, sent_count: int) -> datetime | None:
+def get_next_warning_time(policy: Policy, streak: FailureStreak, sent_count: int) -> datetime | None:
     """Return when the next warning is due, or None if none is left or it requires more failures."""
     rule = policy.auto_disable
     if rule is None or sent_count >= len(rule.warnings):
         return None
-    start, fraction = _get_failure_period_start(rule, facts), rule.warnings[sent_count]
-    if start is None or facts.consecutive / rule.failures < fraction:
+    start, fraction = _get_failure_period_start(rule, streak), rule.warnings[sent_count]
+    if start is None or streak.consecutive / rule.failures < fraction:
         return None
     return start + timedelta(seconds=fraction * rule.span)
 
@@ -142,23 +142,23 @@ def classify_responsiveness(result: AttemptResult) -> Responsiveness:
     return "slow" if result.duration_ms > SLOW_MS else "quick"
 
 
-def get_worst_responsiveness(paces: Iterable[Responsiveness]) -> Responsiveness:
+def get_worst_responsiveness(classifications: Iterable[Responsiveness]) -> Responsiveness:
     """Return the worst classification in a batch of attempts, or `quick` for an empty batch."""
-    return max(paces, key=_BEST_TO_WORST.index, default="quick")
+    return max(classifications, key=_BEST_TO_WORST.index, default="quick")
 
 
-def adjust_concurrency(window: int, pace: Responsiveness, cap: int) -> int:
+def adjust_concurrency(current_limit: int, responsiveness: Responsiveness, cap: int) -> int:
     """Return the endpoint's concurrency limit after a batch of attempts.
 
     The limit doubles after fast responses and halves after a timeout or a 429. After slow responses, it
     converges on `SLOW_CONCURRENCY` from either direction. It is always between 1 and ``cap``, the endpoint's
     current ``max_in_flight``.
     """
-    limit = window // 2 if pace in ("busy", "silent") else window * 2
-    if pace == "slow":
+    limit = current_limit // 2 if responsiveness in ("busy", "silent") else current_limit * 2
+    if responsiveness == "slow":
         limit = (
-            max(SLOW_CONCURRENCY, window // 2)
-            if window > SLOW_CONCURRENCY
-            else min(SLOW_CONCURRENCY, window * 2)
+            max(SLOW_CONCURRENCY, current_limit // 2)
+            if current_limit > SLOW_CONCURRENCY
+            else min(SLOW_CONCURRENCY, current_limit * 2)
         )
     return max(1, min(limit, cap))

@@ -29,7 +29,7 @@ _MAX_PK: Final = (1 << 63) - 1
 
 
 class IdError(ValueError):
-    """An event id that is not 1 to 64 characters of A-Z a-z 0-9 _ -."""
+    """An event ID does not consist of 1 to 64 characters of A-Z a-z 0-9 _ -."""
 
     code = "invalid_event_id"
 
@@ -58,7 +58,7 @@ def parse_id(prefix: str, text: str) -> int | None:
 
 
 def check_event_id(text: str) -> None:
-    """Raise IdError unless `text` matches EVENT_ID (no `.`: Standard Webhooks, "Signature scheme")."""
+    """Raise IdError unless `text` matches EVENT_ID. Standard Webhooks does not allow dots in an ID."""
     if not isinstance(text, str) or not EVENT_ID.fullmatch(text):
         raise IdError("an event ID must have 1 to 64 characters of A-Z, a-z, 0-9, '_' and '-'")
 

@@ -29,7 +29,7 @@ def check_list(path: str, value: object, max_length: int) -> list[object]:
 
 
 def check_mapping(path: str, value: object) -> Mapping[str, object]:
-    """Check a JSON object."""
+    """Validate that a value is a JSON object."""
     if not isinstance(value, Mapping):
         raise InvalidValue(path, "must be an object")
     return value
@@ -58,7 +58,7 @@ class Bounds:
 
 DEFAULT_BOUNDS = Bounds()
 # Version 0.1.0 had these wider defaults. Values within them are clamped instead of rejected.
-_TOLERATED: Mapping[str, Any] = {"min_wait": 1.0, "min_probe_wait": 1.0, "max_reply_bytes": 65_536}
+_VERSION_0_1_BOUNDS: Mapping[str, Any] = {"min_wait": 1.0, "min_probe_wait": 1.0, "max_reply_bytes": 65_536}
 # The allowed range of each bound. Every combination of bounds leaves some valid overrides.
 BOUND_LIMITS: Mapping[str, tuple[float, float]] = {
     "max_attempts": (1, 1000),
@@ -222,15 +222,15 @@ def apply_overrides(
 
     ``overrides`` is a parsed JSON object with any policy fields except the name and the defaults for new
     endpoints. ``auto_disable`` and ``breaker`` are ``false`` or an object that is merged into the policy's.
-    Some values are clamped, which ``clamping_warnings`` reports. This function is too slow to call for each
-    delivery, so cache its result.
+    Some values are clamped, which ``get_clamping_warnings`` reports. This function is too slow to call for
+    each delivery, so cache its result.
 
     Raises ``InvalidValue`` naming the field and the bound.
     """
     return _validate_and_apply(policy, check_mapping("", overrides), bounds, OVERRIDES)
 
 
-def clamping_warnings(requested: Mapping[str, Any], policy: Policy) -> list[str]:
+def get_clamping_warnings(requested: Mapping[str, Any], policy: Policy) -> list[str]:
     """Describe each valid value in ``requested`` that was clamped when ``policy`` was built from it."""
     breaker = requested.get("breaker") or {}
     warnings = []
@@ -242,20 +242,20 @@ def clamping_warnings(requested: Mapping[str, Any], policy: Policy) -> list[str]
         (breaker, policy.breaker, "probe_seconds", "min_probe_wait"),
     ):
         if name in values:
-            original, used = _format(values[name]), _format(getattr(result, name))
+            original, used = _format_value(values[name]), _format_value(getattr(result, name))
             if original != used:
                 warnings.append(f"The bound {bound} changes {name} from {original} to {used}.")
     return warnings
 
 
-def _format(value: Any) -> str:
-    return f"[{', '.join(map(_format, value))}]" if isinstance(value, list | tuple) else f"{value:.12g}"
+def _format_value(value: Any) -> str:
+    return f"[{', '.join(map(_format_value, value))}]" if isinstance(value, list | tuple) else f"{value:.12g}"
 
 
 def _validate_and_apply(
     policy: Policy, overrides: Mapping[str, object], bounds: Bounds, checks: Mapping[str, Check]
 ) -> Policy:
-    wider = {name: value for name, value in _TOLERATED.items() if bounds.is_default(name)}
+    wider = {name: value for name, value in _VERSION_0_1_BOUNDS.items() if bounds.is_default(name)}
     try:
         return _apply_strictly(policy, overrides, _adjust_bounds(bounds, policy), checks)
     except InvalidValue as strict_error:
@@ -329,7 +329,7 @@ def _apply_clamped(
         try:
             return _apply_strictly(policy, values, bounds, checks)
         except InvalidValue as error:
-            if not _correct(values, error):
+            if not _clamp_or_remove(values, error):
                 return policy
 
 
@@ -346,7 +346,7 @@ def _mutable_copy(value: Any) -> Any:
     return list(value) if isinstance(value, list | tuple) else value
 
 
-def _correct(values: dict[str, Any], error: InvalidValue) -> bool:
+def _clamp_or_remove(values: dict[str, Any], error: InvalidValue) -> bool:
     """Clamp or remove the value that the error names. Return whether anything changed."""
     steps = error.path.split("/")
     if steps[0] not in values:

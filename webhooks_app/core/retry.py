@@ -26,9 +26,9 @@ _ERROR_BY_STATUS_CLASS = {2: "", 3: "redirect", 4: "status_4xx", 5: "status_5xx"
 
 
 def get_status_error(status: int) -> str:
-    """Return the error code for an HTTP status, ``""`` for a 2xx.
+    """Return the error code for an HTTP status, or ``""`` for a 2xx status.
 
-    Any 2xx is success, 3xx is failure and never followed (Standard Webhooks, "Delivery success and
+    Every 2xx status is a success, and a redirect is a failure (Standard Webhooks, "Delivery success and
     failure"). An interim 1xx status or a status above 599 is an ``invalid_response``.
     """
     if status == 410:
@@ -84,9 +84,9 @@ ROUNDING_THRESHOLD_SECONDS = 30.0
 def get_retry_delay(policy: Policy, step: int, jitter: float) -> float | None:
     """Return the seconds to wait after the failed attempt at ``step``, or ``None`` after the last one.
 
-    ``step`` counts from 0 (the first attempt); ``jitter`` lies in [0, 1). The wait is spread evenly over
-    ±``policy.jitter`` and rounded to whole seconds from 30 s on. Jitter lengthens no wait beyond
-    ``policy.max_wait`` and shortens none below one second; a nominal wait outside of these is kept.
+    ``step`` is 0 for the first attempt. ``jitter``, in [0, 1), selects a delay within ±``policy.jitter`` of
+    the nominal one. Delays of 30 seconds or more are rounded to whole seconds. Jitter never raises a delay
+    above ``policy.max_wait`` or lowers it below one second, but the nominal delay can be outside that range.
     """
     if step < 0:
         raise ValueError("step must not be negative")

@@ -42,7 +42,7 @@ def find_breaking_changes(old: Schema, new: Schema) -> list[str]:
 
 @dataclass(eq=False)
 class _Check:
-    """The claim that a part of the old schema accepts a variant of the new one."""
+    """A test of whether a part of the old schema accepts every value of one variant of the new schema."""
 
     # Problems and children are paired with their data path, relative to this check.
     problems: list[tuple[str, str]] = field(default_factory=list)
@@ -65,7 +65,7 @@ class _Comparison:
         self.shared: dict[tuple[str, frozenset[int]], Variant] = {}
 
     def run(self) -> list[str]:
-        if self._equivalent(self.old, self.new):
+        if self._is_equivalent(self.old, self.new):
             return []
         root = _Check()
         self._require(root, "", self.old, [self.new])
@@ -79,7 +79,7 @@ class _Comparison:
             self._compare(check, old, variant)
             if check.problems:
                 self.failing.append(check)
-        return _report(root)
+        return _describe_problems(root)
 
     def _propagate(self, check: _Check) -> None:
         if check.branches and (branch := next(check.branches, None)):
@@ -94,7 +94,7 @@ class _Comparison:
         if child.failed:
             self.failing.append(parent)
 
-    def _check(self, old: Any, variant: Variant) -> _Check:
+    def _get_or_queue_check(self, old: Any, variant: Variant) -> _Check:
         key = id(old), variant
         if key not in self.checks:
             self.checks[key] = _Check()
@@ -104,10 +104,10 @@ class _Comparison:
     def _split(self, schemas: Sequence[Any], root: Schema) -> list[Variant]:
         key = frozenset(map(id, schemas))
         if key not in self.variants:
-            self.variants[key] = [self._shared(variant) for variant in split_variants(schemas, root)]
+            self.variants[key] = [self._intern_variant(variant) for variant in split_variants(schemas, root)]
         return self.variants[key]
 
-    def _shared(self, variant: Variant) -> Variant:
+    def _intern_variant(self, variant: Variant) -> Variant:
         """Return one object for equal variants, so that all uses of a definition share their checks."""
         key = variant.type, frozenset(map(id, [*variant.parts, *variant.unexpanded]))
         return self.shared.setdefault(key, variant)
@@ -118,7 +118,7 @@ class _Comparison:
             return
         variants = self._split(new, self.new)
         for variant in variants:
-            self._link(check, step, self._check(old, variant))
+            self._link(check, step, self._get_or_queue_check(old, variant))
         # Authors often leave out `"type": "object"` next to `properties`.
         if (
             old
@@ -139,7 +139,11 @@ class _Comparison:
         if values is not None and (new.values is None or not new.values.keys() <= values.keys()):
             check.problems.append(("", _OTHER_VALUES))
         for keyword in (*KEYWORDS_BY_TYPE[new.type], "not", "if"):
-            if keyword in old and keyword not in _STRUCTURAL and not self._keeps(old, keyword, new):
+            if (
+                keyword in old
+                and keyword not in _STRUCTURAL
+                and not self._satisfies_keyword(old, keyword, new)
+            ):
                 check.problems.append(("", f"has a changed constraint: {keyword}"))
         if new.type == "object":
             self._compare_properties(check, old, new)
@@ -151,9 +155,9 @@ class _Comparison:
     def _compare_included(self, check: _Check, old: Schema, new: Variant) -> None:
         referenced = [resolve(old["$ref"], self.old)] if "$ref" in old else []
         for part in (*referenced, *old.get("allOf", ())):
-            self._link(check, "", self._check(part, new))
+            self._link(check, "", self._get_or_queue_check(part, new))
         for branches in (old[keyword] for keyword in UNIONS if keyword in old):
-            if any(self._equivalent({"anyOf": branches}, {"anyOf": other}) for other in new.unexpanded):
+            if any(self._is_equivalent({"anyOf": branches}, {"anyOf": other}) for other in new.unexpanded):
                 continue
             fits_one = any(
                 each.type == new.type
@@ -176,7 +180,7 @@ class _Comparison:
             return max((_similarity(each, new) for each in same_type), default=-1)
 
         for branch in sorted(branches, key=similarity, reverse=True):
-            yield self._check(branch, new)
+            yield self._get_or_queue_check(branch, new)
 
     def _compare_properties(self, check: _Check, old: Schema, new: Variant) -> None:
         required = {name for names in new.get_all("required") for name in names}
@@ -221,9 +225,14 @@ class _Comparison:
         fixed = max(len(part.get("prefixItems", ())) for part in (old, *new.parts))
         for index in range(int(min([fixed + 1, *new.get_all("maxItems")]))):
             step = f"[{index}]" if index < fixed else "[]"
-            self._require(check, step, _item(old, index), [_item(part, index) for part in new.parts])
+            self._require(
+                check,
+                step,
+                _get_item_schema(old, index),
+                [_get_item_schema(part, index) for part in new.parts],
+            )
 
-    def _keeps(self, old: Schema, keyword: str, new: Variant) -> bool:
+    def _satisfies_keyword(self, old: Schema, keyword: str, new: Variant) -> bool:
         """Return whether every value of the variant satisfies one keyword of the old schema."""
         if _implies(new, keyword, old[keyword]):
             return True
@@ -231,17 +240,17 @@ class _Comparison:
         def select(schema: Schema) -> Schema:
             return {name: schema[name] for name in _GROUPS.get(keyword, [keyword]) if name in schema}
 
-        return any(self._equivalent(select(old), select(part)) for part in new.parts)
+        return any(self._is_equivalent(select(old), select(part)) for part in new.parts)
 
-    def _equivalent(self, old: Any, new: Any) -> bool:
+    def _is_equivalent(self, old: Any, new: Any) -> bool:
         """Return whether two subschemas differ only in annotations and the use of references."""
         pending, seen = [(old, new)], set()
         for left, right in pending:
             if (id(left), id(right)) in seen:
                 continue
             seen.add((id(left), id(right)))
-            left_outline, left_children = _outline(left, self.old)
-            right_outline, right_children = _outline(right, self.new)
+            left_outline, left_children = _build_outline(left, self.old)
+            right_outline, right_children = _build_outline(right, self.new)
             if left_outline == {"$ref": None}:
                 pending.append((left_children[0], right))
             elif right_outline == {"$ref": None}:
@@ -257,7 +266,7 @@ def _has_object(variants: Sequence[Variant]) -> bool:
     return any(variant.type == "object" for variant in variants)
 
 
-def _outline(schema: Any, root: Schema) -> tuple[Any, list[Any]]:
+def _build_outline(schema: Any, root: Schema) -> tuple[Any, list[Any]]:
     """Return a schema's constraints with None for each subschema, and the subschemas in sorted order."""
     if not isinstance(schema, Mapping):
         return {} if schema is True else schema, []
@@ -291,7 +300,7 @@ def _property_schemas(schema: Schema, name: str) -> list[Any]:
     return found or [schema.get("additionalProperties", True)]
 
 
-def _item(schema: Schema, index: int) -> Any:
+def _get_item_schema(schema: Schema, index: int) -> Any:
     prefix = schema.get("prefixItems", ())
     return prefix[index] if index < len(prefix) else schema.get("items", True)
 
@@ -338,7 +347,7 @@ def _within_bound(new: Variant, keyword: str, limit: float, values: Sequence[flo
     return any(bound >= strictness(keyword, limit) for bound in bounds)
 
 
-def _report(root: _Check) -> list[str]:
+def _describe_problems(root: _Check) -> list[str]:
     """Describe the problems of the failed checks, with all new types of a path in one sentence."""
     sentences: dict[str, set[str]] = {}
     pending, seen = [("", root)], set()

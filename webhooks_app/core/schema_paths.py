@@ -21,7 +21,9 @@ def contains_path(root: Schema, path: str) -> bool:
         properties = node.get("properties", {})
         if properties.get(rest, False) is not False:
             return True
-        pending += [(child, tail) for name, child in properties.items() for tail in _below(name, [rest])]
+        pending += [
+            (child, tail) for name, child in properties.items() for tail in _get_paths_below(name, [rest])
+        ]
         pending += [(node.get(keyword), rest) for keyword in _SAME_PATH]
         pending += [(child, rest) for keyword in _SAME_PATH_LISTS for child in node.get(keyword, ())]
         if "$ref" in node:
@@ -44,7 +46,9 @@ def make_optional(root: Schema, paths: Collection[str]) -> dict[str, Any]:
         result = dict(node)
         for keyword, value in node.items():
             if keyword == "properties":
-                result[keyword] = {name: convert(child, _below(name, rest)) for name, child in value.items()}
+                result[keyword] = {
+                    name: convert(child, _get_paths_below(name, rest)) for name, child in value.items()
+                }
             elif keyword in (*_SAME_PATH, *_SAME_PATH_LISTS, "dependentSchemas"):
                 result |= map_subschemas({keyword: value}, lambda child: convert(child, rest))
             else:
@@ -55,7 +59,7 @@ def make_optional(root: Schema, paths: Collection[str]) -> dict[str, Any]:
                 locations[reference, rest], definitions[name] = DEFS + name, {}
                 pending.append((name, reference, rest))
             result["$ref"] = locations[reference, rest]
-        return _relax(result, rest) if rest else result
+        return _drop_requirements(result, rest) if rest else result
 
     body = {keyword: root[keyword] for keyword in root if keyword not in ("$defs", "$id", "$schema")}
     converted = convert(root, frozenset(paths))
@@ -64,7 +68,7 @@ def make_optional(root: Schema, paths: Collection[str]) -> dict[str, Any]:
     return with_definitions(converted, definitions)
 
 
-def _relax(schema: dict[str, Any], names: frozenset[str]) -> dict[str, Any]:
+def _drop_requirements(schema: dict[str, Any], names: frozenset[str]) -> dict[str, Any]:
     if "required" in schema:
         schema["required"] = [name for name in schema["required"] if name not in names]
     if "dependentRequired" in schema:
@@ -78,5 +82,5 @@ def _relax(schema: dict[str, Any], names: frozenset[str]) -> dict[str, Any]:
     return schema
 
 
-def _below(name: str, paths: Collection[str]) -> frozenset[str]:
+def _get_paths_below(name: str, paths: Collection[str]) -> frozenset[str]:
     return frozenset(path.removeprefix(f"{name}.") for path in paths if path.startswith(f"{name}."))

@@ -40,7 +40,7 @@ _TYPE_NAMES: Final = {
 }
 # An `allOf` of n unions has exponentially many variants, so expansion has a budget.
 # Each step costs the number of unions that apply together.
-_BUDGET: Final = 500
+_MAX_EXPANSION_COST: Final = 500
 
 
 @dataclass(eq=False)
@@ -90,7 +90,7 @@ def split_variants(schemas: Sequence[Any], root: Schema) -> list[Variant]:
         if state in seen:
             continue
         seen.add(state)
-        if unions and cost < _BUDGET:
+        if unions and cost < _MAX_EXPANSION_COST:
             cost += len(unions)
             _, branches = unions.popitem()
             pending += [([branch], parts, unions) for branch in branches]
@@ -108,7 +108,7 @@ def _split_by_type(parts: Sequence[Schema], unexpanded: Sequence[Any]) -> Iterat
     for name in KEYWORDS_BY_TYPE:
         if not all(allows_type(part, name) for part in parts):
             continue
-        sources = listed or ([_by_text([None, True, False])] if name in ("null", "boolean") else [])
+        sources = listed or ([_index_by_json([None, True, False])] if name in ("null", "boolean") else [])
         if not sources:
             yield Variant(name, parts, None, unexpanded)
         elif values := {
@@ -133,10 +133,10 @@ def allows_type(schema: Schema, name: str) -> bool:
 def listed_values(schema: Schema) -> dict[str, Any] | None:
     """Return the values in `const` or `enum` by their JSON text, or None without those keywords."""
     values = [schema["const"]] if "const" in schema else schema.get("enum")
-    return None if values is None else _by_text(values)
+    return None if values is None else _index_by_json(values)
 
 
-def _by_text(values: Sequence[Any]) -> dict[str, Any]:
+def _index_by_json(values: Sequence[Any]) -> dict[str, Any]:
     """Key values as JSON Schema compares them: 1.0 equals 1, but true does not."""
     plain = (int(each) if isinstance(each, float) and each.is_integer() else each for each in values)
     return {json.dumps(value, sort_keys=True): value for value in plain}

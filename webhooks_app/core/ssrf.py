@@ -27,7 +27,7 @@ from .texts import say
 
 Network = IPv4Network | IPv6Network
 Address = IPv4Address | IPv6Address
-_GUARD_RULES = frozenset({"R6", "R8", "R9", "R10", "R11", "R12"})
+_SSRF_RULES = frozenset({"R6", "R8", "R9", "R10", "R11", "R12"})
 
 
 class Refused(Exception):
@@ -50,7 +50,7 @@ class Refused(Exception):
         self.rule = rule
         self.message = message
         self.setting = setting
-        self.code = code or ("ssrf_blocked" if rule in _GUARD_RULES else "invalid_url")
+        self.code = code or ("ssrf_blocked" if rule in _SSRF_RULES else "invalid_url")
 
     def __str__(self) -> str:
         return f"{self.rule}: {self.message}"
@@ -346,7 +346,7 @@ def _is_listed(host: str, entries: tuple[str, ...]) -> bool:
 Table = tuple[tuple[int, int, str], ...]
 
 
-def _table(rows: Iterable[Row]) -> Table:
+def _build_table(rows: Iterable[Row]) -> Table:
     parsed = ((ip_network(text), reason) for text, reason in rows)
     return tuple((int(net.network_address), int(net.netmask), reason) for net, reason in parsed)
 
@@ -354,8 +354,8 @@ def _table(rows: Iterable[Row]) -> Table:
 MAX_CONNECT_ADDRESSES = 4
 # ALLOW_NETWORKS cannot override these reasons for blocking an address.
 _METADATA_REASON, _DENIED_REASON = "cloud metadata", "denied by the operator"
-_V4 = _table(BLOCKED_V4)
-_V6 = _table(BLOCKED_V6)
+_V4 = _build_table(BLOCKED_V4)
+_V6 = _build_table(BLOCKED_V6)
 _GLOBAL_V6 = IPv6Network(GLOBAL_V6)
 _METADATA = frozenset(ip_address(text) for text, _ in METADATA)
 

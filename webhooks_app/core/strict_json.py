@@ -106,15 +106,15 @@ class _StructureFound(Exception):
 def encode(value: object, *, default: Default | None = None, outer: int = 0) -> bytes:
     """Return `value` as compact UTF-8 JSON.
 
-    `default` gives the str, number, bool or None to write for a value of a type that JSON does not know, or
-    raises TypeError or `UnserializableValue`.
+    `default` converts a value of an unsupported type to a string, number, boolean or None. It raises
+    TypeError or `UnserializableValue` if it cannot.
 
-    Keys are strings, integers, booleans or None, written as `json` does.
+    Keys can be strings, integers, booleans or None, and are converted as in the `json` module.
     Dataclass instances and pydantic models are written as objects, and enum members as their values.
 
     Raises PayloadError for: NaN and Infinity, lone surrogates, NUL characters, integers above the
     interpreter's limit (4300 digits), other keys, keys that are equal once written, other types, cycles, and
-    more than MAX_DEPTH levels of lists and objects; the `outer` first levels do not count.
+    more than MAX_DEPTH levels of lists and objects. The first `outer` levels do not count toward that limit.
     """
     try:
         return _encode(value, default, outer)

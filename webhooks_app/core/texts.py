@@ -6,7 +6,8 @@ from collections.abc import Mapping
 class Text(str):
     """An English message.
 
-    `form` is its format string and `parts` holds the parameters. Both are empty until it is formatted.
+    `form` is the format string, which is also the gettext message ID, and `parts` holds its parameters. Both
+    are empty if the message has no parameters.
     """
 
     form = ""

@@ -87,7 +87,7 @@ class Dialect(Hashable, Protocol):
         The result is also a JSON array. A column value that is not an array is returned unchanged.
         """
 
-    def adapt_datetime(self, moment: datetime | str | None) -> Any:
+    def adapt_datetime(self, timestamp: datetime | str | None) -> Any:
         """Convert a datetime to a query parameter."""
 
     def parse_datetime(self, value: Any) -> datetime | None:
@@ -157,18 +157,18 @@ class PostgreSQL:
 
     def filter_json_array(self, column: str, values: Collection[str]) -> tuple[str, list[Any]]:
         if len(values) <= MAX_INDIVIDUAL_LOOKUPS:
-            wanted = format_array_literal("text", values)
+            array_literal = format_array_literal("text", values)
             items = f"unnest(%s::text[]) item WHERE jsonb_exists({column}, item)"
         else:
-            wanted = format_array_literal("jsonb", map(dumps, values))
+            array_literal = format_array_literal("jsonb", map(dumps, values))
             # `IS TRUE` keeps this a hashed subquery. Without it, the list is scanned once per item.
             among = "item IN (SELECT unnest(%s::jsonb[]))"
             items = f"jsonb_array_elements({column}) item WHERE ({among}) IS TRUE"
         query = f"SELECT COALESCE(jsonb_agg(item), '[]') FROM {items}"
-        return f"CASE WHEN jsonb_typeof({column}) = 'array' THEN ({query}) ELSE {column} END", [wanted]
+        return f"CASE WHEN jsonb_typeof({column}) = 'array' THEN ({query}) ELSE {column} END", [array_literal]
 
-    def adapt_datetime(self, moment: datetime | str | None) -> Any:
-        return moment
+    def adapt_datetime(self, timestamp: datetime | str | None) -> Any:
+        return timestamp
 
     def parse_datetime(self, value: Any) -> datetime | None:
         return value  # type: ignore[no-any-return]
@@ -262,10 +262,10 @@ class SQLite:
         query = f"SELECT json_group_array(value) FROM json_each({column}) WHERE type = 'text' AND {condition}"
         return f"CASE WHEN json_type({column}) = 'array' THEN ({query}) ELSE {column} END", parameters
 
-    def adapt_datetime(self, moment: datetime | str | None) -> Any:
-        if moment is None or isinstance(moment, str):
-            return moment
-        return str(moment.astimezone(UTC).replace(tzinfo=None))
+    def adapt_datetime(self, timestamp: datetime | str | None) -> Any:
+        if timestamp is None or isinstance(timestamp, str):
+            return timestamp
+        return str(timestamp.astimezone(UTC).replace(tzinfo=None))
 
     def parse_datetime(self, value: Any) -> datetime | None:
         if value is None:

@@ -2,8 +2,9 @@
 
 import time
 from collections.abc import Callable, Collection, Mapping, Sequence
-from itertools import groupby
-from typing import Any, Final
+from itertools import groupby, starmap
+from operator import attrgetter
+from typing import Any, Final, NamedTuple
 
 from django.db import connections
 from django.db.models import CharField, F, Lookup, Model, Q, QuerySet
@@ -61,6 +62,12 @@ _NEWEST_ROWS_SQL = """{table} AS t WHERE t.{owner} >= o.owner AND t.{owner} <= o
 ORDER BY t.{owner} DESC, t.{key} DESC LIMIT %s"""
 
 
+class _OwnedRow(NamedTuple):
+    owner: Any
+    pk: Any
+    sort_key: Any
+
+
 def fetch_newest_per_owner(
     alias: str,
     model: type[Model],
@@ -85,7 +92,7 @@ def fetch_newest_per_owner(
     """
     field: Any = model._meta.get_field(key)
     bound = [] if last is None else [field.get_db_prep_value(last, connections[alias])]
-    found: list[list[Any]] = []
+    found: list[list[_OwnedRow]] = []
     with open_cursor(alias) as tx:
         for owner, values in owners.items():
             extra_sql = f" AND (t.{owner}, t.{key}) <= (o.owner, %s)" if bound else ""
@@ -102,17 +109,16 @@ def fetch_newest_per_owner(
                     CROSS JOIN LATERAL (SELECT t.id, t.{key} FROM {rows}) AS e""",
                     [list(values), *bound, count],
                 )
-                found += [list(group) for _, group in groupby(tx.fetchall(), key=lambda row: row[0])]
+                owned_rows = starmap(_OwnedRow, tx.fetchall())
+                found += [list(group) for _, group in groupby(owned_rows, key=attrgetter("owner"))]
                 continue
             for value in values:
                 statement = f"SELECT o.owner, t.id, t.{key} FROM (SELECT %s AS owner) AS o CROSS JOIN {rows}"
                 tx.execute(statement, [value, *bound, count])
-                found.append(tx.fetchall())
-    last_rows = [rows[-1] for rows in found if len(rows) == count]
-    lowest = max((sort_key for _, _, sort_key in last_rows), default=None)
-    pairs = {
-        (sort_key, pk) for rows in found for _, pk, sort_key in rows
-    }  # A set, because a row can match two owners.
+                found.append(list(starmap(_OwnedRow, tx.fetchall())))
+    lowest = max((rows[-1].sort_key for rows in found if len(rows) == count), default=None)
+    # The set removes duplicates, because a row can match two owners.
+    pairs = {(row.sort_key, row.pk) for rows in found for row in rows}
     return sorted((pair for pair in pairs if lowest is None or pair[0] >= lowest), reverse=True), lowest
 
 

@@ -62,7 +62,8 @@ def reserve_positions(cursor: Any, count: int) -> int:
         )
         row = cursor.fetchone()
         if row:
-            return int(row[0]) - count + 1
+            (last_position,) = row
+            return int(last_position) - count + 1
         _create_lock_row(cursor, "position")
     raise RuntimeError("The position counter row could not be created.")
 

@@ -38,9 +38,14 @@ _UNDEFINED_MESSAGES = ("no such table", "no such column", "has no column named")
 UNMIGRATED_MESSAGE = "tables or columns are missing in the database: run manage.py migrate"
 _RETRY_DELAYS_SECONDS = (0.01, 0.05, 0.2, 0.5)
 # The settings that `Dialect.timeouts_sql` and `Dialect.statement_timeout_sql` change.
-_LIMITS = ("lock_timeout", "statement_timeout", "idle_in_transaction_session_timeout", "synchronous_commit")
-_READ_LIMITS = "SELECT " + ", ".join(f"current_setting('{name}')" for name in _LIMITS)
-_RESTORE_LIMITS = "SELECT " + ", ".join(f"set_config('{name}', %s, true)" for name in _LIMITS)
+_TIMEOUT_SETTINGS = (
+    "lock_timeout",
+    "statement_timeout",
+    "idle_in_transaction_session_timeout",
+    "synchronous_commit",
+)
+_READ_SETTINGS_SQL = "SELECT " + ", ".join(f"current_setting('{name}')" for name in _TIMEOUT_SETTINGS)
+_RESTORE_SETTINGS_SQL = "SELECT " + ", ".join(f"set_config('{name}', %s, true)" for name in _TIMEOUT_SETTINGS)
 
 
 class StatementTimeout(Exception):
@@ -198,11 +203,11 @@ def _atomic_with_own_limits(connection: Any) -> Iterator[None]:
             yield
             return
         with connection.cursor() as cursor:
-            cursor.execute(_READ_LIMITS)
+            cursor.execute(_READ_SETTINGS_SQL)
             previous = cursor.fetchone()
             yield
             if not connection.needs_rollback:
-                cursor.execute(_RESTORE_LIMITS, previous)
+                cursor.execute(_RESTORE_SETTINGS_SQL, previous)
 
 
 @contextmanager
@@ -282,4 +287,5 @@ def db_now(alias: str) -> datetime:
     connection = connections[alias]
     with connection.cursor() as cursor:
         cursor.execute(f"SELECT {get_dialect(connection).now_sql}")
-        return parse_db_time(cursor.fetchone()[0])
+        (now,) = cursor.fetchone()
+        return parse_db_time(now)

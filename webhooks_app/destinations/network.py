@@ -38,7 +38,7 @@ def get_net_options() -> NetOptions:
     hosts = {**(_LOCALHOST if settings.DEV_RECEIVERS else {}), **settings.STATIC_HOSTS}
     return NetOptions(
         rules=_build_rules(settings),
-        static_hosts=tuple(sorted(hosts.items())) if settings.relaxed else (),
+        static_hosts=tuple(sorted(hosts.items())) if settings.allows_insecure_urls else (),
         ca_bundle=settings.CA_BUNDLE,
         per_host=settings.MAX_SENDER_THREADS,
         transport=settings.TRANSPORT,
@@ -90,7 +90,9 @@ def check_endpoint_url(url: object, *, by_customer: bool = False) -> Target:
 
 def _format_setting_hint(setting: str) -> str:
     if setting == "DEV_RECEIVERS":
-        return f"; enable {setting} to allow receivers on this machine" if current().relaxed else ""
+        return (
+            f"; enable {setting} to allow receivers on this machine" if current().allows_insecure_urls else ""
+        )
     return f"; see the {setting} setting" if setting else ""
 
 
@@ -118,15 +120,17 @@ def parse_stored_url(url: str) -> Target | None:
 
 
 def _build_rules(settings: Settings) -> Rules:
-    local = settings.relaxed and settings.DEV_RECEIVERS
-    plain_http = local or (settings.relaxed and not settings.REQUIRE_HTTPS)
+    local = settings.allows_insecure_urls and settings.DEV_RECEIVERS
+    plain_http = local or (settings.allows_insecure_urls and not settings.REQUIRE_HTTPS)
     ports = (443, *((80,) if plain_http else ()), *settings.EXTRA_PORTS)
     return Rules(
         schemes=("https", "http") if plain_http else ("https",),
         ports=range(1, 65_536) if local else ports,
         allow_networks=(*settings.ALLOW_NETWORKS, *(_LOOPBACK if local else ())),
         allow_hosts=settings.ALLOW_HOSTS,
-        deny_networks=settings.DENY_NETWORKS if settings.relaxed else (*settings.DENY_NETWORKS, *_LOOPBACK),
+        deny_networks=settings.DENY_NETWORKS
+        if settings.allows_insecure_urls
+        else (*settings.DENY_NETWORKS, *_LOOPBACK),
         deny_hosts=deny_patterns(settings),
         nat64_prefixes=settings.NAT64_PREFIXES,
     )

@@ -16,8 +16,8 @@ from ..core.versions import SCHEMA_VERSION
 from ..exceptions import ConfigurationError
 from .examples import as_sent
 from .schemas import (
-    Fault,
     Schema,
+    SchemaViolation,
     Validator,
     build_published_schema,
     build_schema,
@@ -52,7 +52,7 @@ class EventType:
         """The normalized schema with optional personal fields. It is empty if the type has no schema."""
         return build_published_schema(self.schema, self.personal) if self.schema else {}
 
-    def find_schema_error(self, data: Any) -> Fault | None:
+    def find_schema_error(self, data: Any) -> SchemaViolation | None:
         """Return the first validation error in parsed JSON data, or None if the data is valid."""
         return None if self.validator is None else find_first_error(self.validator, data)
 
@@ -136,14 +136,16 @@ def _validate_example(name: str, example: Any, validator: Validator | None) -> A
             raise ConfigurationError(f"the example of {name} cannot be written as JSON: {error}") from None
         logger.warning("The example of %s is ignored because it cannot be written as JSON: %s", name, error)
         return None
-    if validator is None or (fault := find_first_error(validator, sent)) is None:
+    if validator is None or (violation := find_first_error(validator, sent)) is None:
         return sent
     # Version 0.2.0 validated the Python value, so it accepted a Decimal as a number.
     with suppress(ValueError):
         if validator.is_valid(example):
-            logger.warning("The example for %s does not match its schema when it is sent: %s", name, fault)
+            logger.warning(
+                "The example for %s does not match its schema when it is sent: %s", name, violation
+            )
             return sent
-    raise ConfigurationError(f"the example for {name} does not match its schema: {fault}")
+    raise ConfigurationError(f"the example for {name} does not match its schema: {violation}")
 
 
 def _check_personal(definition: EventType) -> None:

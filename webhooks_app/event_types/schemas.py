@@ -55,9 +55,8 @@ def build_schema(name: str, source: Any) -> Schema | None:
             f"the schema of {name} refers to {error}, which it does not contain; put it into $defs"
         ) from None
     except (AttributeError, ImportError, TypeError, ValueError):
-        compile_schema(
-            name, schema
-        )  # This raises a clearer error for a malformed schema or a missing package.
+        # Compiling raises a clearer error for a malformed schema or a missing package.
+        compile_schema(name, schema)
         raise
     if is_dataclass:
         return inline_single_uses(normalized)
@@ -105,7 +104,7 @@ def _reject_retrieval(uri: str) -> Any:
     raise ValueError("schemas are not fetched")
 
 
-class Fault(NamedTuple):
+class SchemaViolation(NamedTuple):
     """A validation error. It never contains a value from the data, which may be personal."""
 
     # A JSON Pointer to the invalid value.
@@ -124,27 +123,27 @@ class Fault(NamedTuple):
         return f"{self.path or 'the data'} breaks the rule {self.detail}"
 
 
-def find_first_error(validator: Validator, data: Any) -> Fault | None:
+def find_first_error(validator: Validator, data: Any) -> SchemaViolation | None:
     """Return the first validation error in the data, or None if the data is valid."""
     if validator.is_valid(data):
         return None
-    error = _most_specific(next(iter(validator.iter_errors(data))))
+    error = _find_most_specific(next(iter(validator.iter_errors(data))))
     path = "".join("/" + str(step).replace("~", "~0").replace("/", "~1") for step in error.instance_path)
-    return Fault(path, _keyword(error), getattr(error.kind, "property", None))
+    return SchemaViolation(path, _get_keyword(error), getattr(error.kind, "property", None))
 
 
-def _keyword(error: Any) -> str:
+def _get_keyword(error: Any) -> str:
     return str(error.schema_path[-1]) if error.schema_path else "false"
 
 
-def _most_specific(error: Any) -> Any:
+def _find_most_specific(error: Any) -> Any:
     """Descend into a union if only one branch has the value's type, as with an optional object."""
-    while _keyword(error) in UNIONS:
+    while _get_keyword(error) in UNIONS:
         branches = [
             errors
             for errors in getattr(error.kind, "context", ())
             if not any(
-                _keyword(each) == "type" and each.instance_path == error.instance_path for each in errors
+                _get_keyword(each) == "type" and each.instance_path == error.instance_path for each in errors
             )
         ]
         if len(branches) != 1 or not branches[0]:

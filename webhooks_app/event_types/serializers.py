@@ -105,7 +105,7 @@ class _OutputSchema(AutoSchema):
         if getattr(field, "write_only", False):
             return None
         if is_field(field) and not _has_declared_schema(field):
-            schema = _corrected_type(field)
+            schema = _get_corrected_schema(field)
             if schema is not None:
                 return schema | self._get_serializer_field_meta(field, direction)
         return super()._map_serializer_field(field, direction, bypass_extensions)
@@ -167,12 +167,12 @@ def _has_declared_schema(field: Any) -> bool:
     return has_override(field, "field") or OpenApiSerializerFieldExtension.get_match(field) is not None
 
 
-def _corrected_type(field: Any) -> dict[str, Any] | None:
+def _get_corrected_schema(field: Any) -> dict[str, Any] | None:
     """Return the schema of a field that drf-spectacular misjudges, or None for other fields."""
     if not type(field).to_representation.__module__.startswith("rest_framework."):
         return {}
     if isinstance(field, serializers.ChoiceField):
-        return _unusual_choices(field)
+        return _build_mixed_choices_schema(field)
     if isinstance(field, serializers.DecimalField):
         is_string = getattr(field, "coerce_to_string", api_settings.COERCE_DECIMAL_TO_STRING)
         return None if is_string else dict(_DECIMAL)
@@ -189,7 +189,7 @@ def _corrected_type(field: Any) -> dict[str, Any] | None:
     return None if getattr(field, "pk_field", None) or _follow_source(owner) else {}
 
 
-def _unusual_choices(field: Any) -> dict[str, Any] | None:
+def _build_mixed_choices_schema(field: Any) -> dict[str, Any] | None:
     """Return the schema of a choice field whose values are not all strings or all integers."""
     if any(all(isinstance(value, kind) for value in field.choices) for kind in (str, int)):
         return None

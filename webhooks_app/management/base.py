@@ -44,8 +44,8 @@ def parse_time_option(name: str, text: str | None) -> datetime | None:
         return None
     try:
         return parse_time(text, now=timezone.now())
-    except InvalidValue as fault:
-        raise CommandError(f"--{name}: {fault.message}") from None
+    except InvalidValue as error:
+        raise CommandError(f"--{name}: {error.message}") from None
 
 
 # How often to poll a job that another worker has claimed.

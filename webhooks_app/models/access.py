@@ -105,7 +105,7 @@ class IdempotencyRecord(TolerantJsonModel):
     """
 
     normalizers = {"headers": stored_json.read_object}
-    KEPT = timedelta(days=30)
+    RETENTION_PERIOD = timedelta(days=30)
 
     class State(models.TextChoices):
         IN_PROGRESS = "in_progress"

@@ -13,7 +13,8 @@ from .endpoint import Endpoint
 from .event import Event
 from .tolerant_json import TolerantJsonModel
 
-# The SQL assignment for every update that reopens a delivery or marks it as delivered.
+# This SQL assignment remembers when a delivery failed permanently. Include it in every update that makes a
+# delivery pending again or marks it as delivered.
 KEEP_FAILURE_TIME = """previously_failed_at = COALESCE(previously_failed_at,
 CASE WHEN first_delivered_at IS NULL AND state <> 'cancelled' THEN finished_at END)"""
 
@@ -48,10 +49,15 @@ class Delivery(models.Model):
     lease_token = models.UUIDField(null=True)
     lease_until = models.DateTimeField(null=True)
     attempts = models.PositiveIntegerField(default=0)
+    # The index of the next delay in the policy's retry schedule.
     step = models.PositiveSmallIntegerField(default=0)
+    # The number of Retry-After delays that did not advance the retry schedule.
     deferrals = models.PositiveSmallIntegerField(default=0)
+    # The number of consecutive leases that expired without a recorded result, such as after a worker crash.
     lapses = models.PositiveSmallIntegerField(default=0)
+    # The order in which the deliveries of an ordering group are sent.
     position = models.BigIntegerField()
+    # The key of the delivery's ordering group, or None if the delivery is unordered.
     lane = models.CharField(max_length=200, null=True)
     turn = models.IntegerField(
         null=True, help_text="Round-robin order between tenants at an endpoint that serves several."
@@ -216,10 +222,7 @@ class Receipt(models.Model):
 
 
 class Evidence(models.Model):
-    """An entry in a delivery's hash chain (`core.evidence`).
-
-    It outlives the attempt, delivery and payload.
-    """
+    """An entry in a delivery's hash chain (`core.evidence`). It is kept after the delivery is pruned."""
 
     id = models.BigAutoField(primary_key=True)
     delivery_id = models.BigIntegerField()

@@ -244,6 +244,7 @@ class EndpointState(models.Model):
     ignored_at = models.DateTimeField(
         null=True, help_text="Failures that started before this time are not reported."
     )
+    # This counter increases when the health is reset. Results from an earlier generation do not affect it.
     generation = models.PositiveIntegerField(default=1)
     failing_from = models.DateTimeField(
         null=True, help_text="Start of the failure period for automatic disabling."
@@ -328,8 +329,8 @@ class EndpointState(models.Model):
     @property
     def is_ignored(self) -> bool:
         """Whether the endpoint's failures are muted until it recovers. Matches the IGNORED filter."""
-        since, began = self.ignored_at, self.first_failure_at
-        return self.is_failing and since is not None and began is not None and since >= began
+        ignored, failed = self.ignored_at, self.first_failure_at
+        return self.is_failing and ignored is not None and failed is not None and ignored >= failed
 
     @property
     def health(self) -> FailureStreak:
@@ -346,9 +347,9 @@ class EndpointState(models.Model):
         )
 
     @circuit.setter
-    def circuit(self, facts: BreakerSnapshot) -> None:
-        self.breaker, self.breaker_at, self.breaker_error = facts.state, facts.at, facts.error
-        self.breaker_successes, self.probe_at = facts.successes, facts.probe_at
+    def circuit(self, snapshot: BreakerSnapshot) -> None:
+        self.breaker, self.breaker_at, self.breaker_error = snapshot.state, snapshot.at, snapshot.error
+        self.breaker_successes, self.probe_at = snapshot.successes, snapshot.probe_at
 
     @property
     def is_unproven(self) -> bool:
@@ -367,6 +368,7 @@ class EndpointSecret(models.Model):
     endpoint = models.ForeignKey(Endpoint, on_delete=models.CASCADE, related_name="secrets")
     version = models.PositiveIntegerField()
     scheme = models.TextField(default="v1")
+    # The encrypted secret or private key.
     sealed = models.TextField()
     public_key = models.CharField(max_length=200, null=True)
     created_at = models.DateTimeField()

@@ -57,7 +57,7 @@ class Event(models.Model):
                 name="webhooks_event_by_partner",
                 condition=Q(partner_id__isnull=False),
             ),
-            # These four serve searches, such as for an order number.
+            # The next four indexes are for searches by subject or owner, such as for an order number.
             models.Index(
                 SearchKey("subject"),
                 "tenant_id",
@@ -114,8 +114,8 @@ class Event(models.Model):
 class OwnerSequence(models.Model):
     """The last sequence number assigned to an owner's events, incremented by an upsert.
 
-    Counters are per tenant ('' for none), so tenants that use the same owner IDs do not cause each other
-    gaps.
+    Each tenant has its own counters, so two tenants that use the same owner ID see no gaps in their
+    sequences. Events without a tenant use an empty `tenant_id`.
     """
 
     pk = models.CompositePrimaryKey("tenant_id", "kind", "owner_id")
@@ -176,6 +176,7 @@ class OutboxEntry(models.Model):
     recorded_at = models.DateTimeField(db_default=Now())
     expires_at = models.DateTimeField(null=True)
     dispatched_at = models.DateTimeField(null=True)
+    # The number of failed fan-outs, and the time at which the entry was quarantined because of them.
     failures = models.SmallIntegerField(default=0)
     set_aside_at = models.DateTimeField(null=True)
     transaction_id = models.BigIntegerField(null=True, editable=False, db_default=TransactionId())

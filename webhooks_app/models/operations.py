@@ -16,6 +16,7 @@ class Job(TolerantJsonModel):
         RECOVER = "recover"
         BULK_RETRY = "bulk_retry"
         ERASE = "erase"
+        # Makes an endpoint's scheduled retries due immediately, such as after a URL change.
         HASTEN = "hasten"
 
     class State(models.TextChoices):
@@ -84,6 +85,8 @@ class RateBucket(models.Model):
     - `unproven:`: deliveries to endpoints that have never succeeded.
     - `waiting:`: the seconds that API requests spend on slow operations.
     - `storage:`: the bytes written for a tenant or partner.
+
+    Rows with the prefixes `export:` and `warned:` mark a running export and a logged quota warning.
     """
 
     key = models.CharField(primary_key=True, max_length=300)
@@ -95,12 +98,13 @@ class RateBucket(models.Model):
 
 
 class Alert(models.Model):
-    """An alert about an owner's failing endpoints or lost events, for one channel (`place`), such as `mail`.
+    """An alert about an owner's failing endpoints or permanently failed events, for one alert channel.
 
     The row is deleted when there is nothing left to report.
     """
 
     id = models.BigAutoField(primary_key=True)
+    # The alert channel: `mail` or `chat`.
     place = models.CharField(max_length=8)
     tenant_id = models.CharField(max_length=128, null=True)
     partner_id = models.CharField(max_length=128, null=True)
@@ -110,6 +114,7 @@ class Alert(models.Model):
         null=True, help_text="When a failure was last seen. Null if the alert is only about lost events."
     )
     lost = models.PositiveIntegerField(default=0, help_text="Permanently failed events not yet reported.")
+    # When the alert was last sent.
     told_at = models.DateTimeField(null=True)
     claimed_until = models.DateTimeField(null=True, help_text="When the sending worker's claim expires.")
 

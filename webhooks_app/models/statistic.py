@@ -20,9 +20,8 @@ class _LatencyManager(models.Manager["Statistic"]):
 class Statistic(models.Model):
     """The number of attempts with one outcome, per endpoint and minute.
 
-    Older minutes are merged into hours.
-
-    Completed minutes also have summary rows for all endpoints, without event types or errors.
+    Older minutes are merged into hours. Each completed minute also has summary rows, which add up all
+    endpoints and omit event types and errors.
 
     Rows with a negative `endpoint_id` hold delivery latencies until they are added to the totals. They share
     this table so that one statement writes both kinds, and only the `latencies` manager returns them. Their

@@ -28,7 +28,7 @@ UNRESOLVED: Final = Q(state__in=FAILED_STATES, first_delivered_at=None) & (
 MAX_ROWS: Final = 50_000
 
 # SQLite uses a partial index only if the query repeats its condition exactly.
-_COUNT: Final = f"""SELECT endpoint, FLOOR(({{seconds}} - %s) / %s), count(*) FROM (
+_COUNT_SQL: Final = f"""SELECT endpoint, FLOOR(({{seconds}} - %s) / %s), count(*) FROM (
  SELECT {{endpoint}} AS endpoint, finished_at FROM webhooks_app_delivery
  WHERE state IN ({", ".join(f"'{state}'" for state in sorted(UNDELIVERED_STATES))}) AND state <> '{CANCELLED}'
  AND first_delivered_at IS NULL AND finished_at BETWEEN %s AND %s AND {{condition}} LIMIT %s
@@ -74,7 +74,9 @@ def count_failures(
             ("TRUE", []) if endpoint_ids is None else tx.dialect.in_condition("endpoint_id", endpoint_ids)
         )
         column = Statistic.TOGETHER if endpoint_ids is None else "endpoint_id"
-        sql = _COUNT.format(seconds=tx.dialect.epoch_sql("finished_at"), endpoint=column, condition=condition)
+        sql = _COUNT_SQL.format(
+            seconds=tx.dialect.epoch_sql("finished_at"), endpoint=column, condition=condition
+        )
         window = tx.dialect.adapt_datetime(since), tx.dialect.adapt_datetime(now)
         tx.execute(sql, [origin.timestamp(), interval.total_seconds(), *window, *ids, MAX_ROWS])
         first, last = (since - origin) // interval, (now - origin) // interval

@@ -31,7 +31,7 @@ from .failures import UNRESOLVED, count_failures, count_recovered
 from .health import EndpointStatus, format_owner_possessive, get_endpoint_status, get_failure_cause
 from .sample import get_latest_failures
 from .statistics import Metrics, aggregate_statistics, sum_metrics
-from .subscriptions import FailingSubscription, failing_subscriptions
+from .subscriptions import FailingSubscription, find_failing_subscriptions
 
 DAY: Final = timedelta(days=1)
 MAX_LISTED_ISSUES: Final = 5
@@ -42,9 +42,9 @@ MAX_COUNTED_DELIVERIES: Final = 2_000
 _REASON: Final = EndpointState.DisabledReason
 _ENABLED: Final = Q(state__enabled=True)
 _ACTIVE: Final = _ENABLED & Q(state__paused_at=None)
-# Endpoints that were disabled although neither their owner nor an operator planned it.
-_AUTOMATIC: Final = (_REASON.FAILING, _REASON.GONE, _REASON.CONSUMER, _REASON.PARTNER_CHANGED)
-AUTO_DISABLED: Final = Q(state__enabled=False, state__disabled_reason__in=_AUTOMATIC)
+# The reasons for which an endpoint is disabled without any action by its owner or an operator.
+_AUTOMATIC_REASONS: Final = (_REASON.FAILING, _REASON.GONE, _REASON.CONSUMER, _REASON.PARTNER_CHANGED)
+AUTO_DISABLED: Final = Q(state__enabled=False, state__disabled_reason__in=_AUTOMATIC_REASONS)
 REPORTED_FAILING: Final = _ACTIVE & FAILING & ~IGNORED
 REPORTED_DISABLED: Final = (
     AUTO_DISABLED & ~IGNORED & (Q(state__ignored_at=None) | Q(state__ignored_at__lt=F("state__disabled_at")))
@@ -135,13 +135,13 @@ def build_overview(alias: str) -> Overview:
             *(check_jobs() if jobs else ()),
             _check_polling(counts["next_poll_at"], now),
         ],
-        subscriptions=failing_subscriptions(alias, now),
+        subscriptions=find_failing_subscriptions(alias, now),
     )
 
 
 def is_auto_disabled(endpoint: Endpoint) -> bool:
     """Return whether the endpoint matches AUTO_DISABLED."""
-    return not endpoint.state.enabled and endpoint.state.disabled_reason in _AUTOMATIC
+    return not endpoint.state.enabled and endpoint.state.disabled_reason in _AUTOMATIC_REASONS
 
 
 def needs_attention(alias: str) -> Q:
@@ -182,8 +182,8 @@ def _find_issues(endpoints: QuerySet[Endpoint], since: datetime) -> tuple[list[I
 def _order_round_robin(rows: QuerySet[Endpoint], order_by: OrderBy) -> QuerySet[Endpoint]:
     """Order endpoints round-robin by owner, so that one owner cannot fill the page."""
     owner = [F("tenant_id"), F("partner_id")]
-    turn = Window(RowNumber(), partition_by=owner, order_by=[order_by, F("pk").asc()])
-    return rows.annotate(turn=turn).order_by("turn", order_by, "pk")
+    rank_within_owner = Window(RowNumber(), partition_by=owner, order_by=[order_by, F("pk").asc()])
+    return rows.annotate(rank_within_owner=rank_within_owner).order_by("rank_within_owner", order_by, "pk")
 
 
 def _build_issue(alias: str, endpoint: Endpoint, found: "Undelivered") -> Issue:
@@ -248,7 +248,7 @@ class Undelivered(NamedTuple):
 
 
 # The limits apply per endpoint, so that one large backlog cannot hide the others.
-_UNDELIVERED: Final = f"""SELECT s.endpoint_id, (SELECT count(*) FROM (
+_UNDELIVERED_SQL: Final = f"""SELECT s.endpoint_id, (SELECT count(*) FROM (
  SELECT state, first_delivered_at, finished_at FROM webhooks_app_delivery d
  WHERE d.endpoint_id = s.endpoint_id
  AND d.state IN ({", ".join(f"'{state}'" for state in sorted(UNDELIVERED_STATES))})
@@ -272,7 +272,7 @@ def count_undelivered(
     with open_cursor(alias) as tx:
         condition, ids = tx.dialect.in_condition("s.endpoint_id", endpoint_ids)
         tx.execute(
-            _UNDELIVERED.format(ids=condition), [tx.dialect.adapt_datetime(since), include_ignored, *ids]
+            _UNDELIVERED_SQL.format(ids=condition), [tx.dialect.adapt_datetime(since), include_ignored, *ids]
         )
         return {key: Undelivered(*counts) for key, *counts in tx.fetchall()}
 

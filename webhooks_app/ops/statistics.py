@@ -45,6 +45,7 @@ class Metrics:
     error: str | None = None
     # "failed" includes deliveries that failed without a request, but not cancelled ones.
     outcomes: Counter[str] = field(default_factory=Counter)
+    # The number of attempts in each response time bucket of `core.histogram`.
     times: Counter[int] = field(default_factory=Counter)
     # Deliveries that finished unsuccessfully, by state.
     final_states: Counter[str] = field(default_factory=Counter)
@@ -83,23 +84,23 @@ def aggregate_statistics(
     results = list(counted[: MAX_ROWS + 1] if bounded else counted)
     if bounded and len(results) > MAX_ROWS:
         raise TooManyGroups
-    figures = _group_rows(
+    groups = _group_rows(
         results, by, _load_owners(rows.db, results) if {"webhook", "tenant"} & set(by) else {}
     )
-    if bounded and len(figures) > MAX_GROUPS:
+    if bounded and len(groups) > MAX_GROUPS:
         raise TooManyGroups
-    return figures
+    return groups
 
 
 def sum_metrics(results: Iterable[Metrics]) -> Metrics:
     """Return the sum of several groups' metrics."""
-    figures = Metrics(None)
+    metrics = Metrics(None)
     for each in results:
-        figures.outcomes.update(each.outcomes)
-        figures.times.update(each.times)
-        figures.final_states.update(each.final_states)
-        figures.failed_without_request += each.failed_without_request
-    return figures
+        metrics.outcomes.update(each.outcomes)
+        metrics.times.update(each.times)
+        metrics.final_states.update(each.final_states)
+        metrics.failed_without_request += each.failed_without_request
+    return metrics
 
 
 def _load_owners(alias: str, results: Iterable[dict[str, Any]]) -> dict[int, tuple[str, str | None]]:
@@ -124,12 +125,12 @@ def _group_rows(
             row.get("http_status") or None,
             row.get("error") or None,
         )
-        figures = groups.setdefault(key, Metrics(*key))
-        figures.outcomes[row["outcome"]] += row["total"]
+        metrics = groups.setdefault(key, Metrics(*key))
+        metrics.outcomes[row["outcome"]] += row["total"]
         if row["latency"] == Statistic.NO_REQUEST:
-            figures.failed_without_request += row["total"]
+            metrics.failed_without_request += row["total"]
         else:
-            figures.times[row["latency"]] += row["total"]
+            metrics.times[row["latency"]] += row["total"]
         if row["outcome"] == Statistic.Outcome.FAILED:
-            figures.final_states.update({state: row[f"total_{state}"] for state in Statistic.STATE_COLUMNS})
+            metrics.final_states.update({state: row[f"total_{state}"] for state in Statistic.STATE_COLUMNS})
     return sorted(groups.values(), key=lambda each: (str(each.at), -each.attempts))

@@ -22,7 +22,7 @@ class FailingSubscription:
     fix: str
 
 
-def failing_subscriptions(alias: str, now: datetime) -> list[FailingSubscription]:
+def find_failing_subscriptions(alias: str, now: datetime) -> list[FailingSubscription]:
     """Return the enabled subscriptions that have an error or that no worker has claimed."""
     overdue = now - DELAY_WARNING_THRESHOLD
     rows = TopicSubscription.objects.using(alias).filter(~Q(error="") | Q(next_at__lte=overdue), enabled=True)

@@ -45,7 +45,7 @@ class CapturedEvents(Sequence[CapturedEvent]):
         self._positions: dict[str, int] = {}
         self._final: list[CapturedEvent] | None = None
 
-    def note(self, alias: str, refs: Sequence[EventRef]) -> None:
+    def track(self, alias: str, refs: Sequence[EventRef]) -> None:
         """Track events that were written to an outbox."""
         for ref in refs:
             if ref.created:
@@ -77,11 +77,11 @@ class CapturedEvents(Sequence[CapturedEvent]):
         return len(self._events())
 
     @overload
-    def __getitem__(self, place: int) -> CapturedEvent: ...
+    def __getitem__(self, index: int) -> CapturedEvent: ...
     @overload
-    def __getitem__(self, place: slice) -> list[CapturedEvent]: ...
-    def __getitem__(self, place: int | slice) -> CapturedEvent | list[CapturedEvent]:
-        return self._events()[place]
+    def __getitem__(self, index: slice) -> list[CapturedEvent]: ...
+    def __getitem__(self, index: int | slice) -> CapturedEvent | list[CapturedEvent]:
+        return self._events()[index]
 
     def __repr__(self) -> str:
         return repr(self._events())
@@ -112,7 +112,7 @@ def captured_events() -> Iterator[CapturedEvents]:
 
     def append_and_capture(alias: str, drafts: Sequence[Draft], settings: Settings) -> list[EventRef]:
         refs = append_to_outbox(alias, drafts, settings)
-        captured.note(alias, refs)
+        captured.track(alias, refs)
         return refs
 
     with (

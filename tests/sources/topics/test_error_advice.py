@@ -7,7 +7,7 @@ from django.urls import reverse
 from django.utils import timezone
 
 from webhooks_app.api.serializers.subscriptions import Subscription
-from webhooks_app.ops.subscriptions import failing_subscriptions
+from webhooks_app.ops.subscriptions import find_failing_subscriptions
 from webhooks_app.topics.subscriptions import create_subscription
 
 from .reading import OPERATOR
@@ -30,6 +30,6 @@ def test_advice_is_shown_with_the_error(error: str, advice: str, settings: Any, 
     subscription.error = error
     subscription.save()
     assert advice in Subscription(subscription).data["fix"]
-    assert advice in failing_subscriptions("default", timezone.now())[0].fix
+    assert advice in find_failing_subscriptions("default", timezone.now())[0].fix
     url = reverse("admin:webhooks_app_topicsubscription_change", args=[subscription.pk])
     assert advice in admin_client.get(url, follow=True).text

@@ -55,9 +55,7 @@ class Actor:
     request_id: str = ""
 
     def __post_init__(self) -> None:
-        """Raise InvalidActor for values that the audit log cannot store or that would grant unintended
-        access.
-        """
+        """Raise InvalidActor for values that cannot be stored or that would grant unintended access."""
         object.__setattr__(self, "id", stringify_id(self.id))
         object.__setattr__(self, "scope_id", stringify_id(self.scope_id))
         _check_text("kind", self.kind, MAX_KIND_LENGTH)
@@ -167,10 +165,10 @@ def find_missing_permissions(actor: Actor, names: Collection[str]) -> list[str]:
 
 def require_django_permissions(actor: Actor, names: Collection[str]) -> None:
     """Raise PermissionDenied if a staff actor lacks any of these Django permissions."""
-    if lacking := find_missing_permissions(actor, names):
+    if missing := find_missing_permissions(actor, names):
         raise PermissionDenied(
-            f"this action requires the Django permission {' and '.join(lacking)}",
-            required=lacking,
+            f"this action requires the Django permission {' and '.join(missing)}",
+            required=missing,
             fix="Ask an administrator for it.",
         )
 

@@ -74,7 +74,7 @@ class RateLimitStatus:
         return {**{f"RateLimit-{name}": str(value) for name, value in values.items()}, **retry_headers}
 
 
-class _Cache:
+class _RequestCounters:
     """Per-minute request counters in Django's default cache, which is skipped for a while after an error.
 
     DRF's throttles store a list of timestamps that concurrent requests can overwrite, so this class uses
@@ -121,12 +121,12 @@ def count_requests(actor: Actor, weight: int = 1, operation: str = "") -> RateLi
         if bucket not in limits:
             continue
         digest = hashlib.sha256(identity.encode("utf-8", "surrogatepass")).hexdigest()[:32]
-        total = _Cache.add(f"webhooks:{bucket}:{digest}:{minute}", weight)
+        total = _RequestCounters.add(f"webhooks:{bucket}:{digest}:{minute}", weight)
         if total is None:
             return None
-        most, left = limits[bucket], limits[bucket] - total
+        limit, remaining = limits[bucket], limits[bucket] - total
         # Allow the request if any capacity remained. Otherwise a large body could never pass a low limit.
-        if left + weight <= 0:
-            return RateLimitStatus(bucket, most, left, reset, is_reached=True)
-        counted.append(RateLimitStatus(bucket, most, left, reset))
+        if remaining + weight <= 0:
+            return RateLimitStatus(bucket, limit, remaining, reset, is_reached=True)
+        counted.append(RateLimitStatus(bucket, limit, remaining, reset))
     return min(counted, key=lambda each: each.remaining / each.limit, default=None)

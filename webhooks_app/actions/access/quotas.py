@@ -35,8 +35,8 @@ from .loops import check_topic_not_consumed
 logger = logging.getLogger("webhooks_app.api")
 
 OVERDRAFT_RATIO: Final = 0.05
-# More bytes than an owner's other changes can use, within the API rate limits, during one request to a
-# receiver.
+# A test or resend requires this much free quota, so that its result can be stored. The API rate limits keep
+# the owner's other requests from using that much while the receiver responds.
 HEADROOM_BYTES: Final = 1_024 * ROW_BYTES
 WARNING_RATIO: Final = 0.8
 # A bucket with this prefix records that a warning was logged. Pruning deletes it after a day, which allows
@@ -75,14 +75,14 @@ def charge(actor: Actor, size: int, *, overdraw: bool = False) -> Quota | None:
         return None
     limit = int(rate.burst)
     minimum = -OVERDRAFT_RATIO * limit if overdraw else 0.0
-    left, now = _deduct_tokens(get_quota_key(actor.scope, actor.scope_id), rate, size, minimum)
-    if left < minimum:
+    remaining_tokens, now = _deduct_tokens(get_quota_key(actor.scope, actor.scope_id), rate, size, minimum)
+    if remaining_tokens < minimum:
         raise QuotaExceeded(
             f"the {actor.scope}'s storage quota is {limit:,} bytes per {settings.RETENTION_DAYS} days, and "
             f"{size:,} more bytes would exceed it",
-            retry_after=math.ceil((minimum - left) / rate.per_second),
+            retry_after=math.ceil((minimum - remaining_tokens) / rate.per_second),
         )
-    quota = Quota(limit, int(left))
+    quota = Quota(limit, int(remaining_tokens))
     if quota.used >= WARNING_RATIO:
         _log_quota_warning(actor, quota, now)
     return quota
@@ -98,10 +98,10 @@ def _deduct_tokens(key: str, rate: Rate, amount: float, minimum: float = 0.0) ->
     row, _ = _get_buckets().select_for_update(no_key=True).get_or_create(pk=key, defaults=full)
     # The previous lock holder may have read the clock after this transaction did.
     now = max(now, row.updated_at)
-    left = count_tokens(rate, row.tokens, row.updated_at, now) - amount
-    if left >= minimum:
-        _get_buckets().filter(pk=key).update(tokens=left, updated_at=now)
-    return left, now
+    remaining_tokens = count_tokens(rate, row.tokens, row.updated_at, now) - amount
+    if remaining_tokens >= minimum:
+        _get_buckets().filter(pk=key).update(tokens=remaining_tokens, updated_at=now)
+    return remaining_tokens, now
 
 
 def check_quota(actor: Actor) -> None:
@@ -128,8 +128,8 @@ def load_quotas(scope: str, ids: Collection[str]) -> dict[str, Quota]:
         return {}
     keys = {get_quota_key(scope, each): each for each in ids}
     with open_cursor(alias) as tx:
-        left = read_remaining(tx, keys, transactions.db_now(alias))
-    return {keys[key]: Quota(int(rate.burst), int(tokens)) for key, tokens in left.items()}
+        remaining_tokens = read_remaining(tx, keys, transactions.db_now(alias))
+    return {keys[key]: Quota(int(rate.burst), int(tokens)) for key, tokens in remaining_tokens.items()}
 
 
 def get_budget_owner(actor: Actor) -> str | None:
@@ -162,7 +162,7 @@ class RequestSlots:
             self._taken.remove(owner)
 
 
-# The seconds of waiting for each owner. The refill rate equals half of one thread.
+# The seconds that each owner can spend on slow operations. On average, an owner can occupy half of a thread.
 WAIT_BUDGET = Rate(per_second=0.5, burst=35.0)
 
 _slots = RequestSlots("too many requests are waiting for a receiver, a DNS server or the database")
@@ -223,12 +223,12 @@ def _charge_wait_time(actor: Actor, seconds: float) -> Iterator[None]:
         return
     key = f"waiting:{owner}"
     with transaction.atomic(using=conf.current().DATABASE):
-        left, _ = _deduct_tokens(key, WAIT_BUDGET, seconds)
-    if left < 0:
+        remaining_tokens, _ = _deduct_tokens(key, WAIT_BUDGET, seconds)
+    if remaining_tokens < 0:
         raise TooManyRequests(
             "your recent requests spent too much time waiting for receivers, DNS servers or the database",
             limit="waiting",
-            retry_after=math.ceil(-left / WAIT_BUDGET.per_second),
+            retry_after=math.ceil(-remaining_tokens / WAIT_BUDGET.per_second),
         )
     started = monotonic()
     try:

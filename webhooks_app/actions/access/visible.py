@@ -67,9 +67,9 @@ MAX_MERGED_OWNERS: Final = 200
 
 
 def get_visible_owners(actor: Actor) -> dict[str, Collection[Any]]:
-    """Map each owner column to the IDs in the actor's scope.
+    """Map `tenant_id` and `partner_id` to the IDs in the actor's scope.
 
-    Return {} for the platform or for too many IDs.
+    Return an empty dict for the platform, or if there are more than MAX_MERGED_OWNERS IDs.
     """
     if actor.scope_id is None:
         return {}
@@ -167,7 +167,7 @@ def require_event_access(actor: Actor, patterns: Collection[str]) -> None:
 
     Call this for changes that can expose events to a new reader: creating an endpoint, changing its URL,
     headers or secret, widening its filters, or taking it over from a former partner. Headers count because
-    they can select the recipient on a shared host. Narrowing filters, pausing and editing the description
+    they can select the recipient on a shared host. Removing event types, pausing and editing the description
     need no check.
     """
     require_django_permissions(actor, {VIEW_EVENT})

@@ -155,10 +155,10 @@ def send_test(
     now = transactions.db_now(alias)
     trigger = Attempt.Trigger.FORGED if forged else Attempt.Trigger.TEST
     attempt = Attempt(id=new_token(), endpoint=current, number=1, trigger=trigger, created_at=now)
-    is_plain = example is None and not forged
+    is_default_test = example is None and not forged
     # A broker URL is verified when the broker accepts the event with the owner's credentials.
     # Chat services cannot respond to a challenge, and their URLs are credentials too.
-    can_challenge = is_plain and config.is_http and not detect_chat_format(config.secret_url)
+    can_challenge = is_default_test and config.is_http and not detect_chat_format(config.secret_url)
     challenge = (
         proof.new_challenge()
         if can_challenge and proof.needs_verification(current.state, "challenge")
@@ -214,12 +214,12 @@ def _prepare_test(
     """Return the configuration and the message for a test event, which is not stored in the outbox."""
     event_id, (event_type, data), now = new_id("evt"), type_and_data, attempt.created_at
     body = build_operational_body(event_id, event_type, data, tenant_id=endpoint.tenant_id, at=now)
-    event, shape = (
+    event, format_options = (
         Event(body, environment=endpoint.environment, attributes=add_schema_version(event_type)),
         config.format_options_at(now.timestamp()),
     )
     try:
-        content = render_content(event_type, event, shape, {})
+        content = render_content(event_type, event, format_options, {})
     except ExtensionError as error:
         config, content = replace(config, fault=error.result.error), Content(b"")
     return config, Message(event_id, event_type, content, attempt.public_id, 1, int(now.timestamp()))

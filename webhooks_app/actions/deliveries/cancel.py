@@ -33,7 +33,7 @@ class FinalState:
 
 
 def finish_pending_batch(
-    alias: str, endpoint_id: int, end: FinalState, *, only: Collection[int] | None = None
+    alias: str, endpoint_id: int, final_state: FinalState, *, only: Collection[int] | None = None
 ) -> int:
     """Finish up to 500 of an endpoint's pending deliveries in one transaction, and return the count.
 
@@ -48,7 +48,7 @@ def finish_pending_batch(
             .filter(selection, build_unleased_filter(now))
             .values_list("pk", flat=True)
         )
-        return finish_deliveries(alias, list(batch[:BATCH_SIZE]), end, now)
+        return finish_deliveries(alias, list(batch[:BATCH_SIZE]), final_state, now)
 
 
 def select_pending(alias: str, endpoint_id: int) -> QuerySet[Delivery]:
@@ -60,13 +60,17 @@ def select_pending(alias: str, endpoint_id: int) -> QuerySet[Delivery]:
     return rows.order_by("priority", "due_at", "id")
 
 
-def finish_deliveries(alias: str, keys: Collection[int], end: FinalState, now: datetime) -> int:
+def finish_deliveries(alias: str, keys: Collection[int], final_state: FinalState, now: datetime) -> int:
     """Finish pending, unleased deliveries and return the count. Lock their endpoints' state rows first."""
     with open_cursor(alias) as tx:
-        ended, _ = finish_without_request(tx, keys, now, state=end.state, error=end.error)
+        finished_rows, _ = finish_without_request(
+            tx, keys, now, state=final_state.state, error=final_state.error
+        )
     publisher.wake_on_commit(alias)
-    transaction.on_commit(lambda: announce.report_failed_deliveries(ended, now), using=alias, robust=True)
-    return len(ended)
+    transaction.on_commit(
+        lambda: announce.report_failed_deliveries(finished_rows, now), using=alias, robust=True
+    )
+    return len(finished_rows)
 
 
 def build_unleased_filter(now: datetime) -> Q:
@@ -145,7 +149,7 @@ def cancel_pending(
         audit.record(actor, "webhook.deliveries_cancelled", current)
     deadline, count = time.monotonic() + max_seconds, 0
     while True:
-        ended = finish_pending_batch(alias, endpoint.pk, CANCELLATION)
-        count += ended
-        if ended < BATCH_SIZE or time.monotonic() > deadline:
-            return CancelResult(count, finished=ended < BATCH_SIZE)
+        batch_count = finish_pending_batch(alias, endpoint.pk, CANCELLATION)
+        count += batch_count
+        if batch_count < BATCH_SIZE or time.monotonic() > deadline:
+            return CancelResult(count, finished=batch_count < BATCH_SIZE)

@@ -104,7 +104,7 @@ class EligibleEvents:
         The payload filter does not apply to an event whose payload has been removed.
         """
         is_visible = self._partner_id in (None, event.partner_id)
-        if not is_visible or not is_subscribed(self._subscription, _build_event_facts(event)):
+        if not is_visible or not is_subscribed(self._subscription, _build_event_attributes(event)):
             return False
         self.prefetch([event.pk])
         return not self.is_filtered_out(event.pk)
@@ -142,13 +142,13 @@ class EligibleEvents:
 
 
 def _build_type_filter(patterns: Sequence[str]) -> Q:
-    wanted = Q(type__in=patterns)
+    condition = Q(type__in=patterns)
     for pattern in patterns:
         if pattern == "*":
             return Q()
         if pattern.endswith("*"):
-            wanted |= Q(type__startswith=pattern[:-1])
-    return wanted
+            condition |= Q(type__startswith=pattern[:-1])
+    return condition
 
 
 def build_subscription(endpoint: Endpoint) -> Subscription:
@@ -167,7 +167,7 @@ def build_subscription(endpoint: Endpoint) -> Subscription:
     )
 
 
-def _build_event_facts(event: Event) -> EventAttributes:
+def _build_event_attributes(event: Event) -> EventAttributes:
     return EventAttributes(
         type=event.type,
         tenant_id=event.tenant_id,
@@ -226,7 +226,7 @@ def _find_mismatch(endpoint: Endpoint, event: EventAttributes) -> str | None:
     mismatch = next(
         (
             name
-            for name, partial_subscription in _apply_filters_in_turn(subscription, event)
+            for name, partial_subscription in _apply_filters_cumulatively(subscription, event)
             if not is_subscribed(partial_subscription, event)
         ),
         None,
@@ -236,7 +236,7 @@ def _find_mismatch(endpoint: Endpoint, event: EventAttributes) -> str | None:
     return mismatch
 
 
-def _apply_filters_in_turn(
+def _apply_filters_cumulatively(
     subscription: Subscription, event: EventAttributes
 ) -> Iterator[tuple[str, Subscription]]:
     """Apply the subscription's filters one at a time, yielding each filter's name and the result so far."""

@@ -9,7 +9,7 @@ from django.db.models import F, OuterRef, Q, QuerySet, Subquery
 from django.db.models.lookups import IsNull
 
 from ... import conf
-from ...core.ids import parse_delivery_id
+from ...core.ids import parse_delivery_id, parse_id
 from ...core.search import normalize_id
 from ...db.keyset import InArray, Key, ScanLimiter, build_range_filter
 from ...db.transactions import open_cursor
@@ -22,7 +22,8 @@ from .search import MAX_INDEX_MATCHES, EventMatches, search_events
 FIRST_SEARCH_SCAN_ROWS: Final = 250
 # Later pages read this many matches from the index, to skip to old events that a scan would reach slowly.
 MAX_CANDIDATES: Final = 50_000
-# Bisects the primary keys until 32 remain. The result is NULL if no event is known to be that recent.
+# This binary search narrows the primary keys to a range of 32 around the given time, and returns the first
+# event after that range. It returns NULL if no event is known to be recorded after that time.
 _LATER_EVENT_SQL: Final = """WITH RECURSIVE step(low, size) AS (
 SELECT (SELECT min(id) FROM webhooks_app_event),
 (SELECT max(id) FROM webhooks_app_event) - (SELECT min(id) FROM webhooks_app_event)
@@ -69,7 +70,12 @@ class DeliverySelection:
         """Keep the deliveries that match a search. An empty search keeps all."""
         if not text:
             return self
-        if (pk := parse_delivery_id(normalize_id(text))) is None:
+        public_id = normalize_id(text)
+        if parse_id("whk", public_id) is not None:
+            selected = Q(pk=self.endpoint_id) if self.endpoint_id else Q()
+            endpoints = self.endpoints.filter(selected, public_id=public_id)
+            return replace(self, endpoints=endpoints, endpoint_id=None)
+        if (pk := parse_delivery_id(public_id)) is None:
             return self.filter_events(search_events(actor, text))
         selection = replace(self, condition=self.condition & Q(pk=pk))
         ids = list(selection.select_all().values_list("event_id", flat=True))
@@ -146,5 +152,5 @@ def _find_later_event(time: datetime) -> int | None:
         return None
     with open_cursor(conf.current().DATABASE) as tx:
         tx.execute(_LATER_EVENT_SQL, [tx.dialect.adapt_datetime(time + _CLOCK_MARGIN)] * 3)
-        event_id: int | None = tx.fetchall()[0][0]
-    return event_id
+        (event_id,) = tx.fetchone()
+    return None if event_id is None else int(event_id)

@@ -68,9 +68,9 @@ def filter_missed(
         between: An (exclusive, inclusive) range of event primary keys that limits the scan.
         due_after: Also include failed deliveries whose next retry is after this time.
     """
-    dead = Q(state__in=[str(state) for state in states], first_delivered_at__isnull=True)
+    has_failed = Q(state__in=[str(state) for state in states], first_delivered_at__isnull=True)
     if due_after is not None:
-        dead |= Q(state=PENDING, due_at__gt=due_after) & ~Q(last_error="")
+        has_failed |= Q(state=PENDING, due_at__gt=due_after) & ~Q(last_error="")
     if between is not None:
         rows = rows.filter(pk__gt=between[0], pk__lte=between[1])
     rows = rows.filter(occurred_at__gte=window.since)
@@ -81,9 +81,11 @@ def filter_missed(
     deliveries = Delivery.objects.using(rows.db).filter(endpoint=endpoint.pk or 0, event=OuterRef("pk"))
     is_original = Q(replay_of__isnull=True, fanned_out_at__isnull=False)
     rows = rows.alias(
-        lacks=Coalesce(Subquery(deliveries.values_list(_as_integer(dead))[:1]), _as_integer(is_original))
+        is_missed=Coalesce(
+            Subquery(deliveries.values_list(_as_integer(has_failed))[:1]), _as_integer(is_original)
+        )
     )
-    return rows.filter(lacks=1).annotate(delivery_key=Subquery(deliveries.values("pk")[:1])).defer("body")
+    return rows.filter(is_missed=1).annotate(delivery_key=Subquery(deliveries.values("pk")[:1])).defer("body")
 
 
 def _as_integer(condition: Q) -> Case:
@@ -96,7 +98,7 @@ def get_delivery_pk(event: Event) -> int | None:
     return key
 
 
-# These limit the events scanned per call, so that a call takes less than a second.
+# One call scans at most MAX_CHUNKS chunks of CHUNK_SIZE events, so that it takes less than a second.
 CHUNK_SIZE, MAX_CHUNKS = 5_000, 10
 # The number of payloads that are read per chunk if the endpoint has a payload filter.
 FILTERED_CHUNK_SIZE = 500
@@ -173,8 +175,8 @@ def list_missed_events(
     with limit_search(actor, "since"):
         found, next_position = _Search(current, eligible, window).page(position, limit)
     keys = {event.pk: key for event in found if (key := get_delivery_pk(event)) is not None}
-    dead = Delivery.objects.using(alias).in_bulk(list(keys.values()))
-    rows = [MissedEvent(event, dead.get(keys.get(event.pk, 0))) for event in found]
+    deliveries = Delivery.objects.using(alias).in_bulk(list(keys.values()))
+    rows = [MissedEvent(event, deliveries.get(keys.get(event.pk, 0))) for event in found]
     return MissedPage(rows, next_position and next_position.as_text())
 
 

@@ -57,15 +57,15 @@ def explain_skipped(
     requested: Sequence[str],
     *,
     found: Mapping[int, str],
-    busy: Collection[int],
+    in_flight: Collection[int],
 ) -> Sequence[SkippedEvent]:
     """Return the reason for each requested event that was not queued, in request order.
 
     Args:
         found: The public IDs of the selected events, by primary key.
-        busy: The primary keys of the events that are in flight.
+        in_flight: The primary keys of the events that are in flight.
     """
-    in_flight_ids = {found[key] for key in busy if key in found}
+    in_flight_ids = {found[key] for key in in_flight if key in found}
     queued_ids = set(found.values()) - in_flight_ids
     missing = [name for name in dict.fromkeys([*requested, *sorted(in_flight_ids)]) if name not in queued_ids]
     if not missing:
@@ -166,8 +166,10 @@ def preview_replay(
     request = clean_request(event_ids=None, since=since, until=until, status=status, webhook_id=None)
     with limit_search(actor, "since"):
         found = _find_events(actor, endpoint, None, request)
-    names = {event.pk: event.public_id for event in found.events}
-    return Replayed(len(names), explain_skipped(actor, endpoint, found.requested_ids, found=names, busy=()))
+    public_ids = {event.pk: event.public_id for event in found.events}
+    return Replayed(
+        len(public_ids), explain_skipped(actor, endpoint, found.requested_ids, found=public_ids, in_flight=())
+    )
 
 
 def check_replayable(actor: Actor, endpoint: Endpoint) -> None:
@@ -195,7 +197,9 @@ def _queue_replay(
         events = _prepare_events(actor, target, request, found.events)
         _check_replay_allowed(target, lock_state(alias, target.pk))
         plan = _plan_replay(alias, target, events, request, source_id=endpoint.pk)
-        skipped = explain_skipped(actor, target, found.requested_ids, found=events.names, busy=plan.busy)
+        skipped = explain_skipped(
+            actor, target, found.requested_ids, found=events.public_ids, in_flight=plan.in_flight
+        )
         details = _build_audit_details(request, plan.count, endpoint if to else None)
         audit.record(actor, "webhook.replayed", target, details=details)
         publisher.wake_on_commit(alias)
@@ -239,10 +243,10 @@ def _check_replay_allowed(endpoint: Endpoint, state: EndpointState) -> None:
 
 @dataclass(frozen=True, slots=True)
 class _Selection:
-    """The events or copies to queue. `names` maps their primary keys to the requested public IDs."""
+    """The events or copies to queue. `public_ids` maps their primary keys to the requested public IDs."""
 
     events: Sequence[Event]
-    names: Mapping[int, str]
+    public_ids: Mapping[int, str]
     are_copies: bool
 
 
@@ -269,24 +273,26 @@ def _prepare_events(
 
 @dataclass(frozen=True, slots=True)
 class _ReplayPlan:
-    """The deliveries to restart (`waiting`) and to queue (`items`), and the events in flight (`busy`)."""
+    """The deliveries to restart and to queue, and the primary keys of the events that are in flight."""
 
     now: datetime
-    waiting: Sequence[PendingDelivery]
-    items: Sequence[QueueItem]
-    busy: set[int]
+    to_restart: Sequence[PendingDelivery]
+    to_queue: Sequence[QueueItem]
+    in_flight: set[int]
 
     @property
     def count(self) -> int:
         """The number of deliveries to restart or queue."""
-        return len(self.waiting) + len(self.items)
+        return len(self.to_restart) + len(self.to_queue)
 
     def queue(self, alias: str, target: Endpoint) -> None:
         """Make the deliveries due now."""
         priority = requeue.RETRY if self.count <= MAX_RETRY_PRIORITY_EVENTS else requeue.BULK
         with open_cursor(alias) as tx:
-            requeue.restart(tx, target.pk, self.waiting, self.now)
-            requeue.queue(tx, target.pk, self.items, priority=priority, now=self.now, include_delivered=True)
+            requeue.restart(tx, target.pk, self.to_restart, self.now)
+            requeue.queue(
+                tx, target.pk, self.to_queue, priority=priority, now=self.now, include_delivered=True
+            )
 
 
 def _plan_replay(
@@ -299,19 +305,19 @@ def _plan_replay(
         # The status may have changed while this transaction waited for the lock.
         matching_ids = _filter_by_status(alias, existing.values(), request.status)
         events = [event for event in events if event.pk in matching_ids]
-    busy = {key for key, row in existing.items() if is_leased(row, now)}
-    available = [event for event in events if event.pk not in busy]
+    in_flight = {key for key, row in existing.items() if is_leased(row, now)}
+    available = [event for event in events if event.pk not in in_flight]
     if events and not available and request.event_ids is not None and len(request.event_ids) == 1:
         raise build_in_flight_error()
-    items: list[QueueItem] = []
-    waiting: list[PendingDelivery] = []
+    to_queue: list[QueueItem] = []
+    to_restart: list[PendingDelivery] = []
     for event in available:
         row = existing.get(event.pk)
         if row is not None and row.state == PENDING:
-            waiting.append(PendingDelivery(row.pk, row.lane))
+            to_restart.append(PendingDelivery(row.pk, row.lane))
         elif row is None or not selected.are_copies:
-            items.append(QueueItem.from_event(event, target.ordering, row.pk if row else None))
-    return _ReplayPlan(now, waiting, items, busy)
+            to_queue.append(QueueItem.from_event(event, target.ordering, row.pk if row else None))
+    return _ReplayPlan(now, to_restart, to_queue, in_flight)
 
 
 def _load_deliveries(alias: str, endpoint: Endpoint, events: Sequence[Event]) -> dict[int, Delivery]:

@@ -4,7 +4,7 @@ from collections.abc import Iterator, Sequence
 from difflib import get_close_matches
 
 from ...core.matching import EVERYTHING, OPERATIONAL_TYPES, WILDCARDS
-from ...core.overrides import clamping_warnings
+from ...core.overrides import get_clamping_warnings
 from ...core.signing import Key
 from ...core.signing.keys import NO_KEY, Secret, TextSecret
 from ...core.texts import say
@@ -12,7 +12,7 @@ from ...destinations.policy import get_endpoint_policy
 from ...event_types import event_types
 from ...models import Endpoint, Event, Tenant
 from ...tenancy import get_tenancy_backend
-from .pasted import padded_id_warning
+from .pasted import get_padded_id_warning
 
 # Limit the warnings of each kind, because searching for similar event type names is slow.
 MAX_WARNINGS = 5
@@ -33,12 +33,12 @@ def collect_warnings(alias: str, endpoint: Endpoint, key: Key | None) -> tuple[s
 
 def get_policy_warnings(endpoint: Endpoint) -> list[str]:
     """Return warnings about policy overrides that are clamped to a limit."""
-    return clamping_warnings(endpoint.policy_overrides, get_endpoint_policy(endpoint))
+    return get_clamping_warnings(endpoint.policy_overrides, get_endpoint_policy(endpoint))
 
 
 def get_id_warnings(kind: str, ids: Sequence[str | None] | None) -> list[str]:
     """Return warnings about IDs that start or end with whitespace or an invisible character."""
-    return [warning for each in ids or () if (warning := padded_id_warning(kind, each))][:MAX_WARNINGS]
+    return [warning for each in ids or () if (warning := get_padded_id_warning(kind, each))][:MAX_WARNINGS]
 
 
 def get_event_warnings(patterns: Sequence[str]) -> list[str]:

@@ -229,7 +229,7 @@ def apply_defaults(data: Mapping[str, Any], *, is_broker: bool) -> dict[str, Any
     return values
 
 
-def check_order(columns: Mapping[str, Any], errors: ErrorCollector) -> None:
+def check_fifo_concurrency(columns: Mapping[str, Any], errors: ErrorCollector) -> None:
     """Add an error if FIFO ordering is combined with concurrent requests, which cannot preserve order."""
     if columns["ordering"] == FIFO and (columns["max_in_flight"] or 0) > 1:
         errors.add("max_in_flight", "must be 1 when ordering is fifo; set it to 1 or choose another ordering")
@@ -378,7 +378,9 @@ def clean_fields(data: Mapping[str, Any], endpoint: Endpoint, errors: ErrorColle
         pair = errors.check(clean_policy, name, data.get("policy_overrides", endpoint.policy_overrides))
         cleaned["policy"], cleaned["policy_overrides"] = pair or (None, None)
     if data.keys() & {"ordering", "max_in_flight"}:
-        check_order({name: cleaned.get(name, getattr(endpoint, name)) for name in ORDERING_FIELDS}, errors)
+        check_fifo_concurrency(
+            {name: cleaned.get(name, getattr(endpoint, name)) for name in ORDERING_FIELDS}, errors
+        )
     for name, rule in SECRET_FIELD_VALIDATORS.items():
         if name in data:
             cleaned[name] = errors.check(rule, endpoint.public_id, data[name], getattr(endpoint, name))

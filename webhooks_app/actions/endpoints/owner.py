@@ -48,11 +48,10 @@ def get_responsible_partner(actor: Actor, tenant_id: str | None) -> str | None:
 
 
 def would_block_earlier_events(actor: Actor, endpoint: Endpoint) -> bool:
-    """Return whether a partner is taking over an endpoint with pending events from before it owned the
-    tenant.
+    """Return whether a change by this partner would block some of the endpoint's pending deliveries.
 
-    The takeover would prevent those events from being sent. The query checks thousands of the oldest
-    deliveries, so call this without holding locks.
+    An endpoint that a partner configures receives only events from the time when the tenant belonged to that
+    partner. The query checks thousands of the oldest deliveries, so call this without holding locks.
     """
     partner_id = get_responsible_partner(actor, endpoint.tenant_id)
     if partner_id in (None, endpoint.chosen_by_partner):

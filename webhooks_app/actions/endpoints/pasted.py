@@ -50,7 +50,7 @@ def trim_value(value: Any, depth: int = _MAX_DEPTH) -> Any:
     return value
 
 
-def padded_id_warning(kind: str, value: str | None) -> str | None:
+def get_padded_id_warning(kind: str, value: str | None) -> str | None:
     """Return a warning if a tenant, partner or identity ID starts or ends with an invisible character."""
     if value is None or trim(value) == value:
         return None
@@ -62,5 +62,5 @@ def padded_id_warning(kind: str, value: str | None) -> str | None:
 
 def log_padded_id(kind: str, value: str | None) -> None:
     """Log the warning about a padded ID, for actions whose result has no list of warnings."""
-    if warning := padded_id_warning(kind, value):
+    if warning := get_padded_id_warning(kind, value):
         logger.warning("%s", warning)

@@ -47,10 +47,10 @@ def build_challenge_config(config: EndpointConfig) -> EndpointConfig:
 def check_challenge_response(
     result: AttemptResult, challenge: str, *, event_id: str, stored_bytes: int
 ) -> AttemptResult:
-    """Return the result, marked as failed unless it echoes the challenge, with its body cut to
-    `stored_bytes`.
+    """Return the result, marked as failed unless the response contains the challenge.
 
-    A response that also contains the event ID fails, because some servers echo every request.
+    A response that also contains the event ID fails, because some servers echo every request. The body of
+    the returned result is truncated to `stored_bytes`.
     """
     is_echoed = challenge.encode() in result.body and event_id.encode() not in result.body
     result = replace(result, body=result.body[:stored_bytes])

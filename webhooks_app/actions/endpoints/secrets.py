@@ -85,14 +85,14 @@ def rotate_secret(
     errors.raise_if_any()
     if keep_secret:
         return RotationResult(change_schemes(actor, endpoint, schemes), None)
-    has_earlier = would_block_earlier_events(actor, endpoint)
+    has_earlier_events = would_block_earlier_events(actor, endpoint)
     errors.check(keys.check_key_compatible, supplied_key, schemes)
     errors.raise_if_any()
     # Generate the keys before locking, because a key management service can take seconds.
     key_material = keys.generate_keys(endpoint.public_id, schemes, supplied_key)
     with locked_endpoint(actor, endpoint) as (current, _):
         require_event_access(actor, current.events)
-        if has_earlier:
+        if has_earlier_events:
             raise build_earlier_events_error()
         if requested_schemes is None and _load_schemes(alias, current) != schemes:
             raise Conflict("another request changed the webhook's signing schemes", fix="Retry the request.")
@@ -169,9 +169,9 @@ def reencrypt_secrets(*, limit: int | None = None) -> ReencryptionResult:
     Raises:
         ConfigurationError: MASTER_KEYS is empty.
     """
-    alias, kid = conf.current().DATABASE, encryption.require_keyring().kid
+    alias, key_id = conf.current().DATABASE, encryption.require_keyring().kid
     done = failed = 0
-    for reencrypt in _find_outdated(alias, kid):
+    for reencrypt in _find_outdated(alias, key_id):
         if limit is not None and done >= limit:
             break
         try:
@@ -179,14 +179,14 @@ def reencrypt_secrets(*, limit: int | None = None) -> ReencryptionResult:
         except EncryptionError:
             failed += 1
     if done:
-        details = {"done": done, "failed": failed, "kid": kid}
+        details = {"done": done, "failed": failed, "kid": key_id}
         audit.record(operator("system", "reseal"), "secrets.resealed", details=details)
-    return ReencryptionResult(done, sum(1 for _ in _find_outdated(alias, kid)), failed)
+    return ReencryptionResult(done, sum(1 for _ in _find_outdated(alias, key_id)), failed)
 
 
-def _find_outdated(alias: str, kid: str) -> Iterator[Callable[[], bool]]:
-    """Yield a re-encryption function for each value that is not encrypted with the key `kid`."""
-    current_prefix = f"{VERSION}.{kid}."
+def _find_outdated(alias: str, key_id: str) -> Iterator[Callable[[], bool]]:
+    """Yield a re-encryption function for each value that is not encrypted with the key `key_id`."""
+    current_prefix = f"{VERSION}.{key_id}."
     secrets = EndpointSecret.objects.using(alias).exclude(sealed__startswith=current_prefix).order_by("pk")
     for pk in list(secrets.values_list("pk", flat=True)):
         yield partial(_reencrypt_secret, alias, pk)

@@ -54,8 +54,8 @@ def retarget(
         Conflict: Deliveries are pending and `keep` is false (`deliveries_pending`).
     """
     alias = conf.current().DATABASE
-    waiting = bool(select_pending(alias, endpoint.pk).values_list("pk")[:1])
-    if waiting and not keep:
+    has_pending = bool(select_pending(alias, endpoint.pk).values_list("pk")[:1])
+    if has_pending and not keep:
         raise Conflict(
             "deliveries to the current URL are still pending",
             code="deliveries_pending",
@@ -66,7 +66,7 @@ def retarget(
     if conf.current().URL_CHANGE == DISABLE_ON_URL_CHANGE or conf.current().URL_PROOF != "none":
         columns |= _require_verification(actor, endpoint, state, now)
     start_generation(actor, endpoint, state, columns, cause="url_changed", now=now)
-    return {"old": _extract_host(endpoint.url), "new": target.host_names, "retargeted": waiting}
+    return {"old": _extract_host(endpoint.url), "new": target.host_names, "retargeted": has_pending}
 
 
 def confirm_url(actor: Actor, endpoint: Endpoint, url: str, *, attempt: str) -> None:
@@ -75,8 +75,10 @@ def confirm_url(actor: Actor, endpoint: Endpoint, url: str, *, attempt: str) -> 
     Raise NotFound if the endpoint was deleted concurrently.
     """
     alias = conf.current().DATABASE
-    waiting = EndpointState.objects.using(alias).filter(enabled=False, disabled_reason__in=UNVERIFIED_REASONS)
-    if not waiting.filter(pk=endpoint.pk).exists():
+    unverified = EndpointState.objects.using(alias).filter(
+        enabled=False, disabled_reason__in=UNVERIFIED_REASONS
+    )
+    if not unverified.filter(pk=endpoint.pk).exists():
         return
     with locked_endpoint(actor, endpoint) as (current, state):
         if state.disabled_reason in UNVERIFIED_REASONS and current.url == url:
@@ -163,10 +165,10 @@ def update_endpoint(
     # Inspect pending deliveries before locking too. The result includes the current event patterns, which
     # cover any types that are unsubscribed in the meantime.
     changes_recipient = _changes_recipient(endpoint, changes)
-    event_types, has_earlier = set[str](), False
+    event_types, has_earlier_events = set[str](), False
     if changes_recipient:
         with limit_search(actor, ""):  # The backlog can be very large.
-            event_types, has_earlier = _inspect_backlog(actor, endpoint)
+            event_types, has_earlier_events = _inspect_backlog(actor, endpoint)
     with locked_endpoint(actor, endpoint, check) as (current, state):
         previous_url = current.url
         changes = changes if target is None else chat.resolve_url_change(current, changes)
@@ -185,9 +187,9 @@ def update_endpoint(
         }
         if url_change is not None or columns.keys() & RECIPIENT_FIELDS:
             if not changes_recipient:  # Another request changed the endpoint after it was read.
-                event_types, has_earlier = _inspect_backlog(actor, current)
+                event_types, has_earlier_events = _inspect_backlog(actor, current)
             require_event_access(actor, {*event_types, *current.events, *columns.get("events", ())})
-            if has_earlier:
+            if has_earlier_events:
                 raise build_earlier_events_error()
         elif exposed := _find_exposed_patterns(current, columns):
             require_event_access(actor, exposed)

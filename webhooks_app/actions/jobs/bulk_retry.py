@@ -233,16 +233,21 @@ def _get_job_deliveries(alias: str, job: Job) -> QuerySet[Delivery] | None:
 def _filter_eligible(alias: str, rows: Sequence[Delivery]) -> list[Delivery]:
     now, periods = transactions.db_now(alias), load_retention(alias)
     endpoints = Endpoint.objects.using(alias).in_bulk({row.endpoint_id for row in rows})
-    rules = {
+    eligible_by_endpoint = {
         key: EligibleEvents(alias, endpoint, now, periods=periods) for key, endpoint in endpoints.items()
     }
-    for key, eligible in rules.items():
+    for key, eligible in eligible_by_endpoint.items():
         eligible.prefetch(row.event.pk for row in rows if row.endpoint_id == key)
-    return [row for row in rows if row.endpoint_id in rules and rules[row.endpoint_id].accepts(row.event)]
+    return [
+        row
+        for row in rows
+        if row.endpoint_id in eligible_by_endpoint
+        and eligible_by_endpoint[row.endpoint_id].accepts(row.event)
+    ]
 
 
 def _queue_deliveries(tx: Tx, endpoint_id: int, ordering: str, rows: list[Delivery], *, now: datetime) -> int:
-    waiting = [PendingDelivery(row.pk, row.lane) for row in rows if row.state == PENDING]
-    places = [QueueItem.from_event(row.event, ordering, row.pk) for row in rows if row.state != PENDING]
-    restarted = requeue.restart(tx, endpoint_id, waiting, now, priority=requeue.BULK)
-    return restarted + requeue.queue(tx, endpoint_id, places, priority=requeue.BULK, now=now)
+    to_restart = [PendingDelivery(row.pk, row.lane) for row in rows if row.state == PENDING]
+    to_queue = [QueueItem.from_event(row.event, ordering, row.pk) for row in rows if row.state != PENDING]
+    restarted = requeue.restart(tx, endpoint_id, to_restart, now, priority=requeue.BULK)
+    return restarted + requeue.queue(tx, endpoint_id, to_queue, priority=requeue.BULK, now=now)

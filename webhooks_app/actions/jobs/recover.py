@@ -154,13 +154,13 @@ def count_recoverable_since(
     windows = {since: TimeRange.clamp_to_retention(eligible, since, None).since for since in start_times}
     if not windows:
         return {}
-    whole = TimeRange(since=min(windows.values()))
+    widest_range = TimeRange(since=min(windows.values()))
     counts = {
         f"since_{index}": Count("pk", filter=Q(occurred_at__gte=since))
         for index, since in enumerate(windows.values())
     }
     with limit_search(actor, "since"):
-        found = [rows.aggregate(**counts) for rows in _select_missed(eligible, current, whole)]
+        found = [rows.aggregate(**counts) for rows in _select_missed(eligible, current, widest_range)]
     totals = [sum(each[name] for each in found) for name in counts]
     return {since: total for since, total in zip(windows, totals, strict=True) if total <= jobs.MAX_TOTAL}
 
@@ -300,14 +300,14 @@ class RecoverSteps:
         ordering = orderings[endpoint_id]
         if ordering is None:
             return BatchResult(error="webhook_disabled")
-        places = [QueueItem.from_event(event, ordering, get_delivery_pk(event)) for event in batch.rows]
+        items = [QueueItem.from_event(event, ordering, get_delivery_pk(event)) for event in batch.rows]
         existing = [
-            PendingDelivery(each.delivery_id, each.lane) for each in places if each.delivery_id is not None
+            PendingDelivery(each.delivery_id, each.lane) for each in items if each.delivery_id is not None
         ]
         queued = requeue.restart(tx, endpoint_id, existing, now, priority=requeue.BULK)
-        queued += requeue.queue(tx, endpoint_id, places, priority=requeue.BULK, now=now)
+        queued += requeue.queue(tx, endpoint_id, items, priority=requeue.BULK, now=now)
         if queued and not job.done:
             # Record the first event, so that the outcome of the job's deliveries can be looked up.
-            save_params(tx, job.pk, {**job.params, "first": places[0].event_id})
-        skipped = batch.skipped + len(places) - queued
+            save_params(tx, job.pk, {**job.params, "first": items[0].event_id})
+        skipped = batch.skipped + len(items) - queued
         return BatchResult(queued, skipped)

@@ -121,10 +121,13 @@ class _EventRow(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _EraseBatch(JobBatch):
-    """A batch of events with the job's progress. `waiting` counts erased inbound and undispatched events."""
+    """A batch of events with the job's progress.
+
+    `erased_without_event` counts the erased inbound events and outbox entries that have no Event row.
+    """
 
     progress: Progress
-    waiting: int = 0
+    erased_without_event: int = 0
 
 
 class EraseSteps:
@@ -141,10 +144,12 @@ class EraseSteps:
             received_at__lte=progress.before
         )
         if erased := erase_inbound_batch(alias, inbound_events, INBOUND_BATCH_SIZE):
-            return _EraseBatch((), job.cursor, is_last=False, progress=progress, waiting=erased)
-        waiting = erase_from_outboxes(progress)
+            return _EraseBatch((), job.cursor, is_last=False, progress=progress, erased_without_event=erased)
+        erased_without_event = erase_from_outboxes(progress)
         if progress.outboxes:
-            return _EraseBatch((), job.cursor, is_last=False, progress=progress, waiting=waiting)
+            return _EraseBatch(
+                (), job.cursor, is_last=False, progress=progress, erased_without_event=erased_without_event
+            )
         if progress.last is None:
             progress.last = wait_for_fan_outs(alias)
         rows = _select_events(alias, progress)
@@ -159,12 +164,18 @@ class EraseSteps:
         events = _limit_batch(alias, found.rows)
         reached = events[-1].pk if len(events) < len(found.rows) else found.cursor
         targets = _delete_outbox_entries(events, progress)
-        return _EraseBatch(targets, reached, reached >= progress.last, progress=progress, waiting=waiting)
+        return _EraseBatch(
+            targets,
+            reached,
+            reached >= progress.last,
+            progress=progress,
+            erased_without_event=erased_without_event,
+        )
 
     def process_batch(self, tx: Tx, job: Job, batch: JobBatch, now: datetime) -> BatchResult:
         """Erase a batch from the delivery database.
 
-        After the last batch, also erase responses that came late.
+        After the last batch, also erase the responses to requests that were still in flight.
         """
         if not isinstance(batch, _EraseBatch):
             raise TypeError(batch)
@@ -177,7 +188,9 @@ class EraseSteps:
         save_params(tx, job.pk, {**progress.params(), "busy": busy})
         if batch.is_last:
             _erase_rejected_records(tx.alias, progress)
-        result = BatchResult(batch.waiting + erased.payloads, sum(each.is_unreachable for each in batch.rows))
+        result = BatchResult(
+            batch.erased_without_event + erased.payloads, sum(each.is_unreachable for each in batch.rows)
+        )
         result.ended = [*erased.ended, *revisited.ended]
         if batch.is_last:
             result.delay_seconds = POLL_INTERVAL_SECONDS if busy else None
@@ -194,7 +207,7 @@ def _erase_rejected_records(alias: str, progress: Progress) -> None:
 
 
 def _select_events(alias: str, progress: Progress) -> QuerySet[Event]:
-    """Return the events to erase. A replay copy is judged by the recording time of its original."""
+    """Return the events to erase. A replay copy is included if its original precedes the erasure."""
     events = Event.objects.using(alias)
     later = events.filter(pk=OuterRef("replay_of"), recorded_at__gt=progress.before)
     copies = Q(replay_of__isnull=False) & ~Exists(later)

@@ -45,7 +45,7 @@ from .prune_rows import (
     prune_deliveries,
     prune_endpoints,
     prune_events,
-    prune_tests,
+    prune_test_attempts,
 )
 from .statistics import add_to_totals, merge_minutes, prune_statistics
 
@@ -138,9 +138,9 @@ def prune_rejected_records(run: PruneRun) -> None:
 
 
 def prune_buckets(run: PruneRun) -> None:
-    """Delete token buckets unused for a day.
+    """Delete token buckets that have not been used for a day.
 
-    Storage quotas take a retention period to refill and stay longer.
+    Storage quota buckets are kept for the retention period, because they take that long to refill.
     """
     rows = RateBucket.objects.using(run.alias).filter(updated_at__lte=run.now - MAX_IDLE_TIME)
     _delete_in_batches(run, "buckets", rows.exclude(key__startswith=PREFIX, updated_at__gt=run.cutoff(None)))
@@ -211,7 +211,7 @@ _STEPS: tuple[Callable[[PruneRun], None], ...] = (
     finish_orphaned_deliveries,
     expire_held_deliveries,
     prune_deliveries,
-    prune_tests,
+    prune_test_attempts,
     prune_events,
     prune_endpoints,
     prune_quarantined,

@@ -69,7 +69,7 @@ class PruneRun:
         return self.retention.cutoff(self.now, tenant_id)
 
     @property
-    def newest(self) -> datetime:
+    def latest_cutoff(self) -> datetime:
         """The latest cutoff of any tenant. Newer rows are never pruned."""
         return self.now - timedelta(days=self.retention.shortest)
 
@@ -93,8 +93,8 @@ class _OldDelivery(NamedTuple):
 
 def finish_orphaned_deliveries(run: PruneRun) -> None:
     """Dead-letter the pending deliveries of deleted endpoints."""
-    open_rows = Delivery.objects.using(run.alias).filter(endpoint_id=OuterRef("pk"), state=PENDING)
-    deleted = Endpoint.objects.using(run.alias).filter(Exists(open_rows), deleted_at__isnull=False)
+    pending = Delivery.objects.using(run.alias).filter(endpoint_id=OuterRef("pk"), state=PENDING)
+    deleted = Endpoint.objects.using(run.alias).filter(Exists(pending), deleted_at__isnull=False)
     for endpoint_id in deleted.order_by("pk").values_list("pk", flat=True):
         while run.should_continue() and finish_pending_batch(run.alias, endpoint_id, DELETED) == BATCH_SIZE:
             pass
@@ -125,11 +125,11 @@ def expire_held_deliveries(run: PruneRun) -> None:
     held = EndpointState.objects.using(run.alias).filter(held_from__isnull=False)
     for endpoint_id, tenant_id in held.order_by("pk").values_list("pk", "endpoint__tenant_id"):
         # A tenant's endpoint has only that tenant's events, so other tenants' cutoffs are irrelevant.
-        after, newest = 0, run.newest if tenant_id is None else run.cutoff(tenant_id)
+        after, latest_cutoff = 0, run.latest_cutoff if tenant_id is None else run.cutoff(tenant_id)
         while run.should_continue():
             # Scan all pending rows. A recovered delivery can have a new primary key but an old event.
             old = Delivery.objects.using(run.alias).filter(
-                endpoint_id=endpoint_id, state=PENDING, event_id__gt=after, occurred_at__lte=newest
+                endpoint_id=endpoint_id, state=PENDING, event_id__gt=after, occurred_at__lte=latest_cutoff
             )
             found = old.order_by("event_id").values_list(*_OldDelivery._fields)
             rows = [_OldDelivery(*row) for row in found[: run.batch]]
@@ -153,7 +153,7 @@ def _scan_old_deliveries(run: PruneRun) -> Iterator[list[_OldDelivery]]:
         if chunk:
             yield chunk
             last = chunk[-1].pk
-        if len(chunk) < run.batch or chunk[-1].created_at > run.newest:
+        if len(chunk) < run.batch or chunk[-1].created_at > run.latest_cutoff:
             if not start:
                 last = 0
                 break
@@ -186,12 +186,12 @@ def _expire_deliveries(run: PruneRun, rows: list[_OldDelivery]) -> None:
             pass
 
 
-def prune_tests(run: PruneRun) -> None:
+def prune_test_attempts(run: PruneRun) -> None:
     """Delete old test attempts, which have no delivery.
 
     An attempt's primary key starts with its timestamp, so the scan can stop at the cutoff.
     """
-    last, bound = UUID(int=0), UUID(int=int(run.newest.timestamp() * 1000) << 80)
+    last, bound = UUID(int=0), UUID(int=int(run.latest_cutoff.timestamp() * 1000) << 80)
     while run.should_continue():
         rows = Attempt.objects.using(run.alias).filter(delivery__isnull=True, pk__gt=last, pk__lt=bound)
         columns = rows.order_by("pk").values_list("pk", "created_at", "endpoint__tenant_id")

@@ -62,7 +62,7 @@ def prune_statistics(run: PruneRun) -> None:
     old = rows.filter(at__lte=default_cutoff)
     while run.should_continue() and (first := old.aggregate(at=Min("at"))["at"]) is not None:
         run.counts["statistics"] += old.filter(at=first).delete()[0]
-    if run.newest <= default_cutoff:
+    if run.latest_cutoff <= default_cutoff:
         return
     ids_by_cutoff: dict[datetime, list[int]] = defaultdict(list)
     endpoints = Endpoint.objects.using(run.alias).filter(tenant_id__isnull=False).order_by("pk")

@@ -62,8 +62,8 @@ class Command(BaseCommand):
         key = key or trim(os.environ.get(API_KEY_VARIABLE, ""))
         try:
             check_patterns([options["events"]])
-        except InvalidValue as fault:
-            raise CommandError(f"--events {fault.message}") from None
+        except InvalidValue as error:
+            raise CommandError(f"--events {error.message}") from None
         if not key:
             raise CommandError(
                 "An API key that can read webhooks and events is required. Pass --key or set "

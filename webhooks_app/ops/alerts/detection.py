@@ -11,7 +11,7 @@ from django.utils.text import capfirst
 from django.utils.timezone import localtime
 
 from ...core import alerts
-from ...core.alerts import ALERT_DELAY, Affected, AlertAction, AlertSection
+from ...core.alerts import ALERT_DELAY, AffectedObject, AlertAction, AlertSection
 from ...core.causes import Cause, explain_failure
 from ...core.states import AttemptResult
 from ...core.untrusted import format_field_name
@@ -20,7 +20,7 @@ from ...models.endpoint import FAILING, IGNORED
 from ...tenancy import load_tenant_names
 from ..doctor.environment import check_master_keys
 from ..doctor.finding import Level
-from ..doctor.flow import check_outbox, check_set_aside, check_tick
+from ..doctor.flow import SWEEP_SUBJECT, check_outbox, check_set_aside, check_tick
 from ..failures import UNRESOLVED
 from ..health import EndpointStatus, get_endpoint_status
 from ..overview import (
@@ -33,7 +33,7 @@ from ..overview import (
     is_auto_disabled,
 )
 from ..sample import get_latest_failure
-from ..subscriptions import failing_subscriptions
+from ..subscriptions import find_failing_subscriptions
 from .channels import admin_url
 
 # A single failed request is not enough to cause an alert.
@@ -45,6 +45,8 @@ MAX_LISTED_ENDPOINTS: Final = 1_000
 # A transaction that finishes a delivery has committed after this long.
 COMMIT_GRACE_PERIOD: Final = timedelta(minutes=1)
 
+# The `Alert.cause` that all versions store when the periodic sweep has stopped.
+_SWEEP_CAUSE: Final = "check_tick tick"
 # Alerts by (tenant ID, partner ID, cause). The cause is a kind of failure, or a doctor check and its subject.
 DetectedAlerts = dict[tuple[str | None, str | None, str], Alert]
 
@@ -95,9 +97,9 @@ def _count_failed_deliveries(
 
 def _find_internal_problems(alias: str, now: datetime) -> dict[str, AlertSection]:
     """Return the problems on the sending side that a running worker can detect, by alert cause."""
-    # Check names and subjects are stored in `Alert.cause`, so they must not change.
+    # The names of the checks and their subjects are stored in `Alert.cause`, so they must not change.
     problems = {
-        f"{check.__name__} {finding.subject}": AlertSection(
+        (_SWEEP_CAUSE if check is check_tick else f"{check.__name__} {finding.subject}"): AlertSection(
             f"{capfirst(finding.subject)}: {finding.message}.", finding.fix
         )
         for check in (check_tick, check_outbox, check_set_aside, check_master_keys)
@@ -105,9 +107,9 @@ def _find_internal_problems(alias: str, now: datetime) -> dict[str, AlertSection
         if finding.level is Level.FAILED
     }
     # One unavailable broker stops many subscriptions, so they share an alert.
-    if subscriptions := failing_subscriptions(alias, now):
+    if subscriptions := find_failing_subscriptions(alias, now):
         affected = [
-            Affected(
+            AffectedObject(
                 f"{each.public_id}: {each.message}",
                 admin_url("webhooks_app_topicsubscription_change", each.pk),
             )
@@ -121,18 +123,19 @@ def _find_internal_problems(alias: str, now: datetime) -> dict[str, AlertSection
 def describe_alert(alias: str, alert: Alert, action: AlertAction, now: datetime) -> list[AlertSection]:
     """Return the paragraphs to send for an alert. The list is empty if nothing applies any more."""
     if alert.cause.startswith("check_"):
-        resolved = AlertSection(f"{capfirst(alert.cause.partition(' ')[2])}: resolved.")
+        subject = SWEEP_SUBJECT if alert.cause == _SWEEP_CAUSE else alert.cause.partition(" ")[2]
+        resolved = AlertSection(f"{capfirst(subject)}: resolved.")
         return [_find_internal_problems(alias, now).get(alert.cause, resolved)]
     description = _Description(alias, alert, now)
-    if action is AlertAction.OVER:
+    if action is AlertAction.REPORT_RECOVERY:
         description.add_working()
     elif alert.failing_at == now:
         description.add_failing()
     if alert.lost:
         description.add_failed_deliveries()
-    if action is AlertAction.OVER:
+    if action is AlertAction.REPORT_RECOVERY:
         description.add_disabled()
-    return description.stories
+    return description.sections
 
 
 class _Description:
@@ -146,7 +149,7 @@ class _Description:
         self.remaining = _get_monitored_endpoints(alias).filter(
             tenant_id=alert.tenant_id, partner_id=alert.partner_id
         )
-        self.stories: list[AlertSection] = []
+        self.sections: list[AlertSection] = []
 
     def add_failing(self) -> None:
         """Describe the endpoints that are failing with this cause now."""
@@ -160,24 +163,24 @@ class _Description:
                 "failed permanently"
             )
             cause = _get_cause(self.alias, alert.cause, self.owner, endpoints[0])
-            story = alerts.describe_failures(
+            section = alerts.describe_failures(
                 self.name, cause, _format_time(alert.since), webhooks=len(endpoints), counts=counts
             )
-            self._add(story, endpoints)
+            self._add(section, endpoints)
 
     def add_working(self) -> None:
         """Describe the endpoints that failed during the alert and work again."""
         alert = self.alert
         if endpoints := self._select(~FAILING, state__enabled=True, state__last_failure_at__gte=alert.since):
             missing = _sum_undelivered(self.alias, [each.pk for each in endpoints], alert.since).missing
-            story = alerts.describe_recovery(
+            section = alerts.describe_recovery(
                 self.name, _format_time(alert.failing_at), _format_capped_count(missing) if missing else ""
             )
             if failing := self.remaining.filter(REPORTED_FAILING).count():
-                story = replace(
-                    story, more=f"{story.more} Other webhooks that are still failing: {failing:,}."
+                section = replace(
+                    section, more=f"{section.more} Other webhooks that are still failing: {failing:,}."
                 )
-            self._add(story, endpoints)
+            self._add(section, endpoints)
 
     def add_disabled(self) -> None:
         """Describe the endpoints that stopped failing only because they were disabled."""
@@ -207,21 +210,21 @@ class _Description:
         if endpoints := self._select(pk__in=[key for key, _ in counts.most_common(MAX_LISTED_ENDPOINTS)]):
             unfixed = [each for each in endpoints if not _has_worked_since(each, latest[each.pk])]
             cause = _get_cause(self.alias, alert.cause, self.owner, (unfixed or endpoints)[0])
-            story = alerts.describe_lost_events(
+            section = alerts.describe_lost_events(
                 self.name,
                 cause,
                 _format_time(since),
                 _format_event_count(counts.total()),
                 is_fixed=not unfixed,
             )
-            self._add(story, endpoints)
+            self._add(section, endpoints)
 
     def _select(self, *conditions: Q, **lookups: Any) -> list[Endpoint]:
         rows = self.remaining.filter(*conditions, **lookups).select_related("state")
         return list(rows.order_by("-state__last_failure_at", "pk")[:MAX_LISTED_ENDPOINTS])
 
-    def _add(self, story: AlertSection, endpoints: Sequence[Endpoint]) -> None:
-        self.stories.append(replace(story, affected=[_describe_endpoint(each) for each in endpoints]))
+    def _add(self, section: AlertSection, endpoints: Sequence[Endpoint]) -> None:
+        self.sections.append(replace(section, affected=[_describe_endpoint(each) for each in endpoints]))
         self.remaining = self.remaining.exclude(pk__in=[each.pk for each in endpoints])
 
 
@@ -232,13 +235,15 @@ def _has_worked_since(endpoint: Endpoint, failed_at: datetime) -> bool:
     )
 
 
-def _describe_endpoint(endpoint: Endpoint) -> Affected:
+def _describe_endpoint(endpoint: Endpoint) -> AffectedObject:
     """Name an endpoint by its ID. Its description and URL are untrusted and may contain secrets."""
     endpoint_status = get_endpoint_status(endpoint)
     status = "is disabled." if endpoint_status is EndpointStatus.OFF else f"is {endpoint_status.lower()}."
     if is_auto_disabled(endpoint):
         status = "was disabled automatically and receives no events until it is enabled."
-    return Affected(f"{endpoint.public_id} {status}", admin_url("webhooks_app_endpoint_change", endpoint.pk))
+    return AffectedObject(
+        f"{endpoint.public_id} {status}", admin_url("webhooks_app_endpoint_change", endpoint.pk)
+    )
 
 
 def _sum_undelivered(alias: str, endpoint_ids: Sequence[int], since: datetime) -> Undelivered:

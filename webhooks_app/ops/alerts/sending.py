@@ -41,11 +41,11 @@ def send_alerts() -> None:
         now = transactions.db_now(alias)
         # Alerts that do not fit in this message are sent after their claims expire.
         claimed = order_alerts(_claim_due_alerts(alias, channel, now))[:MAX_CAUSES_PER_MESSAGE]
-        due = [(alert, news, describe_alert(alias, alert, news, now)) for alert, news in claimed]
-        if stories := [story for _, _, paragraphs in due for story in paragraphs]:
-            links = {each.url for story in stories for each in story.affected}
+        due = [(alert, action, describe_alert(alias, alert, action, now)) for alert, action in claimed]
+        if sections := [section for _, _, paragraphs in due for section in paragraphs]:
+            links = {each.url for section in sections for each in section.affected}
             try:
-                send(alerts.format_subject(stories), alerts.format_body(stories), links)
+                send(alerts.format_subject(sections), alerts.format_body(sections), links)
             except Exception as error:  # Log only the type. An email backend's error can contain a password.
                 logger.warning(
                     "Could not send an alert by %s (%s). It will be retried.", channel, type(error).__name__
@@ -55,8 +55,8 @@ def send_alerts() -> None:
             PipelineLock.objects.using(alias).update_or_create(
                 name=f"alerts:{channel}:rest", defaults=cooldown
             )
-        for alert, news, paragraphs in due:
-            _release_claim(alias, alert, news, now, was_sent=bool(paragraphs))
+        for alert, action, paragraphs in due:
+            _release_claim(alias, alert, action, now, was_sent=bool(paragraphs))
 
 
 def order_alerts(due: Sequence[tuple[Alert, AlertAction]]) -> list[tuple[Alert, AlertAction]]:
@@ -107,20 +107,20 @@ def _store_alerts(
             alert.lost += new.lost
     due: list[tuple[Alert, AlertAction]] = []
     for alert in stored.values():
-        news = alerts.decide_alert(alert, now)
-        if news is AlertAction.FORGET:
+        action = alerts.decide_alert(alert, now)
+        if action is AlertAction.DELETE:
             alert.delete()
             continue
         alert.save(using=alias)
-        if news is not AlertAction.NONE and (alert.claimed_until is None or alert.claimed_until <= now):
-            due.append((alert, news))
+        if action is not AlertAction.NONE and (alert.claimed_until is None or alert.claimed_until <= now):
+            due.append((alert, action))
     return due
 
 
 def _release_claim(alias: str, alert: Alert, action: AlertAction, now: datetime, *, was_sent: bool) -> None:
     """Record the result and release the claim, unless another worker has claimed the alert since."""
     claimed = Alert.objects.using(alias).filter(pk=alert.pk, claimed_until=alert.claimed_until)
-    if was_sent and action is AlertAction.OVER:
+    if was_sent and action is AlertAction.REPORT_RECOVERY:
         claimed.filter(lost=alert.lost).delete()
     elif was_sent:
         claimed.update(told_at=now, lost=F("lost") - alert.lost, claimed_until=None)

@@ -61,18 +61,18 @@ def check_headers() -> Iterator[Finding]:
 
 def check_master_keys() -> Iterator[Finding]:
     """Check that the newest secrets, header values and credentials can be decrypted."""
-    broken, tried = [], 0
+    broken, sampled = [], 0
     alias = current().DATABASE
     secrets = EndpointSecret.objects.using(alias).select_related("endpoint").order_by("-pk")[:SAMPLE_SIZE]
     for secret in secrets:
-        tried += 1
+        sampled += 1
         public_id = secret.endpoint.public_id
         if not _can_decrypt(decrypt_secret, public_id, secret.version, secret.sealed):
             broken.append(public_id)
     endpoints = Endpoint.objects.using(alias).exclude(headers=[]).order_by("-pk")[:SAMPLE_SIZE]
     for endpoint in endpoints:
         sealed = [header for header in endpoint.headers if "sealed" in header]
-        tried += len(sealed)
+        sampled += len(sealed)
         if not all(_can_decrypt(decrypt_header, endpoint.public_id, h["name"], h["sealed"]) for h in sealed):
             broken.append(endpoint.public_id)
     authenticated = (
@@ -84,22 +84,22 @@ def check_master_keys() -> Iterator[Finding]:
             for part, name in CREDENTIAL_FIELDS.items()
             if part in (endpoint.authentication or {})
         }
-        tried += len(credentials)
+        sampled += len(credentials)
         if not all(
             _can_decrypt(decrypt_credential, endpoint.public_id, *each) for each in credentials.items()
         ):
             broken.append(endpoint.public_id)
     for endpoint in Endpoint.objects.using(alias).exclude(sealed_url=None).order_by("-pk")[:SAMPLE_SIZE]:
-        tried += 1
+        sampled += 1
         if not _can_decrypt(decrypt_credential, endpoint.public_id, "url", endpoint.sealed_url):
             broken.append(endpoint.public_id)
     if broken:
         message = (
-            f"{len(broken)} of {tried} sampled values cannot be decrypted, including one for {broken[0]}"
+            f"{len(broken)} of {sampled} sampled values cannot be decrypted, including one for {broken[0]}"
         )
         yield failed("master keys", message, "Add the key that encrypted them to the end of MASTER_KEYS.")
     else:
-        yield ok("master keys", f"all {tried} sampled values can be decrypted")
+        yield ok("master keys", f"all {sampled} sampled values can be decrypted")
 
 
 def _can_decrypt(decrypt: Callable[..., str], *sealed: Any) -> bool:
@@ -185,21 +185,23 @@ def _get_newest_host() -> str | None:
     return None
 
 
-def check_guard() -> Iterator[Finding]:
+def check_ssrf_protection() -> Iterator[Finding]:
     """Check that the SSRF rules block loopback and cloud metadata addresses. No request is sent."""
     rules = get_net_options().rules
     fix = "Remove the network from ALLOW_NETWORKS."
     if _is_allowed(lambda: check_url("https://127.0.0.1/", rules)):
-        yield failed("guard", "a URL with an IP address is allowed", "Report this as a security problem.")
+        yield failed(
+            "SSRF protection", "a URL with an IP address is allowed", "Report this as a security problem."
+        )
     if _is_allowed(lambda: check_addresses(["169.254.169.254"], rules)):
-        yield failed("guard", "the metadata address 169.254.169.254 is allowed", fix)
+        yield failed("SSRF protection", "the metadata address 169.254.169.254 is allowed", fix)
     if not _is_allowed(lambda: check_addresses(["127.0.0.1"], rules)):
-        yield ok("guard", "127.0.0.1 is blocked")
-    elif current().relaxed:
+        yield ok("SSRF protection", "127.0.0.1 is blocked")
+    elif current().allows_insecure_urls:
         fix = "In production, set DEBUG = False and remove DEV_RECEIVERS, TESTING and loopback networks."
-        yield warning("guard", "127.0.0.1 is allowed by development settings", fix)
+        yield warning("SSRF protection", "127.0.0.1 is allowed by development settings", fix)
     else:
-        yield failed("guard", "127.0.0.1 is allowed", fix)
+        yield failed("SSRF protection", "127.0.0.1 is allowed", fix)
 
 
 def _is_allowed(check: Callable[[], object]) -> bool:

@@ -29,9 +29,12 @@ from .finding import Finding, failed, ok, warning
 DELAY_WARNING_THRESHOLD = timedelta(seconds=30)
 DELAY_FAILURE_THRESHOLD = timedelta(minutes=5)
 # This allows for twelve missed sweeps at the five-second interval.
-MAX_TICK_AGE = timedelta(seconds=60)
+MAX_SWEEP_AGE = timedelta(seconds=60)
 # If a worker dies, its job stalls for a minute before another worker takes over.
 MAX_JOB_IDLE_TIME = timedelta(minutes=3)
+
+
+SWEEP_SUBJECT = "periodic sweep"
 
 
 def _sends_inline() -> bool:
@@ -123,17 +126,17 @@ def check_tick(now: datetime | None = None) -> Iterator[Finding]:
     last_run = (
         PipelineLock.objects.using(alias).filter(name=SWEEP_LOCK).values_list("value", flat=True).first()
     )
-    message = "the scheduler has never run"
+    message = "no worker has run it yet"
     if last_run:
         age = (now or transactions.db_now(alias)) - datetime.fromtimestamp(last_run, UTC)
-        message = f"the scheduler last ran {max(0.0, age.total_seconds()):.0f} s ago"
-        if age <= MAX_TICK_AGE:
-            yield ok("tick", message)
+        message = f"a worker last ran it {max(0.0, age.total_seconds()):.0f} s ago"
+        if age <= MAX_SWEEP_AGE:
+            yield ok(SWEEP_SUBJECT, message)
             return
     if _sends_inline():
-        yield ok("tick", "events are sent on commit; run 'manage.py webhooks_run' for retries")
+        yield ok(SWEEP_SUBJECT, "events are sent on commit; run 'manage.py webhooks_run' for retries")
     else:
-        yield failed("tick", message, _format_delivery_worker_hint())
+        yield failed(SWEEP_SUBJECT, message, _format_delivery_worker_hint())
 
 
 def check_jobs() -> Iterator[Finding]:

@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 from django.db import connections
+from django.urls import get_resolver
 
 from tests import network
 
@@ -51,6 +52,12 @@ def celery_default_app() -> object:
     from tests.celeryapp import app
 
     return app
+
+
+@pytest.fixture(scope="session", autouse=True)
+def loaded_urlconf() -> object:
+    """Import the URLconf before a test hides the auth app with `available_apps`, which would break it."""
+    return get_resolver().url_patterns
 
 
 @pytest.fixture(scope="session")

@@ -204,7 +204,7 @@ class JobSteps(Protocol):
         """Find the next batch without taking locks. It can be partial or empty even if rows remain."""
 
     def process_batch(self, tx: Tx, job: Job, batch: JobBatch, now: datetime) -> BatchResult:
-        """Process a batch inside `run_transaction`, which can retry it and restricts the use of the ORM."""
+        """Process a batch inside `run_transaction()`, which can call this method again after an error."""
 
 
 def parse_time_param(params: Mapping[str, Any], name: str) -> datetime | None:

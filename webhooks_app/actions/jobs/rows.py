@@ -30,18 +30,14 @@ class LockedJob:
 
 def lock_job(tx: Tx, job_id: int, *, claimed_until: datetime, cursor: int) -> LockedJob:
     """Lock a job's row. Raise ClaimLostError if it has changed since it was claimed."""
-    tx.execute(
-        f"""SELECT COALESCE(j.total, 0), j.done, j.skipped, j.cancel_requested_at IS NOT NULL,
-        {tx.dialect.now_sql} FROM (SELECT total, done, skipped, cancel_requested_at FROM webhooks_app_job
-        WHERE id = %s AND state = 'running' AND claimed_until = %s AND cursor = %s
-        {tx.dialect.row_lock_sql}) AS j""",
-        [job_id, tx.dialect.adapt_datetime(claimed_until), cursor],
+    claimed = Job.objects.using(tx.alias).filter(
+        pk=job_id, state=Job.State.RUNNING, claimed_until=claimed_until, cursor=cursor
     )
-    row = tx.fetchone()
-    if row is None:
+    job = claimed.select_for_update(no_key=True).defer("params").first()
+    if job is None:
         raise ClaimLostError
-    total, done, skipped, is_cancelled, now = row
-    return LockedJob(job_id, total, done, skipped, bool(is_cancelled), transactions.parse_db_time(now))
+    is_cancelled, now = job.cancel_requested_at is not None, transactions.db_now(tx.alias)
+    return LockedJob(job_id, job.total or 0, job.done, job.skipped, is_cancelled, now)
 
 
 def save_progress(

@@ -87,13 +87,9 @@ def _erase_delivery_rows(tx: Tx, rows: Sequence[tuple[int, int]], now: datetime)
 
 def _lock_deliveries(tx: Tx, delivery_ids: Sequence[int], now: datetime) -> list[int]:
     """Lock these deliveries and return the IDs of those with an active lease."""
-    condition, ids = tx.dialect.in_condition("id", delivery_ids)
-    tx.execute(
-        f"""SELECT id, COALESCE(lease_until >= %s, FALSE) FROM webhooks_app_delivery
-        WHERE {condition} ORDER BY id {tx.dialect.row_lock_sql}""",
-        [tx.dialect.adapt_datetime(now), *ids],
-    )
-    return [delivery_id for delivery_id, is_leased in tx.fetchall() if is_leased]
+    deliveries = Delivery.objects.using(tx.alias).filter(InArray(F("pk"), delivery_ids))
+    leases = deliveries.select_for_update(no_key=True).order_by("pk").values_list("pk", "lease_until")
+    return [pk for pk, lease_until in leases if lease_until is not None and lease_until >= now]
 
 
 def _clear_expired_leases(tx: Tx, delivery_ids: Sequence[int], now: datetime) -> None:

@@ -176,6 +176,7 @@ def read_max_pk(tx: Tx) -> int:
 def delete_entries(tx: Tx, ids: Collection[int], event_ids: Collection[str]) -> None:
     """Delete entries by both primary key and event ID, because a restored outbox can reuse primary keys."""
     if ids:
+        # `QuerySet.delete()` would pass the payloads to any `pre_delete` receiver, such as an audit log.
         condition, values = tx.dialect.in_condition("id", sorted(ids))
         event_condition, names = tx.dialect.in_condition("event_id", sorted(event_ids))
         tx.execute(

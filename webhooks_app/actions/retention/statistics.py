@@ -6,6 +6,7 @@ from functools import partial
 
 from django.db.models import Min
 
+from ...db.locks import acquire_lock
 from ...db.transactions import Tx, run_transaction
 from ...models import Endpoint, PipelineLock, Statistic
 from ...pipeline.statistics import ADD_ON_CONFLICT
@@ -43,15 +44,14 @@ def merge_minutes(run: PruneRun) -> None:
 
 def _merge_minute(tx: Tx, minute: datetime) -> None:
     """Merge one minute. This has no effect if a concurrent run has already merged it."""
-    tx.execute(
-        f"SELECT 1 FROM webhooks_app_pipelinelock WHERE name = %s {tx.dialect.row_lock_sql}", [MERGE_LOCK]
-    )
+    acquire_lock(tx, name=MERGE_LOCK)
     if minute != _truncate_to_hour(minute):
         tx.execute(
             _MERGE_SQL,
             [tx.dialect.adapt_datetime(_truncate_to_hour(minute)), tx.dialect.adapt_datetime(minute)],
         )
-        tx.execute("DELETE FROM webhooks_app_statistic WHERE at = %s", [tx.dialect.adapt_datetime(minute)])
+        # The base manager also includes the latency rows.
+        Statistic._base_manager.using(tx.alias).filter(at=minute).delete()
     until = int((minute + MINUTE).timestamp())
     PipelineLock.objects.using(tx.alias).filter(name=MERGE_LOCK, value__lt=until).update(value=until)
 

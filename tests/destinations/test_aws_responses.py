@@ -63,6 +63,24 @@ def send_events(monkeypatch: Any, url: str, response: Responder, count: int = 1)
     return errors(sent), service
 
 
+@pytest.mark.parametrize("bucket", ["data--euw1-az1--x-s3", "point--euw1-az1--xa-s3"])
+def test_endpoints_do_not_share_a_directory_bucket_session(monkeypatch: Any, bucket: str):
+    """A session that one tenant's key has opened would also authorize another tenant's requests."""
+    session = (
+        "<CreateSessionResult><Credentials><AccessKeyId>SESSION</AccessKeyId><SecretAccessKey>s</SecretAccessKey>"
+        "<SessionToken>t</SessionToken><Expiration>2999-01-01T00:00:00Z</Expiration></Credentials>"
+        "</CreateSessionResult>"
+    )
+    service = Service(
+        lambda request: json_response(200, session if request.method == "GET" else "", ETag="a")(request)
+    )
+    monkeypatch.setattr(https, "transport", lambda: service)
+    for key in ("FIRST", "SECOND"):
+        config = Case().config(S3.replace("bucket", bucket), login=Login(key, "secret"))
+        assert errors(send(config, [event(1)])) == [""]
+        assert f"Credential={key}/" in dict(service.asked[-1].headers)["Authorization"]
+
+
 def as_json(code: str, text: str = "") -> dict[str, str]:
     return {"__type": f"com.amazonaws#{code}", "message": text}
 

@@ -309,7 +309,8 @@ def _get_client(service: str, region: str, url: str) -> Any:
             # Many S3-compatible servers reject the checksums that newer botocore versions add.
             request_checksum_calculation="when_required",
             response_checksum_validation="when_required",
-            s3={"addressing_style": "path"},
+            # botocore caches the session of an S3 directory bucket in the client, which tenants share.
+            s3={"addressing_style": "path", "disable_s3_express_session_auth": True},
         ),
     )
     client.meta.events.register("before-send", _send_request)

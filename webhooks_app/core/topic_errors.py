@@ -2,6 +2,8 @@
 
 from typing import Final
 
+from .credential_errors import RESOLVER_UNAVAILABLE, SECRET_INVALID, SECRET_NOT_FOUND
+
 _DEFAULT_FIX: Final = "Check that the broker is running and that the URL and credentials are correct."
 _FIXES: Final = {
     "unauthorized": (
@@ -29,4 +31,6 @@ _FIXES: Final = {
 
 def get_topic_fix(error: str) -> str:
     """Return the advice for a subscription's error, which is a code with an optional detail."""
+    if error.endswith((RESOLVER_UNAVAILABLE, SECRET_NOT_FOUND, SECRET_INVALID)):
+        return "Check the password's secret reference, the secret store and SECRET_RESOLVER."
     return _FIXES.get(error.partition(" ")[0], _DEFAULT_FIX) if error else ""

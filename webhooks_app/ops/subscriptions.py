@@ -5,7 +5,6 @@ from datetime import datetime
 
 from django.db.models import Q
 
-from ..core.credential_errors import RESOLVER_UNAVAILABLE, SECRET_INVALID, SECRET_NOT_FOUND
 from ..core.topic_errors import get_topic_fix
 from ..core.untrusted import escape_unprintable
 from ..models import TopicSubscription
@@ -31,8 +30,6 @@ def find_failing_subscriptions(alias: str, now: datetime) -> list[FailingSubscri
         if row.error:
             message = f"The topic cannot be read: {escape_unprintable(row.error).rstrip('.')}."
             fix = get_topic_fix(row.error)
-            if row.error.endswith((RESOLVER_UNAVAILABLE, SECRET_NOT_FOUND, SECRET_INVALID)):
-                fix = "Check the password's secret reference, the secret store and SECRET_RESOLVER."
         else:
             message = "No worker is reading the topic."
             fix = "Check that a worker is running and that TOPIC_SOURCES includes this kind of broker."

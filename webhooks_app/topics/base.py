@@ -15,6 +15,8 @@ from ..net.sockets import Budget
 EARLIEST: Final = "earliest"
 LATEST: Final = "latest"
 IN_USE: Final = "in_use"
+# These errors mean that records cannot be stored. The other errors come from the broker.
+DATABASE_ERROR, INTERNAL_ERROR, OUTBOX_FULL = STORAGE_ERRORS = ("database", "internal_error", "outbox_full")
 # The maximum number of records per batch, and how many seconds a reader waits for the first record.
 MOST_RECORDS: Final = 500
 WAIT: Final = 1.0

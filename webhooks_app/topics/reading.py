@@ -22,7 +22,17 @@ from ..destinations.lookups import CredentialError
 from ..models import OutboxEntry, TopicSubscription
 from ..net.sockets import Budget
 from ..net.streams import budget_for
-from .base import IN_USE, Beginning, Reader, Record, Source, TopicError
+from .base import (
+    DATABASE_ERROR,
+    IN_USE,
+    INTERNAL_ERROR,
+    OUTBOX_FULL,
+    Beginning,
+    Reader,
+    Record,
+    Source,
+    TopicError,
+)
 from .claims import CLAIM_DURATION, ClaimLostError, extend_claim, release_claim
 from .kinds import build_place, get_source
 from .store import store_records
@@ -34,7 +44,6 @@ OPERATION_TIMEOUT_SECONDS = 4.0
 CHECK_INTERVAL_SECONDS = CLAIM_DURATION.total_seconds() / 4
 # Reading pauses while more events than this are waiting for fan-out. The broker retains the rest.
 MAX_OUTBOX_BACKLOG = 20_000
-INTERNAL_ERROR = "internal_error"
 
 T = TypeVar("T")
 
@@ -67,7 +76,7 @@ def read_topic(
         error = exception.code
     except (DatabaseError, InterfaceError) as exception:
         close_if_broken(alias, exception)
-        error = "database"
+        error = DATABASE_ERROR
     except CredentialError as exception:
         error = f"{exception.result.error} {exception.detail}"
     except EncryptionError:
@@ -140,12 +149,12 @@ class _Consumer:
             raise
         except (DatabaseError, InterfaceError) as error:
             close_if_broken(self._alias, error)
-            if self._error != "database":
+            if self._error != DATABASE_ERROR:
                 # The database's message can contain the record's data.
                 logger.warning(
                     "Could not store records of %s (%s).", self._subscription, type(error).__name__
                 )
-            self._error = "database"
+            self._error = DATABASE_ERROR
         except Exception:
             if self._error != INTERNAL_ERROR:
                 logger.exception("Could not store records of %s.", self._subscription)
@@ -161,7 +170,7 @@ class _Consumer:
             return False
         backlog = OutboxEntry.objects.using(self._alias).filter(dispatched_at=None, set_aside_at=None)
         is_full = backlog.order_by()[: MAX_OUTBOX_BACKLOG + 1].count() > MAX_OUTBOX_BACKLOG
-        error = "outbox_full" if is_full else self._error
+        error = OUTBOX_FULL if is_full else self._error
         lag = self._call_reader(reader, reader.lag)
         if getattr(reader, "has_competitor", False):
             error = error or IN_USE

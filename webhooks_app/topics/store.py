@@ -17,7 +17,7 @@ from ..db.transactions import db_now, open_cursor
 from ..events import record_drafts
 from ..exceptions import InvalidEvent
 from ..models import OutboxEntry, RefusedRecord, TopicSubscription
-from .base import IN_USE, Record
+from .base import STORAGE_ERRORS, Record
 from .claims import CLAIM_DURATION, ClaimLostError, filter_claimed
 from .events import TopicEvent, build_drafts, convert_record
 
@@ -100,7 +100,10 @@ def _write_batch(
         row.refused += len(rejected)
         row.repeats += len(records) - created - len(rejected)
         row.last_event_at = now if created else row.last_event_at
-        row.next_at, row.error = now + CLAIM_DURATION, IN_USE if row.error == IN_USE else ""
+        row.next_at = now + CLAIM_DURATION
+        # A broker's error can affect other records, such as those of a partition without a leader.
+        if row.error in STORAGE_ERRORS:
+            row.error = ""
         row.save(using=alias, update_fields=_UPDATED_FIELDS)
 
 

@@ -18,6 +18,7 @@ from .reading import OPERATOR
     ("error", "advice"),
     [
         ("unauthorized login", "administrator to let its user read"),
+        ("unauthorized secret_not_found", "the secret store"),
         ("target_missing", "administrator to create the topic"),
         ("connect refused", "the broker is running"),
         ("unsupported_format", "kafka extra"),

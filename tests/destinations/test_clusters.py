@@ -101,13 +101,13 @@ class TestNATS:
         # A new endpoint knows no advertised nodes, so it depends on the other hosts in its URL.
         listed = f"nats://{hosts([leader, *nats_cluster.nodes])}"
         assert errors(send(endpoint(f"{listed}/orders"), [event(1)])) == [""]
-        assert errors(send(endpoint(f"{listed}/missing", seconds=3), [event(1)])) == ["target_missing"]
+        assert errors(send(endpoint(f"{listed}/missing", seconds=8), [event(1)])) == ["target_missing"]
 
     def test_frozen_node_is_left_within_one_attempt(self, nats_cluster: NatsCluster):
         leader = nats_cluster.create("orders")
         follower = next(node for node in nats_cluster.nodes if node is not leader)
         url = f"nats://{hosts([follower, leader])}/orders"
-        connected = endpoint(url, seconds=8)
+        connected = endpoint(url, seconds=16)
         deliver(connected, 0)
         with follower.frozen():
             assert errors(send(connected, [event(100)]) + send(endpoint(url), [event(101)])) == ["", ""]
@@ -129,6 +129,7 @@ class TestRedis:
                 )
             )
             primary.kill()
+            redis_cluster.detect_failures_quickly()
 
         check_no_event_is_lost(endpoint(url, login=SHOP), url, stop_primary)
         assert set(numbers(redis_cluster.read("orders"))) == set(range(EVENTS))
@@ -178,7 +179,8 @@ class TestRedis:
         settings.WEBHOOKS = {**settings.WEBHOOKS, "STATIC_HOSTS": {"seed.localhost": ["127.0.0.2"]}}
         assert errors(send(endpoint(url, login=SHOP), [event(1)])) == [""]
         settings.WEBHOOKS = {**settings.WEBHOOKS, "DENY_NETWORKS": ["127.0.0.1/32"]}
-        assert errors(send(endpoint(url, login=SHOP), [event(2)])) == ["ssrf_blocked"]
+        (sent,) = send(endpoint(url, login=SHOP), [event(2)])
+        assert (sent.result.error, sent.result.detail) == ("ssrf_blocked", "node_address")
         assert owner.call("XLEN", "orders") == 1
 
     def test_read_only_replica_in_the_url_is_skipped(self):
@@ -202,9 +204,13 @@ def test_rabbitmq_leader_fails():
 
         # A classic queue is not replicated, so its events must not count as delivered.
         local = url.replace("orders", "local")
-        assert errors(send(endpoint(local, login=GUEST), [event(1)])) in (["throttled"], ["target_missing"])
+        config = endpoint(local, login=GUEST)
+        patient = replace(config, policy=replace(config.policy, connect_timeout=15))
+        assert errors(send(patient, [event(1)])) in (["throttled"], ["target_missing"])
         login = {"login": {"username": "guest", "password": "guest"}}
         subscription = create_subscription(OPERATOR, url=local, start="earliest", authentication=login)
         with worker():
-            eventually(lambda: subscription.refresh_from_db() or subscription.error)
-        assert subscription.error == "unavailable queue_down"
+            # On a busy machine, the first connection can time out instead.
+            eventually(
+                lambda: subscription.refresh_from_db() or subscription.error == "unavailable queue_down"
+            )

@@ -10,6 +10,7 @@ import pytest
 
 from scripts.services import Kafka, Server, Tansu
 from tests.sources.topics.reading import until
+from webhooks_app.core.causes import explain_failure
 from webhooks_app.core.ssrf import Refused
 from webhooks_app.core.validation import InvalidValue
 from webhooks_app.destinations import kafka_cluster
@@ -21,7 +22,7 @@ from webhooks_app.destinations.kinds import get_broker_options
 from webhooks_app.net.guard import validate_url
 from webhooks_app.net.request import NetOptions
 
-from .conformance import Conformance, Found, check_tls, errors, event, punctuated_event, send
+from .conformance import Conformance, Found, Tunnel, check_tls, errors, event, punctuated_event, send
 from .kafka_logins import Gate
 
 plain = pytest.importorskip("confluent_kafka", reason="not run: confluent-kafka is not installed")
@@ -87,6 +88,7 @@ class TestKafka(Conformance):
         ("code", "expected"),
         [
             (6, "unavailable"),
+            (7, "timeout"),
             (19, "unavailable"),
             (29, "unauthorized"),
             (32, "unavailable"),
@@ -115,7 +117,7 @@ class TestKafka(Conformance):
 
     @pytest.mark.parametrize("denied", [[], ["127.0.0.2/32"]])
     def test_advertised_broker_is_validated(self, server: Server, settings: Any, denied: list[str]):
-        config = self.config(self.make(server, "elsewhere"), seconds=0.5)
+        config = self.config(self.make(server, "elsewhere"), seconds=30 if denied else 4)
         hosts = {"internal.example.com": ["127.0.0.2"]}
         settings.WEBHOOKS = {**settings.WEBHOOKS, "STATIC_HOSTS": hosts, "DENY_NETWORKS": denied}
         with socket.create_server(("127.0.0.2", 0)) as listener:
@@ -129,6 +131,21 @@ class TestKafka(Conformance):
             else:
                 assert sent.result.error == "timeout"
                 listener.accept()[0].close()
+
+    def test_advertised_ip_address_is_validated(self, server: Server, settings: Any):
+        url = self.make(server, "numeric")
+        settings.WEBHOOKS = {**settings.WEBHOOKS, "DENY_NETWORKS": ["127.0.0.2/32"]}
+        with closing(Tunnel(server.port)) as tunnel, advertised(server, "127.0.0.1", tunnel.port):
+            config = self.config(f"kafka+tls://localhost:{tunnel.port}/numeric", certificates=tunnel.trust)
+            assert errors(send(config, [event(1)])) == [""]
+        with socket.create_server(("127.0.0.2", 0)) as denied:
+            denied.setblocking(False)
+            with advertised(server, *denied.getsockname()):
+                (sent,) = send(self.config(url), [event(2)])
+            with pytest.raises(BlockingIOError):
+                denied.accept()
+        assert (sent.result.error, explain_failure(sent.result).code) == ("ssrf_blocked", "node_address")
+        assert len(self.read(server, "numeric")) == 1
 
     @pytest.mark.parametrize("mechanism", MECHANISMS)
     def test_logins(self, server: Server, mechanism: str, caplog: pytest.LogCaptureFixture):
@@ -145,6 +162,20 @@ class TestKafka(Conformance):
                 assert sent.result.error == expected
         assert guarded.logins == 2  # One for the bootstrap server, and one for the leader.
         assert "hunter" not in caplog.text
+
+    def test_missing_login_is_explained(self, server: Server):
+        url = self.make(server, "anonymous")
+        with gate(server) as guarded:
+            (sent,) = send(self.config(url.replace(f":{server.port}", f":{guarded.port}")), [event(1)])
+        assert explain_failure(sent.result).fix == "Add a username and password to the webhook."
+
+    def test_scram_username_is_escaped(self, server: Server):
+        url = self.make(server, "escaped") + "?sasl_mechanism=SCRAM-SHA-256"
+        guarded = Gate(server.port, "CN=3Dshop=2CO=3Dacme", SHOP.password)
+        with closing(guarded), advertised(server, port=guarded.port):
+            login = Login("CN=shop,O=acme", SHOP.password)
+            config = self.config(url.replace(f":{server.port}", f":{guarded.port}"), login=login)
+            assert errors(send(config, [event(1)])) == [""]
 
     def test_client_reauthenticates_before_the_session_expires(self, server: Server):
         url = self.make(server, "lifetime")

@@ -8,6 +8,8 @@ import socket
 import threading
 from collections.abc import Iterable, Iterator
 from contextlib import closing
+from dataclasses import replace
+from select import select
 from typing import Any
 
 import pytest
@@ -32,6 +34,8 @@ uses_database = pytest.mark.django_db(transaction=True)
 CODECS = ["gzip", "snappy", "lz4", "zstd"]
 BATCH = [event(number) for number in range(30)]
 DELIVERED = [""] * len(BATCH)
+# A test that expects a timeout waits this long. The healthy brokers must respond sooner on a busy machine.
+SHORT_TIMEOUT_SECONDS = 6
 
 
 @pytest.fixture
@@ -52,6 +56,13 @@ def url(*ports: int) -> str:
 
 def endpoint(address: str, **values: Any) -> EndpointConfig:
     return Conformance().config(address, **values)
+
+
+def expecting(error: str, config: EndpointConfig) -> EndpointConfig:
+    """Return the same endpoint, with a short timeout only if the expected error is a timeout."""
+    if error != "timeout":
+        return config
+    return replace(config, policy=replace(config.policy, total_timeout=SHORT_TIMEOUT_SECONDS))
 
 
 def fail_over(cluster: Kafka) -> None:
@@ -126,7 +137,7 @@ def test_no_event_is_lost_if_a_broker_stops_while_sending(cluster: Kafka):
 
 @pytest.mark.parametrize("expected", ["unavailable", "ssrf_blocked", "timeout", "connect"])
 def test_failure_affects_only_its_partition(cluster: Kafka, settings: Any, expected: str):
-    partitions, config = find_partitions(cluster), endpoint(url(cluster.port), seconds=3)
+    partitions, config = find_partitions(cluster), endpoint(url(cluster.port))
     rules = {"STATIC_HOSTS": {"internal.example.com": ["127.0.0.2"]}, "DENY_NETWORKS": ["127.0.0.2/32"]}
     settings.WEBHOOKS = {**settings.WEBHOOKS, **rules}
     with socket.socket() as listener:
@@ -138,9 +149,12 @@ def test_failure_affects_only_its_partition(cluster: Kafka, settings: Any, expec
         else:
             host = "internal.example.com" if expected == "ssrf_blocked" else "localhost"
             cluster.send_command("advertise", 2, host, listener.getsockname()[1])
-        assert errors(send(config, BATCH)) == [expected if each == 1 else "" for each in partitions]
+        sent = send(expecting(expected, config), BATCH)
+        assert errors(sent) == [expected if each == 1 else "" for each in partitions]
     cluster.send_command("leader", "orders", 1, 3)
     assert errors(send(config, BATCH)) == DELIVERED
+    # Closing the consumer would otherwise wait 45 seconds for its group coordinator.
+    cluster.send_command("advertise", 2, "localhost", cluster.ports[1])
     # The producer does not send the failed records later on its own.
     assert len(consume(cluster)) == 90 - partitions.count(1)
 
@@ -153,6 +167,35 @@ def test_every_broker_is_reached_through_the_proxy(cluster: Kafka, settings: Any
     assert tunnels == {f"127.0.0.1:{port}" for port in cluster.ports}
     with pytest.raises(ProxyUnavailable):
         send(endpoint(url(cluster.port)), BATCH)
+
+
+@uses_database
+def test_every_broker_is_read_through_the_proxy(cluster: Kafka, settings: Any):
+    produce(cluster, range(6))
+    with closing(Server(relay)) as proxy:
+        settings.WEBHOOKS = {**settings.WEBHOOKS, "PROXY_URL": f"http://127.0.0.1:{proxy.port}"}
+        Topics().subscribe(url(cluster.port))
+        with worker():
+            until(lambda: sorted(written()) == list(range(6)))
+        tunnels = {head.split()[1].decode() for head, _ in proxy.requests if head.startswith(b"CONNECT")}
+    assert tunnels == {f"127.0.0.1:{port}" for port in cluster.ports}
+
+
+@uses_database
+@pytest.mark.parametrize("expected", ["ssrf_blocked node_address", "timeout wait"])
+def test_reader_skips_a_blocked_or_unresponsive_broker(cluster: Kafka, settings: Any, expected: str):
+    produce(cluster, range(6))
+    denied = ["127.0.0.2/32"] if expected.startswith("ssrf_blocked") else []
+    settings.WEBHOOKS = {**settings.WEBHOOKS, "DENY_NETWORKS": denied}
+    with socket.create_server(("127.0.0.2", 0)) as listener:
+        cluster.send_command("advertise", 2, *listener.getsockname())
+        Topics().subscribe(url(cluster.port))
+        with worker():
+            until(lambda: sorted(written()) == [0, 2, 3, 5])
+            until(lambda: TopicSubscription.objects.get().error == expected)
+            cluster.send_command("advertise", 2, "localhost", cluster.ports[1])
+            until(lambda: sorted(written()) == list(range(6)))
+        assert bool(select([listener], [], [], 0)[0]) is not bool(denied)
 
 
 @uses_database
@@ -183,7 +226,7 @@ def test_large_events_are_sent_and_read_with_tls_and_login(cluster: Kafka, caplo
 def test_limits_apply_to_discovered_brokers(cluster: Kafka, data: bytes, expected: tuple[str, str]):
     with dripping(data) as port:
         cluster.send_command("advertise", 2, "localhost", port)
-        sent = send(endpoint(url(cluster.port), seconds=3), BATCH)
+        sent = send(expecting(expected[0], endpoint(url(cluster.port))), BATCH)
     assert {(each.result.error, each.result.detail) for each in sent} == {("", ""), expected}
 
 
@@ -249,9 +292,12 @@ def test_other_partitions_are_read_while_one_has_no_leader(cluster: Kafka):
     with worker():
         until(lambda: sorted(written()) == [1, 2, 4, 5])
         until(lambda: TopicSubscription.objects.get().error == "unavailable LEADER_NOT_AVAILABLE")
+        produce(cluster, [7])
+        until(lambda: 7 in written())
+        assert TopicSubscription.objects.get().error, "records from other partitions must not hide the error"
         cluster.send_command("up", 1)
         cluster.send_command("leader", "orders", 0, 1)
-        until(lambda: sorted(written()) == list(range(6)))
+        until(lambda: sorted(written()) == [*range(6), 7] and not TopicSubscription.objects.get().error)
 
 
 @uses_database

@@ -14,6 +14,7 @@ import trustme
 
 from scripts.services import Nats, Server
 from tests.servers import requires
+from webhooks_app.core.causes import explain_failure
 from webhooks_app.core.validation import InvalidValue
 from webhooks_app.destinations.config import Login
 from webhooks_app.destinations.nats import NATS
@@ -138,6 +139,15 @@ class TestNATS(Conformance):
             assert errors(send(self.config(url, login=login), [event(1)])) == ["target_missing"]
             for other in others:
                 assert errors(send(self.config(url, login=other), [event(1)])) == ["unauthorized"]
+
+    @pytest.mark.parametrize(("limit", "expected"), [(4_096, "login_too_long"), (16_384, "target_missing")])
+    @requires("nats-server")
+    def test_long_jwt_requires_a_higher_server_limit(self, limit: int, expected: str):
+        user, subjects = Key("U", b"u"), [f"orders.subject{number}" for number in range(250)]
+        login = Login(claims("user", user, ACCOUNT, pub={"allow": ["orders", *subjects]}), user.seed)
+        with Nats(f"{OPERATOR}\nmax_control_line: {limit}") as server:
+            (sent,) = send(self.config(f"nats://localhost:{server.port}/orders", login=login), [event(1)])
+        assert explain_failure(sent.result).code == expected
 
 
 @pytest.mark.parametrize("path", ["", "orders.*", "orders.>", "orders..paid", "two words", ".orders"])

@@ -1,6 +1,7 @@
 """The RabbitMQ destination."""
 
 import contextlib
+import json
 from dataclasses import replace
 
 import amqp
@@ -23,7 +24,15 @@ class TestRabbitMQ(Conformance):
 
     @classmethod
     def start(cls) -> Server:
-        return RabbitMQ(max_message_size=1_000_000)
+        server = RabbitMQ(max_message_size=1_000_000)
+        definitions = {
+            "users": [{"name": GUEST.username, "password": GUEST.password, "tags": ""}],
+            "vhosts": [{"name": "/"}, {"name": "private"}],
+            "permissions": [{"user": "guest", "vhost": "/", "configure": ".*", "write": ".*", "read": ".*"}],
+        }
+        server.options["load_definitions"] = path = server.folder / "definitions.json"
+        path.write_text(json.dumps(definitions))
+        return server
 
     def login(self) -> Login:
         return GUEST
@@ -53,6 +62,7 @@ class TestRabbitMQ(Conformance):
         return {
             "another password": (f"{url}/?queue=orders", Login("guest", "hunter2-x"), "unauthorized"),
             "no such virtual host": (f"{url}/nope?queue=orders", GUEST, "target_missing"),
+            "no access to the virtual host": (f"{url}/private?queue=orders", GUEST, "unauthorized"),
             "no such queue": (f"{url}/?queue=nope", GUEST, "target_missing"),
             "no such exchange": (f"{url}/?exchange=nope", GUEST, "target_missing"),
             "nobody listens": ("amqp://localhost:1/?queue=orders", GUEST, "connect"),

@@ -6,6 +6,7 @@ import redis
 from scripts.processes import wait_until
 from scripts.services import Redis, Server
 from tests.patience import PATIENCE
+from webhooks_app.core.causes import explain_failure
 from webhooks_app.core.validation import InvalidValue
 from webhooks_app.destinations.config import Login
 from webhooks_app.destinations.redis_streams import RedisStreams
@@ -90,6 +91,23 @@ class TestRedisStreams(Conformance):
             )
             assert errors(send(config, [event(3)])) == [""]
             assert replica.xlen("copied") == 3
+
+    def test_denied_wait_is_explained(self, server: Server):
+        (sent,) = send(self.config(f"{self.make(server, 'waits')}?replicas=1"), [event(1)])
+        assert sent.result.error == "unauthorized"
+        assert "+wait" in explain_failure(sent.result).fix
+
+    @pytest.mark.parametrize("was_open", [False, True])
+    def test_missing_login_is_unauthorized(self, was_open: bool):
+        """Redis rejects a long command from an unauthenticated client as a protocol error."""
+        with Redis() as server, self._client(server) as client:
+            config = self.config(self.make(server, "locked"), login=Login())
+            if was_open:
+                assert errors(send(config, [event(0)])) == [""]
+            client.config_set("requirepass", "secret")
+            client.client_kill_filter(_type="normal", skipme=True)
+            for size in (0, 500_000):
+                assert errors(send(config, [event(1, size=size)])) == ["unauthorized"]
 
     def test_endless_response_is_aborted(self):
         with dripping(b"x" * 100_000) as port:

@@ -11,6 +11,7 @@ from enum import StrEnum
 from http import HTTPStatus
 from typing import Final
 
+from .broker_errors import BROKER_ERRORS
 from .credential_errors import OWNER_ERRORS, SENDER_ERRORS
 from .states import AttemptResult
 from .texts import Text, say
@@ -136,6 +137,8 @@ def explain_failure(
         return Cause(result.detail, *OWNER_ERRORS[result.detail])
     if result.error == "secret_unavailable" and result.detail in SENDER_ERRORS:
         return Cause(result.detail, *SENDER_ERRORS[result.detail], FixedBy.SENDER)
+    if explanation := BROKER_ERRORS.get((result.error, result.detail)):
+        return Cause(result.detail, *explanation)
     explain = _EXPLAINERS.get(result.error, _explain_unknown)
     return explain(result, possessive, host)
 

@@ -12,6 +12,7 @@ from ipaddress import ip_address
 from time import monotonic
 from typing import Final, NamedTuple, TypeVar
 
+from ..core.broker_errors import NODE_ADDRESS, NODE_PORT
 from ..core.ssrf import MAX_HOST_LENGTH, Refused, Target
 from ..exceptions import OutOfResources
 from ..net import guard
@@ -47,6 +48,10 @@ class Cluster:
 
     def __contains__(self, node: Node) -> bool:
         return node in self._failed_at
+
+    def is_seed(self, node: Node) -> bool:
+        """Return whether the URL lists a node."""
+        return node in self._seeds
 
     def add_nodes(self, nodes: Iterable[Node]) -> None:
         """Remember advertised nodes. At the limit, a new node can only replace one that has failed."""
@@ -139,6 +144,11 @@ def classify_node_failure(broker: Broker, error: Exception, budget: Budget) -> F
     except Exception:  # The error comes from neither the client library nor the network.
         return None
     return None if failure.error in _CONFIGURATION_ERRORS else failure
+
+
+def classify_blocked_node(error: Refused) -> Failure:
+    """Classify an advertised node that the URL rules block. The URL itself does not need to be corrected."""
+    return Failure("ssrf_blocked", NODE_PORT if error.rule == "R4" else NODE_ADDRESS)
 
 
 def connect_node(place: Place, node: Node, budget: Budget, *, is_encrypted: bool) -> GuardedSocket:

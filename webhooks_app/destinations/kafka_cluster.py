@@ -5,6 +5,7 @@ missing topic as the same timeout. This manager connects only for a current oper
 It overrides undocumented methods, so the library is pinned to one minor version.
 """
 
+import re
 import selectors
 import threading
 from collections import deque
@@ -20,13 +21,14 @@ from kafka.future import Future
 from kafka.net.manager import KafkaConnectionManager
 from kafka.net.selector import NetworkSelector
 
+from ..core.broker_errors import NO_LOGIN
 from ..core.ssrf import Target
 from ..exceptions import OutOfResources
 from ..net.responses import Failure
 from ..net.sockets import Budget
 from .broker import MAX_SEED_HOSTS, Place
 from .kafka_errors import CLIENT_ID, ConnectionFailedError, classify_error
-from .kafka_transport import SCRAM_MECHANISMS, Transport, open_stream, validate_broker
+from .kafka_transport import SCRAM_MECHANISMS, Transport, open_stream
 
 MECHANISMS: Final = ("PLAIN", *SCRAM_MECHANISMS)
 # The limit per client. A malicious cluster could advertise a different broker for each event.
@@ -34,6 +36,8 @@ MAX_BROKERS: Final = 64
 METADATA_MAX_AGE_SECONDS: Final = 1.0
 # If a broker does not return metadata within this time, the next broker is also asked.
 FAILOVER_DELAY_SECONDS: Final = 0.75
+# The library can parse these addresses. The URL rules are applied when a connection is opened.
+_BOOTSTRAP_ADDRESS: Final = re.compile(r"(?:[A-Za-z0-9._-]{1,253}|\[[0-9A-Fa-f:]{2,39}\]):[0-9]{1,5}")
 
 # Advertised brokers have numbers, and bootstrap servers have names.
 NodeId = int | str
@@ -73,13 +77,14 @@ class Cluster(KafkaConnectionManager):  # type: ignore[misc]
         self._discovered = _get_discovered_addresses(place.name, place.target)
         self._topics, self._topic_errors, self._refreshed_at = set(topics), dict[str, int](), 0.0
         login = place.login
+        self._has_login = bool(login.username or login.password)
         super().__init__(
             self.loop,
             bootstrap_servers=self._seeds,
             client_id=CLIENT_ID,
             reconnect_backoff_max_ms=1000,
             # `Transport` provides TLS.
-            security_protocol="SASL_PLAINTEXT" if login.username or login.password else "PLAINTEXT",
+            security_protocol="SASL_PLAINTEXT" if self._has_login else "PLAINTEXT",
             sasl_mechanism=place.options.get("sasl_mechanism", MECHANISMS[0]),
             sasl_plain_username=login.username,
             sasl_plain_password=login.password,
@@ -196,11 +201,8 @@ class Cluster(KafkaConnectionManager):  # type: ignore[misc]
         self.cluster.update_metadata(response)
         self._topic_errors = {topic.name: topic.error_code for topic in response.topics}
         self._refreshed_at = monotonic()
-        addresses = []
-        for broker in response.brokers[:MAX_SEED_HOSTS]:
-            with suppress(ConnectionFailedError):
-                addresses.append(_format_address(validate_broker(self._place, broker)))
-        self._discovered[:] = addresses
+        addresses = map(_format_address, response.brokers[:MAX_SEED_HOSTS])
+        self._discovered[:] = filter(_BOOTSTRAP_ADDRESS.fullmatch, addresses)
 
     async def _fetch_metadata(self) -> Any:
         """Return the first response from any broker. If all brokers fail, raise the first one's error."""
@@ -223,7 +225,14 @@ class Cluster(KafkaConnectionManager):  # type: ignore[misc]
                 if request.failed() and classify_error(request.exception).error == "unauthorized":
                     raise request.exception
             if not candidates and all(request.is_done for request in requests):
-                raise requests[0].exception
+                raise self._explain_disconnection(requests[0].exception)
+
+    def _explain_disconnection(self, error: Exception) -> Exception:
+        """Point out a missing login. A broker that requires one disconnects without giving a reason."""
+        is_first_request = not self._refreshed_at
+        if is_first_request and not self._has_login and classify_error(error) == ("reset", "closed"):
+            return ConnectionFailedError(Failure("reset", NO_LOGIN))
+        return error
 
     def _list_metadata_sources(self) -> list[NodeId]:
         """Return the connected brokers, then the hosts in the URL, and then other known brokers."""
@@ -238,4 +247,5 @@ class Cluster(KafkaConnectionManager):  # type: ignore[misc]
 
 
 def _format_address(server: Any) -> str:
-    return f"{server.host}:{server.port}"
+    host = str(server.host)
+    return f"[{host}]:{server.port}" if ":" in host else f"{host}:{server.port}"

@@ -27,7 +27,6 @@ _ERROR_CODES: Final[dict[type[Exception], str]] = {
     errors.InvalidRecordError: "refused",
     errors.PolicyViolationError: "refused",
     errors.UnsupportedVersionError: "invalid_response",
-    errors.RequestTimedOutError: "timeout",
     errors.KafkaConnectionError: "reset",
     errors.RetriableError: "unavailable",
     errors.BrokerResponseError: "unavailable",
@@ -50,7 +49,8 @@ def classify_error(error: BaseException) -> Failure:
     """Return the error code and detail for an exception. The broker's own message is never included."""
     if isinstance(error, ConnectionFailedError):
         return error.failure
-    if isinstance(error, errors.KafkaTimeoutError | TimeoutError):
+    # The library's request timer and the budget expire together, so they must give the same result.
+    if isinstance(error, errors.KafkaTimeoutError | errors.RequestTimedOutError | TimeoutError):
         return Failure("timeout", WAIT)
     if isinstance(error, errors.InvalidReceiveError):
         return Failure("invalid_response", "too_large")

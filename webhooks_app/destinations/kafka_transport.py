@@ -14,14 +14,13 @@ from kafka.net.sasl.scram import SaslMechanismScram
 from kafka.net.transport import KafkaTCPTransport
 from kafka.protocol.consumer import FetchRequest
 
-from ..core.ssrf import Refused, Target
+from ..core.ssrf import Refused
 from ..exceptions import OutOfResources
-from ..net.guard import validate_url
 from ..net.responses import Failure, classify_network_error
 from ..net.sockets import MAX_READ_BYTES, Budget, GuardedSocket
-from ..net.streams import connect
 from ..net.tls import GuardedTLSSocket
 from .broker import Place
+from .failover import Node, classify_blocked_node, connect_node, get_cluster
 from .kafka_errors import CLIENT_ID, ConnectionFailedError
 
 SCRAM_MECHANISMS: Final = ("SCRAM-SHA-256", "SCRAM-SHA-512")
@@ -31,25 +30,14 @@ MAX_RESPONSE_BYTES: Final = 262_144
 MAX_SCRAM_ITERATIONS: Final = 100_000
 
 
-def validate_broker(place: Place, broker: Any) -> Target:
-    """Validate a broker's address with the same rules as an endpoint URL. Raises ConnectionFailedError."""
-    try:
-        target = validate_url(f"{place.target.scheme}://{broker.host}:{broker.port}", place.net)
-    except Refused as error:
-        raise ConnectionFailedError(Failure("ssrf_blocked", error.rule)) from None
-    if target.other_hosts:
-        raise ConnectionFailedError(Failure("ssrf_blocked", "R5"))
-    return target
-
-
 async def open_stream(
     loop: Any, place: Place, broker: Any, budget: Budget, *, is_encrypted: bool
 ) -> GuardedSocket:
-    """Connect in a separate thread, so that an unreachable broker does not delay the other brokers.
+    """Validate a broker and connect in a separate thread, so that it cannot delay the other brokers.
 
     Raises ConnectionFailedError or OutOfResources.
     """
-    target, finished = validate_broker(place, broker), Future()
+    node, finished = Node(broker.host.lower(), broker.port), Future()
     result = concurrent.futures.Future[GuardedSocket]()
     own_budget = copy(budget)  # Each connection has its own phase, which determines the error code.
 
@@ -58,11 +46,12 @@ async def open_stream(
 
     def run() -> None:
         try:
-            result.set_result(
-                connect(target, own_budget, is_encrypted=is_encrypted, certificates=place.certificates)
-            )
+            result.set_result(connect_node(place, node, own_budget, is_encrypted=is_encrypted))
         except Exception as error:
-            result.set_exception(_convert_error(error, own_budget))
+            if isinstance(error, Refused) and not get_cluster(place).is_seed(node):
+                result.set_exception(ConnectionFailedError(classify_blocked_node(error)))
+            else:
+                result.set_exception(_convert_error(error, own_budget))
         budget.peer = own_budget.peer or budget.peer
         with suppress(RuntimeError):  # The client was closed in the meantime.
             loop.call_soon_threadsafe(notify)
@@ -146,6 +135,11 @@ class Transport(KafkaTCPTransport):  # type: ignore[misc]
 
 class _LimitedScram(SaslMechanismScram):  # type: ignore[misc]
     """SCRAM with a lower limit on the CPU time that a server can demand."""
+
+    def __init__(self, *, sasl_plain_username: str, **config: Any) -> None:
+        # RFC 5802, section 5.1, requires these escapes. The library sends the name unchanged.
+        username = sasl_plain_username.replace("=", "=3D").replace(",", "=2C")
+        super().__init__(sasl_plain_username=username, **config)
 
     def receive(self, auth_bytes: bytes) -> Any:
         for field in auth_bytes.decode().split(","):

@@ -11,6 +11,7 @@ from nats.aio.msg import Msg
 from nats.js.api import Header, StatusCode
 from nats.js.errors import APIError
 
+from ..core.broker_errors import LOGIN_TOO_LONG
 from ..core.nkeys import UserKey, is_user_seed
 from ..exceptions import OutOfResources
 from ..net.event_loop import GuardedLoop
@@ -38,6 +39,7 @@ _FAILURES_BY_CLASS: Final[Mapping[type[Exception], Failure]] = {
 # nats-py raises its base exception for most errors that the server reports.
 _FAILURES_BY_KEYWORD: Final[Mapping[str, Failure]] = {
     "permissions": PERMISSION_DENIED,
+    "control line": Failure("unauthorized", LOGIN_TOO_LONG),  # No other command that the app sends is long.
     "timeout": Failure("unavailable", "timeout"),
     "auth": Failure("unauthorized", "login"),
     "tls": Failure("tls", "required"),

@@ -281,5 +281,7 @@ class RabbitMQ(Broker):
             return None
         if is_queue_down(error):
             return Failure("unavailable", "queue_down")
+        if isinstance(error, NotAllowed) and "refused for user" in str(error):
+            return Failure("unauthorized", str(error.code))  # The user has no access to the virtual host.
         codes = (_ERROR_CODES[kind] for kind in type(error).__mro__ if kind in _ERROR_CODES)
         return Failure(next(codes, "unavailable"), str(error.code or ""))

@@ -28,6 +28,8 @@ from redis.exceptions import (
 )
 from redis.retry import Retry
 
+from ..core.broker_errors import WAIT_DENIED
+from ..core.ssrf import Refused
 from ..core.states import AttemptResult
 from ..core.texts import say
 from ..core.validation import InvalidValue
@@ -35,7 +37,15 @@ from ..net.responses import Failure
 from ..net.sockets import Budget, GuardedSocket, TooMuchData
 from ..net.streams import is_quiet
 from .broker import MAX_SEED_HOSTS, Broker, Connections, Place, Record, refused, stored
-from .failover import Node, classify_node_failure, connect_node, get_cluster, get_pool_key, limit_time
+from .failover import (
+    Node,
+    classify_blocked_node,
+    classify_node_failure,
+    connect_node,
+    get_cluster,
+    get_pool_key,
+    limit_time,
+)
 from .redis_cluster import ANY_NODE, MAX_REDIRECTS, Route, get_router
 
 # The limit per batch. Normal responses are short, and redis-py parses long, fragmented lines slowly.
@@ -58,6 +68,7 @@ _FAILURES_BY_CLASS: Final[Mapping[type[RedisError], Failure]] = {
     InvalidResponse: Failure("invalid_response", "protocol"),
 }
 _ERROR_CODES: Final = {"WRONGTYPE": "target_missing", "MISCONF": "unavailable", "NOREPLICAS": "unavailable"}
+_WAIT_DENIED: Final = Failure("unauthorized", WAIT_DENIED)
 _NUMBER: Final = re.compile("[0-9]{1,4}").fullmatch
 _ENTRY_ID: Final = re.compile(rb"[0-9]{1,20}-[0-9]{1,20}").fullmatch
 
@@ -100,6 +111,9 @@ class RedisConnection(Connection):
             self.send_commands([("CLUSTER", "SLOTS")])
             router.add_nodes(self.read_reply(), self.node)
             is_open = True
+        except AuthenticationError:  # This is a subclass of ConnectionError.
+            router.reset_discovery()
+            raise
         except (TooMuchData, ConnectionError):  # Some proxies disconnect after an unknown command.
             is_open = False
         self._budget.bytes_left = bytes_left
@@ -156,6 +170,8 @@ def _parse_xadd_reply(reply: object) -> AttemptResult:
 def _classify_error(error: RedisError) -> Failure:
     if str(error).startswith(("SELECT is not allowed", "DB index is out of range")):
         return Failure("target_missing", "db")
+    if str(error).startswith("Protocol error: unauthenticated"):  # Long commands require a login.
+        return _FAILURES_BY_CLASS[AuthenticationError]
     matches = (_FAILURES_BY_CLASS[kind] for kind in type(error).__mro__ if kind in _FAILURES_BY_CLASS)
     code = str(error).partition(" ")[0]
     return next(matches, None) or Failure(
@@ -252,6 +268,8 @@ class _Batch:
                 )
                 if failure is None:
                     raise
+                if isinstance(error, Refused) and not self._cluster.is_seed(node):
+                    failure = classify_blocked_node(error)
                 self._node_failures[node] = refused(*failure)
                 self._router.mark_failed(node)
                 self._routes.update(dict.fromkeys(records, ANY_NODE))
@@ -301,7 +319,8 @@ class _Batch:
         if replicas:
             acknowledged = connection.read_reply()
             if not isinstance(acknowledged, int) or acknowledged < replicas:
-                unreplicated = refused("unavailable", "NOREPLICAS")
+                is_denied = isinstance(acknowledged, NoPermissionError)
+                unreplicated = refused(*_WAIT_DENIED) if is_denied else refused("unavailable", "NOREPLICAS")
                 outcomes = {
                     index: unreplicated if result.ok else result for index, result in outcomes.items()
                 }

@@ -1,0 +1,36 @@
+"""The attempt details of brokers that need their own explanation, because the general one would mislead."""
+
+from collections.abc import Mapping
+from typing import Final
+
+from .texts import Text, say
+
+NODE_ADDRESS: Final = "node_address"
+NODE_PORT: Final = "node_port"
+NO_LOGIN: Final = "no_login"
+LOGIN_TOO_LONG: Final = "login_too_long"
+WAIT_DENIED: Final = "wait_denied"
+
+# The message and the fix for each error code and detail. The endpoint owner must fix these.
+BROKER_ERRORS: Final[Mapping[tuple[str, str], tuple[Text, Text]]] = {
+    ("ssrf_blocked", NODE_ADDRESS): (
+        say("The broker advertises a node whose address is not public."),
+        say("Make every node advertise a public address, or ask us to allow its address."),
+    ),
+    ("ssrf_blocked", NODE_PORT): (
+        say("The broker advertises a node on a port that is not allowed."),
+        say("Make every node use a standard port, or ask us to allow its port."),
+    ),
+    ("reset", NO_LOGIN): (
+        say("The broker closed the connection. It probably requires a login."),
+        say("Add a username and password to the webhook."),
+    ),
+    ("unauthorized", LOGIN_TOO_LONG): (
+        say("The webhook's credentials are longer than the broker allows."),
+        say("Increase max_control_line on the NATS server, or use shorter credentials."),
+    ),
+    ("unauthorized", WAIT_DENIED): (
+        say("The webhook's Redis user is not allowed to wait for replicas."),
+        say("Grant the user the +wait permission, or remove the replicas option from the webhook's URL."),
+    ),
+}

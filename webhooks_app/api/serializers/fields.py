@@ -68,6 +68,11 @@ class Object(_ExactTypeMixin, serializers.JSONField):
     default_error_messages: ClassVar = {"invalid": "Must be a JSON object."}
 
 
+@extend_schema_field({"type": "object", "additionalProperties": {"type": "string"}})
+class StringMap(Object):
+    """A JSON object with string values. The action that receives it validates its size and values."""
+
+
 class Text(serializers.CharField):
     """A string without NUL or lone surrogates, trimmed unless `trim_whitespace` is False.
 

@@ -38,6 +38,7 @@ from .fields import (
     Object,
     PageQuery,
     StrictSerializer,
+    StringMap,
     Text,
     TextOrNull,
     Timestamp,
@@ -118,10 +119,8 @@ class WebhookInput(StrictSerializer):
         allow_null=True,
         help_text="The webhook's ID in another system. It is unique per owner and environment.",
     )
-    metadata = serializers.DictField(
-        child=Text(allow_blank=True, trim_whitespace=False),
-        allow_null=True,
-        help_text="Key-value pairs for your own use. An update replaces all of them.",
+    metadata = StringMap(
+        allow_null=True, help_text="Key-value pairs for your own use. An update replaces all of them."
     )
     policy = Text(
         max_length=64,

@@ -15,6 +15,7 @@ from tests.api.every import ids_of
 from tests.patience import PATIENCE
 from webhooks_app.actions.access.actor import PERMISSIONS
 from webhooks_app.actions.access.api_keys import create_api_key
+from webhooks_app.api.schema import document
 
 # A tenant's key can never access these.
 PLATFORM = "Subscriptions"
@@ -89,6 +90,7 @@ def test_generated_requests_get_documented_responses(
     # The test network guard blocked the DNS lookups for generated hostnames.
     loopback_only.clear()
     assert done.returncode == 0, done.stdout[-20_000:]
-    assert "Tested: 41\n" in done.stdout
+    operations = [each for methods in document()["paths"].values() for each in methods.values()]
+    assert f"Tested: {sum(PLATFORM not in each['tags'] for each in operations)}\n" in done.stdout
     responses = json.loads((tmp_path / schemathesis_hooks.ANSWERS).read_text())
     assert sum(responses.get(status, 0) for status in EARLY) < SHARE * sum(responses.values()), responses

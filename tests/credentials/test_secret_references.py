@@ -9,13 +9,15 @@ from hashlib import sha256
 
 import pytest
 import redis
+from django.db import transaction
+from django.utils import timezone
 from standardwebhooks import Webhook
 
 from scripts.services import Redis
 from tests.actions.builders import tenant
 from tests.api.client import errors
 from tests.sources.topics.reading import until, worker
-from webhooks_app import endpoints
+from webhooks_app import emit, endpoints
 from webhooks_app.actions.endpoints.secrets import reencrypt_secrets
 from webhooks_app.agents import a2a
 from webhooks_app.core.receipts import Receipt, sign_receipt
@@ -23,6 +25,7 @@ from webhooks_app.core.signing.keys import Secret
 from webhooks_app.destinations import lookups, secret_resolver
 from webhooks_app.destinations.encryption import encrypt_header
 from webhooks_app.models import Attempt, Delivery, Endpoint, EndpointState, TopicSubscription
+from webhooks_app.worker import inline
 
 from .support import deliver, get_cause, http_server, register, retry
 
@@ -207,6 +210,46 @@ def test_broker_password_follows_the_store(mine, broker):
     broker["authentication"]["login"]["password"] = "p" * 5_000
     mine.patch(f"/webhooks/{created['id']}", {"authentication": broker["authentication"]})
     assert deliver().error == ""
+
+
+def retry_all():
+    """Send the pending deliveries without waiting for their backoff or for a circuit breaker."""
+    now = timezone.now()
+    Delivery.objects.filter(state="pending", due_at__isnull=False).update(due_at=now)
+    EndpointState.objects.update(due_at=now, next_at=now)
+    inline.run()
+    return list(Delivery.objects.order_by("pk").values_list("state", "step"))
+
+
+@pytest.mark.parametrize("ordering", ["none", "fifo"])
+@pytest.mark.parametrize("policy", ["standard", "quick", "strict", "exponential"])
+def test_outage_uses_no_attempts_of_a_broker_batch(mine, broker, policy, ordering):
+    put(fail)
+    register(mine, **broker, policy=policy, ordering=ordering)
+    with transaction.atomic():
+        for number in range(3):
+            emit("order.paid", {"number": number}, tenant="a")
+    for _ in range(12):
+        assert retry_all() == [("pending", 0)] * 3
+    assert Attempt.objects.filter(detail="resolver_unavailable").count() >= 12
+    assert EndpointState.objects.get().breaker == "closed"
+    put("p" * 5_000)
+    assert [state for state, _ in retry_all()] == ["delivered"] * 3
+
+
+@pytest.mark.parametrize(
+    ("password", "stream", "code"),
+    [("wrong", "orders", "unauthorized"), ("p" * 5_000, "typo", "target_missing")],
+    ids=["password", "stream"],
+)
+def test_broker_misconfiguration_is_explained_and_recoverable(mine, broker, password, stream, code):
+    put(password)
+    created = register(mine, **{**broker, "url": broker["url"].replace("orders", stream)})
+    assert get_cause(deliver()) == (code, "receiver")
+    put("p" * 5_000)
+    changes = {"url": broker["url"], "retarget_pending": True}
+    assert mine.patch(f"/webhooks/{created['id']}", changes).status_code == 200
+    assert retry().state == "delivered"
 
 
 @pytest.mark.pg

@@ -98,6 +98,8 @@ def test_file_variants(load: Any, name: str):
         ("the-first-shared-secret-of-acme", "#NAME?", "formula error"),
         ("the-first-shared-secret-of-acme", "********", "secret: is a placeholder"),
         ("the-first-shared-secret-of-acme", "[REDACTED]", "secret: is a placeholder"),
+        ("the-first-shared-secret-of-acme", "${vault://hooks}", "SECRET_RESOLVER"),
+        ("the-first-shared-secret-of-acme,sha256", "${vault://hooks},", "signing: is required"),
         (",acme,", ",None,", "or NULL"),
         ("the-first", "ü", "--encoding"),
         ("sha256", "", "signing: is required"),
@@ -158,15 +160,39 @@ def test_warning_about_operational_events(load: Any):
     assert "line 3: * includes operational events" in load(CSV.replace("0042", ""), "--platform").out
 
 
-def test_receiver_verifies_with_its_old_secret(load: Any, network: Any):
-    network(DEV_RECEIVERS=True, QUEUE="inline")
+def resolve_secret(reference: Any) -> str:
+    return {"tenants/acme/live/hooks": "shared-secret"}[reference.path]
+
+
+@pytest.mark.parametrize("secret", ["shared-secret", "${vault://hooks}"])
+def test_receiver_verifies_with_its_old_secret(load: Any, network: Any, secret: str):
+    network(DEV_RECEIVERS=True, QUEUE="inline", SECRET_RESOLVER=f"{__name__}.resolve_secret")
     with receiving() as receiver:
-        load(f"tenant,url,events,secret\nacme,{receiver.url},*,shared-secret", "--signing", "sha256")
+        load(f"tenant,url,events,secret\nacme,{receiver.url},*,{secret}", "--signing", "sha256")
         emit("order.paid", {"id": 1}, tenant="acme")
         tick()
     ((_, body, headers),) = receiver.requests
     assert body == b'{"id":1}'
     assert f"sha256={hmac.digest(b'shared-secret', body, 'sha256').hex()}" in headers.values()
+
+
+def test_reference_in_a_list_of_secrets_is_rejected(load: Any):
+    item = json.loads(JSON)[0] | {"secret": None, "secrets": ["${vault://hooks}"]}
+    assert "secrets: cannot contain a reference" in load(json.dumps(item), source="json").out
+    assert not Endpoint.objects.exists()
+
+
+def test_tenants_can_have_the_same_id_and_url(load: Any):
+    content = "id,tenant,url,events\n" + "".join(f"1,{name},https://a.customer.com,*\n" for name in "ab")
+    assert "Imported: 2." in load(content, "--generate-secrets").out
+    assert "Already imported: 2." in load(content, "--generate-secrets").out
+    assert [row.tenant_id for row in endpoints.list()] == ["a", "b"]
+
+
+def test_second_run_reports_a_changed_secret_url(load: Any):
+    load(CSV, "--format", "slack")
+    assert "differs" not in load(CSV, "--format", "slack").out
+    assert "its URL differs" in load(CSV.replace("token=", "key="), "--format", "slack").out
 
 
 def test_dry_run_predicts_limits_and_duplicates(load: Any, network: Any):

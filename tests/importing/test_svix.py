@@ -3,6 +3,7 @@
 import json
 import threading
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -11,6 +12,7 @@ from svix.webhooks import Webhook
 
 from tests.hosts.receiver import receiving
 from tests.management.calling import Ran, run
+from tests.net.servers import Authority
 from tests.pipeline.driving import tick
 from webhooks_app import emit, endpoints
 from webhooks_app.importing import svix_client
@@ -138,3 +140,24 @@ def test_invalid_token(svix: SvixMock, monkeypatch: pytest.MonkeyPatch, token: s
 def test_unexpected_response(svix: SvixMock, body: Any, reason: str):
     svix.routes["/app"] = body
     assert reason in load(svix).fault
+
+
+def test_key_that_is_revoked_during_the_import_stops_it(svix: SvixMock):
+    path = svix.add_endpoint(svix.add_application())
+    svix.routes[f"{path}/transformation"] = {"enabled": True}
+    svix.failures[f"{path}/transformation"] = [(401, {})]
+    assert "rejected the API key" in load(svix).fault
+    assert not endpoints.list().exists()
+    assert "Disabled until fixed: 1." in load(svix).out
+
+
+def test_custom_ca_certificate_is_copied(svix: SvixMock, tmp_path: Path):
+    certificate = Authority(tmp_path).bundle.read_text()
+    svix.routes[f"{svix.add_endpoint(svix.add_application())}/ca"] = {"cert": certificate}
+    assert load(svix).code == 0
+    assert endpoints.list().get().authentication["ca_certificates"] == certificate
+
+
+def test_warning_about_reserved_event_types(svix: SvixMock):
+    svix.add_endpoint(svix.add_application(), eventTypes=["order.paid", "webhook.created"])
+    assert 'start with "webhook." are reserved' in load(svix).out

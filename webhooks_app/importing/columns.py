@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from typing import Any, Final
 
+from ..core.secret_references import contains_reference
 from ..core.trimming import trim
 from .records import Record
 
@@ -131,10 +132,13 @@ def build_record(location: str, cells: Iterable[tuple[str, object]]) -> Record:
             continue
         if name == "disabled":
             name, parsed = "enabled", not parsed
-        elif name == "secret" and not parsed.startswith("whsk_"):
+        elif name == "secret" and not (parsed.startswith("whsk_") or contains_reference(parsed)):
             name, parsed = "existing_secrets", [parsed]
         if record.fields.setdefault(name, parsed) != parsed:
             record.errors.append(f"{heading}: contradicts another column")
-    if any(map(_PLACEHOLDER.fullmatch, record.fields.get("existing_secrets", ()))):
+    secrets = record.fields.get("existing_secrets", ())
+    if any(map(contains_reference, secrets)):
+        record.errors.append("secrets: cannot contain a reference; put it in the column secret")
+    if any(map(_PLACEHOLDER.fullmatch, secrets)):
         record.errors.append("secret: is a placeholder for a missing or hidden value; export the real secret")
     return record

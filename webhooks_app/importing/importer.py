@@ -16,11 +16,14 @@ from ..actions.endpoints import fields as checks
 from ..actions.endpoints.keys import clean_signing
 from ..actions.endpoints.register import register_endpoint
 from ..actions.endpoints.update import update_endpoint
+from ..core.chat_urls import mask_url
 from ..core.matching import EVERYTHING
+from ..core.secret_references import contains_reference
 from ..core.signing.keys import SECRET
 from ..core.trimming import trim
 from ..core.validation import InvalidValue
 from ..destinations.extensions import group_by_key_type
+from ..destinations.network import parse_stored_url
 from ..destinations.policy import get_endpoint_policy
 from ..event_types import match_event_types
 from ..exceptions import ActionError
@@ -150,9 +153,12 @@ class Importer:
 
     def _choose_signing(self, fields: Mapping[str, Any]) -> Sequence[str]:
         """Return the signature schemes. Raise InvalidValue if the receiver's scheme or key is unknown."""
-        secrets, has_private_key = fields.get("existing_secrets"), "secret" in fields
-        if secrets is None and not has_private_key and not self._options.generate_secrets:
+        secrets, is_reference = fields.get("existing_secrets"), contains_reference(fields.get("secret"))
+        has_private_key = "secret" in fields and not is_reference
+        if secrets is None and "secret" not in fields and not self._options.generate_secrets:
             raise InvalidValue("secret", "is required; if the receiver has none, pass --generate-secrets")
+        if "signing" not in fields and is_reference:
+            raise InvalidValue("signing", "is required for a secret reference; add the column or --signing")
         if "signing" not in fields and not all(each.startswith("whsec_") for each in secrets or ()):
             raise InvalidValue("signing", "is required for a plain-text secret; add the column or --signing")
         schemes = clean_signing(fields.get("signing", ["v1a" if has_private_key else "v1"]))
@@ -206,12 +212,19 @@ class Importer:
             if record.missing:
                 return Outcome(Status.INCOMPLETE, record.missing, endpoint.public_id)
         differences = {
-            "URL": not endpoint.sealed_url and endpoint.url != fields["url"],
+            "URL": not _has_url(endpoint, fields["url"]),
             "list of event types": set(endpoint.events) != set(map(trim, fields["events"])),
             "enabled state": state.enabled != fields["enabled"],
         }
         reasons = [f"its {name} differs from the source" for name, differs in differences.items() if differs]
         return Outcome(Status.EXISTING, reasons, endpoint.public_id)
+
+
+def _has_url(endpoint: Endpoint, url: str) -> bool:
+    """Compare the endpoint's URL with one from the source. A secret URL is compared in its masked form."""
+    if not endpoint.sealed_url:
+        return endpoint.url == url
+    return parse_stored_url(url) is not None and endpoint.url == mask_url(url)
 
 
 def _receives_operational_events(endpoint: Endpoint) -> bool:

@@ -7,6 +7,7 @@ from typing import Any, Final
 from urllib.parse import quote
 
 from ..actions.endpoints.fields import MAX_DESCRIPTION_LENGTH
+from ..core.matching import RESERVED_TYPE_PREFIX
 from .records import Record
 from .svix_client import RequestRejected, SvixClient
 
@@ -30,8 +31,6 @@ def read_svix(client: SvixClient, tenant_from: str) -> Iterator[Record]:
                 record.load_details = partial(_load_details, client, endpoint_path)
                 yield record
         except RequestRejected as error:
-            if error.status == HTTPStatus.UNAUTHORIZED:
-                raise
             reason = f"Svix responded with {error.status} to the request for this application's endpoints"
             yield Record(application["id"], errors=[reason])
         for other_id in sorted(_list_destination_ids(client, path) - endpoint_ids):
@@ -69,6 +68,10 @@ def _build_record(application: Mapping[str, Any], endpoint: Mapping[str, Any], t
         record.errors.append(f"the application has no {tenant_from} to use as the tenant ID")
     if len(description) > MAX_DESCRIPTION_LENGTH:
         record.warnings.append(f"The description was shortened to {MAX_DESCRIPTION_LENGTH} characters.")
+    if any(name.startswith(RESERVED_TYPE_PREFIX) for name in fields["events"]):
+        record.warnings.append(
+            f'Event types that start with "{RESERVED_TYPE_PREFIX}" are reserved, so emit() rejects them.'
+        )
     if _get_rate(application):
         record.warnings.append("The application's rate limit now applies to each endpoint separately.")
     return record
@@ -89,8 +92,6 @@ def _load_details(client: SvixClient, path: str, record: Record) -> None:
         key = client.get(f"{path}/secret", key=str)["key"]
         headers = client.get(f"{path}/headers", headers=dict, sensitive=list)
     except RequestRejected as error:
-        if error.status == HTTPStatus.UNAUTHORIZED:
-            raise
         record.errors.append(f"Svix responded with {error.status} to the request for its secret or headers")
         return
     if key.startswith("whpk_"):
@@ -102,11 +103,19 @@ def _load_details(client: SvixClient, path: str, record: Record) -> None:
         f"Svix does not export the value of the header {name}" for name in headers["sensitive"]
     ]
     for route, feature in _HOSTED_FEATURES.items():
-        try:
-            if client.get(f"{path}/{route}").get("enabled"):
-                record.missing.append(f"it uses {feature}, which cannot be imported")
-        except RequestRejected as error:
-            if error.status != HTTPStatus.NOT_FOUND:
-                record.warnings.append(
-                    f"Check whether the endpoint uses {feature}. Svix responded with {error.status}."
-                )
+        if _read_feature(client, f"{path}/{route}", feature, record).get("enabled"):
+            record.missing.append(f"it uses {feature}, which cannot be imported")
+    if certificate := _read_feature(client, f"{path}/ca", "a custom CA certificate", record).get("cert"):
+        record.fields["authentication"] = {"ca_certificates": certificate}
+
+
+def _read_feature(client: SvixClient, path: str, feature: str, record: Record) -> Mapping[str, Any]:
+    """Return the settings of a feature of the hosted service. Add a warning if Svix denies access to them."""
+    try:
+        return client.get(path)
+    except RequestRejected as error:
+        if error.status != HTTPStatus.NOT_FOUND:
+            record.warnings.append(
+                f"Check whether the endpoint uses {feature}. Svix responded with {error.status}."
+            )
+        return {}

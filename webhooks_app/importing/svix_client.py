@@ -21,7 +21,7 @@ _REGIONS: Final = ("au", "ca", "eu", "in", "us")
 
 
 class RequestRejected(SourceError):
-    """Svix responded with a status that a retry would not change."""
+    """Svix accepted the API key, but responded with a status that a retry would not change."""
 
     def __init__(self, path: str, status: int) -> None:
         super().__init__(f"Svix responded with {status} to GET {path}. Check SVIX_AUTH_TOKEN and --svix-url.")
@@ -53,6 +53,8 @@ class SvixClient:
     def get(self, path: str, **required: type) -> dict[str, Any]:
         """Return a JSON object that has the `required` fields and types. Raise SourceError otherwise."""
         response = self._send(path)
+        if response.status == HTTPStatus.UNAUTHORIZED:
+            raise SourceError("Svix rejected the API key. Check SVIX_AUTH_TOKEN and --svix-url.")
         if response.status != HTTPStatus.OK:
             raise RequestRejected(path, response.status)
         try:

@@ -9,7 +9,7 @@ from django.db import transaction
 from django.utils import timezone
 
 from tests.actions.builders import OPERATOR
-from webhooks_app import create_endpoint, emit, endpoints
+from webhooks_app import create_endpoint, emit, endpoints, event_type, event_types
 from webhooks_app.actions.deliveries.missed import list_missed_events
 from webhooks_app.actions.retention.erase import erase
 from webhooks_app.exceptions import ActionError, InvalidEvent, InvalidRequest
@@ -183,6 +183,23 @@ def test_filter_sees_only_the_fields_that_are_sent(create, settings):
     visible = create(filter={"data.paid": True})
     assert [record(ORDER)] == queued(visible)
     assert [queued(each) + missed(each) for each in hidden] == [[], [], []]
+
+
+def test_filter_sees_a_personal_field_only_after_the_owner_opts_in(create, monkeypatch):
+    monkeypatch.setattr(event_types, "_types", {})
+    event_type("order.paid", description="An order was paid.", personal=["buyer.email"])
+    endpoint = create(filter={"data.buyer.email": {"$startsWith": "a"}})
+    since = timezone.now() - timedelta(hours=1)
+    ids = [record({"buyer": {"email": "a@example.com"}}), record({"buyer.email": "a@example.com"})]
+    assert queued(endpoint) == missed(endpoint) == []
+    assert endpoints.replay(endpoint, ids).queued == 0
+    assert endpoints.recover(endpoint, since=since).total == 0
+    inline.run_jobs()
+    assert queued(endpoint) == []
+
+    endpoint = endpoints.update(endpoint, payload_mode="fat", acknowledged_fields=["order.paid:buyer.email"])
+    assert missed(endpoint) == ids
+    assert [record({"buyer": {"email": "al@example.com"}})] == queued(endpoint)
 
 
 @pytest.mark.django_db(databases=["default", "second"], transaction=True)

@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 import trustme
 from django.test import Client
+from django.utils import translation
 from requests.auth import _basic_auth_str
 
 from tests.admin import rows
@@ -115,6 +116,67 @@ def test_credentials_in_the_url_become_basic_authentication(editor: Editor, rece
     editor.add(url=receiver.url("acme").replace("://", "://shop:p%40ss@"))
     assert Endpoint.objects.get().url == receiver.url("acme")
     assert sent_headers(receiver)["authorization"] == _basic_auth_str("shop", "p@ss")
+
+
+@pytest.mark.parametrize("credentials", ["shop:hush#1", "shop:hush/1", "shop:hush?", "shop:hush@1", "hush"])
+def test_unencoded_credentials_in_the_url(portal: Editor, receiver: Receiver, credentials: str) -> None:
+    url = receiver.url("acme").replace("://", f"://{credentials}@")
+    assert "hush" not in portal.add(url=url, rate_limit="0").text
+    portal.add(url=url)
+    username, _, password = credentials.partition(":")
+    assert sent_headers(receiver)["authorization"] == _basic_auth_str(username, password)
+
+
+def test_at_sign_after_a_port_is_part_of_the_path(portal: Editor, receiver: Receiver) -> None:
+    url = f"{receiver.url('acme')}?to=jo@example.com"
+    portal.add(url=url)
+    assert Endpoint.objects.values_list("url", "headers").get() == (url, [])
+
+
+def test_certificate_and_key_can_be_pasted_as_one_file(editor: Editor) -> None:
+    issued = trustme.CA().issue_cert("client.hooks.test")
+    certificate = issued.cert_chain_pems[0].bytes().decode()
+    errors = editor.add(client_certificate=certificate).context["form"].errors
+    assert errors == {"private_key": ["This field is required."]}
+    editor.add(client_certificate=issued.private_key_and_cert_chain_pem.bytes().decode())
+    assert Endpoint.objects.get().authentication["client_certificate"]["certificate"] == certificate
+
+
+def test_rejected_cookie_is_not_displayed(editor: Editor) -> None:
+    response = editor.add(header_0_name="Cookie", header_0_value="id=hush")
+    assert "Cookie is set by the sender" in response.text
+    assert "hush" not in response.text
+
+
+def test_durations_have_units(editor: Editor) -> None:
+    assert editor.add(timeout="5m").context["form"].errors == {"timeout": ["Must be from 0.1s to 1m"]}
+    editor.add(retry_delays="30 seconds; 5 Minutes, 1 hour, 2 hrs, 1 day", timeout="20 secs")
+    expected = {"waits": [30, 300, 3_600, 7_200, 86_400], "total_timeout": 20}
+    assert Endpoint.objects.get().policy_overrides == expected
+
+
+@pytest.mark.parametrize(
+    "values",
+    [
+        {"header_0_name": "Host", "header_0_value": "a"},
+        {"header_0_name": "X Team", "header_0_value": "a"},
+        {"header_0_name": "X-Team", "header_0_value": "ü"},
+        {"header_0_name": "A", "header_0_value": "a", "header_1_name": "a", "header_1_value": "a"},
+        {"auth_method": "bearer", "bearer_token": "ü"},
+        {"auth_method": "oauth", "oauth_token_url": URL, "oauth_client_id": "shop"},
+        {"ca_certificates": "text"},
+        {"rate_limit": "0"},
+        {"retry_delays": "400d"},
+        {"timeout": "none"},
+    ],
+)
+def test_errors_in_advanced_options_are_translated(portal: Editor, values: dict[str, str]) -> None:
+    messages = set()
+    for language in ("en", "de"):
+        with translation.override(language):
+            [[message]] = portal.add(**values).context["form"].errors.values()
+            messages.add(message)
+    assert len(messages) == 2
 
 
 def test_basic_authentication_with_an_empty_password(editor: Editor, receiver: Receiver) -> None:

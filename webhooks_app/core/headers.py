@@ -5,6 +5,7 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
+from .texts import say
 from .validation import InvalidValue
 
 ID: Final = "webhook-id"
@@ -131,7 +132,8 @@ def check_header(name: object, value: object, *, path: str, is_stored: bool = Fa
     if not isinstance(value, str):
         raise InvalidValue(f"{path}/value", "must be a string")
     if not VALUE.fullmatch(value):
-        raise InvalidValue(f"{path}/value", f"must be 1 to {MAX_VALUE_LENGTH} visible ASCII characters")
+        message = say("must be 1 to {limit} visible ASCII characters", limit=MAX_VALUE_LENGTH)
+        raise InvalidValue(f"{path}/value", message)
 
 
 def _parse_header(item: object, path: str, stored: Collection[str]) -> CustomHeader:
@@ -150,10 +152,14 @@ def _find_name_error(name: object, is_stored: bool) -> str | None:
     if not isinstance(name, str):
         return "must be a string"
     if not NAME.fullmatch(name):
-        return f"must be 1 to {MAX_NAME_LENGTH} characters of letters, digits and !#$%&'*+-.^_`|~"
+        return say(
+            "must be 1 to {limit} characters of letters, digits and {symbols}",
+            limit=MAX_NAME_LENGTH,
+            symbols="!#$%&'*+-.^_`|~",
+        )
     compared, names = (name.lower(), _NEVER_ALLOWED) if is_stored else (_normalize_name(name), _RESERVED)
     reserved = compared in names or compared.startswith(_RESERVED_PREFIXES)
-    return f"{name} is set by the sender" if reserved else None
+    return say("{name} is set by the sender", name=name) if reserved else None
 
 
 def _normalize_name(name: str) -> str:
@@ -165,8 +171,9 @@ def _check_unique(names: Sequence[str], stored: Collection[str]) -> None:
     for index, name in enumerate(names):
         for other in names[:index]:
             if other.lower() == name.lower():
-                raise InvalidValue(f"headers/{index}/name", "is a duplicate")
+                raise InvalidValue(f"headers/{index}/name", say("is a duplicate"))
             if _normalize_name(other) == _normalize_name(name) and not (name in stored and other in stored):
                 raise InvalidValue(
-                    f"headers/{index}/name", f"is treated as a duplicate of {other} by many receivers"
+                    f"headers/{index}/name",
+                    say("is treated as a duplicate of {other} by many receivers", other=other),
                 )

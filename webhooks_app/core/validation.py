@@ -1,5 +1,7 @@
 """The validation error that core modules raise, and shared validators."""
 
+from .texts import say
+
 
 class InvalidValue(ValueError):
     """An invalid value.
@@ -23,10 +25,11 @@ class InvalidValue(ValueError):
 def check_number(path: str, value: object, low: float, high: float) -> float:
     """Validate a JSON number. The range is checked first, so NaN fails and a huge integer cannot overflow."""
     if isinstance(value, bool) or not isinstance(value, int | float):
-        raise InvalidValue(path, "must be a number")
+        raise InvalidValue(path, say("must be a number"))
     if not low <= value <= high:
         nearest = high if value > high else low
-        raise InvalidValue(path, f"must be from {low:.12g} to {high:.12g}", nearest=nearest)
+        message = say("must be from {low} to {high}", low=f"{low:.12g}", high=f"{high:.12g}")
+        raise InvalidValue(path, message, nearest=nearest)
     return float(value)
 
 

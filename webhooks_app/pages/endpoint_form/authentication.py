@@ -29,14 +29,13 @@ from .fields import (
     TextField,
     get_reference_help,
 )
-from .secrets import EMPTY_PASSWORD
+from .secrets import EMPTY_PASSWORD, URL_CREDENTIALS
 
 METHODS: Final = {
     "basic": gettext_lazy("Basic (username and password)"),
     "bearer": gettext_lazy("Bearer token"),
     "oauth": gettext_lazy("OAuth 2.0 client credentials"),
 }
-_URL_WITH_CREDENTIALS: Final = re.compile(r"(https?://)([^/?#:\\]+):([^/?#\\]*)@(.*)", re.I | re.DOTALL)
 
 
 def is_authorization(header: Mapping[str, Any]) -> bool:
@@ -65,10 +64,14 @@ def get_stored_method(form: SectionedForm) -> str:
 
 def move_url_credentials(data: QueryDict) -> None:
     """Turn `https://user:password@host/` into Basic authentication, unless other credentials are entered."""
-    match = _URL_WITH_CREDENTIALS.fullmatch(trim(data.get("url", "")))
-    if match and data.get("auth_method") in ("", "basic") and not data.get("basic_password"):
-        scheme, username, password, address = match.groups()
-        data["url"], data["auth_method"] = scheme + address, "basic"
+    url = trim(data.get("url", ""))
+    match = URL_CREDENTIALS.match(url)
+    # Browsers read a backslash as the end of the host, so the intended host would be unclear.
+    if match is None or match[1].lower() not in ("http://", "https://") or "\\" in match[2]:
+        return
+    username, _colon, password = match[2].partition(":")
+    if username and data.get("auth_method") in ("", "basic") and not data.get("basic_password"):
+        data["url"], data["auth_method"] = match[1] + url[match.end() :], "basic"
         data["basic_username"], data["basic_password"] = unquote(username), unquote(password)
         data[EMPTY_PASSWORD] = "" if password else "on"
 
@@ -164,7 +167,11 @@ class AuthenticationSection(CredentialsSection):
         required = {
             "basic": ("basic_username",) if is_empty else ("basic_username", "basic_password"),
             "bearer": ("bearer_token",),
-            "oauth": ("oauth_token_url", "oauth_client_id"),
+            "oauth": (
+                "oauth_token_url",
+                "oauth_client_id",
+                *(() if self.stored else ("oauth_client_secret",)),
+            ),
         }.get(method, ())
         if method == "oauth" or is_empty or method != self._stored_method or any(map(data.get, required)):
             for name in required:

@@ -173,6 +173,9 @@ class SectionedForm(TrimMixin, forms.Form):
             self.add_error(None, summary or error.full_message)
             return
         for path, message in error.errors:
+            field = self.fields.get(self.find_field(path) or "")
+            if field is not None and hasattr(field, "adapt_error"):
+                message = field.adapt_error(message)
             self.add_path_error(path, capfirst(translated(message)))
 
     def add_path_error(self, path: str, message: str) -> None:

@@ -100,6 +100,15 @@ class CertificatesSection(CredentialsSection):
             return _("Valid until {date}").format(date=str(self.stored.get("expires_at", ""))[:10])
         return _("CA certificates") if self.form.initial.get("ca_certificates") else ""
 
+    def validate(self, data: Data) -> None:
+        """Require a certificate and its key together, unless the saved key is kept."""
+        message = forms.Field.default_error_messages["required"]
+        certificate, key = data.get("client_certificate"), data.get("private_key")
+        if key and certificate == "":
+            self.form.add_error("client_certificate", message)
+        elif "BEGIN CERTIFICATE" in (certificate or "") and key == "" and not self.stored:
+            self.form.add_error("private_key", message)
+
     def apply(self, data: Data, values: Values) -> None:
         """Set the client certificate and the CA certificates."""
         self.form.error_fields["authentication/ca_certificates"] = "ca_certificates"

@@ -17,7 +17,9 @@ STORED_SECRET_PLACEHOLDER: Final = _("Saved. Leave blank to keep it.")
 # Users type this word to turn off something that the policy turns on.
 NONE: Final = "none"
 _UNITS: Final = {"d": 86_400, "h": 3_600, "m": 60, "s": 1}
-_DURATION: Final = re.compile(r"([0-9]{1,9}(?:\.[0-9]{1,20})?) ?(?:([dhms])|(m)in|(s)ec)?")
+_DURATION: Final = re.compile(
+    r"([0-9]{1,9}(?:\.[0-9]{1,20})?) ?(?:([dhms])|(?:(d)ay|(h)(?:ou)?r|(m)in(?:ute)?|(s)ec(?:ond)?)s?)?"
+)
 
 
 class TextField(forms.CharField):
@@ -108,7 +110,7 @@ def simplify_number(number: float) -> float:
 
 
 def parse_duration(text: str) -> float:
-    """Return the seconds in a duration such as `90`, `5m` or `1.5h`, or raise ValidationError."""
+    """Return the seconds in a duration such as `90`, `5m` or `1.5 hours`, or raise ValidationError."""
     match = _DURATION.fullmatch(trim(text).lower())
     if match is None:
         raise ValidationError(

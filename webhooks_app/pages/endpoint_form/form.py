@@ -24,6 +24,7 @@ from .delivery import FormatSection, RateLimitSection, SigningSection
 from .filters import PREVIEW_PARAMETER, FiltersSection
 from .headers import HeadersSection, split_pasted_headers
 from .retries import RetriesSection
+from .secrets import move_private_key
 
 BASIC_SECTIONS: Final[Sequence[type[Section]]] = (DestinationSection, EventsSection)
 ADVANCED_SECTIONS: Final[Sequence[type[Section]]] = (
@@ -56,6 +57,7 @@ class EndpointForm(SectionedForm):
         if data is not None:
             data = data.copy()
             split_pasted_headers(data)
+            move_private_key(data)
         self.actor, self.draft = actor, draft
         # The event types that the user cannot subscribe to.
         self.hidden = get_forbidden_types(actor)

@@ -10,11 +10,12 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
 from ...actions.endpoints.fields import redact_headers
-from ...core.headers import MAX_HEADERS, is_secret
+from ...core.headers import MAX_HEADERS
 from ...core.trimming import trim
 from .authentication import get_stored_method, is_authorization
 from .base import Data, Fields, Section, Values
 from .fields import SecretField, TextField
+from .secrets import is_secret_input
 
 _COLUMNS: Final = ("name", "value", "hidden")
 
@@ -81,7 +82,7 @@ class HeadersSection(Section):
 
     def _is_secret(self, name: str, is_checked: object) -> bool:
         """Return whether to hide a value. A new header is also secret if its name suggests a credential."""
-        return bool(is_checked) or is_secret(name, False if name.lower() in self._stored else None)
+        return bool(is_checked) or is_secret_input(name, False if name.lower() in self._stored else None)
 
     @property
     def _row_names(self) -> list[list[str]]:

@@ -10,6 +10,7 @@ from django.utils.translation import gettext_lazy, ngettext
 
 from ... import conf
 from ...core.policies import Policy
+from ...core.texts import Text
 from .base import Data, Fields, Section, Values
 from .fields import NONE, SelectField, TextField, format_duration, parse_duration
 
@@ -43,9 +44,16 @@ class OverrideField(TextField):
     def to_override(self, text: str) -> Any:
         """Convert text to the value to store."""
         if self.is_list:
-            items = [] if text.lower() == NONE else text.removesuffix(",").split(",")
+            items = [] if text.lower() == NONE else text.replace(";", ",").removesuffix(",").split(",")
             return [self.parse(item) for item in items]
         return None if text.lower() == NONE and self.parse is parse_duration else self.parse(text)
+
+    def adapt_error(self, message: str) -> str:
+        """Add units to the limits in an action's error, which are in seconds."""
+        parts = getattr(message, "parts", {})
+        if isinstance(message, Text) and self.parse is parse_duration and parts.keys() == {"low", "high"}:
+            return message.with_params(**{name: format_duration(float(each)) for name, each in parts.items()})
+        return message
 
     def to_text(self, value: Any) -> str:
         """Convert a stored value to text."""

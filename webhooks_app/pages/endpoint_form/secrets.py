@@ -17,13 +17,26 @@ EMPTY_PASSWORD: Final = "basic_password_is_empty"  # noqa: S105
 _PRIVATE_KEY: Final = re.compile(
     r"-----BEGIN [A-Z ]{0,20}PRIVATE KEY-----.*?(?:-----END [A-Z ]{0,20}PRIVATE KEY-----|\Z)", re.DOTALL
 )
-_URL_CREDENTIALS: Final = re.compile(r"\A([^/]*://)[^/?#]*@")
+# The second alternative is a password with a raw "/", "?" or "#". It follows a colon that starts no port.
+URL_CREDENTIALS: Final = re.compile(r"\A([^/]*://)([^/?#]*|[^/?#:@\[]*:(?![0-9]*[/?#,])[^@]*)@")
 _HEADER_INPUT: Final = re.compile(r"(header_\d+)_(name|value)")
 
 
 def remove_embedded_secrets(text: str) -> str:
     """Remove the credentials from a URL and the private keys from PEM text."""
-    return _URL_CREDENTIALS.sub(r"\1", _PRIVATE_KEY.sub("", text))
+    return URL_CREDENTIALS.sub(r"\1", _PRIVATE_KEY.sub("", text))
+
+
+def move_private_key(data: QueryDict) -> None:
+    """Split a PEM file that has both a certificate and its key, unless a key is entered separately."""
+    text = data.get("client_certificate", "")
+    if (match := _PRIVATE_KEY.search(text)) and not trim(data.get("private_key", "")):
+        data["client_certificate"], data["private_key"] = _PRIVATE_KEY.sub("", text), match[0]
+
+
+def is_secret_input(name: str, explicit: bool | None = None) -> bool:
+    """Return whether to hide a header's value. A Cookie header is rejected, but its value is a secret."""
+    return name.lower() == "cookie" or is_secret(name, explicit)
 
 
 def has_secret_url(data: Mapping[str, Any]) -> bool:
@@ -42,7 +55,7 @@ def remove_secrets(data: QueryDict) -> QueryDict:
         name = trim(data.get(f"{row}_name", ""))
         if column == "name":
             result[key] = name.partition(":")[0]
-        elif column == "value" and (not name or is_secret(name) or data.get(f"{row}_hidden")):
+        elif column == "value" and (not name or is_secret_input(name) or data.get(f"{row}_hidden")):
             continue
         elif not key.endswith(SECRET_SUFFIXES):
             result.setlist(key, [remove_embedded_secrets(text) for text in texts])

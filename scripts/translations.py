@@ -54,9 +54,9 @@ def update_catalogs() -> None:
 
 def extract_messages(root: Path) -> Iterator[Message]:
     """Yield the translatable messages of the modules and templates under `root`."""
-    for path in (*root.rglob("*.py"), *root.rglob("*.html")):
+    for path in (*root.rglob("*.py"), *root.rglob("*.html"), *root.rglob("*.txt")):
         source = path.read_text(encoding="utf-8")
-        if path.suffix == ".html":
+        if path.suffix != ".py":
             source = "\n".join(line.strip() for line in templatize(source).splitlines())
         # Babel mistakes f-strings in the keyword arguments of say() for messages and warns about them.
         with redirect_stderr(StringIO()):

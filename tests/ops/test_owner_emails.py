@@ -202,6 +202,8 @@ def test_contact_chooses_language_and_link(endpoint, send, subjects_after):
     [message] = mail.outbox
     assert message.to == ["it@acme.example"]
     assert "Ihr Server" in message.body
+    assert message.subject.startswith("Webhook wurde deaktiviert")
+    assert message.body.startswith("Ihr Webhook wurde wegen der Serverantwort 410 Gone deaktiviert.")
     assert message.body.endswith(url + "\n")
 
 

@@ -24,8 +24,10 @@ def test_catalog_problems_are_reported(
 ) -> None:
     (tmp_path / "views.py").write_text('say("{n} left", n=5)\n')
     (tmp_path / "page.html").write_text('<button>{% translate "Save" %}</button>\n')
+    (tmp_path / "email.txt").write_text('{% translate "Hello" %}\n')
     catalog, entry = polib.POFile(), polib.POEntry(msgid="{n} left", msgstr="noch {n}")
     catalog.extend([entry, polib.POEntry(msgid="Save", msgstr="Speichern")])
+    catalog.append(polib.POEntry(msgid="Hello", msgstr="Hallo"))
     original = catalog.to_binary()
     vars(entry).update(changes)
     catalog.save(str(tmp_path / "django.po"))

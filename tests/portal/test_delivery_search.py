@@ -53,7 +53,10 @@ def test_search_finds_events_older_than_the_scan_limit(
     for _ in range(30):
         rows.delivery(paid.endpoint)
     expected = {
-        **dict.fromkeys(("4711", "#4711", " ORDER\u00a04711\u200b", '"order 4711"'), "sent paid"),
+        **dict.fromkeys(
+            ("4711", "4711,", "(4711)", "4711 order.*", "#4711", " ORDER\u00a04711\u200b", '"order 4711"'),
+            "sent paid",
+        ),
         **dict.fromkeys(("inv-2026-42", "invoice/INV-2026-42", "Invoice 2026"), "owned"),
         **dict.fromkeys((paid.event.public_id.lower(), paid.public_id, "4711 order.paid"), "paid"),
         **dict.fromkeys(("invoice 4711", "4712", "s3cret", "%", "47_1", "#"), ""),
@@ -67,6 +70,19 @@ def test_search_finds_events_older_than_the_scan_limit(
     assert find(client, q="4711", state="delivered") == []
     for text in ("4711", paid.public_id, paid.event.public_id):
         assert find(visitor("jo@Birch"), q=text) == []
+
+
+def test_search_accepts_an_endpoint_id_or_a_type_pattern(
+    visitor: Visitor, orders: dict[str, Delivery]
+) -> None:
+    client, own = visitor("jo@acme"), rows.delivery(rows.endpoint("acme"), rows.event("acme", type="a.b"))
+    other = Delivery.objects.get(endpoint__tenant_id="Birch").endpoint
+    assert find(client, q=own.endpoint.public_id.lower()) == [own.public_id]
+    assert find(client, q=other.public_id) == []
+    assert find(client, q="User.*") == [orders["turkish"].public_id, orders["named"].public_id]
+    assert find(client, q="a.*, bill.due") == [own.public_id, orders["owned"].public_id]
+    query = {"q": own.endpoint.public_id, "webhook_id": orders["paid"].endpoint.public_id}
+    assert client.get("/webhooks/v1/deliveries", query).json()["data"] == []
 
 
 def test_labels_and_common_words_are_scanned(

@@ -1,6 +1,5 @@
 """Search events by any combination of ID, subject, owner, customer and type, ignoring case."""
 
-import re
 from collections.abc import Sequence
 from heapq import nlargest
 from itertools import chain
@@ -9,7 +8,7 @@ from typing import Any, Final, NamedTuple
 from django.db.models import F, Q, QuerySet
 
 from ..actions.deliveries.search import MAX_INDEX_MATCHES, match_keys, match_word
-from ..core.search import MAX_SEARCH_LENGTH, has_digit, normalize_id, split_words
+from ..core.search import has_digit, normalize_id, split_words
 from ..core.trimming import trim
 from ..db.keyset import InArray
 from ..models import Endpoint, Event, Partner, Tenant
@@ -37,7 +36,7 @@ def find_events(rows: QuerySet[Event], text: str) -> FoundEvents:
     The newest matches for each field are combined. Customers choose types and subjects, so a match in one
     field must not hide matches in another.
     """
-    words = split_words(re.sub(r",\s+(?=[\w-]+\.)", ",", text[:MAX_SEARCH_LENGTH]))
+    words = split_words(text)
     if not words:
         return FoundEvents([], rows.none())
     tenants = {name: resolve_tenants(rows.db, name) for name in {text, *words}}

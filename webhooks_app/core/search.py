@@ -8,11 +8,14 @@ from .trimming import trim
 
 MAX_SEARCH_LENGTH: Final = 256
 MAX_SEARCH_WORDS: Final = 6
+# A list of event types, such as "order.paid, bill.*", is one word.
+_TYPE_LIST_GAP: Final = re.compile(r"(\.[\w*-]+,)\s+(?=[\w-]+\.)")
 
 
 def split_words(text: str) -> list[str]:
-    """Split a search into words, without quotes or a leading "#". Excess words form one final phrase."""
-    words = (trim(word).strip("\"'“”„").removeprefix("#") for word in text.split(None, MAX_SEARCH_WORDS - 1))
+    """Split a search into words, without the punctuation around them. Excess words form one final phrase."""
+    parts = _TYPE_LIST_GAP.sub(r"\1", text[:MAX_SEARCH_LENGTH]).split(None, MAX_SEARCH_WORDS - 1)
+    words = (trim(word).strip("\"'“”„`,;()").removeprefix("#") for word in parts)
     return list(dict.fromkeys(filter(None, words)))
 
 

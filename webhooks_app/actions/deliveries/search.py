@@ -27,7 +27,7 @@ _LAST_CHARACTER: Final = "\U0010ffff"
 # Spaces and separators such as "-" and "/" sort before this character.
 _WORD_END: Final = "0"
 _LAST_NUMBER: Final = re.compile(r"[^0-9]*0*([1-9][0-9]*)")
-_EVENT_TYPE: Final = re.compile(r"[A-Za-z][\w-]*\.[A-Za-z]")
+_EVENT_TYPE: Final = re.compile(r"[A-Za-z][\w-]*\.[A-Za-z*]")
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,9 +69,17 @@ def search_events(actor: Actor, text: str) -> EventMatches:
         by_id += visible.filter(public_id__in={text, normalize_id(text)}).values_list("pk", flat=True)
     if not words or (by_id and text.lower().startswith("evt_")):
         return _select(visible, by_id)
-    condition = Q(*(match_word(word) | Q(type__icontains=word) for word in words))
+    condition = Q(*(match_word(word) | _match_type(word) for word in words))
     matches = match_keys(readable_events(actor), words, condition)
     return _select(visible, [*by_id, *(matches.ids or ())]) if by_id else matches
+
+
+def _match_type(word: str) -> Q:
+    """Match part of an event type, a pattern such as `order.*`, or a comma-separated list of them."""
+    condition = Q()
+    for name in filter(None, word.split(",")):
+        condition |= Q(type__istartswith=name[:-1]) if name.endswith(".*") else Q(type__icontains=name)
+    return condition
 
 
 def find_exact_matches(events: QuerySet[Event], **values: str) -> EventMatches:

@@ -336,3 +336,14 @@ def test_event_search_reads_a_bounded_number_of_rows(boss: Client, term: str) ->
         found = listed(boss, "event", q=term)
     plans.statements = plans.statements[-1:]  # The earlier queries count and scan a bounded range.
     assert plans.most_read("webhooks_app_event") == len(found) > 0
+
+
+def test_attempt_list_names_endpoints_only_to_users_who_can_view_them(boss: Client, staff: Any) -> None:
+    endpoint = rows.endpoint(description="Order sync")
+    rows.attempt(rows.delivery(endpoint))
+    page = boss.get(list_url("attempt")).text
+    assert "Order sync" in page
+    assert "An export can have up to 1,000,000 rows." in page
+    page = staff("view_attempt").get(list_url("attempt")).text
+    assert "Order sync" not in page
+    assert endpoint.public_id in page

@@ -1,5 +1,6 @@
 """Admin for delivery attempts. Response headers and bodies are untrusted input."""
 
+from typing import Any
 from uuid import UUID
 
 from django.contrib import admin
@@ -10,6 +11,7 @@ from .. import conf
 from ..core.ids import parse_delivery_id, parse_id
 from ..models import Attempt, Delivery, Endpoint
 from ..pages import texts
+from ..tenancy import attach_owner_names
 from . import display
 from .base import make_recent_filter
 from .delivery_list import PeriodFilter
@@ -35,7 +37,6 @@ class AttemptAdmin(ExportAdmin):
     hide_from_menu = True
     exports = ("attempts",)
     change_list_template = "admin/webhooks_app/attempt_change_list.html"
-    list_display = ("created_at", "endpoint_link", "status_name", "result", "event_type", "number")
     list_filter = (
         AttemptPeriodFilter,
         make_recent_filter("status", STATUS_LABELS.items()),
@@ -66,6 +67,18 @@ class AttemptAdmin(ExportAdmin):
             rows.defer("reply_body", "reply_headers", "signature", "body_sha256") if is_changelist else rows
         )
 
+    def get_list_display(self, request: HttpRequest) -> list[str]:
+        """Show the endpoint's name instead of its ID if the user can view endpoints."""
+        may_view = request.user.has_perm("webhooks_app.view_endpoint")
+        endpoint = "endpoint_name" if may_view else "endpoint_link"
+        return ["time", endpoint, "status_name", "result", "event_type", "number"]
+
+    def get_changelist_instance(self, request: HttpRequest) -> Any:
+        """Load the names of the listed endpoints' owners."""
+        changelist = super().get_changelist_instance(request)
+        attach_owner_names([row.endpoint for row in changelist.result_list if hasattr(row, "endpoint")])
+        return changelist
+
     def search(self, queryset: QuerySet[Attempt], term: str) -> QuerySet[Attempt]:
         """Search by attempt, delivery, endpoint or event ID."""
         if (value := parse_id("att", term)) is not None:
@@ -79,6 +92,19 @@ class AttemptAdmin(ExportAdmin):
         # Attempts are not indexed by event, so look up the event's deliveries first.
         deliveries = Delivery.objects.using(alias).filter(event__public_id=term)
         return queryset.filter(delivery__in=deliveries)
+
+    @admin.display(description="time")
+    def time(self, attempt: Attempt) -> str:
+        """Return the time of the attempt, with seconds."""
+        return texts.format_timestamp(attempt.created_at, seconds=True)
+
+    @admin.display(description="webhook")
+    def endpoint_name(self, attempt: Attempt) -> str:
+        """Return the endpoint's name as a link, or a placeholder if the endpoint was pruned."""
+        if not hasattr(attempt, "endpoint"):
+            return texts.EMPTY_VALUE
+        name = texts.get_display_name(attempt.endpoint)
+        return display.link(self.admin_site, "endpoint", attempt.endpoint_id, name)
 
     @admin.display(description="delivery")
     def delivery_link(self, attempt: Attempt) -> str:

@@ -10,6 +10,7 @@ from django.http import HttpRequest, HttpResponseBase
 from django.shortcuts import redirect
 from django.urls import URLPattern, path
 
+from .. import conf
 from ..actions.access.actor import find_missing_permissions
 from ..exceptions import ActionError, InvalidRequest
 from ..models import Attempt
@@ -51,9 +52,10 @@ class ExportAdmin(ReadOnlyAdmin):
         return _ExportChangeList if is_export(request) else super().get_changelist(request, **kwargs)
 
     def get_changelist_instance(self, request: HttpRequest) -> Any:
-        """Add the tables that the user can export."""
+        """Add the tables that the user can export, and the size limit."""
         changelist: Any = super().get_changelist_instance(request)
         changelist.exports = self._get_permitted_exports(request)
+        changelist.export_limit = conf.current().MAX_EXPORT_ROWS
         return changelist
 
     def export_view(self, request: HttpRequest, table: str, file_format: str) -> HttpResponseBase:

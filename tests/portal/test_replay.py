@@ -120,3 +120,13 @@ def test_resend_is_offered_only_if_it_is_possible(
             assert reason in page.text
             assert (">Resend<" in page.text) == (not reason)
     assert f'value="{gap.public_id}"' not in client.get("/portal/deliveries/").text
+
+
+def test_recovery_can_start_in_a_repeated_hour(visitor: Visitor, endpoint: Endpoint, settings: Any) -> None:
+    """In Berlin, 02:30 occurred twice on this day."""
+    settings.TIME_ZONE = "Europe/Berlin"
+    Endpoint.objects.update(created_at="2025-01-01T00:00:00Z")
+    client, url = visitor("jo@acme"), f"/portal/{endpoint.public_id}/recover/"
+    page = client.get(url, {"since": "2025-10-26T00:30:00Z"}).text
+    since = re.findall(r'type="hidden" name="since" value="([^"]+)"', page)[0]
+    assert "Recover 3 events?" in client.post(url, {"since": since}).text

@@ -51,8 +51,11 @@ FIELD_LINKS: Final[Mapping[str, tuple[FieldLink, ...]]] = {
     "token": (FieldLink("oauth_token_url", _("Edit the OAuth settings"), "oauth"),),
     "token_client": (FieldLink("oauth_client_id", _("Edit the OAuth settings"), "oauth"),),
     "token_refused": (FieldLink("oauth_scope", _("Edit the OAuth settings"), "oauth"),),
-    "unauthorized": (FieldLink("username", _("Edit the credentials")),),
-    "no_receipt": (FieldLink("receipts", _("Stop requiring receipts"), "receipts"),),
+    **dict.fromkeys(
+        ("unauthorized", "no_login", "login_too_long"), (FieldLink("username", _("Edit the credentials")),)
+    ),
+    "wait_denied": (_URL,),
+    "no_receipt": (FieldLink("receipts", _("Stop requiring receipts"), "receipts"), _POLICY),
     "window_exceeded": (_RATE_LIMIT, _POLICY),
 }
 

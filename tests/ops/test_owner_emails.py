@@ -2,6 +2,8 @@
 
 import threading
 from datetime import timedelta
+from smtplib import SMTPRecipientsRefused
+from unittest.mock import patch
 
 import pytest
 from django.core import mail
@@ -187,6 +189,22 @@ def test_hanging_mail_server_blocks_neither_the_task_nor_deliveries(
 
 
 @pytest.mark.parametrize("contact", [None, [], ["", None, " "], OwnerContact([])])
+@pytest.mark.parametrize(
+    ("response", "is_retried"),
+    [
+        ((550, b"5.1.1 <it@acme.example>: Recipient address rejected: User unknown"), False),
+        ((450, b"4.2.0 Greylisted"), True),
+        ((554, b"5.7.1 Relay access denied"), True),
+    ],
+)
+def test_unknown_address_is_not_retried(endpoint, send, subjects_after, response, is_retried):
+    send(endpoint, 410)
+    error = SMTPRecipientsRefused({"it@acme.example": response})
+    with patch.object(EmailBackend, "send_messages", side_effect=error):
+        subjects_after(minutes=1)
+    assert subjects_after(minutes=6) == (["Webhook was disabled: Orders"] if is_retried else [])
+
+
 def test_owner_without_an_address_gets_nothing(contact, endpoint, send, subjects_after, caplog):
     CONTACTS["acme"] = contact
     send(endpoint, 410)

@@ -8,8 +8,10 @@ the email is retried.
 import logging
 from collections.abc import Callable
 from datetime import datetime
+from smtplib import SMTPRecipientsRefused
 from typing import Final
 
+from django.core.mail import EmailMessage
 from django.db.models import F, Q, QuerySet
 
 from ..conf import current
@@ -29,6 +31,8 @@ logger = logging.getLogger("webhooks_app.alerts")
 
 # These are stored for the recovery email, because by then the failure may be far back in the attempt log.
 _FAILURE_FIELDS: Final = ("error", "http_status", "detail", "duration_ms")
+# The enhanced status codes for an unknown mailbox, an unknown domain and a malformed address (RFC 3463).
+_BAD_RECIPIENT_STATUSES: Final = (b"5.1.1 ", b"5.1.2 ", b"5.1.3 ")
 
 
 def send_owner_emails(should_stop: Callable[[], bool] = lambda: False) -> None:
@@ -94,7 +98,7 @@ def _claim_and_send(alias: str, endpoint_id: int) -> None:
             incident.failure = {name: getattr(failure, name) for name in _FAILURE_FIELDS}
         contact = load_contact(incident.endpoint)
         if contact.emails:
-            send_email_message(build_message(incident, stage, contact, failure))
+            _send(build_message(incident, stage, contact, failure), incident.endpoint)
         incident.notified_stage, incident.notified_at = stage, now
     if incident.notified_stage in ("", Stage.RECOVERED):
         claimed.delete()
@@ -104,6 +108,19 @@ def _claim_and_send(alias: str, endpoint_id: int) -> None:
             notified_at=incident.notified_at,
             failure=incident.failure,
             claimed_until=None,
+        )
+
+
+def _send(message: EmailMessage, endpoint: Endpoint) -> None:
+    """Send an email. If no recipient exists, log that instead of raising, because a retry cannot succeed."""
+    try:
+        send_email_message(message)
+    except SMTPRecipientsRefused as error:
+        if not all(reply.startswith(_BAD_RECIPIENT_STATUSES) for _, reply in error.recipients.values()):
+            raise
+        logger.warning(
+            "The mail server does not know any address of the owner of webhook %s. The email is not retried.",
+            endpoint.public_id,
         )
 
 

@@ -188,7 +188,6 @@ def test_hanging_mail_server_blocks_neither_the_task_nor_deliveries(
     assert subjects_after(minutes=6) == ["Webhook was disabled: Orders"]
 
 
-@pytest.mark.parametrize("contact", [None, [], ["", None, " "], OwnerContact([])])
 @pytest.mark.parametrize(
     ("response", "is_retried"),
     [
@@ -205,6 +204,7 @@ def test_unknown_address_is_not_retried(endpoint, send, subjects_after, response
     assert subjects_after(minutes=6) == (["Webhook was disabled: Orders"] if is_retried else [])
 
 
+@pytest.mark.parametrize("contact", [None, [], ["", None, " "], OwnerContact([])])
 def test_owner_without_an_address_gets_nothing(contact, endpoint, send, subjects_after, caplog):
     CONTACTS["acme"] = contact
     send(endpoint, 410)

@@ -3,8 +3,10 @@
 import os
 import subprocess
 import sys
+from graphlib import TopologicalSorter
 from pathlib import Path
 
+import grimp
 import pytest
 
 import webhooks_app
@@ -29,6 +31,13 @@ def test_import_contracts_hold():
     program = Path(sys.executable).with_name("lint-imports")
     done = subprocess.run([program, "--no-cache"], cwd=ROOT, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout
+
+
+def test_modules_have_no_import_cycle():
+    graph = grimp.build_graph("webhooks_app", exclude_type_checking_imports=True, cache_dir=None)
+    imports = {module: graph.find_modules_directly_imported_by(module) for module in graph.modules}
+    # TopologicalSorter raises CycleError, which names the modules of a cycle.
+    assert set(TopologicalSorter(imports).static_order()) == graph.modules
 
 
 def test_root_import_needs_no_heavy_libraries_or_settings():

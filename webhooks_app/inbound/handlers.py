@@ -14,13 +14,11 @@ from django.utils import timezone
 
 from ..exceptions import ConfigurationError
 from .forms import is_form, parse_data, parse_files
+from .legacy import BATCH
 from .proofs import Proof, get_proof
 
 # The key of the signed query string in `InboundEvent.headers`. It is not a valid header name.
 QUERY_KEY = ":query"
-# This key marks events that had the type "" in version 0.2.0. The body of a BATCH is an array of one event.
-LEGACY_KEY = ":legacy"
-UNTYPED, BATCH = "untyped", "batch"
 
 
 @dataclass(frozen=True, slots=True)

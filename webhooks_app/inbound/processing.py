@@ -18,7 +18,8 @@ from ..core.policies import STANDARD
 from ..core.retry import get_retry_delay
 from ..db.transactions import db_now
 from ..models import InboundEvent
-from .handlers import LEGACY_KEY, QUERY_KEY, InboundWebhook, get_handler_name, match_handlers
+from .handlers import QUERY_KEY, InboundWebhook, get_handler_name, match_handlers
+from .legacy import LEGACY_KEY
 
 logger = logging.getLogger("webhooks_app.inbound")
 

@@ -15,7 +15,8 @@ from ..db.transactions import open_cursor
 from ..models import InboundEvent
 from ..pipeline import publisher
 from .deduplication import assign_ids, has_collision, record_if_duplicate_request
-from .handlers import BATCH, LEGACY_KEY, QUERY_KEY
+from .handlers import QUERY_KEY
+from .legacy import BATCH, LEGACY_KEY
 from .providers import InboundRequest, Provider, ProviderEvent
 
 logger = logging.getLogger("webhooks_app.inbound")

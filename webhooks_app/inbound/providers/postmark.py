@@ -2,7 +2,7 @@
 
 import base64
 
-from ..handlers import UNTYPED
+from ..legacy import UNTYPED
 from .base import (
     MEBIBYTE,
     InboundRequest,

@@ -1,6 +1,6 @@
 """Slack signs the version, timestamp and body with HMAC-SHA256, and verifies new URLs with a challenge."""
 
-from ..handlers import UNTYPED
+from ..legacy import UNTYPED
 from .base import (
     InboundRequest,
     Provider,

@@ -10,7 +10,7 @@ from hashlib import sha256
 from urllib.parse import parse_qsl, urlsplit, urlunsplit
 
 from ...core.json_slices import array_items
-from ..handlers import BATCH, UNTYPED
+from ..legacy import BATCH, UNTYPED
 from .base import (
     InboundRequest,
     Provider,

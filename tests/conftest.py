@@ -13,7 +13,13 @@ from django.urls import get_resolver
 
 from tests import network
 
-pytest_plugins = ["tests.dead_rows", "tests.scheduling", "tests.servers", "tests.node_verifier"]
+pytest_plugins = [
+    "tests.dead_rows",
+    "tests.scheduling",
+    "tests.servers",
+    "tests.node_verifier",
+    "tests.properties",
+]
 network.install()
 # Enable pytest's detailed assertion messages in shared test classes.
 pytest.register_assert_rewrite("tests.destinations.conformance", "tests.sources.topics.reading")

@@ -199,9 +199,9 @@ MOVES = st.one_of(
 def test_ordering_group_never_stalls_or_reorders(
     examples: int, ordering: str, receiver: Receiver, clock: Clock
 ):
-    """Each run generates different examples."""
+    """The long variant generates different examples in each run."""
 
-    @settings(max_examples=examples, deadline=None)
+    @settings(max_examples=examples, derandomize=examples == 4)
     @given(moves=st.lists(MOVES, min_size=25, max_size=50))
     def play(moves: list[Any]) -> None:
         clock.ahead = timedelta()

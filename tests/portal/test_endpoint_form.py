@@ -167,6 +167,7 @@ def test_durations_have_units(editor: Editor) -> None:
         {"ca_certificates": "text"},
         {"rate_limit": "0"},
         {"retry_delays": "400d"},
+        {"retry_delays": "1m," * 30},
         {"timeout": "none"},
     ],
 )

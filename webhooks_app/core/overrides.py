@@ -8,6 +8,7 @@ from typing import Any
 
 from .matching import ORDERINGS
 from .policies import DAY, AutoDisable, Breaker, Policy
+from .texts import say
 from .validation import InvalidValue, check_choice, check_number
 
 
@@ -24,7 +25,8 @@ def check_list(path: str, value: object, max_length: int) -> list[object]:
     if not isinstance(value, list | tuple):
         raise InvalidValue(path, "must be a list such as [30, 300]")
     if len(value) > max_length:
-        raise InvalidValue(path, f"must have at most {max_length} entries", nearest=list(value[:max_length]))
+        message = say("must have at most {limit} entries", limit=max_length)
+        raise InvalidValue(path, message, nearest=list(value[:max_length]))
     return list(value)
 
 

@@ -12,7 +12,7 @@ from django.utils import timezone
 from tests.actions.builders import OPERATOR, URL
 from tests.actions.jobs import finished
 from tests.api.client import ROOT, Api
-from tests.conformance.everything import tables
+from tests.conformance.stored_data import tables
 from tests.pipeline.receiver import Receiver, headers_of
 from webhooks_app.actions.access.api_keys import create_api_key
 from webhooks_app.actions.retention.erase import erase

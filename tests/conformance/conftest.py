@@ -9,7 +9,7 @@ import pytest
 from tests.actions.builders import make_endpoint
 from tests.conformance.consumer import HOST, Consumer
 from tests.conformance.driving import SECRET, emit_event
-from tests.conformance.walking import Walk
+from tests.conformance.simulation import Simulation
 from tests.net.servers import Authority, Server
 from tests.pipeline.conftest import Clock
 from webhooks_app.db import transactions as path_clock
@@ -100,8 +100,8 @@ def emit(django_capture_on_commit_callbacks: Any) -> Callable[..., str]:
 
 
 @pytest.fixture
-def walk(
+def simulation(
     db: None, product: Any, consumer: Consumer, clock: Clock, django_capture_on_commit_callbacks: Any
-) -> Walk:
+) -> Simulation:
     """Return a driver that steps through a policy with the simulated clock."""
-    return Walk(consumer, clock, django_capture_on_commit_callbacks)
+    return Simulation(consumer, clock, django_capture_on_commit_callbacks)

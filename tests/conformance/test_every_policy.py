@@ -11,18 +11,18 @@ import pytest
 from tests.actions.builders import OPERATOR
 from tests.conformance.consumer import Consumer
 from tests.conformance.driving import now
-from tests.conformance.walking import (
+from tests.conformance.simulation import (
     EVERY_POLICY,
     OK,
-    OOPS,
-    Walk,
+    SERVER_ERROR,
+    Simulation,
     attempts_of,
-    audited,
     busy,
-    endings,
-    planned,
+    get_audit_reasons,
+    get_failure_log_lines,
+    get_operational_events,
+    get_retry_delays,
     states,
-    told,
 )
 from tests.net.servers import Server, answers, black_holes, drips, hangs, pours, reply
 from webhooks_app.actions.deliveries.attempt import send_test
@@ -40,7 +40,7 @@ RETRY_AFTER_CASES = [(each["value"], each["expect_seconds"]) for each in KNOWN] 
 TIMESTAMP = datetime.fromtimestamp(KNOWN[0]["now"], UTC)
 FIRST_WAIT = {"standard": 30, "strict": 5, "exponential": 30, "quick": 1}
 DAY = 86_400
-LONGEST = {"standard": DAY, "strict": 1.2 * DAY, "exponential": 3 * DAY, "quick": DAY}
+MAX_ATTEMPTS = {"standard": DAY, "strict": 1.2 * DAY, "exponential": 3 * DAY, "quick": DAY}
 LIMITS = {
     "standard": (5, 15, 4096),
     "strict": (5, 20, 8192),
@@ -49,10 +49,10 @@ LIMITS = {
 }
 
 
-def plain(walk: Walk, policy: str, **overrides: Any) -> None:
+def plain(simulation: Simulation, policy: str, **overrides: Any) -> None:
     """Subscribe an endpoint without jitter, order and breaker."""
     given = {"jitter_kind": "none", "breaker": False, "auto_disable": False, **overrides}
-    walk.subscribe(policy, given, ordering="none", max_in_flight=100)
+    simulation.subscribe(policy, given, ordering="none", max_in_flight=100)
 
 
 def test_retry_after_vectors_are_complete(policy: str):
@@ -61,100 +61,100 @@ def test_retry_after_vectors_are_complete(policy: str):
     assert {each["now"] for each in KNOWN} == {TIMESTAMP.timestamp()}
 
 
-def test_retry_after_formats(walk: Walk, policy: str):
+def test_retry_after_formats(simulation: Simulation, policy: str):
     """Retry-After: digits and HTTP's three dates count, up to the policy's bound; all else is ignored."""
-    plain(walk, policy)
+    plain(simulation, policy)
     for value, seconds in RETRY_AFTER_CASES:
         EndpointState.objects.update(hold_until=None)
-        walk.clock.ahead += TIMESTAMP - now()
-        walk.consumer.answer(busy(429, value))
-        (delivery,) = walk.emit()
-        expected = max(FIRST_WAIT[policy], min(seconds or 0, LONGEST[policy]))
-        if policy == "exponential" and expected >= LONGEST[policy]:
+        simulation.clock.ahead += TIMESTAMP - now()
+        simulation.consumer.answer(busy(429, value))
+        (delivery,) = simulation.emit()
+        expected = max(FIRST_WAIT[policy], min(seconds or 0, MAX_ATTEMPTS[policy]))
+        if policy == "exponential" and expected >= MAX_ATTEMPTS[policy]:
             expected -= 60  # The last attempt is a minute before the deadline.
-        (wait,) = planned(attempts_of(delivery))
+        (wait,) = get_retry_delays(attempts_of(delivery))
         assert wait == pytest.approx(expected, abs=1.5), value
-    assert walk.requests == len(RETRY_AFTER_CASES)
+    assert simulation.requests == len(RETRY_AFTER_CASES)
 
 
-def test_conflicting_retry_after_headers_are_ignored(walk: Walk, policy: str):
+def test_conflicting_retry_after_headers_are_ignored(simulation: Simulation, policy: str):
     """Conflicting Retry-After headers are ignored. Identical ones count as one."""
-    plain(walk, policy)
+    plain(simulation, policy)
     for values, expected in ((("60", "90"), FIRST_WAIT[policy]), (("60", "60"), 60)):
         EndpointState.objects.update(hold_until=None)
-        walk.consumer.answer(reply("503 Busy", b"", *(f"Retry-After: {value}" for value in values)))
-        assert planned(attempts_of(walk.emit()[0])) == [expected]
+        simulation.consumer.answer(reply("503 Busy", b"", *(f"Retry-After: {value}" for value in values)))
+        assert get_retry_delays(attempts_of(simulation.emit()[0])) == [expected]
 
 
-def test_retry_after_holds_other_deliveries(walk: Walk, policy: str):
+def test_retry_after_holds_other_deliveries(simulation: Simulation, policy: str):
     """After a 429 or 503, the endpoint's other deliveries also wait, without using an attempt.
 
     The hold is capped at the longest retry delay, so one response cannot block the endpoint for days.
     """
-    plain(walk, policy)
-    walk.consumer.answer(busy(503, "80000"))
-    (requested,) = walk.emit()
-    held = walk.emit(3)
+    plain(simulation, policy)
+    simulation.consumer.answer(busy(503, "80000"))
+    (requested,) = simulation.emit()
+    held = simulation.emit(3)
     silence = min(80_000, PRESETS[policy].longest_wait)
-    walk.wait(seconds=silence - 2)
-    assert (walk.requests, [each.attempts for each in held]) == (1, [0, 0, 0])
-    walk.wait(seconds=3)
+    simulation.wait(seconds=silence - 2)
+    assert (simulation.requests, [each.attempts for each in held]) == (1, [0, 0, 0])
+    simulation.wait(seconds=3)
     assert states(held) == ["delivered"] * 3
     assert states([requested]) == ["pending" if silence < 80_000 else "delivered"]
 
 
-def test_resume_clears_retry_after_hold(walk: Walk, policy: str):
+def test_resume_clears_retry_after_hold(simulation: Simulation, policy: str):
     """Resuming releases the other deliveries. The delivery that received Retry-After still waits."""
-    plain(walk, policy)
-    walk.consumer.answer(busy(503, "600"))
-    (requested,) = walk.emit()
-    held = walk.emit(3)
-    walk.act(lambda: resume(OPERATOR, walk.endpoint))
+    plain(simulation, policy)
+    simulation.consumer.answer(busy(503, "600"))
+    (requested,) = simulation.emit()
+    held = simulation.emit(3)
+    simulation.act(lambda: resume(OPERATOR, simulation.endpoint))
     assert (states(held), states([requested])) == (["delivered"] * 3, ["pending"])
-    assert audited("webhook.resumed")
-    assert planned(attempts_of(requested)) == [600]
+    assert get_audit_reasons("webhook.resumed")
+    assert get_retry_delays(attempts_of(requested)) == [600]
 
 
 @pytest.mark.parametrize("status", [100, 199, 999])
-def test_interim_or_invalid_status_is_retried(walk: Walk, policy: str, status: int):
+def test_interim_or_invalid_status_is_retried(simulation: Simulation, policy: str, status: int):
     """A 1xx or invalid status is retried under every policy."""
-    plain(walk, policy, total_timeout=0.5, connect_timeout=0.5)
-    walk.consumer.answer(reply(f"{status} Odd", b""), close=True)
-    (delivery,) = walk.emit()
+    plain(simulation, policy, total_timeout=0.5, connect_timeout=0.5)
+    simulation.consumer.answer(reply(f"{status} Odd", b""), close=True)
+    (delivery,) = simulation.emit()
     assert (delivery.state, delivery.step) == ("pending", 1)
     assert delivery.last_error in {"invalid_response", "reset"}
 
 
-def test_no_redirect_is_followed(walk: Walk, product, certificate, policy: str):
+def test_no_redirect_is_followed(simulation: Simulation, product, certificate, policy: str):
     """A redirect is a failure regardless of its target."""
     canary = Server(answers(OK), context=certificate)
     try:
-        product(EXTRA_PORTS=[walk.consumer.server.port, canary.port])
-        plain(walk, policy)
-        where = walk.consumer.url.replace(str(walk.consumer.server.port), str(canary.port))
-        walk.consumer.answer(reply("307 Temporary", b"", f"Location: {where}"))
-        (delivery,) = walk.emit()
-        assert (delivery.last_error, walk.requests, canary.connections) == ("redirect", 1, 0)
+        product(EXTRA_PORTS=[simulation.consumer.server.port, canary.port])
+        plain(simulation, policy)
+        where = simulation.consumer.url.replace(str(simulation.consumer.server.port), str(canary.port))
+        simulation.consumer.answer(reply("307 Temporary", b"", f"Location: {where}"))
+        (delivery,) = simulation.emit()
+        assert (delivery.last_error, simulation.requests, canary.connections) == ("redirect", 1, 0)
     finally:
         canary.close()
 
 
-def test_a_broken_body_after_a_2xx_changes_nothing(walk: Walk, policy: str):
+def test_a_broken_body_after_a_2xx_changes_nothing(simulation: Simulation, policy: str):
     """A 2xx status within the timeout is a success, even if reading the body fails."""
-    plain(walk, policy)
-    walk.consumer.answer(b"HTTP/1.1 200 OK\r\nContent-Length: 500\r\n\r\nshort", close=True)
-    assert walk.emit()[0].state == "delivered"
+    plain(simulation, policy)
+    simulation.consumer.answer(b"HTTP/1.1 200 OK\r\nContent-Length: 500\r\n\r\nshort", close=True)
+    assert simulation.emit()[0].state == "delivered"
 
 
-def test_the_limits_of_a_request(walk: Walk, policy: str, monkeypatch: pytest.MonkeyPatch):
+def test_the_limits_of_a_request(simulation: Simulation, policy: str, monkeypatch: pytest.MonkeyPatch):
     """Each policy sets the connect timeout, the total timeout and the response size limit."""
-    plain(walk, policy)
-    walk.consumer.answer(OK)
+    plain(simulation, policy)
+    simulation.consumer.answer(OK)
     seen = []
     transport = https.transport()
     post = transport.post
     monkeypatch.setattr(transport, "post", lambda request: seen.append(request) or post(request))
-    walk.emit()
+    simulation.emit()
     (request,) = seen
     assert (request.connect_timeout, request.total_timeout, request.reply_bytes) == LIMITS[policy]
 
@@ -168,36 +168,36 @@ def test_the_limits_of_a_request(walk: Walk, policy: str, monkeypatch: pytest.Mo
     ],
     ids=["silence", "status", "headers"],
 )
-def test_total_timeout_is_enforced(walk: Walk, policy: str, behaviour):
+def test_total_timeout_is_enforced(simulation: Simulation, policy: str, behaviour):
     """Neither a stalled nor a slowly streamed response extends the total timeout."""
-    plain(walk, policy, total_timeout=0.4, connect_timeout=0.4)
-    walk.consumer.server.behaviour = behaviour
+    plain(simulation, policy, total_timeout=0.4, connect_timeout=0.4)
+    simulation.consumer.server.behaviour = behaviour
     started = time.monotonic()
-    (delivery,) = walk.emit()
+    (delivery,) = simulation.emit()
     assert time.monotonic() - started < 3
     assert (delivery.last_error, delivery.state) == ("timeout", "pending")
 
 
-def test_connect_timeout_is_enforced(walk: Walk, product, policy: str):
+def test_connect_timeout_is_enforced(simulation: Simulation, product, policy: str):
     """The connect timeout applies well before the total timeout."""
-    plain(walk, policy, total_timeout=30, connect_timeout=0.3)
+    plain(simulation, policy, total_timeout=30, connect_timeout=0.3)
     with black_holes(["127.0.0.9"]) as port:
         product(STATIC_HOSTS={"*.customer.com": ["127.0.0.9"]}, EXTRA_PORTS=[port])
-        url = walk.consumer.url.replace(str(walk.consumer.server.port), str(port))
-        type(walk.endpoint).objects.update(url=url)
+        url = simulation.consumer.url.replace(str(simulation.consumer.server.port), str(port))
+        type(simulation.endpoint).objects.update(url=url)
         started = time.monotonic()
-        (delivery,) = walk.emit()
+        (delivery,) = simulation.emit()
         assert time.monotonic() - started < 5
     (attempt,) = attempts_of(delivery)
     assert (attempt.error, delivery.state) == ("connect", "pending")
     assert attempt.detail.endswith("timeout")
 
 
-def test_endless_response_is_truncated(walk: Walk, consumer: Consumer, policy: str):
+def test_endless_response_is_truncated(simulation: Simulation, consumer: Consumer, policy: str):
     """Only the configured number of response bytes is read and stored."""
-    plain(walk, policy)
+    plain(simulation, policy)
     consumer.server.behaviour = pours(b"HTTP/1.1 503 Busy\r\nContent-Length: 99999999\r\n\r\n", b"x" * 65_536)
-    (delivery,) = walk.emit()
+    (delivery,) = simulation.emit()
     (attempt,) = attempts_of(delivery)
     assert (delivery.state, len(bytes(attempt.reply_body))) == ("pending", LIMITS[policy][2])
     assert consumer.server.sent < 20_000_000
@@ -214,88 +214,88 @@ def test_endless_response_is_truncated(walk: Walk, consumer: Consumer, policy: s
     ],
 )
 def test_control_header(
-    walk: Walk, policy: str, response: str, requested: str, state: str, reason: str | None
+    simulation: Simulation, policy: str, response: str, requested: str, state: str, reason: str | None
 ):
     """`abort-message` stops retries and `disable` disables the endpoint, except under `quick`."""
-    plain(walk, policy)
-    walk.consumer.answer(reply(response, b"", f"webhook-delivery: {requested}"))
-    (delivery,) = walk.emit()
+    plain(simulation, policy)
+    simulation.consumer.answer(reply(response, b"", f"webhook-delivery: {requested}"))
+    (delivery,) = simulation.emit()
     if policy == "quick":
         state, reason = ("pending" if state == "failed_permanent" else state), None
-    assert (delivery.state, walk.state.disabled_reason) == (state, reason)
+    assert (delivery.state, simulation.state.disabled_reason) == (state, reason)
 
 
-def test_expired_event_is_not_sent(walk: Walk, policy: str, caplog: pytest.LogCaptureFixture):
+def test_expired_event_is_not_sent(simulation: Simulation, policy: str, caplog: pytest.LogCaptureFixture):
     """An expired event is not sent, regardless of why it was held. The expiry is logged once."""
-    plain(walk, policy)
-    walk.act(lambda: pause(OPERATOR, walk.endpoint))
-    (late,) = walk.emit(expires_at=now() + timedelta(seconds=50))
-    walk.clock.advance(seconds=51)
-    walk.act(lambda: resume(OPERATOR, walk.endpoint))
+    plain(simulation, policy)
+    simulation.act(lambda: pause(OPERATOR, simulation.endpoint))
+    (late,) = simulation.emit(expires_at=now() + timedelta(seconds=50))
+    simulation.clock.advance(seconds=51)
+    simulation.act(lambda: resume(OPERATOR, simulation.endpoint))
     late.refresh_from_db()
-    assert (late.state, late.last_error, walk.requests) == ("expired", "event_unavailable", 0)
-    (line,) = endings(caplog.records)
+    assert (late.state, late.last_error, simulation.requests) == ("expired", "event_unavailable", 0)
+    (line,) = get_failure_log_lines(caplog.records)
     assert "ended as expired after 0 attempts" in line
 
 
-def test_delivery_finishes_if_retry_would_miss_expiry(walk: Walk, policy: str):
+def test_delivery_finishes_if_retry_would_miss_expiry(simulation: Simulation, policy: str):
     """The delivery finishes immediately if no further attempt fits before the event expires."""
-    plain(walk, policy)
-    walk.consumer.answer(OOPS, OOPS)
-    (too_late,) = walk.emit(expires_at=now() + timedelta(seconds=0.9))
-    (in_time,) = walk.emit(expires_at=now() + timedelta(seconds=40))
+    plain(simulation, policy)
+    simulation.consumer.answer(SERVER_ERROR, SERVER_ERROR)
+    (too_late,) = simulation.emit(expires_at=now() + timedelta(seconds=0.9))
+    (in_time,) = simulation.emit(expires_at=now() + timedelta(seconds=40))
     assert (too_late.state, too_late.last_error, too_late.attempts) == ("expired", "status_5xx", 1)
     assert in_time.state == "pending"
 
 
-def test_time_to_live_override(walk: Walk, policy: str):
+def test_time_to_live_override(simulation: Simulation, policy: str):
     """The time to live starts when each event is recorded."""
-    plain(walk, policy, time_to_live=100)
-    walk.consumer.always = OOPS
-    (delivery,) = walk.emit()
-    walk.play(delivery)
+    plain(simulation, policy, time_to_live=100)
+    simulation.consumer.always = SERVER_ERROR
+    (delivery,) = simulation.emit()
+    simulation.run_schedule(delivery)
     assert delivery.state == ("exhausted" if policy == "quick" else "expired")
     assert (attempts_of(delivery)[-1].created_at - delivery.created_at).total_seconds() < 100
 
 
-def test_breaker_override(walk: Walk, policy: str):
+def test_breaker_override(simulation: Simulation, policy: str):
     """Any policy can have a circuit breaker. Held deliveries are sent when the receiver recovers."""
     own = {"failures": 5, "open_seconds": 10, "probe_seconds": 10, "probes": 1, "probes_to_half_open": 0}
-    plain(walk, policy, breaker=own, waits=[3600])
-    walk.consumer.always = OOPS
-    walk.emit(5)
-    assert walk.breaker == "open"
-    walk.consumer.always = OK
-    held = walk.emit(6)
-    walk.wait(seconds=8)
-    assert walk.requests == 5
-    walk.wait(seconds=3)
-    assert (walk.breaker, states(held)) == ("closed", ["delivered"] * 6)
+    plain(simulation, policy, breaker=own, waits=[3600])
+    simulation.consumer.always = SERVER_ERROR
+    simulation.emit(5)
+    assert simulation.breaker == "open"
+    simulation.consumer.always = OK
+    held = simulation.emit(6)
+    simulation.wait(seconds=8)
+    assert simulation.requests == 5
+    simulation.wait(seconds=3)
+    assert (simulation.breaker, states(held)) == ("closed", ["delivered"] * 6)
 
 
-def test_auto_disable_override(walk: Walk, policy: str):
+def test_auto_disable_override(simulation: Simulation, policy: str):
     """Any policy can have an automatic disabling rule with warning thresholds."""
     rule = {"failures": 4, "span": 100, "start_within": None, "start_span": 0, "warnings": [0.5]}
-    plain(walk, policy, waits=[], auto_disable=rule)
-    walk.consumer.always = OOPS
+    plain(simulation, policy, waits=[], auto_disable=rule)
+    simulation.consumer.always = SERVER_ERROR
     seen = []
     for seconds in (0, 49, 2, 48, 2):
-        walk.clock.advance(seconds=seconds)
-        walk.emit()
-        walk.wait(seconds=0)
-        seen.append((len(told("webhook.warning")), walk.state.enabled))
+        simulation.clock.advance(seconds=seconds)
+        simulation.emit()
+        simulation.wait(seconds=0)
+        seen.append((len(get_operational_events("webhook.warning")), simulation.state.enabled))
     assert seen == [(0, True), (0, True), (1, True), (1, True), (1, False)]
-    assert walk.state.disabled_reason == "failing"
+    assert simulation.state.disabled_reason == "failing"
 
 
 @pytest.mark.parametrize("status", ["200 OK", "500 Oops", "410 Gone"])
-def test_test_delivery_has_no_side_effects(walk: Walk, policy: str, status: str):
+def test_test_delivery_has_no_side_effects(simulation: Simulation, policy: str, status: str):
     """A test delivery is attempted once and does not change the state, counters or schedule."""
-    walk.subscribe(policy)
+    simulation.subscribe(policy)
     before = EndpointState.objects.values().get()
-    walk.consumer.answer(reply(status, b"", "Retry-After: 60", "webhook-delivery: disable"))
-    attempt = walk.act(lambda: send_test(OPERATOR, walk.endpoint))
+    simulation.consumer.answer(reply(status, b"", "Retry-After: 60", "webhook-delivery: disable"))
+    attempt = simulation.act(lambda: send_test(OPERATOR, simulation.endpoint))
     assert (attempt.number, attempt.trigger, attempt.delivery_id) == (1, "test", None)
-    walk.wait(hours=1)
+    simulation.wait(hours=1)
     assert {**EndpointState.objects.values().get(), "tested_at": None} == before
-    assert walk.requests == 1
+    assert simulation.requests == 1

@@ -15,7 +15,7 @@ from standardwebhooks import Webhook
 from tests.actions.builders import OPERATOR, make_endpoint
 from tests.conformance.consumer import Consumer
 from tests.conformance.driving import SECRET, delivery, let_due
-from tests.conformance.everything import holds, lines, spellings, tables
+from tests.conformance.stored_data import contains_secret, iter_encodings, lines, tables
 from tests.net.servers import reply
 from tests.pipeline.conftest import Clock
 from webhooks_app.actions.access.api_keys import create_api_key
@@ -52,9 +52,9 @@ class OutputLog:
         self.secrets.append(secret)
         return response.json()
 
-    def keep(self, *answers: Any) -> None:
+    def keep(self, *responses: Any) -> None:
         """Record responses, including their headers and cookies."""
-        for response in answers:
+        for response in responses:
             self.texts.append(f"{response.headers} {response.cookies}".encode() + response.content)
 
 
@@ -133,12 +133,12 @@ def test_no_leaks_during_endpoint_lifecycle(
     output_log.texts += [request.body + request.line.encode() for request in consumer.requests]
     for name, text in [*kept.items(), *enumerate(output_log.texts)]:
         for secret in output_log.secrets:
-            assert not holds(text, parse_key(secret).raw), name
-            assert not holds(text, secret), name
+            assert not contains_secret(text, parse_key(secret).raw), name
+            assert not contains_secret(text, secret), name
         for master_key in current().MASTER_KEYS:
-            assert not holds(text, master_key), name
-        assert not holds(text, HEADER), name
-        assert not holds(text, key), name
+            assert not contains_secret(text, master_key), name
+        assert not contains_secret(text, HEADER), name
+        assert not contains_secret(text, key), name
     check_heads(consumer, output_log.secrets)
     assert not EndpointSecret.objects.exists()
 
@@ -148,8 +148,8 @@ def check_heads(consumer: Consumer, secrets: list[str]) -> None:
     for request in consumer.requests:
         assert request.headers["x-key"] == HEADER
         for secret in secrets:
-            assert not holds(request.head, parse_key(secret).raw)
-            assert not holds(request.head, secret)
+            assert not contains_secret(request.head, parse_key(secret).raw)
+            assert not contains_secret(request.head, secret)
 
 
 def admin_pages() -> Iterator[str]:
@@ -172,10 +172,10 @@ def run(command: str) -> None:
 def test_leak_search_detects_secrets(db: None):
     """Check the search itself: it finds a key in any encoding, in tables and in logs."""
     make_endpoint(description="x" + parse_key(SECRET).raw.hex())
-    assert any(holds(text, parse_key(SECRET).raw) for text in tables().values())
-    assert len(set(spellings(parse_key(SECRET).raw))) >= 7
+    assert any(contains_secret(text, parse_key(SECRET).raw) for text in tables().values())
+    assert len(set(iter_encodings(parse_key(SECRET).raw))) >= 7
     record = logging.LogRecord("x", logging.INFO, "", 0, "key %r", (parse_key(SECRET).raw,), None)
-    assert holds(lines([record]), parse_key(SECRET).raw)
+    assert contains_secret(lines([record]), parse_key(SECRET).raw)
 
 
 @pytest.mark.parametrize("damage", ["swapped", "empty", "whsec_", "cut"])

@@ -9,19 +9,19 @@ import standardwebhooks
 
 from tests.actions.builders import OPERATOR, make_endpoint
 from tests.conformance.driving import SECRET, now
-from tests.conformance.walking import (
-    ALONE,
-    OOPS,
+from tests.conformance.simulation import (
+    SERVER_ERROR,
+    STATELESS_OVERRIDES,
     STATUSES,
-    Walk,
+    Simulation,
     attempts_of,
-    audited,
     busy,
-    endings,
-    heard,
+    get_audit_reasons,
+    get_failure_log_lines,
+    get_operational_events,
+    get_recipient_ids,
+    get_retry_delays,
     offsets,
-    planned,
-    told,
 )
 from tests.net.servers import reply
 from webhooks_app.actions.endpoints.lifecycle import disable, enable, resume
@@ -33,32 +33,32 @@ OFFSETS = [0, 30, 150, 750, 2550, 6150, 13_350, 27_750, 56_550, 99_750, 142_950,
 HOUR = 3600
 
 
-def test_retry_delays(walk: Walk):
+def test_retry_delays(simulation: Simulation):
     """The delays are 30 seconds, then 2, 10 and 30 minutes, then 1, 2, 4, 8, 12, 12, 12 and 19 hours."""
-    walk.subscribe("standard", {"jitter_kind": "none"})
-    walk.consumer.always = OOPS
-    (delivery,) = walk.emit()
-    attempts = walk.play(delivery)
-    assert planned(attempts) == WAITS
+    simulation.subscribe("standard", {"jitter_kind": "none"})
+    simulation.consumer.always = SERVER_ERROR
+    (delivery,) = simulation.emit()
+    attempts = simulation.run_schedule(delivery)
+    assert get_retry_delays(attempts) == WAITS
     assert all(abs(real - due) <= 2 for real, due in zip(offsets(attempts), OFFSETS, strict=True))
     assert [each.number for each in attempts] == list(range(1, 14))
     assert (delivery.state, delivery.attempts, delivery.step) == ("exhausted", 13, 12)
 
 
-def test_only_last_attempt_is_marked_dead(walk: Walk):
+def test_only_last_attempt_is_marked_dead(simulation: Simulation):
     """After the 13th failed attempt, the delivery is finished and has no next attempt time."""
-    walk.subscribe("standard")
-    walk.consumer.always = OOPS
-    attempts = walk.play(walk.emit()[0])
+    simulation.subscribe("standard")
+    simulation.consumer.always = SERVER_ERROR
+    attempts = simulation.run_schedule(simulation.emit()[0])
     assert [each.status for each in attempts] == ["failed"] * 12 + ["dead"]
     assert [each.next_attempt_at is None for each in attempts] == [False] * 12 + [True]
 
 
-def test_jitter_is_ten_percent(walk: Walk):
+def test_jitter_is_ten_percent(simulation: Simulation):
     """Each delay is multiplied by 0.9 to 1.1, rounded to seconds and capped at a day."""
-    walk.subscribe("standard")
-    walk.consumer.always = OOPS
-    several = [planned(walk.play(each)) for each in walk.emit(3)]
+    simulation.subscribe("standard")
+    simulation.consumer.always = SERVER_ERROR
+    several = [get_retry_delays(simulation.run_schedule(each)) for each in simulation.emit(3)]
     for waits in several:
         pairs = zip(waits, WAITS, strict=True)
         assert all(0.9 * nominal <= wait <= min(1.1 * nominal, 86_400) for wait, nominal in pairs)
@@ -67,288 +67,299 @@ def test_jitter_is_ten_percent(walk: Walk):
     assert len({tuple(waits) for waits in several}) == 3
 
 
-def test_retry_has_same_message_and_fresh_signature(walk: Walk):
+def test_retry_has_same_message_and_fresh_signature(simulation: Simulation):
     """The ID and body stay the same, the timestamp changes, and a library verifies each attempt."""
-    walk.subscribe("standard")
-    walk.consumer.answer(OOPS, OOPS)
-    (delivery,) = walk.emit()
-    walk.play(delivery)
-    first, second, third = walk.consumer.requests
+    simulation.subscribe("standard")
+    simulation.consumer.answer(SERVER_ERROR, SERVER_ERROR)
+    (delivery,) = simulation.emit()
+    simulation.run_schedule(delivery)
+    first, second, third = simulation.consumer.requests
     assert first.headers["webhook-id"] == second.headers["webhook-id"] == third.headers["webhook-id"]
     assert first.body == second.body == third.body
-    times = [int(request.headers["webhook-timestamp"]) for request in walk.consumer.requests]
+    times = [int(request.headers["webhook-timestamp"]) for request in simulation.consumer.requests]
     assert 25 <= times[1] - times[0] <= 35
     assert 105 <= times[2] - times[1] <= 135
     standardwebhooks.Webhook(SECRET).verify(first.body, first.headers)
 
 
-def test_outcome_by_status(walk: Walk):
+def test_outcome_by_status(simulation: Simulation):
     """Any 2xx succeeds. Redirects, client errors and server errors are retried."""
-    walk.subscribe("standard", ALONE, max_in_flight=1000)
-    found = walk.answers(STATUSES)
+    simulation.subscribe("standard", STATELESS_OVERRIDES, max_in_flight=1000)
+    found = simulation.send_for_statuses(STATUSES)
     kinds = {2: ("delivered", ""), 3: ("pending", "redirect"), 4: ("pending", "status_4xx")}
     assert found == {status: kinds.get(status // 100, ("pending", "status_5xx")) for status in STATUSES}
 
 
-def test_blocked_address_is_retried(walk: Walk, product):
+def test_blocked_address_is_retried(simulation: Simulation, product):
     """The address is checked before every attempt. A blocked one fails with `ssrf_blocked`."""
-    walk.subscribe("standard")
+    simulation.subscribe("standard")
     product(ALLOW_NETWORKS=[])
-    (delivery,) = walk.emit()
+    (delivery,) = simulation.emit()
     (attempt,) = attempts_of(delivery)
     assert (attempt.status, attempt.error, attempt.http_status) == ("failed", "ssrf_blocked", None)
-    assert (delivery.state, walk.requests) == ("pending", 0)
+    assert (delivery.state, simulation.requests) == ("pending", 0)
     product(ALLOW_NETWORKS=["127.0.0.0/8"])
-    walk.play(delivery)
+    simulation.run_schedule(delivery)
     assert delivery.state == "delivered"
 
 
-def test_undecryptable_secret_is_retried_without_affecting_health(walk: Walk):
+def test_undecryptable_secret_is_retried_without_affecting_health(simulation: Simulation):
     """The attempt fails with `secret_unavailable`."""
-    endpoint = walk.subscribe("standard")
+    endpoint = simulation.subscribe("standard")
     endpoint.secrets.update(sealed="whs1.0000000000000000.AAAAAAAAAAAAAAAA.AAAA")
-    (delivery,) = walk.emit()
+    (delivery,) = simulation.emit()
     (attempt,) = attempts_of(delivery)
-    assert (attempt.error, delivery.state, walk.requests) == ("secret_unavailable", "pending", 0)
-    assert walk.state.consecutive_failures == 0
+    assert (attempt.error, delivery.state, simulation.requests) == ("secret_unavailable", "pending", 0)
+    assert simulation.state.consecutive_failures == 0
 
 
-def test_missing_payload_fails_delivery(walk: Walk):
+def test_missing_payload_fails_delivery(simulation: Simulation):
     """An erased or pruned payload fails the delivery with `event_unavailable`."""
-    walk.subscribe("standard")
-    walk.consumer.answer(OOPS)
-    (delivery,) = walk.emit()
+    simulation.subscribe("standard")
+    simulation.consumer.answer(SERVER_ERROR)
+    (delivery,) = simulation.emit()
     OutboxEntry.objects.all().delete()
-    walk.play(delivery)
-    assert (delivery.state, delivery.last_error, walk.requests) == ("dead_lettered", "event_unavailable", 1)
+    simulation.run_schedule(delivery)
+    assert (delivery.state, delivery.last_error, simulation.requests) == (
+        "dead_lettered",
+        "event_unavailable",
+        1,
+    )
 
 
-def test_410_disables_endpoint_immediately(walk: Walk):
+def test_410_disables_endpoint_immediately(simulation: Simulation):
     """A 410 finishes the delivery, disables the endpoint and emits one event with the reason `gone`."""
-    endpoint = walk.subscribe("standard")
-    walk.consumer.answer(reply("410 Gone", b""))
-    (delivery,) = walk.emit()
+    endpoint = simulation.subscribe("standard")
+    simulation.consumer.answer(reply("410 Gone", b""))
+    (delivery,) = simulation.emit()
     assert (delivery.state, delivery.last_error) == ("failed_permanent", "status_410")
-    assert (walk.state.enabled, walk.state.disabled_reason) == (False, "gone")
-    (event,) = told("webhook.disabled")
+    assert (simulation.state.enabled, simulation.state.disabled_reason) == (False, "gone")
+    (event,) = get_operational_events("webhook.disabled")
     assert json.loads(bytes(event.body))["data"] == {"webhook_id": endpoint.public_id, "reason": "gone"}
 
 
-def fail(walk: Walk, count: int) -> None:
+def fail(simulation: Simulation, count: int) -> None:
     """Fail a number of attempts now, without running their retries."""
-    walk.consumer.always = OOPS
-    walk.emit(count)
+    simulation.consumer.always = SERVER_ERROR
+    simulation.emit(count)
     Delivery.objects.filter(state="pending").update(due_at=now() + timedelta(days=20))
 
 
-def test_a_hundred_failures_over_a_day_disable(walk: Walk):
+def test_a_hundred_failures_over_a_day_disable(simulation: Simulation):
     """Disabling requires both 100 consecutive failures and 24 hours since the first one."""
-    walk.subscribe("standard")
-    fail(walk, 99)
-    walk.clock.advance(hours=25)
-    assert walk.state.enabled
-    fail(walk, 1)
-    state = walk.state
+    simulation.subscribe("standard")
+    fail(simulation, 99)
+    simulation.clock.advance(hours=25)
+    assert simulation.state.enabled
+    fail(simulation, 1)
+    state = simulation.state
     assert (state.enabled, state.disabled_reason, state.consecutive_failures) == (False, "failing", 100)
-    assert len(told("webhook.disabled")) == 1
-    assert audited("webhook.disabled") == [("webhook.disabled", "failing")]
+    assert len(get_operational_events("webhook.disabled")) == 1
+    assert get_audit_reasons("webhook.disabled") == [("webhook.disabled", "failing")]
 
 
-def test_internal_error_never_disables_endpoint(walk: Walk):
+def test_internal_error_never_disables_endpoint(simulation: Simulation):
     """Even past both thresholds, only another receiver failure disables the endpoint."""
-    endpoint = walk.subscribe("standard")
-    fail(walk, 120)
-    walk.clock.advance(hours=25)
+    endpoint = simulation.subscribe("standard")
+    fail(simulation, 120)
+    simulation.clock.advance(hours=25)
     sealed = endpoint.secrets.get().sealed
     endpoint.secrets.update(sealed="whs1.0000000000000000.AAAAAAAAAAAAAAAA.AAAA")
-    (delivery,) = walk.emit()
-    assert (delivery.last_error, walk.state.enabled) == ("secret_unavailable", True)
+    (delivery,) = simulation.emit()
+    assert (delivery.last_error, simulation.state.enabled) == ("secret_unavailable", True)
     endpoint.secrets.update(sealed=sealed)
-    fail(walk, 1)
-    assert not walk.state.enabled
+    fail(simulation, 1)
+    assert not simulation.state.enabled
 
 
-def test_hundred_failures_within_a_day_do_not_disable(walk: Walk):
-    walk.subscribe("standard")
-    fail(walk, 150)
-    walk.clock.advance(hours=23, minutes=58)
-    fail(walk, 150)
-    assert (walk.state.enabled, walk.state.consecutive_failures) == (True, 300)
-    walk.clock.advance(minutes=3)
-    fail(walk, 1)
-    assert not walk.state.enabled
+def test_hundred_failures_within_a_day_do_not_disable(simulation: Simulation):
+    simulation.subscribe("standard")
+    fail(simulation, 150)
+    simulation.clock.advance(hours=23, minutes=58)
+    fail(simulation, 150)
+    assert (simulation.state.enabled, simulation.state.consecutive_failures) == (True, 300)
+    simulation.clock.advance(minutes=3)
+    fail(simulation, 1)
+    assert not simulation.state.enabled
 
 
-def test_success_resets_failures(walk: Walk):
+def test_success_resets_failures(simulation: Simulation):
     """A success resets both the failure count and the failure period."""
-    walk.subscribe("standard")
-    fail(walk, 99)
-    walk.clock.advance(hours=25)
-    walk.consumer.always = reply()
-    walk.emit()
-    fail(walk, 100)
-    assert (walk.state.enabled, walk.state.consecutive_failures) == (True, 100)
+    simulation.subscribe("standard")
+    fail(simulation, 99)
+    simulation.clock.advance(hours=25)
+    simulation.consumer.always = reply()
+    simulation.emit()
+    fail(simulation, 100)
+    assert (simulation.state.enabled, simulation.state.consecutive_failures) == (True, 100)
 
 
-def test_enabling_resets_failures(walk: Walk):
+def test_enabling_resets_failures(simulation: Simulation):
     """Enabling clears the failures and the reason, so both thresholds must be reached again."""
-    endpoint = walk.subscribe("standard")
-    fail(walk, 99)
-    walk.clock.advance(hours=25)
-    fail(walk, 1)
-    walk.act(lambda: enable(OPERATOR, endpoint))
-    assert (walk.state.enabled, walk.state.disabled_reason) == (True, None)
-    fail(walk, 101)
-    assert walk.state.enabled, "the first failure of the earlier life counts no more"
-    walk.clock.advance(hours=24, seconds=1)
-    fail(walk, 1)
-    assert not walk.state.enabled
-    assert len(told("webhook.disabled")) == 2
+    endpoint = simulation.subscribe("standard")
+    fail(simulation, 99)
+    simulation.clock.advance(hours=25)
+    fail(simulation, 1)
+    simulation.act(lambda: enable(OPERATOR, endpoint))
+    assert (simulation.state.enabled, simulation.state.disabled_reason) == (True, None)
+    fail(simulation, 101)
+    assert simulation.state.enabled, "the first failure of the earlier life counts no more"
+    simulation.clock.advance(hours=24, seconds=1)
+    fail(simulation, 1)
+    assert not simulation.state.enabled
+    assert len(get_operational_events("webhook.disabled")) == 2
 
 
-def test_configured_warnings_precede_disabling(walk: Walk):
+def test_configured_warnings_precede_disabling(simulation: Simulation):
     """There are no warnings by default. If configured, they are sent at 50%, 70% and 90%."""
-    walk.subscribe("standard", {"auto_disable": {"warnings": [0.5, 0.7, 0.9]}})
-    fail(walk, 100)
+    simulation.subscribe("standard", {"auto_disable": {"warnings": [0.5, 0.7, 0.9]}})
+    fail(simulation, 100)
     seen = []
     for hours in (11.9, 0.2, 4.5, 0.5, 4.4, 0.3, 2.1, 0.2):
-        walk.wait(hours=hours)
-        seen.append(len(told("webhook.warning")))
+        simulation.wait(hours=hours)
+        seen.append(len(get_operational_events("webhook.warning")))
     assert seen == [0, 1, 1, 2, 2, 3, 3, 3]
-    shares = [json.loads(bytes(event.body))["data"]["progress"] for event in told("webhook.warning")]
+    shares = [
+        json.loads(bytes(event.body))["data"]["progress"]
+        for event in get_operational_events("webhook.warning")
+    ]
     assert shares == [0.5, 0.7, 0.9]
-    fail(walk, 1)
-    assert not walk.state.enabled
+    fail(simulation, 1)
+    assert not simulation.state.enabled
 
 
-def test_disabled_event_id_is_deterministic(walk: Walk):
+def test_disabled_event_id_is_deterministic(simulation: Simulation):
     """The ID is derived from the endpoint, the event and the attempt, so the event is never duplicated."""
-    endpoint = walk.subscribe("standard")
-    walk.consumer.answer(OOPS, reply("410 Gone", b""))
-    (delivery,) = walk.emit()
-    cause = walk.play(delivery)[-1]
+    endpoint = simulation.subscribe("standard")
+    simulation.consumer.answer(SERVER_ERROR, reply("410 Gone", b""))
+    (delivery,) = simulation.emit()
+    cause = simulation.run_schedule(delivery)[-1]
     seed = f"webhook.disabled:{endpoint.public_id}:{delivery.event.public_id}:2"
-    assert told("webhook.disabled")[0].public_id == system_event_id(at=cause.created_at, seed=seed)
+    assert get_operational_events("webhook.disabled")[0].public_id == system_event_id(
+        at=cause.created_at, seed=seed
+    )
 
 
-def test_disabled_event_recipients(walk: Walk):
+def test_disabled_event_recipients(simulation: Simulation):
     """Platform and partner endpoints receive the event. Tenant endpoints and the disabled one do not."""
     partner = Partner.objects.create(id="umbrella")
     Tenant.objects.create(id="acme", partner=partner)
-    subject = walk.subscribe("standard", events=["order.paid"])
-    others = {"url": walk.consumer.url, "events": ["webhook.*"]}
+    subject = simulation.subscribe("standard", events=["order.paid"])
+    others = {"url": simulation.consumer.url, "events": ["webhook.*"]}
     make_endpoint(**others)
     make_endpoint(**others, partner_id="stranger")
     of_partner = make_endpoint(**others, partner_id="umbrella")
     platform = make_endpoint(**others, partner_id=None)
-    walk.consumer.answer(reply("410 Gone", b""))
-    walk.emit()
-    (event,) = told("webhook.disabled")
-    assert heard(event) == {of_partner.pk, platform.pk}
-    assert json.loads(walk.consumer.requests[-1].body)["data"]["webhook_id"] == subject.public_id
+    simulation.consumer.answer(reply("410 Gone", b""))
+    simulation.emit()
+    (event,) = get_operational_events("webhook.disabled")
+    assert get_recipient_ids(event) == {of_partner.pk, platform.pk}
+    assert json.loads(simulation.consumer.requests[-1].body)["data"]["webhook_id"] == subject.public_id
 
 
-def test_manual_disabling_emits_no_event(walk: Walk):
+def test_manual_disabling_emits_no_event(simulation: Simulation):
     """The recorded reason is `manual`."""
-    endpoint = walk.subscribe("standard")
-    walk.act(lambda: disable(OPERATOR, endpoint))
-    assert walk.state.disabled_reason == "manual"
+    endpoint = simulation.subscribe("standard")
+    simulation.act(lambda: disable(OPERATOR, endpoint))
+    assert simulation.state.disabled_reason == "manual"
     assert not Event.objects.filter(type="webhook.disabled").exists()
 
 
-def test_disabled_endpoint_dead_letters_pending_deliveries(walk: Walk):
+def test_disabled_endpoint_dead_letters_pending_deliveries(simulation: Simulation):
     """New events are not queued. Pending ones fail with `endpoint_disabled` without a request."""
-    endpoint = walk.subscribe("standard")
-    walk.consumer.answer(OOPS)
-    (queued,) = walk.emit()
-    walk.act(lambda: disable(OPERATOR, endpoint))
-    assert walk.emit() == []
-    walk.play(queued)
+    endpoint = simulation.subscribe("standard")
+    simulation.consumer.answer(SERVER_ERROR)
+    (queued,) = simulation.emit()
+    simulation.act(lambda: disable(OPERATOR, endpoint))
+    assert simulation.emit() == []
+    simulation.run_schedule(queued)
     assert (queued.state, queued.last_error, queued.attempts) == ("dead_lettered", "endpoint_disabled", 1)
-    assert walk.requests == 1
+    assert simulation.requests == 1
 
 
 @pytest.mark.parametrize("owner", ["partner", "tenant"])
-def test_a_suspended_partner_holds_without_using_attempts(walk: Walk, owner: str):
+def test_a_suspended_partner_holds_without_using_attempts(simulation: Simulation, owner: str):
     """The endpoints of the partner and its tenants are held. Platform endpoints are not."""
     partner = Partner.objects.create(id="umbrella")
     Tenant.objects.create(id="acme", partner=partner)
-    walk.subscribe("standard", **({} if owner == "tenant" else {"partner_id": "umbrella"}))
-    make_endpoint(url=walk.consumer.url, partner_id=None, events=["order.paid"])
+    simulation.subscribe("standard", **({} if owner == "tenant" else {"partner_id": "umbrella"}))
+    make_endpoint(url=simulation.consumer.url, partner_id=None, events=["order.paid"])
     Partner.objects.update(suspended_at=now())
-    (held,) = walk.emit()
-    walk.wait(days=5)
+    (held,) = simulation.emit()
+    simulation.wait(days=5)
     held.refresh_from_db()
-    assert (held.state, held.attempts, walk.requests) == ("pending", 0, 1)
-    assert walk.state.consecutive_failures == 0
+    assert (held.state, held.attempts, simulation.requests) == ("pending", 0, 1)
+    assert simulation.state.consecutive_failures == 0
     Partner.objects.update(suspended_at=None)
-    walk.wait(seconds=31)
+    simulation.wait(seconds=31)
     held.refresh_from_db()
     assert (held.state, held.attempts) == ("delivered", 1)
 
 
-def test_delivery_held_past_replay_window_fails(walk: Walk):
+def test_delivery_held_past_replay_window_fails(simulation: Simulation):
     """A delivery that is still held when its event is 30 days old fails with `event_unavailable`."""
     partner = Partner.objects.create(id="umbrella", suspended_at=now())
     Tenant.objects.create(id="acme", partner=partner)
-    walk.subscribe("standard")
-    (held,) = walk.emit()
-    walk.clock.advance(days=30, hours=1)
+    simulation.subscribe("standard")
+    (held,) = simulation.emit()
+    simulation.clock.advance(days=30, hours=1)
     Partner.objects.update(suspended_at=None)
-    walk.play(held)
+    simulation.run_schedule(held)
     assert (held.state, held.last_error, held.attempts) == ("expired", "event_unavailable", 0)
-    assert walk.requests == 0
+    assert simulation.requests == 0
 
 
-def test_expiry_on_hold_preserves_attempt_errors(walk: Walk):
+def test_expiry_on_hold_preserves_attempt_errors(simulation: Simulation):
     """The delivery is `expired` with `event_unavailable`, and its attempts keep their own errors."""
-    walk.subscribe("standard", {"waits": [60]})
-    walk.consumer.always = OOPS
-    (held,) = walk.emit(expires_at=now() + timedelta(hours=1))
+    simulation.subscribe("standard", {"waits": [60]})
+    simulation.consumer.always = SERVER_ERROR
+    (held,) = simulation.emit(expires_at=now() + timedelta(hours=1))
     EndpointState.objects.update(paused_at=now())
-    walk.wait(hours=2)
+    simulation.wait(hours=2)
     held.refresh_from_db()
     assert (held.state, held.last_error) == ("pending", "status_5xx")
-    walk.act(lambda: resume(OPERATOR, walk.endpoint))
-    walk.wait(seconds=31)
+    simulation.act(lambda: resume(OPERATOR, simulation.endpoint))
+    simulation.wait(seconds=31)
     held.refresh_from_db()
     assert (held.state, held.last_error, held.attempts) == ("expired", "event_unavailable", 1)
     assert [(each.error, each.http_status) for each in attempts_of(held)] == [("status_5xx", 500)]
 
 
-def test_endpoint_does_not_receive_earlier_events(walk: Walk):
-    walk.subscribe("standard", events=[])
-    walk.emit()
-    walk.subscribe("standard")
-    walk.wait(seconds=60)
-    assert walk.requests == 0
+def test_endpoint_does_not_receive_earlier_events(simulation: Simulation):
+    simulation.subscribe("standard", events=[])
+    simulation.emit()
+    simulation.subscribe("standard")
+    simulation.wait(seconds=60)
+    assert simulation.requests == 0
 
 
 @pytest.mark.parametrize("status", [429, 503, 500, 404, 302])
-def test_a_retry_after_raises_the_wait_up_to_a_day(walk: Walk, status: int):
+def test_a_retry_after_raises_the_wait_up_to_a_day(simulation: Simulation, status: int):
     """On any failure, the longer of the two delays applies, up to 24 hours, and the attempt uses a step."""
-    walk.subscribe("standard", {"jitter_kind": "none"})
-    walk.consumer.answer(busy(status, "1"), busy(status, "1200"), busy(status, "1000000000"), OOPS)
-    attempts = walk.play(walk.emit()[0])
-    assert planned(attempts) == [30, 1200, 86_400, 1800]
+    simulation.subscribe("standard", {"jitter_kind": "none"})
+    simulation.consumer.answer(
+        busy(status, "1"), busy(status, "1200"), busy(status, "1000000000"), SERVER_ERROR
+    )
+    attempts = simulation.run_schedule(simulation.emit()[0])
+    assert get_retry_delays(attempts) == [30, 1200, 86_400, 1800]
 
 
-def test_logs_omit_payload_and_query(walk: Walk, caplog: pytest.LogCaptureFixture):
+def test_logs_omit_payload_and_query(simulation: Simulation, caplog: pytest.LogCaptureFixture):
     """Logs contain IDs, codes and numbers, but never the payload or the URL's query string."""
-    walk.subscribe("standard", {"waits": []}, url=f"{walk.consumer.url}/T1?token=S3CRET")
-    walk.consumer.always = OOPS
+    simulation.subscribe("standard", {"waits": []}, url=f"{simulation.consumer.url}/T1?token=S3CRET")
+    simulation.consumer.always = SERVER_ERROR
     with caplog.at_level(logging.DEBUG):
-        (delivery,) = walk.emit(data={"card": "4111-1111"})
-    (line,) = endings(caplog.records)
+        (delivery,) = simulation.emit(data={"card": "4111-1111"})
+    (line,) = get_failure_log_lines(caplog.records)
     assert delivery.public_id in line
     assert "S3CRET" not in caplog.text
     assert "4111-1111" not in caplog.text
 
 
-def test_duplicate_wakeup_does_not_resend(walk: Walk):
-    endpoint = walk.subscribe("standard")
-    walk.emit()
+def test_duplicate_wakeup_does_not_resend(simulation: Simulation):
+    endpoint = simulation.subscribe("standard")
+    simulation.emit()
     for _ in range(3):
         EndpointState.objects.update(next_at=now())
-        walk.wait(seconds=40)
-    assert (walk.requests, Delivery.objects.get(endpoint=endpoint).attempts) == (1, 1)
+        simulation.wait(seconds=40)
+    assert (simulation.requests, Delivery.objects.get(endpoint=endpoint).attempts) == (1, 1)

@@ -11,8 +11,8 @@ from django.test import Client
 from tests.actions.builders import OPERATOR, make_endpoint
 from tests.conformance.consumer import Consumer
 from tests.conformance.driving import attempts
-from tests.conformance.everything import lines, tables
-from tests.conformance.troubles import KINDS, Trouble
+from tests.conformance.failures import KINDS, FailureTrigger
+from tests.conformance.stored_data import lines, tables
 from webhooks_app import signals
 from webhooks_app.actions.access.api_keys import create_api_key
 from webhooks_app.actions.deliveries.attempt import send_test
@@ -57,7 +57,7 @@ def test_failures_do_not_leak_url(
     product: Callable[..., None],
     monkeypatch: pytest.MonkeyPatch,
 ):
-    getattr(Trouble(registered, consumer, product, monkeypatch), failure)()
+    getattr(FailureTrigger(registered, consumer, product, monkeypatch), failure)()
     with caplog.at_level(logging.DEBUG):
         emit()
         assert [attempt.error for attempt in attempts()] == [failure]

@@ -13,7 +13,7 @@ from webhooks_app.net import guard
 
 
 @dataclass
-class Trouble:
+class FailureTrigger:
     """Each method is named after the error that it leads to."""
 
     endpoint: Endpoint
@@ -74,4 +74,4 @@ class Trouble:
         rows.update(url=url, revision=self.endpoint.revision + 1)
 
 
-KINDS = [name for name in vars(Trouble) if not name.startswith("_")]
+KINDS = [name for name in vars(FailureTrigger) if not name.startswith("_")]

@@ -22,21 +22,24 @@ from webhooks_app.models import Attempt, AuditEntry, Delivery, Endpoint, Endpoin
 Capture = Callable[..., AbstractContextManager[Any]]
 
 OK = reply()
-OOPS = reply("500 Oops", b"")
-LONGEST = 40
+SERVER_ERROR = reply("500 Oops", b"")
+MAX_ATTEMPTS = 40
 # Every final status except 410, which also affects the endpoint.
 STATUSES = (*range(200, 410), *range(411, 600))
 # These overrides turn off rules that accumulate state across responses.
-ALONE: dict[str, Any] = {"breaker": False, "auto_disable": False}
-# The default policy and the one that is limited by time. The others differ only in their values.
-TELLING = ("standard", "exponential")
+STATELESS_OVERRIDES: dict[str, Any] = {"breaker": False, "auto_disable": False}
+# The default policy and one with a retry window. The others differ only in their values.
+REPRESENTATIVE_POLICIES = ("standard", "exponential")
 EVERY_POLICY = pytest.mark.parametrize(
     "policy",
-    [pytest.param(name, marks=() if name in TELLING else pytest.mark.chaos) for name in PRESETS],
+    [
+        pytest.param(name, marks=() if name in REPRESENTATIVE_POLICIES else pytest.mark.chaos)
+        for name in PRESETS
+    ],
 )
 
 
-class Walk:
+class Simulation:
     """A receiver, its endpoint and a simulated clock."""
 
     def __init__(self, consumer: Consumer, clock: Clock, capture: Capture) -> None:
@@ -78,15 +81,15 @@ class Walk:
         self.clock.ahead += max(timestamp - now(), timedelta()) + timedelta(seconds=0.05)
         tick()
 
-    def play(self, delivery: Delivery) -> list[Attempt]:
+    def run_schedule(self, delivery: Delivery) -> list[Attempt]:
         """Run the retry schedule until the delivery finishes, and return its attempts."""
         delivery.refresh_from_db()
-        for _ in range(LONGEST):
+        for _ in range(MAX_ATTEMPTS):
             if delivery.due_at is None:
                 return attempts_of(delivery)
             self.wait_until(delivery.due_at)
             delivery.refresh_from_db()
-        raise AssertionError("it does not end")
+        raise AssertionError("The retry schedule did not finish.")
 
     @property
     def state(self) -> EndpointState:
@@ -103,7 +106,7 @@ class Walk:
         """How many requests the consumer has seen."""
         return len(self.consumer.requests)
 
-    def answers(self, statuses: Iterable[int]) -> dict[int, tuple[str, str]]:
+    def send_for_statuses(self, statuses: Iterable[int]) -> dict[int, tuple[str, str]]:
         """Send one event for each response status. Return the resulting state and error by status."""
         # The 429 comes last because it holds later deliveries.
         wanted = sorted(statuses, key=lambda status: status == 429)
@@ -114,11 +117,11 @@ class Walk:
 
 
 def attempts_of(delivery: Delivery) -> list[Attempt]:
-    """Return its attempts by number."""
+    """Return the attempts of a delivery in order."""
     return list(Attempt.objects.filter(delivery=delivery).order_by("number"))
 
 
-def planned(attempts: Iterable[Attempt]) -> list[float]:
+def get_retry_delays(attempts: Iterable[Attempt]) -> list[float]:
     """Return the retry delay, in seconds, that each failed attempt recorded."""
     all_attempts = [each for each in attempts if each.next_attempt_at is not None]
     return [(each.next_attempt_at - each.created_at).total_seconds() for each in all_attempts]  # type: ignore[operator]
@@ -135,25 +138,25 @@ def states(deliveries: Iterable[Delivery]) -> list[str]:
     return [rows[each.pk] for each in deliveries]
 
 
-def told(type: str) -> list[Event]:
+def get_operational_events(type: str) -> list[Event]:
     """Return the operational events of a type, oldest first."""
     return list(Event.objects.filter(type=type).order_by("id"))
 
 
-def heard(event: Event) -> set[int]:
+def get_recipient_ids(event: Event) -> set[int]:
     """Return the endpoints that an operational event went to."""
     assert event.fanned_out_at is not None
     return set(Delivery.objects.filter(event=event).values_list("endpoint_id", flat=True))
 
 
-def audited(*actions: str) -> list[tuple[str, Any]]:
-    """Return the audit's entries of these actions, oldest first, with the reason each gives."""
+def get_audit_reasons(*actions: str) -> list[tuple[str, Any]]:
+    """Return the action and the reason of the matching audit entries, oldest first."""
     rows = AuditEntry.objects.filter(action__in=actions).order_by("created_at", "id")
     return [(row.action, row.details.get("reason")) for row in rows]
 
 
-def endings(records: Iterable[logging.LogRecord]) -> list[str]:
-    """Return the log's lines about ended deliveries, all of them warnings."""
+def get_failure_log_lines(records: Iterable[logging.LogRecord]) -> list[str]:
+    """Return the log messages about failed deliveries, and check that they are warnings."""
     lines = [record for record in records if record.name == "webhooks_app.deliveries"]
     found = [record for record in lines if " ended as " in record.getMessage()]
     assert {record.levelno for record in found} <= {logging.WARNING}

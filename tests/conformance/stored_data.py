@@ -33,7 +33,7 @@ def _bytes(value: Any) -> bytes:
     return str(value).encode(errors="surrogateescape")
 
 
-def spellings(secret: str | bytes) -> Iterator[bytes]:
+def iter_encodings(secret: str | bytes) -> Iterator[bytes]:
     """Yield the encodings in which a secret could appear."""
     raw = secret.encode() if isinstance(secret, str) else secret
     plain = base64.b64encode(raw)
@@ -42,6 +42,6 @@ def spellings(secret: str | bytes) -> Iterator[bytes]:
     yield raw[::-1]
 
 
-def holds(text: bytes, secret: str | bytes) -> bool:
+def contains_secret(text: bytes, secret: str | bytes) -> bool:
     """Return whether the text contains the secret in any encoding."""
-    return any(form in text for form in spellings(secret))
+    return any(form in text for form in iter_encodings(secret))

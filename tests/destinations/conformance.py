@@ -171,8 +171,9 @@ class Conformance:
 
     def test_frozen_server_times_out(self, server: Server):
         url = self.make(server, "frozen")
-        config = self.config(url, seconds=LIMIT)
+        config = self.config(url)
         assert errors(send(config, [event(1)])) == [""]
+        config = replace(config, policy=replace(config.policy, total_timeout=LIMIT))
         # 20 MB exceeds the socket buffers.
         batch = [event(number, size=200_000) for number in range(100, 200)]
         server.freeze()

@@ -90,6 +90,7 @@ def test_file_variants(load: Any, name: str):
         (",acme,", ",1.23E+15,", "tenant: is a reformatted number"),
         (",acme,", ",12.0,", "tenant: is a reformatted number"),
         (",acme,", ",ac\0me,", "NUL"),
+        ("1,acme", "1\0,acme", "external_id: must not contain NUL"),
         ("https://a", "http://a", "url:"),
         ("a.customer.com", "user:query-secret/@a.customer.com", "url:"),
         ('"order.paid, order.shipped"', "", "event_types: is required"),
@@ -216,6 +217,18 @@ def test_interrupted_import_continues(load: Any):
     finally:
         post_save.disconnect(interrupt, EndpointState)
     assert "Imported: 1. Already imported: 1." in load(CSV).out
+    assert_sample_was_imported()
+
+
+def test_endpoint_from_a_concurrent_import_counts_as_imported(load: Any):
+    def run_other_import(**_: Any) -> None:
+        post_save.disconnect(run_other_import, EndpointState)
+        assert "Imported: 1." in load(f"{HEADER}\n{ROWS.splitlines()[1]}\n").out
+
+    post_save.connect(run_other_import, EndpointState)
+    result = load(CSV)
+    assert result.code == 0
+    assert "Imported: 1. Already imported: 1." in result.out
     assert_sample_was_imported()
 
 

@@ -14,6 +14,7 @@ from .. import conf
 from ..actions.access.actor import operator
 from ..actions.endpoints import fields as checks
 from ..actions.endpoints.keys import clean_signing
+from ..actions.endpoints.owner import select_sibling_endpoints
 from ..actions.endpoints.register import register_endpoint
 from ..actions.endpoints.update import update_endpoint
 from ..core.chat_urls import mask_url
@@ -26,7 +27,7 @@ from ..destinations.extensions import group_by_key_type
 from ..destinations.network import parse_stored_url
 from ..destinations.policy import get_endpoint_policy
 from ..event_types import match_event_types
-from ..exceptions import ActionError
+from ..exceptions import ActionError, InvalidRequest
 from ..models import Endpoint, EndpointState
 from .records import Record
 from .urls import normalize_url, split_login
@@ -135,7 +136,7 @@ class Importer:
         if record.errors:
             return Outcome(Status.FAILED, record.errors)
         _add_authorization(fields, authorization)
-        outcome = self._create(record)
+        outcome = self._create_or_compare(record, owner)
         if (owner, fields["url"]) in self._urls:
             record.warnings.append("The owner has another endpoint with this URL. Events may arrive twice.")
         self._count_endpoint(owner, fields["url"])
@@ -167,6 +168,20 @@ class Importer:
         if len(key_types) > 1 or (SECRET not in key_types and not has_private_key):
             raise InvalidValue("signing", "must list only schemes that use the imported secret or key")
         return schemes
+
+    def _create_or_compare(self, record: Record, owner: Owner) -> Outcome:
+        """Create the endpoint, unless another process has created it since this run started."""
+        try:
+            return self._create(record)
+        except InvalidRequest as error:
+            if [path for path, _ in error.errors] != ["external_id"]:
+                raise
+            # This raises InvalidValue if the ID was rejected as invalid and not as a duplicate.
+            external_id = checks.clean_external_id(record.fields["external_id"])
+            rows = select_sibling_endpoints(self._alias, Endpoint(**owner._asdict()))
+            if (endpoint := rows.filter(external_id=external_id).first()) is None:
+                raise
+            return self._compare(record, endpoint.pk)
 
     def _create(self, record: Record) -> Outcome:
         fields = record.fields

@@ -103,7 +103,8 @@ def test_operator_follows_the_setup_steps(scene: Scene, inspector: Inspector, op
     page.get_by_role("link", name="Create portal link").click()
     page.get_by_role("button", name="Create link").click()
     expect(page.get_by_role("main")).to_contain_text("/portal/enter/")
-    page.add_style_tag(content=".wh-code b { letter-spacing: .2em }")  # Imitate a wide font.
+    # With twice its length, the ID is too wide for a phone in any font.
+    page.locator(".wh-code b").evaluate("title => { title.textContent += title.textContent }")
     inspector.check("forms-admin-link")
     page.goto("/admin/webhooks_app/endpoint/event-types/?type=order.paid")
     inspector.check("forms-admin-types")

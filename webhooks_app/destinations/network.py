@@ -65,8 +65,8 @@ def check_endpoint_url(url: object, *, by_customer: bool = False) -> Target:
         if broker is not None:
             broker.check(*query_of(validate_url(url, options), broker.options))
         return check_registration(url, options)
-    except InvalidValue as fault:
-        raise InvalidRequest([(fault.path, fault.message)]) from None
+    except InvalidValue as error:
+        raise InvalidRequest([(error.path, error.message)]) from None
     except Refused as error:
         seed_host = error.seed_host
         reason = f"{error.message}{_format_setting_hint(error.setting)}"

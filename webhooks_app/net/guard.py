@@ -66,8 +66,10 @@ def resolve_and_validate(host: str, options: NetOptions, *, timeout: float) -> l
     The lookup is limited by both `timeout` (seconds) and `options.dns_timeout`. Raises ResolutionError, or
     Refused if any address is blocked.
     """
-    answers = resolve(host, timeout=min(timeout, options.dns_timeout), static_hosts=options.static_hosts)
-    return _validate_addresses(host, answers, options)
+    resolved_addresses = resolve(
+        host, timeout=min(timeout, options.dns_timeout), static_hosts=options.static_hosts
+    )
+    return _validate_addresses(host, resolved_addresses, options)
 
 
 def start_lookup(host: str, options: NetOptions) -> "Future[LookupResult]":
@@ -80,18 +82,18 @@ def start_lookup(host: str, options: NetOptions) -> "Future[LookupResult]":
     return known
 
 
-def validate_lookup(host: str, answer: "LookupResult", options: NetOptions) -> list[str]:
+def validate_lookup(host: str, lookup_result: "LookupResult", options: NetOptions) -> list[str]:
     """Return the validated addresses of a lookup. Raises ResolutionError, Refused or OutOfResources."""
-    if answer.failure or not answer.addresses:
-        if answer.failure:
+    if lookup_result.failure or not lookup_result.addresses:
+        if lookup_result.failure:
             _open_socket().close()  # Raise OutOfResources if the cause is a lack of file descriptors.
-        raise ResolutionError(answer.failure or "no_address")
-    return _validate_addresses(host, answer.addresses, options)
+        raise ResolutionError(lookup_result.failure or "no_address")
+    return _validate_addresses(host, lookup_result.addresses, options)
 
 
-def _validate_addresses(host: str, answers: Iterable[str], options: NetOptions) -> list[str]:
+def _validate_addresses(host: str, resolved_addresses: Iterable[str], options: NetOptions) -> list[str]:
     rules = get_host_rules(host, options.rules)
-    addresses = check_addresses(answers, rules)
+    addresses = check_addresses(resolved_addresses, rules)
     for address in addresses:
         # ALLOW_HOSTS permits private addresses, but this machine's addresses also need ALLOW_NETWORKS.
         if is_local_address(address) and not is_allowlisted(address, options.rules):
@@ -190,13 +192,13 @@ class Resolver:
         """Return a host's addresses. Raises ResolutionError, or OutOfResources if no query can be sent."""
         lookup = self.start_lookup(host)
         try:
-            answer = lookup.result(timeout)
+            lookup_result = lookup.result(timeout)
         except TimeoutError:
-            answer = LookupResult(failure="dns_timeout")
-        if answer.failure:
+            lookup_result = LookupResult(failure="dns_timeout")
+        if lookup_result.failure:
             _open_socket().close()  # Raise OutOfResources if the cause is a lack of file descriptors.
-            raise ResolutionError(answer.failure)
-        return answer.addresses
+            raise ResolutionError(lookup_result.failure)
+        return lookup_result.addresses
 
     def start_lookup(self, host: str) -> Future[LookupResult]:
         """Return the pending lookup for a host, or start one. Raises OutOfResources."""

@@ -4,6 +4,8 @@ from django.urls import path
 
 from . import deliveries, guide, links, onboarding, recovery, replay, webhooks
 
+__all__ = ["app_name", "urlpatterns"]
+
 app_name = "webhooks_portal"
 urlpatterns = [
     path("", webhooks.index, name="webhooks"),

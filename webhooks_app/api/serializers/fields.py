@@ -133,8 +133,8 @@ class Timestamp(serializers.DateTimeField):
             self.fail("invalid")
         try:
             return parse_time(value, now=timezone.now() if self.field_name in _TIME_SPAN else None)
-        except InvalidValue as fault:
-            raise serializers.ValidationError(f"{fault.message[0].upper()}{fault.message[1:]}.") from None
+        except InvalidValue as error:
+            raise serializers.ValidationError(f"{error.message[0].upper()}{error.message[1:]}.") from None
 
     def to_representation(self, value: datetime) -> str:
         """Format the timestamp as in event envelopes."""

@@ -1,11 +1,12 @@
 """The lint step that checks the translation catalogs."""
 
+import ast
 from pathlib import Path
 
 import polib
 import pytest
 
-from scripts.translations import check_catalog, extract_messages
+from scripts.translations import APP, KEYWORDS, check_catalog, extract_messages
 
 
 @pytest.mark.parametrize(
@@ -33,3 +34,16 @@ def test_catalog_problems_are_reported(
     catalog.save(str(tmp_path / "django.po"))
     (tmp_path / "django.mo").write_bytes(catalog.to_binary() if recompile else original)
     assert list(check_catalog(tmp_path / "django.po", set(extract_messages(tmp_path)))) == expected
+
+
+def test_no_message_is_inside_an_f_string() -> None:
+    """The extraction tools skip such messages, so the catalog check cannot report them."""
+    hidden = [
+        f"{path.relative_to(APP)}:{call.lineno}"
+        for path in APP.rglob("*.py")
+        for node in ast.walk(ast.parse(path.read_text(encoding="utf-8")))
+        if isinstance(node, ast.JoinedStr)
+        for call in ast.walk(node)
+        if isinstance(call, ast.Call) and getattr(call.func, "id", "") in KEYWORDS
+    ]
+    assert hidden == []

@@ -274,7 +274,8 @@ def _get_account_name(actor: Actor) -> str:
     account_id = actor.scope_id or ""
     names = load_tenant_names({account_id}) if actor.scope == "tenant" else {}
     name = isolate_bidi(escape_unprintable(str(names.get(account_id) or account_id)))
-    return f"{name} ({gettext('Test')})" if actor.environment == "test" else name
+    test_label = gettext("Test")
+    return f"{name} ({test_label})" if actor.environment == "test" else name
 
 
 def _get_notice(request: HttpRequest, account_name: str, status: int) -> tuple[str, bool]:

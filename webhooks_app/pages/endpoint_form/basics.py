@@ -34,7 +34,7 @@ class DestinationSection(Section):
         widget = forms.TextInput(
             {"inputmode": "url", "aria-describedby": "url-note", "dir": "ltr", "placeholder": "https://"}
         )
-        help_text = f"{help_text}. {_('Slack, Microsoft Teams and Discord webhook URLs also work.')}"
+        help_text += ". " + _("Slack, Microsoft Teams and Discord webhook URLs also work.")
         field_class = SecretField if has_secret_url(self.form.data) else PublicTextField
         return {
             "url": field_class(_("Endpoint URL"), help_text, required=True, widget=widget),

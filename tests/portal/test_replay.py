@@ -12,7 +12,7 @@ from django.utils import timezone
 
 from tests.admin.pages import page_url, verb_url
 from tests.api import rows
-from webhooks_app.models import Delivery, Endpoint
+from webhooks_app.models import Delivery, Endpoint, EndpointState
 
 Visitor = Callable[[str], Client]
 
@@ -122,7 +122,9 @@ def test_resend_is_offered_only_if_it_is_possible(
     assert f'value="{gap.public_id}"' not in client.get("/portal/deliveries/").text
 
 
-def test_recovery_can_start_in_a_repeated_hour(visitor: Visitor, endpoint: Endpoint, settings: Any) -> None:
+def test_recovery_can_start_in_a_repeated_hour(
+    visitor: Visitor, admin_client: Client, endpoint: Endpoint, settings: Any
+) -> None:
     """In Berlin, 02:30 occurred twice on this day."""
     settings.TIME_ZONE = "Europe/Berlin"
     Endpoint.objects.update(created_at="2025-01-01T00:00:00Z")
@@ -130,3 +132,8 @@ def test_recovery_can_start_in_a_repeated_hour(visitor: Visitor, endpoint: Endpo
     page = client.get(url, {"since": "2025-10-26T00:30:00Z"}).text
     since = re.findall(r'type="hidden" name="since" value="([^"]+)"', page)[0]
     assert "Recover 3 events?" in client.post(url, {"since": since}).text
+    EndpointState.objects.update(first_failure_at="2025-10-26T00:30:00Z")
+    url = verb_url(endpoint.pk, "recover")
+    preset = admin_client.get(url).context["presets"][0]
+    assert preset.description == "since 2025-10-26 02:29:00"
+    assert admin_client.post(url, preset.values).context["form"].errors == {}

@@ -67,11 +67,11 @@ class AttemptAdmin(ExportAdmin):
             rows.defer("reply_body", "reply_headers", "signature", "body_sha256") if is_changelist else rows
         )
 
-    def get_list_display(self, request: HttpRequest) -> list[str]:
+    def get_list_display(self, request: HttpRequest) -> tuple[str, ...]:
         """Show the endpoint's name instead of its ID if the user can view endpoints."""
         may_view = request.user.has_perm("webhooks_app.view_endpoint")
         endpoint = "endpoint_name" if may_view else "endpoint_link"
-        return ["time", endpoint, "status_name", "result", "event_type", "number"]
+        return ("time", endpoint, "status_name", "result", "event_type", "number")
 
     def get_changelist_instance(self, request: HttpRequest) -> Any:
         """Load the names of the listed endpoints' owners."""

@@ -80,7 +80,9 @@ def _build_recovery_presets(actor: Actor, endpoint: Endpoint) -> list[Preset]:
             total = count_recoverable(actor, endpoint, since=since)
         except ActionError:  # Submitting the form shows the error.
             return []
-        presets.append(Preset(name, {"since": texts.format_timestamp(since, seconds=True)}, total))
+        # The value includes the UTC offset, because a local time can be ambiguous.
+        values = {"since": since.isoformat(timespec="seconds")}
+        presets.append(Preset(name, values, total, f"since {texts.format_timestamp(since, seconds=True)}"))
     return presets
 
 

@@ -39,6 +39,7 @@ class Preset:
     name: str
     values: dict[str, str]
     total: int
+    description: str
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -84,7 +84,7 @@ SHORTEST, LONGEST = timedelta(hours=1), timedelta(days=1)
 MILLISECOND: Final = timedelta(milliseconds=1)
 # How long an expired subscription is kept, unless its client reaches the endpoint limit.
 RESUMABLE: Final = timedelta(days=7)
-LAPSED: Final = Q(state__enabled=False, state__disabled_reason=EXPIRED)
+IS_EXPIRED: Final = Q(state__enabled=False, state__disabled_reason=EXPIRED)
 # A refresh re-enables a subscription that was disabled for these reasons, but not a manually disabled one.
 _Reason: Final = EndpointState.DisabledReason
 RESUMED: Final = frozenset({EXPIRED, _Reason.FAILING, _Reason.GONE, _Reason.CONSUMER})
@@ -173,13 +173,13 @@ def _get_or_create_subscription(
     """
     client_endpoints = webhooks_of(actor, _get_client_prefix(actor))
     matching = client_endpoints.filter(description=_get_client_prefix(actor) + key.id(actor))
-    delete_all(actor, client_endpoints.filter(LAPSED, state__disabled_at__lt=_now() - RESUMABLE))
-    delete_all(actor, [each for each in matching.filter(LAPSED) if each.source != cursor])
+    delete_all(actor, client_endpoints.filter(IS_EXPIRED, state__disabled_at__lt=_now() - RESUMABLE))
+    delete_all(actor, [each for each in matching.filter(IS_EXPIRED) if each.source != cursor])
     register = partial(_register_subscription, actor, key, secret, expires_at)
     try:
         endpoint, is_new = found_or_made(actor, matching, register)
     except LimitReached:
-        delete_all(actor, client_endpoints.filter(LAPSED).order_by("state__disabled_at")[:1])
+        delete_all(actor, client_endpoints.filter(IS_EXPIRED).order_by("state__disabled_at")[:1])
         endpoint, is_new = found_or_made(actor, matching, register)
     if not is_new:
         _update_secret(actor, endpoint, secret)

@@ -15,7 +15,7 @@ from webhooks_app.models import Attempt, Delivery, Endpoint, EndpointState
 from webhooks_app.pipeline.admission import Capacity
 from webhooks_app.pipeline.in_flight import InFlight, ResultsNotRecordedError, prepare_sending
 from webhooks_app.pipeline.lease.claim import claim_deliveries
-from webhooks_app.pipeline.record.write import Recorded
+from webhooks_app.pipeline.record.endpoints import Recorded
 from webhooks_app.pipeline.send import ConfigCache, post
 from webhooks_app.pipeline.work import Lease, SendGroup
 from webhooks_app.worker import inline

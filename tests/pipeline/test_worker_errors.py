@@ -118,10 +118,11 @@ def test_unstorable_response_does_not_block_other_results(
     bad, *good = waiting(endpoint, 3)
     real = in_flight.record_results
 
-    def record(alias: str, lease: Any, done: Any) -> Any:
+    def record(alias: str, results: Any) -> Any:
+        done = [each for of_lease in results.values() for each in of_lease]
         if any(each.delivery.id == bad.pk and each.sent and each.sent.result.body for each in done):
             raise DataError("a value the database refuses")
-        return real(alias, lease, done)
+        return real(alias, results)
 
     monkeypatch.setattr(in_flight, "record_results", record)
     receiver.always(endpoint, reply(200, body=b"ok"))

@@ -22,8 +22,8 @@ from ..signals import (
 )
 from . import tracing
 from .operational_events import MAX_INDIVIDUAL_REPORTS
+from .record.endpoints import Recorded
 from .record.outcomes import EvaluatedAttempt
-from .record.write import Recorded
 from .work import FailedDelivery, HealthChange, Lease
 
 logger = logging.getLogger("webhooks_app.deliveries")

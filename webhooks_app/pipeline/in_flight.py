@@ -10,6 +10,7 @@ from math import inf
 
 from django.db import DataError, IntegrityError, InterfaceError, OperationalError
 
+from ..core.retry import CONTROL_HEADER
 from ..db.transactions import run_transaction
 from ..destinations.base import SentRequest, Steps
 from ..destinations.config import EndpointConfig, load_configs
@@ -19,7 +20,8 @@ from .admission import MAX_LEASE_SIZE, EndpointSnapshot
 from .lease.probes import build_ping_payloads
 from .limits import charge_bytes, count_size_tokens
 from .payloads import build_payloads, read_payloads
-from .record.write import Recorded, record_results, release_lease
+from .record.endpoints import Recorded
+from .record.write import record_results, release_lease
 from .send import ConfigCache, build_lost_result, send_batch, send_delivery
 from .work import MAX_BATCH_BYTES, MAX_GROUP_SECONDS, ClaimedDelivery, Lease, Payload, SendGroup, SendResult
 
@@ -27,6 +29,8 @@ logger = logging.getLogger("webhooks_app.pipeline")
 
 RECORD_BATCH_SIZE = MAX_LEASE_SIZE
 MAX_RECORD_DELAY_SECONDS = 0.1
+# A larger lease is recorded as soon as it is complete, because it fills a transaction by itself.
+MAX_DELAYED_LEASE_SIZE = 20
 # The maximum total size of the bodies that wait in one send group. All tenants share the process's memory.
 MAX_WAITING_BYTES = 262_144
 
@@ -59,6 +63,7 @@ class InFlight:
             build_lost_result(lease, delivery, payloads.get(delivery.event_id)) for delivery in lease.lost
         ]
         self._first_result_at = self.sent_at if self._results else 0.0
+        self._is_routine = _blocks_nothing(lease)
         # A broker accepts many events per request, so the next lease does not have to wait for free slots.
         self.is_for_brokers = all(
             lease.endpoints[group[0].endpoint_id].max_batch_size > 1 for group in lease.groups
@@ -174,6 +179,7 @@ class InFlight:
             self._results += outcomes
             self._open -= len(outcomes)
             for done in outcomes:
+                self._is_routine = self._is_routine and _is_plain_success(done)
                 self._payload_references[done.delivery.event_id] -= 1
                 if not self._payload_references[done.delivery.event_id]:
                     self._payloads.pop(done.delivery.event_id, None)
@@ -188,15 +194,26 @@ class InFlight:
         """Whether all results have been recorded."""
         return not self._open and not self._results
 
+    @property
+    def is_sending(self) -> bool:
+        """Whether any delivery has no result yet."""
+        return self._open > 0
+
+    @property
+    def can_delay_recording(self) -> bool:
+        """Whether the lease is complete and may wait until `record_by` to share a transaction with others."""
+        return self._is_routine and not self._open and bool(self._results) and not self.retry_at
+
+    @property
+    def record_by(self) -> float:
+        """The latest time to record the available results, on the monotonic clock."""
+        return self._first_result_at + MAX_RECORD_DELAY_SECONDS
+
     def is_ready_to_record(self, now: float) -> bool:
         """Return whether there are results that should be recorded now."""
         if not self._results or now < self.retry_at:
             return False
-        return (
-            not self._open
-            or len(self._results) >= RECORD_BATCH_SIZE
-            or now - self._first_result_at >= MAX_RECORD_DELAY_SECONDS
-        )
+        return not self._open or len(self._results) >= RECORD_BATCH_SIZE or now >= self.record_by
 
     def record(self, alias: str) -> Recorded:
         """Record the available results. If the database fails, they are kept for a retry.
@@ -204,24 +221,21 @@ class InFlight:
         Raises:
             ResultsNotRecordedError: the results of some endpoints were kept, and the others were recorded.
         """
+        (recorded,) = record_leases(alias, [self])
+        return recorded
+
+    def take_results(self) -> list[SendResult]:
+        """Remove and return the available results."""
         with self._lock:
             done, self._results = self._results, []
             self._first_result_at = 0.0
-        try:
-            result = record_results(alias, self.lease, done)
-        except Exception:
-            with self._lock:
-                self._results = done + self._results
-                self._first_result_at = self._first_result_at or time.monotonic()
-            raise
-        if result.unrecorded:
-            with self._lock:
-                self._results = result.unrecorded + self._results
-                self._first_result_at = self._first_result_at or time.monotonic()
-        announce.report_recorded(result, self.lease.now(time.monotonic()))
-        if result.unrecorded:
-            raise ResultsNotRecordedError
-        return result
+        return done
+
+    def restore_results(self, done: Sequence[SendResult]) -> None:
+        """Put back results that were not recorded."""
+        with self._lock:
+            self._results = [*done, *self._results]
+            self._first_result_at = self._first_result_at or time.monotonic()
 
     def record_individually(self, alias: str) -> None:
         """Record the results one by one after the batch was rejected, so that one cannot block the others.
@@ -251,18 +265,52 @@ class InFlight:
 
     def _record_one(self, done: SendResult, alias: str) -> None:
         try:
-            result = record_results(alias, self.lease, [done])
+            (result,) = record_results(alias, {self.lease: [done]})
         except (DataError, IntegrityError):
-            result = record_results(alias, self.lease, [_strip_response(done)])
+            (result,) = record_results(alias, {self.lease: [_strip_response(done)]})
         announce.report_recorded(result, self.lease.now(time.monotonic()))
         if result.unrecorded:
             raise ResultsNotRecordedError
 
     def discard_results(self) -> int:
         """Discard the unrecorded results of an expired lease, and return their number."""
-        with self._lock:
-            dropped, self._results = len(self._results), []
-        return dropped
+        return len(self.take_results())
+
+
+def record_leases(alias: str, leases: Sequence[InFlight]) -> list[Recorded]:
+    """Record the available results of several leases in one transaction. See `InFlight.record()`."""
+    results = {each.lease: each.take_results() for each in leases}
+    try:
+        reports = record_results(alias, results)
+    except Exception:
+        for each in leases:
+            each.restore_results(results[each.lease])
+        raise
+    for each, recorded in zip(leases, reports, strict=True):
+        if recorded.unrecorded:
+            each.restore_results(recorded.unrecorded)
+    for recorded in reports:
+        announce.report_recorded(recorded, recorded.lease.now(time.monotonic()))
+    if any(recorded.unrecorded for recorded in reports):
+        raise ResultsNotRecordedError
+    return reports
+
+
+def _blocks_nothing(lease: Lease) -> bool:
+    """Return whether other deliveries can be claimed as usual while this lease is not recorded."""
+    if lease.has_more or lease.lost or len(lease.deliveries) > MAX_DELAYED_LEASE_SIZE:
+        return False
+    requests = Counter(group[0].endpoint_id for group in lease.groups)
+    return all(each.lane is None and each.trigger == "schedule" for each in lease.deliveries) and all(
+        2 * (lease.endpoints[key].in_flight + count) <= lease.endpoints[key].concurrency_limit
+        and not lease.endpoints[key].wants_receipts
+        for key, count in requests.items()
+    )
+
+
+def _is_plain_success(done: SendResult) -> bool:
+    """Return whether the receiver accepted the event without asking to disable the endpoint."""
+    return done.sent is not None and done.sent.result.ok and done.sent.result.header(CONTROL_HEADER) is None
 
 
 def _split_round(

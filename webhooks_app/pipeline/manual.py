@@ -19,7 +19,7 @@ from . import publisher
 from .in_flight import InFlight, ResultsNotRecordedError, prepare_sending
 from .lease.candidates import claim_one
 from .lease.claim import LEASE_MARGIN, read_endpoints
-from .record.write import Recorded
+from .record.endpoints import Recorded
 from .send import ConfigCache, post
 from .states import lock_states
 from .work import Lease

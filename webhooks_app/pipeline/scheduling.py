@@ -64,10 +64,10 @@ def get_next_poll_time(endpoint: EndpointSnapshot, now: datetime) -> datetime | 
     return at if first_expiry is None else min(at, first_expiry)
 
 
-_MARK_DUE_SQL = """WITH held AS MATERIALIZED (SELECT endpoint_id, due_at IS NULL OR due_at > %s AS idle
+_MARK_DUE_SQL = """WITH locked AS MATERIALIZED (SELECT endpoint_id, due_at IS NULL OR due_at > %s AS idle
 FROM webhooks_app_endpointstate WHERE {ids} ORDER BY endpoint_id {lock}),
-rung AS (UPDATE webhooks_app_endpointstate s SET due_at = %s, next_at = %s FROM held
-WHERE held.idle AND s.endpoint_id = held.endpoint_id) SELECT endpoint_id FROM held"""
+marked AS (UPDATE webhooks_app_endpointstate s SET due_at = %s, next_at = %s FROM locked
+WHERE locked.idle AND s.endpoint_id = locked.endpoint_id) SELECT endpoint_id FROM locked"""
 
 
 def mark_endpoints_due(tx: Tx, endpoint_ids: Collection[int], now: datetime) -> set[int]:

@@ -128,7 +128,7 @@ MAX_GROUP_SECONDS: Final = 1.0
 MAX_BATCH_BYTES: Final = 16_777_216
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True, kw_only=True, eq=False)
 class Lease:
     """The deliveries that were claimed in one transaction.
 

@@ -9,6 +9,7 @@ import logging
 import math
 import threading
 import time
+from collections.abc import Sequence
 from dataclasses import replace
 from datetime import datetime
 
@@ -28,7 +29,7 @@ from ..net.transport import build_loop
 from ..pipeline import announce, listeners
 from ..pipeline.admission import MAX_LEASE_SIZE, MAX_REQUESTS_PER_ENDPOINT, Capacity
 from ..pipeline.fan_out.batch import fan_out_batch, fan_out_operational
-from ..pipeline.in_flight import InFlight, ResultsNotRecordedError, prepare_sending
+from ..pipeline.in_flight import InFlight, ResultsNotRecordedError, prepare_sending, record_leases
 from ..pipeline.lease.choice import BULK
 from ..pipeline.lease.claim import claim_deliveries, claim_due
 from ..pipeline.scheduler_state import SchedulerState
@@ -149,8 +150,12 @@ class Worker:
             return RESULT_CHECK_SECONDS  # A draining worker does not poll, so its deadlines have passed.
         if self._has_work():
             return 0.0
-        wait = max(0.0, min(self._get_poll_time(), self._tick_at) - time.monotonic())
-        return min(RESULT_CHECK_SECONDS, wait) if self._in_flight else wait
+        now = time.monotonic()
+        checks = (
+            each.record_by if each.can_delay_recording else now + RESULT_CHECK_SECONDS
+            for each in self._in_flight
+        )
+        return max(0.0, min(self._get_poll_time(), self._tick_at, *checks) - now)
 
     def _has_work(self) -> bool:
         return bool(self._outboxes) or (self._has_due_endpoints and self._has_capacity())
@@ -161,7 +166,9 @@ class Worker:
     def _awaits_lease(self) -> bool:
         """Return whether the next lease must wait for a recent one."""
         recent = time.monotonic() - LEASE_WAIT_SECONDS
-        return any(not each.is_for_brokers and each.sent_at >= recent for each in self._in_flight)
+        return any(
+            each.sent_at >= recent and each.is_sending and not each.is_for_brokers for each in self._in_flight
+        )
 
     def _get_poll_time(self) -> float:
         """Return when to poll. A poll would only interrupt the requests of a recent, full lease."""
@@ -292,36 +299,44 @@ class Worker:
 
     def _record_ready_results(self) -> None:
         now = time.monotonic()
+        # During a stream of events, small successful leases wait briefly and share one transaction. They go
+        # before the other leases, so that an earlier success cannot hide a later failure.
+        delayed = [each for each in self._in_flight if each.can_delay_recording]
+        ready = [each for each in self._in_flight if each not in delayed and each.is_ready_to_record(now)]
+        is_stream = self._poller.is_active(now) and not self.is_stopping()
+        if delayed and (ready or not is_stream or now >= min(each.record_by for each in delayed)):
+            self._record(delayed)
+        for in_flight in ready:
+            self._record([in_flight])
         for in_flight in self._in_flight:
-            if in_flight.is_ready_to_record(now):
-                self._record(in_flight)
             while in_flight.finished_groups:
                 group = in_flight.finished_groups.popleft()
                 self._capacity.release(in_flight.lease.endpoints[group[0].endpoint_id])
                 self._bulk_in_flight -= group[0].priority == BULK
         self._in_flight = [in_flight for in_flight in self._in_flight if not in_flight.is_fully_recorded]
 
-    def _record(self, in_flight: InFlight) -> None:
+    def _record(self, leases: Sequence[InFlight]) -> None:
         try:
-            self._write(in_flight)
+            self._write(leases)
         except Exception as error:  # The results are kept, and recording is retried until the lease expires.
             now = time.monotonic()
-            in_flight.retry_at = now + RETRY_SECONDS
             logger.warning(
                 "Could not record delivery results (%s). The worker retries.", type(error).__name__
             )
-            if in_flight.lease.seconds_left(now) <= 0:
-                logger.error(
-                    "%d results were not recorded in time. Their deliveries will be sent again.",
-                    in_flight.discard_results(),
-                )
+            for in_flight in leases:
+                in_flight.retry_at = now + RETRY_SECONDS
+                if in_flight.lease.seconds_left(now) <= 0:
+                    logger.error(
+                        "%d results were not recorded in time. Their deliveries will be sent again.",
+                        in_flight.discard_results(),
+                    )
 
-    def _write(self, in_flight: InFlight) -> None:
+    def _write(self, leases: Sequence[InFlight]) -> None:
         try:
-            recorded = in_flight.record(self.alias)
-            self._has_due_endpoints = self._has_due_endpoints or recorded.has_more
-            if recorded.events or recorded.has_poll_time:
-                self._poll_soon()
+            for recorded in record_leases(self.alias, leases):
+                self._has_due_endpoints = self._has_due_endpoints or recorded.has_more
+                if recorded.events or recorded.has_poll_time:
+                    self._poll_soon()
         except ResultsNotRecordedError:
             raise
         # The database is unavailable or temporarily read-only.
@@ -333,7 +348,8 @@ class Worker:
             logger.error(
                 "Could not record a batch of results (%s). Recording them individually.", type(error).__name__
             )
-            in_flight.record_individually(self.alias)
+            for in_flight in leases:
+                in_flight.record_individually(self.alias)
 
 
 def make_senders() -> Senders[InFlight | None]:

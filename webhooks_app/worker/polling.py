@@ -148,6 +148,10 @@ class Poller:
         """Record activity, so that polling stays frequent for a while."""
         self._busy_at = time.monotonic()
 
+    def is_active(self, now: float) -> bool:
+        """Return whether there was work recently, so that more is likely to follow."""
+        return now - self._busy_at < ACTIVE_PERIOD_SECONDS
+
     def record_backlog(self) -> None:
         """Record that more deliveries are due than one lease can take, so that this process keeps helping."""
         self._backlog_at = time.monotonic()
@@ -183,7 +187,7 @@ class Poller:
             self._busy_at = now
         self._next_due_at, self._min_interval = now + wait, INTERVAL_PER_QUERY_SECOND * result.query_seconds
         interval = self._get_interval(is_full=is_full)
-        longest = interval if now - self._busy_at < ACTIVE_PERIOD_SECONDS else self._idle
+        longest = interval if self.is_active(now) else self._idle
         self.next_poll_at = now + (interval if is_full else min(longest, max(interval, wait)))
         return result
 

@@ -151,10 +151,10 @@ def read_operational_events(tx: Tx, limit: int, *, exhausted: bool) -> list[Item
         exhausted: read the events about failed deliveries instead of the other types. One customer can cause
             any number of them, so the other types have their own index and never wait behind them.
     """
-    carried, operator = tx.dialect.timestamp_text_sql, "=" if exhausted else "<>"
+    as_text, operator = tx.dialect.timestamp_text_sql, "=" if exhausted else "<>"
     tx.execute(
         f"""SELECT public_id, type, tenant_id, partner_id, environment, about_endpoint_id,
-        {carried("occurred_at")}, {carried("recorded_at")}, id, fan_out_cursor
+        {as_text("occurred_at")}, {as_text("recorded_at")}, id, fan_out_cursor
         FROM webhooks_app_event WHERE {PENDING_OPERATIONAL_SQL} AND type {operator} '{ATTEMPT_EXHAUSTED}'
         ORDER BY id LIMIT %s""",
         [limit],
@@ -176,7 +176,7 @@ class _EventRow(NamedTuple):
 
 
 def _build_operational_item(row: _EventRow) -> Item:
-    facts = EventAttributes(
+    attributes = EventAttributes(
         type=row.type,
         tenant_id=row.tenant_id,
         partner_id=row.partner_id,
@@ -187,7 +187,7 @@ def _build_operational_item(row: _EventRow) -> Item:
     )
     return Item(
         row.public_id,
-        facts,
+        attributes,
         occurred_at=row.occurred_at,
         recorded_at=row.recorded_at,
         key=row.id,

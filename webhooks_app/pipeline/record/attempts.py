@@ -24,7 +24,6 @@ from ..quotas import ROW_BYTES, charge, get_owner_key
 from ..scheduler_state import get_scheduler_state
 from ..statistic_groups import Group
 from ..statistics import DELIVERED, FAILED, RETRIED, add_counts
-from ..work import Lease
 from .latency import measure_attempts
 from .outcomes import EvaluatedAttempt
 
@@ -48,7 +47,7 @@ _TYPES = get_column_types(
 )
 
 
-def insert_attempts(tx: Tx, lease: Lease, evaluated: Sequence[EvaluatedAttempt], now: datetime) -> set[int]:
+def insert_attempts(tx: Tx, evaluated: Sequence[EvaluatedAttempt], now: datetime) -> set[int]:
     """Insert the attempts, charge their storage, and return the IDs of endpoints that are over quota.
 
     For those endpoints, no response is stored, and only a delivery's first few failures and its last get a
@@ -56,14 +55,11 @@ def insert_attempts(tx: Tx, lease: Lease, evaluated: Sequence[EvaluatedAttempt],
     """
     keep_all = current().KEEP_ALL_RESPONSES
     pairs = [(attempt, _get_stored_response(attempt, keep_all=keep_all)) for attempt in evaluated]
-    used_up = _charge(tx, lease, pairs, now)
-    over_quota = {
-        attempt.delivery.endpoint_id for attempt in evaluated if _get_quota_key(lease, attempt) in used_up
-    }
+    used_up = _charge(tx, pairs, now)
+    over_quota = {attempt.delivery.endpoint_id for attempt in evaluated if _get_quota_key(attempt) in used_up}
     rows = [
         _build_row(
             tx.dialect,
-            lease,
             attempt,
             _NO_RESPONSE if attempt.delivery.endpoint_id in over_quota else response,
         )
@@ -76,18 +72,18 @@ def insert_attempts(tx: Tx, lease: Lease, evaluated: Sequence[EvaluatedAttempt],
 
 
 def _charge(
-    tx: Tx, lease: Lease, pairs: Sequence[tuple[EvaluatedAttempt, StoredResponse]], now: datetime
+    tx: Tx, pairs: Sequence[tuple[EvaluatedAttempt, StoredResponse]], now: datetime
 ) -> Collection[str]:
     """Charge the endpoints' owners, and return the keys of the quotas that are used up."""
     costs: Counter[str] = Counter()
     for attempt, response in pairs:
-        if (cost := _get_cost(attempt, response)) and (owner := _get_quota_key(lease, attempt)):
+        if (cost := _get_cost(attempt, response)) and (owner := _get_quota_key(attempt)):
             costs[owner] += cost
     return charge(tx, costs, now)
 
 
-def _get_quota_key(lease: Lease, attempt: EvaluatedAttempt) -> str | None:
-    endpoint = lease.endpoints[attempt.delivery.endpoint_id]
+def _get_quota_key(attempt: EvaluatedAttempt) -> str | None:
+    endpoint = attempt.endpoint
     return get_owner_key(endpoint.tenant_id, endpoint.partner_id)
 
 
@@ -139,16 +135,14 @@ def _as_json(headers: tuple[tuple[str, str], ...]) -> str:
     return json.dumps(headers)
 
 
-def _build_row(
-    dialect: Dialect, lease: Lease, attempt: EvaluatedAttempt, response: StoredResponse
-) -> tuple[Any, ...]:
+def _build_row(dialect: Dialect, attempt: EvaluatedAttempt, response: StoredResponse) -> tuple[Any, ...]:
     delivery, outcome, result = attempt.delivery, attempt.outcome, attempt.result
     omit_details = _is_intermediate_failure(attempt) and not current().KEEP_ALL_RESPONSES
     payload, sent = attempt.done.payload, None if omit_details else attempt.done.sent
     # An attempt that fails before its request has no span, but it belongs to the trace of its event.
     traceparent = (attempt.done.sent and attempt.done.sent.traceparent) or (payload and payload.traceparent)
     return (
-        f"{lease.attempt_id(delivery):032x}",
+        f"{attempt.lease.attempt_id(delivery):032x}",
         None if delivery.is_ping else delivery.id,
         delivery.endpoint_id,
         payload.event_id if payload else "",
@@ -173,7 +167,7 @@ def _build_row(
 
 
 def count_attempts(
-    tx: Tx, lease: Lease, evaluated: Sequence[EvaluatedAttempt], now: datetime, *, over_quota: Collection[int]
+    tx: Tx, evaluated: Sequence[EvaluatedAttempt], now: datetime, *, over_quota: Collection[int]
 ) -> None:
     """Count attempts, and the final states of the deliveries that they finished.
 
@@ -190,9 +184,7 @@ def count_attempts(
         if group.endpoint_id in over_quota:
             group = group.without_details()
         else:
-            group = get_scheduler_state().group_limiter.limit(
-                group, lease.endpoints[group.endpoint_id].owner, now
-            )
+            group = get_scheduler_state().group_limiter.limit(group, attempt.endpoint.owner, now)
         attempts[group] += 1
         if attempt.ends:
             states[group][attempt.outcome.state] += 1

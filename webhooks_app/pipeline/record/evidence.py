@@ -12,7 +12,6 @@ from ...core.ids import delivery_id, format_id
 from ...db.dialect import get_column_types
 from ...db.transactions import Tx
 from ...models import Attempt, Evidence, Receipt
-from ..work import Lease
 from .outcomes import EvaluatedAttempt
 
 # The number and the hash of an entry.
@@ -22,7 +21,7 @@ CHAIN_START: ChainPosition = (0, INITIAL_HASH)
 _TYPES = get_column_types(Evidence, "delivery_id, event_id, number, entry, salt, hash, created_at")
 
 
-def append_evidence(tx: Tx, lease: Lease, evaluated: Sequence[EvaluatedAttempt], now: datetime) -> None:
+def append_evidence(tx: Tx, evaluated: Sequence[EvaluatedAttempt], now: datetime) -> None:
     """Add an entry for each attempt. The state row locks prevent concurrent writes to the same chains."""
     evaluated = [attempt for attempt in evaluated if not attempt.delivery.is_ping]
     if not evaluated or not current().EVIDENCE:
@@ -36,7 +35,7 @@ def append_evidence(tx: Tx, lease: Lease, evaluated: Sequence[EvaluatedAttempt],
         entry = {
             "event_id": payload.event_id if payload else "",
             "event_type": payload.type if payload else "",
-            "webhook_id": lease.endpoints[delivery.endpoint_id].public_id,
+            "webhook_id": attempt.endpoint.public_id,
             "delivery_id": delivery_id(delivery.id, datetime.fromtimestamp(delivery.created, UTC)),
             "attempt": delivery.number,
             "at": format_timestamp(attempt.done.finished_at),

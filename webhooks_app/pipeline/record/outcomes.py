@@ -26,7 +26,7 @@ from ...core.retry import compute_jitter, parse_control_header
 from ...core.states import AttemptResult
 from ...models import EndpointState
 from ..admission import EndpointSnapshot
-from ..work import ClaimedDelivery, HealthChange, SendResult, get_retention_deadline
+from ..work import ClaimedDelivery, HealthChange, Lease, SendResult, get_retention_deadline
 
 # A multi-tenant endpoint counts as accepting other events if its last success is more recent than this.
 RECENT_SUCCESS_PERIOD = timedelta(days=1)
@@ -41,12 +41,18 @@ class EvaluatedAttempt:
     `due_at` is the delivery's next due time, or None to leave it unchanged.
     """
 
+    lease: Lease
     delivery: ClaimedDelivery
     done: SendResult
     outcome: Outcome
     result: AttemptResult
-    pace: Responsiveness
+    responsiveness: Responsiveness
     due_at: datetime | None = None
+
+    @property
+    def endpoint(self) -> EndpointSnapshot:
+        """The endpoint at the time of the claim."""
+        return self.lease.endpoints[self.delivery.endpoint_id]
 
     @property
     def ends(self) -> bool:
@@ -75,18 +81,19 @@ class EvaluatedAttempt:
         return self.delivery.trigger == "probe"
 
 
-def evaluate_result(done: SendResult, endpoint: EndpointSnapshot, *, chance: float) -> EvaluatedAttempt:
+def evaluate_result(lease: Lease, done: SendResult, *, chance: float) -> EvaluatedAttempt:
     """Evaluate a result under the endpoint's policy. `chance` is a random number in [0, 1) for jitter."""
     if done.sent is None:
         raise ValueError("A released delivery has no outcome.")
+    endpoint = lease.endpoints[done.delivery.endpoint_id]
     delivery, result, policy = done.delivery, done.sent.result, endpoint.policy
     receipt_seconds = (
         current().RECEIPT_SECONDS if endpoint.wants_receipts and not done.is_operational else None
     )
     if result.ok and receipt_seconds is None and parse_control_header(result, policy) is None:
         outcome = get_success_outcome(delivery.step, delivery.deferrals)
-        return EvaluatedAttempt(delivery, done, outcome, result, classify_responsiveness(result))
-    facts = DeliveryContext(
+        return EvaluatedAttempt(lease, delivery, done, outcome, result, classify_responsiveness(result))
+    context = DeliveryContext(
         trigger=delivery.trigger,
         step=delivery.step,
         deferrals=delivery.deferrals,
@@ -102,11 +109,11 @@ def evaluate_result(done: SendResult, endpoint: EndpointSnapshot, *, chance: flo
     if policy.jitter_kind == "delivery" and not (delivery.is_ping or endpoint.atomic_batches):
         name = delivery_id(delivery.id, datetime.fromtimestamp(delivery.created, UTC))
         jitter = compute_jitter(policy, delivery=name, step=delivery.step, chance=chance)
-    outcome = decide(policy, facts, result, now=done.finished_at, jitter=jitter)
+    outcome = decide(policy, context, result, now=done.finished_at, jitter=jitter)
     due_at = outcome.due_at
     if due_at is None and outcome.attempt_status != "awaiting_receipt":
         due_at = _get_probe_retry_time(done, endpoint)
-    return EvaluatedAttempt(delivery, done, outcome, result, classify_responsiveness(result), due_at)
+    return EvaluatedAttempt(lease, delivery, done, outcome, result, classify_responsiveness(result), due_at)
 
 
 def _accepts_other_events(endpoint: EndpointSnapshot, now: datetime) -> bool:
@@ -172,7 +179,7 @@ class _HealthUpdater:
         state, generation = self._state, self._state.generation
         state.window = adjust_concurrency(
             state.window,
-            get_worst_responsiveness(attempt.pace for attempt in outcomes),
+            get_worst_responsiveness(attempt.responsiveness for attempt in outcomes),
             self._endpoint.max_in_flight,
         )
         disabling = next((attempt for attempt in outcomes if attempt.outcome.disable), None)
@@ -220,11 +227,11 @@ class _HealthUpdater:
             return
         if self._policy.warns_redirect and attempt.outcome.error == "redirect":
             self._warn_of_redirects(attempt)
-        facts = state.health.after_attempt(health, attempt.done.finished_at, self._policy.auto_disable)
-        state.consecutive_failures, state.failing_from = facts.consecutive, facts.failing_from
-        state.first_failure_at, state.last_failure_at = facts.first_failure_at, facts.last_failure_at
+        failures = state.health.after_attempt(health, attempt.done.finished_at, self._policy.auto_disable)
+        state.consecutive_failures, state.failing_from = failures.consecutive, failures.failing_from
+        state.first_failure_at, state.last_failure_at = failures.first_failure_at, failures.last_failure_at
         state.last_error = attempt.outcome.error
-        state.warn_at = get_next_warning_time(self._policy, facts, state.warnings)
+        state.warn_at = get_next_warning_time(self._policy, failures, state.warnings)
 
     def _warn_of_redirects(self, attempt: EvaluatedAttempt) -> None:
         """Warn if the endpoint has started to redirect.

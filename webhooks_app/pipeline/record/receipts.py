@@ -20,7 +20,7 @@ from ..operational_events import write_failure_events
 from ..ordering import schedule_group_heads
 from ..scheduling import mark_endpoints_due
 from ..statistics import count_delivered, count_finished_without_request
-from ..work import FailedDelivery, Lease
+from ..work import FailedDelivery
 from .evidence import append_receipt
 from .latency import measure_receipt
 from .outcomes import EvaluatedAttempt
@@ -64,13 +64,13 @@ def apply_receipt(
 
 
 def apply_stored_receipts(
-    tx: Tx, lease: Lease, evaluated: Sequence[EvaluatedAttempt], now: datetime
+    tx: Tx, evaluated: Sequence[EvaluatedAttempt], now: datetime
 ) -> list[FailedDelivery]:
     """Apply the receipts that arrived before these attempts were recorded.
 
     Return the deliveries that failed.
     """
-    delivery_ids = [each.delivery.id for each in _filter_needing_receipts(lease, evaluated)]
+    delivery_ids = [each.delivery.id for each in _filter_needing_receipts(evaluated)]
     ended = list[FailedDelivery]()
     for receipt in (
         Receipt.objects.using(tx.alias).filter(delivery_id__in=delivery_ids) if delivery_ids else ()
@@ -80,11 +80,11 @@ def apply_stored_receipts(
     return ended
 
 
-def fail_unconfirmed_attempts(tx: Tx, lease: Lease, evaluated: Sequence[EvaluatedAttempt]) -> None:
+def fail_unconfirmed_attempts(tx: Tx, evaluated: Sequence[EvaluatedAttempt]) -> None:
     """Mark earlier attempts as failed for deliveries that were retried because no receipt arrived."""
     retried_ids = [
         each.delivery.id
-        for each in _filter_needing_receipts(lease, evaluated)
+        for each in _filter_needing_receipts(evaluated)
         if each.delivery.number > 1 and (each.delivery.trigger != "manual" or each.ends)
     ]
     if retried_ids:
@@ -96,12 +96,8 @@ def fail_unconfirmed_attempts(tx: Tx, lease: Lease, evaluated: Sequence[Evaluate
         )
 
 
-def _filter_needing_receipts(lease: Lease, evaluated: Sequence[EvaluatedAttempt]) -> list[EvaluatedAttempt]:
-    return [
-        each
-        for each in evaluated
-        if lease.endpoints[each.delivery.endpoint_id].wants_receipts and not each.delivery.is_ping
-    ]
+def _filter_needing_receipts(evaluated: Sequence[EvaluatedAttempt]) -> list[EvaluatedAttempt]:
+    return [each for each in evaluated if each.endpoint.wants_receipts and not each.delivery.is_ping]
 
 
 def _finish_delivery(

@@ -1,0 +1,213 @@
+"""Apply recorded results to the locked state rows of their endpoints."""
+
+from collections import Counter
+from collections.abc import Sequence
+from dataclasses import dataclass, field, replace
+from datetime import UTC, datetime, timedelta
+
+from ...core.health import smooth_latency
+from ...db.transactions import Tx
+from ...models import EndpointState
+from ..admission import EndpointSnapshot
+from ..lease.probes import resume_failed_probes
+from ..operational_events import write_changes, write_failure_events
+from ..ordering import schedule_group_heads
+from ..scheduler_state import get_scheduler_state
+from ..scheduling import get_next_poll_time, release_claim
+from ..states import EPOCH, States
+from ..work import ClaimedDelivery, FailedDelivery, HealthChange, Lease, SendResult
+from .outcomes import EvaluatedAttempt, apply_outcomes
+
+
+@dataclass(slots=True)
+class Recorded:
+    """The attempts, failed deliveries and health changes that one transaction recorded for a lease.
+
+    Attributes:
+        unsent: the results of deliveries that were released without an attempt.
+        released: how many of the unsent deliveries the lease still held.
+        events: operational events are waiting for fan-out.
+        has_poll_time: an endpoint must be polled again, now or later.
+        has_more: more deliveries are already due.
+        unrecorded: results that were skipped because their endpoints' state rows are locked.
+        reported: the delivery IDs of the recorded probes.
+    """
+
+    lease: Lease
+    attempts: list[EvaluatedAttempt] = field(default_factory=list)
+    unsent: list[SendResult] = field(default_factory=list)
+    released: int = 0
+    ended: list[FailedDelivery] = field(default_factory=list)
+    changes: list[HealthChange] = field(default_factory=list)
+    events: bool = False
+    has_poll_time: bool = False
+    has_more: bool = False
+    unrecorded: list[SendResult] = field(default_factory=list)
+    reported: set[int] = field(default_factory=set)
+
+    @property
+    def deliveries(self) -> list[ClaimedDelivery]:
+        """The attempted and the unsent deliveries."""
+        return [*(each.delivery for each in self.attempts), *(done.delivery for done in self.unsent)]
+
+
+# After these changes, sending to the endpoint resumes immediately.
+_RESUMING_CHANGES = ("webhook.breaker_closed", "webhook.breaker_half_opened")
+
+
+def update_endpoints(states: States, reports: Sequence[Recorded]) -> None:
+    """Apply the outcomes of each lease to the endpoints, set their next poll times, and save them."""
+    for recorded in reports:
+        _apply_results(states, recorded)
+    # This is a second pass, because a failure in one lease can make an endpoint of another lease due.
+    for recorded in reports:
+        _schedule_polls(states, recorded)
+    states.save()
+    healthy = {
+        each.delivery.endpoint_id: each.endpoint
+        for recorded in reports
+        for each in recorded.attempts
+        if each.outcome.health == "success"
+    }
+    record_secret_use(states.tx, [healthy[key] for key in sorted(healthy)], states.now)
+
+
+def _apply_results(states: States, recorded: Recorded) -> None:
+    tx, now, lease, attempts = states.tx, states.now, recorded.lease, recorded.attempts
+    deliveries = recorded.deliveries
+    for key, outcomes in _group_by_endpoint(attempts).items():
+        state, endpoint = states.rows[key], lease.endpoints[key]
+        _update_counters(state, outcomes, now)
+        probing = state.probe_token == lease.token
+        recorded.changes += apply_outcomes(state, endpoint, outcomes, probing=probing, now=now)
+    _finish_probes(states, recorded, [delivery for delivery in deliveries if delivery.trigger == "probe"])
+    recorded.ended = [
+        FailedDelivery.from_claimed(
+            each.delivery, str(each.outcome.state), each.outcome.error, each.delivery.number
+        )
+        for each in attempts
+        if each.ends
+    ]
+    write_changes(tx, recorded.changes, now)
+    for key in write_failure_events(tx, recorded.ended, now) & states.rows.keys():
+        _lower_due_time(states.rows[key], now)
+    recorded.events = bool(recorded.changes or recorded.ended)
+    resumed = {change.endpoint_id for change in recorded.changes if change.kind in _RESUMING_CHANGES}
+    resume_failed_probes(tx, {key: lease.endpoints[key].policy for key in sorted(resumed)}, now)
+    resumed |= schedule_group_heads(
+        tx,
+        {(delivery.endpoint_id, delivery.lane) for delivery in deliveries if delivery.lane is not None},
+        now,
+    )
+    for key in resumed:
+        _lower_due_time(states.rows[key], now)
+    for each in attempts:
+        if not (each.succeeded or each.ends or each.delivery.is_ping):
+            _lower_due_time(
+                states.rows[each.delivery.endpoint_id], each.due_at or _to_datetime(each.delivery.due)
+            )
+    for done in recorded.unsent:
+        _lower_due_time(states.rows[done.delivery.endpoint_id], _to_datetime(done.delivery.due))
+
+
+def _group_by_endpoint(evaluated: Sequence[EvaluatedAttempt]) -> dict[int, list[EvaluatedAttempt]]:
+    grouped: dict[int, list[EvaluatedAttempt]] = {}
+    for each in sorted(evaluated, key=lambda attempt: attempt.done.finished_at):
+        grouped.setdefault(each.delivery.endpoint_id, []).append(each)
+    return grouped
+
+
+def _update_counters(state: EndpointState, outcomes: Sequence[EvaluatedAttempt], now: datetime) -> None:
+    """Add the outcomes to the endpoint's counters.
+
+    Outcomes of an earlier generation may come from another URL, so they do not update the latency or the time
+    of the last success.
+    """
+    for each in outcomes:
+        is_stale = each.delivery.generation != state.generation
+        if not is_stale and (
+            each.result.http_status is not None or each.succeeded or each.responsiveness == "silent"
+        ):
+            state.latency_ms = smooth_latency(state.latency_ms, each.result.duration_ms)
+        # An attempt that awaits a receipt is counted when it arrives.
+        if each.delivery.is_ping or each.awaits_receipt:
+            continue
+        if each.succeeded:
+            state.delivered += 1
+            if not is_stale:
+                state.last_success_at = now
+        elif each.ends:
+            state.failed += 1
+            state.dead_lettered += 1
+        elif each.delivery.trigger == "schedule" and each.outcome.error != "internal_error":
+            state.retried += 1
+
+
+def _finish_probes(states: States, recorded: Recorded, deliveries: Sequence[ClaimedDelivery]) -> None:
+    """Allow the next round of probes once all probes of this round are recorded."""
+    lease = recorded.lease
+    recorded.reported = {delivery.id for delivery in deliveries}
+    reported = lease.reported | recorded.reported
+    for key in {delivery.endpoint_id for delivery in deliveries}:
+        state = states.rows[key]
+        probe_ids = {delivery.id for delivery in lease.deliveries if delivery.endpoint_id == key}
+        if state.probe_token == lease.token and probe_ids <= reported:
+            state.probe_token = state.probe_until = None
+
+
+def _to_datetime(seconds: float | None) -> datetime | None:
+    return None if seconds is None else datetime.fromtimestamp(seconds, UTC)
+
+
+def _lower_due_time(state: EndpointState, at: datetime | None) -> None:
+    """Set the endpoint's due time to `at` if that is earlier.
+
+    None means that the time is unknown.
+    """
+    if at is None or state.due_at is None or at < state.due_at:
+        state.due_at = at or EPOCH
+
+
+def _schedule_polls(states: States, recorded: Recorded) -> None:
+    """Release the claims of finished send groups, and set the next poll times."""
+    lease = recorded.lease
+    non_final_ids = lease.non_final_ids
+    freed = Counter(
+        delivery.endpoint_id for delivery in recorded.deliveries if delivery.id not in non_final_ids
+    )
+    for key in states.rows.keys() & lease.endpoints.keys():
+        state = states.rows[key]
+        release_claim(state, lease.token, freed[key])
+        state.next_at = get_next_poll_time(replace(lease.endpoints[key], state=state), states.now)
+        if state.next_at is not None:
+            recorded.has_poll_time = True
+            recorded.has_more = recorded.has_more or state.next_at <= states.now
+
+
+SECRET_USE_INTERVAL, MAX_TRACKED_SECRETS = timedelta(seconds=60), 50_000
+
+
+def record_secret_use(tx: Tx, endpoints: Sequence[EndpointSnapshot], now: datetime) -> None:
+    """Update `last_used_at` on the signing secrets of endpoints that accepted a request.
+
+    Each worker does this once a minute, and immediately after a new secret has changed the endpoint's
+    revision.
+    """
+    used_at = get_scheduler_state().secret_used_at
+    due = [
+        endpoint
+        for endpoint in endpoints
+        if used_at.get((endpoint.public_id, endpoint.revision), EPOCH) <= now - SECRET_USE_INTERVAL
+    ]
+    if not due:
+        return
+    if len(used_at) >= MAX_TRACKED_SECRETS:
+        used_at.clear()
+    used_at.update({(endpoint.public_id, endpoint.revision): now for endpoint in due})
+    condition, ids = tx.dialect.in_condition("endpoint_id", [endpoint.endpoint_id for endpoint in due])
+    timestamp = tx.dialect.adapt_datetime(now)
+    tx.execute(
+        f"""UPDATE webhooks_app_endpointsecret SET last_used_at = %s
+        WHERE {condition} AND (expires_at IS NULL OR expires_at > %s)""",
+        [timestamp, *ids, timestamp],
+    )

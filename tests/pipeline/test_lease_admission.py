@@ -66,7 +66,7 @@ def test_deliveries_of_held_endpoint_are_unchanged(close: Callable[[Endpoint], N
     before = list(Delivery.objects.order_by("pk").values())
     close(endpoint)
     lease = claim(endpoint)
-    assert (lease.deliveries, lease.ended, lease.has_more) == ((), (), False)
+    assert (lease.deliveries, lease.failed, lease.has_more) == ((), (), False)
     assert list(Delivery.objects.order_by("pk").values()) == before
     open_again()
     run_path()
@@ -122,7 +122,7 @@ def test_disabling_or_deleting_endpoint_ends_due_deliveries(name: str, receiver:
         Endpoint.objects.update(deleted_at=timezone.now())
     lease = claim(endpoint)
     assert not lease.deliveries
-    assert [(each.delivery_id, each.state, each.error) for each in lease.ended] == [
+    assert [(each.delivery_id, each.state, each.error) for each in lease.failed] == [
         (due.pk, "dead_lettered", f"endpoint_{name}")
     ]
     due.refresh_from_db()
@@ -158,7 +158,7 @@ def test_backlog_of_dead_endpoint_is_ended_in_batches(
     waiting(endpoint, 10)
     set_state(endpoint, enabled=False)
     lease = claim(endpoint)
-    assert (len(lease.ended), lease.has_more) == (4, True)
+    assert (len(lease.failed), lease.has_more) == (4, True)
     inline.deliver([endpoint.pk])
     assert Delivery.objects.filter(state="dead_lettered").count() == 10
     assert len([line for line in caplog.messages if "endpoint_disabled" in line]) == 6
@@ -169,7 +169,7 @@ def test_in_flight_request_is_recorded_after_disabling(receiver: Receiver):
     (delivery,) = waiting(endpoint)
     lease = claim(endpoint)
     set_state(endpoint, enabled=False)
-    assert not claim(endpoint).ended
+    assert not claim(endpoint).failed
 
     send(lease)()
     delivery.refresh_from_db()
@@ -238,7 +238,7 @@ def test_events_older_than_the_retention_end(
     endpoint = EndpointFactory(tenant_id=tenant, state__paused_at=timezone.now())
     waiting(endpoint)
     clock.advance(days=days, minutes=-1)
-    assert not claim(endpoint).ended
+    assert not claim(endpoint).failed
     set_state(endpoint, paused_at=None)
     clock.advance(minutes=2)
     run_path()

@@ -167,7 +167,7 @@ def test_expired_deliveries_end_without_stopping_send_group(
     Delivery.objects.filter(pk__in=keys).update(expires_at=timezone.now() + timedelta(minutes=1))
     clock.advance(minutes=2)
     lease = claim(endpoint)
-    assert [each.delivery_id for each in lease.ended] == keys
+    assert [each.delivery_id for each in lease.failed] == keys
     left = [row for row in rows if row not in expired]
     assert units_of(lease) == ([[row.pk for row in left]] if left else [])
     check_lanes()

@@ -282,7 +282,7 @@ def test_descheduled_deliveries_end_with_their_endpoint(
         Endpoint.objects.update(deleted_at=timezone.now())
     rounds = 0
     while (lease := claim(endpoint)).has_more:
-        assert len(lease.ended) <= 6
+        assert len(lease.failed) <= 6
         check_lanes()
         rounds += 1
         assert rounds <= 20 * lanes / 6 + 4

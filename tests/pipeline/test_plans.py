@@ -129,7 +129,7 @@ def test_ending_deliveries_of_endpoint_uses_indexes(large_dataset: list[Endpoint
     large_dataset[0].state.enabled = False
     large_dataset[0].state.save()
     with explained() as plans:
-        assert len(claim(*large_dataset[:20]).ended) == 5
+        assert len(claim(*large_dataset[:20]).failed) == 5
     plans.check()
 
 

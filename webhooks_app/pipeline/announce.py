@@ -36,18 +36,18 @@ def report_recorded(result: Recorded, now: datetime) -> None:
         public_ids = _get_endpoint_ids({each.delivery.endpoint_id for each in result.attempts})
         for each in result.attempts:
             _send_attempt_signal(each, public_ids.get(each.delivery.endpoint_id, ""))
-    report_failed_deliveries(result.ended, now)
+    report_failed_deliveries(result.failed, now)
     report_health_changes(result.changes)
 
 
 def report_lease(lease: Lease) -> None:
     """Report the failed deliveries and health changes of a committed lease."""
-    report_failed_deliveries(lease.ended, lease.claimed_at)
+    report_failed_deliveries(lease.failed, lease.claimed_at)
     report_health_changes(lease.changes)
 
 
 def _send_attempt_signal(attempt: EvaluatedAttempt, endpoint_id: str) -> None:
-    payload = attempt.done.payload
+    payload = attempt.send_result.payload
     attempt_recorded.send_robust(
         sender=Attempt,
         endpoint_id=endpoint_id,

@@ -39,13 +39,13 @@ class _Letter(NamedTuple):
     attributes: str
 
 
-def write_dead_letters(tx: Tx, ended: Sequence[FailedDelivery], now: datetime) -> set[int]:
+def write_dead_letters(tx: Tx, failed: Sequence[FailedDelivery], now: datetime) -> set[int]:
     """Create dead-letter deliveries and return the IDs of their endpoints.
 
     A target gets one dead letter for each endpoint at which an event failed, unless it has an ordinary
     delivery of that event. If its state row is locked, the next periodic sweep marks it as due.
     """
-    forwarded = [each for each in ended if each.error not in _EXCLUDED_ERRORS]
+    forwarded = [each for each in failed if each.error not in _EXCLUDED_ERRORS]
     if not forwarded:
         return set()
     condition, values = tx.dialect.in_condition("e.id", sorted({each.endpoint_id for each in forwarded}))

@@ -57,16 +57,16 @@ def finish_without_request(
         [str(state), error, timestamp, *ids, timestamp],
     )
     rows = tx.fetchall()
-    ended = [FailedDelivery(*columns) for *columns, _lane in rows]
-    for endpoint_id, count in sorted(Counter(each.endpoint_id for each in ended).items()):
+    failed = [FailedDelivery(*columns) for *columns, _lane in rows]
+    for endpoint_id, count in sorted(Counter(each.endpoint_id for each in failed).items()):
         tx.execute(
             "UPDATE webhooks_app_endpointstate SET dead_lettered = dead_lettered + %s WHERE endpoint_id = %s",
             [count, endpoint_id],
         )
-    count_finished_without_request(tx, ended)
-    attempted_ids = [each.delivery_id for each in ended if each.attempts]
+    count_finished_without_request(tx, failed)
+    attempted_ids = [each.delivery_id for each in failed if each.attempts]
     stop_awaiting_receipts(tx, attempted_ids, status="failed" if state == CANCELLED else "dead")
     # The next deliveries of their ordering groups become due.
     lanes = {(endpoint_id, lane) for _id, endpoint_id, *_, lane in rows if lane is not None}
     mark_endpoints_due(tx, schedule_group_heads(tx, lanes, now, limit=schedule_limit), now)
-    return ended, write_failure_events(tx, ended, now)
+    return failed, write_failure_events(tx, failed, now)

@@ -91,7 +91,9 @@ class InFlight:
             current_round, remaining = (waiting, []) if self._is_atomic(group) else _split_round(waiting)
             results = yield from self._send_round(current_round, config, stopping)
             stopped = {
-                done.delivery.lane for done in results if remaining and not self._should_continue(done)
+                send_result.delivery.lane
+                for send_result in results
+                if remaining and not self._should_continue(send_result)
             }
             waiting = [delivery for delivery in remaining if delivery.lane not in stopped]
             outcomes += [
@@ -124,14 +126,14 @@ class InFlight:
             results = [
                 build_lost_result(self.lease, each, self._payloads.get(each.event_id)) for each in deliveries
             ]
-        for done in results:
-            done.url = config.display_url
+        for send_result in results:
+            send_result.url = config.display_url
         return results
 
-    def _should_continue(self, done: SendResult) -> bool:
+    def _should_continue(self, send_result: SendResult) -> bool:
         """Return whether to send the next delivery of the group."""
         in_time = time.monotonic() - self.sent_at < MAX_GROUP_SECONDS
-        return in_time and done.sent is not None and done.sent.result.ok
+        return in_time and send_result.sent is not None and send_result.sent.result.ok
 
     def _build_unsent_result(self, delivery: ClaimedDelivery) -> SendResult:
         """Return the result for a delivery that is released without an attempt."""
@@ -149,12 +151,12 @@ class InFlight:
         """
         url = config.display_url if config else ""
         for index, delivery in enumerate(group, 1):
-            done = yield from self._send(delivery, config, stopping)
-            done.url = url
-            if not self._should_continue(done):
-                self.finish([done, *map(self._build_unsent_result, group[index:])])
+            send_result = yield from self._send(delivery, config, stopping)
+            send_result.url = url
+            if not self._should_continue(send_result):
+                self.finish([send_result, *map(self._build_unsent_result, group[index:])])
                 return
-            self.finish([done])
+            self.finish([send_result])
 
     def _send(
         self, delivery: ClaimedDelivery, config: EndpointConfig | None, stopping: Callable[[], bool]
@@ -178,12 +180,12 @@ class InFlight:
             self._first_result_at = self._first_result_at or time.monotonic()
             self._results += outcomes
             self._open -= len(outcomes)
-            for done in outcomes:
-                self._is_routine = self._is_routine and _is_plain_success(done)
-                self._payload_references[done.delivery.event_id] -= 1
-                if not self._payload_references[done.delivery.event_id]:
-                    self._payloads.pop(done.delivery.event_id, None)
-                if group := self._groups_by_last_id.pop(done.delivery.id, None):
+            for send_result in outcomes:
+                self._is_routine = self._is_routine and _is_plain_success(send_result)
+                self._payload_references[send_result.delivery.event_id] -= 1
+                if not self._payload_references[send_result.delivery.event_id]:
+                    self._payloads.pop(send_result.delivery.event_id, None)
+                if group := self._groups_by_last_id.pop(send_result.delivery.id, None):
                     self.finished_groups.append(group)
             should_notify = not self._open or len(self._results) >= RECORD_BATCH_SIZE
         if should_notify:
@@ -227,14 +229,14 @@ class InFlight:
     def take_results(self) -> list[SendResult]:
         """Remove and return the available results."""
         with self._lock:
-            done, self._results = self._results, []
+            results, self._results = self._results, []
             self._first_result_at = 0.0
-        return done
+        return results
 
-    def restore_results(self, done: Sequence[SendResult]) -> None:
+    def restore_results(self, results: Sequence[SendResult]) -> None:
         """Put back results that were not recorded."""
         with self._lock:
-            self._results = [*done, *self._results]
+            self._results = [*results, *self._results]
             self._first_result_at = self._first_result_at or time.monotonic()
 
     def record_individually(self, alias: str) -> None:
@@ -246,30 +248,30 @@ class InFlight:
             ResultsNotRecordedError: some results still could not be recorded.
         """
         with self._lock:
-            done, self._results = self._results, []
+            results, self._results = self._results, []
         rejected: list[SendResult] = []
         try:
-            while done:
+            while results:
                 try:
-                    self._record_one(done[0], alias)
+                    self._record_one(results[0], alias)
                 except (OperationalError, InterfaceError, ResultsNotRecordedError):
                     raise
                 except Exception:  # The next result may be valid.
-                    rejected.append(done[0])
-                del done[0]
+                    rejected.append(results[0])
+                del results[0]
         finally:
             with self._lock:
-                self._results = rejected + done + self._results
+                self._results = rejected + results + self._results
         if rejected:
             raise ResultsNotRecordedError
 
-    def _record_one(self, done: SendResult, alias: str) -> None:
+    def _record_one(self, send_result: SendResult, alias: str) -> None:
         try:
-            (result,) = record_results(alias, {self.lease: [done]})
+            (recorded,) = record_results(alias, {self.lease: [send_result]})
         except (DataError, IntegrityError):
-            (result,) = record_results(alias, {self.lease: [_strip_response(done)]})
-        announce.report_recorded(result, self.lease.now(time.monotonic()))
-        if result.unrecorded:
+            (recorded,) = record_results(alias, {self.lease: [_strip_response(send_result)]})
+        announce.report_recorded(recorded, self.lease.now(time.monotonic()))
+        if recorded.unrecorded:
             raise ResultsNotRecordedError
 
     def discard_results(self) -> int:
@@ -308,9 +310,13 @@ def _blocks_nothing(lease: Lease) -> bool:
     )
 
 
-def _is_plain_success(done: SendResult) -> bool:
+def _is_plain_success(send_result: SendResult) -> bool:
     """Return whether the receiver accepted the event without asking to disable the endpoint."""
-    return done.sent is not None and done.sent.result.ok and done.sent.result.header(CONTROL_HEADER) is None
+    return (
+        send_result.sent is not None
+        and send_result.sent.result.ok
+        and send_result.sent.result.header(CONTROL_HEADER) is None
+    )
 
 
 def _split_round(
@@ -325,11 +331,11 @@ def _split_round(
     return first, remaining
 
 
-def _strip_response(done: SendResult) -> SendResult:
-    if done.sent is None:
-        return done
-    result = replace(done.sent.result, headers=(), body=b"", detail="unrecordable", target_ip=None)
-    return replace(done, sent=SentRequest(result))
+def _strip_response(send_result: SendResult) -> SendResult:
+    if send_result.sent is None:
+        return send_result
+    result = replace(send_result.sent.result, headers=(), body=b"", detail="unrecordable", target_ip=None)
+    return replace(send_result, sent=SentRequest(result))
 
 
 def prepare_sending(

@@ -93,12 +93,12 @@ def _refill_bucket(rate: Rate, tokens: float | None, since: datetime | None, now
 class Buckets:
     """The buckets that apply to the endpoints of a lease. The object is false if there are none."""
 
-    own: dict[int, Bucket] = field(default_factory=dict)
+    by_endpoint: dict[int, Bucket] = field(default_factory=dict)
     shared: dict[str, Bucket] = field(default_factory=dict)
     keys: dict[int, tuple[str, ...]] = field(default_factory=dict)
 
     def __bool__(self) -> bool:
-        return bool(self.own) or bool(self.shared)
+        return bool(self.by_endpoint) or bool(self.shared)
 
     def take(self, endpoint_id: int, count: int) -> int:
         """Take up to `count` tokens from each of the endpoint's buckets, and return the number taken."""
@@ -119,17 +119,19 @@ class Buckets:
         `offset` in [0, 1) adds jitter for shared buckets, so that the same endpoints are not always first.
         All endpoints of a lease use the same offset.
         """
-        own = self.own[endpoint_id].wait(REFILL_SECONDS) if endpoint_id in self.own else 0.0
+        endpoint_wait = (
+            self.by_endpoint[endpoint_id].wait(REFILL_SECONDS) if endpoint_id in self.by_endpoint else 0.0
+        )
         empty = [bucket for bucket in self._get_shared(endpoint_id) if bucket.tokens_left < 1]
         waits = [(each.wait(SHARED_REFILL_SECONDS / 2), each.wait(SHARED_REFILL_SECONDS)) for each in empty]
-        return max([own, *(soonest + offset * (latest - soonest) for soonest, latest in waits)])
+        return max([endpoint_wait, *(soonest + offset * (latest - soonest) for soonest, latest in waits)])
 
     def _get_shared(self, endpoint_id: int) -> list[Bucket]:
         return [self.shared[key] for key in self.keys.get(endpoint_id, ())]
 
     def _get_all(self, endpoint_id: int) -> list[Bucket]:
         buckets = self._get_shared(endpoint_id)
-        return [*buckets, self.own[endpoint_id]] if endpoint_id in self.own else buckets
+        return [*buckets, self.by_endpoint[endpoint_id]] if endpoint_id in self.by_endpoint else buckets
 
 
 def get_shared_limits(
@@ -162,21 +164,21 @@ def read_buckets(
     allowance covers them.
     """
     buckets = Buckets()
-    wanted: dict[str, int] = {}
+    demand: dict[str, int] = {}
     limits: dict[str, Rate] = {}
     for endpoint in endpoints:
         if endpoint.rate is not None:
-            buckets.own[endpoint.endpoint_id] = _refill_bucket(
+            buckets.by_endpoint[endpoint.endpoint_id] = _refill_bucket(
                 endpoint.rate, endpoint.state.tokens, endpoint.state.tokens_at, now
             )
         for key in endpoint.shared:
-            wanted[key] = wanted.get(key, 0) + due[endpoint.endpoint_id]
+            demand[key] = demand.get(key, 0) + due[endpoint.endpoint_id]
         limits |= endpoint.shared
     to_lock = {
         key: rate
         for key, rate in limits.items()
         if not _take_local_tokens(
-            key, rate, wanted[key], now, local_tokens=get_scheduler_state().local_tokens
+            key, rate, demand[key], now, local_tokens=get_scheduler_state().local_tokens
         )
     }
     if to_lock:
@@ -196,16 +198,16 @@ def _take_local_tokens(
     key: str, rate: Rate, count: int, now: datetime, *, local_tokens: dict[str, tuple[float, datetime]]
 ) -> bool:
     """Take `count` tokens from the local allowance of a shared limit, and return whether it had enough."""
-    own = _get_local_rate(rate)
-    if own.burst < count:
+    local_rate = _get_local_rate(rate)
+    if local_rate.burst < count:
         return False
     tokens, since = local_tokens.get(key, (None, None))
-    left = count_tokens(own, tokens, since, now) - count
-    if left < 0:
+    remaining = count_tokens(local_rate, tokens, since, now) - count
+    if remaining < 0:
         return False
     if len(local_tokens) >= MAX_LOCAL_BUCKETS:
         local_tokens.clear()
-    local_tokens[key] = left, now
+    local_tokens[key] = remaining, now
     return True
 
 
@@ -271,10 +273,10 @@ def save_buckets(tx: Tx, buckets: Mapping[str, Bucket]) -> None:
     rows = [(key, each.tokens - each.taken, time(each.at)) for key, each in buckets.items() if each.taken]
     if rows:
         item, values = tx.dialect.values_table(
-            {"name": "text", "left_over": "double precision", "moment": "timestamptz"}, rows
+            {"name": "text", "remaining": "double precision", "counted_at": "timestamptz"}, rows
         )
         tx.execute(
-            f"""UPDATE webhooks_app_ratebucket SET tokens = v.left_over, updated_at = v.moment FROM {item}
+            f"""UPDATE webhooks_app_ratebucket SET tokens = v.remaining, updated_at = v.counted_at FROM {item}
             WHERE key = v.name""",
             values,
         )
@@ -298,8 +300,8 @@ def refund_tokens(
     if shared:
         condition, values = tx.dialect.in_condition("key", sorted(shared))
         tx.execute(f"{_LOCK.format(condition)} {tx.dialect.row_lock_sql}", values)
-        item, values = tx.dialect.values_table({"name": "text", "more": "int"}, sorted(shared.items()))
+        item, values = tx.dialect.values_table({"name": "text", "refund": "int"}, sorted(shared.items()))
         tx.execute(
-            f"UPDATE webhooks_app_ratebucket SET tokens = tokens + v.more FROM {item} WHERE key = v.name",
+            f"UPDATE webhooks_app_ratebucket SET tokens = tokens + v.refund FROM {item} WHERE key = v.name",
             values,
         )

@@ -65,7 +65,7 @@ def send_now(alias: str, delivery_id: int) -> ManualResult:
     for steps in in_flight.iter_send_steps(configs, lambda: False):
         run_steps(steps, post)
     recorded = _record(alias, in_flight)
-    if recorded.has_more or recorded.events:
+    if recorded.has_more or recorded.has_operational_events:
         publisher.wake()
     if not recorded.attempts:
         return ManualResult(None, delivery.state)

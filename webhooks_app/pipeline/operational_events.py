@@ -116,7 +116,7 @@ def write_audit(tx: Tx, changes: Sequence[HealthChange], now: datetime) -> None:
         _write_audit_entry(tx, each.kind, subjects[each.endpoint_id], {"reason": each.reason}, now=now)
 
 
-def write_failure_events(tx: Tx, ended: Sequence[FailedDelivery], now: datetime) -> set[int]:
+def write_failure_events(tx: Tx, failed: Sequence[FailedDelivery], now: datetime) -> set[int]:
     """Write `webhook.attempt_exhausted` events for unsuccessful deliveries, except canceled ones.
 
     Deliveries of operational events are ignored, because two failing receivers would otherwise report each
@@ -125,15 +125,15 @@ def write_failure_events(tx: Tx, ended: Sequence[FailedDelivery], now: datetime)
 
     Return the IDs of endpoints that now have dead letters or gap notices due.
     """
-    if not ended:
+    if not failed:
         return set()
-    condition, values = tx.dialect.in_condition("id", sorted({each.event_id for each in ended}))
+    condition, values = tx.dialect.in_condition("id", sorted({each.event_id for each in failed}))
     tx.execute(f"SELECT id, public_id, type FROM webhooks_app_event WHERE {condition}", values)
     names = {
         key: (public_id, type) for key, public_id, type in tx.fetchall() if type not in OPERATIONAL_TYPES
     }
     groups: dict[tuple[int, str, str], list[FailedDelivery]] = {}
-    for each in ended:
+    for each in failed:
         if each.event_id in names and each.state != CANCELLED:
             groups.setdefault((each.endpoint_id, each.state, each.error), []).append(each)
     events = []

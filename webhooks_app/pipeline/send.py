@@ -147,15 +147,15 @@ def _prepare_message(
     if config is None:
         return SentRequest(AttemptResult(error="endpoint_deleted"))
     try:
-        shape = config.format_options_at(now if delivery.is_ping else delivery.created)
-        content = payload.content(shape)
+        options = config.format_options_at(now if delivery.is_ping else delivery.created)
+        content = payload.content(options)
     except ExtensionError as error:
         return SentRequest(error.result)
     except ValueError:  # Only a manual edit of the row can produce an invalid body.
         return SentRequest(AttemptResult(error="event_unavailable"))
     if delivery.dead_letter is not None:
         content = add_attributes(content, loads(delivery.dead_letter))
-    traits = get_traits(shape.format)
+    traits = get_traits(options.format)
     message = Message(
         event_id=traits.get_message_id(payload.event_id, payload.type, config.public_id, delivery.id),
         event_type=payload.type,

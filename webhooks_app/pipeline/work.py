@@ -136,10 +136,10 @@ class Lease:
         claimed_at: the database time of the claim.
         monotonic_start: the value of `time.monotonic()` at `claimed_at`.
         lost: deliveries that are not sent, because their workers died repeatedly.
-        ended: deliveries that were finished without a request.
+        failed: deliveries that were finished without a request.
         has_more: more deliveries are already due.
         changes: the health changes that the claim itself made.
-        reported: the delivery IDs of the probes that have been recorded.
+        recorded_probe_ids: the delivery IDs of the probes that have been recorded.
         limits: the keys of the shared buckets that tokens were taken from.
         payload_rows: the payloads, if they were read in the round trip that committed the claim.
     """
@@ -150,11 +150,11 @@ class Lease:
     monotonic_start: float
     groups: tuple[SendGroup, ...] = ()
     lost: tuple[ClaimedDelivery, ...] = ()
-    ended: tuple[FailedDelivery, ...] = ()
+    failed: tuple[FailedDelivery, ...] = ()
     endpoints: Mapping[int, EndpointSnapshot] = field(default_factory=dict)
     has_more: bool = False
     changes: tuple[HealthChange, ...] = ()
-    reported: set[int] = field(default_factory=set)
+    recorded_probe_ids: set[int] = field(default_factory=set)
     limits: frozenset[str] = frozenset()
     payload_rows: Result = field(default_factory=Result, repr=False)
 
@@ -223,7 +223,7 @@ class Payload:
     _contents: dict[FormatOptions, Content] = field(default_factory=dict, repr=False, compare=False)
     _filtered: dict[Rules, Event] = field(default_factory=dict, repr=False, compare=False)
 
-    def content(self, shape: FormatOptions) -> Content:
+    def content(self, options: FormatOptions) -> Content:
         """Return the event in the requested format.
 
         The result is cached for the other endpoints of the lease.
@@ -233,9 +233,9 @@ class Payload:
         """
         if self.body is None:
             raise ValueError("The event's body has been removed.")
-        if shape is ENVELOPE and is_sent_as_stored(self.type):
+        if options is ENVELOPE and is_sent_as_stored(self.type):
             return Content(self.body)
-        if shape not in self._contents:
+        if options not in self._contents:
             event = Event(
                 self.body,
                 self.subject,
@@ -244,8 +244,8 @@ class Payload:
                 self.replay,
                 attributes=self.attributes,
             )
-            self._contents[shape] = render_content(self.type, event, shape, self._filtered)
-        return self._contents[shape]
+            self._contents[options] = render_content(self.type, event, options, self._filtered)
+        return self._contents[options]
 
 
 @dataclass(slots=True)

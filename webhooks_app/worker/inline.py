@@ -85,10 +85,10 @@ def deliver(endpoint_ids: Collection[int] | None = None) -> int:
 
 
 def _send(alias: str, lease: Lease, configs: ConfigCache) -> int:
-    sending = prepare_sending(alias, lease, configs)
-    for steps in sending.iter_send_steps(configs, lambda: False):
+    in_flight = prepare_sending(alias, lease, configs)
+    for steps in in_flight.iter_send_steps(configs, lambda: False):
         run_steps(steps, post)
-    return len(sending.record(alias).attempts)
+    return len(in_flight.record(alias).attempts)
 
 
 def run_jobs() -> None:

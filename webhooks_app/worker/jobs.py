@@ -66,9 +66,9 @@ def run_jobs(
         for job_id in job_ids:
             if stopping():
                 return worked
-            began = time.monotonic()
+            started = time.monotonic()
             worked = run_batch(alias, job_id) or worked
-            sleep(get_job_delay(time.monotonic() - began))
+            sleep(get_job_delay(time.monotonic() - started))
     return worked
 
 

@@ -335,7 +335,7 @@ class Worker:
         try:
             for recorded in record_leases(self.alias, leases):
                 self._has_due_endpoints = self._has_due_endpoints or recorded.has_more
-                if recorded.events or recorded.has_poll_time:
+                if recorded.has_operational_events or recorded.has_poll_time:
                     self._poll_soon()
         except ResultsNotRecordedError:
             raise

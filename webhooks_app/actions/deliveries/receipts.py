@@ -49,9 +49,11 @@ def accept_receipt(receipt: Receipt, signature: str) -> str:
             signed_at=receipt.timestamp,
             signature=signature,
         )
-        ended: list[FailedDelivery] = []
-        effect = apply_receipt(tx, row, now, ended=ended)
-        transaction.on_commit(lambda: announce.report_failed_deliveries(ended, now), using=alias, robust=True)
+        failed: list[FailedDelivery] = []
+        effect = apply_receipt(tx, row, now, failed=failed)
+        transaction.on_commit(
+            lambda: announce.report_failed_deliveries(failed, now), using=alias, robust=True
+        )
     if effect == "late":
         raise Conflict(
             "the receipt arrived too late",

@@ -56,6 +56,7 @@ from .write import (
     write_events,
 )
 
+# Workers of earlier versions use the same name.
 OPERATIONAL_LOCK_NAME = "own events"
 # A batch with at most this many new deliveries claims them in the same transaction, which saves a commit.
 MAX_IMMEDIATE_CLAIMS = 20
@@ -205,7 +206,7 @@ def _run_batch(
     claim: Claim | None = None,
     after: str | None = None,
 ) -> FanOutResult:
-    same_database, began = alias == outbox_alias, time.time_ns()
+    same_database, started_ns = alias == outbox_alias, time.time_ns()
     # An asynchronous commit is safe only within one database. Otherwise the deliveries must be on disk before
     # the outbox marks their entries as dispatched.
     batch = run_transaction(
@@ -222,7 +223,7 @@ def _run_batch(
         run_transaction(outbox_alias, lambda tx: delete_duplicates(tx, batch.repeated))
     listeners.queue_calls(outbox_alias, batch.planned)
     if current().TRACING:
-        _trace(batch.planned, began)
+        _trace(batch.planned, started_ns)
     # This runs after the commit, so that signal receivers cannot delay fan-out or see a rolled-back change.
     for entry in batch.quarantined:
         quarantine_entry(outbox_alias, entry, transactions.db_now(outbox_alias))
@@ -291,9 +292,9 @@ def _classify_entries(
 ) -> tuple[list[Item], list[int], list[tuple[Entry, ExistingEvent]]]:
     """Return the items to fan out, the IDs of entries already fanned out, and entries with ID conflicts."""
     known = read_existing_events(tx, [entry.event_id for entry in entries if entry.may_have_event])
-    holders = {event_id: (row.outbox_alias, row.outbox_id) for event_id, row in known.items()}
+    origins = {event_id: (row.outbox_alias, row.outbox_id) for event_id, row in known.items()}
     conflicting = [
-        each.id for each in entries if holders.get(each.event_id) not in (None, (outbox_alias, each.id))
+        each.id for each in entries if origins.get(each.event_id) not in (None, (outbox_alias, each.id))
     ]
     if conflicting and (renamed := rename_collisions(tx, outbox_alias, conflicting)):
         entries = [replace(each, event_id=renamed.get(each.id, each.event_id)) for each in entries]

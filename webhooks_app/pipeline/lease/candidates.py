@@ -80,7 +80,7 @@ class Candidates:
 
     Attributes:
         by_endpoint: the candidate send groups, by endpoint and priority.
-        ended: the deliveries that were finished because they can no longer be sent.
+        failed: the deliveries that were finished because they can no longer be sent.
         waiting: endpoints with an ordering group that another lease is sending.
         poll_again: endpoints to poll again immediately, for example because finishing or descheduling
             deliveries may have uncovered others.
@@ -89,7 +89,7 @@ class Candidates:
     """
 
     by_endpoint: dict[int, list[list[SendGroup]]] = field(default_factory=dict)
-    ended: list[FailedDelivery] = field(default_factory=list)
+    failed: list[FailedDelivery] = field(default_factory=list)
     waiting: set[int] = field(default_factory=set)
     poll_again: set[int] = field(default_factory=set)
     due_times: dict[int, dict[int, float]] = field(default_factory=dict)
@@ -410,10 +410,10 @@ def _finish_unsendable(
         )
     for (state, error), ids in ids_by_state.items():
         schedule_limit = MAX_FINISHED_PER_LEASE // max(1, len(lanes)) if state == DEAD_LETTERED else 1
-        ended, notified_ids = finish_without_request(
+        failed, notified_ids = finish_without_request(
             tx, ids, now, state=state, error=error, schedule_limit=schedule_limit
         )
-        candidates.ended += ended
+        candidates.failed += failed
         candidates.poll_again |= notified_ids
         for key in notified_ids:
             candidates.add_bound(key, now.timestamp())

@@ -35,7 +35,8 @@ from .candidates import Candidates, find_candidates
 from .choice import Choice, choose_groups, get_read_limits
 
 LEASE_MARGIN = timedelta(seconds=15)
-MAX_LAPSES = 3
+# A delivery is not sent after this many consecutive leases expired, because it may crash its workers.
+MAX_EXPIRED_LEASES = 3
 PARTNER_CHANGED = EndpointState.DisabledReason.PARTNER_CHANGED.value
 
 _ENDPOINTS = """SELECT e.id, e.public_id, e.tenant_id, e.partner_id, t.partner_id, e.chosen_by_partner,
@@ -233,7 +234,7 @@ def claim_due(
     )
     save_buckets(tx, buckets.shared)
     lease.limits = frozenset(buckets.shared)
-    lease.ended = tuple(candidates.ended)
+    lease.failed = tuple(candidates.failed)
     _write_claims(tx, lease, choice.groups, now)
     _schedule_polls(lease, sizes, candidates, choice, buckets=buckets)
     states.save()
@@ -304,11 +305,11 @@ def _write_claims(tx: Tx, lease: Lease, groups: Sequence[SendGroup], now: dateti
         until=lease.until,
         now=now,
     )
-    lease.lost = tuple(each for group in groups if group[0].lapses >= MAX_LAPSES for each in group)
+    lease.lost = tuple(each for group in groups if group[0].lapses >= MAX_EXPIRED_LEASES for each in group)
     for delivery in lease.lost:
         # No request is sent, so this is not a probe. It must use up a retry, or it would repeat forever.
         delivery.trigger = "schedule"
-    lease.groups = tuple(group for group in groups if group[0].lapses < MAX_LAPSES)
+    lease.groups = tuple(group for group in groups if group[0].lapses < MAX_EXPIRED_LEASES)
     for group in lease.groups:
         state = lease.endpoints[group[0].endpoint_id].state
         rule = lease.endpoints[group[0].endpoint_id].policy.breaker
@@ -356,9 +357,9 @@ def _schedule_polls(
             state.claims = live
         elif is_buffering(endpoint, now):
             continue
-        if key in buckets.own and buckets.own[key].taken:
-            state.tokens = buckets.own[key].tokens - buckets.own[key].taken
-            state.tokens_at = buckets.own[key].at
+        if key in buckets.by_endpoint and buckets.by_endpoint[key].taken:
+            state.tokens = buckets.by_endpoint[key].tokens - buckets.by_endpoint[key].taken
+            state.tokens_at = buckets.by_endpoint[key].at
         state.next_at = get_next_poll_time(endpoint, now)
         if state.next_at is not None and state.next_at <= now:
             if key in choice.waits:  # The endpoint is rate-limited, throttled or buffering.

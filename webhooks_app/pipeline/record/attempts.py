@@ -93,10 +93,13 @@ def _get_cost(attempt: EvaluatedAttempt, response: StoredResponse) -> int:
     The first attempt of a schedule, with `ROW_BYTES` bytes of its response, was charged with the event or the
     replay. A permanent failure costs one more row for its operational event.
     """
-    delivery, size = attempt.delivery, len(response[0]) + len(response[1])
+    headers, body = response
+    delivery, size = attempt.delivery, len(headers) + len(body)
     is_first = delivery.trigger == "schedule" and not delivery.step and not delivery.deferrals
     cost = max(0, size - ROW_BYTES) if is_first else size + ROW_BYTES
-    creates_event = attempt.ends and not attempt.succeeded and not attempt.done.is_operational
+    creates_event = (
+        attempt.fails_permanently and not attempt.succeeded and not attempt.send_result.is_operational
+    )
     return cost + ROW_BYTES if creates_event else cost
 
 
@@ -105,7 +108,7 @@ def _is_intermediate_failure(attempt: EvaluatedAttempt) -> bool:
 
     Removing the details later would free no space until a vacuum.
     """
-    is_conclusive = attempt.succeeded or attempt.awaits_receipt or attempt.ends
+    is_conclusive = attempt.succeeded or attempt.awaits_receipt or attempt.fails_permanently
     return not (
         is_conclusive or attempt.delivery.number <= DETAILED_ATTEMPTS or attempt.delivery.trigger == "manual"
     )
@@ -122,7 +125,7 @@ def _get_stored_response(attempt: EvaluatedAttempt, *, keep_all: bool) -> Stored
         attempt.delivery.number == 1
         and not attempt.succeeded
         and not attempt.delivery.is_ping
-        and not attempt.done.is_operational
+        and not attempt.send_result.is_operational
     )
     return _as_json(attempt.result.headers), attempt.result.body[
         : None if keep_full_body else TRUNCATED_BODY_BYTES
@@ -138,9 +141,11 @@ def _as_json(headers: tuple[tuple[str, str], ...]) -> str:
 def _build_row(dialect: Dialect, attempt: EvaluatedAttempt, response: StoredResponse) -> tuple[Any, ...]:
     delivery, outcome, result = attempt.delivery, attempt.outcome, attempt.result
     omit_details = _is_intermediate_failure(attempt) and not current().KEEP_ALL_RESPONSES
-    payload, sent = attempt.done.payload, None if omit_details else attempt.done.sent
+    payload, sent = attempt.send_result.payload, None if omit_details else attempt.send_result.sent
     # An attempt that fails before its request has no span, but it belongs to the trace of its event.
-    traceparent = (attempt.done.sent and attempt.done.sent.traceparent) or (payload and payload.traceparent)
+    traceparent = (attempt.send_result.sent and attempt.send_result.sent.traceparent) or (
+        payload and payload.traceparent
+    )
     return (
         f"{attempt.lease.attempt_id(delivery):032x}",
         None if delivery.is_ping else delivery.id,
@@ -154,14 +159,14 @@ def _build_row(dialect: Dialect, attempt: EvaluatedAttempt, response: StoredResp
         result.detail,
         result.http_status,
         result.duration_ms,
-        attempt.done.url,
+        attempt.send_result.url,
         result.target_ip,
         sent.body_sha256 if sent else None,
         sent.signature if sent else "",
-        attempt.done.sent.summary if attempt.done.sent else None,
+        attempt.send_result.sent.summary if attempt.send_result.sent else None,
         *response,
         dialect.adapt_datetime(outcome.due_at),
-        dialect.adapt_datetime(attempt.done.finished_at),
+        dialect.adapt_datetime(attempt.send_result.finished_at),
         traceparent[_TRACE_ID] if traceparent else None,
     )
 
@@ -186,17 +191,17 @@ def count_attempts(
         else:
             group = get_scheduler_state().group_limiter.limit(group, attempt.endpoint.owner, now)
         attempts[group] += 1
-        if attempt.ends:
+        if attempt.fails_permanently:
             states[group][attempt.outcome.state] += 1
     add_counts(tx, attempts, states, now, samples=measure_attempts(tx, evaluated))
 
 
 def _get_group(attempt: EvaluatedAttempt) -> Group:
-    payload, result = attempt.done.payload, attempt.result
+    payload, result = attempt.send_result.payload, attempt.result
     return Group(
         attempt.delivery.endpoint_id,
         payload.type if payload else "",
-        DELIVERED if attempt.succeeded else FAILED if attempt.ends else RETRIED,
+        DELIVERED if attempt.succeeded else FAILED if attempt.fails_permanently else RETRIED,
         attempt.outcome.error,
         result.http_status or 0,
         get_bucket(result.duration_ms),

@@ -26,29 +26,32 @@ class Recorded:
     Attributes:
         unsent: the results of deliveries that were released without an attempt.
         released: how many of the unsent deliveries the lease still held.
-        events: operational events are waiting for fan-out.
+        has_operational_events: operational events are waiting for fan-out.
         has_poll_time: an endpoint must be polled again, now or later.
         has_more: more deliveries are already due.
         unrecorded: results that were skipped because their endpoints' state rows are locked.
-        reported: the delivery IDs of the recorded probes.
+        probe_ids: the delivery IDs of the recorded probes.
     """
 
     lease: Lease
     attempts: list[EvaluatedAttempt] = field(default_factory=list)
     unsent: list[SendResult] = field(default_factory=list)
     released: int = 0
-    ended: list[FailedDelivery] = field(default_factory=list)
+    failed: list[FailedDelivery] = field(default_factory=list)
     changes: list[HealthChange] = field(default_factory=list)
-    events: bool = False
+    has_operational_events: bool = False
     has_poll_time: bool = False
     has_more: bool = False
     unrecorded: list[SendResult] = field(default_factory=list)
-    reported: set[int] = field(default_factory=set)
+    probe_ids: set[int] = field(default_factory=set)
 
     @property
     def deliveries(self) -> list[ClaimedDelivery]:
         """The attempted and the unsent deliveries."""
-        return [*(each.delivery for each in self.attempts), *(done.delivery for done in self.unsent)]
+        return [
+            *(each.delivery for each in self.attempts),
+            *(send_result.delivery for send_result in self.unsent),
+        ]
 
 
 # After these changes, sending to the endpoint resumes immediately.
@@ -81,17 +84,17 @@ def _apply_results(states: States, recorded: Recorded) -> None:
         probing = state.probe_token == lease.token
         recorded.changes += apply_outcomes(state, endpoint, outcomes, probing=probing, now=now)
     _finish_probes(states, recorded, [delivery for delivery in deliveries if delivery.trigger == "probe"])
-    recorded.ended = [
+    recorded.failed = [
         FailedDelivery.from_claimed(
             each.delivery, str(each.outcome.state), each.outcome.error, each.delivery.number
         )
         for each in attempts
-        if each.ends
+        if each.fails_permanently
     ]
     write_changes(tx, recorded.changes, now)
-    for key in write_failure_events(tx, recorded.ended, now) & states.rows.keys():
+    for key in write_failure_events(tx, recorded.failed, now) & states.rows.keys():
         _lower_due_time(states.rows[key], now)
-    recorded.events = bool(recorded.changes or recorded.ended)
+    recorded.has_operational_events = bool(recorded.changes or recorded.failed)
     resumed = {change.endpoint_id for change in recorded.changes if change.kind in _RESUMING_CHANGES}
     resume_failed_probes(tx, {key: lease.endpoints[key].policy for key in sorted(resumed)}, now)
     resumed |= schedule_group_heads(
@@ -102,17 +105,17 @@ def _apply_results(states: States, recorded: Recorded) -> None:
     for key in resumed:
         _lower_due_time(states.rows[key], now)
     for each in attempts:
-        if not (each.succeeded or each.ends or each.delivery.is_ping):
+        if not (each.succeeded or each.fails_permanently or each.delivery.is_ping):
             _lower_due_time(
                 states.rows[each.delivery.endpoint_id], each.due_at or _to_datetime(each.delivery.due)
             )
-    for done in recorded.unsent:
-        _lower_due_time(states.rows[done.delivery.endpoint_id], _to_datetime(done.delivery.due))
+    for send_result in recorded.unsent:
+        _lower_due_time(states.rows[send_result.delivery.endpoint_id], _to_datetime(send_result.delivery.due))
 
 
 def _group_by_endpoint(evaluated: Sequence[EvaluatedAttempt]) -> dict[int, list[EvaluatedAttempt]]:
     grouped: dict[int, list[EvaluatedAttempt]] = {}
-    for each in sorted(evaluated, key=lambda attempt: attempt.done.finished_at):
+    for each in sorted(evaluated, key=lambda attempt: attempt.send_result.finished_at):
         grouped.setdefault(each.delivery.endpoint_id, []).append(each)
     return grouped
 
@@ -136,7 +139,7 @@ def _update_counters(state: EndpointState, outcomes: Sequence[EvaluatedAttempt],
             state.delivered += 1
             if not is_stale:
                 state.last_success_at = now
-        elif each.ends:
+        elif each.fails_permanently:
             state.failed += 1
             state.dead_lettered += 1
         elif each.delivery.trigger == "schedule" and each.outcome.error != "internal_error":
@@ -146,12 +149,12 @@ def _update_counters(state: EndpointState, outcomes: Sequence[EvaluatedAttempt],
 def _finish_probes(states: States, recorded: Recorded, deliveries: Sequence[ClaimedDelivery]) -> None:
     """Allow the next round of probes once all probes of this round are recorded."""
     lease = recorded.lease
-    recorded.reported = {delivery.id for delivery in deliveries}
-    reported = lease.reported | recorded.reported
+    recorded.probe_ids = {delivery.id for delivery in deliveries}
+    recorded_ids = lease.recorded_probe_ids | recorded.probe_ids
     for key in {delivery.endpoint_id for delivery in deliveries}:
         state = states.rows[key]
         probe_ids = {delivery.id for delivery in lease.deliveries if delivery.endpoint_id == key}
-        if state.probe_token == lease.token and probe_ids <= reported:
+        if state.probe_token == lease.token and probe_ids <= recorded_ids:
             state.probe_token = state.probe_until = None
 
 

@@ -31,14 +31,14 @@ def append_evidence(tx: Tx, evaluated: Sequence[EvaluatedAttempt], now: datetime
     )
     rows = []
     for attempt in evaluated:
-        delivery, payload, sent = attempt.delivery, attempt.done.payload, attempt.done.sent
+        delivery, payload, sent = attempt.delivery, attempt.send_result.payload, attempt.send_result.sent
         entry = {
             "event_id": payload.event_id if payload else "",
             "event_type": payload.type if payload else "",
             "webhook_id": attempt.endpoint.public_id,
             "delivery_id": delivery_id(delivery.id, datetime.fromtimestamp(delivery.created, UTC)),
             "attempt": delivery.number,
-            "at": format_timestamp(attempt.done.finished_at),
+            "at": format_timestamp(attempt.send_result.finished_at),
             "status": attempt.outcome.attempt_status,
             "http_status": attempt.result.http_status,
         }

@@ -32,9 +32,9 @@ def measure_attempts(tx: Tx, evaluated: Sequence[EvaluatedAttempt]) -> list[Late
         first += [repeated[key] for (key,) in tx.fetchall()]
     return [
         (
-            each.done.payload.type if each.done.payload else "",
+            each.send_result.payload.type if each.send_result.payload else "",
             each.delivery.attempts == 0,
-            each.done.finished_at.timestamp() - each.delivery.occurred,
+            each.send_result.finished_at.timestamp() - each.delivery.occurred,
         )
         for each in first
     ]

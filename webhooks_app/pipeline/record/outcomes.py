@@ -43,7 +43,7 @@ class EvaluatedAttempt:
 
     lease: Lease
     delivery: ClaimedDelivery
-    done: SendResult
+    send_result: SendResult
     outcome: Outcome
     result: AttemptResult
     responsiveness: Responsiveness
@@ -55,14 +55,14 @@ class EvaluatedAttempt:
         return self.lease.endpoints[self.delivery.endpoint_id]
 
     @property
-    def ends(self) -> bool:
+    def fails_permanently(self) -> bool:
         """Whether the attempt made the delivery fail permanently."""
         return self.outcome.attempt_status == "dead"
 
     @property
     def cause(self) -> str:
         """The event ID and attempt number, which identify the attempt as the cause of a health change."""
-        payload = self.done.payload
+        payload = self.send_result.payload
         return f"{payload.event_id if payload else ''}:{self.delivery.number}"
 
     @property
@@ -81,18 +81,20 @@ class EvaluatedAttempt:
         return self.delivery.trigger == "probe"
 
 
-def evaluate_result(lease: Lease, done: SendResult, *, chance: float) -> EvaluatedAttempt:
-    """Evaluate a result under the endpoint's policy. `chance` is a random number in [0, 1) for jitter."""
-    if done.sent is None:
+def evaluate_result(lease: Lease, send_result: SendResult, *, random_value: float) -> EvaluatedAttempt:
+    """Evaluate a result under the endpoint's policy. `random_value`, in [0, 1), selects the jitter."""
+    if send_result.sent is None:
         raise ValueError("A released delivery has no outcome.")
-    endpoint = lease.endpoints[done.delivery.endpoint_id]
-    delivery, result, policy = done.delivery, done.sent.result, endpoint.policy
+    endpoint = lease.endpoints[send_result.delivery.endpoint_id]
+    delivery, result, policy = send_result.delivery, send_result.sent.result, endpoint.policy
     receipt_seconds = (
-        current().RECEIPT_SECONDS if endpoint.wants_receipts and not done.is_operational else None
+        current().RECEIPT_SECONDS if endpoint.wants_receipts and not send_result.is_operational else None
     )
     if result.ok and receipt_seconds is None and parse_control_header(result, policy) is None:
         outcome = get_success_outcome(delivery.step, delivery.deferrals)
-        return EvaluatedAttempt(lease, delivery, done, outcome, result, classify_responsiveness(result))
+        return EvaluatedAttempt(
+            lease, delivery, send_result, outcome, result, classify_responsiveness(result)
+        )
     context = DeliveryContext(
         trigger=delivery.trigger,
         step=delivery.step,
@@ -100,20 +102,22 @@ def evaluate_result(lease: Lease, done: SendResult, *, chance: float) -> Evaluat
         recorded_at=datetime.fromtimestamp(delivery.started, UTC),
         held=delivery.held,
         expires_at=None if delivery.expires is None else _to_datetime(delivery.expires),
-        replay_until=_to_datetime(get_retention_deadline(delivery, endpoint, done.payload)),
+        replay_until=_to_datetime(get_retention_deadline(delivery, endpoint, send_result.payload)),
         state=delivery.state,
-        accepts_other_events=_accepts_other_events(endpoint, done.finished_at),
+        accepts_other_events=_accepts_other_events(endpoint, send_result.finished_at),
         receipt_seconds=receipt_seconds,
     )
-    jitter = chance
+    jitter = random_value
     if policy.jitter_kind == "delivery" and not (delivery.is_ping or endpoint.atomic_batches):
         name = delivery_id(delivery.id, datetime.fromtimestamp(delivery.created, UTC))
-        jitter = compute_jitter(policy, delivery=name, step=delivery.step, chance=chance)
-    outcome = decide(policy, context, result, now=done.finished_at, jitter=jitter)
+        jitter = compute_jitter(policy, delivery=name, step=delivery.step, chance=random_value)
+    outcome = decide(policy, context, result, now=send_result.finished_at, jitter=jitter)
     due_at = outcome.due_at
     if due_at is None and outcome.attempt_status != "awaiting_receipt":
-        due_at = _get_probe_retry_time(done, endpoint)
-    return EvaluatedAttempt(lease, delivery, done, outcome, result, classify_responsiveness(result), due_at)
+        due_at = _get_probe_retry_time(send_result, endpoint)
+    return EvaluatedAttempt(
+        lease, delivery, send_result, outcome, result, classify_responsiveness(result), due_at
+    )
 
 
 def _accepts_other_events(endpoint: EndpointSnapshot, now: datetime) -> bool:
@@ -121,12 +125,12 @@ def _accepts_other_events(endpoint: EndpointSnapshot, now: datetime) -> bool:
     return endpoint.tenant_id is None and last is not None and now - last < RECENT_SUCCESS_PERIOD
 
 
-def _get_probe_retry_time(done: SendResult, endpoint: EndpointSnapshot) -> datetime | None:
+def _get_probe_retry_time(send_result: SendResult, endpoint: EndpointSnapshot) -> datetime | None:
     """Return when a delivery is due again after it failed as a probe."""
     breaker = endpoint.policy.breaker
-    if done.delivery.trigger != "probe" or breaker is None:
+    if send_result.delivery.trigger != "probe" or breaker is None:
         return None
-    return get_probe_retry_time(breaker, done.finished_at)
+    return get_probe_retry_time(breaker, send_result.finished_at)
 
 
 def _to_datetime(seconds: float) -> datetime:
@@ -211,7 +215,7 @@ class _HealthUpdater:
         A burst of them counts as one failure. Otherwise sending a backlog would open the breaker repeatedly.
         """
         hold_until = self._state.hold_until
-        on_hold = hold_until is not None and attempt.done.finished_at < hold_until
+        on_hold = hold_until is not None and attempt.send_result.finished_at < hold_until
         return on_hold and attempt.result.http_status == TOO_MANY_REQUESTS
 
     def _update_health(self, attempt: EvaluatedAttempt) -> None:
@@ -227,7 +231,9 @@ class _HealthUpdater:
             return
         if self._policy.warns_redirect and attempt.outcome.error == "redirect":
             self._warn_of_redirects(attempt)
-        failures = state.health.after_attempt(health, attempt.done.finished_at, self._policy.auto_disable)
+        failures = state.health.after_attempt(
+            health, attempt.send_result.finished_at, self._policy.auto_disable
+        )
         state.consecutive_failures, state.failing_from = failures.consecutive, failures.failing_from
         state.first_failure_at, state.last_failure_at = failures.first_failure_at, failures.last_failure_at
         state.last_error = attempt.outcome.error
@@ -243,7 +249,7 @@ class _HealthUpdater:
             state.health_warning,
             last_error=state.last_error,
             last_failure_at=state.last_failure_at,
-            at=attempt.done.finished_at,
+            at=attempt.send_result.finished_at,
         )
         if begins:
             self._add_change(attempt, "webhook.warned", "redirect")
@@ -258,7 +264,7 @@ class _HealthUpdater:
             probe=attempt.is_probe and self._probing and state.probe_until is not None,
             consecutive=state.consecutive_failures,
             error=attempt.outcome.error,
-            at=attempt.done.finished_at,
+            at=attempt.send_result.finished_at,
         )
         state.circuit = updated
         # A failed probe does not start a generation. The breaker was open already, and other probes can still
@@ -292,5 +298,5 @@ class _HealthUpdater:
             self._add_change(cause, "webhook.disabled", reason)
 
     def _add_change(self, attempt: EvaluatedAttempt, kind: str, reason: str) -> None:
-        at, key = attempt.done.finished_at, self._state.endpoint_id
+        at, key = attempt.send_result.finished_at, self._state.endpoint_id
         self.changes.append(HealthChange(kind, key, reason, cause=attempt.cause, at=at))

@@ -29,12 +29,12 @@ MISSING, MISMATCH = "receipt_missing", "receipt_mismatch"
 
 
 def apply_receipt(
-    tx: Tx, receipt: Receipt, now: datetime, *, ended: list[FailedDelivery], is_recorded: bool = False
+    tx: Tx, receipt: Receipt, now: datetime, *, failed: list[FailedDelivery], is_recorded: bool = False
 ) -> Effect:
     """Apply a receipt, or store it if it may apply later. The caller holds the lock on the state row.
 
     Args:
-        ended: the delivery is appended to this list if the receipt makes it fail.
+        failed: the delivery is appended to this list if the receipt makes it fail.
         is_recorded: the receipt is already stored, and its attempt has just been recorded. That attempt may
             have finished the delivery.
     """
@@ -56,7 +56,7 @@ def apply_receipt(
             # Otherwise the receipt is a duplicate.
             if last is not None and (effect == "ends" or last.error == MISSING):
                 last.delivery = delivery
-                _finish_delivery(tx, last, receipt, now, ended=ended if effect == "ends" else None)
+                _finish_delivery(tx, last, receipt, now, failed=failed if effect == "ends" else None)
     if effect == "waits" and not is_recorded:
         receipt.received_at = now
         receipt.save(using=tx.alias)
@@ -71,13 +71,13 @@ def apply_stored_receipts(
     Return the deliveries that failed.
     """
     delivery_ids = [each.delivery.id for each in _filter_needing_receipts(evaluated)]
-    ended = list[FailedDelivery]()
+    failed = list[FailedDelivery]()
     for receipt in (
         Receipt.objects.using(tx.alias).filter(delivery_id__in=delivery_ids) if delivery_ids else ()
     ):
-        if apply_receipt(tx, receipt, now, ended=ended, is_recorded=True) != "waits":
+        if apply_receipt(tx, receipt, now, failed=failed, is_recorded=True) != "waits":
             tx.execute("DELETE FROM webhooks_app_receipt WHERE delivery_id = %s", [receipt.delivery_id])
-    return ended
+    return failed
 
 
 def fail_unconfirmed_attempts(tx: Tx, evaluated: Sequence[EvaluatedAttempt]) -> None:
@@ -85,7 +85,7 @@ def fail_unconfirmed_attempts(tx: Tx, evaluated: Sequence[EvaluatedAttempt]) -> 
     retried_ids = [
         each.delivery.id
         for each in _filter_needing_receipts(evaluated)
-        if each.delivery.number > 1 and (each.delivery.trigger != "manual" or each.ends)
+        if each.delivery.number > 1 and (each.delivery.trigger != "manual" or each.fails_permanently)
     ]
     if retried_ids:
         condition, ids = tx.dialect.in_condition("delivery_id", retried_ids)
@@ -101,14 +101,14 @@ def _filter_needing_receipts(evaluated: Sequence[EvaluatedAttempt]) -> list[Eval
 
 
 def _finish_delivery(
-    tx: Tx, attempt: Attempt, receipt: Receipt, now: datetime, *, ended: list[FailedDelivery] | None
+    tx: Tx, attempt: Attempt, receipt: Receipt, now: datetime, *, failed: list[FailedDelivery] | None
 ) -> None:
-    """Mark the delivery as delivered or, if `ended` is a list, as failed with a mismatched receipt."""
+    """Mark the delivery as delivered or, if `failed` is a list, as failed with a mismatched receipt."""
     delivery = cast(Delivery, attempt.delivery)
     rows = Delivery.objects.using(tx.alias).filter(pk=delivery.pk)
     state = EndpointState.objects.using(tx.alias).filter(pk=delivery.endpoint_id)
     values: dict[str, Any] = {"status": Attempt.Status.SUCCEEDED, "error": "", "next_attempt_at": None}
-    if ended is None:
+    if failed is None:
         result = {
             "state": DELIVERED,
             "last_error": "",
@@ -124,9 +124,9 @@ def _finish_delivery(
         state.update(failed=F("failed") + 1, dead_lettered=F("dead_lettered") + 1)
         keys = delivery.pk, delivery.endpoint_id, delivery.event_id
         times = delivery.occurred_at.timestamp(), delivery.created_at.timestamp()
-        ended.append(FailedDelivery(*keys, FAILED_PERMANENT, MISMATCH, delivery.attempts, *times))
-        count_finished_without_request(tx, ended[-1:])
-        write_failure_events(tx, ended[-1:], now)
+        failed.append(FailedDelivery(*keys, FAILED_PERMANENT, MISMATCH, delivery.attempts, *times))
+        count_finished_without_request(tx, failed[-1:])
+        write_failure_events(tx, failed[-1:], now)
     rows.update(due_at=None, finished_at=now, **result)
     Attempt.objects.using(tx.alias).filter(pk=attempt.pk).update(**values)
     if delivery.attempts > 1:

@@ -34,20 +34,20 @@ class _LeaseResults(NamedTuple):
     unsent: list[SendResult]
 
 
-def record_results(alias: str, results: Mapping[Lease, Sequence[SendResult]]) -> list[Recorded]:
+def record_results(alias: str, results_by_lease: Mapping[Lease, Sequence[SendResult]]) -> list[Recorded]:
     """Record the results of one or more leases in the delivery database `alias`, in the given order.
 
     Deliveries that were not attempted are released without using an attempt. Deliveries that another worker
     has claimed since are omitted from the return value, which has one item for each lease.
     """
-    leases = [_evaluate_results(lease, done) for lease, done in results.items()]
-    endpoint_ids = {each.delivery.endpoint_id for done in results.values() for each in done}
+    leases = [_evaluate_results(lease, results) for lease, results in results_by_lease.items()]
+    endpoint_ids = {each.delivery.endpoint_id for results in results_by_lease.values() for each in results}
     reports = run_transaction(
         alias, lambda tx: _record(tx, leases, endpoint_ids), skip_locked=True, batched=True
     )
     # This follows the commit, because a probe does not count as recorded if the transaction rolls back.
     for recorded in reports:
-        recorded.lease.reported |= recorded.reported
+        recorded.lease.recorded_probe_ids |= recorded.probe_ids
     return reports
 
 
@@ -59,15 +59,15 @@ def release_lease(alias: str, lease: Lease) -> None:
     record_results(alias, {lease: unsent})
 
 
-def _evaluate_results(lease: Lease, done: Sequence[SendResult]) -> _LeaseResults:
-    finished = sorted((each for each in done if each.sent is not None), key=lambda each: each.delivery.id)
+def _evaluate_results(lease: Lease, results: Sequence[SendResult]) -> _LeaseResults:
+    finished = sorted((each for each in results if each.sent is not None), key=lambda each: each.delivery.id)
     # The members of an atomic batch share their jitter, so that they are retried together.
     batch_jitter = random()
     evaluated = []
     for each in finished:
         is_atomic = lease.endpoints[each.delivery.endpoint_id].atomic_batches
-        evaluated.append(evaluate_result(lease, each, chance=batch_jitter if is_atomic else random()))
-    return _LeaseResults(lease, evaluated, [each for each in done if each.sent is None])
+        evaluated.append(evaluate_result(lease, each, random_value=batch_jitter if is_atomic else random()))
+    return _LeaseResults(lease, evaluated, [each for each in results if each.sent is None])
 
 
 def _record(tx: Tx, leases: Sequence[_LeaseResults], endpoint_ids: set[int]) -> list[Recorded]:
@@ -89,7 +89,7 @@ def _record(tx: Tx, leases: Sequence[_LeaseResults], endpoint_ids: set[int]) -> 
     append_evidence(tx, attempts, states.now)
     count_attempts(tx, attempts, states.now, over_quota=over_quota)
     for recorded in reports:
-        recorded.ended += apply_stored_receipts(tx, recorded.attempts, states.now)
+        recorded.failed += apply_stored_receipts(tx, recorded.attempts, states.now)
     return reports
 
 
@@ -98,15 +98,19 @@ def _build_report(states: States, results: _LeaseResults, updated_ids: Collectio
     recorded = Recorded(results.lease)
     # With `skip_locked`, a missing row is locked by another transaction. Otherwise its endpoint was pruned.
     if states.tx.skip_locked:
-        everything = (*(each.done for each in results.evaluated), *results.unsent)
-        recorded.unrecorded = [done for done in everything if done.delivery.endpoint_id not in states.rows]
+        everything = (*(each.send_result for each in results.evaluated), *results.unsent)
+        recorded.unrecorded = [
+            send_result for send_result in everything if send_result.delivery.endpoint_id not in states.rows
+        ]
     recorded.attempts = [
         each
         for each in results.evaluated
         if each.delivery.endpoint_id in states.rows
         and (each.delivery.id in updated_ids or _is_current_ping(each, states))
     ]
-    recorded.unsent = [done for done in results.unsent if done.delivery.endpoint_id in states.rows]
+    recorded.unsent = [
+        send_result for send_result in results.unsent if send_result.delivery.endpoint_id in states.rows
+    ]
     recorded.released = _release(states, results.lease, recorded.unsent)
     return recorded
 
@@ -154,7 +158,7 @@ _UNDELIVERED_TYPES = {
     "due": "timestamptz",
     "new_step": "int",
     "new_deferrals": "int",
-    "ended": "timestamptz",
+    "finished": "timestamptz",
     "scheduled": "boolean",
 }
 # Retries have their own priority, so that retries and new events cannot starve each other.
@@ -166,38 +170,42 @@ state = CASE WHEN v.scheduled THEN v.new_state ELSE state END,
 due_at = CASE WHEN v.scheduled THEN v.due ELSE COALESCE(v.due, due_at) END,
 last_error = CASE WHEN v.scheduled THEN v.error ELSE last_error END,
 step = v.new_step, deferrals = v.new_deferrals,
-finished_at = CASE WHEN v.scheduled THEN v.ended ELSE finished_at END,
+finished_at = CASE WHEN v.scheduled THEN v.finished ELSE finished_at END,
 priority = CASE WHEN priority = 0 AND v.scheduled THEN 1 ELSE priority END
 FROM {} WHERE id = v.delivery AND {} AND lease_token = %s RETURNING id"""
 
 
 def _build_undelivered_row(attempt: EvaluatedAttempt, dialect: Dialect, now: datetime) -> tuple[Any, ...]:
     outcome = attempt.outcome
-    ended = None if outcome.state == PENDING else now
+    finished_at = None if outcome.state == PENDING else now
     return (
         attempt.delivery.id,
         str(outcome.state),
         outcome.error,
-        dialect.adapt_datetime(None if attempt.ends else attempt.due_at),
+        dialect.adapt_datetime(None if attempt.fails_permanently else attempt.due_at),
         outcome.step,
         outcome.deferrals,
-        dialect.adapt_datetime(ended),
-        attempt.delivery.trigger == "schedule" or attempt.ends,
+        dialect.adapt_datetime(finished_at),
+        attempt.delivery.trigger == "schedule" or attempt.fails_permanently,
     )
 
 
 def _release(states: States, lease: Lease, released: Sequence[SendResult]) -> int:
     # Delay the deliveries whose body is unavailable, so that they do not keep displacing the others.
     delayed = {
-        done.delivery.id for done in released if done.payload is None and done.delivery.trigger != "manual"
+        send_result.delivery.id
+        for send_result in released
+        if send_result.payload is None and send_result.delivery.trigger != "manual"
     }
-    ready = {done.delivery.id for done in released} - delayed
+    ready = {send_result.delivery.id for send_result in released} - delayed
     owned = _clear_claims(states.tx, lease, ready, None) | _clear_claims(
         states.tx, lease, delayed, states.now + UNAVAILABLE_BODY_DELAY
     )
     # Refund only deliveries that this lease still held. Manual attempts take no tokens.
     refundable = [
-        done.delivery for done in released if done.delivery.id in owned and done.delivery.trigger != "manual"
+        send_result.delivery
+        for send_result in released
+        if send_result.delivery.id in owned and send_result.delivery.trigger != "manual"
     ]
     refund_tokens(states.tx, lease, refundable, states.rows)
     return len(owned)

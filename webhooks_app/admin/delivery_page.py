@@ -43,8 +43,9 @@ def build_delivery_context(context: RequestContext, delivery: Delivery) -> dict[
     requests = None
     if may_read and hasattr(delivery, "endpoint"):
         requests = RequestDisplay(delivery.endpoint, delivery, show_settings=endpoint is not None)
+    url = delivery.endpoint.url if hasattr(delivery, "endpoint") else ""
     attempt_views = [
-        describe_attempt(row, possessive, may_read=row.pk not in hidden, requests=requests)
+        describe_attempt(row, possessive, may_read=row.pk not in hidden, url=url, requests=requests)
         for row in attempts
     ]
     row, *others = build_delivery_rows(request, [delivery, *_get_related_deliveries(alias, delivery)])
@@ -70,7 +71,8 @@ def build_delivery_context(context: RequestContext, delivery: Delivery) -> dict[
         "delivery": delivery,
         "endpoint": endpoint,
         "attempts": attempt_views,
-        "cause": get_latest_cause(attempt_views) or explain_failure(last_result, possessive=possessive),
+        "cause": get_latest_cause(attempt_views)
+        or explain_failure(last_result, possessive=possessive, url=url),
         "preview": requests and requests.preview(attempts, may_sign=may_resend and not unsendable),
         "resend_error": resend_error if may_replay else "",
         "is_delivered": delivery.state == DELIVERED,

@@ -34,3 +34,13 @@ BROKER_ERRORS: Final[Mapping[tuple[str, str], tuple[Text, Text]]] = {
         say("Grant the user the +wait permission, or remove the replicas option from the webhook's URL."),
     ),
 }
+
+# These replace the advice for HTTP servers. The keys are cause codes.
+BROKER_FIXES: Final[Mapping[str, Text]] = {
+    "timeout": say(
+        "Check that all broker nodes are reachable and not overloaded, or increase the webhook's timeout."
+    ),
+    "invalid_response": say(
+        "Check that the URL's scheme and port match the broker, and look for errors in the broker logs."
+    ),
+}

@@ -6,12 +6,12 @@ user who can see a cause may not have permission to read responses.
 
 import re
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from http import HTTPStatus
 from typing import Final
 
-from .broker_errors import BROKER_ERRORS
+from .broker_errors import BROKER_ERRORS, BROKER_FIXES
 from .credential_errors import OWNER_ERRORS, SENDER_ERRORS
 from .states import AttemptResult
 from .texts import Text, say
@@ -123,13 +123,14 @@ _CERTIFICATES: Final[Mapping[str, tuple[Text, Text]]] = {
 
 
 def explain_failure(
-    result: AttemptResult, *, possessive: str = "The receiver's", host: str = ""
+    result: AttemptResult, *, possessive: str = "The receiver's", host: str = "", url: str = ""
 ) -> Cause | None:
     """Return the cause of a failed attempt, or None if the attempt succeeded.
 
     Args:
         possessive: The possessive that starts the message, such as `Your` or `Acme's`.
-        host: The host name of the endpoint URL.
+        host: The host name of the endpoint URL, if the message may include it.
+        url: The endpoint URL. Its scheme selects between advice for HTTP servers and advice for brokers.
     """
     if result.ok:
         return None
@@ -140,7 +141,9 @@ def explain_failure(
     if explanation := BROKER_ERRORS.get((result.error, result.detail)):
         return Cause(result.detail, *explanation)
     explain = _EXPLAINERS.get(result.error, _explain_unknown)
-    return explain(result, possessive, host)
+    cause = explain(result, possessive, host)
+    is_broker = bool(url) and not url.lower().startswith(("http://", "https://"))
+    return replace(cause, fix=BROKER_FIXES.get(cause.code, cause.fix)) if is_broker else cause
 
 
 _CLIENT_CERTIFICATES: Final[Mapping[str, tuple[Text, Text]]] = {
@@ -303,7 +306,7 @@ NOT_UNDERSTOOD: Final = "not_understood"
 
 
 def _explain_invalid_response(result: AttemptResult, possessive: str, host: str) -> Cause:
-    message = say("{possessive} server returned an invalid HTTP response.", possessive=possessive)
+    message = say("{possessive} server returned an invalid response.", possessive=possessive)
     if result.detail == NOT_UNDERSTOOD:
         message = say("{possessive} broker returned an unexpected response.", possessive=possessive)
     return Cause("invalid_response", message, say("Check that the URL points to the right service."))

@@ -62,7 +62,7 @@ def build_message(
     endpoint = incident.endpoint
     if failure is None and incident.failure:
         failure = AttemptResult(**incident.failure)
-    cause = explain_failure(failure, possessive="Your") if failure else None
+    cause = explain_failure(failure, possessive="Your", url=endpoint.url) if failure else None
     since = max(incident.started_at - ATTEMPT_DELAY, endpoint.created_at)
     counts = _count_events(endpoint, since)
     recover_since = since if stage is Stage.RECOVERED and counts["missed_count"] else None

@@ -54,7 +54,9 @@ def get_failure_cause(alias: str, endpoint: Endpoint, possessive: str = "The rec
     if not endpoint.state.is_failing:
         return None
     host = urlsplit(endpoint.url).hostname or ""
-    return explain_failure(get_latest_failure(alias, endpoint), possessive=possessive, host=host)
+    return explain_failure(
+        get_latest_failure(alias, endpoint), possessive=possessive, host=host, url=endpoint.url
+    )
 
 
 class Health:

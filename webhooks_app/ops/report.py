@@ -88,8 +88,10 @@ def build_report(alias: str, endpoint: Endpoint, period: Period, *, include_igno
     cause = owner_cause = None
     if endpoint.state.is_failing:
         failure, host = get_latest_failure(alias, endpoint), urlsplit(endpoint.url).hostname or ""
-        cause = explain_failure(failure, possessive=format_owner_possessive(endpoint), host=host)
-        owner_cause = explain_failure(failure, possessive="Your", host=host)
+        cause = explain_failure(
+            failure, possessive=format_owner_possessive(endpoint), host=host, url=endpoint.url
+        )
+        owner_cause = explain_failure(failure, possessive="Your", host=host, url=endpoint.url)
     counts = count_undelivered(alias, [endpoint.pk], now - DAY, include_ignored=include_ignored)[endpoint.pk]
     spans, responses = _read_statistics(alias, endpoint.pk, period, now)
     since = period.get_interval_starts(now)[0]

@@ -43,12 +43,18 @@ def get_latest_cause(attempts: Sequence[AttemptDetails]) -> Cause | None:
 
 
 def describe_attempt(
-    attempt: Attempt, possessive: str, *, may_read: bool, requests: RequestDisplay | None = None
+    attempt: Attempt,
+    possessive: str,
+    *,
+    may_read: bool,
+    url: str = "",
+    requests: RequestDisplay | None = None,
 ) -> AttemptDetails:
     """Prepare an attempt for display.
 
     Args:
         possessive: The possessive in failure messages, such as `Your`.
+        url: The endpoint URL, which determines the advice for a failure.
         requests: The display of the attempt's delivery. Pass it to share its queries between attempts.
     """
     headers = tuple((name, value) for name, value in attempt.reply_headers)
@@ -59,7 +65,7 @@ def describe_attempt(
         duration_ms=attempt.duration_ms,
         headers=headers,
     )
-    cause = explain_failure(result, possessive=possessive)
+    cause = explain_failure(result, possessive=possessive, url=url)
     summary = str(ERROR_LABELS.get(attempt.error, attempt.error))
     if not attempt.error and attempt.http_status is None:
         summary = gettext("Stored")

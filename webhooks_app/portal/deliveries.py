@@ -189,10 +189,12 @@ def detail(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
     for attempt in attempts:
         attempt.endpoint = delivery.endpoint
     hidden, requests = find_hidden_responses(actor, attempts), RequestDisplay(delivery.endpoint, delivery)
+    url = delivery.endpoint.url
     details = [
-        describe_attempt(each, "Your", may_read=each.pk not in hidden, requests=requests) for each in attempts
+        describe_attempt(each, "Your", may_read=each.pk not in hidden, url=url, requests=requests)
+        for each in attempts
     ]
-    fallback_cause = explain_failure(AttemptResult(error=delivery.last_error), possessive="Your")
+    fallback_cause = explain_failure(AttemptResult(error=delivery.last_error), possessive="Your", url=url)
     (row,) = build_delivery_rows(actor, [delivery])
     unsendable = explain_unsendable_event(actor, delivery)
     may_sign = not unsendable and actor.may(WEBHOOKS_REPLAY) and actor.may(WEBHOOKS_SECRETS)

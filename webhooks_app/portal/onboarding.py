@@ -98,7 +98,7 @@ def show_test_result(request: HttpRequest, actor: Actor, id: str) -> HttpRespons
         request,
         "signature_test_result" if is_forged else "test_result",
         attempt=attempt,
-        details=describe_attempt(attempt, "Your", may_read=may_read),
+        details=describe_attempt(attempt, "Your", may_read=may_read, url=endpoint.url),
         response_excerpt=texts.extract_error_message(attempt.reply_body) if may_read else "",
         endpoint=endpoint,
         name=texts.get_endpoint_names(endpoint).label,

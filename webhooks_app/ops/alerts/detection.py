@@ -257,7 +257,7 @@ def _get_cause(alias: str, kind: str, owner: str, endpoint: Endpoint) -> Cause:
     latest = get_latest_failure(alias, endpoint)
     result = latest if latest.error in alerts.get_error_codes(kind) else AttemptResult(error=kind)
     # Omit the host name. A spam filter could reject the whole email because of one listed domain.
-    cause = explain_failure(result, possessive=f"{owner}'s" if owner else "The receiver's")
+    cause = explain_failure(result, possessive=f"{owner}'s" if owner else "The receiver's", url=endpoint.url)
     return cause or Cause(kind, "", "")
 
 

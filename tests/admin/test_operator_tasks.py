@@ -4,6 +4,7 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
+import trustme
 from django.db import transaction
 from django.test import Client
 
@@ -91,6 +92,22 @@ def test_topic_subscription_is_added_and_edited(
     assert [viewer.post(path, values).status_code for path in (url, ADD_TOPIC)] == [403, 403]
     submit(boss, url, remove_login="on")
     assert TopicSubscription.objects.get().authentication is None
+
+
+def test_topic_forms_split_a_combined_pem_file(boss: Client, settings: Any) -> None:
+    settings.WEBHOOKS = {**settings.WEBHOOKS, "TOPIC_SOURCES": ["redis"], "EXTRA_PORTS": [6379]}
+    path, values = ADD_TOPIC, {"url": "rediss://redis.customer.com/orders"}
+    for name in ("first.hooks.test", "renewed.hooks.test"):
+        issued = trustme.CA().issue_cert(name)
+        combined = issued.private_key_and_cert_chain_pem.bytes().decode()
+        rejected = submit(boss, path, **values, client_certificate=combined, event_type="not a type")
+        assert list(rejected.context["form"].errors) == ["event_type"]
+        assert "PRIVATE KEY" not in rejected.text
+        assert submit(boss, path, **values, client_certificate=combined).status_code == 302
+        saved = TopicSubscription.objects.get()
+        certificate = saved.authentication["client_certificate"]["certificate"]
+        assert certificate == issued.cert_chain_pems[0].bytes().decode()
+        path, values = page_url("topicsubscription", saved.pk), {}
 
 
 def test_portal_link_opens_the_portal_of_one_tenant(boss: Client) -> None:

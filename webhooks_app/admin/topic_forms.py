@@ -1,11 +1,15 @@
 """Forms that create and update topic subscriptions."""
 
+from typing import Any
+
 from django import forms
+from django.http import QueryDict
 
 from ..models import Endpoint
 from ..pages.endpoint_form.base import Data, Fields, Section, SectionedForm, Values
 from ..pages.endpoint_form.credentials import CertificatesSection, LoginSection
 from ..pages.endpoint_form.fields import PublicTextField, SelectField, TextField
+from ..pages.endpoint_form.secrets import move_private_key
 from ..topics.base import EARLIEST, LATEST
 from .forms import MergingForm, TenantInput
 
@@ -64,15 +68,25 @@ class TopicLoginSection(LoginSection):
     is_available = True
 
 
-class CreateSubscriptionForm(SectionedForm):
+class SubscriptionForm(SectionedForm):
+    """The base of both forms. It accepts a client certificate and its key as one PEM file."""
+
+    advanced_section_classes = (CertificatesSection,)
+
+    def __init__(self, data: QueryDict | None, **kwargs: Any) -> None:
+        if data is not None:
+            data = data.copy()
+            move_private_key(data)
+        super().__init__(data, **kwargs)
+
+
+class CreateSubscriptionForm(SubscriptionForm):
     """The form for a new subscription."""
 
     basic_section_classes = (TopicSection, TopicLoginSection, RecordsSection)
-    advanced_section_classes = (CertificatesSection,)
 
 
-class UpdateSubscriptionForm(MergingForm):
+class UpdateSubscriptionForm(SubscriptionForm, MergingForm):
     """The form for an existing subscription."""
 
     basic_section_classes = (RecordsSection, TopicLoginSection)
-    advanced_section_classes = (CertificatesSection,)

@@ -190,6 +190,18 @@ def test_github_form_is_parsed_and_keeps_its_payload_field() -> None:
     assert webhook.data == {"action": "opened", "payload": '{"action": "opened"}'}
 
 
+@pytest.mark.parametrize(
+    ("body", "content_type"),
+    [('{"action": "opened"}', FORM), (urlencode({"payload": '{"action": "opened"}'}), FORM.title())],
+    ids=["JSON labeled as a form", "uppercase content type"],
+)
+def test_type_and_data_come_from_the_same_payload(body: str, content_type: str) -> None:
+    headers = {**headers_of("github", "1", body), "x-github-event": "issues"}
+    assert post("github/", body, content_type, headers) == 200
+    (event,) = handled("github")
+    assert (event.type, event.data["action"]) == ("issues.opened", "opened")
+
+
 def test_second_account_inherits_outcomes(monkeypatch: pytest.MonkeyPatch) -> None:
     webhook = InboundWebhook("stripe-eu", "invoice.paid", b"{}")
     assert webhook.proves == Proof.PAID

@@ -24,6 +24,11 @@ def is_form(content_type: str) -> bool:
     return content_type.lower().startswith((URLENCODED, MULTIPART))
 
 
+def has_form_body(body: bytes, content_type: str) -> bool:
+    """Return whether a body is a form. Clients such as curl also label JSON as a form by default."""
+    return is_form(content_type) and not body.startswith(b"{")
+
+
 def parse_fields(body: bytes, content_type: str, names: Collection[str] | None = None) -> dict[str, str]:
     """Return a form's text fields, or only those in `names`. Raise ValueError for an invalid form."""
     if content_type.lower().startswith(MULTIPART):

@@ -13,7 +13,7 @@ from django.core.files.uploadedfile import SimpleUploadedFile
 from django.utils import timezone
 
 from ..exceptions import ConfigurationError
-from .forms import is_form, parse_data, parse_files
+from .forms import has_form_body, parse_data, parse_files
 from .legacy import BATCH
 from .proofs import Proof, get_proof
 
@@ -49,7 +49,9 @@ class InboundWebhook:
     def data(self) -> Any:
         """The parsed JSON payload, or a dict of form fields. Raises ValueError for any other body."""
         content_type = self.headers.get("content-type", "")
-        return parse_data(self.body, content_type) if is_form(content_type) else json.loads(self.body)
+        if has_form_body(self.body, content_type):
+            return parse_data(self.body, content_type)
+        return json.loads(self.body)
 
     @property
     def files(self) -> dict[str, SimpleUploadedFile]:

@@ -10,7 +10,7 @@ from functools import cached_property
 from hashlib import sha256
 from typing import Any, Final
 
-from ..forms import is_form, parse_data
+from ..forms import has_form_body, parse_data
 
 MEBIBYTE: Final = 1_048_576
 # The maximum age of a signature from a provider that signs each attempt separately.
@@ -44,7 +44,7 @@ class InboundRequest:
 
     def parse_payload(self) -> Any:
         """Return the fields of a form, or the result of `parse_leniently()` for any other body."""
-        if is_form(self.content_type) and not self.body.startswith(b"{"):
+        if has_form_body(self.body, self.content_type):
             return parse_data(self.body, self.content_type)
         return parse_leniently(self.body)
 

@@ -3,6 +3,7 @@
 from dataclasses import replace
 from urllib.parse import parse_qsl
 
+from ..forms import has_form_body
 from .base import (
     MEBIBYTE,
     InboundRequest,
@@ -26,7 +27,7 @@ def _verify_request(secret: str, request: InboundRequest) -> bool:
 
 def _parse_events(request: InboundRequest) -> list[ProviderEvent]:
     payload = request.body
-    if request.headers.get("content-type", "").startswith("application/x-www-form-urlencoded"):
+    if has_form_body(payload, request.content_type):
         payload = dict(parse_qsl(payload.decode(errors="replace"))).get("payload", "").encode()
     data = parse_leniently(payload)
     name, action = request.headers.get(EVENT, ""), get_string(data, "action")

@@ -231,7 +231,9 @@ def summarize_endpoints(
         hourly = failures.apply(hours.get(endpoint.public_id, []), endpoint.pk)
         endpoint_status = get_endpoint_status(endpoint)
         failure, host = latest_failures.get(endpoint.pk), urlsplit(endpoint.url).hostname or ""
-        cause = failure and explain_failure(failure, possessive=possessive, host=host, url=endpoint.url)
+        cause = (
+            explain_failure(failure, possessive=possessive, host=host, url=endpoint.url) if failure else None
+        )
         found.append(
             EndpointSummary(
                 endpoint, endpoint_status, cause, sum_metrics(hourly), hourly, counts[endpoint.pk].missing

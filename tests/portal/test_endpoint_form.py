@@ -311,6 +311,42 @@ def test_rejected_form_omits_secrets_and_asks_for_them_again(editor: Editor) -> 
     assert {"bearer_token", "header_0_value", "private_key"} <= set(summary_links(response))
 
 
+@pytest.mark.parametrize(
+    ("typed", "value", "displayed"),
+    [
+        ("hush", "", ""),
+        ("Bearer hush", "", ""),
+        ("Bearer hush", "a", ""),
+        ("sk_live_hush", "", ""),
+        ("4eC39hushLyjWDarjtT1", "X-Api-Key", ""),
+        ("110201543hush:AAHdqTcv", "", ""),
+        ("Authorization Bearer hush", "", "Authorization"),
+        ("X-Api-Key=hush", "", "X-Api-Key"),
+        ("X-Api-Key\thush", "a", "X-Api-Key"),
+    ],
+)
+def test_secret_in_a_header_name_is_not_displayed(
+    editor: Editor, client: Client, typed: str, value: str, displayed: str
+) -> None:
+    values = {"header_0_name": typed, "header_0_value": value}
+    response = editor.add(**values, rate_limit="0")
+    assert "hush" not in response.text
+    assert fields_of(response.text).get("header_0_name", "") == displayed
+    assert "header_0_name" in summary_links(response)
+    assert "Text that may be a secret was removed." in response.text
+    client.post("/portal/add/", {**values, "description": "Order"})  # This session has expired.
+    assert "Order" in str(dict(client.session))
+    assert "hush" not in str(dict(client.session))
+
+
+def test_rejected_form_keeps_header_names(editor: Editor) -> None:
+    create(headers=[{"name": "k3y.v2", "value": "hush", "secret": True}])
+    names = ["k3y.v2", "X-GitHub-Event", "api_key", "tenantId", "X-Amz-Content-SHA256", "Team"]
+    values = {f"header_{row}_name": name for row, name in enumerate(names)}
+    response = editor.edit(**values, **{f"header_{row}_value": "a" for row in range(1, 6)}, rate_limit="0")
+    assert fields_of(response.text).items() >= values.items()
+
+
 def test_expired_session_keeps_no_secrets(client: Client) -> None:
     framed = {"Sec-Fetch-Site": "same-origin", "Sec-Fetch-Dest": "iframe"}
     page = client.post("/portal/add/", TYPED_SECRETS, headers=framed).text

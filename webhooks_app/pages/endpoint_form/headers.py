@@ -15,7 +15,7 @@ from ...core.trimming import trim
 from .authentication import get_stored_method, is_authorization
 from .base import Data, Fields, Section, Values
 from .fields import SecretField, TextField
-from .secrets import is_secret_input
+from .secrets import get_displayable_name, is_secret_input
 
 _COLUMNS: Final = ("name", "value", "hidden")
 
@@ -31,6 +31,20 @@ def split_pasted_headers(data: QueryDict) -> None:
         if ":" in data.get(name, ""):
             data[name], pasted = data.get(name, "").split(":", 1)
             data[value] = data.get(value) or pasted
+
+
+class RedactedNameField(TextField):
+    """A name input whose submitted text may contain a secret. Only `displayed` is rendered."""
+
+    is_secret = True
+
+    def __init__(self, label: str, displayed: str) -> None:
+        super().__init__(label, _("Text that may be a secret was removed. Enter only the name here."))
+        self.displayed = displayed
+
+    def bound_data(self, data: Any, initial: Any) -> str:
+        """Hide the rest of the submitted text."""
+        return self.displayed
 
 
 class HeadersSection(Section):
@@ -57,7 +71,7 @@ class HeadersSection(Section):
         for row in range(min(MAX_HEADERS, max(len(self._stored), max(used, default=-1) + 1) + 1)):
             name, value, hidden = _get_field_names(row)
             header = trim(data.get(name, ""))
-            fields[name] = TextField(_("Header name"))
+            fields[name] = self._build_name_field(header, has_value=bool(data.get(value)))
             if not header or self._is_secret(header, data.get(hidden)):
                 fields[value] = SecretField(
                     _("Header value"),
@@ -68,6 +82,12 @@ class HeadersSection(Section):
                 fields[value] = TextField(_("Header value"))
             fields[hidden] = forms.BooleanField(label=_("Secret"), required=False)
         return fields
+
+    def _build_name_field(self, header: str, *, has_value: bool) -> TextField:
+        displayed = get_displayable_name(header, has_value=has_value)
+        if self.form.is_bound and displayed != header and header.lower() not in self._stored:
+            return RedactedNameField(_("Header name"), displayed)
+        return TextField(_("Header name"))
 
     def get_initial(self) -> Values:
         """Return the saved headers without secret values."""

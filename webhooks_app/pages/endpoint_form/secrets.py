@@ -7,7 +7,7 @@ from typing import Any, Final
 from django.http import QueryDict
 
 from ...core.chat_urls import detect_chat_format, is_masked, is_secret_url
-from ...core.headers import is_secret
+from ...core.headers import MAX_NAME_LENGTH, is_secret
 from ...core.trimming import trim
 from ...destinations.extensions import get_formats
 
@@ -20,6 +20,13 @@ _PRIVATE_KEY: Final = re.compile(
 # The second alternative is a password with a raw "/", "?" or "#". It follows a colon that starts no port.
 URL_CREDENTIALS: Final = re.compile(r"\A([^/]*://)([^/?#]*|[^/?#:@\[]*:(?![0-9]*[/?#,])[^@]*)@")
 _HEADER_INPUT: Final = re.compile(r"(header_\d+)_(name|value)")
+# Header names consist of words such as "api", "GitHub" or "SHA256". Random tokens rarely do.
+_WORD: Final = r"(?:[a-z]{1,16}|[A-Z]{1,16}|(?:[A-Z][a-z]{1,15}){1,3}|[a-z]{1,16}[A-Z][a-z]{1,15})[0-9]{0,3}"
+_PLAUSIBLE_NAME: Final = re.compile(rf"{_WORD}(?:[-_]{_WORD})*")
+# Without a value, the text is more likely to be a misplaced password, so it needs a conventional spelling.
+_CONVENTIONAL_NAME: Final = re.compile(
+    r"(?i:authorization|api[-_]?key|x-.+)|[A-Z][A-Za-z]*(?:-[A-Z][A-Za-z]*)+"
+)
 
 
 def remove_embedded_secrets(text: str) -> str:
@@ -39,6 +46,13 @@ def is_secret_input(name: str, explicit: bool | None = None) -> bool:
     return name.lower() == "cookie" or is_secret(name, explicit)
 
 
+def get_displayable_name(text: str, *, has_value: bool) -> str:
+    """Return the header name at the start of a name input, or "" if the text may be a misplaced secret."""
+    name, *rest = re.split(r"[\s:=]", trim(text), maxsplit=1)
+    is_expected = (has_value and not rest) or _CONVENTIONAL_NAME.fullmatch(name)
+    return name if is_expected and len(name) <= MAX_NAME_LENGTH and _PLAUSIBLE_NAME.fullmatch(name) else ""
+
+
 def has_secret_url(data: Mapping[str, Any]) -> bool:
     """Return whether the submitted URL is itself a credential, as the URLs of chat services are."""
     url = trim(data.get("url", ""))
@@ -54,7 +68,10 @@ def remove_secrets(data: QueryDict) -> QueryDict:
         row, column = match.groups() if (match := _HEADER_INPUT.fullmatch(key)) else ("", "")
         name = trim(data.get(f"{row}_name", ""))
         if column == "name":
-            result[key] = name.partition(":")[0]
+            displayed = get_displayable_name(name, has_value=bool(data.get(f"{row}_value")))
+            # A blank name removes a saved header, so a name that cannot be displayed is omitted instead.
+            if displayed or not name:
+                result[key] = displayed
         elif column == "value" and (not name or is_secret_input(name) or data.get(f"{row}_hidden")):
             continue
         elif not key.endswith(SECRET_SUFFIXES):

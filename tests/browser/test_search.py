@@ -12,6 +12,20 @@ from webhooks_app.models import Attempt, Event
 __all__ = ["_catalogue"]
 
 
+def test_customer_replays_a_filtered_period(scene: Scene, inspector: Inspector, live_server: Any) -> None:
+    scene.webhook("acme", "Order sync")
+    scene.orders("acme", 4711, 4712)
+    page, customer = inspector.page, Customer(inspector.page, live_server.url)
+    page.goto(f"{HOME}deliveries/?type=order.paid&since=1h&q=4711&state=delivered")
+    customer.presses("Replay a period")
+    expect(page.get_by_label("Event type")).to_have_value("order.paid")
+    inspector.check("replay-filters")
+    customer.presses("Count events")
+    customer.reads("Replay 2 events?")
+    customer.reads("Search: 4711")
+    inspector.check("replay-confirmation")
+
+
 def test_customer_finds_an_order_and_resends_it(scene: Scene, inspector: Inspector, live_server: Any) -> None:
     scene.webhook("acme", "Order sync")
     scene.set_response("acme", BROKEN)

@@ -3,6 +3,7 @@
 import re
 from collections.abc import Callable
 from datetime import timedelta
+from html import unescape
 from typing import Any
 from uuid import uuid4
 
@@ -10,9 +11,9 @@ import pytest
 from django.test import Client
 from django.utils import timezone
 
-from tests.admin.pages import page_url, verb_url
+from tests.admin.pages import fields_of, page_url, verb_url
 from tests.api import rows
-from webhooks_app.models import Delivery, Endpoint, EndpointState
+from webhooks_app.models import AuditEntry, Delivery, Endpoint, EndpointState
 
 Visitor = Callable[[str], Client]
 
@@ -50,6 +51,43 @@ def test_portal_replays_the_counted_events_once(visitor: Visitor, endpoint: Endp
     assert client.post(url, confirmation).status_code == 302
     assert count_pending() == 4
     assert "already been submitted" in client.post(url, confirmation).text
+
+
+def open_replay_from_list(client: Client, **filters: str) -> tuple[str, str]:
+    """Follow the link on a filtered delivery list, count the events, and return the URL and the page."""
+    listing = client.get("/portal/deliveries/", {"since": "1h", **filters}).text
+    url = unescape(re.findall(r'href="([^"]+)">Replay a period', listing)[0])
+    return url, client.post(url, fields_of(client.get(url).text)).text
+
+
+def test_replay_keeps_the_type_and_status_of_the_list(visitor: Visitor, endpoint: Endpoint) -> None:
+    client, wanted = visitor("jo@acme"), add_delivery(endpoint, type="order.refunded")
+    add_delivery(endpoint, "delivered", type="order.refunded")
+    url, page = open_replay_from_list(client, type="order.refunded", state="failed")
+    assert "Replay 1 event?" in page
+    assert "<bdi>order.refunded</bdi>" in page
+    assert "<dd>Failed or canceled</dd>" in page
+    assert "do not match" not in page
+    back = client.get(url.partition("?")[0] + unescape(re.findall(r'href="([^"]+)">Back', page)[0])).text
+    assert fields_of(back).items() >= {"type": "order.refunded", "status": "dead"}.items()
+    assert client.post(url, fields_of(page, confirmed="1")).status_code == 302
+    assert list(Delivery.objects.filter(state="pending")) == [wanted]
+    assert AuditEntry.objects.get(action="webhook.replayed").details["event_type"] == "order.refunded"
+
+
+def test_replay_names_the_filters_that_it_ignores(visitor: Visitor, endpoint: Endpoint) -> None:
+    _, page = open_replay_from_list(visitor("jo@acme"), q="<b>1042", state="held")
+    assert "Replay 4 events?" in page
+    assert "also includes events that do not match" in page
+    assert re.findall(r"<strong><bdi>(.*?)</bdi>", page) == ["&lt;b&gt;1042", "Held"]
+    assert "<dd>All event types</dd>" in page
+
+
+def test_replay_rejects_a_type_pattern(visitor: Visitor, endpoint: Endpoint) -> None:
+    values = {"since": "1h", "type": "order.*", "confirmed": "1"}
+    page = visitor("jo@acme").post(f"/portal/{endpoint.public_id}/replay/", values).text
+    assert "Enter one event type" in page
+    assert count_pending() == 0
 
 
 def test_admin_choice_named_failed_selects_failed_deliveries(

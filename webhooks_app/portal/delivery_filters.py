@@ -19,6 +19,18 @@ from ..pages.forms import TimestampField, TrimMixin
 _DATETIME_LOCAL = re.compile(r"(\d{4}-\d\d-\d\dT\d\d:\d\d(:\d\d)?)?")
 
 
+def build_type_field() -> forms.RegexField:
+    """Return an optional field for one event type."""
+    return forms.RegexField(
+        rf"\A(?:{EVENT_TYPE.pattern})\Z",
+        label=_("Event type"),
+        required=False,
+        strip=True,
+        max_length=128,
+        error_messages={"invalid": _("Enter one event type, such as order.paid.")},
+    )
+
+
 class PeriodForm(TrimMixin, forms.Form):
     """A time range that excludes its end."""
 
@@ -45,14 +57,7 @@ class DeliveryFilterForm(PeriodForm):
 
     q = forms.CharField(label=_("Search"), required=False, max_length=MAX_SEARCH_LENGTH)
     webhook = forms.CharField(label=_("Webhook"), required=False)
-    type = forms.RegexField(
-        rf"\A(?:{EVENT_TYPE.pattern})\Z",
-        label=_("Event type"),
-        required=False,
-        strip=True,
-        max_length=128,
-        error_messages={"invalid": _("Enter one event type, such as order.paid.")},
-    )
+    type = build_type_field()
     state = forms.ChoiceField(label=_("Status"), required=False, choices=STATUS_LABELS)
 
     def select(self, actor: Actor) -> DeliverySelection:

@@ -10,23 +10,32 @@ from django.utils import timezone
 from django.utils.translation import gettext_lazy as _
 
 from ..actions.access.actor import WEBHOOKS_REPLAY, Actor, require
-from ..actions.access.visible import get_endpoint, visible_deliveries
+from ..actions.access.visible import get_endpoint, get_forbidden_types, visible_deliveries
 from ..actions.deliveries.replay import SkippedEvent, check_replayable, preview_replay, replay
 from ..actions.deliveries.replay_selection import MAX_EVENTS, MAX_IDS
 from ..core.ids import parse_delivery_id
 from ..core.texts import say
+from ..event_types import event_types
 from ..exceptions import ActionError, Conflict, InvalidRequest
 from ..pages import texts
+from ..pages.deliveries import STATUS_LABELS
 from ..pages.forms import TimestampField, add_action_errors
 from ..pages.resending import REPLAY_STATUS_LABELS, describe_skipped
 from ..routing import reverse_url
-from .delivery_filters import PeriodForm
+from .delivery_filters import PeriodForm, build_type_field
 from .drafts import pop_draft
 from .errors import describe_error
 from .idempotency import submit_once
 from .page import customer_view, render
 
 _STATUS_CHOICES: Final = {"": _("All"), **REPLAY_STATUS_LABELS}
+# The replay status for each status filter of the delivery list that has one.
+_STATUS_BY_STATE: Final = {
+    "failed": "dead",
+    "cancelled": "dead",
+    "retrying": "failed",
+    "delivered": "succeeded",
+}
 
 
 class ReplayForm(PeriodForm):
@@ -34,6 +43,22 @@ class ReplayForm(PeriodForm):
 
     since = TimestampField(label=_("Since"))
     status = forms.ChoiceField(label=_("Status"), required=False, choices=_STATUS_CHOICES)
+    type = build_type_field()
+
+
+def _get_list_filters(request: HttpRequest) -> dict[str, str]:
+    """Return the form's initial values from the query string of the delivery list."""
+    return {"status": _STATUS_BY_STATE.get(request.GET.get("state", ""), ""), **request.GET.dict()}
+
+
+def _list_ignored_filters(request: HttpRequest) -> list[tuple[object, object]]:
+    """Return the label and value of each filter of the delivery list that a replay cannot apply."""
+    state = request.GET.get("state", "")
+    filters = [
+        (_("Search"), request.GET.get("q", "").strip()),
+        (_("Status"), "" if state in _STATUS_BY_STATE else STATUS_LABELS.get(state, "")),
+    ]
+    return [(label, value) for label, value in filters if value]
 
 
 @customer_view
@@ -41,17 +66,19 @@ def replay_period(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
     """Let the user choose a time range, show its event count, and replay it once confirmed."""
     require(actor, WEBHOOKS_REPLAY)
     endpoint, confirmation = get_endpoint(actor, id), {}
-    form = ReplayForm(request.POST or None, initial=(pop_draft(request) or request.GET).dict())
+    draft = pop_draft(request)
+    form = ReplayForm(request.POST or None, initial=draft.dict() if draft else _get_list_filters(request))
     if form.is_valid():
         since, status = form.cleaned_data["since"], form.cleaned_data["status"]
         # The confirmation keeps this end, so that it does not include events that occurred after the count.
         until = form.cleaned_data["until"] or timezone.now()
+        filters = {"status": status or None, "event_type": form.cleaned_data["type"] or None}
         try:
             if "confirmed" in request.POST:
                 with submit_once(request, actor):
-                    result = replay(actor, endpoint, since=since, until=until, status=status or None)
+                    result = replay(actor, endpoint, since=since, until=until, **filters)
                 return _report(request, result.queued, result.skipped)
-            result = preview_replay(actor, endpoint, since=since, until=until, status=status or None)
+            result = preview_replay(actor, endpoint, since=since, until=until, **filters)
             confirmation = {
                 "total": result.queued,
                 "skipped": describe_skipped(result.skipped),
@@ -61,9 +88,17 @@ def replay_period(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
             }
         except ActionError as error:
             add_action_errors(form, error, summary=" ".join(describe_error(error)))
-    name = texts.get_endpoint_names(endpoint).label
+    forbidden = get_forbidden_types(actor)
     return render(
-        request, "replay", endpoint=endpoint, name=name, form=form, limit=MAX_EVENTS, **confirmation
+        request,
+        "replay",
+        endpoint=endpoint,
+        name=texts.get_endpoint_names(endpoint).label,
+        form=form,
+        limit=MAX_EVENTS,
+        types=[each.name for each in event_types() if each.name not in forbidden],
+        ignored_filters=_list_ignored_filters(request),
+        **confirmation,
     )
 
 

@@ -114,6 +114,7 @@ def replay(
     since: datetime | None = None,
     until: datetime | None = None,
     status: str | None = None,
+    event_type: str | None = None,
     to: Endpoint | None = None,
     webhook_id: str | None = None,
 ) -> Replayed:
@@ -128,6 +129,7 @@ def replay(
         since, until: Instead of IDs, a range of `occurred_at` with up to 1,000 events, excluding `until`.
         status: Restricts the range to deliveries that are `dead` (finished and never delivered), `failed`
             (pending after a failed attempt) or `succeeded` (delivered at least once).
+        event_type: Restricts the range to events of this type.
         to: Another endpoint in the same environment to send to. Its scope, filters and policy apply.
         webhook_id: `same` keeps the event IDs. `new` sends copies with new IDs and a `replay` field. By
             default, the policy decides.
@@ -145,7 +147,12 @@ def replay(
     """
     require(actor, WEBHOOKS_REPLAY)
     request = clean_request(
-        event_ids=event_ids, since=since, until=until, status=status, webhook_id=webhook_id
+        event_ids=event_ids,
+        since=since,
+        until=until,
+        status=status,
+        event_type=event_type,
+        webhook_id=webhook_id,
     )
     # A time range can scan millions of events and write a thousand, so limit how many run concurrently.
     with limit_search(actor, "since") if request.event_ids is None else nullcontext():
@@ -160,10 +167,13 @@ def preview_replay(
     since: datetime,
     until: datetime | None = None,
     status: str | None = None,
+    event_type: str | None = None,
 ) -> Replayed:
     """Return the result that `replay()` would have if no delivery were in flight. Nothing is queued."""
     check_replayable(actor, get_endpoint(actor, endpoint.public_id))
-    request = clean_request(event_ids=None, since=since, until=until, status=status, webhook_id=None)
+    request = clean_request(
+        event_ids=None, since=since, until=until, status=status, event_type=event_type, webhook_id=None
+    )
     with limit_search(actor, "since"):
         found = _find_events(actor, endpoint, None, request)
     public_ids = {event.pk: event.public_id for event in found.events}
@@ -338,6 +348,8 @@ def _build_audit_details(request: ReplayRequest, queued: int, source: Endpoint |
         details["from"] = source.public_id
     if request.webhook_id is not None:
         details["webhook_id"] = request.webhook_id
+    if request.event_type is not None:
+        details["event_type"] = request.event_type
     if request.event_ids is not None:
         return {**details, "asked": len(request.event_ids)}
     window = {"since": request.since, "until": request.until}

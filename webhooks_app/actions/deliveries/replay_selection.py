@@ -7,6 +7,7 @@ from datetime import datetime
 from django.db.models import Exists, OuterRef, Q, QuerySet
 
 from ...core.ids import EVENT_ID
+from ...core.matching import EVENT_TYPE
 from ...core.states import PENDING, UNDELIVERED_STATES
 from ...core.texts import say
 from ...exceptions import InvalidRequest
@@ -42,6 +43,7 @@ class ReplayRequest:
     since: datetime | None = None
     until: datetime | None = None
     status: str | None = None
+    event_type: str | None = None
     webhook_id: str | None = None
 
 
@@ -52,6 +54,7 @@ def clean_request(
     until: datetime | None,
     status: str | None,
     webhook_id: str | None,
+    event_type: str | None = None,
 ) -> ReplayRequest:
     """Return a validated request. Raise InvalidRequest unless it has either event IDs or a time range."""
     errors = ErrorCollector()
@@ -59,18 +62,22 @@ def clean_request(
         errors.add("event_ids", "provide either event_ids or since (optionally with until and status)")
     elif event_ids is not None:
         _check_ids(event_ids, errors)
-        for path, value in (("until", until), ("status", status)):
+        for path, value in (("until", until), ("status", status), ("event_type", event_type)):
             if value is not None:
                 errors.add(path, "can only be used with since, not with event_ids")
     else:
         check_time_range(since, until, errors)
         if status is not None and status not in STATUSES:
             errors.add("status", f"must be one of {', '.join(STATUSES)}")
+    if event_type is not None and not (isinstance(event_type, str) and EVENT_TYPE.fullmatch(event_type)):
+        errors.add("event_type", "must be one event type, such as order.paid")
     if webhook_id not in (None, SAME, NEW):
         errors.add("webhook_id", f"must be {SAME} or {NEW}")
     errors.raise_if_any()
     ids = None if event_ids is None else tuple(event_ids)
-    return ReplayRequest(event_ids=ids, since=since, until=until, status=status, webhook_id=webhook_id)
+    return ReplayRequest(
+        event_ids=ids, since=since, until=until, status=status, event_type=event_type, webhook_id=webhook_id
+    )
 
 
 def _check_ids(event_ids: object, errors: ErrorCollector) -> None:
@@ -154,6 +161,8 @@ def _build_request_filter(alias: str, request: ReplayRequest, source_id: int) ->
     condition = Q(occurred_at__gte=request.since)
     if request.until is not None:
         condition &= Q(occurred_at__lt=request.until)
+    if request.event_type is not None:
+        condition &= Q(type=request.event_type)
     if request.status is not None:
         deliveries = Delivery.objects.using(alias).filter(STATUSES[request.status], endpoint_id=source_id)
         condition &= Q(Exists(deliveries.filter(event_id=OuterRef("pk"))))

@@ -61,6 +61,8 @@ def test_documented_development_setting_allows_a_local_receiver(app, settings, m
     settings.ALLOWED_HOSTS = ["localhost"]
     app(ALLOW_NETWORKS=[], STATIC_HOSTS={}, DENY_HOSTS=[], TESTING=False)
     with pytest.raises(InvalidRequest, match="enable DEV_RECEIVERS to allow receivers on this machine"):
+        check_endpoint_url(url)
+    with pytest.raises(InvalidRequest, match=r"; enter a public HTTPS URL, or use a tunnel [a-z ]+$"):
         check_endpoint_url(url, by_customer=True)
     exec(block, written)
     app(**written["WEBHOOKS"], DENY_HOSTS=None)

@@ -1,8 +1,10 @@
 """Translation coverage, text direction and number formats in the portal."""
 
 import re
+from typing import Any
 
 import pytest
+from django.test import Client
 from django.utils import translation
 
 from tests.api import rows
@@ -96,3 +98,63 @@ def test_errors_are_translated(visitor: Enter) -> None:
         assert "\u2068order.*\u2069" in jo.get(ROOT).content.decode(), "or it would read *.order"
     assert "Der Host muss ein Name sein, keine IP-Adresse" in page
     assert "Dieser Eintrag existiert nicht oder wurde gelöscht." in gone
+
+
+def assert_errors_are_translated(client: Client, path: str, values: dict[str, Any], field: str) -> None:
+    """Submit a form in each language, and check that no two consecutive English words of the error remain."""
+    errors = {}
+    for language in ("en", "de", "tr", "ar"):
+        with translation.override(language):
+            errors[language] = str(client.post(path, values).context["form"].errors[field][0])
+    english = re.findall(r"(?=\b([a-z]+ [a-z]+)\b)", errors.pop("en"))
+    assert english
+    assert [text for text in errors.values() if any(words in text for words in english)] == []
+
+
+@pytest.mark.parametrize(
+    ("secret", "signing"),
+    [
+        ("plain text secret", ["v1"]),
+        ("whsec_!", ["v1"]),
+        ("whsec_AAAA", ["v1"]),
+        ("whsec_" + "A" * 32, ["v1a"]),
+        ("whsec_" + "A" * 32, ["rfc9421-es256"]),
+        ("whsk_" + "A" * 86 + "==", ["v1a"]),
+        ("whpk_AAAA", ["v1"]),
+        ("short", ["sha256"]),
+        ("${vault://billing/key}", ["v1"]),
+        ("${vault", ["v1"]),
+    ],
+)
+def test_signing_secret_errors_are_translated(visitor: Enter, secret: str, signing: list[str]) -> None:
+    jo, endpoint = visitor("jo@acme"), rows.endpoint(tenant_id="acme")
+    values = {
+        "url": "https://x.hooks.test/",
+        "events": "*",
+        "overlap": "24",
+        "secret": secret,
+        "signing": signing,
+    }
+    for path in (f"{ROOT}add/", f"{ROOT}{endpoint.public_id}/secret/"):
+        assert_errors_are_translated(jo, path, values, "secret")
+
+
+def test_error_for_keeping_and_replacing_the_secret_is_translated(visitor: Enter) -> None:
+    path = f"{ROOT}{rows.endpoint(tenant_id='acme').public_id}/secret/"
+    values = {"overlap": "24", "signing": "v1", "keep_secret": "on", "secret": "whsec_" + "A" * 32}
+    assert_errors_are_translated(visitor("jo@acme"), path, values, "keep_secret")
+
+
+@pytest.mark.parametrize(
+    "url", ["http://x.hooks.test/", "https://shop.localhost/", "https://localhost:9000/"]
+)
+def test_local_url_gets_advice_for_customers(
+    visitor: Enter, url: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    jo, values = visitor("jo@acme"), {"url": url, "events": "*"}
+    with caplog.at_level("INFO", "webhooks_app.destinations"):
+        page = jo.post(f"{ROOT}add/", values).text
+    assert "enter a public HTTPS URL" in page
+    assert "DEV_RECEIVERS" not in page
+    assert "enable DEV_RECEIVERS" in caplog.text
+    assert_errors_are_translated(jo, f"{ROOT}add/", values, "url")

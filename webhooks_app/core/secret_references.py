@@ -10,6 +10,7 @@ from typing import ClassVar, Final, NamedTuple, TypeGuard
 from urllib.parse import quote
 
 from .signing import SigningError
+from .texts import say
 from .validation import InvalidValue
 
 MARKER: Final = "\x00reference:"
@@ -97,9 +98,13 @@ def mark_reference(path: str, value: str, *, allow_prefix: bool = False) -> str:
     if len(value) > MAX_REFERENCE_LENGTH or not _REFERENCE.fullmatch(value, start):
         raise InvalidValue(
             path,
-            "must be a secret reference such as ${vault://billing/api-key}, with at most "
-            f"{MAX_REFERENCE_LENGTH} characters; each part of the name consists of letters, digits, "
-            "underscores, hyphens and dots, and cannot start with a dot or a hyphen",
+            say(
+                "must be a secret reference such as {example}, with at most "
+                "{limit} characters; each part of the name consists of letters, digits, "
+                "underscores, hyphens and dots, and cannot start with a dot or a hyphen",
+                example="${vault://billing/api-key}",
+                limit=MAX_REFERENCE_LENGTH,
+            ),
         )
     return MARKER + value
 

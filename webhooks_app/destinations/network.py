@@ -97,9 +97,12 @@ def _format_setting_hint(setting: str) -> str:
 
 
 def _format_customer_message(error: Refused) -> str:
-    """Return the message for a customer. It names a setting only in development mode."""
+    """Return the message for a customer. It never names a setting, which a customer cannot change."""
     if error.setting == "DEV_RECEIVERS":
-        return f"{error.message}{_format_setting_hint(error.setting)}"
+        return say(
+            "{reason}; enter a public HTTPS URL, or use a tunnel to reach your own computer",
+            reason=error.message,
+        )
     return (
         say("{reason}; contact the administrator", reason=error.message) if error.setting else error.message
     )

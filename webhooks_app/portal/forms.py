@@ -1,5 +1,7 @@
 """The portal's forms."""
 
+from typing import Any
+
 from django import forms
 from django.http import HttpRequest
 from django.utils.translation import gettext_lazy as _
@@ -46,6 +48,14 @@ class RotateForm(SectionedForm):
         self.initial["signing"] = get_current_schemes(load_active_keys(endpoint))
         if "signing" not in conf.current().PORTAL_OPTIONS:
             self.fields = {"overlap": self.fields["overlap"]}
+
+    def clean(self) -> dict[str, Any]:
+        """Check the option that keeps the secret. The action's message names the API's fields."""
+        data = super().clean()
+        if data.get("keep_secret") and (data.get("secret") or not data.get("signing")):
+            message = _("To keep the current secret, select at least one scheme and do not enter a secret.")
+            self.add_error("keep_secret", message)
+        return data
 
     def values(self) -> Values:
         """Return the arguments of `rotate_secret()`."""

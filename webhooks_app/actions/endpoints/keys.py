@@ -24,6 +24,7 @@ from ...core.signing.keys import (
     parse_shared_secret,
 )
 from ...core.signing.rfc9421 import is_installed
+from ...core.texts import say
 from ...core.validation import InvalidValue, check_choice
 from ...db import transactions
 from ...destinations.encryption import decrypt_secret, encrypt_secret
@@ -77,10 +78,16 @@ def parse_supplied_key(value: object, schemes: object = ()) -> Key | None:
     text = trim_value(value)
     if contains_reference(text):
         if conf.current().SECRET_RESOLVER is None:
-            raise InvalidValue("secret", "cannot be a reference until the operator sets SECRET_RESOLVER")
+            raise InvalidValue(
+                "secret",
+                say("cannot be a reference until the operator sets SECRET_RESOLVER; enter the secret itself"),
+            )
         return ReferencedKey(clean_secret("secret", text))
     if isinstance(text, str) and text.startswith("${"):
-        raise InvalidValue("secret", "must be a secret reference such as ${vault://billing/api-key}")
+        raise InvalidValue(
+            "secret",
+            say("must be a secret reference such as {example}", example="${vault://billing/api-key}"),
+        )
     return _parse_key("secret", text, schemes, TextSecret.MIN_LENGTH)
 
 
@@ -113,7 +120,7 @@ def _parse_key(path: str, text: object, schemes: object, min_length: int) -> Key
     selected = schemes if isinstance(schemes, list | tuple) else ()
     shared = [each for each in get_schemes().values() if each.key_type == SECRET]
     accepts_text = [each.accepts_text_secret for each in shared if each.name in selected]
-    hint = ""
+    text_schemes = ""
     try:
         if isinstance(text, str) and not text.startswith(("whsk_", "whpk_")):
             # Standard Webhooks libraries decode a `whsec_` secret, so they cannot use one as plain text.
@@ -121,18 +128,24 @@ def _parse_key(path: str, text: object, schemes: object, min_length: int) -> Key
             if any(accepts_text) and (all(accepts_text) or not has_prefix):
                 return parse_shared_secret(text, min_length)
             if not has_prefix:
-                names = ", ".join(each.name for each in shared if each.accepts_text_secret)
-                hint = f"; plain text requires one of these schemes: {names}"
+                text_schemes = ", ".join(each.name for each in shared if each.accepts_text_secret)
         return parse_key(text)
     except SecretError as error:
-        raise InvalidValue(path, f"{error}{hint}") from None
+        message = error.args[0]  # Unlike str(error), the argument can still be translated.
+        if text_schemes:
+            message = say(
+                "{reason}; plain text requires one of these schemes: {names}",
+                reason=message,
+                names=text_schemes,
+            )
+        raise InvalidValue(path, message) from None
 
 
 def check_key_compatible(key: Key | None, schemes: Sequence[str]) -> None:
     """Raise InvalidValue if none of the schemes can use the supplied key."""
     if isinstance(key, ReferencedKey):
         if SECRET not in group_by_key_type(schemes):
-            raise InvalidValue("secret", "can be a reference only for schemes that use a shared secret")
+            raise InvalidValue("secret", say("can be a reference only for schemes that use a shared secret"))
         return
     if isinstance(key, TextSecret):  # It was checked against the schemes when it was parsed.
         return
@@ -143,8 +156,14 @@ def check_key_compatible(key: Key | None, schemes: Sequence[str]) -> None:
         if kind != ES256 and not _uses_key_service(kind, names)
     ]
     if key is not None and not key.text.startswith(tuple(prefixes)):
-        message = f"must start with {' or '.join(prefixes)}" if prefixes else "cannot be given"
-        raise InvalidValue("secret", f"{message} for the schemes {', '.join(schemes)}")
+        names = ", ".join(schemes)
+        if not prefixes:
+            raise InvalidValue("secret", say("cannot be given for the schemes {names}", names=names))
+        first, last = prefixes[0], prefixes[-1]
+        prefix = first if first == last else say("{first} or {second}", first=first, second=last)
+        raise InvalidValue(
+            "secret", say("must start with {prefix} for the schemes {names}", prefix=prefix, names=names)
+        )
 
 
 def choose_default_schemes(key: Key | None, default: Sequence[str]) -> Sequence[str]:

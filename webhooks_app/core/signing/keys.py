@@ -10,6 +10,8 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any, ClassVar, Final, Protocol, Self
 
+from ..texts import say
+
 SECRET, ED25519, ES256 = "secret", "ed25519", "es256"
 # The random input for a new key. This is more than P-256 needs, which avoids modulo bias.
 RANDOM_BYTES: Final = 48
@@ -47,7 +49,9 @@ class Secret:
 
     def __init__(self, raw: bytes) -> None:
         if len(raw) not in self.SIZES:
-            raise SecretError(f"a secret must contain {self.SIZES[0]} to {self.SIZES[-1]} bytes")
+            raise SecretError(
+                say("a secret must contain {low} to {high} bytes", low=self.SIZES[0], high=self.SIZES[-1])
+            )
         self.raw, self.text = raw, self.PREFIX + _encode_base64(raw)
 
     @classmethod
@@ -80,9 +84,15 @@ class TextSecret(Secret):
     def parse(cls, text: str, min_length: int = MIN_LENGTH) -> Self:
         """Validate a supplied secret. Raises SecretError."""
         if not min_length <= len(text) <= cls.MAX_LENGTH:
-            raise SecretError(f"a plain-text secret must have {min_length} to {cls.MAX_LENGTH} characters")
+            raise SecretError(
+                say(
+                    "a plain-text secret must have {low} to {high} characters",
+                    low=min_length,
+                    high=cls.MAX_LENGTH,
+                )
+            )
         if any(character == "\x00" or "\ud800" <= character <= "\udfff" for character in text):
-            raise SecretError("a secret must not contain NUL characters or unpaired surrogates")
+            raise SecretError(say("a secret must not contain NUL characters or unpaired surrogates"))
         return cls(text)
 
 
@@ -128,7 +138,7 @@ class Ed25519:
         raw = _decode_key(text, cls.PREFIX, (32, 64))
         key = cls(raw[:32])
         if raw[32:] and key.public != PUBLIC_PREFIX + _encode_base64(raw[32:]):
-            raise SecretError("the embedded public key does not match the private key")
+            raise SecretError(say("the embedded public key does not match the private key"))
         return key
 
     def sign(self, content: bytes) -> bytes:
@@ -188,7 +198,13 @@ def parse_key(text: object) -> Secret | Ed25519 | Es256:
     for kind in KEY_CLASSES.values():
         if key.startswith(kind.PREFIX):
             return kind.parse(key)
-    raise SecretError(f"a secret must start with {Secret.PREFIX}, and a private key with {Ed25519.PREFIX}")
+    raise SecretError(
+        say(
+            "a secret must start with {secret}, and a private key with {key}",
+            secret=Secret.PREFIX,
+            key=Ed25519.PREFIX,
+        )
+    )
 
 
 def parse_shared_secret(text: str, min_length: int = TextSecret.MIN_LENGTH) -> Secret:
@@ -197,7 +213,7 @@ def parse_shared_secret(text: str, min_length: int = TextSecret.MIN_LENGTH) -> S
         with suppress(SecretError):
             return Secret.parse(text)
     if text.startswith((PUBLIC_PREFIX, Ed25519.PREFIX)):
-        raise SecretError("a public or private key cannot be used as a shared secret")
+        raise SecretError(say("a public or private key cannot be used as a shared secret"))
     return TextSecret.parse(text, min_length)
 
 
@@ -271,10 +287,12 @@ def _decode_key(text: str, prefix: str, sizes: range | tuple[int, ...]) -> bytes
     try:
         raw = base64.b64decode(encoded, validate=True) if len(encoded) <= 4 * -(-sizes[-1] // 3) else b""
     except ValueError:
-        raise SecretError("a key must be standard base64 with padding") from None
+        raise SecretError(say("a key must be standard base64 with padding")) from None
     if len(raw) not in sizes:
-        raise SecretError(f"a key of this type must contain {sizes[0]} to {sizes[-1]} bytes")
+        raise SecretError(
+            say("a key of this type must contain {low} to {high} bytes", low=sizes[0], high=sizes[-1])
+        )
     # Encoding the bytes again detects every non-canonical encoding.
     if _encode_base64(raw) != encoded:
-        raise SecretError("a key must be standard base64 with padding")
+        raise SecretError(say("a key must be standard base64 with padding"))
     return raw

@@ -16,10 +16,11 @@ from django.test.utils import CaptureQueriesContext
 from django.utils import timezone
 
 from tests.admin.pages import fields_of
+from tests.admin.rows import OPERATOR
 from tests.api import rows
 from webhooks_app import emit, event_types
 from webhooks_app.actions.deliveries import attempt as attempt_module
-from webhooks_app.actions.endpoints.lifecycle import pause
+from webhooks_app.actions.endpoints.lifecycle import disable, enable, pause
 from webhooks_app.actions.endpoints.update import update_endpoint
 from webhooks_app.core.states import AttemptResult
 from webhooks_app.destinations.base import SentRequest
@@ -179,10 +180,12 @@ def paths(endpoint: Endpoint) -> dict[str, str]:
     return results
 
 
-def all_states() -> tuple[Endpoint, Endpoint, Endpoint]:
+def all_states(*, is_moved: bool = False) -> tuple[Endpoint, Endpoint, Endpoint]:
     """Create a failing, a paused and a disabled endpoint, each with one failed delivery."""
     failing, paused, off = (rows.endpoint(tenant_id="acme", description="yours") for _ in range(3))
     for endpoint in (failing, paused, off):
+        if is_moved:
+            update_endpoint(OPERATOR, endpoint, {"url": "https://moved.hooks.test/"})
         lost = rows.delivery(endpoint)
         rows.attempt(endpoint, lost, error="status_5xx", http_status=500, status="failed")
         Delivery.objects.filter(pk=lost.pk).update(
@@ -197,23 +200,52 @@ def all_states() -> tuple[Endpoint, Endpoint, Endpoint]:
     return failing, paused, off
 
 
+def list_page_queries(queries: CaptureQueriesContext) -> list[str]:
+    control = ("SAVEPOINT", "RELEASE", "SET ", "SELECT current_setting", "SELECT set_config")
+    return [each["sql"] for each in queries if not each["sql"].startswith(control)]
+
+
 @pytest.mark.pg
-def test_pages_stay_within_query_and_size_budgets(customer_client: Client, settings: Any) -> None:
+@pytest.mark.parametrize("is_moved", [False, True])
+def test_pages_stay_within_query_and_size_budgets(
+    customer_client: Client, settings: Any, is_moved: bool
+) -> None:
     """A page uses at most 15 queries, including sessions and rate limits, and 60 kB after gzip."""
     settings.WEBHOOKS = {**settings.WEBHOOKS, "MAX_ENDPOINTS": 100}
     for number in range(60):
         rows.endpoint(tenant_id="acme", description=f"Number {number}")
     static = sum(len(gzip.compress(path.read_bytes())) for path in (ROOT_OF_APP / "static").rglob("*.*"))
-    transaction_control = ("SAVEPOINT", "RELEASE", "SET ", "SELECT current_setting", "SELECT set_config")
     heaviest: dict[str, tuple[int, int]] = {}
-    for endpoint in all_states():
+    for endpoint in all_states(is_moved=is_moved):
         for name, path in paths(endpoint).items():
             with CaptureQueriesContext(connection) as queries:
                 page = customer_client.get(path)
-            page_queries = [each for each in queries if not each["sql"].startswith(transaction_control)]
             weight = static + len(gzip.compress(page.content))
-            heaviest[name] = max(heaviest.get(name, (0, 0)), (len(page_queries), weight))
+            heaviest[name] = max(heaviest.get(name, (0, 0)), (len(list_page_queries(queries)), weight))
     assert {name: each for name, each in heaviest.items() if each[0] > 15 or each[1] > 60_000} == {}
+
+
+@pytest.mark.pg
+@pytest.mark.parametrize(("page", "searches"), [("", 1), ("recover/", 2)])
+def test_queries_of_a_reenabled_endpoint_do_not_grow(
+    customer_client: Client, page: str, searches: int
+) -> None:
+    """These pages exceed the usual budget, because they count the events of the disabled periods."""
+    endpoint, counts = rows.endpoint(tenant_id="acme", events=["order.*"]), []
+    path = f"{ROOT}{endpoint.public_id}/{page}"
+    for total in (1, 20):
+        for _ in range(total):
+            disable(OPERATOR, endpoint)
+            rows.event("acme", occurred_at=timezone.now(), fanned_out_at=timezone.now())
+            enable(OPERATOR, endpoint)
+        assert ("first missed event" if page else "is enabled again") in customer_client.get(path).text
+        with CaptureQueriesContext(connection) as queries:
+            customer_client.get(path)
+        executed = list_page_queries(queries)
+        assert sum("webhook.disabled" in sql for sql in executed) == 1
+        assert sum('FROM "webhooks_app_ratebucket"' in sql for sql in executed) == searches
+        counts.append(len(executed))
+    assert counts[0] == counts[1]
 
 
 OPEN = {"webhooks", "add", "deliveries", "events", "security", "addresses"}

@@ -7,9 +7,13 @@ from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Final, NamedTuple
 
+from django.db.models import Exists, OuterRef, Subquery
+from django.utils import timezone
+
 from .. import conf
 from ..actions.access.actor import WEBHOOKS_REPLAY, Actor
-from ..actions.jobs.recover import count_recoverable
+from ..actions.access.visible import get_endpoint
+from ..actions.jobs.recover import open_recovery_counter
 from ..core.incidents import ATTEMPT_DELAY
 from ..exceptions import ActionError
 from ..models import AuditEntry, Endpoint
@@ -28,6 +32,17 @@ class MissedEvents(NamedTuple):
     total: int
 
 
+def get_endpoint_with_downtime(actor: Actor, public_id: str) -> Endpoint:
+    """Return an endpoint with a `was_reenabled` flag, which saves `find_missed_while_disabled()` a query."""
+    enabled = AuditEntry.objects.filter(
+        target_type="webhook",
+        target_id=OuterRef("public_id"),
+        action="webhook.enabled",
+        created_at__gte=timezone.now() - REMINDER_PERIOD,
+    )
+    return get_endpoint(actor, public_id, was_reenabled=Exists(enabled))
+
+
 def find_missed_while_disabled(actor: Actor, endpoint: Endpoint, now: datetime) -> MissedEvents | None:
     """Return the unrecovered events of a recently enabled endpoint, including its failed deliveries."""
     period = _find_disabled_period(endpoint, now)
@@ -37,11 +52,12 @@ def find_missed_while_disabled(actor: Actor, endpoint: Endpoint, now: datetime) 
     # Counting changes nothing, and a read-only user can already list the same events.
     actor = replace(actor, permissions=frozenset({*actor.permissions, WEBHOOKS_REPLAY}))
     try:
-        # Check the disabled period first, so that a recovered endpoint's later events are not scanned.
-        if not count_recoverable(actor, endpoint, since=since, until=enabled_at):
-            return None
-        since = min([since, *_list_failed_event_times(endpoint)])
-        return MissedEvents(since, count_recoverable(actor, endpoint, since=since))
+        with open_recovery_counter(actor, endpoint) as count:
+            # Check the disabled period first, so that a recovered endpoint's later events are not scanned.
+            if not count(since, enabled_at):
+                return None
+            since = min([since, *_list_failed_event_times(endpoint)])
+            return MissedEvents(since, count(since, None))
     except ActionError:  # The count is too large or too slow. The page shows only the failed deliveries.
         return None
 
@@ -51,16 +67,20 @@ def _find_disabled_period(endpoint: Endpoint, now: datetime) -> tuple[datetime, 
     # Enabling an endpoint starts a new generation.
     if not endpoint.state.enabled or endpoint.state.generation == FIRST_GENERATION:
         return None
+    if not getattr(endpoint, "was_reenabled", True):
+        return None
     entries = AuditEntry.objects.using(conf.current().DATABASE).filter(
         target_type="webhook", target_id=endpoint.public_id
     )
-    times = entries.order_by("pk").values_list("created_at", flat=True)
-    enabled_times = list(times.filter(action="webhook.enabled", created_at__gte=now - REMINDER_PERIOD))
-    if not enabled_times:
+    disabled = entries.filter(action="webhook.disabled", created_at__lte=OuterRef("created_at"))
+    enabled = entries.filter(action="webhook.enabled", created_at__gte=now - REMINDER_PERIOD)
+    last_disabled_at = Subquery(disabled.order_by("-pk").values("created_at")[:1])
+    periods = list(enabled.order_by("pk").values_list(last_disabled_at, "created_at"))
+    if not periods:
         return None
-    disabled_at = times.filter(action="webhook.disabled", created_at__lte=enabled_times[0]).last()
+    disabled_at, enabled_at = periods[0][0], periods[-1][1]
     since = (disabled_at or endpoint.created_at) - ATTEMPT_DELAY
-    return max(since, endpoint.created_at), enabled_times[-1]
+    return max(since, endpoint.created_at), enabled_at
 
 
 def _list_failed_event_times(endpoint: Endpoint) -> list[datetime]:

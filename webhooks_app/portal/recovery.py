@@ -20,7 +20,7 @@ from ..models import Endpoint
 from ..ops.recovered import count_recovery_outcomes
 from ..pages import texts
 from ..pages.deliveries import fetch_last_attempts, summarize_response
-from ..pages.downtime import find_missed_while_disabled
+from ..pages.downtime import find_missed_while_disabled, get_endpoint_with_downtime
 from ..pages.forms import add_action_errors
 from ..routing import reverse_url
 from .drafts import pop_draft
@@ -34,7 +34,7 @@ from .page import customer_view, render
 def recover_events(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
     """Let the user choose a time range, show its event count, and start the recovery once confirmed."""
     require(actor, WEBHOOKS_REPLAY)
-    endpoint, total = get_endpoint(actor, id), None
+    endpoint, total = get_endpoint_with_downtime(actor, id), None
     form = SinceForm(request.POST or None, initial=(pop_draft(request) or QueryDict()).dict())
     if form.is_valid():
         since = form.cleaned_data["since"]

@@ -24,7 +24,7 @@ from ..ops.health import get_endpoint_status
 from ..ops.overview import AUTO_DISABLED, is_auto_disabled
 from ..ops.report import PERIODS, build_report
 from ..pages import texts
-from ..pages.downtime import find_missed_while_disabled
+from ..pages.downtime import find_missed_while_disabled, get_endpoint_with_downtime
 from ..pages.webhook import (
     DISABLED_REASONS,
     build_endpoint_rows,
@@ -88,7 +88,7 @@ def get_header_context(endpoint: Endpoint, tab: str) -> dict[str, Any]:
 @customer_view
 def detail(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
     """Show an endpoint's health and metrics."""
-    endpoint = get_endpoint(actor, id)
+    endpoint = get_endpoint_with_downtime(actor, id)
     period = PERIODS.get(request.GET.get("period", ""), PERIODS["24h"])
     results = build_report(conf.current().DATABASE, endpoint, period, include_ignored=True)
     if missed := find_missed_while_disabled(actor, endpoint, results.now):

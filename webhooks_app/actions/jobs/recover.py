@@ -1,6 +1,7 @@
 """Queue the events that an endpoint missed, in a background job."""
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Any
@@ -140,6 +141,24 @@ def count_recoverable(
     require(actor, WEBHOOKS_REPLAY)
     _validate_range(since, until)
     return _prepare_selection(actor, endpoint, since=since, until=until, path="since").total
+
+
+@contextmanager
+def open_recovery_counter(
+    actor: Actor, endpoint: Endpoint
+) -> Iterator[Callable[[datetime, datetime | None], int]]:
+    """Yield a function that counts like `count_recoverable()`, given `since` and `until`.
+
+    All counts share one permission check and one search limit.
+    """
+    require(actor, WEBHOOKS_REPLAY)
+    current, eligible = _load_enabled_endpoint(actor, endpoint)
+
+    def count(since: datetime, until: datetime | None) -> int:
+        return _count_missed(eligible, current, TimeRange.clamp_to_retention(eligible, since, until), "since")
+
+    with limit_search(actor, "since"):
+        yield count
 
 
 def count_recoverable_since(

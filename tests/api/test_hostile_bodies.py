@@ -104,7 +104,7 @@ def test_array_validation_stops_at_max_errors() -> None:
 def fields(field: Any) -> Iterator[Any]:
     """Yield a field of a request and everything in it."""
     yield field
-    inner = [getattr(field, "child", None), getattr(field, "shape", None)]
+    inner = [getattr(field, "child", None), getattr(field, "object_serializer", None)]
     for each in [*getattr(field, "fields", {}).values(), *filter(None, inner)]:
         yield from fields(each() if isinstance(each, type) else each)
 

@@ -137,7 +137,7 @@ def test_creating_key_requires_permissions_of_its_operations() -> None:
     """To create a key, a staff user needs the permissions of every operation that the key allows."""
     requested: dict[str, set[str]] = {name: set() for name in PERMISSIONS}
     for _, _, operation in operations():
-        requested[operation.permission] |= set(operation.staff)
+        requested[operation.permission] |= set(operation.staff_permissions)
     for name in (WEBHOOKS_REPLAY, WEBHOOKS_SECRETS, WEBHOOKS_MANAGE):
         requested[name] |= requested[WEBHOOKS_READ]
     requested[WEBHOOKS_MANAGE] |= requested[WEBHOOKS_REPLAY] | requested[WEBHOOKS_SECRETS]

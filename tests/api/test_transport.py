@@ -84,7 +84,7 @@ def test_413_before_reading(mine: Api, path: str, limit: int) -> None:
 
 
 def test_413_while_reading() -> None:
-    context = {"view": SimpleNamespace(body_limit=lambda: 10, admit=lambda size: None)}
+    context = {"view": SimpleNamespace(get_body_limit=lambda: 10, reserve_parsing_capacity=lambda size: None)}
     assert StrictJSONParser().parse(io.BytesIO(b" " * 8 + b"[]"), None, context) == []
     with pytest.raises(ApiError, match="more than 10 bytes"):
         StrictJSONParser().parse(io.BytesIO(b" " * 9 + b"[]"), None, context)

@@ -118,7 +118,7 @@ def test_document_lists_every_nested_override(part: str) -> None:
     with pytest.raises(InvalidValue, match="expected one of") as caught:
         apply_overrides(STANDARD, {part: {"nope": 1}})
     known = caught.value.message.partition("expected one of ")[2].split(", ")
-    assert set(PolicyOverrides().fields[part].shape().fields) == set(known)
+    assert set(PolicyOverrides().fields[part].object_serializer().fields) == set(known)
 
 
 def test_successful_test_event_proves_new_url(

@@ -11,17 +11,19 @@ from django.urls import URLResolver, get_resolver, get_urlconf
 def has_admin_access(request: HttpRequest) -> bool:
     """Return whether the request passes ``has_permission()`` on every admin site that protects the app.
 
-    These are the default site and the mounted sites that register one of the app's models. If no mounted
-    site registers one, every mounted site is checked. A custom site can therefore add a requirement, such as
-    a second factor, but cannot open the API to users whom the default site rejects.
+    The default admin site is always checked. So is every site in the URLconf that registers one of the app's
+    models. If no site registers such a model, all sites in the URLconf are checked.
+
+    A custom site can therefore add a requirement, such as a second factor. It cannot open the API to users
+    whom the default site rejects.
     """
     if not apps.is_installed("django.contrib.admin") or not admin.site.has_permission(request):
         return False
     # Middleware can serve the API from a different URLconf than the one that contains the admin.
-    mounted = _find_sites(get_resolver()) | _find_sites(get_resolver(get_urlconf()))
+    mounted_sites = _find_sites(get_resolver()) | _find_sites(get_resolver(get_urlconf()))
     models = list(apps.get_app_config("webhooks_app").get_models())
-    with_models = [site for site in mounted if any(map(site.is_registered, models))]
-    return all(site.has_permission(request) for site in with_models or mounted)
+    sites_with_models = [site for site in mounted_sites if any(map(site.is_registered, models))]
+    return all(site.has_permission(request) for site in sites_with_models or mounted_sites)
 
 
 @lru_cache(maxsize=256)

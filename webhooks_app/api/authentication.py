@@ -1,4 +1,7 @@
-"""Authenticate API requests with the project's resolver, an API key or a staff session, in that order."""
+"""Authenticate API requests with ACTOR_RESOLVER, an API key or a staff session, in that order.
+
+Each method produces an `Actor`, which describes the caller's scope and permissions.
+"""
 
 from copy import copy
 from dataclasses import replace
@@ -16,9 +19,9 @@ from ..actions.access.callers import resolve_actor
 from .admin_sites import has_admin_access
 from .exceptions import ApiError
 
-REALM: Final = 'Bearer realm="webhooks"'
+BEARER_CHALLENGE: Final = 'Bearer realm="webhooks"'
 # RFC 6750, section 3: the challenge includes an error code only if the request had credentials.
-INVALID_TOKEN: Final = f'{REALM}, error="invalid_token"'
+INVALID_TOKEN_CHALLENGE: Final = f'{BEARER_CHALLENGE}, error="invalid_token"'
 
 # Authorization schemes that a browser can attach to a cross-site request ("" means no header). Another site
 # cannot make the browser add a bearer token.
@@ -37,16 +40,16 @@ class _Authentication(BaseAuthentication):
 
         Invalid credentials raise an exception.
         """
-        http: HttpRequest = request._request
-        identity = self.identify(http)
-        if identity is None:
+        django_request: HttpRequest = request._request
+        user_and_actor = self.identify(django_request)
+        if user_and_actor is None:
             return None
-        user, actor = identity
-        return user, replace(actor, request_id=getattr(http, "request_id", ""))
+        user, actor = user_and_actor
+        return user, replace(actor, request_id=getattr(django_request, "request_id", ""))
 
     def authenticate_header(self, request: Request) -> str:
         """Return the WWW-Authenticate header for a 401 response."""
-        return REALM if _get_bearer_token(request._request) is None else INVALID_TOKEN
+        return BEARER_CHALLENGE if _get_bearer_token(request._request) is None else INVALID_TOKEN_CHALLENGE
 
     def identify(self, request: HttpRequest) -> UserAndActor | None:
         """Return the user and actor. `authenticate()` adds the request ID."""
@@ -57,7 +60,7 @@ class ResolverAuthentication(_Authentication):
     """Authenticate the project's own users through WEBHOOKS["ACTOR_RESOLVER"]."""
 
     def identify(self, request: HttpRequest) -> UserAndActor | None:
-        """Call the resolver, and enforce CSRF protection if it may have relied on a cookie."""
+        """Call the resolver, and enforce CSRF protection if the resolver may have relied on a cookie."""
         actor = resolve_actor(request)
         if actor is None:
             return None
@@ -85,7 +88,7 @@ class StaffAuthentication(_Authentication):
     """Authenticate a session that the project's admin accepts. Django's CSRF rules apply."""
 
     def identify(self, request: HttpRequest) -> UserAndActor | None:
-        """Return the staff member as an operator."""
+        """Return the staff user and an actor for that user, or None if the admin would reject the session."""
         user = getattr(request, "user", None)
         if user is None or not has_admin_access(request):
             return None
@@ -105,18 +108,19 @@ def _get_bearer_token(request: HttpRequest) -> str | None:
 def _enforce_csrf(request: HttpRequest) -> None:
     """Apply Django's CSRF check, and also reject GET requests from untrusted origins.
 
-    A page on another site cannot read the response, but it could exhaust the visitor's rate limit.
+    Django exempts GET requests, because a page on another site cannot read the response. Such a page could
+    still exhaust the visitor's rate limit.
     """
     check = CSRFCheck(lambda _: None)
     check.process_request(request)
     # Accept the token only in the header. To find a form field, Django would read a body of any size.
     without_body = copy(request)
     without_body._post = QueryDict()  # type: ignore[attr-defined]
-    reason = check.process_view(without_body, None, (), {})
-    if reason:
-        raise ApiError("csrf_failed", f"{reason}")
+    rejection = check.process_view(without_body, None, (), {})
+    if rejection:
+        raise ApiError("csrf_failed", f"{rejection}")
     if request.META.get("HTTP_SEC_FETCH_SITE") in _CROSS_ORIGIN_FETCH_SITES and not (
         "HTTP_ORIGIN" in request.META and check._origin_verified(request)
     ):
-        text = "The request comes from another site, which CSRF_TRUSTED_ORIGINS does not list."
-        raise ApiError("csrf_failed", text)
+        message = "The request comes from another site, which CSRF_TRUSTED_ORIGINS does not list."
+        raise ApiError("csrf_failed", message)

@@ -1,4 +1,8 @@
-"""Detect and validate CloudEvents 1.0.2 requests, as specified by the HTTP protocol binding."""
+"""Detect and validate CloudEvents 1.0.2 requests, as specified by the HTTP protocol binding.
+
+A request uses one of three modes. In structured mode, the body is the whole event. In batch mode, the body is
+a list of events. In binary mode, the attributes are `ce-` headers and the body is the event's data.
+"""
 
 import hashlib
 import re
@@ -10,20 +14,21 @@ from rest_framework import serializers
 
 from ..actions.endpoints.fields import ENVIRONMENTS
 from ..core.matching import EVENT_TYPE
-from .ingest import Names
+from .ingest import FieldNames
 from .parsers import get_media_type
 from .serializers.events import MAX_BATCH_EVENTS
 from .serializers.fields import Array, Choice, Object, StrictSerializer, Text, Timestamp
 
-STRUCTURED: Final = "application/cloudevents+json"
-BATCH: Final = "application/cloudevents-batch+json"
+STRUCTURED_MEDIA_TYPE: Final = "application/cloudevents+json"
+BATCH_MEDIA_TYPE: Final = "application/cloudevents-batch+json"
 _HEADER_PREFIX: Final = "HTTP_CE_"
-# A proxy may add other `ce-` headers, so only the required attributes identify a binary CloudEvent.
+# A request is in binary mode if it has any of these headers, which carry the required attributes. Other `ce-`
+# headers are not evidence of that mode, because a proxy may add them.
 _REQUIRED_HEADERS: Final = frozenset(
     {f"{_HEADER_PREFIX}{name}" for name in ("SPECVERSION", "ID", "SOURCE", "TYPE")}
 )
 # Maps `emit()` arguments and API fields to CloudEvents attribute names for error messages.
-FIELD_NAMES: Final[Names] = {
+FIELD_NAMES: Final[FieldNames] = {
     "tenant": "tenantid",
     "tenant_id": "tenantid",
     "identity": "identityid",
@@ -38,11 +43,15 @@ FIELD_NAMES: Final[Names] = {
 _ATTRIBUTE_NAME: Final = re.compile("(?!data)[a-z0-9]{1,100}")
 # The characters that RFC 3986 allows in a URI-reference.
 _URI_REFERENCE: Final = r"[A-Za-z0-9._~:/?#\[\]@!$&'()*+,;=%-]+"
-_JSON: Final = re.compile(r"application/(?:[a-z0-9.-]+\+)?json\s*(?:;.*)?", re.I)
+_JSON_MEDIA_TYPE: Final = re.compile(r"application/(?:[a-z0-9.-]+\+)?json\s*(?:;.*)?", re.I)
 
 
 class Attribute(Text):
-    """A CloudEvents string attribute. It validates its own pattern, because `emit()` has different rules."""
+    """A CloudEvents string attribute.
+
+    Unlike `Text`, this field enforces its `pattern`, because `emit()` does not apply the rules of
+    CloudEvents.
+    """
 
     default_error_messages: ClassVar = {"pattern": "Must not contain control characters."}
 
@@ -63,28 +72,32 @@ class CloudEvent(StrictSerializer):
     """
 
     required_fields = ("specversion", "id", "source", "type")
-    hints: ClassVar = {"data_base64": "Binary data is not supported. Send a JSON object as data."}
-    keywords: ClassVar = {
+    unknown_field_hints: ClassVar = {
+        "data_base64": "Binary data is not supported. Send a JSON object as data."
+    }
+    schema_keywords: ClassVar = {
         "patternProperties": {f"^{_ATTRIBUTE_NAME.pattern}$": {}},
         "additionalProperties": {"type": "null"},
     }
     specversion = Choice(choices=["1.0"], help_text="`1.0`.")
     id = Attribute(
         max_length=1024,
-        help_text="Identifies the event together with `source`. Sending the same event again has no effect.",
+        help_text="The combination of `id` and `source` identifies the event. Sending the same event again "
+        "has no effect.",
     )
     source = Attribute(
         max_length=2048,
         pattern=_URI_REFERENCE,
         error_messages={"pattern": "Must be a URI-reference; percent-encode other characters."},
-        help_text="A URI-reference. Not stored, except as part of the event's id.",
+        help_text="A URI-reference. It is used to derive the event's ID, but it is not stored.",
     )
     type = Text(max_length=128, pattern=EVENT_TYPE.pattern, help_text="For example `order.paid`.")
     subject = Attribute(max_length=256, allow_null=True, help_text="What the event is about.")
     time = Timestamp(
         source="occurred_at",
         allow_null=True,
-        help_text="When it occurred: within the retention period, at most 1 hour ahead. Default: now.",
+        help_text="When the event occurred. It must be within the retention period and at most 1 hour in "
+        "the future. Default: now.",
     )
     datacontenttype = Attribute(max_length=256, allow_null=True, help_text="`application/json`.")
     dataschema = Attribute(max_length=2048, allow_null=True, help_text="Accepted, but not stored.")
@@ -105,16 +118,18 @@ class CloudEvent(StrictSerializer):
         source="owner.kind",
         max_length=64,
         allow_null=True,
-        help_text="The type of object that the event belongs to. Requires `ownerid`.",
+        help_text="The type of the object that the event belongs to, such as `order`. Requires `ownerid`.",
     )
     ownerid = Attribute(
         source="owner.id",
         max_length=128,
         allow_null=True,
-        help_text="The ID of that object. Requires `ownerkind`.",
+        help_text="The ID of the object that the event belongs to. Requires `ownerkind`.",
     )
     environment = Choice(
-        choices=ENVIRONMENTS, allow_null=True, help_text="Default: the API key's environment."
+        choices=ENVIRONMENTS,
+        allow_null=True,
+        help_text="The event's environment. Default: the API key's environment.",
     )
     expirytime = Timestamp(
         source="expires_at", allow_null=True, help_text="The event is not sent after this time."
@@ -128,7 +143,7 @@ class CloudEvent(StrictSerializer):
 
     def validate_datacontenttype(self, value: str) -> str:
         """Reject content types other than JSON."""
-        if not _JSON.fullmatch(value):
+        if not _JSON_MEDIA_TYPE.fullmatch(value):
             raise serializers.ValidationError("Must be application/json.")
         return value
 
@@ -136,17 +151,20 @@ class CloudEvent(StrictSerializer):
         """Return the values for `ingest()`, with an event ID derived from `source` and `id`."""
         owner = attrs.get("owner")
         if owner and len(owner) < 2:
-            missing = "ownerid" if "kind" in owner else "ownerkind"
-            raise serializers.ValidationError({missing: ["ownerkind and ownerid must be given together."]})
-        identity = "".join(f"{len(part)}:{part}," for part in (attrs["source"], attrs["id"]))
-        return {"data": {}, **attrs, "event_id": hashlib.sha256(identity.encode()).hexdigest()}
+            missing_attribute = "ownerid" if "kind" in owner else "ownerkind"
+            raise serializers.ValidationError(
+                {missing_attribute: ["ownerkind and ownerid must be given together."]}
+            )
+        # The length prefixes prevent two different pairs from producing the same string.
+        source_and_id = "".join(f"{len(part)}:{part}," for part in (attrs["source"], attrs["id"]))
+        return {"data": {}, **attrs, "event_id": hashlib.sha256(source_and_id.encode()).hexdigest()}
 
     def _find_unknown_fields(self, names: Iterable[str]) -> Iterator[str]:
         """Yield the undeclared names that are not valid extension names. Extensions can have any value."""
         return (name for name in names if name not in self.fields and not _ATTRIBUTE_NAME.fullmatch(name))
 
     def _describe_unknown_field(self, name: str) -> str:
-        return self.hints.get(name, "Invalid attribute name. CloudEvents allows a-z and 0-9.")
+        return self.unknown_field_hints.get(name, "Invalid attribute name. CloudEvents allows a-z and 0-9.")
 
 
 class CloudEventList(serializers.ListSerializer):
@@ -161,13 +179,16 @@ class CloudEventList(serializers.ListSerializer):
 
 
 def is_batch(headers: Mapping[str, Any]) -> bool:
-    """Whether the request is a batch of CloudEvents."""
-    return get_media_type(headers) == BATCH
+    """Return whether the request is a batch of CloudEvents."""
+    return get_media_type(headers) == BATCH_MEDIA_TYPE
 
 
 def is_binary(headers: Mapping[str, Any]) -> bool:
-    """Whether the request is a CloudEvent whose attributes are headers (section 3.1)."""
-    return get_media_type(headers) not in (STRUCTURED, BATCH) and not _REQUIRED_HEADERS.isdisjoint(headers)
+    """Return whether the request is a CloudEvent whose attributes are headers (section 3.1)."""
+    return get_media_type(headers) not in (
+        STRUCTURED_MEDIA_TYPE,
+        BATCH_MEDIA_TYPE,
+    ) and not _REQUIRED_HEADERS.isdisjoint(headers)
 
 
 def from_headers(headers: Mapping[str, Any], data: Any) -> dict[str, Any]:

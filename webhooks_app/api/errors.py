@@ -1,6 +1,6 @@
 """The catalog of API error codes.
 
-A test checks that `docs/reference/errors.md` matches it.
+A test checks that `docs/reference/errors.md` matches this catalog.
 """
 
 from collections.abc import Mapping
@@ -19,8 +19,8 @@ class ErrorKind:
 
 
 _CHECK_ID: Final = "Check the ID, and that the key's scope and environment cover it."
-_WAIT: Final = "Retry the request after the number of seconds in Retry-After"
-_SUPPORT: Final = "If the error persists, contact the operator with the request_id."
+_RETRY_LATER: Final = "Retry the request after the number of seconds in Retry-After"
+_CONTACT_OPERATOR: Final = "If the error persists, contact the operator with the request_id."
 
 ERROR_CATALOG: Final[Mapping[str, ErrorKind]] = {
     "invalid_request": ErrorKind(
@@ -133,7 +133,10 @@ ERROR_CATALOG: Final[Mapping[str, ErrorKind]] = {
         "Use a new key for every new request. Reuse a key only to repeat exactly the same request.",
     ),
     "request_in_progress": ErrorKind(
-        409, "The same request is in progress", f"{_WAIT}, with the same Idempotency-Key.", retryable=True
+        409,
+        "The same request is in progress",
+        f"{_RETRY_LATER}, with the same Idempotency-Key.",
+        retryable=True,
     ),
     "cursor_expired": ErrorKind(410, "The cursor has expired", "List again from the first page."),
     "length_required": ErrorKind(411, "Content-Length is missing", "Send the Content-Length header."),
@@ -146,21 +149,23 @@ ERROR_CATALOG: Final[Mapping[str, ErrorKind]] = {
         422, "The maximum number of webhooks is reached", "Delete a webhook that is no longer used."
     ),
     "rate_limited": ErrorKind(
-        429, "Too many requests", f"{_WAIT}. `details.bucket` identifies the limit.", retryable=True
+        429, "Too many requests", f"{_RETRY_LATER}. `details.bucket` identifies the limit.", retryable=True
     ),
     "storage_quota_exceeded": ErrorKind(
         429,
         "The storage quota is exceeded",
-        f"{_WAIT}, or ask the operator to raise the quota.",
+        f"{_RETRY_LATER}, or ask the operator to raise the quota.",
         retryable=True,
     ),
     "internal_error": ErrorKind(
-        500, "Internal error", f"Retry the request later. {_SUPPORT}", retryable=True
+        500, "Internal error", f"Retry the request later. {_CONTACT_OPERATOR}", retryable=True
     ),
     "misconfigured": ErrorKind(
         500,
         "The server is misconfigured",
         "Contact the operator with the request_id. The server's log has the details.",
     ),
-    "unavailable": ErrorKind(503, "Temporarily unavailable", f"{_WAIT}. {_SUPPORT}", retryable=True),
+    "unavailable": ErrorKind(
+        503, "Temporarily unavailable", f"{_RETRY_LATER}. {_CONTACT_OPERATOR}", retryable=True
+    ),
 }

@@ -17,7 +17,7 @@ _WEBHOOK: Final = {"url": "https://hooks.example.com/in", "events": ["order.*"]}
 _EVENT: Final = {"type": "order.paid", "data": {"order_id": 7, "total": "12.50"}}
 _PRINCIPAL_ARN: Final = "arn:aws:iam::111111111111:role/webhook-sender"
 _EXTERNAL_ID: Final = "c658d39a-1bcf-47c1-82d5-e597190f24d0"
-_TOPIC: Final = "rediss://redis.example.com/orders"
+_TOPIC_URL: Final = "rediss://redis.example.com/orders"
 _CLOUDEVENT: Final = {"specversion": "1.0", "id": "7", "source": "/shop", **_EVENT}
 # Request examples by component name.
 REQUESTS: Final[Mapping[str, Any]] = {
@@ -40,7 +40,7 @@ REQUESTS: Final[Mapping[str, Any]] = {
         "signature": "g0hM9SsE+OTPJTGt/tmIKtSyZlE3uFJELVlNIOLJ1OE=",
     },
     "MatchRequest": {"type": "order.paid"},
-    "SubscriptionCreate": {"url": _TOPIC, "from": "earliest", "tenant_id": "42"},
+    "SubscriptionCreate": {"url": _TOPIC_URL, "from": "earliest", "tenant_id": "42"},
     "PatchedSubscriptionUpdate": {"enabled": False},
 }
 # Example values of response fields, keyed by "field" or "Component.field".
@@ -79,7 +79,7 @@ _FIELD_EXAMPLES: Final[Mapping[str, Any]] = {
     "MissedEvent.last_error": "timeout",
     "Attempt.reply": {"headers": [{"name": "Content-Type", "value": "text/plain"}], "body": "ok"},
     "Subscription.id": f"sub{_ID_SUFFIX}",
-    "Subscription.url": _TOPIC,
+    "Subscription.url": _TOPIC_URL,
     "Subscription.events": 1000,
     "id": f"whk{_ID_SUFFIX}",
     "webhook_id": f"whk{_ID_SUFFIX}",
@@ -109,13 +109,15 @@ _FIELD_EXAMPLES: Final[Mapping[str, Any]] = {
     "type": "order.paid",
     "url": _WEBHOOK["url"],
 }
-# Nullable fields that get a value in the examples. Other nullable fields are shown as null.
+# The examples show nullable fields as null, except for these fields, which get a value.
 _NON_NULL_FIELDS: Final = {
     *("at", "disable_progress", "first_delivered_at", "last_delivery_at", "last_success_at", "latency_ms"),
     *("limited_by", "p50_ms", "p95_ms", "p99_ms", "previous_expires_at", "sequence", "started_at"),
     *("success_rate", "total"),
 }
+# Optional fields that a typical response does not have. `y` is a coordinate of a P-256 public key.
 _OMITTED_FIELDS: Final = frozenset({"secret_replayed", "y"})
+# Example values by JSON Schema type, for fields that are not in `_FIELD_EXAMPLES`.
 _TYPE_EXAMPLES: Final = {
     "string": "text",
     "integer": 1,
@@ -146,12 +148,12 @@ def build_example(
         if key in _FIELD_EXAMPLES and name:
             return _FIELD_EXAMPLES[key]
     if "oneOf" in schema or "allOf" in schema:
-        choices = (*schema.get("oneOf", ()), *schema.get("allOf", ()))
-        nullable = any(each.get("type") == "null" for each in choices)
+        subschemas = (*schema.get("oneOf", ()), *schema.get("allOf", ()))
+        is_nullable = any(subschema.get("type") == "null" for subschema in subschemas)
         return (
             None
-            if nullable and name not in _NON_NULL_FIELDS
-            else build_example(choices[0], components, name, component)
+            if is_nullable and name not in _NON_NULL_FIELDS
+            else build_example(subschemas[0], components, name, component)
         )
     if "$ref" in schema:
         component = schema["$ref"].rpartition("/")[2]
@@ -177,6 +179,7 @@ def _build_typed_example(schema: Schema, components: Mapping[str, Schema], name:
 
 
 def _get_request_example(schema: Schema) -> Any:
+    # `schema.py` wraps an array body in `allOf`.
     if "allOf" in schema:
         return [_get_request_example(schema["allOf"][0]["items"])]
     return REQUESTS.get(schema["$ref"].rpartition("/")[2], {})

@@ -51,13 +51,16 @@ class ApiError(drf.APIException):
 
 
 def exception_handler(error: Exception, context: Mapping[str, Any]) -> Response:
-    """Return the error response. Server errors are logged and send `got_request_exception`."""
+    """Return the error response. Server errors are logged and send `got_request_exception`.
+
+    For a server error, also log the exception and send Django's `got_request_exception` signal.
+    """
     set_rollback()
     request: HttpRequest = context["request"]._request
     request_id = getattr(request, "request_id", "")
     problem = convert_to_problem(error)
-    kind = ERROR_CATALOG[problem.code]
-    if kind.status >= 500:
+    error_kind = ERROR_CATALOG[problem.code]
+    if error_kind.status >= 500:
         reason = (
             f": {escape_unprintable(str(error))}" if isinstance(error, exceptions.ConfigurationError) else ""
         )
@@ -71,17 +74,17 @@ def exception_handler(error: Exception, context: Mapping[str, Any]) -> Response:
         docs_url = "about:blank"
     body = {
         "type": docs_url,
-        "title": kind.title,
-        "status": kind.status,
-        "detail": problem.detail or f"{kind.title}.",
+        "title": error_kind.title,
+        "status": error_kind.status,
+        "detail": problem.detail or f"{error_kind.title}.",
         "code": problem.code,
-        "retryable": kind.retryable,
-        "fix": problem.fix or kind.fix,
+        "retryable": error_kind.retryable,
+        "fix": problem.fix or error_kind.fix,
         "request_id": request_id,
         "errors": [{"path": path, "message": message} for path, message in problem.errors[:MAX_ERRORS]],
         "details": dict(problem.details),
     }
-    return Response(body, status=kind.status, headers=problem.headers, content_type=MEDIA_TYPE)
+    return Response(body, status=error_kind.status, headers=problem.headers, content_type=MEDIA_TYPE)
 
 
 @singledispatch
@@ -101,7 +104,10 @@ def _convert_action_error(error: exceptions.ActionError) -> Problem:
     details: dict[str, Any] = {}
     headers: dict[str, str] = {}
     if code not in ERROR_CATALOG:
-        code = next((code for kind, code in _FALLBACK_CODES if isinstance(error, kind)), "invalid_request")
+        code = next(
+            (code for error_class, code in _FALLBACK_CODES if isinstance(error, error_class)),
+            "invalid_request",
+        )
     if isinstance(error, exceptions.PermissionDenied):
         details = {"required": error.required}
     if isinstance(error, exceptions.TooManyRequests):
@@ -133,7 +139,10 @@ def _convert_authentication_error(error: Any) -> Problem:
 
 @convert_to_problem.register
 def _convert_database_error(error: InternalError) -> Problem:
-    """Return a 503 and close the connection if a failover left it read-only. Otherwise, return a 500."""
+    """Return a 503 if a failover left the connection read-only, and a 500 for any other InternalError.
+
+    The read-only connection is closed, so that the next request connects to the new primary.
+    """
     alias = conf.current().DATABASE
     is_transient = is_transient_error(alias, error)
     close_if_broken(alias, error)
@@ -173,19 +182,20 @@ _PROBLEMS_BY_EXCEPTION: Final[Mapping[type[Exception], Problem]] = {
     BadRequest: Problem("invalid_request", "The request cannot be read."),
     MultiPartParserError: Problem("invalid_request", "The request cannot be read."),
 }
-for _kind, _problem in _PROBLEMS_BY_EXCEPTION.items():
-    convert_to_problem.register(_kind, lambda _, problem=_problem: problem)
+# The default argument binds each lambda to the problem of its own iteration.
+for _error_class, _problem in _PROBLEMS_BY_EXCEPTION.items():
+    convert_to_problem.register(_error_class, lambda _, problem=_problem: problem)
 
 
 def flatten_errors(detail: Any, path: tuple[str, ...] = ()) -> Iterator[tuple[str, str]]:
     """Yield a path and message for each error in a serializer's nested errors."""
     if isinstance(detail, Mapping):
         for name, nested in detail.items():
-            step = () if name == api_settings.NON_FIELD_ERRORS_KEY else (format_field_name(name),)
-            yield from flatten_errors(nested, path + step)
+            segment = () if name == api_settings.NON_FIELD_ERRORS_KEY else (format_field_name(name),)
+            yield from flatten_errors(nested, path + segment)
     elif isinstance(detail, list):
         for index, nested in enumerate(detail):
-            step = () if isinstance(nested, str) else (str(index),)
-            yield from flatten_errors(nested, path + step)
+            segment = () if isinstance(nested, str) else (str(index),)
+            yield from flatten_errors(nested, path + segment)
     else:
         yield "/".join(path), str(detail)

@@ -1,8 +1,10 @@
 """Support for `Idempotency-Key`: a retried POST returns the original response without running again.
 
-The record is created in its own transaction before the action and completed afterward, so that actions keep
-their short transactions. If the process dies in between, the key stays in progress and the outcome is
-unknown. After `CLAIM_TIMEOUT`, the next request with that key runs the action.
+A request *claims* its key by creating an IdempotencyRecord before the action runs, and stores its response in
+that record afterward. Each step has its own transaction, so that the action's transactions stay short.
+
+If the process dies between the two steps, the record stays in progress, and it is unknown whether the action
+took effect. After `CLAIM_TIMEOUT`, the next request with that key runs the action.
 """
 
 import hashlib
@@ -35,16 +37,16 @@ from ..models import IdempotencyRecord, RateBucket
 from ..pipeline.manual import LONGEST_WAIT
 from ..pipeline.quotas import ROW_BYTES
 from .exceptions import ApiError
-from .schema import IDEMPOTENCY_KEY, KEY_PATTERN, MAX_KEY, Operation
+from .schema import IDEMPOTENCY_KEY_HEADER, IDEMPOTENCY_KEY_PATTERN, MAX_IDEMPOTENCY_KEY_LENGTH, Operation
 from .stored_responses import replay_response, serialize_response
 
 logger = logging.getLogger("webhooks_app.api")
 
 # The longest that a request can take to acquire locks, wait for a receiver and record the result.
 CLAIM_TIMEOUT: Final = timedelta(seconds=LONGEST_WAIT + 30)
-_KEY: Final = re.compile(KEY_PATTERN)
+_VALID_KEY: Final = re.compile(IDEMPOTENCY_KEY_PATTERN)
 _MAX_PATH_LENGTH: Final = 512
-_PURPOSE: Final = "idempotent requests"
+_FINGERPRINT_PURPOSE: Final = "idempotent requests"
 _WRITE_STATEMENT: Final = re.compile(
     r"\s*(INSERT|UPDATE|DELETE|WITH\b.*\b(INSERT|UPDATE|DELETE))\b", re.I | re.S
 )
@@ -67,20 +69,20 @@ class Claim:
     """An idempotency key that the current request holds while it runs.
 
     Attributes:
-        attempted: Whether the request executed a write.
-        committed: Whether a write is known to be committed. This stays False if the transaction or savepoint
-            is rolled back, or if the connection is lost during COMMIT.
+        has_written: Whether the request executed a write statement, even if the write was not committed.
+        has_committed_write: Whether a write is known to be committed. This stays False if the transaction or
+            savepoint is rolled back, or if the connection is lost during COMMIT.
     """
 
-    row: IdempotencyRecord
+    record: IdempotencyRecord
     operation: Operation
     actor: Actor
-    attempted: bool = False
-    committed: bool = False
+    has_written: bool = False
+    has_committed_write: bool = False
 
     def track_writes(self) -> AbstractContextManager[None]:
         """Return a context manager that tracks the request's database writes."""
-        return connections[conf.current().DATABASE].execute_wrapper(self._execute)
+        return connections[conf.current().DATABASE].execute_wrapper(self._execute_and_track)
 
     def finish(self, response: Response) -> None:
         """Store the response, or release the key if the request failed without changing anything."""
@@ -88,7 +90,7 @@ class Claim:
         try:
             self._store_or_release(response)
         except Error:
-            # The request may have lost its connection.
+            # The request may have lost its database connection, so reconnect and try once more.
             if not connection.in_atomic_block:
                 connection.close_if_unusable_or_obsolete()
             try:
@@ -99,40 +101,41 @@ class Claim:
 
     def _store_or_release(self, response: Response) -> None:
         # This matches no row if another request has taken over the key.
-        claimed = _get_records().filter(
-            pk=self.row.pk, state=State.IN_PROGRESS, started_at=self.row.started_at
+        claimed_record = _get_records().filter(
+            pk=self.record.pk, state=State.IN_PROGRESS, started_at=self.record.started_at
         )
-        if response.status_code < 400 or self.committed:
+        if response.status_code < 400 or self.has_committed_write:
             columns = serialize_response(response, self.operation)
             with transaction.atomic(using=conf.current().DATABASE):
-                # The action has already run, so store the response even if it exceeds the quota. The next
-                # request is rejected instead.
-                if claimed.update(state=State.COMPLETED, **columns):
+                # The action has already run, so store the response even if it exceeds the storage quota. The
+                # caller's next request is rejected instead. The first ROW_BYTES were charged when the record
+                # was inserted.
+                if claimed_record.update(state=State.COMPLETED, **columns):
                     with suppress(QuotaExceeded):
                         charge(self.actor, max(0, len(columns["body"]) - ROW_BYTES), overdraw=True)
-        # After a write and a 503, the commit may have succeeded. The key then stays in progress until the
-        # claim times out.
-        elif not (self.attempted and response.status_code == HTTP_503_SERVICE_UNAVAILABLE):
-            claimed.delete()
+        # Release the key, unless the request executed a write and then failed with a 503. That write may have
+        # been committed, so the key stays in progress until the claim times out.
+        elif not (self.has_written and response.status_code == HTTP_503_SERVICE_UNAVAILABLE):
+            claimed_record.delete()
 
-    def _execute(self, execute: Callable[..., Any], sql: Any, *rest: Any) -> Any:
+    def _execute_and_track(self, execute: Callable[..., Any], sql: Any, *rest: Any) -> Any:
         result = execute(sql, *rest)
         if _WRITE_STATEMENT.match(str(sql)) and _RATE_LIMIT_TABLE not in str(sql):
-            self.attempted = True
+            self.has_written = True
             # In autocommit mode, the write is already committed and Django runs the callback immediately.
-            transaction.on_commit(self._commit, using=conf.current().DATABASE, robust=True)
+            transaction.on_commit(self._mark_committed, using=conf.current().DATABASE, robust=True)
         return result
 
-    def _commit(self) -> None:
-        self.committed = True
+    def _mark_committed(self) -> None:
+        self.has_committed_write = True
 
 
 def get_idempotency_key(request: HttpRequest) -> str | None:
     """Return the Idempotency-Key header, or None. Raise InvalidRequest if it is malformed."""
     key: str | None = request.META.get("HTTP_IDEMPOTENCY_KEY")
-    if key is not None and not _KEY.fullmatch(key):
-        text = f"Must be 1 to {MAX_KEY} printable ASCII characters."
-        raise InvalidRequest([(IDEMPOTENCY_KEY, text)], code="invalid_idempotency_key")
+    if key is not None and not _VALID_KEY.fullmatch(key):
+        text = f"Must be 1 to {MAX_IDEMPOTENCY_KEY_LENGTH} printable ASCII characters."
+        raise InvalidRequest([(IDEMPOTENCY_KEY_HEADER, text)], code="invalid_idempotency_key")
     return key
 
 
@@ -149,30 +152,31 @@ def claim(key: str, request: HttpRequest, actor: Actor, *, operation: Operation,
         QuotaExceeded: The caller is far over its storage quota.
     """
     now, path = transactions.db_now(conf.current().DATABASE), escape_uri_path(request.path)
-    # The fingerprint covers the whole request, including secrets. It also covers the caller, so that another
-    # caller cannot reproduce it by guessing the content.
+    # The fingerprint is a keyed hash of the whole request, including its secrets. The hash also covers the
+    # caller, so that another caller cannot confirm a guessed secret by producing the same fingerprint.
     caller = hash_caller(actor)
     content = [request.method, path, request.META.get("QUERY_STRING", ""), payload]
     serialized = _serialize([caller, key, *content], HashingEncoder)
     values = {
         "method": request.method,
         "path": path[:_MAX_PATH_LENGTH],
-        "fingerprint": get_fingerprints(_PURPOSE).compute(serialized),
+        "fingerprint": get_fingerprints(_FINGERPRINT_PURPOSE).compute(serialized),
         "state": State.IN_PROGRESS,
         "started_at": now,
         "expires_at": now + IdempotencyRecord.RETENTION_PERIOD,
     }
     existing = _get_records().filter(caller=caller, key=key).first()
     if existing is None:
-        new = IdempotencyRecord(caller=caller, key=key, **values)
-        return Claim(_insert_record(actor, new), operation, actor)
+        new_record = IdempotencyRecord(caller=caller, key=key, **values)
+        return Claim(_insert_record(actor, new_record), operation, actor)
     if existing.expires_at > now:
-        same = _matches(existing, serialized, content)
-        if same is None:
-            # Version 0.2.0 cleared the fingerprint, or its master key has been removed. A repeated request
-            # must not run twice, so the method and path decide.
-            same = (existing.method, existing.path) == (values["method"], values["path"])
-        if not same:
+        is_same_request = _matches_fingerprint(existing, serialized, content)
+        if is_same_request is None:
+            # The fingerprint cannot be checked, because release 0.2.0 cleared it or because its master key
+            # has been removed. A repeated request must not run twice, so treat a request with the same method
+            # and path as a repeat.
+            is_same_request = (existing.method, existing.path) == (values["method"], values["path"])
+        if not is_same_request:
             raise Conflict("The key was used for a different request", code="idempotency_conflict")
         if existing.state == State.COMPLETED:
             raise AlreadyProcessed(replay_response(existing, request, operation))
@@ -188,33 +192,35 @@ def _serialize(value: Any, encoder: type[json.JSONEncoder] = json.JSONEncoder) -
         raise ParseError("Nested too deeply.") from None
 
 
-def _matches(record: IdempotencyRecord, serialized: bytes, content: list[Any]) -> bool | None:
+def _matches_fingerprint(record: IdempotencyRecord, serialized: bytes, content: list[Any]) -> bool | None:
     """Return whether `record` was created for this request, or None if its fingerprint cannot be checked."""
     if record.fingerprint and "." not in record.fingerprint:
-        # Version 0.1.0 stored an unkeyed digest.
+        # Release 0.1.0 stored a plain SHA-256 digest. Keyed fingerprints always contain a dot.
         return record.fingerprint == hashlib.sha256(_serialize(content)).hexdigest()
-    keyed = get_fingerprints(_PURPOSE)
-    if keyed.matches(record.fingerprint, serialized):
+    fingerprints = get_fingerprints(_FINGERPRINT_PURPOSE)
+    if fingerprints.matches(record.fingerprint, serialized):
         return True
-    # Version 0.2.0 rounded numbers to doubles first.
-    return keyed.matches(record.fingerprint, _serialize([record.caller, record.key, *content]))
+    # Release 0.2.0 rounded JSON numbers to doubles before hashing, so try that serialization too.
+    return fingerprints.matches(record.fingerprint, _serialize([record.caller, record.key, *content]))
 
 
-def _insert_record(actor: Actor, row: IdempotencyRecord) -> IdempotencyRecord:
+def _insert_record(actor: Actor, record: IdempotencyRecord) -> IdempotencyRecord:
     alias = conf.current().DATABASE
     try:
         with transaction.atomic(using=alias):
-            row.save(using=alias, force_insert=True)
+            record.save(using=alias, force_insert=True)
             charge(actor, ROW_BYTES, overdraw=True)
     except IntegrityError:
         raise _build_in_progress_error() from None
-    return row
+    return record
 
 
 def _take_over_record(existing: IdempotencyRecord, values: Mapping[str, Any]) -> IdempotencyRecord:
     """Reuse an abandoned or expired record. Only one of several concurrent requests succeeds."""
-    same = _get_records().filter(pk=existing.pk, started_at=existing.started_at, state=existing.state)
-    if not same.update(**values, status=None, headers={}, body=None):
+    unchanged_record = _get_records().filter(
+        pk=existing.pk, started_at=existing.started_at, state=existing.state
+    )
+    if not unchanged_record.update(**values, status=None, headers={}, body=None):
         raise _build_in_progress_error()
     existing.started_at = values["started_at"]
     return existing

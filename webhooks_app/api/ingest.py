@@ -1,4 +1,8 @@
-"""Record events submitted through the API, enforcing the caller's scope and scoping IDs by tenant."""
+"""Record events that are submitted through the API.
+
+A caller can record events only for tenants in its scope. The `event_id` that a caller chooses is combined
+with the tenant, so that the IDs of two tenants cannot collide.
+"""
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -25,17 +29,20 @@ from ..pipeline.quotas import ROW_BYTES
 from ..tenancy import load_partner_id, load_partner_ids
 from .legacy_event_ids import find_legacy_ids
 
-# The number of rows and indexes that store an event's labels, in addition to its body.
+# An event's labels are its type, identity, sequence owner, subject and channels. This many rows and indexes
+# store a copy of them, in addition to the event's body.
 LABEL_COPIES: Final = 5
-# The label size that the fixed charge per row already covers.
+# The charge of ROW_BYTES per row already covers labels up to this size.
 INCLUDED_LABEL_BYTES: Final = 200
-Names = Mapping[str, str]
+# Maps the name of an `emit()` argument to the name that the request uses.
+FieldNames = Mapping[str, str]
 # Maps an event's index and a path within the event to the path in the request. An empty path refers to the
 # whole event.
 PathMapper = Callable[[str, str], str]
+# Takes a tenant ID, and returns the ID of that tenant's partner, if it has one.
 PartnerLookup = Callable[[str], str | None]
 # Maps `emit()` arguments to API field names for error messages.
-FIELD_NAMES: Final[Names] = {
+FIELD_NAMES: Final[FieldNames] = {
     "tenant": "tenant_id",
     "identity": "identity_id",
     "owner kind": "owner/kind",
@@ -51,7 +58,7 @@ class IngestResult:
     quota: Quota | None
 
 
-def ingest(actor: Actor, values: Mapping[str, Any], names: Names = FIELD_NAMES) -> IngestResult:
+def ingest(actor: Actor, values: Mapping[str, Any], names: FieldNames = FIELD_NAMES) -> IngestResult:
     """Record one event for a tenant in the caller's scope. Platform callers can omit the tenant.
 
     Args:
@@ -66,9 +73,15 @@ def ingest(actor: Actor, values: Mapping[str, Any], names: Names = FIELD_NAMES) 
 
 
 def ingest_many(
-    actor: Actor, events: Sequence[Mapping[str, Any]], *, path_prefix: str = "", names: Names = FIELD_NAMES
+    actor: Actor,
+    events: Sequence[Mapping[str, Any]],
+    *,
+    path_prefix: str = "",
+    names: FieldNames = FIELD_NAMES,
 ) -> IngestResult:
-    """Record several events atomically. Errors are those of `ingest()`, with the event's index.
+    """Record several events atomically.
+
+    The errors are the same as in `ingest()`, except that each error's path includes the event's index.
 
     Args:
         path_prefix: The path of the list in the request, such as `events/`.
@@ -78,28 +91,30 @@ def ingest_many(
     )
 
 
-def resolve_tenant(actor: Actor, requested: str | None, partner: PartnerLookup | None = None) -> str | None:
+def resolve_tenant(
+    actor: Actor, requested_id: str | None, find_partner: PartnerLookup | None = None
+) -> str | None:
     """Return the tenant ID for an event that the caller submits.
 
     Args:
-        partner: A function that returns a tenant's partner. By default, the database is queried.
+        find_partner: Returns the ID of a tenant's partner. By default, the database is queried.
 
     Raises:
         InvalidRequest: A partner did not specify a tenant.
         NotFound: The tenant is outside the caller's scope (`tenant_not_found`).
     """
     if actor.scope == "platform":
-        return requested
+        return requested_id
     if actor.scope == "partner":
-        if requested is None:
+        if requested_id is None:
             raise InvalidRequest([("tenant_id", "is required: specify one of the partner's tenants")])
-        look_up = partner or partial(load_partner_id, conf.current().DATABASE)
-        own = look_up(requested) == actor.scope_id
+        look_up = find_partner or partial(load_partner_id, conf.current().DATABASE)
+        is_in_scope = look_up(requested_id) == actor.scope_id
     else:
-        own = requested in (None, actor.scope_id)
-    if not own or actor.scope_id is None:
+        is_in_scope = requested_id in (None, actor.scope_id)
+    if not is_in_scope or actor.scope_id is None:
         raise NotFound("there is no such tenant", code="tenant_not_found")
-    return requested or actor.scope_id
+    return requested_id or actor.scope_id
 
 
 def resolve_environment(actor: Actor, requested: str | None) -> str:
@@ -110,96 +125,114 @@ def resolve_environment(actor: Actor, requested: str | None) -> str:
 
 
 @contextmanager
-def rename_error_paths(name: Callable[[str], str]) -> Iterator[None]:
-    """Re-raise errors with the request's field names. `name` converts each internal path."""
+def rename_error_paths(convert_path: Callable[[str], str]) -> Iterator[None]:
+    """Re-raise errors with the request's field names. `convert_path` converts each internal path."""
     try:
         yield
     except InvalidEvent as error:
-        raise type(error)(name(error.path.lstrip("/")), error.message) from None
+        raise type(error)(convert_path(error.path.lstrip("/")), error.message) from None
     except InvalidRequest as error:
-        errors = [(name(path), message) for path, message in error.errors]
+        errors = [(convert_path(path), message) for path, message in error.errors]
         raise InvalidRequest(errors, code=error.code, fix=error.fix) from None
     except ActionError as error:
-        prefix = name("")
+        prefix = convert_path("")
         message = f"{prefix}: {error.message}" if prefix else error.message
         raise type(error)(message, code=error.code, fix=error.fix) from None
 
 
-def _ingest(actor: Actor, events: Sequence[Mapping[str, Any]], name: PathMapper) -> IngestResult:
-    tenant = partial(resolve_tenant, actor, partner=_load_partners(actor, events).get)
-    items = []
+def _ingest(actor: Actor, events: Sequence[Mapping[str, Any]], to_request_path: PathMapper) -> IngestResult:
+    resolve_tenant_id = partial(resolve_tenant, actor, find_partner=_load_partners(actor, events).get)
+    emit_arguments = []
     for index, values in enumerate(events):
-        with rename_error_paths(partial(name, str(index))):
-            items.append(_build_emit_arguments(actor, values, tenant))
+        with rename_error_paths(partial(to_request_path, str(index))):
+            emit_arguments.append(_build_emit_arguments(actor, values, resolve_tenant_id))
     requested_ids = [values.get("event_id") for values in events]
-    for index, event_id in find_legacy_ids(items, requested_ids, is_partner=actor.scope == "partner").items():
-        items[index]["event_id"] = event_id
-    # Count before taking any locks, because the caller may have many endpoints.
-    deliveries = [] if actor.scope == "platform" else _count_deliveries(actor, items)
+    legacy_ids = find_legacy_ids(emit_arguments, requested_ids, is_partner=actor.scope == "partner")
+    for index, event_id in legacy_ids.items():
+        emit_arguments[index]["event_id"] = event_id
+    # Each delivery is charged to the storage quota. Count the deliveries before taking any locks, because
+    # counting is slow if the caller has many endpoints.
+    delivery_counts = [] if actor.scope == "platform" else _count_deliveries(actor, emit_arguments)
     with transaction.atomic(using=conf.current().DATABASE):
-        with rename_error_paths(lambda path: name(*path.partition("/")[::2])):
-            refs = emit_many(items, using=conf.current().DATABASE)
+        # `emit_many()` reports paths such as "3/tenant". Split them into the index and the remainder.
+        with rename_error_paths(lambda path: to_request_path(*path.partition("/")[::2])):
+            refs = emit_many(emit_arguments, using=conf.current().DATABASE)
         quota = (
             None
             if actor.scope == "platform"
-            else charge(actor, _calculate_storage_bytes(refs, items, deliveries))
+            else charge(actor, _calculate_storage_bytes(refs, emit_arguments, delivery_counts))
         )
         if actor.kind == "staff":
-            tenants, ids = {item["tenant"] for item in items}, [ref.id for ref in refs if ref.created]
-            tenant_id = tenants.pop() if len(tenants) == 1 else None
-            audit.record(actor, "events.created", tenant_id, details={"event_ids": ids})
+            tenant_ids = {arguments["tenant"] for arguments in emit_arguments}
+            created_ids = [ref.id for ref in refs if ref.created]
+            tenant_id = tenant_ids.pop() if len(tenant_ids) == 1 else None
+            audit.record(actor, "events.created", tenant_id, details={"event_ids": created_ids})
     return IngestResult(refs, quota)
 
 
 def _calculate_storage_bytes(
-    refs: Sequence[EventRef], items: Sequence[Mapping[str, Any]], deliveries: Sequence[int]
+    refs: Sequence[EventRef], emit_arguments: Sequence[Mapping[str, Any]], delivery_counts: Sequence[int]
 ) -> int:
     """Return the bytes to charge to the storage quota.
 
-    A duplicate event costs one row, for its stored response. The first event of a sequence owner is also
-    charged for the counter row, which is kept permanently.
+    A new event is charged for its row, its body, its labels and one row per delivery. A duplicate event is
+    charged for one row, which covers the stored response. The first event of a sequence owner (the `owner`
+    argument of `emit()`) is also charged for the counter row, which is kept permanently.
     """
-    created = [index for index, ref in enumerate(refs) if ref.created]
-    if not created:
+    created_indexes = [index for index, ref in enumerate(refs) if ref.created]
+    if not created_indexes:
         return ROW_BYTES * len(refs)
     entries = OutboxEntry.objects.using(conf.current().DATABASE)
-    new_entries = entries.filter(event_id__in=[refs[index].id for index in created])
-    size = new_entries.aggregate(size=Sum(Length("body")))["size"] or 0
-    rows = len(refs) + sum((refs[index].sequence == 1) + deliveries[index] for index in created)
+    new_entries = entries.filter(event_id__in=[refs[index].id for index in created_indexes])
+    body_bytes = new_entries.aggregate(size=Sum(Length("body")))["size"] or 0
+    row_count = len(refs) + sum(
+        (refs[index].sequence == 1) + delivery_counts[index] for index in created_indexes
+    )
     return (
-        ROW_BYTES * rows
-        + size
-        + LABEL_COPIES * sum(_count_extra_label_bytes(items[index]) for index in created)
+        ROW_BYTES * row_count
+        + body_bytes
+        + LABEL_COPIES * sum(_count_extra_label_bytes(emit_arguments[index]) for index in created_indexes)
     )
 
 
-def _count_extra_label_bytes(item: Mapping[str, Any]) -> int:
+def _count_extra_label_bytes(arguments: Mapping[str, Any]) -> int:
     """Return the size of the event's labels in excess of `INCLUDED_LABEL_BYTES`."""
-    labels = "".join(str(item[name] or "") for name in ("type", "identity", "owner", "subject", "channels"))
+    labels = "".join(
+        str(arguments[name] or "") for name in ("type", "identity", "owner", "subject", "channels")
+    )
     return max(0, len(labels.encode("utf-8", "replace")) - INCLUDED_LABEL_BYTES)
 
 
-def _count_deliveries(actor: Actor, items: Sequence[Mapping[str, Any]]) -> list[int]:
-    """Count the matching endpoints for each event, excluding endpoints above the caller's scope."""
-    alias, own = conf.current().DATABASE, str(actor.scope_id)
+def _count_deliveries(actor: Actor, emit_arguments: Sequence[Mapping[str, Any]]) -> list[int]:
+    """Count the endpoints that match each event, for the storage quota.
+
+    Platform endpoints are not counted. If the caller is a tenant, its partner's endpoints are not counted
+    either.
+    """
+    alias, scope_id = conf.current().DATABASE, str(actor.scope_id)
     is_partner = actor.scope == "partner"
-    partner_id = own if is_partner else load_partner_id(alias, own)
-    tenants = {item["tenant"] for item in items}
-    identities = {item["identity"] for item in items if item["identity"] is not None}
+    partner_id = scope_id if is_partner else load_partner_id(alias, scope_id)
+    tenant_ids = {arguments["tenant"] for arguments in emit_arguments}
+    identities = {arguments["identity"] for arguments in emit_arguments if arguments["identity"] is not None}
     with open_cursor(alias) as tx:
-        found = read_subscribers(tx, tenants, [own] if is_partner else [], identities=identities)
-    subscribers = replace(found, platform=[])
-    return [len(subscribers.find_matching(_build_event_facts(item, partner_id))) for item in items]
+        all_subscribers = read_subscribers(
+            tx, tenant_ids, [scope_id] if is_partner else [], identities=identities
+        )
+    subscribers = replace(all_subscribers, platform=[])
+    return [
+        len(subscribers.find_matching(_build_event_attributes(arguments, partner_id)))
+        for arguments in emit_arguments
+    ]
 
 
-def _build_event_facts(item: Mapping[str, Any], partner_id: str | None) -> EventAttributes:
+def _build_event_attributes(arguments: Mapping[str, Any], partner_id: str | None) -> EventAttributes:
     return EventAttributes(
-        type=item["type"],
-        tenant_id=item["tenant"],
+        type=arguments["type"],
+        tenant_id=arguments["tenant"],
         partner_id=partner_id,
-        identity_id=item["identity"],
-        channels=tuple(item["channels"] or ()),
-        environment=item["environment"],
+        identity_id=arguments["identity"],
+        channels=tuple(arguments["channels"] or ()),
+        environment=arguments["environment"],
     )
 
 
@@ -213,10 +246,10 @@ def _load_partners(actor: Actor, events: Sequence[Mapping[str, Any]]) -> Mapping
 
 
 def _build_emit_arguments(
-    actor: Actor, values: Mapping[str, Any], tenant: Callable[[str | None], str | None]
+    actor: Actor, values: Mapping[str, Any], resolve_tenant_id: Callable[[str | None], str | None]
 ) -> dict[str, Any]:
     """Return the keyword arguments for `emit()`."""
-    tenant_id, owner = tenant(values.get("tenant_id")), values.get("owner")
+    tenant_id, owner = resolve_tenant_id(values.get("tenant_id")), values.get("owner")
     environment = resolve_environment(actor, values.get("environment"))
     return {
         "type": values["type"],
@@ -236,6 +269,7 @@ def _build_emit_arguments(
 def _scope_event_id(
     actor: Actor, tenant_id: str | None, environment: str, requested: str | None
 ) -> str | None:
+    """Derive the public event ID from the caller's `event_id`. Return None if the caller sent no ID."""
     if requested is None:
         return None
     partner = actor.scope_id if actor.scope == "partner" else None
@@ -245,6 +279,6 @@ def _scope_event_id(
         raise InvalidRequest([("event_id", str(error))]) from None
 
 
-def _rename_path(path: str, names: Names) -> str:
+def _rename_path(path: str, names: FieldNames) -> str:
     first, *rest = path.split("/")
     return "/".join([names.get(first, first), *rest])

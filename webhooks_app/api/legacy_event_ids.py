@@ -1,7 +1,8 @@
-"""Recognize repeats of events that version 0.1.0 accepted through the API.
+"""Recognize an event that release 0.1.0 accepted through the API when the caller submits it again.
 
-That version derived the public ID from the tenant and the caller's `event_id` only. Later versions also
-include the environment and the partner.
+Release 0.1.0 derived the public ID from the tenant and the caller's `event_id` only. Later releases also
+include the environment and the partner. Without this check, the repeated event would get a different public
+ID and would be delivered twice.
 """
 
 from collections.abc import Mapping, Sequence
@@ -22,38 +23,41 @@ _COLUMNS: Final = ("environment", "type", "recorded_at")
 def find_legacy_ids(
     items: Sequence[Mapping[str, Any]], requested_ids: Sequence[str | None], *, is_partner: bool
 ) -> dict[int, str]:
-    """Return the existing public ID of each item that repeats an event from version 0.1.0, by index.
+    """Map the index of each item that repeats an event from release 0.1.0 to that event's public ID.
 
     Args:
         items: The arguments for `emit()`.
         requested_ids: The `event_id` that the caller sent for each item.
     """
-    candidates = {
+    # The derived ID has changed only for a partner's events and for test events.
+    old_form_ids = {
         index: tenant_event_id(item["tenant"], requested)
         for index, (item, requested) in enumerate(zip(items, requested_ids, strict=True))
         if requested is not None and (is_partner or item["environment"] != "live")
     }
-    if not candidates:
+    if not old_form_ids:
         return {}
-    alias, ids = conf.current().DATABASE, list(candidates.values())
+    alias, ids = conf.current().DATABASE, list(old_form_ids.values())
     entries = OutboxEntry.objects.using(alias).filter(event_id__in=ids).values_list("event_id", *_COLUMNS)
     events = Event.objects.using(alias).filter(public_id__in=ids).values_list("public_id", *_COLUMNS)
     rows = list(entries.union(events, all=True))
-    # A tenant's live key still produces IDs of the old form. Those events must not suppress a partner's.
-    upgraded_at = _upgraded_at(alias) if rows and is_partner else None
-    legacy = {
+    # A tenant's live API key still produces IDs of the old form. A partner's event must not be mistaken for a
+    # repeat of such an event, so a live event counts only if it was recorded before the upgrade.
+    upgraded_at = _read_upgrade_time(alias) if rows and is_partner else None
+    legacy_events = {
         (public_id, environment, event_type)
         for public_id, environment, event_type, recorded_at in rows
         if environment != "live" or (upgraded_at is not None and recorded_at < upgraded_at)
     }
     return {
         index: public_id
-        for index, public_id in candidates.items()
-        if (public_id, items[index]["environment"], items[index]["type"]) in legacy
+        for index, public_id in old_form_ids.items()
+        if (public_id, items[index]["environment"], items[index]["type"]) in legacy_events
     }
 
 
-def _upgraded_at(alias: str) -> datetime | None:
+def _read_upgrade_time(alias: str) -> datetime | None:
+    """Return when the database was upgraded from release 0.1.0, or None if that is not recorded."""
     recorder = MigrationRecorder(connections[alias])
     if not recorder.has_table():
         return None

@@ -1,8 +1,11 @@
 """Keyset pagination, newest first. It never skips or duplicates rows and does not count them.
 
-DRF's CursorPagination lets callers modify cursors, and scans a whole table for a selective filter. Here, a
-cursor is signed for one caller, list and set of filters, and is valid for a day. Each filtered page scans a
-limited number of rows, so it can be short or empty and still have a next cursor.
+A *key* is a row's values for the ordering columns. A cursor contains the key after which the next page
+starts.
+
+DRF's CursorPagination lets callers modify cursors, and scans a whole table if a filter matches few rows.
+Here, a cursor is signed for one caller, list and set of filters, and is valid for a day. The query for a
+filtered page scans a limited number of rows, so the page can be short or empty and still have a next cursor.
 """
 
 import hashlib
@@ -38,64 +41,74 @@ class KeysetPagination(BasePagination):
 
     Attributes:
         scan_limiter: Limits the rows that one page scans. None means no limit.
-        skips_empty: Takes the cursor's key, and returns whether to keep scanning while no row matches.
-        weight: Estimates a row's size in bytes. A page ends early when it reaches `MAX_PAGE_BYTES`.
+        should_skip_empty_pages: Takes the cursor's key, and returns whether to keep scanning while no row
+            matches.
+        estimate_row_bytes: Estimates a row's size in the response. A page ends early when it reaches
+            `MAX_PAGE_BYTES`.
     """
 
     scan_limiter: ScanLimiter | None = None
-    skips_empty: Callable[[Key | None], bool] = staticmethod(lambda last: False)
-    weight: Callable[[Any], int] = staticmethod(lambda row: 0)
+    should_skip_empty_pages: Callable[[Key | None], bool] = staticmethod(lambda last_key: False)
+    estimate_row_bytes: Callable[[Any], int] = staticmethod(lambda row: 0)
     next_cursor: str | None = None
 
     def paginate_queryset(self, queryset: QuerySet[Any], request: Request, view: Any = None) -> list[Any]:
         """Return the rows of the requested page."""
-        keys = [str(name).removeprefix("-") for name in queryset.query.order_by] or ["pk"]
+        columns = [str(name).removeprefix("-") for name in queryset.query.order_by] or ["pk"]
 
-        def read(last: Key | None, limit: int) -> tuple[list[Any], Key | None]:
-            scan_range, lowest = (Q(), None) if self.scan_limiter is None else self.scan_limiter(last, limit)
-            rows = queryset.filter(scan_range, build_range_filter(keys, last, lowest))
-            results = list(rows.order_by(*(f"-{key}" for key in keys))[: limit + 1])
+        def read_page(last_key: Key | None, limit: int) -> tuple[list[Any], Key | None]:
+            # The next page starts where the scan ends, unless this page fills up first.
+            scan_range, next_key = (
+                (Q(), None) if self.scan_limiter is None else self.scan_limiter(last_key, limit)
+            )
+            rows = queryset.filter(scan_range, build_range_filter(columns, last_key, next_key))
+            results = list(rows.order_by(*(f"-{column}" for column in columns))[: limit + 1])
             limit = self._count_fitting_rows(results, limit)
             if len(results) > limit:
-                lowest = [getattr(results[limit - 1], name) for name in keys]
-            return results[:limit], lowest
+                next_key = [getattr(results[limit - 1], name) for name in columns]
+            return results[:limit], next_key
 
-        return self.paginate(read, request, view)
+        return self.paginate(read_page, request, view)
 
     def _count_fitting_rows(self, rows: Sequence[Any], limit: int) -> int:
         """Return how many rows fit in the page. The first row is always included."""
-        weights = accumulate(map(self.weight, rows[:limit]))
-        return max(1, sum(weight <= MAX_PAGE_BYTES for weight in weights)) if rows else limit
+        running_totals = accumulate(map(self.estimate_row_bytes, rows[:limit]))
+        return max(1, sum(total <= MAX_PAGE_BYTES for total in running_totals)) if rows else limit
 
     def paginate(
-        self, read: Callable[[Key | None, int], tuple[list[Any], Key | None]], request: Request, view: Any
+        self,
+        read_page: Callable[[Key | None, int], tuple[list[Any], Key | None]],
+        request: Request,
+        view: Any,
     ) -> list[Any]:
-        """Return the page that `read` loads, and set `next_cursor`.
+        """Return the page that `read_page` loads, and set `next_cursor`.
 
-        `read` takes the previous page's last key and a limit. It returns the rows and the key to continue
-        from, which is None on the last page.
+        `read_page` takes the previous page's last key and a limit. It returns the rows and the key to
+        continue from, which is None on the last page.
 
         Raise ValidationError if the cursor was not issued for this list, or ApiError if it has expired.
         """
-        filters = sorted((name, _filter_text(name, value, request)) for name, value in view.filters.items())
+        filters = sorted(
+            (name, _format_filter_for_signing(name, value, request)) for name, value in view.filters.items()
+        )
         listing_hash = hashlib.sha256(json.dumps([hash_caller(request.auth), request.path, filters]).encode())
         signer = TimestampSigner(salt=f"webhooks_app.api.cursor.3 {listing_hash.hexdigest()}", sep=".")
         cursor = view.query.get("cursor")
         try:
-            last = None if cursor is None else _read_cursor(cursor, signer, request, view)
+            last_key = None if cursor is None else _read_cursor(cursor, signer, request, view)
         except SignatureExpired:
             raise ApiError("cursor_expired") from None
         except BadSignature:
             message = "Must be a next_cursor of this list, with the same filters and the same key."
             raise ValidationError({"cursor": [message]}) from None
         limit = view.query["limit"]
-        if self.skips_empty(last):
-            results, next_key = skip_empty_pages(lambda key: read(key, limit), last)
+        if self.should_skip_empty_pages(last_key):
+            results, next_key = skip_empty_pages(lambda key: read_page(key, limit), last_key)
         else:
-            results, next_key = read(last, limit)
+            results, next_key = read_page(last_key, limit)
         if next_key is not None:
-            plain = [part if isinstance(part, int) else str(part) for part in next_key]
-            self.next_cursor = signer.sign_object(plain)
+            json_key = [part if isinstance(part, int) else str(part) for part in next_key]
+            self.next_cursor = signer.sign_object(json_key)
         return results
 
     def get_paginated_response(self, data: Any) -> Response:
@@ -116,8 +129,12 @@ class KeysetPagination(BasePagination):
         }
 
 
-def _filter_text(lookup: str, value: Any, request: Request) -> str:
-    """Return the text to sign for a filter. An age such as `7d` is a different time on every page."""
+def _format_filter_for_signing(lookup: str, value: Any, request: Request) -> str:
+    """Return the text that represents a filter in the cursor's signature.
+
+    An age such as `7d` is signed as the caller wrote it, because it resolves to a different time on every
+    page.
+    """
     parameter = {"gte": "since", "lt": "until"}.get(lookup.rpartition("__")[2], "")
     raw_value: str = request.query_params.get(parameter, "")
     return raw_value if is_age(raw_value) else str(value)
@@ -134,9 +151,10 @@ def _read_cursor(cursor: str, signer: TimestampSigner, request: Request, view: A
 
 
 def _read_legacy_cursor(cursor: str, request: Request, view: Any) -> Key:
-    """Read a cursor issued by version 0.1.0, so that a client can continue paging after an upgrade."""
+    """Read a cursor issued by release 0.1.0, so that a client can continue paging after an upgrade."""
     key, fingerprint, issued_at = Signer(salt="webhooks_app.api.cursor.2", sep=".").unsign_object(cursor)
-    # That version identified filters by query parameter instead of by column, and normalized these three.
+    # Release 0.1.0 signed the names of the query parameters instead of the ORM lookups. It signed the parsed
+    # values of `since`, `until` and `http_status`, and the raw values of the other parameters.
     fields = view.operation.query().fields
     filters = sorted(
         (

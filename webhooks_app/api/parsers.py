@@ -26,33 +26,33 @@ class StrictJSONParser(BaseParser):
     ) -> Any:
         """Parse the body. Raise ParseError if it is invalid, or ApiError if it is too large."""
         view = (parser_context or {})["view"]
-        limit = view.body_limit()
-        raw = stream.read(limit + 1)
-        if len(raw) > limit:
-            raise build_too_large_error(limit)
-        view.admit(len(raw))
+        max_bytes = view.get_body_limit()
+        raw = stream.read(max_bytes + 1)
+        if len(raw) > max_bytes:
+            raise build_too_large_error(max_bytes)
+        view.reserve_parsing_capacity(len(raw))
         try:
             return loads(raw)
         except PayloadError as error:
             raise ParseError(error.message) from None
 
 
-def check_body(request: Request, limit: int, media_types: Collection[str]) -> None:
+def check_body(request: Request, max_bytes: int, media_types: Collection[str]) -> None:
     """Reject an oversized body, an unknown length or an unsupported type before reading the body."""
     headers = request.META
     if headers.get("HTTP_TRANSFER_ENCODING"):
         raise ApiError("length_required")
     length = get_content_length(headers)
-    if length > limit:
-        raise build_too_large_error(limit)
-    coding = headers.get("HTTP_CONTENT_ENCODING", "").strip().lower()
-    if length and (get_media_type(headers) not in media_types or coding not in ("", "identity")):
+    if length > max_bytes:
+        raise build_too_large_error(max_bytes)
+    content_encoding = headers.get("HTTP_CONTENT_ENCODING", "").strip().lower()
+    if length and (get_media_type(headers) not in media_types or content_encoding not in ("", "identity")):
         raise UnsupportedMediaType(headers.get("CONTENT_TYPE", ""))
 
 
-def build_too_large_error(limit: int) -> ApiError:
-    """Return the error for a body that exceeds `limit` bytes."""
-    return ApiError("payload_too_large", f"The body has more than {limit} bytes.")
+def build_too_large_error(max_bytes: int) -> ApiError:
+    """Return the error for a body that exceeds `max_bytes`."""
+    return ApiError("payload_too_large", f"The body has more than {max_bytes} bytes.")
 
 
 def get_media_type(headers: Mapping[str, str]) -> str:
@@ -63,7 +63,8 @@ def get_media_type(headers: Mapping[str, str]) -> str:
 def get_content_length(headers: Mapping[str, str]) -> int:
     """Return the Content-Length, whose syntax the server has already validated.
 
-    Only 18 digits are converted. A truncated value still exceeds every limit.
+    Only the first 18 digits are converted, because `int()` rejects very long numbers. An 18-digit length
+    still exceeds every body limit.
     """
     text = headers.get("CONTENT_LENGTH")
     return int(text[:18]) if text and text.isascii() and text.isdigit() else 0

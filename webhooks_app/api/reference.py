@@ -17,8 +17,8 @@ Send your API key as a bearer token, and request bodies as `application/json`. L
 To run the curl examples, set `API_KEY` to your key, `API_URL` to the part of this page's URL before `/v1/`,
 and `ID` to the object's ID.
 """
-_ERRORS: Final = """Errors are `application/problem+json` (RFC 9457). Handle them by their `code`, and include
-the `request_id` when you contact the operator.
+_ERRORS_INTRODUCTION: Final = """Errors are `application/problem+json` (RFC 9457). Handle them by their
+`code`, and include the `request_id` when you contact the operator.
 
 """
 
@@ -49,8 +49,8 @@ def add_reference_content(document: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _build_curl_command(method: str, path: str, operation: Mapping[str, Any]) -> str:
-    verb = "" if method == "get" else f"-X {method.upper()} "
-    lines = [f'curl {verb}"$API_URL{path.replace("{id}", "$ID")}"']
+    method_option = "" if method == "get" else f"-X {method.upper()} "
+    lines = [f'curl {method_option}"$API_URL{path.replace("{id}", "$ID")}"']
     if operation.get("security"):
         lines.append('-H "Authorization: Bearer $API_KEY"')
     if body := operation.get("requestBody", {}).get("content", {}).get(JSON):
@@ -61,7 +61,7 @@ def _build_curl_command(method: str, path: str, operation: Mapping[str, Any]) ->
 
 def _describe_errors() -> str:
     # The `type` of an error response links to the element with the code as its ID.
-    return _ERRORS + "\n\n".join(
+    return _ERRORS_INTRODUCTION + "\n\n".join(
         f'<code id="{code}">{code}</code> ({error.status}{", retryable" if error.retryable else ""})<br>'
         f"**{escape(error.title.rstrip('.'))}.** {escape(error.fix)}"
         for code, error in ERROR_CATALOG.items()

@@ -46,7 +46,8 @@ def digest(content: bytes) -> str:
     return hashlib.sha256(content).hexdigest()[:24]
 
 
-# The API's ETags have about 30 characters. Django's parser is slow on a long header full of commas.
+# A longer If-Match or If-None-Match header is not parsed, because Django's parser is slow on a long header
+# full of commas. The API's own ETags have only about 30 characters.
 MAX_ETAG_HEADER_LENGTH = 1_024
 
 
@@ -58,7 +59,8 @@ def parse_etag_header(header: str) -> list[str]:
 def is_unchanged(request: HttpRequest, etag: str) -> bool:
     """Return whether `If-None-Match` matches the ETag, using weak comparison (section 13.1.2).
 
-    Django's conditional responses also evaluate `If-Match`, which this API applies only to writes.
+    Django's `get_conditional_response()` is not used, because it also evaluates `If-Match`. This API applies
+    `If-Match` only to writes.
     """
     tags = parse_etag_header(request.META.get("HTTP_IF_NONE_MATCH", ""))
     return tags == ["*"] or etag in (tag.removeprefix("W/") for tag in tags)

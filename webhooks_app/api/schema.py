@@ -32,11 +32,11 @@ from .serializers.fields import Nothing, ObjectOrFalse, StrictSerializer
 
 Action = TypeVar("Action", bound=Callable[..., Any])
 
-IDEMPOTENCY_KEY: Final = "Idempotency-Key"
-REPLAYED: Final = "Idempotency-Replayed"
-MAX_KEY: Final = 255
+IDEMPOTENCY_KEY_HEADER: Final = "Idempotency-Key"
+REPLAYED_HEADER: Final = "Idempotency-Replayed"
+MAX_IDEMPOTENCY_KEY_LENGTH: Final = 255
 # Printable ASCII without leading or trailing spaces.
-KEY_PATTERN: Final = "[!-~](?:[ -~]{0,253}[!-~])?"
+IDEMPOTENCY_KEY_PATTERN: Final = "[!-~](?:[ -~]{0,253}[!-~])?"
 
 # The Django permissions that a staff session needs by default, for each API permission.
 _STAFF_PERMISSIONS: Final = {
@@ -44,7 +44,7 @@ _STAFF_PERMISSIONS: Final = {
     WEBHOOKS_READ: ("view_endpoint",),
     **dict.fromkeys((WEBHOOKS_REPLAY, WEBHOOKS_SECRETS, WEBHOOKS_MANAGE), ("change_endpoint",)),
 }
-_VERBS: Final = {"create": "post", "partial_update": "patch", "destroy": "delete"}
+_HTTP_METHODS_BY_ACTION: Final = {"create": "post", "partial_update": "patch", "destroy": "delete"}
 _COMMON_ERRORS: Final = (
     "invalid_request",
     "unauthenticated",
@@ -69,8 +69,9 @@ class Operation:
         id: The OpenAPI operationId.
         permission: The required permission. Defaults to `webhooks:read` for GET and to `webhooks:manage`
             otherwise.
-        staff: The Django model permissions that a staff session needs instead. They match the admin's, and
-            all are required. The default is derived from `permission`.
+        staff_permissions: The Django model permissions that a staff session needs instead of `permission`.
+            All of them are required. They are the permissions that the admin requires for the same task. The
+            default is derived from `permission`.
         request: The serializer of the JSON body. A POST without one accepts an empty object.
         media_types: The serializers of other accepted bodies, by media type.
         query: The serializer of a list's query parameters. None if the action is not a list.
@@ -79,9 +80,10 @@ class Operation:
         is_export: Whether a successful response is a CSV or JSON Lines file.
         status: The HTTP status of a successful response.
         errors: Error codes in addition to those that every operation can return.
-        etag: Whether the action returns an ETag and supports conditional requests.
+        has_etag: Whether the action returns an ETag and supports conditional requests.
         is_expensive: Whether the action has its own rate limit in addition to the caller's.
-        shown_once: Response fields that are omitted when an idempotent request is replayed.
+        shown_once: Secret response fields. A request that is repeated with the same Idempotency-Key does not
+            return them again.
     """
 
     id: str
@@ -94,23 +96,26 @@ class Operation:
     alternate_response: type[serializers.Serializer] | None = None
     status: int = 200
     errors: tuple[str, ...] = ()
-    etag: bool = False
+    has_etag: bool = False
     is_export: bool = False
     is_expensive: bool = False
     shown_once: frozenset[str] = frozenset()
-    staff: tuple[str, ...] = ()
+    staff_permissions: tuple[str, ...] = ()
 
     def __call__(self, action: Action) -> Action:
         """Decorate an action. Place this above `@action`, which sets the HTTP method."""
-        verb = next(iter(getattr(action, "mapping", ())), _VERBS.get(action.__name__, "get"))
-        permission = self.permission or (WEBHOOKS_READ if verb == "get" else WEBHOOKS_MANAGE)
-        request = self.request or (Nothing if verb == "post" else None)
-        staff = self.staff or _STAFF_PERMISSIONS[permission]
-        operation = replace(self, permission=permission, staff=staff, request=request)
+        # `@action` stores the HTTP method in `mapping`. The name of a standard action implies its method.
+        http_method = next(
+            iter(getattr(action, "mapping", ())), _HTTP_METHODS_BY_ACTION.get(action.__name__, "get")
+        )
+        permission = self.permission or (WEBHOOKS_READ if http_method == "get" else WEBHOOKS_MANAGE)
+        request = self.request or (Nothing if http_method == "post" else None)
+        staff_permissions = self.staff_permissions or _STAFF_PERMISSIONS[permission]
+        operation = replace(self, permission=permission, staff_permissions=staff_permissions, request=request)
         action.operation = operation  # type: ignore[attr-defined]
         # Make `extend_schema` subclass this app's Schema instead of the project's DEFAULT_SCHEMA_CLASS.
         action.kwargs = {**getattr(action, "kwargs", {}), "schema": Schema}  # type: ignore[attr-defined]
-        extend: Callable[[Action], Action] = operation._extend_schema(verb, getdoc(action) or self.id)
+        extend: Callable[[Action], Action] = operation._extend_schema(http_method, getdoc(action) or self.id)
         return extend(action)
 
     @property
@@ -118,41 +123,46 @@ class Operation:
         """Whether the action changes nothing, even as a POST, and so needs no idempotency record."""
         return self.permission == WEBHOOKS_READ
 
-    def _extend_schema(self, verb: str, text: str) -> Any:
-        summary, _, description = text.partition("\n")
-        staff = ", ".join(f"`{name}`" for name in self.staff)
+    def _extend_schema(self, http_method: str, docstring: str) -> Any:
+        summary, _, description = docstring.partition("\n")
+        staff_names = ", ".join(f"`{name}`" for name in self.staff_permissions)
         requirements = (
-            f"Requires the permission `{self.permission}`. Staff sessions require {staff} in Django instead."
+            f"Requires the permission `{self.permission}`. "
+            f"Staff sessions require {staff_names} in Django instead."
         )
         return extend_schema(
             operation_id=self.id,
             summary=summary.rstrip("."),
             description=" ".join([*description.split(), requirements]),
             request={JSON: self.request, **self.media_types} if self.request else None,
-            parameters=[*([self.query] if self.query else []), *self._headers(verb)],
-            responses=self._responses(verb),
+            parameters=[*([self.query] if self.query else []), *self._build_headers(http_method)],
+            responses=self._build_responses(http_method),
         )
 
-    def _headers(self, verb: str) -> list[OpenApiParameter]:
+    def _build_headers(self, http_method: str) -> list[OpenApiParameter]:
         headers = [*_COMMON_HEADERS]
-        if verb == "post":
+        if http_method == "post":
             headers += _IDEMPOTENCY_HEADERS
         if self.permission == EVENTS_WRITE:
             headers += _STORAGE_HEADERS
-        if self.etag and verb == "get":
+        if self.has_etag and http_method == "get":
             headers.append(
-                _header("If-None-Match", str, "Returns 304 without a body if one of these ETags matches.")
+                _build_header(
+                    "If-None-Match", str, "Returns 304 without a body if one of these ETags matches."
+                )
             )
-        if self.etag and verb in ("patch", "delete"):
-            text = "Returns 412 and changes nothing unless an ETag matches. `*` matches any webhook."
-            headers.append(_header("If-Match", str, text))
-        if self.etag and verb != "delete":
+        if self.has_etag and http_method in ("patch", "delete"):
+            text = "If none of these ETags matches, returns 412 and changes nothing. `*` matches any webhook."
+            headers.append(_build_header("If-Match", str, text))
+        if self.has_etag and http_method != "delete":
             headers.append(
-                _header("ETag", str, "Identifies the current version of the webhook.", response=[self.status])
+                _build_header(
+                    "ETag", str, "Identifies the current version of the webhook.", response=[self.status]
+                )
             )
         return headers
 
-    def _responses(self, verb: str) -> dict[Any, OpenApiResponse]:
+    def _build_responses(self, http_method: str) -> dict[Any, OpenApiResponse]:
         success: Any = self.response(many=True) if self.response and self.query else self.response
         if self.response and self.alternate_response:
             name = f"{self.response.__name__}Or{self.alternate_response.__name__}"
@@ -161,19 +171,19 @@ class Operation:
         if self.is_export:
             file = OpenApiResponse({"type": "string"}, description="The file.")
             responses = {(self.status, media_type): file for media_type in MEDIA_TYPES.values()}
-        if self.etag and verb == "get":
+        if self.has_etag and http_method == "get":
             responses[304] = OpenApiResponse(description="Not modified.")
-        return responses | _error_responses(
+        return responses | _build_error_responses(
             *_COMMON_ERRORS,
             *self.errors,
             *(("cursor_expired",) if self.query and not self.is_export else ()),
             *(_BODY_ERRORS if self.request else ()),
-            *(_IDEMPOTENCY_ERRORS if verb == "post" else ()),
+            *(_IDEMPOTENCY_ERRORS if http_method == "post" else ()),
             *(() if self.is_read_only else ("storage_quota_exceeded",)),
         )
 
 
-def _error_responses(*codes: str) -> dict[Any, OpenApiResponse]:
+def _build_error_responses(*codes: str) -> dict[Any, OpenApiResponse]:
     by_status: dict[int, list[str]] = {}
     for code in codes:
         by_status.setdefault(ERROR_CATALOG[code].status, []).append(f"`{code}`")
@@ -191,7 +201,7 @@ def receiver_operation(
     request: type[StrictSerializer] | None = None,
     media_type: str = JSON,
 ) -> Callable[[Action], Action]:
-    """Document a view method that receivers call without an API key. Its view must set `schema`."""
+    """Document a view method that receivers call without an API key. The view must set `schema`."""
     codes = (*errors, "internal_error", "misconfigured", "unavailable")
     responses: dict[Any, Any] = {(200, media_type): OpenApiResponse(response, description="Success.")}
     if request:
@@ -208,8 +218,8 @@ def receiver_operation(
             summary=summary.rstrip("."),
             description=" ".join([*description.split(), "Requires no API key."]),
             request={JSON: request} if request else None,
-            parameters=[_REQUEST_ID],
-            responses=responses | _error_responses(*codes),
+            parameters=[_REQUEST_ID_HEADER],
+            responses=responses | _build_error_responses(*codes),
         )
         return extend(method)
 
@@ -240,47 +250,64 @@ class Problem(serializers.Serializer):
     details = serializers.DictField(help_text="Machine-readable details, such as the `required` permissions.")
 
 
-def _header(
+def _build_header(
     name: str, kind: Any, description: str, *, response: bool | list[int] = False
 ) -> OpenApiParameter:
     return OpenApiParameter(name, kind, OpenApiParameter.HEADER, description=description, response=response)
 
 
-_REQUEST_ID: Final = _header(
+_REQUEST_ID_HEADER: Final = _build_header(
     "Request-Id", str, "The request ID. Include it when you contact the operator.", response=True
 )
 _COMMON_HEADERS: Final = (
-    _REQUEST_ID,
-    _header(
+    _REQUEST_ID_HEADER,
+    _build_header(
         "RateLimit-Limit",
         int,
-        "Requests per minute allowed by the limit closest to being reached.",
+        "The number of requests allowed per minute. If several limits apply, this is the limit that is "
+        "closest to being reached.",
         response=True,
     ),
-    _header("RateLimit-Remaining", int, "Requests left in this minute.", response=True),
-    _header("RateLimit-Reset", int, "Seconds until the next minute begins.", response=True),
+    _build_header("RateLimit-Remaining", int, "Requests left in this minute.", response=True),
+    _build_header("RateLimit-Reset", int, "Seconds until the next minute begins.", response=True),
 )
 _IDEMPOTENCY_HEADERS: Final = (
-    _header(
-        IDEMPOTENCY_KEY,
-        {"type": "string", "minLength": 1, "maxLength": MAX_KEY, "pattern": f"^{KEY_PATTERN}$"},
+    _build_header(
+        IDEMPOTENCY_KEY_HEADER,
+        {
+            "type": "string",
+            "minLength": 1,
+            "maxLength": MAX_IDEMPOTENCY_KEY_LENGTH,
+            "pattern": f"^{IDEMPOTENCY_KEY_PATTERN}$",
+        },
         "A unique key, such as a UUID. Retries with the same key within 30 days take effect only once.",
     ),
-    _header(REPLAYED, str, "`true` if the response is replayed from an earlier request.", response=True),
+    _build_header(
+        REPLAYED_HEADER,
+        str,
+        "`true` if this is the stored response to an earlier request with the same key.",
+        response=True,
+    ),
 )
 _STORAGE_HEADERS: Final = (
-    _header("Storage-Limit", int, "Bytes that you can write within the retention period.", response=[202]),
-    _header("Storage-Remaining", int, "Bytes left in the quota, which refills gradually.", response=[202]),
+    _build_header(
+        "Storage-Limit", int, "Bytes that you can write within the retention period.", response=[202]
+    ),
+    _build_header(
+        "Storage-Remaining", int, "Bytes left in the quota, which refills gradually.", response=[202]
+    ),
 )
-# Serializers whose page component has a different base name.
+# The schema component for a page of results is named after its serializer, such as `EventPage`. These
+# serializers use a different name before `Page`.
 _PAGE_NAMES: Final = {"HealthFacts": "WebhookHealth", "AuditEntry": "Audit", "MissedEvent": "Missed"}
 
 
+# True while this app generates its own OpenAPI document, and False while the project generates its schema.
 _is_own_document: ContextVar[bool] = ContextVar("is_own_document", default=False)
 
 
-def _component_name(name: str) -> str:
-    """Add a prefix in a project's own schema, where a name such as `Event` could collide."""
+def _get_component_name(name: str) -> str:
+    """Return a component's name, prefixed in the project's schema, where `Event` could already be taken."""
     return name if _is_own_document.get() or name.startswith("WebhooksApp") else f"WebhooksApp{name}"
 
 
@@ -291,12 +318,20 @@ class Schema(AutoSchema):
         """Return the security schemes. A project's ACTOR_RESOLVER is not described."""
         if not self.view.authentication_classes:
             return []
-        cookie, staff = settings.SESSION_COOKIE_NAME, "A Django admin session; writing requires X-CSRFToken."
+        cookie_name, session_description = (
+            settings.SESSION_COOKIE_NAME,
+            "A Django admin session; writing requires X-CSRFToken.",
+        )
         schemes = {
             "apiKey": {"type": "http", "scheme": "bearer", "description": "An API key."},
-            "staffSession": {"type": "apiKey", "in": "cookie", "name": cookie, "description": staff},
+            "staffSession": {
+                "type": "apiKey",
+                "in": "cookie",
+                "name": cookie_name,
+                "description": session_description,
+            },
         }
-        schemes = {_component_name(name): definition for name, definition in schemes.items()}
+        schemes = {_get_component_name(name): definition for name, definition in schemes.items()}
         for name, definition in schemes.items():
             kind = ResolvedComponent.SECURITY_SCHEMA
             component = ResolvedComponent(name, kind, definition, object=name)  # type: ignore[no-untyped-call]
@@ -304,7 +339,7 @@ class Schema(AutoSchema):
         return [{name: []} for name in schemes]
 
     def _get_serializer_name(self, serializer: Any, direction: Any, bypass_extensions: bool = False) -> str:
-        return _component_name(super()._get_serializer_name(serializer, direction, bypass_extensions))
+        return _get_component_name(super()._get_serializer_name(serializer, direction, bypass_extensions))
 
     def _get_request_body(self, direction: Any = "request") -> Any:
         """Wrap an array body in `allOf`, which does not change its meaning.
@@ -329,9 +364,9 @@ class Schema(AutoSchema):
     def _map_serializer_field(self, field: Any, direction: Any, bypass_extensions: bool = False) -> Any:
         """Add patterns, and wrap enums in `allOf` to avoid name clash warnings in a project's schema."""
         if isinstance(field, ObjectOrFalse):
-            shape = self._map_serializer(field.shape, direction)  # type: ignore[no-untyped-call]
+            object_schema = self._map_serializer(field.object_serializer, direction)  # type: ignore[no-untyped-call]
             meta = self._get_serializer_field_meta(field, direction)  # type: ignore[no-untyped-call]
-            return {"oneOf": [shape, {"type": "boolean", "enum": [False]}], **meta}
+            return {"oneOf": [object_schema, {"type": "boolean", "enum": [False]}], **meta}
         schema = super()._map_serializer_field(field, direction, bypass_extensions)  # type: ignore[no-untyped-call]
         if getattr(field, "pattern", ""):
             schema["pattern"] = f"^{field.pattern}$"
@@ -346,8 +381,8 @@ class Schema(AutoSchema):
         if isinstance(serializer, StrictSerializer) and direction == "request":
             # A project's schema may use OpenAPI 3.0, which does not support `patternProperties`.
             is_openapi_3_0 = str(spectacular_settings.OAS_VERSION).startswith("3.0")
-            if not (is_openapi_3_0 and "patternProperties" in serializer.keywords):
-                schema.update(serializer.keywords)
+            if not (is_openapi_3_0 and "patternProperties" in serializer.schema_keywords):
+                schema.update(serializer.schema_keywords)
         return schema
 
 
@@ -400,7 +435,7 @@ class Generator(SchemaGenerator):
 def document() -> Mapping[str, Any]:
     """Return the OpenAPI document. Each process generates it once."""
     if not _document_cache:
-        # This holds a lock, so concurrent first requests wait for one result.
+        # `isolated_settings()` holds a lock, so concurrent first requests generate the document only once.
         with isolated_settings(_SETTINGS):
             if not _document_cache:
                 _document_cache.append(Generator().get_schema())
@@ -410,10 +445,10 @@ def document() -> Mapping[str, Any]:
 def unwrap_enums(result: Any, **_: Any) -> Any:
     """Remove the `allOf` wrappers that `Schema` puts around enums (a postprocessing hook)."""
     if isinstance(result, dict):
-        plain = {name: unwrap_enums(each) for name, each in result.items()}
-        inner = plain.get("allOf", [{}])[0]
+        unwrapped = {name: unwrap_enums(value) for name, value in result.items()}
+        inner = unwrapped.get("allOf", [{}])[0]
         if "enum" in inner:
-            del plain["allOf"]
-            return {**inner, **plain}
-        return plain
-    return [unwrap_enums(each) for each in result] if isinstance(result, list) else result
+            del unwrapped["allOf"]
+            return {**inner, **unwrapped}
+        return unwrapped
+    return [unwrap_enums(value) for value in result] if isinstance(result, list) else result

@@ -1,7 +1,10 @@
-"""Store and replay the responses to idempotent requests.
+"""Store the responses to idempotent requests, and return them again when a request is repeated.
 
-Endpoints and attempts are stored by reference and fetched again on replay. A URL, header or response body
-that has been erased therefore does not survive in an idempotency record.
+In this module, "replay" means returning a stored response. It is unrelated to replaying events.
+
+Endpoints and attempts are stored by reference: the record has the resource's API URL, and the resource is
+fetched again for each replay. An endpoint's URL or header, or a receiver's response, that has been erased
+therefore does not survive in an idempotency record.
 """
 
 import json
@@ -17,7 +20,7 @@ from ..models import IdempotencyRecord
 from ..routing import reverse_url
 from .exceptions import MEDIA_TYPE
 from .renderers import ApiRenderer
-from .schema import REPLAYED, Operation
+from .schema import REPLAYED_HEADER, Operation
 from .serializers.deliveries import Attempt
 from .serializers.webhooks import Webhook
 
@@ -34,16 +37,18 @@ _STORED_BY_REFERENCE: Final[Mapping[str, tuple[str, Any]]] = {
 def serialize_response(response: Response, operation: Operation) -> dict[str, Any]:
     """Return the IdempotencyRecord columns for a response, without secrets that are shown only once.
 
-    A resource that is stored by reference keeps its URL and the fields that a GET would not return.
+    For a resource that is stored by reference, the columns contain only its API URL and the response fields
+    that a GET of that URL would not return.
     """
     headers = {name: response[name] for name in _STORED_HEADERS if name in response}
     data = _remove_secrets(response.data, operation)
     if response.status_code >= 400:
-        # The request committed a change before it failed, so a retry would only replay this error.
+        # An error is stored only if the request committed a change before it failed. A retry with the same
+        # key would return this error again, so the error is not retryable.
         data = {**data, "retryable": False}
-    prefix = str(data.get("id", "")).partition("_")[0] if isinstance(data, Mapping) else ""
-    if prefix in _STORED_BY_REFERENCE:
-        route, serializer_class = _STORED_BY_REFERENCE[prefix]
+    id_prefix = str(data.get("id", "")).partition("_")[0] if isinstance(data, Mapping) else ""
+    if id_prefix in _STORED_BY_REFERENCE:
+        route, serializer_class = _STORED_BY_REFERENCE[id_prefix]
         request = response.renderer_context["request"]
         headers["Content-Location"] = reverse_url(f"webhooks_app:{route}", [data["id"]], request=request)
         # The ETag is a hash of the endpoint's fields and could be used to guess erased values.
@@ -64,7 +69,7 @@ def replay_response(record: IdempotencyRecord, request: HttpRequest, operation: 
         response = Response(data, status=record.status, content_type=content_type)
     if response.status_code >= 400:
         response.data["request_id"] = getattr(request, "request_id", "")
-    for name, value in {**record.headers, REPLAYED: "true"}.items():
+    for name, value in {**record.headers, REPLAYED_HEADER: "true"}.items():
         response.setdefault(name, value)
     return response
 
@@ -90,6 +95,8 @@ def _refetch_resource(
     response: Response = match.func(subrequest, *match.args, **match.kwargs)
     if response.status_code != 200:
         return response
-    secret = {SECRET_REPLAYED: False} if operation.shown_once else {}
-    etag = {"ETag": response["ETag"]} if operation.etag else None
-    return Response({**response.data, **secret, **stored_fields}, status=record.status, headers=etag)
+    secret_marker = {SECRET_REPLAYED: False} if operation.shown_once else {}
+    etag_header = {"ETag": response["ETag"]} if operation.has_etag else None
+    return Response(
+        {**response.data, **secret_marker, **stored_fields}, status=record.status, headers=etag_header
+    )

@@ -18,7 +18,7 @@ EVENTS_PER_REQUEST: Final = 50
 
 
 class CallerThrottle(BaseThrottle):
-    """Apply the rate limits of the API key, its tenant or partner, and each costly operation.
+    """Apply the rate limits of the API key, of its tenant or partner, and of each expensive operation.
 
     A large body counts as several requests. The RateLimit headers describe the limit that is closest to being
     reached.
@@ -28,23 +28,27 @@ class CallerThrottle(BaseThrottle):
         """Count the request and return True. Raise ApiError if a limit has already been reached."""
         length = get_content_length(request.META) if view.operation.request else 0
         # An oversized body is never read, so it counts as one request.
-        weight = max(1, math.ceil(length / BYTES_PER_REQUEST)) if length <= view.body_limit() else 1
-        self.count(request, view, weight)
+        request_count = (
+            max(1, math.ceil(length / BYTES_PER_REQUEST)) if length <= view.get_body_limit() else 1
+        )
+        self.count(request, view, request_count)
         return True
 
-    def count(self, request: Request, view: Any, weight: int) -> None:
-        """Count `weight` requests. Raise ApiError if a limit has already been reached."""
-        limit = count_requests(request.auth, weight, view.operation.id if view.operation.is_expensive else "")
-        if limit is None:
+    def count(self, request: Request, view: Any, request_count: int) -> None:
+        """Count the requests toward the limits. Raise ApiError if a limit has already been reached."""
+        status = count_requests(
+            request.auth, request_count, view.operation.id if view.operation.is_expensive else ""
+        )
+        if status is None:
             return
-        if limit.is_reached:
-            raise _limit_error(limit, request.auth, view.operation.id)
-        view.headers.update(limit.headers)
+        if status.is_reached:
+            raise _build_rate_limit_error(status, request.auth, view.operation.id)
+        view.headers.update(status.headers)
 
 
-def _limit_error(limit: RateLimitStatus, actor: Actor, operation_id: str) -> ApiError:
+def _build_rate_limit_error(status: RateLimitStatus, actor: Actor, operation_id: str) -> ApiError:
     """Return an error that names the limit and explains how this caller can avoid it."""
-    detail = f"Too many requests. The limit for this {limit.bucket} is {limit.limit} per minute."
+    detail = f"Too many requests. The limit for this {status.bucket} is {status.limit} per minute."
     fix = "Retry the request after the number of seconds in Retry-After."
     if operation_id == "createEvent":
         fix += (
@@ -52,5 +56,7 @@ def _limit_error(limit: RateLimitStatus, actor: Actor, operation_id: str) -> Api
             f"where up to {EVENTS_PER_REQUEST} count as one request."
         )
     if actor.scope == "platform":
-        fix += f' To raise the limit, set WEBHOOKS["API_RATE_LIMITS"]["{limit.bucket}"].'
-    return ApiError("rate_limited", detail, fix=fix, details={"bucket": limit.bucket}, headers=limit.headers)
+        fix += f' To raise the limit, set WEBHOOKS["API_RATE_LIMITS"]["{status.bucket}"].'
+    return ApiError(
+        "rate_limited", detail, fix=fix, details={"bucket": status.bucket}, headers=status.headers
+    )

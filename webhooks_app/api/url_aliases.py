@@ -1,4 +1,4 @@
-"""URL names from version 0.1.0, which projects can still pass to ``reverse()``."""
+"""URL names from release 0.1.0, which projects can still pass to ``reverse()``."""
 
 from typing import Final
 

@@ -40,7 +40,8 @@ router.register("v1/aws-trust-policy", TrustPolicyView, "aws-trust-policy")
 
 
 @login_not_required
-@csrf_exempt  # The CSRF check would read a POST body, and write its files to disk, before rejecting it.
+# The view rejects POST anyway. The CSRF check would first read the body and write uploaded files to disk.
+@csrf_exempt
 @require_safe
 def redirect_to_docs(request: HttpRequest) -> HttpResponseRedirect:
     """Redirect to the documentation URL, which ends with a slash."""

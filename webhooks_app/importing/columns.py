@@ -11,6 +11,7 @@ from ..core.secret_references import contains_reference
 from ..core.trimming import trim
 from .records import Record
 
+# Spreadsheets write booleans in the user's language, so the German, French and Spanish words are included.
 _BOOLEANS: Final = {
     **dict.fromkeys(("true", "t", "yes", "y", "on", "1", "wahr", "vrai", "verdadero"), True),
     **dict.fromkeys(("false", "f", "no", "n", "off", "0", "falsch", "faux", "falso"), False),
@@ -88,7 +89,8 @@ _PARSERS: Final[Mapping[str, Callable[[object], Any]]] = {
     "headers": _parse_headers,
     "existing_secrets": _parse_secrets,
 }
-_NAMES: Final = {
+# The keys are normalized headings: in lower case, without spaces, underscores or punctuation.
+_FIELDS_BY_HEADING: Final = {
     **{name.replace("_", ""): name for name in _PARSERS},
     **dict.fromkeys(("endpointurl", "targeturl", "webhookurl"), "url"),
     **dict.fromkeys(("eventtypes", "topics"), "events"),
@@ -98,31 +100,33 @@ _NAMES: Final = {
     "partner": "partner_id",
     "secrets": "existing_secrets",
 }
-_INFORMATIONAL: Final = re.compile(r"(note|remark|comment)s?|name|(created|updated|modified)(at|on)?")
-# Exports write these for missing or hidden values. Anyone could forge a signature with such a secret.
-_PLACEHOLDER: Final = re.compile(r"\W*(none|null|nan|n/a|undefined|redacted)\W*|[-*•]+", re.IGNORECASE)
+# Columns with these normalized headings do not affect delivery, so they are skipped without an error.
+_INFORMATIONAL_HEADING: Final = re.compile(r"(note|remark|comment)s?|name|(created|updated|modified)(at|on)?")
+# Exports write these placeholders for missing or hidden values. They are rejected as secrets, because anyone
+# could guess them and forge a signature.
+_PLACEHOLDER_SECRET: Final = re.compile(r"\W*(none|null|nan|n/a|undefined|redacted)\W*|[-*•]+", re.IGNORECASE)
 
 
-def _normalize(heading: str) -> str:
+def _normalize_heading(heading: str) -> str:
     return re.sub(r"[\W_]", "", heading).lower()
 
 
-def is_unknown(heading: str) -> bool:
-    """Return whether a column is neither a field nor one that is safe to skip, such as `notes`."""
-    return find_field(heading) is None and not _INFORMATIONAL.fullmatch(_normalize(heading))
+def is_unknown_heading(heading: str) -> bool:
+    """Return whether a heading names neither a field nor an informational column such as `notes`."""
+    return find_field(heading) is None and not _INFORMATIONAL_HEADING.fullmatch(_normalize_heading(heading))
 
 
 def find_field(heading: str) -> str | None:
     """Return the field for a heading, ignoring case, spaces and punctuation."""
-    return _NAMES.get(_normalize(heading))
+    return _FIELDS_BY_HEADING.get(_normalize_heading(heading))
 
 
 def build_record(location: str, cells: Iterable[tuple[str, object]]) -> Record:
-    """Parse pairs of a heading and a value. Unknown headings and empty values are skipped."""
+    """Build a record from (heading, value) pairs. Unknown headings and empty values are skipped."""
     record = Record(location)
     for heading, value in cells:
         name = find_field(heading)
-        # A blank in an `enabled` column could mean either state, so it is reported.
+        # An empty `enabled` cell could mean enabled or disabled, so it is reported as an error.
         if name is None or (value in (None, "") and name != "enabled"):
             continue
         try:
@@ -133,12 +137,14 @@ def build_record(location: str, cells: Iterable[tuple[str, object]]) -> Record:
         if name == "disabled":
             name, parsed = "enabled", not parsed
         elif name == "secret" and not (parsed.startswith("whsk_") or contains_reference(parsed)):
+            # Only a private key (`whsk_`) or a reference to a secret store is passed as `secret`.
             name, parsed = "existing_secrets", [parsed]
+        # Several headings can name the same field, such as `enabled` and `active`.
         if record.fields.setdefault(name, parsed) != parsed:
             record.errors.append(f"{heading}: contradicts another column")
     secrets = record.fields.get("existing_secrets", ())
     if any(map(contains_reference, secrets)):
         record.errors.append("secrets: cannot contain a reference; put it in the column secret")
-    if any(map(_PLACEHOLDER.fullmatch, secrets)):
+    if any(map(_PLACEHOLDER_SECRET.fullmatch, secrets)):
         record.errors.append("secret: is a placeholder for a missing or hidden value; export the real secret")
     return record

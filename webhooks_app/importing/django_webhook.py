@@ -10,9 +10,9 @@ from ..core.matching import MAX_PATTERNS
 from .records import Record, SourceError
 
 _TABLE: Final = "django_webhook_webhook"
-_WEBHOOKS: Final = f"SELECT id, uuid, url, active FROM {_TABLE} ORDER BY id"
-_TOKENS: Final = "SELECT webhook_id, token FROM django_webhook_webhooksecret ORDER BY id"
-_TOPICS: Final = """SELECT link.webhook_id, topic.name FROM django_webhook_webhook_topics link
+_WEBHOOKS_SQL: Final = f"SELECT id, uuid, url, active FROM {_TABLE} ORDER BY id"
+_SECRETS_SQL: Final = "SELECT webhook_id, token FROM django_webhook_webhooksecret ORDER BY id"
+_TOPICS_SQL: Final = """SELECT link.webhook_id, topic.name FROM django_webhook_webhook_topics link
 JOIN django_webhook_webhooktopic topic ON topic.id = link.webhooktopic_id ORDER BY topic.name"""
 
 
@@ -23,9 +23,9 @@ def read_django_webhook(alias: str) -> list[Record]:
     if _TABLE not in connections[alias].introspection.table_names():
         raise SourceError(f'The database "{alias}" has no table {_TABLE}. Select another with --database.')
     with connections[alias].cursor() as cursor:
-        cursor.execute(_WEBHOOKS)
+        cursor.execute(_WEBHOOKS_SQL)
         webhooks = cursor.fetchall()
-        tokens, topics = _group_by_webhook(cursor, _TOKENS), _group_by_webhook(cursor, _TOPICS)
+        secrets, topics = _group_by_webhook(cursor, _SECRETS_SQL), _group_by_webhook(cursor, _TOPICS_SQL)
     return [
         Record(
             f"webhook {pk}",
@@ -33,8 +33,8 @@ def read_django_webhook(alias: str) -> list[Record]:
                 "external_id": str(UUID(str(uuid))),
                 "url": url,
                 "enabled": bool(active),
-                "events": _build_patterns(topics[pk]),
-                "existing_secrets": tokens[pk],
+                "events": _build_event_patterns(topics[pk]),
+                "existing_secrets": secrets[pk],
                 "signing": ["django-webhook"],
                 "format": "django-webhook",
             },
@@ -51,12 +51,16 @@ def _group_by_webhook(cursor: Any, query: str) -> defaultdict[int, list[str]]:
     return groups
 
 
-def _build_patterns(topics: list[str]) -> list[str]:
-    """If there are too many topics for one endpoint, replace all three topics of a model with a prefix."""
+def _build_event_patterns(topics: list[str]) -> list[str]:
+    """Convert django-webhook's topics, such as `shop.Order/create`, to an endpoint's event patterns.
+
+    An endpoint can have at most MAX_PATTERNS patterns. If there are more topics than that, each model whose
+    `create`, `update` and `delete` topics are all present gets one wildcard, such as `shop.Order/*`.
+    """
     patterns = set(topics)
     if len(topics) > MAX_PATTERNS:
-        for label in {topic.partition("/")[0] for topic in topics}:
-            complete = {f"{label}/{action}" for action in ("create", "update", "delete")}
-            if complete <= patterns:
-                patterns = (patterns - complete) | {f"{label}/*"}
+        for model_label in {topic.partition("/")[0] for topic in topics}:
+            model_topics = {f"{model_label}/{action}" for action in ("create", "update", "delete")}
+            if model_topics <= patterns:
+                patterns = (patterns - model_topics) | {f"{model_label}/*"}
     return sorted(patterns)

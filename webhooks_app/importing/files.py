@@ -10,29 +10,32 @@ from typing import Any, Final
 
 from ..core.trimming import trim
 from ..core.untrusted import format_field_name
-from .columns import build_record, find_field, is_unknown
+from .columns import build_record, find_field, is_unknown_heading
 from .records import Record, SourceError
 
 _DELIMITERS: Final = ",;\t|"
-# Spreadsheets reformat numbers and evaluate text that resembles a formula. Database tools spell out NULL.
+# Matches values that an export has damaged: a number that a spreadsheet reformatted (1.2E+15 or 42.0), a
+# formula error (#NAME?), or the text that a database tool writes for a missing value (NULL).
 _DAMAGED_VALUE: Final = re.compile(r"\d([.,]\d+)?[Ee]\+\d+|\d+\.0+|#[A-Z/0]+[!?]|#N/A|NULL|None|NaN|nan|\\N")
 _NON_SPACE: Final = re.compile(r"\S")
 
 
 def read_csv(content: bytes, *, encoding: str | None, ignore_unknown: bool) -> list[Record]:
     """Return a record for each row below the header. Raise SourceError if the file is malformed."""
-    text, is_guess = _decode(content, encoding)
+    text, is_encoding_guessed = _decode(content, encoding)
     lines = io.StringIO(text, newline=None).readlines()
-    start, delimiter = _find_header(lines)
-    (_, headings), *rows = _read_rows(lines, start, delimiter)
+    header_index, delimiter = _find_header(lines)
+    (_, headings), *rows = _read_rows(lines, header_index, delimiter)
     if not ignore_unknown:
         _check_headings(filter(None, headings))
     records = []
-    for number, cells in rows:
+    for line_number, cells in rows:
+        # Skip empty rows, and repeated header rows in files that were concatenated.
         if not any(cells) or cells == headings:
             continue
         pairs = list(zip_longest(headings, cells, fillvalue=""))
-        record = build_record(f"line {number}", pairs)
+        record = build_record(f"line {line_number}", pairs)
+        # A description is free text, and "None" is a valid ordering mode, so those columns are not checked.
         record.errors += [
             f"{heading}: is a reformatted number, a formula error or NULL; restore the original value"
             for heading, cell in pairs
@@ -41,17 +44,18 @@ def read_csv(content: bytes, *, encoding: str | None, ignore_unknown: bool) -> l
         has_unnamed_value = any(cell and not heading for heading, cell in pairs)
         if any(cells[len(headings) :]) or (has_unnamed_value and not ignore_unknown):
             record.errors = ["a value has no column heading; quote values that contain the delimiter"]
-        # Some programs omit empty cells at the end of a row, but they still end the row with a line break.
-        if number == len(lines) and not lines[-1].endswith("\n") and any(headings[len(cells) :]):
+        # Detect a truncated file. A short row is not enough, because some programs omit empty cells at the
+        # end of a row. Those programs still end the row with a line break.
+        if line_number == len(lines) and not lines[-1].endswith("\n") and any(headings[len(cells) :]):
             record.errors.append("the file ends in the middle of this row; export it again")
         records.append(record)
-    return _check_guessed_text(records) if is_guess else records
+    return _check_guessed_text(records) if is_encoding_guessed else records
 
 
 def read_json(content: bytes, *, encoding: str | None, ignore_unknown: bool) -> list[Record]:
     """Read a list of objects, an object with that list in `endpoints` or `data`, or JSON Lines."""
-    text, is_guess = _decode(content, encoding)
-    items = [item for document in _parse_documents(text) for item in _unwrap(document)]
+    text, is_encoding_guessed = _decode(content, encoding)
+    items = [item for document in _parse_documents(text) for item in _extract_items(document)]
     if not ignore_unknown:
         _check_headings(name for item in items if isinstance(item, dict) for name in item)
     records = [
@@ -60,27 +64,34 @@ def read_json(content: bytes, *, encoding: str | None, ignore_unknown: bool) -> 
         else Record(f"item {number}", errors=["must be a JSON object"])
         for number, item in enumerate(items, 1)
     ]
-    return _check_guessed_text(records) if is_guess else records
+    return _check_guessed_text(records) if is_encoding_guessed else records
 
 
 def _decode(content: bytes, encoding: str | None) -> tuple[str, bool]:
     """Return the text, and whether its encoding was guessed."""
+    # These bytes start a ZIP archive (including .xlsx), an .xls workbook and a gzip file.
     if content.startswith((b"PK\x03\x04", b"\xd0\xcf\x11\xe0", b"\x1f\x8b")):
         raise SourceError("The file is a workbook or an archive. Save it as CSV or JSON.")
     try:
-        text, is_guess = content.decode(encoding or json.detect_encoding(content)), False
+        text, is_encoding_guessed = content.decode(encoding or json.detect_encoding(content)), False
     except (UnicodeError, LookupError):
         if encoding:
             raise SourceError(f"The file cannot be read with --encoding {encoding}.") from None
-        text, is_guess = content.decode("cp1252", errors="replace"), True
+        text, is_encoding_guessed = content.decode("cp1252", errors="replace"), True
     if not trim(text):
         raise SourceError("The file is empty.")
-    return text.lstrip("\ufeff").rstrip("\x1a"), is_guess
+    # Remove the byte order mark, and the end-of-file character that some Windows programs append.
+    return text.lstrip("\ufeff").rstrip("\x1a"), is_encoding_guessed
 
 
 def _check_guessed_text(records: list[Record]) -> list[Record]:
-    """Accept a guessed encoding only for descriptions. A wrong secret or ID would break delivery."""
+    """Report non-ASCII values in a file whose encoding was guessed.
+
+    A non-ASCII description causes only a warning. In any other field, such a value is an error, because a
+    wrongly decoded secret or ID would break delivery.
+    """
     for record in records:
+        # `ascii()` and `repr()` differ only if the value contains non-ASCII text, at any depth.
         for name in (name for name, value in record.fields.items() if ascii(value) != repr(value)):
             if name == "description":
                 record.warnings.append("The description was read as Windows-1252. See --encoding.")
@@ -90,7 +101,10 @@ def _check_guessed_text(records: list[Record]) -> list[Record]:
 
 
 def _find_header(lines: list[str]) -> tuple[int, str]:
-    """Return the index and delimiter of the first line with the heading `url` and another known heading."""
+    """Return the header row's line index and its delimiter.
+
+    The header row is the first line that has the heading `url` and at least one other known heading.
+    """
     for index, line in enumerate(lines):
         for delimiter in _DELIMITERS:
             names = {find_field(cell) for cell in line.split(delimiter)} - {None}
@@ -99,26 +113,30 @@ def _find_header(lines: list[str]) -> tuple[int, str]:
     raise SourceError('The file has no header row with the columns "url" and "event_types".')
 
 
-def _read_rows(lines: list[str], start: int, delimiter: str) -> Iterator[tuple[int, list[str]]]:
-    reader = csv.reader(lines[start:], delimiter=delimiter, skipinitialspace=True, strict=True)
-    number = start + 1
+def _read_rows(lines: list[str], header_index: int, delimiter: str) -> Iterator[tuple[int, list[str]]]:
+    """Yield the number of the line on which each row starts, and the row's trimmed cells."""
+    reader = csv.reader(lines[header_index:], delimiter=delimiter, skipinitialspace=True, strict=True)
+    line_number = header_index + 1
     try:
         for cells in reader:
-            yield number, [trim(cell) for cell in cells]
-            number = start + reader.line_num + 1
+            yield line_number, [trim(cell) for cell in cells]
+            line_number = header_index + reader.line_num + 1
     except csv.Error as error:
-        raise SourceError(f"Line {number} is not valid CSV: {error}. Check its quotation marks.") from None
+        raise SourceError(
+            f"Line {line_number} is not valid CSV: {error}. Check its quotation marks."
+        ) from None
 
 
 def _check_headings(headings: Iterable[str]) -> None:
-    """Reject unknown columns, because one such as `deleted` could decide who receives events."""
-    if unknown := sorted(format_field_name(each) for each in set(headings) if is_unknown(each)):
+    """Reject unknown columns, because ignoring a column such as `deleted` could misdirect events."""
+    if unknown := sorted(format_field_name(each) for each in set(headings) if is_unknown_heading(each)):
         raise SourceError(
             f"The file has unknown columns: {', '.join(unknown[:20])}. Rename them, or pass --ignore-unknown."
         )
 
 
 def _parse_documents(text: str) -> Iterator[Any]:
+    """Yield each top-level JSON value. JSON Lines files have several, and plain JSON files have one."""
     decoder, position = json.JSONDecoder(object_pairs_hook=_build_object), 0
     while start := _NON_SPACE.search(text, position):
         try:
@@ -129,6 +147,7 @@ def _parse_documents(text: str) -> Iterator[Any]:
 
 
 def _build_object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+    """Build a JSON object. Raise ValueError if a name is repeated with a different value."""
     result: dict[str, Any] = {}
     for name, value in pairs:
         if result.setdefault(name, value) != value:
@@ -136,7 +155,8 @@ def _build_object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     return result
 
 
-def _unwrap(document: Any) -> list[Any]:
+def _extract_items(document: Any) -> list[Any]:
+    """Return the endpoints in a document, which is one endpoint, a list, or an object around a list."""
     if isinstance(document, dict) and "url" not in map(find_field, document):
         document = document.get("endpoints", document.get("data", document))
     return document if isinstance(document, list) else [document]

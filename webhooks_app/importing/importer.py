@@ -1,4 +1,8 @@
-"""Create endpoints from records, each in its own transaction. External IDs make the import repeatable."""
+"""Create endpoints from records, each in its own transaction.
+
+Every imported endpoint has an external ID, which is its ID in the source or a hash of its URL. A repeated
+import uses this ID to skip the endpoints that already exist.
+"""
 
 from collections import Counter
 from collections.abc import Mapping, Sequence
@@ -12,7 +16,7 @@ from django.views.decorators.debug import sensitive_variables
 
 from .. import conf
 from ..actions.access.actor import operator
-from ..actions.endpoints import fields as checks
+from ..actions.endpoints.fields import ErrorCollector, clean_external_id
 from ..actions.endpoints.keys import clean_signing
 from ..actions.endpoints.owner import select_sibling_endpoints
 from ..actions.endpoints.register import register_endpoint
@@ -33,11 +37,15 @@ from .records import Record
 from .urls import normalize_url, split_login
 
 _ACTOR: Final = operator("command", "webhooks_import")
-_UNVERIFIED: Final = "URL_PROOF requires a successful test of its URL"
+_UNVERIFIED_REASON: Final = "URL_PROOF requires a successful test of its URL"
 
 
 class Status(Enum):
-    """What happened to a record. An incomplete endpoint exists, but is disabled until it is fixed."""
+    """What happened to a record.
+
+    INCOMPLETE means that the endpoint exists, but stays disabled until an operator resolves the reasons in
+    the outcome.
+    """
 
     IMPORTED = auto()
     EXISTING = auto()
@@ -54,7 +62,7 @@ class Outcome(NamedTuple):
 
 
 class Owner(NamedTuple):
-    """The scope within which external IDs are unique and MAX_ENDPOINTS applies."""
+    """An endpoint's owner and environment. External IDs are unique, and MAX_ENDPOINTS applies, per Owner."""
 
     tenant_id: str | None
     partner_id: str | None
@@ -79,29 +87,33 @@ class Importer:
     def __init__(self, options: ImportOptions) -> None:
         self._options = options
         self._alias = conf.current().DATABASE
-        self._locations: dict[tuple[Owner, str], str] = {}
-        # The existing endpoints are read once, so that the time per record does not grow with their number.
-        self._counts: Counter[Owner] = Counter()
-        self._urls: set[tuple[Owner, str]] = set()
-        self._existing: dict[tuple[Owner, str | None], int] = {}
-        self._deleted: set[tuple[Owner, str | None]] = set()
+        # Where each external ID first appeared in the source, to report duplicates.
+        self._seen_locations: dict[tuple[Owner, str], str] = {}
+        # Read the existing endpoints once, so that the time per record does not depend on their number.
+        self._endpoint_counts: Counter[Owner] = Counter()
+        self._used_urls: set[tuple[Owner, str]] = set()
+        self._existing_pks: dict[tuple[Owner, str | None], int] = {}
+        self._deleted_external_ids: set[tuple[Owner, str | None]] = set()
         for row in Endpoint.objects.using(self._alias).values_list(
             "id", "tenant_id", "partner_id", "environment", "external_id", "url", "deleted_at", named=True
         ):
             owner = Owner(row.tenant_id, row.partner_id, row.environment)
             if row.deleted_at:
-                self._deleted.add((owner, row.external_id))
+                self._deleted_external_ids.add((owner, row.external_id))
             else:
-                self._existing[owner, row.external_id] = row.id
-                self._count_endpoint(owner, row.url)
+                self._existing_pks[owner, row.external_id] = row.id
+                self._remember_endpoint(owner, row.url)
 
-    def _count_endpoint(self, owner: Owner, url: str) -> None:
-        self._counts[owner] += 1
-        self._urls.add((owner, url))
+    def _remember_endpoint(self, owner: Owner, url: str) -> None:
+        self._endpoint_counts[owner] += 1
+        self._used_urls.add((owner, url))
 
     @sensitive_variables()
     def import_record(self, record: Record) -> Outcome:
-        """Import a record unless it exists, and add any warnings to it. This can raise SourceError."""
+        """Create the record's endpoint unless it already exists, and add any warnings to the record.
+
+        Raise SourceError if the source fails while the record's details are loaded.
+        """
         if record.errors:
             return Outcome(Status.FAILED, record.errors)
         try:
@@ -118,16 +130,17 @@ class Importer:
         fields["url"] = normalize_url(url)
         fields["external_id"] = trim(fields.get("external_id", "")) or _derive_external_id(fields["url"])
         owner = Owner(fields.get("tenant_id"), fields.get("partner_id"), trim(fields["environment"]))
-        key = owner, fields["external_id"]
-        if key in self._locations:
-            reason = f"it duplicates {self._locations[key]}; to import both, give this one its own ID"
+        owner_and_id = owner, fields["external_id"]
+        if owner_and_id in self._seen_locations:
+            first_location = self._seen_locations[owner_and_id]
+            reason = f"it duplicates {first_location}; to import both, give this one its own ID"
             return Outcome(Status.FAILED, [reason])
-        self._locations[key] = record.location
-        if key in self._existing:
-            return self._compare(record, self._existing[key])
-        if key in self._deleted and not self._options.restore_deleted:
+        self._seen_locations[owner_and_id] = record.location
+        if owner_and_id in self._existing_pks:
+            return self._compare_with_existing(record, self._existing_pks[owner_and_id])
+        if owner_and_id in self._deleted_external_ids and not self._options.restore_deleted:
             return Outcome(Status.EXISTING, ["it was deleted after its import; see --restore-deleted"])
-        if self._counts[owner] >= (limit := conf.current().MAX_ENDPOINTS):
+        if self._endpoint_counts[owner] >= (limit := conf.current().MAX_ENDPOINTS):
             return Outcome(
                 Status.FAILED, [f"its owner has reached the limit of {limit}; raise MAX_ENDPOINTS"]
             )
@@ -137,13 +150,13 @@ class Importer:
             return Outcome(Status.FAILED, record.errors)
         _add_authorization(fields, authorization)
         outcome = self._create_or_compare(record, owner)
-        if (owner, fields["url"]) in self._urls:
+        if (owner, fields["url"]) in self._used_urls:
             record.warnings.append("The owner has another endpoint with this URL. Events may arrive twice.")
-        self._count_endpoint(owner, fields["url"])
+        self._remember_endpoint(owner, fields["url"])
         return outcome
 
     def _check_required(self, fields: Mapping[str, Any]) -> None:
-        errors = checks.ErrorCollector()
+        errors = ErrorCollector()
         if not isinstance(fields.get("url"), str):
             errors.add("url", "is required")
         if "events" not in fields:
@@ -163,7 +176,8 @@ class Importer:
         if "signing" not in fields and not all(each.startswith("whsec_") for each in secrets or ()):
             raise InvalidValue("signing", "is required for a plain-text secret; add the column or --signing")
         schemes = clean_signing(fields.get("signing", ["v1a" if has_private_key else "v1"]))
-        # A new key pair would be unknown to the receiver, and a dry run would leave it in the key service.
+        # Reject schemes for which `register_endpoint()` would generate a key pair. The receiver would not
+        # know the new key, and a dry run could not remove it from an external key service.
         key_types = group_by_key_type(schemes)
         if len(key_types) > 1 or (SECRET not in key_types and not has_private_key):
             raise InvalidValue("signing", "must list only schemes that use the imported secret or key")
@@ -176,37 +190,45 @@ class Importer:
         except InvalidRequest as error:
             if [path for path, _ in error.errors] != ["external_id"]:
                 raise
-            # This raises InvalidValue if the ID was rejected as invalid and not as a duplicate.
-            external_id = checks.clean_external_id(record.fields["external_id"])
+            # The external ID was rejected as either invalid or a duplicate. If it is invalid, this call
+            # raises InvalidValue.
+            external_id = clean_external_id(record.fields["external_id"])
             rows = select_sibling_endpoints(self._alias, Endpoint(**owner._asdict()))
             if (endpoint := rows.filter(external_id=external_id).first()) is None:
                 raise
-            return self._compare(record, endpoint.pk)
+            return self._compare_with_existing(record, endpoint.pk)
 
     def _create(self, record: Record) -> Outcome:
         fields = record.fields
-        changes = {
+        overrides = {
             "signing": self._choose_signing(fields),
-            "enabled": fields["enabled"] and not record.missing,
+            "enabled": fields["enabled"] and not record.incomplete_reasons,
         }
 
-        def finish(endpoint: Endpoint) -> None:
-            self._handle_personal_fields(record, endpoint)
+        def before_commit(endpoint: Endpoint) -> None:
+            self._enable_or_warn_about_personal_fields(record, endpoint)
             if self._options.dry_run:
                 transaction.set_rollback(True, using=self._alias)
 
-        created = register_endpoint(_ACTOR, **fields | changes, check_siblings=False, before_commit=finish)
+        created = register_endpoint(
+            _ACTOR, **fields | overrides, check_siblings=False, before_commit=before_commit
+        )
         record.warnings += created.warnings
         if _receives_operational_events(created.endpoint):
             record.warnings.append(
                 "* includes operational events such as webhook.disabled. To avoid them, list the event types."
             )
         if fields["enabled"] and conf.current().URL_PROOF != "none":
-            record.missing.append(_UNVERIFIED)
+            record.incomplete_reasons.append(_UNVERIFIED_REASON)
         endpoint_id = "" if self._options.dry_run else created.endpoint.public_id
-        return Outcome(Status.INCOMPLETE if record.missing else Status.IMPORTED, record.missing, endpoint_id)
+        return Outcome(
+            Status.INCOMPLETE if record.incomplete_reasons else Status.IMPORTED,
+            record.incomplete_reasons,
+            endpoint_id,
+        )
 
-    def _handle_personal_fields(self, record: Record, endpoint: Endpoint) -> None:
+    def _enable_or_warn_about_personal_fields(self, record: Record, endpoint: Endpoint) -> None:
+        """Opt in to the personal fields of the endpoint's event types, or warn that they are omitted."""
         paths = [
             f"{each.name}:{path}" for each in match_event_types(endpoint.events) for path in each.personal
         ]
@@ -215,17 +237,20 @@ class Importer:
         elif paths:
             record.warnings.append("Personal fields are not sent. See --include-personal-fields.")
 
-    def _compare(self, record: Record, pk: int) -> Outcome:
-        """Report on an imported endpoint. It is not overwritten, because its owner may have edited it."""
+    def _compare_with_existing(self, record: Record, pk: int) -> Outcome:
+        """Report how an endpoint that is already imported differs from its record.
+
+        The endpoint is not overwritten, because its owner may have edited it since the import.
+        """
         endpoint = Endpoint.objects.using(self._alias).select_related("state").get(pk=pk)
         fields, state = record.fields, endpoint.state
         if fields["enabled"] and not state.enabled:
             if record.load_details:
                 record.load_details(record)
             if state.disabled_reason == EndpointState.DisabledReason.UNVERIFIED:
-                record.missing.append(_UNVERIFIED)
-            if record.missing:
-                return Outcome(Status.INCOMPLETE, record.missing, endpoint.public_id)
+                record.incomplete_reasons.append(_UNVERIFIED_REASON)
+            if record.incomplete_reasons:
+                return Outcome(Status.INCOMPLETE, record.incomplete_reasons, endpoint.public_id)
         differences = {
             "URL": not _has_url(endpoint, fields["url"]),
             "list of event types": set(endpoint.events) != set(map(trim, fields["events"])),
@@ -236,13 +261,18 @@ class Importer:
 
 
 def _has_url(endpoint: Endpoint, url: str) -> bool:
-    """Compare the endpoint's URL with one from the source. A secret URL is compared in its masked form."""
+    """Return whether the endpoint has the URL from the source.
+
+    A URL that contains a secret, such as a chat service's, is stored encrypted in `sealed_url`.
+    `endpoint.url` is then masked, so it is compared with the masked form of `url`.
+    """
     if not endpoint.sealed_url:
         return endpoint.url == url
     return parse_stored_url(url) is not None and endpoint.url == mask_url(url)
 
 
 def _receives_operational_events(endpoint: Endpoint) -> bool:
+    """Return whether the endpoint's `*` pattern also matches the app's own events about endpoints."""
     if EVERYTHING not in endpoint.events or endpoint.channels or endpoint.identity_ids is not None:
         return False
     return endpoint.scope != "tenant" or get_endpoint_policy(endpoint).notify_tenant
@@ -253,7 +283,10 @@ def _derive_external_id(url: str) -> str:
 
 
 def _add_authorization(fields: dict[str, Any], value: str | None) -> None:
-    """Add the header for a URL's login. As in Svix, an explicit header takes precedence."""
+    """Add the Authorization header that replaces the `user:password@` part of the source's URL.
+
+    As in Svix, an Authorization header that the endpoint already has takes precedence.
+    """
     headers = fields.get("headers", [])
     if value and all(str(each.get("name")).lower() != "authorization" for each in headers):
         fields["headers"] = [*headers, {"name": "Authorization", "value": value}]

@@ -1,4 +1,4 @@
-"""The form in which every source describes an endpoint."""
+"""The record that describes an endpoint to import. All sources, such as files and Svix, produce records."""
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -14,17 +14,19 @@ class Record:
     """An endpoint in another system.
 
     Attributes:
-        location: Where to find it in the source, such as "line 7".
+        location: Where to find the endpoint in the source, such as "line 7".
         fields: Arguments for `register_endpoint()`.
-        errors: Reasons why it cannot be imported.
-        missing: Features that its receiver needs but that cannot be copied. It is then imported as disabled.
-        warnings: Differences that do not prevent delivery.
-        load_details: Adds the values that are slow to read. A repeated import usually does not need them.
+        errors: Reasons why the endpoint cannot be imported.
+        incomplete_reasons: Reasons why the endpoint cannot receive events yet, such as a header that the
+            source does not export. If there are any, the endpoint is imported in the disabled state.
+        warnings: Differences from the source that do not prevent delivery.
+        load_details: A function that adds the values that are slow to read, such as Svix's secrets, to the
+            record. The importer usually skips this call for an endpoint that is already imported.
     """
 
     location: str
     fields: dict[str, Any] = field(default_factory=dict)
     errors: list[str] = field(default_factory=list)
-    missing: list[str] = field(default_factory=list)
+    incomplete_reasons: list[str] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
     load_details: Callable[["Record"], None] | None = None

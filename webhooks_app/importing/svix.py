@@ -11,7 +11,8 @@ from ..core.matching import RESERVED_TYPE_PREFIX
 from .records import Record
 from .svix_client import RequestRejected, SvixClient
 
-# Only Svix's hosted service has these routes. It marks the last two as internal.
+# Features that cannot be imported, by API route. Only Svix's hosted service has these routes, and Svix marks
+# `oauth-config` and `mtls-config` as internal.
 _HOSTED_FEATURES: Final = {
     "transformation": "a transformation",
     "oauth-config": "OAuth",
@@ -20,44 +21,50 @@ _HOSTED_FEATURES: Final = {
 
 
 def read_svix(client: SvixClient, tenant_from: str) -> Iterator[Record]:
-    """Yield all endpoints. `tenant_from` is `uid`, `id` or `metadata.KEY`."""
+    """Yield a record for each endpoint.
+
+    `tenant_from` names the field of a Svix application that becomes the tenant ID: `uid`, `id` or
+    `metadata.KEY`.
+    """
     for application in client.paginate("/app"):
-        path, endpoint_ids = f"/app/{quote(application['id'], safe='')}", set()
+        application_path, endpoint_ids = f"/app/{quote(application['id'], safe='')}", set()
         try:
-            for endpoint in client.paginate(f"{path}/endpoint"):
+            for endpoint in client.paginate(f"{application_path}/endpoint"):
                 endpoint_ids.add(endpoint["id"])
                 record = _build_record(application, endpoint, tenant_from)
-                endpoint_path = f"{path}/endpoint/{quote(endpoint['id'], safe='')}"
+                endpoint_path = f"{application_path}/endpoint/{quote(endpoint['id'], safe='')}"
                 record.load_details = partial(_load_details, client, endpoint_path)
                 yield record
         except RequestRejected as error:
             reason = f"Svix responded with {error.status} to the request for this application's endpoints"
             yield Record(application["id"], errors=[reason])
-        for other_id in sorted(_list_destination_ids(client, path) - endpoint_ids):
+        for destination_id in sorted(_list_destination_ids(client, application_path) - endpoint_ids):
             reason = "Svix's advanced destinations, such as FIFO and polling endpoints, cannot be imported"
-            yield Record(f"{application['id']}/{other_id}", errors=[reason])
+            yield Record(f"{application['id']}/{destination_id}", errors=[reason])
 
 
 def _list_destination_ids(client: SvixClient, path: str) -> set[str]:
+    """Return the IDs of an application's destinations, including those that are not plain endpoints."""
     try:
         return {each["id"] for each in client.paginate(f"{path}/destination")}
-    except RequestRejected:  # This is an internal route of the hosted service.
+    except RequestRejected:  # The route is internal, and only Svix's hosted service has it.
         return set()
 
 
 def _build_record(application: Mapping[str, Any], endpoint: Mapping[str, Any], tenant_from: str) -> Record:
     description = endpoint.get("description") or ""
-    rate = min(filter(None, map(_get_rate, (application, endpoint))), default=None)
-    uid = {"svix_uid": endpoint["uid"]} if endpoint.get("uid") else {}
+    # Use the lower of the application's and the endpoint's rate limits.
+    rate = min(filter(None, map(_get_rate_limit, (application, endpoint))), default=None)
+    uid_metadata = {"svix_uid": endpoint["uid"]} if endpoint.get("uid") else {}
     fields = {
         "external_id": endpoint["id"],
         "tenant_id": _get_tenant_id(application, tenant_from),
         "url": endpoint.get("url"),
-        # Earlier versions of the API use the name `filterTypes`.
+        # Earlier versions of Svix's API use the name `filterTypes`.
         "events": endpoint.get("eventTypes") or endpoint.get("filterTypes") or ["*"],
         "channels": endpoint.get("channels"),
         "description": description[:MAX_DESCRIPTION_LENGTH],
-        "metadata": uid | (endpoint.get("metadata") or {}),
+        "metadata": uid_metadata | (endpoint.get("metadata") or {}),
         "enabled": not endpoint.get("disabled"),
         "rate_limit": {"per_second": rate} if rate else None,
         "signing": ["svix"],
@@ -72,12 +79,12 @@ def _build_record(application: Mapping[str, Any], endpoint: Mapping[str, Any], t
         record.warnings.append(
             f'Event types that start with "{RESERVED_TYPE_PREFIX}" are reserved, so emit() rejects them.'
         )
-    if _get_rate(application):
+    if _get_rate_limit(application):
         record.warnings.append("The application's rate limit now applies to each endpoint separately.")
     return record
 
 
-def _get_rate(item: Mapping[str, Any]) -> int | None:
+def _get_rate_limit(item: Mapping[str, Any]) -> int | None:
     return item.get("throttleRate") or item.get("rateLimit")
 
 
@@ -88,6 +95,7 @@ def _get_tenant_id(application: Mapping[str, Any], tenant_from: str) -> Any:
 
 
 def _load_details(client: SvixClient, path: str, record: Record) -> None:
+    """Add the endpoint's secret, headers and CA certificate to the record, and note what cannot be copied."""
     try:
         key = client.get(f"{path}/secret", key=str)["key"]
         headers = client.get(f"{path}/headers", headers=dict, sensitive=list)
@@ -99,12 +107,12 @@ def _load_details(client: SvixClient, path: str, record: Record) -> None:
         return
     record.fields["existing_secrets"] = ["whsec_" + key.removeprefix("whsec_")]
     record.fields["headers"] = [{"name": name, "value": value} for name, value in headers["headers"].items()]
-    record.missing += [
+    record.incomplete_reasons += [
         f"Svix does not export the value of the header {name}" for name in headers["sensitive"]
     ]
     for route, feature in _HOSTED_FEATURES.items():
         if _read_feature(client, f"{path}/{route}", feature, record).get("enabled"):
-            record.missing.append(f"it uses {feature}, which cannot be imported")
+            record.incomplete_reasons.append(f"it uses {feature}, which cannot be imported")
     if certificate := _read_feature(client, f"{path}/ca", "a custom CA certificate", record).get("cert"):
         record.fields["authentication"] = {"ca_certificates": certificate}
 

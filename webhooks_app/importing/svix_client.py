@@ -1,4 +1,7 @@
-"""A read-only client for Svix's API. The official library does not retry rate-limited requests."""
+"""A read-only client for Svix's API.
+
+Svix's official library is not used, because it does not retry rate-limited requests.
+"""
 
 import json
 import re
@@ -15,8 +18,8 @@ from ..net.plain import Response, fetch
 from .records import SourceError
 
 PAGE_SIZE: Final = 250
-RETRY_DELAYS: Final = (1, 2, 4, 8, 16, 32, 60)
-MAX_RETRY_AFTER: Final = 900
+RETRY_DELAYS_SECONDS: Final = (1, 2, 4, 8, 16, 32, 60)
+MAX_RETRY_AFTER_SECONDS: Final = 900
 _REGIONS: Final = ("au", "ca", "eu", "in", "us")
 
 
@@ -50,8 +53,12 @@ class SvixClient:
         }
         self._notify = notify
 
-    def get(self, path: str, **required: type) -> dict[str, Any]:
-        """Return a JSON object that has the `required` fields and types. Raise SourceError otherwise."""
+    def get(self, path: str, **required_types: type) -> dict[str, Any]:
+        """Return the JSON object at `path`.
+
+        Each keyword argument names a field that the object must have, and gives that field's type. Raise
+        SourceError if the request fails or a field is missing or has another type.
+        """
         response = self._send(path)
         if response.status == HTTPStatus.UNAUTHORIZED:
             raise SourceError("Svix rejected the API key. Check SVIX_AUTH_TOKEN and --svix-url.")
@@ -61,23 +68,24 @@ class SvixClient:
             document = json.loads(response.body)
         except ValueError:
             document = None
-        return _check_object(path, document, **required)
+        return _check_object(path, document, **required_types)
 
     def paginate(self, path: str) -> Iterator[dict[str, Any]]:
         """Yield the objects on all pages, oldest first, so that new objects are not missed."""
-        query, iterators = {"limit": PAGE_SIZE, "order": "ascending"}, set()
+        query, seen_iterators = {"limit": PAGE_SIZE, "order": "ascending"}, set()
         while True:
             page = self.get(f"{path}?{urlencode(query)}", data=list, done=bool)
             yield from (_check_object(path, item, id=str) for item in page["data"])
             if page["done"]:
                 return
+            # Svix calls its pagination cursor an iterator.
             query["iterator"] = _check_object(path, page, iterator=str)["iterator"]
-            if query["iterator"] in iterators:
+            if query["iterator"] in seen_iterators:
                 raise SourceError(f"Svix returned the same page of {path} twice.")
-            iterators.add(query["iterator"])
+            seen_iterators.add(query["iterator"])
 
     def _send(self, path: str) -> Response:
-        delays = iter(RETRY_DELAYS)
+        delays = iter(RETRY_DELAYS_SECONDS)
         while True:
             try:
                 response = fetch("GET", self._url + path, self._headers)
@@ -90,14 +98,16 @@ class SvixClient:
                 problem = f"Svix responded with {response.status}"
                 retry_after = parse_retry_after(response.headers["Retry-After"], datetime.now(UTC)) or 0.0
             backoff = next(delays, None)
-            if backoff is None or retry_after > MAX_RETRY_AFTER:
+            if backoff is None or retry_after > MAX_RETRY_AFTER_SECONDS:
                 raise SourceError(f"{problem}. Run the command again later to continue.")
             delay = max(backoff, retry_after)
             self._notify(f"{problem}. Retrying in {delay:.0f} s.")
             sleep(delay)
 
 
-def _check_object(path: str, value: object, **required: type) -> dict[str, Any]:
-    if isinstance(value, dict) and all(isinstance(value.get(name), kind) for name, kind in required.items()):
+def _check_object(path: str, value: object, **required_types: type) -> dict[str, Any]:
+    if isinstance(value, dict) and all(
+        isinstance(value.get(name), expected_type) for name, expected_type in required_types.items()
+    ):
         return value
     raise SourceError(f"The response to GET {path} does not match Svix's API. Check --svix-url.")

@@ -1,4 +1,4 @@
-"""Rewrite URLs that other senders accept, so that the receiver still gets the same request."""
+"""Rewrite URLs that other webhook senders accept but this app rejects, without changing the request."""
 
 import base64
 import re
@@ -7,7 +7,8 @@ from typing import Final
 from urllib.parse import quote, unquote_to_bytes
 
 _URL_WITH_LOGIN: Final = re.compile(r"(https?://)([^/?#\\]+)@(.*)", re.IGNORECASE)
-# If an `@` follows the `#`, both may belong to a password, so the URL does not match.
+# Captures the origin and the path with its query. A URL with an `@` after the `#` does not match, because the
+# `#` may be part of a password instead of the start of a fragment.
 _URL_PARTS: Final = re.compile(r"(https?://[^/?#]+)([/?][^#]*|)(?:#[^@ ]*)?", re.IGNORECASE)
 
 
@@ -29,5 +30,5 @@ def normalize_url(url: str) -> str:
     match = _URL_PARTS.fullmatch(url)
     if match is None or not url.isprintable():
         return url
-    origin, target = match.groups()
-    return origin + quote(target, safe=punctuation + " ")
+    origin, path_and_query = match.groups()
+    return origin + quote(path_and_query, safe=punctuation + " ")

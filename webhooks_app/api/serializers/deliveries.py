@@ -31,28 +31,30 @@ from .filters import EventTypeFilter, WebhookIdFilter
 
 STATES = [state.value for state in State]
 _STATUS_HELP = (
-    "The delivery status. `dead`: finished without being delivered; `failed`: the last attempt failed and "
-    "another one is due"
+    "Selects deliveries by status, which is broader than their `state`. `dead`: finished without success "
+    "and never delivered. `failed`: the last attempt failed, and the delivery is still being retried."
 )
+_SUCCEEDED_HELP = "`succeeded`: delivered at least once, even if it has been replayed since."
 
 
 class DeliveryQuery(TimeQuery):
     """Filters for the list of a webhook's deliveries."""
 
     state = Choice(choices=STATES, help_text="Only deliveries in this state.")
-    status = Choice(
-        choices=list(STATUSES), help_text=f"{_STATUS_HELP}; `succeeded`: delivered at least once."
-    )
+    status = Choice(choices=list(STATUSES), help_text=f"{_STATUS_HELP} {_SUCCEEDED_HELP}")
     error = Choice(choices=sorted(ERRORS), source="last_error", help_text="Only deliveries with this error.")
     event_type = EventTypeFilter(max_length=128, help_text="Only deliveries of events of this type.")
     q = Text(
         max_length=MAX_SEARCH_LENGTH,
-        help_text="Search by event ID, delivery ID, subject or owner, such as `order 4711`. Case is ignored.",
+        help_text="Search by event ID, delivery ID, or the event's `subject` or `owner`, such as `order "
+        "4711`. Case is ignored.",
     )
     event_id = Text(max_length=64, help_text="Only deliveries of this event.")
     subject = ExactText(max_length=256, help_text="Only deliveries of events with exactly this subject.")
-    owner_kind = ExactText(max_length=64, help_text="Only deliveries of events of this kind of owner.")
-    owner_id = ExactText(max_length=128, help_text="Only deliveries of events whose owner has this ID.")
+    owner_kind = ExactText(
+        max_length=64, help_text="Only deliveries of events whose `owner` is of this kind."
+    )
+    owner_id = ExactText(max_length=128, help_text="Only deliveries of events whose `owner` has this ID.")
 
 
 class AllDeliveriesQuery(DeliveryQuery):
@@ -73,7 +75,7 @@ class Delivery(serializers.Serializer):
     attempts = serializers.IntegerField(help_text="The number of attempts made.")
     due_at = Timestamp(allow_null=True, help_text="When the next attempt is due. Null if there is none.")
     last_error = TextOrNull(
-        help_text="Why the last attempt failed, or why the delivery ended. Null if neither."
+        help_text="Why the last attempt failed, or why the delivery finished without success. Otherwise null."
     )
     first_delivered_at = Timestamp(allow_null=True)
     created_at = Timestamp()
@@ -134,8 +136,8 @@ class Sent(serializers.Serializer):
     body_sha256 = serializers.CharField(allow_null=True, help_text="The SHA-256 of the body, in hex.")
     signature = serializers.CharField(
         allow_null=True,
-        help_text="The value of `webhook-signature`. Other signature headers follow on separate lines. "
-        "A `sha256` signature is truncated, because it could be replayed.",
+        help_text="The value of `webhook-signature`. Other signature headers follow on separate lines. A "
+        "`sha256` signature is truncated, because an attacker could reuse the full value.",
     )
     target_ip = serializers.CharField(
         allow_null=True, help_text="The IP address that the request was sent to."
@@ -148,7 +150,10 @@ class Attempt(serializers.Serializer):
     id = serializers.CharField(source="public_id", help_text="Sent as the header `webhook-delivery-id`.")
     webhook_id = serializers.CharField(source="endpoint.public_id", read_only=True)
     delivery_id = serializers.CharField(
-        source="delivery.public_id", read_only=True, allow_null=True, help_text="Null for a test."
+        source="delivery.public_id",
+        read_only=True,
+        allow_null=True,
+        help_text="Null for a test event, which has no delivery.",
     )
     event_id = serializers.CharField()
     event_type = serializers.CharField()
@@ -163,11 +168,12 @@ class Attempt(serializers.Serializer):
         allow_blank=True, help_text="The first 100 characters of the URL. HTTPS URLs omit the query string."
     )
     reply = serializers.SerializerMethodField(
-        help_text="The receiver's response. Null if you may not read the event. Empty for failures between "
-        "the third and the last attempt of a delivery, unless the sender keeps all responses."
+        help_text="The receiver's response. Null if you are not allowed to read the event. Unless the "
+        "operator keeps all responses, the response is empty for failed attempts between a delivery's third "
+        "attempt and its last."
     )
     request = serializers.SerializerMethodField(
-        help_text="Details of the request. Null if you may not read the event."
+        help_text="Details of the request. Null if you are not allowed to read the event."
     )
     trace_id = serializers.CharField(
         allow_null=True, help_text="The OpenTelemetry trace ID. Null if the attempt was not traced."
@@ -177,8 +183,11 @@ class Attempt(serializers.Serializer):
 
     @extend_schema_field(Sent(allow_null=True))
     def get_request(self, attempt: AttemptRow) -> dict[str, Any] | None:
-        """Return the request details, unless they are withheld. A hash could reveal a short body."""
-        if attempt.pk in self.context.get("withheld", ()):
+        """Return the request details, or None if the caller is not allowed to read the event.
+
+        The details are hidden because a short body could be guessed from its hash.
+        """
+        if attempt.pk in self.context.get("hide_responses_of", ()):
             return None
         digest = attempt.body_sha256
         return {
@@ -189,8 +198,11 @@ class Attempt(serializers.Serializer):
 
     @extend_schema_field(Reply(allow_null=True))
     def get_reply(self, attempt: AttemptRow) -> dict[str, Any] | None:
-        """Return the response as text, unless it is withheld. A receiver may echo the event's data."""
-        if attempt.pk in self.context.get("withheld", ()):
+        """Return the response as text, or None if the caller is not allowed to read the event.
+
+        The response is hidden because a receiver may echo the event's data.
+        """
+        if attempt.pk in self.context.get("hide_responses_of", ()):
             return None
         body = bytes(attempt.reply_body).decode(errors="replace").replace("\0", "")
         headers = [{"name": name, "value": value} for name, value in attempt.reply_headers]
@@ -204,13 +216,16 @@ class MissedQuery(TimeQuery):
 
 
 class MissedEvent(serializers.Serializer):
-    """An event that the webhook should have received and has not."""
+    """An event that the webhook should have received but has not received."""
 
     event_id = serializers.CharField(source="event.public_id")
     event_type = serializers.CharField(source="event.type")
     occurred_at = Timestamp(source="event.occurred_at")
     delivery_id = serializers.CharField(
-        source="delivery.public_id", read_only=True, allow_null=True, help_text="Null if it was never queued."
+        source="delivery.public_id",
+        read_only=True,
+        allow_null=True,
+        help_text="Null if the event was never queued for this webhook.",
     )
     state = serializers.ChoiceField(
         source="delivery.state",
@@ -220,7 +235,8 @@ class MissedEvent(serializers.Serializer):
         help_text="The delivery's final state. Null if there is no delivery.",
     )
     last_error = TextOrNull(
-        source="delivery.last_error", help_text="Why the delivery ended. Null if unknown."
+        source="delivery.last_error",
+        help_text="Why the delivery finished without success. Null if the reason is unknown.",
     )
 
 
@@ -239,7 +255,8 @@ class BulkRetry(StrictSerializer):
     webhook_id = Text(max_length=MAX_ID_LENGTH, help_text="Only deliveries to this webhook.")
     status = Choice(
         choices=list(RETRYABLE_STATUSES),
-        help_text=f"{_STATUS_HELP}; or a specific final state. Default: `dead`, excluding `cancelled`.",
+        help_text=f"{_STATUS_HELP} You can also name one final state. "
+        "Default: all `dead` deliveries except those in the state `cancelled`.",
     )
     error = Choice(choices=sorted(ERRORS), help_text="Only deliveries with this error.")
     event_type = Text(max_length=MAX_PATTERN_LENGTH, help_text="Only deliveries of events of this type.")
@@ -260,30 +277,33 @@ class Replay(StrictSerializer):
     )
     since = Timestamp(help_text="Replay events that occurred at this time or later.")
     until = Timestamp(help_text="Replay events that occurred before this time. Default: now.")
-    status = Choice(
-        choices=list(STATUSES), help_text=f"{_STATUS_HELP}; `succeeded`: delivered at least once."
-    )
+    status = Choice(choices=list(STATUSES), help_text=f"{_STATUS_HELP} {_SUCCEEDED_HELP}")
     to = Text(
         max_length=MAX_ID_LENGTH,
-        help_text="Another webhook of the same environment to send the events to. Its scope and filters "
-        "apply; `status` refers to the deliveries of the webhook in the path.",
+        help_text="The ID of another webhook in the same environment, which receives the events instead. "
+        "Only events that match its scope and filters are sent. `status` still refers to the deliveries of "
+        "the webhook in the URL path.",
     )
     webhook_id = Choice(
         choices=[SAME, NEW],
-        help_text="The `webhook-id` to send. `same`: the original ID; `new`: a copy with a new ID and a "
-        "`replay` field. Default: set by the webhook's policy.",
+        help_text="The value of the `webhook-id` header. `same` sends the event with its original ID. `new` "
+        "sends a copy that has a new ID and a `replay` field. Default: set by the webhook's policy.",
     )
 
 
 class Skipped(serializers.Serializer):
-    """An event in `event_ids`, or with a delivery in the time range, that was not queued."""
+    """An event that the replay did not queue.
+
+    An event is listed if you named it in `event_ids`, or if it has a delivery in the requested time range.
+    """
 
     event_id = serializers.CharField()
     reason = serializers.ChoiceField(
         choices=SKIP_REASONS,
-        help_text="`event_not_found`: you have no event with this ID; `not_subscribed`: the webhook does not "
-        "subscribe to it; `event_unavailable`: expired, erased or past its retention; `is_copy`: made by an "
-        "earlier replay, so replay the original; `delivery_in_flight`: it is being sent right now.",
+        help_text="`event_not_found`: you have no event with this ID. `not_subscribed`: the webhook does "
+        "not subscribe to the event. `event_unavailable`: the event is expired, erased or past its "
+        "retention period. `is_copy`: an earlier replay created the event, so replay the original instead. "
+        "`delivery_in_flight`: the event is being sent right now.",
     )
 
 

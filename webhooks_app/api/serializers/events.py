@@ -1,4 +1,8 @@
-"""Serializers for events, event types and the audit log."""
+"""Serializers for events, event types and the audit log.
+
+In this module, `owner` is an event's sequence owner: the object, such as an order, whose events are numbered
+consecutively. It is unrelated to the tenant or partner that owns an endpoint.
+"""
 
 from collections.abc import Mapping
 from typing import Any
@@ -37,16 +41,24 @@ class EventCreate(StrictSerializer):
         max_length=128, help_text="A user or account within the tenant; webhooks can filter by it."
     )
     channels = build_channels_field("Labels that webhooks can subscribe to.")
-    owner = OwnerInput(help_text="The object the event belongs to. Its events are numbered consecutively.")
+    owner = OwnerInput(
+        help_text="The object that the event belongs to, such as an order. The events of each object are "
+        "numbered consecutively."
+    )
     subject = ExactText(max_length=256, help_text="What the event is about.")
     event_id = Text(
-        max_length=64, help_text="Your ID for deduplication. Reusing it returns the existing event."
+        max_length=64,
+        help_text="An ID that you choose to prevent duplicates. If you send the same ID again, the existing "
+        "event is returned.",
     )
     occurred_at = Timestamp(
-        help_text="When it occurred: within the retention period, at most 1 hour ahead. Default: now."
+        help_text="When the event occurred. It must be within the retention period and at most 1 hour in "
+        "the future. Default: now."
     )
     expires_at = Timestamp(help_text="The event is not sent after this time.")
-    environment = Choice(choices=ENVIRONMENTS, help_text="Default: the API key's environment.")
+    environment = Choice(
+        choices=ENVIRONMENTS, help_text="The event's environment. Default: the API key's environment."
+    )
 
 
 class EventAccepted(serializers.Serializer):
@@ -54,7 +66,9 @@ class EventAccepted(serializers.Serializer):
 
     id = serializers.CharField(help_text="Sent to webhooks as the header `webhook-id`.")
     sequence = serializers.IntegerField(
-        allow_null=True, help_text="The sequence number among the owner's events. Null without an owner."
+        allow_null=True,
+        help_text="The event's position among the events with the same `owner`. Null if the event has no "
+        "`owner`.",
     )
     created = serializers.BooleanField(help_text="False if the `event_id` already existed.")
 
@@ -79,11 +93,11 @@ class EventQuery(TimeQuery):
     time_column = "occurred_at"
     type = EventTypeFilter(max_length=128, help_text="Only events of this type.")
     tenant_id = ExactText(max_length=128, help_text="Only events of this tenant.")
-    identity_id = ExactText(max_length=128, help_text="Only events of this identity.")
+    identity_id = ExactText(max_length=128, help_text="Only events for this user or account.")
     subject = ExactText(max_length=256, help_text="Only events with exactly this subject.")
-    owner_kind = ExactText(max_length=64, help_text="Only events of this kind of owner.")
+    owner_kind = ExactText(max_length=64, help_text="Only events whose `owner` is of this kind.")
     owner_id = ExactText(
-        max_length=128, help_text="Only events for the object with this ID; requires `owner_kind`."
+        max_length=128, help_text="Only events whose `owner` has this ID. Requires `owner_kind`."
     )
 
     def validate(self, attrs: Mapping[str, Any]) -> Mapping[str, Any]:
@@ -134,7 +148,7 @@ class EventDetail(Event):
 
     @extend_schema_field(OpenApiTypes.ANY)
     def get_data(self, event: EventRow) -> Any:
-        """Return the data, as read from the envelope."""
+        """Return the event's data, which the view has read from the stored body."""
         return self.context["data"]
 
 
@@ -144,17 +158,19 @@ class AnyField(serializers.ReadOnlyField):
 
 
 class EvidenceHop(serializers.Serializer):
-    """The evidence of an attempt."""
+    """One link in the hash chain, which records one attempt."""
 
     entry = serializers.DictField(
-        help_text="The attempt's details. `payload` is the keyed digest of what was sent."
+        help_text="The attempt's details. Its `payload` field is a digest of what was sent, keyed with "
+        "`salt`."
     )
     hash = serializers.CharField(help_text="The SHA-256 of the previous hash and the entry, in hex.")
     salt = serializers.CharField(
-        allow_null=True, help_text="The key of `payload`, in hex. Null once the event's data was removed."
+        allow_null=True,
+        help_text="The key of the digest in `entry.payload`, in hex. Null after the event's data is removed.",
     )
     body_sha256 = serializers.CharField(
-        allow_null=True, help_text="The SHA-256 of the body, in hex. Null once it was removed."
+        allow_null=True, help_text="The SHA-256 of the request body, in hex. Null after the hash is removed."
     )
 
 
@@ -181,7 +197,8 @@ class EventType(serializers.Serializer):
     schema = AnyField(help_text="The JSON Schema of `data`, if there is one.")
     personal = serializers.ListField(
         child=serializers.CharField(),
-        help_text="The personal fields, which are sent only if you ask for them.",
+        help_text="The fields that contain personal data. They are sent only to webhooks that list them in "
+        "`acknowledged_fields`.",
     )
     example = AnyField(help_text="An example of `data`, if there is one.")
 
@@ -203,8 +220,14 @@ class AuditQuery(TimeQuery):
 class AuditActor(serializers.Serializer):
     """Who made the change."""
 
-    kind = serializers.CharField(help_text="`key`, `staff`, `command`, `system`, or a kind of your own.")
-    id = serializers.CharField(allow_null=True, help_text="The API key's ID. Only operators see other IDs.")
+    kind = serializers.CharField(
+        help_text="`key`, `staff`, `command`, `system`, or a kind that the operator has defined."
+    )
+    id = serializers.CharField(
+        allow_null=True,
+        help_text="The actor's ID. If the actor is not an API key, the ID is null unless you are an "
+        "operator.",
+    )
 
 
 class AuditTarget(serializers.Serializer):
@@ -230,8 +253,8 @@ class AuditEntry(serializers.Serializer):
     @extend_schema_field(AuditActor)
     def get_actor(self, entry: AuditRow) -> dict[str, Any]:
         """Return the actor. Only operators see the IDs of actors other than API keys."""
-        hidden = entry.actor_kind != "key" and not self.context["operator"]
-        return {"kind": entry.actor_kind, "id": None if hidden else entry.actor_id}
+        is_id_hidden = entry.actor_kind != "key" and not self.context["is_operator"]
+        return {"kind": entry.actor_kind, "id": None if is_id_hidden else entry.actor_id}
 
     @extend_schema_field(AuditTarget)
     def get_target(self, entry: AuditRow) -> dict[str, str]:

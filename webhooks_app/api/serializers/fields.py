@@ -1,7 +1,11 @@
-"""StrictSerializer fields and serializers that reject type coercion and unknown fields.
+"""Serializer fields that reject type coercion, and a serializer that rejects unknown fields.
 
-DRF's fields convert similar values, such as "1" to 1. These fields reject them. They also check sizes first
-and stop after `MAX_ERRORS` errors, so an invalid request costs no more than a valid one.
+DRF's fields convert similar values, such as "1" to 1. The fields in this module reject a value of the wrong
+type instead. They also check sizes first and stop after `MAX_ERRORS` errors, so an invalid request costs no
+more than a valid one.
+
+Some rules are checked later by the *action*, which is the function in `webhooks_app.actions` that the view
+calls with the validated values.
 """
 
 import re
@@ -23,18 +27,20 @@ from ..pagination import DEFAULT_LIMIT, MAX_CURSOR_LENGTH, MAX_LIMIT
 
 _DIGITS: Final = re.compile(r"-?[0-9]+")
 _OUT_OF_RANGE: Final = 10**9
-_TIME_SPAN: Final = ("since", "until")
+_FIELDS_THAT_ACCEPT_AGES: Final = ("since", "until")
 
 
 class _ExactTypeMixin:
-    """A mixin that accepts only the types in `accepts`, without conversion."""
+    """A mixin that accepts only the types in `accepted_types`, without conversion."""
 
-    accepts: ClassVar[tuple[type, ...]]
+    accepted_types: ClassVar[tuple[type, ...]]
 
     def to_internal_value(self, data: Any) -> Any:
         """Validate the value's type."""
-        # `bool` is a subclass of `int`.
-        if not isinstance(data, self.accepts) or (isinstance(data, bool) and bool not in self.accepts):
+        # `bool` is a subclass of `int`, so a numeric field must reject booleans explicitly.
+        if not isinstance(data, self.accepted_types) or (
+            isinstance(data, bool) and bool not in self.accepted_types
+        ):
             self.fail("invalid")  # type: ignore[attr-defined]
         return data
 
@@ -42,21 +48,21 @@ class _ExactTypeMixin:
 class Boolean(_ExactTypeMixin, serializers.BooleanField):
     """A JSON boolean."""
 
-    accepts = (bool,)
+    accepted_types = (bool,)
     default_error_messages: ClassVar = {"invalid": "Must be true or false."}
 
 
 class Integer(_ExactTypeMixin, serializers.IntegerField):
     """A JSON integer. Booleans, strings and floats such as 1.0 are rejected."""
 
-    accepts = (int,)
+    accepted_types = (int,)
     default_error_messages: ClassVar = {"invalid": "Must be a whole number."}
 
 
 class Number(_ExactTypeMixin, serializers.FloatField):
     """A JSON number. The action that receives it validates its range."""
 
-    accepts = (int, float)
+    accepted_types = (int, float)
     default_error_messages: ClassVar = {"invalid": "Must be a number."}
 
 
@@ -64,7 +70,7 @@ class Number(_ExactTypeMixin, serializers.FloatField):
 class Object(_ExactTypeMixin, serializers.JSONField):
     """Any JSON object."""
 
-    accepts = (dict,)
+    accepted_types = (dict,)
     default_error_messages: ClassVar = {"invalid": "Must be a JSON object."}
 
 
@@ -76,7 +82,8 @@ class StringMap(Object):
 class Text(serializers.CharField):
     """A string without NUL or lone surrogates, trimmed unless `trim_whitespace` is False.
 
-    `pattern` only appears in the OpenAPI document. The action that receives the string validates it.
+    This field does not enforce `pattern`, which only appears in the OpenAPI document. The action that
+    receives the string validates it.
     """
 
     default_error_messages: ClassVar = {"invalid": "Must be a string."}
@@ -132,7 +139,9 @@ class Timestamp(serializers.DateTimeField):
         if not isinstance(value, str):
             self.fail("invalid")
         try:
-            return parse_time(value, now=timezone.now() if self.field_name in _TIME_SPAN else None)
+            return parse_time(
+                value, now=timezone.now() if self.field_name in _FIELDS_THAT_ACCEPT_AGES else None
+            )
         except InvalidValue as error:
             raise serializers.ValidationError(f"{error.message[0].upper()}{error.message[1:]}.") from None
 
@@ -182,8 +191,10 @@ class QueryInteger(serializers.IntegerField):
         data = trim(data)
         if not _DIGITS.fullmatch(data):
             self.fail("invalid")
-        # A longer number is outside every allowed range and may be too long for `int()`.
-        return int(data) if len(data) < 10 else -_OUT_OF_RANGE if data.startswith("-") else _OUT_OF_RANGE
+        if len(data) < 10:
+            return int(data)
+        # A longer number may be too long for `int()`. Substitute a value that the range validators reject.
+        return -_OUT_OF_RANGE if data.startswith("-") else _OUT_OF_RANGE
 
 
 class TextOrNull(serializers.CharField):
@@ -202,14 +213,14 @@ class StrictSerializer(serializers.Serializer):
 
     Attributes:
         required_fields: The required fields. None means every field without a default.
-        hints: Error messages for fields that are valid elsewhere but not in this serializer.
-        keywords: Object-level JSON Schema keywords for the OpenAPI document.
+        unknown_field_hints: Error messages for fields that are valid elsewhere but not in this serializer.
+        schema_keywords: Object-level JSON Schema keywords for the OpenAPI document.
     """
 
     default_error_messages: ClassVar = {"invalid": "Must be a JSON object."}
     required_fields: ClassVar[tuple[str, ...] | None] = None
-    hints: ClassVar[Mapping[str, str]] = {}
-    keywords: ClassVar[Mapping[str, Any]] = {"additionalProperties": False}
+    unknown_field_hints: ClassVar[Mapping[str, str]] = {}
+    schema_keywords: ClassVar[Mapping[str, Any]] = {"additionalProperties": False}
 
     def get_fields(self) -> dict[str, Any]:
         """Return the fields, making those not in `required_fields` optional."""
@@ -220,14 +231,16 @@ class StrictSerializer(serializers.Serializer):
 
     def to_internal_value(self, data: Any) -> Any:
         """Validate the object, reporting invalid and unknown fields together."""
-        names = islice(self._find_unknown_fields(data), MAX_ERRORS) if isinstance(data, Mapping) else ()
-        unknown = {name: [self._describe_unknown_field(name)] for name in names}
+        unknown_names = (
+            islice(self._find_unknown_fields(data), MAX_ERRORS) if isinstance(data, Mapping) else ()
+        )
+        unknown_field_errors = {name: [self._describe_unknown_field(name)] for name in unknown_names}
         try:
             values: dict[str, Any] = super().to_internal_value(data)
         except serializers.ValidationError as error:
-            raise serializers.ValidationError({**error.detail, **unknown}) from None
-        if unknown:
-            raise serializers.ValidationError(unknown)
+            raise serializers.ValidationError({**error.detail, **unknown_field_errors}) from None
+        if unknown_field_errors:
+            raise serializers.ValidationError(unknown_field_errors)
         return values
 
     def _find_unknown_fields(self, names: Iterable[str]) -> Iterator[str]:
@@ -236,17 +249,17 @@ class StrictSerializer(serializers.Serializer):
 
     def _describe_unknown_field(self, name: str) -> str:
         known = ", ".join(self.fields) or "none"
-        return self.hints.get(name) or f"Unknown field. Known fields: {known}."
+        return self.unknown_field_hints.get(name) or f"Unknown field. Known fields: {known}."
 
 
 class ObjectOrFalse(serializers.Field):
-    """An object that the serializer `shape` validates, or `false` to disable the feature."""
+    """An object that `object_serializer` validates, or `false` to disable the feature."""
 
     default_error_messages: ClassVar = dict.fromkeys(("invalid", "null"), "Must be a JSON object or false.")
 
-    def __init__(self, shape: type[StrictSerializer], **options: Any) -> None:
+    def __init__(self, object_serializer: type[StrictSerializer], **options: Any) -> None:
         super().__init__(**options)
-        self.shape = shape
+        self.object_serializer = object_serializer
 
     def to_internal_value(self, data: Any) -> Any:
         """Return the validated object or False."""
@@ -254,7 +267,7 @@ class ObjectOrFalse(serializers.Field):
             return False
         if not isinstance(data, Mapping):
             self.fail("invalid")
-        serializer = self.shape(data=data)
+        serializer = self.object_serializer(data=data)
         serializer.is_valid(raise_exception=True)
         return dict(serializer.validated_data)
 
@@ -264,7 +277,10 @@ class Nothing(StrictSerializer):
 
 
 class PageQuery(StrictSerializer):
-    """The query parameters common to all lists. Validated filters are keyed by ORM lookup."""
+    """The query parameters common to all lists. Validated filters are keyed by ORM lookup.
+
+    Each filter's `source` is an ORM lookup, so a view can pass the validated filters to `filter()`.
+    """
 
     required_fields = ()
     limit = QueryInteger(
@@ -281,17 +297,17 @@ class TimeQuery(PageQuery):
     def get_fields(self) -> dict[str, Any]:
         """Add the `since` and `until` fields."""
         column = self.time_column
-        since = f"Only results whose `{column}` is this time or later."
-        until = f"Only results whose `{column}` is before this time."
+        since_help = f"Only results whose `{column}` is this time or later."
+        until_help = f"Only results whose `{column}` is before this time."
         return {
             **super().get_fields(),
-            "since": Timestamp(source=f"{column}__gte", required=False, help_text=since),
-            "until": Timestamp(source=f"{column}__lt", required=False, help_text=until),
+            "since": Timestamp(source=f"{column}__gte", required=False, help_text=since_help),
+            "until": Timestamp(source=f"{column}__lt", required=False, help_text=until_help),
         }
 
     def validate(self, attrs: Mapping[str, Any]) -> Mapping[str, Any]:
         """Require `until` to be later than `since`."""
-        since, until = (attrs.get(f"{self.time_column}__{each}") for each in ("gte", "lt"))
+        since, until = (attrs.get(f"{self.time_column}__{lookup}") for lookup in ("gte", "lt"))
         if since is not None and until is not None and until <= since:
             raise serializers.ValidationError({"until": ["Must be later than since."]})
         return attrs

@@ -10,6 +10,8 @@ from .fields import Text
 
 
 class _ExactFilter(Text):
+    """A filter for one value that must match `syntax`. `expected` describes the value in the error."""
+
     syntax: ClassVar[re.Pattern[str]]
     expected: ClassVar[str]
 

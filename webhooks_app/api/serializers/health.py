@@ -11,7 +11,10 @@ from .fields import TextOrNull, Timestamp
 
 
 class Breaker(serializers.Serializer):
-    """The circuit breaker: while `open` it holds deliveries; while `half_open` it lets some through."""
+    """The webhook's circuit breaker.
+
+    While it is `open`, deliveries are held. While it is `half_open`, requests are sent to test the receiver.
+    """
 
     state = serializers.ChoiceField(source="breaker", choices=EndpointState.Breaker.values)
     since = Timestamp(
@@ -21,10 +24,11 @@ class Breaker(serializers.Serializer):
     next_probe_at = Timestamp(
         source="probe_at",
         allow_null=True,
-        help_text="The earliest time of the next request. Null while closed.",
+        help_text="The earliest time of the next request that tests the receiver. Null while the breaker is "
+        "closed.",
     )
     successes = serializers.IntegerField(
-        source="breaker_successes", help_text="Consecutive successful requests since the last change."
+        source="breaker_successes", help_text="Consecutive successful requests since the state last changed."
     )
 
 
@@ -52,7 +56,8 @@ class HealthFacts(serializers.Serializer):
         "disables it.",
     )
     warnings = serializers.IntegerField(
-        source="endpoint.state.warnings", help_text="The number of warnings sent about these failures."
+        source="endpoint.state.warnings",
+        help_text="The number of warnings sent since the webhook started failing.",
     )
     health_warning = TextOrNull(
         source="endpoint.state.health_warning", help_text="A problem such as `redirect`."
@@ -65,7 +70,10 @@ class HealthFacts(serializers.Serializer):
         help_text="The moving average of response times.",
     )
     window = serializers.IntegerField(help_text="The current limit on concurrent requests.")
-    hold_until = Timestamp(allow_null=True, help_text="The receiver asked for no requests until this time.")
+    hold_until = Timestamp(
+        allow_null=True,
+        help_text="Deliveries are held until this time, because the receiver asked for a delay.",
+    )
 
 
 class ErrorCount(serializers.Serializer):
@@ -103,8 +111,9 @@ class Cause(serializers.Serializer):
 class WebhookHealth(HealthFacts):
     """The health of a webhook, with statistics of its latest attempts.
 
-    The statistics cover the last 24 hours, or the latest 100 attempts if there were fewer; at most 1,000.
-    Tests and the pings of an open circuit breaker are excluded.
+    The statistics cover the attempts of the last 24 hours, up to 1,000. If that period has fewer than 100
+    attempts, they cover the latest 100 instead. Test events are excluded, and so are the `webhook.ping`
+    events that an open circuit breaker sends.
     """
 
     cause = Cause(allow_null=True, help_text="Why the webhook is failing. Null if it is healthy.")
@@ -116,7 +125,9 @@ class WebhookHealth(HealthFacts):
         help_text="The rate limit that delays due deliveries. Null if none.",
     )
     success_rate = serializers.FloatField(
-        source="sample.success_rate", allow_null=True, help_text="From 0 to 1. Null without attempts."
+        source="sample.success_rate",
+        allow_null=True,
+        help_text="The fraction of attempts that succeeded, from 0 to 1. Null if there were no attempts.",
     )
     latency = Latency(source="sample.latency")
     recent_errors = ErrorCount(source="sample.errors", many=True, help_text="The ten most frequent errors.")
@@ -149,7 +160,11 @@ class WebhookStatus(serializers.Serializer):
     name = serializers.CharField(source="endpoint.description", allow_blank=True)
     ordering = serializers.ChoiceField(source="endpoint.ordering", choices=Endpoint.Ordering.values)
     delivering = serializers.BooleanField(help_text="Whether requests are being sent right now.")
-    owner = serializers.CharField(allow_null=True, help_text="The node that sends to an ordered webhook.")
+    owner = serializers.CharField(
+        allow_null=True,
+        help_text="The worker that currently sends to this webhook, if the webhook uses `ordering`. This "
+        "field is unrelated to an event's `owner`.",
+    )
     delivered = serializers.IntegerField(
         source="endpoint.state.delivered", help_text="Successful deliveries."
     )
@@ -157,10 +172,10 @@ class WebhookStatus(serializers.Serializer):
         source="endpoint.state.retried", help_text="Failed attempts that were retried or will be."
     )
     failed = serializers.IntegerField(
-        source="endpoint.state.failed", help_text="Failed attempts that ended their delivery."
+        source="endpoint.state.failed", help_text="Failed attempts that were not retried."
     )
     dead_lettered = serializers.IntegerField(
-        source="endpoint.state.dead_lettered", help_text="Deliveries that ended without success."
+        source="endpoint.state.dead_lettered", help_text="Deliveries that finished without success."
     )
     last_delivery_at = Timestamp(source="endpoint.state.last_success_at", allow_null=True)
     last_error = LastError(source="endpoint.state", allow_null=True)

@@ -13,7 +13,9 @@ class VerificationKey(serializers.Serializer):
         child=serializers.CharField(), help_text="The signature schemes that use this key."
     )
     public_key = serializers.CharField()
-    expires_at = Timestamp(allow_null=True, help_text="When a rotated key stops signing; otherwise null.")
+    expires_at = Timestamp(
+        allow_null=True, help_text="When the key stops being used after a rotation. Null for a current key."
+    )
 
 
 class VerificationKeys(serializers.Serializer):

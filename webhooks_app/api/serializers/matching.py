@@ -13,12 +13,18 @@ class MatchRequest(StrictSerializer):
 
     required_fields = ("type",)
     type = Text(max_length=128, pattern=EVENT_TYPE.pattern, help_text="For example `order.paid`.")
-    tenant_id = Text(max_length=MAX_ID_LENGTH, trim_whitespace=False, help_text="Default: the key's tenant.")
+    tenant_id = Text(
+        max_length=MAX_ID_LENGTH,
+        trim_whitespace=False,
+        help_text="The event's tenant. Default: the API key's tenant.",
+    )
     identity_id = Text(
         max_length=MAX_ID_LENGTH, trim_whitespace=False, help_text="A user or account of the tenant."
     )
     channels = build_channels_field("The event's channels.")
-    environment = Choice(choices=ENVIRONMENTS, help_text="Default: the API key's environment.")
+    environment = Choice(
+        choices=ENVIRONMENTS, help_text="The event's environment. Default: the API key's environment."
+    )
 
     def validate_type(self, value: str) -> str:
         """Validate the syntax of the event type."""

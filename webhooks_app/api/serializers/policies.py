@@ -3,7 +3,8 @@
 from ...core.overrides import BOUND_LIMITS, MAX_WARNINGS, STATUSES
 from .fields import Array, Boolean, Choice, Integer, Number, ObjectOrFalse, StrictSerializer
 
-# The absolute maximum. The action enforces the project's configured bounds, which may be lower.
+# The absolute maximum number of retry delays, which is one less than the number of attempts. Registering or
+# updating an endpoint also enforces POLICY_BOUNDS, which may be lower.
 MAX_WAITS = int(BOUND_LIMITS["max_attempts"][1]) - 1
 MAX_STATUSES = 1 + STATUSES[1] - STATUSES[0]
 
@@ -16,14 +17,18 @@ class AutoDisableOverrides(StrictSerializer):
     span = Number(help_text="The minimum duration of the failures, in seconds.")
     start_within = Number(
         allow_null=True,
-        help_text="A failure this long after the previous one restarts the count, until `start_span` is "
-        "over. If null, the count never restarts.",
+        help_text="The longest allowed gap between two failures during `start_span`, in seconds. A longer "
+        "gap restarts the failure period. If null, a gap never restarts the period.",
     )
-    start_span = Number(help_text="Seconds after which the count can no longer restart.")
+    start_span = Number(
+        help_text="How long failures must continue before the failure period counts, in seconds. After that "
+        "time, `start_within` no longer applies."
+    )
     warnings = Array(
         child=Number(),
         max_length=MAX_WARNINGS,
-        help_text="When to warn, as ascending fractions of the progress toward being disabled.",
+        help_text="When to send warnings, in ascending order. For example, 0.6 means 60% of the way to "
+        "being disabled.",
     )
 
 
@@ -33,10 +38,14 @@ class BreakerOverrides(StrictSerializer):
     required_fields = ()
     failures = Integer(help_text="Consecutive failures that open the breaker.")
     open_seconds = Number(help_text="Seconds without any request after the breaker opens.")
-    probe_seconds = Number(help_text="The minimum time between two rounds of probes.")
+    probe_seconds = Number(
+        help_text="The minimum time between two rounds of probes. A probe is a request that tests the "
+        "receiver while other deliveries are held."
+    )
     probes = Integer(help_text="The maximum number of requests in a round of probes.")
     probes_to_half_open = Integer(
-        help_text="Consecutive successful probes that half-open the breaker. If 0, a timer does."
+        help_text="The number of consecutive successful probes that make the breaker half-open. With 0, the "
+        "breaker becomes half-open when the first probe starts."
     )
     successes_to_close = Integer(help_text="Consecutive successful requests that close the breaker.")
 
@@ -48,40 +57,58 @@ class PolicyOverrides(StrictSerializer):
     waits = Array(
         child=Number(),
         max_length=MAX_WAITS,
-        help_text="The retry schedule: the delay after each failure, at least 1 second each.",
+        help_text="The retry schedule: the delay after each failed attempt. Each delay must be at least 1 "
+        "second.",
     )
     jitter = Number(help_text="The maximum random deviation from a retry delay, as a fraction of the delay.")
     jitter_kind = Choice(
         choices=["random", "delivery", "none"],
         help_text="How jitter is chosen. With `delivery`, it is deterministic for each delivery.",
     )
-    max_wait = Number(help_text="The maximum retry delay, including jitter and Retry-After.")
+    max_wait = Number(
+        help_text="The longest retry delay that jitter or Retry-After can cause. It does not shorten an "
+        "entry of `waits`."
+    )
     window = Number(allow_null=True, help_text="How long deliveries are retried. Null means no limit.")
-    time_to_live = Number(allow_null=True, help_text="How long an event is valid. Null means no limit.")
+    time_to_live = Number(
+        allow_null=True,
+        help_text="The time from the start of the retry schedule until the delivery expires. Null means no "
+        "limit.",
+    )
     connect_timeout = Number(help_text="The maximum time to connect.")
     total_timeout = Number(help_text="The maximum duration of a request, including the time to connect.")
     reply_bytes = Integer(help_text="How much of a response is stored.")
     retried = Array(
         child=Integer(),
         max_length=MAX_STATUSES,
-        help_text="HTTP statuses that are retried. Every other error status fails the delivery permanently.",
+        help_text="HTTP statuses that are retried. After any other error status, the delivery finishes in "
+        "the state `failed_permanent`.",
     )
     retry_after_on = Array(
         child=Integer(),
         max_length=MAX_STATUSES,
         help_text="HTTP statuses whose Retry-After can extend the retry delay.",
     )
-    retry_refused = Boolean(help_text="Whether to retry when the URL's address is not allowed.")
-    free_deferrals = Integer(
-        help_text="How many deferrals requested by Retry-After do not count as attempts."
+    retry_refused = Boolean(
+        help_text="Whether to retry after a request is blocked because the URL's address is not allowed. "
+        'This does not apply to "connection refused" errors.'
     )
-    honours_control = Boolean(help_text="Whether receivers control deliveries by `webhook-delivery` headers.")
+    free_deferrals = Integer(
+        help_text="How many times a receiver can postpone a delivery with Retry-After without using up one "
+        "of its retries."
+    )
+    honours_control = Boolean(
+        help_text="Whether to obey the `webhook-delivery` response header, with which a receiver can stop "
+        "an event's retries or disable the webhook."
+    )
     gone_disables = Boolean(help_text="Whether a 410 response disables the webhook.")
     warns_redirect = Boolean(help_text="Whether a redirect is reported as a health warning.")
     auto_disable = ObjectOrFalse(
         AutoDisableOverrides, help_text="When to disable a failing webhook. `false` turns this off."
     )
     breaker = ObjectOrFalse(BreakerOverrides, help_text="The circuit breaker settings. `false` turns it off.")
-    notify_tenant = Boolean(help_text="Whether the tenant's other webhooks are notified of problems.")
+    notify_tenant = Boolean(
+        help_text="Whether the tenant's other webhooks receive events about this webhook's problems."
+    )
     replay_id = Choice(choices=["same", "new"], help_text="Whether a replay keeps the `webhook-id`.")
     replay_while_open = Boolean(help_text="Whether replays are allowed while the breaker is open.")

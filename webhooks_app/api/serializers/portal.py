@@ -15,9 +15,15 @@ class PortalLinkCreate(StrictSerializer):
     """The scope, permissions and lifetime of a new portal link."""
 
     required_fields: ClassVar = ()
-    tenant_id = Text(max_length=MAX_ID_LENGTH, trim_whitespace=False, help_text="Default: the key's tenant.")
+    tenant_id = Text(
+        max_length=MAX_ID_LENGTH,
+        trim_whitespace=False,
+        help_text="The tenant whose webhooks the portal shows. Default: the API key's tenant.",
+    )
     partner_id = Text(
-        max_length=MAX_ID_LENGTH, trim_whitespace=False, help_text="A partner to use instead of `tenant_id`."
+        max_length=MAX_ID_LENGTH,
+        trim_whitespace=False,
+        help_text="The partner whose webhooks the portal shows. Cannot be combined with `tenant_id`.",
     )
     permissions = Array(
         child=Text(max_length=MAX_ID_LENGTH),
@@ -41,12 +47,13 @@ class PortalLink(serializers.Serializer):
     link = serializers.CharField(required=False, help_text="The link. It is returned only once.")
     secret_replayed = serializers.BooleanField(
         required=False,
-        help_text="Returned as `false` in place of `link` when an idempotent request is replayed.",
+        help_text="Present, and always `false`, when you repeat a request with the same `Idempotency-Key`. "
+        "The link is not returned again.",
     )
     expires_at = Timestamp(help_text="When the link and its session expire.")
 
     def to_representation(self, row: ApiKey) -> dict[str, Any]:
-        """Include the link from the context, because it is not stored."""
+        """Return the stored fields, and the `link` from the context. The link itself is never stored."""
         return {
             "id": row.public_id,
             **self.context,

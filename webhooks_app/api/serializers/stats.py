@@ -40,7 +40,7 @@ class StatsQuery(StrictSerializer):
 # Generated clients depend on the released component name.
 @extend_schema_serializer(component_name="Figures")
 class IntervalStatistics(serializers.Serializer):
-    """The statistics of one interval and group. Dimensions that are not grouped by are null."""
+    """The statistics of one interval and group. A dimension is null unless `group_by` lists it."""
 
     at = Timestamp(allow_null=True, help_text="When the interval begins.")
     webhook_id = serializers.CharField(allow_null=True)
@@ -58,7 +58,8 @@ class IntervalStatistics(serializers.Serializer):
     delivered = serializers.SerializerMethodField(help_text="Attempts that succeeded.")
     retried = serializers.SerializerMethodField(help_text="Attempts that failed and are retried.")
     failed = serializers.SerializerMethodField(
-        help_text="Deliveries that failed permanently, with or without a request. Excludes cancelled ones."
+        help_text="Deliveries that finished without success, even if no request was sent. Cancelled "
+        "deliveries are not counted."
     )
     final_states = serializers.SerializerMethodField(help_text="Finished deliveries, by final state.")
     latency = Latency(help_text="Percentiles of the response times, accurate to about 17%.")
@@ -72,7 +73,7 @@ class IntervalStatistics(serializers.Serializer):
         return int(stats.outcomes[Statistic.Outcome.RETRIED])
 
     def get_failed(self, stats: Any) -> int:
-        """Return the number of deliveries that failed permanently."""
+        """Return the number of deliveries that finished without success, excluding cancelled deliveries."""
         return int(stats.outcomes[Statistic.Outcome.FAILED])
 
     def get_final_states(self, stats: Any) -> dict[str, int]:

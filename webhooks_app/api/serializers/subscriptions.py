@@ -1,4 +1,4 @@
-"""Serializers for topic subscriptions."""
+"""Serializers for topic subscriptions, which read records from a broker and turn them into events."""
 
 from typing import Any, ClassVar
 
@@ -27,7 +27,8 @@ class SubscriptionInput(StrictSerializer):
         max_length=MAX_PATTERN_LENGTH,
         pattern=EVENT_TYPE.pattern,
         allow_null=True,
-        help_text="The event type for records that are not CloudEvents. If null, they are rejected.",
+        help_text="The event type for records that are not CloudEvents. If this field is null, such records "
+        "are rejected.",
     )
     tenant_id = ExactText(
         max_length=MAX_ID_LENGTH, allow_null=True, help_text="The tenant that all events belong to."
@@ -36,7 +37,8 @@ class SubscriptionInput(StrictSerializer):
         max_length=MAX_ATTRIBUTE_LENGTH,
         pattern="[A-Za-z0-9]+",
         allow_null=True,
-        help_text="The CloudEvents attribute with the tenant ID, such as `tenantid`. Replaces `tenant_id`.",
+        help_text="The CloudEvents attribute that contains each event's tenant ID, such as `tenantid`. Use "
+        "it instead of `tenant_id`.",
     )
     authentication = Authentication(
         allow_null=True, help_text="A login, client certificate or private CA, or null for none."
@@ -49,7 +51,9 @@ class SubscriptionCreate(SubscriptionInput):
 
     url = Text(max_length=MAX_URL_LENGTH, help_text=_URL_HELP)
     environment = Choice(
-        choices=ENVIRONMENTS, help_text="Default: the API key's environment, otherwise `live`."
+        choices=ENVIRONMENTS,
+        help_text="The environment of the events. Default: the API key's environment, or `live` if the key "
+        "has none.",
     )
 
     def get_fields(self) -> dict[str, Any]:
@@ -58,8 +62,8 @@ class SubscriptionCreate(SubscriptionInput):
             choices=[EARLIEST, LATEST],
             required=False,
             source="start",
-            help_text="`latest`, the default: new records only; `earliest`: all retained records. Queues "
-            "support only `earliest`.",
+            help_text="Where to start reading. `latest`, the default, reads only new records. `earliest` "
+            "reads all retained records. Queues support only `earliest`.",
         )
         return {**super().get_fields(), "from": start}
 
@@ -67,8 +71,8 @@ class SubscriptionCreate(SubscriptionInput):
 class SubscriptionUpdate(SubscriptionInput):
     """The fields to change; all others keep their values."""
 
-    hints: ClassVar = dict.fromkeys(("url", "from", "environment"), _IMMUTABLE_HINT)
-    keywords: ClassVar = {"additionalProperties": False, "minProperties": 1}
+    unknown_field_hints: ClassVar = dict.fromkeys(("url", "from", "environment"), _IMMUTABLE_HINT)
+    schema_keywords: ClassVar = {"additionalProperties": False, "minProperties": 1}
 
 
 class Subscription(serializers.Serializer):
@@ -87,7 +91,9 @@ class Subscription(serializers.Serializer):
     error = TextOrNull(
         help_text="Why the topic cannot be read right now. The worker retries every few seconds."
     )
-    fix = serializers.SerializerMethodField(help_text="Who must do what to resolve the error, or null.")
+    fix = serializers.SerializerMethodField(
+        help_text="How to resolve the error, and who can do so. Null if there is no advice."
+    )
     owner = TextOrNull(help_text="The worker that reads the topic, or was the last to do so.")
     lag = serializers.IntegerField(
         allow_null=True, help_text="The number of unread records in the topic, if known."
@@ -97,7 +103,8 @@ class Subscription(serializers.Serializer):
         help_text="Records that were ignored because the event exists already."
     )
     refused = serializers.IntegerField(
-        help_text="Records that could not become events; the admin lists them."
+        help_text="Records that were rejected because they could not become events. The Django admin lists "
+        "them."
     )
     last_event_at = Timestamp(allow_null=True)
     created_at = Timestamp()

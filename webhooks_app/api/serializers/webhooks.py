@@ -1,4 +1,7 @@
-"""Serializers for endpoints, which the API calls webhooks."""
+"""Serializers for endpoints, which the API calls webhooks.
+
+Serializers whose names end in `Shown` describe responses, which never contain secrets.
+"""
 
 from collections.abc import Mapping
 from typing import Any, ClassVar
@@ -48,12 +51,14 @@ from .policies import PolicyOverrides
 EARLIEST, LATEST = "earliest", "latest"
 _IMMUTABLE_HINT = "Cannot be changed. Create another webhook instead."
 
-# The remaining rules depend on the signature schemes. A secret reference can be shorter.
-_SECRET = rf"(?:[\s\S]{{{TextSecret.MIN_LENGTH},}}|\s*\$\{{.+\}}\s*)"
+# The OpenAPI pattern for a secret: text of the minimum length, or a `${...}` reference to an external secret
+# store, which can be shorter. The other rules depend on the signature schemes, so the pattern omits them.
+_SECRET_PATTERN = rf"(?:[\s\S]{{{TextSecret.MIN_LENGTH},}}|\s*\$\{{.+\}}\s*)"
 _MAX_SCHEMES = 20
 _SIGNING_KEY_HELP = (
-    "Your own `whsec_…`, `whsk_…` for `v1a` and `rfc9421`, or plain text of at least 12 characters for "
-    "`sha256` and `django-webhook`. Default: a generated secret."
+    "Your own secret, in the form `whsec_…`. For the schemes `v1a` and `rfc9421`, send a private key in the "
+    "form `whsk_…`. The schemes `sha256` and `django-webhook` accept plain text of at least 12 characters. "
+    "Default: a generated secret."
 )
 
 
@@ -64,13 +69,16 @@ class HeaderInput(StrictSerializer):
     name = Text(
         max_length=MAX_NAME_LENGTH,
         pattern=NAME.pattern,
-        help_text="Must not be a header that the sender sets itself.",
+        help_text="The header's name. You cannot use a header that this service sets itself.",
     )
     value = Text(
-        max_length=MAX_VALUE_LENGTH, pattern=VALUE.pattern, help_text="Omit to keep a stored secret value."
+        max_length=MAX_VALUE_LENGTH,
+        pattern=VALUE.pattern,
+        help_text="The header's value. Omit it to keep the stored value of a secret header.",
     )
     secret = Boolean(
-        help_text="Whether to encrypt the value and never return it. Default: depends on the name."
+        help_text="Whether to encrypt the value and never return it. The default depends on the header's "
+        "name. `Authorization` is always secret."
     )
 
 
@@ -93,14 +101,16 @@ class WebhookInput(StrictSerializer):
         child=Text(max_length=MAX_PATTERN_LENGTH, pattern=EVENT_PATTERN.pattern),
         max_length=MAX_PATTERNS,
         example='["order.*"]',
-        help_text='The event types to send, such as `order.paid` or `order.*`; `["*"]` sends all, `[]` none.',
+        help_text='The event types to send, such as `order.paid` or `order.*`. `["*"]` sends all events, '
+        "and `[]` sends none.",
     )
     identity_ids = Array(
         child=Text(max_length=MAX_ID_LENGTH, trim_whitespace=False),
         max_length=MAX_IDENTITIES,
         example='["42"]',
         allow_null=True,
-        help_text="Only send events of these identities. Null sends all, `[]` none.",
+        help_text="Only send events whose `identity_id` (a user or account within the tenant) is in this "
+        "list. Null sends all events, and `[]` sends none.",
     )
     channels = build_channels_field("Only send events with one of these channels. Null or `[]` sends all.")
     filter = Object(
@@ -143,54 +153,59 @@ class WebhookInput(StrictSerializer):
     )
     ordering = Choice(
         choices=Endpoint.Ordering.values,
-        help_text="`fifo`: deliveries are sent in order, with a `max_in_flight` of 1. `subject`: events "
-        "with the same `owner`, or the same `subject` if they have no owner, are sent in order. "
-        "Applies to new events.",
+        help_text="`fifo` sends all deliveries in order, with a `max_in_flight` of 1. `subject` keeps the "
+        "order among events with the same `owner` field, or with the same `subject` if they have no "
+        "`owner`. A change applies only to new events.",
     )
     rate_limit = RateLimit(allow_null=True, help_text="The maximum rate of requests. Null means no limit.")
     format = ConfiguredChoice(
         get_formats,
-        help_text="The body format. Applies to new events. Default: depends on the URL and the policy.",
+        help_text="The body format. A change applies only to new events. The default depends on the URL and "
+        "the policy.",
     )
     api_version = Text(
         max_length=200,
         allow_null=True,
-        help_text="`latest` pins the webhook to the current payload versions, and null follows new versions. "
-        "A webhook is pinned automatically when it becomes a `snapshot`.",
+        help_text="`latest` pins the webhook, so that it keeps receiving the current payload versions after "
+        "new versions are published. With null, the webhook always receives the newest versions. Setting "
+        "`payload_mode` to `snapshot` pins the webhook automatically.",
     )
     source = Text(
         max_length=500,
         pattern=SOURCE.pattern,
         allow_null=True,
-        help_text="The `source` of its CloudEvents, a URI or path. Default: set by the operator.",
+        help_text="The `source` attribute of the CloudEvents that the webhook receives, as a URI or path. "
+        "Default: set by the operator.",
     )
     dead_letter_to = Text(
         max_length=30,
         allow_null=True,
-        help_text="Another webhook of the same owner that receives permanently failed events.",
+        help_text="The ID of another webhook of the same owner, to which the events of this webhook's "
+        "failed deliveries are forwarded. The events of cancelled deliveries are not forwarded.",
     )
     expires_at = Timestamp(
         allow_null=True,
-        help_text="When the webhook expires and is disabled. You can extend it. Default: null (never).",
+        help_text="When the webhook expires and is disabled. You can set a later time in an update. "
+        "Default: null (never).",
     )
     receipts = Boolean(
         help_text="Whether an event counts as delivered only once the receiver has sent a signed receipt."
     )
     payload_mode = Choice(
         choices=PAYLOAD_MODES,
-        help_text="The data to send: `thin`, the default, omits personal fields; `snapshot` sends `fields` "
-        "only; `fat` sends everything and can be set only in an update.",
+        help_text="The data to send. `thin`, the default, omits personal fields. `snapshot` sends only the "
+        "fields listed in `fields`. `fat` sends all fields, and you can set it only in an update.",
     )
     fields = Array(
         child=Text(max_length=MAX_PATH_LENGTH),
         max_length=MAX_FIELDS,
         example='["order_id", "customer.name"]',
-        help_text="The fields of a `snapshot`.",
+        help_text="The fields to send if `payload_mode` is `snapshot`.",
     )
 
 
 class WebhookCreate(WebhookInput):
-    """A new webhook. Without `tenant_id` and `partner_id` it belongs to the key's own scope."""
+    """A new webhook. If you omit `tenant_id` and `partner_id`, it has the same owner as the API key."""
 
     tenant_id = Text(
         max_length=MAX_ID_LENGTH, trim_whitespace=False, help_text="The tenant that the webhook belongs to."
@@ -198,7 +213,7 @@ class WebhookCreate(WebhookInput):
     partner_id = Text(
         max_length=MAX_ID_LENGTH, trim_whitespace=False, help_text="The partner that the webhook belongs to."
     )
-    secret = Text(max_length=TextSecret.MAX_LENGTH, pattern=_SECRET, help_text=_SIGNING_KEY_HELP)
+    secret = Text(max_length=TextSecret.MAX_LENGTH, pattern=_SECRET_PATTERN, help_text=_SIGNING_KEY_HELP)
     signing = Array(
         child=ConfiguredChoice(get_schemes),
         max_length=_MAX_SCHEMES,
@@ -206,7 +221,10 @@ class WebhookCreate(WebhookInput):
         help_text="The signature schemes. `v1a` and the `rfc9421` schemes are verified with a public key, "
         "and the others with a shared secret. Default: set by the policy.",
     )
-    environment = Choice(choices=ENVIRONMENTS, help_text="Default: the API key's environment.")
+    environment = Choice(
+        choices=ENVIRONMENTS,
+        help_text="The environment whose events the webhook receives. Default: the API key's environment.",
+    )
     enabled = Boolean(help_text="Set to false to create the webhook in the disabled state. Default: true.")
 
     def get_fields(self) -> dict[str, Any]:
@@ -214,8 +232,8 @@ class WebhookCreate(WebhookInput):
         start = Choice(
             choices=[EARLIEST, LATEST],
             required=False,
-            help_text="`latest`, the default: new events only; `earliest`: also past events that are still "
-            "stored.",
+            help_text="With `latest`, the default, the webhook receives only new events. With `earliest`, "
+            "it also receives past events that are still stored.",
         )
         return {**super().get_fields(), "from": start}
 
@@ -223,7 +241,7 @@ class WebhookCreate(WebhookInput):
 class WebhookUpdate(WebhookInput):
     """The fields to change; all others keep their values."""
 
-    hints: ClassVar = {
+    unknown_field_hints: ClassVar = {
         "tenant_id": _IMMUTABLE_HINT,
         "partner_id": _IMMUTABLE_HINT,
         "environment": _IMMUTABLE_HINT,
@@ -232,16 +250,19 @@ class WebhookUpdate(WebhookInput):
         "signing": "Use rotate-secret.",
         "paused": "Use pause and resume.",
     }
-    keywords: ClassVar = {"additionalProperties": False, "minProperties": 1}
+    schema_keywords: ClassVar = {"additionalProperties": False, "minProperties": 1}
     acknowledged_fields = Array(
         child=Text(max_length=MAX_PATH_LENGTH),
         max_length=MAX_ACKNOWLEDGED,
         example='["order.paid:customer.email"]',
-        help_text="The personal fields that you want to receive, as `type:path`. List all that `fat` "
-        "or `fields` would send.",
+        help_text="The personal fields that you agree to receive, as `type:path`. You must list every "
+        "personal field that the webhook would send with its `payload_mode` and `fields`.",
     )
     enabled = Boolean(help_text="Enabling a webhook also resets its failure count.")
-    retarget_pending = Boolean(help_text="Whether to send pending deliveries to the new URL.")
+    retarget_pending = Boolean(
+        help_text="Whether to send pending deliveries to the new `url`. Without this option, you cannot "
+        "change the URL while deliveries are pending."
+    )
 
     def validate(self, attrs: Mapping[str, Any]) -> Mapping[str, Any]:
         """Reject an update that contains no changes."""
@@ -269,14 +290,17 @@ class RotateSecret(StrictSerializer):
     overlap_hours = Integer(
         min_value=0, max_value=168, default=24, help_text="How long the old secret stays valid."
     )
-    secret = Text(max_length=TextSecret.MAX_LENGTH, pattern=_SECRET, help_text=_SIGNING_KEY_HELP)
+    secret = Text(max_length=TextSecret.MAX_LENGTH, pattern=_SECRET_PATTERN, help_text=_SIGNING_KEY_HELP)
     signing = Array(
         child=ConfiguredChoice(get_schemes),
         max_length=_MAX_SCHEMES,
         example='["v1a"]',
         help_text="The new signature schemes. Default: the current schemes.",
     )
-    keep_secret = Boolean(help_text="Changes only `signing`, immediately, and keeps the current secret.")
+    keep_secret = Boolean(
+        help_text="If true, the current secret is kept and only the schemes in `signing` change. The change "
+        "takes effect immediately."
+    )
 
 
 class WebhookQuery(PageQuery):
@@ -289,7 +313,7 @@ class WebhookQuery(PageQuery):
 
 
 class HeaderShown(serializers.Serializer):
-    """A custom header; the value of a secret one is omitted."""
+    """A custom header. The value is omitted if the header is secret."""
 
     name = serializers.CharField()
     value = serializers.CharField(required=False)
@@ -332,9 +356,11 @@ class Webhook(serializers.Serializer):
     signing = serializers.SerializerMethodField(help_text="The signature schemes, the newest first.")
     format = ConfiguredChoice(get_formats)
     api_version = serializers.CharField(allow_null=True, help_text="The pinned API version, or null.")
-    source = TextOrNull(help_text="The `source` of its CloudEvents. Null for other formats.")
+    source = TextOrNull(
+        help_text="The `source` attribute of the CloudEvents that are sent. Null for other formats."
+    )
     dead_letter_to = serializers.CharField(
-        allow_null=True, help_text="The webhook that receives permanently failed events."
+        allow_null=True, help_text="The webhook to which the events of failed deliveries are forwarded."
     )
     expires_at = Timestamp(allow_null=True, help_text="When the webhook expires. Null means never.")
     receipts = serializers.SerializerMethodField(
@@ -342,10 +368,12 @@ class Webhook(serializers.Serializer):
     )
     payload_mode = serializers.ChoiceField(choices=PAYLOAD_MODES, help_text="Which data is sent.")
     fields = serializers.ListField(
-        child=serializers.CharField(), help_text="The fields of a `snapshot`. Empty in other modes."
+        child=serializers.CharField(),
+        help_text="The fields that are sent if `payload_mode` is `snapshot`. Empty in other modes.",
     )
     acknowledged_fields = serializers.ListField(
-        child=serializers.CharField(), help_text="The personal fields that its owner asked for."
+        child=serializers.CharField(),
+        help_text="The personal fields that the webhook's owner has agreed to receive.",
     )
     environment = serializers.ChoiceField(choices=ENVIRONMENTS)
     enabled = serializers.BooleanField(source="state.enabled")
@@ -375,7 +403,7 @@ class Webhook(serializers.Serializer):
 
     @extend_schema_field(serializers.ListField(child=ConfiguredChoice(get_schemes)))
     def get_signing(self, endpoint: Endpoint) -> list[str]:
-        """Return the signature schemes of the keys that have no expiry time."""
+        """Return the signature schemes of the current keys, excluding keys that a rotation has replaced."""
         return list(get_current_schemes(endpoint.secrets.all()))
 
     def get_metadata(self, endpoint: Endpoint) -> dict[str, str]:
@@ -383,23 +411,26 @@ class Webhook(serializers.Serializer):
         return read_object(endpoint.metadata)
 
     def get_receipts(self, endpoint: Endpoint) -> bool:
-        """Return whether receipts are required. The column is null in rows from earlier versions."""
+        """Return whether receipts are required. The column is null in rows from earlier releases."""
         return bool(endpoint.receipts)
 
 
 class Secret(serializers.Serializer):
-    """A signing key. Its secret cannot be retrieved."""
+    """A secret or key pair that signs a webhook's requests. The secret value cannot be retrieved."""
 
     version = serializers.IntegerField(help_text="Increases with every rotation.")
-    signing = serializers.SerializerMethodField(help_text="The signature schemes that it is used for.")
+    signing = serializers.SerializerMethodField(help_text="The signature schemes that use this secret.")
     public_key = serializers.CharField(
         allow_null=True, help_text="The key that verifies signatures. Null for a shared secret."
     )
     created_at = Timestamp()
-    expires_at = Timestamp(allow_null=True, help_text="Null for the current key.")
+    expires_at = Timestamp(
+        allow_null=True, help_text="When the secret expires after a rotation. Null for a current secret."
+    )
     last_used_at = Timestamp(
         allow_null=True,
-        help_text="Approximately when a request was last accepted. Null if none has been yet.",
+        help_text="Approximately when the receiver last accepted a request that was signed with this "
+        "secret. Null if it has not accepted any.",
     )
 
     @extend_schema_field(serializers.ListField(child=ConfiguredChoice(get_schemes)))
@@ -409,7 +440,7 @@ class Secret(serializers.Serializer):
 
 
 class Secrets(serializers.Serializer):
-    """The keys that sign a webhook's requests, newest first."""
+    """The secrets that sign a webhook's requests, newest first."""
 
     data = Secret(many=True)
 
@@ -425,22 +456,24 @@ class WebhookUpdated(Webhook):
 
     def to_representation(self, endpoint: Endpoint) -> dict[str, Any]:
         """Return the endpoint with the additional response fields from the context."""
-        extra = {
+        additional_fields = {
             name: None if value is None else self.fields[name].to_representation(value)
             for name, value in self.context.items()
         }
-        return {**super().to_representation(endpoint), **extra}
+        return {**super().to_representation(endpoint), **additional_fields}
 
 
 class WebhookWithSecret(WebhookUpdated):
     """A webhook and its new secret, which cannot be retrieved later.
 
-    The additional fields are optional, because a replayed request may return only the current webhook.
+    The additional fields are optional, because a request that you repeat with the same `Idempotency-Key` may
+    return only the current webhook.
     """
 
     secret = serializers.CharField(
         required=False,
-        help_text="The secret. It is returned only once, and omitted if receivers need none.",
+        help_text="The secret. It is returned only once. It is omitted if the receiver needs no shared "
+        "secret.",
     )
     public_keys = serializers.ListField(
         child=serializers.CharField(),
@@ -449,7 +482,8 @@ class WebhookWithSecret(WebhookUpdated):
     )
     secret_replayed = serializers.BooleanField(
         required=False,
-        help_text="Returned as `false` in place of `secret` when an idempotent request is replayed.",
+        help_text="Present, and always `false`, when you repeat a request with the same `Idempotency-Key`. "
+        "The secret is not returned again.",
     )
 
 
@@ -459,8 +493,8 @@ class WebhookCreated(WebhookWithSecret):
     same_url = serializers.ListField(
         child=serializers.CharField(),
         required=False,
-        help_text="Other webhooks of the same owner with this URL, which therefore receives their events "
-        "too.",
+        help_text="The IDs of the owner's other webhooks that have the same URL. The URL receives an event "
+        "once for each webhook that matches the event.",
     )
 
 

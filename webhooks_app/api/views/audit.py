@@ -18,16 +18,20 @@ class AuditViewSet(ApiViewSet):
     """List audit log entries."""
 
     @Operation(
-        "listAudit", staff=("view_auditentry",), query=serializers.AuditQuery, response=serializers.AuditEntry
+        "listAudit",
+        staff_permissions=("view_auditentry",),
+        query=serializers.AuditQuery,
+        response=serializers.AuditEntry,
     )
     def list(self, request: Request) -> Response:
         """List the audit log."""
         actor, rows = self.actor, AuditEntry.objects.using(conf.current().DATABASE)
-        owners = get_visible_owners(actor)
+        owner_ids_by_column = get_visible_owners(actor)
+        # The mapping is empty for the platform, and for a partner with too many tenants to scan separately.
         self.paginator.scan_limiter = (
-            limit_scan_per_owner(AuditEntry, owners, "id", is_filtered=bool(self.filters))
-            if owners
+            limit_scan_per_owner(AuditEntry, owner_ids_by_column, "id", is_filtered=bool(self.filters))
+            if owner_ids_by_column
             else limit_scan(rows, "pk")
         )
-        found = self.paginate_queryset(visible_audit(actor).filter(**self.filters))
-        return self.respond_with_page(found, operator=actor.is_operator)
+        page = self.paginate_queryset(visible_audit(actor).filter(**self.filters))
+        return self.respond_with_page(page, is_operator=actor.is_operator)

@@ -1,6 +1,6 @@
 """Base views that handle authentication, validation and responses.
 
-They do not depend on the project's DRF settings.
+These views do not depend on the project's DRF settings.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -31,11 +31,11 @@ from ..serializers.fields import Nothing, StrictSerializer
 from ..throttling import CallerThrottle
 
 MAX_REQUEST_BYTES = 256 * 1024
-# Only a few large bodies are handled concurrently. Parsed JSON uses up to 26 times the memory of its text,
-# and parsing blocks other threads.
+# A process handles only a few bodies above this size at a time, because parsed JSON uses up to 26 times the
+# memory of its text, and parsing blocks other threads.
 LARGE_BODY_BYTES = 320 * 1024
-MAX_LARGE_BODIES = 2
-_large_bodies = RequestSlots("Too many large bodies are being read; smaller ones are accepted")
+MAX_CONCURRENT_LARGE_BODIES = 2
+_large_body_slots = RequestSlots("Too many large bodies are being read; smaller ones are accepted")
 
 
 class BaseView(APIView):
@@ -54,9 +54,10 @@ class BaseView(APIView):
 
     @classmethod
     def as_view(cls, *args: Any, **initkwargs: Any) -> Callable[..., HttpResponseBase]:
-        """Return the view, exempt from ATOMIC_REQUESTS because actions use their own short transactions.
+        """Return the view, exempt from ATOMIC_REQUESTS.
 
-        Local variables are hidden from error reports, because they can contain secret headers.
+        The functions in `webhooks_app.actions`, which the views call, use their own short transactions. Local
+        variables are hidden from error reports, because they can contain secret headers.
         """
         view = sensitive_variables()(super().as_view(*args, **initkwargs))
         view.login_required = False  # The API authenticates its own callers.
@@ -99,7 +100,8 @@ class ApiViewSet(BaseView, GenericViewSet):
             try:
                 return super().dispatch(request, *args, **kwargs)
             finally:
-                # DRF's request has a reference cycle, which would keep the body until garbage collection.
+                # Free the parsed body now. DRF's request has a reference cycle, which would keep the body in
+                # memory until garbage collection.
                 self.request._data = self.request._full_data = None
 
     def initial(self, request: Request, *args: Any, **kwargs: Any) -> None:
@@ -116,22 +118,28 @@ class ApiViewSet(BaseView, GenericViewSet):
         self.check_throttles(request)
         self.check_permissions(request)
         if self.operation.request:
-            check_body(request, self.body_limit(), self.media_types())
+            check_body(request, self.get_body_limit(), self.get_media_types())
         self.query = self._validate_query()
-        key = idempotency.get_idempotency_key(request._request) if request.method == "POST" else None
-        if key is not None and not self.operation.is_read_only:
+        idempotency_key = (
+            idempotency.get_idempotency_key(request._request) if request.method == "POST" else None
+        )
+        if idempotency_key is not None and not self.operation.is_read_only:
             self._claim = idempotency.claim(
-                key, request._request, self.actor, operation=self.operation, payload=self.payload()
+                idempotency_key,
+                request._request,
+                self.actor,
+                operation=self.operation,
+                payload=self.get_parsed_body(),
             )
             self._exit_stack.enter_context(self._claim.track_writes())
 
     def check_permissions(self, request: Request) -> None:
         """Raise PermissionDenied unless the caller has the operation's permission.
 
-        A staff session needs the Django permissions of the admin instead.
+        A staff session needs the operation's `staff_permissions` instead, which are Django model permissions.
         """
         if isinstance(request.successful_authenticator, StaffAuthentication):
-            require_django_permissions(request.auth, self.operation.staff)
+            require_django_permissions(request.auth, self.operation.staff_permissions)
         else:
             require(request.auth, self.operation.permission)
 
@@ -151,7 +159,7 @@ class ApiViewSet(BaseView, GenericViewSet):
 
     @property
     def actor(self) -> Actor:
-        """The caller."""
+        """The caller, with its scope and permissions."""
         actor: Actor = self.request.auth
         return actor
 
@@ -166,29 +174,33 @@ class ApiViewSet(BaseView, GenericViewSet):
         """The validated query parameters, keyed by ORM lookup, without `limit` and `cursor`."""
         return {name: value for name, value in self.query.items() if name not in ("limit", "cursor")}
 
-    def body_limit(self) -> int:
+    def get_body_limit(self) -> int:
         """Return the largest body accepted, in bytes."""
         return MAX_REQUEST_BYTES
 
-    def media_types(self) -> frozenset[str]:
+    def get_media_types(self) -> frozenset[str]:
         """Return the accepted media types of the request body."""
         return frozenset({StrictJSONParser.media_type, *self.operation.media_types})
 
-    def payload(self) -> Any:
+    def get_parsed_body(self) -> Any:
         """Return the parsed body, without validating it."""
         return self.request.data
 
-    def admit(self, size: int) -> None:
+    def reserve_parsing_capacity(self, body_bytes: int) -> None:
         """Reserve capacity to parse a large body. Raise TooManyRequests if none is available."""
-        if size > LARGE_BODY_BYTES:
-            self._exit_stack.enter_context(_large_bodies.take(self.actor, MAX_LARGE_BODIES))
+        if body_bytes > LARGE_BODY_BYTES:
+            self._exit_stack.enter_context(_large_body_slots.take(self.actor, MAX_CONCURRENT_LARGE_BODIES))
 
     def validated_data(self) -> dict[str, Any]:
         """Return the validated body. Raise ValidationError with all invalid fields."""
-        data = self.payload()
+        data = self.get_parsed_body()
         if not isinstance(data, dict):
             raise drf.ValidationError("Must be a JSON object.")
         return self._validate_data(self.operation.request or Nothing, data)
+
+    def validate_empty_body(self) -> None:
+        """Raise ValidationError if the body has any fields. Call this in a POST that takes no input."""
+        self.validated_data()
 
     def respond(self, value: Any = None, **context: Any) -> Response:
         """Return a successful response, rendering `value` with the operation's serializer."""

@@ -1,6 +1,7 @@
 """The public catalog of event types: /v1/docs/events/, /v1/asyncapi.json and /v1/schemas/.
 
-These URLs need no login. Their content is cached by registered event type, never by request input.
+These URLs need no login. The caches are keyed only by registered event types, so a request cannot fill them
+with arbitrary input.
 """
 
 from collections.abc import Sequence
@@ -20,7 +21,7 @@ from ...pages.event_catalog import describe_event_type, group_event_types
 from ...pages.event_schemas import HEADERS, OPERATIONAL_TYPES, envelope_example, envelope_schemas
 from ..exceptions import ApiError
 from ..renderers import ApiRenderer
-from .docs import PublicView, Types, get_template_engine
+from .docs import EventTypes, PublicView, get_template_engine
 
 
 class AsyncApi(PublicView):
@@ -51,7 +52,7 @@ class EventCatalog(PublicView):
     """The HTML event catalog. Only its search and copy buttons need JavaScript."""
 
     def get(self, request: Request) -> HttpResponse:
-        """Return the page for all types, or for the one in the `type` parameter."""
+        """Return the page for all event types, or only for the type in the `type` parameter."""
         name = request.query_params.get("type")
         selected = get_event_type(name) if name else None
         if name and selected is None:
@@ -75,14 +76,15 @@ def _render_schema(event_type: EventType, version: int) -> bytes:
 
 
 @lru_cache(maxsize=2)
-def _render_asyncapi(types: Types) -> bytes:
+def _render_asyncapi(types: EventTypes) -> bytes:
     components: dict[str, Any] = {}
-    messages, taken = {}, {each.name for each in (*types, *OPERATIONAL_TYPES)}
-    for each, schema in envelope_schemas(types, components):
-        # Tools use the key as an identifier, so it cannot contain "/" or ":". `name` has the exact type.
-        key = unique_name(each.name, taken - {each.name})
-        taken.add(key)
-        messages[key] = _build_message(each, schema)
+    messages, used_keys = {}, {event_type.name for event_type in (*types, *OPERATIONAL_TYPES)}
+    for event_type, schema in envelope_schemas(types, components):
+        # AsyncAPI tools use a message's key as an identifier, so the key cannot contain "/" or ":". The
+        # message's `name` field has the exact event type.
+        key = unique_name(event_type.name, used_keys - {event_type.name})
+        used_keys.add(key)
+        messages[key] = _build_message(event_type, schema)
     document = {
         "asyncapi": "3.0.0",
         "info": {
@@ -124,9 +126,10 @@ def _build_message(event_type: EventType, schema: Schema) -> dict[str, Any]:
 
 
 @lru_cache(maxsize=1024)
-def _render_page(types: Types, style_sheet: str, scripts: Sequence[str], *, is_single: bool) -> bytes:
+def _render_page(types: EventTypes, style_sheet: str, scripts: Sequence[str], *, is_single: bool) -> bytes:
     context = {
         "groups": list(group_event_types(types)),
+        # The operational events, which the app itself emits about endpoints.
         "own": [] if is_single else [describe_event_type(each) for each in OPERATIONAL_TYPES],
         "is_single": is_single,
         "style_sheet": style_sheet,

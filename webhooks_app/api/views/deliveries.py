@@ -1,8 +1,8 @@
 """Views for deliveries, attempts and background jobs.
 
-Deliveries are listed by event, newest first, without a table scan. For a few endpoints, the query merges the
-newest rows of each from the per-endpoint index. For many endpoints, it scans the index of all deliveries by
-event.
+Deliveries are listed by event, newest first, without a table scan. If the caller can see only a few
+endpoints, the query reads each endpoint's newest deliveries from the per-endpoint index and merges them.
+Otherwise, the query scans the index that orders all deliveries by event.
 """
 
 from collections.abc import Mapping, Sequence
@@ -48,10 +48,11 @@ from ..serializers import deliveries as serializers
 from .base import ApiViewSet
 
 _ATTEMPT_PERMISSIONS: Final = ("view_attempt", "view_endpoint", "view_event")
-# The margin for converting a time filter to a range of attempt IDs. An ID starts with the lease time on the
-# worker's clock, but the row is created after the response arrives.
+# A filter on `created_at` is converted to a range of attempt IDs, which is widened by this margin. The
+# timestamp in an ID comes from the worker's clock at the time when the worker claims the delivery. The row is
+# created later, after the response arrives.
 _ATTEMPT_ID_MARGIN: Final = timedelta(hours=1)
-_MAX_MILLIS: Final = (1 << 48) - 1
+_MAX_UUID_MILLISECONDS: Final = (1 << 48) - 1
 
 
 @extend_schema(tags=["Deliveries"])
@@ -60,7 +61,7 @@ class DeliveryViewSet(ApiViewSet):
 
     @Operation(
         "listDeliveries",
-        staff=("view_delivery",),
+        staff_permissions=("view_delivery",),
         query=serializers.AllDeliveriesQuery,
         response=serializers.Delivery,
     )
@@ -74,7 +75,7 @@ class DeliveryViewSet(ApiViewSet):
 
     @Operation(
         "exportDeliveries",
-        staff=("view_delivery",),
+        staff_permissions=("view_delivery",),
         query=serializers.DeliveryExportQuery,
         is_export=True,
         is_expensive=True,
@@ -83,14 +84,17 @@ class DeliveryViewSet(ApiViewSet):
     def export(self, request: Request) -> HttpResponseBase:
         """Export deliveries.
 
-        Streams all deliveries that match the filters. If there are more than the limit, by default a million,
-        the request fails.
+        Streams all deliveries that match the filters. The request fails if more deliveries match than the
+        export limit allows, which is a million by default.
         """
         rows = _select_deliveries(self.actor, self.filters).select_all()
         return stream_export(self.actor, rows, self.query["format"])
 
     @Operation(
-        "getDelivery", staff=("view_delivery",), response=serializers.Delivery, errors=("delivery_not_found",)
+        "getDelivery",
+        staff_permissions=("view_delivery",),
+        response=serializers.Delivery,
+        errors=("delivery_not_found",),
     )
     def retrieve(self, request: Request, id: str) -> Response:
         """Get a delivery."""
@@ -99,7 +103,7 @@ class DeliveryViewSet(ApiViewSet):
     @Operation(
         "resendDelivery",
         permission=WEBHOOKS_REPLAY,
-        staff=("change_endpoint", "view_attempt", "view_delivery", "view_event"),
+        staff_permissions=("change_endpoint", "view_attempt", "view_delivery", "view_event"),
         response=serializers.Attempt,
         errors=(
             "delivery_not_found",
@@ -115,17 +119,17 @@ class DeliveryViewSet(ApiViewSet):
     def resend(self, request: Request, id: str) -> Response:
         """Resend a delivery.
 
-        Sends it once, immediately, and returns the attempt, whether it succeeded or not. A success ends the
-        delivery; a failure changes neither its state nor its retries.
+        Makes one attempt immediately and returns that attempt, whether it succeeded or not. If the attempt
+        succeeds, the delivery is finished. If it fails, the delivery keeps its state and its retry schedule.
         """
         delivery = get_delivery(self.actor, id)
-        self.validated_data()
+        self.validate_empty_body()
         attempt = resend(self.actor, delivery)
-        return self.respond(attempt, withheld=find_hidden_responses(self.actor, [attempt]))
+        return self.respond(attempt, hide_responses_of=find_hidden_responses(self.actor, [attempt]))
 
     @Operation(
         "cancelDelivery",
-        staff=("change_endpoint", "view_delivery"),
+        staff_permissions=("change_endpoint", "view_delivery"),
         response=serializers.Delivery,
         errors=("delivery_not_found", "delivery_in_flight", "delivery_ended"),
     )
@@ -136,7 +140,7 @@ class DeliveryViewSet(ApiViewSet):
         Cancels a pending delivery so that it is not attempted again.
         """
         delivery = get_delivery(self.actor, id)
-        self.validated_data()
+        self.validate_empty_body()
         return self.respond(cancel(self.actor, delivery))
 
     @Operation(
@@ -152,9 +156,9 @@ class DeliveryViewSet(ApiViewSet):
     def bulk_retry(self, request: Request) -> Response:
         """Retry deliveries in bulk.
 
-        Starts a job that retries the deliveries selected by the filters, at most a million. It skips events
-        that are expired or past their retention, and disabled webhooks. If `webhook_id` is disabled, the
-        request fails.
+        Starts a job that retries up to a million deliveries that match the filters. The job skips disabled
+        webhooks, and events that are expired or past their retention period. If `webhook_id` names a disabled
+        webhook, the request fails.
         """
         filters = self.validated_data()
         endpoint = get_endpoint(self.actor, filters.pop("webhook_id")) if "webhook_id" in filters else None
@@ -167,7 +171,7 @@ class WebhookDeliveryViewSet(ApiViewSet):
 
     @Operation(
         "listWebhookDeliveries",
-        staff=("view_delivery",),
+        staff_permissions=("view_delivery",),
         query=serializers.DeliveryQuery,
         response=serializers.Delivery,
         errors=("webhook_not_found",),
@@ -185,7 +189,7 @@ class WebhookDeliveryViewSet(ApiViewSet):
 
     @Operation(
         "listWebhookAttempts",
-        staff=_ATTEMPT_PERMISSIONS,
+        staff_permissions=_ATTEMPT_PERMISSIONS,
         query=serializers.AttemptQuery,
         response=serializers.Attempt,
         errors=("webhook_not_found",),
@@ -208,11 +212,11 @@ class WebhookDeliveryViewSet(ApiViewSet):
         )
         rows = endpoint.attempts.using(conf.current().DATABASE).filter(**filters)
         page = self.paginate_queryset(rows.select_related("delivery"))
-        return self.respond_with_page(page, withheld=find_hidden_responses(self.actor, page))
+        return self.respond_with_page(page, hide_responses_of=find_hidden_responses(self.actor, page))
 
     @Operation(
         "exportWebhookAttempts",
-        staff=_ATTEMPT_PERMISSIONS,
+        staff_permissions=_ATTEMPT_PERMISSIONS,
         query=serializers.AttemptExportQuery,
         errors=("webhook_not_found",),
         is_export=True,
@@ -222,7 +226,7 @@ class WebhookDeliveryViewSet(ApiViewSet):
     def export_attempts(self, request: Request, id: str) -> HttpResponseBase:
         """Export a webhook's attempts.
 
-        Streams all attempts that match the filters, including tests.
+        Streams all attempts that match the filters, including those of test events.
         """
         endpoint, filters = get_endpoint(self.actor, id), self.filters
         file_format = filters.pop("format")
@@ -240,19 +244,22 @@ class WebhookDeliveryViewSet(ApiViewSet):
     def missed(self, request: Request, id: str) -> Response:
         """List missed events.
 
-        Returns the events that the webhook should have received and has not. A page may be
-        short or empty and still have a `next_cursor`.
+        Returns the events that the webhook should have received but has not received. A page may be short or
+        empty and still have a `next_cursor`.
         """
         endpoint = get_endpoint(self.actor, id)
-        span = {"since": self.filters.get("occurred_at__gte"), "until": self.filters.get("occurred_at__lt")}
+        time_range = {
+            "since": self.filters.get("occurred_at__gte"),
+            "until": self.filters.get("occurred_at__lt"),
+        }
 
-        def read(last: Key | None, limit: int) -> tuple[Sequence[Any], Key | None]:
+        def read_page(last_key: Key | None, limit: int) -> tuple[Sequence[Any], Key | None]:
             page = list_missed_events(
-                self.actor, endpoint, cursor=last[0] if last else None, limit=limit, **span
+                self.actor, endpoint, cursor=last_key[0] if last_key else None, limit=limit, **time_range
             )
             return page.rows, None if page.cursor is None else [page.cursor]
 
-        return self.respond_with_page(self.paginator.paginate(read, request, self))
+        return self.respond_with_page(self.paginator.paginate(read_page, request, self))
 
     @Operation(
         "recoverWebhook",
@@ -267,8 +274,9 @@ class WebhookDeliveryViewSet(ApiViewSet):
     def recover(self, request: Request, id: str) -> Response:
         """Recover missed events.
 
-        Starts a job that queues the events that the webhook has missed: failed deliveries, and events that
-        were never queued for it. Current events take precedence.
+        Starts a job that queues the events that the webhook has missed. These are the events whose delivery
+        finished without success, and the events that were never queued for the webhook. New events take
+        precedence over recovered events.
         """
         endpoint = get_endpoint(self.actor, id)
         return self.respond(recover(self.actor, endpoint, **self.validated_data()))
@@ -280,7 +288,7 @@ class AttemptViewSet(ApiViewSet):
 
     @Operation(
         "exportAttempts",
-        staff=(*_ATTEMPT_PERMISSIONS, "view_delivery"),
+        staff_permissions=(*_ATTEMPT_PERMISSIONS, "view_delivery"),
         query=serializers.DeliveryExportQuery,
         is_export=True,
         is_expensive=True,
@@ -289,36 +297,43 @@ class AttemptViewSet(ApiViewSet):
     def export(self, request: Request) -> HttpResponseBase:
         """Export attempts.
 
-        The filters select deliveries, as in the list of deliveries. All attempts of those deliveries are
-        streamed.
+        Streams all attempts of the deliveries that match the filters. The filters are the same as in the list
+        of deliveries.
         """
         deliveries = _select_deliveries(self.actor, self.filters).select_all()
         return stream_export(self.actor, select_attempts(deliveries), self.query["format"])
 
     @Operation(
-        "getAttempt", staff=_ATTEMPT_PERMISSIONS, response=serializers.Attempt, errors=("attempt_not_found",)
+        "getAttempt",
+        staff_permissions=_ATTEMPT_PERMISSIONS,
+        response=serializers.Attempt,
+        errors=("attempt_not_found",),
     )
     def retrieve(self, request: Request, id: str) -> Response:
         """Get an attempt."""
         attempt = get_attempt(self.actor, id)
-        return self.respond(attempt, withheld=find_hidden_responses(self.actor, [attempt]))
+        return self.respond(attempt, hide_responses_of=find_hidden_responses(self.actor, [attempt]))
 
 
 @extend_schema(tags=["Jobs"])
 class JobViewSet(ApiViewSet):
     """List, retrieve and cancel background jobs."""
 
-    @Operation("listJobs", staff=("view_job",), query=serializers.JobQuery, response=serializers.Job)
+    @Operation(
+        "listJobs", staff_permissions=("view_job",), query=serializers.JobQuery, response=serializers.Job
+    )
     def list(self, request: Request) -> Response:
         """List jobs."""
-        owners, filters = get_visible_owners(self.actor), self.filters
+        owner_ids_by_column, filters = get_visible_owners(self.actor), self.filters
         self.paginator.scan_limiter = (
-            limit_scan_per_owner(Job, owners, "id", is_filtered=bool(filters)) if owners else None
+            limit_scan_per_owner(Job, owner_ids_by_column, "id", is_filtered=bool(filters))
+            if owner_ids_by_column
+            else None
         )
         rows = visible_jobs(self.actor).filter(**filters).select_related("endpoint")
         return self.respond_with_page(self.paginate_queryset(rows))
 
-    @Operation("getJob", staff=("view_job",), response=serializers.Job, errors=("job_not_found",))
+    @Operation("getJob", staff_permissions=("view_job",), response=serializers.Job, errors=("job_not_found",))
     def retrieve(self, request: Request, id: str) -> Response:
         """Get a job."""
         return self.respond(get_job(self.actor, id))
@@ -326,7 +341,7 @@ class JobViewSet(ApiViewSet):
     @Operation(
         "cancelJob",
         permission=WEBHOOKS_REPLAY,
-        staff=("change_endpoint", "view_job"),
+        staff_permissions=("change_endpoint", "view_job"),
         response=serializers.Job,
         errors=("job_not_found", "job_ended"),
     )
@@ -337,41 +352,47 @@ class JobViewSet(ApiViewSet):
         A running job stops shortly afterward. Deliveries that it has already queued are still sent.
         """
         job = get_job(self.actor, id)
-        self.validated_data()
+        self.validate_empty_body()
         return self.respond(cancel_job(self.actor, job))
 
 
 def _select_deliveries(actor: Actor, filters: Mapping[str, Any]) -> DeliverySelection:
     """Return the actor's deliveries that match the validated query parameters."""
 
-    def pick(*names: str) -> dict[str, Any]:
+    def pick_filters(*names: str) -> dict[str, Any]:
         return {name: filters[name] for name in names if name in filters}
 
-    endpoints = visible_endpoints(actor).filter(**pick("tenant_id"))
+    endpoints = visible_endpoints(actor).filter(**pick_filters("tenant_id"))
     if "webhook_id" in filters:
         endpoints = endpoints.filter(public_id=filters["webhook_id"])
     status = filters.get("status", "")
     selection = DeliverySelection(
         endpoints=endpoints,
-        condition=Q(**pick("state", "last_error", "created_at__gte")) & STATUSES.get(status, Q()),
+        condition=Q(**pick_filters("state", "last_error", "created_at__gte")) & STATUSES.get(status, Q()),
         until=filters.get("created_at__lt"),
         is_dead=status == "dead" or filters.get("state") in UNDELIVERED_STATES,
     )
     if "event_id" in filters:
         events = Event.objects.using(conf.current().DATABASE)
         selection = selection.filter_events(find_exact_matches(events, public_id=filters["event_id"]))
-    if values := pick("subject", "owner_kind", "owner_id"):
+    if values := pick_filters("subject", "owner_kind", "owner_id"):
         selection = selection.filter_events(find_exact_matches(readable_events(actor), **values))
     return selection.filter_type(filters.get("event_type")).search(actor, filters.get("q"))
 
 
-def _limit_scan(view: ApiViewSet, selection: DeliverySelection, *keys: str) -> None:
-    """Limit the rows that each query scans. A search skips empty pages, but a plain filter does not."""
-    view.paginator.scan_limiter = selection.limit_scan(*keys)
+def _limit_scan(view: ApiViewSet, selection: DeliverySelection, *columns: str) -> None:
+    """Limit the rows that each query scans.
+
+    For a search (`q`, `subject` or `owner_id`), the paginator keeps scanning past empty pages. The exception
+    is the first page of a partial text search, which covers only the newest rows. With other filters, an
+    empty page is returned to the caller.
+    """
+    view.paginator.scan_limiter = selection.limit_scan(*columns)
     if view.filters.keys() & {"q", "subject", "owner_id"}:
-        view.paginator.skips_empty = lambda last: not selection.is_quick_scan(last)
+        view.paginator.should_skip_empty_pages = lambda last_key: not selection.is_quick_scan(last_key)
 
 
 def _get_min_attempt_id(time: datetime, shift: timedelta) -> UUID:
-    millis = int((time.timestamp() + shift.total_seconds()) * 1000)
-    return UUID(int=min(max(millis, 0), _MAX_MILLIS) << 80)
+    """Return the lowest attempt ID for `time + shift`. An ID's first 48 bits are Unix milliseconds."""
+    milliseconds = int((time.timestamp() + shift.total_seconds()) * 1000)
+    return UUID(int=min(max(milliseconds, 0), _MAX_UUID_MILLISECONDS) << 80)

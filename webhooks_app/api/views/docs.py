@@ -1,7 +1,8 @@
 """The public OpenAPI document (/v1/openapi.json) and reference page (/v1/docs/).
 
-These URLs need no login, so each process renders them once. The API's mount path is substituted
-afterwards, because a URL pattern can match any number of paths.
+These URLs need no login, so each process renders their content only once. The *mount path* is the prefix
+under which the project includes the API. It is substituted after rendering, because a URL pattern with a
+variable can match any number of prefixes.
 """
 
 from functools import cache, lru_cache
@@ -22,20 +23,21 @@ from ..schema import document
 from .base import BaseView
 
 # Replaced with the API's mount path after rendering.
-_PREFIX_PLACEHOLDER: Final = "/PLACE-OF-THE-API"
+_MOUNT_PATH_PLACEHOLDER: Final = "/PLACE-OF-THE-API"
 _OPENAPI_PATH: Final = "/v1/openapi.json"
-_PACKAGE: Final = Path(__file__).parents[2]
-# Redoc inserts its styles into the page and searches in a web worker.
+_PACKAGE_DIRECTORY: Final = Path(__file__).parents[2]
+# The policy allows inline styles and blob workers, because Redoc inserts its styles into the page and runs
+# its search in a web worker.
 _CONTENT_SECURITY_POLICY: Final = (
     "default-src 'self'; style-src 'unsafe-inline'; img-src data:; worker-src blob:; base-uri 'none'"
 )
 _REDOC_BUNDLE: Final = "static/drf_spectacular_sidecar/redoc/bundles/redoc.standalone.js"
 _REDOC_LOGO_URL: Final = b"https://cdn.redoc.ly/redoc/logo-mini.svg"
 
-Types = tuple[EventType, ...]
+EventTypes = tuple[EventType, ...]
 
 
-# Hashing a large document would cost more than the rest of the request.
+# Cache the hashes, because hashing a large document would cost more than the rest of the request.
 _cached_digest = lru_cache(maxsize=8)(digest)
 
 
@@ -57,7 +59,8 @@ class OpenApi(PublicView):
     def get(self, request: Request) -> HttpResponse:
         """Return the document with the API's mount path as its server URL."""
         return self.respond(
-            _mounted_openapi(event_types(), _get_mount_path(request, _OPENAPI_PATH)), "application/json"
+            _render_mounted_openapi(event_types(), _get_mount_path(request, _OPENAPI_PATH)),
+            "application/json",
         )
 
 
@@ -83,15 +86,15 @@ def _get_mount_path(request: Request, path: str) -> str:
 
 
 @lru_cache(maxsize=2)
-def _mounted_openapi(types: Types, mount_path: str) -> bytes:
-    return _render_openapi(types, has_prefix=bool(mount_path)).replace(
-        _PREFIX_PLACEHOLDER.encode(), mount_path.encode()
+def _render_mounted_openapi(types: EventTypes, mount_path: str) -> bytes:
+    return _render_openapi(types, has_mount_path=bool(mount_path)).replace(
+        _MOUNT_PATH_PLACEHOLDER.encode(), mount_path.encode()
     )
 
 
 @lru_cache(maxsize=2)
-def _render_openapi(types: Types, *, has_prefix: bool) -> bytes:
-    rendered: bytes = ApiRenderer().render(_document(types, has_prefix=has_prefix))
+def _render_openapi(types: EventTypes, *, has_mount_path: bool) -> bytes:
+    rendered: bytes = ApiRenderer().render(_document(types, has_mount_path=has_mount_path))
     return rendered
 
 
@@ -105,19 +108,24 @@ def _build_script() -> bytes:
     bundle = files("drf_spectacular_sidecar").joinpath(_REDOC_BUNDLE).read_bytes()
     # Redoc loads its logo from a CDN and has no option to prevent that.
     bundle = bundle.replace(_REDOC_LOGO_URL, b"data:,")
-    return bundle + b"\n" + (_PACKAGE / "static/webhooks_app/docs.js").read_bytes()
+    return bundle + b"\n" + (_PACKAGE_DIRECTORY / "static/webhooks_app/docs.js").read_bytes()
 
 
-def _document(types: Types, *, has_prefix: bool) -> dict[str, Any]:
-    servers = {"servers": [{"url": _PREFIX_PLACEHOLDER}]} if has_prefix else {}
+def _document(types: EventTypes, *, has_mount_path: bool) -> dict[str, Any]:
+    servers = {"servers": [{"url": _MOUNT_PATH_PLACEHOLDER}]} if has_mount_path else {}
     base = add_reference_content(document())
     schemas = dict(base["components"]["schemas"])
-    hooks = build_webhooks_section(types, schemas)
-    return {**base, **servers, "components": {**base["components"], "schemas": schemas}, "webhooks": hooks}
+    webhooks_section = build_webhooks_section(types, schemas)
+    return {
+        **base,
+        **servers,
+        "components": {**base["components"], "schemas": schemas},
+        "webhooks": webhooks_section,
+    }
 
 
 @cache
 def get_template_engine() -> DjangoTemplates:
     """Return a separate template engine, because the project may have none or use only Jinja2."""
-    folders = [_PACKAGE / "templates", str(files("drf_spectacular") / "templates")]
+    folders = [_PACKAGE_DIRECTORY / "templates", str(files("drf_spectacular") / "templates")]
     return DjangoTemplates({"NAME": "webhooks_app", "DIRS": folders, "APP_DIRS": False, "OPTIONS": {}})

@@ -42,36 +42,47 @@ _SHARED_COLUMNS: Final = (
 class EventViewSet(ApiViewSet):
     """Create, list and retrieve events."""
 
-    def body_limit(self) -> int:
-        """Return the largest accepted body, allowing for the escapes that JSON libraries write."""
-        single = max_input_bytes(conf.current().MAX_BODY_BYTES)
+    def get_body_limit(self) -> int:
+        """Return the maximum body size in bytes, with room for the escape sequences that clients write."""
+        single_event_bytes = max_input_bytes(conf.current().MAX_BODY_BYTES)
         is_batch = self.action == "batch" or cloudevents.is_batch(self.request.META)
-        return max(MAX_BATCH_BYTES, single) if is_batch else single
+        return max(MAX_BATCH_BYTES, single_event_bytes) if is_batch else single_event_bytes
 
-    @Operation("listEvents", staff=("view_event",), query=serializers.EventQuery, response=serializers.Event)
+    @Operation(
+        "listEvents",
+        staff_permissions=("view_event",),
+        query=serializers.EventQuery,
+        response=serializers.Event,
+    )
     def list(self, request: Request) -> Response:
         """List events.
 
-        Returns the newest events first. A tenant's or partner's events are sorted by `occurred_at`, and the
-        platform-wide list by creation order. New events appear after a short delay.
+        Returns the newest events first. The events of a tenant or partner are sorted by `occurred_at`. The
+        list of all tenants' events is sorted in the order in which they were stored. New events appear after
+        a short delay.
         """
-        scan, keys = plan_event_scan(self.actor, self.filters)
-        self.paginator.scan_limiter = limit_scan(scan, *keys)
+        scanned_rows, columns = plan_event_scan(self.actor, self.filters)
+        self.paginator.scan_limiter = limit_scan(scanned_rows, *columns)
         # Exclude the copies that replays create.
         rows = visible_events(self.actor).filter(replay_of__isnull=True, **self.filters).defer("body")
-        if indexed := {name: self.filters[name] for name in ("subject", "owner_id") if name in self.filters}:
-            matches = find_exact_matches(visible_events(self.actor), **indexed)
+        if indexed_filters := {
+            name: self.filters[name] for name in ("subject", "owner_id") if name in self.filters
+        }:
+            matches = find_exact_matches(visible_events(self.actor), **indexed_filters)
+            # If an index supplied the IDs of all matches, no scan is needed.
             if matches.ids is not None:
                 rows, self.paginator.scan_limiter = rows.filter(pk__in=matches.ids), None
-        return self.respond_with_page(self.paginate_queryset(rows.order_by(*(f"-{key}" for key in keys))))
+        return self.respond_with_page(
+            self.paginate_queryset(rows.order_by(*(f"-{column}" for column in columns)))
+        )
 
     @Operation(
         "createEvent",
         permission=EVENTS_WRITE,
         request=serializers.EventCreate,
         media_types={
-            cloudevents.STRUCTURED: cloudevents.CloudEvent,
-            cloudevents.BATCH: cloudevents.CloudEventList,
+            cloudevents.STRUCTURED_MEDIA_TYPE: cloudevents.CloudEvent,
+            cloudevents.BATCH_MEDIA_TYPE: cloudevents.CloudEventList,
         },
         response=serializers.EventAccepted,
         alternate_response=serializers.EventsAccepted,
@@ -81,36 +92,38 @@ class EventViewSet(ApiViewSet):
     def create(self, request: Request) -> Response:
         """Create an event.
 
-        Stores the event and sends it to all webhooks that subscribe to it. Also accepts CloudEvents 1.0:
-        structured, as a batch of at most 500, or binary, with `ce-` headers and the data as the body. Their
-        `source`, `dataschema` and extensions that are not in the schema are not stored; if receivers need
-        them, include them in `data`.
+        Stores the event and sends it to all webhooks that subscribe to it.
+
+        You can also send CloudEvents 1.0 in structured mode, in binary mode or as a batch of at most 500
+        events. In binary mode, the attributes are `ce-` headers and the body is the event's data. A
+        CloudEvent's `source` and `dataschema` are not stored, and neither are extensions that the request
+        schema does not list. If receivers need these values, include them in `data`.
         """
         if cloudevents.is_batch(request.META):
-            self._throttle_batch(self.payload())
-            events = cloudevents.CloudEventList().run_validation(self.payload())
+            self._throttle_batch(self.get_parsed_body())
+            events = cloudevents.CloudEventList().run_validation(self.get_parsed_body())
             recorded = ingest_many(self.actor, events, names=cloudevents.FIELD_NAMES)
             self._set_quota_headers(recorded)
             data = serializers.EventsAccepted({"data": recorded.refs}).data
             return Response(data, status=self.operation.status)
-        if self._is_binary() or get_media_type(request.META) == cloudevents.STRUCTURED:
-            event = cloudevents.CloudEvent().run_validation(self.payload())
+        if self._is_binary_cloudevent() or get_media_type(request.META) == cloudevents.STRUCTURED_MEDIA_TYPE:
+            event = cloudevents.CloudEvent().run_validation(self.get_parsed_body())
             recorded = ingest(self.actor, event, cloudevents.FIELD_NAMES)
         else:
             recorded = ingest(self.actor, self.validated_data())
         self._set_quota_headers(recorded)
         return self.respond(recorded.refs[0])
 
-    def media_types(self) -> frozenset[str]:
+    def get_media_types(self) -> frozenset[str]:
         """Return the accepted media types. A binary CloudEvent without a Content-Type is read as JSON."""
-        return super().media_types() | ({""} if self._is_binary() else set())
+        return super().get_media_types() | ({""} if self._is_binary_cloudevent() else set())
 
-    def payload(self) -> Any:
+    def get_parsed_body(self) -> Any:
         """Return the parsed body, converting a binary CloudEvent to structured mode."""
         data = self.request.data
-        return cloudevents.from_headers(self.request.META, data) if self._is_binary() else data
+        return cloudevents.from_headers(self.request.META, data) if self._is_binary_cloudevent() else data
 
-    def _is_binary(self) -> bool:
+    def _is_binary_cloudevent(self) -> bool:
         return self.action == "create" and cloudevents.is_binary(self.request.META)
 
     def _throttle_batch(self, events: Any) -> None:
@@ -140,33 +153,41 @@ class EventViewSet(ApiViewSet):
     def batch(self, request: Request) -> Response:
         """Create several events.
 
-        Creates all events or none. At most 500 events and 5 MiB. An error names the position of its event.
+        Creates either all of the events or none of them. A request can contain at most 500 events and 5 MiB.
+        Each error includes the index of the event that caused it.
         """
-        body = self.payload()
+        body = self.get_parsed_body()
         self._throttle_batch(body.get("events") if isinstance(body, dict) else None)
         recorded = ingest_many(self.actor, self.validated_data()["events"], path_prefix="events/")
         self._set_quota_headers(recorded)
         return self.respond({"data": recorded.refs})
 
     @Operation(
-        "getEvent", staff=("view_event",), response=serializers.EventDetail, errors=("event_not_found",)
+        "getEvent",
+        staff_permissions=("view_event",),
+        response=serializers.EventDetail,
+        errors=("event_not_found",),
     )
     def retrieve(self, request: Request, id: str) -> Response:
         """Get an event."""
         event, body = find_event(self.actor, id)
+        # A large event counts as several requests toward the rate limit.
         if extra_requests := len(body or b"") // BYTES_PER_REQUEST:
             CallerThrottle().count(self.request, self, extra_requests)
         return self.respond(event, data=loads_exact(body)["data"] if body else None)
 
     @Operation(
-        "getEventEvidence", staff=("view_event",), response=serializers.Evidence, errors=("event_not_found",)
+        "getEventEvidence",
+        staff_permissions=("view_event",),
+        response=serializers.Evidence,
+        errors=("event_not_found",),
     )
     @action(detail=True)
     def evidence(self, request: Request, id: str) -> Response:
         """Get the tamper-evident record of an event's delivery attempts.
 
-        Returns a hash chain of all attempts to send the event to your webhooks. Verify it with
-        `webhooks_verify`. The chain is empty if the operator has not enabled evidence.
+        Returns a hash chain of all attempts to send the event to your webhooks. Verify the chain with the
+        `webhooks_verify` command. The chain is empty if the operator has not enabled evidence.
         """
         event, _ = find_event(self.actor, id)
         return self.respond(export_evidence(self.actor, event))
@@ -183,7 +204,7 @@ class EventTypeViewSet(ApiViewSet):
 
 
 def plan_event_scan(actor: Actor, filters: dict[str, Any]) -> tuple[QuerySet[Event], tuple[str, ...]]:
-    """Return the queryset to scan and the ordering of the index that serves it.
+    """Return the events that a list must scan, and the columns of the index that orders them.
 
     A tenant's or partner's events are indexed by `occurred_at`. The list of all events can be ordered only by
     primary key.
@@ -192,21 +213,26 @@ def plan_event_scan(actor: Actor, filters: dict[str, Any]) -> tuple[QuerySet[Eve
     tenant_id = actor.scope_id if actor.scope == "tenant" else filters.get("tenant_id")
     # The cursor reveals the last row scanned, so scan only rows in the caller's scope.
     if actor.scope == "partner":
-        scan = rows.filter(partner_id=actor.scope_id)
+        scanned_rows = rows.filter(partner_id=actor.scope_id)
     elif tenant_id is not None:
-        scan = rows.filter(tenant_id=tenant_id)
+        scanned_rows = rows.filter(tenant_id=tenant_id)
     else:
-        # This cursor contains only a primary key, which reveals no timestamp.
+        # This scan can include events outside the caller's environment. That is safe, because the cursor
+        # contains only a primary key and no timestamp.
         return rows.all(), ("pk",)
     if actor.environment is not None:
-        # Test events have their own indexes. They are rare enough to skip when scanning live events.
-        scan = scan.filter(environment=actor.environment)
-    span = {name: value for name, value in filters.items() if name.startswith("occurred_at")}
-    return scan.filter(**span), ("occurred_at", "pk")
+        # Events in the `test` environment have their own indexes. A scan for live events skips over them,
+        # which is cheap because they are rare.
+        scanned_rows = scanned_rows.filter(environment=actor.environment)
+    time_filters = {name: value for name, value in filters.items() if name.startswith("occurred_at")}
+    return scanned_rows.filter(**time_filters), ("occurred_at", "pk")
 
 
 def find_event(actor: Actor, public_id: str) -> tuple[Event, bytes | None]:
     """Return an event and its body, even if the event is still in the outbox.
+
+    `emit()` stores an event in the outbox. The Event row exists only after fan-out, which is the step that
+    creates the event's deliveries.
 
     Raises:
         NotFound: The event does not exist or is outside the caller's scope (`event_not_found`).
@@ -215,18 +241,19 @@ def find_event(actor: Actor, public_id: str) -> tuple[Event, bytes | None]:
     try:
         event = get_event(actor, public_id)
     except NotFound:
-        pending = _find_outbox_event(public_id)
-        if pending is None or not _is_visible(actor, pending):
+        outbox_event = _find_outbox_event(public_id)
+        if outbox_event is None or not _is_visible(actor, outbox_event):
             raise
         if not Event.objects.using(conf.current().DATABASE).filter(public_id=public_id).exists():
-            require_event_type_permissions(actor, [pending.type])
-            return pending, bytes(pending.body or b"")
-        # Either fan-out has just created the event, or it belongs to another scope because its tenant has
-        # moved. Check visibility again.
+            require_event_type_permissions(actor, [outbox_event.type])
+            return outbox_event, bytes(outbox_event.body or b"")
+        # The Event row exists, although the first lookup did not find it. Either fan-out has just created the
+        # row, or the event is outside the caller's scope because its tenant has changed partners. A second
+        # lookup distinguishes these cases.
         event = get_event(actor, public_id)
     require_event_type_permissions(actor, [event.type])
-    content = read_payloads(conf.current().DATABASE, [event.pk]).get(event.pk)
-    return event, content.body if content else None
+    payload = read_payloads(conf.current().DATABASE, [event.pk]).get(event.pk)
+    return event, payload.body if payload else None
 
 
 def _find_outbox_event(public_id: str) -> Event | None:
@@ -249,5 +276,5 @@ def _is_visible(actor: Actor, event: Event) -> bool:
         return False
     if actor.scope == "platform":
         return True
-    owner = {"tenant": event.tenant_id, "partner": event.partner_id}.get(actor.scope)
-    return owner is not None and owner == actor.scope_id
+    owner_id = {"tenant": event.tenant_id, "partner": event.partner_id}.get(actor.scope)
+    return owner_id is not None and owner_id == actor.scope_id

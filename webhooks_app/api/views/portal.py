@@ -23,7 +23,7 @@ class PortalLinkViewSet(ApiViewSet):
 
     @Operation(
         "createPortalLink",
-        staff=("change_endpoint", *sorted(VIEW_PERMISSIONS)),
+        staff_permissions=("change_endpoint", *sorted(VIEW_PERMISSIONS)),
         request=serializers.PortalLinkCreate,
         response=serializers.PortalLink,
         status=201,
@@ -34,8 +34,8 @@ class PortalLinkViewSet(ApiViewSet):
     def create(self, request: Request) -> Response:
         """Create a link to the portal.
 
-        The link can be opened once. It gives access to the webhooks of the tenant or partner until it
-        expires. Embed it in your page with `<webhook-portal src="…">`.
+        The link can be opened once. Until the link expires, it gives access to the webhooks of the tenant or
+        partner. Embed it in your page with `<webhook-portal src="…">`.
         """
         try:
             path = reverse_url("webhooks_portal:enter", ["TOKEN"], request=request)
@@ -46,16 +46,21 @@ class PortalLinkViewSet(ApiViewSet):
                 fix='Add path("webhooks/portal/", include("webhooks_app.portal.urls")).',
             ) from None
         link = create_link(self.actor, **self.validated_data())
-        site = conf.current().SITE_URL or request.build_absolute_uri("/")
-        parts = urlsplit(site)
-        url = f"{parts.scheme}://{parts.netloc}{path.replace('TOKEN', link.token)}"
+        site_url = conf.current().SITE_URL or request.build_absolute_uri("/")
+        site = urlsplit(site_url)
+        url = f"{site.scheme}://{site.netloc}{path.replace('TOKEN', link.token)}"
         return self.respond(link.row, link=url)
 
-    @Operation("deletePortalLink", staff=("change_endpoint",), status=204, errors=("portal_link_not_found",))
+    @Operation(
+        "deletePortalLink",
+        staff_permissions=("change_endpoint",),
+        status=204,
+        errors=("portal_link_not_found",),
+    )
     def destroy(self, request: Request, id: str) -> Response:
         """Delete a link to the portal.
 
-        Also ends the session that it opened.
+        If the link has been opened, its portal session ends too.
         """
         revoke_link(self.actor, id)
         return self.respond()

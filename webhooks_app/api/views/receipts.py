@@ -1,4 +1,8 @@
-"""Accept delivery receipts at /v1/receipts. The signature authenticates the receiver."""
+"""Accept delivery receipts at /v1/receipts.
+
+A receipt is a signed message in which a receiver confirms that it has received an event. The signature
+authenticates the receiver, so the view requires no API key.
+"""
 
 from re import fullmatch
 from typing import ClassVar
@@ -33,7 +37,7 @@ class ReceiptInput(StrictSerializer):
     )
     timestamp = Integer(
         min_value=0,
-        max_value=253_402_300_799,
+        max_value=253_402_300_799,  # The last second of the year 9999.
         help_text="The time of signing, as a Unix timestamp in seconds.",
     )
     signature = Text(max_length=64, help_text="The base64-encoded HMAC-SHA256 of the other fields.")
@@ -48,7 +52,7 @@ class ReceiptInput(StrictSerializer):
 class ReceiptAccepted(serializers.Serializer):
     """An accepted receipt."""
 
-    id = serializers.CharField(help_text="The id of the confirmed delivery.")
+    id = serializers.CharField(help_text="The ID of the confirmed delivery.")
 
 
 class Receipts(BaseView):
@@ -56,11 +60,11 @@ class Receipts(BaseView):
 
     schema = Schema()
 
-    def body_limit(self) -> int:
+    def get_body_limit(self) -> int:
         """Return the largest body accepted, in bytes."""
         return MAX_REQUEST_BYTES
 
-    def admit(self, size: int) -> None:
+    def reserve_parsing_capacity(self, body_bytes: int) -> None:
         """Do nothing, because receipts are too small to need a concurrency limit."""
 
     @receiver_operation(

@@ -35,13 +35,17 @@ class StatsViewSet(ApiViewSet):
         """Get statistics.
 
         Returns attempt counts, response times and finished deliveries by final state. Statistics are stored
-        per minute, later aggregated per hour, and retained as long as events. Tests and pings are excluded.
+        per minute and later aggregated per hour. They are retained as long as events are. Test events and
+        `webhook.ping` events are excluded.
         """
+        # Limit the query's duration. A timeout is reported as an error in the `since` parameter.
         with limit_search(self.actor, "since"):
             try:
-                span, by = self.query.get("interval"), self.query["group_by"]
+                interval, dimensions = self.query.get("interval"), self.query["group_by"]
                 return self.respond_with_page(
-                    aggregate_statistics(self._filter_statistics(), span=span, by=by, bounded=True)
+                    aggregate_statistics(
+                        self._filter_statistics(), span=interval, by=dimensions, bounded=True
+                    )
                 )
             except TooManyGroups:
                 message = "selects too much data; choose a shorter range, longer intervals or fewer groups"
@@ -55,7 +59,7 @@ class StatsViewSet(ApiViewSet):
             rows = rows.filter(at__lt=query["until"])
         if "event_type" in query:
             rows = rows.filter(event_type=query["event_type"])
-        scope: dict[str, Any] = {"endpoint_id__in": visible_endpoints(self.actor).values("pk")}
+        endpoint_filter: dict[str, Any] = {"endpoint_id__in": visible_endpoints(self.actor).values("pk")}
         if "webhook_id" in query:
-            scope = {"endpoint_id": get_endpoint(self.actor, query["webhook_id"]).pk}
-        return rows.filter(**scope)
+            endpoint_filter = {"endpoint_id": get_endpoint(self.actor, query["webhook_id"]).pk}
+        return rows.filter(**endpoint_filter)

@@ -59,7 +59,8 @@ class SubscriptionViewSet(ApiViewSet):
     def partial_update(self, request: Request, id: str) -> Response:
         """Update a subscription.
 
-        Set `enabled` to pause or resume it. Reading resumes from the last position.
+        Set `enabled` to false to pause the subscription, or to true to resume it. Reading resumes from the
+        last position.
         """
         subscription = subscriptions.get_subscription(self.actor, id)
         return self.respond(

@@ -26,6 +26,6 @@ class TrustPolicyView(ApiViewSet):
         """Get the AWS trust policy.
 
         Create an IAM role with this trust policy, and set its ARN as a webhook's `authentication.role_arn`.
-        The first request generates the external ID, and later requests return the same one.
+        The first request generates the policy's `external_id`, and later requests return the same ID.
         """
         return self.respond(get_trust_policy(self.actor, **self.validated_data()))

@@ -47,18 +47,19 @@ class WebhookViewSet(ApiViewSet):
     def list(self, request: Request) -> Response:
         """List webhooks."""
         rows = visible_endpoints(self.actor).filter(**self.filters).select_related("state")
+        # `sealed` is the encrypted secret, which the response does not need.
         rows = rows.prefetch_related(Prefetch("secrets", EndpointSecret.objects.defer("sealed")))
-        self.paginator.weight = _estimate_size
+        self.paginator.estimate_row_bytes = _estimate_response_bytes
         return self.respond_with_page(self.paginate_queryset(rows))
 
     @Operation(
         "createWebhook",
-        staff=("add_endpoint", "view_event"),
+        staff_permissions=("add_endpoint", "view_event"),
         request=serializers.WebhookCreate,
         response=serializers.WebhookCreated,
         status=201,
         errors=("tenant_not_found", "partner_not_found", "webhook_limit_reached"),
-        etag=True,
+        has_etag=True,
         is_expensive=True,
         shown_once=frozenset({"secret"}),
     )
@@ -66,11 +67,11 @@ class WebhookViewSet(ApiViewSet):
         """Create a webhook.
 
         The secret is returned only in this response. The webhook receives events that are created from now
-        on; with `from: earliest` it also receives past ones.
+        on. With `from: earliest`, it also receives past events.
         """
         values = self.validated_data()
-        earliest = values.pop("from", None) == serializers.EARLIEST
-        result = register_endpoint(self.actor, **values, earliest=earliest)
+        includes_past_events = values.pop("from", None) == serializers.EARLIEST
+        result = register_endpoint(self.actor, **values, earliest=includes_past_events)
         self.headers["ETag"] = compute_etag(result.endpoint)
         self.headers["Location"] = reverse_url(
             "webhooks_app:webhook-detail", [result.endpoint.public_id], request=request
@@ -82,7 +83,7 @@ class WebhookViewSet(ApiViewSet):
             **_serialize_new_keys(result.keys),
         )
 
-    @Operation("getWebhook", response=serializers.Webhook, errors=("webhook_not_found",), etag=True)
+    @Operation("getWebhook", response=serializers.Webhook, errors=("webhook_not_found",), has_etag=True)
     def retrieve(self, request: Request, id: str) -> Response:
         """Get a webhook."""
         endpoint = get_endpoint(self.actor, id)
@@ -96,18 +97,24 @@ class WebhookViewSet(ApiViewSet):
         request=serializers.WebhookUpdate,
         response=serializers.WebhookUpdated,
         errors=("webhook_not_found", "deliveries_pending", "precondition_failed"),
-        etag=True,
+        has_etag=True,
     )
     def partial_update(self, request: Request, id: str) -> Response:
         """Update a webhook.
 
-        Also enables and disables it. If the new `url` is on another host, send the secret values of `headers`
-        and `authentication` again. To change the URL or headers, or to add events or identities, you also
-        need the permission to read these events; staff need Django's `view_event`.
+        Set `enabled` to enable or disable the webhook.
+
+        If the new `url` is on another host, you must send the secret values of `headers` and `authentication`
+        again.
+
+        Some changes can expose events to a new reader, such as changing the URL, headers or payload filter,
+        or adding event types, identities or channels. For these changes, your API key also needs the
+        `permission` of each affected event type that has one. A staff session needs Django's `view_event`
+        permission.
         """
         endpoint = get_endpoint(self.actor, id)
         changes = self.validated_data()
-        update_endpoint(self.actor, endpoint, changes, check=if_match(request._request))
+        update_endpoint(self.actor, endpoint, changes, check=build_if_match_check(request._request))
         endpoint = get_endpoint(self.actor, id)
         self.headers["ETag"] = compute_etag(endpoint)
         warnings = get_event_warnings(endpoint.events) if "events" in changes else []
@@ -118,23 +125,25 @@ class WebhookViewSet(ApiViewSet):
 
     @Operation(
         "deleteWebhook",
-        staff=("delete_endpoint",),
+        staff_permissions=("delete_endpoint",),
         status=204,
         errors=("webhook_not_found", "precondition_failed"),
-        etag=True,
+        has_etag=True,
     )
     def destroy(self, request: Request, id: str) -> Response:
         """Delete a webhook.
 
         Stops its pending deliveries and destroys its secrets.
         """
-        delete_endpoint(self.actor, get_endpoint(self.actor, id), check=if_match(request._request))
+        delete_endpoint(
+            self.actor, get_endpoint(self.actor, id), check=build_if_match_check(request._request)
+        )
         return self.respond()
 
     @Operation(
         "rotateWebhookSecret",
         permission=WEBHOOKS_SECRETS,
-        staff=("change_endpoint", "view_event"),
+        staff_permissions=("change_endpoint", "view_event"),
         request=serializers.RotateSecret,
         response=serializers.WebhookRotated,
         errors=("webhook_not_found", "deliveries_pending", "too_many_secrets"),
@@ -145,8 +154,8 @@ class WebhookViewSet(ApiViewSet):
     def rotate_secret(self, request: Request, id: str) -> Response:
         """Rotate a webhook's secret.
 
-        The new secret is returned only in this response. Until the overlap ends, requests are also signed
-        with the old one. With `signing`, also changes the signature schemes.
+        The new secret is returned only in this response. For `overlap_hours`, requests are signed with both
+        the old and the new secret. Set `signing` to change the signature schemes at the same time.
         """
         result = rotate_secret(self.actor, get_endpoint(self.actor, id), **self.validated_data())
         endpoint = get_endpoint(self.actor, id)
@@ -162,8 +171,7 @@ class WebhookViewSet(ApiViewSet):
     def secrets(self, request: Request, id: str) -> Response:
         """List a webhook's secrets.
 
-        Returns when each key was created, when it expires and when it was last used. Secret values are never
-        included.
+        Returns each secret's creation, expiry and last-use times. Secret values are never included.
         """
         return self.respond({"data": load_active_keys(get_endpoint(self.actor, id))})
 
@@ -172,10 +180,10 @@ class WebhookViewSet(ApiViewSet):
     def pause(self, request: Request, id: str) -> Response:
         """Pause a webhook.
 
-        Deliveries are held until the webhook is resumed.
+        No deliveries are sent until you resume the webhook. They stay pending in the meantime.
         """
         endpoint = get_endpoint(self.actor, id)
-        self.validated_data()
+        self.validate_empty_body()
         pause(self.actor, endpoint)
         return self.respond(get_endpoint(self.actor, id))
 
@@ -184,11 +192,11 @@ class WebhookViewSet(ApiViewSet):
     def resume(self, request: Request, id: str) -> Response:
         """Resume a webhook.
 
-        Sends the deliveries that were held. Also closes the circuit breaker, and ends a pause that the
-        receiver asked for.
+        Ends the pause and sends the deliveries that are due. Also closes the circuit breaker, and ends a hold
+        that the receiver caused with a `Retry-After` header or a 429 response.
         """
         endpoint = get_endpoint(self.actor, id)
-        self.validated_data()
+        self.validate_empty_body()
         resume(self.actor, endpoint)
         return self.respond(get_endpoint(self.actor, id))
 
@@ -209,7 +217,7 @@ class WebhookViewSet(ApiViewSet):
         """
         endpoint = get_endpoint(self.actor, id)
         attempt = send_test(self.actor, endpoint, **self.validated_data())
-        return self.respond(attempt, withheld=find_hidden_responses(self.actor, [attempt]))
+        return self.respond(attempt, hide_responses_of=find_hidden_responses(self.actor, [attempt]))
 
     @Operation(
         "replayWebhook",
@@ -224,19 +232,21 @@ class WebhookViewSet(ApiViewSet):
     def replay(self, request: Request, id: str) -> Response:
         """Replay events to a webhook.
 
-        Queues events again, by their ids or by time, including events that the webhook never received.
+        Queues past events again, including events that the webhook never received. Select the events by their
+        IDs or by a time range.
         """
         endpoint = get_endpoint(self.actor, id)
         values = self.validated_data()
-        to = get_endpoint(self.actor, values.pop("to")) if "to" in values else None
-        return self.respond(replay(self.actor, endpoint, to=to, **values))
+        target = get_endpoint(self.actor, values.pop("to")) if "to" in values else None
+        return self.respond(replay(self.actor, endpoint, to=target, **values))
 
     @Operation("getWebhookStatus", response=WebhookStatus, errors=("webhook_not_found",))
     @action(detail=True)
     def status(self, request: Request, id: str) -> Response:
         """Get a webhook's status.
 
-        Returns the progress of its deliveries.
+        Returns the webhook's delivery counters, its last error and its pending deliveries. For the circuit
+        breaker, response times and the cause of failures, get the webhook's health instead.
         """
         endpoint, alias = get_endpoint(self.actor, id), conf.current().DATABASE
         return self.respond(Health(alias, endpoint, transactions.db_now(alias)))
@@ -244,7 +254,11 @@ class WebhookViewSet(ApiViewSet):
     @Operation("getWebhookHealth", response=WebhookHealth, errors=("webhook_not_found",))
     @action(detail=True)
     def health(self, request: Request, id: str) -> Response:
-        """Get a webhook's health."""
+        """Get a webhook's health.
+
+        Returns the state of the circuit breaker, the cause of current failures and statistics of the latest
+        attempts.
+        """
         endpoint, alias = get_endpoint(self.actor, id), conf.current().DATABASE
         return self.respond(Health(alias, endpoint, transactions.db_now(alias)))
 
@@ -275,7 +289,7 @@ class WebhookViewSet(ApiViewSet):
         """Find the webhooks that match an event.
 
         Shows which webhooks would receive an event, and why others would not. Nothing is stored or sent.
-        Returns at most 1,000 webhooks. Payload filters are not applied.
+        Returns at most 1,000 webhooks. A webhook's `filter` on the event's data is not applied.
         """
         values = self.validated_data()
         tenant_id = resolve_tenant(self.actor, values.get("tenant_id"))
@@ -296,8 +310,8 @@ def _serialize_new_keys(keys: NewKeys) -> dict[str, Any]:
     return {**secret, **({"public_keys": keys.public_keys} if keys.public_keys else {})}
 
 
-def _estimate_size(endpoint: Endpoint) -> int:
-    """Estimate the endpoint's size in a response from its lists, which can be long."""
+def _estimate_response_bytes(endpoint: Endpoint) -> int:
+    """Estimate the endpoint's size in a response from the fields that can be large."""
     return len(
         str((endpoint.identity_ids, endpoint.events, endpoint.headers, endpoint.metadata, endpoint.filter))
     )
@@ -309,7 +323,7 @@ def compute_etag(endpoint: Endpoint) -> str:
     return f'"{endpoint.revision}-{digest(content)}"'
 
 
-def if_match(request: HttpRequest) -> Check | None:
+def build_if_match_check(request: HttpRequest) -> Check | None:
     """Return a check for `If-Match` to run while the endpoint is locked, or None if none is needed.
 
     Only strong ETags can match (RFC 9110, section 13.1.1). `*` matches any existing endpoint, and a malformed

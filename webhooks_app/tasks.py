@@ -30,13 +30,16 @@ def wake_worker() -> None:
 
 @shared_task(name=DELIVER, ignore_result=True, acks_late=False)
 def deliver(*_: Any) -> None:
-    """Wake the worker. This task handles messages that an earlier version queued."""
+    """Wake the worker. This task handles messages that an earlier release queued."""
     _wake(FAN_OUT)
 
 
 @shared_task(name=TICK, ignore_result=True, acks_late=False)
 def tick() -> None:
-    """Wake the worker. Beat runs this task every few seconds."""
+    """Wake the worker, which then polls for work and runs the periodic sweep when it is due.
+
+    Celery beat runs this task every few seconds.
+    """
     _wake(FAN_OUT)
 
 
@@ -50,7 +53,7 @@ def prune() -> None:
 
 @shared_task(name=ALERT, ignore_result=True, acks_late=False)
 def alert() -> None:
-    """Send pending alerts and owner emails. A Celery worker does this in a separate thread."""
+    """Send pending alerts and emails to endpoint owners. A Celery worker does this in a separate thread."""
     from .notifications.thread import send_notifications, thread
 
     if alert.request.called_directly or alert.request.is_eager:
@@ -98,7 +101,10 @@ publisher.register_queue("inline", _create_inline_queue)
 
 
 def _avoid_inline_delivery() -> None:
-    """Keep a real worker's threads from delivering inline, in the middle of their own transactions."""
+    """Send this process's wake-ups to its worker threads if they would otherwise be handled inline.
+
+    A worker thread that handled a wake-up inline would deliver in the middle of its own transaction.
+    """
     if conf.current().QUEUE == "inline" or publisher.is_eager():
         publisher.install(_WorkerThreads())
 
@@ -113,7 +119,7 @@ def start_topic_threads() -> None:
 
 @signals.worker_process_init.connect(dispatch_uid="webhooks_app.begin")
 def start_pool_process(**_: Any) -> None:
-    """Start the worker in a new pool process, because under light load it may never receive a message."""
+    """Start the worker in a new pool process, because the process may never receive a wake-up message."""
     if conf.current().QUEUE_NAME in current_app.amqp.queues.consume_from:
         from .worker.loop import worker
 

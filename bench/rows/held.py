@@ -17,11 +17,11 @@ from bench.rows import Run
 from webhooks_app.db.transactions import db_now
 from webhooks_app.models import EndpointState
 from webhooks_app.pipeline.lease.claim import claim_deliveries
-from webhooks_app.worker import tick
 
 Capacity = load_internal("pipeline.admission:Capacity", "pipeline.gates:Room")
 release_lease = load_internal("pipeline.record.write:release_lease", "pipeline.record.write:give_back")
 poll_database = load_internal("worker.polling:poll_database", "worker.watch:look")
+run_sweep = load_internal("worker.sweep:run_sweep", "worker.tick:tick")
 
 ENDPOINTS, LIVE, IDLE = 300, 20, 1_000
 ROUNDS = 30
@@ -94,7 +94,7 @@ def _poll() -> float:
 
 def _tick() -> float:
     started = time.perf_counter()
-    tick.tick("default")
+    run_sweep("default")
     return time.perf_counter() - started
 
 

@@ -22,7 +22,7 @@ from webhooks_app.db.transactions import open_cursor
 from webhooks_app.models import Delivery, Endpoint, Job
 from webhooks_app.pipeline.lease import probes
 from webhooks_app.pipeline.lease.probes import resume_failed_probes
-from webhooks_app.worker.tick import tick
+from webhooks_app.worker.sweep import run_sweep
 
 pytestmark = [pytest.mark.django_db, pytest.mark.pg]
 
@@ -134,5 +134,5 @@ def test_periodic_sweep_reads_only_the_first_retry(endpoint: Endpoint) -> None:
     with connection.cursor() as cursor:
         cursor.execute(f"ANALYZE {DELIVERY}")
     with explained(analyze=True) as plans:
-        tick("default")
+        run_sweep("default")
     assert plans.most_read(DELIVERY) <= 10

@@ -13,7 +13,7 @@ from webhooks_app.actions.endpoints.lifecycle import pause
 from webhooks_app.actions.endpoints.register import register_endpoint
 from webhooks_app.models import Endpoint, Statistic
 from webhooks_app.worker import inline
-from webhooks_app.worker.tick import tick
+from webhooks_app.worker.sweep import run_sweep
 
 OPERATOR = operator("command", "tests")
 BROKEN = Reply(500, headers={"Content-Type": "application/json"}, body=b'{"error": "database is locked"}')
@@ -51,7 +51,7 @@ class Scene:
 
     def work(self) -> None:
         """Run the periodic sweep, pending jobs and due deliveries."""
-        tick(conf.current().DATABASE)
+        run_sweep(conf.current().DATABASE)
         inline.run_jobs()
         inline.run()
 

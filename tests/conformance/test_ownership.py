@@ -20,8 +20,8 @@ from webhooks_app.actions.endpoints.lifecycle import enable
 from webhooks_app.actions.endpoints.update import update_endpoint
 from webhooks_app.exceptions import InvalidRequest
 from webhooks_app.models import Endpoint, EndpointState, Event
-from webhooks_app.worker import tick as worker_tick
-from webhooks_app.worker.tick import tick
+from webhooks_app.worker import sweep
+from webhooks_app.worker.sweep import run_sweep
 
 Emit = Callable[..., str]
 
@@ -112,10 +112,10 @@ def test_changed_url_is_verified_again(product: Any, db: None, consumer: Consume
 
 def test_endpoint_expires_and_is_renewed(db: None, consumer: Consumer, emit: Emit, clock: Clock):
     endpoint = make_endpoint(url=consumer.url, expires_at=now() + timedelta(hours=1))
-    tick("default")
+    run_sweep("default")
     assert reason() is None
     clock.advance(hours=2)
-    tick("default")
+    run_sweep("default")
     assert reason() == "expired"
     assert Event.objects.get(type="webhook.disabled").about_endpoint_id == endpoint.pk
     emit()
@@ -137,12 +137,12 @@ def test_last_moment_renewal_prevents_expiry(
 ):
     make_endpoint(url=consumer.url, expires_at=now() + timedelta(hours=1))
     clock.advance(hours=2)
-    lock = worker_tick.lock_states
+    lock = sweep.lock_states
 
     def renew_first(*arguments: Any) -> Any:
         Endpoint.objects.update(expires_at=now() + timedelta(hours=1))
         return lock(*arguments)
 
-    monkeypatch.setattr(worker_tick, "lock_states", renew_first)
-    tick("default")
+    monkeypatch.setattr(sweep, "lock_states", renew_first)
+    run_sweep("default")
     assert reason() is None

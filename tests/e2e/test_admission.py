@@ -86,7 +86,7 @@ def test_paused_and_suspended_endpoints_catch_up_on_resume(stage):
     pause(stage.actor, paused)
     tenants = Tenant.objects.using(ALIAS)
     tenants.create(id="u", suspended_at=transactions.db_now(ALIAS))
-    stage.choice.constants["webhooks_app.worker.loop:TICK_SECONDS"] = 0.5
+    stage.choice.constants["webhooks_app.worker.loop:SWEEP_INTERVAL_SECONDS"] = 0.5
     stage.crew("one", "two")
     stage.tick()
     events = [event for tenant in "tuv" for event in stage.emit(10, tenant=tenant)]

@@ -22,7 +22,7 @@ from webhooks_app.db.transactions import db_now
 from webhooks_app.models import Alert, Endpoint, OutboxEntry
 from webhooks_app.ops.alerts import channels
 from webhooks_app.ops.alerts.sending import CLAIM_DURATION, send_alerts
-from webhooks_app.worker import tick as ticks
+from webhooks_app.worker import sweep
 
 __all__ = ["clock", "receiver"]
 
@@ -57,7 +57,7 @@ def pass_by(clock: Clock) -> Callable[..., None]:
     def keep_running(minutes: int, *, step: int = 1) -> None:
         for _ in range(0, minutes, step):
             clock.advance(minutes=step)
-            ticks.tick("default")
+            sweep.run_sweep("default")
             run_path()
             send_alerts()
 
@@ -285,7 +285,7 @@ def test_concurrent_workers_send_one_alert(
     pass_by(10, step=5)
     for _ in range(4):
         clock.advance(minutes=5)
-        ticks.tick("default")
+        sweep.run_sweep("default")
         run_path()
         in_threads(*[send_alerts] * 4)
     assert len(mail.outbox) == 1

@@ -16,7 +16,7 @@ from tests.structure.sources import ROOT
 from webhooks_app.models import EndpointState, Job, OutboxEntry, Statistic
 from webhooks_app.ops import metrics
 from webhooks_app.ops.metrics import exposition
-from webhooks_app.worker.tick import tick
+from webhooks_app.worker.sweep import run_sweep
 
 pytestmark = pytest.mark.django_db
 FILES = ROOT / "docs" / "howto" / "prometheus"
@@ -117,7 +117,7 @@ def expressions() -> Iterator[str]:
 
 
 def test_dashboard_and_alert_rules_use_existing_metrics() -> None:
-    tick("default")
+    run_sweep("default")
     found = {name.partition("{")[0] for name in scrape()}
     queried = {name for each in expressions() for name in re.findall(r"\bwebhook_\w+", each)}
     assert queried <= found

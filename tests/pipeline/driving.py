@@ -18,8 +18,7 @@ from webhooks_app.pipeline.lease.claim import claim_deliveries
 from webhooks_app.pipeline.record.endpoints import Recorded
 from webhooks_app.pipeline.send import ConfigCache, post
 from webhooks_app.pipeline.work import Lease, SendGroup
-from webhooks_app.worker import inline
-from webhooks_app.worker import tick as ticks
+from webhooks_app.worker import inline, sweep
 
 from .factories import emit_for
 
@@ -55,7 +54,7 @@ def next_look(endpoint: Endpoint, lease: Lease | None = None) -> float | None:
 
 def tick() -> None:
     """Run the periodic sweep, then process all due work."""
-    ticks.tick(ALIAS)
+    sweep.run_sweep(ALIAS)
     inline.run()
 
 

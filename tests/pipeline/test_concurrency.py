@@ -20,7 +20,7 @@ from webhooks_app.core.states import CANCELLED, AttemptResult
 from webhooks_app.models import Attempt, Delivery, Endpoint, EndpointState, Event, OutboxEntry
 from webhooks_app.net.request import Request
 from webhooks_app.pipeline.fan_out.batch import fan_out_batch, fan_out_operational
-from webhooks_app.worker import tick
+from webhooks_app.worker import sweep
 
 from .conftest import Clock
 from .driving import (
@@ -115,7 +115,7 @@ class Workload:
     def look(self) -> None:
         while self.busy():
             prune(batch=20)
-            tick.tick(ALIAS)
+            sweep.run_sweep(ALIAS)
             time.sleep(0.01)
 
 

@@ -311,7 +311,7 @@ def test_fan_out_returns_immediately_when_lock_is_held():
     inline.fan_out()  # Create the lock rows.
     emit_for("acme")
     with transaction.atomic():
-        assert fan_out_batch(ALIAS, ALIAS).locked
+        assert fan_out_batch(ALIAS, ALIAS).has_lock
         (competitor,) = in_threads(lambda: fan_out_batch(ALIAS, ALIAS))
-    assert not competitor.locked
+    assert not competitor.has_lock
     assert not fan_out_operational(ALIAS).events

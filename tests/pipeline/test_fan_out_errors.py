@@ -17,7 +17,7 @@ from webhooks_app.pipeline.fan_out.batch import fan_out_batch
 from webhooks_app.pipeline.fan_out.entries import has_pending_entries
 from webhooks_app.pipeline.scheduler_state import inline_state
 from webhooks_app.signals import entry_set_aside
-from webhooks_app.worker import inline, tick
+from webhooks_app.worker import inline, sweep
 from webhooks_app.worker.polling import poll_database
 
 from .conftest import Clock
@@ -334,7 +334,7 @@ def fails(alias: str, monkeypatch: pytest.MonkeyPatch) -> None:
             raise OperationalError("the server is down")
         return real(used, work, **options)
 
-    for module in (batch, entries, tick):
+    for module in (batch, entries, sweep):
         monkeypatch.setattr(module, "run_transaction", short)
 
 

@@ -12,7 +12,7 @@ from webhooks_app.ops.doctor.flow import check_outbox
 from webhooks_app.pipeline.fan_out import batch
 from webhooks_app.pipeline.fan_out.entries import has_pending_entries
 from webhooks_app.pipeline.totals import update_totals
-from webhooks_app.worker import inline, tick
+from webhooks_app.worker import inline, sweep
 from webhooks_app.worker.polling import poll_database
 
 from .driving import ALIAS, claim, run_path, waiting
@@ -153,7 +153,7 @@ def test_poll_and_sweep_use_indexes(large_dataset: list[Endpoint]):
     )  # This runs once a minute, and scans the few audit entries in these tests without an index.
     with explained() as plans:
         assert poll_database(ALIAS).next_at is not None
-        tick.tick(ALIAS)
+        sweep.run_sweep(ALIAS)
     plans.check()
 
 

@@ -15,7 +15,7 @@ from webhooks_app import endpoints
 from webhooks_app.actions.retention.prune import prune
 from webhooks_app.models import Delivery, Event, Job, OutboxEntry
 from webhooks_app.pipeline.fan_out import batch
-from webhooks_app.worker import inline, tick
+from webhooks_app.worker import inline, sweep
 from webhooks_app.worker.polling import poll_database
 
 from .conftest import Clock
@@ -63,7 +63,7 @@ def hooks(configure: Callable[..., None]) -> dict[str, Any]:
 
 def work() -> None:
     """Run a worker's steps until it would be idle. Unlike `inline.run()`, this respects the backoff."""
-    tick.tick(ALIAS)
+    sweep.run_sweep(ALIAS)
     inline.deliver()
     for _ in range(50):
         sources = poll_database(ALIAS).outboxes

@@ -1,4 +1,4 @@
-"""Polling finds due work. The periodic sweep (tick) repairs missing poll times and sends due warnings."""
+"""Polling finds due work. The periodic sweep repairs missing poll times and sends due warnings."""
 
 from datetime import timedelta
 from typing import Any
@@ -8,7 +8,7 @@ from django.db import transaction
 from django.utils import timezone
 
 from webhooks_app.models import Delivery, Endpoint, EndpointState, Event, PipelineLock
-from webhooks_app.worker import inline, polling, tick
+from webhooks_app.worker import inline, polling, sweep
 
 from .conftest import Clock
 from .driving import ALIAS, claim, committed, in_threads, next_look, ringing, send, waiting
@@ -54,7 +54,7 @@ def test_sweep_restores_missing_poll_time(receiver: Receiver):
     waiting(endpoint)
     clear_poll_times()
     assert not inline.run()
-    tick.tick(ALIAS)
+    sweep.run_sweep(ALIAS)
     assert ringing() == [endpoint.pk]
     assert next_look(idle) is None
     inline.run()
@@ -71,7 +71,7 @@ def test_delivery_older_than_endpoint_due_time_is_not_skipped(receiver: Receiver
     inline.run()
     old.refresh_from_db()
     assert old.state == "pending"
-    tick.tick(ALIAS)
+    sweep.run_sweep(ALIAS)
     inline.run()
     assert not Delivery.objects.exclude(state="delivered").exists()
 
@@ -81,19 +81,19 @@ def test_sweep_resets_poll_time_of_obsolete_probe(receiver: Receiver):
     waiting(EndpointFactory())
     EndpointState.objects.update(next_at=timezone.now() + timedelta(minutes=9))
     assert not inline.run()
-    tick.tick(ALIAS)
+    sweep.run_sweep(ALIAS)
     assert inline.run() == 1
 
 
 def test_sweep_covers_all_endpoints(monkeypatch: pytest.MonkeyPatch):
-    monkeypatch.setattr(tick, "ENDPOINTS_PER_SWEEP", 3)
+    monkeypatch.setattr(sweep, "ENDPOINTS_PER_SWEEP", 3)
     endpoints = EndpointFactory.create_batch(7)
     for endpoint in endpoints:
         waiting(endpoint)
     found = []
     for _ in range(4):
         clear_poll_times()
-        tick.tick(ALIAS)
+        sweep.run_sweep(ALIAS)
         found += ringing()
     assert found == [*(endpoint.pk for endpoint in endpoints), *(each.pk for each in endpoints[:3])]
 
@@ -107,7 +107,7 @@ def test_held_endpoint_is_not_due_for_polling(gate: dict[str, Any]):
     EndpointState.objects.update(**gate)
     # The endpoint is polled once to record when the hold began.
     assert not claim(endpoint).deliveries
-    tick.tick(ALIAS)
+    sweep.run_sweep(ALIAS)
     assert ringing() == []
 
 
@@ -153,7 +153,7 @@ def test_open_breaker_defers_poll_until_next_probe(receiver: Receiver):
 
 
 def test_sweep_records_its_last_run():
-    tick.tick(ALIAS)
+    sweep.run_sweep(ALIAS)
     seen = PipelineLock.objects.get(name="tick").value
     assert abs(seen - timezone.now().timestamp()) < 60
 
@@ -167,7 +167,7 @@ def test_locked_endpoint_is_left_for_next_sweep():
     clear_poll_times()
     with transaction.atomic():
         EndpointState.objects.select_for_update().get(pk=busy.pk)
-        in_threads(lambda: tick.tick(ALIAS))
+        in_threads(lambda: sweep.run_sweep(ALIAS))
     assert ringing() == [free.pk]
-    tick.tick(ALIAS)
+    sweep.run_sweep(ALIAS)
     assert ringing() == [busy.pk, free.pk]

@@ -23,7 +23,7 @@ from webhooks_app.pipeline.totals import (
     read_totals,
     update_totals,
 )
-from webhooks_app.worker.tick import tick
+from webhooks_app.worker.sweep import run_sweep
 
 pytestmark = pytest.mark.django_db
 NOON = datetime(2026, 11, 2, 12, tzinfo=UTC)
@@ -98,7 +98,7 @@ def test_totals_survive_deletion_of_rows(settings) -> None:
 def test_sweep_aggregates_at_most_one_hour() -> None:
     for hours in (0, 3, 4):
         count(NOON + hours * HOUR)
-    tick("default")
+    run_sweep("default")
     assert Total.objects.get(name=ATTEMPTS).count == 1
     assert everything_added() == 3
     assert Total.objects.get(name=ATTEMPTS).count == read_totals("default")[ATTEMPTS, ""] == 3

@@ -1,4 +1,8 @@
-"""Admission rules: how many requests an endpoint and a worker process can start. No database access."""
+"""Admission rules: how many requests an endpoint and a worker process can start. No database access.
+
+A request slot is the capacity for one concurrent request in a worker process. A send group is the deliveries
+that one slot sends. See `work` for the other terms of the pipeline.
+"""
 
 from collections import Counter
 from collections.abc import Mapping
@@ -14,17 +18,20 @@ from ..core.rate import Rate
 from ..core.retry import count_held_seconds
 from ..models import EndpointState
 
-# The (tenant ID, partner ID) that owns an endpoint. Both are None for a platform endpoint.
+# The (tenant ID, partner ID) that owns an endpoint. The two IDs are None for a platform endpoint.
 EndpointOwner = tuple[str | None, str | None]
 
-# Half of the default max_in_flight, so that a second process can send while the first records results.
+# The most requests that one lease starts for an endpoint. This is half of the default `max_in_flight`, so
+# that a second process can send while the first process records results.
 MAX_REQUESTS_PER_ENDPOINT = 50
+# The maximum number of deliveries in a lease. An atomic batch counts as one delivery.
 MAX_LEASE_SIZE = 200
-# The maximum per broker endpoint. Each batch in flight uses a thread and keeps its bodies in memory.
+# The most concurrent batches per broker endpoint. Each batch uses a thread and keeps its bodies in memory.
 MAX_BATCHES_IN_FLIGHT = 8
+# An endpoint whose concurrency limit has grown to this value no longer counts as new or slow.
 MIN_FAST_CONCURRENCY = SLOW_CONCURRENCY + 1
-# A request to a fast endpoint costs less than a claim, so each request slot sends several deliveries in
-# sequence per claim.
+# If a receiver responds within FAST_RESPONSE_MS, claiming a delivery takes longer than sending it. Each
+# request slot then claims several deliveries together and sends them in sequence.
 FAST_RESPONSE_MS, FAST_DELIVERIES_PER_SLOT = 50, 4
 # An owner can use this many slots for each slot that remains free. Of the default 256 slots, one owner gets
 # 192, which is almost a full lease, and 64 remain for other owners.
@@ -36,17 +43,20 @@ class EndpointSnapshot:
     """An endpoint's locked state row and configuration at the time of a lease.
 
     Attributes:
-        partner_changed: a partner chose the URL and the tenant has since left that partner, so nothing may be
-            sent.
+        partner_id: the partner that owns the endpoint, if it is a partner endpoint.
+        tenant_partner_id: the partner of the tenant that owns the endpoint.
+        chosen_by_partner: the ID of the partner that configured the URL, if a partner configured it.
+        partner_changed: the tenant has left the partner that configured the URL, so nothing may be sent.
         suspended: the endpoint's tenant or partner is suspended.
-        in_flight: the number of claimed requests. A send group counts as one.
+        in_flight: the number of claimed requests. A send group counts as one request.
         has_expired_claim: a claim expired, usually because its worker died.
         wants_receipts: a delivery succeeds only when the receiver sends a signed receipt.
         max_batch_size: the maximum number of events per request. Always 1 for HTTP endpoints.
         buffer_seconds: how long to buffer events for a batch, or None if the destination does not buffer.
         atomic_batches: the destination stores a batch as a whole. Such a batch counts as one request, is
-            never split, and is retried with the same members.
-        shared: the rate limits shared with other endpoints, by bucket key.
+            never split, and is retried with the same deliveries.
+        rate: the endpoint's own rate limit.
+        shared_limits: the rate limits shared with other endpoints, by bucket key.
     """
 
     state: EndpointState
@@ -70,7 +80,7 @@ class EndpointSnapshot:
     buffer_seconds: int | None = None
     atomic_batches: bool = False
     rate: Rate | None = None
-    shared: Mapping[str, Rate] = field(default_factory=dict)
+    shared_limits: Mapping[str, Rate] = field(default_factory=dict)
 
     @property
     def endpoint_id(self) -> int:
@@ -79,24 +89,24 @@ class EndpointSnapshot:
 
     @property
     def enabled(self) -> bool:
-        """Whether the endpoint receives deliveries. If not, its deliveries fail when they become due."""
+        """Whether the endpoint is enabled and not deleted. Otherwise, its deliveries fail when due."""
         return self.state.enabled and not self.deleted
 
     @property
-    def is_shared(self) -> bool:
-        """Whether the endpoint receives the events of several tenants without a single FIFO order."""
+    def is_multi_tenant(self) -> bool:
+        """Whether this is a partner or platform endpoint without FIFO order, so tenants can take turns."""
         return self.tenant_id is None and self.ordering != FIFO
 
     @property
-    def held(self) -> bool:
+    def is_paused_or_suspended(self) -> bool:
         """Whether the endpoint is paused or suspended, which stops the clock of its retry window."""
         return self.suspended or self.state.paused_at is not None
 
-    def count_requests(self, deliveries: int) -> int:
+    def count_requests(self, delivery_count: int) -> int:
         """Return how many requests a send group of this size counts as for limits."""
-        return 1 if self.atomic_batches else deliveries
+        return 1 if self.atomic_batches else delivery_count
 
-    def held_since(self, timestamp: float) -> float:
+    def get_held_seconds(self, timestamp: float) -> float:
         """Return the seconds that the endpoint was paused or suspended since a Unix timestamp."""
         return (
             count_held_seconds(stored_json.read_spans(self.state.held_spans), timestamp)
@@ -108,25 +118,26 @@ class EndpointSnapshot:
         """Return which requests the circuit breaker allows."""
         if self.state.breaker == CLOSED:
             return "all"
-        probing = self.state.probe_until is not None and self.state.probe_until >= now
-        return check_admission(self.policy.breaker, self.state.circuit, now, probing=probing)
+        is_probing = self.state.probe_until is not None and self.state.probe_until >= now
+        return check_admission(self.policy.breaker, self.state.circuit, now, probing=is_probing)
 
-    def opens_at(self, now: datetime) -> datetime:
-        """Return when both the receiver's hold and the circuit breaker next allow a request."""
+    def get_next_allowed_time(self, now: datetime) -> datetime:
+        """Return the earliest time at which neither `Retry-After` nor the circuit breaker holds requests."""
         timestamps = [self.state.hold_until]
         if self.admission(now) == "none":
             timestamps += [self.state.probe_at, self.state.probe_until]
         return max([now, *(timestamp for timestamp in timestamps if timestamp is not None)])
 
-    def is_open(self, now: datetime) -> bool:
+    def can_send(self, now: datetime) -> bool:
         """Return whether a request may be sent now."""
-        return self.enabled and not self.held and self.opens_at(now) <= now
+        return self.enabled and not self.is_paused_or_suspended and self.get_next_allowed_time(now) <= now
 
     @property
     def owner(self) -> EndpointOwner:
-        """The owner for capacity limits.
+        """The owner whose share of the request slots this endpoint uses.
 
-        A partner's tenants count as the partner, which can create endpoints for all of them.
+        The tenants of a partner share the partner's slots, because the partner can create endpoints for all
+        of its tenants.
         """
         partner_id = self.partner_id or self.tenant_partner_id
         return (self.tenant_id, None) if partner_id is None else (None, partner_id)
@@ -136,6 +147,7 @@ class EndpointSnapshot:
         """The maximum number of requests in flight. It is 1 for FIFO endpoints."""
         if self.ordering == FIFO:
             return 1
+        # `state.window` is the adaptive concurrency limit, which grows while the receiver responds quickly.
         concurrency_limit = min(self.state.window, self.max_in_flight)
         return min(concurrency_limit, MAX_BATCHES_IN_FLIGHT) if self.max_batch_size > 1 else concurrency_limit
 
@@ -148,7 +160,9 @@ class EndpointSnapshot:
     def is_new_or_slow(self) -> bool:
         """Whether the endpoint is new or slow. Such endpoints share half of a process's request slots.
 
-        The adaptive concurrency limit decides. If `max_in_flight` is too small for that, the latency decides.
+        An endpoint is new or slow until its adaptive concurrency limit reaches `MIN_FAST_CONCURRENCY`. If
+        `max_in_flight` is below that value, the limit must reach `max_in_flight` instead, and the endpoint
+        must also have a measured response time that is not slow.
         """
         if self.max_in_flight < MIN_FAST_CONCURRENCY and (self.state.latency_ms is None or self.is_slow):
             return True
@@ -159,9 +173,11 @@ class EndpointSnapshot:
         """The number of unordered deliveries that one slot sends, in sequence or as a batch to a broker."""
         if self.max_batch_size > 1:
             return 1 if self.state.latency_ms is None else self.max_batch_size
-        is_quick = self.state.latency_ms is not None and self.state.latency_ms <= FAST_RESPONSE_MS
-        is_proven = self.state.window >= self.max_in_flight
-        return FAST_DELIVERIES_PER_SLOT if is_quick and is_proven and not self.is_shared else 1
+        is_fast = self.state.latency_ms is not None and self.state.latency_ms <= FAST_RESPONSE_MS
+        has_full_concurrency = self.state.window >= self.max_in_flight
+        return (
+            FAST_DELIVERIES_PER_SLOT if is_fast and has_full_concurrency and not self.is_multi_tenant else 1
+        )
 
     @property
     def is_slow(self) -> bool:
@@ -171,13 +187,13 @@ class EndpointSnapshot:
 
 @dataclass(slots=True)
 class Capacity:
-    """The free request slots of a process, and the owners that use the other slots.
+    """The free request slots of a process, and the number of slots that each owner and tenant uses.
 
     Attributes:
-        slots: all free slots.
-        slow_slots: the free slots that new and slow endpoints may use.
-        bulk: the free slots that bulk deliveries may use.
-        reserved: how many of `slots` and `slow_slots` are kept for tenants that use none, one per tenant.
+        slots: the number of free slots.
+        slow_slots: the number of free slots that new and slow endpoints may use.
+        bulk: the number of free slots that bulk deliveries may use.
+        reserved: how many of `slots` and `slow_slots` only a tenant without requests in flight may use.
     """
 
     slots: int
@@ -191,10 +207,11 @@ class Capacity:
     def has_slot_for(self, endpoint: EndpointSnapshot) -> bool:
         """Return whether one more request to the endpoint may start.
 
-        Some slots always stay free, because all receivers of one or more owners can start to hang at the same
-        time, however fast they were before.
+        Some slots always stay free for other owners, because all receivers of an owner can start to hang at
+        the same time, even if they were fast before.
         """
-        # A partner's tenants share its limit, so one tenant with hanging receivers must not use all of it.
+        # A partner's tenants share the partner's slots. The reserved slots keep one tenant with hanging
+        # receivers from using all of them.
         reserved = self.reserved if self.used_by_tenant[endpoint.tenant_id, endpoint.partner_id] else 0
         if endpoint.is_new_or_slow and self.slow_used_by_owner[endpoint.owner] >= SLOTS_PER_FREE_SLOT * (
             self.slow_slots - reserved

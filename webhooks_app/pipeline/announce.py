@@ -33,7 +33,7 @@ def report_recorded(result: Recorded, now: datetime) -> None:
     """Report the attempts, failed deliveries and health changes that were recorded."""
     _log_undecryptable_secrets(result.attempts)
     if attempt_recorded.has_listeners(Attempt):
-        public_ids = _get_endpoint_ids({each.delivery.endpoint_id for each in result.attempts})
+        public_ids = _get_public_endpoint_ids({each.delivery.endpoint_id for each in result.attempts})
         for each in result.attempts:
             _send_attempt_signal(each, public_ids.get(each.delivery.endpoint_id, ""))
     report_failed_deliveries(result.failed, now)
@@ -62,9 +62,9 @@ def _send_attempt_signal(attempt: EvaluatedAttempt, endpoint_id: str) -> None:
 
 
 def _log_undecryptable_secrets(attempts: Iterable[EvaluatedAttempt]) -> None:
-    """Log secrets that cannot be decrypted, at most once a minute.
+    """Log the endpoints whose secrets cannot be decrypted, at most once a minute.
 
-    They block sending until an operator acts.
+    Nothing can be sent to such an endpoint until an operator fixes the keys.
     """
     global _next_log_at
     endpoint_ids = {
@@ -75,7 +75,7 @@ def _log_undecryptable_secrets(attempts: Iterable[EvaluatedAttempt]) -> None:
     now = time.monotonic()
     if endpoint_ids and now >= _next_log_at:
         _next_log_at = now + 60.0
-        public_ids = ", ".join(sorted(_get_endpoint_ids(endpoint_ids).values())[:10])
+        public_ids = ", ".join(sorted(_get_public_endpoint_ids(endpoint_ids).values())[:10])
         logger.error("No master key can decrypt the secrets of webhook %s. Run webhooks_doctor.", public_ids)
 
 
@@ -84,7 +84,7 @@ _next_log_at = 0.0
 
 def report_health_changes(changes: Collection[HealthChange]) -> None:
     """Log each change of an endpoint's health and send its signal."""
-    public_ids = _get_endpoint_ids({each.endpoint_id for each in changes}) if changes else {}
+    public_ids = _get_public_endpoint_ids({each.endpoint_id for each in changes}) if changes else {}
     for each in changes:
         public_id = public_ids.get(each.endpoint_id, "")
         logger.log(_LEVELS.get(each.kind, logging.WARNING), _LOG_MESSAGES[each.kind], public_id, each.reason)
@@ -100,8 +100,10 @@ _LOG_MESSAGES = {
     "webhook.warned": "Webhook %s is unhealthy: %s",
     "webhook.recovered": "Webhook %s has recovered: %s",
     "webhook.breaker_opened": "The circuit breaker of webhook %s opened (%s). Its deliveries are on hold.",
-    "webhook.breaker_half_opened": "The circuit breaker of webhook %s is half-open (opened by %s).",
-    "webhook.breaker_closed": "The circuit breaker of webhook %s closed (opened by %s). Deliveries resume.",
+    "webhook.breaker_half_opened": "The circuit breaker of webhook %s is half-open. It opened because of %s.",
+    "webhook.breaker_closed": (
+        "The circuit breaker of webhook %s closed, and deliveries resume. It had opened because of %s."
+    ),
 }
 _SIGNALS: dict[str, tuple[Signal, dict[str, str]]] = {
     "webhook.disabled": (endpoint_disabled, {}),
@@ -114,23 +116,26 @@ _SIGNALS: dict[str, tuple[Signal, dict[str, str]]] = {
 
 
 def report_failed_deliveries(deliveries: Collection[FailedDelivery], now: datetime) -> None:
-    """Log unsuccessful deliveries, without URL or payload, and send a signal for each.
+    """Log failed deliveries, without URL or payload, and send a signal for each delivery.
 
     If many deliveries to one endpoint fail for the same reason, only the first few and a count are logged.
     """
     if not deliveries:
         return
-    endpoints = _get_endpoint_ids({each.endpoint_id for each in deliveries})
-    events = _get_event_ids({each.event_id for each in deliveries})
+    public_endpoint_ids = _get_public_endpoint_ids({each.endpoint_id for each in deliveries})
+    public_event_ids = _get_public_event_ids({each.event_id for each in deliveries})
     if current().TRACING:
-        tracing.trace_failures(deliveries, endpoints, events, now)
+        tracing.trace_failures(deliveries, public_endpoint_ids, public_event_ids, now)
     totals = Counter((each.endpoint_id, each.state, each.error) for each in deliveries)
-    seen: Counter[tuple[int, str, str]] = Counter()
+    seen_counts: Counter[tuple[int, str, str]] = Counter()
     for each in deliveries:
-        endpoint_id, event_id = endpoints.get(each.endpoint_id, ""), events.get(each.event_id, "")
-        kind = each.endpoint_id, each.state, each.error
-        seen[kind] += 1
-        if seen[kind] <= MAX_INDIVIDUAL_REPORTS:
+        endpoint_id, event_id = (
+            public_endpoint_ids.get(each.endpoint_id, ""),
+            public_event_ids.get(each.event_id, ""),
+        )
+        failure_key = each.endpoint_id, each.state, each.error
+        seen_counts[failure_key] += 1
+        if seen_counts[failure_key] <= MAX_INDIVIDUAL_REPORTS:
             logger.warning(
                 "Delivery %s of event %s to webhook %s ended as %s after %d attempts: %s (event is %d s old)",
                 each.public_id,
@@ -141,8 +146,8 @@ def report_failed_deliveries(deliveries: Collection[FailedDelivery], now: dateti
                 each.error or "none",
                 now.timestamp() - each.occurred,
             )
-        elif seen[kind] == totals[kind]:
-            omitted = totals[kind] - MAX_INDIVIDUAL_REPORTS
+        elif seen_counts[failure_key] == totals[failure_key]:
+            omitted = totals[failure_key] - MAX_INDIVIDUAL_REPORTS
             logger.warning(
                 "%d more deliveries to webhook %s ended the same way (%s).", omitted, endpoint_id, each.state
             )
@@ -156,11 +161,11 @@ def report_failed_deliveries(deliveries: Collection[FailedDelivery], now: dateti
         )
 
 
-def _get_endpoint_ids(keys: Collection[int]) -> dict[int, str]:
+def _get_public_endpoint_ids(keys: Collection[int]) -> dict[int, str]:
     return _get_public_ids(Endpoint, keys)
 
 
-def _get_event_ids(keys: Collection[int]) -> dict[int, str]:
+def _get_public_event_ids(keys: Collection[int]) -> dict[int, str]:
     return _get_public_ids(Event, keys)
 
 

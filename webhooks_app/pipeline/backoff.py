@@ -1,6 +1,7 @@
 """Postpone the work of a tenant whose callbacks fail, while the work of other tenants continues.
 
-The delays are kept in memory. After a restart, or in another process, the work is only retried earlier.
+The delays are kept in memory. A restarted worker, or another process, does not know them and retries the work
+earlier, which is harmless.
 """
 
 import logging
@@ -19,7 +20,8 @@ from ..tenancy import ask_backend_for_partner, get_tenancy_backend, is_tenancy_b
 logger = logging.getLogger("webhooks_app.pipeline")
 
 MAX_DELAY_SECONDS = 30.0
-# A call that fails slowly blocks the worker. The next call waits this many times as long as it took.
+# A callback that takes a long time to fail blocks the worker. The tenant is then postponed for at least this
+# multiple of the time that the call took.
 DELAY_PER_BLOCKED_SECOND = 10
 
 K = TypeVar("K", bound=Hashable)
@@ -32,7 +34,7 @@ class _Failure(NamedTuple):
 
 
 class Backoff(Generic[K]):
-    """The keys, usually tenant IDs, for which one step of the pipeline has failed recently."""
+    """Tracks the keys, usually tenant IDs, for which one step of the pipeline has failed recently."""
 
     def __init__(self, step: str, *, min_delay: float = 1.0) -> None:
         self.min_delay = min_delay
@@ -49,19 +51,20 @@ class Backoff(Generic[K]):
                 self._failures.pop(key, None)
         return {key for key, failure in failures.items() if failure.retry_at > now}
 
-    def postpone(self, key: K, *, blocked_for: float = 0.0) -> float:
+    def postpone(self, key: K, *, blocked_seconds: float = 0.0) -> float:
         """Record a failure and return the delay in seconds."""
         now = _now()
         since = self._failures.get(key, _Failure(now, now)).since
         delay = backoff(now - since, minimum=self.min_delay, maximum=MAX_DELAY_SECONDS)
-        delay = max(delay, DELAY_PER_BLOCKED_SECOND * blocked_for)
+        delay = max(delay, DELAY_PER_BLOCKED_SECOND * blocked_seconds)
         self._failures[key] = _Failure(since, now + delay)
         return delay
 
     def look_up(self, alias: str, keys: Iterable[K], lookup: Callable[[K], V]) -> dict[K, V]:
         """Return `lookup(key)` by key, omitting postponed keys and those for which the TENANCY class fails.
 
-        A savepoint keeps a failed query of the class from aborting the transaction on `alias`.
+        The lookups run in a savepoint, so that a failed query in the TENANCY class does not abort the
+        transaction on `alias`.
         """
         if current().TENANCY is None:
             return {key: lookup(key) for key in keys}
@@ -76,12 +79,12 @@ class Backoff(Generic[K]):
             except Exception as error:
                 if not is_tenancy_backend_error(error):
                     raise
-                self._report(key, error, blocked_for=time.monotonic() - started)
+                self._report(key, error, blocked_seconds=time.monotonic() - started)
         return results
 
-    def _report(self, key: K, error: Exception, *, blocked_for: float) -> None:
+    def _report(self, key: K, error: Exception, *, blocked_seconds: float) -> None:
         traceback = None if key in self._failures else error
-        delay = self.postpone(key, blocked_for=blocked_for)
+        delay = self.postpone(key, blocked_seconds=blocked_seconds)
         message = "The TENANCY class raised %s for %r during %s. The worker retries in %.0f s."
         logger.error(message, type(error).__name__, key, self._step, delay, exc_info=traceback)
         close_broken_connections()

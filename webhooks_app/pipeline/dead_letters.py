@@ -1,7 +1,8 @@
-"""Forward permanently failed events to an endpoint's dead-letter endpoint, as ordinary deliveries.
+"""Forward the event of a failed delivery to the endpoint's dead-letter endpoint, as an ordinary delivery.
 
-The new delivery is written in the transaction that finishes the failed one, so it cannot be lost. A dead
-letter that fails is not forwarded again.
+The new delivery is called a dead letter, and the endpoint that receives it is the target. A dead letter is
+written in the transaction that finishes the failed delivery, so it cannot be lost. A dead letter that fails
+is not forwarded again.
 """
 
 from collections.abc import Sequence
@@ -17,7 +18,7 @@ from .event_copies import build_copy, insert_copies
 from .scheduling import mark_endpoints_due
 from .work import FailedDelivery
 
-# These are not forwarded, because the payload is gone or the owner deleted the endpoint.
+# Deliveries with these errors are not forwarded, because the payload is gone or the endpoint was deleted.
 _EXCLUDED_ERRORS: Final = frozenset({"event_unavailable", "endpoint_deleted"})
 
 _TARGETS_SQL: Final = """SELECT e.id, e.public_id, t.id FROM webhooks_app_endpoint e
@@ -40,27 +41,29 @@ class _Letter(NamedTuple):
 
 
 def write_dead_letters(tx: Tx, failed: Sequence[FailedDelivery], now: datetime) -> set[int]:
-    """Create dead-letter deliveries and return the IDs of their endpoints.
+    """Create dead-letter deliveries and return the IDs of their targets.
 
-    A target gets one dead letter for each endpoint at which an event failed, unless it has an ordinary
-    delivery of that event. If its state row is locked, the next periodic sweep marks it as due.
+    If an event failed at several endpoints with the same target, the target gets one dead letter per
+    endpoint. The target gets no dead letter if it has an ordinary delivery of the event.
+
+    If another transaction has locked the target's state row, a later periodic sweep marks the target as due.
     """
     forwarded = [each for each in failed if each.error not in _EXCLUDED_ERRORS]
     if not forwarded:
         return set()
     condition, values = tx.dialect.in_condition("e.id", sorted({each.endpoint_id for each in forwarded}))
     tx.execute(_TARGETS_SQL.format(condition), values)
-    targets = {key: (public_id, target) for key, public_id, target in tx.fetchall()}
+    targets = {endpoint_id: (public_id, target_id) for endpoint_id, public_id, target_id in tx.fetchall()}
     letters = []
     for each in forwarded:
         if each.endpoint_id in targets:
-            public_id, target = targets[each.endpoint_id]
+            public_id, target_id = targets[each.endpoint_id]
             extensions = {
                 "webhookid": public_id,
                 "webhookerror": each.error or each.state,
                 "webhookattempts": each.attempts,
             }
-            letters.append(_Letter(target, each.event_id, each.delivery_id, dumps(extensions)))
+            letters.append(_Letter(target_id, each.event_id, each.delivery_id, dumps(extensions)))
     if not letters:
         return set()
     target_ids = {letter.target_id for letter in letters}
@@ -73,26 +76,27 @@ def write_dead_letters(tx: Tx, failed: Sequence[FailedDelivery], now: datetime) 
 
 def _insert_letters(tx: Tx, letters: Sequence[_Letter], now: datetime) -> list[_Letter]:
     """Insert the deliveries, and return the letters that were skipped."""
-    item, params = tx.dialect.values_table(_LETTER_TYPES, sorted(letters))
+    letters_sql, params = tx.dialect.values_table(_LETTER_TYPES, sorted(letters))
     condition, ids = tx.dialect.in_condition("d.id", [letter.failed_delivery_id for letter in letters])
     timestamp = tx.dialect.adapt_datetime(now)
-    statement = _INSERT.format(now="%s", letters=item, condition=condition)
+    statement = _INSERT.format(now="%s", letters=letters_sql, condition=condition)
     tx.execute(statement, [timestamp, timestamp, timestamp, *params, *ids])
     inserted = set(tx.fetchall())
     return [each for each in letters if (each.target_id, each.event_id, each.attributes) not in inserted]
 
 
 def _copy_events(tx: Tx, letters: Sequence[_Letter], now: datetime) -> list[_Letter]:
-    """Return the letters that conflict with another endpoint's letter, each with a new copy of its event.
+    """Copy the events of letters whose target already has the event as a letter from another endpoint.
 
-    A target has only one delivery per event, and its receiver would discard a second request with the same
-    ID. The ID of a copy is deterministic, so a delivery that fails again does not create another letter.
+    Return those letters, each with the ID of its copy. The copy is needed because a target can have only one
+    delivery per event, and its receiver would discard a second request with the same event ID. The ID of a
+    copy is deterministic, so a delivery that fails again does not create another letter.
     """
     stored = Delivery.objects.using(tx.alias).filter(
         event_id__in={letter.event_id for letter in letters}, dead_letter__isnull=False
     )
     sources = {(row.endpoint_id, row.event_id): _get_source(str(row.dead_letter)) for row in stored}
-    letter_ids = {row.pk for row in stored}
+    letter_delivery_ids = {row.pk for row in stored}
     rows = Event.objects.using(tx.alias).defer("body")
     events = rows.in_bulk({event_id for _, event_id in sources})
     events |= rows.in_bulk({event.replay_of for event in events.values() if event.replay_of})
@@ -100,7 +104,7 @@ def _copy_events(tx: Tx, letters: Sequence[_Letter], now: datetime) -> list[_Let
     for letter in letters:
         source, event = _get_source(letter.attributes), events.get(letter.event_id)
         has_conflict = sources.get((letter.target_id, letter.event_id), source) != source
-        if event is None or not has_conflict or letter.failed_delivery_id in letter_ids:
+        if event is None or not has_conflict or letter.failed_delivery_id in letter_delivery_ids:
             continue
         if original := events.get(event.replay_of or event.pk):
             public_id = system_event_id(at=event.recorded_at, seed=f"dead letter {source} {event.public_id}")

@@ -1,7 +1,8 @@
 """Map the IDs that callers choose to public event IDs.
 
 A caller's ID is unique within a tenant and environment, but a public ID is unique across all of them. The
-first event keeps the caller's ID. An event of another tenant or environment gets `alternate_event_id()`.
+first event with an ID keeps it. If another tenant or environment uses the same ID later, that event gets its
+public ID from `alternate_event_id()`.
 """
 
 import logging
@@ -45,28 +46,29 @@ class StoredEvent(NamedTuple):
 def resolve_ids(tx: Tx, keys: Iterable[EventKey]) -> dict[EventKey, tuple[str, StoredEvent | None]]:
     """Return the public ID for each key, and the existing event if the key is a duplicate."""
     resolved: dict[EventKey, tuple[str, StoredEvent | None]] = {}
-    taken: set[str] = set()
+    taken_ids: set[str] = set()
     pending = {key: key for key in keys}
     while pending:
-        # The alternate is always checked, because the event that held the plain ID may have been pruned.
-        candidates = {key: (first, first.alternate()) for key, first in pending.items()}
-        stored = _find(tx, [each.event_id for pair in candidates.values() for each in pair])
-        taken.update(each.event_id for each in stored)
+        # Always look up the alternate ID too. The key's event may be stored under the alternate ID even
+        # though the event that held the original ID has been pruned.
+        candidates = {key: (preferred, preferred.alternate()) for key, preferred in pending.items()}
+        stored = _find_stored_events(tx, [each.event_id for pair in candidates.values() for each in pair])
+        taken_ids.update(each.event_id for each in stored)
         pending = {}
-        for key, (first, second) in candidates.items():
-            if first in stored or (second not in stored and first.event_id not in taken):
-                chosen = first
-            elif second in stored or second.event_id not in taken:
-                chosen = second
+        for key, (preferred, alternate_key) in candidates.items():
+            if preferred in stored or (alternate_key not in stored and preferred.event_id not in taken_ids):
+                chosen = preferred
+            elif alternate_key in stored or alternate_key.event_id not in taken_ids:
+                chosen = alternate_key
             else:
-                pending[key] = second.alternate()
+                pending[key] = alternate_key.alternate()
                 continue
             resolved[key] = chosen.event_id, stored.get(chosen)
-            taken.add(chosen.event_id)
+            taken_ids.add(chosen.event_id)
     return resolved
 
 
-def _find(tx: Tx, ids: list[str]) -> dict[EventKey, StoredEvent]:
+def _find_stored_events(tx: Tx, ids: list[str]) -> dict[EventKey, StoredEvent]:
     found = {}
     for start in range(0, len(ids), _IDS_PER_STATEMENT):
         chunk = ids[start : start + _IDS_PER_STATEMENT]
@@ -81,8 +83,9 @@ def _find(tx: Tx, ids: list[str]) -> dict[EventKey, StoredEvent]:
 def rename_collisions(tx: Tx, outbox_alias: str, entry_ids: Collection[int]) -> dict[int, str]:
     """Rename the outbox entries whose ID belongs to an event of another tenant or environment.
 
-    `emit()` reads only its own database, so fan-out is the first to see a collision between two outboxes.
-    `tx` is the fan-out transaction on the delivery database. A rename stays valid if `tx` is rolled back.
+    `emit()` reads only its own database, so a collision between two outboxes is first detected during
+    fan-out. `tx` is the fan-out transaction on the delivery database. A rename stays valid if `tx` is rolled
+    back.
 
     Return the new event IDs by the primary key of the entry.
     """
@@ -90,7 +93,7 @@ def rename_collisions(tx: Tx, outbox_alias: str, entry_ids: Collection[int]) -> 
     entries = OutboxEntry.objects.using(outbox_alias)
     for entry_id in entry_ids:
         entry = entries.filter(pk=entry_id).first()
-        if entry is None or (new_id := _replacement_id(tx, outbox_alias, entry)) is None:
+        if entry is None or (new_id := _get_replacement_id(tx, outbox_alias, entry)) is None:
             continue
         body = replace_id(bytes(entry.body), entry.event_id, new_id)
         entries.filter(pk=entry_id).update(event_id=new_id, body=body)
@@ -102,10 +105,10 @@ def rename_collisions(tx: Tx, outbox_alias: str, entry_ids: Collection[int]) -> 
     return renamed
 
 
-def _replacement_id(tx: Tx, outbox_alias: str, entry: OutboxEntry) -> str | None:
+def _get_replacement_id(tx: Tx, outbox_alias: str, entry: OutboxEntry) -> str | None:
     """Return the ID to give to `entry`, or None if the entry is a duplicate and keeps its ID."""
     key = EventKey(entry.event_id, entry.tenant_id, entry.environment)
-    if _find(tx, [key.event_id]).keys() <= {key}:
+    if _find_stored_events(tx, [key.event_id]).keys() <= {key}:
         return None
     with open_cursor(outbox_alias) as outbox:
         new_id, existing = resolve_ids(outbox, [key.alternate()])[key.alternate()]

@@ -1,6 +1,7 @@
 """Validate the arguments of `emit()` and write events to the outbox, in the caller's transaction.
 
-A draft is a validated event. It has all values of its outbox row except the sequence number and the body.
+A draft is a validated event. It has all values of its outbox row except the sequence number and the body. In
+this module, "owner" means the sequence owner (`emit(owner=...)`), whose events are numbered consecutively.
 """
 
 import json
@@ -63,6 +64,7 @@ class Draft:
     """An event whose values, except `data`, have been validated.
 
     `event_id` is None if an ID is to be generated. `traceparent` is set by `tracing`, not by the caller.
+    `path` is the event's position in a list, which is used as a prefix for error paths.
     """
 
     path: str = ""
@@ -95,7 +97,10 @@ class Draft:
         return SequenceOwner((self.tenant_id or "", *self.owner), self.owner_kinds) if self.owner else None
 
     def owner_columns(self, settings: Settings) -> tuple[str | None, str | None]:
-        """Return the `owner_kind` and `owner_id` of the outbox entry."""
+        """Return the `owner_kind` and `owner_id` of the outbox entry.
+
+        `SUBJECT_KIND` marks an event that gets its sequence number during fan-out. See `fan_out.subjects`.
+        """
         is_numbered_later = self.subject is not None and settings.SUBJECT_SEQUENCES
         return self.owner or (SUBJECT_KIND if is_numbered_later else None, None)
 
@@ -104,7 +109,8 @@ def build_draft(values: Mapping[str, Any], days: RetentionLookup, now: datetime,
     """Validate the arguments for one event and return its draft.
 
     Args:
-        days: returns a tenant's retention period in days. It is not called for events of the last day.
+        days: returns a tenant's retention period in days. It is not called for an event that occurred within
+            the last day, because no retention period is shorter.
         path: the event's position in a list, as a prefix for error paths.
 
     Raises:
@@ -294,11 +300,11 @@ def replace_data(alias: str, event_id: str, draft: Draft, settings: Settings) ->
     """
     kind, owner_id = draft.owner_columns(settings)
     entries = OutboxEntry.objects.using(alias).filter(event_id=event_id, dispatched_at__isnull=True)
-    labels = ("tenant_id", "identity_id", "subject", "environment", "channels")
+    routing_fields = ("tenant_id", "identity_id", "subject", "environment", "channels")
     entry = entries.defer("body").first()
     if entry is None or (entry.owner_kind, entry.owner_id) != (kind, owner_id):
         return False
-    if any(getattr(entry, name) != getattr(draft, name) for name in labels):
+    if any(getattr(entry, name) != getattr(draft, name) for name in routing_fields):
         return False
     parts = serialize(event_id, replace(draft, occurred_at=entry.occurred_at), settings)
     return bool(entries.update(body=_join_body(parts, entry.sequence)))
@@ -317,7 +323,7 @@ def _append_one(tx: Tx, draft: Draft, counter: CounterKey, settings: Settings) -
     event_id = new_id("evt")
     before, after = serialize(event_id, draft, settings)
     labels = (draft.tenant_id, draft.identity_id, draft.subject, draft.environment)
-    others = (
+    trailing_values = (
         draft.occurred_at,
         draft.expires_at,
         draft.traceparent,
@@ -325,7 +331,9 @@ def _append_one(tx: Tx, draft: Draft, counter: CounterKey, settings: Settings) -
         draft.channels,
     )
     owner = draft.owner_columns(settings)
-    tx.execute(_INSERT_ONE, [*counter, event_id, draft.type, *owner, *labels, before, after, *others])
+    tx.execute(
+        _INSERT_ONE, [*counter, event_id, draft.type, *owner, *labels, before, after, *trailing_values]
+    )
     (sequence,) = tx.fetchone()
     return EventRef(event_id, sequence, True)
 
@@ -336,15 +344,17 @@ def _append(tx: Tx, drafts: Sequence[Draft], settings: Settings) -> list[EventRe
     ids = [resolved[key][0] if key else new_id("evt") for key in keys]
     stored = {event_id: event for event_id, event in resolved.values() if event is not None}
     # The index of the first draft with each new ID.
-    new: dict[str, int] = {}
+    new_indexes: dict[str, int] = {}
     for index, event_id in enumerate(ids):
         if event_id not in stored:
-            new.setdefault(event_id, index)
+            new_indexes.setdefault(event_id, index)
     # Serializing comes first, so that invalid data does not use up a sequence number.
-    parts = {event_id: serialize(event_id, drafts[index], settings) for event_id, index in new.items()}
-    numbers = allocate(tx, [drafts[index].sequence_owner() for index in new.values()])
+    parts = {
+        event_id: serialize(event_id, drafts[index], settings) for event_id, index in new_indexes.items()
+    }
+    numbers = allocate(tx, [drafts[index].sequence_owner() for index in new_indexes.values()])
     rows = []
-    for (event_id, index), number in zip(new.items(), numbers, strict=True):
+    for (event_id, index), number in zip(new_indexes.items(), numbers, strict=True):
         stored[event_id] = StoredEvent(drafts[index].type, number)
         body = _join_body(parts[event_id], number)
         rows.append(_build_row(tx.dialect, event_id, drafts[index], body, number=number, settings=settings))
@@ -357,7 +367,7 @@ def _append(tx: Tx, drafts: Sequence[Draft], settings: Settings) -> list[EventRe
                 *(each.type, event_id, stored[event_id].type),
             )
     return [
-        EventRef(event_id, stored[event_id].sequence, new.get(event_id) == index)
+        EventRef(event_id, stored[event_id].sequence, new_indexes.get(event_id) == index)
         for index, event_id in enumerate(ids)
     ]
 
@@ -377,8 +387,8 @@ def serialize(event_id: str, draft: Draft, settings: Settings) -> tuple[bytes, b
             default=to_json_value,
         )
     except envelope.PayloadError as error:
-        kind = EventTooLarge if error.code == EventTooLarge.code else InvalidEvent
-        raise kind(draft.path + error.path, error.message) from None
+        error_class = EventTooLarge if error.code == EventTooLarge.code else InvalidEvent
+        raise error_class(draft.path + error.path, error.message) from None
     _warn_if_large(draft.type, len(parts[0]) + len(parts[1]), settings.WARN_BODY_BYTES)
     if settings.VALIDATE_EVENTS != "off":
         _check_schema(draft, parts[1], is_strict=settings.VALIDATE_EVENTS == "error")
@@ -388,6 +398,8 @@ def serialize(event_id: str, draft: Draft, settings: Settings) -> tuple[bytes, b
 def _check_schema(draft: Draft, after: bytes, *, is_strict: bool) -> None:
     """Validate the serialized data against the schema of its event type, if there is one."""
     event_type = get_event_type(draft.type)
+    # `after` is the rest of the envelope after the sequence number: a comma, followed by the remaining
+    # fields.
     if event_type is None or event_type.validator is None:
         return
     violation = event_type.find_schema_error(json.loads(b"{" + after[1:])["data"])
@@ -415,11 +427,11 @@ def to_json_value(value: object) -> Any:
     return _django_default(value)
 
 
-def _is_first_warning(topic: str) -> bool:
-    """Return whether to log a warning. Each process warns once per topic, for at most 1,000 topics."""
-    if topic in _warned or len(_warned) >= 1000:
+def _is_first_warning(key: str) -> bool:
+    """Return whether to log a warning. Each process warns once per key, for at most 1,000 keys."""
+    if key in _warned or len(_warned) >= 1000:
         return False
-    _warned.add(topic)
+    _warned.add(key)
     return True
 
 

@@ -1,4 +1,8 @@
-"""Finish deliveries without a request, because they expired, were canceled or erased, or have no endpoint."""
+"""Finish deliveries without sending a request.
+
+This happens when a delivery expires or is canceled, when its event is erased, and when its endpoint is
+disabled or deleted.
+"""
 
 from collections import Counter
 from collections.abc import Collection
@@ -42,11 +46,12 @@ def finish_without_request(
 
     Args:
         error: the error code to store. If it is empty, each delivery keeps its last error.
-        schedule_limit: how many following deliveries of each ordering group become due. Pass more than 1 if
+        schedule_limit: how many of the next deliveries in each ordering group become due. Pass more than 1 if
             the whole group is going to fail.
 
     Returns:
-        The finished deliveries, and the IDs of endpoints that now have dead letters or gap notices due.
+        The finished deliveries, and the IDs of endpoints that now have dead letters or gap notices due. See
+        `write_failure_events()`.
     """
     if not delivery_ids:
         return [], set()
@@ -58,6 +63,7 @@ def finish_without_request(
     )
     rows = tx.fetchall()
     failed = [FailedDelivery(*columns) for *columns, _lane in rows]
+    # The `dead_lettered` counter includes every delivery that finishes without success.
     for endpoint_id, count in sorted(Counter(each.endpoint_id for each in failed).items()):
         tx.execute(
             "UPDATE webhooks_app_endpointstate SET dead_lettered = dead_lettered + %s WHERE endpoint_id = %s",

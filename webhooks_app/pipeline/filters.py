@@ -1,4 +1,4 @@
-"""Apply an endpoint's payload filter to events. Fan-out, replays, recovery and previews all use this."""
+"""Apply an endpoint's payload filter to events during fan-out, replays, recovery and previews."""
 
 import json
 import logging
@@ -14,7 +14,7 @@ from ..destinations.payload import get_visible_event
 
 logger = logging.getLogger("webhooks_app.pipeline")
 
-# This limits the memory that payloads use while they are tested.
+# Payloads are loaded in chunks of this size, to limit the memory that filtering uses.
 PAYLOADS_PER_QUERY = 100
 
 
@@ -48,7 +48,7 @@ def load_filter(stored: object, formats: object) -> PayloadFilter | None:
 
 
 class FilterInput:
-    """An event to test. Endpoints that receive the same fields share one parsed copy of its data."""
+    """An event to filter. Endpoints that receive the same fields share one parsed copy of its data."""
 
     def __init__(self, event: Event) -> None:
         self._event = event
@@ -57,8 +57,8 @@ class FilterInput:
     def matches(self, payload_filter: PayloadFilter) -> bool:
         """Return whether the data that the endpoint would receive passes its filter.
 
-        If that data cannot be built, the event matches. Its delivery then reports the error and is retried,
-        so the event is not lost and other endpoints are not affected.
+        If that data cannot be built, the event counts as matching. Its delivery then reports the error and is
+        retried, so the event is not lost and other endpoints are not affected.
         """
         options = payload_filter.options
         try:

@@ -29,7 +29,8 @@ logger = logging.getLogger("webhooks_app.pipeline")
 
 RECORD_BATCH_SIZE = MAX_LEASE_SIZE
 MAX_RECORD_DELAY_SECONDS = 0.1
-# A larger lease is recorded as soon as it is complete, because it fills a transaction by itself.
+# Only a lease up to this size waits to share a recording transaction with other leases. A larger lease is
+# recorded as soon as it is complete, because it is worth a transaction of its own.
 MAX_DELAYED_LEASE_SIZE = 20
 # The maximum total size of the bodies that wait in one send group. All tenants share the process's memory.
 MAX_WAITING_BYTES = 262_144
@@ -43,6 +44,11 @@ class InFlight:
     """The claimed deliveries of a lease and their results.
 
     The send steps, including `finish()`, can run in sender threads. Only the worker thread records results.
+
+    Attributes:
+        sent_at: when sending started, on the monotonic clock.
+        retry_at: when to try again after recording failed, on the monotonic clock. It is 0 if recording has
+            not failed.
     """
 
     def __init__(
@@ -54,7 +60,7 @@ class InFlight:
         self._payloads = payloads
         self._notify = notify
         self._lock = threading.Lock()
-        self._open = len(lease.deliveries)
+        self._unfinished_count = len(lease.deliveries)
         self._payload_references = Counter(delivery.event_id for delivery in lease.deliveries)
         self._groups_by_last_id = {group[-1].id: group for group in lease.groups}
         # Finished send groups whose request slots the worker has not released yet.
@@ -63,7 +69,8 @@ class InFlight:
             build_lost_result(lease, delivery, payloads.get(delivery.event_id)) for delivery in lease.lost
         ]
         self._first_result_at = self.sent_at if self._results else 0.0
-        self._is_routine = _blocks_nothing(lease)
+        # Routine results are plain successes that no other delivery waits for, so they can be recorded later.
+        self._is_routine = _blocks_no_deliveries(lease)
         # A broker accepts many events per request, so the next lease does not have to wait for free slots.
         self.is_for_brokers = all(
             lease.endpoints[group[0].endpoint_id].max_batch_size > 1 for group in lease.groups
@@ -83,22 +90,23 @@ class InFlight:
     ) -> Steps[None]:
         """Send a group to a broker in rounds.
 
-        A round has all unordered deliveries and one delivery from each ordering group. All results are
-        submitted together. Otherwise an atomic batch could be recorded, and then retried, in parts.
+        A round has all unordered deliveries and one delivery from each ordering group. The results of all
+        rounds are passed to `finish()` together. Otherwise, an atomic batch could be recorded, and then
+        retried, in parts.
         """
         waiting, outcomes = list(group), list[SendResult]()
         while waiting:
             current_round, remaining = (waiting, []) if self._is_atomic(group) else _split_round(waiting)
             results = yield from self._send_round(current_round, config, stopping)
-            stopped = {
+            stopped_lanes = {
                 send_result.delivery.lane
                 for send_result in results
                 if remaining and not self._should_continue(send_result)
             }
-            waiting = [delivery for delivery in remaining if delivery.lane not in stopped]
+            waiting = [delivery for delivery in remaining if delivery.lane not in stopped_lanes]
             outcomes += [
                 *results,
-                *(self._build_unsent_result(each) for each in remaining if each.lane in stopped),
+                *(self._build_unsent_result(each) for each in remaining if each.lane in stopped_lanes),
             ]
         self.finish(outcomes)
 
@@ -165,7 +173,8 @@ class InFlight:
         try:
             return (yield from send_delivery(self.lease, delivery, config, payload, stopping=stopping()))
         except OutOfResources:
-            # This is not the receiver's failure. A result without a payload is retried after a short delay.
+            # The worker is out of resources, which is not the receiver's failure. Omitting the payload makes
+            # the delivery due again after a short delay.
             return SendResult(delivery, None, None, self.lease.now(time.monotonic()))
         except Exception as error:  # Without a result, the request slot would never be released.
             logger.error("Internal error while sending a request: %s", type(error).__name__)
@@ -179,7 +188,7 @@ class InFlight:
         with self._lock:
             self._first_result_at = self._first_result_at or time.monotonic()
             self._results += outcomes
-            self._open -= len(outcomes)
+            self._unfinished_count -= len(outcomes)
             for send_result in outcomes:
                 self._is_routine = self._is_routine and _is_plain_success(send_result)
                 self._payload_references[send_result.delivery.event_id] -= 1
@@ -187,24 +196,24 @@ class InFlight:
                     self._payloads.pop(send_result.delivery.event_id, None)
                 if group := self._groups_by_last_id.pop(send_result.delivery.id, None):
                     self.finished_groups.append(group)
-            should_notify = not self._open or len(self._results) >= RECORD_BATCH_SIZE
+            should_notify = not self._unfinished_count or len(self._results) >= RECORD_BATCH_SIZE
         if should_notify:
             self._notify(self)
 
     @property
     def is_fully_recorded(self) -> bool:
         """Whether all results have been recorded."""
-        return not self._open and not self._results
+        return not self._unfinished_count and not self._results
 
     @property
     def is_sending(self) -> bool:
         """Whether any delivery has no result yet."""
-        return self._open > 0
+        return self._unfinished_count > 0
 
     @property
     def can_delay_recording(self) -> bool:
-        """Whether the lease is complete and may wait until `record_by` to share a transaction with others."""
-        return self._is_routine and not self._open and bool(self._results) and not self.retry_at
+        """Whether the lease is complete and may wait until `record_by` to be recorded with other leases."""
+        return self._is_routine and not self._unfinished_count and bool(self._results) and not self.retry_at
 
     @property
     def record_by(self) -> float:
@@ -215,13 +224,14 @@ class InFlight:
         """Return whether there are results that should be recorded now."""
         if not self._results or now < self.retry_at:
             return False
-        return not self._open or len(self._results) >= RECORD_BATCH_SIZE or now >= self.record_by
+        return not self._unfinished_count or len(self._results) >= RECORD_BATCH_SIZE or now >= self.record_by
 
     def record(self, alias: str) -> Recorded:
         """Record the available results. If the database fails, they are kept for a retry.
 
         Raises:
-            ResultsNotRecordedError: the results of some endpoints were kept, and the others were recorded.
+            ResultsNotRecordedError: the state rows of some endpoints are locked, so their results were kept
+                for a retry. The results of the remaining endpoints were recorded.
         """
         (recorded,) = record_leases(alias, [self])
         return recorded
@@ -240,9 +250,10 @@ class InFlight:
             self._first_result_at = self._first_result_at or time.monotonic()
 
     def record_individually(self, alias: str) -> None:
-        """Record the results one by one after the batch was rejected, so that one cannot block the others.
+        """Record each result in its own transaction, after the database has rejected them as a batch.
 
-        If the database rejects a result, it is recorded without the response.
+        One invalid result then cannot block the remaining results. If the database also rejects a single
+        result, that result is recorded without its response.
 
         Raises:
             ResultsNotRecordedError: some results still could not be recorded.
@@ -298,15 +309,19 @@ def record_leases(alias: str, leases: Sequence[InFlight]) -> list[Recorded]:
     return reports
 
 
-def _blocks_nothing(lease: Lease) -> bool:
-    """Return whether other deliveries can be claimed as usual while this lease is not recorded."""
+def _blocks_no_deliveries(lease: Lease) -> bool:
+    """Return whether other deliveries can be claimed as usual while this lease is not recorded.
+
+    That is the case for a small lease of scheduled, unordered deliveries whose endpoints have at least half
+    of their concurrency limit free and do not use receipts.
+    """
     if lease.has_more or lease.lost or len(lease.deliveries) > MAX_DELAYED_LEASE_SIZE:
         return False
     requests = Counter(group[0].endpoint_id for group in lease.groups)
     return all(each.lane is None and each.trigger == "schedule" for each in lease.deliveries) and all(
-        2 * (lease.endpoints[key].in_flight + count) <= lease.endpoints[key].concurrency_limit
-        and not lease.endpoints[key].wants_receipts
-        for key, count in requests.items()
+        2 * (lease.endpoints[endpoint_id].in_flight + count) <= lease.endpoints[endpoint_id].concurrency_limit
+        and not lease.endpoints[endpoint_id].wants_receipts
+        for endpoint_id, count in requests.items()
     )
 
 
@@ -343,8 +358,8 @@ def prepare_sending(
 ) -> InFlight:
     """Load the configurations and payloads for a lease.
 
-    If that fails, the lease is released. Otherwise its deliveries would wait until it expires, and the expiry
-    would count against them.
+    If loading fails, the lease is released. Otherwise, its deliveries would wait until the lease expires, and
+    the expiry would make them look as if they had crashed a worker.
     """
     try:
         load_missing_configs(alias, lease, configs)
@@ -365,7 +380,7 @@ def load_missing_configs(alias: str, lease: Lease, configs: ConfigCache) -> None
 
 
 def load_payloads(alias: str, lease: Lease) -> dict[int, Payload]:
-    """Return the payloads by event key, and charge large bodies to the shared rate limits."""
+    """Return the payloads by event primary key, and charge large bodies to the shared rate limits."""
     deliveries = (*lease.deliveries, *lease.lost)
     rows, lease.payload_rows.rows = lease.payload_rows.rows, None  # The lease must not keep bodies in memory.
     payloads = (
@@ -391,18 +406,18 @@ def _defer_large_bodies(lease: Lease, payloads: dict[int, Payload]) -> None:
     groups = lease.groups
     if all(len(group) == 1 for group in groups):
         return
-    sent: set[int] = set()
+    kept_event_ids: set[int] = set()
     for group in groups:
-        waiting = 0
+        waiting_bytes = 0
         endpoint = lease.endpoints[group[0].endpoint_id]
         max_bytes = _get_memory_limit(endpoint)
         for index, delivery in enumerate(group):
             payload = payloads.get(delivery.event_id)
-            waiting += len(payload.body or b"") if index and payload else 0
-            if waiting > max_bytes:
+            waiting_bytes += len(payload.body or b"") if index and payload else 0
+            if waiting_bytes > max_bytes:
                 break
-            sent.add(delivery.event_id)
+            kept_event_ids.add(delivery.event_id)
     for group in groups:
         for delivery in group:
-            if delivery.event_id not in sent and (payload := payloads.get(delivery.event_id)):
+            if delivery.event_id not in kept_event_ids and (payload := payloads.get(delivery.event_id)):
                 payloads[delivery.event_id] = replace(payload, body=b"", is_deferred=True)

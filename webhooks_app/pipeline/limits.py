@@ -1,12 +1,13 @@
 """Rate limits, as token buckets for endpoints, tenants and target hosts.
 
 A lease takes tokens in the transaction that claims the deliveries. Deliveries released without an attempt
-return their tokens. An endpoint's bucket is in its state row. Shared buckets are separate rows, which are
-locked in key order after the state rows.
+return their tokens. An endpoint's own bucket is stored in its state row. A shared bucket, such as that of a
+tenant or host, has a separate row. Those rows are locked in key order, after the state rows.
 
 An endpoint is unproven if it has failed and never succeeded. All unproven endpoints of a host share a very
-low limit, so that retries cannot be used to flood a third party. Each owner can use half of it, which leaves
-tokens for other owners. The first success lifts this limit.
+low limit, so that retries cannot be used to flood a third party. The unproven endpoints of one owner can use
+half of that limit, which leaves tokens for other owners. An endpoint's first success exempts it from the
+limit.
 """
 
 import re
@@ -29,10 +30,12 @@ from .work import ClaimedDelivery, Lease
 # polls. Shared buckets refill for longer, because every waiting endpoint would otherwise poll ten times per
 # second.
 REFILL_SECONDS, SHARED_REFILL_SECONDS = 0.1, 5.0
-TOKEN_BYTES = 65_536
-# Each worker can use this fraction of a shared limit without reading its row, so quiet hosts need no query.
+# A request takes one extra token from the shared buckets for each multiple of this size.
+BYTES_PER_EXTRA_TOKEN = 65_536
+# Each worker can use this fraction of a shared limit, its local allowance, without reading the bucket's row.
+# Requests to a host with little traffic therefore need no extra query.
 LOCAL_FRACTION, MAX_LOCAL_BUCKETS = 0.01, 50_000
-UNPROVEN_HOST = "unproven:host:"
+UNPROVEN_HOST_PREFIX = "unproven:host:"
 
 
 @lru_cache(maxsize=4096)
@@ -61,7 +64,7 @@ def get_refill(rate: Rate, seconds: float) -> float:
 
 @dataclass(slots=True)
 class Bucket:
-    """A token bucket that holds `tokens` at the time `at`, of which this transaction has used `taken`."""
+    """A token bucket that holds `tokens` at the time `at`. This transaction has used `taken` of them."""
 
     rate: Rate
     tokens: float
@@ -71,10 +74,11 @@ class Bucket:
     @property
     def tokens_left(self) -> int:
         """The number of whole tokens that remain."""
+        # The small addition keeps a floating-point error from rounding a whole token down.
         return int(self.tokens + 1e-9) - self.taken
 
     def wait(self, refill_seconds: float) -> float:
-        """Return the seconds until the bucket holds `refill_seconds` worth of tokens, and at least one."""
+        """Return the seconds until the bucket holds the tokens of `refill_seconds`, or at least one token."""
         return seconds_until_token(
             self.rate, self.tokens - self.taken - get_refill(self.rate, refill_seconds) + 1.0
         )
@@ -91,7 +95,13 @@ def _refill_bucket(rate: Rate, tokens: float | None, since: datetime | None, now
 
 @dataclass(slots=True)
 class Buckets:
-    """The buckets that apply to the endpoints of a lease. The object is false if there are none."""
+    """The buckets that apply to the endpoints of a lease. The object is false if there are no buckets.
+
+    Attributes:
+        by_endpoint: each endpoint's own bucket, by endpoint ID.
+        shared: the locked shared buckets, by key.
+        keys: the keys of the shared buckets that apply to each endpoint.
+    """
 
     by_endpoint: dict[int, Bucket] = field(default_factory=dict)
     shared: dict[str, Bucket] = field(default_factory=dict)
@@ -146,7 +156,7 @@ def get_shared_limits(
     if settings.HOST_RATE_LIMIT is not None:
         limits[f"host:{get_host(url)}"] = settings.HOST_RATE_LIMIT
     if unproven and (unproven_rate := settings.UNPROVEN_RATE_LIMIT) is not None:
-        limits[f"{UNPROVEN_HOST}{get_host(url)}"] = unproven_rate
+        limits[f"{UNPROVEN_HOST_PREFIX}{get_host(url)}"] = unproven_rate
         # One owner could use many host names that point to the same third party.
         if not is_platform:
             limits[f"unproven:{owner}"] = Rate(
@@ -156,12 +166,12 @@ def get_shared_limits(
 
 
 def read_buckets(
-    tx: Tx, endpoints: Sequence[EndpointSnapshot], due: Mapping[int, int], now: datetime
+    tx: Tx, endpoints: Sequence[EndpointSnapshot], request_counts: Mapping[int, int], now: datetime
 ) -> Buckets:
-    """Read and refill the buckets of these endpoints, and lock the shared ones.
+    """Read and refill the buckets of these endpoints, and lock the shared buckets.
 
-    `due` is the number of requests that each endpoint could send. A shared bucket is skipped if the local
-    allowance covers them.
+    `request_counts` has the number of requests that each endpoint could send. A shared bucket is skipped if
+    the worker's local allowance covers all of those requests.
     """
     buckets = Buckets()
     demand: dict[str, int] = {}
@@ -171,9 +181,9 @@ def read_buckets(
             buckets.by_endpoint[endpoint.endpoint_id] = _refill_bucket(
                 endpoint.rate, endpoint.state.tokens, endpoint.state.tokens_at, now
             )
-        for key in endpoint.shared:
-            demand[key] = demand.get(key, 0) + due[endpoint.endpoint_id]
-        limits |= endpoint.shared
+        for key in endpoint.shared_limits:
+            demand[key] = demand.get(key, 0) + request_counts[endpoint.endpoint_id]
+        limits |= endpoint.shared_limits
     to_lock = {
         key: rate
         for key, rate in limits.items()
@@ -183,7 +193,8 @@ def read_buckets(
     }
     if to_lock:
         buckets.keys = {
-            endpoint.endpoint_id: tuple(to_lock.keys() & endpoint.shared.keys()) for endpoint in endpoints
+            endpoint.endpoint_id: tuple(to_lock.keys() & endpoint.shared_limits.keys())
+            for endpoint in endpoints
         }
         buckets.shared = lock_buckets(tx, to_lock, now)
     return buckets
@@ -237,14 +248,17 @@ def lock_buckets(tx: Tx, limits: Mapping[str, Rate], now: datetime) -> dict[str,
 def count_size_tokens(lease: Lease, sizes: Mapping[int, int]) -> Counter[int]:
     """Return each endpoint's extra tokens: one per 64 KiB of a request.
 
-    `sizes` has the body sizes by event key.
+    `sizes` has the body sizes by event primary key.
     """
     tokens: Counter[int] = Counter()
     for group in lease.groups:
-        key, bodies = group[0].endpoint_id, [sizes.get(each.event_id, 0) for each in group]
-        if (total := sum(bodies)) >= TOKEN_BYTES:
-            is_atomic = lease.endpoints[key].atomic_batches
-            tokens[key] += sum(size // TOKEN_BYTES for size in ([total] if is_atomic else bodies))
+        endpoint_id, body_sizes = group[0].endpoint_id, [sizes.get(each.event_id, 0) for each in group]
+        if (total := sum(body_sizes)) >= BYTES_PER_EXTRA_TOKEN:
+            is_atomic = lease.endpoints[endpoint_id].atomic_batches
+            tokens[endpoint_id] += sum(
+                size // BYTES_PER_EXTRA_TOKEN for size in ([total] if is_atomic else body_sizes)
+            )
+    # Unary plus drops the zero counts.
     return +tokens
 
 
@@ -256,8 +270,10 @@ def charge_bytes(tx: Tx, lease: Lease, tokens: Mapping[int, int]) -> None:
     costs: dict[str, int] = {}
     limits: dict[str, Rate] = {}
     for endpoint_id, extra in tokens.items():
-        for key, rate in lease.endpoints[endpoint_id].shared.items():
-            if not key.startswith(UNPROVEN_HOST):  # A negative balance would block other owners' retries.
+        for key, rate in lease.endpoints[endpoint_id].shared_limits.items():
+            if not key.startswith(
+                UNPROVEN_HOST_PREFIX
+            ):  # A negative balance would block other owners' retries.
                 limits[key] = rate
                 costs[key] = costs.get(key, 0) + extra
     if costs:
@@ -269,8 +285,12 @@ def charge_bytes(tx: Tx, lease: Lease, tokens: Mapping[int, int]) -> None:
 
 def save_buckets(tx: Tx, buckets: Mapping[str, Bucket]) -> None:
     """Save the shared buckets from which tokens were taken."""
-    time = tx.dialect.adapt_datetime
-    rows = [(key, each.tokens - each.taken, time(each.at)) for key, each in buckets.items() if each.taken]
+    adapt_datetime = tx.dialect.adapt_datetime
+    rows = [
+        (key, each.tokens - each.taken, adapt_datetime(each.at))
+        for key, each in buckets.items()
+        if each.taken
+    ]
     if rows:
         item, values = tx.dialect.values_table(
             {"name": "text", "remaining": "double precision", "counted_at": "timestamptz"}, rows
@@ -287,21 +307,24 @@ def refund_tokens(
 ) -> None:
     """Refund the tokens of deliveries released without an attempt.
 
-    Buckets are capped at their burst size when read.
+    A refund can raise a bucket above its burst size. That is harmless, because the excess is dropped when the
+    bucket is read.
     """
-    shared: Counter[str] = Counter()
+    shared_refunds: Counter[str] = Counter()
     for delivery in released:
         endpoint, state = lease.endpoints[delivery.endpoint_id], states[delivery.endpoint_id]
         if endpoint.atomic_batches:
             continue  # The whole batch used only one token.
         if endpoint.rate is not None and state.tokens is not None:
             state.tokens += 1
-        shared.update(endpoint.shared.keys() & lease.limits)
-    if shared:
-        condition, values = tx.dialect.in_condition("key", sorted(shared))
+        shared_refunds.update(endpoint.shared_limits.keys() & lease.limits)
+    if shared_refunds:
+        condition, values = tx.dialect.in_condition("key", sorted(shared_refunds))
         tx.execute(f"{_LOCK.format(condition)} {tx.dialect.row_lock_sql}", values)
-        item, values = tx.dialect.values_table({"name": "text", "refund": "int"}, sorted(shared.items()))
+        source, values = tx.dialect.values_table(
+            {"name": "text", "refund": "int"}, sorted(shared_refunds.items())
+        )
         tx.execute(
-            f"UPDATE webhooks_app_ratebucket SET tokens = tokens + v.refund FROM {item} WHERE key = v.name",
+            f"UPDATE webhooks_app_ratebucket SET tokens = tokens + v.refund FROM {source} WHERE key = v.name",
             values,
         )

@@ -1,7 +1,8 @@
 """Call the project's `on_event` functions after each event is fanned out.
 
-They run in their own thread, so they cannot delay or duplicate deliveries. A call is not retried: one that
-fails, does not fit into the queue or is left over at the shutdown deadline is logged.
+The functions, called listeners, run in their own thread, so they cannot delay or duplicate deliveries. Calls
+are not retried. An error is logged if a call fails, if the queue is full, or if a call is still queued at the
+shutdown deadline.
 """
 
 import json
@@ -44,11 +45,12 @@ class FannedOut:
     subject: str | None
     environment: str
     webhooks: int
-    _place: tuple[str, int]
+    # The database alias and the primary key of the event's outbox entry.
+    _outbox_location: tuple[str, int]
 
     def data(self) -> Any:
         """Load the event's data from the outbox. Return None if the payload has been removed."""
-        alias, key = self._place
+        alias, key = self._outbox_location
         rows = OutboxEntry.objects.using(alias).filter(pk=key, event_id=self.event_id)
         body = rows.values_list("body", flat=True).first()
         return json.loads(bytes(body))["data"] if body else None
@@ -83,7 +85,7 @@ def on_event(*patterns: str) -> Callable[[L], L]:
     return register
 
 
-# None only wakes the thread.
+# The queued calls. An item of None only wakes the thread.
 _waiting: queue.Queue[tuple[Listener, FannedOut] | None] = queue.Queue(MAX_QUEUED_CALLS)
 
 
@@ -102,7 +104,10 @@ class ListenerThread:
             _waiting.put_nowait(None)
 
     def join(self, seconds: float) -> bool:
-        """Wait for the queued calls and return whether all finished. The others are logged and discarded."""
+        """Wait for the queued calls and return whether all of them finished.
+
+        Calls that are still queued after `seconds` are logged and discarded.
+        """
         self._thread.join(seconds)
         if not self._thread.is_alive():
             return True
@@ -114,7 +119,8 @@ class ListenerThread:
         bypass_pools()
         while not (self._stopping and _waiting.empty()):
             with suppress(queue.Empty):
-                # The timeout matters only if another consumer takes the wake-up of `stop`.
+                # `stop()` queues None to wake this thread. The timeout covers the case that another thread
+                # takes that item.
                 if call := _waiting.get(timeout=1):
                     _call(*call)
             if _waiting.empty():
@@ -167,7 +173,7 @@ def queue_calls(outbox_alias: str, events: Sequence[PlannedEvent]) -> None:
             subject=entry.subject,
             environment=entry.environment,
             webhooks=len(each.endpoint_ids),
-            _place=(outbox_alias, entry.id),
+            _outbox_location=(outbox_alias, entry.id),
         )
         for patterns, listener in _listeners:
             if any(matches(pattern, entry.type) for pattern in patterns):

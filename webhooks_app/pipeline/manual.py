@@ -25,8 +25,9 @@ from .states import lock_states
 from .work import Lease
 
 RECORD_RETRY_SECONDS = 0.2
-# A web server thread waits for the response. This cap equals the default of `max_total_timeout`, so it
-# shortens a policy's timeout only in projects that have raised that bound.
+# The maximum request timeout in seconds, because a web server thread waits for the response. This equals the
+# default of `max_total_timeout`, so it shortens a policy's timeout only in projects that have raised that
+# bound.
 LONGEST_WAIT = 60.0
 
 
@@ -40,7 +41,10 @@ class GoneError(Exception):
 
 @dataclass(frozen=True, slots=True)
 class ManualResult:
-    """The attempt's ID and the delivery's state. The ID is None if the body is temporarily unavailable."""
+    """The attempt's ID and the delivery's state.
+
+    `attempt_id` is None if no attempt was made because the event's body is temporarily unavailable.
+    """
 
     attempt_id: UUID | None
     state: str

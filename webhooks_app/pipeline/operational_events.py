@@ -1,7 +1,9 @@
 """Write operational events, such as `webhook.disabled`, and the pipeline's audit entries.
 
-Both are written in the transaction of the change that they report. Operational events bypass the outbox and
-store their body in the Event row.
+The events and the audit entries are written in the transaction of the change that they report. Operational
+events bypass the outbox and store their body in the Event row.
+
+A gap notice tells a receiver that it has missed an event. Only some formats, such as MCP, send gap notices.
 """
 
 from collections.abc import Collection, Mapping, Sequence
@@ -52,12 +54,13 @@ _EVENT_TYPES = {
     "webhook.recovered": "webhook.recovered",
     "webhook.warned": "webhook.warning",
 }
-# If more deliveries to one endpoint fail for the same reason in one transaction, they share one event.
+# If more than this many deliveries to one endpoint fail for the same reason in one transaction, a single
+# event reports all of them.
 MAX_INDIVIDUAL_REPORTS = 10
 # The `fan_out_cursor` of an event whose partner could not be looked up. See `resolve_partners`.
 PARTNER_UNKNOWN = -1
 
-_SUBJECTS = """SELECT id, public_id, tenant_id, partner_id, environment, formats, policy, policy_overrides
+_ENDPOINTS = """SELECT id, public_id, tenant_id, partner_id, environment, formats, policy, policy_overrides
 FROM webhooks_app_endpoint WHERE {}"""
 _TYPES = get_column_types(
     Event,
@@ -72,12 +75,14 @@ _AUDIT_TYPES = get_column_types(
 
 
 @dataclass(frozen=True, slots=True)
-class _Subject:
+class _ReportedEndpoint:
     """The endpoint that an event or audit entry is about.
 
     Attributes:
+        key: the endpoint's primary key.
+        own_partner_id: the partner that owns the endpoint, if it is a partner endpoint.
         partner_id: the partner of the endpoint or of its tenant.
-        notify_tenant: the policy lets the tenant's other endpoints receive events about this one.
+        notify_tenant: the policy lets the tenant's other endpoints receive events about this endpoint.
         formats: the endpoint's format history as JSON, with the current format first.
     """
 
@@ -99,29 +104,29 @@ def write_changes(tx: Tx, changes: Sequence[HealthChange], now: datetime) -> Non
     """
     if not changes:
         return
-    subjects = _read_subjects(tx, {change.endpoint_id for change in changes})
+    endpoints = _read_reported_endpoints(tx, {change.endpoint_id for change in changes})
     events = [(_EVENT_TYPES[change.kind], change) for change in changes if change.kind in _EVENT_TYPES]
-    ids = _insert_events(tx, events, subjects, now=now)
+    ids = _insert_events(tx, events, endpoints, now=now)
     for change in changes:
         details = {"reason": change.reason, **_format_datetimes(change.data)}
         if change.kind in _EVENT_TYPES:
             details["event_id"] = ids[change.kind, change.endpoint_id, change.reason]
-        _write_audit_entry(tx, change.kind, subjects[change.endpoint_id], details, now=now)
+        _write_audit_entry(tx, change.kind, endpoints[change.endpoint_id], details, now=now)
 
 
 def write_audit(tx: Tx, changes: Sequence[HealthChange], now: datetime) -> None:
     """Write the audit entries of changes that no attempt caused."""
-    subjects = _read_subjects(tx, {each.endpoint_id for each in changes})
+    endpoints = _read_reported_endpoints(tx, {each.endpoint_id for each in changes})
     for each in changes:
-        _write_audit_entry(tx, each.kind, subjects[each.endpoint_id], {"reason": each.reason}, now=now)
+        _write_audit_entry(tx, each.kind, endpoints[each.endpoint_id], {"reason": each.reason}, now=now)
 
 
 def write_failure_events(tx: Tx, failed: Sequence[FailedDelivery], now: datetime) -> set[int]:
-    """Write `webhook.attempt_exhausted` events for unsuccessful deliveries, except canceled ones.
+    """Write `webhook.attempt_exhausted` events for failed deliveries that were not canceled.
 
     Deliveries of operational events are ignored, because two failing receivers would otherwise report each
-    other forever. Many failures at one endpoint share an event, because disabling it can fail millions of
-    deliveries.
+    other forever. Many failures at one endpoint share an event, because disabling an endpoint can fail
+    millions of deliveries.
 
     Return the IDs of endpoints that now have dead letters or gap notices due.
     """
@@ -129,41 +134,47 @@ def write_failure_events(tx: Tx, failed: Sequence[FailedDelivery], now: datetime
         return set()
     condition, values = tx.dialect.in_condition("id", sorted({each.event_id for each in failed}))
     tx.execute(f"SELECT id, public_id, type FROM webhooks_app_event WHERE {condition}", values)
-    names = {
+    event_ids_and_types = {
         key: (public_id, type) for key, public_id, type in tx.fetchall() if type not in OPERATIONAL_TYPES
     }
     groups: dict[tuple[int, str, str], list[FailedDelivery]] = {}
     for each in failed:
-        if each.event_id in names and each.state != CANCELLED:
+        if each.event_id in event_ids_and_types and each.state != CANCELLED:
             groups.setdefault((each.endpoint_id, each.state, each.error), []).append(each)
     events = []
     for group in groups.values():
         reported, count = (group, 1) if len(group) <= MAX_INDIVIDUAL_REPORTS else (group[:1], len(group))
         events += [
-            (ATTEMPT_EXHAUSTED, _describe_failure(each, *names[each.event_id], count)) for each in reported
+            (ATTEMPT_EXHAUSTED, _describe_failure(each, *event_ids_and_types[each.event_id], count))
+            for each in reported
         ]
     if not events:
         return set()
-    subjects = _read_subjects(tx, {key for key, _, _ in groups})
-    _insert_events(tx, events, subjects, now=now)
-    gaps = _write_gaps(tx, [change for _, change in events], subjects, now)
-    return gaps | write_dead_letters(tx, [each for group in groups.values() for each in group], now)
+    endpoints = _read_reported_endpoints(tx, {key for key, _, _ in groups})
+    _insert_events(tx, events, endpoints, now=now)
+    notified_endpoint_ids = _queue_gap_notices(tx, [change for _, change in events], endpoints, now)
+    return notified_endpoint_ids | write_dead_letters(
+        tx, [each for group in groups.values() for each in group], now
+    )
 
 
-def _write_gaps(
-    tx: Tx, failures: Sequence[HealthChange], subjects: Mapping[int, _Subject], now: datetime
+def _queue_gap_notices(
+    tx: Tx, failures: Sequence[HealthChange], endpoints: Mapping[int, _ReportedEndpoint], now: datetime
 ) -> set[int]:
-    """Queue one failure event at each affected endpoint whose format sends it as a gap notice."""
-    gaps = {
-        each.endpoint_id: _derive_event_id(ATTEMPT_EXHAUSTED, subjects[each.endpoint_id], each, now)
+    """Queue a gap notice at each failing endpoint whose format has them, and return the endpoints' IDs.
+
+    The notice is a delivery of one of the endpoint's own `webhook.attempt_exhausted` events.
+    """
+    notice_event_ids = {
+        each.endpoint_id: _derive_event_id(ATTEMPT_EXHAUSTED, endpoints[each.endpoint_id], each, now)
         for each in failures
-        if _reports_gap(subjects[each.endpoint_id], each.data["error"])
+        if _reports_gap(endpoints[each.endpoint_id], each.data["error"])
     }
-    for key, event_id in sorted(gaps.items()):
+    for endpoint_id, event_id in sorted(notice_event_ids.items()):
         tx.execute("SELECT id FROM webhooks_app_event WHERE public_id = %s", [event_id])
-        items = [requeue.QueueItem(event_key, None, None, now, None) for (event_key,) in tx.fetchall()]
-        requeue.queue(tx, key, items, priority=requeue.RETRY, now=now)
-    return set(gaps)
+        items = [requeue.QueueItem(event_pk, None, None, now, None) for (event_pk,) in tx.fetchall()]
+        requeue.queue(tx, endpoint_id, items, priority=requeue.RETRY, now=now)
+    return set(notice_event_ids)
 
 
 def _describe_failure(delivery: FailedDelivery, event_id: str, event_type: str, count: int) -> HealthChange:
@@ -180,11 +191,11 @@ def _describe_failure(delivery: FailedDelivery, event_id: str, event_type: str, 
     )
 
 
-def _read_subjects(tx: Tx, keys: Collection[int]) -> dict[int, _Subject]:
+def _read_reported_endpoints(tx: Tx, keys: Collection[int]) -> dict[int, _ReportedEndpoint]:
     condition, values = tx.dialect.in_condition("id", sorted(keys))
-    tx.execute(_SUBJECTS.format(condition), values)
-    subjects = {
-        key: _Subject(
+    tx.execute(_ENDPOINTS.format(condition), values)
+    endpoints = {
+        key: _ReportedEndpoint(
             key,
             public_id,
             tenant,
@@ -196,7 +207,7 @@ def _read_subjects(tx: Tx, keys: Collection[int]) -> dict[int, _Subject]:
         )
         for key, public_id, tenant, partner, environment, formats, *policy in tx.fetchall()
     }
-    tenants = {each.tenant_id for each in subjects.values() if each.tenant_id is not None}
+    tenants = {each.tenant_id for each in endpoints.values() if each.tenant_id is not None}
     partners = look_up_partners(tx, tenants, get_scheduler_state().backoffs.operational_events)
     return {
         key: replace(
@@ -204,47 +215,56 @@ def _read_subjects(tx: Tx, keys: Collection[int]) -> dict[int, _Subject]:
         )
         if each.tenant_id is not None
         else each
-        for key, each in subjects.items()
+        for key, each in endpoints.items()
     }
 
 
 def resolve_partners(alias: str) -> None:
-    """Release the operational events that were written while their partner could not be looked up.
+    """Add the partner to operational events that were written while the partner lookup was failing.
 
-    Such an event is held back from fan-out, so that the change it reports can be committed anyway.
+    Such an event is written without its partner, so that the change it reports can still be committed.
+    Fan-out skips the event until this function has added the partner.
     """
     events = Event.objects.using(alias).filter(fanned_out_at=None, fan_out_cursor=PARTNER_UNKNOWN)
     endpoints = Endpoint.objects.using(alias).filter(pk__in=events.values("about_endpoint_id"))
-    tenants = {key: str(tenant_id) for key, tenant_id in endpoints.values_list("pk", "tenant_id")}
+    tenants = {
+        endpoint_id: str(tenant_id) for endpoint_id, tenant_id in endpoints.values_list("pk", "tenant_id")
+    }
     with open_cursor(alias) as tx:
         partners = look_up_partners(
             tx, set(tenants.values()), get_scheduler_state().backoffs.operational_events
         )
-    for key, tenant_id in tenants.items():
+    for endpoint_id, tenant_id in tenants.items():
         if tenant_id in partners:
-            events.filter(about_endpoint_id=key).update(partner_id=partners[tenant_id], fan_out_cursor=0)
+            events.filter(about_endpoint_id=endpoint_id).update(
+                partner_id=partners[tenant_id], fan_out_cursor=0
+            )
 
 
-def _reports_gap(subject: _Subject, error: str) -> bool:
-    latest = stored_json.read_formats(loads(subject.formats or "[]"))[:1]
+def _reports_gap(endpoint: _ReportedEndpoint, error: str) -> bool:
+    latest = stored_json.read_formats(loads(endpoint.formats or "[]"))[:1]
     return any(get_traits(each["format"]).reports_gap(each["source"], error) for each in latest)
 
 
 def _insert_events(
-    tx: Tx, events: Sequence[tuple[str, HealthChange]], subjects: Mapping[int, _Subject], *, now: datetime
+    tx: Tx,
+    events: Sequence[tuple[str, HealthChange]],
+    endpoints: Mapping[int, _ReportedEndpoint],
+    *,
+    now: datetime,
 ) -> dict[tuple[str, int, str], str]:
     """Insert the events, and return their IDs by kind of change, endpoint and reason."""
     rows: dict[str, tuple[Any, ...]] = {}
     ids: dict[tuple[str, int, str], str] = {}
     timestamp = tx.dialect.adapt_datetime(now)
     for type, change in events:
-        subject = subjects[change.endpoint_id]
-        event_id = _derive_event_id(type, subject, change, now)
-        tenant_id = subject.tenant_id if subject.notify_tenant else None
-        body = _build_body(event_id, type, subject, change, at=now)
-        scope = (tenant_id, subject.partner_id, subject.environment)
-        cursor = 0 if subject.is_partner_known else PARTNER_UNKNOWN
-        rows[event_id] = (event_id, type, *scope, timestamp, timestamp, body, subject.key, cursor)
+        endpoint = endpoints[change.endpoint_id]
+        event_id = _derive_event_id(type, endpoint, change, now)
+        tenant_id = endpoint.tenant_id if endpoint.notify_tenant else None
+        body = _build_body(event_id, type, endpoint, change, at=now)
+        scope = (tenant_id, endpoint.partner_id, endpoint.environment)
+        cursor = 0 if endpoint.is_partner_known else PARTNER_UNKNOWN
+        rows[event_id] = (event_id, type, *scope, timestamp, timestamp, body, endpoint.key, cursor)
         ids[change.kind, change.endpoint_id, change.reason] = event_id
     if rows:
         tail = "ON CONFLICT (public_id) DO NOTHING"
@@ -252,17 +272,19 @@ def _insert_events(
     return ids
 
 
-def _derive_event_id(type: str, subject: _Subject, change: HealthChange, now: datetime) -> str:
-    seed = f"{type}:{subject.public_id}:{change.cause}"
+def _derive_event_id(type: str, endpoint: _ReportedEndpoint, change: HealthChange, now: datetime) -> str:
+    seed = f"{type}:{endpoint.public_id}:{change.cause}"
     if type == "webhook.warning":
         seed += f":{change.reason}"
     return system_event_id(at=change.at or now, seed=seed)
 
 
-def _build_body(event_id: str, type: str, subject: _Subject, change: HealthChange, *, at: datetime) -> bytes:
+def _build_body(
+    event_id: str, type: str, endpoint: _ReportedEndpoint, change: HealthChange, *, at: datetime
+) -> bytes:
     reason = {} if type == ATTEMPT_EXHAUSTED else {"reason": change.reason}
-    data = {"webhook_id": subject.public_id, **reason, **_format_datetimes(change.data)}
-    return build_operational_body(event_id, type, data, tenant_id=subject.tenant_id, at=at)
+    data = {"webhook_id": endpoint.public_id, **reason, **_format_datetimes(change.data)}
+    return build_operational_body(event_id, type, data, tenant_id=endpoint.tenant_id, at=at)
 
 
 def _format_datetimes(data: Mapping[str, Any]) -> dict[str, Any]:
@@ -273,8 +295,15 @@ def _format_datetimes(data: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _write_audit_entry(
-    tx: Tx, action: str, subject: _Subject, details: Mapping[str, Any], *, now: datetime
+    tx: Tx, action: str, endpoint: _ReportedEndpoint, details: Mapping[str, Any], *, now: datetime
 ) -> None:
-    scope = ("system", "deliveries", "webhook", subject.public_id, subject.tenant_id, subject.own_partner_id)
+    scope = (
+        "system",
+        "deliveries",
+        "webhook",
+        endpoint.public_id,
+        endpoint.tenant_id,
+        endpoint.own_partner_id,
+    )
     entry = (new_id("aud"), action, *scope, "", dumps(details), tx.dialect.adapt_datetime(now))
     tx.insert("webhooks_app_auditentry", _AUDIT_TYPES, [entry])

@@ -1,12 +1,13 @@
 """Ordering groups: deliveries with the same endpoint and `lane` column, which are sent in `position` order.
 
 A lease claims the oldest rows of a group, and one request slot sends them in sequence. A group is blocked
-while its first row is in flight or waits for a retry. Due rows behind it are then descheduled by setting
-`due_at` to NULL. Otherwise they would hide the due rows of other groups, and the periodic sweep would find
-them repeatedly.
+while its first row, the head, is in flight or waits for a retry. The due rows behind the head are then
+descheduled, which means that their `due_at` is set to NULL. Otherwise, those rows would fill the results of
+each query and hide the due rows of other groups, and the periodic sweep would find them repeatedly.
 
-A FIFO endpoint has the single group "". Its rows are not descheduled behind a request in flight, because
-they will be sent shortly, unless other groups remain from an earlier ordering mode.
+A FIFO endpoint has a single group, whose `lane` is "". Its rows are not descheduled while the head is in
+flight, because they will be sent shortly. The exception is a FIFO endpoint that still has other groups from
+an earlier ordering mode.
 
 Invariant: the pending row with the lowest position in each group has a `due_at`.
 """
@@ -20,6 +21,7 @@ from typing import Any, TypeAlias
 from ..db.dialect import format_array_literal
 from ..db.transactions import Tx
 
+# An ordering group: the endpoint ID and the value of the `lane` column.
 Lane: TypeAlias = tuple[int, str]
 
 FIFO_LANE = ""
@@ -47,10 +49,16 @@ _KINDS = ("bigint", "text")
 
 @dataclass(frozen=True, slots=True)
 class OrderedRow:
-    """A pending row of an ordering group: the requested columns, and what blocks it."""
+    """A pending row of an ordering group.
+
+    Attributes:
+        columns: the values of the requested columns.
+        is_due_later: the row is not due yet.
+        is_leased: the row is in flight.
+    """
 
     columns: tuple[Any, ...]
-    is_later: bool
+    is_due_later: bool
     is_leased: bool
 
 
@@ -62,8 +70,8 @@ def read_heads(
     heads: dict[Lane, list[OrderedRow]] = {}
     query = _HEADS.replace("{columns}", columns)
     for row in _query_each(tx, query, lanes, before=(timestamp, timestamp), after=(limit,)):
-        delivery_id, endpoint_id, *others, lane, is_later, is_leased = row
-        each = OrderedRow((delivery_id, endpoint_id, *others), bool(is_later), bool(is_leased))
+        delivery_id, endpoint_id, *others, lane, is_due_later, is_leased = row
+        each = OrderedRow((delivery_id, endpoint_id, *others), bool(is_due_later), bool(is_leased))
         heads.setdefault((endpoint_id, lane), []).append(each)
     return heads
 
@@ -75,30 +83,52 @@ def deschedule_blocked(
 
     Return the IDs of the descheduled deliveries and of the endpoints that have more due rows.
     """
-    busy = {(key, lane) for (key, lane), row in blocked.items() if lane == FIFO_LANE and row.is_leased}
-    mixed = {
-        key for (key,) in _query_each(tx, _OTHER_LANES, [(endpoint_id,) for endpoint_id, _ in sorted(busy)])
+    sending_fifo_lanes = {
+        (endpoint_id, lane)
+        for (endpoint_id, lane), row in blocked.items()
+        if lane == FIFO_LANE and row.is_leased
     }
-    hiding = {(key, lane) for key, lane in blocked if (key, lane) not in busy or key in mixed}
-    endpoints = sorted({endpoint_id for endpoint_id, _ in hiding})
+    ids_with_other_lanes = {
+        endpoint_id
+        for (endpoint_id,) in _query_each(
+            tx, _OTHER_LANES, [(endpoint_id,) for endpoint_id, _ in sorted(sending_fifo_lanes)]
+        )
+    }
+    lanes_to_deschedule = {
+        (endpoint_id, lane)
+        for endpoint_id, lane in blocked
+        if (endpoint_id, lane) not in sending_fifo_lanes or endpoint_id in ids_with_other_lanes
+    }
+    endpoint_ids = sorted({endpoint_id for endpoint_id, _ in lanes_to_deschedule})
     # Deschedule at least as many rows as a lease reads, or the next lease would read them again.
-    limit = max(MAX_GROUP_SIZE, MAX_DESCHEDULED_PER_LEASE // max(1, len(endpoints)))
+    limit = max(MAX_GROUP_SIZE, MAX_DESCHEDULED_PER_LEASE // max(1, len(endpoint_ids)))
     timestamp = tx.dialect.adapt_datetime(now)
-    due = _query_each(tx, _DUE, [(each,) for each in endpoints], after=(timestamp, timestamp, limit))
-    to_deschedule = {delivery_id: key for delivery_id, key, lane in due if (key, lane) in hiding}
+    due_rows = _query_each(tx, _DUE, [(each,) for each in endpoint_ids], after=(timestamp, timestamp, limit))
+    to_deschedule = {
+        delivery_id: endpoint_id
+        for delivery_id, endpoint_id, lane in due_rows
+        if (endpoint_id, lane) in lanes_to_deschedule
+    }
     if to_deschedule:
         condition, values = tx.dialect.in_condition("id", sorted(to_deschedule))
         tx.execute(f"UPDATE webhooks_app_delivery SET due_at = NULL WHERE {condition}", values)
-    due_counts, descheduled = Counter(key for _, key, _ in due), Counter(to_deschedule.values())
-    more = {each for each in endpoints if due_counts[each] == limit or due_counts[each] > descheduled[each]}
-    return set(to_deschedule), more
+    due_counts, descheduled = (
+        Counter(endpoint_id for _, endpoint_id, _ in due_rows),
+        Counter(to_deschedule.values()),
+    )
+    ids_with_more_rows = {
+        each for each in endpoint_ids if due_counts[each] == limit or due_counts[each] > descheduled[each]
+    }
+    return set(to_deschedule), ids_with_more_rows
 
 
 def schedule_group_heads(tx: Tx, lanes: Collection[Lane], now: datetime, *, limit: int = 1) -> set[int]:
     """Make the first rows of these groups due, after earlier rows were finished or moved.
 
-    The caller holds the state row locks. `limit` is the number of rows per group, and is more than 1 if the
-    whole group is going to fail. Return the IDs of the endpoints that now have a due row.
+    The caller holds the state row locks. `limit` is the number of rows to make due in each group. Pass more
+    than 1 if the whole group is going to fail.
+
+    Return the IDs of the endpoints at which a descheduled row became due.
     """
     rows = _query_each(tx, _FIRST, sorted(set(lanes)), after=(limit,))
     descheduled = {delivery_id: endpoint_id for delivery_id, endpoint_id, due_at in rows if due_at is None}

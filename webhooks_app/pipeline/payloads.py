@@ -36,7 +36,7 @@ class _PayloadRow(NamedTuple):
     outbox_id: Any  # NULL unless the body is in an outbox.
     tenant_id: str | None
     retention_days: int | None
-    replay_of: Any  # This and `replay` are NULL unless the event is a replay copy.
+    replay_of: Any  # `replay_of` and `replay` are NULL unless the event is a replay copy.
     replay: Any
     partner_id: str | None
     traceparent: str | None
@@ -56,10 +56,10 @@ def prefetch_payloads(tx: Tx, event_ids: Collection[int]) -> Result:
 
 
 def read_payloads(alias: str, event_ids: Collection[int]) -> dict[int, Payload]:
-    """Return the payloads by event key, with one query plus one for each other outbox database.
+    """Return the payloads by event primary key, with one query plus one for each other outbox database.
 
-    `body` is None if the event or its body has been removed. That includes an outbox restored from a backup
-    in which the entry's key belongs to another event.
+    `body` is None if the event or its body has been removed. It is also None if the outbox was restored from
+    a backup and the entry's primary key now belongs to another event.
 
     An event and its replay copies are omitted, and therefore retried later, if their outbox database is
     unavailable or no longer configured, or if their tenant's retention period cannot be looked up.

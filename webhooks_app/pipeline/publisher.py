@@ -28,18 +28,21 @@ PRUNE = "webhooks_app.prune"
 RUN_JOBS = "webhooks_app.run_jobs"
 ALERT = "webhooks_app.alert"
 
-# Wake-ups that are less than this far apart form a stream. A worker keeps polling during a stream (see
-# `worker.polling`), so the interval between messages doubles from the minimum to the maximum.
+# Calls of `wake()` that are less than STREAM_GAP_SECONDS apart form a stream. A worker polls frequently
+# during a stream (see `worker.polling`) and needs few messages. The interval between messages therefore
+# doubles after each message, from the minimum up to the maximum.
 STREAM_GAP_SECONDS = 0.06
 MIN_INTERVAL_SECONDS, MAX_INTERVAL_SECONDS = 0.0125, 0.4
-# Workers rarely poll for jobs and inbound events, so these messages have a lower maximum.
+# Workers rarely poll for jobs and inbound events, so messages for that work have a shorter maximum interval.
 MAX_JOB_INTERVAL_SECONDS = 0.05
-# Each emitting process sends about 20 wake-up messages per second at most, and each counts as a task.
+# The lowest reasonable value of Celery's `max_tasks_per_child`. Each emitting process sends up to about 20
+# wake-up messages per second, and each message counts as a task.
 MIN_TASKS_PER_CHILD = 1_000
 EXIT_TIMEOUT_SECONDS = 0.5
-# After a failure, the publisher thread retries. Without a thread, publishing pauses instead.
+# After a failure, the publisher thread retries after RETRY_SECONDS. If no thread can run, callers stop
+# publishing for PAUSE_SECONDS instead.
 RETRY_SECONDS, PAUSE_SECONDS = 1.0, 5.0
-# An older message is useless, because workers have polled since it was sent.
+# A wake-up message expires after this time, because workers have polled in the meantime.
 MESSAGE_TTL_SECONDS = 60.0
 # Without these timeouts, an unresponsive Redis server would block the publisher indefinitely.
 _REDIS_TIMEOUTS = {"socket_connect_timeout": 0.3, "socket_timeout": 0.3, "retry_on_timeout": False}
@@ -69,7 +72,7 @@ class CeleryQueue:
         from celery import current_app
 
         settings = current()
-        bulk = settings.BULK_QUEUE_NAME if task == RUN_JOBS else None
+        bulk_queue = settings.BULK_QUEUE_NAME if task == RUN_JOBS else None
         try:
             if self._producer is None:
                 self._producer = current_app.amqp.Producer(
@@ -77,7 +80,7 @@ class CeleryQueue:
                 )
             current_app.send_task(
                 task,
-                queue=bulk or settings.QUEUE_NAME,
+                queue=bulk_queue or settings.QUEUE_NAME,
                 expires=MESSAGE_TTL_SECONDS,
                 ignore_result=True,
                 retry=False,
@@ -99,8 +102,8 @@ class CeleryQueue:
 
 def _create_connection(app: Any) -> Any:
     options = dict(app.conf.broker_transport_options or {})
-    probe = app.connection_for_write()
-    if probe.transport_cls in ("redis", "rediss"):
+    default_connection = app.connection_for_write()
+    if default_connection.transport_cls in ("redis", "rediss"):
         options = {**options, **_REDIS_TIMEOUTS}
     return app.connection_for_write(transport_options=options, connect_timeout=0.5, heartbeat=0)
 
@@ -161,7 +164,7 @@ def register_queue(name: str, factory: Callable[[], Queue]) -> None:
 
 
 class Publisher:
-    """Publishes wake-up messages from a thread, and merges those that follow each other closely."""
+    """Publishes wake-up messages from a thread, and merges messages that follow each other closely."""
 
     def __init__(self, queue: Queue) -> None:
         self._queue = queue
@@ -178,7 +181,8 @@ class Publisher:
     def wake(self, task: str) -> None:
         """Queue a wake-up message.
 
-        Broker errors are only logged, and the call blocks only if no thread can run.
+        Broker errors are logged instead of raised. The call waits for the broker only if the process cannot
+        run a publisher thread.
         """
         if getattr(self._queue, "is_synchronous", False):
             self._queue.publish(task)
@@ -236,7 +240,7 @@ class Publisher:
             self._wait_for_interval()
 
     def _wait_for_interval(self) -> None:
-        """Sleep until the next message may be sent, which is at the end of the interval or of the stream."""
+        """Sleep until the current interval has passed or the stream has ended, whichever comes first."""
         published_at = time.monotonic()
         time.sleep(MIN_INTERVAL_SECONDS)
         while True:

@@ -1,9 +1,9 @@
 """Storage quotas, as token buckets of the bytes that each tenant and partner can still store.
 
-API requests are charged for their events and for the first attempt of each delivery. This module charges
-whatever else the pipeline stores to a second bucket of the same size, which belongs to the endpoint's owner.
-When that bucket is empty, fewer details are stored. Nothing is rejected, because a failing receiver must not
-block new events.
+API requests are charged for their events and for the first attempt of each delivery. Everything else that the
+pipeline stores, such as retries and responses, is charged to the endpoint's owner. The owner has a second
+bucket of the same size for that purpose. When the second bucket is empty, attempts are stored with fewer
+details. Nothing is rejected, because a failing receiver must not block new events.
 """
 
 from collections import Counter
@@ -41,12 +41,12 @@ def get_owner_key(tenant_id: str | None, partner_id: str | None) -> str | None:
 
 
 def charge(tx: Tx, costs: Mapping[str, int], now: datetime) -> Collection[str]:
-    """Take the available bytes from the buckets, and return the keys of those that had too few.
+    """Take up to `costs[key]` bytes from each bucket, and return the keys of the buckets that had too few.
 
     Call this after acquiring all other locks.
     """
-    # `tx.skip_locked` means that another transaction holds a lock for long. It could be one of these rows, so
-    # don't wait.
+    # `tx.skip_locked` is set after a lock timeout. The locked row could be one of these buckets, so nothing
+    # is charged.
     if not costs or tx.skip_locked or (rate := get_storage_rate()) is None:
         return ()
     buckets = lock_buckets(tx, dict.fromkeys(costs, rate), now)

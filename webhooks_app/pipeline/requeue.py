@@ -1,6 +1,8 @@
-"""Queue deliveries for replays and retries: reopen finished ones, reschedule pending ones or create new ones.
+"""Queue deliveries for replays and retries.
 
-The caller holds the lock on the endpoint's state row.
+The functions reopen finished deliveries, reschedule pending deliveries and create missing deliveries. The
+caller holds the lock on the endpoint's state row. See `ordering` for ordering groups (the `lane` column) and
+descheduled deliveries.
 """
 
 from collections.abc import Collection, Mapping, Sequence
@@ -60,7 +62,7 @@ def queue(
 ) -> int:
     """Make the events due at the endpoint, in the order of `items`, and return how many were queued.
 
-    Finished deliveries are reopened unless they are in flight. Successful ones are reopened only with
+    Finished deliveries are reopened unless they are in flight. Successful deliveries are reopened only with
     `include_delivered`. An event is skipped if another transaction has created its delivery meanwhile.
     Ordered deliveries get the ORDERED priority instead of `priority`.
     """
@@ -78,14 +80,15 @@ def queue(
     return queued
 
 
-# A temporary position that is higher than any allocated one.
+# A temporary position that is higher than any allocated position.
 TEMPORARY_POSITION: Final = 1 << 62
 
 
 def _assign_positions(tx: Tx, endpoint_id: int, event_ids: Collection[int]) -> None:
-    """Replace the temporary positions with allocated ones, in the same order.
+    """Replace the temporary positions with allocated positions, in the same order.
 
-    Call this last, because the counter stays locked until the commit and any fan-out may need it.
+    Call this last, because the position counter stays locked until the commit and blocks any fan-out that
+    needs it.
     """
     condition, ids = tx.dialect.in_condition("event_id", sorted(event_ids))
     first = reserve_positions(tx.cursor, len(event_ids))
@@ -157,7 +160,7 @@ def _create(
     priority: int,
     now: datetime,
 ) -> int:
-    time = tx.dialect.adapt_datetime
+    adapt_datetime = tx.dialect.adapt_datetime
     # Insert in the same order as fan-out, to avoid deadlocks.
     rows = [
         (
@@ -166,8 +169,8 @@ def _create(
             positions.get(item.event_id, 0),
             item.lane,
             _get_priority(item.lane, priority),
-            time(item.occurred_at),
-            time(item.expires_at),
+            adapt_datetime(item.occurred_at),
+            adapt_datetime(item.expires_at),
         )
         for item in sorted(items, key=lambda item: item.event_id)
         if item.delivery_id is None
@@ -175,7 +178,7 @@ def _create(
     if not rows:
         return 0
     source, params = tx.dialect.values_table(_INSERT_COLUMN_TYPES, rows)
-    timestamp = time(now)
+    timestamp = adapt_datetime(now)
     tx.execute(_CREATE.format(now="%s", values=source), [timestamp, timestamp, timestamp, *params])
     return int(tx.cursor.rowcount)
 

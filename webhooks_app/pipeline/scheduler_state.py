@@ -36,7 +36,8 @@ class SchedulerState:
 
     Attributes:
         outbox_cursors: by outbox database, the tenant after which the next fan-out batch starts.
-        tenant_cursors: by endpoint ID and priority, the `turn` of the tenant that was served last.
+        tenant_cursors: by endpoint ID and priority, the round-robin key (`Delivery.turn`) of the tenant that
+            was served last.
         local_tokens: by bucket key, the local allowance of a shared rate limit and when it was updated.
         secret_used_at: by public endpoint ID and revision, when the use of its secrets was last recorded.
     """

@@ -1,10 +1,11 @@
 """Maintain each endpoint's next poll time, the `next_at` column of its state row.
 
 A poll time may be early, which only wastes a query. It must never be late, because workers poll only
-endpoints that are due, and a missed endpoint waits for the periodic sweep.
+endpoints that are due. An endpoint with a late poll time waits until the periodic sweep repairs the time.
 
-The time is computed from the state row. `due_at` is a lower bound for the due times of unclaimed deliveries.
-`claims` has the requests in flight and the times at which their leases expire.
+The poll time is computed mainly from two other columns of the state row. `due_at` is a lower bound for the
+due times of the endpoint's unclaimed deliveries. `claims` has the number of requests in flight and the expiry
+time of each lease.
 """
 
 from collections.abc import Collection
@@ -27,7 +28,7 @@ Claims = dict[str, tuple[float, int]]
 def get_active_claims(state: EndpointState, now: datetime) -> Claims:
     """Return the unexpired claims.
 
-    Expired ones stay in the row until a lease has searched for their deliveries.
+    An expired claim stays in the state row until a later lease has searched for the claim's deliveries.
     """
     seconds = now.timestamp()
     return {
@@ -48,20 +49,21 @@ def get_next_poll_time(endpoint: EndpointSnapshot, now: datetime) -> datetime | 
     claims = (state.claims or {}).values()
     first_expiry = min((datetime.fromtimestamp(until, UTC) for until, _ in claims), default=None)
     due_at = None if state.due_at is None else max(state.due_at, now)
-    first = min((each for each in (due_at, first_expiry) if each is not None), default=None)
+    earliest_work_at = min((each for each in (due_at, first_expiry) if each is not None), default=None)
     if not endpoint.enabled:
-        return first
+        return earliest_work_at
     if state.paused_at is not None:
         return None
     if endpoint.suspended:
-        return first and now + SUSPENDED_POLL_INTERVAL
-    opens = endpoint.opens_at(now)
+        # The result is None if the endpoint has no pending work.
+        return earliest_work_at and now + SUSPENDED_POLL_INTERVAL
+    allowed_at = endpoint.get_next_allowed_time(now)
     if state.breaker != EndpointState.Breaker.CLOSED and endpoint.admission(now) != "all":
-        return opens  # If no delivery is due then, the endpoint is pinged.
+        return allowed_at  # If no delivery is due then, the endpoint is pinged.
     if due_at is None or sum(count for _, count in claims) >= endpoint.concurrency_limit:
         return first_expiry  # Recording a result normally frees a slot earlier, and sets a new poll time.
-    at = max(due_at, opens)
-    return at if first_expiry is None else min(at, first_expiry)
+    send_at = max(due_at, allowed_at)
+    return send_at if first_expiry is None else min(send_at, first_expiry)
 
 
 _MARK_DUE_SQL = """WITH locked AS MATERIALIZED (SELECT endpoint_id, due_at IS NULL OR due_at > %s AS idle

@@ -19,7 +19,7 @@ from ..net.request import Request
 from . import tracing
 from .work import ClaimedDelivery, Lease, Payload, SendResult, get_retention_deadline
 
-# A request starts only if the lease outlasts its timeout by this margin.
+# A request starts only if the lease has this much time left in addition to the request's timeout.
 SPARE_SECONDS = 2.0
 CONFIG_TTL_SECONDS = 60.0
 
@@ -42,8 +42,11 @@ def send_delivery(
 ) -> Steps[SendResult]:
     """Send one claimed delivery. A failed request is returned as a result.
 
-    The delivery is released without an attempt if the lease could expire during the request, if its body is
-    unavailable (`payload` is None) or deferred, or if the process is stopping.
+    The delivery is released without an attempt in any of these cases:
+
+    - The process is stopping.
+    - The lease could expire during the request.
+    - The body is temporarily unavailable (`payload` is None), or was dropped to save memory (`is_deferred`).
     """
     started = time.monotonic()
     if stopping or not _can_send(lease, delivery, payload, started):
@@ -94,8 +97,8 @@ def send_batch(
             ready.append((delivery, prepared))
     if ready:
         messages = [each.message for _, each in ready]
-        needed = lease.endpoints[deliveries[0].endpoint_id].policy.total_timeout + SPARE_SECONDS
-        start_deadline = started + lease.seconds_left(started) - needed
+        needed_seconds = lease.endpoints[deliveries[0].endpoint_id].policy.total_timeout + SPARE_SECONDS
+        start_deadline = started + lease.seconds_left(started) - needed_seconds
         if current().TRACING:
             parents = [each.traceparent for _, each in ready]
             responses = yield from tracing.exchange_batch(
@@ -113,8 +116,8 @@ def send_batch(
 
 def _can_send(lease: Lease, delivery: ClaimedDelivery, payload: Payload | None, started: float) -> bool:
     """Return whether the body is loaded and the lease outlasts the request's timeout."""
-    needed = lease.endpoints[delivery.endpoint_id].policy.total_timeout + SPARE_SECONDS
-    return payload is not None and not payload.is_deferred and lease.seconds_left(started) > needed
+    needed_seconds = lease.endpoints[delivery.endpoint_id].policy.total_timeout + SPARE_SECONDS
+    return payload is not None and not payload.is_deferred and lease.seconds_left(started) > needed_seconds
 
 
 @dataclass(slots=True)
@@ -140,9 +143,9 @@ def _prepare_message(
         return SentRequest(AttemptResult(error="endpoint_disabled"))
     if payload is None or payload.body is None:
         return SentRequest(AttemptResult(error="event_unavailable"))
-    # The partner that chose this URL must not see events from before the tenant belonged to it.
-    is_foreign = not delivery.is_ping and endpoint.chosen_by_partner not in (None, payload.partner_id)
-    if is_foreign or now >= get_retention_deadline(delivery, endpoint, payload):
+    # If a partner configured this URL, it must not receive events from before the tenant joined that partner.
+    predates_partner = not delivery.is_ping and endpoint.chosen_by_partner not in (None, payload.partner_id)
+    if predates_partner or now >= get_retention_deadline(delivery, endpoint, payload):
         return SentRequest(AttemptResult(error="event_unavailable"))
     if config is None:
         return SentRequest(AttemptResult(error="endpoint_deleted"))
@@ -188,14 +191,14 @@ def build_lost_result(lease: Lease, delivery: ClaimedDelivery, payload: Payload 
 class ConfigCache:
     """A cache of endpoint configurations.
 
-    Entries expire after a minute, because they hold decrypted secrets.
+    Entries expire after a minute, because they hold decrypted secrets that should not stay in memory.
     """
 
     def __init__(self, size: int = 4096) -> None:
         self._size = size
-        self._known: dict[int, EndpointConfig] = {}
+        self._configs: dict[int, EndpointConfig] = {}
         # Both dictionaries are ordered by load time, oldest first.
-        self._read_at: dict[int, float] = {}
+        self._loaded_at: dict[int, float] = {}
 
     def missing(self, revisions: Mapping[int, int]) -> list[int]:
         """Return the IDs of endpoints whose configuration is not cached, expired or outdated."""
@@ -203,7 +206,7 @@ class ConfigCache:
         return [
             endpoint_id
             for endpoint_id, revision in revisions.items()
-            if (cached := self._known.get(endpoint_id)) is None or cached.revision != revision
+            if (cached := self._configs.get(endpoint_id)) is None or cached.revision != revision
         ]
 
     def add(self, configs: Mapping[int, EndpointConfig]) -> None:
@@ -211,20 +214,20 @@ class ConfigCache:
         now = time.monotonic()
         for endpoint_id, config in configs.items():
             self._evict(endpoint_id)
-            self._known[endpoint_id], self._read_at[endpoint_id] = config, now
-        while len(self._known) > self._size:
-            self._evict(next(iter(self._known)))
+            self._configs[endpoint_id], self._loaded_at[endpoint_id] = config, now
+        while len(self._configs) > self._size:
+            self._evict(next(iter(self._configs)))
 
     def evict_expired(self) -> None:
         """Evict the expired configurations."""
         oldest = time.monotonic() - CONFIG_TTL_SECONDS
-        for endpoint_id in list(takewhile(lambda key: self._read_at[key] < oldest, self._known)):
+        for endpoint_id in list(takewhile(lambda key: self._loaded_at[key] < oldest, self._configs)):
             self._evict(endpoint_id)
 
     def _evict(self, endpoint_id: int) -> None:
-        self._known.pop(endpoint_id, None)
-        self._read_at.pop(endpoint_id, None)
+        self._configs.pop(endpoint_id, None)
+        self._loaded_at.pop(endpoint_id, None)
 
     def get(self, endpoint_id: int) -> EndpointConfig | None:
         """Return the configuration of an endpoint."""
-        return self._known.get(endpoint_id)
+        return self._configs.get(endpoint_id)

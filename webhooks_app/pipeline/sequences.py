@@ -1,7 +1,8 @@
 """Allocate sequence numbers in the caller's transaction.
 
-A counter stays locked until the transaction ends and is locked before the outbox row is inserted. The outbox
-order of an owner's events is therefore the order of their sequence numbers.
+Each sequence owner (`emit(owner=...)`) has a counter. The counter is locked before the outbox row is
+inserted, and stays locked until the transaction ends. An owner's events are therefore in the same order in
+the outbox as their sequence numbers.
 """
 
 from collections import Counter
@@ -26,13 +27,16 @@ FROM {} JOIN webhooks_app_ownersequence o USING (tenant_id, kind, owner_id)"""
 
 
 class SequenceOwner(NamedTuple):
-    """The counter that numbers an event, and the result of `equivalent_kinds()` if its owner is a model."""
+    """The counter that numbers an event.
+
+    If the owner is a model instance, `kinds` is the result of `equivalent_kinds()` for its model.
+    """
 
     key: CounterKey
     kinds: tuple[str, ...] = ()
 
     def equivalent_keys(self) -> list[CounterKey]:
-        """Return the keys of all counters that can belong to the same row, the base model's first."""
+        """Return the counter key for each model class of the owner, starting with the base model."""
         tenant_id, _, owner_id = self.key
         return [(tenant_id, kind, owner_id) for kind in self.kinds]
 
@@ -55,7 +59,7 @@ def with_subclasses(model: type[Model]) -> Iterator[type[Model]]:
 
 
 def equivalent_kinds(model: type[Model]) -> tuple[str, ...]:
-    """Return the names of all models that can represent a row of `model`, the base model's first.
+    """Return the names of all models that can represent a row of `model`, starting with the base model.
 
     The result is empty if the model takes no part in inheritance.
     """
@@ -67,19 +71,21 @@ def equivalent_kinds(model: type[Model]) -> tuple[str, ...]:
 def allocate(tx: Tx, owners: Sequence[SequenceOwner | None]) -> list[int | None]:
     """Return the next sequence number for each item of `owners`, and None where there is no owner.
 
-    A row can have a counter for each of its model classes. Its next number follows the highest of them.
+    With model inheritance, one owner can have a separate counter for each of its model classes. The owner's
+    next number is then one more than the highest of those counters.
     """
     counts = Counter(owner.key for owner in owners if owner)
-    families = [owner.equivalent_keys() for owner in owners if owner and owner.kinds]
-    # The base model's counter is the lock that all classes of a row have in common.
-    stored = _increment(tx, {base: 0 for base, *_ in families} | counts)
+    key_groups = [owner.equivalent_keys() for owner in owners if owner and owner.kinds]
+    # Always lock the base model's counter, by adding 0 if necessary. All classes of an owner share that lock.
+    stored = _increment(tx, {base: 0 for base, *_ in key_groups} | counts)
     last = {key: number - counts[key] for key, number in stored.items()}
-    last |= _read(tx, {key for family in families for key in family} - last.keys())
+    last |= _read(tx, {key for key_group in key_groups for key in key_group} - last.keys())
     numbers: list[int | None] = []
     for owner in owners:
         if owner:
             last[owner.key] = 1 + max(last.get(key, 0) for key in (owner.key, *owner.equivalent_keys()))
         numbers.append(last[owner.key] if owner else None)
+    # Raise the counters whose numbers skipped ahead because another class of the owner had a higher counter.
     _increment(tx, {key: last[key] - number for key, number in stored.items() if last[key] > number})
     return numbers
 

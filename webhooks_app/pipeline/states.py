@@ -56,12 +56,12 @@ class States:
     def _write(self, keys: Iterable[int], names: Iterable[str]) -> None:
         columns = ["endpoint_id", *names]
         rows = [tuple(_encode_json(self.rows[key].__dict__[name]) for name in columns) for key in keys]
-        item, values = self.tx.dialect.values_table(
+        values_sql, values = self.tx.dialect.values_table(
             {_QUOTED[name]: _TYPES[_QUOTED[name]] for name in columns}, rows
         )
         changes = ", ".join(f"{_QUOTED[name]} = v.{_QUOTED[name]}" for name in names)
         self.tx.execute(
-            f"UPDATE webhooks_app_endpointstate s SET {changes} FROM {item}"
+            f"UPDATE webhooks_app_endpointstate s SET {changes} FROM {values_sql}"
             " WHERE s.endpoint_id = v.endpoint_id",
             values,
         )
@@ -71,7 +71,9 @@ class States:
 class StateLock:
     """A queued statement that locks state rows. Statements that are queued after it run under its locks.
 
-    `ids_sql` is a subquery that selects the rows' endpoint IDs again, with `params`.
+    A batched transaction queues statements until a result is needed, and then sends them in one round trip.
+
+    `ids_sql` is a subquery that selects the endpoint IDs of the same rows, and `params` are its parameters.
     """
 
     tx: Tx
@@ -90,7 +92,7 @@ def lock_states(tx: Tx, endpoint_ids: Iterable[int]) -> States:
 
 
 def request_states(tx: Tx, endpoint_ids: Iterable[int]) -> StateLock:
-    """Queue the statement of `lock_states()`."""
+    """Queue the statement that locks these endpoints' state rows, without waiting for the locks."""
     condition, values = tx.dialect.in_condition("endpoint_id", sorted(endpoint_ids))
     return _request(tx, f"{condition} ORDER BY endpoint_id {tx.lock_clause}", values)
 

@@ -6,14 +6,14 @@ from typing import NamedTuple
 
 from .admission import EndpointOwner
 
-# The maximum number of distinct groups per hour and worker. The limit per owner exists because an owner can
-# delete endpoints and create new ones.
+# The maximum number of distinct groups that one worker writes per hour. There is also a limit per owner,
+# because an owner could bypass the limit per endpoint by deleting endpoints and creating new ones.
 MAX_GROUPS_PER_ENDPOINT = 500
 MAX_GROUPS_PER_OWNER = 5_000
 
 
 class Group(NamedTuple):
-    """The primary key of a Statistic row, without the minute."""
+    """The primary key of a Statistic row, without the minute. `latency` is a bucket of `core.histogram`."""
 
     endpoint_id: int
     event_type: str
@@ -30,8 +30,8 @@ class Group(NamedTuple):
 class GroupLimiter:
     """Limits the number of distinct groups that a worker writes in an hour.
 
-    Customers choose event types, and receivers choose status codes and response times. Without a limit they
-    could fill the table that every overview reads.
+    Customers choose event types, and receivers choose status codes and response times. Without a limit, a
+    customer could fill the statistics table, which every overview reads.
     """
 
     def __init__(self) -> None:
@@ -49,5 +49,6 @@ class GroupLimiter:
             if len(seen) >= MAX_GROUPS_PER_ENDPOINT or self._per_owner[owner] >= MAX_GROUPS_PER_OWNER:
                 return group.without_details()
             seen.add(group)
+            # The platform, whose owner is (None, None), is not counted and so has no limit per owner.
             self._per_owner[owner] += any(owner)
         return group

@@ -50,10 +50,11 @@ def count_delivered(tx: Tx, attempt: Attempt, now: datetime, samples: Sequence[L
 
 
 def count_finished_without_request(tx: Tx, deliveries: Sequence[FailedDelivery]) -> None:
-    """Count deliveries that finished unsuccessfully for a reason other than a failed attempt."""
+    """Count deliveries that finished without success for a reason other than a failed attempt."""
     if not deliveries:
         return
-    # The caller's timestamp can be old, as in a long pruning run. Its minute may already be in the totals.
+    # Use the current time, because the caller's timestamp can be old, as in a long pruning run. The minute of
+    # an old timestamp may already have been added to the totals.
     now = db_now(tx.alias)
     by_id = {delivery.delivery_id: delivery for delivery in deliveries}
     condition, ids = tx.dialect.in_condition("d.id", sorted(by_id))
@@ -83,7 +84,7 @@ def add_counts(
     if not attempts:
         return
     minute = tx.dialect.adapt_datetime(now.replace(second=0, microsecond=0))
-    # Most batches have no permanent failure, and use the shorter statement.
+    # Most batches have no failed delivery, so they use a shorter statement without the state columns.
     types, columns = (_ALL_TYPES, _STATE_COLUMNS) if states else (_ATTEMPT_TYPES, ())
     rows: list[tuple[object, ...]] = [
         (
@@ -96,12 +97,14 @@ def add_counts(
         )
         for group, count in sorted(attempts.items())
     ]
-    # The whole batch uses the key of one locked endpoint, so it needs few rows and waits for no other worker.
-    key = -min(attempts).endpoint_id
+    # Latency rows are marked by a negative endpoint ID (see `Statistic`). All samples of the batch use the ID
+    # of one endpoint that this transaction has locked. They therefore need few rows, and no other worker
+    # writes the same rows.
+    latency_endpoint_id = -min(attempts).endpoint_id
     rows += [
         (
             minute,
-            key,
+            latency_endpoint_id,
             labels,
             DELIVERED,
             "",

@@ -1,7 +1,8 @@
 """Maintain cumulative counters, which never decrease when the underlying rows are pruned.
 
-The periodic sweep adds each completed minute to the totals, and stores its sum over all endpoints. Readers
-add the statistics recorded since then.
+The periodic sweep adds each completed minute to the totals. It also stores summary rows for that minute,
+which add up the statistics of all endpoints. To get current values, `read_totals()` adds the statistics that
+were recorded after the last completed minute.
 """
 
 from collections import Counter
@@ -26,11 +27,13 @@ FINAL_STATES = "final_states"
 DEAD_BY_CLASS = "dead_by_class"
 # The latency totals by the result of the first attempt. Labels are `<class>:<bucket>` and `<class>:sum`.
 LATENCIES = {"succeeded": "latency_first", "failed": "latency_retried"}
-# Latency rows outlive their addition to the totals, because a concurrent reader may still need them.
+# Latency rows are kept this long after they were added to the totals, because a concurrent reader may still
+# need them.
 _LATENCY_RETENTION = timedelta(minutes=5)
-# This row holds the Unix timestamp up to which the totals are complete. One query reads it with the totals.
+# The name and label of the row that holds the Unix timestamp up to which the totals are complete. It is
+# stored with the totals, so that one query reads consistent values.
 _UNTIL = ("until", "")
-# All transactions that count toward a minute have committed this long after it ends.
+# A minute is added to the totals only this long after it ends, so that its transactions have committed.
 SETTLE_DELAY = timedelta(minutes=1)
 # The longest period that one transaction adds when it catches up.
 _MAX_PERIOD = timedelta(hours=1)
@@ -50,8 +53,11 @@ Totals = Counter[tuple[str, str]]
 def read_totals(alias: str) -> Totals:
     """Return the totals by name and label.
 
-    ATTEMPTS is labelled by error ("" for a success), DURATIONS by step of `core.histogram`, DISABLES by
-    reason and FINAL_STATES by unsuccessful state. DEAD counts deliveries that failed permanently.
+    - ATTEMPTS is labeled by error code, with "" for a success.
+    - DURATIONS is labeled by the bucket of `core.histogram`.
+    - DISABLES is labeled by the reason for disabling an endpoint.
+    - DEAD counts the deliveries that finished without success, and has no label.
+    - FINAL_STATES counts those deliveries by state, and DEAD_BY_CLASS counts them by event class.
     """
     counts = _read_stored(alias)
     since = counts.pop(_UNTIL, 0)
@@ -71,14 +77,15 @@ def update_totals(alias: str) -> bool:
 def _add_period(tx: Tx, until: datetime) -> None:
     if try_lock(tx, "totals") is None:
         return  # Another process is updating the totals.
-    seconds = _read_stored(tx.alias)[_UNTIL]
-    since = _to_datetime(seconds)
-    first = Statistic.objects.using(tx.alias).filter(at__gte=since).aggregate(at=Min("at"))["at"]
-    until = until if first is None else min(until, first + _MAX_PERIOD)
+    stored_until = _read_stored(tx.alias)[_UNTIL]
+    since = _to_datetime(stored_until)
+    first_minute = Statistic.objects.using(tx.alias).filter(at__gte=since).aggregate(at=Min("at"))["at"]
+    until = until if first_minute is None else min(until, first_minute + _MAX_PERIOD)
     # Another process may have added this period already.
     if since < until:
         counts = _count_period(tx.alias, since=since, until=until)
-        counts[_UNTIL] = int(until.timestamp()) - seconds
+        # The upsert adds to the stored value, so pass the difference from the previous timestamp.
+        counts[_UNTIL] = int(until.timestamp()) - stored_until
         tx.insert("webhooks_app_total", _TYPES, [(*key, counts[key]) for key in sorted(counts)], suffix=_ADD)
         tx.execute(_AGGREGATE_SQL, [tx.dialect.adapt_datetime(since), tx.dialect.adapt_datetime(until)])
         tx.execute(
@@ -88,11 +95,11 @@ def _add_period(tx: Tx, until: datetime) -> None:
 
 
 def get_combined_statistics(alias: str, since: datetime) -> QuerySet[Statistic]:
-    """Return the statistics of all endpoints from `since`, using the aggregated rows where they exist."""
-    added = Q(endpoint_id=Statistic.TOGETHER, at__gte=since)
+    """Return the statistics of all endpoints from `since`, using the summary rows where they exist."""
+    summary_rows = Q(endpoint_id=Statistic.TOGETHER, at__gte=since)
     until = max(since, _to_datetime(_read_stored(alias)[_UNTIL]))
-    later = Q(at__gte=until) & ~Q(endpoint_id=Statistic.TOGETHER)
-    return Statistic.objects.using(alias).filter(added | later)
+    recent_rows = Q(at__gte=until) & ~Q(endpoint_id=Statistic.TOGETHER)
+    return Statistic.objects.using(alias).filter(summary_rows | recent_rows)
 
 
 def _read_stored(alias: str) -> Totals:

@@ -139,7 +139,7 @@ def trace_failures(
     events: Mapping[int, str],
     now: datetime,
 ) -> None:
-    """Record a span for each unsuccessful delivery, except canceled ones.
+    """Record a span for each failed delivery that was not canceled.
 
     `endpoints` and `events` map primary keys to public IDs.
     """

@@ -1,4 +1,22 @@
-"""Data classes that the steps of the delivery pipeline pass to each other."""
+"""Data classes that the steps of the delivery pipeline pass to each other.
+
+The steps are fan-out (`fan_out.batch`), claiming (`lease.claim`), sending (`send`) and recording
+(`record.write`). Their modules use these terms:
+
+- State row: an endpoint's `EndpointState`, which a transaction locks before it changes the endpoint's pending
+  deliveries.
+- Lease: the deliveries that a worker claimed in one transaction. If the lease expires before their results
+  are recorded, another worker can claim them.
+- Request slot: the capacity for one concurrent request in a worker process.
+- Send group: the deliveries that one request slot sends.
+- Ordering group: deliveries that must be sent in order. The `lane` column holds the key of the group.
+- Atomic batch: a send group that the destination, such as object storage, stores as a whole.
+- Priority: live deliveries are for new events, retries follow a failed attempt, and bulk deliveries come from
+  jobs such as a recovery. Deliveries in an ordering group have a priority of their own.
+- Probe: a request that tests the receiver while the circuit breaker holds the other deliveries.
+- Ping: a `webhook.ping` event that is sent as a probe when no delivery is due.
+- Failed delivery: a delivery in any final state other than `delivered`.
+"""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -32,8 +50,13 @@ class ClaimedDelivery:
     Delivery row and uses negative IDs.
 
     Attributes:
+        step: the index of the next delay in the policy's retry schedule.
+        deferrals: how many `Retry-After` delays did not advance the retry schedule.
         lapses: how many consecutive leases expired without a result.
+        occurred: when the event occurred.
+        created: when the delivery was created.
         started: when the retry schedule started.
+        expires: when the event expires, or None if it does not expire.
         generation: the endpoint's generation at the time of the claim. Results of an older generation do not
             affect the endpoint's health.
         lane: the ordering group, or None if the delivery is unordered.
@@ -77,7 +100,7 @@ class ClaimedDelivery:
 
 @dataclass(frozen=True, slots=True)
 class FailedDelivery:
-    """A delivery that finished without being delivered."""
+    """A delivery that finished without success. `occurred` and `created` are Unix timestamps."""
 
     delivery_id: int
     endpoint_id: int
@@ -107,7 +130,8 @@ class FailedDelivery:
 class HealthChange:
     """A change of an endpoint's health. `kind` is the action in the audit log.
 
-    The ID of the operational event is derived from `cause` and from its time, `at`.
+    The ID of the operational event is derived from `cause`, which identifies what triggered the change, and
+    from `at`, the time of the change.
     """
 
     kind: str
@@ -133,14 +157,17 @@ class Lease:
     """The deliveries that were claimed in one transaction.
 
     Attributes:
+        token: identifies the lease in the rows that it claimed.
         claimed_at: the database time of the claim.
+        until: the database time at which the lease expires.
         monotonic_start: the value of `time.monotonic()` at `claimed_at`.
-        lost: deliveries that are not sent, because their workers died repeatedly.
+        lost: deliveries that are recorded as `worker_lost` without a request, because their earlier leases
+            expired repeatedly.
         failed: deliveries that were finished without a request.
         has_more: more deliveries are already due.
         changes: the health changes that the claim itself made.
         recorded_probe_ids: the delivery IDs of the probes that have been recorded.
-        limits: the keys of the shared buckets that tokens were taken from.
+        limits: the keys of the shared rate-limit buckets that tokens were taken from.
         payload_rows: the payloads, if they were read in the round trip that committed the claim.
     """
 
@@ -174,7 +201,7 @@ class Lease:
         return any(group[0].priority in LIVE and not group[0].is_ping for group in self.groups)
 
     @property
-    def non_final_ids(self) -> set[int]:
+    def non_last_ids(self) -> set[int]:
         """The IDs of deliveries that are not last in their send group, and so do not free a slot."""
         return {delivery.id for group in self.groups for delivery in group[:-1]}
 

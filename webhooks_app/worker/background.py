@@ -1,4 +1,4 @@
-"""Background threads that poll for their own work, so that it cannot delay deliveries."""
+"""Background threads that poll for jobs and other work, so that this work cannot delay deliveries."""
 
 import logging
 import os
@@ -76,7 +76,8 @@ T = TypeVar("T", bound=_Runnable)
 class PerProcess(Generic[T]):
     """Holds one instance per process.
 
-    It is created on first use, and again after a fork or if its thread dies.
+    The instance is created on first use, and again after a fork or if its thread dies. `present` is the
+    current instance, or None if none has been created.
     """
 
     def __init__(self, factory: Callable[..., T]) -> None:

@@ -43,8 +43,8 @@ class InboundThreads(BackgroundThread):
         self._abandon_hung_handlers()
         if running := [event for event, _ in tuple(self._running.values())]:
             extend_claims(alias, running)
-        free = 0 if self._stopping.is_set() else MAX_HANDLER_THREADS - len(self._running)
-        for event in claim_events(alias, free) if free else ():
+        free_threads = 0 if self._stopping.is_set() else MAX_HANDLER_THREADS - len(self._running)
+        for event in claim_events(alias, free_threads) if free_threads else ():
             self._start(event)
 
     def _abandon_hung_handlers(self) -> None:

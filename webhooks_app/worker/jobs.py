@@ -35,7 +35,8 @@ from .loop import get_job_delay
 
 logger = logging.getLogger("webhooks_app.jobs")
 
-# This must exceed the longest batch. If a worker dies, its job waits this long.
+# How long a worker's claim on a job lasts. It must exceed the longest batch. If the worker dies, the job
+# waits this long.
 CLAIM_SECONDS = 60.0
 MAX_JOBS_PER_ROUND = 1_000
 # How long after its creation a job is retried after temporary errors.
@@ -61,23 +62,23 @@ def run_jobs(
         stopping: called between batches. If it returns True, the function returns.
         sleep: called after each batch with the seconds to sleep, which leaves capacity for live traffic.
     """
-    alias, worked = current().DATABASE, False
+    alias, has_run = current().DATABASE, False
     while job_ids := _get_next_jobs(alias):
         for job_id in job_ids:
             if stopping():
-                return worked
+                return has_run
             started = time.monotonic()
-            worked = run_batch(alias, job_id) or worked
+            has_run = run_batch(alias, job_id) or has_run
             sleep(get_job_delay(time.monotonic() - started))
-    return worked
+    return has_run
 
 
 def _get_next_jobs(alias: str) -> list[int]:
     """Return the oldest unclaimed job of each owner, least recently run first."""
     first = _get_unclaimed_jobs(alias).order_by().values("tenant_id", "partner_id").annotate(first=Min("pk"))
-    keys = list(first.values_list("first", flat=True)[:MAX_JOBS_PER_ROUND])
+    job_ids = list(first.values_list("first", flat=True)[:MAX_JOBS_PER_ROUND])
     # For an unclaimed job, `claimed_until` is when its last batch ended.
-    rows = Job.objects.using(alias).filter(pk__in=keys).values_list("claimed_until", "pk")
+    rows = Job.objects.using(alias).filter(pk__in=job_ids).values_list("claimed_until", "pk")
     return [pk for _, pk in sorted((until.timestamp() if until else 0.0, pk) for until, pk in rows)]
 
 
@@ -96,11 +97,11 @@ def run_batch(alias: str, job_id: int) -> bool:
         steps = STEPS[job.kind]
         # A canceled job needs no further batch.
         cancelled = job.cancel_requested_at is not None
-        portion = JobBatch((), job.cursor, is_last=False) if cancelled else steps.find_batch(alias, job)
-        written = run_transaction(alias, lambda tx: _write(tx, steps, job, portion), durable=False)
+        batch = JobBatch((), job.cursor, is_last=False) if cancelled else steps.find_batch(alias, job)
+        result = run_transaction(alias, lambda tx: _process_batch(tx, steps, job, batch), durable=False)
         publisher.wake()
-        if written.at is not None:
-            announce.report_failed_deliveries(written.ended, written.at)
+        if result.at is not None:
+            announce.report_failed_deliveries(result.ended, result.at)
     except ClaimLostError:
         logger.info("Job %s was finished or claimed by another worker.", job.public_id)
     except Exception as error:  # An error in one job must not stop the others.
@@ -113,9 +114,9 @@ def run_batch(alias: str, job_id: int) -> bool:
                 job.public_id,
                 type(error).__name__,
             )
-        elif not _postpone(alias, job, error):
+        elif not _postpone_job(alias, job, error):
             logger.exception("Job %s failed.", job.public_id)
-            _fail(alias, job, type(error).__name__)
+            _fail_job(alias, job, type(error).__name__)
     return True
 
 
@@ -134,27 +135,27 @@ def _claim_job(alias: str, job_id: int) -> Job | None:
     return job if claimed else None
 
 
-def _write(tx: Tx, steps: JobSteps, job: Job, batch: JobBatch) -> BatchResult:
+def _process_batch(tx: Tx, steps: JobSteps, job: Job, batch: JobBatch) -> BatchResult:
     if job.claimed_until is None:
         raise ClaimLostError
-    held = lock_job(tx, job.pk, claimed_until=job.claimed_until, cursor=job.cursor)
-    if held.is_cancelled:
-        finish_job(tx, held, Job.State.CANCELLED, done=0, skipped=0)
+    locked_job = lock_job(tx, job.pk, claimed_until=job.claimed_until, cursor=job.cursor)
+    if locked_job.is_cancelled:
+        finish_job(tx, locked_job, Job.State.CANCELLED, done=0, skipped=0)
         return BatchResult(is_finished=True)
-    written = steps.process_batch(tx, job, batch, held.now)
-    written.at = held.now
-    done, skipped = written.done, written.skipped
-    written.is_finished = bool(written.error) or (batch.is_last and written.delay_seconds is None)
-    if written.is_finished:
-        state = Job.State.FAILED if written.error else Job.State.SUCCEEDED
-        finish_job(tx, held, state, done=done, skipped=skipped, error=written.error)
+    result = steps.process_batch(tx, job, batch, locked_job.now)
+    result.at = locked_job.now
+    done, skipped = result.done, result.skipped
+    result.is_finished = bool(result.error) or (batch.is_last and result.delay_seconds is None)
+    if result.is_finished:
+        state = Job.State.FAILED if result.error else Job.State.SUCCEEDED
+        finish_job(tx, locked_job, state, done=done, skipped=skipped, error=result.error)
     else:
-        delay = timedelta(seconds=written.delay_seconds or 0.0)
-        save_progress(tx, held, cursor=batch.cursor, done=done, skipped=skipped, delay=delay)
-    return written
+        delay = timedelta(seconds=result.delay_seconds or 0.0)
+        save_progress(tx, locked_job, cursor=batch.cursor, done=done, skipped=skipped, delay=delay)
+    return result
 
 
-def _postpone(alias: str, job: Job, error: Exception) -> bool:
+def _postpone_job(alias: str, job: Job, error: Exception) -> bool:
     """Schedule a retry if the error may be temporary, and return whether one was scheduled."""
     if not (
         is_tenancy_backend_error(error)
@@ -176,7 +177,7 @@ def _postpone(alias: str, job: Job, error: Exception) -> bool:
     return True
 
 
-def _fail(alias: str, job: Job, error: str) -> None:
+def _fail_job(alias: str, job: Job, error: str) -> None:
     owned = Job.objects.using(alias).filter(
         pk=job.pk, claimed_until=job.claimed_until, state__in=ACTIVE_STATES
     )
@@ -186,6 +187,7 @@ def _fail(alias: str, job: Job, error: str) -> None:
     )
 
 
+# The name of the `PipelineLock` row. Its `value` is the lock's expiry, as a Unix time in milliseconds.
 LOCK = "jobs"
 # The interval between polls for jobs from other processes, and the time after which a dead worker's lock
 # expires.
@@ -195,7 +197,7 @@ POLL_SECONDS, LOCK_SECONDS = 5.0, 15.0
 class JobThread(BackgroundThread):
     """A process's job thread.
 
-    A lock lets only one run at a time, so that jobs cannot occupy every process.
+    A lock in the database lets only one process run jobs at a time, so that jobs cannot occupy every process.
     """
 
     name = "jobs"
@@ -215,16 +217,19 @@ class JobThread(BackgroundThread):
         return not self._stopping.is_set() and self._lock_for(LOCK_SECONDS)
 
     def _lock_for(self, seconds: float) -> bool:
+        """Try to hold the lock for `seconds`, and return whether that succeeded. 0 releases the lock."""
         alias = current().DATABASE
-        now = int(transactions.db_now(alias).timestamp() * 1000)
+        now_ms = int(transactions.db_now(alias).timestamp() * 1000)
         locks = PipelineLock.objects.using(alias)
         locks.bulk_create([PipelineLock(name=LOCK)], ignore_conflicts=True)
-        until = now + int(seconds * 1000)
-        owned = (
-            locks.filter(name=LOCK).filter(Q(value=self._locked_until) | Q(value__lt=now)).update(value=until)
+        until_ms = now_ms + int(seconds * 1000)
+        is_acquired = (
+            locks.filter(name=LOCK)
+            .filter(Q(value=self._locked_until) | Q(value__lt=now_ms))
+            .update(value=until_ms)
         )
-        self._locked_until = until if owned else -1
-        return bool(owned)
+        self._locked_until = until_ms if is_acquired else -1
+        return bool(is_acquired)
 
 
 thread = PerProcess(JobThread)

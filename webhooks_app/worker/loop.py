@@ -1,8 +1,8 @@
 """The delivery worker: one loop per process that fans out, claims, sends and records deliveries.
 
-All work is stored in the database. A wake-up message only triggers an earlier poll, so losing one is
-harmless. The loop's thread has its own database connection, which Celery's connection handling around tasks
-does not affect.
+All work is stored in the database. A wake-up message only triggers an earlier poll, so a lost message is
+harmless. The loop's thread has its own database connection, so it is not affected when Celery closes
+connections around tasks. See `pipeline.work` for the terms of the pipeline.
 """
 
 import logging
@@ -41,22 +41,23 @@ from .background import PerProcess
 from .polling import IDLE_POLL_SECONDS, Poller
 from .process import dedicate_connections, discard_plans, raise_file_limit
 from .senders import CurlSenders, SenderPool, Senders
+from .sweep import run_sweep
 from .throttle import BulkThrottle
-from .tick import tick
 
 logger = logging.getLogger("webhooks_app.pipeline")
 
 # While requests are in flight, the loop checks for results to record at this interval.
 RESULT_CHECK_SECONDS = 0.01
-TICK_SECONDS = 5.0
+SWEEP_INTERVAL_SECONDS = 5.0
 # Retry delays: after an error, for endpoints whose state rows were locked, and after a failed fan-out.
 RETRY_SECONDS, UNSCHEDULED_RETRY_SECONDS, FAN_OUT_RETRY_SECONDS = 0.5, 1.0, 5.0
-# The next lease waits at most this long for the previous one. Otherwise two processes would split a busy
-# endpoint's free slots into ever smaller leases.
+# Before it claims again, the worker waits up to this long for the requests of its previous lease. Otherwise,
+# two processes would split a busy endpoint's free slots into ever smaller leases.
 LEASE_WAIT_SECONDS = 0.1
-# A lease of this size indicates a backlog, so the worker claims again before it fans out new events.
+# A lease of at least this size is called full. It indicates a backlog, so the worker claims again before it
+# fans out new events.
 FULL_LEASE_SIZE = 50
-# One in this many request slots is reserved for tenants that use none.
+# One in this many request slots is reserved for tenants that have no request in flight.
 RESERVED_SLOT_DIVISOR = 16
 
 
@@ -66,16 +67,17 @@ class Worker:
     def __init__(self, *, idle: float = IDLE_POLL_SECONDS, pool_index: int | None = None) -> None:
         settings = current()
         self.alias = settings.DATABASE
-        # Its notifications are None for a wake-up, or an InFlight that has results to record.
-        self.senders = make_senders()
+        # The senders also carry the loop's notifications: None for a wake-up, or an InFlight that has results
+        # to record.
+        self.senders = build_senders()
         self.configs = ConfigCache()
         self.bulk_throttle = BulkThrottle()
         self._scheduler = SchedulerState()
         self._poller = Poller(self.alias, idle=idle, pool_index=pool_index)
         self._in_flight: list[InFlight] = []
         max_requests = self.senders.max_requests
-        # Slots are counted incrementally, because thousands of requests can be open. New endpoints need at
-        # least one slot, or they could never prove to be fast.
+        # The capacity is updated as requests start and finish, because recounting thousands of open requests
+        # would be slow. New and slow endpoints get at least one slot, or they could never prove to be fast.
         self._capacity = Capacity(
             max_requests, max(1, max_requests // 2), reserved=max_requests // RESERVED_SLOT_DIVISOR
         )
@@ -84,10 +86,11 @@ class Worker:
         self._outboxes: dict[str | None, None] = {}
         self._has_due_endpoints = False
         # Whether the last lease was full, and how many endpoints the next lease covers.
-        self._last_lease_full, self._max_endpoints = False, MAX_LEASE_SIZE
+        self._is_last_lease_full, self._max_endpoints = False, MAX_LEASE_SIZE
+        # Endpoints with new deliveries that fan-out could not mark as due, because their rows were locked.
         self._unscheduled: set[int] = set()
         self._fan_out_retry_at: dict[str | None, float] = {}
-        self._tick_at = time.monotonic() + TICK_SECONDS
+        self._next_sweep_at = time.monotonic() + SWEEP_INTERVAL_SECONDS
         self._stopping = threading.Event()
         self._listeners = listeners.ListenerThread()
         self._thread = threading.Thread(target=self._run, name="webhooks-worker", daemon=True)
@@ -147,32 +150,39 @@ class Worker:
     def _get_wait_seconds(self) -> float:
         """Return how many seconds to wait for a notification."""
         if self.is_stopping():
-            return RESULT_CHECK_SECONDS  # A draining worker does not poll, so its deadlines have passed.
+            return RESULT_CHECK_SECONDS  # A draining worker does not poll, so the poll time does not apply.
         if self._has_work():
             return 0.0
         now = time.monotonic()
-        checks = (
+        check_times = (
             each.record_by if each.can_delay_recording else now + RESULT_CHECK_SECONDS
             for each in self._in_flight
         )
-        return max(0.0, min(self._get_poll_time(), self._tick_at, *checks) - now)
+        return max(0.0, min(self._get_poll_time(), self._next_sweep_at, *check_times) - now)
 
     def _has_work(self) -> bool:
         return bool(self._outboxes) or (self._has_due_endpoints and self._has_capacity())
 
     def _has_capacity(self) -> bool:
-        return self._capacity.slots > 0 and not self._awaits_lease()
+        return self._capacity.slots > 0 and not self._must_wait_for_lease()
 
-    def _awaits_lease(self) -> bool:
-        """Return whether the next lease must wait for a recent one."""
+    def _must_wait_for_lease(self) -> bool:
+        """Return whether the worker must wait for a recent lease's requests before it claims again."""
         recent = time.monotonic() - LEASE_WAIT_SECONDS
         return any(
             each.sent_at >= recent and each.is_sending and not each.is_for_brokers for each in self._in_flight
         )
 
     def _get_poll_time(self) -> float:
-        """Return when to poll. A poll would only interrupt the requests of a recent, full lease."""
-        return math.inf if self._last_lease_full and self._awaits_lease() else self._poller.next_poll_at
+        """Return when to poll next, on the monotonic clock.
+
+        Polling is put off while a recent, full lease is being sent, because a poll would delay its requests.
+        """
+        return (
+            math.inf
+            if self._is_last_lease_full and self._must_wait_for_lease()
+            else self._poller.next_poll_at
+        )
 
     def _wait(self, seconds: float) -> None:
         """Wait for a wake-up or a result. Requests continue meanwhile."""
@@ -183,14 +193,15 @@ class Worker:
     def _start_work(self) -> None:
         """Poll if it is time, then fan out one batch and claim due deliveries."""
         now = time.monotonic()
-        if now >= self._tick_at:
-            self._tick_at = now + TICK_SECONDS
-            # The next poll then finds poll times that a slow transaction committed late.
+        if now >= self._next_sweep_at:
+            self._next_sweep_at = now + SWEEP_INTERVAL_SECONDS
+            # Make the next poll consider all poll times, including old ones that a slow transaction committed
+            # late.
             self._poller.since = EPOCH
             discard_plans(self.alias)
             self.configs.evict_expired()
-            tick(self.alias)
-        has_backlog = self._last_lease_full and bool(self._outboxes)
+            run_sweep(self.alias)
+        has_backlog = self._is_last_lease_full and bool(self._outboxes)
         if now >= self._get_poll_time():
             self._poll(now)
         if has_backlog and self._has_due_endpoints and self._has_capacity():
@@ -201,7 +212,7 @@ class Worker:
             self._claim_and_send()
 
     def _poll(self, now: float) -> None:
-        work = self._poller.poll(is_full=self._last_lease_full and self._has_due_endpoints)
+        work = self._poller.poll(is_full=self._is_last_lease_full and self._has_due_endpoints)
         self._has_due_endpoints = self._has_due_endpoints or work.has_due_endpoints
         for source in work.outboxes:
             if self._fan_out_retry_at.get(source, 0.0) <= now:
@@ -211,7 +222,7 @@ class Worker:
             self._unscheduled = run_transaction(self.alias, self._mark_unscheduled_due, durable=False)
 
     def _poll_soon(self) -> None:
-        self._poller.poll_soon(is_full=self._last_lease_full and self._has_due_endpoints)
+        self._poller.poll_soon(is_full=self._is_last_lease_full and self._has_due_endpoints)
 
     def _mark_unscheduled_due(self, tx: Tx) -> set[int]:
         return mark_endpoints_due(
@@ -225,13 +236,13 @@ class Worker:
         """
         source = next(iter(self._outboxes))
         del self._outboxes[source]
-        # This is removed below on success.
+        # Set the retry time in advance, in case the fan-out raises. It is removed below on success.
         self._fan_out_retry_at[source] = time.monotonic() + FAN_OUT_RETRY_SECONDS
         if source is None:
             result = fan_out_operational(self.alias)
         else:
-            can_claim = self._has_capacity() and not self._last_lease_full
-            result = fan_out_batch(self.alias, source, self._claim if can_claim else None)
+            can_claim = self._has_capacity() and not self._is_last_lease_full
+            result = fan_out_batch(self.alias, source, self._claim_during_fan_out if can_claim else None)
         del self._fan_out_retry_at[source]
         self._poller.record_events(result.events)
         self._unscheduled |= result.unscheduled
@@ -242,12 +253,12 @@ class Worker:
             self._poll_soon()  # The lease may have postponed deliveries, for example because of a rate limit.
         else:
             self._has_due_endpoints = self._has_due_endpoints or bool(result.endpoint_ids)
-        if result.locked and result.has_more:
+        if result.has_lock and result.has_more:
             self._outboxes[source] = None
-        if not result.locked and not self._last_lease_full:
-            self._poller.skip_events()
+        if not result.has_lock and not self._is_last_lease_full:
+            self._poller.leave_events_to_other_process()
 
-    def _claim(self, lock: StateLock, due_at: datetime) -> Lease:
+    def _claim_during_fan_out(self, lock: StateLock, due_at: datetime) -> Lease:
         return claim_due(lock, self.get_capacity(), due_at=due_at)
 
     def get_capacity(self) -> Capacity:
@@ -281,7 +292,7 @@ class Worker:
         self._send(lease)
 
     def _send(self, lease: Lease) -> None:
-        self._last_lease_full = len(lease.deliveries) >= FULL_LEASE_SIZE
+        self._is_last_lease_full = len(lease.deliveries) >= FULL_LEASE_SIZE
         self._has_due_endpoints = self._has_due_endpoints or lease.has_more
         if lease.groups or lease.lost:
             if lease.is_live:
@@ -299,8 +310,9 @@ class Worker:
 
     def _record_ready_results(self) -> None:
         now = time.monotonic()
-        # During a stream of events, small successful leases wait briefly and share one transaction. They go
-        # before the other leases, so that an earlier success cannot hide a later failure.
+        # During a stream of events, small successful leases wait briefly and share one transaction. They are
+        # recorded before the other leases. Otherwise, an earlier success could reset the endpoint's health
+        # after a later failure.
         delayed = [each for each in self._in_flight if each.can_delay_recording]
         ready = [each for each in self._in_flight if each not in delayed and each.is_ready_to_record(now)]
         is_stream = self._poller.is_active(now) and not self.is_stopping()
@@ -317,7 +329,7 @@ class Worker:
 
     def _record(self, leases: Sequence[InFlight]) -> None:
         try:
-            self._write(leases)
+            self._record_or_raise(leases)
         except Exception as error:  # The results are kept, and recording is retried until the lease expires.
             now = time.monotonic()
             logger.warning(
@@ -331,7 +343,7 @@ class Worker:
                         in_flight.discard_results(),
                     )
 
-    def _write(self, leases: Sequence[InFlight]) -> None:
+    def _record_or_raise(self, leases: Sequence[InFlight]) -> None:
         try:
             for recorded in record_leases(self.alias, leases):
                 self._has_due_endpoints = self._has_due_endpoints or recorded.has_more
@@ -352,7 +364,7 @@ class Worker:
                 in_flight.record_individually(self.alias)
 
 
-def make_senders() -> Senders[InFlight | None]:
+def build_senders() -> Senders[InFlight | None]:
     """Return the libcurl-based sender if it is available, and otherwise a thread pool."""
     settings, loop = current(), build_loop(get_net_options())
     if loop is not None:
@@ -366,7 +378,7 @@ running = PerProcess(Worker)
 def worker(pool_index: int | None = None) -> Worker:
     """Return the process's worker, and start it if necessary.
 
-    `pool_index` is its index in the Celery pool.
+    `pool_index` is the index of this process in the Celery pool.
     """
     return running.get(pool_index=pool_index)
 

@@ -1,4 +1,10 @@
-"""Poll the database for new events and due endpoints, and decide when to poll next."""
+"""Poll the database for new events and due endpoints, and decide when to poll next.
+
+An endpoint's poll time is the `next_at` column of its state row. See `pipeline.scheduling`.
+
+Under light load, one process of a Celery pool receives the wake-up messages and does all the work. The other
+processes are on standby, and help only if work becomes overdue.
+"""
 
 import logging
 import time
@@ -21,15 +27,16 @@ logger = logging.getLogger("webhooks_app.pipeline")
 
 # The poll intervals: shortly after there was work, while leases are full, and when idle.
 ACTIVE_POLL_SECONDS, BUSY_POLL_SECONDS, IDLE_POLL_SECONDS = 0.0125, 0.03, 0.25
-# An old snapshot can make polls slow. The interval then grows, so that polling takes about 2% of the time.
+# Polls become slow while another database session holds an old snapshot. The poll interval then grows to this
+# multiple of the query time, so that polling takes about 2% of the worker's time.
 INTERVAL_PER_QUERY_SECOND = 50.0
 # How long frequent polling continues after the last work.
 ACTIVE_PERIOD_SECONDS = 0.1
 # After this many fan-outs without a poll, the worker polls again to find due endpoints.
 MAX_SKIPPED_POLLS = 3
-# A process that was woken this recently is assumed to be the one in its pool that receives the messages.
+# A process that was woken this recently is assumed to be the process of its pool that receives the messages.
 RECENT_WAKEUP_SECONDS = 1.0
-# A poll time is the time of a transaction that may have started a little before it committed.
+# A transaction can commit a poll time that is already in the past, so queries look back by this margin.
 COMMIT_MARGIN = timedelta(seconds=1)
 # Work that has been due for this long indicates that the active processes are falling behind.
 OVERDUE_AFTER = timedelta(seconds=0.2)
@@ -56,7 +63,8 @@ class PollResult:
     def since(self) -> datetime:
         """A lower bound for all poll times, except those that a slow transaction commits late.
 
-        It lets queries skip the dead index entries that remain while another session holds an old snapshot.
+        With this bound, queries skip the dead index entries that remain while another database session holds
+        an old snapshot.
         """
         return min(self.next_at or self.now, self.now) - COMMIT_MARGIN
 
@@ -90,7 +98,7 @@ def poll_database(alias: str, since: datetime = EPOCH) -> PollResult:
 def has_overdue_work(alias: str, result: PollResult) -> bool:
     """Return whether any due endpoint or pending event has waited too long for the active processes."""
     with open_cursor(alias) as tx:
-        since, now, late = (
+        since, now, overdue_before = (
             tx.dialect.adapt_datetime(each) for each in (result.since, result.now, result.now - OVERDUE_AFTER)
         )
         tx.execute(
@@ -99,7 +107,7 @@ def has_overdue_work(alias: str, result: PollResult) -> bool:
             OR EXISTS (SELECT 1 FROM ({PENDING_SAMPLE_SQL}) AS w WHERE recorded_at < %s)
             OR EXISTS (SELECT 1 FROM webhooks_app_event WHERE {PENDING_OPERATIONAL_SQL}
             AND recorded_at < %s)""",
-            [since, now, late, late, late, late],
+            [since, now, overdue_before, overdue_before, overdue_before, overdue_before],
         )
         (is_overdue,) = tx.fetchone()
         return bool(is_overdue)
@@ -108,8 +116,9 @@ def has_overdue_work(alias: str, result: PollResult) -> bool:
 class Poller:
     """Schedules polls according to the rate at which events arrive.
 
-    Each occasional event has its own wake-up message, so the worker polls only a few times per second. During
-    a stream of events, publishers send few messages, and the worker polls frequently instead.
+    When events are infrequent, each event has its own wake-up message, so the worker polls only a few times
+    per second. During a stream of events, publishers send few messages, and the worker polls frequently
+    instead.
 
     Attributes:
         next_poll_at: the time of the next poll, on the monotonic clock.
@@ -119,8 +128,8 @@ class Poller:
     def __init__(self, alias: str, *, idle: float, pool_index: int | None) -> None:
         self.next_poll_at, self.since = 0.0, EPOCH
         self._alias, self._idle, self._pool_index = alias, idle, pool_index
-        self._busy_at = self._woken_at = self._next_due_at = self._min_interval = 0.0
-        self._events_at = self._backlog_at = 0.0
+        self._last_work_at = self._woken_at = self._next_due_at = self._min_interval = 0.0
+        self._last_event_at = self._last_backlog_at = 0.0
         # Whether the outbox probably has events, so that a query to find out would be wasted.
         self._expects_events = False
         self._skipped_polls = MAX_SKIPPED_POLLS
@@ -138,28 +147,28 @@ class Poller:
         self._expects_events = count > 1
         if count:
             # The margin allows for the varying time between a commit and its fan-out.
-            is_stream = count > 1 or now - self._events_at < STREAM_GAP_SECONDS + ACTIVE_POLL_SECONDS
-            self._events_at = now
+            is_stream = count > 1 or now - self._last_event_at < STREAM_GAP_SECONDS + ACTIVE_POLL_SECONDS
+            self._last_event_at = now
             if is_stream or now - self._woken_at > RECENT_WAKEUP_SECONDS:
                 self.record_activity()
                 self.poll_soon(is_full=False)
 
     def record_activity(self) -> None:
         """Record activity, so that polling stays frequent for a while."""
-        self._busy_at = time.monotonic()
+        self._last_work_at = time.monotonic()
 
     def is_active(self, now: float) -> bool:
         """Return whether there was work recently, so that more is likely to follow."""
-        return now - self._busy_at < ACTIVE_PERIOD_SECONDS
+        return now - self._last_work_at < ACTIVE_PERIOD_SECONDS
 
     def record_backlog(self) -> None:
-        """Record that more deliveries are due than one lease can take, so that this process keeps helping."""
-        self._backlog_at = time.monotonic()
+        """Record that more deliveries are due than one lease can take, so this process leaves standby."""
+        self._last_backlog_at = time.monotonic()
 
     def get_database_time(self) -> datetime:
         """Estimate the current database time from the last poll."""
-        at, mark = self._polled_at
-        return at + timedelta(seconds=time.monotonic() - mark)
+        database_time, monotonic_time = self._polled_at
+        return database_time + timedelta(seconds=time.monotonic() - monotonic_time)
 
     def poll(self, *, is_full: bool) -> PollResult:
         """Poll now and schedule the next poll.
@@ -184,11 +193,11 @@ class Poller:
             wait, result.outboxes = self._idle, []
         result.has_due_endpoints = wait <= 0
         if result.has_due_endpoints:
-            self._busy_at = now
+            self._last_work_at = now
         self._next_due_at, self._min_interval = now + wait, INTERVAL_PER_QUERY_SECOND * result.query_seconds
         interval = self._get_interval(is_full=is_full)
-        longest = interval if self.is_active(now) else self._idle
-        self.next_poll_at = now + (interval if is_full else min(longest, max(interval, wait)))
+        max_interval = interval if self.is_active(now) else self._idle
+        self.next_poll_at = now + (interval if is_full else min(max_interval, max(interval, wait)))
         return result
 
     def _can_skip_query(self, now: float) -> bool:
@@ -203,12 +212,12 @@ class Poller:
         """Schedule an early poll after a change."""
         self.next_poll_at = min(self.next_poll_at, time.monotonic() + self._get_interval(is_full=is_full))
 
-    def skip_events(self) -> None:
+    def leave_events_to_other_process(self) -> None:
         """Stop polling frequently for events, because another process is fanning them out.
 
         A second process would add load without being faster.
         """
-        if not self._skipped_polls:  # Otherwise a wake-up may have announced other work.
+        if not self._skipped_polls:  # If a poll was skipped, other work may be waiting to be found.
             self.next_poll_at = min(self._next_due_at, time.monotonic() + self._idle)
 
     def _get_interval(self, *, is_full: bool) -> float:
@@ -219,7 +228,7 @@ class Poller:
 
         This process then helps only with overdue work, because sharing a light load causes lock contention.
         """
-        needed_at = max(self._woken_at, self._backlog_at)
+        needed_at = max(self._woken_at, self._last_backlog_at)
         return self._pool_index is not None and now - needed_at > RECENT_WAKEUP_SECONDS
 
 

@@ -1,4 +1,4 @@
-"""Tunes the delivery worker's database connections and file limit.
+"""Tune the delivery worker's database connections and file limit.
 
 The pipeline runs a few dozen constant statements thousands of times. Preparing them saves PostgreSQL a third
 of the work for a single event. Statements are prepared only with psycopg 3 and on a direct connection: behind
@@ -37,7 +37,7 @@ _TIMEOUTS = {
 def dedicate_connections(aliases: Iterable[str]) -> None:
     """Call `dedicate_connection()` for each database.
 
-    If one is unavailable, log it. Django reconnects on the next use.
+    An unavailable database is logged and skipped. Django reconnects on the next use.
     """
     bypass_pools()
     for alias in dict.fromkeys(aliases):
@@ -59,7 +59,8 @@ def dedicate_connection(alias: str) -> None:
     shared.close()
     options = {**_TIMEOUTS, **shared.settings_dict["OPTIONS"]}
     if is_psycopg3(shared):
-        # If psycopg prepared statements too, it would deallocate ours after each rollback.
+        # Turn off psycopg's own prepared statements. If psycopg used any, it would deallocate the worker's
+        # statements after each rollback.
         options["prepare_threshold"] = None
     dedicated = connections[alias] = type(shared)({**shared.settings_dict, "OPTIONS": options}, alias)
     dedicated.ensure_connection()

@@ -1,6 +1,7 @@
 """Run requests concurrently, with libcurl in the worker's own thread or with a thread pool.
 
-In both cases, the worker waits in `take()` for the wake-ups and results that are passed to `put()`.
+With either implementation, the worker waits in `take()` for the wake-ups and results that are passed to
+`put()`. Send steps are generators that yield requests and receive their responses.
 """
 
 import logging
@@ -60,7 +61,7 @@ class CurlSenders(Generic[T]):
         self.max_requests = max_requests
         self._loop = loop
         self._notifications: deque[T] = deque()
-        self._thread = 0
+        self._worker_thread_id = 0
         self._threads = FairThreads(MAX_BROKER_THREADS)
 
     def submit(self, steps: Steps[None]) -> None:
@@ -97,12 +98,12 @@ class CurlSenders(Generic[T]):
     def put(self, item: T) -> None:
         """Queue a notification and wake the worker."""
         self._notifications.append(item)
-        if threading.get_ident() != self._thread:
+        if threading.get_ident() != self._worker_thread_id:
             self._loop.call(_noop)
 
     def take(self, seconds: float) -> list[T]:
         """Run the event loop until there is a notification or `seconds` have passed."""
-        self._thread, until = threading.get_ident(), time.monotonic() + seconds
+        self._worker_thread_id, until = threading.get_ident(), time.monotonic() + seconds
         self._loop.run(0.0 if self._notifications else seconds)
         while not self._notifications and (remaining := until - time.monotonic()) > 0:
             self._loop.run(remaining)
@@ -125,8 +126,8 @@ class SenderPool(Generic[T]):
     """A thread pool that grows from `base` to `max_requests` threads when receivers are slow.
 
     Too many threads slow down fast requests through the GIL, and too few let slow requests block the rest.
-    The pool therefore keeps `base` threads in addition to those whose request has been open for more than 10
-    ms.
+    The pool therefore has `base` threads, plus one thread for each request that has been open for more than
+    10 ms.
     """
 
     def __init__(self, base: int, max_requests: int) -> None:
@@ -162,10 +163,10 @@ class SenderPool(Generic[T]):
         waiting = self._tasks.qsize()
         if not waiting:
             return
-        stuck_before = time.monotonic() - SLOW_REQUEST_SECONDS
+        slow_before = time.monotonic() - SLOW_REQUEST_SECONDS
         busy = list(self._busy_since.values())
-        stuck = sum(since < stuck_before for since in busy)
-        wanted = min(self.max_requests, self._base + stuck, len(busy) + waiting)
+        slow_count = sum(since < slow_before for since in busy)
+        wanted = min(self.max_requests, self._base + slow_count, len(busy) + waiting)
         for _ in range(wanted - self._threads):
             self._start()
 

@@ -15,7 +15,7 @@ logger = logging.getLogger("webhooks_app.pipeline")
 MIN_DRAIN_SECONDS = 65.0
 
 
-def drain_seconds() -> float:
+def get_drain_seconds() -> float:
     """Return how long a shutdown may wait: the longest allowed request timeout, plus time to record it."""
     timeouts = [policy.total_timeout for policy in conf.policies().values()]
     longest = max(conf.current().POLICY_BOUNDS.max_total_timeout, *timeouts)
@@ -26,7 +26,7 @@ def drain(worker: Worker | None, background: Sequence[BackgroundThread]) -> bool
     """Stop the threads, wait for the work that they have started, and return whether all of it finished."""
     if worker is None and not background:
         return True
-    seconds = drain_seconds()
+    seconds = get_drain_seconds()
     deadline = time.monotonic() + seconds
     for thread in background:
         thread.stop()

@@ -9,7 +9,8 @@ from ..exceptions import OutOfResources
 
 logger = logging.getLogger("webhooks_app.pipeline")
 
-# An owner can use one thread for this many free ones, so that its hanging brokers cannot occupy the pool.
+# An owner can start more work only while it uses less than the number of free threads divided by this value.
+# The hanging brokers of one owner therefore cannot occupy the whole pool.
 OWNER_SHARE_DIVISOR = 4
 # An idle thread exits after this time.
 IDLE_EXIT_SECONDS = 10.0
@@ -69,7 +70,7 @@ class FairThreads:
             try:
                 while True:
                     for index, (owner, work) in enumerate(self._waiting):
-                        if self._may_begin(owner):
+                        if self._can_start(owner):
                             del self._waiting[index]
                             self._running[owner] += 1
                             return owner, work
@@ -80,6 +81,6 @@ class FairThreads:
             finally:
                 self._idle -= 1
 
-    def _may_begin(self, owner: str) -> bool:
+    def _can_start(self, owner: str) -> bool:
         free = self._max_threads - self._running.total()
         return self._running[owner] < max(1, free // OWNER_SHARE_DIVISOR)

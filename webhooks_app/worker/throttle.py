@@ -1,4 +1,8 @@
-"""Throttle bulk work while the process has live traffic. Otherwise bulk work runs at full speed."""
+"""Throttle bulk work while the process has live traffic. Otherwise, bulk work runs at full speed.
+
+Bulk work consists of jobs, such as a recovery, and the deliveries that they queue. Live traffic is the
+delivery of new events.
+"""
 
 import time
 

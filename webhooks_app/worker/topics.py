@@ -34,7 +34,7 @@ class TopicThreads(BackgroundThread):
 
     def __init__(self, *, interval: float = POLL_SECONDS) -> None:
         self._readers: set[threading.Thread] = set()
-        self._others_wait = False
+        self._has_waiting_topics = False
         super().__init__(interval=interval)
 
     def _is_busy(self) -> bool:
@@ -51,7 +51,9 @@ class TopicThreads(BackgroundThread):
             except Exception:  # The thread limit is reached. The claim will expire.
                 self._readers.discard(reader)
                 raise
-        self._others_wait = len(self._readers) >= MAX_READER_THREADS and has_claimable_subscription(alias)
+        self._has_waiting_topics = len(self._readers) >= MAX_READER_THREADS and has_claimable_subscription(
+            alias
+        )
 
     def _has_capacity(self) -> bool:
         return len(self._readers) < MAX_READER_THREADS and not self._stopping.is_set()
@@ -65,7 +67,7 @@ class TopicThreads(BackgroundThread):
                 subscription,
                 stopping=self._stopping.is_set,
                 sleep=self._stopping.wait,
-                is_over=lambda: self._others_wait and time.monotonic() > until,
+                is_over=lambda: self._has_waiting_topics and time.monotonic() > until,
             )
         except Exception:  # The claim will expire, and the topic will be read again.
             logger.exception("Could not read subscription %s.", subscription)

@@ -1,7 +1,8 @@
 """Pipeline step 1: turn outbox entries into Event and Delivery rows, one batch per transaction.
 
-Only one worker at a time fans out an outbox database. A batch has at most 500 events or 5,000 deliveries. An
-event that does not fit is split by endpoint ID and continues in the next batch.
+Only one worker at a time fans out an outbox database. A batch has at most 500 events and 5,000 deliveries. If
+an event has more endpoints than fit, the next batch continues after the last endpoint ID. An outbox entry is
+marked as dispatched when all of its deliveries have been created.
 """
 
 import math
@@ -56,13 +57,14 @@ from .write import (
     write_events,
 )
 
-# Workers of earlier versions use the same name.
+# Do not change this value. Workers of earlier releases use the same lock during a rolling upgrade.
 OPERATIONAL_LOCK_NAME = "own events"
 # A batch with at most this many new deliveries claims them in the same transaction, which saves a commit.
 MAX_IMMEDIATE_CLAIMS = 20
 
 
-# Claims deliveries of endpoints whose state rows are being locked. The new ones are due at the given time.
+# A function that claims deliveries in the fan-out transaction. It receives the queued lock on the endpoints'
+# state rows, and the time at which the new deliveries are due.
 Claim = Callable[[StateLock, datetime], Lease]
 
 
@@ -71,11 +73,13 @@ class FanOutResult:
     """The result of one fan-out transaction.
 
     Attributes:
-        locked: False if another worker holds the fan-out lock.
+        has_lock: this worker acquired the fan-out lock. It is False if another worker holds the lock.
+        events: the number of events that were fanned out.
         postponed: tenants whose partner could not be looked up.
         has_more: more entries are pending.
         after: the tenant after which the next batch of this outbox starts.
-        repeated: entries that duplicate an event whose payload has been removed.
+        dispatched: the IDs of the entries whose fan-out is complete.
+        duplicate_ids: the IDs of entries that duplicate an event whose payload has been removed.
         quarantined: entries whose event ID belongs to another event.
         lease: the deliveries claimed in the same transaction.
         unscheduled: endpoints that got deliveries but could not be marked as due, because their state rows
@@ -83,14 +87,14 @@ class FanOutResult:
         planned: the events with their endpoints.
     """
 
-    locked: bool = True
+    has_lock: bool = True
     events: int = 0
     postponed: set[str | None] = field(default_factory=set)
     endpoint_ids: set[int] = field(default_factory=set)
     has_more: bool = False
     after: str | None = None
     dispatched: list[int] = field(default_factory=list)
-    repeated: list[int] = field(default_factory=list)
+    duplicate_ids: list[int] = field(default_factory=list)
     quarantined: list[Entry] = field(default_factory=list)
     now: datetime | None = None
     lease: Lease | None = None
@@ -103,7 +107,7 @@ class FanOutResult:
         self.endpoint_ids |= other.endpoint_ids
         self.postponed |= other.postponed
         self.unscheduled |= other.unscheduled
-        self.locked = self.locked and other.locked
+        self.has_lock = self.has_lock and other.has_lock
         self.now = other.now or self.now
 
 
@@ -119,7 +123,7 @@ def fan_out_batch(alias: str, outbox_alias: str, claim: Claim | None = None) -> 
         )
     except Exception as error:  # An error in one entry must not block the others.
         batch = _fan_out_individually(alias, outbox_alias, error)
-    if batch.locked:
+    if batch.has_lock:
         get_scheduler_state().outbox_cursors[outbox_alias] = batch.after
     return batch
 
@@ -137,13 +141,14 @@ def fan_out_operational(alias: str) -> FanOutResult:
     return batch
 
 
-def _fan_out_operational(tx: Tx, counts: Counter[int]) -> FanOutResult:
-    counts.clear()
+def _fan_out_operational(tx: Tx, delivery_counts: Counter[int]) -> FanOutResult:
+    delivery_counts.clear()
     now = try_lock(tx, get_fan_out_lock_name(OPERATIONAL_LOCK_NAME))
     if now is None:
-        return FanOutResult(locked=False)
-    # No quota was charged for operational events. Each failed delivery can create one, so those need free
-    # quota at their receivers. The other types are rare, so they go first and are not charged.
+        return FanOutResult(has_lock=False)
+    # The deliveries of operational events have not been charged to a storage quota in advance. Each failed
+    # delivery can create a `webhook.attempt_exhausted` event, so those events go only to owners with free
+    # quota. The other types are rare, so they are fanned out first and are not charged.
     if health_events := read_operational_events(tx, MAX_EVENTS, exhausted=False):
         _, batch = _match_and_write(tx, "", health_events, now)
         batch.has_more = True
@@ -151,8 +156,8 @@ def _fan_out_operational(tx: Tx, counts: Counter[int]) -> FanOutResult:
     items = read_operational_events(tx, MAX_EVENTS, exhausted=True)
     if not items:
         return FanOutResult()
-    planned, batch = _match_and_write(tx, "", items, now, check_quota=True)
-    counts.update(chain.from_iterable(each.endpoint_ids for each in planned.events))
+    plan, batch = _match_and_write(tx, "", items, now, check_quota=True)
+    delivery_counts.update(chain.from_iterable(each.endpoint_ids for each in plan.events))
     return batch
 
 
@@ -173,22 +178,24 @@ def _fan_out_individually(alias: str, outbox_alias: str, error: Exception) -> Fa
     errors = collect_errors(
         selection.entries, lambda entry: _fan_out_entry(alias, outbox_alias, entry, result)
     )
-    record_errors(outbox_alias, errors, lambda entry: _run_control(alias, outbox_alias, entry))
+    record_errors(outbox_alias, errors, lambda entry: _fan_out_control_event(alias, outbox_alias, entry))
     return result
 
 
 def _fan_out_entry(alias: str, outbox_alias: str, entry: Entry, result: FanOutResult) -> bool:
     """Fan out one entry completely, to preserve the order. Return False if another worker holds the lock."""
-    if entry.tenant_id in result.postponed:  # It must not overtake the tenant's earlier entries.
+    if entry.tenant_id in result.postponed:  # The entry must not overtake the tenant's earlier entries.
         return True
     while True:
-        single = _run_batch(alias, outbox_alias, only=entry.id)
+        single = _run_batch(alias, outbox_alias, only_entry_id=entry.id)
         result.add(single)
         if not single.has_more:
-            return single.locked
+            return single.has_lock
 
 
-def _run_control(alias: str, outbox_alias: str, entry: Entry) -> bool:
+def _fan_out_control_event(alias: str, outbox_alias: str, entry: Entry) -> bool:
+    """Return whether a minimal event of the entry's tenant can be fanned out. See `errors`."""
+
     def attempt(tx: Tx, control: Entry) -> None:
         items, _, _ = _classify_entries(
             tx, outbox_alias, [control], _look_up_partners(tx, outbox_alias, [control])
@@ -202,7 +209,7 @@ def _run_batch(
     alias: str,
     outbox_alias: str,
     *,
-    only: int | None = None,
+    only_entry_id: int | None = None,
     claim: Claim | None = None,
     after: str | None = None,
 ) -> FanOutResult:
@@ -211,7 +218,7 @@ def _run_batch(
     # the outbox marks their entries as dispatched.
     batch = run_transaction(
         alias,
-        lambda tx: _fan_out(tx, outbox_alias, only, claim, after=after),
+        lambda tx: _fan_out(tx, outbox_alias, only_entry_id, claim, after=after),
         durable=not same_database,
         skip_locked=True,
         batched=True,
@@ -219,8 +226,8 @@ def _run_batch(
     if batch.dispatched and batch.now and not same_database:
         now, ids = batch.now, batch.dispatched
         run_transaction(outbox_alias, lambda tx: mark_dispatched(tx, ids, now), batched=True)
-    if batch.repeated:
-        run_transaction(outbox_alias, lambda tx: delete_duplicates(tx, batch.repeated))
+    if batch.duplicate_ids:
+        run_transaction(outbox_alias, lambda tx: delete_duplicates(tx, batch.duplicate_ids))
     listeners.queue_calls(outbox_alias, batch.planned)
     if current().TRACING:
         _trace(batch.planned, started_ns)
@@ -237,62 +244,67 @@ def _trace(events: Sequence[PlannedEvent], started_ns: int) -> None:
 
 
 def _fan_out(
-    tx: Tx, outbox_alias: str, only: int | None, claim: Claim | None, *, after: str | None
+    tx: Tx, outbox_alias: str, only_entry_id: int | None, claim: Claim | None, *, after: str | None
 ) -> FanOutResult:
     lock_name, now = get_fan_out_lock_name(outbox_alias), None
     if claim and after is None and tx.alias == outbox_alias:
         # Under light load the lock is usually free, so the entries are read in the same round trip.
         get_lock_time = request_lock(tx, lock_name)
-        selection = _read_outbox(tx, outbox_alias, only, after)
+        selection = _read_outbox(tx, outbox_alias, only_entry_id, after)
         now = get_lock_time()
     if now is None:
         if (now := try_lock(tx, lock_name)) is None:
-            return FanOutResult(locked=False)
-        selection = _read_outbox(tx, outbox_alias, only, after)
+            return FanOutResult(has_lock=False)
+        selection = _read_outbox(tx, outbox_alias, only_entry_id, after)
     if not selection.entries:
         return FanOutResult()
     partners = _look_up_partners(tx, outbox_alias, selection.entries)
     items, finished, quarantined = _classify_entries(tx, outbox_alias, selection.entries, partners)
-    repeated = [entry.id for entry, known in quarantined if not known.has_payload]
+    duplicate_ids = [entry.id for entry, existing in quarantined if not existing.has_payload]
     if tx.alias == outbox_alias:
         mark_dispatched(tx, finished, now)
-    planned, batch = Plan(), FanOutResult()
+    plan, batch = Plan(), FanOutResult()
     if items:
-        planned, batch = _match_and_write(
+        plan, batch = _match_and_write(
             tx, outbox_alias, interleave_tenants(items, selection.tenants), now, claim=claim
         )
-    batch.has_more = planned.truncated or selection.has_more
-    batch.after, batch.now, batch.repeated = _get_next_cursor(selection, items, planned), now, repeated
-    batch.quarantined = [entry for entry, known in quarantined if known.has_payload]
+    batch.has_more = plan.truncated or selection.has_more
+    batch.after, batch.now, batch.duplicate_ids = _get_next_cursor(selection, items, plan), now, duplicate_ids
+    batch.quarantined = [entry for entry, existing in quarantined if existing.has_payload]
     batch.dispatched += finished
     batch.postponed = set(selection.tenants) - partners.keys()
     return batch
 
 
-def _read_outbox(tx: Tx, outbox_alias: str, only: int | None, after: str | None) -> Selection:
+def _read_outbox(tx: Tx, outbox_alias: str, only_entry_id: int | None, after: str | None) -> Selection:
     if tx.alias == outbox_alias:
-        return _select_entries(tx, only, same_database=True, after=after)
+        return _select_entries(tx, only_entry_id, same_database=True, after=after)
     with open_cursor(outbox_alias) as outbox:
-        return _select_entries(outbox, only, after=after)
+        return _select_entries(outbox, only_entry_id, after=after)
 
 
 def _select_entries(
-    outbox: Tx, only: int | None, *, same_database: bool = False, after: str | None
+    outbox: Tx, only_entry_id: int | None, *, same_database: bool = False, after: str | None
 ) -> Selection:
-    if only is None:
+    if only_entry_id is None:
         return select_entries(
             outbox, MAX_EVENTS, after, same_database=same_database, skip=postponed_tenants()
         )
-    entries = read_entry(outbox, only, same_database=same_database)
+    entries = read_entry(outbox, only_entry_id, same_database=same_database)
     return Selection(entries, [entry.tenant_id for entry in entries])
 
 
 def _classify_entries(
     tx: Tx, outbox_alias: str, entries: Sequence[Entry], partners: Mapping[str | None, str | None]
 ) -> tuple[list[Item], list[int], list[tuple[Entry, ExistingEvent]]]:
-    """Return the items to fan out, the IDs of entries already fanned out, and entries with ID conflicts."""
-    known = read_existing_events(tx, [entry.event_id for entry in entries if entry.may_have_event])
-    origins = {event_id: (row.outbox_alias, row.outbox_id) for event_id, row in known.items()}
+    """Sort the entries into three lists.
+
+    Returns:
+        The items to fan out, the IDs of entries that have already been fanned out, and the entries whose
+        event ID belongs to another event, each paired with that event.
+    """
+    existing = read_existing_events(tx, [entry.event_id for entry in entries if entry.may_have_event])
+    origins = {event_id: (row.outbox_alias, row.outbox_id) for event_id, row in existing.items()}
     conflicting = [
         each.id for each in entries if origins.get(each.event_id) not in (None, (outbox_alias, each.id))
     ]
@@ -302,7 +314,7 @@ def _classify_entries(
     items, finished = [], []
     quarantined: list[tuple[Entry, ExistingEvent]] = []
     for entry in entries:
-        row = known.get(entry.event_id)
+        row = existing.get(entry.event_id)
         if row is not None and (row.outbox_alias, row.outbox_id) != (outbox_alias, entry.id):
             quarantined.append((entry, row))
         elif row is not None and row.finished:
@@ -334,38 +346,34 @@ def _match_and_write(
     """Match the items, which are in round-robin order, and write their rows in outbox order."""
     subscribers = _load_subscribers(tx, outbox_alias, items, now, check_quota=check_quota)
     candidates = apply_filters(tx, outbox_alias, items, subscribers) if subscribers.filters else items
-    planned = plan_batch(candidates, subscribers)
-    events = sorted(planned.events, key=lambda each: each.item.entry.id if each.item.entry else 0)
+    plan = plan_batch(candidates, subscribers)
+    events = sorted(plan.events, key=lambda each: each.item.entry.id if each.item.entry else 0)
     events = number_subjects(tx, outbox_alias, events)
     write_events(tx, outbox_alias, events, now)
     result = FanOutResult(events=len(events), planned=events, now=now)
     result.dispatched = [each.item.entry.id for each in events if each.finished and each.item.entry]
     if tx.alias == outbox_alias:
         mark_dispatched(tx, result.dispatched, now)
-    # These endpoints get no deliveries. They are marked as due so that the next lease disables them.
+    # The tenants of these endpoints have left the partner that configured the URL. The endpoints get no
+    # deliveries, but are marked as due so that the next lease disables them.
     partner_changed = subscribers.find_partner_changed(item.attributes for item in items)
     result.endpoint_ids = {*chain.from_iterable(each.endpoint_ids for each in events), *partner_changed}
     write = partial(write_deliveries, tx, events, subscribers, now=now)
-    if (
-        claim
-        and not tx.skip_locked
-        and not partner_changed
-        and 0 < planned.deliveries <= MAX_IMMEDIATE_CLAIMS
-    ):
+    if claim and not tx.skip_locked and not partner_changed and 0 < plan.deliveries <= MAX_IMMEDIATE_CLAIMS:
         lock = request_states(tx, result.endpoint_ids)
         write()
         result.lease = claim(lock, now)
     else:
         # Lock the state rows as late as possible, because every worker that sends to these endpoints needs
-        # them. Ordered deliveries also lock the position counter. That lock must come after the state rows,
-        # as it does in a replay.
+        # them. Writing ordered deliveries locks the position counter. To avoid a deadlock with a replay, the
+        # state rows must be locked before that counter.
         is_ordered = not subscribers.orderings.keys().isdisjoint(result.endpoint_ids)
-        if planned.deliveries and not is_ordered:
+        if plan.deliveries and not is_ordered:
             write()
         result.unscheduled = mark_endpoints_due(tx, result.endpoint_ids, now)
-        if planned.deliveries and is_ordered:
+        if plan.deliveries and is_ordered:
             write()
-    return planned, result
+    return plan, result
 
 
 def _load_subscribers(
@@ -393,9 +401,9 @@ def _filter_by_quota(tx: Tx, scope: str, ids: Collection[str], now: datetime) ->
     return {each for each, key in keys.items() if remaining.get(key, math.inf) >= MAX_DELIVERIES * ROW_BYTES}
 
 
-def _get_next_cursor(selection: Selection, items: Sequence[Item], planned: Plan) -> str | None:
+def _get_next_cursor(selection: Selection, items: Sequence[Item], plan: Plan) -> str | None:
     """Return the tenant after which the next batch starts, so that skipped tenants come first."""
-    served = {each.item.attributes.tenant_id for each in planned.events}
-    if planned.truncated and len(served) < len({item.attributes.tenant_id for item in items}):
-        return planned.events[-1].item.attributes.tenant_id or ""
+    served = {each.item.attributes.tenant_id for each in plan.events}
+    if plan.truncated and len(served) < len({item.attributes.tenant_id for item in items}):
+        return plan.events[-1].item.attributes.tenant_id or ""
     return selection.after

@@ -1,4 +1,8 @@
-"""Read pending outbox entries fairly across tenants, and mark them as dispatched or quarantined."""
+"""Read pending outbox entries fairly across tenants, and mark them as dispatched or quarantined.
+
+An entry is dispatched when all of its deliveries have been created. It is quarantined (the `set_aside_at`
+column) if it cannot be fanned out and needs an operator.
+"""
 
 import logging
 from collections import Counter
@@ -54,6 +58,7 @@ class Entry:
     occurred_at: str
     recorded_at: str
     expires_at: str | None
+    # The ID of the PostgreSQL transaction that wrote the entry.
     transaction: int | None
     traceparent: str | None
     partner_id: str | None
@@ -145,13 +150,15 @@ def _increment_failures(tx: Tx, entry_id: int, now: datetime, *, limit: int) -> 
 
 
 MAX_TENANTS = 200
-# The maximum count per tenant. A tenant that reaches it is assumed to have more than its share.
+# Counting stops at this many entries per tenant. A tenant that reaches the limit is assumed to have enough
+# entries to fill a whole batch.
 MAX_COUNTED_ENTRIES = 50
 
 _ORDER = "ORDER BY tenant_id, id LIMIT"
 _SELECT = f"SELECT {{columns}} FROM webhooks_app_outboxentry WHERE {PENDING_SQL}"
 _NO_TENANT = "AND tenant_id IS NULL"
-# With `=`, the order would reduce to the primary key, and PostgreSQL could choose another index.
+# BETWEEN is used instead of `=`. With `=`, PostgreSQL would simplify the ORDER BY to the primary key, and
+# could then choose another index.
 _FOR_TENANT = "AND tenant_id BETWEEN {tenant} AND {tenant}"
 
 _NEXT_TENANT = f"""(SELECT tenant_id FROM webhooks_app_outboxentry WHERE {PENDING_SQL} AND tenant_id {{after}}
@@ -203,8 +210,8 @@ class Selection:
 
     Attributes:
         has_more: more entries are pending.
-        after: the tenant after which the next batch starts. It is "" to start with the first tenant, and None
-            if all entries fit.
+        after: the tenant after which the next batch starts. It is "" if the next batch starts with the first
+            tenant, and None if all pending entries fit into this batch.
     """
 
     entries: list[Entry]
@@ -218,7 +225,8 @@ def select_entries(
 ) -> Selection:
     """Read at most `limit` pending entries.
 
-    A cursor over primary keys would skip entries, because a lower key can commit later.
+    The query does not use a cursor over primary keys. Such a cursor would skip entries, because an entry with
+    a lower key can be committed later.
 
     Args:
         after: the `after` value of the previous batch. With None, the function first tries to read all
@@ -253,16 +261,17 @@ def _select_fairly(
     tenants = [tenant for tenant in shares if tenant is not None]
     if len(tenants) == max_tenants:
         return _build_selection(entries, shares, has_more=True, after=tenants[-1])
-    more = bool(after) or _has_more(entries, demand, shares, limit)
-    return _build_selection(entries, shares, has_more=more, after="" if more else None)
+    is_incomplete = bool(after) or _has_more(entries, demand, shares, limit)
+    return _build_selection(entries, shares, has_more=is_incomplete, after="" if is_incomplete else None)
 
 
 def _count_by_tenant(
     tx: Tx, limit: int, after: str, max_tenants: int, *, skip: Collection[str | None]
 ) -> TenantCounts:
-    """Estimate the pending entries of at most `max_tenants` tenants.
+    """Estimate the number of pending entries for each of at most `max_tenants` tenants.
 
-    The key None counts entries without a tenant.
+    The key None counts entries without a tenant. If counting stops early for a tenant, its estimate is
+    `limit`.
     """
     skipped, tenant_ids = tx.dialect.in_condition(
         "tenant_id", [tenant for tenant in skip if tenant is not None]
@@ -303,7 +312,8 @@ def _build_selection(
 def _read_shares(tx: Tx, shares: TenantCounts, *, same_database: bool) -> list[Entry]:
     """Read each tenant's share in one statement.
 
-    A commit between two statements could break the order of an owner's entries.
+    If a tenant's entries were read in two statements, a commit in between could break the order of a sequence
+    owner's events.
     """
     column_sql = get_columns_sql(tx.dialect, same_database=same_database)
     read_separately = [None] if tx.dialect.supports_batch_queries else list(shares)

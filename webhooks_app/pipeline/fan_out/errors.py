@@ -1,4 +1,8 @@
-"""Handle fan-out errors: find the entries that cause them, and postpone the affected tenants."""
+"""Handle fan-out errors: find the entries that cause them, and postpone the affected tenants.
+
+When an entry fails, the worker fans out a control event, which is a minimal event of the same tenant, and
+rolls it back. If the control event succeeds, the entry itself caused the error.
+"""
 
 from collections.abc import Callable, Sequence
 from dataclasses import replace
@@ -12,7 +16,7 @@ from ...ids import new_id
 from ..scheduler_state import get_scheduler_state
 from .entries import Entry, record_failure
 
-# These mean that the database is unavailable or not migrated, so they do not count against an entry.
+# These errors mean that the database is unavailable or not migrated, so they do not count against an entry.
 _DATABASE_ERRORS = (OperationalError, InterfaceError, ProgrammingError, InternalError)
 _CONTROL = "control"
 
@@ -23,7 +27,7 @@ def postponed_tenants() -> set[str | None]:
     return backoffs.fan_out.postponed() | backoffs.partner_lookups.postponed()
 
 
-class _PassedError(Exception):
+class _ControlPassedError(Exception):
     """Rolls back the transaction of a successful control event."""
 
 
@@ -50,7 +54,8 @@ def record_errors(
 ) -> None:
     """Postpone the tenants of failed entries, and count the failures that the entries themselves caused.
 
-    If a tenant's control event fails too, the error affects all of its events, and none is quarantined.
+    If a tenant's control event fails too, the error affects all of the tenant's events, so no entry is
+    quarantined.
     """
     control_passed: dict[str | None, bool] = {}
     for entry, error in errors.items():
@@ -70,11 +75,11 @@ def run_control(alias: str, entry: Entry, attempt: Callable[[Tx, Entry], None]) 
 
     def work(tx: Tx) -> None:
         attempt(tx, _build_control_entry(entry, str(tx.dialect.adapt_datetime(now))))
-        raise _PassedError
+        raise _ControlPassedError
 
     try:
         run_transaction(alias, work)
-    except _PassedError:
+    except _ControlPassedError:
         return True
     except Exception as error:  # The error does not depend on the entry's content.
         tenant = escape_unprintable(str(entry.tenant_id))

@@ -27,8 +27,11 @@ _get_attributes = lru_cache(maxsize=1_024)(EventAttributes)
 class Item:
     """An event to fan out.
 
-    `key` is the primary key of its Event row, if it has one. A partial fan-out resumes after the endpoint ID
-    `after`. `filtered_out` contains the endpoints whose payload filter rejects the event.
+    Attributes:
+        entry: the outbox entry, or None for an operational event.
+        key: the primary key of the Event row, if the row exists.
+        after: the endpoint ID after which a partial fan-out resumes.
+        filtered_out: the IDs of the endpoints whose payload filter rejects the event.
     """
 
     public_id: str
@@ -95,8 +98,9 @@ class EndpointCreation(NamedTuple):
 def read_snapshots() -> dict[str, str]:
     """Return the current transaction snapshot of each outbox database.
 
-    An unavailable database is omitted. A new endpoint then receives all events pending there, which is safer
-    than missing some.
+    A new endpoint stores the snapshots, so that fan-out can skip events that were committed before the
+    endpoint was created. An unavailable database is omitted. The endpoint then receives all events that are
+    pending in that database, which is safer than missing some.
     """
     result = {}
     for alias in current().OUTBOX_DATABASES:
@@ -109,8 +113,8 @@ def read_snapshots() -> dict[str, str]:
     return result
 
 
-# Compiled subscriptions are cached, because every batch reads the same rows. Longer filters would use too
-# much memory.
+# Compiled subscriptions are cached, because every batch reads the same rows. A subscription whose event,
+# identity and channel lists have more characters than this is not cached, to limit the memory.
 MAX_CACHED_FILTER_LENGTH = 1_000
 
 _ENDPOINTS = """SELECT e.id, e.tenant_id, e.partner_id, e.environment, e.events, {identities},
@@ -149,8 +153,8 @@ class Subscribers:
 
     Attributes:
         orderings: the ordering mode of each ordered endpoint.
-        chosen: the tenant and partner of each endpoint whose URL a partner chose.
-        creations: the endpoints that are newer than some of the events.
+        partner_configured: the tenant ID and the partner ID of each endpoint whose URL a partner configured.
+        creations: when each endpoint was created, for the endpoints that are newer than some of the events.
         filters: the payload filter of each endpoint that has one.
     """
 
@@ -158,12 +162,12 @@ class Subscribers:
     by_partner: dict[str, list[tuple[int, Subscription]]]
     platform: list[tuple[int, Subscription]]
     orderings: dict[int, str] = field(default_factory=dict)
-    chosen: dict[int, tuple[str | None, str]] = field(default_factory=dict)
+    partner_configured: dict[int, tuple[str | None, str]] = field(default_factory=dict)
     creations: dict[int, EndpointCreation] = field(default_factory=dict)
     filters: dict[int, PayloadFilter] = field(default_factory=dict)
 
     @property
-    def shared(self) -> set[int]:
+    def multi_tenant_ids(self) -> set[int]:
         """The IDs of partner and platform endpoints, which receive the events of several tenants."""
         return {key for group in (self.platform, *self.by_partner.values()) for key, _ in group}
 
@@ -178,18 +182,20 @@ class Subscribers:
             endpoint_id for endpoint_id, subscription in in_scope if is_subscribed(subscription, event)
         )
 
-    def is_earlier(self, item: Item, endpoint_id: int) -> bool:
+    def predates_endpoint(self, item: Item, endpoint_id: int) -> bool:
         """Return whether the event was committed before the endpoint was created."""
         creation = self.creations.get(endpoint_id)
         return creation is not None and creation.is_after(item)
 
     def find_partner_changed(self, events: Iterable[EventAttributes]) -> list[int]:
-        """Return the endpoints whose URL was chosen by a partner that their tenant has left."""
-        if not self.chosen:
+        """Return the IDs of endpoints whose tenant has left the partner that configured their URL."""
+        if not self.partner_configured:
             return []
         partners = {event.tenant_id: event.partner_id for event in events}
         return [
-            key for key, (tenant_id, chosen_by) in self.chosen.items() if partners[tenant_id] != chosen_by
+            key
+            for key, (tenant_id, chosen_by) in self.partner_configured.items()
+            if partners[tenant_id] != chosen_by
         ]
 
 
@@ -205,8 +211,8 @@ def read_subscribers(
     """Read the enabled endpoints of these tenants and partners, and of the platform.
 
     Args:
-        identities: the events' identity IDs. Only these are read from the endpoints' identity filters, which
-            can be long.
+        identities: the events' identity IDs. An endpoint's list of identities can be long, so the query
+            returns only the IDs that are also in this collection.
         outbox_alias: the database that the events come from.
         oldest: when the oldest event was recorded.
     """
@@ -241,7 +247,7 @@ def _group_by_scope(rows: Iterable[_EndpointRow]) -> Subscribers:
         if row.ordering != NONE:
             result.orderings[row.id] = row.ordering
         if row.chosen_by_partner is not None:
-            result.chosen[row.id] = (row.tenant_id, row.chosen_by_partner)
+            result.partner_configured[row.id] = (row.tenant_id, row.chosen_by_partner)
         if row.tenant_id is not None:
             result.by_tenant.setdefault(row.tenant_id, []).append(entry)
         elif row.partner_id is not None:
@@ -269,7 +275,7 @@ def _compile_cached(row: tuple[Any, ...]) -> Subscription:
 
 def _compile_subscription(row: tuple[Any, ...]) -> Subscription:
     endpoint_id, tenant_id, partner_id, environment, events, identity_ids, chosen_by_partner, channels = row
-    names = None if channels is None else read_optional_strings(loads(channels))
+    channel_names = None if channels is None else read_optional_strings(loads(channels))
     identities = None if identity_ids is None else read_optional_strings(loads(identity_ids))
     return Subscription(
         scope="tenant" if tenant_id is not None else "partner" if partner_id is not None else "platform",
@@ -280,7 +286,7 @@ def _compile_subscription(row: tuple[Any, ...]) -> Subscription:
         identity_ids=None if identities is None else tuple(identities),
         endpoint_id=str(endpoint_id),
         chosen_by_partner=chosen_by_partner,
-        channels=None if names is None else frozenset(names),
+        channels=None if channel_names is None else frozenset(channel_names),
     )
 
 
@@ -289,9 +295,9 @@ MAX_DELIVERIES = 5_000
 
 @dataclass(slots=True)
 class PlannedEvent:
-    """An event's endpoints in this batch.
+    """An event and the endpoints that get a delivery of it in this batch.
 
-    If the event is not finished, it resumes after endpoint `cursor`.
+    If `finished` is False, the next batch continues with the endpoint IDs that are greater than `cursor`.
     """
 
     item: Item
@@ -325,23 +331,27 @@ def interleave_tenants(items: Sequence[Item], tenants: Sequence[str | None]) -> 
 
 def plan_batch(items: Iterable[Item], subscribers: Subscribers, size: int = MAX_DELIVERIES) -> Plan:
     """Add events in order until the batch has `size` deliveries. The last event is split if necessary."""
-    planned, matches = Plan(), dict[EventAttributes, list[int]]()
+    plan, matches = Plan(), dict[EventAttributes, list[int]]()
     for item in items:
         if (matching := matches.get(item.attributes)) is None:
             matching = matches[item.attributes] = subscribers.find_matching(item.attributes)
         if item.after:
-            matching = [key for key in matching if key > item.after]
+            matching = [endpoint_id for endpoint_id in matching if endpoint_id > item.after]
         if item.filtered_out:
-            matching = [key for key in matching if key not in item.filtered_out]
+            matching = [endpoint_id for endpoint_id in matching if endpoint_id not in item.filtered_out]
         if subscribers.creations:
-            matching = [key for key in matching if not subscribers.is_earlier(item, key)]
-        included = tuple(matching[: size - planned.deliveries])
-        planned.truncated = len(included) < len(matching)
-        if included or not planned.truncated:
-            planned.events.append(
-                PlannedEvent(item, included, not planned.truncated, included[-1] if included else item.after)
+            matching = [
+                endpoint_id
+                for endpoint_id in matching
+                if not subscribers.predates_endpoint(item, endpoint_id)
+            ]
+        included = tuple(matching[: size - plan.deliveries])
+        plan.truncated = len(included) < len(matching)
+        if included or not plan.truncated:
+            plan.events.append(
+                PlannedEvent(item, included, not plan.truncated, included[-1] if included else item.after)
             )
-            planned.deliveries += len(included)
-        if planned.truncated:
+            plan.deliveries += len(included)
+        if plan.truncated:
             break
-    return planned
+    return plan

@@ -1,4 +1,4 @@
-"""Apply payload filters during fan-out. Only the bodies of events that reach a filter are read."""
+"""Apply payload filters during fan-out. A body is read only if a matching endpoint has a filter."""
 
 from collections.abc import Iterator, Sequence
 from contextlib import nullcontext
@@ -22,11 +22,13 @@ def apply_filters(
     `outbox_alias` is empty for operational events.
     """
     filters = subscribers.filters
-    find_filtered = cache(lambda attributes: filters.keys() & subscribers.find_matching(attributes))
-    keys = (_get_key(item) for item in items if find_filtered(item.attributes))
+    find_endpoints_with_filter = cache(
+        lambda attributes: filters.keys() & subscribers.find_matching(attributes)
+    )
+    keys = (_get_body_row_id(item) for item in items if find_endpoints_with_filter(item.attributes))
     bodies = _read_bodies(tx, outbox_alias, keys)
     for item in items:
-        if endpoint_ids := find_filtered(item.attributes):
+        if endpoint_ids := find_endpoints_with_filter(item.attributes):
             event = next(bodies)
             item.filtered_out = {
                 key for key in endpoint_ids if event is None or not event.matches(filters[key])
@@ -34,7 +36,7 @@ def apply_filters(
         yield item
 
 
-def _get_key(item: Item) -> int:
+def _get_body_row_id(item: Item) -> int:
     return item.entry.id if item.entry else item.key or 0
 
 
@@ -44,6 +46,8 @@ def _read_bodies(tx: Tx, outbox_alias: str, keys: Iterator[int]) -> Iterator[Fil
         with nullcontext(tx) if outbox_alias in ("", tx.alias) else open_cursor(outbox_alias) as source:
             condition, values = source.dialect.in_condition("id", sorted(chunk))
             source.execute((_ENTRY_BODIES if outbox_alias else _OPERATIONAL_BODIES).format(condition), values)
-            found = {key: Event(bytes(body), attributes=extra) for key, body, extra in source.fetchall()}
+            found = {
+                key: Event(bytes(body), attributes=attributes) for key, body, attributes in source.fetchall()
+            }
         for key in chunk:
             yield FilterInput(found.pop(key)) if key in found else None

@@ -1,7 +1,8 @@
-"""Number the events that have a subject but no owner.
+"""Give sequence numbers to the events that have a subject but no sequence owner.
 
-Locking a subject's counter in `emit()` would make the project's transactions wait for each other and
-deadlock. Only one worker at a time fans out an outbox, so the counters are uncontended here.
+These events are numbered during fan-out, because locking a subject's counter in `emit()` would make the
+project's transactions wait for each other and deadlock. Only one worker at a time fans out an outbox, so no
+transactions compete for the counters here.
 """
 
 from collections.abc import Sequence
@@ -24,7 +25,8 @@ FROM {} WHERE id = v.entry_id AND {}"""
 def number_subjects(tx: Tx, outbox_alias: str, events: list[PlannedEvent]) -> list[PlannedEvent]:
     """Store the missing sequence numbers in the outbox, and return the events with their numbers.
 
-    In another database, the numbers are committed immediately and are reused if `tx` is rolled back.
+    If the outbox is in another database than `tx`, the numbers are committed immediately. They are reused if
+    `tx` is rolled back and the fan-out is retried.
     """
     entries = [entry for each in events if (entry := each.item.entry) and entry.owner_kind == SUBJECT_KIND]
     if not entries:
@@ -57,7 +59,8 @@ def _store_numbers(tx: Tx, entries: Sequence[Entry]) -> dict[int, int | None]:
     numbers = dict(zip(owners, allocate(tx, list(owners.values())), strict=True))
     if numbers:
         source, params = tx.dialect.values_table(_NUMBER_TYPES, list(numbers.items()))
-        # The first match is the envelope's field, because quotes in the values before it are escaped.
+        # The first occurrence of `"sequence":null` is the envelope's field. Earlier string values cannot
+        # contain that text, because their quotes are escaped.
         body = tx.dialect.replace_first_sql("body", """'"sequence":null'""", """'"sequence":' || v.number""")
         tx.execute(_UPDATE.format(body, source, condition), [*params, *ids])
     return stored | numbers

@@ -29,8 +29,8 @@ _COLUMN_TYPES = {
 }
 _POSITION_INDEX, _LANE_INDEX = map(list(_COLUMN_TYPES).index, ("ordinal", "lane"))
 _LIVE, _ORDERED = int(Delivery.Priority.LIVE), int(Delivery.Priority.ORDERED)
-# The join finds the events' primary keys, so that the worker does not have to wait for them. The order makes
-# concurrent fan-outs lock rows in the same sequence.
+# The join looks up the events' primary keys, so that the worker needs no round trip to read them. The ORDER
+# BY makes concurrent fan-outs lock rows in the same order.
 _INSERT = """INSERT INTO webhooks_app_delivery (endpoint_id, event_id, position, lane, priority, turn,
 occurred_at, expires_at, started_at, state, due_at, attempts, step, deferrals, lapses, last_error, created_at)
 SELECT v.endpoint, e.id, v.ordinal, v.lane, v.priority, v.turn,
@@ -67,17 +67,25 @@ def write_deliveries(
     A delivery's retry schedule starts when its event was recorded. For ordered endpoints, the caller must
     have locked the state rows.
     """
-    shared, time = subscribers.shared, tx.dialect.adapt_datetime
+    multi_tenant_ids, adapt_datetime = subscribers.multi_tenant_ids, tx.dialect.adapt_datetime
     rows: list[Any] = []
     for each in events:
         item, lanes = each.item, _get_lanes(each, subscribers.orderings) if subscribers.orderings else {}
-        # The round-robin key is a hash of the tenant ID. Tenants whose hashes collide share one turn.
+        # `turn` is the tenant's round-robin key: a hash of the tenant ID, shifted to fit a signed 32-bit
+        # column. Tenants whose hashes collide share one turn.
         turn = crc32((item.attributes.tenant_id or "").encode()) >> 1
         for endpoint_id in each.endpoint_ids:
             lane = lanes.get(endpoint_id)
             priority = _LIVE if lane is None else _ORDERED
             rows.append(
-                [endpoint_id, item.public_id, 0, lane, priority, turn if endpoint_id in shared else None]
+                [
+                    endpoint_id,
+                    item.public_id,
+                    0,
+                    lane,
+                    priority,
+                    turn if endpoint_id in multi_tenant_ids else None,
+                ]
             )
     if ordered := [row for row in rows if row[_LANE_INDEX] is not None]:
         for position, row in enumerate(ordered, reserve_positions(tx.cursor, len(ordered))):
@@ -86,7 +94,9 @@ def write_deliveries(
     join = _LATERAL_JOIN if tx.dialect.supports_batch_queries else _JOIN
     for start in range(0, len(rows), ROWS_PER_STATEMENT):
         values, params = tx.dialect.values_table(_COLUMN_TYPES, rows[start : start + ROWS_PER_STATEMENT])
-        tx.execute(_INSERT.format(values=values, join=join), [time(now), time(now), *params])
+        tx.execute(
+            _INSERT.format(values=values, join=join), [adapt_datetime(now), adapt_datetime(now), *params]
+        )
 
 
 def _get_lanes(event: PlannedEvent, orderings: Mapping[int, str]) -> dict[int, str | None]:
@@ -116,7 +126,13 @@ PENDING_OPERATIONAL_SQL = (
 
 @dataclass(frozen=True, slots=True)
 class ExistingEvent:
-    """An existing Event row."""
+    """An existing Event row.
+
+    Attributes:
+        key: the primary key.
+        finished: the event's fan-out is complete.
+        after: the endpoint ID after which a partial fan-out resumes.
+    """
 
     key: int
     outbox_alias: str | None
@@ -131,11 +147,11 @@ def read_existing_events(tx: Tx, public_ids: Collection[str]) -> dict[str, Exist
     if not public_ids:
         return {}
     # This is a join, because a plan made while the table was small would scan the whole ID list for each row.
-    item, values = tx.dialect.values_table({"known": "text"}, [(each,) for each in sorted(public_ids)])
+    values_sql, values = tx.dialect.values_table({"known": "text"}, [(each,) for each in sorted(public_ids)])
     tx.execute(
         f"""SELECT public_id, id, outbox_alias, outbox_id, fanned_out_at IS NOT NULL, fan_out_cursor,
         body IS NOT NULL OR outbox_alias IS NOT NULL
-        FROM {item} JOIN webhooks_app_event ON public_id = v.known""",
+        FROM {values_sql} JOIN webhooks_app_event ON public_id = v.known""",
         values,
     )
     return {
@@ -148,8 +164,9 @@ def read_operational_events(tx: Tx, limit: int, *, exhausted: bool) -> list[Item
     """Read the operational events that have not been fanned out, oldest first.
 
     Args:
-        exhausted: read the events about failed deliveries instead of the other types. One customer can cause
-            any number of them, so the other types have their own index and never wait behind them.
+        exhausted: True to read only `webhook.attempt_exhausted` events, and False to read all other types.
+            One customer can cause any number of `webhook.attempt_exhausted` events. The other types are read
+            separately, from their own index, so that they never wait behind those events.
     """
     as_text, operator = tx.dialect.timestamp_text_sql, "=" if exhausted else "<>"
     tx.execute(

@@ -1,7 +1,8 @@
 """Buffer deliveries for destinations that store a batch as a whole, such as object storage.
 
-The members of a batch are stored in the `batch` column before the first write. After a lost response or a
-crash, the same members are sent again, so the stored batch is replaced by an identical one.
+Before a batch is first sent, its deliveries, called members, are marked with the same value in the `batch`
+column. After a lost response or a crash, the same members are sent again, so the destination replaces the
+stored batch with an identical batch.
 
 Invariant: in an ordering group, the members of a batch precede all other pending rows.
 """
@@ -18,30 +19,31 @@ from ...db.transactions import Tx
 from ..admission import EndpointSnapshot
 from ..work import MAX_BATCH_BYTES, ClaimedDelivery, SendGroup
 
-# Without this interval, each new event would cause the whole buffer to be read again.
+# A buffering endpoint is polled at this interval. Otherwise, each new event would cause the whole buffer to
+# be read again.
 BUFFER_POLL_SECONDS: Final = 5.0
 # A buffered delivery is sent at least this long before it expires.
 EXPIRY_MARGIN_SECONDS: Final = 5.0
-# Reading a buffer blocks all of the worker's requests, so one lease reads only a few.
+# Reading a buffer blocks all of the worker's requests, so one lease reads only a few buffers.
 MAX_BUFFERS_PER_LEASE: Final = 2
 
 
 def find_excess_buffers(limit: int, endpoints: Sequence[EndpointSnapshot], offset: float) -> list[int]:
-    """Return the buffering endpoints that exceed `limit`.
+    """Return the IDs of the buffering endpoints that must wait for a later lease.
 
-    `offset` in [0, 1) sets which ones are served first.
+    One lease serves at most `limit` buffering endpoints. `offset`, a random number in [0, 1), selects them.
     """
-    keys = [
+    endpoint_ids = [
         endpoint.endpoint_id
         for endpoint in endpoints
         if endpoint.buffer_seconds is not None and endpoint.enabled
     ]
-    first = int(offset * len(keys))
-    return [*keys[first:], *keys[:first]][limit:]
+    first = int(offset * len(endpoint_ids))
+    return [*endpoint_ids[first:], *endpoint_ids[:first]][limit:]
 
 
 def is_buffering(endpoint: EndpointSnapshot, now: datetime) -> bool:
-    """Return whether the endpoint is buffering events and its next poll is soon enough for new ones."""
+    """Return whether the endpoint is buffering events and will be polled soon enough for new events."""
     next_poll = endpoint.state.next_at
     return (
         bool(endpoint.buffer_seconds)
@@ -53,22 +55,22 @@ def is_buffering(endpoint: EndpointSnapshot, now: datetime) -> bool:
 def build_batch(
     endpoint: EndpointSnapshot, by_priority: Sequence[Sequence[SendGroup]], now: datetime
 ) -> tuple[SendGroup, float]:
-    """Return the next batch, oldest first, and the seconds until the next poll, or 0 to send the batch now.
+    """Return the next batch, oldest delivery first, and the seconds to wait before polling again.
 
-    A batch is sent when it is full or old enough, contains a retry, or has a delivery that is about to
-    expire.
+    The wait is 0 if the batch must be sent now. That is the case when the batch is full or old enough,
+    contains a retry, or has a delivery that is about to expire.
     """
     groups = sorted(chain.from_iterable(by_priority), key=lambda group: (group[0].due or 0.0, group[0].id))
     batch = tuple(chain.from_iterable(groups))[: endpoint.max_batch_size]
     if len(batch) == endpoint.max_batch_size or any(each.batch or each.attempts for each in batch):
         return batch, 0.0
-    until = min(
+    send_at = min(
         min(
             each.started + (endpoint.buffer_seconds or 0), _get_expiry(endpoint, each) - EXPIRY_MARGIN_SECONDS
         )
         for each in batch
     )
-    return batch, min(max(0.0, until - now.timestamp()), BUFFER_POLL_SECONDS)
+    return batch, min(max(0.0, send_at - now.timestamp()), BUFFER_POLL_SECONDS)
 
 
 def _get_expiry(endpoint: EndpointSnapshot, delivery: ClaimedDelivery) -> float:
@@ -89,8 +91,7 @@ WHERE {} ORDER BY d.position, d.id"""
 
 
 def assign_batch(tx: Tx, group: SendGroup, batch: UUID) -> SendGroup:
-    """Assign as many deliveries as fit to a new batch, and return them in the order in which they are
-    written.
+    """Assign as many deliveries as fit to a new batch, and return them in sending order.
 
     A batch that is being retried is returned unchanged.
     """
@@ -100,10 +101,10 @@ def assign_batch(tx: Tx, group: SendGroup, batch: UUID) -> SendGroup:
     condition, ids = tx.dialect.in_condition("d.id", sorted(by_id))
     tx.execute(_BODY_SIZES.format(condition), [current().MAX_BODY_BYTES, tx.alias, *ids])
     sizes = tx.fetchall()
-    fitting = sum(total <= MAX_BATCH_BYTES for total in accumulate(size for _, size in sizes))
-    members = [key for key, _ in sizes[: max(1, fitting)]]
-    condition, ids = tx.dialect.in_condition("id", sorted(members))
+    fitting_count = sum(total <= MAX_BATCH_BYTES for total in accumulate(size for _, size in sizes))
+    member_ids = [delivery_id for delivery_id, _ in sizes[: max(1, fitting_count)]]
+    condition, ids = tx.dialect.in_condition("id", sorted(member_ids))
     tx.execute(
         f"UPDATE webhooks_app_delivery SET batch = %s WHERE {condition}", [tx.dialect.adapt_uuid(batch), *ids]
     )
-    return tuple(by_id[key] for key in members)
+    return tuple(by_id[delivery_id] for delivery_id in member_ids)

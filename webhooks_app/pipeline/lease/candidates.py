@@ -1,7 +1,7 @@
 """Find the deliveries that a lease can claim, and finish those that can no longer be sent.
 
-The query returns each endpoint's earliest deliveries even if they are not due yet, so it also provides the
-next poll time.
+A candidate is a send group that is due and could be claimed. The query returns each endpoint's earliest
+deliveries even if they are not due yet, so it also provides the next poll time.
 """
 
 from collections import Counter
@@ -81,7 +81,7 @@ class Candidates:
     Attributes:
         by_endpoint: the candidate send groups, by endpoint and priority.
         failed: the deliveries that were finished because they can no longer be sent.
-        waiting: endpoints with an ordering group that another lease is sending.
+        waiting: the IDs of endpoints with an ordering group that another lease is sending.
         poll_again: endpoints to poll again immediately, for example because finishing or descheduling
             deliveries may have uncovered others.
         due_times: the due time of each unclaimed delivery that was read, by endpoint.
@@ -104,15 +104,15 @@ class Candidates:
         """Return how many deliveries of an endpoint are candidates."""
         return sum(len(group) for groups in self.by_endpoint.get(endpoint_id, ()) for group in groups)
 
-    def add_bound(self, endpoint_id: int, seconds: float) -> None:
+    def add_bound(self, endpoint_id: int, timestamp: float) -> None:
         """Record that the endpoint may have more deliveries due at this Unix timestamp."""
-        self.bounds[endpoint_id] = min(seconds, self.bounds.get(endpoint_id, seconds))
+        self.bounds[endpoint_id] = min(timestamp, self.bounds.get(endpoint_id, timestamp))
 
-    def discard(self, keys: AbstractSet[int]) -> None:
+    def discard(self, delivery_ids: AbstractSet[int]) -> None:
         """Remove the due times of deliveries that were finished or descheduled."""
         for due_times in self.due_times.values():
-            for key in keys & due_times.keys():
-                del due_times[key]
+            for delivery_id in delivery_ids & due_times.keys():
+                del due_times[delivery_id]
 
     def next_due(self, endpoint_id: int, claimed_ids: AbstractSet[int]) -> datetime | None:
         """Return a lower bound for the endpoint's next due time, ignoring the deliveries claimed now."""
@@ -125,39 +125,43 @@ class Candidates:
 
 
 def find_candidates(
-    tx: Tx, sizes: Mapping[int, int], endpoints: Mapping[int, EndpointSnapshot], now: datetime
+    tx: Tx, read_limits: Mapping[int, int], endpoints: Mapping[int, EndpointSnapshot], now: datetime
 ) -> Candidates:
-    """Read at most `sizes[endpoint]` deliveries of each priority, oldest first.
+    """Read at most `read_limits[endpoint]` deliveries of each priority, oldest first.
 
     Deliveries that can no longer be sent are finished. That includes all due deliveries of disabled and
     deleted endpoints.
     """
     candidates, unsendable, lanes = Candidates(), list[_Unsendable](), dict[Lane, None]()
-    seconds = now.timestamp()
+    now_timestamp = now.timestamp()
     read_counts: dict[tuple[int, int], int] = {}
-    rows = list(map(_DeliveryRow._make, _read_earliest(tx, sizes, endpoints, now))) if sizes else []
-    for row in chain(_read_multi_tenant(tx, rows, sizes, endpoints, now=now), rows):
+    rows = (
+        list(map(_DeliveryRow._make, _read_earliest(tx, read_limits, endpoints, now))) if read_limits else []
+    )
+    for row in chain(_read_multi_tenant(tx, rows, read_limits, endpoints, now=now), rows):
         delivery = _build_delivery(row, endpoints[row.endpoint_id])
         queue_key = (row.endpoint_id, row.priority)
         if delivery.id in candidates.due_times.get(delivery.endpoint_id, ()):
             continue
         read_counts[queue_key] = read_counts.get(queue_key, 0) + 1
-        if read_counts[queue_key] > sizes[delivery.endpoint_id]:
+        if read_counts[queue_key] > read_limits[delivery.endpoint_id]:
             candidates.add_bound(delivery.endpoint_id, row.due_at)
             continue
         candidates.due_times.setdefault(delivery.endpoint_id, {})[delivery.id] = row.due_at
-        if row.due_at > seconds:
+        if row.due_at > now_timestamp:
             continue
         if row.priority == ORDERED and endpoints[delivery.endpoint_id].enabled:
             lanes[delivery.endpoint_id, delivery.lane or FIFO_LANE] = None
-        elif final_state := _get_final_state(delivery, endpoints[delivery.endpoint_id], seconds):
+        elif final_state := _get_final_state(delivery, endpoints[delivery.endpoint_id], now_timestamp):
             unsendable.append((delivery, final_state))
         else:
             candidates.add((delivery,), row.priority)
     if lanes:
         _add_ordered_groups(tx, candidates, list(lanes), endpoints, now=now, unsendable=unsendable)
-    for key in [key for key in candidates.by_endpoint if endpoints[key].atomic_batches]:
-        _restore_batch(tx, candidates, endpoints[key], now)
+    for endpoint_id in [
+        endpoint_id for endpoint_id in candidates.by_endpoint if endpoints[endpoint_id].atomic_batches
+    ]:
+        _restore_batch(tx, candidates, endpoints[endpoint_id], now)
     if unsendable:
         _finish_unsendable(tx, candidates, unsendable, now)
     return candidates
@@ -166,8 +170,8 @@ def find_candidates(
 def _restore_batch(tx: Tx, candidates: Candidates, endpoint: EndpointSnapshot, now: datetime) -> None:
     """If a due delivery belongs to an earlier batch, make that whole batch the endpoint's only candidate.
 
-    The earlier write may have succeeded although its response was lost. Regrouping the events would then
-    store them twice.
+    The destination may have stored the earlier batch even though its response was lost. If the events were
+    then sent in a different batch, the destination would store them twice.
     """
     heads = [
         group[0]
@@ -216,7 +220,7 @@ def _get_final_state(
         replay_until=delivery.occurred + endpoint.retention_days * SECONDS_PER_DAY,
         now=now,
     )
-    # An empty error keeps the delivery's last one.
+    # With an empty error, the delivery keeps its last error.
     return None if state is None else (state, "event_unavailable" if state == EXPIRED else "")
 
 
@@ -239,9 +243,9 @@ def _add_ordered_groups(
             blocked[lane] = blocker
             if blocker.is_leased:
                 candidates.waiting.add(endpoint_id)
-    descheduled, more = deschedule_blocked(tx, blocked, now)
+    descheduled, ids_with_more_rows = deschedule_blocked(tx, blocked, now)
     candidates.discard(descheduled)
-    for endpoint_id in more:
+    for endpoint_id in ids_with_more_rows:
         candidates.add_bound(endpoint_id, now.timestamp())
     candidates.poll_again |= {endpoint_id for endpoint_id, _ in blocked} if descheduled else set()
 
@@ -268,7 +272,7 @@ def _take_sendable(
     """Return the deliveries of an ordering group that can be sent now, and the row that blocks the rest."""
     sendable: list[ClaimedDelivery] = []
     for row in rows:
-        if row.is_later or row.is_leased:
+        if row.is_due_later or row.is_leased:
             return tuple(sendable), row
         delivery = _build_delivery(_DeliveryRow._make(row.columns), endpoint)
         if final_state := _get_final_state(delivery, endpoint, now):
@@ -291,30 +295,38 @@ def _get_columns_sql(dialect: Dialect) -> str:
 
 
 def _read_earliest(
-    tx: Tx, sizes: Mapping[int, int], endpoints: Mapping[int, EndpointSnapshot], now: datetime
+    tx: Tx, read_limits: Mapping[int, int], endpoints: Mapping[int, EndpointSnapshot], now: datetime
 ) -> Iterator[tuple[Any, ...]]:
     """Yield the earliest unclaimed deliveries of each priority, due or not.
 
-    One extra row shows whether there are more.
+    The query reads one row more than `read_limits` allows, which shows whether more deliveries exist.
     """
-    columns, time = _get_columns_sql(tx.dialect), tx.dialect.adapt_datetime
+    columns, adapt_datetime = _get_columns_sql(tx.dialect), tx.dialect.adapt_datetime
     # The deliveries of an expired claim can be due earlier than the state row's `due_at`.
     since = {
-        key: EPOCH if endpoints[key].has_expired_claim else endpoints[key].state.due_at or now
-        for key in sizes
+        endpoint_id: EPOCH
+        if endpoints[endpoint_id].has_expired_claim
+        else endpoints[endpoint_id].state.due_at or now
+        for endpoint_id in read_limits
     }
     if tx.dialect.supports_batch_queries:
         arrays = (
-            format_array_literal("bigint", sizes),
+            format_array_literal("bigint", read_limits),
             format_array_literal("timestamptz", since.values()),
-            format_array_literal("int", [size + 1 for size in sizes.values()]),
+            format_array_literal("int", [size + 1 for size in read_limits.values()]),
         )
         tx.execute(_LATERAL.format(columns=columns, free=_UNCLAIMED), [*arrays, now])
         yield from tx.fetchall()
         return
-    for key, size in sizes.items():
+    for endpoint_id, size in read_limits.items():
         for priority in (0, 1, 2, ORDERED):
-            values = [key, priority, time(since[key]), time(now), size + 1]
+            values = [
+                endpoint_id,
+                priority,
+                adapt_datetime(since[endpoint_id]),
+                adapt_datetime(now),
+                size + 1,
+            ]
             tx.execute(_BY_PRIORITY.format(columns=columns, free=_UNCLAIMED), values)
             yield from tx.fetchall()
 
@@ -322,22 +334,27 @@ def _read_earliest(
 def _read_multi_tenant(
     tx: Tx,
     rows: Sequence[_DeliveryRow],
-    sizes: Mapping[int, int],
+    read_limits: Mapping[int, int],
     endpoints: Mapping[int, EndpointSnapshot],
     *,
     now: datetime,
 ) -> Iterator[_DeliveryRow]:
     """Yield rows that take precedence over `rows` at multi-tenant endpoints with a backlog.
 
-    They are chosen round-robin by tenant, so that a burst from one tenant does not delay the others.
+    The rows are chosen round-robin by tenant, so that a burst from one tenant does not delay other tenants.
     """
-    shared, seconds = {key for key in sizes if endpoints[key].is_shared}, now.timestamp()
-    due = Counter(
-        (row.endpoint_id, row.priority) for row in rows if row.endpoint_id in shared and row.due_at <= seconds
+    multi_tenant_ids, now_timestamp = (
+        {key for key in read_limits if endpoints[key].is_multi_tenant},
+        now.timestamp(),
     )
-    for (endpoint_id, priority), count in due.items():
+    due_counts = Counter(
+        (row.endpoint_id, row.priority)
+        for row in rows
+        if row.endpoint_id in multi_tenant_ids and row.due_at <= now_timestamp
+    )
+    for (endpoint_id, priority), count in due_counts.items():
         # One row is enough if the circuit breaker allows only a probe.
-        size = 1 if endpoints[endpoint_id].admission(now) == "probe" else sizes[endpoint_id]
+        size = 1 if endpoints[endpoint_id].admission(now) == "probe" else read_limits[endpoint_id]
         if count > size:
             yield from _read_round_robin(
                 tx, (endpoint_id, priority), size, now, cursors=get_scheduler_state().tenant_cursors
@@ -347,9 +364,10 @@ def _read_multi_tenant(
 def _read_round_robin(
     tx: Tx, queue_key: tuple[int, int], size: int, now: datetime, *, cursors: dict[tuple[int, int], int]
 ) -> list[_DeliveryRow]:
-    """Read the due deliveries of the next tenants.
+    """Read the due deliveries of the tenants that are next in the round-robin order.
 
-    After each full round, one lease takes the oldest instead.
+    After each full round of tenants, the function returns no rows once. That lease then claims the oldest
+    deliveries, regardless of their tenant.
     """
     if queue_key not in cursors:
         cursors[queue_key] = -1
@@ -381,7 +399,7 @@ def _build_delivery(row: _DeliveryRow, endpoint: EndpointSnapshot) -> ClaimedDel
         generation=endpoint.state.generation,
         priority=row.priority,
         lane=row.lane,
-        held=endpoint.held_since(row.started_at),
+        held=endpoint.get_held_seconds(row.started_at),
         due=row.due_at,
         dead_letter=row.dead_letter,
         batch=row.batch,
@@ -428,11 +446,11 @@ def claim_one(
 
     A pending delivery gets a due time, so that workers find it if this claim expires.
     """
-    time = tx.dialect.adapt_datetime
+    adapt_datetime = tx.dialect.adapt_datetime
     tx.execute(
         f"""SELECT {_get_columns_sql(tx.dialect)}, state FROM webhooks_app_delivery
         WHERE id = %s AND endpoint_id = %s AND (lease_until IS NULL OR lease_until < %s)""",
-        [delivery_id, endpoint.endpoint_id, time(now)],
+        [delivery_id, endpoint.endpoint_id, adapt_datetime(now)],
     )
     row = tx.fetchone()
     if row is None:
@@ -440,7 +458,7 @@ def claim_one(
     tx.execute(
         """UPDATE webhooks_app_delivery SET lease_token = %s, lease_until = %s,
         due_at = CASE WHEN state = 'pending' THEN COALESCE(due_at, %s) END WHERE id = %s""",
-        [tx.dialect.adapt_uuid(token), time(until), time(now), delivery_id],
+        [tx.dialect.adapt_uuid(token), adapt_datetime(until), adapt_datetime(now), delivery_id],
     )
     *columns, state = row
     return replace(_build_delivery(_DeliveryRow._make(columns), endpoint), trigger="manual", state=state)

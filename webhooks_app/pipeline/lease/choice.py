@@ -1,4 +1,8 @@
-"""Choose the candidates to claim, fairly across priorities and endpoints, within capacity and rate limits."""
+"""Choose the candidates to claim, fairly across priorities and endpoints, within capacity and rate limits.
+
+A suspect is a delivery whose leases have expired repeatedly, which suggests that it crashes workers. It is
+sent in a lease of its own, so that it cannot take other deliveries down with it.
+"""
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -15,10 +19,11 @@ from .candidates import MAX_FINISHED_PER_LEASE, Candidates
 from .probes import build_ping
 
 BULK = int(Delivery.Priority.BULK)
-ISOLATE_AFTER_LAPSES = 2
+# A delivery becomes a suspect after this many consecutive leases expired.
+ISOLATE_AFTER_EXPIRED_LEASES = 2
 # If workers died repeatedly while sending a batch, the next batch is smaller by this factor.
 SUSPECT_BATCH_DIVISOR = 8
-# The delay between an endpoint's bulk leases while the worker also has live traffic.
+# The delay between an endpoint's leases of bulk deliveries while the worker also has new events to send.
 BULK_DELAY_SECONDS = 0.05
 # How many deliveries to read when only probes are allowed, so that expired deliveries are still finished.
 PROBE_READ_LIMIT = 100
@@ -26,7 +31,10 @@ PROBE_READ_LIMIT = 100
 
 @dataclass(slots=True)
 class Choice:
-    """The chosen send groups, and the delay in seconds for each rate-limited or throttled endpoint."""
+    """The chosen send groups.
+
+    `waits` has the seconds until the next poll of each endpoint that is rate-limited, throttled or buffering.
+    """
 
     groups: list[SendGroup] = field(default_factory=list)
     waits: dict[int, float] = field(default_factory=dict)
@@ -37,24 +45,24 @@ def get_read_limits(
 ) -> dict[int, int]:
     """Return how many deliveries of each priority to read for each endpoint, to send or to finish them."""
     disabled_count = sum(not endpoint.enabled for endpoint in endpoints)
-    size = min(get_endpoint_read_limit(len(endpoints)), max(1, capacity.slots))
-    limit = max(4, MAX_LEASE_SIZE // max(1, len(endpoints)))
-    sizes = {}
+    max_requests = min(get_endpoint_read_limit(len(endpoints)), max(1, capacity.slots))
+    max_deliveries = max(4, MAX_LEASE_SIZE // max(1, len(endpoints)))
+    read_limits = {}
     for endpoint in endpoints:
         if not endpoint.enabled:
-            sizes[endpoint.endpoint_id] = max(1, MAX_FINISHED_PER_LEASE // disabled_count)
-        elif endpoint.is_open(now) and endpoint.admission(now) == "probe":
-            sizes[endpoint.endpoint_id] = (
+            read_limits[endpoint.endpoint_id] = max(1, MAX_FINISHED_PER_LEASE // disabled_count)
+        elif endpoint.can_send(now) and endpoint.admission(now) == "probe":
+            read_limits[endpoint.endpoint_id] = (
                 endpoint.max_batch_size if endpoint.atomic_batches else PROBE_READ_LIMIT
             )
-        elif endpoint.is_open(now) and endpoint.free_slots and endpoint.atomic_batches:
+        elif endpoint.can_send(now) and endpoint.free_slots and endpoint.atomic_batches:
             if capacity.has_slot_for(endpoint) and not is_buffering(endpoint, now):
-                sizes[endpoint.endpoint_id] = endpoint.max_batch_size
-        elif endpoint.is_open(now) and endpoint.free_slots:
-            sizes[endpoint.endpoint_id] = min(
-                min(endpoint.free_slots, size) * endpoint.deliveries_per_slot, limit
+                read_limits[endpoint.endpoint_id] = endpoint.max_batch_size
+        elif endpoint.can_send(now) and endpoint.free_slots:
+            read_limits[endpoint.endpoint_id] = min(
+                min(endpoint.free_slots, max_requests) * endpoint.deliveries_per_slot, max_deliveries
             )
-    return sizes
+    return read_limits
 
 
 def choose_groups(
@@ -70,40 +78,45 @@ def choose_groups(
 
     `offset` is a random number in [0, 1) that sets where round-robin starts.
     """
-    by_id = {endpoint.endpoint_id: endpoint for endpoint in endpoints}
-    probing = {
+    endpoints_by_id = {endpoint.endpoint_id: endpoint for endpoint in endpoints}
+    probing_ids = {
         endpoint.endpoint_id
         for endpoint in endpoints
-        if endpoint.is_open(now) and endpoint.admission(now) == "probe"
+        if endpoint.can_send(now) and endpoint.admission(now) == "probe"
     }
     choice, queues = Choice(), list[list[SendGroup]]()
-    for key, by_priority in candidates.by_endpoint.items():
-        endpoint = by_id[key]
+    for endpoint_id, by_priority in candidates.by_endpoint.items():
+        endpoint = endpoints_by_id[endpoint_id]
         if endpoint.atomic_batches:
             batch, wait = build_batch(endpoint, by_priority, now)
-            if wait > 0 and key not in probing:
-                choice.waits[key] = wait
+            if wait > 0 and endpoint_id not in probing_ids:
+                choice.waits[endpoint_id] = wait
             else:
                 queues.append([batch])
-        elif key in probing:
+        elif endpoint_id in probing_ids:
             queues.append(_choose_probes(endpoint, by_priority, offset))
         else:
             queues.append(_fill_slots(choice, endpoint, by_priority, capacity=capacity, offset=offset))
     queues += [
-        [build_ping(by_id[key])] for key in probing - candidates.by_endpoint.keys() - candidates.waiting
+        [build_ping(endpoints_by_id[endpoint_id])]
+        for endpoint_id in probing_ids - candidates.by_endpoint.keys() - candidates.waiting
     ]
     if buckets:
         # Rotate the queues, so that a shared bucket's last tokens do not always go to the same endpoints.
         first = int(offset * len(queues))
         queues = queues[first:] + queues[:first]
-    wanted = list(_shorten_groups(pick_round_robin(queues, sum(map(len, queues))), by_id, probing))
-    _apply_limits(choice, wanted, by_id, buckets, capacity=capacity, offset=offset)
+    wanted = list(
+        _shorten_groups(pick_round_robin(queues, sum(map(len, queues))), endpoints_by_id, probing_ids)
+    )
+    _apply_limits(choice, wanted, endpoints_by_id, buckets, capacity=capacity, offset=offset)
     if suspects := _find_suspects(
-        [group for group in choice.groups if by_id[group[0].endpoint_id].max_batch_size == 1]
+        [group for group in choice.groups if endpoints_by_id[group[0].endpoint_id].max_batch_size == 1]
     ):
         for group in choice.groups:
             if group is not suspects[0]:
-                buckets.refund(group[0].endpoint_id, by_id[group[0].endpoint_id].count_requests(len(group)))
+                buckets.refund(
+                    group[0].endpoint_id, endpoints_by_id[group[0].endpoint_id].count_requests(len(group))
+                )
         choice.groups = suspects[:1]
     return choice
 
@@ -140,8 +153,8 @@ def _build_broker_batch(
 ) -> SendGroup:
     """Combine the candidates into one batch for a broker. Each ordering group is still sent in sequence."""
     lanes = [[(delivery,) for delivery in group[: _get_sequence_limit(endpoint)]] for group in ordered]
-    both = _interleave_live(unordered, pick_round_robin(lanes, sum(map(len, lanes))), offset)
-    return tuple(chain.from_iterable(both[: endpoint.max_batch_size]))
+    interleaved = _interleave_live(unordered, pick_round_robin(lanes, sum(map(len, lanes))), offset)
+    return tuple(chain.from_iterable(interleaved[: endpoint.max_batch_size]))
 
 
 def _merge_groups(groups: Sequence[SendGroup], slots: int) -> list[SendGroup]:
@@ -155,7 +168,7 @@ def _interleave_live(
     unordered: Sequence[SendGroup], ordered: Sequence[SendGroup], offset: float
 ) -> list[SendGroup]:
     """Alternate ordered and unordered groups, starting with either, so that neither starves the other."""
-    # This is independent of the priority that goes first.
+    # Use the fraction that `pick_by_priority()` discards, so that the two random choices are independent.
     unordered_first = offset * len(PRIORITY_PATTERN) % 1 < 0.5
     return pick_round_robin(
         [unordered, ordered] if unordered_first else [ordered, unordered], len(unordered) + len(ordered)
@@ -165,11 +178,11 @@ def _interleave_live(
 def _choose_probes(
     endpoint: EndpointSnapshot, by_priority: Sequence[Sequence[SendGroup]], offset: float
 ) -> list[SendGroup]:
-    """Choose the candidates that probe the circuit breaker, normally those that have been due longest.
+    """Choose the candidates to send as probes, normally the candidates that have been due longest.
 
     A multi-tenant endpoint rotates among tenants, because the receiver may always reject one tenant's events.
     """
-    if endpoint.is_shared:
+    if endpoint.is_multi_tenant:
         first = int(offset * len(by_priority))
         return pick_round_robin([*by_priority[first:], *by_priority[:first]], _get_probe_limit(endpoint))
     groups = sorted(chain.from_iterable(by_priority), key=lambda group: (group[0].due or 0.0, group[0].id))
@@ -183,39 +196,48 @@ def _get_probe_limit(endpoint: EndpointSnapshot) -> int:
 
 
 def _shorten_groups(
-    groups: Sequence[SendGroup], endpoints: Mapping[int, EndpointSnapshot], probing: Collection[int]
+    groups: Sequence[SendGroup], endpoints: Mapping[int, EndpointSnapshot], probing_ids: Collection[int]
 ) -> Iterator[SendGroup]:
     """Shorten the send groups so that all of them fit into the lease.
 
-    A probe is a single request, and a delivery suspected of crashing workers is isolated. An atomic batch is
-    never split, because its parts would be stored as different batches.
+    A probe is shortened to a single request. A suspect is separated from the other deliveries of its group.
+    An atomic batch is never split, because its parts would be stored as different batches.
     """
-    size = _get_fair_size(
+    fair_size = _get_fair_size(
         [endpoints[group[0].endpoint_id].count_requests(len(group)) for group in groups], MAX_LEASE_SIZE
     )
     for group in groups:
         endpoint = endpoints[group[0].endpoint_id]
-        if endpoint.endpoint_id in probing:
+        if endpoint.endpoint_id in probing_ids:
             probe = group if endpoint.atomic_batches else group[:1]
             for delivery in probe:
                 delivery.trigger = "probe"
             yield probe
         elif len(group) > 1 and not endpoint.atomic_batches:
-            limit = min(size, _get_sequence_limit(endpoint)) if endpoint.max_batch_size == 1 else size
-            suspect = next(
-                (index for index, delivery in enumerate(group) if delivery.lapses >= ISOLATE_AFTER_LAPSES),
+            limit = (
+                min(fair_size, _get_sequence_limit(endpoint)) if endpoint.max_batch_size == 1 else fair_size
+            )
+            isolation_limit = next(
+                (
+                    index
+                    for index, delivery in enumerate(group)
+                    if delivery.lapses >= ISOLATE_AFTER_EXPIRED_LEASES
+                ),
                 limit,
             )
-            if endpoint.max_batch_size > 1 and group[0].lapses == ISOLATE_AFTER_LAPSES:
+            if endpoint.max_batch_size > 1 and group[0].lapses == ISOLATE_AFTER_EXPIRED_LEASES:
                 # Isolating each event of a large batch would take too many leases.
-                suspect = endpoint.max_batch_size // SUSPECT_BATCH_DIVISOR
-            yield group[: max(1, min(limit, suspect))]
+                isolation_limit = endpoint.max_batch_size // SUSPECT_BATCH_DIVISOR
+            yield group[: max(1, min(limit, isolation_limit))]
         else:
             yield group
 
 
 def _get_fair_size(sizes: Sequence[int], total: int) -> int:
-    """Return the size limit that divides `total` fairly. Large groups get what small groups do not need."""
+    """Return the largest group size at which the groups together fit into `total`, but at least 1.
+
+    Groups that are smaller than their equal share leave the rest of that share to the larger groups.
+    """
     remaining = len(sizes)
     for size in sorted(sizes):
         if size * remaining >= total:
@@ -238,37 +260,35 @@ def _apply_limits(
     capacity: Capacity,
     offset: float,
 ) -> None:
-    """Add the groups that fit the process's capacity, its limits per owner and for slow endpoints, and the
-    rate limits.
-    """
-    remaining, bulk, capacity = MAX_LEASE_SIZE, capacity.bulk, capacity.copy()
+    """Add the `wanted` groups to `choice`, as far as the free request slots and the rate limits allow."""
+    remaining, bulk_slots, capacity = MAX_LEASE_SIZE, capacity.bulk, capacity.copy()
     rate_limited: set[int] = set()
     for group in wanted:
-        key = group[0].endpoint_id
-        if remaining <= 0 or key in rate_limited or not capacity.has_slot_for(endpoints[key]):
+        endpoint_id = group[0].endpoint_id
+        if remaining <= 0 or endpoint_id in rate_limited or not capacity.has_slot_for(endpoints[endpoint_id]):
             continue
         is_bulk = group[0].priority == BULK and group[0].trigger != "probe"
-        if is_bulk and bulk <= 0:
-            choice.waits.setdefault(key, BULK_DELAY_SECONDS)
+        if is_bulk and bulk_slots <= 0:
+            choice.waits.setdefault(endpoint_id, BULK_DELAY_SECONDS)
             continue
-        requested = group if endpoints[key].atomic_batches else group[:remaining]
-        weight = endpoints[key].count_requests(len(requested))
-        tokens = buckets.take(key, weight) if buckets else weight
-        granted = requested if tokens == weight else requested[:tokens]
-        if tokens < weight:
+        requested = group if endpoints[endpoint_id].atomic_batches else group[:remaining]
+        request_count = endpoints[endpoint_id].count_requests(len(requested))
+        tokens = buckets.take(endpoint_id, request_count) if buckets else request_count
+        granted = requested if tokens == request_count else requested[:tokens]
+        if tokens < request_count:
             # The endpoint waits until its buckets have tokens again.
-            rate_limited.add(key)
-            choice.waits[key] = buckets.wait(key, offset)
+            rate_limited.add(endpoint_id)
+            choice.waits[endpoint_id] = buckets.wait(endpoint_id, offset)
         if granted:
             choice.groups.append(granted)
             remaining -= tokens
-            capacity.acquire(endpoints[key])
-            bulk -= is_bulk
+            capacity.acquire(endpoints[endpoint_id])
+            bulk_slots -= is_bulk
 
 
 def _find_suspects(groups: Sequence[SendGroup]) -> list[SendGroup]:
     """Return the groups that need a lease of their own, because their workers died more than once."""
-    candidates = [group for group in groups if group[0].lapses >= ISOLATE_AFTER_LAPSES]
+    candidates = [group for group in groups if group[0].lapses >= ISOLATE_AFTER_EXPIRED_LEASES]
     return candidates if len(groups) > 1 else []
 
 
@@ -286,8 +306,9 @@ def get_endpoint_read_limit(endpoint_count: int) -> int:
 def pick_by_priority(size: int, by_priority: Sequence[Sequence[T]], offset: float) -> list[T]:
     """Pick at most `size` candidates from the live, retry and bulk lists, giving each its share.
 
-    `offset` in [0, 1) sets the start in the priority pattern. A random value makes the shares hold over time
-    even for an endpoint with one slot. They also hold for any prefix of the result.
+    `offset`, in [0, 1), sets the start in the priority pattern. With a random offset, each priority gets its
+    share over time, even at an endpoint with one slot. The priorities are interleaved, so the shares also
+    hold if the caller truncates the result.
     """
     if sum(map(bool, by_priority)) <= 1:
         return [item for items in by_priority for item in items[:size]]

@@ -1,9 +1,11 @@
 """Pipeline step 2: claim due deliveries in one short transaction that locks the endpoints' state rows.
 
 The transaction locks the state rows, reads the endpoints, selects candidates, claims them by ID and sets the
-next poll times. Do not merge these statements. The endpoints must be read by a later statement than the lock,
-so that it sees everything committed while it waited. Otherwise limits could be exceeded. The two can share a
-round trip, because each statement of a batch has its own snapshot.
+next poll times.
+
+Do not merge these statements. The statement that reads the endpoints must start after the locks are acquired,
+so that it sees everything that was committed during the wait. Otherwise, limits could be exceeded. The lock
+and the read can still share a round trip, because each statement of a batch has its own snapshot.
 """
 
 from collections import Counter
@@ -34,6 +36,7 @@ from .buffering import MAX_BUFFERS_PER_LEASE, assign_batch, find_excess_buffers,
 from .candidates import Candidates, find_candidates
 from .choice import Choice, choose_groups, get_read_limits
 
+# A lease lasts this much longer than the longest request timeout of its endpoints.
 LEASE_MARGIN = timedelta(seconds=15)
 # A delivery is not sent after this many consecutive leases expired, because it may crash its workers.
 MAX_EXPIRED_LEASES = 3
@@ -72,10 +75,11 @@ class _Tenancy(NamedTuple):
 
     suspended: bool
     retention_days: int
-    # Endpoints whose URL was chosen by a partner that the tenant has left.
+    # The IDs of endpoints whose URL was configured by a partner that the tenant has left.
     partner_changed: Collection[int]
 
 
+# Used for an owner whose lookup failed. Its deliveries wait, as they would during a suspension.
 _UNAVAILABLE = _Tenancy(suspended=True, retention_days=UNKNOWN_RETENTION_DAYS, partner_changed=())
 
 
@@ -137,7 +141,7 @@ def _build_snapshots(
 def _build_snapshot(
     state: EndpointState, row: _EndpointRow, tenancy: _Tenancy, now: datetime
 ) -> EndpointSnapshot:
-    claims, live = state.claims or {}, get_active_claims(state, now)
+    claims, active_claims = state.claims or {}, get_active_claims(state, now)
     batching = get_batch_limits(row.url)
     return EndpointSnapshot(
         state=state,
@@ -154,14 +158,14 @@ def _build_snapshot(
         revision=row.revision,
         policy=resolve_policy(row.policy, row.overrides),
         retention_days=tenancy.retention_days,
-        in_flight=sum(count for _, count in live.values()),
-        has_expired_claim=len(live) < len(claims),
+        in_flight=sum(count for _, count in active_claims.values()),
+        has_expired_claim=len(active_claims) < len(claims),
         wants_receipts=bool(row.receipts),
         max_batch_size=batching.max_size,
         buffer_seconds=batching.buffer_seconds,
         atomic_batches=batching.is_atomic,
         rate=None if row.rate is None else resolve_rate(row.rate),
-        shared=get_shared_limits(row.tenant_id, row.partner_id, row.url, unproven=state.is_unproven),
+        shared_limits=get_shared_limits(row.tenant_id, row.partner_id, row.url, unproven=state.is_unproven),
     )
 
 
@@ -213,20 +217,20 @@ def claim_due(
         return lease
     lease.endpoints = {endpoint.endpoint_id: endpoint for endpoint in endpoints}
     for endpoint in endpoints:
-        _track_hold(endpoint, now)
+        _track_pause(endpoint, now)
     lease.changes = _disable_partner_changed(tx, endpoints, now)
     offset = lease.token.int % 1000 / 1000  # A random number in [0, 1).
-    sizes = get_read_limits(endpoints, now, capacity)
+    read_limits = get_read_limits(endpoints, now, capacity)
     max_buffered = len(endpoints) if poll_all else MAX_BUFFERS_PER_LEASE
-    deferred = find_excess_buffers(max_buffered, [lease.endpoints[key] for key in sizes], offset)
-    for key in deferred:
-        del sizes[key]
-    candidates = find_candidates(tx, sizes, lease.endpoints, now)
-    candidates.poll_again.update(deferred)
-    buckets = read_buckets(tx, *_count_demand(endpoints, candidates, sizes), now)
+    deferred_ids = find_excess_buffers(max_buffered, [lease.endpoints[key] for key in read_limits], offset)
+    for key in deferred_ids:
+        del read_limits[key]
+    candidates = find_candidates(tx, read_limits, lease.endpoints, now)
+    candidates.poll_again.update(deferred_ids)
+    buckets = read_buckets(tx, *_count_demand(endpoints, candidates, read_limits), now)
     choice = choose_groups(
         candidates,
-        [lease.endpoints[key] for key in sizes],
+        [lease.endpoints[key] for key in read_limits],
         buckets,
         capacity=capacity,
         now=now,
@@ -236,20 +240,21 @@ def claim_due(
     lease.limits = frozenset(buckets.shared)
     lease.failed = tuple(candidates.failed)
     _write_claims(tx, lease, choice.groups, now)
-    _schedule_polls(lease, sizes, candidates, choice, buckets=buckets)
+    _schedule_polls(lease, read_limits, candidates, choice, buckets=buckets)
     states.save()
     if lease.groups and not poll_all:
         lease.payload_rows = prefetch_payloads(tx, lease.event_ids)
     return lease
 
 
-def _track_hold(endpoint: EndpointSnapshot, now: datetime) -> None:
-    """Record when a pause or suspension starts to hold deliveries back, and its span when it is over.
+def _track_pause(endpoint: EndpointSnapshot, now: datetime) -> None:
+    """Record the periods in which the endpoint is paused or suspended, which extend its retry window.
 
-    This way, the code that pauses or resumes an endpoint does not have to track time or update deliveries.
+    Because the lease tracks these times, the code that pauses or resumes an endpoint does not have to track
+    them or update deliveries.
     """
     state = endpoint.state
-    if endpoint.held:
+    if endpoint.is_paused_or_suspended:
         state.held_from = state.held_from or now
     elif state.held_from is not None:
         state.held_spans = add_hold_span(stored_json.read_spans(state.held_spans), state.held_from, now)
@@ -259,9 +264,10 @@ def _track_hold(endpoint: EndpointSnapshot, now: datetime) -> None:
 def _disable_partner_changed(
     tx: Tx, endpoints: Sequence[EndpointSnapshot], now: datetime
 ) -> tuple[HealthChange, ...]:
-    """Disable endpoints whose tenant has left the partner that chose their URL.
+    """Disable endpoints whose tenant has left the partner that configured their URL.
 
-    The project may not have reported the change.
+    Each lease checks this, because the project may have changed the tenant's partner without notifying the
+    app.
     """
     partner_changed = [endpoint.state for endpoint in endpoints if endpoint.partner_changed]
     for state in partner_changed:
@@ -276,10 +282,11 @@ def _disable_partner_changed(
 
 
 def _count_demand(
-    endpoints: Sequence[EndpointSnapshot], candidates: Candidates, sizes: Mapping[int, int]
+    endpoints: Sequence[EndpointSnapshot], candidates: Candidates, read_limits: Mapping[int, int]
 ) -> tuple[list[EndpointSnapshot], dict[int, int]]:
     """Return the endpoints whose rate limits apply, and the number of requests that each could send."""
-    active = [endpoint for endpoint in endpoints if endpoint.enabled and endpoint.endpoint_id in sizes]
+    active = [endpoint for endpoint in endpoints if endpoint.enabled and endpoint.endpoint_id in read_limits]
+    # An endpoint without candidates counts as one request, because it may send a ping.
     return active, {
         endpoint.endpoint_id: endpoint.count_requests(candidates.count(endpoint.endpoint_id)) or 1
         for endpoint in active
@@ -307,17 +314,19 @@ def _write_claims(tx: Tx, lease: Lease, groups: Sequence[SendGroup], now: dateti
     )
     lease.lost = tuple(each for group in groups if group[0].lapses >= MAX_EXPIRED_LEASES for each in group)
     for delivery in lease.lost:
-        # No request is sent, so this is not a probe. It must use up a retry, or it would repeat forever.
+        # No request is sent, so this is not a probe. The failure must count toward the retry limit, or the
+        # delivery would be claimed again forever.
         delivery.trigger = "schedule"
     lease.groups = tuple(group for group in groups if group[0].lapses < MAX_EXPIRED_LEASES)
     for group in lease.groups:
         state = lease.endpoints[group[0].endpoint_id].state
-        rule = lease.endpoints[group[0].endpoint_id].policy.breaker
-        if group[0].trigger == "probe" and rule is not None and state.probe_token != lease.token:
+        breaker_rule = lease.endpoints[group[0].endpoint_id].policy.breaker
+        if group[0].trigger == "probe" and breaker_rule is not None and state.probe_token != lease.token:
             # Only a result with this token changes the circuit breaker. The token expires with the lease.
-            state.circuit = begin_probe(rule, state.circuit, now)
+            state.circuit = begin_probe(breaker_rule, state.circuit, now)
             state.probe_token, state.probe_until = lease.token, lease.until
         if any(delivery.lane is not None for delivery in group):
+            # Record which worker node sends the ordered deliveries. This is not the endpoint's owner.
             state.owner, state.owner_until = node_name(), lease.until
 
 
@@ -342,29 +351,31 @@ def _mark_claimed(
 
 
 def _schedule_polls(
-    lease: Lease, sizes: Mapping[int, int], candidates: Candidates, choice: Choice, *, buckets: Buckets
+    lease: Lease, read_limits: Mapping[int, int], candidates: Candidates, choice: Choice, *, buckets: Buckets
 ) -> None:
     """Update the claims, rate-limit tokens, due time and next poll time in each state row."""
     now, claimed_ids = lease.claimed_at, {delivery.id for delivery in (*lease.deliveries, *lease.lost)}
-    counts = Counter(group[0].endpoint_id for group in choice.groups)
-    for key, endpoint in lease.endpoints.items():
+    group_counts = Counter(group[0].endpoint_id for group in choice.groups)
+    for endpoint_id, endpoint in lease.endpoints.items():
         state = endpoint.state
-        if key in sizes:
-            state.due_at = candidates.next_due(key, claimed_ids)
-            live = get_active_claims(state, now)
-            if counts[key]:
-                live[lease.token.hex] = (lease.until.timestamp(), counts[key])
-            state.claims = live
+        if endpoint_id in read_limits:
+            state.due_at = candidates.next_due(endpoint_id, claimed_ids)
+            active_claims = get_active_claims(state, now)
+            if group_counts[endpoint_id]:
+                active_claims[lease.token.hex] = (lease.until.timestamp(), group_counts[endpoint_id])
+            state.claims = active_claims
         elif is_buffering(endpoint, now):
             continue
-        if key in buckets.by_endpoint and buckets.by_endpoint[key].taken:
-            state.tokens = buckets.by_endpoint[key].tokens - buckets.by_endpoint[key].taken
-            state.tokens_at = buckets.by_endpoint[key].at
+        if endpoint_id in buckets.by_endpoint and buckets.by_endpoint[endpoint_id].taken:
+            state.tokens = buckets.by_endpoint[endpoint_id].tokens - buckets.by_endpoint[endpoint_id].taken
+            state.tokens_at = buckets.by_endpoint[endpoint_id].at
         state.next_at = get_next_poll_time(endpoint, now)
         if state.next_at is not None and state.next_at <= now:
-            if key in choice.waits:  # The endpoint is rate-limited, throttled or buffering.
-                state.next_at = now + timedelta(seconds=choice.waits[key])
-            elif not counts[key] and key not in candidates.poll_again:  # Avoid a busy loop.
+            if endpoint_id in choice.waits:  # The endpoint is rate-limited, throttled or buffering.
+                state.next_at = now + timedelta(seconds=choice.waits[endpoint_id])
+            elif (
+                not group_counts[endpoint_id] and endpoint_id not in candidates.poll_again
+            ):  # Avoid a busy loop.
                 state.next_at = now + BLOCKED_POLL_INTERVAL
             else:
                 lease.has_more = True

@@ -1,4 +1,4 @@
-"""Probe endpoints whose circuit breaker is open, with a ping if no delivery is due.
+"""Probe endpoints whose circuit breaker is open. If no delivery is due, a ping is sent as the probe.
 
 The state row stores the probe's lease as `probe_token`. Only a result with that token changes the breaker. If
 no result is recorded, the token expires with the lease.
@@ -59,8 +59,9 @@ def _build_payload(endpoint: EndpointSnapshot, at: datetime) -> Payload:
     return Payload(event_id, PING, body)
 
 
-# The ORDER BY matches the index. With another order, PostgreSQL may scan the whole table by primary key. Only
-# the earliest retries are examined. A failed probe behind them becomes due at its scheduled time.
+# A delivery has failed as a probe if it has more attempts than its retry schedule accounts for. Only the
+# earliest MAX_SCANNED_RETRIES rows are examined, and a failed probe behind them keeps its scheduled time. The
+# ORDER BY matches the index. With another order, PostgreSQL may scan the whole table by primary key.
 _FAILED_PROBES_SQL = """SELECT id FROM (
 SELECT id, attempts, step, deferrals, lease_token FROM webhooks_app_delivery
 WHERE endpoint_id = %s AND state = 'pending' AND priority = %s AND due_at > %s AND due_at <= %s
@@ -69,16 +70,16 @@ MAX_SCANNED_RETRIES = 1_000
 
 
 def resume_failed_probes(tx: Tx, policies: Mapping[int, Policy], now: datetime) -> None:
-    """Make deliveries that were postponed after a failed probe due now, because their endpoints recovered.
+    """Make the deliveries that failed as probes due now, after their endpoints have recovered.
 
     `policies` maps each endpoint ID to the policy under which it was probed.
     """
     for endpoint_id, policy in policies.items():
-        rule = policy.breaker
-        if rule is not None:
+        breaker_rule = policy.breaker
+        if breaker_rule is not None:
             start, end = (
                 tx.dialect.adapt_datetime(now),
-                tx.dialect.adapt_datetime(get_probe_retry_time(rule, now)),
+                tx.dialect.adapt_datetime(get_probe_retry_time(breaker_rule, now)),
             )
             delivery_ids: list[int] = []
             for priority in Delivery.Priority.values:

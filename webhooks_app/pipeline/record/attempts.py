@@ -1,11 +1,15 @@
 """Store an Attempt row for each request, with what was sent and the response.
 
-To keep a failing receiver from filling the disk, only a failed first attempt stores a large response. Later
-problems still show up in the first attempts of new events. Other attempts store the start of the response.
-Failures after the first few, except the last, store only the status and error. The KEEP_ALL_RESPONSES
-setting stores every response instead.
+To keep a failing receiver from filling the disk, the amount that is stored depends on the attempt:
 
-Responses count toward the owner's storage quota, and are not stored once it is used up.
+- A failed first attempt stores a large part of the response. If a receiver starts to fail later, the first
+  attempts of new events show why.
+- An intermediate failure stores only the status and the error. That is a failed attempt after the first
+  `DETAILED_ATTEMPTS`, unless it is manual or the delivery's last attempt.
+- Any other attempt stores the start of the response.
+
+The KEEP_ALL_RESPONSES setting stores every response instead. Responses count toward the storage quota of the
+endpoint's owner, and are not stored once the quota is used up.
 """
 
 import json
@@ -50,20 +54,25 @@ _TYPES = get_column_types(
 def insert_attempts(tx: Tx, evaluated: Sequence[EvaluatedAttempt], now: datetime) -> set[int]:
     """Insert the attempts, charge their storage, and return the IDs of endpoints that are over quota.
 
-    For those endpoints, no response is stored, and only a delivery's first few failures and its last get a
-    row.
+    An endpoint that is over quota stores no responses, and its intermediate failures get no row.
     """
     keep_all = current().KEEP_ALL_RESPONSES
-    pairs = [(attempt, _get_stored_response(attempt, keep_all=keep_all)) for attempt in evaluated]
-    used_up = _charge(tx, pairs, now)
-    over_quota = {attempt.delivery.endpoint_id for attempt in evaluated if _get_quota_key(attempt) in used_up}
+    attempts_with_responses = [
+        (attempt, _get_stored_response(attempt, keep_all=keep_all)) for attempt in evaluated
+    ]
+    exhausted_quota_keys = _charge(tx, attempts_with_responses, now)
+    over_quota = {
+        attempt.delivery.endpoint_id
+        for attempt in evaluated
+        if _get_quota_key(attempt) in exhausted_quota_keys
+    }
     rows = [
         _build_row(
             tx.dialect,
             attempt,
             _NO_RESPONSE if attempt.delivery.endpoint_id in over_quota else response,
         )
-        for attempt, response in pairs
+        for attempt, response in attempts_with_responses
         if not (_is_intermediate_failure(attempt) and attempt.delivery.endpoint_id in over_quota)
     ]
     if rows:
@@ -72,11 +81,11 @@ def insert_attempts(tx: Tx, evaluated: Sequence[EvaluatedAttempt], now: datetime
 
 
 def _charge(
-    tx: Tx, pairs: Sequence[tuple[EvaluatedAttempt, StoredResponse]], now: datetime
+    tx: Tx, attempts_with_responses: Sequence[tuple[EvaluatedAttempt, StoredResponse]], now: datetime
 ) -> Collection[str]:
     """Charge the endpoints' owners, and return the keys of the quotas that are used up."""
     costs: Counter[str] = Counter()
-    for attempt, response in pairs:
+    for attempt, response in attempts_with_responses:
         if (cost := _get_cost(attempt, response)) and (owner := _get_quota_key(attempt)):
             costs[owner] += cost
     return charge(tx, costs, now)
@@ -90,8 +99,9 @@ def _get_quota_key(attempt: EvaluatedAttempt) -> str | None:
 def _get_cost(attempt: EvaluatedAttempt, response: StoredResponse) -> int:
     """Return the bytes of an attempt that have not been charged yet.
 
-    The first attempt of a schedule, with `ROW_BYTES` bytes of its response, was charged with the event or the
-    replay. A permanent failure costs one more row for its operational event.
+    The first attempt of a retry schedule was charged with the event or the replay, including `ROW_BYTES`
+    bytes of its response. An attempt that finishes the delivery without success costs one more row, for the
+    operational event that reports the failure.
     """
     headers, body = response
     delivery, size = attempt.delivery, len(headers) + len(body)
@@ -106,7 +116,7 @@ def _get_cost(attempt: EvaluatedAttempt, response: StoredResponse) -> int:
 def _is_intermediate_failure(attempt: EvaluatedAttempt) -> bool:
     """Return whether this is an intermediate failure, which is stored without details.
 
-    Removing the details later would free no space until a vacuum.
+    The details are omitted from the start, because removing them later would free no space until a vacuum.
     """
     is_conclusive = attempt.succeeded or attempt.awaits_receipt or attempt.fails_permanently
     return not (
@@ -119,8 +129,8 @@ def _get_stored_response(attempt: EvaluatedAttempt, *, keep_all: bool) -> Stored
         return _as_json(attempt.result.headers), attempt.result.body
     if _is_intermediate_failure(attempt):
         return _NO_RESPONSE
-    # Operational events are excluded: one failure can send one to each of the owner's endpoints, which can
-    # fail too.
+    # Responses to operational events are always truncated. One failed delivery can send such an event to each
+    # of the owner's endpoints, and all of those requests can fail too.
     keep_full_body = (
         attempt.delivery.number == 1
         and not attempt.succeeded

@@ -25,7 +25,7 @@ class Recorded:
 
     Attributes:
         unsent: the results of deliveries that were released without an attempt.
-        released: how many of the unsent deliveries the lease still held.
+        released: how many of the unsent deliveries still belonged to the lease.
         has_operational_events: operational events are waiting for fan-out.
         has_poll_time: an endpoint must be polled again, now or later.
         has_more: more deliveries are already due.
@@ -62,7 +62,8 @@ def update_endpoints(states: States, reports: Sequence[Recorded]) -> None:
     """Apply the outcomes of each lease to the endpoints, set their next poll times, and save them."""
     for recorded in reports:
         _apply_results(states, recorded)
-    # This is a second pass, because a failure in one lease can make an endpoint of another lease due.
+    # This is a separate loop, because a failure in one lease can make an endpoint of another lease due, for
+    # example through a dead letter.
     for recorded in reports:
         _schedule_polls(states, recorded)
     states.save()
@@ -72,14 +73,14 @@ def update_endpoints(states: States, reports: Sequence[Recorded]) -> None:
         for each in recorded.attempts
         if each.outcome.health == "success"
     }
-    record_secret_use(states.tx, [healthy[key] for key in sorted(healthy)], states.now)
+    record_secret_use(states.tx, [healthy[endpoint_id] for endpoint_id in sorted(healthy)], states.now)
 
 
 def _apply_results(states: States, recorded: Recorded) -> None:
     tx, now, lease, attempts = states.tx, states.now, recorded.lease, recorded.attempts
     deliveries = recorded.deliveries
-    for key, outcomes in _group_by_endpoint(attempts).items():
-        state, endpoint = states.rows[key], lease.endpoints[key]
+    for endpoint_id, outcomes in _group_by_endpoint(attempts).items():
+        state, endpoint = states.rows[endpoint_id], lease.endpoints[endpoint_id]
         _update_counters(state, outcomes, now)
         probing = state.probe_token == lease.token
         recorded.changes += apply_outcomes(state, endpoint, outcomes, probing=probing, now=now)
@@ -92,18 +93,20 @@ def _apply_results(states: States, recorded: Recorded) -> None:
         if each.fails_permanently
     ]
     write_changes(tx, recorded.changes, now)
-    for key in write_failure_events(tx, recorded.failed, now) & states.rows.keys():
-        _lower_due_time(states.rows[key], now)
+    for endpoint_id in write_failure_events(tx, recorded.failed, now) & states.rows.keys():
+        _lower_due_time(states.rows[endpoint_id], now)
     recorded.has_operational_events = bool(recorded.changes or recorded.failed)
-    resumed = {change.endpoint_id for change in recorded.changes if change.kind in _RESUMING_CHANGES}
-    resume_failed_probes(tx, {key: lease.endpoints[key].policy for key in sorted(resumed)}, now)
-    resumed |= schedule_group_heads(
+    resumed_ids = {change.endpoint_id for change in recorded.changes if change.kind in _RESUMING_CHANGES}
+    resume_failed_probes(
+        tx, {endpoint_id: lease.endpoints[endpoint_id].policy for endpoint_id in sorted(resumed_ids)}, now
+    )
+    resumed_ids |= schedule_group_heads(
         tx,
         {(delivery.endpoint_id, delivery.lane) for delivery in deliveries if delivery.lane is not None},
         now,
     )
-    for key in resumed:
-        _lower_due_time(states.rows[key], now)
+    for endpoint_id in resumed_ids:
+        _lower_due_time(states.rows[endpoint_id], now)
     for each in attempts:
         if not (each.succeeded or each.fails_permanently or each.delivery.is_ping):
             _lower_due_time(
@@ -132,7 +135,7 @@ def _update_counters(state: EndpointState, outcomes: Sequence[EvaluatedAttempt],
             each.result.http_status is not None or each.succeeded or each.responsiveness == "silent"
         ):
             state.latency_ms = smooth_latency(state.latency_ms, each.result.duration_ms)
-        # An attempt that awaits a receipt is counted when it arrives.
+        # An attempt that awaits a receipt is counted when the receipt arrives.
         if each.delivery.is_ping or each.awaits_receipt:
             continue
         if each.succeeded:
@@ -141,19 +144,20 @@ def _update_counters(state: EndpointState, outcomes: Sequence[EvaluatedAttempt],
                 state.last_success_at = now
         elif each.fails_permanently:
             state.failed += 1
+            # Despite its name, this counter includes every delivery that finishes without success.
             state.dead_lettered += 1
         elif each.delivery.trigger == "schedule" and each.outcome.error != "internal_error":
             state.retried += 1
 
 
 def _finish_probes(states: States, recorded: Recorded, deliveries: Sequence[ClaimedDelivery]) -> None:
-    """Allow the next round of probes once all probes of this round are recorded."""
+    """Clear an endpoint's probe token once all probes of the lease are recorded, to allow new probes."""
     lease = recorded.lease
     recorded.probe_ids = {delivery.id for delivery in deliveries}
     recorded_ids = lease.recorded_probe_ids | recorded.probe_ids
-    for key in {delivery.endpoint_id for delivery in deliveries}:
-        state = states.rows[key]
-        probe_ids = {delivery.id for delivery in lease.deliveries if delivery.endpoint_id == key}
+    for endpoint_id in {delivery.endpoint_id for delivery in deliveries}:
+        state = states.rows[endpoint_id]
+        probe_ids = {delivery.id for delivery in lease.deliveries if delivery.endpoint_id == endpoint_id}
         if state.probe_token == lease.token and probe_ids <= recorded_ids:
             state.probe_token = state.probe_until = None
 
@@ -165,7 +169,7 @@ def _to_datetime(seconds: float | None) -> datetime | None:
 def _lower_due_time(state: EndpointState, at: datetime | None) -> None:
     """Set the endpoint's due time to `at` if that is earlier.
 
-    None means that the time is unknown.
+    If `at` is None, the time is unknown, and the endpoint becomes due immediately.
     """
     if at is None or state.due_at is None or at < state.due_at:
         state.due_at = at or EPOCH
@@ -174,14 +178,14 @@ def _lower_due_time(state: EndpointState, at: datetime | None) -> None:
 def _schedule_polls(states: States, recorded: Recorded) -> None:
     """Release the claims of finished send groups, and set the next poll times."""
     lease = recorded.lease
-    non_final_ids = lease.non_final_ids
-    freed = Counter(
-        delivery.endpoint_id for delivery in recorded.deliveries if delivery.id not in non_final_ids
+    non_last_ids = lease.non_last_ids
+    freed_slots = Counter(
+        delivery.endpoint_id for delivery in recorded.deliveries if delivery.id not in non_last_ids
     )
-    for key in states.rows.keys() & lease.endpoints.keys():
-        state = states.rows[key]
-        release_claim(state, lease.token, freed[key])
-        state.next_at = get_next_poll_time(replace(lease.endpoints[key], state=state), states.now)
+    for endpoint_id in states.rows.keys() & lease.endpoints.keys():
+        state = states.rows[endpoint_id]
+        release_claim(state, lease.token, freed_slots[endpoint_id])
+        state.next_at = get_next_poll_time(replace(lease.endpoints[endpoint_id], state=state), states.now)
         if state.next_at is not None:
             recorded.has_poll_time = True
             recorded.has_more = recorded.has_more or state.next_at <= states.now
@@ -193,8 +197,8 @@ SECRET_USE_INTERVAL, MAX_TRACKED_SECRETS = timedelta(seconds=60), 50_000
 def record_secret_use(tx: Tx, endpoints: Sequence[EndpointSnapshot], now: datetime) -> None:
     """Update `last_used_at` on the signing secrets of endpoints that accepted a request.
 
-    Each worker does this once a minute, and immediately after a new secret has changed the endpoint's
-    revision.
+    Each worker updates an endpoint's secrets at most once a minute. A new secret changes the endpoint's
+    revision, so its first use is recorded immediately.
     """
     used_at = get_scheduler_state().secret_used_at
     due = [

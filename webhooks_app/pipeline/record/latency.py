@@ -13,14 +13,14 @@ _LIVE = int(Delivery.Priority.LIVE)
 
 def measure_attempts(tx: Tx, evaluated: Sequence[EvaluatedAttempt]) -> list[LatencySample]:
     """Return a sample for each delivery that these recorded attempts completed for the first time."""
-    first, repeated = [], {}
+    first_successes, repeated = [], {}
     for attempt in evaluated:
         delivery = attempt.delivery
         if not attempt.succeeded or delivery.is_ping or delivery.dead_letter is not None:
             continue
         restart_delay = delivery.started - delivery.created
         if delivery.state == PENDING and _is_original_schedule(delivery.priority, restart_delay):
-            first.append(attempt)
+            first_successes.append(attempt)
         elif _follows_earlier_attempts(delivery.number, restart_delay):
             repeated[delivery.id] = attempt
     if repeated:  # Only a replayed or resent delivery can have succeeded before.
@@ -29,14 +29,14 @@ def measure_attempts(tx: Tx, evaluated: Sequence[EvaluatedAttempt]) -> list[Late
             f"SELECT id FROM webhooks_app_delivery WHERE {condition} AND first_delivered_at = finished_at",
             ids,
         )
-        first += [repeated[key] for (key,) in tx.fetchall()]
+        first_successes += [repeated[key] for (key,) in tx.fetchall()]
     return [
         (
             each.send_result.payload.type if each.send_result.payload else "",
             each.delivery.attempts == 0,
             each.send_result.finished_at.timestamp() - each.delivery.occurred,
         )
-        for each in first
+        for each in first_successes
     ]
 
 
@@ -53,10 +53,17 @@ def measure_receipt(delivery: Delivery, attempt: Attempt) -> list[LatencySample]
 
 
 def _is_original_schedule(priority: int, restart_delay: float) -> bool:
-    """Return whether the retry schedule started with the event, which precedes the delivery's creation."""
+    """Return whether the delivery is on the retry schedule that started with its event.
+
+    `restart_delay` is the seconds from the delivery's creation to the start of its schedule. It is negative
+    for the original schedule, because an event is recorded before its deliveries are created.
+    """
     return priority == _LIVE or restart_delay < 0
 
 
 def _follows_earlier_attempts(number: int, restart_delay: float) -> bool:
-    """Return whether a delivery was attempted before. One that a replay created has no restart delay."""
+    """Return whether a delivery was attempted before, and was not created by a replay.
+
+    If a replay created the delivery, its schedule started at its creation, so `restart_delay` is 0.
+    """
     return number > 1 and restart_delay != 0

@@ -56,7 +56,7 @@ class EvaluatedAttempt:
 
     @property
     def fails_permanently(self) -> bool:
-        """Whether the attempt made the delivery fail permanently."""
+        """Whether the attempt made the delivery finish without success, in any final state."""
         return self.outcome.attempt_status == "dead"
 
     @property
@@ -109,8 +109,8 @@ def evaluate_result(lease: Lease, send_result: SendResult, *, random_value: floa
     )
     jitter = random_value
     if policy.jitter_kind == "delivery" and not (delivery.is_ping or endpoint.atomic_batches):
-        name = delivery_id(delivery.id, datetime.fromtimestamp(delivery.created, UTC))
-        jitter = compute_jitter(policy, delivery=name, step=delivery.step, chance=random_value)
+        public_id = delivery_id(delivery.id, datetime.fromtimestamp(delivery.created, UTC))
+        jitter = compute_jitter(policy, delivery=public_id, step=delivery.step, chance=random_value)
     outcome = decide(policy, context, result, now=send_result.finished_at, jitter=jitter)
     due_at = outcome.due_at
     if due_at is None and outcome.attempt_status != "awaiting_receipt":
@@ -136,12 +136,12 @@ def _get_probe_retry_time(send_result: SendResult, endpoint: EndpointSnapshot) -
 def _to_datetime(seconds: float) -> datetime:
     """Convert a Unix timestamp.
 
-    It is capped, because the end of the year 9999 would round up and overflow.
+    The timestamp is capped, because a time at the end of the year 9999 could round up and overflow.
     """
     return datetime.fromtimestamp(min(seconds, MAX_TIMESTAMP), UTC)
 
 
-_KINDS = {CLOSED: "webhook.breaker_closed", OPEN: "webhook.breaker_opened"}
+_BREAKER_CHANGE_KINDS = {CLOSED: "webhook.breaker_closed", OPEN: "webhook.breaker_opened"}
 
 
 def apply_outcomes(
@@ -156,13 +156,13 @@ def apply_outcomes(
 
     `probing` means that the lease holds the circuit breaker's probe token.
     """
-    # Ignore results from an earlier generation, such as from before the endpoint was enabled or its URL
-    # changed.
-    current = [attempt for attempt in outcomes if attempt.delivery.generation == state.generation]
-    health = _HealthUpdater(state, endpoint, probing=probing, now=now)
-    if current:
-        health.apply(current)
-    return health.changes
+    # Ignore results from an earlier generation, such as requests that were claimed before the endpoint was
+    # enabled again or its URL changed.
+    current_outcomes = [attempt for attempt in outcomes if attempt.delivery.generation == state.generation]
+    updater = _HealthUpdater(state, endpoint, probing=probing, now=now)
+    if current_outcomes:
+        updater.apply(current_outcomes)
+    return updater.changes
 
 
 class _HealthUpdater:
@@ -186,33 +186,39 @@ class _HealthUpdater:
             get_worst_responsiveness(attempt.responsiveness for attempt in outcomes),
             self._endpoint.max_in_flight,
         )
-        disabling = next((attempt for attempt in outcomes if attempt.outcome.disable), None)
+        disabling_attempt = next((attempt for attempt in outcomes if attempt.outcome.disable), None)
         is_healthy = False
         for attempt in outcomes:
             is_success = attempt.outcome.health == "success" and attempt.outcome.hold_until is None
             if is_success and is_healthy:
                 continue  # Another success would change nothing.
             is_healthy = is_success and state.breaker == CLOSED
-            # Outcomes after a change in this batch belong to the previous generation and are ignored.
+            # If an earlier outcome in this loop started a new generation, the remaining outcomes no longer
+            # affect the endpoint's health.
             if state.generation == generation:
                 self._update_health(attempt)
                 if not self._is_repeated_429(attempt):
                     self._update_breaker(attempt)
-                # Only a receiver's failure can disable it. An internal error cannot, even after earlier
-                # failures.
-                failed = attempt.outcome.health == "failure"
-                if failed and disabling is None and should_disable(self._policy, state.health, self._now):
+                # Only a failure of the receiver can disable the endpoint. An internal error cannot, even if
+                # the receiver failed earlier.
+                is_failure = attempt.outcome.health == "failure"
+                if (
+                    is_failure
+                    and disabling_attempt is None
+                    and should_disable(self._policy, state.health, self._now)
+                ):
                     self._disable(attempt, "failing")
             until = attempt.outcome.hold_until
             if until is not None and (state.hold_until is None or state.hold_until < until):
                 state.hold_until = until
-        if disabling is not None:
-            self._disable(disabling, disabling.outcome.disable or "")
+        if disabling_attempt is not None:
+            self._disable(disabling_attempt, disabling_attempt.outcome.disable or "")
 
     def _is_repeated_429(self, attempt: EvaluatedAttempt) -> bool:
         """Return whether this is another 429 response while the endpoint is already on hold.
 
-        A burst of them counts as one failure. Otherwise sending a backlog would open the breaker repeatedly.
+        The 429 responses to concurrent requests count as one failure. Otherwise, sending a backlog would open
+        the circuit breaker repeatedly.
         """
         hold_until = self._state.hold_until
         on_hold = hold_until is not None and attempt.send_result.finished_at < hold_until
@@ -242,16 +248,16 @@ class _HealthUpdater:
     def _warn_of_redirects(self, attempt: EvaluatedAttempt) -> None:
         """Warn if the endpoint has started to redirect.
 
-        Call this before the previous failure is overwritten.
+        Call this before the state row's `last_error` and `last_failure_at` are updated.
         """
         state = self._state
-        begins = is_new_redirect(
+        is_new = is_new_redirect(
             state.health_warning,
             last_error=state.last_error,
             last_failure_at=state.last_failure_at,
             at=attempt.send_result.finished_at,
         )
-        if begins:
+        if is_new:
             self._add_change(attempt, "webhook.warned", "redirect")
         state.health_warning = "redirect"
 
@@ -275,13 +281,18 @@ class _HealthUpdater:
     def _start_generation(
         self, updated: BreakerSnapshot, attempt: EvaluatedAttempt, before: BreakerSnapshot
     ) -> None:
-        """Start a generation, which ignores earlier requests and resets the concurrency limit."""
+        """Start a new generation after the circuit breaker has changed state, and report the change.
+
+        The concurrency limit is reset, and results of earlier requests no longer affect the health.
+        """
         state = self._state
         state.generation += 1
         state.window = INITIAL_CONCURRENCY
         state.probe_token = state.probe_until = None
         self._add_change(
-            attempt, _KINDS.get(updated.state, "webhook.breaker_half_opened"), updated.error or before.error
+            attempt,
+            _BREAKER_CHANGE_KINDS.get(updated.state, "webhook.breaker_half_opened"),
+            updated.error or before.error,
         )
         already_reported = any(
             change.kind == "webhook.recovered" and change.cause == attempt.cause for change in self.changes

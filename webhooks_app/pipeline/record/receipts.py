@@ -35,7 +35,7 @@ def apply_receipt(
 
     Args:
         failed: the delivery is appended to this list if the receipt makes it fail.
-        is_recorded: the receipt is already stored, and its attempt has just been recorded. That attempt may
+        is_recorded: the receipt was stored earlier, and its attempt has just been recorded. That attempt may
             have finished the delivery.
     """
     delivery = Delivery.objects.using(tx.alias).get(pk=receipt.delivery_id)
@@ -43,6 +43,7 @@ def apply_receipt(
     if delivery.lease_token is None:
         attempts = Attempt.objects.using(tx.alias).filter(delivery=delivery)
         digests = {bytes(each) for each in attempts.values_list("body_sha256", flat=True) if each is not None}
+        # An attempt that got a 2xx response has the error `receipt_missing` until its receipt arrives.
         accepted = attempts.filter(error__in=(MISSING, "")).order_by("-number").first()
         effect = get_receipt_effect(
             state=delivery.state,
@@ -53,7 +54,7 @@ def apply_receipt(
         )
         if effect in ("delivers", "ends"):
             last = accepted or attempts.order_by("-number").first()
-            # Otherwise the receipt is a duplicate.
+            # If the accepted attempt no longer awaits a receipt, this receipt is a duplicate.
             if last is not None and (effect == "ends" or last.error == MISSING):
                 last.delivery = delivery
                 _finish_delivery(tx, last, receipt, now, failed=failed if effect == "ends" else None)

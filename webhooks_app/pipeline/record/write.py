@@ -1,7 +1,9 @@
-"""Pipeline step 4: record the results in one short transaction, fenced by the lease token.
+"""Pipeline step 4: record the results in one short transaction.
 
-Lock order: endpoint states by ID, then deliveries, then storage quotas, then attempts. Nothing is recorded
-for a delivery that no longer has the token, because the lease expired and another worker claimed it.
+A result is recorded only if its delivery still has the lease's token. A different token means that the lease
+expired and another worker claimed the delivery.
+
+The lock order is: state rows by endpoint ID, then deliveries, then storage quotas, then attempts.
 """
 
 import time
@@ -45,7 +47,7 @@ def record_results(alias: str, results_by_lease: Mapping[Lease, Sequence[SendRes
     reports = run_transaction(
         alias, lambda tx: _record(tx, leases, endpoint_ids), skip_locked=True, batched=True
     )
-    # This follows the commit, because a probe does not count as recorded if the transaction rolls back.
+    # Update the leases only after the commit, because a probe is not recorded if the transaction rolls back.
     for recorded in reports:
         recorded.lease.recorded_probe_ids |= recorded.probe_ids
     return reports
@@ -94,7 +96,7 @@ def _record(tx: Tx, leases: Sequence[_LeaseResults], endpoint_ids: set[int]) -> 
 
 
 def _build_report(states: States, results: _LeaseResults, updated_ids: Collection[int]) -> Recorded:
-    """Select the attempts that the lease may still record, and release its unsent deliveries."""
+    """Select the attempts whose deliveries still belong to the lease, and release the unsent deliveries."""
     recorded = Recorded(results.lease)
     # With `skip_locked`, a missing row is locked by another transaction. Otherwise its endpoint was pruned.
     if states.tx.skip_locked:
@@ -133,16 +135,16 @@ def _update_deliveries(tx: Tx, results: _LeaseResults, endpoint_ids: Collection[
         if each.delivery.endpoint_id in endpoint_ids and not each.delivery.is_ping
     ]
     updates = []
-    if delivered := [each.delivery.id for each in evaluated if each.succeeded]:
-        condition, ids = tx.dialect.in_condition("id", delivered)
+    if delivered_ids := [each.delivery.id for each in evaluated if each.succeeded]:
+        condition, ids = tx.dialect.in_condition("id", delivered_ids)
         timestamp = tx.dialect.adapt_datetime(now)
         updates.append(tx.query(_DELIVERED.format(condition), [timestamp, timestamp, *ids, token]))
-    if others := [each for each in evaluated if not each.succeeded]:
-        item, values = tx.dialect.values_table(
-            _UNDELIVERED_TYPES, [_build_undelivered_row(each, tx.dialect, now) for each in others]
+    if undelivered := [each for each in evaluated if not each.succeeded]:
+        values_sql, values = tx.dialect.values_table(
+            _UNDELIVERED_TYPES, [_build_undelivered_row(each, tx.dialect, now) for each in undelivered]
         )
-        condition, ids = tx.dialect.in_condition("id", [each.delivery.id for each in others])
-        updates.append(tx.query(_UNDELIVERED.format(item, condition), [*values, *ids, token]))
+        condition, ids = tx.dialect.in_condition("id", [each.delivery.id for each in undelivered])
+        updates.append(tx.query(_UNDELIVERED.format(values_sql, condition), [*values, *ids, token]))
     return chain.from_iterable(updates)
 
 
@@ -162,7 +164,8 @@ _UNDELIVERED_TYPES = {
     "scheduled": "boolean",
 }
 # Retries have their own priority, so that retries and new events cannot starve each other.
-# A failed attempt outside the schedule changes only the number of attempts and, for a probe, `due_at`.
+# A failed probe or manual attempt is not `scheduled`. It changes only the number of attempts and, for a
+# probe, `due_at`.
 # The condition repeats the IDs, so that PostgreSQL uses the primary key even with outdated statistics.
 _UNDELIVERED = """UPDATE webhooks_app_delivery SET attempts = attempts + 1, lapses = 0,
 lease_token = NULL, lease_until = NULL,
@@ -191,24 +194,24 @@ def _build_undelivered_row(attempt: EvaluatedAttempt, dialect: Dialect, now: dat
 
 
 def _release(states: States, lease: Lease, released: Sequence[SendResult]) -> int:
-    # Delay the deliveries whose body is unavailable, so that they do not keep displacing the others.
-    delayed = {
+    # Delay the deliveries whose body is unavailable, so that they do not fill every following lease.
+    delayed_ids = {
         send_result.delivery.id
         for send_result in released
         if send_result.payload is None and send_result.delivery.trigger != "manual"
     }
-    ready = {send_result.delivery.id for send_result in released} - delayed
-    owned = _clear_claims(states.tx, lease, ready, None) | _clear_claims(
-        states.tx, lease, delayed, states.now + UNAVAILABLE_BODY_DELAY
+    ready_ids = {send_result.delivery.id for send_result in released} - delayed_ids
+    released_ids = _clear_claims(states.tx, lease, ready_ids, None) | _clear_claims(
+        states.tx, lease, delayed_ids, states.now + UNAVAILABLE_BODY_DELAY
     )
     # Refund only deliveries that this lease still held. Manual attempts take no tokens.
     refundable = [
         send_result.delivery
         for send_result in released
-        if send_result.delivery.id in owned and send_result.delivery.trigger != "manual"
+        if send_result.delivery.id in released_ids and send_result.delivery.trigger != "manual"
     ]
     refund_tokens(states.tx, lease, refundable, states.rows)
-    return len(owned)
+    return len(released_ids)
 
 
 def _clear_claims(tx: Tx, lease: Lease, ids: Collection[int], due_at: datetime | None) -> set[int]:

@@ -1,4 +1,7 @@
-"""The periodic sweep, which runs in one worker at a time every few seconds."""
+"""The periodic sweep, which runs in one worker at a time every few seconds.
+
+The names of the Celery task and the metrics call the sweep `tick`.
+"""
 
 from dataclasses import replace
 from datetime import datetime, timedelta
@@ -15,27 +18,29 @@ from ..pipeline.states import EPOCH, lock_states
 from ..pipeline.totals import update_totals
 from ..pipeline.work import HealthChange
 
-SWEEP = "sweep"
+# The name of the lock whose `value` is the last endpoint ID that was checked for missed deliveries.
+REPAIR_LOCK_NAME = "sweep"
 MAX_WARNINGS_PER_SWEEP = 100
 MAX_EXPIRED_PER_SWEEP = 100
 EXPIRED = EndpointState.DisabledReason.EXPIRED.value
 # The number of endpoints that one sweep checks for missed deliveries.
 ENDPOINTS_PER_SWEEP = 2_000
-IDLE_THRESHOLD = timedelta(minutes=1)
+# The sweep repairs a poll time that is further ahead than this if a delivery is already due.
+LATE_POLL_THRESHOLD = timedelta(minutes=1)
 
 
-def tick(alias: str) -> None:
+def run_sweep(alias: str) -> None:
     """Run the periodic sweep.
 
     It records a heartbeat for `webhooks_doctor`, repairs missing poll times, disables expired endpoints,
     issues due health warnings and updates the totals.
     """
-    announce.report_health_changes(run_transaction(alias, _tick, durable=False, batched=True))
+    announce.report_health_changes(run_transaction(alias, _sweep_endpoints, durable=False, batched=True))
     resolve_partners(alias)
     update_totals(alias)
 
 
-def _tick(tx: Tx) -> list[HealthChange]:
+def _sweep_endpoints(tx: Tx) -> list[HealthChange]:
     now = try_lock(tx, SWEEP_LOCK)
     if now is None:
         return []
@@ -64,19 +69,20 @@ def _disable_expired(tx: Tx, now: datetime) -> list[HealthChange]:
         [*ids, tx.dialect.adapt_datetime(now)],
     )
     expired_ids = {endpoint_id for (endpoint_id,) in tx.fetchall()}
-    for key, state in states.rows.items():
-        if state.enabled and key in expired_ids:
+    for endpoint_id, state in states.rows.items():
+        if state.enabled and endpoint_id in expired_ids:
             state.enabled, state.disabled_reason, state.disabled_at = False, EXPIRED, now
             state.generation += 1
-            changes.append(HealthChange("webhook.disabled", key, EXPIRED, cause="expired", at=now))
+            changes.append(HealthChange("webhook.disabled", endpoint_id, EXPIRED, cause="expired", at=now))
     write_changes(tx, changes, now)
     states.save()
     return changes
 
 
-# Find unclaimed deliveries that are due earlier than their state row says, or due now although the row is
-# idle. They were written manually, by an older version, or while the row was locked. Each priority is queried
-# in index order, because PostgreSQL may scan the whole table for a plain EXISTS.
+# Find the endpoints with missed deliveries. A delivery is missed if it is unclaimed and due earlier than its
+# state row says, or if it is due now but no poll is scheduled soon. That happens if the delivery was written
+# manually, by an older release, or while the state row was locked. Each priority is queried in index order,
+# because PostgreSQL may scan the whole table for a plain EXISTS.
 _FIRST = """(SELECT 1 FROM webhooks_app_delivery d
  WHERE d.endpoint_id = s.endpoint_id AND d.state = 'pending' AND d.priority = {} AND d.due_at < s.until
  AND (d.lease_until IS NULL OR d.lease_until < s.now) ORDER BY d.due_at, d.id LIMIT 1)"""
@@ -91,18 +97,18 @@ FROM (SELECT endpoint_id, CASE WHEN due_at IS NULL OR due_at > %s
 def _repair_poll_times(tx: Tx, now: datetime) -> None:
     """Mark endpoints with missed deliveries as due.
 
-    Each call checks the next range of IDs, and wraps around.
+    Each call checks the next range of endpoint IDs. After the last endpoint, it starts again at the first.
     """
-    if try_lock(tx, SWEEP) is None:
+    if try_lock(tx, REPAIR_LOCK_NAME) is None:
         return
-    tx.execute("SELECT value FROM webhooks_app_pipelinelock WHERE name = %s", [SWEEP])
+    tx.execute("SELECT value FROM webhooks_app_pipelinelock WHERE name = %s", [REPAIR_LOCK_NAME])
     (last_id,) = tx.fetchone()
     timestamp = tx.dialect.adapt_datetime(now)
     tx.execute(
         _MISSED,
         [
             timestamp,
-            tx.dialect.adapt_datetime(now + IDLE_THRESHOLD),
+            tx.dialect.adapt_datetime(now + LATE_POLL_THRESHOLD),
             timestamp,
             timestamp,
             timestamp,
@@ -113,7 +119,7 @@ def _repair_poll_times(tx: Tx, now: datetime) -> None:
     rows = tx.fetchall()
     set_lock_value(
         tx.cursor,
-        SWEEP,
+        REPAIR_LOCK_NAME,
         max((endpoint_id for endpoint_id, _ in rows), default=0) if len(rows) == ENDPOINTS_PER_SWEEP else 0,
     )
     if missed := [endpoint_id for endpoint_id, has_missed in rows if has_missed]:
@@ -125,8 +131,8 @@ def _repair_poll_times(tx: Tx, now: datetime) -> None:
 
 def _issue_warnings(tx: Tx, now: datetime) -> list[HealthChange]:
     """Issue warnings for endpoints that have been failing for a long time, even without new failures."""
-    due = "SELECT endpoint_id FROM webhooks_app_endpointstate WHERE warn_at <= %s ORDER BY warn_at LIMIT %s"
-    tx.execute(due, [tx.dialect.adapt_datetime(now), MAX_WARNINGS_PER_SWEEP])
+    query = "SELECT endpoint_id FROM webhooks_app_endpointstate WHERE warn_at <= %s ORDER BY warn_at LIMIT %s"
+    tx.execute(query, [tx.dialect.adapt_datetime(now), MAX_WARNINGS_PER_SWEEP])
     endpoint_ids = [endpoint_id for (endpoint_id,) in tx.fetchall()]
     if not endpoint_ids:
         return []
@@ -144,18 +150,18 @@ def _issue_warnings(tx: Tx, now: datetime) -> list[HealthChange]:
 
 def _update_warnings(state: EndpointState, policy: Policy, now: datetime) -> list[HealthChange]:
     changes = []
-    due, rule = count_due_warnings(policy, state.health, now), policy.auto_disable
-    if due > state.warnings and rule is not None:
+    due_count, rule = count_due_warnings(policy, state.health, now), policy.auto_disable
+    if due_count > state.warnings and rule is not None:
         since = state.failing_from or state.first_failure_at or now
         data = {
             "failing_since": since,
-            "progress": rule.warnings[due - 1],
+            "progress": rule.warnings[due_count - 1],
             "failures": state.consecutive_failures,
         }
-        cause = f"{since.timestamp()}:{due}"
+        cause = f"{since.timestamp()}:{due_count}"
         changes.append(
             HealthChange("webhook.warned", state.endpoint_id, "failing", data, cause=cause, at=now)
         )
-        state.warnings = due
+        state.warnings = due_count
     state.warn_at = get_next_warning_time(policy, state.health, state.warnings)
     return changes

@@ -108,3 +108,15 @@ def test_operator_follows_the_setup_steps(scene: Scene, inspector: Inspector, op
     inspector.check("forms-admin-link")
     page.goto("/admin/webhooks_app/endpoint/event-types/?type=order.paid")
     inspector.check("forms-admin-types")
+
+
+def test_secret_in_a_header_name_is_removed(scene: Scene, inspector: Inspector, live_server: Any) -> None:
+    scene.webhook("acme", "Order sync")
+    customer, page = Customer(inspector.page, live_server.url), inspector.page
+    page.goto(f"/portal/{Endpoint.objects.get().public_id}/settings/?field=headers")
+    page.get_by_label("Header name").fill("X-Api-Key hush-hush")
+    page.keyboard.press("Enter")
+    customer.reads("Text that may be a secret was removed.")
+    expect(page.get_by_label("Header name").first).to_have_value("X-Api-Key")
+    assert "hush-hush" not in page.content()
+    inspector.check("forms-header-name")

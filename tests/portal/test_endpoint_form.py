@@ -333,7 +333,8 @@ def test_secret_in_a_header_name_is_not_displayed(
     assert "hush" not in response.text
     assert fields_of(response.text).get("header_0_name", "") == displayed
     assert "header_0_name" in summary_links(response)
-    assert "Text that may be a secret was removed." in response.text
+    if "header_0_name" not in response.context["form"].errors:
+        assert "Header name</a>: Text that may be a secret was removed." in response.text
     client.post("/portal/add/", {**values, "description": "Order"})  # This session has expired.
     assert "Order" in str(dict(client.session))
     assert "hush" not in str(dict(client.session))

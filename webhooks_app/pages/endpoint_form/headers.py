@@ -37,9 +37,10 @@ class RedactedNameField(TextField):
     """A name input whose submitted text may contain a secret. Only `displayed` is rendered."""
 
     is_secret = True
+    secret_notice = gettext_lazy("Text that may be a secret was removed. Enter only the name here.")
 
     def __init__(self, label: str, displayed: str) -> None:
-        super().__init__(label, _("Text that may be a secret was removed. Enter only the name here."))
+        super().__init__(label)
         self.displayed = displayed
 
     def bound_data(self, data: Any, initial: Any) -> str:

@@ -5,7 +5,7 @@ from itertools import islice
 from typing import Any, Final, TypeVar
 from uuid import UUID
 
-from django.db.models import Exists, Expression, OuterRef, Q, QuerySet
+from django.db.models import Exists, OuterRef, Q, QuerySet
 
 from ... import conf
 from ...core.ids import EVENT_ID, parse_delivery_id, parse_id
@@ -97,7 +97,7 @@ def visible_api_keys(actor: Actor) -> QuerySet[ApiKey]:
     return rows.all() if actor.is_operator else rows.none()
 
 
-def get_endpoint(actor: Actor, public_id: str, **annotations: Expression) -> Endpoint:
+def get_endpoint(actor: Actor, public_id: str, **annotations: Exists) -> Endpoint:
     """Return the endpoint with its state and any annotations. Raises NotFound (`webhook_not_found`)."""
     rows = visible_endpoints(actor).select_related("state").annotate(**annotations)
     return _get_or_raise(rows, "webhook_not_found", public_id)

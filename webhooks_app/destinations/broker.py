@@ -191,9 +191,15 @@ class Connections(Generic[C]):
     def __del__(self) -> None:
         """Close the idle connections, unless they belong to the parent process."""
         if self._pid == os.getpid():
-            for idle in self._idle.values():
-                for _, connection in idle:
-                    connection.close()
+            self.close()
+
+    def close(self) -> None:
+        """Close the idle connections. The pool remains usable."""
+        with self._lock:
+            groups, self._idle = self._idle, {}
+        for idle in groups.values():
+            for _, connection in idle:
+                connection.close()
 
     def take(self, place: Place, connect: Callable[[], C]) -> C:
         """Return a usable idle connection, or call `connect()` to open one."""

@@ -17,6 +17,7 @@ import pytest
 from scripts.services import Kafka
 from tests.net.servers import Server
 from tests.net.test_proxy import relay
+from tests.patience import PATIENCE
 from tests.servers import private
 from tests.sources.topics import reading
 from tests.sources.topics.reading import Topics, until, worker, written
@@ -189,9 +190,15 @@ def test_reader_skips_a_blocked_or_unresponsive_broker(cluster: Kafka, settings:
     settings.WEBHOOKS = {**settings.WEBHOOKS, "DENY_NETWORKS": denied}
     with socket.create_server(("127.0.0.2", 0)) as listener:
         cluster.send_command("advertise", 2, *listener.getsockname())
+        listener.settimeout(PATIENCE)
         Topics().subscribe(url(cluster.port))
         with worker():
             until(lambda: sorted(written()) == [0, 2, 3, 5])
+            if not denied:
+                # The error must stay the same after the first connection has timed out and been replaced.
+                with listener.accept()[0]:
+                    until(lambda: bool(select([listener], [], [], 0)[0]))
+                TopicSubscription.objects.update(error="")
             until(lambda: TopicSubscription.objects.get().error == expected)
             cluster.send_command("advertise", 2, "localhost", cluster.ports[1])
             until(lambda: sorted(written()) == list(range(6)))

@@ -162,7 +162,7 @@ def test_concurrent_change_to_the_same_field_is_rejected(boss: Client) -> None:
 def test_form_without_hidden_initial_values_changes_nothing(boss: Client) -> None:
     endpoint = rows.endpoint()
     url = settings_url(endpoint.pk)
-    sent = {name: value for name, value in form(boss, url).items() if name != "loaded"}
+    sent = {name: value for name, value in form(boss, url).items() if name != "initial_fingerprints"}
     assert boss.post(url, sent).status_code == 200
     assert fresh(endpoint).revision == endpoint.revision
 

@@ -1,4 +1,9 @@
-"""The app's pages in the Django admin. Importing this package registers them on the default site."""
+"""The app's pages in the Django admin. Importing this package registers them on the default site.
+
+The admin calls an endpoint a webhook. Its views make changes by calling functions in `webhooks_app.actions`,
+which this package calls actions. Django's actions on selected rows are called admin actions. An actor is the
+caller of an action, with a scope and permissions.
+"""
 
 from django.contrib import admin
 from django.db.models import Model
@@ -40,7 +45,7 @@ _MODEL_ADMINS: dict[type[Model], type[WebhooksAdmin]] = {
 
 
 def register(site: admin.AdminSite) -> None:
-    """Register all of the app's models on `site`. A model that is already registered keeps its class."""
+    """Register all of the app's models on `site`, except those that already have a ModelAdmin there."""
     for model, model_admin in _MODEL_ADMINS.items():
         if not site.is_registered(model):
             site.register(model, model_admin)

@@ -17,10 +17,10 @@ from ..models import ApiKey, Endpoint
 from ..pages.forms import SplitTimestampField, add_action_errors
 from .base import ReadOnlyAdmin, WebhooksAdmin, get_selected_rows, run_for_each, staff_actor
 from .forms import ActionForm
-from .pages import change_form, render_secret_page
+from .pages import render_model_form, render_secret_page
 
 FIELDS = ("name", "scope", "scope_id", "environment", "permissions", "expires_at")
-MAX_REVOKED = 100
+MAX_REVOKED_KEYS = 100
 
 
 class CreateForm(ActionForm):
@@ -37,12 +37,14 @@ class CreateForm(ActionForm):
 
     def __init__(self, actor: Actor, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
-        missing = {
+        missing_by_permission = {
             name: find_missing_permissions(actor, get_django_permissions(name)) for name in PERMISSIONS
         }
         field = self.fields["permissions"]
-        field.choices = [(name, name) for name in PERMISSIONS if not missing[name]]  # type: ignore[attr-defined]
-        unavailable = [f"{name} needs {', '.join(names)}" for name, names in missing.items() if names]
+        field.choices = [(name, name) for name in PERMISSIONS if not missing_by_permission[name]]  # type: ignore[attr-defined]
+        unavailable = [
+            f"{name} needs {', '.join(names)}" for name, names in missing_by_permission.items() if names
+        ]
         if unavailable:
             field.help_text = f"You can only grant permissions that you have: {'; '.join(unavailable)}."
 
@@ -54,11 +56,11 @@ class KindFilter(admin.SimpleListFilter):
     parameter_name = "kind"
 
     def lookups(self, request: HttpRequest, model_admin: Any) -> list[tuple[str, str]]:
-        """Return the alternative to the default choice."""
+        """Return the only choice besides the default, which lists API keys."""
         return [("links", "Portal links")]
 
     def choices(self, changelist: Any) -> Any:
-        """Rename the default choice, which does not include all rows."""
+        """Rename the default choice from "All" to "API keys", because it excludes portal links."""
         default, *others = super().choices(changelist)
         return [{**default, "display": "API keys"}, *others]
 
@@ -111,10 +113,10 @@ class ApiKeyAdmin(ReadOnlyAdmin):
             else:
                 self.log_addition(request, created.api_key, [{"added": {}}])
                 return render_secret_page(self, request, created.api_key, label="API key", secret=created.key)
-        return change_form(self, request, form, ((None, {"fields": FIELDS}),))
+        return render_model_form(self, request, form, ((None, {"fields": FIELDS}),))
 
     @admin.action(description="Revoke", permissions=["revoke"])
     def revoke_selected(self, request: HttpRequest, queryset: QuerySet[ApiKey]) -> None:
         """Revoke the selected keys permanently."""
-        rows = get_selected_rows(request, queryset, MAX_REVOKED)
+        rows = get_selected_rows(request, queryset, MAX_REVOKED_KEYS)
         run_for_each(request, rows, lambda actor, key: revoke_api_key(actor, key.public_id))

@@ -55,7 +55,8 @@ class AttemptAdmin(ExportAdmin):
         "reply_headers_display",
         "reply_body_display",
     )
-    # A receiver can echo the payload, and a short payload can be guessed from its digest.
+    # These fields can reveal the payload. A receiver can echo the payload in its response, and a short
+    # payload can be guessed from its digest or signature.
     payload_fields = ("digest", "signature", "reply_headers_display", "reply_body_display")
 
     def get_queryset(self, request: HttpRequest) -> QuerySet[Attempt]:
@@ -69,9 +70,9 @@ class AttemptAdmin(ExportAdmin):
 
     def get_list_display(self, request: HttpRequest) -> tuple[str, ...]:
         """Show the endpoint's name instead of its ID if the user can view endpoints."""
-        may_view = request.user.has_perm("webhooks_app.view_endpoint")
-        endpoint = "endpoint_name" if may_view else "endpoint_link"
-        return ("time", endpoint, "status_name", "result", "event_type", "number")
+        may_view_endpoints = request.user.has_perm("webhooks_app.view_endpoint")
+        endpoint_column = "endpoint_name" if may_view_endpoints else "endpoint_link"
+        return ("time", endpoint_column, "status_name", "result", "event_type", "number")
 
     def get_changelist_instance(self, request: HttpRequest) -> Any:
         """Load the names of the listed endpoints' owners."""
@@ -81,10 +82,10 @@ class AttemptAdmin(ExportAdmin):
 
     def search(self, queryset: QuerySet[Attempt], term: str) -> QuerySet[Attempt]:
         """Search by attempt, delivery, endpoint or event ID."""
-        if (value := parse_id("att", term)) is not None:
-            return queryset.filter(pk=UUID(int=value))
-        if (pk := parse_delivery_id(term)) is not None:
-            return queryset.filter(delivery_id=pk)
+        if (attempt_id := parse_id("att", term)) is not None:
+            return queryset.filter(pk=UUID(int=attempt_id))
+        if (delivery_id := parse_delivery_id(term)) is not None:
+            return queryset.filter(delivery_id=delivery_id)
         alias = conf.current().DATABASE
         if parse_id("whk", term) is not None:
             endpoint = Endpoint.objects.using(alias).filter(public_id=term).first()
@@ -133,7 +134,7 @@ class AttemptAdmin(ExportAdmin):
 
     @admin.display(description="sent to")
     def host(self, attempt: Attempt) -> str:
-        """Return the URL without its path."""
+        """Return the scheme and host of the URL that the request was sent to."""
         return texts.host(attempt.url)
 
     @admin.display(description="SHA-256 of the body")

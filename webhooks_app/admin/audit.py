@@ -15,7 +15,7 @@ from ..pages import texts
 from .base import ReadOnlyAdmin
 from .event_search import filter_by_scope
 
-STAFF = "staff"
+STAFF_ACTOR_KIND = "staff"
 TARGET_TYPES_BY_PREFIX = {"whk": "webhook", "key": "api_key"}
 
 
@@ -44,13 +44,13 @@ class AuditEntryAdmin(ReadOnlyAdmin):
         return queryset.filter(public_id=term)
 
     def get_changelist_instance(self, request: HttpRequest) -> Any:
-        """Add staff names to the changelist, and the endpoint if the search term is an endpoint ID."""
+        """Add staff users' names to the rows. For a search by endpoint ID, also add that endpoint."""
         changelist: Any = super().get_changelist_instance(request)
-        ids = {row.actor_id for row in changelist.result_list if row.actor_kind == STAFF}
-        users = get_user_model()._default_manager.in_bulk([each for each in ids if each.isdecimal()])
-        names = {str(key): str(user) for key, user in users.items()}
+        staff_ids = {row.actor_id for row in changelist.result_list if row.actor_kind == STAFF_ACTOR_KIND}
+        users = get_user_model()._default_manager.in_bulk([each for each in staff_ids if each.isdecimal()])
+        staff_names = {str(user_id): str(user) for user_id, user in users.items()}
         for row in changelist.result_list:
-            row.name = names.get(row.actor_id) if row.actor_kind == STAFF else None
+            row.staff_name = staff_names.get(row.actor_id) if row.actor_kind == STAFF_ACTOR_KIND else None
         term = trim(changelist.query)
         if parse_id("whk", term) is not None and request.user.has_perm("webhooks_app.view_endpoint"):
             endpoints = Endpoint.objects.using(self.alias(request)).select_related("state")
@@ -65,7 +65,9 @@ class AuditEntryAdmin(ReadOnlyAdmin):
     @admin.display(description="actor")
     def actor_display(self, entry: AuditEntry) -> str:
         """Return the staff user's name, or the kind and ID of any other actor."""
-        return escape_unprintable(getattr(entry, "name", None) or f"{entry.actor_kind} {entry.actor_id}")
+        return escape_unprintable(
+            getattr(entry, "staff_name", None) or f"{entry.actor_kind} {entry.actor_id}"
+        )
 
     @admin.display(description="details")
     def details_display(self, entry: AuditEntry) -> str:

@@ -1,4 +1,7 @@
-"""Base classes that use the delivery database and keep searches and lists fast on large tables."""
+"""Base classes for the app's ModelAdmins, which keep searches and lists fast on large tables.
+
+The ModelAdmins read from the delivery database, which is the one that the DATABASE setting names.
+"""
 
 from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import cached_property, reduce
@@ -42,7 +45,7 @@ else:  # django-unfold's templates require its own ModelAdmin.
 MAX_COUNTED_ROWS = 100_000
 # Filters on unindexed columns scan only this many of the newest search results.
 MAX_SCANNED_ROWS = 50_000
-# A shorter prefix would match too many rows.
+# The minimum number of characters in a prefix search. A shorter prefix would match too many rows.
 MIN_PREFIX_LENGTH, MIN_EVENT_ID_PREFIX_LENGTH = 6, 14
 
 
@@ -80,30 +83,30 @@ def get_selected_rows(request: HttpRequest, rows: QuerySet[Any], limit: int) -> 
 
 
 def run_for_each(request: HttpRequest, rows: Sequence[Any], action: Callable[[Actor, Any], object]) -> None:
-    """Run an action on each row, and report its result or error as an admin message."""
-    actor, done = staff_actor(request), 0
+    """Call `action(actor, row)` for each row, and report each result or error as an admin message."""
+    actor, completed_count = staff_actor(request), 0
     for row in rows:
-        name = f"{row._meta.verbose_name} {row}"
+        row_label = f"{row._meta.verbose_name} {row}"
         try:
             result = action(actor, row)
         except ActionError as error:
-            messages.error(request, f"{name}: {error.full_message}")
+            messages.error(request, f"{row_label}: {error.full_message}")
         else:
             if isinstance(result, Attempt):
-                report_attempt(request, f"{name}:", result)
+                report_attempt(request, f"{row_label}:", result)
                 continue
-            done += 1
+            completed_count += 1
             if isinstance(result, str):
-                messages.info(request, f"{name}: {result}")
-    if done:
-        messages.success(request, f"Action completed for {done} item{pluralize(done)}.")
+                messages.info(request, f"{row_label}: {result}")
+    if completed_count:
+        messages.success(request, f"Action completed for {completed_count} item{pluralize(completed_count)}.")
 
 
 def report_attempt(request: HttpRequest, prefix: str, attempt: Attempt) -> None:
     """Report the result of a manual attempt as an admin message."""
-    succeeded = attempt.status == Attempt.Status.SUCCEEDED
-    add_message = messages.success if succeeded else messages.error
-    add_message(request, f"{prefix} {display.outcome(attempt)}.")
+    has_succeeded = attempt.status == Attempt.Status.SUCCEEDED
+    add_message = messages.success if has_succeeded else messages.error
+    add_message(request, f"{prefix} {display.format_attempt_result(attempt)}.")
 
 
 class CappedPaginator(Paginator):  # type: ignore[type-arg]
@@ -135,7 +138,7 @@ class RecentFilter(admin.SimpleListFilter):
     """Filters by an unindexed column. BoundedChangeList applies it to the newest rows only."""
 
     def queryset(self, request: HttpRequest, queryset: QuerySet[Any]) -> QuerySet[Any]:
-        """Return the queryset unchanged, because this filter must run after the search."""
+        """Return the queryset unchanged. BoundedChangeList applies `condition()` after the search."""
         return queryset
 
     def scan_limit(self) -> int:
@@ -144,8 +147,8 @@ class RecentFilter(admin.SimpleListFilter):
 
     def condition(self) -> Q:
         """Return the filter's condition, or an empty Q if no valid choice is selected."""
-        known = self.value() in dict(self.lookup_choices)
-        return Q(**{str(self.parameter_name): self.value()}) if known else Q()
+        is_valid_choice = self.value() in dict(self.lookup_choices)
+        return Q(**{str(self.parameter_name): self.value()}) if is_valid_choice else Q()
 
 
 def make_recent_filter(field: str, choices: Collection[tuple[str, Any]]) -> type[RecentFilter]:
@@ -163,9 +166,9 @@ def make_recent_filter(field: str, choices: Collection[tuple[str, Any]]) -> type
 
 
 def make_printable(row: Any) -> Any:
-    """Escape unprintable characters, such as bidirectional overrides.
+    """Escape unprintable characters, such as bidirectional overrides, in a model instance's text fields.
 
-    The row must not be saved afterwards.
+    This changes the instance in place and returns it, so the instance must not be saved afterwards.
     """
     for field in row._meta.concrete_fields:
         value = row.__dict__.get(field.attname)
@@ -181,6 +184,7 @@ class BoundedChangeList(ChangeList):
     """
 
     scanned_rows: int | None = None
+    # If this is false, RecentFilters apply to all rows.
     limits_scan = True
 
     def get_results(self, request: HttpRequest) -> None:
@@ -201,10 +205,12 @@ class BoundedChangeList(ChangeList):
             condition &= each.condition() if isinstance(each, RecentFilter) else Q()
         if not condition or not self.limits_scan:
             return rows.filter(condition)
-        # Use a range condition. With a sliced subquery, the query planner scans the whole table.
+        # Select the newest rows with a range condition on the ordering column. With a sliced subquery, the
+        # query planner would scan the whole table.
         ordering = str(rows.query.order_by[0])
         column = ordering.lstrip("-")
         scan_limit = min(each.scan_limit() for each in self.filter_specs if isinstance(each, RecentFilter))
+        # This list holds the column's value in the oldest row to scan. It is empty if there are fewer rows.
         boundary = list(rows.order_by(ordering).values_list(column, flat=True)[scan_limit - 1 : scan_limit])
         if boundary:
             self.scanned_rows = scan_limit
@@ -224,9 +230,9 @@ class WebhooksAdmin(ModelAdmin):  # type: ignore[type-arg]
     list_max_show_all = 0
     # A join would hide rows whose endpoint or event has been pruned.
     list_select_related = ()
-    # This only makes Django show the search box. `search()` implements the search.
+    # This attribute only makes Django show the search box. `search()` implements the search.
     search_fields = ("pk",)
-    # Whether a search also finds the rows that match each of its words separately.
+    # If this is true, a search with several words also returns the rows that match every word on its own.
     combines_search_words = True
 
     # Rarely used models are linked from the overview but left out of the admin's menus.
@@ -238,15 +244,15 @@ class WebhooksAdmin(ModelAdmin):  # type: ignore[type-arg]
 
     def get_model_perms(self, request: HttpRequest) -> dict[str, bool]:
         """Return the user's permissions, or an empty dict to hide the model from menus."""
-        has_overview = request.user.has_perm(f"{APP_LABEL}.view_endpoint")
-        return {} if self.hide_from_menu and has_overview else super().get_model_perms(request)
+        may_view_overview = request.user.has_perm(f"{APP_LABEL}.view_endpoint")
+        return {} if self.hide_from_menu and may_view_overview else super().get_model_perms(request)
 
     @property
     def urls(self) -> list[URLPattern]:
-        """Return the URL patterns, exempt from ATOMIC_REQUESTS.
+        """Return the URL patterns, with views that run in English and are exempt from ATOMIC_REQUESTS.
 
-        Actions manage their own short transactions. Some spend seconds on a DNS lookup or a request, and the
-        record of a sent request must not be rolled back.
+        Actions manage their own short transactions. Some actions spend seconds on a DNS lookup or an outgoing
+        request, and the record of a sent request must not be rolled back.
 
         Form input can contain secret headers, so it is hidden from Django's error reports.
         """
@@ -272,15 +278,15 @@ class WebhooksAdmin(ModelAdmin):  # type: ignore[type-arg]
         return super().get_object(request, object_id, from_field)
 
     def get_changelist(self, request: HttpRequest, **kwargs: Any) -> type[BoundedChangeList]:
-        """Return the bounded list."""
+        """Return the changelist class that limits how many rows a filter scans."""
         return BoundedChangeList
 
     def changelist_view(self, request: HttpRequest, extra_context: Any = None) -> HttpResponse:
-        """Show the list or run an action, ignoring selected values that are not valid primary keys."""
+        """Show the list or run an admin action, ignoring selected values that are not valid primary keys."""
         if ACTION_CHECKBOX_NAME in request.POST:
             posted = request.POST.copy()
-            keys = [each for each in posted.getlist(ACTION_CHECKBOX_NAME) if self._is_valid_pk(each)]
-            posted.setlist(ACTION_CHECKBOX_NAME, keys)
+            valid_pks = [each for each in posted.getlist(ACTION_CHECKBOX_NAME) if self._is_valid_pk(each)]
+            posted.setlist(ACTION_CHECKBOX_NAME, valid_pks)
             request.POST = posted  # type: ignore[assignment]
         title = str(self.opts.verbose_name_plural)
         context = {"title": capfirst(title), "is_unfold": apps.is_installed("unfold")}
@@ -289,7 +295,7 @@ class WebhooksAdmin(ModelAdmin):  # type: ignore[type-arg]
     def response_action(  # type: ignore[override]
         self, request: HttpRequest, queryset: QuerySet[Any]
     ) -> HttpResponse | None:
-        """Run an action, then redirect to the `next` parameter if it is a URL on this host."""
+        """Run an admin action, then redirect to the `next` parameter if it is a URL on this host."""
         response: HttpResponse | None = super().response_action(request, queryset)
         next_url, allowed_hosts = request.POST.get("next", ""), {request.get_host()}
         if response is None or not url_has_allowed_host_and_scheme(
@@ -312,12 +318,13 @@ class WebhooksAdmin(ModelAdmin):  # type: ignore[type-arg]
     def get_search_results(
         self, request: HttpRequest, queryset: QuerySet[Any], search_term: str
     ) -> tuple[QuerySet[Any], bool]:
-        """Delegate to `search()`, which never returns duplicates."""
+        """Return the results of `search()`, and False to tell Django that they contain no duplicates."""
         term = trim(search_term)
         if not term:
             return queryset, False
         matches, words = self.search(queryset, normalize_id(term)), split_words(term)
         if self.combines_search_words and len(words) > 1:
+            # Narrow the queryset by one word at a time.
             matches |= reduce(self.search, map(normalize_id, words), queryset)
         return matches, False
 
@@ -329,8 +336,8 @@ class WebhooksAdmin(ModelAdmin):  # type: ignore[type-arg]
 class ReadOnlyAdmin(WebhooksAdmin):
     """Base admin for rows that cannot be added, changed or deleted.
 
-    Admin actions require the `manage` permission. Fields in `payload_fields` reveal payloads and require the
-    permission to view events.
+    Admin actions declare `permissions=["manage"]`, so Django checks them with `has_manage_permission()`. The
+    fields in `payload_fields` reveal payloads, so they require the permission to view events.
     """
 
     payload_fields: ClassVar[Sequence[str]] = ()

@@ -1,4 +1,9 @@
-"""Admin for deliveries, with actions to resend, replay, retry and cancel them."""
+"""Admin for deliveries, with actions to resend, replay, retry and cancel them.
+
+A resend makes one attempt immediately. A replay restarts the retry schedule of the selected deliveries, even
+if they were delivered. A bulk retry is a background job that restarts the retry schedule of the undelivered
+deliveries that match a form.
+"""
 
 from itertools import groupby
 from typing import Any
@@ -38,9 +43,10 @@ from .exports import ExportAdmin, is_export
 from .pages import Action, handle_action_page
 from .replay import format_skipped
 
-MAX_REPLAYED = 100
-# The limit is low because the view waits for each response.
-MAX_RESENT = 5
+# The maximum number of deliveries that one admin action can replay or cancel.
+MAX_SELECTED = 100
+# This limit is low because the view waits for the response to each resend.
+MAX_RESENT_DELIVERIES = 5
 # The API requires the same permissions, because resending reveals the response.
 RESEND_PERMISSIONS = ("change_endpoint", "view_attempt", "view_delivery", VIEW_EVENT)
 # Labels for the bulk retry's status filter. An empty status selects failed deliveries.
@@ -139,20 +145,28 @@ class DeliveryAdmin(ExportAdmin):
     def get_search_results(
         self, request: HttpRequest, queryset: QuerySet[Delivery], search_term: str
     ) -> tuple[QuerySet[Delivery], bool]:
-        """Search by ID. Users who can view events can add a subject, an owner, a customer or a type."""
-        may_read, words = may_read_events(request), []
+        """Search by ID. Users who can view events can also search by the event's fields.
+
+        Those fields are the subject, the sequence owner, the tenant and the type.
+        """
+        may_search_events, event_words = may_read_events(request), []
         for word in map(normalize_id, split_words(search_term)):
-            if parse_delivery_id(word) is not None or parse_id("whk", word) is not None or not may_read:
+            if (
+                parse_delivery_id(word) is not None
+                or parse_id("whk", word) is not None
+                or not may_search_events
+            ):
                 queryset = self.search(queryset, word)
             else:
-                words.append(word)
-        if not words:
+                event_words.append(word)
+        if not event_words:
             return queryset, False
-        found = find_events(Event.objects.using(self.alias(request)), " ".join(words))
+        found_events = find_events(Event.objects.using(self.alias(request)), " ".join(event_words))
         if is_export(request):
-            return queryset.filter(event__in=found.everything), False
-        request.found_events = found  # type: ignore[attr-defined]
-        return queryset.filter(event_id__in=found.ids), False
+            return queryset.filter(event__in=found_events.all_matches), False
+        # `get_changelist_instance()` reads this attribute to report that the results are incomplete.
+        request.found_events = found_events  # type: ignore[attr-defined]
+        return queryset.filter(event_id__in=found_events.ids), False
 
     def search(self, queryset: QuerySet[Delivery], term: str) -> QuerySet[Delivery]:
         """Search by delivery, endpoint or event ID."""
@@ -160,14 +174,18 @@ class DeliveryAdmin(ExportAdmin):
             return queryset.filter(pk=pk)
         model: Any = Endpoint if parse_id("whk", term) is not None else Event
         # Use a separate query, because a join can make the planner choose the wrong index.
-        found = model.objects.using(conf.current().DATABASE).filter(public_id=term).first()
-        return queryset.filter(**{model._meta.model_name: found}) if found else queryset.none()
+        endpoint_or_event = model.objects.using(conf.current().DATABASE).filter(public_id=term).first()
+        return (
+            queryset.filter(**{model._meta.model_name: endpoint_or_event})
+            if endpoint_or_event
+            else queryset.none()
+        )
 
     def get_ordering(self, request: HttpRequest) -> tuple[str, ...]:
         """Return the ordering that matches the index in use.
 
-        An endpoint's deliveries are ordered by event, and failed deliveries by `finished_at`. The
-        autocomplete view applies no filters, so it always orders by primary key.
+        An endpoint's deliveries are ordered by event. Failed and canceled deliveries are ordered by
+        `finished_at`. The autocomplete view applies no filters, so it always orders by primary key.
         """
         if request.resolver_match and request.resolver_match.url_name == "autocomplete":
             return ("-pk",)
@@ -176,12 +194,12 @@ class DeliveryAdmin(ExportAdmin):
         return ("-finished_at", "-pk") if get_time_column(request) == "finished_at" else ("-pk",)
 
     def get_changelist_instance(self, request: HttpRequest) -> Any:
-        """Add display rows to the changelist, and the endpoint if the search term is an endpoint ID."""
+        """Add display rows to the changelist. For a search by endpoint ID, also add that endpoint."""
         changelist: Any = super().get_changelist_instance(request)
         changelist.now = transactions.db_now(self.alias(request))
         changelist.rows = build_delivery_rows(request, changelist.result_list)
-        if (found := getattr(request, "found_events", None)) and found.is_truncated:
-            changelist.scanned_rows = len(found.ids)
+        if (found_events := getattr(request, "found_events", None)) and found_events.is_truncated:
+            changelist.scanned_rows = len(found_events.ids)
         term = trim(changelist.query)
         if parse_id("whk", term) is not None and request.user.has_perm("webhooks_app.view_endpoint"):
             changelist.endpoint = Endpoint.objects.using(self.alias(request)).filter(public_id=term).first()
@@ -190,7 +208,7 @@ class DeliveryAdmin(ExportAdmin):
 
     @admin.display(description="expired leases")
     def expired_leases(self, delivery: Delivery) -> int:
-        """Return how often a worker's lease expired before it recorded a result."""
+        """Return how many consecutive leases (workers' claims) expired without a recorded result."""
         return delivery.lapses
 
     @admin.display(description="event")
@@ -226,7 +244,7 @@ class DeliveryAdmin(ExportAdmin):
     @admin.action(description="Replay (restart the retry schedule)", permissions=["manage"])
     def send_again(self, request: HttpRequest, queryset: QuerySet[Delivery]) -> None:
         """Replay the selected deliveries."""
-        rows = sorted(get_selected_rows(request, queryset, MAX_REPLAYED), key=lambda row: row.endpoint_id)
+        rows = sorted(get_selected_rows(request, queryset, MAX_SELECTED), key=lambda row: row.endpoint_id)
         replayable = [row for row in rows if hasattr(row, "endpoint") and hasattr(row, "event")]
         for endpoint, group in groupby(replayable, key=lambda row: row.endpoint):
             event_ids = [row.event.public_id for row in group]
@@ -238,8 +256,10 @@ class DeliveryAdmin(ExportAdmin):
                 add_message = messages.warning if result.skipped else messages.success
                 summary = f"{texts.get_display_name(endpoint)}: {result.queued} queued."
                 add_message(request, summary + format_skipped(result.skipped))
-        if pruned := len(rows) - len(replayable):
-            messages.warning(request, f"Skipped {pruned}: The event or its webhook is no longer stored.")
+        if pruned_count := len(rows) - len(replayable):
+            messages.warning(
+                request, f"Skipped {pruned_count}: The event or its webhook is no longer stored."
+            )
 
     def has_resend_permission(self, request: HttpRequest) -> bool:
         """Return whether the user can change endpoints and view requests and responses."""
@@ -248,13 +268,13 @@ class DeliveryAdmin(ExportAdmin):
     @admin.action(description="Resend (one attempt now)", permissions=["resend"])
     def send_once(self, request: HttpRequest, queryset: QuerySet[Delivery]) -> None:
         """Make one attempt for each selected delivery without changing its retry schedule."""
-        rows = get_selected_rows(request, queryset, MAX_RESENT)
+        rows = get_selected_rows(request, queryset, MAX_RESENT_DELIVERIES)
         run_for_each(request, rows, resend)
 
     @admin.action(description="Cancel", permissions=["manage"])
     def cancel_selected(self, request: HttpRequest, queryset: QuerySet[Delivery]) -> None:
         """Cancel the selected deliveries that are still pending."""
-        run_for_each(request, get_selected_rows(request, queryset, MAX_REPLAYED), cancel)
+        run_for_each(request, get_selected_rows(request, queryset, MAX_SELECTED), cancel)
 
 
 def _get_retry_initial(request: HttpRequest) -> dict[str, Any]:
@@ -272,9 +292,9 @@ def _get_retry_initial(request: HttpRequest) -> dict[str, Any]:
         initial["webhook_id"] = query
     elif query:
         messages.warning(request, "Your search does not apply to a bulk retry. Set the filters below.")
-    statuses = {"retrying": "failed", "cancelled": "cancelled"}
-    if state in statuses:
-        initial["status"] = statuses[state]
+    status_by_list_state = {"retrying": "failed", "cancelled": "cancelled"}
+    if state in status_by_list_state:
+        initial["status"] = status_by_list_state[state]
     elif state == "delivered":
         messages.warning(request, "Successful deliveries cannot be retried. Replay them from the list.")
     elif state in {"held", "waiting"}:

@@ -28,15 +28,16 @@ from ..pages.deliveries import (
 from ..tenancy import attach_owner_names
 from .base import RecentFilter, get_visible_endpoint, may_read_events
 
-# These states have their own indexes, so they are fast to find among many successful deliveries.
-_DEAD_STATES = {"failed", "cancelled"}
-# The scan limit is lower because failed deliveries are scattered across the table's pages.
-_MAX_SCANNED_DEAD_ROWS = 5_000
+# The values of the state filter that select deliveries that finished without success. Those deliveries have
+# their own indexes, so they are fast to find among many successful ones.
+_UNSUCCESSFUL_FILTER_VALUES = {"failed", "cancelled"}
+# This limit is lower than MAX_SCANNED_ROWS, because failed deliveries are scattered across the table's pages.
+_MAX_SCANNED_UNSUCCESSFUL_ROWS = 5_000
 
 
 def get_time_column(request: HttpRequest) -> str:
     """Return the timestamp column to display and filter by, which depends on the state filter."""
-    return "finished_at" if request.GET.get("state") in _DEAD_STATES else "created_at"
+    return "finished_at" if request.GET.get("state") in _UNSUCCESSFUL_FILTER_VALUES else "created_at"
 
 
 class StateFilter(RecentFilter):
@@ -51,18 +52,22 @@ class StateFilter(RecentFilter):
         return [(name, str(label)) for name, label in STATUS_LABELS.items()]
 
     def queryset(self, request: HttpRequest, queryset: QuerySet[Any]) -> QuerySet[Any]:
-        """Apply the partial index's condition. `condition()` then filters the newest matches."""
+        """For the failed and canceled filters, select all deliveries that finished without success.
+
+        A partial index serves this condition. `condition()` then narrows the newest of these deliveries to
+        the selected state.
+        """
         return (
             queryset.filter(state__in=sorted(UNDELIVERED_STATES))
-            if self.value() in _DEAD_STATES
+            if self.value() in _UNSUCCESSFUL_FILTER_VALUES
             else queryset
         )
 
     def scan_limit(self) -> int:
         """Return the maximum number of rows to scan."""
         return (
-            min(super().scan_limit(), _MAX_SCANNED_DEAD_ROWS)
-            if self.value() in _DEAD_STATES
+            min(super().scan_limit(), _MAX_SCANNED_UNSUCCESSFUL_ROWS)
+            if self.value() in _UNSUCCESSFUL_FILTER_VALUES
             else super().scan_limit()
         )
 
@@ -77,7 +82,7 @@ class PeriodFilter(RecentFilter):
     title = "period"
     parameter_name = "period"
     template = "admin/webhooks_app/chip_filter.html"
-    spans = {
+    periods = {
         "1h": ("last hour", timedelta(hours=1)),
         "24h": ("24 hours", timedelta(days=1)),
         "7d": ("7 days", timedelta(days=7)),
@@ -86,7 +91,7 @@ class PeriodFilter(RecentFilter):
 
     def lookups(self, request: HttpRequest, model_admin: Any) -> list[tuple[str, str]]:
         """Return the periods."""
-        return [(key, name) for key, (name, _) in self.spans.items()]
+        return [(key, name) for key, (name, _) in self.periods.items()]
 
     def choices(self, changelist: Any) -> Any:
         """Rename the "All" choice to distinguish it from the one in the state filter."""
@@ -95,7 +100,7 @@ class PeriodFilter(RecentFilter):
 
     def condition(self) -> Q:
         """Return the condition for the selected period."""
-        period = self.spans.get(self.value() or "")
+        period = self.periods.get(self.value() or "")
         if period is None:
             return Q()
         _, duration = period
@@ -119,8 +124,14 @@ class LastErrorFilter(RecentFilter):
 class DeliveryRow:
     """Display data for one delivery.
 
-    `endpoint` and `event` are None if they were pruned or are hidden from the user. `event_title` is the
-    event's subject or owner, or its ID if it has neither or the user cannot view events.
+    Attributes:
+        endpoint: None if the endpoint was pruned or the user cannot view endpoints.
+        event: None if the event was pruned.
+        event_title: The event's subject or sequence owner. The event's ID is used instead if the event has
+            neither or the user cannot view events.
+        state: The display status, which is a key of STATUS_LABELS.
+        response: A summary of the latest response, or the reason why the delivery is held.
+        at: The time from the column that `get_time_column()` selects.
     """
 
     delivery: Delivery
@@ -133,11 +144,12 @@ class DeliveryRow:
 
     @property
     def is_resendable(self) -> bool:
-        """Whether a list offers a resend. This omits the checks that would need a query for each row."""
+        """Whether a list shows a resend button. Checks that would need a query for each row are omitted."""
         endpoint, event = getattr(self.delivery, "endpoint", None), self.event
         if endpoint is None or event is None or is_gap_notice(self.delivery):
             return False
         is_stored = self.delivery.last_error != "event_unavailable"
+        # `held_from` is set while a pause, or a suspension of the tenant or partner, is holding deliveries.
         is_active = endpoint.state.enabled and not endpoint.state.held_from
         is_subscribed = any(matches(pattern, event.type) for pattern in endpoint.events)
         return is_stored and is_active and is_subscribed and self.delivery.state != EXPIRED
@@ -156,20 +168,20 @@ class DeliveryRow:
 def build_delivery_rows(request: HttpRequest, deliveries: Sequence[Delivery]) -> list[DeliveryRow]:
     """Build display rows from deliveries whose events and endpoints are prefetched."""
     prefetch_related_objects(deliveries, "endpoint__state")
-    attach_owner_names({row.endpoint for row in deliveries if hasattr(row, "endpoint")})
-    may_see_attempts = request.user.has_perm("webhooks_app.view_attempt")
-    last = fetch_last_attempts(deliveries) if may_see_attempts else {}
-    may_read, column = may_read_events(request), get_time_column(request)
+    attach_owner_names({delivery.endpoint for delivery in deliveries if hasattr(delivery, "endpoint")})
+    may_view_attempts = request.user.has_perm("webhooks_app.view_attempt")
+    last_attempts = fetch_last_attempts(deliveries) if may_view_attempts else {}
+    may_read, time_column = may_read_events(request), get_time_column(request)
     rows = []
-    for row in deliveries:
-        endpoint, event = get_visible_endpoint(request, row), getattr(row, "event", None)
+    for delivery in deliveries:
+        endpoint, event = get_visible_endpoint(request, delivery), getattr(delivery, "event", None)
         event_title = event and ((may_read and get_event_title(event)) or event.public_id)
-        state = get_display_status(row)
+        state = get_display_status(delivery)
         response = (
-            get_hold_reason(row.endpoint.state)
+            get_hold_reason(delivery.endpoint.state)
             if state == "held"
-            else summarize_response(row, last.get(row.pk))
+            else summarize_response(delivery, last_attempts.get(delivery.pk))
         )
-        at = getattr(row, column) or row.created_at
-        rows.append(DeliveryRow(row, endpoint, event, event_title or "", state, response, at))
+        displayed_at = getattr(delivery, time_column) or delivery.created_at
+        rows.append(DeliveryRow(delivery, endpoint, event, event_title or "", state, response, displayed_at))
     return rows

@@ -31,55 +31,72 @@ MAX_RELATED_DELIVERIES = 10
 def build_delivery_context(context: RequestContext, delivery: Delivery) -> dict[str, Any]:
     """Return the context for the report at the top of a delivery's page."""
     request, alias = context["request"], conf.current().DATABASE
-    rows = Attempt.objects.using(alias).filter(delivery=delivery).order_by("-number")[:MAX_LISTED_ATTEMPTS]
+    attempt_rows = (
+        Attempt.objects.using(alias).filter(delivery=delivery).order_by("-number")[:MAX_LISTED_ATTEMPTS]
+    )
     actor, may_read = staff_actor(request), may_read_events(request)
-    attempts = [] if find_missing_permissions(actor, ["view_attempt"]) else list(rows)
+    attempts = [] if find_missing_permissions(actor, ["view_attempt"]) else list(attempt_rows)
     for attempt in attempts:
+        # This avoids a query for each attempt.
         attempt.endpoint = delivery.endpoint
-    hidden = find_hidden_responses(actor, attempts)
+    unreadable_attempt_ids = find_hidden_responses(actor, attempts)
     endpoint = get_visible_endpoint(request, delivery)
     attach_owner_names([endpoint] if endpoint else [])
+    # Failure messages start with this possessive, as in "Acme's server ...".
     possessive = format_owner_possessive(endpoint) if endpoint else "The receiver's"
-    requests = None
+    request_display = None
     if may_read and hasattr(delivery, "endpoint"):
-        requests = RequestDisplay(delivery.endpoint, delivery, show_settings=endpoint is not None)
+        request_display = RequestDisplay(delivery.endpoint, delivery, show_settings=endpoint is not None)
     url = delivery.endpoint.url if hasattr(delivery, "endpoint") else ""
-    attempt_views = [
-        describe_attempt(row, possessive, may_read=row.pk not in hidden, url=url, requests=requests)
+    attempt_details = [
+        describe_attempt(
+            row,
+            possessive,
+            may_read=row.pk not in unreadable_attempt_ids,
+            url=url,
+            request_display=request_display,
+        )
         for row in attempts
     ]
-    row, *others = build_delivery_rows(request, [delivery, *_get_related_deliveries(alias, delivery)])
-    unsendable = explain_unsendable_event(actor, delivery)
-    resend_error = unsendable or explain_unavailable_endpoint(delivery)
+    row, *related_rows = build_delivery_rows(request, [delivery, *_get_related_deliveries(alias, delivery)])
+    unsendable_reason = explain_unsendable_event(actor, delivery)
+    resend_error = unsendable_reason or explain_unavailable_endpoint(delivery)
     may_resend = not find_missing_permissions(actor, RESEND_PERMISSIONS)
     may_replay = request.user.has_perm("webhooks_app.change_endpoint")
     last_result = AttemptResult(error=delivery.last_error)
     event = row.event
     return {
         "row": row,
-        "others": others,
-        # Use the event's subject if it is available, and its type otherwise.
+        "others": related_rows,
+        # The title is the event's subject or sequence owner. If the row shows only the event's ID, the title
+        # is the event's type.
         "title": event.type
         if event and row.event_title == event.public_id
         else row.event_title or delivery.public_id,
         "response_excerpt": next(
-            (texts.extract_error_message(each.reply_body) for each in attempts[:1] if each.pk not in hidden),
+            (
+                texts.extract_error_message(each.reply_body)
+                for each in attempts[:1]
+                if each.pk not in unreadable_attempt_ids
+            ),
             "",
         ),
         "ids": _collect_ids(delivery, event, attempts[:1]),
         "zone": timezone.get_current_timezone_name(),
         "delivery": delivery,
         "endpoint": endpoint,
-        "attempts": attempt_views,
-        "cause": get_latest_cause(attempt_views)
+        "attempts": attempt_details,
+        "cause": get_latest_cause(attempt_details)
         or explain_failure(last_result, possessive=possessive, url=url),
-        "preview": requests and requests.preview(attempts, may_sign=may_resend and not unsendable),
+        "preview": request_display
+        and request_display.preview(attempts, may_sign=may_resend and not unsendable_reason),
         "resend_error": resend_error if may_replay else "",
         "is_delivered": delivery.state == DELIVERED,
         "is_missing": delivery.state != DELIVERED,
         "next_url": request.get_full_path(),
         "is_pending": delivery.state == PENDING,
         "may_resend": may_resend and not resend_error,
+        # An event with `replay_of` is a copy from an earlier replay, which cannot be replayed itself.
         "may_replay": may_replay and not resend_error and delivery.event.replay_of is None,
         "now": timezone.now(),
         "csrf_token": context.get("csrf_token"),
@@ -93,9 +110,12 @@ def _get_related_deliveries(alias: str, delivery: Delivery) -> QuerySet[Delivery
     return rows.order_by("pk").prefetch_related("endpoint", events)[:MAX_RELATED_DELIVERIES]
 
 
-def _collect_ids(delivery: Delivery, event: Event | None, last: Sequence[Attempt]) -> dict[str, str]:
+def _collect_ids(
+    delivery: Delivery, event: Event | None, latest_attempts: Sequence[Attempt]
+) -> dict[str, str]:
+    """Return the identifiers to display, by label. `latest_attempts` has at most one attempt."""
     ids = {"Delivery": delivery.public_id, "Event": event.public_id if event else ""}
-    for attempt in last:
+    for attempt in latest_attempts:
         ids |= {
             "Last attempt": attempt.public_id,
             "Sent to": attempt.target_ip or "",

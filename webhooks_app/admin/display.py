@@ -19,14 +19,15 @@ def current_site(request: HttpRequest) -> AdminSite:
     """Return the admin site that serves the request."""
     view = request.resolver_match.func if request.resolver_match else None
     site: AdminSite | None = getattr(getattr(view, "model_admin", view), "admin_site", None)
-    # A view that the project added to its site identifies the site only by name.
+    # A custom view that the project added to its admin site has no `admin_site` attribute. It identifies the
+    # site by name, in `request.current_app`.
     name = getattr(request, "current_app", None)
     return site or next((each for each in all_sites if each.name == name), admin.site)
 
 
-def admin_url(site: AdminSite, name: str, *args: Any) -> str:
+def admin_url(site: AdminSite, view_name: str, *args: Any) -> str:
     """Return the path of a page such as "endpoint_change" on the given site."""
-    return reverse(f"admin:webhooks_app_{name}", args=args, current_app=site.name)
+    return reverse(f"admin:webhooks_app_{view_name}", args=args, current_app=site.name)
 
 
 def recover_url(site: AdminSite, endpoint: Endpoint, now: datetime, start: datetime | None = None) -> str:
@@ -36,18 +37,18 @@ def recover_url(site: AdminSite, endpoint: Endpoint, now: datetime, start: datet
     return f"{url}?{urlencode({'since': since})}"
 
 
-def link(site: AdminSite, name: str, pk: Any, text: str) -> SafeString:
-    """Return a link to an object's page. `name` is the model name."""
-    return format_html('<a href="{}">{}</a>', admin_url(site, f"{name}_change", pk), text)
+def link(site: AdminSite, model_name: str, pk: Any, text: str) -> SafeString:
+    """Return a link to an object's change page."""
+    return format_html('<a href="{}">{}</a>', admin_url(site, f"{model_name}_change", pk), text)
 
 
-def search_link(site: AdminSite, name: str, term: str, text: str) -> SafeString:
+def search_link(site: AdminSite, model_name: str, term: str, text: str) -> SafeString:
     """Return a link to a model's changelist with `term` as the search query."""
-    url = admin_url(site, f"{name}_changelist")
+    url = admin_url(site, f"{model_name}_changelist")
     return format_html('<a href="{}?{}">{}</a>', url, urlencode({"q": term}), text)
 
 
-def outcome(attempt: Attempt) -> str:
+def format_attempt_result(attempt: Attempt) -> str:
     """Describe the result of an attempt in one line."""
     response = f"HTTP status {attempt.http_status}" if attempt.http_status else "no response"
     error = f" ({attempt.error})" if attempt.error else ""

@@ -1,4 +1,8 @@
-"""Action pages for one endpoint, such as testing it, rotating its secret and recovering events."""
+"""Action pages for one endpoint, such as testing it, rotating its secret and recovering events.
+
+A recovery is a background job that queues the events that the endpoint has not received, which are called
+missed events.
+"""
 
 from datetime import datetime, timedelta
 from typing import Any
@@ -57,7 +61,8 @@ class RecoverForm(TrimMixin, forms.Form):
 def _build_recovery_presets(actor: Actor, endpoint: Endpoint) -> list[Preset]:
     """Return preset time ranges with their counts, or an empty list if recovery is not possible."""
     now, failing_since = transactions.db_now(conf.current().DATABASE), endpoint.state.first_failure_at
-    # The first failed event occurred shortly before its request, normally by less than a minute.
+    # An event normally occurs less than a minute before its first attempt. Start a minute earlier, so that
+    # the range includes the first event that failed.
     failing_since = failing_since and failing_since - timedelta(minutes=1)
     missed = find_missed_while_disabled(actor, endpoint, now)
     start_times = {
@@ -66,19 +71,21 @@ def _build_recovery_presets(actor: Actor, endpoint: Endpoint) -> list[Preset]:
         "The last hour": now - timedelta(hours=1),
         "The last 24 hours": now - timedelta(days=1),
     }
-    # Presets exclude events older than the endpoint. A custom range can include them.
-    spans: dict[datetime, str] = {}
+    # A preset starts no earlier than the endpoint's creation, but a custom range can. If several presets
+    # start at the same time, only the first is offered.
+    names_by_start: dict[datetime, str] = {}
     for name, since in start_times.items():
         if since is not None:
-            is_clamped = since < endpoint.created_at and since != failing_since
-            spans.setdefault(
-                max(since, endpoint.created_at), "Since the webhook was created" if is_clamped else name
+            starts_at_creation = since < endpoint.created_at and since != failing_since
+            names_by_start.setdefault(
+                max(since, endpoint.created_at),
+                "Since the webhook was created" if starts_at_creation else name,
             )
     presets = []
-    for since, name in spans.items():
+    for since, name in names_by_start.items():
         try:
             total = count_recoverable(actor, endpoint, since=since)
-        except ActionError:  # Submitting the form shows the error.
+        except ActionError:  # The user sees this error after submitting the form.
             return []
         # The value includes the UTC offset, because a local time can be ambiguous.
         values = {"since": since.isoformat(timespec="seconds")}
@@ -215,7 +222,7 @@ class MissedForm(RecoverForm):
     since = TimestampField(required=False, help_text="Leave blank to include all stored events.")
 
 
-def render_missed_page(page: WebhooksAdmin, request: HttpRequest, endpoint: Endpoint) -> HttpResponse:
+def render_missed_page(model_admin: WebhooksAdmin, request: HttpRequest, endpoint: Endpoint) -> HttpResponse:
     """List the endpoint's missed events, newest first. The caller must check permissions."""
     form, missed_events = MissedForm(request.GET), MissedPage((), None)
     if form.is_valid():
@@ -226,10 +233,10 @@ def render_missed_page(page: WebhooksAdmin, request: HttpRequest, endpoint: Endp
             )
         except ActionError as error:
             add_action_errors(form, error)
-    window = {name: request.GET[name] for name in form.fields if request.GET.get(name)}
+    time_range = {name: request.GET[name] for name in form.fields if request.GET.get(name)}
     rows = [
         {
-            "event": display.link(page.admin_site, "event", each.event.pk, each.event.type),
+            "event": display.link(model_admin.admin_site, "event", each.event.pk, each.event.type),
             "event_title": escape_unprintable(
                 (may_read_events(request) and each.event.subject) or each.event.public_id
             ),
@@ -237,7 +244,7 @@ def render_missed_page(page: WebhooksAdmin, request: HttpRequest, endpoint: Endp
             "occurred": texts.format_timestamp(each.event.occurred_at, seconds=True),
             "delivery": each.delivery
             and display.link(
-                page.admin_site,
+                model_admin.admin_site,
                 "delivery",
                 each.delivery.pk,
                 str(STATUS_LABELS[get_display_status(each.delivery)]),
@@ -247,15 +254,15 @@ def render_missed_page(page: WebhooksAdmin, request: HttpRequest, endpoint: Endp
         for each in missed_events.rows
     ]
     return render(
-        page,
+        model_admin,
         request,
         "missed",
         endpoint,
         title="Missed events",
         form=form,
         rows=rows,
-        next_page=missed_events.cursor and urlencode({**window, "cursor": missed_events.cursor}),
+        next_page=missed_events.cursor and urlencode({**time_range, "cursor": missed_events.cursor}),
         is_first_page="cursor" not in request.GET,
-        window=urlencode(window),
-        may_recover=page.has_change_permission(request, endpoint),
+        window=urlencode(time_range),
+        may_recover=model_admin.has_change_permission(request, endpoint),
     )

@@ -30,6 +30,7 @@ HEALTH_FIELDS = (
     "limited_by",
 )
 DELIVERY_FIELDS = ("node", "lag", "counts", "last_error")
+# The keys are the values of `Health.limited_by`.
 RATE_LIMIT_LABELS = {
     "webhook": "webhook limit",
     "tenant": "tenant limit (TENANT_RATE_LIMIT)",
@@ -76,10 +77,10 @@ class EndpointColumns:
     @admin.display(description="related")
     def links(self, endpoint: Endpoint) -> str:
         """Return links to the endpoint's deliveries, attempts, audit log and missed events."""
-        names = {"delivery": "deliveries", "attempt": "attempts", "auditentry": "audit"}
+        labels_by_model = {"delivery": "deliveries", "attempt": "attempts", "auditentry": "audit"}
         links = [
-            display.search_link(self.admin_site, name, endpoint.public_id, text)
-            for name, text in names.items()
+            display.search_link(self.admin_site, model_name, endpoint.public_id, text)
+            for model_name, text in labels_by_model.items()
         ]
         if endpoint.deleted_at is None:
             url = display.admin_url(self.admin_site, "endpoint_missed", endpoint.pk)
@@ -88,7 +89,7 @@ class EndpointColumns:
 
     @admin.display(description="versions")
     def secrets_display(self, endpoint: Endpoint) -> str:
-        """Return the versions and dates of the secrets."""
+        """Return the version, schemes, dates and public key of each signing secret."""
         return texts.render_text(
             "\n".join(
                 f"{row.version} ({row.scheme.replace(' ', ', ')}): "
@@ -104,9 +105,9 @@ class EndpointColumns:
 
     @admin.display(description="matching events")
     def ever_matched(self, endpoint: Any) -> str:
-        """Return whether any event has matched.
+        """Return whether any event has ever matched the endpoint's subscriptions.
 
-        An endpoint with a misspelled filter otherwise looks healthy.
+        Without this field, an endpoint with a misspelled event type or tenant would look healthy.
         """
         return (
             "yes" if endpoint.health.ever_matched else "none yet: check the event types, tenant and partner"
@@ -131,8 +132,11 @@ class EndpointColumns:
     def warnings_display(self, endpoint: Endpoint) -> str:
         """Return the number of warnings for the current outage, and the health warning's error code."""
         state = endpoint.state
-        times = f"failure warnings: {state.warnings}" if state.warnings else ""
-        return ", ".join(part for part in (times, state.health_warning) if part) or texts.EMPTY_VALUE
+        warning_count_text = f"failure warnings: {state.warnings}" if state.warnings else ""
+        return (
+            ", ".join(part for part in (warning_count_text, state.health_warning) if part)
+            or texts.EMPTY_VALUE
+        )
 
     @admin.display(description="last success / last failure / failing since")
     def attempt_times(self, endpoint: Endpoint) -> str:
@@ -144,28 +148,30 @@ class EndpointColumns:
     @admin.display(description="progress toward automatic disabling")
     def disable_progress(self, endpoint: Any) -> str:
         """Return the progress toward disabling the endpoint automatically."""
-        found = endpoint.health.disable_progress
-        return "not applicable under this policy" if found is None else f"{found:.0%}"
+        progress = endpoint.health.disable_progress
+        return "not applicable under this policy" if progress is None else f"{progress:.0%}"
 
     @admin.display(description="success rate")
     def success_rate(self, endpoint: Any) -> str:
         """Return the percentage of successful attempts and the sample size."""
-        found = endpoint.health.sample
-        if found.success_rate is None or found.since is None:
+        sample = endpoint.health.sample
+        if sample.success_rate is None or sample.since is None:
             return texts.EMPTY_VALUE
-        return f"{found.success_rate:.1%} of {found.attempts:,} since {texts.format_timestamp(found.since)}"
+        return (
+            f"{sample.success_rate:.1%} of {sample.attempts:,} since {texts.format_timestamp(sample.since)}"
+        )
 
     @admin.display(description="response time")
     def latency(self, endpoint: Any) -> str:
         """Return the smoothed response time and its percentiles."""
-        found = endpoint.health.sample.latency
-        times = {
+        percentiles = endpoint.health.sample.latency
+        milliseconds_by_label = {
             "now": endpoint.state.latency_ms,
-            "p50": found.p50_ms,
-            "p95": found.p95_ms,
-            "p99": found.p99_ms,
+            "p50": percentiles.p50_ms,
+            "p95": percentiles.p95_ms,
+            "p99": percentiles.p99_ms,
         }
-        parts = [f"{name} {value:,} ms" for name, value in times.items() if value is not None]
+        parts = [f"{name} {value:,} ms" for name, value in milliseconds_by_label.items() if value is not None]
         return ", ".join(parts) or texts.EMPTY_VALUE
 
     @admin.display(description="recent errors")
@@ -192,16 +198,16 @@ class EndpointColumns:
 
     @admin.display(description="sent by")
     def node(self, endpoint: Any) -> str:
-        """Return the node that is currently sending to the endpoint."""
+        """Return the name of the worker that is currently sending to an ordered endpoint."""
         fallback = "several or unknown" if endpoint.health.delivering else texts.EMPTY_VALUE
         return endpoint.health.owner or fallback
 
     @admin.display(description="pending deliveries")
     def lag(self, endpoint: Any) -> str:
         """Return the number of pending deliveries and how long the oldest has been due."""
-        found = endpoint.health.lag
-        wait = f", due for {found.seconds:,.0f} s" if found.seconds else ""
-        return f"{found.deliveries:,}{' or more' if found.more else ''}{wait}"
+        lag = endpoint.health.lag
+        overdue_text = f", due for {lag.seconds:,.0f} s" if lag.seconds else ""
+        return f"{lag.deliveries:,}{' or more' if lag.more else ''}{overdue_text}"
 
     @admin.display(
         description="successful attempts / retried attempts / final failed attempts / failed deliveries"
@@ -215,5 +221,5 @@ class EndpointColumns:
     def last_error(self, endpoint: Endpoint) -> str:
         """Return the last failed attempt's error code and time."""
         state = endpoint.state
-        at = f", {texts.format_timestamp(state.last_failure_at)}" if state.last_failure_at else ""
-        return f"{state.last_error}{at}" if state.last_error else texts.EMPTY_VALUE
+        time_text = f", {texts.format_timestamp(state.last_failure_at)}" if state.last_failure_at else ""
+        return f"{state.last_error}{time_text}" if state.last_error else texts.EMPTY_VALUE

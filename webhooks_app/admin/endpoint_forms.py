@@ -24,7 +24,10 @@ class RegisterForm(EndpointForm):
     advanced_section_classes = _ADVANCED_SECTIONS
 
     def clean(self) -> dict[str, Any]:
-        """Reject a page from version 0.2.0, whose JSON fields would otherwise be dropped silently."""
+        """Reject a form that was rendered by version 0.2.0 of this package.
+
+        That form had JSON fields such as `headers`, whose values would otherwise be dropped silently.
+        """
         if "headers" in self.data:
             self.add_error(None, OUTDATED_FORM_MESSAGE)
         return super().clean()

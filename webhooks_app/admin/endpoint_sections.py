@@ -44,6 +44,7 @@ class OwnerSection(Section):
 class EndpointOwnerSection(OwnerSection):
     """The owner of a new endpoint. Sending every tenant's events to one URL must be an explicit choice."""
 
+    # Always validate this section, so that a request cannot skip the choice by omitting the fields.
     is_submitted = True
 
     def get_fields(self) -> Fields:
@@ -58,7 +59,7 @@ class EndpointOwnerSection(OwnerSection):
         return {**fields, "all_tenants": all_tenants, "environment": environment}
 
     def validate(self, data: Data) -> None:
-        """Require either an owner or the confirmation."""
+        """Require either an owner or the "All tenants" checkbox, and reject the two together."""
         has_owner = bool(data.get("tenant_id") or data.get("partner_id"))
         if has_owner and data["all_tenants"]:
             self.form.add_error("all_tenants", "Clear this option, or remove the tenant and the partner.")
@@ -73,7 +74,7 @@ class EndpointOwnerSection(OwnerSection):
 class EnabledSection(Section):
     """Whether the endpoint is enabled."""
 
-    # Browsers do not submit an empty checkbox.
+    # Browsers do not submit an unchecked checkbox, so treat the section as submitted even without its field.
     is_submitted = True
 
     def get_fields(self) -> Fields:
@@ -112,7 +113,7 @@ class PayloadSection(Section):
 
 
 class IdentitiesSection(Section):
-    """The identity filter."""
+    """The filter by identity, which is a user or account within a tenant."""
 
     title = "Identities"
 
@@ -133,7 +134,7 @@ class IdentitiesSection(Section):
         return {"identity_ids": saved, "require_identity": saved is not None}
 
     def apply(self, data: Data, values: Values) -> None:
-        """Set the filter. None matches all events."""
+        """Set the filter. None matches all events, and an empty list matches no events."""
         values["identity_ids"] = data["identity_ids"] or ([] if data["require_identity"] else None)
 
 
@@ -151,7 +152,11 @@ class MetadataSection(Section):
 
     @property
     def _stored_pairs(self) -> dict[str, tuple[str, str]]:
-        """The saved pairs by their line of text, so that an unchanged line keeps its exact key and value."""
+        """The saved (key, value) pairs, indexed by the line of text that displays each pair.
+
+        A line can lose whitespace and line breaks. Looking up an unchanged line here preserves its exact key
+        and value.
+        """
         pairs = (self.instance.metadata or {}).items() if self.instance else ()
         return {trim(" ".join(f"{key}={value}".splitlines())): (key, value) for key, value in pairs}
 
@@ -164,14 +169,14 @@ class MetadataSection(Section):
         lines = data.get("metadata", ())
         if not all("=" in line for line in lines):
             self.form.add_error("metadata", "Each line must have the form key=value.")
-        elif len(self._parse(lines)) < len(lines):
+        elif len(self._parse_pairs(lines)) < len(lines):
             self.form.add_error("metadata", "Each key can appear only once.")
 
     def apply(self, data: Data, values: Values) -> None:
         """Set the external ID and the metadata."""
-        values.update(external_id=data["external_id"], metadata=self._parse(data["metadata"]))
+        values.update(external_id=data["external_id"], metadata=self._parse_pairs(data["metadata"]))
 
-    def _parse(self, lines: list[str]) -> dict[str, str]:
+    def _parse_pairs(self, lines: list[str]) -> dict[str, str]:
         stored, pairs = self._stored_pairs, {}
         for line in lines:
             key, value = stored.get(line) or map(trim, line.split("=", 1))
@@ -217,11 +222,13 @@ class DeliverySection(Section):
         values["ordering"] = data["ordering"] or None
 
 
-def _build_number(path: str, label: str, help_text: str = "", *, is_list: bool = False) -> OverrideField:
+def _build_number_field(
+    path: str, label: str, help_text: str = "", *, is_list: bool = False
+) -> OverrideField:
     return OverrideField(path, label, help_text, parse=NumberField(label).clean, is_list=is_list)
 
 
-def _build_choice(path: str, label: str, choices: dict[object, str]) -> OverrideField:
+def _build_choice_field(path: str, label: str, choices: dict[object, str]) -> OverrideField:
     values = {str(value): value for value in choices}
     widget = forms.Select(
         choices=[*_POLICY_DEFAULT.items(), *((str(key), text) for key, text in choices.items())]
@@ -229,45 +236,52 @@ def _build_choice(path: str, label: str, choices: dict[object, str]) -> Override
     return OverrideField(path, label, parse=lambda text: values.get(text, text), widget=widget)
 
 
-def _build_flag(path: str, label: str) -> OverrideField:
-    return _build_choice(path, label, {True: "Yes", False: "No"})
+def _build_boolean_field(path: str, label: str) -> OverrideField:
+    return _build_choice_field(path, label, {True: "Yes", False: "No"})
 
 
-def _name_fields(*fields: OverrideField) -> Fields:
+def _key_by_field_name(*fields: OverrideField) -> Fields:
     return {f"policy_{field.path.replace('/', '_')}": field for field in fields}
 
 
 class PolicySection(OverridesSection):
-    """The less common policy overrides."""
+    """The less common overrides of the endpoint's policy (its rules for retries, timeouts and failures)."""
 
     title = "Other policy overrides"
     template_name = "admin/webhooks_app/overrides_section.html"
 
     def get_fields(self) -> Fields:
         """Return the fields."""
-        no_limit, statuses = "Enter “none” for no limit.", "Separate codes with commas, or enter “none”."
-        return _name_fields(
-            OverrideField("window", "Retry window", no_limit),
-            OverrideField("time_to_live", "Time to live", no_limit),
+        no_limit_help, statuses_help = (
+            "Enter “none” for no limit.",
+            "Separate codes with commas, or enter “none”.",
+        )
+        return _key_by_field_name(
+            OverrideField("window", "Retry window", no_limit_help),
+            OverrideField("time_to_live", "Time to live", no_limit_help),
             OverrideField("max_wait", "Longest retry delay"),
             OverrideField("connect_timeout", "Connection timeout"),
-            _build_number("jitter", "Jitter", "A fraction. 0.1 varies each delay by up to 10%."),
-            _build_choice(
+            _build_number_field("jitter", "Jitter", "A fraction. 0.1 varies each delay by up to 10%."),
+            _build_choice_field(
                 "jitter_kind",
                 "Jitter type",
                 {"random": "Random", "delivery": "Fixed per delivery", "none": "None"},
             ),
-            _build_number("retried", "Status codes to retry", statuses, is_list=True),
-            _build_number("retry_after_on", "Status codes that can set Retry-After", statuses, is_list=True),
-            _build_number("free_deferrals", "Retry-After delays that do not use an attempt"),
-            _build_number("reply_bytes", "Response bytes to store"),
-            _build_flag("retry_refused", "Retry blocked addresses and invalid URLs"),
-            _build_flag("honours_control", "Obey the webhook-delivery response header"),
-            _build_flag("gone_disables", "Disable after a 410 response"),
-            _build_flag("warns_redirect", "Warn about redirects"),
-            _build_flag("notify_tenant", "Send operational events to the tenant"),
-            _build_flag("replay_while_open", "Allow replays while the circuit breaker is open"),
-            _build_choice("replay_id", "ID of a replayed event", {"same": "The same ID", "new": "A new ID"}),
+            _build_number_field("retried", "Status codes to retry", statuses_help, is_list=True),
+            _build_number_field(
+                "retry_after_on", "Status codes that can set Retry-After", statuses_help, is_list=True
+            ),
+            _build_number_field("free_deferrals", "Retry-After delays that do not use an attempt"),
+            _build_number_field("reply_bytes", "Response bytes to store"),
+            _build_boolean_field("retry_refused", "Retry blocked addresses and invalid URLs"),
+            _build_boolean_field("honours_control", "Obey the webhook-delivery response header"),
+            _build_boolean_field("gone_disables", "Disable after a 410 response"),
+            _build_boolean_field("warns_redirect", "Warn about redirects"),
+            _build_boolean_field("notify_tenant", "Send operational events to the tenant"),
+            _build_boolean_field("replay_while_open", "Allow replays while the circuit breaker is open"),
+            _build_choice_field(
+                "replay_id", "ID of a replayed event", {"same": "The same ID", "new": "A new ID"}
+            ),
         )
 
 
@@ -284,12 +298,12 @@ class FailureSection(OverridesSection):
             "no_auto_disable": forms.BooleanField(
                 label="Never disable after repeated failures", required=False
             ),
-            **_name_fields(
-                _build_number("auto_disable/failures", "Consecutive failures before disabling"),
+            **_key_by_field_name(
+                _build_number_field("auto_disable/failures", "Consecutive failures before disabling"),
                 OverrideField("auto_disable/span", "Failure duration before disabling"),
                 OverrideField("auto_disable/start_within", "Longest gap between the first failures"),
                 OverrideField("auto_disable/start_span", "Minimum duration of the first failures"),
-                _build_number(
+                _build_number_field(
                     "auto_disable/warnings",
                     "Warnings",
                     "Fractions of the failure duration, such as “0.5, 0.9”.",
@@ -297,13 +311,15 @@ class FailureSection(OverridesSection):
                 ),
             ),
             "no_breaker": forms.BooleanField(label="Do not use a circuit breaker", required=False),
-            **_name_fields(
-                _build_number("breaker/failures", "Consecutive failures that open the breaker"),
+            **_key_by_field_name(
+                _build_number_field("breaker/failures", "Consecutive failures that open the breaker"),
                 OverrideField("breaker/open_seconds", "Delay before the first probe"),
                 OverrideField("breaker/probe_seconds", "Interval between rounds of probes"),
-                _build_number("breaker/probes", "Probes per round"),
-                _build_number("breaker/probes_to_half_open", "Successful probes before it is half-open"),
-                _build_number("breaker/successes_to_close", "Successes that close the breaker"),
+                _build_number_field("breaker/probes", "Probes per round"),
+                _build_number_field(
+                    "breaker/probes_to_half_open", "Successful probes before it is half-open"
+                ),
+                _build_number_field("breaker/successes_to_close", "Successes that close the breaker"),
             ),
         }
 
@@ -313,7 +329,11 @@ class FailureSection(OverridesSection):
         return super().get_initial() | {f"no_{group}": saved.get(group) is False for group in self._GROUPS}
 
     def apply(self, data: Data, values: Values) -> None:
-        """Set the overrides. A selected checkbox replaces the other values of its group."""
+        """Set the overrides.
+
+        A selected "no_..." checkbox sets its group of overrides to False, which turns the feature off and
+        discards the values in the group's other fields.
+        """
         super().apply(data, values)
         overrides = values["policy_overrides"]
         for group in self._GROUPS:

@@ -50,8 +50,8 @@ from .portal_links import render_portal_link_page
 MAX_SELECTED = 100
 # Maximum number of tenants that a name search can match.
 MAX_MATCHED_TENANTS = 50
-# The limit is low because the view waits for each response.
-MAX_TESTED = 5
+# This limit is low because the view waits for the response to each test event.
+MAX_TESTED_ENDPOINTS = 5
 
 
 _NOT_DELETED = Q(deleted_at__isnull=True)
@@ -80,7 +80,7 @@ class StatusFilter(ConditionFilter):
         return [(name, "disabled" if name == "off" else name) for name in self.conditions]
 
     def queryset(self, request: HttpRequest, queryset: QuerySet[Any]) -> QuerySet[Any]:
-        """Apply the filter. The overview links to the additional value "attention"."""
+        """Apply the filter. The value "attention" is not among the choices, but the overview links to it."""
         if self.value() == "attention":
             return queryset.filter(_NOT_DELETED, needs_attention(queryset.db))
         return super().queryset(request, queryset)
@@ -98,9 +98,10 @@ class StatusFilter(ConditionFilter):
             **matches.filter(_NOT_DELETED).order_by()[:MAX_COUNTED_ROWS].aggregate(**counts),
             "deleted": deleted_count,
         }
-        for choice, (name, number) in zip(super().choices(changelist), totals.items(), strict=True):
-            counted = deleted_count if name == "deleted" else totals["all"]
-            yield {**choice, "count": f"{number:,}{'+' if counted == MAX_COUNTED_ROWS else ''}"}
+        for choice, (name, count) in zip(super().choices(changelist), totals.items(), strict=True):
+            # A "+" marks a count that may be too low because counting stopped at the limit.
+            scanned_count = deleted_count if name == "deleted" else totals["all"]
+            yield {**choice, "count": f"{count:,}{'+' if scanned_count == MAX_COUNTED_ROWS else ''}"}
         if self.value() == "attention":
             yield {
                 "selected": True,
@@ -110,7 +111,7 @@ class StatusFilter(ConditionFilter):
             }
 
 
-def _check_tenant_case(endpoint: Endpoint) -> list[str]:
+def _get_tenant_case_warnings(endpoint: Endpoint) -> list[str]:
     """Return a warning if another endpoint's tenant ID differs only in case."""
     others = Endpoint.objects.using(conf.current().DATABASE).exclude(tenant_id=endpoint.tenant_id)
     similar_id = (
@@ -123,7 +124,7 @@ def make_bulk_action(description: str, action: Callable[[Actor, Endpoint], objec
     """Return an admin action that runs `action` on the selected endpoints."""
 
     @admin.action(description=description, permissions=["change"])
-    def run(page: Any, request: HttpRequest, queryset: QuerySet[Endpoint]) -> None:
+    def run(model_admin: Any, request: HttpRequest, queryset: QuerySet[Endpoint]) -> None:
         run_for_each(request, get_selected_rows(request, queryset, MAX_SELECTED), action)
 
     return run
@@ -151,9 +152,9 @@ class EndpointAdmin(EndpointColumns, WebhooksAdmin):
         """Search by endpoint ID, tenant, partner, URL or description."""
         if parse_id("whk", term) is not None:
             return queryset.filter(public_id=term)
-        named = Q(tenant_id__in=find_tenants(queryset.db, term, MAX_MATCHED_TENANTS))
-        owned = named | Q(tenant_id__iexact=term) | Q(partner_id__iexact=term)
-        return queryset.filter(owned | Q(url__icontains=term) | Q(description__icontains=term))
+        matches_tenant_name = Q(tenant_id__in=find_tenants(queryset.db, term, MAX_MATCHED_TENANTS))
+        matches_owner = matches_tenant_name | Q(tenant_id__iexact=term) | Q(partner_id__iexact=term)
+        return queryset.filter(matches_owner | Q(url__icontains=term) | Q(description__icontains=term))
 
     def get_changelist_instance(self, request: HttpRequest) -> Any:
         """Add the status of each listed endpoint to the changelist."""
@@ -188,9 +189,11 @@ class EndpointAdmin(EndpointColumns, WebhooksAdmin):
                 endpoint = registered.endpoint
                 self.log_addition(request, endpoint, [{"added": {}}])
                 if registered.same_url:
-                    same = ", ".join(registered.same_url)
-                    messages.warning(request, f"Other webhooks of this owner have the same URL: {same}")
-                for warning in (*registered.warnings, *_check_tenant_case(endpoint)):
+                    same_url_ids = ", ".join(registered.same_url)
+                    messages.warning(
+                        request, f"Other webhooks of this owner have the same URL: {same_url_ids}"
+                    )
+                for warning in (*registered.warnings, *_get_tenant_case_warnings(endpoint)):
                     messages.warning(request, warning)
                 return render_keys_page(self, request, endpoint, registered.keys)
         return render_sectioned_form(self, request, form)
@@ -200,8 +203,8 @@ class EndpointAdmin(EndpointColumns, WebhooksAdmin):
     ) -> HttpResponse:
         """Show the endpoint's overview or settings, or save the changed settings."""
         endpoint = self._get_endpoint_or_404(request, object_id)
-        editable = self.has_change_permission(request, endpoint)
-        if not editable and (request.method == "POST" or not self.has_view_permission(request, endpoint)):
+        is_editable = self.has_change_permission(request, endpoint)
+        if not is_editable and (request.method == "POST" or not self.has_view_permission(request, endpoint)):
             raise PermissionDenied
         if request.method != "POST" and request.GET.get("tab") != "settings" and endpoint.deleted_at is None:
             return render(self, request, "webhook", endpoint, title="Webhook")
@@ -238,7 +241,7 @@ class EndpointAdmin(EndpointColumns, WebhooksAdmin):
             ("Deliveries", {"fields": DELIVERY_FIELDS}),
             ("Secrets", {"fields": ("secrets_display",)}),
         )
-        return render_sectioned_form(self, request, form, fieldsets, editable=editable)
+        return render_sectioned_form(self, request, form, fieldsets, editable=is_editable)
 
     def _get_endpoint_or_404(self, request: HttpRequest, object_id: str) -> Endpoint:
         endpoint: Endpoint | None = self.get_object(request, object_id)
@@ -251,7 +254,7 @@ class EndpointAdmin(EndpointColumns, WebhooksAdmin):
     def get_deleted_objects(
         self, objs: Any, request: HttpRequest
     ) -> tuple[list[str], dict[str, int], set[str], list[str]]:
-        """List only the endpoints, because their deliveries and attempts are kept."""
+        """List only the endpoints for confirmation, because their deliveries and attempts are kept."""
         rows = list(objs)
         attach_owner_names(rows)
         names = [f"{texts.get_display_name(each)} ({each})" for each in rows]
@@ -270,14 +273,18 @@ class EndpointAdmin(EndpointColumns, WebhooksAdmin):
 
     def get_urls(self) -> list[URLPattern]:
         """Add the pages for actions, missed events, event types and portal links."""
-        view = self.admin_site.admin_view
+        admin_view = self.admin_site.admin_view
         patterns = [
-            path("event-types/", view(self.event_types_view), name="webhooks_app_endpoint_event_types"),
-            path("portal-link/", view(self.portal_link_view), name="webhooks_app_endpoint_portal_link"),
+            path("event-types/", admin_view(self.event_types_view), name="webhooks_app_endpoint_event_types"),
+            path("portal-link/", admin_view(self.portal_link_view), name="webhooks_app_endpoint_portal_link"),
             path(
-                "<int:object_id>/do/<slug:verb>/", view(self.action_view), name="webhooks_app_endpoint_verb"
+                "<int:object_id>/do/<slug:verb>/",
+                admin_view(self.action_view),
+                name="webhooks_app_endpoint_verb",
             ),
-            path("<int:object_id>/missed/", view(self.missed_view), name="webhooks_app_endpoint_missed"),
+            path(
+                "<int:object_id>/missed/", admin_view(self.missed_view), name="webhooks_app_endpoint_missed"
+            ),
         ]
         return [*patterns, *super().get_urls()]
 
@@ -290,7 +297,7 @@ class EndpointAdmin(EndpointColumns, WebhooksAdmin):
         return render_portal_link_page(self, request)
 
     def action_view(self, request: HttpRequest, object_id: int, verb: str) -> HttpResponse:
-        """Show or run one of ACTIONS."""
+        """Show or run the action whose key in ACTIONS is `verb`."""
         endpoint = self._get_endpoint_or_404(request, str(object_id))
         if verb not in ACTIONS:
             raise Http404("There is no such page.")
@@ -315,5 +322,5 @@ class EndpointAdmin(EndpointColumns, WebhooksAdmin):
     @admin.action(description="Send test event", permissions=["change"])
     def test_selected(self, request: HttpRequest, queryset: QuerySet[Endpoint]) -> None:
         """Send a test event to each selected endpoint and wait for the responses."""
-        rows = get_selected_rows(request, queryset, MAX_TESTED)
+        rows = get_selected_rows(request, queryset, MAX_TESTED_ENDPOINTS)
         run_for_each(request, rows, send_test)

@@ -1,4 +1,8 @@
-"""Search events by any combination of ID, subject, owner, customer and type, ignoring case."""
+"""Search events by any combination of ID, subject, sequence owner, tenant and type, ignoring case.
+
+The sequence owner is the object that was passed as `emit(owner=...)`. IDs, subjects and sequence owners are
+looked up in indexes. Tenants and types are found by scanning the newest events.
+"""
 
 from collections.abc import Sequence
 from heapq import nlargest
@@ -15,74 +19,104 @@ from ..models import Endpoint, Event, Partner, Tenant
 from ..tenancy import find_tenants
 from .base import MAX_SCANNED_ROWS, match_prefix
 
-# Limits on the tenants that a name can match and the events returned per searched field.
+# The maximum number of tenants that one name can match.
 MAX_MATCHED_TENANTS: Final = 10
+# The maximum number of events that each query of a search returns.
 MAX_MATCHES_PER_FIELD: Final = 250
-# Only a search for a rare event type scans more rows than this.
+# The number of newest events that a scan reads first. Only a search for an event type goes on to scan
+# MAX_SCANNED_ROWS events, if the first scan finds too few matches.
 FIRST_SCAN_ROWS: Final = 5_000
 
 
 class FoundEvents(NamedTuple):
-    """The primary keys of the newest matches, and a queryset of all matches that can scan the table."""
+    """The result of an event search.
+
+    Attributes:
+        ids: The primary keys of the newest matches.
+        all_matches: All matching events. Evaluating this queryset can scan the whole table.
+        is_truncated: Whether `ids` may omit some matches.
+    """
 
     ids: Sequence[int]
-    everything: QuerySet[Event]
+    all_matches: QuerySet[Event]
     is_truncated: bool = False
 
 
 def find_events(rows: QuerySet[Event], text: str) -> FoundEvents:
     """Return the events in which every word matches one of the fields.
 
-    The newest matches for each field are combined. Customers choose types and subjects, so a match in one
-    field must not hide matches in another.
+    Separate queries find the newest matches in different fields, and their results are combined. Customers
+    choose types and subjects, so many matches in one field must not crowd out the matches in another field.
     """
     words = split_words(text)
     if not words:
         return FoundEvents([], rows.none())
-    tenants = {name: resolve_tenants(rows.db, name) for name in {text, *words}}
-    # `labels` requires every word to name the tenant or the type, and `anywhere` accepts any field.
-    labels, anywhere, by_id = Q(), Q(), Q()
+    tenant_ids_by_name = {name: resolve_tenants(rows.db, name) for name in {text, *words}}
+    # In the names of these conditions, "all" and "any" refer to the words of the search.
+    all_match_tenant_or_type, all_match_any_field, any_matches_id = Q(), Q(), Q()
     for word in words:
-        label = Q(tenant_id__in=tenants[word]) | _match_types(word, match_group=len(words) > 1)
-        has_id = match_prefix("public_id", normalize_id(word))
-        labels &= label
-        anywhere &= label | has_id | match_word(word)
-        by_id |= has_id
-    matches = match_keys(rows, words, anywhere)
-    # A search without a number can also name the label of a subject, which is not indexed.
-    is_numbered = any(map(has_digit, words))
-    unindexed = (labels if is_numbered else anywhere) | Q(tenant_id__in=tenants[text])
-    results = [_list_ids(rows.filter(by_id, anywhere).order_by("-public_id"))]
-    # Several words that the index has matched, such as "acme 4711", need no scan for tenants and types.
-    if not (matches.ids and is_numbered and len(words) > 1) or tenants[text]:
-        scanned = rows.filter(unindexed) | (matches.rows if matches.ids is None else rows.none())
+        matches_type = _match_types(word, match_group=len(words) > 1)
+        matches_tenant_or_type = Q(tenant_id__in=tenant_ids_by_name[word]) | matches_type
+        matches_id = match_prefix("public_id", normalize_id(word))
+        all_match_tenant_or_type &= matches_tenant_or_type
+        all_match_any_field &= matches_tenant_or_type | matches_id | match_word(word)
+        any_matches_id |= matches_id
+    index_matches = match_keys(rows, words, all_match_any_field)
+    # The text before the number in a subject, such as "order" in "order 4711", is not indexed. If the search
+    # has no number, the scan must therefore check every field.
+    has_number = any(map(has_digit, words))
+    scan_condition = all_match_tenant_or_type if has_number else all_match_any_field
+    scan_condition |= Q(tenant_id__in=tenant_ids_by_name[text])
+    id_lists = [_list_ids(rows.filter(any_matches_id, all_match_any_field).order_by("-public_id"))]
+    # Skip the scan if the index has already matched a search of several words with a number, such as "acme
+    # 4711", unless the whole text is also the name of a tenant.
+    if not (index_matches.ids and has_number and len(words) > 1) or tenant_ids_by_name[text]:
+        scan_matches = rows.filter(scan_condition) | (
+            index_matches.rows if index_matches.ids is None else rows.none()
+        )
         has_type = any("." in word or "*" in word for word in words)
-        sizes = (FIRST_SCAN_ROWS, MAX_SCANNED_ROWS) if has_type else (FIRST_SCAN_ROWS,)
-        results += [_scan(rows, scanned, each, sizes) for each in {None, *chain(*tenants.values())}]
-    if matches.candidates is not None:
-        ids = nlargest(MAX_INDEX_MATCHES, matches.candidates.values_list("pk", flat=True)[:FIRST_SCAN_ROWS])
-        results.append(_list_ids(rows.filter(InArray(F("pk"), ids), anywhere).order_by("-pk")))
+        scan_sizes = (FIRST_SCAN_ROWS, MAX_SCANNED_ROWS) if has_type else (FIRST_SCAN_ROWS,)
+        # Scan the events of all tenants (None), as well as those of each matching tenant.
+        id_lists += [
+            _scan(rows, scan_matches, each, scan_sizes)
+            for each in {None, *chain(*tenant_ids_by_name.values())}
+        ]
+    if index_matches.candidates is not None:
+        # The index found too many candidates to list them all, so check only a limited number of them.
+        candidate_ids = nlargest(
+            MAX_INDEX_MATCHES, index_matches.candidates.values_list("pk", flat=True)[:FIRST_SCAN_ROWS]
+        )
+        id_lists.append(
+            _list_ids(rows.filter(InArray(F("pk"), candidate_ids), all_match_any_field).order_by("-pk"))
+        )
     return FoundEvents(
-        list(set(matches.ids or ()).union(*results)),
-        rows.filter((by_id & anywhere) | unindexed) | matches.rows,
-        is_truncated=matches.candidates is not None or MAX_MATCHES_PER_FIELD in map(len, results),
+        list(set(index_matches.ids or ()).union(*id_lists)),
+        rows.filter((any_matches_id & all_match_any_field) | scan_condition) | index_matches.rows,
+        is_truncated=index_matches.candidates is not None or MAX_MATCHES_PER_FIELD in map(len, id_lists),
     )
 
 
 def resolve_tenants(alias: str, name: str) -> list[str]:
-    """Return the tenant with exactly this ID if it has events, and otherwise those with a similar name."""
+    """Return the IDs of the tenants that a search term refers to.
+
+    If any event has exactly this tenant ID, return only that ID. Otherwise, look for tenant IDs that differ
+    only in case, and finally for tenants with a matching name.
+    """
     if Event.objects.using(alias).filter(tenant_id=name).order_by("-occurred_at").values("pk")[:1]:
         return [name]
-    # A tenant needs no Tenant row.
-    owners = Endpoint.objects.using(alias).filter(tenant_id__iexact=name).values_list("tenant_id", flat=True)
-    similar = [str(each) for each in owners.distinct()[:MAX_MATCHED_TENANTS]]
-    return similar or find_tenants(alias, name, MAX_MATCHED_TENANTS)
+    # Look at the endpoints, because a tenant can have endpoints without having a Tenant row.
+    endpoint_tenant_ids = (
+        Endpoint.objects.using(alias).filter(tenant_id__iexact=name).values_list("tenant_id", flat=True)
+    )
+    tenant_ids = [str(each) for each in endpoint_tenant_ids.distinct()[:MAX_MATCHED_TENANTS]]
+    return tenant_ids or find_tenants(alias, name, MAX_MATCHED_TENANTS)
 
 
 def filter_by_scope(rows: QuerySet[Any], term: str, *scopes: str) -> QuerySet[Any] | None:
     """Apply a search such as `tenant:acme`. Return None if the term starts with none of the scopes.
 
-    The ID's letter case is looked up in the smaller tables, so that the query on `rows` can use an index.
+    The search ignores case, but a case-insensitive query on `rows` could not use an index. The exact
+    spellings of the ID are therefore looked up first, in the smaller endpoint and tenant or partner tables.
     """
     scope, colon, name = map(trim, term.partition(":"))
     scope = scope.lower()
@@ -90,20 +124,27 @@ def filter_by_scope(rows: QuerySet[Any], term: str, *scopes: str) -> QuerySet[An
         return None
     column, model = f"{scope}_id", Tenant if scope == "tenant" else Partner
     endpoints = Endpoint.objects.using(rows.db).filter(**{f"{column}__iexact": name})
-    known = {
+    known_spellings = {
         *endpoints.values_list(column, flat=True).distinct(),
         *model.objects.using(rows.db).filter(pk__iexact=name).values_list("pk", flat=True),
     }
-    return rows.filter(**{f"{column}__in": [name] if name in known else {name, name.lower(), *known}})
+    return rows.filter(
+        **{f"{column}__in": [name] if name in known_spellings else {name, name.lower(), *known_spellings}}
+    )
 
 
 def _scan(
     rows: QuerySet[Event], matches: QuerySet[Event], tenant_id: str | None, sizes: Sequence[int]
 ) -> list[int]:
-    """Search the newest events, of one tenant or of all, in windows of growing size until enough match."""
+    """Return the IDs of the `matches` among the newest events of a tenant, or of all tenants for None.
+
+    `sizes` lists increasing numbers of events to scan. The next size is tried only if the scan found fewer
+    than MAX_MATCHES_PER_FIELD matches and older events exist.
+    """
     scope, column = (Q(), "pk") if tenant_id is None else (Q(tenant_id=tenant_id), "occurred_at")
     positions = rows.filter(scope).order_by(f"-{column}").values_list(column, flat=True)
     for size in sizes:
+        # This list is empty if there are fewer than `size` events.
         bounds = [Q(**{f"{column}__gte": oldest}) for oldest in positions[size - 1 : size]]
         ids = _list_ids(matches.filter(scope, *bounds).order_by(f"-{column}", "-pk"))
         if not bounds or len(ids) == MAX_MATCHES_PER_FIELD:
@@ -120,7 +161,7 @@ def _match_types(word: str, *, match_group: bool) -> Q:
 
     With `match_group`, "order" means `order.*`, so that "Order 4711" finds the subject "4711".
     """
-    if word.isdigit():  # This avoids converting the case of every scanned row.
+    if word.isdigit():  # Digits have no case, and an exact comparison is faster.
         return Q(type=word)
     condition = Q(type__istartswith=f"{word}.") if match_group else Q()
     for name in word.split(","):

@@ -9,13 +9,20 @@ from .base import WebhooksAdmin, staff_actor
 from .pages import render
 
 
-def render_event_types_page(page: WebhooksAdmin, request: HttpRequest) -> HttpResponse:
+def render_event_types_page(model_admin: WebhooksAdmin, request: HttpRequest) -> HttpResponse:
     """List the event types that the user can read, with their fields and examples."""
-    if not (page.has_view_permission(request) or page.has_add_permission(request)):
+    if not (model_admin.has_view_permission(request) or model_admin.has_add_permission(request)):
         raise PermissionDenied
-    term, selected = request.GET.get("q", ""), request.GET.get("type", "")
-    matches = search_event_types(term, selected, hidden=get_forbidden_types(staff_actor(request)))
+    term, selected_type = request.GET.get("q", ""), request.GET.get("type", "")
+    matches = search_event_types(term, selected_type, hidden=get_forbidden_types(staff_actor(request)))
     groups = list(group_event_types(matches))
     return render(
-        page, request, "event_types", None, title="Event types", groups=groups, term=term, selected=selected
+        model_admin,
+        request,
+        "event_types",
+        None,
+        title="Event types",
+        groups=groups,
+        term=term,
+        selected=selected_type,
     )

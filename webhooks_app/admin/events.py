@@ -1,4 +1,9 @@
-"""Admin for events and outbox entries."""
+"""Admin for events and outbox entries.
+
+`emit()` stores an event as an outbox entry. Fan-out then creates a delivery for each matching endpoint and
+marks the entry as dispatched. An entry that cannot be fanned out is quarantined until an operator releases
+it. The field `set_aside_at` holds the time at which it was quarantined.
+"""
 
 from typing import Any
 from urllib.parse import parse_qs
@@ -19,7 +24,7 @@ from . import display, event_search
 from .base import ConditionFilter, ReadOnlyAdmin, match_prefix, staff_actor
 
 SCOPES = ("tenant", "partner")
-MAX_RELEASED = 1_000
+MAX_RELEASED_ENTRIES = 1_000
 
 
 class EventAdmin(ReadOnlyAdmin):
@@ -27,7 +32,7 @@ class EventAdmin(ReadOnlyAdmin):
 
     change_list_template = "admin/webhooks_app/event_change_list.html"
     search_help_text = "Order, customer or event type"
-    combines_search_words = False  # `find_events()` combines them.
+    combines_search_words = False  # `find_events()` handles several words itself.
     fields = (
         ("public_id", "type", "subject"),
         ("tenant_id", "partner_id", "identity_id", "environment"),
@@ -52,14 +57,15 @@ class EventAdmin(ReadOnlyAdmin):
         """Add each event's customer name to the changelist."""
         changelist: Any = super().get_changelist_instance(request)
         changelist.now = transactions.db_now(self.alias(request))
-        is_searched = changelist.query and changelist.query.partition(":")[0].strip().lower() not in SCOPES
-        if (
-            is_searched and changelist.result_count >= event_search.MAX_MATCHES_PER_FIELD
-        ):  # The search results may be truncated.
+        is_text_search = changelist.query and changelist.query.partition(":")[0].strip().lower() not in SCOPES
+        # `find_events()` limits its results, so tell the user if older matches may be missing.
+        if is_text_search and changelist.result_count >= event_search.MAX_MATCHES_PER_FIELD:
             changelist.scanned_rows = changelist.result_count
         events = changelist.result_list
-        names = load_tenant_names({each.tenant_id for each in events if each.tenant_id is not None})
-        customers = [names.get(each.tenant_id) or each.tenant_id or each.partner_id or "" for each in events]
+        tenant_names = load_tenant_names({each.tenant_id for each in events if each.tenant_id is not None})
+        customers = [
+            tenant_names.get(each.tenant_id) or each.tenant_id or each.partner_id or "" for each in events
+        ]
         changelist.rows = [
             {"event": event, "customer": escape_unprintable(str(customer))}
             for event, customer in zip(events, customers, strict=True)
@@ -110,7 +116,7 @@ class DatabaseFilter(admin.SimpleListFilter):
 
 
 class ProgressFilter(ConditionFilter):
-    """Filters outbox entries by state. Dispatched entries are not offered because they are not indexed."""
+    """Filters outbox entries by state. It has no choice for dispatched entries, which are not indexed."""
 
     title = "progress"
     parameter_name = "progress"
@@ -151,7 +157,10 @@ class OutboxEntryAdmin(ReadOnlyAdmin):
     payload_fields = ("body_display", "subject", "identity_id", "owner_kind", "owner_id")
 
     def alias(self, request: HttpRequest) -> str:
-        """Return the database selected in the changelist filter, which the detail page preserves."""
+        """Return the database that is selected in the changelist's filter.
+
+        On the detail page, Django passes the changelist's filters in the `_changelist_filters` parameter.
+        """
         preserved = parse_qs(request.GET.get("_changelist_filters", "")).get("database", [""])[0]
         requested = request.GET.get("database", preserved)
         aliases = conf.current().OUTBOX_DATABASES
@@ -173,6 +182,8 @@ class OutboxEntryAdmin(ReadOnlyAdmin):
     @admin.action(description="Retry fan-out of quarantined entries", permissions=["manage"])
     def release_selected(self, request: HttpRequest, queryset: QuerySet[Any]) -> None:
         """Release the selected entries from quarantine so that fan-out is retried."""
-        ids = list(queryset.order_by("pk").values_list("pk", flat=True)[:MAX_RELEASED])
-        released = release_entries(staff_actor(request), outbox_alias=self.alias(request), ids=ids)
-        messages.success(request, f"Entries queued for fan-out: {released} of {len(ids)}.")
+        entry_ids = list(queryset.order_by("pk").values_list("pk", flat=True)[:MAX_RELEASED_ENTRIES])
+        released_count = release_entries(
+            staff_actor(request), outbox_alias=self.alias(request), ids=entry_ids
+        )
+        messages.success(request, f"Entries queued for fan-out: {released_count} of {len(entry_ids)}.")

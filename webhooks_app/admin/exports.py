@@ -20,7 +20,7 @@ from .base import BoundedChangeList, ReadOnlyAdmin, staff_actor
 
 
 class _ExportChangeList(BoundedChangeList):
-    """A changelist that filters all rows instead of only the newest, and loads none."""
+    """A changelist that only builds a queryset. Its filters apply to all rows, not only to the newest."""
 
     limits_scan = False
 
@@ -30,7 +30,7 @@ class _ExportChangeList(BoundedChangeList):
 
 
 def is_export(request: HttpRequest) -> bool:
-    """Return whether the request is for an export, whose search must not be limited to the newest rows."""
+    """Return whether the request is for an export. An export's search must cover all rows."""
     return request.resolver_match is not None and "file_format" in request.resolver_match.kwargs
 
 
@@ -41,10 +41,8 @@ class ExportAdmin(ReadOnlyAdmin):
 
     def get_urls(self) -> list[URLPattern]:
         """Add the export view."""
-        view, name = (
-            self.admin_site.admin_view(self.export_view),
-            f"webhooks_app_{self.opts.model_name}_export",
-        )
+        view = self.admin_site.admin_view(self.export_view)
+        name = f"webhooks_app_{self.opts.model_name}_export"
         return [path("export/<slug:table>.<slug:file_format>", view, name=name), *super().get_urls()]
 
     def get_changelist(self, request: HttpRequest, **kwargs: Any) -> type[BoundedChangeList]:

@@ -1,4 +1,4 @@
-"""Forms and fields that pass their values to an action, which validates and saves them."""
+"""Forms and fields whose values are validated and saved by a function in `webhooks_app.actions`."""
 
 import json
 from hashlib import sha256
@@ -17,7 +17,7 @@ OUTDATED_FORM_MESSAGE = "This form is out of date. Open the page again."
 
 
 class ActionForm(TrimMixin, forms.ModelForm):  # type: ignore[type-arg]
-    """A ModelForm whose data is saved by an action."""
+    """A ModelForm whose data is saved by a function in `webhooks_app.actions` instead of by `save()`."""
 
     def _post_clean(self) -> None:
         """Do not update the instance. The action writes only the changed fields."""
@@ -37,27 +37,35 @@ class TenantInput(forms.TextInput):
 
 
 class MergingForm(SectionedForm):
-    """An edit form that does not undo changes made by others after the page was loaded."""
+    """An edit form that does not undo changes that other users made after the page was loaded.
 
-    # A fingerprint of each argument at the time that the page was loaded.
-    loaded = forms.CharField(widget=forms.HiddenInput, required=False)
+    The page carries a fingerprint (a short hash) of each setting's name and value. When the form is
+    submitted, the fingerprints show which settings this user has changed, and which have changed in the
+    database.
+    """
+
+    # The fingerprints of the settings at the time that the page was loaded, separated by spaces.
+    initial_fingerprints = forms.CharField(widget=forms.HiddenInput, required=False)
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
-        self.initial["loaded"] = " ".join(_fingerprint(*item) for item in self.stored_values().items())
+        fingerprints = (_fingerprint(name, value) for name, value in self.stored_values().items())
+        self.initial["initial_fingerprints"] = " ".join(fingerprints)
 
     def find_changes(self) -> Values:
-        """Return the arguments that this user changed. Add an error for any that another user changed too."""
-        loaded, stored = self.cleaned_data["loaded"].split(), self.stored_values()
-        if not loaded:
+        """Return the settings that this user changed. Add an error for any that another user also changed."""
+        initial_fingerprints, stored = self.cleaned_data["initial_fingerprints"].split(), self.stored_values()
+        if not initial_fingerprints:
             self.add_error(None, OUTDATED_FORM_MESSAGE)
             return {}
         differences = super().find_changes()
         changes = {
-            name: value for name, value in differences.items() if _fingerprint(name, value) not in loaded
+            name: value
+            for name, value in differences.items()
+            if _fingerprint(name, value) not in initial_fingerprints
         }
         for name in changes:
-            if _fingerprint(name, stored.get(name)) not in loaded:
+            if _fingerprint(name, stored.get(name)) not in initial_fingerprints:
                 self.add_path_error(
                     name,
                     "This setting was changed after you opened the page. Open the page again to edit it.",

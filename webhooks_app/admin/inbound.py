@@ -33,9 +33,12 @@ class ProviderFilter(RecentFilter):
 
     def lookups(self, request: HttpRequest, model_admin: Any) -> list[tuple[str, str]]:
         """Return the providers."""
-        settings = conf.current().INBOUND_SECRETS
-        expected = () if isinstance(settings, str) else (name.partition("/")[0] for name in settings)
-        return [(name, name) for name in sorted({*expected, *get_handled_providers()})]
+        secrets = conf.current().INBOUND_SECRETS
+        # If the setting is a string, it is the path of a function, so its providers are unknown.
+        configured_providers = (
+            () if isinstance(secrets, str) else (name.partition("/")[0] for name in secrets)
+        )
+        return [(name, name) for name in sorted({*configured_providers, *get_handled_providers()})]
 
 
 class InboundEventAdmin(ReadOnlyAdmin):
@@ -92,7 +95,7 @@ class InboundEventAdmin(ReadOnlyAdmin):
 
     @admin.display(description="body")
     def body_display(self, event: InboundEvent) -> str:
-        """Return the body, unless it is erased."""
+        """Return the body, or a placeholder if it was erased."""
         return texts.render_body(event.body)
 
     @admin.action(description="Process again", permissions=["manage"])

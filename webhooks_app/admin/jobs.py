@@ -13,7 +13,7 @@ from ..pages import texts
 from ..tenancy import attach_owner_names
 from .base import ReadOnlyAdmin, get_selected_rows, get_visible_endpoint, make_recent_filter, run_for_each
 
-MAX_CANCELLED = 100
+MAX_CANCELED_JOBS = 100
 
 
 class JobAdmin(ReadOnlyAdmin):
@@ -75,4 +75,4 @@ class JobAdmin(ReadOnlyAdmin):
     @admin.action(description="Cancel", permissions=["manage"])
     def cancel_selected(self, request: HttpRequest, queryset: QuerySet[Any]) -> None:
         """Cancel the selected jobs."""
-        run_for_each(request, get_selected_rows(request, queryset, MAX_CANCELLED), cancel_job)
+        run_for_each(request, get_selected_rows(request, queryset, MAX_CANCELED_JOBS), cancel_job)

@@ -1,7 +1,7 @@
 """Display the app's admin pages entirely in English.
 
-The admin's own text is not translated. Django's text and the text shared with the portal are, so a page would
-otherwise mix two languages.
+The text that only these pages use is not translated. Django's text and the text that is shared with the
+portal are translated, so a page would otherwise mix two languages.
 """
 
 from collections.abc import Callable, Iterator
@@ -26,7 +26,7 @@ def _is_english() -> bool:
 
 
 @contextmanager
-def _read_input_as(language: str | None) -> Iterator[None]:
+def _override_input_language(language: str | None) -> Iterator[None]:
     token = input_language.set(language)
     try:
         yield
@@ -41,10 +41,11 @@ def use_english(site: AdminSite) -> Iterator[None]:
         yield
         return
     language, index_url = translation.get_language(), reverse("admin:index", current_app=site.name)
-    with translation.override("en"), _read_input_as(language):
+    with translation.override("en"), _override_input_language(language):
         if reverse("admin:index", current_app=site.name) != index_url:
-            # Under i18n_patterns(), links must keep their prefix, and the project may have no English URLs.
-            # Use an empty catalog that reports the user's language.
+            # Activating English changed the URL, so the project uses i18n_patterns(). Links must keep the
+            # user's language prefix, because the project may have no English URLs. Activate an empty catalog,
+            # which leaves text in English, and make it report the user's language.
             translation.deactivate_all()
             trans_real.catalog().to_language = lambda: language  # type: ignore[method-assign]
         yield

@@ -23,11 +23,11 @@ from .setup import get_setup
 def build_overview_context(context: RequestContext) -> dict[str, Any]:
     """Return the overview's context: current problems, metrics for the last 24 hours and running jobs."""
     site = display.current_site(context["request"])
-    summary = build_overview(conf.current().DATABASE)
+    overview = build_overview(conf.current().DATABASE)
     return {
-        **_build_metrics_context(context, summary),
-        "overview": summary,
-        "setup": get_setup(summary),
+        **_build_metrics_context(context, overview),
+        "overview": overview,
+        "setup": get_setup(overview),
         "may_read_responses": may_read_responses(staff_actor(context["request"])),
         "may_add": context["request"].user.has_perm("webhooks_app.add_endpoint"),
         "may_see_jobs": context["request"].user.has_perm("webhooks_app.view_job"),
@@ -57,18 +57,19 @@ def _get_changelist_links(site: AdminSite, request: HttpRequest) -> list[tuple[s
     ]
 
 
-def _build_metrics_context(context: RequestContext, summary: Overview) -> dict[str, Any]:
+def _build_metrics_context(context: RequestContext, overview: Overview) -> dict[str, Any]:
     """Return the context for the metrics, the chart and the action buttons."""
-    delivered, retried, failed = (summary.day.outcomes[each] for each in OUTCOMES)
+    delivered, retried, failed = (overview.day.outcomes[each] for each in OUTCOMES)
     return {
-        "now": summary.now,
+        "now": overview.now,
         "delivered": delivered,
         "retried": retried,
         "failed": failed,
-        "recovered": summary.recovered,
+        "recovered": overview.recovered,
+        # The percentage of deliveries that succeeded.
         "share": delivered_percentage(delivered, failed),
-        "latency": summary.day.latency,
-        "chart": build_day_chart(summary, summary.now),
+        "latency": overview.day.latency,
+        "chart": build_day_chart(overview, overview.now),
         "may_change": context["request"].user.has_perm("webhooks_app.change_endpoint"),
         "csrf_token": context.get("csrf_token"),
         "zone": get_current_timezone_name(),

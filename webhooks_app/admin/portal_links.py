@@ -24,7 +24,7 @@ class LinkSection(OwnerSection):
 
     def get_fields(self) -> Fields:
         """Return the fields."""
-        access = {
+        access_levels = {
             WEBHOOKS_READ: "View only",
             WEBHOOKS_REPLAY: "View, test, resend and recover",
             WEBHOOKS_MANAGE: "Full access",
@@ -32,7 +32,7 @@ class LinkSection(OwnerSection):
         lifetimes = {str(MAX_LIFETIME_SECONDS): "1 hour", "900": "15 minutes", "300": "5 minutes"}
         return {
             **super().get_fields(),
-            "permissions": SelectField("Access", access),
+            "permissions": SelectField("Access", access_levels),
             "expires_in": SelectField("Valid for", lifetimes),
         }
 
@@ -50,19 +50,19 @@ class LinkForm(SectionedForm):
 
 
 def _build_url(request: HttpRequest, token: str) -> str:
-    site = conf.current().SITE_URL or request.build_absolute_uri("/")
-    return urljoin(site, reverse_url("webhooks_portal:enter", [token], request=request))
+    site_url = conf.current().SITE_URL or request.build_absolute_uri("/")
+    return urljoin(site_url, reverse_url("webhooks_portal:enter", [token], request=request))
 
 
-def render_portal_link_page(page: WebhooksAdmin, request: HttpRequest) -> HttpResponse:
+def render_portal_link_page(model_admin: WebhooksAdmin, request: HttpRequest) -> HttpResponse:
     """Show the form, or create a link and show it once."""
-    if not page.has_change_permission(request):
+    if not model_admin.has_change_permission(request):
         raise PermissionDenied
     title = "Create portal link"
     try:
         _build_url(request, "token")
-    except NoReverseMatch:
-        return render(page, request, "portal_link", None, title=title)
+    except NoReverseMatch:  # The project does not include the portal's URLs, so show no form.
+        return render(model_admin, request, "portal_link", None, title=title)
     form = LinkForm(request.POST if request.method == "POST" else None)
     if not form.is_bound:
         form.initial = {name: request.GET.get(name) for name in ("tenant_id", "partner_id", "environment")}
@@ -77,6 +77,6 @@ def render_portal_link_page(page: WebhooksAdmin, request: HttpRequest) -> HttpRe
             url = _build_url(request, link.token)
             # Render inside the view, where sensitive_variables() hides the link from error reports.
             return render(
-                page, request, "portal_link", None, title="Portal link", link=link.row, url=url
+                model_admin, request, "portal_link", None, title="Portal link", link=link.row, url=url
             ).render()
-    return render(page, request, "portal_link", None, title=title, form=form)
+    return render(model_admin, request, "portal_link", None, title=title, form=form)

@@ -14,7 +14,7 @@ from ..pages.forms import TimestampField, TrimMixin
 from ..pages.resending import REPLAY_STATUS_LABELS, describe_skipped
 from .pages import Action
 
-# Messages must fit in a cookie.
+# The maximum number of event IDs listed for each reason. Django's messages must fit in a cookie.
 MAX_LISTED_EVENTS: Final = 10
 
 
@@ -28,7 +28,11 @@ class ReplayForm(TrimMixin, forms.Form):
     )
 
     def clean(self) -> None:
-        """Fill in a blank end, so that the confirmation excludes events that occur after the count."""
+        """Set a blank `until` to the current time, including in the form that is displayed again.
+
+        The user confirms the replay after seeing a count. The fixed end time excludes events that occur
+        between the count and the confirmation.
+        """
         super().clean()
         if not self.errors and self.cleaned_data["until"] is None:
             until = self.cleaned_data["until"] = timezone.now()
@@ -38,13 +42,15 @@ class ReplayForm(TrimMixin, forms.Form):
 def format_skipped(skipped: Sequence[SkippedEvent]) -> str:
     """Return a sentence for each reason why events were skipped, each with a leading space."""
     text = ""
-    for reason, ids in describe_skipped(skipped).items():
-        listed = ", ".join(ids[:MAX_LISTED_EVENTS]) + (", …" if len(ids) > MAX_LISTED_EVENTS else "")
-        text += f" Skipped {len(ids):,} ({listed}): {reason}"
+    for reason, event_ids in describe_skipped(skipped).items():
+        listed_ids = ", ".join(event_ids[:MAX_LISTED_EVENTS]) + (
+            ", …" if len(event_ids) > MAX_LISTED_EVENTS else ""
+        )
+        text += f" Skipped {len(event_ids):,} ({listed_ids}): {reason}"
     return text
 
 
-def _count(actor: Actor, endpoint: Endpoint, values: dict[str, Any]) -> int:
+def _count_replayable(actor: Actor, endpoint: Endpoint, values: dict[str, Any]) -> int:
     return preview_replay(actor, endpoint, **{**values, "status": values["status"] or None}).queued
 
 
@@ -58,6 +64,6 @@ REPLAY = Action(
     text=f"Sends up to {MAX_EVENTS:,} past events to this webhook again.",
     button="Replay",
     form=ReplayForm,
-    count=_count,
+    count=_count_replayable,
     run=_replay,
 )

@@ -17,14 +17,14 @@ class Setup:
     has_keys: bool
     has_event_types: bool
     has_emitted: bool
-    # The result of the scheduler check if it failed, and None if a worker is running.
+    # The failed check of the periodic sweep, which shows that no worker is running. None if the check passed.
     worker_problem: Finding | None
-    # Whether the missing worker is the only problem and no event is waiting for it.
+    # Whether the missing worker is the only problem and no event is waiting for a worker.
     is_idle: bool
 
 
 def get_setup(overview: Overview) -> Setup | None:
-    """Return the progress, or None if the installation is already in use."""
+    """Return the setup progress, or None if the installation is already in use."""
     settings = conf.current()
     if overview.hours or overview.issues:
         return None
@@ -35,14 +35,15 @@ def get_setup(overview: Overview) -> Setup | None:
     problems = [finding for finding in overview.findings if finding.level is not Level.OK]
     worker_problem = next((finding for finding in problems if finding.subject == SWEEP_SUBJECT), None)
     has_other_problems = bool(overview.subscriptions) or any(each is not worker_problem for each in problems)
-    # One of the other problems can be an unreachable outbox database.
-    is_waiting = not has_other_problems and any(
+    # Query the outbox databases only if there are no other problems, because one of those problems could be
+    # that an outbox database is unreachable.
+    has_outbox_entries = not has_other_problems and any(
         OutboxEntry.objects.using(alias).exists() for alias in settings.OUTBOX_DATABASES
     )
     return Setup(
         has_keys=bool(settings.encryption_keys),
         has_event_types=bool(event_types()),
-        has_emitted=has_history or is_waiting,
+        has_emitted=has_history or has_outbox_entries,
         worker_problem=worker_problem,
-        is_idle=worker_problem is not None and not (has_other_problems or is_waiting),
+        is_idle=worker_problem is not None and not (has_other_problems or has_outbox_entries),
     )

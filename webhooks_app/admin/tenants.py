@@ -27,13 +27,16 @@ MAX_LISTED_DEPENDENTS = 20
 
 
 class OwnerForm(TrimMixin, forms.ModelForm):  # type: ignore[type-arg]
-    """Form with a user-entered primary key. Django's uniqueness check uses only the default database."""
+    """A form for a tenant or partner, whose primary key the user enters."""
 
     class Meta:
         field_classes = {"suspended_at": SplitTimestampField}
 
     def clean_id(self) -> str:
-        """Reject an ID that already exists in the delivery database."""
+        """Reject an ID that already exists in the delivery database.
+
+        Django's own uniqueness check looks only in the default database.
+        """
         value: str = self.cleaned_data["id"]
         rows = self._meta.model._default_manager.using(conf.current().DATABASE)
         if self.instance._state.adding and rows.filter(pk=value).exists():
@@ -63,26 +66,28 @@ class OwnerAdmin(WebhooksAdmin):
     def get_deleted_objects(
         self, objs: Any, request: HttpRequest
     ) -> tuple[list[str], dict[str, int], set[str], list[str]]:
-        """Protect rows that still have API keys, endpoints or tenants.
+        """Prevent the deletion of a tenant or partner that still has API keys, endpoints or tenants.
 
-        Those would keep working without the row, even if it was suspended. Only the first few are listed,
-        whereas Django would load all of a partner's tenants.
+        Those dependents would keep working after the deletion, even if their owner had been suspended. Only
+        the first few dependents are listed, because Django's default would load all of a partner's tenants.
         """
         if dependents := self._list_dependents([row.pk for row in objs]):
             return [], {}, set(), dependents
         return super().get_deleted_objects(objs, request)
 
-    def _list_dependents(self, ids: Collection[str]) -> list[str]:
+    def _list_dependents(self, owner_ids: Collection[str]) -> list[str]:
         scope, alias = str(self.opts.model_name), conf.current().DATABASE
-        keys = ApiKey.objects.using(alias).filter(scope=scope, scope_id__in=ids, revoked_at=None)
-        webhooks = Endpoint.objects.using(alias).filter(**{f"{scope}_id__in": ids}, deleted_at=None)
-        tenants = Tenant.objects.using(alias).filter(partner_id__in=ids if scope == "partner" else [])
-        found = [
+        api_keys = ApiKey.objects.using(alias).filter(scope=scope, scope_id__in=owner_ids, revoked_at=None)
+        endpoints = Endpoint.objects.using(alias).filter(**{f"{scope}_id__in": owner_ids}, deleted_at=None)
+        tenants = Tenant.objects.using(alias).filter(partner_id__in=owner_ids if scope == "partner" else [])
+        dependents = [
             (row, f"{row._meta.verbose_name} {row}")
-            for rows in (keys, webhooks, tenants)
+            for rows in (api_keys, endpoints, tenants)
             for row in rows[:MAX_LISTED_DEPENDENTS]
         ]
-        return [display.link(self.admin_site, str(row._meta.model_name), row.pk, text) for row, text in found]
+        return [
+            display.link(self.admin_site, str(row._meta.model_name), row.pk, text) for row, text in dependents
+        ]
 
     def delete_model(self, request: HttpRequest, obj: Any) -> None:
         """Delete the row."""
@@ -98,6 +103,7 @@ class OwnerAdmin(WebhooksAdmin):
     def _record_change(self, request: HttpRequest, rows: Collection[Any], action: str) -> None:
         """Record each row's values in the audit log. Call this in the transaction that changes the rows."""
         for row in rows:
+            # Skip the first field, which is the primary key.
             values = {field.attname: getattr(row, field.attname) for field in self.opts.concrete_fields[1:]}
             details = {
                 name: value.isoformat() if isinstance(value, datetime) else value
@@ -108,9 +114,9 @@ class OwnerAdmin(WebhooksAdmin):
     def get_changelist_instance(self, request: HttpRequest) -> Any:
         """Add each listed row's storage quota to the changelist."""
         changelist = super().get_changelist_instance(request)
-        found = load_quotas(str(self.opts.model_name), [row.pk for row in changelist.result_list])
+        quotas = load_quotas(str(self.opts.model_name), [row.pk for row in changelist.result_list])
         for row in changelist.result_list:
-            row.quota = found.get(row.pk)
+            row.quota = quotas.get(row.pk)
         return changelist
 
     @admin.display(description="storage used")
@@ -127,7 +133,7 @@ class PartnerAdmin(OwnerAdmin):
     hide_from_menu = True
     list_display = ("id", "suspended_at", "storage_used")
     fields = ("id", "suspended_at")
-    search_help_text = "Search by ID or ID prefix (at least six characters)."
+    search_help_text = "Search by ID or ID prefix."
 
 
 class PartnerWidget(ForeignKeyRawIdWidget):
@@ -146,14 +152,17 @@ class TenantAdmin(OwnerAdmin):
     list_display = ("id", "partner_id", "retention_days", "suspended_at", "storage_used")
     fields = ("id", "partner", "retention_days", "suspended_at")
     raw_id_fields = ("partner",)
-    search_help_text = "Search by ID or ID prefix (at least six characters), or by partner ID."
+    search_help_text = "Search by ID or ID prefix, or by partner ID."
 
     def search(self, queryset: QuerySet[Tenant], term: str) -> QuerySet[Tenant]:
         """Search by tenant ID prefix or partner ID."""
         return queryset.filter(Q(id__istartswith=term) | Q(partner__id__iexact=term))
 
     def get_readonly_fields(self, request: HttpRequest, obj: Any = None) -> tuple[str, ...]:
-        """Require permission to view events to set the partner, which gains access to the tenant's events."""
+        """Make the partner read-only unless the user can view events.
+
+        Setting a tenant's partner gives that partner access to the tenant's events.
+        """
         readonly = super().get_readonly_fields(request, obj)
         return readonly if may_read_events(request) else (*readonly, "partner")
 

@@ -1,4 +1,4 @@
-"""Forms that create and update topic subscriptions."""
+"""Forms that create and update topic subscriptions, which turn a broker's records into events."""
 
 from typing import Any
 
@@ -15,7 +15,7 @@ from .forms import MergingForm, TenantInput
 
 
 class TopicSection(Section):
-    """The settings that cannot be changed later."""
+    """The settings that cannot be changed after the subscription is created."""
 
     def get_fields(self) -> Fields:
         """Return the fields."""
@@ -32,7 +32,7 @@ class TopicSection(Section):
         }
 
     def apply(self, data: Data, values: Values) -> None:
-        """Set the values. The action reports errors in `start` under its API name."""
+        """Set the values, and show the errors for `from`, the API's name for `start`, at that field."""
         super().apply(data, values)
         self.form.error_fields["from"] = "start"
 
@@ -63,13 +63,13 @@ class RecordsSection(Section):
 
 
 class TopicLoginSection(LoginSection):
-    """The broker credentials, which do not depend on the DESTINATIONS setting."""
+    """The broker credentials. Unlike on the endpoint form, they are offered even without DESTINATIONS."""
 
     is_available = True
 
 
 class SubscriptionForm(SectionedForm):
-    """The base of both forms. It accepts a client certificate and its key as one PEM file."""
+    """The base of the add and edit forms. It accepts a client certificate and its key as one PEM file."""
 
     advanced_section_classes = (CertificatesSection,)
 

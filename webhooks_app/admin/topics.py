@@ -1,4 +1,8 @@
-"""Admin for topic subscriptions and their rejected records."""
+"""Admin for topic subscriptions and their rejected records.
+
+A topic subscription reads records from a broker and turns them into events. A record that cannot become an
+event is rejected and stored as a RefusedRecord.
+"""
 
 from typing import Any
 
@@ -86,8 +90,8 @@ class TopicSubscriptionAdmin(TopicsAdmin):
         self, request: HttpRequest, object_id: str, form_url: str = "", extra_context: Any = None
     ) -> HttpResponse:
         """Show a subscription, or save the settings that the user has changed."""
-        editable = self.has_change_permission(request)
-        if not editable and (request.method == "POST" or not self.has_view_permission(request)):
+        is_editable = self.has_change_permission(request)
+        if not is_editable and (request.method == "POST" or not self.has_view_permission(request)):
             raise PermissionDenied
         subscription = self.get_object(request, object_id)
         if subscription is None:
@@ -106,7 +110,7 @@ class TopicSubscriptionAdmin(TopicsAdmin):
                 messages.success(request, "The topic subscription was saved.")
                 return self.response_post_save_change(request, subscription)
         details = [("Status", {"fields": self.get_fields(request, subscription)})]
-        return render_sectioned_form(self, request, form, details, editable=editable)
+        return render_sectioned_form(self, request, form, details, editable=is_editable)
 
     @admin.display(description="how to fix")
     def fix(self, subscription: TopicSubscription) -> str:
@@ -115,7 +119,7 @@ class TopicSubscriptionAdmin(TopicsAdmin):
 
     @admin.display(description="rejected")
     def rejected_link(self, subscription: TopicSubscription) -> str:
-        """Return the number of rejected records, linked to the stored ones."""
+        """Return the number of rejected records, as a link to the list of those that are still stored."""
         url = display.admin_url(self.admin_site, "refusedrecord_changelist")
         return format_html('<a href="{}?q={}">{}</a>', url, subscription.public_id, subscription.refused)
 

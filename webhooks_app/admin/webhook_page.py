@@ -53,78 +53,79 @@ def build_heading_context(context: RequestContext, endpoint: Endpoint, tab: str)
 
 def _build_tabs(site: AdminSite, actor: Actor, endpoint: Endpoint) -> dict[str, str]:
     """Return the URLs of the tabs that the user can open. A deleted endpoint has no overview."""
-    page = display.admin_url(site, "endpoint_change", endpoint.pk)
+    change_url = display.admin_url(site, "endpoint_change", endpoint.pk)
     tabs = {
-        "Overview": page if endpoint.deleted_at is None else "",
+        "Overview": change_url if endpoint.deleted_at is None else "",
         "Deliveries": _get_changelist_url(site, actor, "delivery", endpoint),
-        "Settings": f"{page}?tab=settings",
+        "Settings": f"{change_url}?tab=settings",
         "Changes": _get_changelist_url(site, actor, "auditentry", endpoint),
     }
     return {name: url for name, url in tabs.items() if url}
 
 
-def _get_changelist_url(site: AdminSite, actor: Actor, model: str, endpoint: Endpoint) -> str:
+def _get_changelist_url(site: AdminSite, actor: Actor, model_name: str, endpoint: Endpoint) -> str:
     """Return a changelist's URL filtered by endpoint, or an empty string if the user cannot view it."""
-    url = display.admin_url(site, f"{model}_changelist")
+    url = display.admin_url(site, f"{model_name}_changelist")
     return (
         ""
-        if find_missing_permissions(actor, [f"view_{model}"])
+        if find_missing_permissions(actor, [f"view_{model_name}"])
         else f"{url}?{urlencode({'q': endpoint.public_id})}"
     )
 
 
 def build_webhook_context(context: RequestContext, endpoint: Endpoint) -> dict[str, Any]:
     """Return the context for an endpoint's overview tab."""
-    request, zone = context["request"], get_current_timezone_name()
+    request, time_zone = context["request"], get_current_timezone_name()
     actor, site = staff_actor(request), display.current_site(request)
     # Build the heading first. It loads the owner's name, which failure messages include.
     heading = build_heading_context(context, endpoint, "Overview")
     period = PERIODS.get(request.GET.get("period", ""), PERIODS["24h"])
-    summary = build_report(conf.current().DATABASE, endpoint, period)
-    if missed := find_missed_while_disabled(actor, endpoint, summary.now):
-        summary = replace(summary, missing=missed.total)
-    deliveries = _get_changelist_url(site, actor, "delivery", endpoint)
+    report = build_report(conf.current().DATABASE, endpoint, period)
+    # Events from a period when the endpoint was disabled have no deliveries, so the report's count of failed
+    # deliveries (`missing`) omits them. Show the count that includes them.
+    if missed := find_missed_while_disabled(actor, endpoint, report.now):
+        report = replace(report, missing=missed.total)
+    deliveries_url = _get_changelist_url(site, actor, "delivery", endpoint)
     return {
         **heading,
-        **build_metrics_context(summary, period),
-        "report": summary,
-        "now": summary.now,
+        **build_metrics_context(report, period),
+        "report": report,
+        "now": report.now,
         "state": endpoint.state,
         "disabled_reason": DISABLED_REASONS.get(endpoint.state.disabled_reason or "", ""),
-        "waiting_reason": get_waiting_reason(endpoint, summary),
+        "waiting_reason": get_waiting_reason(endpoint, report),
         "periods": PERIODS,
         "period": period,
-        "responses": count_responses(summary.responses),
-        "note": _draft_owner_message(endpoint, summary, zone),
-        "configuration": summarize_configuration(endpoint, summary.now),
+        "responses": count_responses(report.responses),
+        "note": _draft_owner_message(endpoint, report, time_zone),
+        "configuration": summarize_configuration(endpoint, report.now),
         "secret": endpoint.secrets.defer("sealed").order_by("-version").first(),
-        "deliveries": deliveries,
-        "undelivered": build_delivery_rows(request, summary.undelivered) if deliveries else [],
-        "recover": display.recover_url(site, endpoint, summary.now, missed.since if missed else None),
+        "deliveries": deliveries_url,
+        "undelivered": build_delivery_rows(request, report.undelivered) if deliveries_url else [],
+        "recover": display.recover_url(site, endpoint, report.now, missed.since if missed else None),
         "was_disabled": missed is not None,
         "may_read_responses": may_read_responses(actor),
         "may_change": request.user.has_perm("webhooks_app.change_endpoint"),
         "may_resend": not find_missing_permissions(actor, RESEND_PERMISSIONS),
         "next_url": request.get_full_path(),
         "csrf_token": context.get("csrf_token"),
-        "zone": zone,
+        "zone": time_zone,
     }
 
 
-def _draft_owner_message(endpoint: Endpoint, summary: Report, zone: str) -> str:
+def _draft_owner_message(endpoint: Endpoint, report: Report, time_zone: str) -> str:
     """Draft a message to a failing endpoint's owner, or return "" if the owner cannot fix the failure.
 
-    The message omits the URL's path, which can contain a secret, because it may be forwarded.
+    The message may be forwarded, so it omits the URL's path, which can contain a secret.
     """
-    since, cause = endpoint.state.first_failure_at, summary.owner_cause
-    if since is None or cause is None or cause.fixed_by is not FixedBy.RECEIVER:
+    failing_since, cause = endpoint.state.first_failure_at, report.owner_cause
+    if failing_since is None or cause is None or cause.fixed_by is not FixedBy.RECEIVER:
         return ""
-    local, host = localtime(since), escape_unprintable(texts.host(endpoint.url))
-    status = (
-        f"Failed deliveries so far: {summary.missing:,}." if summary.missing else "We are still retrying."
-    )
+    local_since, host = localtime(failing_since), escape_unprintable(texts.host(endpoint.url))
+    status = f"Failed deliveries so far: {report.missing:,}." if report.missing else "We are still retrying."
     return (
-        f"Our webhooks to {host} have been failing since {local.day} {local:%b %H:%M} ({zone}). "
+        f"Our webhooks to {host} have been failing "
+        f"since {local_since.day} {local_since:%b %H:%M} ({time_zone}). "
         f"{escape_unprintable(cause.message)} {cause.fix} {status} "
         "Failed events can be resent once this is fixed. "
         f"Webhook: {endpoint.public_id}"

@@ -1,7 +1,10 @@
 """Track incidents and send the emails that are due.
 
-This module only reads the endpoints' state, so the delivery pipeline never waits for it. A worker claims an
-incident, sends the email and records the stage. If sending fails or the worker dies, the claim expires and
+An incident is a period in which an endpoint is failing or has been disabled automatically. The endpoint's
+owner gets one email for each stage that the incident reaches: failing, warning, disabled and recovered.
+
+This module never writes to an endpoint's state, so the delivery pipeline never waits for it. A worker claims
+an incident, sends the email and records the stage. If sending fails or the worker dies, the claim expires and
 the email is retried.
 """
 
@@ -29,7 +32,8 @@ from .messages import build_message, load_contact
 
 logger = logging.getLogger("webhooks_app.alerts")
 
-# These are stored for the recovery email, because by then the failure may be far back in the attempt log.
+# The incident stores these fields of the latest failure for the "recovered" email. By the time that email is
+# sent, the failure may be far back in the attempt log.
 _FAILURE_FIELDS: Final = ("error", "http_status", "detail", "duration_ms")
 # The enhanced status codes for an unknown mailbox, an unknown domain and a malformed address (RFC 3463).
 _BAD_RECIPIENT_STATUSES: Final = (b"5.1.1 ", b"5.1.2 ", b"5.1.3 ")
@@ -56,42 +60,50 @@ def send_owner_emails(should_stop: Callable[[], bool] = lambda: False) -> None:
 
 
 def _select_candidates(alias: str, now: datetime) -> QuerySet[Endpoint]:
-    """Return the endpoints with an incident or recent failures. Emails that have failed before come last."""
-    oldest = now - MAX_FAILURE_AGE
+    """Return the endpoints that have an incident or have failed recently.
+
+    Endpoints whose email could not be sent before come last, so that they do not delay other emails.
+    """
+    cutoff = now - MAX_FAILURE_AGE
     rows = Endpoint.objects.using(alias).filter(
         Q(incident__isnull=False)
-        | (FAILING & Q(state__enabled=True, state__last_failure_at__gt=oldest))
-        | (AUTO_DISABLED & Q(state__disabled_at__gt=oldest)),
+        | (FAILING & Q(state__enabled=True, state__last_failure_at__gt=cutoff))
+        | (AUTO_DISABLED & Q(state__disabled_at__gt=cutoff)),
         deleted_at=None,
         environment=Endpoint.Environment.LIVE,
     )
-    retry_time = F("incident__claimed_until").asc(nulls_first=True)
-    return rows.select_related("state", "incident").order_by(retry_time, "pk")
+    unclaimed_first = F("incident__claimed_until").asc(nulls_first=True)
+    return rows.select_related("state", "incident").order_by(unclaimed_first, "pk")
 
 
 def _process_endpoint(alias: str, endpoint: Endpoint, now: datetime) -> None:
+    """If an email is due for an endpoint, store its incident and send the email."""
     state = endpoint.state
-    stored: Incident | None = getattr(endpoint, "incident", None)
+    stored_incident: Incident | None = getattr(endpoint, "incident", None)
     started_at = state.first_failure_at or state.disabled_at or now
-    incident = stored or Incident(endpoint=endpoint, started_at=started_at)
-    # A stored incident without an email is claimed even if nothing is due, so that it is deleted.
-    is_unreported = stored is not None and not stored.notified_stage
-    if not is_unreported and _get_stage(alias, incident, now) is None:
+    incident = stored_incident or Incident(endpoint=endpoint, started_at=started_at)
+    # If no email has been sent for a stored incident, claim the incident even if no email is due now.
+    # `_claim_and_send()` then deletes it.
+    is_unreported = stored_incident is not None and not stored_incident.notified_stage
+    if not is_unreported and _find_due_stage(alias, incident, now) is None:
         return
-    if stored is None:
+    if stored_incident is None:
         Incident.objects.using(alias).bulk_create([incident], ignore_conflicts=True)
     _claim_and_send(alias, endpoint.pk)
 
 
 def _claim_and_send(alias: str, endpoint_id: int) -> None:
+    """Send the email that is due for an endpoint's incident, unless another worker has claimed it."""
     now = transactions.db_now(alias)
-    rows, until = Incident.objects.using(alias).filter(pk=endpoint_id), now + CLAIM_DURATION
-    if not rows.filter(Q(claimed_until=None) | Q(claimed_until__lte=now)).update(claimed_until=until):
+    incident_rows, claimed_until = Incident.objects.using(alias).filter(pk=endpoint_id), now + CLAIM_DURATION
+    if not incident_rows.filter(Q(claimed_until=None) | Q(claimed_until__lte=now)).update(
+        claimed_until=claimed_until
+    ):
         return
-    claimed = rows.filter(claimed_until=until)
+    claimed_rows = incident_rows.filter(claimed_until=claimed_until)
     # Read the rows again, because another worker may have sent this stage before the claim.
-    incident = claimed.select_related("endpoint__state").get()
-    if stage := _get_stage(alias, incident, now):
+    incident = claimed_rows.select_related("endpoint__state").get()
+    if stage := _find_due_stage(alias, incident, now):
         failure = None
         if stage is not Stage.RECOVERED and incident.endpoint.state.consecutive_failures:
             failure = get_latest_failure(alias, incident.endpoint)
@@ -100,10 +112,11 @@ def _claim_and_send(alias: str, endpoint_id: int) -> None:
         if contact.emails:
             _send(build_message(incident, stage, contact, failure), incident.endpoint)
         incident.notified_stage, incident.notified_at = stage, now
+    # Keep an incident only while the owner has been told of a failure but not of the recovery.
     if incident.notified_stage in ("", Stage.RECOVERED):
-        claimed.delete()
+        claimed_rows.delete()
     else:
-        claimed.update(
+        claimed_rows.update(
             notified_stage=incident.notified_stage,
             notified_at=incident.notified_at,
             failure=incident.failure,
@@ -112,7 +125,11 @@ def _claim_and_send(alias: str, endpoint_id: int) -> None:
 
 
 def _send(message: EmailMessage, endpoint: Endpoint) -> None:
-    """Send an email. If no recipient exists, log that instead of raising, because a retry cannot succeed."""
+    """Send an email.
+
+    If the mail server reports that no recipient exists, log a warning instead of raising the error, because a
+    retry cannot succeed.
+    """
     try:
         send_email_message(message)
     except SMTPRecipientsRefused as error:
@@ -124,7 +141,7 @@ def _send(message: EmailMessage, endpoint: Endpoint) -> None:
         )
 
 
-def _get_stage(alias: str, incident: Incident, now: datetime) -> Stage | None:
+def _find_due_stage(alias: str, incident: Incident, now: datetime) -> Stage | None:
     endpoint, state = incident.endpoint, incident.endpoint.state
     is_failing = state.enabled and state.is_failing and not state.paused
     is_working = state.enabled and not state.is_failing

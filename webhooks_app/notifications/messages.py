@@ -37,7 +37,10 @@ logger = logging.getLogger("webhooks_app.alerts")
 
 @contextmanager
 def _log_traceback(message: str) -> Iterator[None]:
-    """Log and re-raise an exception in the project's own code or templates."""
+    """Log an exception with its traceback, and re-raise it.
+
+    Use this around the project's own code and templates. `send_owner_emails()` logs only an exception's type.
+    """
     try:
         yield
     except Exception:
@@ -63,6 +66,7 @@ def build_message(
     if failure is None and incident.failure:
         failure = AttemptResult(**incident.failure)
     cause = explain_failure(failure, possessive="Your", url=endpoint.url) if failure else None
+    # The first affected event occurred shortly before the failed attempt that started the incident.
     since = max(incident.started_at - ATTEMPT_DELAY, endpoint.created_at)
     counts = _count_events(endpoint, since)
     recover_since = since if stage is Stage.RECOVERED and counts["missed_count"] else None
@@ -91,12 +95,12 @@ def build_message(
 
 
 def _count_events(endpoint: Endpoint, since: datetime) -> dict[str, int]:
-    # The missed list includes events that were never queued because the endpoint was disabled. The count of
-    # failed deliveries includes events that were already waiting when the incident began.
+    # Use the larger of two counts, because neither is complete. Only `missed` includes events that were never
+    # queued because the endpoint was disabled. Only `deliveries.missing`, the number of failed deliveries,
+    # includes events that were already pending when the incident began.
     missed = list_missed_events(PYTHON, endpoint, since=since, limit=MAX_COUNTED_DELIVERIES)
-    deliveries = count_undelivered(current().DATABASE, [endpoint.pk], since, include_ignored=True)[
-        endpoint.pk
-    ]
+    counts_by_endpoint = count_undelivered(current().DATABASE, [endpoint.pk], since, include_ignored=True)
+    deliveries = counts_by_endpoint[endpoint.pk]
     missed_count = max(len(missed.rows), deliveries.missing)
     return {
         "missed_count": missed_count,
@@ -108,8 +112,8 @@ def _count_events(endpoint: Endpoint, since: datetime) -> dict[str, int]:
 
 def _build_portal_url(endpoint: Endpoint, recover_since: datetime | None) -> str:
     """Return the URL of the endpoint's page or recovery form, or "" if the portal has no such URL."""
-    site = current().SITE_URL
-    if not site or endpoint.scope == "platform":
+    site_url = current().SITE_URL
+    if not site_url or endpoint.scope == "platform":
         return ""
     try:
         path = reverse_url(
@@ -118,7 +122,7 @@ def _build_portal_url(endpoint: Endpoint, recover_since: datetime | None) -> str
     except NoReverseMatch:
         return ""
     query = "?" + urlencode({"since": recover_since.isoformat(timespec="seconds")}) if recover_since else ""
-    return urljoin(site, path) + query
+    return urljoin(site_url, path) + query
 
 
 def _render_text(name: str, context: dict[str, Any]) -> str:

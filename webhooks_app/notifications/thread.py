@@ -1,6 +1,7 @@
-"""The thread that sends alerts and owner emails in a Celery worker.
+"""The thread that sends alerts to operators and emails to endpoint owners in a Celery worker.
 
-A task that waited for a mail server would keep its process from receiving wake-up messages.
+A Celery task does not send them itself. While the task waited for a mail server, its process could not
+receive the wake-up messages that announce new deliveries.
 """
 
 import time
@@ -13,9 +14,10 @@ from ..ops.alerts.sending import send_alerts
 from ..worker.background import BackgroundThread, PerProcess
 from .incidents import send_owner_emails
 
-# Beat wakes one worker every minute, so the others rarely need to poll.
+# Celery beat wakes this thread in one of the workers every minute, so the thread rarely needs to poll.
 POLL_INTERVAL_SECONDS: Final = 3600.0
-# Remaining emails wait for the next run, so that a slow mail server does not hold up chat alerts.
+# After this long, the remaining owner emails wait for the next run, so that a slow mail server does not delay
+# chat alerts.
 MAX_EMAIL_SECONDS: Final = 45.0
 
 

@@ -12,7 +12,13 @@ from .endpoint_form.base import SectionedForm
 
 
 class FieldLink(NamedTuple):
-    """The ID of a form field, the text of the link, and the name in PORTAL_OPTIONS that offers the field."""
+    """A link to a field of the endpoint form.
+
+    Attributes:
+        field: The field's HTML ID.
+        text: The text of the link.
+        option: The name that PORTAL_OPTIONS must contain for the portal to offer the field, if any.
+    """
 
     field: str
     text: str | Promise
@@ -61,7 +67,12 @@ FIELD_LINKS: Final[Mapping[str, tuple[FieldLink, ...]]] = {
 
 
 def get_field_links(code: str, endpoint: Endpoint, options: Collection[str] | None = None) -> list[FieldLink]:
-    """Return the links for a cause. `options` limits them to the fields that the portal offers."""
+    """Return the links for the cause of a failure.
+
+    `options` is the PORTAL_OPTIONS setting. If it is given, only links to fields that the portal offers are
+    returned.
+    """
+    # If the endpoint has broker credentials, link to those instead of to the HTTP authentication fields.
     if code == "secret_not_found" and (endpoint.authentication or {}).get("login"):
         code = "unauthorized"
     links = FIELD_LINKS.get(code, ())

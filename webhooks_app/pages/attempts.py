@@ -19,8 +19,15 @@ from .sent_requests import RequestDisplay
 class AttemptDetails:
     """An attempt prepared for display.
 
-    `cause` is None if the attempt succeeded. `headers`, `body` and `request` are empty unless the user may
-    read the event.
+    Attributes:
+        cause: Why the attempt failed, or None if it succeeded.
+        result: The HTTP status, or a short label if there is no status.
+        headers: The response's headers.
+        body: The response's body.
+        request: The request line and the request's headers.
+        request_note: How `request` can differ from the request that was sent.
+
+    The last four attributes are empty unless the user may read the event.
     """
 
     attempt: Attempt
@@ -35,11 +42,12 @@ class AttemptDetails:
 def get_latest_cause(attempts: Sequence[AttemptDetails]) -> Cause | None:
     """Return the cause of the newest failure. `attempts` must be newest first.
 
-    Most repeated failures do not store their response, so a redirect target can come from an earlier attempt.
+    An attempt that repeats a failure usually does not store its response, so its cause has no redirect URL.
+    If an earlier attempt has the same cause with a redirect URL, that cause is returned instead.
     """
     causes = [each.cause for each in attempts if each.cause]
-    with_target = (cause for cause in causes if cause == causes[0] and cause.redirect_url)
-    return next(with_target, causes[0]) if causes else None
+    with_redirect_url = (cause for cause in causes if cause == causes[0] and cause.redirect_url)
+    return next(with_redirect_url, causes[0]) if causes else None
 
 
 def describe_attempt(
@@ -48,14 +56,16 @@ def describe_attempt(
     *,
     may_read: bool,
     url: str = "",
-    requests: RequestDisplay | None = None,
+    request_display: RequestDisplay | None = None,
 ) -> AttemptDetails:
     """Prepare an attempt for display.
 
     Args:
-        possessive: The possessive in failure messages, such as `Your`.
+        possessive: The word that starts a failure message, such as "Your".
+        may_read: Whether the user may read the event, which the request and the response can reveal.
         url: The endpoint URL, which determines the advice for a failure.
-        requests: The display of the attempt's delivery. Pass it to share its queries between attempts.
+        request_display: The RequestDisplay for the attempt's delivery. Pass the same instance for all
+            attempts of a delivery, so that its queries run only once.
     """
     headers = tuple((name, value) for name, value in attempt.reply_headers)
     result = AttemptResult(
@@ -67,6 +77,7 @@ def describe_attempt(
     )
     cause = explain_failure(result, possessive=possessive, url=url)
     summary = str(ERROR_LABELS.get(attempt.error, attempt.error))
+    # An attempt that succeeded without an HTTP status went to a broker or an object store.
     if not attempt.error and attempt.http_status is None:
         summary = gettext("Stored")
     if attempt.http_status:
@@ -74,13 +85,13 @@ def describe_attempt(
     if not may_read:
         return AttemptDetails(attempt, cause and replace(cause, redirect_url=""), summary)
     response_headers = "\n".join(escape_unprintable(f"{name}: {value}") for name, value in headers)
-    requests = requests or RequestDisplay(attempt.endpoint, attempt.delivery)
+    request_display = request_display or RequestDisplay(attempt.endpoint, attempt.delivery)
     return AttemptDetails(
         attempt,
         cause,
         summary,
         response_headers,
         body=texts.render_body(attempt.reply_body) if attempt.reply_body else "",
-        request=requests.format_head(attempt),
-        request_note=requests.describe_omissions(attempt),
+        request=request_display.format_head(attempt),
+        request_note=request_display.describe_omissions(attempt),
     )

@@ -1,7 +1,8 @@
 """Chart geometry. Templates render the shapes as SVG and the labels as HTML.
 
-Each column stacks failed, retried and delivered requests on one scale. A segment has a minimum height, so
-that rare failures stay visible.
+Each column of a chart stacks up to three bars on one scale, for failed, retried and delivered requests. A bar
+has a minimum height, so that rare failures stay visible. In SVG units, each time interval is 1 wide. Its
+shapes start at 0.12 and are 0.76 wide, which leaves a gap between intervals.
 """
 
 from collections.abc import Sequence
@@ -15,6 +16,7 @@ from .texts import format_number
 
 # Dimensions in SVG units.
 HEIGHT, MIN_BAR_HEIGHT = 90.0, 1.5
+# The maximum of a scale is one of these numbers, multiplied by a power of ten.
 _SCALE_STEPS: Final = (1, 1.2, 1.6, 2, 3, 4, 5, 6, 8, 10)
 
 
@@ -56,7 +58,7 @@ class Chart:
 
     @property
     def paths(self) -> dict[str, str]:
-        """One SVG path per CSS class. This keeps sparklines, which have no tooltips, small."""
+        """One SVG path per CSS class. Sparklines have no tooltips, so they use these paths to stay small."""
         paths: dict[str, str] = {}
         for index, column in enumerate(self.columns):
             for bar in column.bars:
@@ -79,29 +81,29 @@ class Curves:
         return self.maximum // 2
 
 
-def build_latency_curves(spans: Sequence[tuple[int | None, int | None]]) -> Curves:
+def build_latency_curves(intervals: Sequence[tuple[int | None, int | None]]) -> Curves:
     """Build the curves from (median, p95) pairs in ms. Intervals without requests have None values."""
-    maximum = _round_up_scale(max([p95 or 0 for _, p95 in spans], default=0))
-    median_path = _build_path([median for median, _ in spans], maximum)
-    p95_path = _build_path([p95 for _, p95 in spans], maximum)
+    maximum = _round_up_scale(max([p95 or 0 for _, p95 in intervals], default=0))
+    median_path = _build_path([median for median, _ in intervals], maximum)
+    p95_path = _build_path([p95 for _, p95 in intervals], maximum)
     return Curves(median_path, p95_path, maximum)
 
 
-def _build_path(times: Sequence[int | None], maximum: int) -> str:
+def _build_path(latencies_ms: Sequence[int | None], maximum: int) -> str:
     """Return an SVG path with a horizontal segment for each value and a gap for each None."""
     path, previous = "", None
-    for index, time in enumerate(times):
-        if time is not None:
-            height = round(HEIGHT * (1 - time / maximum), 2)
-            path += f"{'M' if previous is None else 'L'}{index}.12 {height}h.76"
-        previous = time
+    for index, latency_ms in enumerate(latencies_ms):
+        if latency_ms is not None:
+            y = round(HEIGHT * (1 - latency_ms / maximum), 2)
+            path += f"{'M' if previous is None else 'L'}{index}.12 {y}h.76"
+        previous = latency_ms
     return path
 
 
-def build_chart(spans: Sequence[tuple[str, int, int, int]]) -> Chart:
+def build_chart(intervals: Sequence[tuple[str, int, int, int]]) -> Chart:
     """Build a chart from (label, delivered, retried, failed) tuples."""
-    maximum = _round_up_scale(max((sum(counts) for _, *counts in spans), default=0))
-    return Chart([_build_column(*each, maximum=maximum) for each in spans], maximum)
+    maximum = _round_up_scale(max((sum(counts) for _, *counts in intervals), default=0))
+    return Chart([_build_column(*each, maximum=maximum) for each in intervals], maximum)
 
 
 def _round_up_scale(value: int) -> int:
@@ -117,6 +119,7 @@ def _build_column(name: str, delivered: int, retried: int, failed: int, *, maxim
     counts = {"wh-no": failed, "wh-re": retried, "wh-ok": delivered}
     heights = {kind: max(MIN_BAR_HEIGHT, HEIGHT * count / maximum) for kind, count in counts.items() if count}
     if (overflow := sum(heights.values()) - HEIGHT) > 0:
+        # The minimum heights made the column too tall, so shorten its tallest bar.
         heights[max(heights, key=lambda kind: heights[kind])] -= overflow
     bars, top = [], HEIGHT
     for kind, height in heights.items():

@@ -1,4 +1,8 @@
-"""Display statuses and response summaries for deliveries."""
+"""Display statuses and response summaries for deliveries.
+
+A display status is a simplified state for users. Pending deliveries are shown as waiting, retrying or held. A
+delivery that finished without success is shown as failed, unless it was canceled.
+"""
 
 from collections.abc import Collection, Mapping
 
@@ -72,12 +76,13 @@ def get_display_status(delivery: Delivery) -> str:
 
 
 def get_event_title(event: Event) -> str:
-    """Return an event's subject, or otherwise its owner. Return "" if it has neither."""
+    """Return an event's subject, or otherwise its sequence owner. Return "" if it has neither."""
     return event.subject or (f"{event.owner_kind}/{event.owner_id}" if event.owner_id else "")
 
 
 def get_hold_reason(state: EndpointState) -> str:
-    """Return why an endpoint's deliveries are on hold, or "" if they are not."""
+    """Return why an endpoint's pending deliveries cannot be sent at the moment, or "" if they can."""
+    # A pause also sets `held_from`, but the first reason that applies is returned.
     reasons = {
         _("The webhook is disabled."): not state.enabled,
         _("The webhook is paused."): state.paused_at,
@@ -89,32 +94,41 @@ def get_hold_reason(state: EndpointState) -> str:
 
 def fetch_last_attempts(deliveries: Collection[Delivery]) -> Mapping[int | None, Attempt]:
     """Return the latest attempt by delivery ID, in one query that does not load response bodies."""
-    numbers = {row.pk: row.attempts for row in deliveries if row.attempts}
+    last_number_by_delivery = {row.pk: row.attempts for row in deliveries if row.attempts}
     rows = Attempt.objects.using(conf.current().DATABASE)
-    attempts = rows.filter(delivery__in=list(numbers), number__in=set(numbers.values()))
+    # This query can also return an earlier attempt whose number is the last of another delivery. The
+    # comprehension below drops those attempts.
+    attempts = rows.filter(
+        delivery__in=list(last_number_by_delivery), number__in=set(last_number_by_delivery.values())
+    )
     columns = ("delivery_id", "number", "error", "http_status", "detail", "duration_ms")
     return {
-        row.delivery_id: row for row in attempts.only(*columns) if numbers[row.delivery_id or 0] == row.number
+        row.delivery_id: row
+        for row in attempts.only(*columns)
+        if last_number_by_delivery[row.delivery_id or 0] == row.number
     }
 
 
-def summarize_response(delivery: Delivery, last: Attempt | None, *, possessive: str = "Their") -> str:
-    """Summarize the latest response. `possessive` is the possessive that starts a failure message."""
+def summarize_response(delivery: Delivery, last_attempt: Attempt | None, *, possessive: str = "Their") -> str:
+    """Summarize the latest response. `possessive` is the first word of a failure message, such as "Your"."""
     if delivery.state == DELIVERED:
-        if last is None or not last.http_status:
+        if last_attempt is None or not last_attempt.http_status:
             return ""
         return gettext("{status} in {duration} ms").format(
-            status=last.http_status, duration=format_number(last.duration_ms)
+            status=last_attempt.http_status, duration=format_number(last_attempt.duration_ms)
         )
     if delivery.state == EXPIRED:
         return gettext("Expired before delivery.")
     result = AttemptResult(error=delivery.last_error)
-    if last and last.error:
-        result = AttemptResult(last.error, last.http_status, last.detail, last.duration_ms)
+    if last_attempt and last_attempt.error:
+        result = AttemptResult(
+            last_attempt.error, last_attempt.http_status, last_attempt.detail, last_attempt.duration_ms
+        )
     cause = explain_failure(result, possessive=possessive)
     return translated(cause.message) if cause else ""
 
 
+# The conditions of `get_hold_reason()`, as a filter on EndpointState.
 _ON_HOLD = (
     Q(enabled=False)
     | Q(paused_at__isnull=False)
@@ -123,17 +137,17 @@ _ON_HOLD = (
 )
 
 
-def build_status_filter(state: str) -> Q:
+def build_status_filter(display_status: str) -> Q:
     """Return the filter for deliveries with a display status. An empty status matches all deliveries."""
     held_endpoints = EndpointState.objects.using(conf.current().DATABASE).filter(_ON_HOLD)
-    held = Q(endpoint__in=held_endpoints.values("pk"))
-    is_pending, is_untried = Q(state=PENDING), Q(last_error="")
+    is_held = Q(endpoint__in=held_endpoints.values("pk"))
+    is_pending, has_no_error = Q(state=PENDING), Q(last_error="")
     conditions = {
         "failed": Q(state__in=sorted(UNDELIVERED_STATES - {CANCELLED})),
-        "retrying": is_pending & ~is_untried & ~held,
-        "held": is_pending & held,
-        "waiting": is_pending & is_untried & ~held,
+        "retrying": is_pending & ~has_no_error & ~is_held,
+        "held": is_pending & is_held,
+        "waiting": is_pending & has_no_error & ~is_held,
         "delivered": Q(state=DELIVERED),
         "cancelled": Q(state=CANCELLED),
     }
-    return conditions.get(state, Q())
+    return conditions.get(display_status, Q())

@@ -16,22 +16,27 @@ from .schema_tables import field_rows, render_description
 _MAX_LINES: Final = 3_000
 
 
-def search_event_types(term: str, selected: str, *, hidden: Collection[str]) -> list[EventType]:
-    """Return the type named `selected`, or otherwise the types whose name or description contains `term`."""
+def search_event_types(term: str, selected_name: str, *, hidden: Collection[str]) -> list[EventType]:
+    """Return the type named `selected_name`, or otherwise the types that contain `term`.
+
+    The search covers names, titles and descriptions. Types whose name is in `hidden` are never returned.
+    """
     types = [each for each in event_types() if each.name not in hidden]
-    if selected:
-        return [each for each in types if each.name == selected]
+    if selected_name:
+        return [each for each in types if each.name == selected_name]
     term = trim(term).lower()
     return [each for each in types if term in f"{each.name} {each.title} {each.description}".lower()]
 
 
 def group_event_types(types: Sequence[EventType]) -> Iterator[dict[str, Any]]:
     """Yield the types grouped by their first word, with fields and examples if those fit on one page."""
-    lines = accumulate(len(each["rows"]) + each["example"].count("\n") for each in map(_details, types))
-    has_details = len(types) == 1 or all(total <= _MAX_LINES for total in lines)
+    running_line_counts = accumulate(
+        len(each["rows"]) + each["example"].count("\n") for each in map(_build_details, types)
+    )
+    has_details = len(types) == 1 or all(total <= _MAX_LINES for total in running_line_counts)
     groups: dict[str, list[dict[str, Any]]] = {}
     for each in types:
-        entry = _summary(each) | (_details(each) if has_details else {})
+        entry = _build_summary(each) | (_build_details(each) if has_details else {})
         groups.setdefault(group_title(each.name), []).append(entry)
     for name, members in groups.items():
         yield {"name": name, "types": members}
@@ -39,10 +44,10 @@ def group_event_types(types: Sequence[EventType]) -> Iterator[dict[str, Any]]:
 
 def describe_event_type(event_type: EventType) -> dict[str, Any]:
     """Return the catalog entry of an event type, including its fields and example."""
-    return _summary(event_type) | _details(event_type)
+    return _build_summary(event_type) | _build_details(event_type)
 
 
-def _summary(event_type: EventType) -> dict[str, Any]:
+def _build_summary(event_type: EventType) -> dict[str, Any]:
     return {
         "type": event_type,
         "description": render_description(event_type.description),
@@ -51,7 +56,7 @@ def _summary(event_type: EventType) -> dict[str, Any]:
 
 
 @cache
-def _details(event_type: EventType) -> dict[str, Any]:
+def _build_details(event_type: EventType) -> dict[str, Any]:
     schema = data_schema(event_type)
     example = dumps(envelope_example(event_type), indent=2, ensure_ascii=False)
     return {"rows": field_rows(schema, schema), "example": example}

@@ -1,4 +1,8 @@
-"""Describe the request that receivers get for each event type, for OpenAPI, AsyncAPI and the catalog."""
+"""Describe the request that receivers get for each event type, for OpenAPI, AsyncAPI and the catalog.
+
+The envelope is the default request body, which wraps an event's data with its ID, type and time. Operational
+events are the events about an endpoint that this app emits itself.
+"""
 
 import re
 from collections.abc import Iterable, Iterator, Mapping
@@ -17,14 +21,14 @@ HEADERS: Final = {
     "webhook-signature": "One or more signatures: `v1,` and the base64-encoded HMAC-SHA256 of id, timestamp "
     "and body.",
 }
-_ID: Final = "evt_01KB5C7Q2M8ZVJ4W6XTRNEHDG3"
-_WEBHOOK: Final = {"webhook_id": "whk_01KB5C7Q2M8ZVJ4W6XTRNEHDG3"}
+_EXAMPLE_EVENT_ID: Final = "evt_01KB5C7Q2M8ZVJ4W6XTRNEHDG3"
+_EXAMPLE_WEBHOOK_DATA: Final = {"webhook_id": "whk_01KB5C7Q2M8ZVJ4W6XTRNEHDG3"}
 
 
 def build_webhooks_section(
     types: Iterable[EventType], components: dict[str, Any] | None = None
 ) -> dict[str, Any]:
-    """Return a path item for each event type, and add the definitions that they use to `components`."""
+    """Return the OpenAPI path item of each event type. Add their shared definitions to `components`."""
     schemas = envelope_schemas(types, {} if components is None else components)
     return {event_type.name: {"post": _build_operation(event_type, schema)} for event_type, schema in schemas}
 
@@ -69,7 +73,7 @@ def _envelope_schema(event_type: EventType, data: Schema) -> dict[str, Any]:
 def envelope_example(event_type: EventType) -> dict[str, Any]:
     """Return an example envelope for an event type."""
     return {
-        "id": _ID,
+        "id": _EXAMPLE_EVENT_ID,
         "type": event_type.name,
         "api_version": "2026-10-01",
         "occurred_at": "2026-10-01T12:00:00.000Z",
@@ -139,19 +143,19 @@ OPERATIONAL_TYPES: Final = (
     ),
     EventType(
         "webhook.ping",
-        description="A probe by an open circuit breaker when no delivery is due.",
-        example=_WEBHOOK,
+        description="Tests the receiver while the circuit breaker is open and no delivery is due.",
+        example=_EXAMPLE_WEBHOOK_DATA,
     ),
     EventType(
         "webhook.disabled",
         description="A webhook was disabled automatically.",
-        example={**_WEBHOOK, "reason": "gone"},
+        example={**_EXAMPLE_WEBHOOK_DATA, "reason": "gone"},
     ),
     EventType(
         "webhook.warning",
         description="A webhook redirects, or will be disabled if it continues to fail.",
         example={
-            **_WEBHOOK,
+            **_EXAMPLE_WEBHOOK_DATA,
             "reason": "failing",
             "failing_since": "2026-09-28T12:00:00.000Z",
             "progress": 0.6,
@@ -161,15 +165,15 @@ OPERATIONAL_TYPES: Final = (
     EventType(
         "webhook.recovered",
         description="A delivery succeeded after a warning, or the circuit breaker closed.",
-        example={**_WEBHOOK, "reason": "breaker_closed"},
+        example={**_EXAMPLE_WEBHOOK_DATA, "reason": "breaker_closed"},
     ),
     EventType(
         "webhook.attempt_exhausted",
-        description="A delivery failed permanently. This excludes the `cancelled` state.",
+        description="A delivery finished without success. This event is not sent for a canceled delivery.",
         example={
-            **_WEBHOOK,
+            **_EXAMPLE_WEBHOOK_DATA,
             "state": "exhausted",
-            "event_id": _ID,
+            "event_id": _EXAMPLE_EVENT_ID,
             "event_type": "order.paid",
             "attempts": 13,
             "error": "timeout",

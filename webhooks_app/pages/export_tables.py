@@ -28,16 +28,16 @@ class Table(NamedTuple):
 
 def _read_deliveries(actor: Actor, rows: QuerySet[Delivery], plan: ChunkPlan) -> Iterator[list[Row]]:
     with translation.override("en"):
-        labels = [
+        label_cases = [
             When(build_status_filter(key), then=Value(str(name))) for key, name in STATUS_LABELS.items()
         ]
     columns = ("endpoint_id", "event_id", "state", "state_name", "attempts", "last_error")
-    times = ("occurred_at", "created_at", "due_at", "first_delivered_at", "finished_at")
+    time_columns = ("occurred_at", "created_at", "due_at", "first_delivered_at", "finished_at")
     readable = readable_events(actor)
-    for chunk in read_chunks(rows.annotate(state_name=Case(*labels)), plan, *columns, *times):
+    for chunk in read_chunks(rows.annotate(state_name=Case(*label_cases)), plan, *columns, *time_columns):
         endpoints, event_ids = _load_endpoints(actor, rows.db, chunk), {row.event_id for row in chunk}
-        events = _load(Event.objects.using(rows.db), event_ids, "public_id", "type")
-        subjects = _load(readable, event_ids, "subject", "owner_kind", "owner_id")
+        events = _load_columns(Event.objects.using(rows.db), event_ids, "public_id", "type")
+        subjects = _load_columns(readable, event_ids, "subject", "owner_kind", "owner_id")
         yield [
             (
                 delivery_id(row.id, row.created_at),
@@ -48,7 +48,7 @@ def _read_deliveries(actor: Actor, rows: QuerySet[Delivery], plan: ChunkPlan) ->
                 row.state_name,
                 row.attempts,
                 row.last_error or None,
-                *(_format_time(getattr(row, name)) for name in times),
+                *(_format_time(getattr(row, name)) for name in time_columns),
             )
             for row in chunk
         ]
@@ -61,36 +61,39 @@ _ATTEMPT_COLUMNS: Final = (
 
 
 def _read_attempts(actor: Actor, rows: QuerySet[Attempt], plan: ChunkPlan) -> Iterator[list[Row]]:
-    times = ("created_at", "next_attempt_at")
-    for chunk in read_chunks(rows, plan, "endpoint_id", "delivery_id", *_ATTEMPT_COLUMNS, *times):
+    time_columns = ("created_at", "next_attempt_at")
+    for chunk in read_chunks(rows, plan, "endpoint_id", "delivery_id", *_ATTEMPT_COLUMNS, *time_columns):
         endpoints = _load_endpoints(actor, rows.db, chunk)
-        keys = {row.delivery_id for row in chunk} - {None}
-        created = _load(Delivery.objects.using(rows.db), keys, "created_at")
-        deliveries = {key: delivery_id(key, time) for key, (time,) in created.items() if time}
+        delivery_pks = {row.delivery_id for row in chunk} - {None}
+        creation_times = _load_columns(Delivery.objects.using(rows.db), delivery_pks, "created_at")
+        delivery_public_ids = {
+            pk: delivery_id(pk, created_at) for pk, (created_at,) in creation_times.items() if created_at
+        }
         yield [
             (
                 format_id("att", row.id.int),
                 *endpoints[row.endpoint_id],
-                deliveries.get(row.delivery_id),
+                delivery_public_ids.get(row.delivery_id),
                 *(None if (value := getattr(row, name)) == "" else value for name in _ATTEMPT_COLUMNS),
-                *(_format_time(getattr(row, name)) for name in times),
+                *(_format_time(getattr(row, name)) for name in time_columns),
             )
             for row in chunk
         ]
 
 
 def _load_endpoints(actor: Actor, alias: str, chunk: Sequence[Any]) -> dict[int, Sequence[Any]]:
-    keys = {row.endpoint_id for row in chunk}
-    endpoints = _load(Endpoint.objects.using(alias), keys, "public_id", "tenant_id")
+    """Return each endpoint's public ID and tenant ID. Omit the tenant if the actor cannot view endpoints."""
+    endpoint_pks = {row.endpoint_id for row in chunk}
+    endpoints = _load_columns(Endpoint.objects.using(alias), endpoint_pks, "public_id", "tenant_id")
     if find_missing_permissions(actor, ["view_endpoint"]):
-        return {key: (public_id, None) for key, (public_id, _) in endpoints.items()}
+        return {pk: (public_id, None) for pk, (public_id, _) in endpoints.items()}
     return endpoints
 
 
-def _load(rows: QuerySet[Any], keys: set[int], *columns: str) -> dict[int, Sequence[Any]]:
-    """Return column values by primary key. The values of a pruned or hidden row are None."""
-    found = rows.filter(InArray(F("pk"), list(keys))).values_list("pk", *columns)
-    return {**dict.fromkeys(keys, (None,) * len(columns)), **{key: values for key, *values in found}}
+def _load_columns(rows: QuerySet[Any], pks: set[int], *columns: str) -> dict[int, Sequence[Any]]:
+    """Return column values by primary key. If a row was pruned or is not in `rows`, its values are None."""
+    found = rows.filter(InArray(F("pk"), list(pks))).values_list("pk", *columns)
+    return {**dict.fromkeys(pks, (None,) * len(columns)), **{pk: values for pk, *values in found}}
 
 
 def _format_time(time: datetime | None) -> str | None:

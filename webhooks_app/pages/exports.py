@@ -1,4 +1,7 @@
-"""Stream deliveries or attempts as a file download, for the portal, the admin and the API."""
+"""Stream deliveries or attempts as a file download, for the portal, the admin and the API.
+
+Each download holds an export slot. The slots limit how many exports can run concurrently.
+"""
 
 from codecs import BOM_UTF8
 from collections.abc import AsyncIterator, Iterator
@@ -79,7 +82,7 @@ def stream_export(
         prefix = BOM_UTF8 if for_spreadsheet and file_format == CSV else b""
         yield prefix + encode_header(file_format, table.columns)
         for chunk in table.read(actor, rows, plan):
-            slot.acquire()
+            slot.acquire()  # Renew the slot, which would otherwise expire during a long download.
             yield encode_rows(file_format, table.columns, chunk)
 
     response = _ExportResponse(generate(), content_type=f"{MEDIA_TYPES[file_format]}; charset=utf-8")

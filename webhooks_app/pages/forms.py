@@ -19,7 +19,8 @@ from ..exceptions import ActionError, InvalidRequest
 from .texts import translated
 
 _MONTHS_PER_YEAR = 12
-# The user's language, while a page is displayed in another one. It determines how typed dates are read.
+# The user's own language, if the page is displayed in a different one, as the English-only admin is. Dates
+# that the user enters are parsed with the formats of this language.
 input_language: ContextVar[str | None] = ContextVar("input_language", default=None)
 
 
@@ -65,20 +66,24 @@ def _parse_localized(text: str, *format_names: str) -> datetime | None:
         for input_format in get_format(name, lang=input_language.get()):
             with suppress(ValueError):
                 parsed = datetime.strptime(text, input_format)
-                # The meaning of 01/02/2026 depends on the reader's country, not only on the language.
+                # Reject a month-first date such as 01/02/2026 if it could also be read as day-first. Its
+                # meaning depends on the user's country, not only on the language.
                 can_be_swapped = parsed.day <= _MONTHS_PER_YEAR and parsed.day != parsed.month
                 return None if can_be_swapped and input_format.startswith("%m") else parsed
     return None
 
 
 class TimestampField(forms.DateTimeField):
-    """A time in a format of the API or the active language, by default in the current time zone."""
+    """A time in one of the API's formats or the user's local formats.
+
+    A time without a UTC offset is in the current time zone. If `allow_age` is true, the field also accepts an
+    age such as "7d", which means seven days ago. Pass False for a time that must be in the future.
+    """
 
     widget = forms.DateTimeInput(attrs={"type": "datetime-local", "step": 1}, format="%Y-%m-%dT%H:%M:%S")
 
     def __init__(self, *, allow_age: bool = True, **kwargs: Any) -> None:
         super().__init__(**kwargs)
-        # An age such as "7d" lies in the past, so it is not valid for an expiry time.
         self.allow_age = allow_age
 
     def to_python(self, value: Any) -> datetime | None:

@@ -59,7 +59,7 @@ def explain_unavailable_endpoint(delivery: Delivery) -> str:
 
 def describe_skipped(skipped: Sequence[SkippedEvent]) -> dict[str, list[str]]:
     """Group the IDs of skipped events by their translated reason."""
-    groups: dict[str, list[str]] = {}
+    event_ids_by_reason: dict[str, list[str]] = {}
     for each in skipped:
-        groups.setdefault(str(SKIP_REASON_LABELS[each.reason]), []).append(each.event_id)
-    return groups
+        event_ids_by_reason.setdefault(str(SKIP_REASON_LABELS[each.reason]), []).append(each.event_id)
+    return event_ids_by_reason

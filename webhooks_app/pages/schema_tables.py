@@ -14,7 +14,7 @@ from ..core.schema_variants import get_json_type, listed_values
 Row = dict[str, Any]
 
 _MAX_DEPTH: Final = 4
-_MAX_VALUES: Final = 50
+_MAX_LISTED_VALUES: Final = 50
 # Nested objects are expanded level by level while the table stays within this many rows.
 _MAX_ROWS: Final = 300
 
@@ -25,24 +25,33 @@ def field_rows(schema: Any, root: Schema) -> list[Row]:
     `root` is the normalized schema or OpenAPI document that references point into. All top-level
     fields are listed. An object is not expanded inside itself.
     """
+    # A position such as (2, 0) is the first field of the third top-level field. Sorting the rows by position
+    # puts each nested field below its parent.
     rows: dict[tuple[int, ...], Row] = {}
+    # The queue of schemas to expand, breadth first. Each entry has a schema, its dotted name, its position
+    # and the `id()` of each object schema that contains it. The loop appends to the queue.
     pending: list[tuple[Any, str, tuple[int, ...], frozenset[int]]] = [(schema, "", (), frozenset())]
     for current, path, position, ancestors in pending:
         if len(rows) >= _MAX_ROWS or len(position) >= _MAX_DEPTH:
             break
         parts = list(alternatives(current, root))
-        if not any("properties" in part for part in parts) and (items := _items(parts)):
+        # For an array, list the fields of its items.
+        if not any("properties" in part for part in parts) and (items := _collect_item_schemas(parts)):
             current, path = {"anyOf": items}, f"{path}[]"
             parts = list(alternatives(current, root))
         objects = [part for part in parts if "properties" in part]
-        fields = _fields(objects)
+        fields = _collect_fields(objects)
+        # Skip a nested object that is recursive or would make the table too long.
         if position and (ancestors.issuperset(map(id, objects)) or len(rows) + len(fields) > _MAX_ROWS):
             continue
-        required, inside = _required(current, root), ancestors.union(map(id, objects))
+        required_names, field_ancestors = (
+            _find_required_names(current, root),
+            ancestors.union(map(id, objects)),
+        )
         for index, (name, schemas) in enumerate(fields.items()):
-            field, dotted = {"allOf": schemas}, f"{path}.{name}" if path else name
-            rows[(*position, index)] = field_row(dotted, field, root, required=name in required)
-            pending.append((field, dotted, (*position, index), inside))
+            field, dotted_name = {"allOf": schemas}, f"{path}.{name}" if path else name
+            rows[(*position, index)] = field_row(dotted_name, field, root, required=name in required_names)
+            pending.append((field, dotted_name, (*position, index), field_ancestors))
     return [rows[position] for position in sorted(rows)]
 
 
@@ -50,10 +59,10 @@ def field_row(name: str, schema: Any, root: Schema, *, required: bool, descripti
     """Return the row for one field or parameter."""
     descriptions = (part["description"] for part in alternatives(schema, root) if "description" in part)
     text = render_description(description or next(descriptions, ""))
-    return {"name": name, "type": _type_label(schema, root), "required": required, "description": text}
+    return {"name": name, "type": _format_type(schema, root), "required": required, "description": text}
 
 
-def _fields(objects: Sequence[Schema]) -> dict[str, list[Any]]:
+def _collect_fields(objects: Sequence[Schema]) -> dict[str, list[Any]]:
     fields: dict[str, list[Any]] = {}
     for each in objects:
         for name, schema in each["properties"].items():
@@ -62,30 +71,31 @@ def _fields(objects: Sequence[Schema]) -> dict[str, list[Any]]:
     return fields
 
 
-def _items(parts: Sequence[Schema]) -> list[Any]:
+def _collect_item_schemas(parts: Sequence[Schema]) -> list[Any]:
     items = (item for part in parts for item in (*part.get("prefixItems", ()), part.get("items", False)))
     return [item for item in items if item is not False]
 
 
-def _required(schema: Any, root: Schema) -> set[str]:
+def _find_required_names(schema: Any, root: Schema) -> set[str]:
     """Return the properties that are required directly or by every object in a union."""
 
-    def direct(node: Any) -> set[str]:
+    def find_directly_required(node: Any) -> set[str]:
         return {name for part in alternatives(node, root, ("allOf",)) for name in part.get("required", ())}
 
-    names = direct(schema)
+    names = find_directly_required(schema)
     for part in alternatives(schema, root, ("allOf",)):
         for branches in (part[keyword] for keyword in UNIONS if keyword in part):
-            objects = [
-                direct(branch)
+            required_per_branch = [
+                find_directly_required(branch)
                 for branch in branches
                 if any(each.keys() & {"properties", "required"} for each in alternatives(branch, root))
             ]
-            names |= set.intersection(*objects) if objects else set()
+            names |= set.intersection(*required_per_branch) if required_per_branch else set()
     return names
 
 
-def _type_label(schema: Any, root: Schema, depth: int = 0) -> str:
+def _format_type(schema: Any, root: Schema, depth: int = 0) -> str:
+    """Return a description of a schema's type, such as "array of string" or "string: paid, refunded"."""
     parts = list(alternatives(schema, root))
     labels: list[str] = []
     values: dict[str, Any] = {}
@@ -99,17 +109,18 @@ def _type_label(schema: Any, root: Schema, depth: int = 0) -> str:
             "time" if (each, part.get("format")) == ("string", "date-time") else each for each in types
         ]
     labels = list(dict.fromkeys(labels))
+    # The schema declares no type, or it is a union of null and the empty schema, which allows any value.
     if labels in ([], ["null"]) and (not labels or {} in parts):
         return "any"
-    if "array" in labels and depth < _MAX_DEPTH and (items := _items(parts)):
-        labels[labels.index("array")] = f"array of {_type_label({'anyOf': items}, root, depth + 1)}"
+    if "array" in labels and depth < _MAX_DEPTH and (items := _collect_item_schemas(parts)):
+        labels[labels.index("array")] = f"array of {_format_type({'anyOf': items}, root, depth + 1)}"
     choices = [
         value if isinstance(value, str) and value else json.dumps(value, ensure_ascii=False)
         for value in values.values()
         if value is not None
     ]
-    if len(choices) > _MAX_VALUES:
-        choices[_MAX_VALUES:] = ["…"]
+    if len(choices) > _MAX_LISTED_VALUES:
+        choices[_MAX_LISTED_VALUES:] = ["…"]
     return " | ".join(labels) + (f": {', '.join(choices)}" if choices else "")
 
 

@@ -1,4 +1,8 @@
-"""Reconstruct an attempt's request for display, and build a curl command that repeats it."""
+"""Reconstruct an attempt's request for display, and build a curl command that repeats it.
+
+An attempt does not store its whole request. The request is rebuilt from the event, the endpoint's current
+settings and the attempt's request summary, which records details such as the method and the header names.
+"""
 
 import hashlib
 import json
@@ -12,11 +16,11 @@ from django.utils.safestring import SafeString
 from django.utils.translation import gettext
 
 from .. import conf
-from ..core import headers as names
 from ..core.curl_command import format_curl_command
 from ..core.extensions import ExtensionError
 from ..core.formats import Content, add_attributes
 from ..core.formats.traits import get_traits
+from ..core.headers import is_secret
 from ..core.request_summary import RequestSummary, parse_summary
 from ..core.signing import SigningError
 from ..core.untrusted import escape_unprintable
@@ -31,13 +35,13 @@ from ..pipeline.payloads import read_payloads
 from . import texts
 
 MASK: Final = "********"
-# The value of a secret or unknown header is None.
+# A header's name and value. The value is None if it is secret or unknown.
 Header = tuple[str, str | None]
 
 
 @dataclass(frozen=True, slots=True)
 class RequestPreview:
-    """A delivery's body and curl command, which is "" if none can be offered, with notes about both."""
+    """A delivery's body and curl command, each with a note. `command` is "" if it cannot be offered."""
 
     body: SafeString | str
     body_note: str = ""
@@ -48,8 +52,8 @@ class RequestPreview:
 class RequestDisplay:
     """Shows the requests of a delivery, or the test requests of an endpoint if `delivery` is None.
 
-    The user must be allowed to read the event. Without `show_settings`, the URL's path and the values of all
-    custom headers are hidden.
+    The caller must check that the user may read the event. If `show_settings` is false, the URL's path and
+    the values of all custom headers are hidden.
     """
 
     def __init__(self, endpoint: Endpoint, delivery: Delivery | None, *, show_settings: bool = True) -> None:
@@ -64,8 +68,10 @@ class RequestDisplay:
         headers: Sequence[Header]
         if self._config.is_http:
             first_line = f"{summary.method} {self._format_url(attempt)}"
-            custom = self._list_custom_headers(summary.header_names, is_known=self._is_current(attempt))
-            headers = self._list_headers(message, signatures, custom)
+            custom_headers = self._list_custom_headers(
+                summary.header_names, are_values_known=self._is_unedited_since(attempt)
+            )
+            headers = self._list_headers(message, signatures, custom_headers)
         else:
             first_line = texts.host(attempt.url)
             headers = (
@@ -82,7 +88,7 @@ class RequestDisplay:
             return gettext("These headers were not recorded. They are estimated from the current settings.")
         if not attempt.signature:
             return gettext("The signature of this attempt is not stored.")
-        if summary.header_names and not self._is_current(attempt):
+        if summary.header_names and not self._is_unedited_since(attempt):
             return gettext("The webhook was edited after this attempt, so custom header values are hidden.")
         return ""
 
@@ -91,7 +97,7 @@ class RequestDisplay:
 
         Args:
             attempts: The delivery's attempts, newest first.
-            may_sign: Give the command a new signature. Otherwise it has the last stored signature.
+            may_sign: Whether to give the command a new signature instead of the last stored one.
         """
         if self._content is None:
             return None
@@ -111,8 +117,9 @@ class RequestDisplay:
                 "Most servers accept this signature for five minutes. Reload the page for a new one."
             )
             return replace(preview, command=command, command_note=note)
+        # A stored signature contains "…" if it was truncated or omitted for security.
         is_complete = attempt.signature and attempt.request_summary and "…" not in attempt.signature
-        if not (is_complete and is_same_body and self._is_current(attempt)):
+        if not (is_complete and is_same_body and self._is_unedited_since(attempt)):
             return preview
         note = gettext(
             "Most servers reject signatures older than five minutes. Resend the event to get a new signature."
@@ -124,26 +131,32 @@ class RequestDisplay:
         message = replace(message, timestamp=int(timezone.now().timestamp()))
         try:
             config = self._config
+            # Resolve any references to an external secret store.
             if config.secret_scope is not None:
                 config = run_steps(resolve_config(config, message.timestamp), https.transport().post)
             signatures = https.sign_message(config, message)
         except (CredentialError, ExtensionError, OutOfResources, SigningError):
             return ""
-        # The values of a custom scheme are never shown, because they can contain the secret itself.
-        is_custom = ": …" in https.serialize_signatures(signatures)
-        return "" if is_custom else self._build_command(message, signatures)
+        # The signatures of a custom scheme are never shown, because they can contain the secret itself.
+        # `serialize_signatures()` replaces them with "…".
+        has_custom_scheme = ": …" in https.serialize_signatures(signatures)
+        return "" if has_custom_scheme else self._build_command(message, signatures)
 
     def _build_command(self, message: Message, signatures: https.Headers) -> str:
-        custom = self._list_custom_headers([name for name, _ in self._config.headers], is_known=True)
-        headers = self._list_headers(replace(message, traceparent=None), signatures, custom)
+        custom_headers = self._list_custom_headers(
+            [name for name, _ in self._config.headers], are_values_known=True
+        )
+        headers = self._list_headers(replace(message, traceparent=None), signatures, custom_headers)
+        # `sealed_url` holds an encrypted URL. Such a URL is a credential, so the command must not contain it.
         url = None if self._endpoint.sealed_url else self._endpoint.url
         return format_curl_command(self._config.method, url, headers, message.content.body)
 
-    def _is_current(self, attempt: Attempt) -> bool:
+    def _is_unedited_since(self, attempt: Attempt) -> bool:
         """Return whether the endpoint has not been edited since the attempt."""
         return self._endpoint.updated_at <= attempt.created_at
 
     def _get_summary(self, attempt: Attempt) -> RequestSummary:
+        """Return the attempt's stored request summary, or an estimate from the current settings."""
         started_at = attempt.created_at - timedelta(milliseconds=attempt.duration_ms)
         header_names = tuple(name for name, _ in self._config.headers)
         estimate = RequestSummary(int(started_at.timestamp()), self._config.method, header_names)
@@ -152,9 +165,9 @@ class RequestDisplay:
     def _format_url(self, attempt: Attempt) -> str:
         if not self._show_settings:
             return texts.host(attempt.url)
-        if not self._is_current(attempt):
+        if not self._is_unedited_since(attempt):
             return attempt.url
-        # The attempt has only the start of a long URL.
+        # Use the endpoint's URL, because the attempt stores only the start of a long URL.
         url, _, query = self._endpoint.url.partition("?")
         return f"{url}?{MASK}" if query else url
 
@@ -165,33 +178,37 @@ class RequestDisplay:
             message_id = get_traits(options.format).get_message_id(
                 attempt.event_id, attempt.event_type, self._config.public_id, self._delivery.pk
             )
-        # Without the body, only the default format's media type is known.
-        unknown = Content(b"") if self._endpoint.format == "envelope" else Content(b"", "")
+        # If the body is not available, the media type is known only for the default format, `envelope`.
+        placeholder_content = Content(b"") if self._endpoint.format == "envelope" else Content(b"", "")
         return Message(
             event_id=message_id,
             event_type=attempt.event_type,
-            content=self._content or unknown,
+            content=self._content or placeholder_content,
             attempt_id=attempt.public_id,
             number=attempt.number,
             timestamp=summary.timestamp,
             traceparent=summary.traceparent,
         )
 
-    def _list_custom_headers(self, header_names: Sequence[str], *, is_known: bool) -> list[Header]:
-        values = {
+    def _list_custom_headers(self, header_names: Sequence[str], *, are_values_known: bool) -> list[Header]:
+        visible_values = {
             header["name"]: header.get("value")
             for header in self._endpoint.headers
-            if is_known and self._show_settings and not names.is_secret(header["name"], header.get("secret"))
+            if are_values_known
+            and self._show_settings
+            and not is_secret(header["name"], header.get("secret"))
         }
-        token: list[Header] = [("Authorization", None)] if is_known and self._config.oauth else []
-        return [*((name, values.get(name)) for name in header_names), *token]
+        oauth_headers: list[Header] = (
+            [("Authorization", None)] if are_values_known and self._config.oauth else []
+        )
+        return [*((name, visible_values.get(name)) for name in header_names), *oauth_headers]
 
     def _list_headers(
-        self, message: Message, signatures: https.Headers, custom: list[Header]
+        self, message: Message, signatures: https.Headers, custom_headers: list[Header]
     ) -> list[Header]:
         built_in = https.build_request_headers(replace(self._config, headers=()), message, signatures)
         reserved = {name.lower() for name, _ in built_in}
-        return [*built_in, *((name, value) for name, value in custom if name.lower() not in reserved)]
+        return [*built_in, *((name, value) for name, value in custom_headers if name.lower() not in reserved)]
 
 
 def _parse_signatures(attempt: Attempt) -> https.Headers:

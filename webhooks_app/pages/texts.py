@@ -25,7 +25,8 @@ ID_SUFFIX_LENGTH = 5
 def translated(text: str) -> str:
     """Translate a `Text` message into the active language. Other strings are returned unchanged.
 
-    Messages about another party's server stay in English, because the translations say "your server".
+    A failure message whose possessive is not "Your", such as "Their server ...", stays in English, because
+    the translations always say "your server".
     """
     if not text or not isinstance(text, Text) or text.parts.get("possessive", "Your") != "Your":
         return text
@@ -79,8 +80,8 @@ def render_body(text: bytes | memoryview | None) -> SafeString | str:
 
 def _measure_depth(text: bytes) -> int:
     """Return the maximum bracket nesting depth, including brackets inside strings."""
-    steps = (1 if each in b"[{" else -1 for each in re.findall(rb"[\[\]{}]", text))
-    return max(accumulate(steps), default=0)
+    depth_changes = (1 if each in b"[{" else -1 for each in re.findall(rb"[\[\]{}]", text))
+    return max(accumulate(depth_changes), default=0)
 
 
 # JSON fields that commonly hold an error message.
@@ -93,6 +94,7 @@ def extract_error_message(body: bytes | memoryview | None) -> str:
         value = json.loads(bytes(body or b"null"))
     except (ValueError, RecursionError):
         value = bytes(body or b"").decode("utf-8", "replace").strip()
+    # Look up to two levels deep, as in {"error": {"message": "..."}}.
     for _ in range(2):
         if isinstance(value, dict):
             value = next((value[name] for name in _ERROR_FIELDS if value.get(name)), None)
@@ -126,9 +128,9 @@ class EndpointNames(NamedTuple):
 def get_endpoint_names(endpoint: Endpoint) -> EndpointNames:
     """Return the owner and label of an endpoint.
 
-    The owner is "" for a platform endpoint. The label is the description, falling back to the host name or
-    the broker destination. A host name is followed by the end of the endpoint's ID, because several endpoints
-    can share a host and their paths can be secret.
+    The owner is "" for a platform endpoint, which has no tenant or partner. The label is the description, or
+    the host name or broker destination if there is no description. Several endpoints can share a host, and
+    their paths can be secret, so the last characters of the endpoint's ID are appended to a host name.
     """
     owner = endpoint.owner_name or endpoint.tenant_id or endpoint.partner_id or ""
     is_http = endpoint.kind == "https"

@@ -10,13 +10,13 @@ from django.template.loader import select_template
 from .. import conf
 from .endpoint_form.delivery import get_scheme_label
 
-_LANGUAGES: Final = {"Python": "py", "JavaScript": "js"}
-# These schemes use the templates of another scheme.
+_EXTENSIONS_BY_LANGUAGE: Final = {"Python": "py", "JavaScript": "js"}
+# Maps a scheme to another scheme whose templates it uses if it has none of its own.
 _SHARED_TEMPLATES: Final = {"rfc9421-es256": "rfc9421", "svix": "v1"}
 
 
 def build_samples(schemes: Iterable[str]) -> dict[str, dict[str, str]]:
-    """Return the code for each scheme, by the scheme's label and the programming language."""
+    """Return the code samples for signature schemes, as `{scheme label: {programming language: code}}`."""
     return {get_scheme_label(scheme): _render_snippets(scheme) for scheme in schemes}
 
 
@@ -24,7 +24,7 @@ def _render_snippets(scheme: str) -> dict[str, str]:
     context = {"scheme": scheme, "header": conf.current().SHA256_HEADER}
     names = (scheme, _SHARED_TEMPLATES.get(scheme, scheme))
     snippets = {}
-    for language, extension in _LANGUAGES.items():
+    for language, extension in _EXTENSIONS_BY_LANGUAGE.items():
         with suppress(TemplateDoesNotExist):
             template = select_template(
                 [f"webhooks_app/verification/{name}.{extension}.txt" for name in names]

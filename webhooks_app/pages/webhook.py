@@ -46,7 +46,7 @@ DISABLED_REASONS: Final[Mapping[str, str | Promise]] = {
     _REASON.EXPIRED: _("because it expired"),
     _REASON.PARTNER_CHANGED: _("because its tenant no longer belongs to the partner that set the URL"),
 }
-_RATE_LIMITS: Final = {
+_RATE_LIMIT_MESSAGES: Final = {
     "webhook": _("This webhook has reached its rate limit."),
     "tenant": _("The account has reached the rate limit that all of its webhooks share."),
     "host": _("The rate limit for requests to this host has been reached."),
@@ -54,13 +54,16 @@ _RATE_LIMITS: Final = {
 }
 
 
-def get_waiting_reason(endpoint: Endpoint, metrics: Report) -> str:
-    """Return why pending deliveries are held back, or "" if they are not or a banner explains it."""
-    if not metrics.waiting or not endpoint.state.enabled or endpoint.state.paused:
+def get_waiting_reason(endpoint: Endpoint, report: Report) -> str:
+    """Return why an endpoint's pending deliveries are held or delayed, or "" if they are not.
+
+    Also return "" for a disabled or paused endpoint, because a banner on the page already explains that.
+    """
+    if not report.waiting or not endpoint.state.enabled or endpoint.state.paused:
         return ""
-    if held := get_hold_reason(endpoint.state):
-        return held
-    health = Health(conf.current().DATABASE, endpoint, metrics.now)
+    if hold_reason := get_hold_reason(endpoint.state):
+        return hold_reason
+    health = Health(conf.current().DATABASE, endpoint, report.now)
     if health.hold_until:
         until = texts.format_timestamp(health.hold_until, seconds=True)
         return gettext("The receiving server asked for a pause until {time}.").format(
@@ -68,29 +71,32 @@ def get_waiting_reason(endpoint: Endpoint, metrics: Report) -> str:
         )
     if health.limited_by:
         explanation = gettext("The events are sent automatically as the limit allows.")
-        return f"{_RATE_LIMITS[health.limited_by]} {explanation}"
+        return f"{_RATE_LIMIT_MESSAGES[health.limited_by]} {explanation}"
     return ""
 
 
-def build_metrics_context(metrics: Report, period: Period) -> dict[str, Any]:
+def build_metrics_context(report: Report, period: Period) -> dict[str, Any]:
     """Return the template context with the totals and charts of a period."""
-    totals = sum_metrics(metrics.spans)
+    totals = sum_metrics(report.spans)
     delivered, retried, failed = _count_outcomes(totals)
-    times = [each.latency for each in metrics.spans]
+    latencies = [each.latency for each in report.spans]
     return {
         "delivered": delivered,
         "retried": retried,
         "failed": failed,
-        "recovered": metrics.recovered,
+        "recovered": report.recovered,
         "share": delivered_percentage(delivered, failed),
         "latency": totals.latency,
-        "chart": _build_period_chart(metrics, period),
-        "curves": build_latency_curves([(each.p50_ms, each.p95_ms) for each in times]),
+        "chart": _build_period_chart(report, period),
+        "curves": build_latency_curves([(each.p50_ms, each.p95_ms) for each in latencies]),
     }
 
 
 def delivered_percentage(delivered: int, failed: int) -> float | None:
-    """Return the share of successful deliveries. It never rounds to 100% while any delivery is failed."""
+    """Return the percentage of deliveries that succeeded, or None if there are no deliveries.
+
+    If any delivery failed, the result is at most 99.9, so that it is not displayed as 100%.
+    """
     if not failed:
         return 100.0 if delivered else None
     return min(99.9, 100 * delivered / (delivered + failed))
@@ -101,22 +107,25 @@ def _count_outcomes(metrics: Metrics) -> tuple[int, int, int]:
     return delivered, retried, failed
 
 
-def _build_period_chart(metrics: Report, period: Period) -> Chart:
+def _build_period_chart(report: Report, period: Period) -> Chart:
     # Use the current UTC offset for all labels, so that a daylight saving change does not shift them.
-    local_now = localtime(metrics.now)
+    local_now = localtime(report.now)
     timestamps = [
-        *(local_now - (metrics.now - each) for each in period.get_interval_starts(metrics.now)),
+        *(local_now - (report.now - each) for each in period.get_interval_starts(report.now)),
         local_now,
     ]
-    names = [date_format(each, period.long_format) for each in timestamps]
-    spans = [
+    time_labels = [date_format(each, period.long_format) for each in timestamps]
+    intervals = [
         (begin if period.length == DAY else f"{begin}–{end}", *_count_outcomes(each))
-        for (begin, end), each in zip(pairwise(names), metrics.spans, strict=True)
+        for (begin, end), each in zip(pairwise(time_labels), report.spans, strict=True)
     ]
-    # The x-axis has space for four or five labels, followed by the current time.
-    step = period.spans // (5 if period.spans % 4 else 4)
-    marks = (*timestamps[:-1:step], timestamps[-1])
-    return replace(build_chart(spans), labels=[date_format(each, period.short_format) for each in marks])
+    # The x-axis has space for four or five labels, followed by the current time. `period.spans` is the number
+    # of intervals.
+    intervals_per_label = period.spans // (5 if period.spans % 4 else 4)
+    axis_times = (*timestamps[:-1:intervals_per_label], timestamps[-1])
+    return replace(
+        build_chart(intervals), labels=[date_format(each, period.short_format) for each in axis_times]
+    )
 
 
 @dataclass(frozen=True, slots=True)
@@ -130,7 +139,7 @@ class ResponseCount:
 
 
 def count_responses(metrics: Sequence[Metrics], *, possessive: str = "Their") -> list[ResponseCount]:
-    """Return the response breakdown. `possessive` is the possessive that starts a failure message."""
+    """Return the count of each kind of response. `possessive` starts a failure message, such as "Your"."""
     max_count = max((each.attempts for each in metrics), default=1)
     return [
         ResponseCount(
@@ -153,10 +162,12 @@ def _label_response(metrics: Metrics, possessive: str) -> str:
 def summarize_configuration(endpoint: Endpoint, now: datetime) -> dict[str, str]:
     """Return an endpoint's subscriptions, format, signature schemes and retry limit, keyed by label."""
     delays = get_endpoint_policy(endpoint).waits
-    attempts = gettext("Up to {count}").format(count=len(delays) + 1)
+    attempts_text = gettext("Up to {count}").format(count=len(delays) + 1)
     if sum(delays) >= 60:
-        span = timesince(now, now + timedelta(seconds=sum(delays)))
-        attempts = gettext("Up to {count} within {span}").format(count=len(delays) + 1, span=span)
+        retry_duration = timesince(now, now + timedelta(seconds=sum(delays)))
+        attempts_text = gettext("Up to {count} within {span}").format(
+            count=len(delays) + 1, span=retry_duration
+        )
     payload_format = (
         endpoint.format if endpoint.payload_mode == "thin" else f"{endpoint.format}, {endpoint.payload_mode}"
     )
@@ -170,7 +181,7 @@ def summarize_configuration(endpoint: Endpoint, now: datetime) -> dict[str, str]
         gettext("Payload format"): payload_format,
         gettext("Signature scheme"): ", ".join(get_current_schemes(endpoint.secrets.all()))
         or texts.EMPTY_VALUE,
-        gettext("Attempts"): attempts,
+        gettext("Attempts"): attempts_text,
     }
 
 
@@ -184,17 +195,20 @@ def summarize_event_types(events: Sequence[str]) -> str:
     return listed or gettext("No event types")
 
 
-def build_day_chart(metrics: Overview, now: datetime) -> Chart:
+def build_day_chart(overview: Overview, now: datetime) -> Chart:
     """Return the chart of the last 24 hours, up to `now`."""
-    timestamps = _list_hours(now)
-    names = [
-        date_format(localtime(timestamp), "H:i") for timestamp in (*timestamps, timestamps[-1] + _HOUR, now)
+    hour_starts = _list_hours(now)
+    time_labels = [
+        date_format(localtime(timestamp), "H:i") for timestamp in (*hour_starts, hour_starts[-1] + _HOUR, now)
     ]
-    spans = [
+    intervals = [
         (f"{begin}–{end}", *counts)
-        for begin, end, counts in zip(names, names[1:], _count_by_hour(metrics, timestamps), strict=False)
+        for begin, end, counts in zip(
+            time_labels, time_labels[1:], _count_by_hour(overview, hour_starts), strict=False
+        )
     ]
-    return replace(build_chart(spans), labels=(*names[:24:6], names[-1]))
+    # Label every sixth hour and the current time.
+    return replace(build_chart(intervals), labels=(*time_labels[:24:6], time_labels[-1]))
 
 
 def _list_hours(now: datetime) -> list[datetime]:
@@ -224,16 +238,16 @@ class EndpointRow:
 def build_endpoint_rows(
     endpoints: Sequence[Endpoint], now: datetime, *, possessive: str = "Their", include_ignored: bool = False
 ) -> list[EndpointRow]:
-    """Build the rows of the endpoint list. `possessive` is the possessive that starts a failure message."""
-    metrics = summarize_endpoints(
+    """Build the rows of the endpoint list. `possessive` starts a failure message, such as "Your"."""
+    summaries = summarize_endpoints(
         conf.current().DATABASE, endpoints, now, possessive=possessive, include_ignored=include_ignored
     )
-    timestamps = _list_hours(now)
+    hour_starts = _list_hours(now)
     return [
         EndpointRow(
             each,
-            build_chart([("", *counts) for counts in _count_by_hour(each, timestamps)]),
+            build_chart([("", *counts) for counts in _count_by_hour(each, hour_starts)]),
             *_count_outcomes(each.day),
         )
-        for each in metrics
+        for each in summaries
     ]

@@ -60,7 +60,15 @@ _CURSOR: Final = re.compile(r"([0-9]{1,18})-([0-9]{1,18})")
 
 @dataclass(frozen=True, slots=True)
 class DeliveryRow:
-    """A row of the delivery list. `event_title` is the event's subject, owner or ID."""
+    """A row of the delivery list.
+
+    Attributes:
+        name: The endpoint's label.
+        event_title: The event's subject, sequence owner or ID.
+        state: The display status, which is a key of STATUS_LABELS.
+        response: A summary of the latest response, or the reason why the delivery is held.
+        is_readable: Whether the user may read the event's subject and payload.
+    """
 
     delivery: Delivery
     name: str
@@ -81,31 +89,33 @@ class DeliveryRow:
 
     @property
     def is_selectable(self) -> bool:
-        """Whether the delivery can be selected for a replay."""
+        """Whether the delivery can be selected for a replay. A notice about missed events cannot."""
         return not is_gap_notice(self.delivery)
 
 
 def build_delivery_rows(actor: Actor, deliveries: Sequence[Delivery]) -> list[DeliveryRow]:
     """Build the rows of a delivery list, hiding the subjects of events that the actor may not read."""
     prefetch_related_objects(deliveries, "endpoint__state", "event")
-    last, results = fetch_last_attempts(deliveries), []
-    readable = get_readable_event_ids(actor, [row.event for row in deliveries])
-    for row in deliveries:
-        state, event = get_display_status(row), row.event
-        held = get_hold_reason(row.endpoint.state) if state == "held" else ""
-        event_title = get_event_title(event) if event.pk in readable else ""
-        response = held or summarize_response(row, last.get(row.pk), possessive="Your")
-        results.append(
+    last_attempts, rows = fetch_last_attempts(deliveries), []
+    readable_event_ids = get_readable_event_ids(actor, [delivery.event for delivery in deliveries])
+    for delivery in deliveries:
+        state, event = get_display_status(delivery), delivery.event
+        hold_reason = get_hold_reason(delivery.endpoint.state) if state == "held" else ""
+        event_title = get_event_title(event) if event.pk in readable_event_ids else ""
+        response = hold_reason or summarize_response(
+            delivery, last_attempts.get(delivery.pk), possessive="Your"
+        )
+        rows.append(
             DeliveryRow(
-                row,
-                texts.get_endpoint_names(row.endpoint).label,
+                delivery,
+                texts.get_endpoint_names(delivery.endpoint).label,
                 event_title or event.public_id,
                 state,
                 response,
-                event.pk in readable,
+                event.pk in readable_event_ids,
             )
         )
-    return results
+    return rows
 
 
 @customer_view
@@ -113,35 +123,36 @@ def index(request: HttpRequest, actor: Actor) -> HttpResponse:
     """List or search deliveries, newest first. A POST request replays the selected deliveries."""
     if request.method == "POST":
         return replay_selected(request, actor)
-    form, results, next_cursor = DeliveryFilterForm(request.GET), list[Delivery](), ""
+    form, deliveries, next_cursor = DeliveryFilterForm(request.GET), list[Delivery](), ""
     if form.is_valid():
-        results, next_cursor = _fetch_page(form.select(actor), request.GET.get("before", ""))
-    state, selected = form.cleaned_data.get("state", ""), form.cleaned_data.get("webhook", "")
+        deliveries, next_cursor = _fetch_page(form.select(actor), request.GET.get("before", ""))
+    state, selected_endpoint_id = form.cleaned_data.get("state", ""), form.cleaned_data.get("webhook", "")
     query = {name: request.GET[name] for name in form.fields if name != "state" and request.GET.get(name)}
     endpoints = list(visible_endpoints(actor).order_by("-pk")[:MAX_MERGED_OWNERS])
-    if selected and all(each.public_id != selected for each in endpoints):
-        endpoints.append(get_endpoint(actor, selected))
-    forbidden = get_forbidden_types(actor)
-    older = next_cursor and urlencode({**query, "state": state, "before": next_cursor})
+    if selected_endpoint_id and all(each.public_id != selected_endpoint_id for each in endpoints):
+        endpoints.append(get_endpoint(actor, selected_endpoint_id))
+    forbidden_types = get_forbidden_types(actor)
+    next_page_query = next_cursor and urlencode({**query, "state": state, "before": next_cursor})
     response = render(
         request,
         "deliveries",
         form=form,
-        rows=build_delivery_rows(actor, results),
+        rows=build_delivery_rows(actor, deliveries),
         states=STATUS_LABELS,
         state=state,
-        types=[each.name for each in event_types() if each.name not in forbidden],
+        types=[each.name for each in event_types() if each.name not in forbidden_types],
         webhooks=[(each.public_id, texts.get_endpoint_names(each).label) for each in endpoints],
-        selected_webhook=selected,
+        selected_webhook=selected_endpoint_id,
         now=timezone.now(),
-        older=older,
+        older=next_page_query,
         query=urlencode(query),
         exports=EXPORT_LABELS,
         export_limit=conf.current().MAX_EXPORT_ROWS,
     )
-    # The first page of a text search can cover only the newest rows, so the browser continues once.
-    if older and not results and "q" in query and "before" not in request.GET:
-        response["Refresh"] = f"0; url=?{older}"
+    # The first page of a text search may have scanned only the newest rows. If it found nothing, make the
+    # browser load the next page automatically.
+    if next_page_query and not deliveries and "q" in query and "before" not in request.GET:
+        response["Refresh"] = f"0; url=?{next_page_query}"
     return response
 
 
@@ -150,18 +161,22 @@ def _fetch_page(selection: DeliverySelection, before: str) -> tuple[list[Deliver
 
     A filtered query scans a limited number of rows, so a short page can still have a next page.
     """
-    keys, cursor = ("event_id", "pk"), _CURSOR.fullmatch(before)
-    last = [int(part) for part in cursor.groups()] if cursor else None
+    key_columns, cursor = ("event_id", "pk"), _CURSOR.fullmatch(before)
+    previous_key = [int(part) for part in cursor.groups()] if cursor else None
 
-    def read(after: Key | None) -> tuple[list[Delivery], Key | None]:
-        candidates, lowest = selection.limit_scan(*keys)(after, PAGE_SIZE)
-        rows = selection.select_page().filter(candidates, build_range_filter(keys, after, lowest))
-        results = list(rows.order_by("-event_id", "-pk")[: PAGE_SIZE + 1])
-        if len(results) > PAGE_SIZE:
-            lowest = [results[PAGE_SIZE - 1].event_id, results[PAGE_SIZE - 1].pk]
-        return results[:PAGE_SIZE], lowest
+    def read_page(after: Key | None) -> tuple[list[Delivery], Key | None]:
+        candidates, lowest_key = selection.limit_scan(*key_columns)(after, PAGE_SIZE)
+        rows = selection.select_page().filter(candidates, build_range_filter(key_columns, after, lowest_key))
+        deliveries = list(rows.order_by("-event_id", "-pk")[: PAGE_SIZE + 1])
+        if len(deliveries) > PAGE_SIZE:
+            lowest_key = [deliveries[PAGE_SIZE - 1].event_id, deliveries[PAGE_SIZE - 1].pk]
+        return deliveries[:PAGE_SIZE], lowest_key
 
-    page, next_key = read(last) if selection.is_quick_scan(last) else skip_empty_pages(read, last)
+    page, next_key = (
+        read_page(previous_key)
+        if selection.is_quick_scan(previous_key)
+        else skip_empty_pages(read_page, previous_key)
+    )
     return page, "-".join(map(str, next_key or ()))
 
 
@@ -184,23 +199,38 @@ def export(request: HttpRequest, actor: Actor, table: str, file_format: str) -> 
 def detail(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
     """Show a delivery's status, the cause of any failure, and its attempts."""
     delivery = get_delivery(actor, id)
-    rows = Attempt.objects.using(conf.current().DATABASE).filter(delivery=delivery)
-    attempts = list(rows.order_by("-number")[:MAX_ATTEMPTS_SHOWN])
+    attempt_rows = Attempt.objects.using(conf.current().DATABASE).filter(delivery=delivery)
+    attempts = list(attempt_rows.order_by("-number")[:MAX_ATTEMPTS_SHOWN])
     for attempt in attempts:
+        # This avoids a query for each attempt.
         attempt.endpoint = delivery.endpoint
-    hidden, requests = find_hidden_responses(actor, attempts), RequestDisplay(delivery.endpoint, delivery)
+    unreadable_attempt_ids, request_display = (
+        find_hidden_responses(actor, attempts),
+        RequestDisplay(delivery.endpoint, delivery),
+    )
     url = delivery.endpoint.url
     details = [
-        describe_attempt(each, "Your", may_read=each.pk not in hidden, url=url, requests=requests)
+        describe_attempt(
+            each,
+            "Your",
+            may_read=each.pk not in unreadable_attempt_ids,
+            url=url,
+            request_display=request_display,
+        )
         for each in attempts
     ]
     fallback_cause = explain_failure(AttemptResult(error=delivery.last_error), possessive="Your", url=url)
     (row,) = build_delivery_rows(actor, [delivery])
-    unsendable = explain_unsendable_event(actor, delivery)
-    may_sign = not unsendable and actor.may(WEBHOOKS_REPLAY) and actor.may(WEBHOOKS_SECRETS)
-    preview = requests.preview(attempts, may_sign=may_sign) if row.is_readable else None
+    unsendable_reason = explain_unsendable_event(actor, delivery)
+    may_sign = not unsendable_reason and actor.may(WEBHOOKS_REPLAY) and actor.may(WEBHOOKS_SECRETS)
+    preview = request_display.preview(attempts, may_sign=may_sign) if row.is_readable else None
     excerpt = next(
-        (texts.extract_error_message(each.reply_body) for each in attempts[:1] if each.pk not in hidden), ""
+        (
+            texts.extract_error_message(each.reply_body)
+            for each in attempts[:1]
+            if each.pk not in unreadable_attempt_ids
+        ),
+        "",
     )
     return render(
         request,
@@ -211,7 +241,7 @@ def detail(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
         cause=get_latest_cause(details) or fallback_cause,
         response_excerpt=excerpt,
         preview=preview,
-        resend_error=unsendable or explain_unavailable_endpoint(delivery),
+        resend_error=unsendable_reason or explain_unavailable_endpoint(delivery),
         is_pending=delivery.state == PENDING,
         is_delivered=delivery.state == DELIVERED,
         now=timezone.now(),

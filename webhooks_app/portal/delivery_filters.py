@@ -61,14 +61,17 @@ class DeliveryFilterForm(PeriodForm):
     state = forms.ChoiceField(label=_("Status"), required=False, choices=STATUS_LABELS)
 
     def select(self, actor: Actor) -> DeliverySelection:
-        """Return the actor's deliveries that match the valid form. Raise NotFound for an unknown endpoint."""
+        """Return the actor's deliveries that match the filters.
+
+        The form must be valid. Raise NotFound if the `webhook` filter names an unknown endpoint.
+        """
         values, endpoints = self.cleaned_data, visible_endpoints(actor)
         if values["webhook"]:
             endpoints = endpoints.filter(pk=get_endpoint(actor, values["webhook"]).pk)
-        since = Q(created_at__gte=values["since"]) if values["since"] else Q()
+        since_condition = Q(created_at__gte=values["since"]) if values["since"] else Q()
         selection = DeliverySelection(
             endpoints=endpoints,
-            condition=build_status_filter(values["state"]) & since,
+            condition=build_status_filter(values["state"]) & since_condition,
             until=values["until"],
             is_dead=values["state"] in {"failed", "cancelled"},
         )

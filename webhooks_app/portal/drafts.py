@@ -1,4 +1,8 @@
-"""Preservation of form input when the session expires before the form is submitted."""
+"""Keep a form's input as a draft if the session expires before the form is submitted.
+
+For a user with a Django login, the draft is stored in the session. For a visitor who came through a portal
+link, `link_drafts` stores it in a cookie. Drafts never contain secrets.
+"""
 
 from typing import Final
 
@@ -13,7 +17,8 @@ from . import embedding, link_drafts
 SESSION_KEY: Final = "webhooks_portal_typed"
 # The draft must fit in a cookie, because some projects use cookie-based sessions.
 MAX_DRAFT_LENGTH: Final = 3_000
-# These inputs hold tokens and selections, not text that the user would want to copy.
+# `get_unsaved_input()` omits these inputs. They hold tokens and selections, not text that the user would want
+# to copy.
 _EXCLUDED_FIELDS: Final = {
     "csrfmiddlewaretoken",
     "once",
@@ -43,21 +48,24 @@ def require_login(request: HttpRequest) -> HttpResponse:
 
 def _save_draft(request: HttpRequest) -> HttpResponse:
     """Save the form in the session, which survives the login. The caller must check the CSRF token."""
-    if (text := _encode_draft(request)) and hasattr(request, "session"):
-        request.session[SESSION_KEY] = {"path": request.path, "form": text}
+    if (encoded_form := _encode_draft(request)) and hasattr(request, "session"):
+        request.session[SESSION_KEY] = {"path": request.path, "form": encoded_form}
     return redirect_to_login(request.path)
 
 
 def sign_link_draft(request: HttpRequest) -> str:
-    """Return the draft cookie for a form of an expired link session, or "" if it cannot be restored."""
+    """Return the draft cookie's value for a form that was submitted after its link session expired.
+
+    Return "" if the form cannot be restored.
+    """
     match = request.resolver_match
     if request.method != "POST" or match is None or match.url_name not in _RESTORABLE_VIEWS:
         return ""
     account = embedding.find_account(embedding.get_session_secret(request))
     if account is None or not embedding.has_valid_csrf_token(request):
         return ""
-    text = _encode_draft(request)
-    return text and link_drafts.sign_draft(link_drafts.LinkDraft(request.path, text), account)
+    encoded_form = _encode_draft(request)
+    return encoded_form and link_drafts.sign_draft(link_drafts.LinkDraft(request.path, encoded_form), account)
 
 
 def _encode_draft(request: HttpRequest) -> str:
@@ -67,8 +75,8 @@ def _encode_draft(request: HttpRequest) -> str:
     for name in [name for name in form if len(form.get(name, "")) > MAX_DRAFT_LENGTH // 4]:
         if len(form.urlencode()) > MAX_DRAFT_LENGTH:
             del form[name]
-    text = form.urlencode()
-    return text if len(text) <= MAX_DRAFT_LENGTH else ""
+    encoded_form = form.urlencode()
+    return encoded_form if len(encoded_form) <= MAX_DRAFT_LENGTH else ""
 
 
 def pop_draft(request: HttpRequest) -> QueryDict | None:

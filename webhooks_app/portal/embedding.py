@@ -1,4 +1,8 @@
-"""Portal link sessions, which let another site embed the portal without a Django login."""
+"""Link sessions, which let another site embed the portal without a Django login.
+
+Opening a single-use portal link starts a link session. The session's cookie holds a secret, optionally
+followed by a dot and a language code.
+"""
 
 import hashlib
 import hmac
@@ -15,12 +19,13 @@ from ..actions.access.portal_links import find_session_link, session_actor
 from ..routing import reverse_url
 
 COOKIE: Final = "webhooks_portal"
-# Marks a browser in which a link replaced the session of another account.
+# This cookie is set when a link replaces the session of another account, so that pages can warn the user.
 SWITCH_COOKIE: Final = "webhooks_portal_switched"
-# The cookie outlives its session, so that the portal can explain that the link has expired.
+# The session cookie outlives the session, so that the portal can explain that the link has expired.
 COOKIE_MAX_AGE_SECONDS: Final = 7 * 24 * 3600
-# Django's own CSRF tokens have the same length but use all letters.
-_CSRF_TOKEN: Final = re.compile(r"[0-9a-f]{64}")
+# A link session's CSRF token is hexadecimal. Django's tokens have the same length but use all letters and
+# digits, so this pattern distinguishes the two.
+_LINK_CSRF_TOKEN: Final = re.compile(r"[0-9a-f]{64}")
 
 
 class Account(NamedTuple):
@@ -44,11 +49,14 @@ def find_account(secret: str) -> Account | None:
 
 def is_link_form(request: HttpRequest) -> bool:
     """Return whether the submitted form was displayed in a link session."""
-    return bool(_CSRF_TOKEN.fullmatch(request.POST.get("csrfmiddlewaretoken", "")))
+    return bool(_LINK_CSRF_TOKEN.fullmatch(request.POST.get("csrfmiddlewaretoken", "")))
 
 
 def has_used_link(request: HttpRequest) -> bool:
-    """Return whether the visitor came through a link. For a submission, the form's token decides."""
+    """Return whether the visitor came through a portal link.
+
+    For a POST request, check the form's CSRF token. For other requests, check for the session cookie.
+    """
     return is_link_form(request) if request.method == "POST" else COOKIE in request.COOKIES
 
 
@@ -59,12 +67,12 @@ def set_cookie(request: HttpRequest, response: HttpResponse, name: str, value: s
         name, value, max_age=max_age, path=path, secure=is_secure, httponly=True, samesite="Lax"
     )
     if is_secure:
-        # Python supports the Partitioned attribute only from version 3.14.
+        # Python supports the Partitioned attribute only from version 3.14, so append it to SameSite's value.
         response.cookies[name]["samesite"] = "None; Partitioned"
 
 
 def get_link_actor(request: HttpRequest) -> Actor | None:
-    """Return the actor of the link session, or None if there is no active session."""
+    """Return the actor of the link session, or None if no session is active. Also set `request.has_link`."""
     secret = get_session_secret(request)
     actor = session_actor(secret) if secret else None
     request.has_link = actor is not None  # type: ignore[attr-defined]
@@ -72,7 +80,10 @@ def get_link_actor(request: HttpRequest) -> Actor | None:
 
 
 def get_csrf_token(request: HttpRequest) -> str:
-    """Return the session's CSRF token. Browsers do not send Django's CSRF cookie in cross-site iframes."""
+    """Return the link session's CSRF token.
+
+    Django's own token cannot be used, because browsers do not send its cookie in cross-site iframes.
+    """
     return hashlib.sha256(f"form:{request.COOKIES[COOKIE]}".encode()).hexdigest()
 
 

@@ -67,8 +67,8 @@ def describe_error(error: ActionError) -> tuple[str, str]:
     """Return the translated message and suggested fix for an error. The fix may be empty."""
     if isinstance(error, InvalidRequest):
         return " ".join(translated(message) for _, message in error.errors), translated(error.fix)
-    known = ERROR_MESSAGES.get(error.code, _NOT_FOUND if isinstance(error, NotFound) else None)
-    if known is None:
+    portal_texts = ERROR_MESSAGES.get(error.code, _NOT_FOUND if isinstance(error, NotFound) else None)
+    if portal_texts is None:
         return translated(error.message), translated(error.fix)
-    summary, fix = known
+    summary, fix = portal_texts
     return str(summary), str(fix)

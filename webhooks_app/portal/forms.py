@@ -30,7 +30,7 @@ def build_endpoint_form(request: HttpRequest, actor: Actor, endpoint: Endpoint |
 
 
 class RotateForm(SectionedForm):
-    """The overlap and the signature schemes of a secret rotation."""
+    """The options of a secret rotation. `overlap` is the number of hours until the old secret expires."""
 
     overlap = forms.TypedChoiceField(
         label=_("Expire the old secret"),
@@ -50,7 +50,7 @@ class RotateForm(SectionedForm):
             self.fields = {"overlap": self.fields["overlap"]}
 
     def clean(self) -> dict[str, Any]:
-        """Check the option that keeps the secret. The action's message names the API's fields."""
+        """Validate `keep_secret` here, because the action's error message would use the API's field names."""
         data = super().clean()
         if data.get("keep_secret") and (data.get("secret") or not data.get("signing")):
             message = _("To keep the current secret, select at least one scheme and do not enter a secret.")

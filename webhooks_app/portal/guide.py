@@ -27,11 +27,12 @@ MAX_ENDPOINTS_LISTED: Final = 50
 def events(request: HttpRequest, actor: Actor) -> HttpResponse:
     """List the event types with their fields, an example and the subscribed endpoints."""
     term = trim(request.GET.get("q", "")).lower()
-    selected = request.GET.get("type", "")
-    hidden = get_forbidden_types(actor)
-    types = tuple(each for each in event_types() if each.name not in hidden)
-    matches = search_event_types(term, selected, hidden=hidden)
-    webhooks = [
+    selected_type = request.GET.get("type", "")
+    forbidden_types = get_forbidden_types(actor)
+    types = tuple(each for each in event_types() if each.name not in forbidden_types)
+    matches = search_event_types(term, selected_type, hidden=forbidden_types)
+    # Each tuple holds an endpoint's ID, its label and the names of the event types that it subscribes to.
+    endpoints = [
         (
             row.public_id,
             texts.get_endpoint_names(row).label,
@@ -41,15 +42,17 @@ def events(request: HttpRequest, actor: Actor) -> HttpResponse:
     ]
     groups: list[Mapping[str, Any]] = list(group_event_types(matches))
     for each in (each for group in groups for each in group["types"]):
-        each["webhooks"] = [name for _, name, subscriptions in webhooks if each["type"].name in subscriptions]
+        each["webhooks"] = [
+            name for _, name, subscriptions in endpoints if each["type"].name in subscriptions
+        ]
     return render(
         request,
         "events",
         groups=groups,
         term=term,
-        selected=selected,
+        selected=selected_type,
         has_search=len(types) >= MIN_TYPES_FOR_SEARCH,
-        webhooks=webhooks,
+        webhooks=endpoints,
     )
 
 
@@ -66,17 +69,26 @@ def send_example(request: HttpRequest, actor: Actor) -> HttpResponse:
 @customer_view
 def security(request: HttpRequest, actor: Actor) -> HttpResponse:
     """Show how to verify signatures, and list the source IP addresses."""
-    webhooks = visible_endpoints(actor).filter(secrets__public_key__isnull=False, secrets__expires_at=None)
-    keys = webhooks.annotate(key=F("secrets__public_key")).order_by("-pk")[:MAX_ENDPOINTS_LISTED]
-    current_keys = visible_endpoints(actor).filter(secrets__scheme__isnull=False, secrets__expires_at=None)
-    in_use = " ".join(current_keys.order_by().values_list("secrets__scheme", flat=True).distinct()).split()
-    default = conf.policies()[conf.current().DEFAULT_POLICY].default_signing
+    with_public_key = visible_endpoints(actor).filter(
+        secrets__public_key__isnull=False, secrets__expires_at=None
+    )
+    public_key_rows = with_public_key.annotate(key=F("secrets__public_key")).order_by("-pk")[
+        :MAX_ENDPOINTS_LISTED
+    ]
+    with_current_secret = visible_endpoints(actor).filter(
+        secrets__scheme__isnull=False, secrets__expires_at=None
+    )
+    # A secret's `scheme` field can list several schemes, separated by spaces.
+    schemes_in_use = " ".join(
+        with_current_secret.order_by().values_list("secrets__scheme", flat=True).distinct()
+    ).split()
+    default_schemes = conf.policies()[conf.current().DEFAULT_POLICY].default_signing
     return render(
         request,
         "security",
-        samples=build_samples(sorted(set(in_use)) or default),
+        samples=build_samples(sorted(set(schemes_in_use)) or default_schemes),
         addresses=conf.current().SOURCE_ADDRESSES,
-        keys=[(texts.get_endpoint_names(row).label, row.key) for row in keys],
+        keys=[(texts.get_endpoint_names(row).label, row.key) for row in public_key_rows],
     )
 
 

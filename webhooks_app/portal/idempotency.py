@@ -15,6 +15,7 @@ from ..db import transactions
 from ..exceptions import ActionError, Conflict
 from ..models import IdempotencyRecord
 
+# The hidden input that holds a random token, which is new each time a page is rendered.
 FIELD_NAME: Final = "once"
 TOKEN_LIFETIME: Final = timedelta(days=1)
 

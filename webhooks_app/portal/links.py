@@ -20,7 +20,7 @@ from .page import add_security_headers, portal_view, render_error
 @require_GET
 @never_cache
 def use_link(request: HttpRequest, token: str) -> HttpResponse:
-    """Exchange a link for a session. After an error, the link stays unused so that the user can retry."""
+    """Exchange a link for a session. If an exception occurs, the link stays unused and can be retried."""
     with transaction.atomic(using=conf.current().DATABASE):
         return _start_session(request, token)
 
@@ -44,10 +44,11 @@ def _start_session(request: HttpRequest, token: str) -> HttpResponse:
 
 
 def _get_start_url(request: HttpRequest, account: embedding.Account) -> str:
-    """Return the URL of the account's unsaved form if it has one, or else of the endpoint list."""
-    home = reverse_url("webhooks_portal:webhooks", request=request)
-    if user := resolve_actor(request):
-        is_same_account = (user.scope, user.scope_id) == (account.scope, account.id)
-        return home if is_same_account else f"{home}?done=link_ignored"
+    """Return the URL of the account's unsaved form if there is one, and otherwise of the endpoint list."""
+    home_url = reverse_url("webhooks_portal:webhooks", request=request)
+    # A Django login takes precedence over a link. Warn the user if the link is for another account.
+    if logged_in_actor := resolve_actor(request):
+        is_same_account = (logged_in_actor.scope, logged_in_actor.scope_id) == (account.scope, account.id)
+        return home_url if is_same_account else f"{home_url}?done=link_ignored"
     draft = link_drafts.load_draft(request, account)
-    return f"{escape_uri_path(draft.path)}?done=restored" if draft else home
+    return f"{escape_uri_path(draft.path)}?done=restored" if draft else home_url

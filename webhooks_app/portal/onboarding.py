@@ -22,7 +22,7 @@ from .forms import RotateForm, build_endpoint_form
 from .idempotency import submit_once
 from .page import customer_view, render
 
-# Status codes that count as a rejection of an invalid signature.
+# In a signature test, these status codes show that the receiver rejected the invalid signature.
 REJECTION_STATUSES: Final = range(400, 500)
 
 
@@ -31,6 +31,7 @@ def add_endpoint(request: HttpRequest, actor: Actor) -> HttpResponse:
     """Show and validate the form for a new endpoint. After creating the endpoint, show its secret."""
     require(actor, WEBHOOKS_MANAGE)
     form, is_url_valid = build_endpoint_form(request, actor), False
+    # A submission with the "check" parameter only validates the URL, so the other fields can be invalid.
     if form.is_valid() or ("check" in request.POST and not form.has_error("url")):
         try:
             if "check" in request.POST:
@@ -74,7 +75,7 @@ def _show_keys(
     warnings: tuple[str, ...] = (),
     is_new: bool = False,
 ) -> HttpResponse:
-    """Render new keys directly in the POST response, so that they are never stored for a redirect."""
+    """Render new keys in the response to the POST request. A redirect would require storing them."""
     name = texts.get_endpoint_names(endpoint).label
     context: dict[str, Any] = {"endpoint": endpoint, "name": name, "keys": keys, "warnings": warnings}
     return render(
@@ -93,6 +94,7 @@ def show_test_result(request: HttpRequest, actor: Actor, id: str) -> HttpRespons
     attempt = get_attempt(actor, id)
     may_read = attempt.pk not in find_hidden_responses(actor, [attempt])
     endpoint = get_endpoint(actor, attempt.endpoint.public_id)
+    # A signature test sends a request with a deliberately invalid (forged) signature.
     is_forged, status = attempt.trigger == Attempt.Trigger.FORGED, attempt.http_status or 0
     return render(
         request,

@@ -79,7 +79,8 @@ RESULT_MESSAGES: Final = {
 }
 WARNING_RESULTS: Final = {"refused", "restored", "link_ignored"}
 
-_MENU: Final = {
+# The menu item to highlight on each page. All other pages highlight "webhooks".
+_MENU_ITEM_BY_URL_NAME: Final = {
     "deliveries": "deliveries",
     "delivery": "deliveries",
     "events": "events",
@@ -101,7 +102,11 @@ def portal_view(view: View) -> View:
 
 
 def customer_view(view: View) -> View:
-    """Decorate a view so that it requires a customer and receives the actor as its second argument."""
+    """Decorate a view so that it requires a tenant or partner.
+
+    The view receives the actor as its second argument. The actor comes from ACTOR_RESOLVER, or else from a
+    link session (see `embedding`).
+    """
 
     @wraps(view)
     def call_view(request: HttpRequest, actor: Actor | None, *args: Any, **kwargs: Any) -> HttpResponse:
@@ -115,7 +120,7 @@ def customer_view(view: View) -> View:
         except ActionError as error:
             return render_error(request, error)
 
-    # Link sessions use their own CSRF token. Django's CSRF protection is applied to other users below.
+    # Link sessions use their own CSRF token. For other users, `wrapper()` applies `csrf_protect()` itself.
     @csrf_exempt
     @never_cache
     @wraps(view)
@@ -143,7 +148,7 @@ def customer_view(view: View) -> View:
 def _call_with_link(
     view: View, request: HttpRequest, actor: Actor, *args: Any, **kwargs: Any
 ) -> HttpResponse:
-    """Call a view in a link session, after checking the CSRF token and loading any draft of its form."""
+    """Call a view in a link session. Check the CSRF token first, and restore any draft of the page's form."""
     if request.method == "POST" and not embedding.has_valid_csrf_token(request):
         return _render_session_changed(request, actor)
     draft = link_drafts.load_draft(request, embedding.Account(actor.scope, actor.scope_id, actor.environment))
@@ -151,12 +156,13 @@ def _call_with_link(
         return view(request, actor, *args, **kwargs)
     request.link_draft = draft  # type: ignore[attr-defined]
     response = view(request, actor, *args, **kwargs)
+    # Delete the draft, which the page now displays.
     link_drafts.store_draft(request, response, "")
     return response
 
 
 def _reject_non_customer(request: HttpRequest, actor: Actor | None) -> HttpResponse:
-    """Reject a user without a tenant or partner. Developers and staff also see which setting applies."""
+    """Reject a user without a tenant or partner. Show a configuration hint to staff, or if DEBUG is on."""
     message, fix = describe_error(PermissionDenied("this account is not a customer", code="no_customer"))
     if conf.current().ACTOR_RESOLVER is None:
         hint = (
@@ -243,7 +249,7 @@ def _render_session_changed(request: HttpRequest, actor: Actor) -> HttpResponse:
     return render(request, "session_changed", status=403, unsaved_input=get_unsaved_input(request))
 
 
-def render(request: HttpRequest, page: str, /, *, status: int = 200, **context: Any) -> HttpResponse:
+def render(request: HttpRequest, template_name: str, /, *, status: int = 200, **context: Any) -> HttpResponse:
     """Render a portal template with the shared context. Projects can override the templates."""
     match = request.resolver_match
     actor = getattr(request, "portal_actor", None)
@@ -252,20 +258,22 @@ def render(request: HttpRequest, page: str, /, *, status: int = 200, **context: 
     common = {
         "zone": timezone.get_current_timezone_name(),
         **_get_language_context(),
+        # This is a function, so the check runs only if a template uses it.
         "is_delayed": is_delayed,
         **(_get_permission_flags(actor) if actor else {}),
         "account_name": account_name,
         "notice": notice,
         "notice_is_warning": is_warning,
-        # Projects' copies of base.html from version 0.2.0 use these two names.
+        # Projects that copied base.html from version 0.2.0 of this package use the next two names.
         "done": notice,
         "is_partly": is_warning,
+        # The token with which `submit_once()` detects a duplicate submission.
         "once": token_urlsafe(12),
-        "menu": _MENU.get(match.url_name or "", "webhooks") if match else "",
+        "menu": _MENU_ITEM_BY_URL_NAME.get(match.url_name or "", "webhooks") if match else "",
     }
     if getattr(request, "has_link", False):
         common["csrf_token"] = embedding.get_csrf_token(request)
-    template = f"webhooks_app/portal/{page}.html"
+    template = f"webhooks_app/portal/{template_name}.html"
     return render_template(request, template, {**common, **context}, status=status)
 
 
@@ -280,22 +288,26 @@ def _get_account_name(actor: Actor) -> str:
 
 def _get_notice(request: HttpRequest, account_name: str, status: int) -> tuple[str, bool]:
     """Return the message for the top of the page, and whether it is a warning."""
-    result = request.GET.get("done", "") if request.method == "GET" and status == 200 else ""
-    message = str(RESULT_MESSAGES.get(result, ""))
+    result_key = request.GET.get("done", "") if request.method == "GET" and status == 200 else ""
+    message = str(RESULT_MESSAGES.get(result_key, ""))
     if account_name and getattr(request, "has_link", False) and embedding.SWITCH_COOKIE in request.COOKIES:
         warning = gettext("A link switched this browser to another account. All tabs now use {account}.")
         return f"{message} {warning.format(account=account_name)}".strip(), True
-    return message, result in WARNING_RESULTS
+    return message, result_key in WARNING_RESULTS
 
 
 def _get_language_context() -> dict[str, Any]:
     """Return the page's language and direction. Languages without a catalog fall back to English."""
+    # Each catalog translates this message to its own language code.
     code = pgettext("language of the page", "en")
     return {"lang": code, "is_rtl": get_language_info(code)["bidi"]}
 
 
 def is_delayed() -> bool:
-    """Return whether the scheduler has stalled, so that customers do not suspect their own servers."""
+    """Return whether the periodic sweep, which finds unprocessed work, has stopped running.
+
+    The portal then shows a notice, so that customers do not suspect their own servers.
+    """
     return any(each.level is Level.FAILED for each in check_tick(timezone.now()))
 
 
@@ -306,5 +318,5 @@ def _get_permission_flags(actor: Actor) -> dict[str, bool]:
         "may_replay": actor.may(WEBHOOKS_REPLAY),
         "may_read_responses": may_read_responses(actor),
         "may_rotate": actor.may(WEBHOOKS_SECRETS),
-        "may_renew": actor.may(WEBHOOKS_SECRETS),  # The name in version 0.2.0.
+        "may_renew": actor.may(WEBHOOKS_SECRETS),  # Templates from version 0.2.0 use this name.
     }

@@ -1,4 +1,7 @@
-"""Views for listing and recovering an endpoint's missed events."""
+"""Views for listing and recovering an endpoint's missed events.
+
+A recovery is a background job that queues the subscribed events that the endpoint has not received.
+"""
 
 from datetime import datetime, timedelta
 
@@ -56,9 +59,13 @@ def recover_events(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
 
 
 def _get_failure_start(request: HttpRequest, endpoint: Endpoint) -> datetime | None:
-    """Return the earliest time of an affected event. The link in a recovery email passes it as `since`."""
-    if (query := SinceForm(request.GET)).is_valid():
-        since: datetime = query.cleaned_data["since"]
+    """Return the time of the first event that was affected by the endpoint's failures, or None.
+
+    The link in the email about a recovered endpoint passes this time in the `since` parameter. Without that
+    parameter, the time is estimated from the first failure.
+    """
+    if (query_form := SinceForm(request.GET)).is_valid():
+        since: datetime = query_form.cleaned_data["since"]
         return since
     incident = getattr(endpoint, "incident", None)
     started_at = incident.started_at if incident else endpoint.state.first_failure_at
@@ -71,39 +78,42 @@ def _list_presets(
     """Return the label, start time and event count of each available preset time range."""
     now = timezone.now()
     missed = find_missed_while_disabled(actor, endpoint, now)
-    spans = {
+    start_times = {
         gettext("Since the first failure"): failure_start,
         gettext("Since the first missed event"): missed.since if missed else None,
         gettext("Last hour"): now - timedelta(hours=1),
         gettext("Last 24 hours"): now - timedelta(days=1),
     }
-    labels: dict[datetime, str] = {}
-    for name, since in spans.items():
+    # A preset starts no earlier than the endpoint's creation. If several presets start at the same time, only
+    # the first is offered.
+    labels_by_start: dict[datetime, str] = {}
+    for label, since in start_times.items():
         if since is not None:
-            labels.setdefault(max(since, endpoint.created_at).replace(microsecond=0), name)
+            labels_by_start.setdefault(max(since, endpoint.created_at).replace(microsecond=0), label)
     try:
-        counts = count_recoverable_since(actor, endpoint, labels)
+        counts = count_recoverable_since(actor, endpoint, labels_by_start)
     except ActionError:  # The error is shown if the user submits the form.
         return []
-    return [(labels[since], since, count) for since, count in counts.items()]
+    return [(labels_by_start[since], since, count) for since, count in counts.items()]
 
 
 @customer_view
 def missed_events(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
     """Show a page of the subscribed events that an endpoint has not received."""
     endpoint = get_endpoint(actor, id)
-    result = list_missed_events(actor, endpoint, cursor=request.GET.get("before") or None)
-    readable = get_readable_event_ids(actor, [each.event for each in result.rows])
-    last = fetch_last_attempts([each.delivery for each in result.rows if each.delivery])
+    missed_page = list_missed_events(actor, endpoint, cursor=request.GET.get("before") or None)
+    readable_event_ids = get_readable_event_ids(actor, [each.event for each in missed_page.rows])
+    last_attempts = fetch_last_attempts([each.delivery for each in missed_page.rows if each.delivery])
+    # Each tuple holds the event, its subject, its delivery (if any) and a summary of the latest response.
     rows = [
         (
             each.event,
-            (each.event.subject or "") if each.event.pk in readable else "",
+            (each.event.subject or "") if each.event.pk in readable_event_ids else "",
             each.delivery,
             each.delivery
-            and summarize_response(each.delivery, last.get(each.delivery.pk), possessive="Your"),
+            and summarize_response(each.delivery, last_attempts.get(each.delivery.pk), possessive="Your"),
         )
-        for each in result.rows
+        for each in missed_page.rows
     ]
     return render(
         request,
@@ -111,7 +121,7 @@ def missed_events(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
         endpoint=endpoint,
         name=texts.get_endpoint_names(endpoint).label,
         rows=rows,
-        older=result.cursor,
+        older=missed_page.cursor,
         now=timezone.now(),
     )
 
@@ -124,5 +134,5 @@ def progress(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
         cancel_job(actor, job)
         return redirect(reverse_url("webhooks_portal:recovery", [id], request=request))
     name = texts.get_endpoint_names(job.endpoint).label if job.endpoint else ""
-    result = count_recovery_outcomes(conf.current().DATABASE, job)
-    return render(request, "recovery", job=job, name=name, recovered=result)
+    outcomes = count_recovery_outcomes(conf.current().DATABASE, job)
+    return render(request, "recovery", job=job, name=name, recovered=outcomes)

@@ -1,4 +1,7 @@
-"""Views for replaying selected deliveries or a time range."""
+"""Views for replaying selected deliveries or a time range.
+
+A replay queues past events again, even if they were delivered.
+"""
 
 from collections.abc import Sequence
 from typing import Final
@@ -29,7 +32,8 @@ from .idempotency import submit_once
 from .page import customer_view, render
 
 _STATUS_CHOICES: Final = {"": _("All"), **REPLAY_STATUS_LABELS}
-# The replay status for each status filter of the delivery list that has one.
+# Maps the delivery list's `state` filter to the `status` argument of `replay()`. The held and waiting states
+# have no equivalent.
 _STATUS_BY_STATE: Final = {
     "failed": "dead",
     "cancelled": "dead",
@@ -70,14 +74,15 @@ def replay_period(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
     form = ReplayForm(request.POST or None, initial=draft.dict() if draft else _get_list_filters(request))
     if form.is_valid():
         since, status = form.cleaned_data["since"], form.cleaned_data["status"]
-        # The confirmation keeps this end, so that it does not include events that occurred after the count.
+        # The confirmation form submits this end time, so that the replay excludes events that occur between
+        # the count and the confirmation.
         until = form.cleaned_data["until"] or timezone.now()
         filters = {"status": status or None, "event_type": form.cleaned_data["type"] or None}
         try:
             if "confirmed" in request.POST:
                 with submit_once(request, actor):
                     result = replay(actor, endpoint, since=since, until=until, **filters)
-                return _report(request, result.queued, result.skipped)
+                return _report_result(request, result.queued, result.skipped)
             result = preview_replay(actor, endpoint, since=since, until=until, **filters)
             confirmation = {
                 "total": result.queued,
@@ -88,7 +93,7 @@ def replay_period(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
             }
         except ActionError as error:
             add_action_errors(form, error, summary=" ".join(describe_error(error)))
-    forbidden = get_forbidden_types(actor)
+    forbidden_types = get_forbidden_types(actor)
     return render(
         request,
         "replay",
@@ -96,7 +101,7 @@ def replay_period(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
         name=texts.get_endpoint_names(endpoint).label,
         form=form,
         limit=MAX_EVENTS,
-        types=[each.name for each in event_types() if each.name not in forbidden],
+        types=[each.name for each in event_types() if each.name not in forbidden_types],
         ignored_filters=_list_ignored_filters(request),
         **confirmation,
     )
@@ -104,18 +109,22 @@ def replay_period(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
 
 def replay_selected(request: HttpRequest, actor: Actor) -> HttpResponse:
     """Queue the selected deliveries again with the full retry schedule."""
-    ids = request.POST.getlist("id")[:MAX_IDS]
-    requested = {key: each for each in ids if (key := parse_delivery_id(each)) is not None}
-    rows = visible_deliveries(actor).filter(pk__in=requested).select_related("endpoint__state", "event")
+    delivery_ids = request.POST.getlist("id")[:MAX_IDS]
+    public_ids_by_pk = {pk: each for each in delivery_ids if (pk := parse_delivery_id(each)) is not None}
+    rows = (
+        visible_deliveries(actor).filter(pk__in=public_ids_by_pk).select_related("endpoint__state", "event")
+    )
     selected = {row.pk: row for row in rows}
     if not selected:
         raise InvalidRequest([("id", say("Select the deliveries to replay."))])
     endpoints = {row.endpoint for row in selected.values()}
     for endpoint in endpoints:  # Check all endpoints before queuing anything.
         check_replayable(actor, endpoint)
-    queued = 0
+    queued_count = 0
     skipped = [
-        SkippedEvent(name, "event_not_found") for key, name in requested.items() if key not in selected
+        SkippedEvent(public_id, "event_not_found")
+        for pk, public_id in public_ids_by_pk.items()
+        if pk not in selected
     ]
     with submit_once(request, actor):
         for endpoint in endpoints:
@@ -127,12 +136,12 @@ def replay_selected(request: HttpRequest, actor: Actor) -> HttpResponse:
                     raise
                 skipped += [SkippedEvent(each, error.code) for each in event_ids]
             else:
-                queued += result.queued
+                queued_count += result.queued
                 skipped += result.skipped
-    return _report(request, queued, skipped)
+    return _report_result(request, queued_count, skipped)
 
 
-def _report(request: HttpRequest, queued: int, skipped: Sequence[SkippedEvent]) -> HttpResponse:
-    if skipped or not queued:
-        return render(request, "replayed", total=queued, skipped=describe_skipped(skipped))
+def _report_result(request: HttpRequest, queued_count: int, skipped: Sequence[SkippedEvent]) -> HttpResponse:
+    if skipped or not queued_count:
+        return render(request, "replayed", total=queued_count, skipped=describe_skipped(skipped))
     return redirect(f"{reverse_url('webhooks_portal:deliveries', request=request)}?done=replayed")

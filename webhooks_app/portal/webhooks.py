@@ -48,10 +48,11 @@ def index(request: HttpRequest, actor: Actor) -> HttpResponse:
     """List the endpoints, starting with those that are failing or were disabled automatically."""
     severity = Case(When(FAILING, state__enabled=True, then=0), When(AUTO_DISABLED, then=1), default=2)
     rows = visible_endpoints(actor).select_related("state").order_by(severity, "-pk")
-    number = _parse_page_number(request.GET.get("page"))
-    results = list(rows[(number - 1) * PAGE_SIZE : number * PAGE_SIZE + 1])
+    page_number = _parse_page_number(request.GET.get("page"))
+    # Load one extra row to find out whether there is a next page.
+    endpoints = list(rows[(page_number - 1) * PAGE_SIZE : page_number * PAGE_SIZE + 1])
     now = timezone.now()
-    page_rows = build_endpoint_rows(results[:PAGE_SIZE], now, possessive="Your", include_ignored=True)
+    page_rows = build_endpoint_rows(endpoints[:PAGE_SIZE], now, possessive="Your", include_ignored=True)
     first_failing = next((row.summary for row in page_rows if row.summary.cause), None)
     return render(
         request,
@@ -61,8 +62,8 @@ def index(request: HttpRequest, actor: Actor) -> HttpResponse:
         first_failing=first_failing,
         disabled=next((row.summary for row in page_rows if is_auto_disabled(row.summary.endpoint)), None),
         cause=first_failing and first_failing.cause,
-        next_page=number + 1 if len(results) > PAGE_SIZE else None,
-        is_first_page=number == 1,
+        next_page=page_number + 1 if len(endpoints) > PAGE_SIZE else None,
+        is_first_page=page_number == 1,
         has_tenants=actor.scope == "partner",
     )
 
@@ -90,26 +91,28 @@ def detail(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
     """Show an endpoint's health and metrics."""
     endpoint = get_endpoint_with_downtime(actor, id)
     period = PERIODS.get(request.GET.get("period", ""), PERIODS["24h"])
-    results = build_report(conf.current().DATABASE, endpoint, period, include_ignored=True)
-    if missed := find_missed_while_disabled(actor, endpoint, results.now):
-        results = replace(results, missing=missed.total)
+    report = build_report(conf.current().DATABASE, endpoint, period, include_ignored=True)
+    # Events from a period when the endpoint was disabled have no deliveries, so the report's count of failed
+    # deliveries (`missing`) omits them. Show the count that includes them.
+    if missed := find_missed_while_disabled(actor, endpoint, report.now):
+        report = replace(report, missing=missed.total)
     return render(
         request,
         "webhook",
         **get_header_context(endpoint, "Overview"),
-        **build_metrics_context(results, period),
-        report=results,
+        **build_metrics_context(report, period),
+        report=report,
         was_disabled=missed is not None,
-        now=results.now,
+        now=report.now,
         state=endpoint.state,
         needs_test=is_unverified(endpoint.state),
         disabled_reason=DISABLED_REASONS.get(endpoint.state.disabled_reason or "", ""),
-        waiting_reason=get_waiting_reason(endpoint, results),
+        waiting_reason=get_waiting_reason(endpoint, report),
         periods=PERIODS,
         period=period,
-        responses=count_responses(results.responses, possessive="Your"),
-        configuration=summarize_configuration(endpoint, results.now),
-        undelivered=build_delivery_rows(actor, results.undelivered),
+        responses=count_responses(report.responses, possessive="Your"),
+        configuration=summarize_configuration(endpoint, report.now),
+        undelivered=build_delivery_rows(actor, report.undelivered),
     )
 
 
@@ -118,7 +121,8 @@ def settings(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
     """Show and process an endpoint's settings form."""
     endpoint = get_endpoint(actor, id)
     form = build_endpoint_form(request, actor, endpoint)
-    # A rejected form keeps its revision, so that the next submission still detects a concurrent edit.
+    # The hidden input `seen` holds the endpoint's revision at the time that the form was loaded. A form with
+    # errors keeps that revision, so that the next submission still detects a concurrent edit.
     revision = request.POST.get("seen", get_revision(endpoint))
     if form.is_valid():
         try:
@@ -128,7 +132,7 @@ def settings(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
                 )
         except ActionError as error:
             form.add_action_error(error, summary=" ".join(describe_error(error)))
-            if error.code == "conflict":
+            if error.code == "conflict":  # The user has now been warned, so accept the next submission.
                 revision = get_revision(endpoint)
         else:
             return redirect(f"{reverse_url('webhooks_portal:settings', [id], request=request)}?done=saved")
@@ -155,6 +159,7 @@ def _delete(actor: Actor, endpoint: Endpoint) -> None:
     delete_endpoint(actor, endpoint)
 
 
+# Maps the `verb` in the URL to the function to call and the key of its message in RESULT_MESSAGES.
 _ACTIONS: Final[Mapping[str, tuple[Callable[[Actor, Endpoint], object], str]]] = {
     "pause": (pause, "paused"),
     "resume": (resume, "resumed"),
@@ -164,6 +169,7 @@ _ACTIONS: Final[Mapping[str, tuple[Callable[[Actor, Endpoint], object], str]]] =
 }
 
 
+# "forged-test" sends a request with an invalid signature, to check that the receiver rejects it.
 _TEST_ACTIONS: Final = ("test", "forged-test")
 
 
@@ -180,11 +186,11 @@ def run_action(request: HttpRequest, actor: Actor, id: str, verb: str) -> HttpRe
     if verb in _TEST_ACTIONS:
         attempt = send_test(actor, endpoint, forged=verb == "forged-test")
         return redirect(reverse_url("webhooks_portal:tested", [attempt.public_id], request=request))
-    run, result = _ACTIONS[verb]
-    run(actor, endpoint)
+    action, result_key = _ACTIONS[verb]
+    action(actor, endpoint)
     url = (
         reverse_url("webhooks_portal:webhooks", request=request)
         if verb == "delete"
         else reverse_url("webhooks_portal:webhook", [id], request=request)
     )
-    return redirect(f"{url}?done={result}")
+    return redirect(f"{url}?done={result_key}")

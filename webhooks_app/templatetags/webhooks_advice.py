@@ -19,7 +19,10 @@ register = template.Library()
 
 @register.simple_tag(takes_context=True)
 def portal_fix_links(context: RequestContext, code: str, endpoint: Endpoint) -> str:
-    """Link to the fields that the portal offers, or refer the customer to support if it offers none."""
+    """Link to the portal's form fields that can fix the failure with the cause `code`.
+
+    If such fields exist but the portal offers none of them, refer the customer to support.
+    """
     from ..pages.advice import FIELD_LINKS, get_field_links
 
     if code not in FIELD_LINKS or not context.get("may_manage") or not endpoint or endpoint.deleted_at:
@@ -33,7 +36,7 @@ def portal_fix_links(context: RequestContext, code: str, endpoint: Endpoint) -> 
 
 @register.simple_tag(takes_context=True)
 def admin_fix_links(context: RequestContext, code: str, endpoint: Endpoint | None) -> str:
-    """Link to the fields in the admin, if the user can change the endpoint."""
+    """Link to the admin's form fields that can fix the cause `code`, if the user can change the endpoint."""
     from ..admin.display import admin_url, current_site
     from ..pages.advice import get_field_links
 
@@ -47,6 +50,6 @@ def admin_fix_links(context: RequestContext, code: str, endpoint: Endpoint | Non
     return _render_links(f"{url}?tab=settings&", get_field_links(code, endpoint))
 
 
-def _render_links(prefix: str, links: list["FieldLink"]) -> str:
-    arguments = ((prefix, link.field, link.text) for link in links)
+def _render_links(url_prefix: str, links: list["FieldLink"]) -> str:
+    arguments = ((url_prefix, link.field, link.text) for link in links)
     return format_html_join(" · ", '<a href="{0}field={1}#{1}">{2}</a>', arguments)

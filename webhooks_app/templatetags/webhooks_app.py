@@ -26,7 +26,10 @@ register = template.Library()
 
 @register.simple_tag(takes_context=True)
 def webhooks_app_index(context: RequestContext) -> SafeString:
-    """Render the app's index page in English. The admin site owns its view, so it cannot be decorated."""
+    """Render the app's index page in English.
+
+    The view for this page belongs to the admin site, so the app cannot decorate it with `english_view()`.
+    """
     from ..admin.display import current_site
     from ..admin.language import use_english
 
@@ -86,7 +89,7 @@ def capped_count(number: int) -> str:
 
 @register.filter
 def disabled_reason(endpoint: Endpoint) -> str:
-    """Return the phrase that completes "Disabled", or "" if the endpoint was disabled manually."""
+    """Return the reason that follows the word "Disabled", or "" if the endpoint was disabled manually."""
     from ..pages.webhook import DISABLED_REASONS
 
     return str(DISABLED_REASONS.get(endpoint.state.disabled_reason or "", ""))
@@ -184,13 +187,13 @@ def host(endpoint: Endpoint) -> str:
 @register.filter
 def short_time(at: datetime, now: datetime) -> str:
     """Format a timestamp in local time, omitting the date if it is today."""
-    local, today = localtime(at), localtime(now).date()
-    clock = date_format(local, "H:i")
-    if local.date() == today:
-        return clock
-    if local.date() == today - timedelta(days=1):
-        return gettext("yesterday {time}").format(time=clock)
-    return date_format(local, "j M H:i")
+    local_time, today = localtime(at), localtime(now).date()
+    time_of_day = date_format(local_time, "H:i")
+    if local_time.date() == today:
+        return time_of_day
+    if local_time.date() == today - timedelta(days=1):
+        return gettext("yesterday {time}").format(time=time_of_day)
+    return date_format(local_time, "j M H:i")
 
 
 @register.filter
@@ -205,7 +208,7 @@ def time_element(at: datetime, now: datetime) -> SafeString:
     return format_html('<time datetime="{}">{}</time>', localtime(at).isoformat(), short_time(at, now))
 
 
-# The filters' names in version 0.2.0, which projects' templates may use.
+# These are the filters' names in version 0.2.0 of this package. Projects' templates may still use them.
 register.filter("shown", printable)
 register.filter("called", display_name)
 register.filter("moment", time_element)

@@ -66,7 +66,8 @@ def move_url_credentials(data: QueryDict) -> None:
     """Turn `https://user:password@host/` into Basic authentication, unless other credentials are entered."""
     url = trim(data.get("url", ""))
     match = URL_CREDENTIALS.match(url)
-    # Browsers read a backslash as the end of the host, so the intended host would be unclear.
+    # Group 1 is the scheme, and group 2 is the credentials. Browsers read a backslash as the end of the host,
+    # so a backslash in the credentials would make the intended host unclear.
     if match is None or match[1].lower() not in ("http://", "https://") or "\\" in match[2]:
         return
     username, _colon, password = match[2].partition(":")
@@ -77,7 +78,7 @@ def move_url_credentials(data: QueryDict) -> None:
 
 
 class _UsernameField(TextField):
-    """A username, which is a secret if it is used without a password."""
+    """A username. If it is used without a password, it is treated as a secret, such as an API key."""
 
     is_secret = False
 
@@ -87,12 +88,16 @@ class _UsernameField(TextField):
 
 
 class AuthenticationSection(CredentialsSection):
-    """A choice of method, with the fields of each method. It must come before the headers section."""
+    """A choice of authentication method, with the fields of each method.
+
+    This section must come before HeadersSection, because it starts the `headers` list to which that section
+    appends.
+    """
 
     title = gettext_lazy("Authentication")
     template_name = "webhooks_app/forms/authentication.html"
     part = "oauth"
-    keys = {
+    keys_by_field = {
         f"oauth_{key}": key
         for key in ("token_url", "client_id", "client_secret", "scope", "audience", "auth_method")
     }
@@ -104,15 +109,19 @@ class AuthenticationSection(CredentialsSection):
     def get_fields(self) -> Fields:
         """Return the fields of the offered methods."""
         methods = {name: label for name, label in METHODS.items() if name in self.form.options}
-        # Credentials that the form does not offer must not be replaced by another method.
+        # If the endpoint has credentials that this form cannot display, hide the section, so that the user
+        # cannot replace them by choosing another method.
         if not methods or (not self._stored_method and self._has_hidden_credentials()):
             return {}
         has_basic = self._stored_method == "basic"
-        self._username = _UsernameField(_("Username"), placeholder=has_basic and STORED_SECRET_PLACEHOLDER)
+        self._username_field = _UsernameField(
+            _("Username"), placeholder=has_basic and STORED_SECRET_PLACEHOLDER
+        )
         fields = {
-            "basic_username": self._username,
+            "basic_username": self._username_field,
             "basic_password": SecretField(_("Password"), is_stored=has_basic, strip=False),
-            # A blank password is not enough, because a rejected form comes back without its password.
+            # An empty password needs this checkbox. A blank input could be unintentional, because a form with
+            # errors is displayed again without its password.
             EMPTY_PASSWORD: forms.BooleanField(label=_("Use an empty password"), required=False),
             "bearer_token": SecretField(
                 _("Token"),
@@ -141,6 +150,7 @@ class AuthenticationSection(CredentialsSection):
         }
 
     def _has_hidden_credentials(self) -> bool:
+        """Return whether OAuth settings are saved, or an Authorization header that the form cannot show."""
         has_header = self.instance is not None and any(map(is_authorization, self.instance.headers))
         return bool(self.stored) or (has_header and "headers" not in self.form.options)
 
@@ -161,11 +171,11 @@ class AuthenticationSection(CredentialsSection):
     def validate(self, data: Data) -> None:
         """Require the credentials of the selected method, unless the saved ones are kept."""
         method = data.get("auth_method", "")
-        is_empty = method == "basic" and data.get(EMPTY_PASSWORD)
-        secret_field = "basic_username" if is_empty else "basic_password"
-        self._username.is_secret = bool(data.get(EMPTY_PASSWORD))
-        required = {
-            "basic": ("basic_username",) if is_empty else ("basic_username", "basic_password"),
+        uses_empty_password = method == "basic" and data.get(EMPTY_PASSWORD)
+        secret_field = "basic_username" if uses_empty_password else "basic_password"
+        self._username_field.is_secret = bool(data.get(EMPTY_PASSWORD))
+        required_fields = {
+            "basic": ("basic_username",) if uses_empty_password else ("basic_username", "basic_password"),
             "bearer": ("bearer_token",),
             "oauth": (
                 "oauth_token_url",
@@ -173,11 +183,18 @@ class AuthenticationSection(CredentialsSection):
                 *(() if self.stored else ("oauth_client_secret",)),
             ),
         }.get(method, ())
-        if method == "oauth" or is_empty or method != self._stored_method or any(map(data.get, required)):
-            for name in required:
+        # Saved Basic or Bearer credentials are kept if the method is unchanged and its fields are all blank.
+        # In every other case, the method's fields are required.
+        if (
+            method == "oauth"
+            or uses_empty_password
+            or method != self._stored_method
+            or any(map(data.get, required_fields))
+        ):
+            for name in required_fields:
                 if data.get(name) == "":
                     self.form.add_error(name, self.fields[name].error_messages["required"])
-        if is_empty and data.get("basic_password"):
+        if uses_empty_password and data.get("basic_password"):
             self.form.add_error(EMPTY_PASSWORD, _("Clear this checkbox to use a password."))
         if method == "basic" and ":" in data.get("basic_username", ""):
             self.form.add_error("basic_username", _("A username cannot contain a colon."))
@@ -186,7 +203,7 @@ class AuthenticationSection(CredentialsSection):
             self.form.add_error(secret_field, message)
 
     def apply(self, data: Data, values: Values) -> None:
-        """Set the Authorization header or the OAuth client, and remove the other."""
+        """Set the Authorization header or the OAuth settings for the selected method, and remove the rest."""
         method = data["auth_method"]
         if "oauth" in self.form.options:
             self.set_part(values, self.build_part(data) if method == "oauth" else None)
@@ -195,6 +212,7 @@ class AuthenticationSection(CredentialsSection):
             self.form.error_fields["headers/0"] = "basic_password" if method == "basic" else "bearer_token"
             value = _build_authorization(method, data)
             headers.append({"name": "Authorization", "secret": True, **({"value": value} if value else {})})
+        # Without the headers section, nothing else adds the saved custom headers, so keep them here.
         if self.instance is not None and "headers" not in self.form.options:
             is_replaced = bool(headers) or self._stored_method in ("basic", "bearer")
             stored = redact_headers(self.instance.headers)
@@ -204,6 +222,7 @@ class AuthenticationSection(CredentialsSection):
 def _build_authorization(method: str, data: Data) -> str:
     """Return the value of the Authorization header, or "" to keep the saved one."""
     if method == "bearer":
+        # Remove a pasted prefix such as "Bearer " or "Authorization: Bearer ".
         token = re.sub(r"(?i)\A(authorization:\s*)?bearer\s+", "", data["bearer_token"])
         return token and f"Bearer {token}"
     if not data["basic_password"] and not data.get(EMPTY_PASSWORD):

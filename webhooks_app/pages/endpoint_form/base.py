@@ -1,4 +1,9 @@
-"""Forms that are assembled from sections. Each section converts its fields to the arguments of an action."""
+"""Forms that are assembled from sections, which are groups of fields.
+
+These forms do not save anything themselves. Each section converts its fields to arguments for an action,
+which is a function in `webhooks_app.actions` or another function that validates and saves them. The action
+identifies an invalid argument by a path such as `headers/0/value`.
+"""
 
 from collections.abc import Collection, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, ClassVar
@@ -15,13 +20,19 @@ from ..texts import translated
 if TYPE_CHECKING:
     from django_stubs_ext import StrOrPromise
 
+# A form's cleaned data, by field name.
 Data = Mapping[str, Any]
+# The arguments for an action, or a form's initial data.
 Values = dict[str, Any]
 Fields = dict[str, forms.Field]
 
 
 class Section:
-    """A group of fields. By default, each field has the name of a model attribute and an action argument."""
+    """A group of fields.
+
+    By default, a field reads its initial value from the model attribute of the same name, and is passed to
+    the action as the argument of the same name.
+    """
 
     title: ClassVar["StrOrPromise"] = ""
     # The name in PORTAL_OPTIONS that enables this section, if any.
@@ -43,13 +54,16 @@ class Section:
         return {name: getattr(self.instance, name) for name in self.fields}
 
     def validate(self, data: Data) -> None:
-        """Add errors to the form for problems that the action cannot detect. Invalid fields are missing."""
+        """Add errors to the form for problems that the action cannot detect.
+
+        `data` omits the fields that have already failed validation.
+        """
 
     def apply(self, data: Data, values: Values) -> None:
         """Write the action's arguments to `values`.
 
-        This is also called with the initial data, to find out which arguments have changed. If an argument
-        is not named after its field, add its path to `form.error_fields`.
+        The form also calls this method with the initial data, to find out which arguments have changed. If
+        an argument is not named after its field, map the argument's path to the field in `form.error_fields`.
         """
         values.update({name: data[name] for name in self.fields})
 
@@ -65,7 +79,7 @@ class Section:
 
     @property
     def is_submitted(self) -> bool:
-        """Whether the request has this section. A project's own template may not render it."""
+        """Whether the request contains any of this section's fields. A custom template may omit them."""
         return any(name in self.form.data for name in self.fields)
 
     @property
@@ -74,7 +88,7 @@ class Section:
         names = (
             self.form.focus,
             *self.form.errors,
-            *(self.form.changed_data if self.is_submitted else self.form.restored),
+            *(self.form.changed_data if self.is_submitted else self.form.restored_fields),
         )
         return any(name in self.fields for name in names)
 
@@ -84,7 +98,8 @@ class SectionedForm(TrimMixin, forms.Form):
 
     Args:
         instance: The object to edit, or None to add one.
-        options: The optional features to offer. Submitted values for other features are ignored.
+        options: The optional features to offer, named as in the PORTAL_OPTIONS setting. Submitted values for
+            other features are ignored.
         focus: The name of a field whose section starts expanded.
     """
 
@@ -103,9 +118,9 @@ class SectionedForm(TrimMixin, forms.Form):
         self.instance, self.options, self.focus = instance, options, focus
         # Maps the paths in an action's errors to field names.
         self.error_fields: dict[str, str] = {}
-        # The names of the fields that display unsaved input from a draft.
-        self.restored: list[str] = []
-        # The arguments that the user has changed. Validating an edit form sets them.
+        # The names of the fields that display a draft, which is input that was kept when a session expired.
+        self.restored_fields: list[str] = []
+        # The arguments that the user has changed. `clean()` sets them if the form edits an existing object.
         self.changes: Values = {}
         self.basic_sections = self._add_sections(self.basic_section_classes)
         self.advanced_sections = self._add_sections(self.advanced_section_classes)
@@ -160,7 +175,7 @@ class SectionedForm(TrimMixin, forms.Form):
         return values
 
     def clean_initial(self, name: str) -> Any:
-        """Return a field's initial value in the form that it has after a submission."""
+        """Return a field's initial value, converted as if the user had submitted it unchanged."""
         field, initial = self.fields[name], self[name].initial
         try:
             return field.to_python(field.prepare_value(initial))
@@ -168,7 +183,7 @@ class SectionedForm(TrimMixin, forms.Form):
             return initial
 
     def add_action_error(self, error: ActionError, *, summary: str = "") -> None:
-        """Show an action's errors at their fields. `summary` replaces an error that names no field."""
+        """Show an action's errors at their fields. `summary` replaces the text of a non-validation error."""
         if not isinstance(error, InvalidRequest):
             self.add_error(None, summary or error.full_message)
             return
@@ -184,7 +199,7 @@ class SectionedForm(TrimMixin, forms.Form):
         self.add_error(name, message if name or not path else f"{path}: {message}")
 
     def find_field(self, path: str) -> str | None:
-        """Return the name of the field for an argument path, or None if the form has no such field."""
+        """Return the name of the field for an argument's path or its closest parent, or None."""
         while path:
             if (name := self.error_fields.get(path, path)) in self.fields:
                 return name

@@ -35,6 +35,7 @@ class DestinationSection(Section):
             {"inputmode": "url", "aria-describedby": "url-note", "dir": "ltr", "placeholder": "https://"}
         )
         help_text += ". " + _("Slack, Microsoft Teams and Discord webhook URLs also work.")
+        # A chat service's URL is a credential, so it is not displayed again after a submission.
         field_class = SecretField if has_secret_url(self.form.data) else PublicTextField
         return {
             "url": field_class(_("Endpoint URL"), help_text, required=True, widget=widget),
@@ -43,7 +44,7 @@ class DestinationSection(Section):
 
 
 class _EventsWidget(forms.Widget):
-    """Combines the checkboxes with text input that is separated by commas or whitespace."""
+    """Reads event patterns from the checkboxes and from a text input with commas or spaces between them."""
 
     def value_from_datadict(self, data: Any, files: Any, name: str) -> list[str]:
         text = " ".join([*data.getlist(name), data.get(f"{name}_typed", "")])
@@ -65,22 +66,36 @@ class EventsSection(Section):
         return self.form.is_bound
 
     def apply(self, data: Data, values: Values) -> None:
-        """Set the patterns in the order of the checkboxes, so that the stored order is not a change."""
+        """Set the event patterns.
+
+        The patterns are sorted in the order of the checkboxes, so that a different stored order does not
+        count as a change.
+        """
         events = data["events"] or []
-        listed = [name for _title, types in group_event_choices(events, ()) for name, _text in types]
+        names_in_display_order = [
+            name for _title, types in group_event_choices(events, ()) for name, _text in types
+        ]
         values["events"] = (
-            [EVERYTHING] if EVERYTHING in events else [name for name in listed if name in events]
+            [EVERYTHING]
+            if EVERYTHING in events
+            else [name for name in names_in_display_order if name in events]
         )
 
 
 def group_event_choices(
-    selected_events: list[str], hidden: Collection[str]
+    selected_events: list[str], forbidden_types: Collection[str]
 ) -> list[tuple[str, list[tuple[str, str]]]]:
     """Group the event types by prefix. Selected patterns that are not listed form a final group."""
-    types = [(each.name, each.title or each.description) for each in event_types() if each.name not in hidden]
-    known = dict(types)
-    others = [(name, "") for name in selected_events if name not in known and name != EVERYTHING]
+    types = [
+        (each.name, each.title or each.description)
+        for each in event_types()
+        if each.name not in forbidden_types
+    ]
+    listed_types = dict(types)
+    unlisted_patterns = [
+        (name, "") for name in selected_events if name not in listed_types and name != EVERYTHING
+    ]
     groups: dict[str, list[tuple[str, str]]] = {}
     for name, title in types:
         groups.setdefault(group_title(name), []).append((name, title))
-    return [*groups.items(), *([(_("Other"), others)] if others else [])]
+    return [*groups.items(), *([(_("Other"), unlisted_patterns)] if unlisted_patterns else [])]

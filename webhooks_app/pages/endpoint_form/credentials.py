@@ -25,11 +25,15 @@ def get_public_credentials(instance: Any) -> dict[str, Any]:
 
 
 class CredentialsSection(Section):
-    """Edits one part of the `authentication` argument and leaves the other parts as they are."""
+    """Edits one part of the `authentication` argument and leaves the other parts as they are.
 
+    `authentication` is a dictionary. A part is one of its entries, such as `oauth` or `login`.
+    """
+
+    # The key in `authentication` that this section edits.
     part: ClassVar[str]
-    # Maps field names to the keys of the part.
-    keys: Mapping[str, str] = {}
+    # Maps the name of each form field to its key within the part.
+    keys_by_field: Mapping[str, str] = {}
 
     @property
     def stored(self) -> Any:
@@ -38,14 +42,14 @@ class CredentialsSection(Section):
 
     def get_initial(self) -> Values:
         """Return the saved values."""
-        return {name: self.stored.get(key) for name, key in self.keys.items() if name in self.fields}
+        return {name: self.stored.get(key) for name, key in self.keys_by_field.items() if name in self.fields}
 
     def build_part(self, data: Data) -> dict[str, Any]:
-        """Return the part without blank values. The action keeps a saved secret that is omitted."""
-        self.form.error_fields[f"authentication/{self.part}"] = next(iter(self.keys))
-        for name, key in self.keys.items():
+        """Return the part without blank values. If a secret is omitted, the action keeps the saved secret."""
+        self.form.error_fields[f"authentication/{self.part}"] = next(iter(self.keys_by_field))
+        for name, key in self.keys_by_field.items():
             self.form.error_fields[f"authentication/{self.part}/{key}"] = name
-        return {key: data[name] for name, key in self.keys.items() if data[name]}
+        return {key: data[name] for name, key in self.keys_by_field.items() if data[name]}
 
     def set_part(self, values: Values, value: Any, part: str = "") -> None:
         """Replace a part, or remove it if `value` is None."""
@@ -61,7 +65,7 @@ class CertificatesSection(CredentialsSection):
     title = gettext_lazy("TLS certificates")
     option = "certificates"
     part = "client_certificate"
-    keys = {"client_certificate": "certificate", "private_key": "key"}
+    keys_by_field = {"client_certificate": "certificate", "private_key": "key"}
 
     def get_fields(self) -> Fields:
         """Return the fields."""
@@ -87,10 +91,10 @@ class CertificatesSection(CredentialsSection):
 
     def get_initial(self) -> Values:
         """Return the saved certificates."""
-        authorities = get_public_credentials(self.instance).get("ca_certificates", "")
+        ca_certificates = get_public_credentials(self.instance).get("ca_certificates", "")
         return {
             "client_certificate": str(self.stored.get("certificate", "")).strip(),
-            "ca_certificates": authorities.strip(),
+            "ca_certificates": ca_certificates.strip(),
         }
 
     @property
@@ -121,11 +125,11 @@ class LoginSection(CredentialsSection):
 
     title = gettext_lazy("Queue or broker credentials")
     part = "login"
-    keys = {"username": "username", "password": "password"}
+    keys_by_field = {"username": "username", "password": "password"}
 
     @property
     def is_available(self) -> bool:
-        """Whether the URL can be that of a broker."""
+        """Whether the project allows broker destinations, or broker credentials are already saved."""
         return bool(conf.current().DESTINATIONS or self.stored)
 
     def get_fields(self) -> Fields:
@@ -148,7 +152,11 @@ class LoginSection(CredentialsSection):
         return str(self.stored.get("username") or "")
 
     def apply(self, data: Data, values: Values) -> None:
-        """Set the login. Blank fields do not remove it, because some brokers use only a password."""
+        """Set or remove the broker credentials.
+
+        Only the checkbox removes saved credentials. Blank fields do not, because a saved password is
+        displayed as blank and some brokers need no username.
+        """
         login = self.build_part(data)
         self.set_part(values, login if (login or self.stored) and not data.get("remove_login") else None)
 
@@ -179,7 +187,7 @@ class RoleSection(CredentialsSection):
 
     @property
     def trust_policy(self) -> str:
-        """The policy as JSON, or "" if an operator has not chosen the endpoint's owner yet."""
+        """The IAM trust policy as JSON, or "" if an operator has not chosen the endpoint's owner yet."""
         if self.instance is None and self.form.actor.scope == "platform":
             return ""
         owner = (self.instance.tenant_id, self.instance.partner_id) if self.instance else (None, None)
@@ -187,7 +195,7 @@ class RoleSection(CredentialsSection):
         return json.dumps(policy, indent=2) if policy else ""
 
     def apply(self, data: Data, values: Values) -> None:
-        """Set or remove the role. The action adds the external ID."""
+        """Set or remove the role. The AWS external ID is left out, because the action adds it."""
         self.form.error_fields["authentication/role_arn"] = "role_arn"
         self.set_part(values, data["role_arn"])
         self.set_part(values, None, "external_id")

@@ -80,7 +80,7 @@ def build_keep_secret_field() -> forms.BooleanField:
 
 
 class SigningSection(Section):
-    """The signature schemes of a new endpoint. Changing them later requires a rotation."""
+    """The signature schemes of a new endpoint. To change them later, the user must rotate the secret."""
 
     title = gettext_lazy("Signature")
     option = "signing"
@@ -129,7 +129,7 @@ class FormatSection(Section):
         return f"{self.instance.method}, {self.instance.format}" if self.instance else ""
 
     def apply(self, data: Data, values: Values) -> None:
-        """Set the selected values. The action chooses a format if there is none."""
+        """Set the selected values. If no format is selected, the action chooses one."""
         values.update({name: data[name] for name in self.fields if data[name]})
         values.setdefault("api_version", None)
 
@@ -153,7 +153,7 @@ class RateLimitSection(Section):
         }
 
     def get_initial(self) -> Values:
-        """Return the saved limit. A default burst is left blank, so that it follows the rate."""
+        """Return the saved limit. The default burst is shown as blank, so that it changes with the rate."""
         if not (limit := self.instance.rate_limit):
             return {}
         rate, burst = simplify_number(limit["per_second"]), simplify_number(limit["burst"])
@@ -167,6 +167,7 @@ class RateLimitSection(Section):
 
     def validate(self, data: Data) -> None:
         """Reject a burst without a rate."""
+        # An invalid rate is missing from `data`. The default of 0 prevents a second error for that field.
         if data.get("burst") is not None and data.get("rate_limit", 0) is None:
             self.form.add_error("rate_limit", _("Enter a rate, or clear the burst to remove the limit."))
 

@@ -14,9 +14,9 @@ from ...core.trimming import trim
 from .secrets import remove_embedded_secrets
 
 STORED_SECRET_PLACEHOLDER: Final = _("Saved. Leave blank to keep it.")
-# Users type this word to turn off something that the policy turns on.
+# Users enter this word to turn off a feature of the retry policy, such as a time limit or all retries.
 NONE: Final = "none"
-_UNITS: Final = {"d": 86_400, "h": 3_600, "m": 60, "s": 1}
+_SECONDS_PER_UNIT: Final = {"d": 86_400, "h": 3_600, "m": 60, "s": 1}
 _DURATION: Final = re.compile(
     r"([0-9]{1,9}(?:\.[0-9]{1,20})?) ?(?:([dhms])|(?:(d)ay|(h)(?:ou)?r|(m)in(?:ute)?|(s)ec(?:ond)?)s?)?"
 )
@@ -32,13 +32,17 @@ class TextField(forms.CharField):
             self.widget.attrs["placeholder"] = placeholder
 
     def to_python(self, value: Any) -> Any:
-        """Return the text without the line endings that browsers add."""
+        """Return the text, with the browser's CRLF line endings converted to LF."""
         text = "" if value is None else str(value).replace("\r\n", "\n")
         return super().to_python(trim(text) if self.strip else text)
 
 
 class SecretField(TextField):
-    """A value that is never rendered. Its name must match `secrets.SECRET_SUFFIXES`."""
+    """A value that is never rendered.
+
+    The field's name must end with one of `secrets.SECRET_SUFFIXES`, so that its value is also left out of
+    drafts.
+    """
 
     # CSS masks the input. With the type "password", browsers would offer to save it as the site's login.
     widget = forms.TextInput({"class": "wh-input wh-masked", "spellcheck": "false", "autocapitalize": "off"})
@@ -53,7 +57,7 @@ class SecretField(TextField):
 
 
 class PublicTextField(TextField):
-    """A URL or certificate. Credentials or private keys that were pasted with it are not displayed again."""
+    """A URL or certificate. If it contains credentials or a private key, those are not displayed again."""
 
     def bound_data(self, data: Any, initial: Any) -> str:
         """Return the submitted text without secrets."""
@@ -61,7 +65,7 @@ class PublicTextField(TextField):
 
 
 class SelectField(forms.ChoiceField):
-    """An optional choice. `current` stays available even if it has been removed from the settings."""
+    """An optional choice. `current` is the saved value, which is offered even if it is not in `choices`."""
 
     def __init__(self, label: Any, choices: Mapping[str, Any], *, current: str = "", **options: Any) -> None:
         extra = {current: current} if current and current not in choices else {}
@@ -118,12 +122,12 @@ def parse_duration(text: str) -> float:
             params={"value": trim(text)[:40]},
         )
     number, *units = match.groups()
-    return simplify_number(float(number) * _UNITS[next(filter(None, units), "s")])
+    return simplify_number(float(number) * _SECONDS_PER_UNIT[next(filter(None, units), "s")])
 
 
 def format_duration(seconds: Any) -> str:
     """Format seconds in the largest unit that gives a whole number."""
     if not isinstance(seconds, int | float):
         return str(seconds)
-    unit = next((unit for unit, size in _UNITS.items() if seconds and seconds % size == 0), "s")
-    return f"{simplify_number(seconds / _UNITS[unit])}{unit}"
+    unit = next((unit for unit, size in _SECONDS_PER_UNIT.items() if seconds and seconds % size == 0), "s")
+    return f"{simplify_number(seconds / _SECONDS_PER_UNIT[unit])}{unit}"

@@ -1,4 +1,7 @@
-"""The section for an endpoint's payload filter and channels, with a preview against recent events."""
+"""The section for an endpoint's payload filter and channels, with a preview against recent events.
+
+A payload filter holds conditions on an event's data. A channel is a label on an event, such as a region.
+"""
 
 from typing import TYPE_CHECKING, Any, Final
 
@@ -26,7 +29,10 @@ EXAMPLE: Final = '{"data.total": {"$gte": 100}}'
 
 
 class _Filter(dict[str, Any]):
-    """A filter that compares as JSON, so that the form detects a change from `1` to `true`."""
+    """A filter that is compared by its JSON text.
+
+    Python treats `1` and `True` as equal, so the form would otherwise miss a change from `1` to `true`.
+    """
 
     def __ne__(self, other: object) -> bool:
         return format_filter(self) != format_filter(other)
@@ -74,7 +80,7 @@ class FiltersSection(Section):
         }
 
     def apply(self, data: Data, values: Values) -> None:
-        """Set the filter and the channels, which can also be separated by commas."""
+        """Set the filter and the channels. Channels can be separated by commas as well as by line breaks."""
         names = [trim(name) for line in data["channels"] for name in line.split(",") if trim(name)]
         values.update(filter=data["filter"], channels=names or None)
 
@@ -96,7 +102,8 @@ class FiltersSection(Section):
             for error in form.errors.get(name, ())
         ]:
             return {"errors": errors}
-        # Other sections can be incomplete. For example, the user may not have entered a URL yet.
+        # Start from the stored values and apply only the valid sections, because other sections can be
+        # incomplete. For example, the user may not have entered a URL yet.
         stored, values = form.stored_values(), form.stored_values()
         for section in form.sections:
             if section.is_submitted and form.errors.keys().isdisjoint(section.fields):

@@ -45,7 +45,7 @@ class EndpointForm(SectionedForm):
     """Produces the arguments of `register_endpoint()` or `update_endpoint()`.
 
     Args:
-        draft: Input from an earlier submission, which an unbound form displays.
+        draft: Input that was kept when the user's session expired. An unbound form displays it.
     """
 
     basic_section_classes = BASIC_SECTIONS
@@ -74,10 +74,12 @@ class EndpointForm(SectionedForm):
                 label=_("Remove the saved credentials"), required=False
             )
         for name, field in self.fields.items():
+            # Always restore "events", because a draft has no such key if none of its checkboxes were
+            # selected.
             if draft is not None and (name in draft or name == "events"):
                 value = field.widget.value_from_datadict(draft, self.files, name)
                 if field.has_changed(self.get_initial_for_field(field, name), value):
-                    self.restored.append(name)
+                    self.restored_fields.append(name)
                     self.initial[name] = value
 
     @property
@@ -105,46 +107,60 @@ class EndpointForm(SectionedForm):
         return super().is_valid() and PREVIEW_PARAMETER not in self.data
 
     def values(self) -> Values:
-        """Return the action's arguments. A new chat URL selects its format, unless the user chose one."""
+        """Return the action's arguments.
+
+        If the URL is a new URL of a chat service such as Slack, that service's format is selected, unless the
+        user chose a format.
+        """
         values, endpoint = super().values(), self.instance
         if chat_format := detect_chat_format(values["url"]):
             if endpoint is None:
                 values.setdefault("format", chat_format)
+            # The user left the format unchanged. The "raw" format is never replaced.
             elif values.get("format", endpoint.format) == endpoint.format != "raw":
                 is_new_service = detect_chat_format(endpoint.url) != chat_format
-                is_new_channel = values["url"] != endpoint.url and is_secret_url(values["url"])
-                values |= {"format": chat_format} if is_new_service or is_new_channel else {}
+                is_new_chat_url = values["url"] != endpoint.url and is_secret_url(values["url"])
+                values |= {"format": chat_format} if is_new_service or is_new_chat_url else {}
         return values
 
     def clean(self) -> dict[str, Any]:
-        """Also ask for the saved secrets again if the URL has a new host."""
+        """Validate the form. If the URL has a new host, require the saved secrets to be entered again."""
         data = super().clean()
         if "url" in self.changes and not self.errors:
             if data["retarget_pending"]:
                 self.changes["retarget_pending"] = True
-            old, new = parse_stored_url(self.instance.url), parse_stored_url(data["url"])
-            if new is not None and (old is None or not new.origins <= old.origins):
+            old_url, new_url = parse_stored_url(self.instance.url), parse_stored_url(data["url"])
+            if new_url is not None and (old_url is None or not new_url.origins <= old_url.origins):
                 self._check_saved_secrets(self.changes)
         return data
 
     def _check_saved_secrets(self, changes: Values) -> None:
-        """Add an error for each saved secret that would go to a new host, which the action does not allow."""
+        """Keep saved secrets from being sent to a new host, which the action does not allow.
+
+        For each such secret, either add an error to the form, or remove the secret through `changes` if the
+        user has agreed to that.
+        """
         values = self.values()
         headers = values.get("headers", redact_headers(self.instance.headers))
         credentials = values.get("authentication", get_public_credentials(self.instance))
         for index, header in enumerate(headers):
-            if "value" not in header and self._resolve_saved_secret(f"headers/{index}/value"):
+            # A header without a value would keep its saved secret.
+            if "value" not in header and self._require_or_discard_secret(f"headers/{index}/value"):
                 changes["headers"] = [each for each in changes.get("headers", headers) if each != header]
         for part, value in list(credentials.items()):
             try:
                 check_credentials_resubmitted({"authentication": {part: value}}, self.instance.authentication)
             except InvalidValue as error:
-                if self._resolve_saved_secret(error.path):
+                if self._require_or_discard_secret(error.path):
                     del credentials[part]
                     changes["authentication"] = credentials
 
-    def _resolve_saved_secret(self, path: str) -> bool:
-        """Ask for a secret again. If it has no field, return whether the user has agreed to remove it."""
+    def _require_or_discard_secret(self, path: str) -> bool:
+        """Return True if the saved secret at `path` should be removed. Otherwise, add an error.
+
+        If the form has a field for the secret, the error asks the user to enter it again. If it does not, the
+        user must select `discard_credentials` to remove the secret.
+        """
         if name := self.find_field(path):
             message = _("Saved secrets are not sent to a new host. Enter this one again, or remove it.")
             self.add_error(name, message)

@@ -17,6 +17,7 @@ from .base import Data, Fields, Section, Values
 from .fields import SecretField, TextField
 from .secrets import get_displayable_name, is_secret_input
 
+# The inputs of each row. "hidden" is the checkbox that marks the value as secret.
 _COLUMNS: Final = ("name", "value", "hidden")
 
 
@@ -27,25 +28,25 @@ def _get_field_names(row: int) -> list[str]:
 def split_pasted_headers(data: QueryDict) -> None:
     """Split each `Name: value` line that was pasted into a name input."""
     for row in range(MAX_HEADERS):
-        name, value, _hidden = _get_field_names(row)
-        if ":" in data.get(name, ""):
-            data[name], pasted = data.get(name, "").split(":", 1)
-            data[value] = data.get(value) or pasted
+        name_field, value_field, _secret_field = _get_field_names(row)
+        if ":" in data.get(name_field, ""):
+            data[name_field], pasted_value = data.get(name_field, "").split(":", 1)
+            data[value_field] = data.get(value_field) or pasted_value
 
 
 class RedactedNameField(TextField):
-    """A name input whose submitted text may contain a secret. Only `displayed` is rendered."""
+    """A header name input whose submitted text may contain a secret. Only `displayed_name` is rendered."""
 
     is_secret = True
     secret_notice = gettext_lazy("Text that may be a secret was removed. Enter only the name here.")
 
-    def __init__(self, label: str, displayed: str) -> None:
+    def __init__(self, label: str, displayed_name: str) -> None:
         super().__init__(label)
-        self.displayed = displayed
+        self.displayed_name = displayed_name
 
     def bound_data(self, data: Any, initial: Any) -> str:
-        """Hide the rest of the submitted text."""
-        return self.displayed
+        """Return only the part of the submitted text that is safe to display."""
+        return self.displayed_name
 
 
 class HeadersSection(Section):
@@ -58,7 +59,7 @@ class HeadersSection(Section):
 
     @cached_property
     def _stored(self) -> dict[str, dict[str, Any]]:
-        """The saved headers by lowercase name, except one that the authentication section edits."""
+        """The saved headers by lowercase name, without the Authorization header of Basic or Bearer auth."""
         headers = redact_headers(self.instance.headers) if self.instance else []
         if get_stored_method(self.form) in ("basic", "bearer"):
             headers = [header for header in headers if not is_authorization(header)]
@@ -67,35 +68,40 @@ class HeadersSection(Section):
     def get_fields(self) -> Fields:
         """Return the fields of all rows."""
         data: Mapping[str, Any] = self.form.data or getattr(self.form, "draft", None) or self.get_initial()
-        used = [row for row in range(MAX_HEADERS) if any(map(data.get, _get_field_names(row)))]
+        used_rows = [row for row in range(MAX_HEADERS) if any(map(data.get, _get_field_names(row)))]
         fields: Fields = {}
-        for row in range(min(MAX_HEADERS, max(len(self._stored), max(used, default=-1) + 1) + 1)):
-            name, value, hidden = _get_field_names(row)
-            header = trim(data.get(name, ""))
-            fields[name] = self._build_name_field(header, has_value=bool(data.get(value)))
-            if not header or self._is_secret(header, data.get(hidden)):
-                fields[value] = SecretField(
+        filled_row_count = max(len(self._stored), max(used_rows, default=-1) + 1)
+        for row in range(min(MAX_HEADERS, filled_row_count + 1)):  # Add one blank row.
+            name_field, value_field, secret_field = _get_field_names(row)
+            header_name = trim(data.get(name_field, ""))
+            fields[name_field] = self._build_name_field(header_name, has_value=bool(data.get(value_field)))
+            if not header_name or self._is_secret(header_name, data.get(secret_field)):
+                fields[value_field] = SecretField(
                     _("Header value"),
-                    is_stored=self._has_stored_secret(header),
+                    is_stored=self._has_stored_secret(header_name),
                     widget=forms.TextInput({"spellcheck": "false"}),
                 )
             else:
-                fields[value] = TextField(_("Header value"))
-            fields[hidden] = forms.BooleanField(label=_("Secret"), required=False)
+                fields[value_field] = TextField(_("Header value"))
+            fields[secret_field] = forms.BooleanField(label=_("Secret"), required=False)
         return fields
 
-    def _build_name_field(self, header: str, *, has_value: bool) -> TextField:
-        displayed = get_displayable_name(header, has_value=has_value)
-        if self.form.is_bound and displayed != header and header.lower() not in self._stored:
-            return RedactedNameField(_("Header name"), displayed)
+    def _build_name_field(self, header_name: str, *, has_value: bool) -> TextField:
+        displayed_name = get_displayable_name(header_name, has_value=has_value)
+        if self.form.is_bound and displayed_name != header_name and header_name.lower() not in self._stored:
+            return RedactedNameField(_("Header name"), displayed_name)
         return TextField(_("Header name"))
 
     def get_initial(self) -> Values:
         """Return the saved headers without secret values."""
         initial: Values = {}
         for row, header in enumerate(self._stored.values()):
-            name, value, hidden = _get_field_names(row)
-            initial |= {name: header["name"], value: header.get("value"), hidden: header["secret"]}
+            name_field, value_field, secret_field = _get_field_names(row)
+            initial |= {
+                name_field: header["name"],
+                value_field: header.get("value"),
+                secret_field: header["secret"],
+            }
         return initial
 
     def _has_stored_secret(self, name: str) -> bool:
@@ -106,13 +112,13 @@ class HeadersSection(Section):
         return bool(is_checked) or is_secret_input(name, False if name.lower() in self._stored else None)
 
     @property
-    def _row_names(self) -> list[list[str]]:
+    def _field_names_by_row(self) -> list[list[str]]:
         return [_get_field_names(row) for row in range(len(self.fields) // len(_COLUMNS))]
 
     @property
     def rows(self) -> list[list[forms.BoundField]]:
         """The fields of each row."""
-        return [[self.form[name] for name in names] for names in self._row_names]
+        return [[self.form[name] for name in names] for names in self._field_names_by_row]
 
     @property
     def summary(self) -> str:
@@ -126,24 +132,30 @@ class HeadersSection(Section):
 
     def validate(self, data: Data) -> None:
         """Reject incomplete rows, and a header that the authentication method also sets."""
-        for name, value, _hidden in self._row_names:
-            header = data.get(name, "")
-            if data.get(value) and not header:
-                self.form.add_error(name, _("Enter a name, or clear the value to remove the header."))
-            elif header and not data.get(value) and not self._has_stored_secret(header):
-                self.form.add_error(value, _("Enter a value, or clear the name to remove the header."))
-            elif header.lower() == "authorization" and data.get("auth_method") in ("basic", "bearer"):
-                self.form.add_error(name, _("The selected authentication method already sets this header."))
+        for name_field, value_field, _secret_field in self._field_names_by_row:
+            header_name = data.get(name_field, "")
+            if data.get(value_field) and not header_name:
+                self.form.add_error(name_field, _("Enter a name, or clear the value to remove the header."))
+            elif header_name and not data.get(value_field) and not self._has_stored_secret(header_name):
+                self.form.add_error(value_field, _("Enter a value, or clear the name to remove the header."))
+            elif header_name.lower() == "authorization" and data.get("auth_method") in ("basic", "bearer"):
+                self.form.add_error(
+                    name_field, _("The selected authentication method already sets this header.")
+                )
 
     def apply(self, data: Data, values: Values) -> None:
-        """Replace the headers, except one that the authentication section has set."""
+        """Append the submitted headers after any Authorization header from the authentication section."""
         headers = values.setdefault("headers", [])
-        for name, value, hidden in self._row_names:
-            if not data[name]:
+        for name_field, value_field, secret_field in self._field_names_by_row:
+            if not data[name_field]:
                 continue
             path = f"headers/{len(headers)}"
-            self.form.error_fields |= {"headers": name, path: name, f"{path}/value": value}
-            header = {"name": data[name], "secret": True}
-            if data[value]:
-                header |= {"value": data[value], "secret": self._is_secret(data[name], data[hidden])}
+            self.form.error_fields |= {"headers": name_field, path: name_field, f"{path}/value": value_field}
+            # A header without a value keeps its saved secret.
+            header = {"name": data[name_field], "secret": True}
+            if data[value_field]:
+                header |= {
+                    "value": data[value_field],
+                    "secret": self._is_secret(data[name_field], data[secret_field]),
+                }
             headers.append(header)

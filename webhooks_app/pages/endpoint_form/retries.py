@@ -1,4 +1,8 @@
-"""The section for the retry policy and its most common overrides."""
+"""The section for the retry policy and its most common overrides.
+
+A policy is a named set of rules for retries, timeouts and failures. An endpoint's `policy_overrides` replace
+individual values of its policy.
+"""
 
 from collections.abc import Callable
 from copy import deepcopy
@@ -19,8 +23,9 @@ class OverrideField(TextField):
     """The text form of one value in `policy_overrides`. Blank input uses the policy's value.
 
     Args:
-        path: The key, or two keys that are separated by a slash.
-        parse: Converts text to the value, or to one item if `is_list` is true. It raises ValidationError.
+        path: The key in `policy_overrides`, or a group and a key such as `breaker/failures`.
+        parse: Converts text to the value, or to one item if `is_list` is true. It must raise ValidationError
+            for invalid text.
     """
 
     def __init__(
@@ -49,7 +54,7 @@ class OverrideField(TextField):
         return None if text.lower() == NONE and self.parse is parse_duration else self.parse(text)
 
     def adapt_error(self, message: str) -> str:
-        """Add units to the limits in an action's error, which are in seconds."""
+        """Format the minimum and maximum in an action's error as durations such as "5m", not as seconds."""
         parts = getattr(message, "parts", {})
         if isinstance(message, Text) and self.parse is parse_duration and parts.keys() == {"low", "high"}:
             return message.with_params(**{name: format_duration(float(each)) for name, each in parts.items()})
@@ -101,13 +106,23 @@ class OverridesSection(Section):
 
 
 def _describe_policy(policy: Policy) -> str:
-    times = [time for time in accumulate(policy.waits) if policy.window is None or time < policy.window]
-    if not times:
+    # The time of each retry within the retry window, in seconds after the first attempt.
+    retry_offsets = [
+        offset for offset in accumulate(policy.waits) if policy.window is None or offset < policy.window
+    ]
+    if not retry_offsets:
         return _("{name}: no retries").format(name=policy.name)
-    unit = next((size for size in (3_600, 60) if times[-1] >= 2 * size), 1)
+    # Round the total duration to hours or minutes if it is at least two of them.
+    unit_seconds = next((size for size in (3_600, 60) if retry_offsets[-1] >= 2 * size), 1)
     return ngettext(
-        "{name}: {count} retry in about {duration}", "{name}: {count} retries in about {duration}", len(times)
-    ).format(name=policy.name, count=len(times), duration=format_duration(round(times[-1] / unit) * unit))
+        "{name}: {count} retry in about {duration}",
+        "{name}: {count} retries in about {duration}",
+        len(retry_offsets),
+    ).format(
+        name=policy.name,
+        count=len(retry_offsets),
+        duration=format_duration(round(retry_offsets[-1] / unit_seconds) * unit_seconds),
+    )
 
 
 class RetriesSection(OverridesSection):

@@ -1,4 +1,7 @@
-"""Remove secrets from submitted input before it is displayed again or saved as a draft."""
+"""Remove secrets from submitted input before it is displayed again or saved as a draft.
+
+A draft is form input that the portal keeps when the user's session has expired.
+"""
 
 import re
 from collections.abc import Mapping
@@ -11,19 +14,24 @@ from ...core.headers import MAX_NAME_LENGTH, is_secret
 from ...core.trimming import trim
 from ...destinations.extensions import get_formats
 
+# A form field holds a secret if its name ends with one of these.
 SECRET_SUFFIXES: Final = ("password", "secret", "token", "private_key")
-# The checkbox for Basic authentication without a password. The username is then a secret, such as an API key.
+# The name of the checkbox for Basic authentication without a password. If it is selected, the username is a
+# secret, such as an API key.
 EMPTY_PASSWORD: Final = "basic_password_is_empty"  # noqa: S105
 _PRIVATE_KEY: Final = re.compile(
     r"-----BEGIN [A-Z ]{0,20}PRIVATE KEY-----.*?(?:-----END [A-Z ]{0,20}PRIVATE KEY-----|\Z)", re.DOTALL
 )
-# The second alternative is a password with a raw "/", "?" or "#". It follows a colon that starts no port.
+# Group 1 is the scheme, and group 2 is the credentials before the "@". The second alternative in group 2
+# matches a password that contains an unescaped "/", "?" or "#". Its lookahead excludes a colon that is
+# followed by a port number.
 URL_CREDENTIALS: Final = re.compile(r"\A([^/]*://)([^/?#]*|[^/?#:@\[]*:(?![0-9]*[/?#,])[^@]*)@")
 _HEADER_INPUT: Final = re.compile(r"(header_\d+)_(name|value)")
 # Header names consist of words such as "api", "GitHub" or "SHA256". Random tokens rarely do.
 _WORD: Final = r"(?:[a-z]{1,16}|[A-Z]{1,16}|(?:[A-Z][a-z]{1,15}){1,3}|[a-z]{1,16}[A-Z][a-z]{1,15})[0-9]{0,3}"
 _PLAUSIBLE_NAME: Final = re.compile(rf"{_WORD}(?:[-_]{_WORD})*")
-# Without a value, the text is more likely to be a misplaced password, so it needs a conventional spelling.
+# Text in a name input is more likely to be a misplaced password if the row has no value. Such text is
+# displayed only if it is spelled like a conventional header name.
 _CONVENTIONAL_NAME: Final = re.compile(
     r"(?i:authorization|api[-_]?key|x-.+)|[A-Z][A-Za-z]*(?:-[A-Z][A-Za-z]*)+"
 )
@@ -42,15 +50,19 @@ def move_private_key(data: QueryDict) -> None:
 
 
 def is_secret_input(name: str, explicit: bool | None = None) -> bool:
-    """Return whether to hide a header's value. A Cookie header is rejected, but its value is a secret."""
+    """Return whether to hide a header's value.
+
+    `explicit` is the user's choice. If it is None, the header's name decides. A Cookie header is not allowed,
+    but its value must still be hidden when the form is displayed with that error.
+    """
     return name.lower() == "cookie" or is_secret(name, explicit)
 
 
 def get_displayable_name(text: str, *, has_value: bool) -> str:
     """Return the header name at the start of a name input, or "" if the text may be a misplaced secret."""
     name, *rest = re.split(r"[\s:=]", trim(text), maxsplit=1)
-    is_expected = (has_value and not rest) or _CONVENTIONAL_NAME.fullmatch(name)
-    return name if is_expected and len(name) <= MAX_NAME_LENGTH and _PLAUSIBLE_NAME.fullmatch(name) else ""
+    is_likely_name = (has_value and not rest) or _CONVENTIONAL_NAME.fullmatch(name)
+    return name if is_likely_name and len(name) <= MAX_NAME_LENGTH and _PLAUSIBLE_NAME.fullmatch(name) else ""
 
 
 def has_secret_url(data: Mapping[str, Any]) -> bool:

@@ -47,6 +47,17 @@ def test_new_link_restores_the_input_once(client, column, is_new):
     assert "Order sync" not in client.get(path).text
 
 
+@pytest.mark.parametrize("page", ["replay", "recover"])
+def test_new_link_restores_a_typed_time(client, page):
+    path = f"/portal/{rows.endpoint('acme').public_id}/{page}/"
+    form = {**fill_form(client), "since": "2026-03-01T09:30"}
+    ApiKey.objects.update(expires_at=timezone.now())
+    assert client.post(path, form).status_code == 403
+    restored = open_link(client)
+    assert restored.request["PATH_INFO"] == path
+    assert 'value="2026-03-01T09:30' in restored.text
+
+
 def test_input_is_not_restored_for_another_account(client):
     form = fill_form(client)
     ApiKey.objects.update(expires_at=timezone.now())

@@ -31,7 +31,7 @@ _EXCLUDED_FIELDS: Final = {
     "policy",
 }
 # Views that display and process a form at the same URL.
-_FORM_VIEWS: Final = {"add", "settings", "secret", "recover"}
+_FORM_VIEWS: Final = {"add", "settings", "secret", "recover", "replay"}
 _RESTORABLE_VIEWS: Final = _FORM_VIEWS - {"secret"}
 
 

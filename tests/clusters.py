@@ -12,7 +12,7 @@ import redis
 
 from scripts.processes import free_port, wait_until
 from scripts.services import Nats, RabbitMQ, Redis, Server
-from tests.patience import PATIENCE
+from tests.timeouts import TIMEOUT_SECONDS
 
 
 def eventually(operation: Callable[[], Any], *errors: type[Exception]) -> Any:
@@ -28,7 +28,7 @@ def eventually(operation: Callable[[], Any], *errors: type[Exception]) -> Any:
             return False
         return bool(result)
 
-    assert wait_until(attempt, seconds=PATIENCE, every=0.2), result
+    assert wait_until(attempt, seconds=TIMEOUT_SECONDS, every=0.2), result
     return result
 
 

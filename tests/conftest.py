@@ -14,7 +14,7 @@ from django.urls import get_resolver
 from tests import network
 
 pytest_plugins = [
-    "tests.dead_rows",
+    "tests.table_bloat",
     "tests.scheduling",
     "tests.servers",
     "tests.node_verifier",

@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 from django.db import connections, transaction
 
-from tests.patience import PATIENCE
 from tests.pipeline.conftest import Wakes, wakes
 from tests.pipeline.driving import committed, committed_in_both, in_threads
+from tests.timeouts import TIMEOUT_SECONDS
 from webhooks_app.events import EventRef, emit, emit_many
 from webhooks_app.models import OutboxEntry, OwnerSequence
 from webhooks_app.pipeline import publisher
@@ -112,7 +112,7 @@ def test_the_same_id_from_two_threads_is_one_event():
             return ref
 
     def second() -> tuple[EventRef, EventRef]:
-        started.wait(PATIENCE)
+        started.wait(TIMEOUT_SECONDS)
         with transaction.atomic():
             return emit("order.paid", {}, owner=OWNER, event_id="mine"), emit("order.paid", {}, owner=OWNER)
 
@@ -136,7 +136,7 @@ def test_concurrent_rollback_frees_the_id():
             transaction.set_rollback(True)
 
     def second() -> EventRef:
-        started.wait(PATIENCE)
+        started.wait(TIMEOUT_SECONDS)
         with transaction.atomic():
             return emit("order.paid", {}, event_id="mine")
 

@@ -9,7 +9,7 @@ from typing import NoReturn
 
 import pytest
 
-from tests.patience import PATIENCE
+from tests.timeouts import TIMEOUT_SECONDS
 from webhooks_app import ids
 from webhooks_app.core.ids import attempt_id, parse_id
 
@@ -68,7 +68,7 @@ def test_ids_are_unique_across_threads_and_increase_in_each() -> None:
     for thread in threads:
         thread.start()
     for thread in threads:
-        thread.join(timeout=PATIENCE)
+        thread.join(timeout=TIMEOUT_SECONDS)
     assert len(results) == 4
     assert all(new_ids == sorted(new_ids) for new_ids in results)
     assert len({value for new_ids in results for value in new_ids}) == 8000

@@ -14,8 +14,8 @@ from typing import Any
 
 import pytest
 
-from tests.patience import PATIENCE
 from tests.structure.sources import ROOT
+from tests.timeouts import TIMEOUT_SECONDS
 
 SETTINGS = """
 import os
@@ -97,7 +97,7 @@ def test_run_command_retries_alongside_inline_shell(project: Path, receiver: Any
     try:
         assert any("Delivering webhooks" in line for line in worker.stdout)
         run(project, "-m", "django", "shell", "-c", EMIT.format(port=receiver.server_port))
-        assert [receiver.responses.get(timeout=PATIENCE) for _ in range(2)] == [500, 204]
+        assert [receiver.responses.get(timeout=TIMEOUT_SECONDS) for _ in range(2)] == [500, 204]
     finally:
         worker.terminate()
         output = worker.communicate()[0]

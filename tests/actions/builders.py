@@ -9,7 +9,7 @@ from typing import Any
 from django.db import connection
 from django.utils import timezone
 
-from tests.patience import PATIENCE
+from tests.timeouts import TIMEOUT_SECONDS
 from webhooks_app.actions.access.actor import PERMISSIONS, Actor, operator
 from webhooks_app.actions.endpoints.register import register_endpoint
 from webhooks_app.core.states import DELIVERED, PENDING
@@ -99,7 +99,7 @@ AND held.database = (SELECT oid FROM pg_database WHERE datname = current_databas
 
 def wait_for_a_blocked_session() -> None:
     """Return when another session of this database waits for a lock (PostgreSQL)."""
-    deadline = time.monotonic() + PATIENCE
+    deadline = time.monotonic() + TIMEOUT_SECONDS
     while time.monotonic() < deadline:
         with connection.cursor() as cursor:
             # pg_stat_activity is unsuitable because it does not change within a transaction.
@@ -115,7 +115,7 @@ def together(*jobs: Callable[[], Any]) -> list[Any]:
     start, results = threading.Barrier(len(jobs)), [None] * len(jobs)
 
     def run(index: int) -> None:
-        start.wait(PATIENCE)
+        start.wait(TIMEOUT_SECONDS)
         try:
             results[index] = jobs[index]()
         except Exception as error:
@@ -127,6 +127,6 @@ def together(*jobs: Callable[[], Any]) -> list[Any]:
     for thread in threads:
         thread.start()
     for thread in threads:
-        thread.join(PATIENCE)
+        thread.join(TIMEOUT_SECONDS)
         assert not thread.is_alive(), "a job hangs"
     return results

@@ -41,6 +41,6 @@ def wakes(monkeypatch: pytest.MonkeyPatch) -> list[str]:
 
 
 @pytest.fixture(autouse=True)
-def patience(monkeypatch: pytest.MonkeyPatch) -> None:
+def long_scan_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
     """Raise the scan timeout so that batch sizes do not depend on the machine's load."""
     monkeypatch.setattr(rows, "SCAN_TIMEOUT_SECONDS", 60.0)

@@ -5,7 +5,7 @@ import time
 from django.utils import timezone
 
 from tests.actions.builders import make_event
-from tests.patience import PATIENCE
+from tests.timeouts import TIMEOUT_SECONDS
 from webhooks_app.actions.jobs.job import ACTIVE_STATES
 from webhooks_app.models import Attempt, Event, Job, OutboxEntry
 from webhooks_app.worker.jobs import run_jobs
@@ -45,7 +45,7 @@ def canaries() -> int:
     return sum(CANARY in bytes(body) for body in bodies)
 
 
-def gone_on(job: Job, seconds: float = PATIENCE) -> Job:
+def gone_on(job: Job, seconds: float = TIMEOUT_SECONDS) -> Job:
     """Run a job to completion, including any delays between batches, and return it."""
     deadline = time.monotonic() + seconds
     job.refresh_from_db()

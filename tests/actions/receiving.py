@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from tests.actions.builders import make_endpoint
-from tests.patience import PATIENCE
+from tests.timeouts import TIMEOUT_SECONDS
 from webhooks_app.models import Endpoint
 
 SECRET = "whsec_" + base64.b64encode(b"k" * 32).decode()
@@ -54,7 +54,7 @@ def receiver() -> Iterator[Receiver]:
     yield server
     server.shutdown()
     server.server_close()
-    thread.join(PATIENCE)
+    thread.join(TIMEOUT_SECONDS)
 
 
 @pytest.fixture

@@ -17,7 +17,7 @@ from tests.actions.builders import (
     together,
     wait_for_a_blocked_session,
 )
-from tests.patience import PATIENCE
+from tests.timeouts import TIMEOUT_SECONDS
 from webhooks_app.actions.access.visible import get_endpoint
 from webhooks_app.actions.deliveries.replay import replay
 from webhooks_app.actions.endpoints.lifecycle import delete_endpoint, enable
@@ -147,7 +147,7 @@ def test_action_waiting_for_a_delete_raises_not_found(verb):
             delete_endpoint(tenant(), row)
             late = pool.submit(together, lambda: LATE[verb](row))
             wait_for_a_blocked_session()
-        (result,) = late.result(PATIENCE)
+        (result,) = late.result(TIMEOUT_SECONDS)
     assert isinstance(result, NotFound)
     assert Endpoint.objects.get().description == ""
     assert not EndpointSecret.objects.exists()

@@ -19,9 +19,9 @@ from tests.actions.builders import (
 )
 from tests.actions.erasing import CANARY, canaries, copy_of, gone_on, personal
 from tests.actions.jobs import counts, finished, one_batch
-from tests.patience import PATIENCE
 from tests.pipeline.driving import claim, committed, send
 from tests.pipeline.receiver import Receiver, reply
+from tests.timeouts import TIMEOUT_SECONDS
 from webhooks_app.actions.deliveries import replay as replay_module
 from webhooks_app.actions.deliveries.attempt import resend
 from webhooks_app.actions.deliveries.replay import replay
@@ -61,7 +61,7 @@ class Breakpoint:
 
     def __call__(self) -> None:
         self.reached.set()
-        assert self._free.wait(PATIENCE), "nobody lets it go on"
+        assert self._free.wait(TIMEOUT_SECONDS), "nobody lets it go on"
 
     def go_on(self) -> None:
         self._free.set()
@@ -93,7 +93,7 @@ def start_in_thread(work):
     thread.start()
 
     def joined():
-        thread.join(PATIENCE)
+        thread.join(TIMEOUT_SECONDS)
         assert not thread.is_alive(), "it hangs"
         return result[0]
 
@@ -124,7 +124,7 @@ def test_copy_committed_after_the_erasure_is_not_sent(monkeypatch, receiver: Rec
         replay_module, "_check_replay_allowed", pause_point.before(replay_module._check_replay_allowed)
     )
     copying = start_in_thread(lambda: replay_new(row, event))
-    assert pause_point.reached.wait(PATIENCE)
+    assert pause_point.reached.wait(TIMEOUT_SECONDS)
     assert finished(erase(OPERATOR, identity_id="ann")).state == "succeeded"
     pause_point.go_on()
     assert copying() == 1
@@ -238,7 +238,7 @@ def test_a_fan_out_that_has_read_the_entry_is_waited_for(monkeypatch):
     pause_point = Breakpoint()
     monkeypatch.setattr(batch, "mark_dispatched", pause_point.before(batch.mark_dispatched))
     fanning_out = start_in_thread(inline.fan_out)
-    assert pause_point.reached.wait(PATIENCE)
+    assert pause_point.reached.wait(TIMEOUT_SECONDS)
     job = erase(OPERATOR, identity_id="ann")
     erasing = start_in_thread(lambda: finished(job))
     wait_for_a_blocked_session()

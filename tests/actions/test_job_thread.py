@@ -7,8 +7,8 @@ from collections.abc import Callable, Iterator
 import pytest
 
 from tests.actions.builders import OPERATOR, make_delivery, make_endpoint
-from tests.patience import PATIENCE
 from tests.pipeline.driving import committed
+from tests.timeouts import TIMEOUT_SECONDS
 from webhooks_app import beat_schedule, tasks
 from webhooks_app.actions.jobs.bulk_retry import bulk_retry
 from webhooks_app.core.states import EXHAUSTED
@@ -22,7 +22,7 @@ def started_job() -> Job:
     return bulk_retry(OPERATOR)
 
 
-def are_done(seconds: float = PATIENCE) -> bool:
+def are_done(seconds: float = TIMEOUT_SECONDS) -> bool:
     """Return whether all jobs succeed within the timeout."""
     deadline = time.monotonic() + seconds
     while Job.objects.exclude(state="succeeded").exists():
@@ -44,7 +44,7 @@ def begin() -> Iterator[Callable[..., JobThread]]:
     yield one
     for thread in threads:
         thread.stop()
-    deadline = time.monotonic() + PATIENCE
+    deadline = time.monotonic() + TIMEOUT_SECONDS
     while any(thread.is_alive for thread in threads):
         assert time.monotonic() < deadline, "a thread does not end"
         time.sleep(0.01)
@@ -95,7 +95,7 @@ def test_job_created_as_the_previous_one_finishes_runs_immediately(begin, monkey
     monkeypatch.setattr(jobs, "run_jobs", all_but_the_last_moment)
     started_job()
     begin().wake()
-    assert started.wait(PATIENCE)
+    assert started.wait(TIMEOUT_SECONDS)
     assert are_done()
 
 

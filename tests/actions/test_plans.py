@@ -14,7 +14,7 @@ from webhooks_app.actions.jobs.job import BATCH_SIZE
 from webhooks_app.actions.jobs.recover import RecoverSteps, recover
 from webhooks_app.models import Endpoint, Job
 
-pytestmark = [pytest.mark.django_db, pytest.mark.pg, pytest.mark.usefixtures("tables_as_new")]
+pytestmark = [pytest.mark.django_db, pytest.mark.pg, pytest.mark.usefixtures("truncated_tables")]
 
 EVENTS, DAYS, WINDOW = 24_000, 20, 5
 # One tenant has 90% of the events and another has 2%. The timestamps are sequential.

@@ -126,7 +126,7 @@ def test_a_delivery_that_is_being_resent_stays():
 
 
 @pytest.mark.pg
-@pytest.mark.usefixtures("tables_as_new")
+@pytest.mark.usefixtures("truncated_tables")
 def test_health_entries_are_found_among_many_user_entries(settings):
     settings.WEBHOOKS = {**settings.WEBHOOKS, "AUDIT_DAYS": 400}
     created_at = timezone.now() - 90 * DAY

@@ -12,7 +12,7 @@ from django.utils import timezone
 from django.utils.translation import gettext_lazy
 from standardwebhooks import Webhook, WebhookVerificationError
 
-from tests.patience import PATIENCE
+from tests.timeouts import TIMEOUT_SECONDS
 from webhooks_app import Actor, create_endpoint, create_portal_link, emit, endpoints, revoke_portal_link
 from webhooks_app.actions.access import quotas
 from webhooks_app.exceptions import ConfigurationError, InvalidRequest, NotFound, PermissionDenied
@@ -69,7 +69,7 @@ def test_endpoint_is_part_of_a_signup_transaction(url, receiver):
 @pytest.mark.django_db(transaction=True)
 def test_simultaneous_signups_are_not_throttled(url, network, monkeypatch):
     network(MAX_WAITING_REQUESTS=1)
-    barrier, check_url = threading.Barrier(3, timeout=PATIENCE), quotas.check_endpoint_url
+    barrier, check_url = threading.Barrier(3, timeout=TIMEOUT_SECONDS), quotas.check_endpoint_url
 
     def slow_lookup(*args, **kwargs):
         barrier.wait()

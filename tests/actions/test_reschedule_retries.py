@@ -12,8 +12,8 @@ from django.utils import timezone
 from tests.actions.builders import OPERATOR, URL, leased, make_delivery, make_endpoint, tenant
 from tests.actions.jobs import counts, finished, one_batch
 from tests.actions.receiving import Receiver
-from tests.patience import PATIENCE
 from tests.pipeline.driving import in_threads
+from tests.timeouts import TIMEOUT_SECONDS
 from webhooks_app.actions.deliveries import attempt as sending
 from webhooks_app.actions.endpoints.lifecycle import delete_endpoint, disable, enable
 from webhooks_app.actions.endpoints.update import update_endpoint
@@ -103,10 +103,10 @@ def test_url_change_does_not_deadlock_with_a_running_batch() -> None:
         with transaction.atomic():
             Job.objects.select_for_update().get(pk=job.pk)
             locked.set()
-            assert written.wait(PATIENCE)
+            assert written.wait(TIMEOUT_SECONDS)
 
     def change() -> None:
-        assert locked.wait(PATIENCE)
+        assert locked.wait(TIMEOUT_SECONDS)
         url = "https://second.customer.com/"
         update_endpoint(tenant(), row, {"url": url, "retarget_pending": True})
         written.set()

@@ -11,7 +11,7 @@ from django.utils import timezone
 
 from tests.admin import rows
 from tests.admin.pages import fields_of, list_url, missed_url, page_url, settings_url, verb_url
-from tests.answers import answered
+from tests.fake_responses import fake_exchange
 from webhooks_app.actions.jobs.bulk_retry import bulk_retry
 from webhooks_app.actions.jobs.recover import recover
 from webhooks_app.core.states import AttemptResult
@@ -40,7 +40,7 @@ def chosen(action: str, *deliveries: Delivery) -> dict[str, Any]:
 
 def test_resend_makes_one_attempt(boss: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     result = AttemptResult(http_status=200, duration_ms=7)
-    monkeypatch.setattr(send.https, "exchange", answered(SentRequest(result, signature="v1,x")))
+    monkeypatch.setattr(send.https, "exchange", fake_exchange(SentRequest(result, signature="v1,x")))
     row = job(state="exhausted", finished_at=timezone.now())
     response = boss.post(list_url("delivery"), chosen("send_once", row), follow=True)
     assert page_messages(response) == [f"delivery {row.public_id}: succeeded: HTTP status 200 after 7 ms."]

@@ -18,8 +18,8 @@ from django.test import Client
 from tests.api import rows
 from tests.api.client import ROOT, Api, check_problem, errors
 from tests.api.every import authenticated_paths
-from tests.patience import PATIENCE
 from tests.pipeline.driving import committed
+from tests.timeouts import TIMEOUT_SECONDS
 from webhooks_app.api import idempotency
 from webhooks_app.api.views import webhooks
 from webhooks_app.models import ApiKey, Endpoint, EndpointSecret, IdempotencyRecord, OutboxEntry
@@ -431,7 +431,7 @@ def test_only_one_of_ten_concurrent_requests_runs(api: Callable[..., Api]) -> No
     def call(_: int) -> HttpResponse:
         caller = Api(client=Client(raise_request_exception=False))
         caller.headers = callers[0].headers
-        start.wait(PATIENCE)
+        start.wait(TIMEOUT_SECONDS)
         try:
             return caller.post("/webhooks", WEBHOOK, **KEY)
         finally:

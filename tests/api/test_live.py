@@ -12,7 +12,7 @@ from django.core.servers.basehttp import WSGIRequestHandler
 
 from tests.api import rows, schemathesis_hooks
 from tests.api.every import ids_of
-from tests.patience import PATIENCE
+from tests.timeouts import TIMEOUT_SECONDS
 from webhooks_app.actions.access.actor import PERMISSIONS
 from webhooks_app.actions.access.api_keys import create_api_key
 from webhooks_app.api.schema import document
@@ -84,7 +84,7 @@ def test_generated_requests_get_documented_responses(
         env={**os.environ, "PYTHONPATH": str(ROOT), "SCHEMATHESIS_HOOKS": schemathesis_hooks.__name__},
         capture_output=True,
         text=True,
-        timeout=10 * PATIENCE,
+        timeout=10 * TIMEOUT_SECONDS,
         check=False,
     )
     # The test network guard blocked the DNS lookups for generated hostnames.

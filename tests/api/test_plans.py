@@ -16,7 +16,7 @@ from webhooks_app.actions.deliveries import newest
 from webhooks_app.db import keyset
 from webhooks_app.models import Tenant
 
-pytestmark = [pytest.mark.django_db, pytest.mark.pg, pytest.mark.usefixtures("tables_as_new")]
+pytestmark = [pytest.mark.django_db, pytest.mark.pg, pytest.mark.usefixtures("truncated_tables")]
 
 
 LISTS = [

@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 from django.utils import timezone
 
-from tests.answers import answered
 from tests.api import rows
 from tests.api.client import Api, errors
+from tests.fake_responses import fake_exchange
 from webhooks_app import event_types as catalogue
 from webhooks_app.actions.deliveries import missed as missed_module
 from webhooks_app.core.states import AttemptResult
@@ -146,7 +146,7 @@ def test_missed_events_filtered_by_time_range(mine: Api) -> None:
 
 def stub_response(monkeypatch: pytest.MonkeyPatch, **result: Any) -> None:
     sent = SentRequest(AttemptResult(**result), signature="v1,x", body_sha256=b"\0" * 32)
-    monkeypatch.setattr(send.https, "exchange", answered(sent))
+    monkeypatch.setattr(send.https, "exchange", fake_exchange(sent))
 
 
 def test_resend_is_immediate(mine: Api, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -17,7 +17,7 @@ from django.utils import timezone
 from tests.api import rows
 from tests.api.client import ROOT, Api, check_problem
 from tests.net.servers import Server, hangs
-from tests.patience import PATIENCE
+from tests.timeouts import TIMEOUT_SECONDS
 from webhooks_app.actions.access import quotas
 from webhooks_app.destinations import https
 from webhooks_app.models import Endpoint, IdempotencyRecord, RateBucket
@@ -59,7 +59,7 @@ class Web(WSGIServer):
     def ask(self, method: str, path: str, body: Any = None, *, key: str = "") -> int:
         """Send a request and return the response status."""
         headers = {"Host": "testserver", "Content-Type": "application/json", "Connection": "close"}
-        connection = http.client.HTTPConnection("127.0.0.1", self.server_port, timeout=PATIENCE)
+        connection = http.client.HTTPConnection("127.0.0.1", self.server_port, timeout=TIMEOUT_SECONDS)
         try:
             connection.request(method, ROOT + path, json.dumps(body or {}), {**headers, "Authorization": key})
             return connection.getresponse().status
@@ -75,7 +75,7 @@ def web() -> Iterator[Web]:
     yield server
     server.shutdown()
     server.server_close()
-    thread.join(PATIENCE)
+    thread.join(TIMEOUT_SECONDS)
 
 
 class Silence:
@@ -88,7 +88,7 @@ class Silence:
 
     def addresses(self, host: str, timeout: float) -> tuple[str, ...]:
         self.asked += 1
-        self.over.wait(PATIENCE)
+        self.over.wait(TIMEOUT_SECONDS)
         return ("127.0.0.1",)
 
     @property
@@ -142,7 +142,7 @@ def test_server_stays_responsive_while_third_parties_hang(
     with ThreadPoolExecutor(CALLS) as callers:
         for _ in range(CALLS):
             callers.submit(lambda: responses.append(web.ask(*request_of(endpoint), key=key)))
-        deadline = time.monotonic() + PATIENCE
+        deadline = time.monotonic() + TIMEOUT_SECONDS
         while silence.waiting + len(responses) < THREADS:
             assert time.monotonic() < deadline, "the requests do not arrive"
             time.sleep(0.01)

@@ -18,7 +18,7 @@ from tests.browser.inspector import AXE, Inspector
 from tests.browser.operator import NAME, PASSWORD, Operator
 from tests.browser.scene import Scene
 from tests.e2e.receiver import Receiver
-from tests.patience import PATIENCE
+from tests.timeouts import TIMEOUT_SECONDS
 from webhooks_app.destinations import https
 
 PROGRAMS = ("chromium", "chromium-browser", "google-chrome")
@@ -98,7 +98,7 @@ def inspector(browser: Browser, live_server: Any, monkeypatch: pytest.MonkeyPatc
     """A page inspector. Any problems that it collects fail the test at teardown."""
     monkeypatch.setattr(WSGIRequestHandler, "disable_nagle_algorithm", True)
     with browser.new_context(base_url=live_server.url) as context:
-        context.set_default_timeout(PATIENCE * 1000)
+        context.set_default_timeout(TIMEOUT_SECONDS * 1000)
         inspector = Inspector(context.new_page(), live_server.url)
         yield inspector
     assert not inspector.problems, "\n".join(inspector.problems)

@@ -4,7 +4,7 @@ import re
 
 from playwright.sync_api import Locator, Page, expect
 
-from tests.patience import PATIENCE
+from tests.timeouts import TIMEOUT_SECONDS
 
 NAME, PASSWORD = "jo", "secret"
 
@@ -23,7 +23,7 @@ class Operator:
     def reads(self, *texts: str) -> None:
         """Assert that the page contains each text."""
         for text in texts:
-            expect(self.main).to_contain_text(text, timeout=PATIENCE * 1000)
+            expect(self.main).to_contain_text(text, timeout=TIMEOUT_SECONDS * 1000)
 
     def goes_to(self, url: str) -> None:
         """Open a URL."""

@@ -4,14 +4,14 @@ from playwright.sync_api import expect
 
 from tests.api.client import ROOT
 from tests.browser.inspector import AXE, MEASURE_OVERFLOW, PICTURES, RUN_AXE, SCHEMES, WIDTHS
-from tests.patience import PATIENCE
+from tests.timeouts import TIMEOUT_SECONDS
 
 
 def test_operation_has_a_curl_example(inspector):
     page = inspector.page
     page.goto(f"{ROOT}/docs/#createWebhook")
     operation = page.locator('[id="operation/createWebhook"]')
-    expect(operation).to_be_in_viewport(timeout=PATIENCE * 1000)
+    expect(operation).to_be_in_viewport(timeout=TIMEOUT_SECONDS * 1000)
     operation.get_by_role("tab", name="curl").click()
     expect(operation).to_contain_text('curl -X POST "$API_URL/v1/webhooks"')
     for width in WIDTHS:
@@ -25,4 +25,4 @@ def test_operation_has_a_curl_example(inspector):
 
 def test_error_response_links_to_its_description(inspector, client):
     inspector.page.goto(client.get(f"{ROOT}/missing").json()["type"])
-    expect(inspector.page.locator("#route_not_found")).to_be_in_viewport(timeout=PATIENCE * 1000)
+    expect(inspector.page.locator("#route_not_found")).to_be_in_viewport(timeout=TIMEOUT_SECONDS * 1000)

@@ -18,7 +18,7 @@ from playwright.sync_api import Browser, Page, expect
 from tests.browser.inspector import ROOT, Inspector
 from tests.browser.scene import BROKEN, HEALTHY, OPERATOR, Scene
 from tests.e2e.receiver import Reply
-from tests.patience import PATIENCE
+from tests.timeouts import TIMEOUT_SECONDS
 from webhooks_app import event_types
 from webhooks_app.actions.access.portal_links import create_link
 from webhooks_app.actions.endpoints.update import update_endpoint
@@ -206,7 +206,7 @@ def test_every_language_fits(
 
 def test_portal_works_without_javascript(scene: Scene, browser: Browser, live_server: Any) -> None:
     with browser.new_context(base_url=live_server.url, java_script_enabled=False) as context:
-        context.set_default_timeout(PATIENCE * 1000)
+        context.set_default_timeout(TIMEOUT_SECONDS * 1000)
         journey(Customer(context.new_page(), live_server.url), scene, lambda name: None)
 
 
@@ -270,7 +270,7 @@ def test_portal_can_be_embedded_in_another_site(
     for number in range(12):
         scene.webhook("acme", f"Number {number}")
     with browser.new_context(base_url=other_site.origin) as context:
-        context.set_default_timeout(PATIENCE * 1000)
+        context.set_default_timeout(TIMEOUT_SECONDS * 1000)
         page = context.new_page()
         element = '<webhook-portal src="{}" lang="de" theme="dark" accent="#aa0000"></webhook-portal>'
         other_site.page = script(live_server) + element.format(other_site.new_link())
@@ -316,7 +316,7 @@ def test_the_react_component_of_the_guide(
     )
     other_site.page = f'{script(live_server)}<div id="app"></div><script>{result.stdout}</script>'
     with browser.new_context(base_url=other_site.origin) as context:
-        context.set_default_timeout(PATIENCE * 1000)
+        context.set_default_timeout(TIMEOUT_SECONDS * 1000)
         page = context.new_page()
         page.goto("/")
         portal = page.frame_locator("iframe")

@@ -3,7 +3,7 @@
 import re
 from pathlib import Path
 
-from tests.moves import MOVES
+from tests.state_transitions import ALLOWED_TRANSITIONS
 from webhooks_app.core.breaker import CLOSED, HALF_OPEN, OPEN
 from webhooks_app.core.matching import OPERATIONAL_TYPES, ORDERINGS
 from webhooks_app.core.states import ERRORS, State
@@ -25,7 +25,7 @@ def read_column(header: str) -> set[str]:
 
 
 def test_delivery_diagram_shows_every_state_and_only_valid_transitions():
-    assert all(new in MOVES[old] for old, new in DELIVERY_TRANSITIONS)
+    assert all(new in ALLOWED_TRANSITIONS[old] for old, new in DELIVERY_TRANSITIONS)
     for state in STATES:
         assert {("pending", state), (state, "pending")} <= DELIVERY_TRANSITIONS
 

@@ -16,9 +16,9 @@ from django.db.models import F
 from tests.actions.builders import make_endpoint
 from tests.api.conftest import api, tenants
 from tests.conformance.consumer import Consumer
-from tests.patience import PATIENCE
 from tests.pipeline.conftest import Clock
 from tests.pipeline.driving import committed, committed_in_both, in_threads, run_path
+from tests.timeouts import TIMEOUT_SECONDS
 from webhooks_app import events
 from webhooks_app.core.ids import tenant_event_id
 from webhooks_app.models import Event, IdempotencyRecord, OutboxEntry, Tenant
@@ -110,7 +110,7 @@ def test_collision_between_outbox_databases(product: Any, consumer: Consumer, al
 @committed
 @pytest.mark.pg
 def test_concurrent_transactions_create_one_event_per_scope():
-    barrier = threading.Barrier(2 * len(SCOPES), timeout=PATIENCE)
+    barrier = threading.Barrier(2 * len(SCOPES), timeout=TIMEOUT_SECONDS)
 
     def run(scope: dict[str, Any]) -> events.EventRef:
         with transaction.atomic():

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from tests.moves import MOVES
+from tests.state_transitions import ALLOWED_TRANSITIONS
 from webhooks_app.core.decide import (
     AttemptStatus,
     DeliveryContext,
@@ -473,7 +473,7 @@ def test_every_result_has_consistent_outcome(
     assert (outcome.attempt_status == "succeeded") == result.ok == (outcome.error == "")
     assert result.error not in INTERNAL_ERRORS or outcome.health == "none"
     if facts.trigger != "test":
-        assert outcome.state in MOVES[facts.state if facts.trigger != "schedule" else "pending"]
+        assert outcome.state in ALLOWED_TRANSITIONS[facts.state if facts.trigger != "schedule" else "pending"]
 
 
 @given(POLICIES, ANY_FACTS, RESULTS, JITTERS)

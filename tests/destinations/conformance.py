@@ -19,8 +19,8 @@ import pytest
 import trustme
 
 from scripts.services import Server
-from tests.patience import PATIENCE
 from tests.servers import private
+from tests.timeouts import TIMEOUT_SECONDS
 from webhooks_app.core.formats import Content
 from webhooks_app.core.policies import STANDARD
 from webhooks_app.core.signing import SigningKey
@@ -223,7 +223,7 @@ class Conformance:
         if (child := os.fork()) == 0:  # pragma: no cover
             os._exit(errors(send(config, [event(900)])) != [""])
         for thread in threads:
-            thread.join(PATIENCE)
+            thread.join(TIMEOUT_SECONDS)
         assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 0
         assert found == {index: [""] * 20 for index in range(1, 5)}
         assert len(self.read(server, "threads")) == 82
@@ -309,7 +309,7 @@ class Tunnel:
         back = threading.Thread(target=_copy, args=[server, client], daemon=True)
         back.start()
         _copy(client, server)
-        back.join(PATIENCE)
+        back.join(TIMEOUT_SECONDS)
         # Close only now, because the other thread could otherwise write to a reused file descriptor.
         for each in (client, server):
             each.close()

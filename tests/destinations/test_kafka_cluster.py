@@ -17,10 +17,10 @@ import pytest
 from scripts.services import Kafka
 from tests.net.servers import Server
 from tests.net.test_proxy import relay
-from tests.patience import PATIENCE
 from tests.servers import private
 from tests.sources.topics import reading
 from tests.sources.topics.reading import Topics, until, worker, written
+from tests.timeouts import TIMEOUT_SECONDS
 from webhooks_app.destinations.config import EndpointConfig, Login
 from webhooks_app.destinations.kafka_errors import CLIENT_ID
 from webhooks_app.exceptions import ProxyUnavailable
@@ -190,7 +190,7 @@ def test_reader_skips_a_blocked_or_unresponsive_broker(cluster: Kafka, settings:
     settings.WEBHOOKS = {**settings.WEBHOOKS, "DENY_NETWORKS": denied}
     with socket.create_server(("127.0.0.2", 0)) as listener:
         cluster.send_command("advertise", 2, *listener.getsockname())
-        listener.settimeout(PATIENCE)
+        listener.settimeout(TIMEOUT_SECONDS)
         Topics().subscribe(url(cluster.port))
         with worker():
             until(lambda: sorted(written()) == [0, 2, 3, 5])

@@ -5,7 +5,7 @@ import redis
 
 from scripts.processes import wait_until
 from scripts.services import Redis, Server
-from tests.patience import PATIENCE
+from tests.timeouts import TIMEOUT_SECONDS
 from webhooks_app.core.causes import explain_failure
 from webhooks_app.core.validation import InvalidValue
 from webhooks_app.destinations.config import Login
@@ -87,7 +87,7 @@ class TestRedisStreams(Conformance):
             client.config_set("repl-diskless-sync-delay", 0)
             replica.replicaof("127.0.0.1", server.port)
             assert wait_until(
-                lambda: replica.info("replication")["master_link_status"] == "up", seconds=PATIENCE
+                lambda: replica.info("replication")["master_link_status"] == "up", seconds=TIMEOUT_SECONDS
             )
             assert errors(send(config, [event(3)])) == [""]
             assert replica.xlen("copied") == 3

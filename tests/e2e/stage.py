@@ -18,7 +18,7 @@ from tests.e2e.choice import Choice
 from tests.e2e.processes import Beat, Process, Worker
 from tests.e2e.receiver import Receiver
 from tests.e2e.settings import ALIAS
-from tests.patience import PATIENCE
+from tests.timeouts import TIMEOUT_SECONDS
 from webhooks_app import emit, emit_many
 from webhooks_app.actions.access.actor import operator
 from webhooks_app.actions.endpoints.register import register_endpoint
@@ -154,12 +154,12 @@ class Stage:
             )
         )
 
-    def settle(self, seconds: float = PATIENCE) -> None:
+    def settle(self, seconds: float = TIMEOUT_SECONDS) -> None:
         """Wait until no work is pending. On timeout, fail with the workers' logs."""
         self.until(lambda: self.open() == 0, "all work is finished", seconds=seconds, every=0.05)
 
     def until(
-        self, check: Callable[[], bool], what: str, *, seconds: float = PATIENCE, every: float = 0.02
+        self, check: Callable[[], bool], what: str, *, seconds: float = TIMEOUT_SECONDS, every: float = 0.02
     ) -> None:
         """Wait until `check()` is true. Fail the test on timeout."""
         if not wait_until(check, seconds=seconds, every=every):

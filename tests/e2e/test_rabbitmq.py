@@ -3,7 +3,7 @@
 from tests.e2e.broker import rabbitmq_broker
 from tests.e2e.invariants import check
 from tests.e2e.receiver import Reply
-from tests.e2e.test_redis import PATIENCE, emit_timed
+from tests.e2e.test_redis import MAX_EMIT_SECONDS, emit_timed
 
 
 def test_delivery_survives_frozen_and_stopped_broker(make_stage, own_rabbitmq):
@@ -19,14 +19,14 @@ def test_delivery_survives_frozen_and_stopped_broker(make_stage, own_rabbitmq):
 
     with own_rabbitmq.frozen():
         more, longest = emit_timed(stage, 5)
-    assert longest < PATIENCE
+    assert longest < MAX_EMIT_SECONDS
     stage.settle()
     events += more
     assert check(stage.receiver.posts, events, endpoints=1).doubled == 0
 
     own_rabbitmq.kill()
     more, longest = emit_timed(stage, 5)
-    assert longest < PATIENCE
+    assert longest < MAX_EMIT_SECONDS
     own_rabbitmq.start()
     stage.settle()
     assert worker.running

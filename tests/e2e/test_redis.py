@@ -12,7 +12,7 @@ from tests.e2e.receiver import Reply
 from tests.e2e.stage import QUICK, timed
 
 # The longest time for which an unresponsive broker may block a caller.
-PATIENCE = 0.5
+MAX_EMIT_SECONDS = 0.5
 
 
 @pytest.fixture
@@ -39,7 +39,7 @@ def test_redis_stops_while_emitting(redis_stage, own_redis):
     stage.until(lambda: stage.receiver.count("a") == 2, "the broker works")
     own_redis.kill()
     more, longest = emit_timed(stage, 5)
-    assert longest < PATIENCE
+    assert longest < MAX_EMIT_SECONDS
     own_redis.start()
     stage.settle()
     assert worker.running
@@ -53,7 +53,7 @@ def test_redis_is_unavailable_at_startup(redis_stage, own_redis):
     own_redis.kill()
     redis_stage.endpoint()
     events, longest = emit_timed(redis_stage, 5)
-    assert longest < PATIENCE
+    assert longest < MAX_EMIT_SECONDS
     own_redis.start()
     redis_stage.worker(concurrency=1)
     redis_stage.tick()
@@ -71,7 +71,7 @@ def test_redis_is_frozen(redis_stage, own_redis):
     stage.until(lambda: stage.receiver.count("a") == 2, "the broker works")
     with own_redis.frozen():
         more, longest = emit_timed(stage, 5)
-        assert longest < PATIENCE
+        assert longest < MAX_EMIT_SECONDS
     stage.settle()
     assert worker.running
     assert check(stage.receiver.posts, events + more, endpoints=1).doubled == 0
@@ -129,4 +129,4 @@ def test_process_without_threads_blocks_only_once(redis_stage, own_redis, state,
         redis_stage.emit(3)
     if state == "frozen":
         own_redis.thaw()
-    assert elapsed[0] < PATIENCE
+    assert elapsed[0] < MAX_EMIT_SECONDS

@@ -10,8 +10,8 @@ from django.utils import timezone
 
 from tests.emitting.models import Order, Price, Tag
 from tests.emitting.test_model_events import connect, events, names, tags, updates
-from tests.patience import PATIENCE
 from tests.pipeline.driving import in_threads
+from tests.timeouts import TIMEOUT_SECONDS
 from webhooks_app.models import OutboxEntry
 
 __all__ = ["tags"]
@@ -74,7 +74,7 @@ def test_serializer_can_depend_on_an_attribute_set_before_the_save(tags: list[Ta
 
 @pytest.mark.pg
 def test_rows_without_an_updated_event_are_not_locked(tags: list[Tag]):
-    order, barrier = Order.objects.create(), threading.Barrier(2, timeout=PATIENCE / 2)
+    order, barrier = Order.objects.create(), threading.Barrier(2, timeout=TIMEOUT_SECONDS / 2)
     connect(names("tags"), events={"created": "created"})
 
     @transaction.atomic

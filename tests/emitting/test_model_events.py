@@ -16,8 +16,8 @@ from django.test import Client
 from rest_framework.serializers import ModelSerializer
 
 from tests.emitting.models import Base, Gift, Invoice, Label, Line, Option, Order, RushOrder, Tag
-from tests.patience import PATIENCE
 from tests.pipeline.driving import in_threads
+from tests.timeouts import TIMEOUT_SECONDS
 from webhooks_app import connect_model
 from webhooks_app.connect import recording
 from webhooks_app.exceptions import ConfigurationError, EventTooLarge
@@ -282,7 +282,7 @@ def test_change_is_rolled_back_if_its_event_is_invalid(tables: None):
 
 @pytest.mark.pg
 def test_last_of_two_concurrent_events_has_both_changes(tables: None):
-    order, barrier = Order.objects.create(), threading.Barrier(2, timeout=PATIENCE)
+    order, barrier = Order.objects.create(), threading.Barrier(2, timeout=TIMEOUT_SECONDS)
     connect(names("lines"), related=["lines"])
 
     def add(name: str) -> None:

@@ -8,8 +8,8 @@ import pytest
 from django.db import transaction
 
 from tests.emitting.models import Gift, Order, RushOrder
-from tests.patience import PATIENCE
 from tests.pipeline.driving import committed, committed_in_both, in_threads
+from tests.timeouts import TIMEOUT_SECONDS
 from webhooks_app import emit, emit_many
 from webhooks_app.models import Event, OutboxEntry
 from webhooks_app.pipeline.fan_out import batch
@@ -86,7 +86,7 @@ def test_numbering_changes_no_other_byte(db: None):
 @committed
 @pytest.mark.pg
 def test_subjects_in_opposite_order_do_not_deadlock():
-    barrier = threading.Barrier(2, timeout=PATIENCE)
+    barrier = threading.Barrier(2, timeout=TIMEOUT_SECONDS)
 
     @transaction.atomic
     def transfer(source: str, target: str) -> None:

@@ -114,7 +114,7 @@ def test_similar_type_names_do_not_collide(client):
         ({"$ref": "#"}, "object"),
     ],
 )
-def test_catalogue_shows_any_valid_field(client, field, label):
+def test_catalog_shows_any_valid_field(client, field, label):
     event_type("a.b", schema={"type": "object", "properties": {"a": field}})
     assert f"<code>a</code></td><td>{label}</td>" in client.get(f"{ROOT}/docs/events/").text
 

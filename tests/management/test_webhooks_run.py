@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from django.core.management import call_command
 
-from tests.patience import PATIENCE
+from tests.timeouts import TIMEOUT_SECONDS
 from webhooks_app.management.commands import webhooks_run
 from webhooks_app.worker import standalone
 
@@ -24,7 +24,7 @@ def test_alert_task_repeats(monkeypatch: pytest.MonkeyPatch) -> None:
         raise OSError("the database is away")
 
     def run(stop: threading.Event, **_: Any) -> bool:
-        in_time = seen_thrice.wait(PATIENCE)
+        in_time = seen_thrice.wait(TIMEOUT_SECONDS)
         stop.set()
         return in_time
 

@@ -15,8 +15,8 @@ import psycopg
 import pytest
 from django.db import OperationalError, connections
 
-from tests.patience import PATIENCE
 from tests.structure.sources import ROOT
+from tests.timeouts import TIMEOUT_SECONDS
 from webhooks_app.migrations import _concurrently
 
 from .databases import ALIAS, Database, migrations
@@ -185,7 +185,7 @@ AND datname = current_database() AND wait_event_type = 'Lock' AND pid <> pg_back
 
 
 def wait_for(condition: Callable[[], object]) -> None:
-    deadline = time.monotonic() + PATIENCE
+    deadline = time.monotonic() + TIMEOUT_SECONDS
     while not condition():
         assert time.monotonic() < deadline, "it did not happen in time"
         time.sleep(0.01)
@@ -213,7 +213,7 @@ def test_events_are_written_while_an_index_is_built(start: str, target: str, pos
             session.execute("SET lock_timeout = '500ms'")
             session.execute(insert("webhooks_app_outboxentry", 8))
         assert not done
-    builder.join(PATIENCE)
+    builder.join(TIMEOUT_SECONDS)
     assert done
     assert unusable(postgres) == 0
 
@@ -244,7 +244,7 @@ def test_migration_waiting_for_a_long_transaction_does_not_block_others(table: s
             session.execute("SET lock_timeout = '10s'")
             session.execute(insert(table, 8))
         assert not done
-    upgrader.join(PATIENCE)
+    upgrader.join(TIMEOUT_SECONDS)
     assert done
 
 

@@ -12,7 +12,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from tests.patience import PATIENCE
+from tests.timeouts import TIMEOUT_SECONDS
 from webhooks_app.core.ssrf import Rules
 from webhooks_app.core.states import AttemptResult
 from webhooks_app.exceptions import OutOfResources
@@ -35,7 +35,7 @@ def test_libcurl_does_not_retry_automatically(serve):
     def behave(connection: Connection) -> None:
         connection.read()
         with suppress(threading.BrokenBarrierError):
-            together.wait(PATIENCE)
+            together.wait(TIMEOUT_SECONDS)
             connection.write(OK)
             connection.read()
 
@@ -88,7 +88,7 @@ class TestStale:
         def behave(connection: Connection) -> None:
             connection.read()
             if connection.server.connections <= 2:
-                together.wait(PATIENCE)
+                together.wait(TIMEOUT_SECONDS)
             connection.write(OK)
             connection.read()
 
@@ -178,7 +178,7 @@ class TestTrailingData:
             connection.read()
             connection.write(OK)
             if connection.server.connections == 1:
-                more.wait(PATIENCE)
+                more.wait(TIMEOUT_SECONDS)
                 connection.write(b"HTTP/1.1 500 Smuggled\r\nContent-Length: 0\r\n\r\n")
                 sent.set()
             connection.until_closed()
@@ -187,7 +187,7 @@ class TestTrailingData:
         transport = transport_to(server)
         assert transport.post(request_to(server)).ok
         more.set()
-        assert sent.wait(PATIENCE)
+        assert sent.wait(TIMEOUT_SECONDS)
         assert transport.post(request_to(server)).ok
         assert server.connections == 2
 
@@ -217,7 +217,7 @@ class TestBounds:
                 while True:
                     connection.read()
                     if len(connection.server.requests) <= 3:
-                        together.wait(PATIENCE)
+                        together.wait(TIMEOUT_SECONDS)
                     connection.write(OK)
             finally:
                 closed.release()
@@ -229,7 +229,7 @@ class TestBounds:
         monkeypatch.setattr(connections, "monotonic", lambda: time.monotonic() + 100)
         assert all(transport.post(request_to(server)).ok for _ in range(3))
         assert server.connections == 4
-        assert all(closed.acquire(timeout=PATIENCE) for _ in range(3))
+        assert all(closed.acquire(timeout=TIMEOUT_SECONDS) for _ in range(3))
 
     def test_connection_close_is_honored(self, serve, transport_to):
         server = serve(answers(reply("200 OK", b"ok", "Connection: close")))
@@ -267,7 +267,7 @@ class TestBounds:
         monkeypatch.setattr(connections, "monotonic", lambda: time.monotonic() + 100)
         transport.post(request_to(server, url=f"http://other.de:{server.port}/"))
         gc.collect()
-        assert closed.wait(PATIENCE)
+        assert closed.wait(TIMEOUT_SECONDS)
         assert len(transport._adapter.poolmanager.pools) == 1
 
     def test_close(self, serve, transport_to):
@@ -284,7 +284,7 @@ class TestBounds:
         assert transport.post(request_to(server)).ok
         transport.close()
         gc.collect()
-        assert closed.wait(PATIENCE)
+        assert closed.wait(TIMEOUT_SECONDS)
         assert transport.post(request_to(server)).ok
 
     @only_requests

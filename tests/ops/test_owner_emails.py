@@ -12,11 +12,11 @@ from django.core.mail.backends.locmem import EmailBackend
 from django.db import connection, transaction
 from django.utils import timezone
 
-from tests.patience import PATIENCE
 from tests.pipeline.conftest import clock, receiver
 from tests.pipeline.driving import in_threads, run_path
 from tests.pipeline.factories import EndpointFactory
 from tests.pipeline.receiver import reply
+from tests.timeouts import TIMEOUT_SECONDS
 from webhooks_app import emit, tasks
 from webhooks_app.actions.endpoints.lifecycle import delete_endpoint, disable, enable, pause
 from webhooks_app.actions.python_caller import PYTHON
@@ -166,7 +166,7 @@ def test_hanging_mail_server_blocks_neither_the_task_nor_deliveries(
 
     def hang(backend, messages):
         connected.set()
-        released.wait(PATIENCE)
+        released.wait(TIMEOUT_SECONDS)
         raise TimeoutError("password hunter2")
 
     send(endpoint, 410)
@@ -175,14 +175,14 @@ def test_hanging_mail_server_blocks_neither_the_task_nor_deliveries(
         tasks.alert.push_request(called_directly=False)
         try:
             tasks.alert.run()
-            assert connected.wait(PATIENCE)
+            assert connected.wait(TIMEOUT_SECONDS)
             send(EndpointFactory(tenant_id="birch"), 200)
             assert Delivery.objects.filter(state="delivered").count() == 1
         finally:
             tasks.alert.pop_request()
             released.set()
             thread.present.stop()
-            assert thread.present.join(PATIENCE)
+            assert thread.present.join(TIMEOUT_SECONDS)
     assert "TimeoutError" in caplog.text
     assert "hunter2" not in caplog.text
     assert subjects_after(minutes=6) == ["Webhook was disabled: Orders"]

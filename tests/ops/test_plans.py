@@ -14,7 +14,7 @@ from webhooks_app.models import Endpoint
 from webhooks_app.ops.alerts.detection import detect_alerts
 from webhooks_app.ops.health import Health
 
-pytestmark = [pytest.mark.django_db, pytest.mark.pg, pytest.mark.usefixtures("tables_as_new")]
+pytestmark = [pytest.mark.django_db, pytest.mark.pg, pytest.mark.usefixtures("truncated_tables")]
 
 ROWS = 5_000
 DELIVERIES = """INSERT INTO webhooks_app_delivery (endpoint_id, event_id, state, priority, due_at, attempts,

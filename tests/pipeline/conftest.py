@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from tests.patience import PATIENCE
+from tests.timeouts import TIMEOUT_SECONDS
 from webhooks_app.db import transactions as path_clock
 from webhooks_app.destinations import https
 from webhooks_app.pipeline import publisher
@@ -81,7 +81,7 @@ def worker(monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[[], loop.Worker
     running = Working()
     monkeypatch.setattr(publisher, "publisher", lambda: running)
     yield loop.worker
-    ended = loop.shut_down(PATIENCE)
+    ended = loop.shut_down(TIMEOUT_SECONDS)
     loop.running.present = None
     assert ended, "the worker did not end"
 
@@ -116,7 +116,7 @@ def configure(settings: Any) -> Callable[..., None]:
 def until() -> Callable[..., None]:
     """Return a function that waits for a condition, with a timeout."""
 
-    def wait(condition: Callable[[], object], seconds: float = PATIENCE) -> None:
+    def wait(condition: Callable[[], object], seconds: float = TIMEOUT_SECONDS) -> None:
         deadline = time.monotonic() + seconds
         while not condition():
             assert time.monotonic() < deadline, "it did not happen in time"

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from django.db import connections
 
-from tests.patience import PATIENCE
+from tests.timeouts import TIMEOUT_SECONDS
 from webhooks_app.db.transactions import db_now
 from webhooks_app.destinations.base import run_steps
 from webhooks_app.models import Attempt, Delivery, Endpoint, EndpointState
@@ -148,7 +148,7 @@ def check_books() -> None:
         assert (delivery.due_at is None) == (delivery.state != "pending")
 
 
-def in_threads(*functions: Callable[[], object], seconds: float = PATIENCE) -> list[Any]:
+def in_threads(*functions: Callable[[], object], seconds: float = TIMEOUT_SECONDS) -> list[Any]:
     """Run functions concurrently, each with its own database connections, and return their results."""
     results: list[Any] = [None] * len(functions)
     errors: list[BaseException] = []
@@ -156,7 +156,7 @@ def in_threads(*functions: Callable[[], object], seconds: float = PATIENCE) -> l
 
     def run(index: int) -> None:
         try:
-            together.wait(PATIENCE)
+            together.wait(TIMEOUT_SECONDS)
             results[index] = functions[index]()
         except BaseException as error:
             errors.append(error)

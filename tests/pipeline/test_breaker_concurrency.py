@@ -12,7 +12,7 @@ import pytest
 from django.db import connections
 from django.utils import timezone
 
-from tests.patience import PATIENCE
+from tests.timeouts import TIMEOUT_SECONDS
 from webhooks_app.core.states import AttemptResult
 from webhooks_app.models import Attempt, AuditEntry, Delivery, Endpoint, Event
 from webhooks_app.net.request import Request
@@ -56,7 +56,7 @@ class Hanging:
         with self.lock:
             self.open += 1
             self.most = max(self.most, self.open)
-        assert self.go_on.wait(PATIENCE)
+        assert self.go_on.wait(TIMEOUT_SECONDS)
         with self.lock:
             self.open -= 1
         return self.answer
@@ -75,7 +75,7 @@ def worker(endpoint: Endpoint, stop: threading.Event) -> Callable[[], int]:
                 threads[-1].start()
             time.sleep(0.005)
         for thread in threads:
-            thread.join(PATIENCE)
+            thread.join(TIMEOUT_SECONDS)
         return sent
 
     return run
@@ -223,7 +223,7 @@ def test_concurrent_workers_lose_nothing_with_flapping_receiver(receiver: Receiv
     stop = threading.Event()
 
     def rule() -> None:
-        deadline = time.monotonic() + PATIENCE
+        deadline = time.monotonic() + TIMEOUT_SECONDS
         for turn in range(200):
             behavior["dead"] = turn % 4 < 2 and turn < 40
             clock.advance(seconds=1.1)

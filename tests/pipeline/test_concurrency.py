@@ -13,7 +13,7 @@ import pytest
 from django.db import connection
 from django.utils import timezone
 
-from tests.patience import PATIENCE
+from tests.timeouts import TIMEOUT_SECONDS
 from webhooks_app.actions.deliveries.cancel import FinalState, finish_pending_batch
 from webhooks_app.actions.retention.prune import prune
 from webhooks_app.core.states import CANCELLED, AttemptResult
@@ -78,7 +78,7 @@ class Workload:
     def __init__(self, endpoints: list[Endpoint]) -> None:
         self.endpoints = endpoints
         self.emitted = threading.Event()
-        self.deadline = time.monotonic() + PATIENCE
+        self.deadline = time.monotonic() + TIMEOUT_SECONDS
 
     def busy(self) -> bool:
         if time.monotonic() > self.deadline:

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.patience import PATIENCE
+from tests.timeouts import TIMEOUT_SECONDS
 from webhooks_app.exceptions import OutOfResources
 from webhooks_app.worker.threads import FairThreads
 
@@ -21,9 +21,9 @@ def test_owners_whose_brokers_hang_leave_threads_to_others(threads: FairThreads)
     proceed, done = threading.Event(), threading.Event()
     for owner in ("one", "two", "three"):
         for _ in range(20):
-            threads.submit(owner, lambda: proceed.wait(PATIENCE) and None)
+            threads.submit(owner, lambda: proceed.wait(TIMEOUT_SECONDS) and None)
     threads.submit("other", done.set)
-    assert done.wait(PATIENCE)
+    assert done.wait(TIMEOUT_SECONDS)
     proceed.set()
 
 
@@ -32,7 +32,7 @@ def test_each_call_runs_once_in_order(threads: FairThreads):
     for number in range(100):
         threads.submit("one" if number % 2 else "two", lambda number=number: found.append(number))
     threads.submit("last", lambda: done.set())
-    assert done.wait(PATIENCE)
+    assert done.wait(TIMEOUT_SECONDS)
     threads.close()
     for _ in range(500):
         if len(found) == 100:
@@ -46,7 +46,7 @@ def test_call_that_kills_its_thread_does_not_affect_others(threads: FairThreads)
     for _ in range(20):
         threads.submit("one", lambda: (_ for _ in ()).throw(SystemExit()))
     threads.submit("one", done.set)
-    assert done.wait(PATIENCE)
+    assert done.wait(TIMEOUT_SECONDS)
 
 
 def test_call_is_rejected_when_no_thread_can_start(monkeypatch: pytest.MonkeyPatch):

@@ -10,7 +10,7 @@ import pytest
 from django.db import transaction
 from django.utils import timezone
 
-from tests.patience import PATIENCE
+from tests.timeouts import TIMEOUT_SECONDS
 from webhooks_app.db import transactions as path_clock
 from webhooks_app.db.transactions import db_now
 from webhooks_app.models import Delivery, Endpoint, EndpointState
@@ -45,7 +45,7 @@ class Counting:
         return reply(200)
 
 
-def drain_backlog(endpoints: list[Endpoint], seconds: float = PATIENCE) -> Callable[[], int]:
+def drain_backlog(endpoints: list[Endpoint], seconds: float = TIMEOUT_SECONDS) -> Callable[[], int]:
     def run() -> int:
         sent = 0
         deadline = time.monotonic() + seconds
@@ -102,7 +102,7 @@ def hold_row(endpoint: Endpoint, locked: threading.Event, done: threading.Event)
     with transaction.atomic():
         EndpointState.objects.select_for_update().get(pk=endpoint.pk)
         locked.set()
-        done.wait(PATIENCE)
+        done.wait(TIMEOUT_SECONDS)
 
 
 def test_a_locked_row_does_not_hold_up_the_leases_of_the_others():
@@ -112,7 +112,7 @@ def test_a_locked_row_does_not_hold_up_the_leases_of_the_others():
     locked, done = threading.Event(), threading.Event()
 
     def lease() -> tuple[object, float]:
-        locked.wait(PATIENCE)
+        locked.wait(TIMEOUT_SECONDS)
         started = time.monotonic()
         lease = leasing(ALIAS, Capacity(10, 10), db_now(ALIAS))
         elapsed = time.monotonic() - started
@@ -131,7 +131,7 @@ def test_short_lock_wait_does_not_lose_wakeup():
     locked, done = threading.Event(), threading.Event()
 
     def lease() -> object:
-        locked.wait(PATIENCE)
+        locked.wait(TIMEOUT_SECONDS)
         threading.Timer(0.05, done.set).start()
         return claim(endpoint)
 
@@ -146,7 +146,7 @@ def test_lease_time_is_read_after_lock_is_acquired():
     locked, done = threading.Event(), threading.Event()
 
     def lease() -> tuple[object, object]:
-        locked.wait(PATIENCE)
+        locked.wait(TIMEOUT_SECONDS)
         before = path_clock.db_now("default")
         threading.Timer(0.08, done.set).start()
         return before, claim(endpoint)
@@ -167,7 +167,7 @@ def test_a_pause_that_commits_while_a_lease_waits_is_seen():
             time.sleep(0.05)
 
     def lease() -> object:
-        locked.wait(PATIENCE)
+        locked.wait(TIMEOUT_SECONDS)
         return claim(endpoint)
 
     _, current_lease = in_threads(pause, lease)
@@ -182,7 +182,7 @@ def test_locked_row_defers_only_its_own_results(receiver: Receiver):
     locked, done = threading.Event(), threading.Event()
 
     def write() -> None:
-        locked.wait(PATIENCE)
+        locked.wait(TIMEOUT_SECONDS)
         with pytest.raises(ResultsNotRecordedError):
             record()
         done.set()

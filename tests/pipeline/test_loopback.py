@@ -11,7 +11,7 @@ from django.utils import timezone
 
 from tests.net.names import name_server
 from tests.net.servers import Behaviour, Connection, Server, answers, answers_once, breaks, reply
-from tests.patience import PATIENCE
+from tests.timeouts import TIMEOUT_SECONDS
 from webhooks_app.destinations import https
 from webhooks_app.destinations.network import check_endpoint_url
 from webhooks_app.models import Attempt, Delivery, Endpoint
@@ -184,7 +184,7 @@ def test_connection_is_reused_and_stale_connection_uses_no_attempt(serve: Callab
         waiting(endpoint)
         run_path()
     assert server.connections == 1
-    assert closed.wait(PATIENCE)
+    assert closed.wait(TIMEOUT_SECONDS)
     waiting(endpoint)
     run_path()
     assert server.connections == 2

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 from django.utils import timezone
 
-from tests.patience import PATIENCE
+from tests.timeouts import TIMEOUT_SECONDS
 from webhooks_app.db.transactions import run_transaction
 from webhooks_app.models import Delivery, Endpoint
 from webhooks_app.pipeline import requeue
@@ -329,7 +329,7 @@ def test_partly_recorded_send_group_does_not_trigger_poll(receiver: Receiver, un
     lease, configs, proceed = claim(endpoint), ConfigCache(), threading.Event()
 
     def hang(_: Any) -> Any:
-        assert proceed.wait(PATIENCE)
+        assert proceed.wait(TIMEOUT_SECONDS)
         return OK
 
     receiver.script(endpoint, OK, OK, hang)
@@ -340,7 +340,7 @@ def test_partly_recorded_send_group_does_not_trigger_poll(receiver: Receiver, un
     recorded = sending.record(ALIAS)
     assert (len(recorded.attempts), recorded.has_more) == (2, False)
     proceed.set()
-    sender.join(PATIENCE)
+    sender.join(TIMEOUT_SECONDS)
     assert len(sending.record(ALIAS).attempts) == 1
 
 

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from django.db import connection
 
-from tests.patience import PATIENCE
+from tests.timeouts import TIMEOUT_SECONDS
 from webhooks_app.actions.deliveries.cancel import FinalState, finish_pending_batch
 from webhooks_app.core.states import CANCELLED, AttemptResult
 from webhooks_app.models import Attempt, Delivery, Endpoint, OutboxEntry
@@ -64,7 +64,7 @@ def test_eight_workers_never_overlap_and_never_overtake(ordering: str, receiver:
             watch.answers[event_id] = [reply(500)]
     receiver.always(endpoint, watch)
     inline.fan_out()
-    give_up = time.monotonic() + PATIENCE
+    give_up = time.monotonic() + TIMEOUT_SECONDS
 
     def work() -> None:
         while Delivery.objects.filter(state="pending").exists():
@@ -85,7 +85,7 @@ class Workload:
         self.watch = Watch({}, pause=0.0005)
         self.emitted: dict[str, list[str]] = {owner: [] for owner in OWNERS}
         self.done = threading.Event()
-        self.deadline = time.monotonic() + PATIENCE
+        self.deadline = time.monotonic() + TIMEOUT_SECONDS
 
     def emit(self) -> None:
         for _ in range(15):
@@ -163,7 +163,7 @@ def test_different_owners_are_sent_concurrently(
     together = threading.Barrier(len(OWNERS))
 
     def meet(_: Request) -> AttemptResult:
-        together.wait(PATIENCE)
+        together.wait(TIMEOUT_SECONDS)
         return OK
 
     receiver.always(endpoint, meet)
@@ -182,7 +182,7 @@ def test_stopping_worker_releases_unsent_deliveries(
     ids = watch.emit(endpoint, "a", 40)
     worker().wake()
     until(lambda: watch.seen[""])
-    assert shut_down(PATIENCE)
+    assert shut_down(TIMEOUT_SECONDS)
     sent = Delivery.objects.filter(state="delivered").count()
     assert sent == len(watch.seen[""]) < 40
     left = Delivery.objects.filter(state="pending")

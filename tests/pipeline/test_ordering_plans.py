@@ -15,7 +15,7 @@ from .driving import claim, ringing
 from .ordered import crowd, ordered, owned
 from .receiver import Receiver, reply
 
-pytestmark = [pytest.mark.django_db, pytest.mark.pg, pytest.mark.usefixtures("tables_as_new")]
+pytestmark = [pytest.mark.django_db, pytest.mark.pg, pytest.mark.usefixtures("truncated_tables")]
 
 DESCHEDULED = 8_000
 TABLE = "webhooks_app_delivery"

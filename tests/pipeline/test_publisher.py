@@ -17,7 +17,7 @@ from django.db import transaction
 from kombu.exceptions import OperationalError
 
 from tests.celeryapp import app
-from tests.patience import PATIENCE
+from tests.timeouts import TIMEOUT_SECONDS
 from webhooks_app import beat_schedule
 from webhooks_app.actions.access.actor import operator
 from webhooks_app.actions.jobs.bulk_retry import bulk_retry
@@ -49,7 +49,7 @@ class Broker:
     def publish(self, task: str) -> None:
         self.times.append(time.monotonic())
         self.threads.append(threading.current_thread().name)
-        self.open.wait(PATIENCE)
+        self.open.wait(TIMEOUT_SECONDS)
         if self.error is not None:
             raise self.error
         self.published.append(task)
@@ -71,7 +71,7 @@ def test_pending_wakeups_are_coalesced(broker: Broker, until: Callable[..., None
     for number in range(100):
         mine.wake(RUN_JOBS if number == 50 else FAN_OUT)
     broker.open.set()
-    assert mine.flush(PATIENCE)
+    assert mine.flush(TIMEOUT_SECONDS)
     assert broker.published == [FAN_OUT, FAN_OUT, RUN_JOBS]
 
 
@@ -80,7 +80,7 @@ def test_messages_have_minimum_interval(broker: Broker):
     for _ in range(20):
         mine.wake(FAN_OUT)
         time.sleep(0.002)
-    assert mine.flush(PATIENCE)
+    assert mine.flush(TIMEOUT_SECONDS)
     assert len(broker.times) < 20
     assert (
         min(after - before for before, after in pairwise(broker.times))
@@ -101,7 +101,7 @@ def test_caller_does_not_wait_for_broker(failure: str, broker: Broker, caplog: p
     assert not mine.flush(0.05)
     broker.error = None
     broker.open.set()
-    assert mine.flush(PATIENCE)
+    assert mine.flush(TIMEOUT_SECONDS)
     assert broker.published[0] == FAN_OUT
     assert ("ConnectionError" in caplog.text) == (failure == "down")
     assert "password" not in caplog.text
@@ -116,7 +116,7 @@ def test_unavailable_broker_is_retried_only_after_delay(broker: Broker, monkeypa
         time.sleep(0.005)
     tries = list(broker.times)
     broker.error = None
-    assert mine.flush(PATIENCE)
+    assert mine.flush(TIMEOUT_SECONDS)
     assert len(tries) > 1
     assert min(after - before for before, after in pairwise(tries)) >= 0.1
 
@@ -148,7 +148,7 @@ def test_caller_publishes_until_thread_can_be_started(broker: Broker, monkeypatc
         patch.setattr(threading.Thread, "start", none_left)
         mine.wake(FAN_OUT)
     mine.wake(FAN_OUT)
-    assert mine.flush(PATIENCE)
+    assert mine.flush(TIMEOUT_SECONDS)
     assert broker.threads == [threading.current_thread().name, "webhooks-publisher"]
 
 
@@ -181,7 +181,7 @@ def test_emit_and_commit_do_not_wait_for_the_broker(
         assert time.monotonic() - started < 10
     broker.error = None
     broker.open.set()
-    assert mine.flush(PATIENCE)
+    assert mine.flush(TIMEOUT_SECONDS)
     assert FAN_OUT in broker.published
 
 
@@ -400,7 +400,7 @@ def test_run_command_runs_whole_pipeline(receiver: Receiver, monkeypatch: pytest
     job = bulk_retry(operator("command", "test"))
     until(lambda: job.refresh_from_db() or job.state == "succeeded")
     stop.set()
-    thread.join(PATIENCE)
+    thread.join(TIMEOUT_SECONDS)
     assert ended == [True]
     assert len(receiver.requests) == 4
     check_books()
@@ -447,7 +447,7 @@ publisher.wake()
 
 def run_script(body: str) -> list[str]:
     command = [sys.executable, "-W", "ignore::DeprecationWarning", "-c", _SCRIPT.format(body=body)]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE, check=True)
+    done = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT_SECONDS, check=True)
     return done.stdout.splitlines()
 
 

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 from django.utils import timezone
 
-from tests.patience import PATIENCE
+from tests.timeouts import TIMEOUT_SECONDS
 from webhooks_app.core.rate import Rate
 from webhooks_app.models import Delivery, Endpoint, EndpointState, RateBucket
 from webhooks_app.pipeline.in_flight import load_payloads
@@ -446,7 +446,7 @@ def test_eight_workers_with_many_buckets_do_not_deadlock(
     inline.fan_out()
 
     def work(mine: list[Endpoint]) -> None:
-        deadline = time.monotonic() + PATIENCE
+        deadline = time.monotonic() + TIMEOUT_SECONDS
         while Delivery.objects.filter(endpoint__in=mine, state="pending").exists():
             assert time.monotonic() < deadline, "it does not come to an end"
             insist(send(claim(*mine), stopping=random.random() < 0.2))

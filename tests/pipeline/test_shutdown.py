@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from django.core.management import call_command
 
-from tests.patience import PATIENCE
+from tests.timeouts import TIMEOUT_SECONDS
 from webhooks_app import on_event, tasks
 from webhooks_app.models import Delivery, Event
 from webhooks_app.pipeline import listeners
@@ -43,7 +43,7 @@ def test_queued_listener_calls_run_before_exit(worker: Any, until: Any):
 
 def test_calls_left_at_the_deadline_are_logged(worker: Any, until: Any, caplog: Any):
     started, resume = threading.Event(), threading.Event()
-    on_event()(lambda _: (started.set(), resume.wait(PATIENCE)))
+    on_event()(lambda _: (started.set(), resume.wait(TIMEOUT_SECONDS)))
     _, *left = emit_for("acme", 3)
     running = worker()
     until(started.is_set)
@@ -54,7 +54,7 @@ def test_calls_left_at_the_deadline_are_logged(worker: Any, until: Any, caplog: 
 
 def test_draining_worker_blocks_while_it_waits(worker: Any, until: Any, receiver: Any, monkeypatch: Any):
     endpoint, respond = EndpointFactory(), threading.Event()
-    receiver.always(endpoint, lambda _: respond.wait(PATIENCE) and OK)
+    receiver.always(endpoint, lambda _: respond.wait(TIMEOUT_SECONDS) and OK)
     emit_for(endpoint)
     running = worker()
     until(lambda: receiver.requests)
@@ -63,7 +63,7 @@ def test_draining_worker_blocks_while_it_waits(worker: Any, until: Any, receiver
     monkeypatch.setattr(running.senders, "take", lambda seconds: timeouts.append(seconds) or take(seconds))
     until(lambda: len(timeouts) > 50)
     respond.set()
-    assert running.drain(PATIENCE)
+    assert running.drain(TIMEOUT_SECONDS)
     assert min(timeouts[1:]) > 0
     assert Delivery.objects.get().state == "delivered"
 

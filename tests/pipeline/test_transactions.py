@@ -17,7 +17,7 @@ from django.db import (
     transaction,
 )
 
-from tests.patience import PATIENCE
+from tests.timeouts import TIMEOUT_SECONDS
 from webhooks_app.db import locks, transactions
 from webhooks_app.db.transactions import Tx, run_transaction
 from webhooks_app.models import EndpointState, PipelineLock
@@ -166,7 +166,7 @@ def test_real_deadlock_is_retried():
             for index, name in enumerate(names):
                 tx.execute("UPDATE webhooks_app_pipelinelock SET value = value + 1 WHERE name = %s", [name])
                 if index == 0 and len(calls) == 1:
-                    meet.wait(PATIENCE)
+                    meet.wait(TIMEOUT_SECONDS)
             return len(calls)
 
         return run_transaction(ALIAS, work)
@@ -185,10 +185,10 @@ def test_lock_wait_times_out():
         with transaction.atomic():
             EndpointState.objects.select_for_update().get(pk=endpoint.pk)
             locked.set()
-            done.wait(PATIENCE)
+            done.wait(TIMEOUT_SECONDS)
 
     def bump() -> float:
-        locked.wait(PATIENCE)
+        locked.wait(TIMEOUT_SECONDS)
         started = time.monotonic()
         with pytest.raises(OperationalError):
             transactions._run_once(

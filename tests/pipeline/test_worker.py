@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from django.db import transaction
 
-from tests.patience import PATIENCE
+from tests.timeouts import TIMEOUT_SECONDS
 from webhooks_app.core.states import AttemptResult
 from webhooks_app.db.transactions import db_now
 from webhooks_app.models import Attempt, Delivery, Endpoint, EndpointState, Event, OutboxEntry
@@ -44,7 +44,7 @@ class BlockingReceiver:
     def __call__(self, request: Request) -> AttemptResult:
         self.count += 1
         self.arrived.release()
-        deadline = time.monotonic() + PATIENCE
+        deadline = time.monotonic() + TIMEOUT_SECONDS
         while not self.opened.is_set() and not self.permits.acquire(timeout=0.02):
             assert time.monotonic() < deadline
         return OK
@@ -272,7 +272,7 @@ def test_other_endpoints_are_served_between_batches_of_busy_endpoint(
     receiver.always(many, blocking_receiver)
     waiting(many, 3)
     worker().wake()
-    assert blocking_receiver.arrived.acquire(timeout=PATIENCE)
+    assert blocking_receiver.arrived.acquire(timeout=TIMEOUT_SECONDS)
     emit_for(few)
     until(lambda: delivered(few) == 1)
     blocking_receiver.permits.release(3)
@@ -287,10 +287,10 @@ def test_new_delivery_is_sent_while_earlier_lease_is_in_flight(
     waiting(endpoint, MAX_REQUESTS_PER_ENDPOINT)
     worker().wake()
     for _ in range(MAX_REQUESTS_PER_ENDPOINT):
-        assert blocking_receiver.arrived.acquire(timeout=PATIENCE)
+        assert blocking_receiver.arrived.acquire(timeout=TIMEOUT_SECONDS)
     emit_for(endpoint, 3)
     for _ in range(3):
-        assert blocking_receiver.arrived.acquire(timeout=PATIENCE)
+        assert blocking_receiver.arrived.acquire(timeout=TIMEOUT_SECONDS)
     blocking_receiver.opened.set()
     until(lambda: delivered(endpoint) == MAX_REQUESTS_PER_ENDPOINT + 3)
 
@@ -334,7 +334,7 @@ def test_live_traffic_limits_bulk_requests_in_flight(
         bulk_throttle.record_live_traffic()
     worker().wake()
     for _ in range(maximum):
-        assert blocking_receiver.arrived.acquire(timeout=PATIENCE)
+        assert blocking_receiver.arrived.acquire(timeout=TIMEOUT_SECONDS)
     assert claimed() == maximum
     blocking_receiver.opened.set()
     until(lambda: delivered(endpoint) == 60)
@@ -378,10 +378,10 @@ def test_drain_releases_unsent_and_records_in_flight_deliveries(
     receiver.always(endpoint, blocking_receiver)
     worker().wake()
     for _ in range(2):
-        assert blocking_receiver.arrived.acquire(timeout=PATIENCE)
+        assert blocking_receiver.arrived.acquire(timeout=TIMEOUT_SECONDS)
     assert claimed() == 8
     threading.Timer(0.2, blocking_receiver.opened.set).start()
-    assert loop.shut_down(PATIENCE)
+    assert loop.shut_down(TIMEOUT_SECONDS)
     assert delivered() == blocking_receiver.count == 2
     left = Delivery.objects.filter(state="pending")
     assert set(left.values_list("attempts", "lapses", "lease_token")) == {(0, 0, None)}
@@ -395,13 +395,13 @@ def test_drain_respects_timeout_and_starts_no_requests(
     receiver.always(hanging, blocking_receiver)
     waiting(hanging)
     worker().wake()
-    assert blocking_receiver.arrived.acquire(timeout=PATIENCE)
+    assert blocking_receiver.arrived.acquire(timeout=TIMEOUT_SECONDS)
     assert not loop.shut_down(0.05)
     waiting(other)
     assert loop.running.present is not None
     loop.running.present.wake()
     blocking_receiver.opened.set()
-    assert loop.shut_down(PATIENCE)
+    assert loop.shut_down(TIMEOUT_SECONDS)
     assert delivered(hanging) == 1
     assert not receiver.to(other)
 
@@ -409,7 +409,7 @@ def test_drain_respects_timeout_and_starts_no_requests(
 def test_worker_can_restart_after_drain(worker: GetWorker, receiver: Receiver, until: Until):
     first = worker()
     assert worker() is first
-    assert loop.shut_down(PATIENCE)
+    assert loop.shut_down(TIMEOUT_SECONDS)
     first.wake()
     emit_for(EndpointFactory())
     until(lambda: delivered() == 1)
@@ -420,7 +420,7 @@ def test_no_thread_is_left_behind(worker: GetWorker, receiver: Receiver, until: 
     worker()
     emit_for(EndpointFactory(state__window=50), 40)
     until(lambda: delivered() == 40)
-    assert loop.shut_down(PATIENCE)
+    assert loop.shut_down(TIMEOUT_SECONDS)
     ours = {"webhooks-worker", "webhooks-sender"}
     until(lambda: not ours & {each.name for each in threading.enumerate()})
 

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from django.db import DataError, InterfaceError, OperationalError, transaction
 
-from tests.patience import PATIENCE
+from tests.timeouts import TIMEOUT_SECONDS
 from webhooks_app.destinations import https
 from webhooks_app.exceptions import OutOfResources
 from webhooks_app.models import Attempt, Delivery, EndpointState, OutboxEntry
@@ -324,7 +324,7 @@ def test_failing_entry_is_retried_with_delay(
     polls: list[float] = []
     original_poll = loop.Worker._poll
     monkeypatch.setattr(batch.Item, "from_entry", of)
-    monkeypatch.setattr(scheduler_state, "FAILED_FAN_OUT_DELAY_SECONDS", 10 * PATIENCE)
+    monkeypatch.setattr(scheduler_state, "FAILED_FAN_OUT_DELAY_SECONDS", 10 * TIMEOUT_SECONDS)
     monkeypatch.setattr(loop.Worker, "_poll", lambda self, now: (polls.append(now), original_poll(self, now)))
     worker()
     with transaction.atomic():
@@ -354,7 +354,7 @@ def test_the_pool_grows_while_requests_hang_and_shrinks_when_idle(
     hanging, done = threading.Event(), []
 
     def hang() -> None:
-        hanging.wait(PATIENCE)
+        hanging.wait(TIMEOUT_SECONDS)
         done.append(1)
 
     for _ in range(10):
@@ -395,7 +395,7 @@ def test_senders_start_when_the_system_has_threads_again(monkeypatch: pytest.Mon
         for _ in range(5):
             pool.grow()
     pool.grow()
-    assert done.wait(PATIENCE)
+    assert done.wait(TIMEOUT_SECONDS)
     pool.close()
 
 

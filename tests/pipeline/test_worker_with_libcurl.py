@@ -8,7 +8,7 @@ import pytest
 
 from tests.actions.builders import make_endpoint
 from tests.destinations.test_key_service import Kms
-from tests.patience import PATIENCE
+from tests.timeouts import TIMEOUT_SECONDS
 from webhooks_app.destinations import https
 from webhooks_app.models import Attempt, Delivery
 from webhooks_app.worker import loop
@@ -68,7 +68,7 @@ def slow(configure: Callable[..., None]) -> Iterator[tuple[int, Callable[[], Non
     yield port, lambda: events.call_soon_threadsafe(respond_to_all)
     https.reset()
     events.call_soon_threadsafe(events.stop)
-    thread.join(PATIENCE)
+    thread.join(TIMEOUT_SECONDS)
     server.close()
     events.run_until_complete(asyncio.sleep(0))
     events.close()
@@ -106,7 +106,7 @@ def test_warm_shutdown_finishes_thousand_open_requests_without_duplicates(
     until(lambda: len(Slow.waiting) == ENDPOINTS * EVENTS_PER_ENDPOINT)
     assert threading.active_count() < threads + 10
     threading.Timer(0.2, response).start()
-    assert loop.shut_down(PATIENCE)
+    assert loop.shut_down(TIMEOUT_SECONDS)
     assert Delivery.objects.filter(state="delivered", attempts=1).count() == ENDPOINTS * EVENTS_PER_ENDPOINT
     assert Attempt.objects.count() == ENDPOINTS * EVENTS_PER_ENDPOINT
     check_books()

@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.patience import PATIENCE
 from tests.structure.sources import ROOT
+from tests.timeouts import TIMEOUT_SECONDS
 
 pytestmark = pytest.mark.e2e
 CHECK_COUNT = 8
@@ -107,8 +107,8 @@ def test_signal_stops_all_processes(demo: subprocess.Popen[str], number: signal.
     demo.send_signal(number)
     assert demo.stdout is not None
     assert "Stopped all demo processes" in demo.stdout.read()
-    assert demo.wait(PATIENCE) == 0
-    wait_until_gone(folder, PATIENCE)
+    assert demo.wait(TIMEOUT_SECONDS) == 0
+    wait_until_gone(folder, TIMEOUT_SECONDS)
 
 
 @pytest.mark.chaos

@@ -5,7 +5,7 @@ import threading
 from pathlib import Path
 
 from project.dev_secrets import get_or_create_secret
-from tests.patience import PATIENCE
+from tests.timeouts import TIMEOUT_SECONDS
 
 
 def test_secret_is_created_once_with_private_permissions(tmp_path: Path) -> None:
@@ -25,12 +25,12 @@ def test_concurrent_callers_get_the_same_secret(tmp_path: Path) -> None:
     start, found = threading.Barrier(8), set()
 
     def make() -> None:
-        start.wait(PATIENCE)
+        start.wait(TIMEOUT_SECONDS)
         found.add(get_or_create_secret(tmp_path / "key"))
 
     threads = [threading.Thread(target=make, daemon=True) for _ in range(8)]
     for each in threads:
         each.start()
     for each in threads:
-        each.join(PATIENCE)
+        each.join(TIMEOUT_SECONDS)
     assert found == {get_or_create_secret(tmp_path / "key")}

@@ -11,8 +11,8 @@ import pytest
 from django.db import connection
 from django.test import override_settings
 
-from tests.patience import PATIENCE
 from tests.plans import explained
+from tests.timeouts import TIMEOUT_SECONDS
 from webhooks_app import tasks
 from webhooks_app.db.transactions import db_now
 from webhooks_app.exceptions import ConfigurationError
@@ -186,11 +186,11 @@ def begin() -> Iterator[Callable[[], InboundThreads]]:
     yield one
     for each in threads:
         each.stop()
-    assert all(each.join(PATIENCE) for each in threads)
+    assert all(each.join(TIMEOUT_SECONDS) for each in threads)
 
 
 def until(condition: Callable[[], bool]) -> None:
-    deadline = time.monotonic() + PATIENCE
+    deadline = time.monotonic() + TIMEOUT_SECONDS
     while not condition():
         assert time.monotonic() < deadline
         time.sleep(0.01)
@@ -205,7 +205,7 @@ def test_two_workers_share_the_events(begin: Callable[[], InboundThreads]) -> No
     @webhook_handler("stripe")
     def paid(webhook: InboundWebhook) -> None:
         if webhook.id == "slow":
-            proceed.wait(PATIENCE)
+            proceed.wait(TIMEOUT_SECONDS)
         seen.append(webhook.id)
 
     received(event_id="slow")
@@ -229,7 +229,7 @@ def test_wakeup_message_runs_handlers(monkeypatch: pytest.MonkeyPatch) -> None:
     @webhook_handler("stripe")
     def paid(webhook: InboundWebhook) -> None:
         running.set()
-        proceed.wait(PATIENCE)
+        proceed.wait(TIMEOUT_SECONDS)
 
     received()
     with override_settings(WEBHOOKS={"TESTING": True}):
@@ -237,7 +237,7 @@ def test_wakeup_message_runs_handlers(monkeypatch: pytest.MonkeyPatch) -> None:
         assert inbound.threads.present is None, "no provider is expected"
     with override_settings(WEBHOOKS={"TESTING": True, "INBOUND_SECRETS": {"stripe": "k"}}):
         tasks.run_jobs()
-        assert running.wait(PATIENCE)
+        assert running.wait(TIMEOUT_SECONDS)
         threading.Timer(0.1, proceed.set).start()
         tasks.drain()
     assert InboundEvent.objects.get().state == State.PROCESSED
@@ -255,7 +255,7 @@ def test_standalone_worker_runs_handlers() -> None:
         thread.start()
         until(lambda: not InboundEvent.objects.filter(state=State.PENDING).exists())
         stop.set()
-        thread.join(PATIENCE)
+        thread.join(TIMEOUT_SECONDS)
     publisher.reset()
     assert (seen, ended) == (["evt_1"], [True])
 
@@ -270,7 +270,7 @@ def test_claim_is_extended_for_a_slow_handler(
     @webhook_handler("stripe")
     def paid(webhook: InboundWebhook) -> None:
         calls.append(webhook.attempt)
-        proceed.wait(PATIENCE)
+        proceed.wait(TIMEOUT_SECONDS)
 
     event = received()
     begin()
@@ -309,7 +309,7 @@ def test_hung_handlers_release_their_slots(
     @webhook_handler("stripe")
     def paid(webhook: InboundWebhook) -> None:
         if webhook.id != "next" and webhook.attempt == 1:
-            proceed.wait(PATIENCE)
+            proceed.wait(TIMEOUT_SECONDS)
         seen.append((webhook.id, webhook.attempt))
 
     for number in range(MAX_HANDLER_THREADS):

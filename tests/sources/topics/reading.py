@@ -13,8 +13,8 @@ import pytest
 from django.db import OperationalError, connections
 
 from scripts.services import Server
-from tests.patience import PATIENCE
 from tests.servers import private
+from tests.timeouts import TIMEOUT_SECONDS
 from webhooks_app.actions.access.actor import operator
 from webhooks_app.db.transactions import db_now
 from webhooks_app.models import OutboxEntry, RefusedRecord, TopicSubscription
@@ -42,7 +42,7 @@ def written() -> list[int]:
 
 def until(condition: Callable[[], bool]) -> None:
     """Wait until a condition is true."""
-    deadline = time.monotonic() + PATIENCE
+    deadline = time.monotonic() + TIMEOUT_SECONDS
     while not condition():
         assert time.monotonic() < deadline
         time.sleep(0.02)
@@ -56,7 +56,7 @@ def worker() -> Iterator[TopicThreads]:
         yield threads
     finally:
         threads.stop()
-        assert threads.join(PATIENCE)
+        assert threads.join(TIMEOUT_SECONDS)
 
 
 @contextmanager
@@ -74,7 +74,7 @@ def worker_process(*, dies_after_writing: bool = False) -> Iterator[int]:
                 os._exit(9)
 
             reading.store_records = write_and_die  # type: ignore[attr-defined]
-        TopicThreads(interval=0.05).join(PATIENCE)
+        TopicThreads(interval=0.05).join(TIMEOUT_SECONDS)
         os._exit(len(inherited))
     try:
         yield child

@@ -10,7 +10,7 @@ import redis
 from django.db import OperationalError, ProgrammingError
 
 from scripts.services import Redis, Server
-from tests.patience import PATIENCE
+from tests.timeouts import TIMEOUT_SECONDS
 from webhooks_app.models import OutboxEntry, RefusedRecord, TopicSubscription
 from webhooks_app.pipeline import publisher
 from webhooks_app.topics import reading, store
@@ -129,7 +129,7 @@ class TestRedisStreams(Topics):
         thread.start()
         until(lambda: written() == [0])
         stop.set()
-        thread.join(PATIENCE)
+        thread.join(TIMEOUT_SECONDS)
         publisher.reset()
         assert ended == [True]
 

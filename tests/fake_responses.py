@@ -6,7 +6,7 @@ from typing import Any
 from webhooks_app.destinations.base import SentRequest, Steps
 
 
-def answered(sent: SentRequest) -> Callable[..., Steps[SentRequest]]:
+def fake_exchange(sent: SentRequest) -> Callable[..., Steps[SentRequest]]:
     """Return a stand-in for `https.exchange` that sends nothing."""
 
     def exchange(*_: Any, **__: Any) -> Steps[SentRequest]:

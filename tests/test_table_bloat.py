@@ -5,7 +5,7 @@ from collections.abc import Callable
 import pytest
 from django.db import connection, transaction
 
-from tests.dead_rows import BIG, empty_tables
+from tests.table_bloat import MAX_TABLE_BYTES, empty_tables
 from webhooks_app.models import Tenant
 
 # The hook looks at every database that an earlier test has left a connection to.
@@ -28,26 +28,26 @@ def size() -> int:
 
 def test_bloated_table_is_truncated():
     roll_back(5_000)
-    assert size() > BIG
-    empty_tables(connection, BIG)
+    assert size() > MAX_TABLE_BYTES
+    empty_tables(connection, MAX_TABLE_BYTES)
     assert size() == 0
 
 
 def test_small_table_is_not_truncated():
     roll_back(10)
     before = size()
-    empty_tables(connection, BIG)
+    empty_tables(connection, MAX_TABLE_BYTES)
     assert 0 < size() == before
 
 
 def test_plan_tests_start_without_dead_rows(request: pytest.FixtureRequest):
     roll_back(10)
-    request.getfixturevalue("tables_as_new")
+    request.getfixturevalue("truncated_tables")
     assert size() == 0
 
 
 def test_cleanup_runs_after_every_test(pytestconfig: pytest.Config, request: pytest.FixtureRequest):
-    plugin = pytestconfig.pluginmanager.get_plugin("tests.dead_rows")
+    plugin = pytestconfig.pluginmanager.get_plugin("tests.table_bloat")
     hook: Callable[[pytest.Item], object] = plugin.pytest_runtest_teardown
     roll_back(5_000)
     for _ in hook(request.node):

@@ -2,4 +2,4 @@
 
 from typing import Final
 
-PATIENCE: Final = 120.0
+TIMEOUT_SECONDS: Final = 120.0

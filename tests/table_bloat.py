@@ -10,7 +10,7 @@ from django.db import connection, connections
 from django.db.backends.base.base import BaseDatabaseWrapper
 from pytest_django.plugin import blocking_manager_key
 
-BIG = 256 * 1024  # Table size in bytes. Smaller tables are faster to scan than to truncate.
+MAX_TABLE_BYTES = 256 * 1024  # Smaller tables are faster to scan than to truncate.
 _TABLES = """
 SELECT quote_ident(relname), pg_relation_size(oid) FROM pg_class
 WHERE relkind = 'r' AND relnamespace = 'public'::regnamespace AND relname LIKE 'webhooks\\_app\\_%'
@@ -25,20 +25,20 @@ def pytest_runtest_teardown(item: pytest.Item) -> Iterator[None]:
         with item.config.stash[blocking_manager_key].unblock():
             for each in connections.all(initialized_only=True):
                 if each.vendor == "postgresql" and each.connection is not None:
-                    empty_tables(each, BIG)
+                    empty_tables(each, MAX_TABLE_BYTES)
 
 
 @pytest.fixture
-def tables_as_new(db: None) -> None:
+def truncated_tables(db: None) -> None:
     """Prevent rows and statistics from earlier tests from affecting this test's query plans."""
     if connection.vendor == "postgresql":
         empty_tables(connection, 0)
 
 
-def empty_tables(database: BaseDatabaseWrapper, big: int) -> None:
-    """Empty all of the app's tables if one of them takes more than `big` bytes."""
+def empty_tables(database: BaseDatabaseWrapper, max_bytes: int) -> None:
+    """Empty all of the app's tables if one of them takes more than `max_bytes` bytes."""
     with database.cursor() as cursor:
         cursor.execute(_TABLES)
         sizes = dict(cursor.fetchall())
-        if max(sizes.values()) > big:
+        if max(sizes.values()) > max_bytes:
             cursor.execute(f"TRUNCATE {', '.join(sizes)}")

@@ -85,7 +85,7 @@ _STATUS_MESSAGES: Final[Mapping[int, tuple[Text, Text]]] = {
     ),
     413: (
         say("{possessive} server rejected the request as too large ({status})."),
-        say("Increase the request size limit. Events can be up to 320 kB."),
+        say("Increase the server's request size limit."),
     ),
     415: (
         say("{possessive} server does not accept JSON ({status})."),

@@ -43,7 +43,7 @@ def test_completed_lookups_are_removed():
     """A lookup's callbacks reference the request, including its secrets."""
     lookups = guard.Resolver()
     assert lookups.start_lookup("known").result(TIMEOUT_SECONDS).addresses == ("127.0.0.1",)
-    assert lookups._open == {}
+    assert lookups._pending_lookups == {}
 
 
 def test_queries_and_callbacks_do_not_deadlock():

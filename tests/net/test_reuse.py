@@ -106,7 +106,7 @@ class TestStale:
         transport = transport_to(server)
         request = request_to(server)
         assert transport.post(request).ok
-        kept = transport._adapter._pools.get_pool(transport._target(request.url)).pool.get()
+        kept = transport._adapter._pools.get_pool(transport._get_target(request.url)).pool.get()
         budget = sockets.Budget(request, NetOptions())
         token = sockets.current_budget.set(budget)
         try:
@@ -250,7 +250,7 @@ class TestBounds:
 
     @only_requests
     def test_unused_hosts_are_dropped(self, serve, transport_to, dns, monkeypatch):
-        monkeypatch.setattr(connections, "_SWEEP_INTERVAL_SECONDS", 0.0)
+        monkeypatch.setattr(connections, "_EVICTION_INTERVAL_SECONDS", 0.0)
         dns.answers["other.de"] = [("127.0.0.1",)]
         closed = threading.Event()
 
@@ -291,7 +291,7 @@ class TestBounds:
     def test_guarded_connections_do_not_work_outside_an_attempt(self, serve, transport_to):
         server = serve(answers(OK))
         transport = transport_to(server)
-        pool = transport._adapter._pools.get_pool(transport._target(request_to(server).url))
+        pool = transport._adapter._pools.get_pool(transport._get_target(request_to(server).url))
         with pytest.raises(RuntimeError, match="only during a delivery attempt"):
             pool.urlopen("POST", "/", retries=False)
         assert server.connections == 0
@@ -355,7 +355,7 @@ def test_hosts_without_connections_are_evicted(serve, transport_to, dns):
         name = f"h{number}.customer.com"
         dns.answers[name] = [("127.0.0.1",)]
         assert transport.post(request_to(server, url=f"http://{name}:{server.port}/")).ok
-    assert len(transport._loop()._hosts) <= 1
+    assert len(transport._get_loop()._hosts) <= 1
 
 
 @only_curl

@@ -1,4 +1,4 @@
-"""A2A 1.0 push notifications. Each push notification configuration is stored as an endpoint.
+"""Agent2Agent (A2A) 1.0 push notifications. Each push notification configuration is stored as an endpoint.
 
 In your agent, pass the configuration requests to `answer()`, and call `notify()` for each task update.
 """
@@ -24,22 +24,24 @@ from ..destinations.config import load_configs
 from ..events import EventRef, emit
 from ..exceptions import ActionError, InvalidEvent, InvalidRequest, NotFound
 from ..models import Delivery, Endpoint
-from .webhooks import delete_all, found_or_made, webhooks_of
+from .webhooks import delete_endpoints, filter_by_description, get_or_create_endpoint
 
 __all__ = ["METHODS", "answer", "create", "delete", "get", "list_all", "notify"]
 
 Json: TypeAlias = Mapping[str, Any]
 
-UPDATED: Final = "a2a.task.updated"
-ENDED: Final = "a2a.task.ended"
+UPDATED_EVENT_TYPE: Final = "a2a.task.updated"
+ENDED_EVENT_TYPE: Final = "a2a.task.ended"
 EVENTS: Final = ["a2a.task.*"]
 # The terminal task states (section 4.1.3).
-FINAL: Final = frozenset(f"TASK_STATE_{state}" for state in ("COMPLETED", "FAILED", "CANCELED", "REJECTED"))
-MEMBERS: Final = ("task", "message", "statusUpdate", "artifactUpdate")
-PARTS: Final = ("scheme", "credentials")
+FINAL_TASK_STATES: Final = frozenset(
+    f"TASK_STATE_{state}" for state in ("COMPLETED", "FAILED", "CANCELED", "REJECTED")
+)
+UPDATE_FIELDS: Final = ("task", "message", "statusUpdate", "artifactUpdate")
+AUTHENTICATION_FIELDS: Final = ("scheme", "credentials")
 NOTIFICATION_HEADER: Final = "X-A2A-Notification-Token"
 # A configuration expires after this time even if its task has not finished.
-LIFETIME: Final = timedelta(days=30)
+DEFAULT_LIFETIME: Final = timedelta(days=30)
 
 
 def notify(
@@ -60,14 +62,18 @@ def notify(
         EventTooLarge: The update is larger than MAX_BODY_BYTES.
         OutboxError: See `emit()`.
     """
-    name, body = next(iter(update.items()), ("", None)) if len(update) == 1 else ("", None)
-    if name not in MEMBERS or not isinstance(body, Mapping):
-        raise InvalidEvent("update", f"must be an object with exactly one of the fields {', '.join(MEMBERS)}")
-    task_id = body.get("id" if name == "task" else "taskId")
+    field_name, body = next(iter(update.items()), ("", None)) if len(update) == 1 else ("", None)
+    if field_name not in UPDATE_FIELDS or not isinstance(body, Mapping):
+        raise InvalidEvent(
+            "update", f"must be an object with exactly one of the fields {', '.join(UPDATE_FIELDS)}"
+        )
+    task_id = body.get("id" if field_name == "task" else "taskId")
     if not task_id:
         raise InvalidEvent("update", "must contain a task ID")
     return emit(
-        ENDED if (body.get("status") or {}).get("state") in FINAL else UPDATED,
+        ENDED_EVENT_TYPE
+        if (body.get("status") or {}).get("state") in FINAL_TASK_STATES
+        else UPDATED_EVENT_TYPE,
         update,
         tenant=tenant,
         identity=task_id,
@@ -77,7 +83,7 @@ def notify(
     )
 
 
-def create(actor: Actor, params: Json, *, lifetime: timedelta = LIFETIME) -> dict[str, Any]:
+def create(actor: Actor, params: Json, *, lifetime: timedelta = DEFAULT_LIFETIME) -> dict[str, Any]:
     """Handle `CreateTaskPushNotificationConfig`, replacing any configuration with the same ID.
 
     The configuration receives subsequent updates until it is deleted, its task finishes or `lifetime`
@@ -99,9 +105,9 @@ def create(actor: Actor, params: Json, *, lifetime: timedelta = LIFETIME) -> dic
     }
     _delete_finished(actor)
     matching = _filter_by_task(actor, task_id).filter(description=_build_resource_name(task_id, config_id))
-    delete_all(actor, matching.filter(state__enabled=False))
+    delete_endpoints(actor, matching.filter(state__enabled=False))
     try:
-        endpoint, is_new = found_or_made(
+        endpoint, is_new = get_or_create_endpoint(
             actor, matching, lambda: _register_config(actor, task_id, config_id, changes)
         )
         if not is_new:
@@ -133,7 +139,7 @@ def list_all(actor: Actor, params: Json) -> dict[str, Any]:
 def delete(actor: Actor, params: Json) -> None:
     """Handle `DeleteTaskPushNotificationConfig`. A missing configuration is not an error."""
     task_id, config_id = _validate_ids(params, "taskId", "id")
-    delete_all(
+    delete_endpoints(
         actor, _filter_by_task(actor, task_id).filter(description=_build_resource_name(task_id, config_id))
     )
 
@@ -145,9 +151,9 @@ METHODS: Final[Mapping[str, Callable[[Actor, Json], dict[str, Any] | None]]] = {
     "DeleteTaskPushNotificationConfig": delete,
 }
 # The A2A error codes (section 5.4). Other errors use the generic JSON-RPC server error.
-CODES: Final = {"task_not_found": -32001, "push_notification_not_supported": -32003}
+RPC_ERROR_CODES: Final = {"task_not_found": -32001, "push_notification_not_supported": -32003}
 SERVER_ERROR: Final = -32000
-TYPES: Final = "type.googleapis.com/google.rpc"
+ERROR_TYPE_PREFIX: Final = "type.googleapis.com/google.rpc"
 
 
 def answer(actor: Actor, request: Json, has_task: Callable[[str], bool]) -> dict[str, Any]:
@@ -165,32 +171,32 @@ def answer(actor: Actor, request: Json, has_task: Callable[[str], bool]) -> dict
         return {**response, "result": METHODS[request["method"]](actor, params)}
     except InvalidRequest as error:
         violations = [{"field": path, "description": message} for path, message in error.errors]
-        data = {"@type": f"{TYPES}.BadRequest", "fieldViolations": violations}
+        data = {"@type": f"{ERROR_TYPE_PREFIX}.BadRequest", "fieldViolations": violations}
         return {**response, "error": {"code": -32602, "message": "Invalid parameters", "data": [data]}}
     except ActionError as error:
-        domain = "a2a-protocol.org" if error.code in CODES else "webhooks_app"
-        data = {"@type": f"{TYPES}.ErrorInfo", "reason": error.code.upper(), "domain": domain}
-        code = CODES.get(error.code, SERVER_ERROR)
-        return {**response, "error": {"code": code, "message": error.told, "data": [data]}}
+        domain = "a2a-protocol.org" if error.code in RPC_ERROR_CODES else "webhooks_app"
+        data = {"@type": f"{ERROR_TYPE_PREFIX}.ErrorInfo", "reason": error.code.upper(), "domain": domain}
+        code = RPC_ERROR_CODES.get(error.code, SERVER_ERROR)
+        return {**response, "error": {"code": code, "message": error.full_message, "data": [data]}}
 
 
 def _validate_ids(params: Json, *names: str) -> list[str]:
     errors = ErrorCollector()
-    result = [
-        errors.check(partial(clean_text, name, at_most=MAX_ID_LENGTH), params.get(name)) for name in names
-    ]
+    ids = [errors.check(partial(clean_text, name, at_most=MAX_ID_LENGTH), params.get(name)) for name in names]
     errors.raise_if_any()
-    return [value for value in result if value]
+    return [value for value in ids if value]
 
 
 def _build_headers(params: Json) -> dict[str, dict[str, Any]]:
     """Return a configuration's secret headers, keyed by the A2A field that each comes from."""
-    result = {}
+    headers = {}
     if token := params.get("token"):
-        result["token"] = {"name": NOTIFICATION_HEADER, "value": token, "secret": True}
+        headers["token"] = {"name": NOTIFICATION_HEADER, "value": token, "secret": True}
     if authentication := params.get("authentication"):
         scheme, credentials = (
-            map(authentication.get, PARTS) if isinstance(authentication, Mapping) else ("", "")
+            map(authentication.get, AUTHENTICATION_FIELDS)
+            if isinstance(authentication, Mapping)
+            else ("", "")
         )
         if not (isinstance(scheme, str) and scheme):
             raise InvalidRequest([("authentication", "must have a scheme")])
@@ -199,18 +205,21 @@ def _build_headers(params: Json) -> dict[str, dict[str, Any]]:
         # Credentials are optional. Without them, there is no Authorization header to send.
         if credentials:
             value = f"{scheme} {credentials}"
-            result["authentication"] = {"name": "Authorization", "value": value, "secret": True}
-    for name, header in result.items():
+            headers["authentication"] = {"name": "Authorization", "value": value, "secret": True}
+    for name, header in headers.items():
         # A client must not be able to send its tenant's stored secrets to its own URL.
         if is_reference(header["value"]):
             raise InvalidRequest([(name, "cannot be a secret reference")])
-    return result
+    return headers
 
 
-def _get_a2a_field(path: str, headers: list[str]) -> str:
-    """Convert the field path of an endpoint validation error to an A2A field name."""
+def _get_a2a_field(path: str, header_fields: list[str]) -> str:
+    """Convert the field path of an endpoint validation error to an A2A field name.
+
+    `header_fields` names the A2A field from which each of the endpoint's headers was built.
+    """
     name, _, subpath = path.partition("/")
-    return headers[int(subpath.partition("/")[0])] if name == "headers" and subpath else name
+    return header_fields[int(subpath.partition("/")[0])] if name == "headers" and subpath else name
 
 
 def _register_config(actor: Actor, task_id: str, config_id: str, changes: Json) -> Endpoint:
@@ -232,15 +241,19 @@ def _build_resource_name(task_id: str, config_id: str) -> str:
 
 
 def _filter_by_task(actor: Actor, task_id: str) -> QuerySet[Endpoint]:
-    return webhooks_of(actor, _build_resource_name(task_id, "")).filter(events=EVENTS, identity_ids=[task_id])
+    return filter_by_description(actor, _build_resource_name(task_id, "")).filter(
+        events=EVENTS, identity_ids=[task_id]
+    )
 
 
 def _delete_finished(actor: Actor) -> None:
     """Delete the actor's configurations that have expired or have finished sending their final update."""
     deliveries = Delivery.objects.filter(endpoint=OuterRef("pk"))
-    is_finished = Exists(deliveries.filter(event__type=ENDED)) & ~Exists(deliveries.filter(state=PENDING))
-    configs = webhooks_of(actor, "tasks/").filter(events=EVENTS)
-    delete_all(actor, configs.filter(Q(state__disabled_reason=EXPIRED) | is_finished))
+    is_finished = Exists(deliveries.filter(event__type=ENDED_EVENT_TYPE)) & ~Exists(
+        deliveries.filter(state=PENDING)
+    )
+    configs = filter_by_description(actor, "tasks/").filter(events=EVENTS)
+    delete_endpoints(actor, configs.filter(Q(state__disabled_reason=EXPIRED) | is_finished))
 
 
 def _serialize_configs(endpoints: Iterable[Endpoint]) -> list[dict[str, Any]]:

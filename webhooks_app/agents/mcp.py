@@ -1,7 +1,11 @@
 """The webhook mode of MCP Events (SEP-3415). Each subscription is an endpoint that its client refreshes.
 
-In your MCP server, pass requests for the `events/*` methods to `answer()`. Subscribers receive emitted events
-in the same way as other endpoints.
+MCP is the Model Context Protocol. In your MCP server, pass requests for the `events/*` methods to `answer()`.
+Subscribers receive emitted events in the same way as other endpoints.
+
+A subscription expires unless its client subscribes again, which is called a refresh. The client receives a
+cursor, with which it can resume an expired subscription. The cursor is stored in the endpoint's `source`
+field. A gap means that the client has missed events.
 """
 
 import hmac
@@ -50,7 +54,7 @@ from ..exceptions import (
 )
 from ..ids import new_token
 from ..models import Endpoint, EndpointState
-from .webhooks import delete_all, found_or_made, webhooks_of
+from .webhooks import delete_endpoints, filter_by_description, get_or_create_endpoint
 
 __all__ = ["METHODS", "Refusal", "answer", "list_types", "subscribe", "terminate", "unsubscribe"]
 
@@ -59,43 +63,47 @@ Json: TypeAlias = Mapping[str, Any]
 INVALID_PARAMS: Final = -32602
 NOT_FOUND: Final = -32023
 FORBIDDEN: Final = -32024
-EXHAUSTED: Final = -32025
+LIMIT_EXHAUSTED: Final = -32025
 UNSUPPORTED: Final = -32026
 CALLBACK_ERROR: Final = -32027
-CODES: Final = {
+RPC_ERROR_CODES: Final = {
     InvalidRequest: INVALID_PARAMS,
     NotFound: NOT_FOUND,
     PermissionDenied: FORBIDDEN,
-    LimitReached: EXHAUSTED,
-    TooManyRequests: EXHAUSTED,
+    LimitReached: LIMIT_EXHAUSTED,
+    TooManyRequests: LIMIT_EXHAUSTED,
 }
 SERVER_ERROR: Final = -32000
 METHOD_NOT_FOUND: Final = -32601
 
-COMPLETE: Final = {"resultType": "complete"}
-# A subscription can be limited to specific identities.
-ARGUMENTS: Final[dict[str, Any]] = {
+COMPLETE_RESULT: Final = {"resultType": "complete"}
+# The JSON Schema of a subscription's arguments. A subscription can be limited to the events of specific
+# identities (users or accounts within a tenant).
+ARGUMENTS_SCHEMA: Final[dict[str, Any]] = {
     "type": "object",
     "properties": {"identityIds": {"type": "array", "items": {"type": "string"}}},
     "additionalProperties": False,
 }
-# The bounds of a subscription's TTL. The minimum limits the audit entries that refreshes create.
-SHORTEST, LONGEST = timedelta(hours=1), timedelta(days=1)
+# The bounds of a subscription's time to live. The minimum exists because each refresh adds an audit entry.
+MIN_TTL, MAX_TTL = timedelta(hours=1), timedelta(days=1)
 MILLISECOND: Final = timedelta(milliseconds=1)
-# How long an expired subscription is kept, unless its client reaches the endpoint limit.
-RESUMABLE: Final = timedelta(days=7)
+# How long an expired subscription can be resumed. It is deleted sooner if its client has reached the maximum
+# number of endpoints.
+RESUME_PERIOD: Final = timedelta(days=7)
 IS_EXPIRED: Final = Q(state__enabled=False, state__disabled_reason=EXPIRED)
-# A refresh re-enables a subscription that was disabled for these reasons, but not a manually disabled one.
 _Reason: Final = EndpointState.DisabledReason
-RESUMED: Final = frozenset({EXPIRED, _Reason.FAILING, _Reason.GONE, _Reason.CONSUMER})
-# In MCP, the statuses 410 and 413 reject a single event.
-RETRIED: Final = [status for status in range(300, 600) if status not in (410, 413)]
-POLICY: Final = {"retried": RETRIED, "gone_disables": False, "breaker": False}
+# A refresh re-enables a subscription that was disabled for one of these reasons. A subscription that was
+# disabled manually stays disabled.
+RESUMABLE_REASONS: Final = frozenset({EXPIRED, _Reason.FAILING, _Reason.GONE, _Reason.CONSUMER})
+# In MCP, the statuses 410 and 413 reject a single event. They are not retried, and 410 does not disable the
+# endpoint.
+RETRIED_STATUSES: Final = [status for status in range(300, 600) if status not in (410, 413)]
+POLICY_OVERRIDES: Final = {"retried": RETRIED_STATUSES, "gone_disables": False, "breaker": False}
 VERIFICATION_TIMEOUT_SECONDS: Final = 10.0
 
 
 class Refusal(ActionError):
-    """An error with an MCP error code and additional `data`."""
+    """An error that `answer()` returns to the client, with an MCP error code and additional `data`."""
 
     def __init__(self, message: str, rpc_code: int, **data: object) -> None:
         super().__init__(message)
@@ -104,38 +112,39 @@ class Refusal(ActionError):
 
 def list_types(actor: Actor, params: Json) -> dict[str, Any]:
     """Handle `events/list`. The result contains all registered event types and is not paginated."""
-    found = [
+    events = [
         {
-            "name": each.name,
-            "description": each.description,
+            "name": event_type.name,
+            "description": event_type.description,
             "delivery": ["webhook"],
-            "inputSchema": ARGUMENTS,
-            "payloadSchema": build_published_schema(each.schema, each.personal)
-            if each.schema
+            "inputSchema": ARGUMENTS_SCHEMA,
+            "payloadSchema": build_published_schema(event_type.schema, event_type.personal)
+            if event_type.schema
             else {"type": "object"},
         }
-        for each in event_types()
+        for event_type in event_types()
     ]
-    return {**COMPLETE, "events": found}
+    return {**COMPLETE_RESULT, "events": events}
 
 
 def subscribe(actor: Actor, params: Json) -> dict[str, Any]:
     """Handle `events/subscribe`, which creates or refreshes a subscription, or resumes it from a cursor.
 
-    No events are sent until the URL has echoed a challenge, which is required once per client and URL.
+    No events are sent until the URL is verified. The app sends a random challenge, which the receiver must
+    return in its response. This happens once for each client and URL.
 
-    Raises Refusal or one of the ActionError classes in CODES.
+    Raises Refusal or one of the ActionError classes in RPC_ERROR_CODES.
     """
     key, expires_at, start = (
-        Key.from_params(params),
+        SubscriptionKey.from_params(params),
         _compute_expiry(params.get("ttlMs")),
-        Start.from_params(params),
+        ResumePosition.from_params(params),
     )
     if get_event_type(key.name) is None:
         raise Refusal("unknown event type", NOT_FOUND, kind="event")
     secret = _parse_secret(params["delivery"])
     require_event_access(actor, [key.name])
-    has_gap = start.cursor is not None and _has_missed_a_gap(actor, key)
+    has_gap = start.cursor is not None and _has_failed_gap_notification(actor, key)
     endpoint = _get_or_create_subscription(
         actor, key, secret=secret, expires_at=expires_at, cursor=start.cursor
     )
@@ -143,7 +152,7 @@ def subscribe(actor: Actor, params: Json) -> dict[str, Any]:
         actor, endpoint, {"events": [key.name], "expires_at": expires_at}, start
     )
     return {
-        **COMPLETE,
+        **COMPLETE_RESULT,
         "id": key.id(actor),
         "refreshBefore": format_timestamp(expires_at),
         "cursor": endpoint.source or None,
@@ -151,38 +160,46 @@ def subscribe(actor: Actor, params: Json) -> dict[str, Any]:
     }
 
 
-def _has_missed_a_gap(actor: Actor, key: "Key") -> bool:
-    """Return whether a `gap` notification has itself failed permanently since the last refresh."""
-    found = webhooks_of(actor, _get_client_prefix(actor) + key.id(actor)).first()
-    if found is None or found.expires_at is None:
+def _has_failed_gap_notification(actor: Actor, key: "SubscriptionKey") -> bool:
+    """Return whether the delivery of a `gap` notification has failed since the last refresh.
+
+    The client then does not know that it missed events, so the refresh response must tell it.
+    """
+    endpoint = filter_by_description(actor, _get_client_prefix(actor) + key.id(actor)).first()
+    if endpoint is None or endpoint.expires_at is None:
         return False
-    # Manual edits also change `updated_at`, but the last refresh was at least SHORTEST before the expiry.
-    refreshed = min(found.updated_at, found.expires_at - SHORTEST)
-    dead = visible_deliveries(actor).filter(
-        endpoint=found, state__in=sorted(each.value for each in UNDELIVERED_STATES)
+    # Estimate the time of the last refresh. `updated_at` can be later than that, because manual edits also
+    # change it. However, the last refresh was at least MIN_TTL before the expiry.
+    refreshed_at = min(endpoint.updated_at, endpoint.expires_at - MIN_TTL)
+    failed_deliveries = visible_deliveries(actor).filter(
+        endpoint=endpoint, state__in=sorted(each.value for each in UNDELIVERED_STATES)
     )
-    return dead.filter(finished_at__gt=refreshed, event__type=ATTEMPT_EXHAUSTED).exists()
+    return failed_deliveries.filter(finished_at__gt=refreshed_at, event__type=ATTEMPT_EXHAUSTED).exists()
 
 
 def _get_or_create_subscription(
-    actor: Actor, key: "Key", *, secret: str, expires_at: datetime, cursor: str | None
+    actor: Actor, key: "SubscriptionKey", *, secret: str, expires_at: datetime, cursor: str | None
 ) -> Endpoint:
     """Get or create a subscription's endpoint, update its secret and verify its URL.
 
     An expired subscription is resumed only if the client provides its cursor.
     """
-    client_endpoints = webhooks_of(actor, _get_client_prefix(actor))
+    client_endpoints = filter_by_description(actor, _get_client_prefix(actor))
     matching = client_endpoints.filter(description=_get_client_prefix(actor) + key.id(actor))
-    delete_all(actor, client_endpoints.filter(IS_EXPIRED, state__disabled_at__lt=_now() - RESUMABLE))
-    delete_all(actor, [each for each in matching.filter(IS_EXPIRED) if each.source != cursor])
+    delete_endpoints(
+        actor, client_endpoints.filter(IS_EXPIRED, state__disabled_at__lt=_now() - RESUME_PERIOD)
+    )
+    delete_endpoints(actor, [each for each in matching.filter(IS_EXPIRED) if each.source != cursor])
     register = partial(_register_subscription, actor, key, secret, expires_at)
     try:
-        endpoint, is_new = found_or_made(actor, matching, register)
+        endpoint, is_new = get_or_create_endpoint(actor, matching, register)
     except LimitReached:
-        delete_all(actor, client_endpoints.filter(IS_EXPIRED).order_by("state__disabled_at")[:1])
-        endpoint, is_new = found_or_made(actor, matching, register)
+        delete_endpoints(actor, client_endpoints.filter(IS_EXPIRED).order_by("state__disabled_at")[:1])
+        endpoint, is_new = get_or_create_endpoint(actor, matching, register)
     if not is_new:
         _update_secret(actor, endpoint, secret)
+    # A new endpoint has no event types until its URL is verified. No challenge is needed if the client
+    # already has an active subscription with the same URL.
     if not endpoint.events or endpoint.state.disabled_reason == EXPIRED:
         if not client_endpoints.filter(url=key.url, state__enabled=True).exclude(events=[]).exists():
             _verify_url(actor, endpoint)
@@ -190,17 +207,18 @@ def _get_or_create_subscription(
     return get_endpoint(actor, endpoint.public_id)
 
 
-def _renew_subscription(actor: Actor, endpoint: Endpoint, changes: Json, start: "Start") -> bool:
+def _renew_subscription(actor: Actor, endpoint: Endpoint, changes: Json, start: "ResumePosition") -> bool:
     """Renew a subscription and recover the events that it missed. Return whether any were skipped."""
 
     def check_not_disabled(_: Endpoint, state: EndpointState) -> None:
+        # A changed generation means that the endpoint's state was reset after this request loaded it.
         if not state.enabled and state.generation != endpoint.state.generation:
             raise Refusal("the subscription was disabled during this request; subscribe again", SERVER_ERROR)
 
     if endpoint.state.enabled:
         update_endpoint(actor, endpoint, changes, check=check_not_disabled)
         return False
-    if endpoint.state.disabled_reason not in RESUMED:
+    if endpoint.state.disabled_reason not in RESUMABLE_REASONS:
         raise Refusal("the subscription was stopped", FORBIDDEN, reason="stopped")
     try:
         total, has_skipped = count_catch_up(actor, endpoint, since=start.since)
@@ -215,11 +233,15 @@ def _renew_subscription(actor: Actor, endpoint: Endpoint, changes: Json, start: 
 
 def unsubscribe(actor: Actor, params: Json) -> dict[str, Any]:
     """Handle `events/unsubscribe`. Raises NotFound."""
-    found = list(webhooks_of(actor, _get_client_prefix(actor) + Key.from_params(params).id(actor)))
-    if not found:
+    endpoints = list(
+        filter_by_description(
+            actor, _get_client_prefix(actor) + SubscriptionKey.from_params(params).id(actor)
+        )
+    )
+    if not endpoints:
         raise NotFound("subscription not found")
-    delete_all(actor, found)
-    return dict(COMPLETE)
+    delete_endpoints(actor, endpoints)
+    return dict(COMPLETE_RESULT)
 
 
 def terminate(actor: Actor, reason: str) -> int:
@@ -228,13 +250,15 @@ def terminate(actor: Actor, reason: str) -> int:
     Each active subscription is notified once, which can take several seconds. Call this outside of
     transactions.
     """
-    found = list(webhooks_of(actor, _get_client_prefix(actor)))
-    configs = [_load_config(each) for each in found if each.events and each.state.disabled_reason != EXPIRED]
-    delete_all(actor, found)
+    endpoints = list(filter_by_description(actor, _get_client_prefix(actor)))
+    configs = [
+        _load_config(each) for each in endpoints if each.events and each.state.disabled_reason != EXPIRED
+    ]
+    delete_endpoints(actor, endpoints)
     error = {"code": FORBIDDEN, "message": "Forbidden", "data": {"reason": reason}}
     for config in configs:
         _send_control_message(config, {"type": "terminated", "error": error})
-    return len(found)
+    return len(endpoints)
 
 
 METHODS: Final[Mapping[str, Callable[[Actor, Json], dict[str, Any]]]] = {
@@ -262,13 +286,13 @@ def answer(actor: Actor, request: Json) -> dict[str, Any]:
     except Refusal as error:
         payload = {"code": error.rpc_code, "message": error.full_message, "data": error.data}
     except ActionError as error:
-        payload = {"code": CODES.get(type(error), SERVER_ERROR), "message": error.full_message}
-        if payload["code"] == EXHAUSTED:
+        payload = {"code": RPC_ERROR_CODES.get(type(error), SERVER_ERROR), "message": error.full_message}
+        if payload["code"] == LIMIT_EXHAUSTED:
             payload["data"] = {"limit": getattr(error, "limit", "subscriptions")}
     return {**response, "error": payload}
 
 
-class Key(NamedTuple):
+class SubscriptionKey(NamedTuple):
     """The values that identify one of a client's subscriptions. `identity_ids=None` means all identities."""
 
     url: str
@@ -276,7 +300,7 @@ class Key(NamedTuple):
     identity_ids: list[str] | None
 
     @classmethod
-    def from_params(cls, params: Json) -> "Key":
+    def from_params(cls, params: Json) -> "SubscriptionKey":
         """Parse the request parameters. Raises InvalidRequest."""
         name, arguments, delivery = (params.get(each) for each in ("name", "arguments", "delivery"))
         url = delivery.get("url") if isinstance(delivery, Mapping) else None
@@ -285,12 +309,12 @@ class Key(NamedTuple):
             errors.add("name", "must be a string")
         if not isinstance(url, str):
             errors.add("delivery/url", "must be a string")
-        if not isinstance(arguments, Mapping) or arguments.keys() - ARGUMENTS["properties"].keys():
+        if not isinstance(arguments, Mapping) or arguments.keys() - ARGUMENTS_SCHEMA["properties"].keys():
             errors.add("arguments", "must match the inputSchema of the event")
         else:
-            found = errors.check(clean_identity_ids, arguments.get("identityIds"))
+            identity_ids = errors.check(clean_identity_ids, arguments.get("identityIds"))
         errors.raise_if_any()
-        return cls(url, name, found)  # type: ignore[arg-type]
+        return cls(url, name, identity_ids)  # type: ignore[arg-type]
 
     def id(self, actor: Actor) -> str:
         """Return the ID of this client's subscription."""
@@ -298,24 +322,24 @@ class Key(NamedTuple):
         return "sub_" + sha256(text.encode()).hexdigest()[:32]
 
 
-class Start(NamedTuple):
+class ResumePosition(NamedTuple):
     """The cursor from which a client resumes. Events older than `since` are skipped."""
 
     cursor: str | None
     since: datetime | None
 
     @classmethod
-    def from_params(cls, params: Json) -> "Start":
+    def from_params(cls, params: Json) -> "ResumePosition":
         """Parse the request parameters. Raises InvalidRequest."""
-        cursor, age = params.get("cursor"), params.get("maxAgeMs")
+        cursor, max_age_ms = params.get("cursor"), params.get("maxAgeMs")
         if not isinstance(cursor, str | None):
             raise InvalidRequest([("cursor", "must be a string or null")])
-        if cursor is None or age is None:
+        if cursor is None or max_age_ms is None:
             return cls(cursor, None)
-        if isinstance(age, bool) or not isinstance(age, int) or age < 0:
+        if isinstance(max_age_ms, bool) or not isinstance(max_age_ms, int) or max_age_ms < 0:
             raise InvalidRequest([("maxAgeMs", "must be a non-negative integer")])
         try:
-            return cls(cursor, _now() - age * MILLISECOND)
+            return cls(cursor, _now() - max_age_ms * MILLISECOND)
         except OverflowError:  # The age limit is too large to exclude any event.
             return cls(cursor, None)
 
@@ -331,14 +355,14 @@ def _parse_secret(delivery: Json) -> str:
     return str(delivery["secret"])
 
 
-def _compute_expiry(milliseconds: object) -> datetime:
+def _compute_expiry(ttl_ms: object) -> datetime:
     """Return the expiry time for a requested TTL. A request for no expiry (null) gets the maximum TTL."""
-    if milliseconds is None:
-        milliseconds = LONGEST // MILLISECOND
-    if isinstance(milliseconds, bool) or not isinstance(milliseconds, int):
+    if ttl_ms is None:
+        ttl_ms = MAX_TTL // MILLISECOND
+    if isinstance(ttl_ms, bool) or not isinstance(ttl_ms, int):
         raise InvalidRequest([("ttlMs", "must be an integer or null")])
-    granted = min(max(milliseconds, SHORTEST // MILLISECOND), LONGEST // MILLISECOND)
-    return _now() + granted * MILLISECOND
+    granted_ms = min(max(ttl_ms, MIN_TTL // MILLISECOND), MAX_TTL // MILLISECOND)
+    return _now() + granted_ms * MILLISECOND
 
 
 def _now() -> datetime:
@@ -346,10 +370,11 @@ def _now() -> datetime:
 
 
 def _get_client_prefix(actor: Actor) -> str:
+    """Return the prefix of the endpoint descriptions that identify this client's subscriptions."""
     return f"mcp/{hash_caller(actor)[:16]}/"
 
 
-def _register_subscription(actor: Actor, key: Key, secret: str, expires_at: datetime) -> Endpoint:
+def _register_subscription(actor: Actor, key: SubscriptionKey, secret: str, expires_at: datetime) -> Endpoint:
     """Register an endpoint that is not yet subscribed to any events."""
     subscription_id = key.id(actor)
     return register_endpoint(
@@ -364,20 +389,20 @@ def _register_subscription(actor: Actor, key: Key, secret: str, expires_at: date
         format=MCP,
         source=CURSOR_PREFIX + secrets.token_hex(16),
         ordering=NONE,
-        policy_overrides=POLICY,
+        policy_overrides=POLICY_OVERRIDES,
         expires_at=expires_at,
     ).endpoint
 
 
 def _update_secret(actor: Actor, endpoint: Endpoint, secret: str) -> None:
-    """Rotate the secret if it has changed. The previous secret also signs for one more hour."""
+    """Rotate the secret if it has changed. For one hour, requests are also signed with the old secret."""
     keys = _load_config(endpoint).keys
     if not keys or keys[0].signing.key.text != secret:
         rotate_secret(actor, endpoint, secret=secret, signing=["v1"], overlap_hours=1)
 
 
 # The MCP reasons for a failed verification request. Other errors map to `connection_refused`.
-REASONS: Final = {
+VERIFICATION_FAILURE_REASONS: Final = {
     "timeout": "timeout",
     "tls": "tls_error",
     "status_4xx": "http_4xx",
@@ -387,9 +412,9 @@ REASONS: Final = {
 
 
 def _verify_url(actor: Actor, endpoint: Endpoint) -> None:
-    """Check that the URL echoes a challenge.
+    """Check that the receiver returns a random challenge in its response.
 
-    Otherwise, delete the endpoint if it is new and raise Refusal.
+    If the check fails, raise Refusal. A new endpoint is also deleted.
     """
     nonce = proof.new_challenge()
     with limit_waiting(actor, VERIFICATION_TIMEOUT_SECONDS):
@@ -397,17 +422,23 @@ def _verify_url(actor: Actor, endpoint: Endpoint) -> None:
     if result.ok and _echoes_challenge(result.body, nonce):
         return
     if not endpoint.events:
-        delete_all(actor, [endpoint])
-    reason = "challenge_failed" if result.ok else REASONS.get(result.error, "connection_refused")
+        delete_endpoints(actor, [endpoint])
+    reason = (
+        "challenge_failed"
+        if result.ok
+        else VERIFICATION_FAILURE_REASONS.get(result.error, "connection_refused")
+    )
     raise Refusal("the URL failed the verification challenge", CALLBACK_ERROR, reason=reason)
 
 
 def _echoes_challenge(body: bytes, nonce: str) -> bool:
     try:
-        found = json.loads(body)["challenge"]
+        returned = json.loads(body)["challenge"]
     except (ValueError, RecursionError, LookupError, TypeError):
         return False
-    return isinstance(found, str) and hmac.compare_digest(found.encode("utf-8", "replace"), nonce.encode())
+    return isinstance(returned, str) and hmac.compare_digest(
+        returned.encode("utf-8", "replace"), nonce.encode()
+    )
 
 
 def _send_control_message(config: EndpointConfig, payload: Json) -> AttemptResult:
@@ -426,7 +457,7 @@ def _send_control_message(config: EndpointConfig, payload: Json) -> AttemptResul
 
 
 def _load_config(endpoint: Endpoint) -> EndpointConfig:
-    found = load_configs(conf.current().DATABASE, [endpoint.pk]).get(endpoint.pk)
-    if found is None:
+    config = load_configs(conf.current().DATABASE, [endpoint.pk]).get(endpoint.pk)
+    if config is None:
         raise NotFound("subscription not found")
-    return found
+    return config

@@ -13,34 +13,35 @@ from ..exceptions import NotFound
 from ..models import Endpoint
 
 
-def webhooks_of(actor: Actor, named: str) -> QuerySet[Endpoint]:
-    """Return the actor's own endpoints whose descriptions start with `named`, oldest first.
+def filter_by_description(actor: Actor, prefix: str) -> QuerySet[Endpoint]:
+    """Return the actor's own endpoints whose descriptions start with `prefix`, oldest first.
 
     The description serves as the lookup key and also shows users what the endpoint is for.
     """
     endpoints = visible_endpoints(actor).filter(**resolve_owner(actor, None, None))
-    return endpoints.filter(description__startswith=named).select_related("state").order_by("pk")
+    return endpoints.filter(description__startswith=prefix).select_related("state").order_by("pk")
 
 
-def found_or_made(
-    actor: Actor, named: QuerySet[Endpoint], make: Callable[[], Endpoint]
+def get_or_create_endpoint(
+    actor: Actor, matching: QuerySet[Endpoint], create: Callable[[], Endpoint]
 ) -> tuple[Endpoint, bool]:
-    """Return the first endpoint in `named`, or create one with `make()`. Also return whether it is new.
+    """Return the first endpoint in `matching`, or call `create()`. Also return whether the endpoint is new.
 
-    If concurrent requests create several, only the oldest is kept. Primary keys increase in commit order.
+    If concurrent requests each create an endpoint, only the oldest is kept. All requests agree on which one
+    is the oldest, because primary keys increase in commit order.
     """
-    existing = named.first()
+    existing = matching.first()
     if existing is None:
-        created = make()
-        existing = named.first() or created
+        created = create()
+        existing = matching.first() or created
         if existing.pk == created.pk:
             return created, True
-        delete_all(actor, [created])
+        delete_endpoints(actor, [created])
     return existing, False
 
 
-def delete_all(actor: Actor, webhooks: Iterable[Endpoint]) -> None:
+def delete_endpoints(actor: Actor, endpoints: Iterable[Endpoint]) -> None:
     """Delete endpoints, ignoring any that another request has already deleted."""
-    for endpoint in webhooks:
+    for endpoint in endpoints:
         with suppress(NotFound):
             delete_endpoint(actor, endpoint)

@@ -36,7 +36,7 @@ from .aws_roles import get_role_credentials, is_assuming_role, loader
 from .broker import Broker, Place, Record, refused
 from .lookups import CredentialError
 
-# The largest expected response lists the positions of 200 records.
+# This is enough for the largest expected response, which lists the positions of 200 Kinesis records.
 MAX_RESPONSE_BYTES: Final = 120_000
 # A region in a host name, such as `sqs.eu-west-1.amazonaws.com`.
 _REGION: Final = re.compile(r"[a-z]{2,4}(?:-[a-z]+)+-[0-9]{1,3}")
@@ -85,7 +85,7 @@ _MESSAGE_TEXT: Final = re.compile(r"[\t\n\r -\ud7ff\ue000-\ufffd\U00010000-\U001
 def classify_error(code: str, text: str = "", *, status: int = 0, default: str = "unavailable") -> Failure:
     """Classify the error of a request or of one entry. Unknown errors and server errors are temporary."""
     matches = [error for pattern, error in _ERRORS_BY_CODE if pattern.search(code)]
-    # The text alone proves nothing: a timeout is also described as "too long".
+    # The text is checked only for invalid input, because a timeout can also be described as "too long".
     if not matches and INVALID_INPUT.search(code) and _TOO_LARGE_MESSAGE.search(text):
         matches = ["payload_too_large"]
     error = matches[0] if matches else _ERRORS_BY_STATUS.get(status, default)
@@ -93,7 +93,12 @@ def classify_error(code: str, text: str = "", *, status: int = 0, default: str =
 
 
 def serialize_record(record: Record, *, requires_json: bool = False) -> bytes:
-    """Return an event as text, because these services cannot carry bytes or all CloudEvents attributes."""
+    """Return an event as UTF-8 text, because these services cannot carry binary data or all attributes.
+
+    The body is unchanged if it has no CloudEvents attributes and is JSON, or is text and JSON is not
+    required. Otherwise, the result is a JSON object that holds the attributes, and the body as `data` or
+    `data_base64`.
+    """
     is_json_data = is_json(record.media_type)
     if not record.attributes and (is_json_data or (not requires_json and _is_text(record.body))):
         return record.body
@@ -137,7 +142,7 @@ class AWS(Broker):
     def send(
         self, place: Place, records: Sequence[Record], results: dict[int, AttemptResult], budget: Budget
     ) -> None:
-        """Send the records in one request. If one record fails the whole request, retry in halves."""
+        """Send the records in one request. If a record makes AWS reject the request, retry in halves."""
         credentials = self._get_credentials(place, budget)
         client = _get_client(self.service, _get_region(place), self.endpoint(place))
         token = _current_request.set((place, budget, credentials))
@@ -165,7 +170,7 @@ class AWS(Broker):
 
     def _get_credentials(self, place: Place, budget: Budget) -> Credentials:
         if place.login.role_arn:
-            # Schemes without TLS are allowed only in development.
+            # URLs without TLS are allowed only in development, so such a URL points to an AWS emulator.
             is_emulated = not self.is_encrypted(place)
             return get_role_credentials(place, seconds=budget.seconds_left() / 2, is_emulated=is_emulated)
         if not (place.login.username and place.login.password):
@@ -282,8 +287,9 @@ _log_filter = _AttemptLogFilter()
 for _name in ("botocore.auth", "botocore.endpoint", "botocore.parsers"):
     logging.getLogger(_name).addFilter(_log_filter)
 
-# This server's AWS environment variables and configuration files must not affect endpoints.
-_SETTINGS: Final = {
+# This server's AWS environment variables and configuration files must not affect endpoints. Each botocore
+# setting is (configuration file key, environment variable, default, converter), and None disables a source.
+_SESSION_VARIABLES: Final = {
     **{
         name: (None, None, default, convert)
         for name, (_, _, default, convert) in BOTOCORE_DEFAUT_SESSION_VARIABLES.items()
@@ -296,7 +302,7 @@ _SETTINGS: Final = {
 @lru_cache(maxsize=256)
 def _get_client(service: str, region: str, url: str) -> Any:
     """Return a cached, thread-safe client."""
-    session = Session(session_vars=_SETTINGS)
+    session = Session(session_vars=_SESSION_VARIABLES)
     session.register_component("data_loader", loader)
     session.register_component("credential_provider", _EndpointCredentials())
     client = session.create_client(
@@ -319,5 +325,5 @@ def _get_client(service: str, region: str, url: str) -> Any:
 
 
 def _disable_redirect(context: dict[str, Any], **_: object) -> None:
-    """Mark the request as redirected, which stops botocore from following a redirect to another region."""
+    """Mark the request as already redirected, so that botocore follows no redirect to another region."""
     context.setdefault("s3_redirect", {})["redirected"] = True

@@ -1,7 +1,8 @@
 """Obtain temporary credentials for an endpoint's IAM role.
 
-This is the only module that uses the server's own AWS identity. It signs only requests to STS, whose address
-comes from the server's AWS configuration and never from an endpoint.
+This is the only module that uses the server's own AWS identity. That identity signs only requests to the
+Security Token Service (STS), whose address comes from the server's AWS configuration and never from an
+endpoint.
 """
 
 import logging
@@ -67,21 +68,22 @@ def _fetch_credentials(role: _Role) -> Credentials:
     except CredentialError:
         raise
     except Exception as error:  # Credential providers raise many exception types.
-        reason = _get_code(error) if isinstance(error, ClientError) else type(error).__name__
+        reason = _get_error_code(error) if isinstance(error, ClientError) else type(error).__name__
         message = "Could not assume %s (%s). Check this server's AWS credentials and its access to STS."
         logger.error(message, role.arn, reason)
         raise CredentialError(STS_UNAVAILABLE) from None
 
 
 def _assume_protected_role(client: Any, role: _Role, principal: str) -> Credentials:
-    # With the wrong account in the setting, tenants could name roles in the server's real account.
+    # If AWS_PRINCIPAL_ARN named the wrong account, tenants could use roles in the server's real account.
     if not role.is_emulated and client.get_caller_identity()["Account"] != iam.get_account(principal):
         logger.error("This server's AWS credentials do not belong to the account in AWS_PRINCIPAL_ARN.")
         raise CredentialError(STS_UNAVAILABLE)
     credentials = _try_assume(client, role, role.external_id)
     if credentials is None:
         raise CredentialError(ROLE_DENIED)
-    # Any tenant that knows its ARN could use a role that accepts an arbitrary external ID.
+    # Reject a role that also accepts a random external ID, because any tenant that knows the role's ARN could
+    # use it.
     if not role.is_emulated and _try_assume(client, role, str(uuid4())):
         raise CredentialError(ROLE_UNPROTECTED)
     return credentials
@@ -97,13 +99,13 @@ def _try_assume(client: Any, role: _Role, external_id: str) -> Credentials | Non
             ExternalId=external_id,
         )["Credentials"]
     except ClientError as error:
-        if _get_code(error) in ("AccessDenied", "RegionDisabledException", "ValidationError"):
+        if _get_error_code(error) in ("AccessDenied", "RegionDisabledException", "ValidationError"):
             return None
         raise
     return Credentials(issued["AccessKeyId"], issued["SecretAccessKey"], issued["SessionToken"])
 
 
-def _get_code(error: ClientError) -> str:
+def _get_error_code(error: ClientError) -> str:
     return str(error.response.get("Error", {}).get("Code", ""))
 
 
@@ -126,4 +128,4 @@ def _create_client(principal: str) -> Any:
     return session.create_client("sts", session.get_config_variable("region") or default_region)
 
 
-cache: Final = CredentialCache(_fetch_credentials, seconds=CACHE_SECONDS, outage=STS_UNAVAILABLE)
+cache: Final = CredentialCache(_fetch_credentials, cache_seconds=CACHE_SECONDS, outage_detail=STS_UNAVAILABLE)

@@ -1,6 +1,6 @@
 """The SQS, SNS, EventBridge and Kinesis destinations.
 
-Each uses the service's URL with its own scheme: `sqs://sqs.eu-west-1.amazonaws.com/123456789012/orders`.
+An endpoint's URL is the AWS URL with another scheme: `sqs://sqs.eu-west-1.amazonaws.com/123456789012/orders`.
 """
 
 import json
@@ -23,10 +23,10 @@ logger = logging.getLogger("webhooks_app.destinations")
 BUS_CHECK_INTERVAL_SECONDS: Final = 300
 # SQS and SNS limit the number of attributes per message and the characters in their names.
 MAX_ATTRIBUTES: Final = 10
-_ATTRIBUTE: Final = re.compile(r"[A-Za-z0-9_-]+")
+_ATTRIBUTE_NAME: Final = re.compile(r"[A-Za-z0-9_-]+")
 # JSON escapes for the characters that are valid in JSON but rejected by SQS and SNS.
 _NONCHARACTERS: Final = {0xFFFE: "\\ufffe", 0xFFFF: "\\uffff"}
-_GROUP: Final = re.compile(r"[!-~]{1,128}")
+_GROUP_ID: Final = re.compile(r"[!-~]{1,128}")
 
 
 def _serialize_as_text(record: Record, *, requires_json: bool = False) -> str:
@@ -36,13 +36,15 @@ def _serialize_as_text(record: Record, *, requires_json: bool = False) -> str:
 def _build_attributes(record: Record) -> dict[str, Any]:
     """Return the webhook headers as message attributes.
 
-    If CloudEvents attributes were merged into the body, the signatures no longer match it, so only the
-    content type and the event type are returned.
+    In CloudEvents binary mode, `serialize_record()` merges the attributes into the body. The signatures do
+    not match that new body, so only the content type and the event type are returned.
     """
     type_headers = (("content-type", get_media_type(record)), (EVENT_TYPE, record.type))
-    rows = [*type_headers, *(() if record.attributes else record.headers)]
-    valid = [(name, value) for name, value in rows if _ATTRIBUTE.fullmatch(name)][:MAX_ATTRIBUTES]
-    return {name: {"DataType": "String", "StringValue": value} for name, value in valid}
+    headers = [*type_headers, *(() if record.attributes else record.headers)]
+    valid_headers = [(name, value) for name, value in headers if _ATTRIBUTE_NAME.fullmatch(name)][
+        :MAX_ATTRIBUTES
+    ]
+    return {name: {"DataType": "String", "StringValue": value} for name, value in valid_headers}
 
 
 def _build_entries(place: Place, records: Sequence[Record], body_field: str) -> list[dict[str, Any]]:
@@ -62,13 +64,13 @@ def _build_fifo_fields(place: Place, record: Record) -> dict[str, str]:
     """Return the message group and the deduplication ID for a FIFO queue or topic."""
     if not place.path.endswith(".fifo"):
         return {}
-    key = record.key if _GROUP.fullmatch(record.key) else sha256(record.key.encode()).hexdigest()
+    group_id = record.key if _GROUP_ID.fullmatch(record.key) else sha256(record.key.encode()).hexdigest()
     deduplication_id = sha256(f"{place.webhook}/{record.unique}".encode()).hexdigest()
-    return {"MessageGroupId": key, "MessageDeduplicationId": deduplication_id}
+    return {"MessageGroupId": group_id, "MessageDeduplicationId": deduplication_id}
 
 
 def _classify_failed_entry(code: str, message: str) -> AttemptResult:
-    """Return the result of a failed entry. Only an error about the entry's own content is permanent."""
+    """Return the result of a failed entry. It fails permanently only if its own content caused the error."""
     default = "refused" if INVALID_INPUT.search(code) else "unavailable"
     return refused(*classify_error(code, message, default=default))
 
@@ -83,13 +85,16 @@ def _parse_results_by_id(response: Mapping[str, Any], count: int) -> list[Attemp
     return [results[str(index)] for index in range(count)]
 
 
-def _parse_ordered_results(rows: Sequence[Mapping[str, Any]], receipt_fields: str) -> list[AttemptResult]:
-    """Return the results from an ordered response. `receipt_fields` lists the fields to record."""
+def _parse_ordered_results(entries: Sequence[Mapping[str, Any]], receipt_fields: str) -> list[AttemptResult]:
+    """Return the results from a response that lists its entries in the order of the request.
+
+    `receipt_fields` is a space-separated list of the response fields to store with a successful attempt.
+    """
     return [
         _classify_failed_entry(entry["ErrorCode"], entry.get("ErrorMessage", ""))
         if entry.get("ErrorCode")
         else stored({name: entry[name] for name in receipt_fields.split()})
-        for entry in rows
+        for entry in entries
     ]
 
 
@@ -107,8 +112,10 @@ class SQS(AWS):
     def put(self, client: Any, place: Place, records: Sequence[Record]) -> list[AttemptResult]:
         """Send one batch of messages."""
         entries = _build_entries(place, records, "MessageBody")
-        queue = f"{self.endpoint(place)}/{place.path}"
-        return _parse_results_by_id(client.send_message_batch(QueueUrl=queue, Entries=entries), len(records))
+        queue_url = f"{self.endpoint(place)}/{place.path}"
+        return _parse_results_by_id(
+            client.send_message_batch(QueueUrl=queue_url, Entries=entries), len(records)
+        )
 
 
 class SNS(AWS):
@@ -143,8 +150,8 @@ class EventBridge(AWS):
 
     def __init__(self) -> None:
         # The endpoints whose bus was checked in the current interval.
-        self._checked: set[str] = set()
-        self._interval_ends = 0.0
+        self._checked_endpoints: set[str] = set()
+        self._interval_ends_at = 0.0
 
     def put(self, client: Any, place: Place, records: Sequence[Record]) -> list[AttemptResult]:
         """Send one batch of events."""
@@ -154,21 +161,21 @@ class EventBridge(AWS):
         return _parse_ordered_results(client.put_events(Entries=entries)["Entries"], "EventId")
 
     def _is_bus_missing(self, client: Any, place: Place) -> bool:
-        """Check the bus, because PutEvents reports success for a bus that does not exist."""
-        if monotonic() >= self._interval_ends:
-            self._checked, self._interval_ends = set(), monotonic() + BUS_CHECK_INTERVAL_SECONDS
-        if place.path == "default" or place.name in self._checked:
+        """Return whether the bus does not exist. PutEvents reports success even for a missing bus."""
+        if monotonic() >= self._interval_ends_at:
+            self._checked_endpoints, self._interval_ends_at = set(), monotonic() + BUS_CHECK_INTERVAL_SECONDS
+        if place.path == "default" or place.name in self._checked_endpoints:
             return False
         try:
             client.describe_event_bus(Name=place.path)
         except client.exceptions.ResourceNotFoundException:
             return True
-        except client.exceptions.ClientError as error:  # The permission for the check is optional.
+        except client.exceptions.ClientError as error:  # The credentials need not allow this check.
             message = (
                 "Could not check the EventBridge bus of endpoint %s (%s). It needs events:DescribeEventBus."
             )
             logger.warning(message, place.webhook, format_field_name(error.response["Error"].get("Code")))
-        self._checked.add(place.name)
+        self._checked_endpoints.add(place.name)
         return False
 
 
@@ -199,6 +206,6 @@ class Kinesis(AWS):
 
     def put(self, client: Any, place: Place, records: Sequence[Record]) -> list[AttemptResult]:
         """Write one batch of records. Records with the same key go to the same shard."""
-        rows = [{"Data": serialize_record(record), "PartitionKey": record.key[:256]} for record in records]
-        response = client.put_records(StreamName=place.path, Records=rows)
+        entries = [{"Data": serialize_record(record), "PartitionKey": record.key[:256]} for record in records]
+        response = client.put_records(StreamName=place.path, Records=entries)
         return _parse_ordered_results(response["Records"], "ShardId SequenceNumber")

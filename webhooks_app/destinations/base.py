@@ -13,7 +13,10 @@ T = TypeVar("T")
 
 @dataclass(frozen=True, slots=True)
 class BlockingCall:
-    """A blocking call that needs a thread. `owner` identifies whose share of the threads it uses."""
+    """A blocking call that needs a thread.
+
+    The calls of one `owner`, which is usually the endpoint owner, can use only a share of the threads.
+    """
 
     owner: str
     work: Callable[[], Any]
@@ -23,22 +26,23 @@ class BlockingCall:
         return self.work()
 
 
-# A generator that yields requests and receives their results, without doing I/O itself. An event loop can run
-# thousands of them in one thread, or each can run in its own thread.
+# A generator that yields HTTP requests or blocking calls and receives their results, without doing I/O
+# itself. An event loop can run thousands of these generators in one thread. `run_steps()` runs a single
+# generator in the calling thread.
 Steps: TypeAlias = Generator[Request | BlockingCall, Any, T]
 
 
 def run_steps(steps: Steps[T], post: Callable[[Request], AttemptResult]) -> T:
     """Run a generator to completion with a blocking transport, and return its result."""
     try:
-        request = next(steps)
+        step = next(steps)
         while True:
             try:
-                result = request() if callable(request) else post(request)
+                result = step() if callable(step) else post(step)
             except Exception as error:  # The generator decides how to handle the exception.
-                request = steps.throw(error)
+                step = steps.throw(error)
             else:
-                request = steps.send(result)
+                step = steps.send(result)
     except StopIteration as end:
         value: T = end.value
         return value
@@ -53,8 +57,8 @@ class Message:
         number: The attempt number, starting at 1.
         timestamp: The Unix time at which the message is sent.
         traceparent: The trace context of the attempt's span, if any.
-        key: Brokers put events with the same key in the same partition or group.
-        unique: The deduplication ID for brokers.
+        key: The ordering key. Brokers put events with the same key in the same partition or group.
+        unique: The deduplication ID for brokers. If it is empty, the event ID is used.
     """
 
     event_id: str
@@ -75,7 +79,8 @@ class SentRequest:
     Attributes:
         signature: The value of `webhook-signature`, and a `name: value` line for each other signature header.
         body_sha256: The raw SHA-256 digest of the request body.
-        summary: The `core.request_summary` of an HTTP request.
+        summary: The details that are needed to show an HTTP request's headers later. See
+            `core.request_summary`.
         traceparent: The span of the request, if it was traced.
     """
 

@@ -9,7 +9,7 @@ from functools import partial
 from time import monotonic
 from urllib.parse import unquote
 
-from ..core import headers as names
+from ..core import headers as header_names
 from ..core.causes import NOT_UNDERSTOOD
 from ..core.extensions import ExtensionError
 from ..core.signing import SigningError
@@ -20,10 +20,10 @@ from ..exceptions import OutOfResources
 from ..net.guard import validate_url
 from ..net.responses import Failure, classify_network_error
 from ..net.sockets import Budget
-from ..net.streams import budget_for
+from ..net.streams import build_budget
 from . import https
 from .base import BlockingCall, Message, SentRequest, Steps, run_steps
-from .broker import Broker, Place, Record, query_of, refused
+from .broker import Broker, Place, Record, parse_path_and_query, refused
 from .config import EndpointConfig
 from .kinds import get_broker
 from .lookups import CredentialError
@@ -40,7 +40,7 @@ def build_place(config: EndpointConfig, broker: Broker) -> Place:
     """
     options = get_url_options(config.url)
     target = validate_url(config.url, options)
-    path, query = query_of(target, broker.options)
+    path, query = parse_path_and_query(target, broker.options)
     return Place(
         name=f"{config.public_id}:{config.revision}",
         target=target,
@@ -71,8 +71,8 @@ def exchange(
 ) -> Steps[list[SentRequest | None]]:
     """Send messages to an endpoint's broker in batches, and return a result for each message.
 
-    No batch starts after half of the timeout has elapsed, because it could fail only for lack of time. The
-    result of an unsent message is None.
+    All batches share the endpoint's request timeout. No batch starts after half of that timeout has elapsed,
+    because a late batch might fail merely for lack of time. The result of an unsent message is None.
 
     Args:
         start_deadline: A `time.monotonic()` deadline. OutOfResources is raised if no thread is free by then.
@@ -92,14 +92,14 @@ def exchange(
     except CredentialError as error:
         return [SentRequest(error.result) for _ in messages]
     except (SigningError, Refused, InvalidValue) as error:
-        return [SentRequest(_describe_error(error)) for _ in messages]
-    results, seconds = list[AttemptResult](), config.policy.total_timeout
+        return [SentRequest(_convert_error_to_result(error)) for _ in messages]
+    results, seconds_left = list[AttemptResult](), config.policy.total_timeout
     for batch in _split_into_batches(broker, records):
-        if seconds < config.policy.total_timeout / 2 or (
+        if seconds_left < config.policy.total_timeout / 2 or (
             in_order and not all(result.ok for result in results)
         ):
             break
-        work = partial(_send_batch, broker, place, batch, seconds=seconds, start_deadline=start_deadline)
+        work = partial(_send_batch, broker, place, batch, seconds=seconds_left, start_deadline=start_deadline)
         try:
             batch_results: list[AttemptResult] = yield BlockingCall(config.owner, work)
         except OutOfResources:
@@ -108,15 +108,15 @@ def exchange(
             break  # The earlier results must be recorded, or those events would be sent again.
         results += batch_results
         # The batches share one request timeout, so that they finish before the lease expires.
-        elapsed = batch_results[0].duration_ms / 1000
-        seconds, start_deadline = seconds - elapsed, start_deadline + elapsed
+        elapsed_seconds = batch_results[0].duration_ms / 1000
+        seconds_left, start_deadline = seconds_left - elapsed_seconds, start_deadline + elapsed_seconds
     sent: list[SentRequest | None] = [
-        _build_send_result(record, result) for record, result in zip(records, results, strict=False)
+        _build_sent_request(record, result) for record, result in zip(records, results, strict=False)
     ]
     return sent + [None] * (len(messages) - len(sent))
 
 
-def _describe_error(error: SigningError | Refused | InvalidValue) -> AttemptResult:
+def _convert_error_to_result(error: SigningError | Refused | InvalidValue) -> AttemptResult:
     if isinstance(error, SigningError):
         return AttemptResult(error="secret_unavailable", detail=error.code)
     if isinstance(error, Refused):
@@ -131,7 +131,8 @@ def _build_records(config: EndpointConfig, messages: Sequence[Message]) -> Steps
             for message in messages:
                 records.append(_build_record(config, message))
         except ExtensionError:
-            # The earlier messages are still sent. This one fails when it is the first of a batch.
+            # The messages before the failing message are still sent. The failing message stays unsent, and
+            # its error is recorded later, when it is the first message of a batch.
             if not records:
                 raise
         return records
@@ -175,28 +176,29 @@ def _split_into_batches(broker: Broker, records: Sequence[Record]) -> Iterator[l
 def _send_batch(
     broker: Broker, place: Place, records: Sequence[Record], *, seconds: float, start_deadline: float
 ) -> list[AttemptResult]:
-    """Send one batch. An exception becomes the result of every record that has no result yet.
+    """Send one batch. If the broker raises an exception, every record without a result fails with it.
 
-    If no record has a result, OutOfResources is re-raised because it is not a failure of the endpoint.
+    OutOfResources is a local problem and not a failure of the endpoint, so it is re-raised if no record has a
+    result yet.
     """
     if monotonic() > start_deadline:
         raise OutOfResources
     until = monotonic() + seconds
-    budget = budget_for(place.net, until=until, connect_timeout=place.connect_timeout, owner=place.owner)
-    results, fallback = dict[int, AttemptResult](), refused("invalid_response", "unsettled")
+    budget = build_budget(place.net, until=until, connect_timeout=place.connect_timeout, owner=place.owner)
+    results, default_result = dict[int, AttemptResult](), refused("invalid_response", "unsettled")
     try:
         broker.send(place, records, results, budget)
     except OutOfResources:
         if not results:
             raise
-        fallback = refused("unavailable")
+        default_result = refused("unavailable")
     except KeyboardInterrupt:
         raise
     except BaseException as error:  # This includes SystemExit, which would end the thread without a result.
-        fallback = classify_broker_error(broker, error, budget)
-    elapsed = budget.duration_ms()
+        default_result = classify_broker_error(broker, error, budget)
+    elapsed_ms = budget.duration_ms()
     return [
-        replace(results.get(index, fallback), duration_ms=elapsed, target_ip=budget.peer)
+        replace(results.get(index, default_result), duration_ms=elapsed_ms, target_ip=budget.peer)
         for index in range(len(records))
     ]
 
@@ -221,6 +223,6 @@ def classify_broker_error(broker: Broker, error: BaseException, budget: Budget) 
     return refused(*failure)
 
 
-def _build_send_result(record: Record, result: AttemptResult) -> SentRequest:
-    signatures = tuple((name, value) for name, value in record.headers if name == names.SIGNATURE)
+def _build_sent_request(record: Record, result: AttemptResult) -> SentRequest:
+    signatures = tuple((name, value) for name, value in record.headers if name == header_names.SIGNATURE)
     return SentRequest(result, https.serialize_signatures(signatures), hashlib.sha256(record.body).digest())

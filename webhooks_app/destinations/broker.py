@@ -23,21 +23,27 @@ from ..net.responses import Failure
 from ..net.sockets import Budget
 from .config import Login
 
-# The maximum length of a broker's error code in an attempt.
-MAX_WORD: Final = 40
-# The `max_hosts` of the built-in brokers that support clusters.
+# A broker's error code is truncated to this length when it is stored as an attempt's error detail.
+MAX_DETAIL_LENGTH: Final = 40
+# How many hosts ("seeds") a URL can list, for the built-in brokers that support clusters.
 MAX_SEED_HOSTS: Final = 10
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Place:
-    """The address and credentials of one endpoint on a broker.
+    """The broker connection settings of one endpoint or topic subscription: its URL and credentials.
 
     Attributes:
-        name: A unique name for the endpoint and its revision.
+        name: A unique name, which also groups pooled connections. For an endpoint, it is `ID:revision`, so it
+            changes when the configuration changes. For a topic subscription, it is the subscription's ID.
+        target: The parsed and validated URL, with its `scheme`, `host` and `port`.
         path: The decoded path of the URL, without the leading slash.
         options: The decoded query parameters of the URL.
-        owner: The endpoint owner.
+        login: The username and password, or the IAM role.
+        certificates: The client certificate and the trusted CA certificates, if any.
+        owner: The endpoint owner: `tenant:ID`, `partner:ID` or `platform`.
+        connect_timeout: The timeout for opening a connection, in seconds.
+        net: The SSRF rules and the other network options from the settings.
     """
 
     name: str
@@ -61,11 +67,14 @@ class Record:
     """One event to store on a broker.
 
     Attributes:
-        key: The partition or group key.
+        id: The event ID.
+        type: The event type.
+        key: The partition key or message group. It is the ordering key, or the event ID if there is none.
         body: The whole event, or only its data in CloudEvents binary mode.
         attributes: The CloudEvents attributes in binary mode. Otherwise empty.
         headers: The webhook headers, including the ID, the timestamp, signatures and custom headers.
-        unique: A deduplication ID. It stays the same for automatic retries and changes for manual ones.
+        unique: A deduplication ID. It stays the same for automatic retries, and changes for a resend or a
+            replay.
     """
 
     id: str
@@ -97,7 +106,7 @@ class Broker:
     max_hosts: ClassVar[int] = 1
     # The allowed query parameters.
     options: ClassVar[Collection[str]] = ()
-    # The limits for one call to `send()`.
+    # The maximum number of events, and the maximum total size of their bodies, in one call to `send()`.
     most_events: ClassVar[int] = 200
     most_bytes: ClassVar[int] = 4_194_304
     # How many seconds to buffer events before sending up to `most_events` of them together. The URL's `every`
@@ -112,8 +121,9 @@ class Broker:
     ) -> None:
         """Store the records durably, and set `results[index]` for each one.
 
-        Open connections with `webhooks_app.destinations.connect()`, and finish within the budget. An
-        exception becomes the result of every record that has no result yet.
+        Open connections with `webhooks_app.destinations.connect()`, and pass it `budget`, which holds the
+        batch's time and byte limits. If this method raises an exception, every record that has no result yet
+        fails with that error.
         """
         raise NotImplementedError
 
@@ -126,19 +136,19 @@ class Broker:
         return place.target.scheme not in self.plain
 
 
-def query_of(target: Target, known: Collection[str]) -> tuple[str, dict[str, str]]:
+def parse_path_and_query(target: Target, valid_names: Collection[str]) -> tuple[str, dict[str, str]]:
     """Return a URL's decoded path and query. Raises InvalidValue for an unknown or repeated parameter."""
     path, _, query = target.path.partition("?")
     options: dict[str, str] = {}
     for name, value in parse_qsl(query, keep_blank_values=True):
-        if name not in known:
-            listed = ", ".join(sorted(known)) or "none"
+        if name not in valid_names:
+            names_text = ", ".join(sorted(valid_names)) or "none"
             raise InvalidValue(
                 "url",
                 say(
                     "has the unknown option {name}; valid options: {known}",
                     name=format_field_name(name),
-                    known=listed,
+                    known=names_text,
                 ),
             )
         if name in options:
@@ -148,20 +158,26 @@ def query_of(target: Target, known: Collection[str]) -> tuple[str, dict[str, str
 
 
 def stored(receipt: Mapping[str, Any]) -> AttemptResult:
-    """Return a successful result. `receipt` describes where the broker stored the event."""
+    """Return a successful result. `receipt` says where the broker stored the event, such as its offset."""
     return AttemptResult(body=json.dumps(receipt, separators=(",", ":")).encode())
 
 
 def refused(error: str, word: object = "") -> AttemptResult:
-    """Return a failed result. Pass the broker's error code as `word`, never its error message."""
-    return AttemptResult(error=error, detail=format_field_name(str(word))[:MAX_WORD] if word else "")
+    """Return a failed result.
+
+    Args:
+        error: The attempt's error code, such as `unavailable` or `unauthorized`.
+        word: The broker's own error code, which is stored as the error detail. Never pass the broker's error
+            message.
+    """
+    return AttemptResult(error=error, detail=format_field_name(str(word))[:MAX_DETAIL_LENGTH] if word else "")
 
 
 class Connection(Protocol):
     """A connection to a broker."""
 
     def is_quiet(self) -> bool:
-        """Return whether the connection is still open and has no unread data."""
+        """Return whether the connection can be reused, which means that it is open and has no unread data."""
 
     def close(self) -> None:
         """Close the connection immediately, without a closing handshake."""
@@ -173,7 +189,7 @@ C = TypeVar("C", bound=Connection)
 class Connections(Generic[C]):
     """A pool of idle connections, grouped by `Place.name`. A connection is used by one thread at a time."""
 
-    # The idle timeout in seconds.
+    # A connection that has been idle for this many seconds is closed instead of reused.
     IDLE: Final = 30.0
 
     def __init__(self) -> None:
@@ -184,7 +200,8 @@ class Connections(Generic[C]):
 
     def _reset(self) -> None:
         self._lock = threading.Lock()
-        # The key includes the login, because a referenced password can change without a new revision.
+        # The key includes the login, because a password from an external secret store can change while
+        # `Place.name` stays the same.
         self._idle: dict[tuple[str, Login], list[tuple[float, C]]] = {}
         self._pid = os.getpid()
 
@@ -202,7 +219,7 @@ class Connections(Generic[C]):
                 connection.close()
 
     def take(self, place: Place, connect: Callable[[], C]) -> C:
-        """Return a usable idle connection, or call `connect()` to open one."""
+        """Remove a usable idle connection from the pool and return it, or call `connect()` to open one."""
         with self._lock:
             stale, reusable = self._remove_expired(), None
             idle = self._idle.get((place.name, place.login), [])
@@ -217,15 +234,17 @@ class Connections(Generic[C]):
         return connect() if reusable is None else reusable
 
     def give_back(self, place: Place, connection: C) -> None:
-        """Return a connection to the pool. It must have no outstanding requests."""
+        """Put a connection back in the pool. The connection must have no outstanding requests."""
         with self._lock:
             self._idle.setdefault((place.name, place.login), []).append((monotonic(), connection))
 
     def _remove_expired(self) -> list[C]:
         cutoff, expired = monotonic() - self.IDLE, list[C]()
-        for name, idle in list(self._idle.items()):
-            expired += [connection for since, connection in idle if since < cutoff]
-            self._idle[name] = [(since, connection) for since, connection in idle if since >= cutoff]
-            if not self._idle[name]:
-                del self._idle[name]
+        for key, idle in list(self._idle.items()):
+            expired += [connection for idle_since, connection in idle if idle_since < cutoff]
+            self._idle[key] = [
+                (idle_since, connection) for idle_since, connection in idle if idle_since >= cutoff
+            ]
+            if not self._idle[key]:
+                del self._idle[key]
         return expired

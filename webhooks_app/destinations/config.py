@@ -32,7 +32,7 @@ MAX_STORED_URL_LENGTH: Final = 100
 
 @dataclass(frozen=True, slots=True)
 class Key:
-    """A signing key and the Unix time at which it expires."""
+    """A signing key and the Unix time at which it expires (`until`), which is infinite if it never does."""
 
     signing: SigningKey
     until: float
@@ -53,7 +53,8 @@ class Login:
 class EndpointConfig:
     """One revision of an endpoint with its secrets decrypted.
 
-    If the configuration is unusable, `fault` is the error code with which attempts fail.
+    The revision is a counter that increases when the endpoint's configuration changes. If the configuration
+    is unusable, `fault` is the error code with which attempts fail.
     """
 
     public_id: str
@@ -63,22 +64,24 @@ class EndpointConfig:
     policy: Policy
     keys: tuple[Key, ...] = field(repr=False)
     headers: tuple[tuple[str, str], ...] = field(repr=False)
-    # The values of the secret headers.
-    sealed: tuple[str, ...] = field(default=(), repr=False)
+    # The decrypted values of the secret headers and URL tokens. They are redacted from stored responses.
+    secret_values: tuple[str, ...] = field(default=(), repr=False)
     fault: str = ""
     # The history of payload formats, newest first, each with the Unix time at which it took effect.
     format_history: tuple[tuple[float, FormatOptions], ...] = ()
-    # Used to isolate resource usage. An endpoint counts toward its tenant, regardless of who created it.
+    # The endpoint owner, from `format_owner()`. Limits on shared resources, such as threads, apply per owner.
+    # A tenant's endpoint counts toward that tenant, even if a partner or an operator created it.
     owner: str = ""
     certificates: Certificates | None = None
     # The Unix time at which the client certificate expires.
     certificate_expires_at: float = math.inf
     oauth: Client | None = None
     login: Login = field(default_factory=Login)
-    # Set only if some secrets are references, which `references.resolve_config()` must replace.
+    # Set only if some secrets are references to an external store. In that case, call
+    # `references.resolve_config()` to look them up before sending.
     secret_scope: SecretScope | None = None
     info: EndpointInfo = NO_ENDPOINT
-    # The URL to send to, if `url` is masked.
+    # The real URL, if it contains a token that is hidden in `url`, as with chat services.
     secret_url: str = field(default="", repr=False)
 
     @property
@@ -91,9 +94,9 @@ class EndpointConfig:
         """The truncated URL to store with attempts. HTTP query strings can be secret and are removed."""
         return (self.url.partition("?")[0] if self.is_http else self.url)[:MAX_STORED_URL_LENGTH]
 
-    def format_options_at(self, created: float) -> FormatOptions:
+    def format_options_at(self, created_at: float) -> FormatOptions:
         """Return the payload format that was in effect when a delivery was created (Unix time)."""
-        return _find_format_options(self.format_history, created)
+        return _find_format_options(self.format_history, created_at)
 
     def with_max_timeout(self, seconds: float) -> "EndpointConfig":
         """Return a copy whose timeouts do not exceed `seconds`."""
@@ -108,9 +111,9 @@ class EndpointConfig:
         )
         return replace(self, keys=tuple(Key(key, math.inf) for key in keys))
 
-    def signing_keys(self, seconds: float) -> list[SigningKey]:
+    def signing_keys(self, now: float) -> list[SigningKey]:
         """Return the keys that are valid at a Unix time, newest first."""
-        return [key.signing for key in self.keys if key.until > seconds]
+        return [key.signing for key in self.keys if key.until > now]
 
 
 # Rows are read as named tuples. With 10,000 endpoints, model instances add a third to a delivery's cost.
@@ -130,12 +133,14 @@ _ENDPOINT_FIELDS = (
 _SECRET_FIELDS = ("endpoint_id", "version", "scheme", "sealed", "expires_at")
 
 
-def load_configs(alias: str, ids: Collection[int]) -> dict[int, EndpointConfig]:
+def load_configs(alias: str, endpoint_ids: Collection[int]) -> dict[int, EndpointConfig]:
     """Load endpoints and their secrets in two queries. IDs that no longer exist are omitted."""
     secrets: dict[int, list[Any]] = {}
-    for secret in _load_secrets(alias, ids):
+    for secret in _load_secrets(alias, endpoint_ids):
         secrets.setdefault(secret.endpoint_id, []).append(secret)
-    endpoints = Endpoint.objects.using(alias).filter(id__in=ids).values_list(*_ENDPOINT_FIELDS, named=True)
+    endpoints = (
+        Endpoint.objects.using(alias).filter(id__in=endpoint_ids).values_list(*_ENDPOINT_FIELDS, named=True)
+    )
     return {endpoint.id: _build_config(endpoint, secrets.get(endpoint.id, [])) for endpoint in endpoints}
 
 
@@ -150,32 +155,33 @@ def load_keys(alias: str, endpoint: Any, now: datetime) -> list[SigningKey]:
     return [key.signing for key in keys if key.until > now.timestamp()]
 
 
-def _load_secrets(alias: str, ids: Collection[int]) -> Iterable[Any]:
-    rows = EndpointSecret.objects.using(alias).filter(endpoint_id__in=ids).order_by("-version")
+def _load_secrets(alias: str, endpoint_ids: Collection[int]) -> Iterable[Any]:
+    rows = EndpointSecret.objects.using(alias).filter(endpoint_id__in=endpoint_ids).order_by("-version")
     return rows.values_list(*_SECRET_FIELDS, named=True)
 
 
 def _build_config(endpoint: Any, secrets: list[Any]) -> EndpointConfig:
     keys: tuple[Key, ...] = ()
     headers: tuple[tuple[str, str], ...] = ()
-    sealed: tuple[str, ...] = ()
+    secret_values: tuple[str, ...] = ()
     credentials: dict[str, Any] = {}
     fault = ""
     try:
         keys = tuple(_decrypt_keys(endpoint, secrets))
         headers = tuple(_read_header(endpoint, header) for header in endpoint.headers)
-        sealed = tuple(
+        secret_values = tuple(
             value
             for (name, value), header in zip(headers, endpoint.headers, strict=True)
             if is_secret(name, header.get("secret"))
         )
         if endpoint.authentication:
             credentials = decrypt_authentication(endpoint.public_id, endpoint.authentication)
-        # An earlier release can change the URL without clearing the encrypted one.
+        # `sealed_url` is the encrypted real URL. It is ignored unless `url` is masked, because an earlier
+        # release can change `url` without clearing `sealed_url`.
         if endpoint.sealed_url and is_masked(endpoint.url):
             url = decrypt_credential(endpoint.public_id, "url", endpoint.sealed_url)
             credentials["secret_url"] = request_confirmation(url)
-            sealed += find_url_tokens(url)
+            secret_values += find_url_tokens(url)
     except (EncryptionError, SecretError, SigningError):
         fault = "secret_unavailable"
     except (AttributeError, KeyError, TypeError, ValueError):
@@ -188,12 +194,12 @@ def _build_config(endpoint: Any, secrets: list[Any]) -> EndpointConfig:
         policy=get_endpoint_policy(endpoint),
         keys=keys,
         headers=headers,
-        sealed=sealed,
+        secret_values=secret_values,
         fault=fault or ("" if keys else "secret_unavailable"),
         format_history=tuple(_parse_format_history(endpoint)),
         owner=format_owner(endpoint.tenant_id, endpoint.partner_id),
         info=_build_info(endpoint),
-        secret_scope=_get_secret_scope(endpoint, keys, sealed, credentials),
+        secret_scope=_get_secret_scope(endpoint, keys, secret_values, credentials),
         **credentials,
     )
 
@@ -215,21 +221,21 @@ def _get_secret_scope(
 
 def decrypt_authentication(public_id: str, stored: dict[str, Any]) -> dict[str, Any]:
     """Decrypt stored credentials and return them as EndpointConfig arguments. Raises EncryptionError."""
-    certificate, client, trusted = (
+    certificate, oauth_client, ca_certificates = (
         stored.get(name) for name in ("client_certificate", "oauth", "ca_certificates")
     )
     credentials: dict[str, Any] = {}
-    if certificate or trusted:
+    if certificate or ca_certificates:
         key = decrypt_credential(public_id, "key", certificate["sealed"]) if certificate else ""
         credentials["certificates"] = Certificates(
-            certificate["certificate"] if certificate else "", key, trusted or ""
+            certificate["certificate"] if certificate else "", key, ca_certificates or ""
         )
     if certificate:
         credentials["certificate_expires_at"] = datetime.fromisoformat(certificate["expires_at"]).timestamp()
-    if client:
-        secret = decrypt_credential(public_id, "client_secret", client["sealed"])
-        options = {name: client.get(name, "") for name in ("scope", "audience", "auth_method")}
-        credentials["oauth"] = Client(client["token_url"], client["client_id"], secret, **options)
+    if oauth_client:
+        secret = decrypt_credential(public_id, "client_secret", oauth_client["sealed"])
+        options = {name: oauth_client.get(name, "") for name in ("scope", "audience", "auth_method")}
+        credentials["oauth"] = Client(oauth_client["token_url"], oauth_client["client_id"], secret, **options)
     if login := stored.get("login"):
         password = decrypt_credential(public_id, "password", login["sealed"])
         credentials["login"] = Login(login["username"] or "", password)
@@ -238,23 +244,27 @@ def decrypt_authentication(public_id: str, stored: dict[str, Any]) -> dict[str, 
     return credentials
 
 
-def get_shape(endpoint: Endpoint, created: float) -> FormatOptions:
+def get_shape(endpoint: Endpoint, created_at: float) -> FormatOptions:
     """Return the payload format that an endpoint had when a delivery was created (Unix time)."""
-    return _find_format_options(_parse_format_history(endpoint), created)
+    return _find_format_options(_parse_format_history(endpoint), created_at)
 
 
-def _find_format_options(history: Iterable[tuple[float, FormatOptions]], created: float) -> FormatOptions:
+def _find_format_options(history: Iterable[tuple[float, FormatOptions]], created_at: float) -> FormatOptions:
     for since, options in history:  # A generator expression would add 5% to a delivery's cost.
-        if since < created:
+        if since < created_at:
             return options
     return ENVELOPE
 
 
 def _parse_format_history(endpoint: Any) -> Iterator[tuple[float, FormatOptions]]:
-    """Yield the formats, newest first. The latest acknowledgment of personal fields applies to all."""
+    """Yield each format that the endpoint has had, newest first, with the Unix time when it took effect.
+
+    Every format uses the endpoint's current `acknowledged_fields`, the personal fields that it may receive.
+    """
     history = stored_json.read_formats(endpoint.formats)
     for entry in history:
-        # A chat service rejects other formats, so its format also applies to earlier deliveries.
+        # If the current format is a chat format, it also applies to deliveries that were created earlier,
+        # because a chat service rejects all other formats.
         name = history[0]["format"] if history[0]["format"] in CHAT_FORMATS else entry["format"]
         body_format = get_formats().get(name)
         options = FormatOptions(
@@ -275,14 +285,21 @@ def _build_info(endpoint: Any) -> EndpointInfo:
 
 
 def format_owner(tenant_id: str | None, partner_id: str | None) -> str:
-    """Return the scope and ID of an endpoint's owner. Stored external IDs depend on this format."""
+    """Return an endpoint's owner as `tenant:ID`, `partner:ID` or `platform`.
+
+    Do not change this format, because stored external IDs depend on it.
+    """
     if tenant_id is not None:
         return f"tenant:{tenant_id}"
     return "platform" if partner_id is None else f"partner:{partner_id}"
 
 
 def _decrypt_keys(endpoint: Any, secrets: list[Any]) -> Iterator[Key]:
-    """Decrypt the keys, newest first. An unreadable older key is skipped, so that a rotation fixes it."""
+    """Decrypt the signing keys, newest first.
+
+    Only the newest key must be readable. Unreadable older keys are skipped, so that rotating the secret
+    repairs an endpoint whose key cannot be decrypted.
+    """
     for index, secret in enumerate(secrets):
         try:
             yield _decrypt_key(endpoint, secret)

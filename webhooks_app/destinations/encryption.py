@@ -1,7 +1,8 @@
 """Encrypt and decrypt stored secrets with the keys in MASTER_KEYS.
 
-Each encrypted column has a pair of functions. The associated data (AAD) identifies the table, column and row,
-so a value that is copied to another endpoint, secret version or header cannot be decrypted.
+Each encrypted column has an encrypt function and a decrypt function. The associated data (AAD) identifies the
+table, column and row, so a value that is copied to another endpoint, secret version or header cannot be
+decrypted.
 """
 
 import os
@@ -32,7 +33,7 @@ def _build_keyring(keys: tuple[bytes, ...]) -> Keyring:
 def get_fingerprints(purpose: str) -> Fingerprints:
     """Return the object that computes and verifies keyed fingerprints for a purpose.
 
-    If there is no master key, each process uses a random one and recognizes only its own fingerprints.
+    If there is no master key, each process uses a random key and recognizes only its own fingerprints.
     """
     return _build_fingerprints(current().encryption_keys, purpose)
 
@@ -47,9 +48,9 @@ def encrypt_secret(endpoint_public_id: str, version: int, secret: str) -> str:
     return _encrypt(secret, _build_secret_aad(endpoint_public_id, version))
 
 
-def decrypt_secret(endpoint_public_id: str, version: int, sealed: str) -> str:
+def decrypt_secret(endpoint_public_id: str, version: int, encrypted: str) -> str:
     """Decrypt a signing secret. Raises EncryptionError."""
-    return _decrypt(sealed, _build_secret_aad(endpoint_public_id, version))
+    return _decrypt(encrypted, _build_secret_aad(endpoint_public_id, version))
 
 
 def encrypt_header(endpoint_public_id: str, name: str, value: str) -> str:
@@ -57,9 +58,9 @@ def encrypt_header(endpoint_public_id: str, name: str, value: str) -> str:
     return _encrypt(value, _build_header_aad(endpoint_public_id, name))
 
 
-def decrypt_header(endpoint_public_id: str, name: str, sealed: str) -> str:
+def decrypt_header(endpoint_public_id: str, name: str, encrypted: str) -> str:
     """Decrypt the value of a secret header. Raises EncryptionError."""
-    return _decrypt(sealed, _build_header_aad(endpoint_public_id, name))
+    return _decrypt(encrypted, _build_header_aad(endpoint_public_id, name))
 
 
 def encrypt_credential(endpoint_public_id: str, name: str, value: str) -> str:
@@ -67,9 +68,9 @@ def encrypt_credential(endpoint_public_id: str, name: str, value: str) -> str:
     return _encrypt(value, _build_credential_aad(endpoint_public_id, name))
 
 
-def decrypt_credential(endpoint_public_id: str, name: str, sealed: str) -> str:
+def decrypt_credential(endpoint_public_id: str, name: str, encrypted: str) -> str:
     """Decrypt a private key, client secret or password. Raises EncryptionError."""
-    return _decrypt(sealed, _build_credential_aad(endpoint_public_id, name))
+    return _decrypt(encrypted, _build_credential_aad(endpoint_public_id, name))
 
 
 def _build_credential_aad(endpoint_public_id: str, name: str) -> bytes:
@@ -97,5 +98,5 @@ def _encrypt(plaintext: str, associated_data: bytes) -> str:
     return require_keyring().encrypt(plaintext.encode(), associated_data, os.urandom(NONCE_BYTES))
 
 
-def _decrypt(sealed: str, associated_data: bytes) -> str:
-    return get_keyring().decrypt(sealed, associated_data).decode()
+def _decrypt(encrypted: str, associated_data: bytes) -> str:
+    return get_keyring().decrypt(encrypted, associated_data).decode()

@@ -12,7 +12,7 @@ from typing import Any, Final, NamedTuple, NoReturn
 from django.utils.module_loading import import_string
 
 from ..conf import current
-from ..core import headers as names
+from ..core import headers as header_names
 from ..core.extensions import ExtensionError
 from ..core.formats import FORMATS, BodyFormat, Content, Event, FormatOptions
 from ..core.masking import FILTERED
@@ -24,17 +24,17 @@ logger = logging.getLogger("webhooks_app.pipeline")
 
 LOG_INTERVAL_SECONDS: Final = 60.0
 _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}")
-_RESERVED_HEADERS: Final = names.TRANSPORT_HEADERS | {
+_RESERVED_HEADERS: Final = header_names.TRANSPORT_HEADERS | {
     "content-type",
     "user-agent",
-    names.TRACEPARENT,
-    names.ID,
-    names.TIMESTAMP,
-    names.DELIVERY_ID,
-    names.ENDPOINT_ID,
-    names.ATTEMPT,
-    names.EVENT_TYPE,
-    names.REPLAY_OF,
+    header_names.TRACEPARENT,
+    header_names.ID,
+    header_names.TIMESTAMP,
+    header_names.DELIVERY_ID,
+    header_names.ENDPOINT_ID,
+    header_names.ATTEMPT,
+    header_names.EVENT_TYPE,
+    header_names.REPLAY_OF,
 }
 _next_log_at: dict[str, float] = {}
 
@@ -87,7 +87,7 @@ def load_formats(paths: tuple[str, ...]) -> Registry:
 
 
 def _load(
-    paths: Sequence[str], built_in: Mapping[str, Any], base: type, guard: Callable[[Any], Any]
+    paths: Sequence[str], built_in: Mapping[str, Any], base_class: type, wrap: Callable[[Any], Any]
 ) -> Registry:
     registry = Registry(dict(built_in), {})
     for path in dict.fromkeys(paths):
@@ -96,19 +96,19 @@ def _load(
         except Exception as error:  # A broken class must affect only the endpoints that use it.
             registry.errors[path] = f"cannot be loaded ({type(error).__name__}: {error})"
             continue
-        if problem := _find_problem(instance, base, registry):
+        if problem := _find_problem(instance, base_class, registry):
             registry.errors[path] = problem
         else:
-            registry.items[instance.name] = guard(instance)
+            registry.items[instance.name] = wrap(instance)
     return registry
 
 
-def _find_problem(instance: Any, base: type, registry: Registry) -> str:
-    method = "sign" if base is SignatureScheme else "render"
-    if base not in type(instance).__mro__:
-        return f"is not a subclass of webhooks_app.extensions.{base.__name__}"
-    if getattr(type(instance), method) is getattr(base, method):
-        return f"does not implement {method}()"
+def _find_problem(instance: Any, base_class: type, registry: Registry) -> str:
+    method_name = "sign" if base_class is SignatureScheme else "render"
+    if base_class not in type(instance).__mro__:
+        return f"is not a subclass of webhooks_app.extensions.{base_class.__name__}"
+    if getattr(type(instance), method_name) is getattr(base_class, method_name):
+        return f"does not implement {method_name}()"
     if not isinstance(instance.name, str) or not _NAME.fullmatch(instance.name):
         return "needs a `name` of up to 64 letters, digits, dots, hyphens and underscores"
     if instance.name in (*registry.items, "auto"):
@@ -119,7 +119,7 @@ def _find_problem(instance: Any, base: type, registry: Registry) -> str:
 
 
 def fail(code: str, message: str, details: str = "") -> NoReturn:
-    """Raise ExtensionError. Each message is logged at most once a minute."""
+    """Log a message and raise ExtensionError. The same message is logged at most once a minute."""
     now = time.monotonic()
     if now >= _next_log_at.get(message, 0.0):
         _next_log_at[message] = now + LOG_INTERVAL_SECONDS
@@ -133,9 +133,10 @@ def isolate_errors(code: str, name: str, keys: Sequence[SigningKey] = ()) -> Ite
     try:
         yield
     except Exception:
-        # The traceback is logged as text, because error trackers would collect its local variables.
+        # Log the traceback as text. With `exc_info`, error trackers would collect secrets from its locals.
         details = traceback.format_exc()
         for key in keys:
+            # A traceback can show the secret as it is, or escaped as the repr() of a string or of bytes.
             for spelling in (key.secret, repr(key.secret)[1:-1], repr(key.secret.encode())[2:-1]):
                 details = details.replace(spelling, FILTERED)
         fail(code, f'The {code.replace("_", " ")} "{name}" failed.', f"\n{details}")
@@ -144,17 +145,18 @@ def isolate_errors(code: str, name: str, keys: Sequence[SigningKey] = ()) -> Ite
 def _check_headers(headers: Mapping[str, str] | Iterable[tuple[str, str]]) -> Headers:
     pairs: Headers = tuple(headers.items() if isinstance(headers, Mapping) else headers)
     for name, value in pairs:
-        if not names.NAME.fullmatch(name) or name.lower() in _RESERVED_HEADERS:
+        if not header_names.NAME.fullmatch(name) or name.lower() in _RESERVED_HEADERS:
             raise ValueError(f"The header name {name!r} is invalid or reserved.")
-        if not isinstance(value, str) or (value and not names.VALUE.fullmatch(value)):
+        if not isinstance(value, str) or (value and not header_names.VALUE.fullmatch(value)):
             raise ValueError(f"The value of the header {name} must be a string of visible ASCII characters.")
     return tuple(
-        (names.SIGNATURE if name.lower() == names.SIGNATURE else name, value) for name, value in pairs
+        (header_names.SIGNATURE if name.lower() == header_names.SIGNATURE else name, value)
+        for name, value in pairs
     )
 
 
 class _GuardedScheme(SignatureScheme):
-    """Wraps a custom scheme to validate its result."""
+    """Wraps a custom scheme to validate its headers and to convert its exceptions to ExtensionError."""
 
     def __init__(self, scheme: SignatureScheme) -> None:
         self._scheme = scheme
@@ -170,7 +172,7 @@ class _GuardedScheme(SignatureScheme):
 
 
 class _GuardedFormat(BodyFormat):
-    """Wraps a custom format to validate its result."""
+    """Wraps a custom format to validate its content and to convert its exceptions to ExtensionError."""
 
     def __init__(self, body_format: BodyFormat) -> None:
         self._format = body_format
@@ -183,6 +185,6 @@ class _GuardedFormat(BodyFormat):
             content = self._format.render(event, options)
             if not isinstance(content, Content) or not isinstance(content.body, bytes):
                 raise TypeError("render() must return a Content object whose body is bytes.")
-            if not names.VALUE.fullmatch(content.media_type):
+            if not header_names.VALUE.fullmatch(content.media_type):
                 raise ValueError("The media type must consist of visible ASCII characters.")
             return Content(content.body, content.media_type, _check_headers(content.headers))

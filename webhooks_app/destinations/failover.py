@@ -1,7 +1,8 @@
 """Choose a node of a broker cluster, and fail over to the other nodes.
 
-The candidates are the hosts in the URL and the nodes that the cluster advertises. An advertised node is
-untrusted input, so it is validated each time a connection to it is opened.
+The candidates are the hosts in the URL, which are called seeds, and the nodes that the cluster advertises. An
+advertised node is untrusted input, so the SSRF rules are applied each time a connection to that node is
+opened.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -22,7 +23,7 @@ from ..net.streams import connect
 from .broker import Broker, Place
 
 MAX_DISCOVERED_NODES: Final = 32
-# Every node of a cluster would report these errors.
+# These errors cause no failover, because every node of a cluster would report them.
 _CONFIGURATION_ERRORS: Final = frozenset({"unauthorized", "target_missing"})
 
 T = TypeVar("T")
@@ -38,7 +39,8 @@ class Node(NamedTuple):
 class Cluster:
     """What this process knows about the nodes of one endpoint or subscription.
 
-    Threads share an instance without a lock. A lost update only changes the order in which nodes are tried.
+    Threads share an instance without a lock. If two threads update it at once, one update can be lost, which
+    only changes the order in which nodes are tried.
     """
 
     def __init__(self, target: Target) -> None:
@@ -54,17 +56,19 @@ class Cluster:
         return node in self._seeds
 
     def add_nodes(self, nodes: Iterable[Node]) -> None:
-        """Remember advertised nodes. At the limit, a new node can only replace one that has failed."""
+        """Remember advertised nodes. After MAX_DISCOVERED_NODES, a new node can only replace a failed one."""
         for node in nodes:
             if node in self or len(node.host) > MAX_HOST_LENGTH:
                 continue
-            known = self._failed_at.copy()
-            if len(known) >= len(self._seeds) + MAX_DISCOVERED_NODES:
-                failed = [each for each, failed_at in known.items() if failed_at and each not in self._seeds]
+            failure_times = self._failed_at.copy()
+            if len(failure_times) >= len(self._seeds) + MAX_DISCOVERED_NODES:
+                failed = [
+                    each for each, failed_at in failure_times.items() if failed_at and each not in self._seeds
+                ]
                 if not failed:
                     return
-                del known[failed[0]]
-            self._failed_at = {**known, node: 0.0}
+                del failure_times[failed[0]]
+            self._failed_at = {**failure_times, node: 0.0}
 
     def mark_failed(self, node: Node) -> None:
         """Make a node the last one to be tried."""
@@ -74,14 +78,16 @@ class Cluster:
     def run(self, broker: Broker, budget: Budget, operation: Callable[[Node], T]) -> T:
         """Call `operation` with one node after another until it succeeds, and return its result.
 
-        If all nodes fail, an error that the broker reported is raised, because it describes the cluster. The
-        next choice is the error of a host in the URL, which the owner can correct.
+        If all nodes fail, one of their errors is raised. An `unavailable` or `throttled` error from a node
+        that responded is preferred, because it describes the state of the cluster. The next choice is the
+        error of a host in the URL, because the user can correct the URL.
         """
-        known = self._failed_at.copy()
+        failure_times = self._failed_at.copy()
         errors: dict[Node, tuple[Exception, str]] = {}
-        responsive: list[Node] = []
-        for node in sorted(known, key=known.__getitem__):
-            budget.phase = WAIT  # A pooled connection must not inherit the phase in which another one failed.
+        responsive_nodes: list[Node] = []
+        for node in sorted(failure_times, key=failure_times.__getitem__):
+            # The phase determines the error code, so reset the phase in which the previous node failed.
+            budget.phase = WAIT
             try:
                 return operation(node)
             except Exception as error:
@@ -89,15 +95,15 @@ class Cluster:
                 if failure is None:
                     raise
                 if failure.error in ("unavailable", "throttled"):
-                    responsive.append(node)
+                    responsive_nodes.append(node)
                 self.mark_failed(node)
                 errors[node] = error, budget.phase
             if monotonic() >= budget.deadline or budget.bytes_left < 0:
                 break
-        reported, budget.phase = next(
-            errors[each] for each in (*responsive, *self._seeds, *errors) if each in errors
+        error_to_raise, budget.phase = next(
+            errors[each] for each in (*responsive_nodes, *self._seeds, *errors) if each in errors
         )
-        raise reported
+        raise error_to_raise
 
     @contextmanager
     def limit_login(self, budget: Budget) -> Iterator[None]:
@@ -160,7 +166,10 @@ def connect_node(place: Place, node: Node, budget: Budget, *, is_encrypted: bool
 
 
 def validate_node(place: Place, node: Node, budget: Budget) -> tuple[Target, list[str]]:
-    """Return the target whose name the node's certificate must have, and the address of an unnamed node.
+    """Apply the SSRF rules to a node, and return the `target` and `addresses` arguments for `connect()`.
+
+    The node's certificate must match the target's host name. If the node is given as an IP address, the list
+    contains that validated address. If the node has a host name, the list is empty.
 
     An IP address that belongs to a host in the URL is treated as that host. ALLOW_HOSTS does not apply to any
     other address, because an allowed host could otherwise redirect the worker to the whole private network.

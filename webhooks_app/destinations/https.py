@@ -1,4 +1,7 @@
-"""The `https` destination, which sends one signed request per event and returns failures as results."""
+"""The `https` destination, which sends one signed request per event and returns failures as results.
+
+`exchange()` is a generator that yields its requests instead of sending them. See `Steps` in `base`.
+"""
 
 import hashlib
 import os
@@ -10,7 +13,7 @@ from typing import TypeVar
 from urllib.parse import urlsplit
 
 from ..conf import current
-from ..core import headers as names
+from ..core import headers as header_names
 from ..core.extensions import ExtensionError
 from ..core.request_summary import format_summary
 from ..core.signing import SigningError, UnsignedRequest, sign_request
@@ -29,7 +32,8 @@ from .network import get_net_options
 from .references import resolve_config
 
 T = TypeVar("T")
-# This is well below the margin that a lease has beyond the request timeout.
+# How long signing can wait for a free thread. A worker's lease on a delivery lasts longer than the request
+# timeout, and this wait must stay well below that extra time.
 MAX_THREAD_WAIT_SECONDS = 5.0
 
 Headers = tuple[tuple[str, str], ...]
@@ -54,10 +58,10 @@ def exchange(config: EndpointConfig, message: Message) -> Steps[SentRequest]:
         if config.secret_scope is not None:
             config = yield from resolve_config(config, message.timestamp)
         if uses_key_service(config):
-            signed = yield from sign_in_thread(config, lambda: sign_message(config, message))
+            signatures = yield from sign_in_thread(config, lambda: sign_message(config, message))
         else:
-            signed = sign_message(config, message)
-        headers = build_request_headers(config, message, signed)
+            signatures = sign_message(config, message)
+        headers = build_request_headers(config, message, signatures)
     except (CredentialError, ExtensionError) as error:
         return SentRequest(error.result)
     except SigningError as error:
@@ -70,7 +74,7 @@ def exchange(config: EndpointConfig, message: Message) -> Steps[SentRequest]:
         result = replace(result, detail="client_certificate_expired")
     custom_names = [name for name, _ in config.headers]
     summary = format_summary(message.timestamp, config.method, custom_names, message.traceparent)
-    return SentRequest(result, serialize_signatures(signed), digest, summary)
+    return SentRequest(result, serialize_signatures(signatures), digest, summary)
 
 
 def uses_key_service(config: EndpointConfig) -> bool:
@@ -92,7 +96,8 @@ def sign_in_thread(config: EndpointConfig, sign: Callable[[], T]) -> Steps[T]:
             raise OutOfResources
         return sign()
 
-    # All calls share one owner, so that a stalled service leaves most threads to the brokers.
+    # One owner can use only a share of the threads. All key service calls have the same owner, so that a
+    # stalled key service cannot occupy the threads that deliveries to brokers need.
     result: T = yield BlockingCall("key-service", work)
     return result
 
@@ -115,10 +120,10 @@ def sign_message(config: EndpointConfig, message: Message) -> Headers:
     try:
         return sign_request(unsigned, keys, schemes)
     except SigningError:
-        if missing := {name for key in keys for name in key.schemes} - schemes.keys():
+        if missing_schemes := {name for key in keys for name in key.schemes} - schemes.keys():
             fail(
                 "signature_scheme",
-                f'The scheme "{min(missing)}" is not available. Check WEBHOOKS["SIGNATURE_SCHEMES"].',
+                f'The scheme "{min(missing_schemes)}" is not available. Check WEBHOOKS["SIGNATURE_SCHEMES"].',
             )
         raise
 
@@ -133,7 +138,7 @@ def _send_request(config: EndpointConfig, method: str, headers: Headers, body: b
         connect_timeout=config.policy.connect_timeout,
         total_timeout=config.policy.total_timeout,
         reply_bytes=config.policy.reply_bytes,
-        secrets=config.sealed,
+        secrets=config.secret_values,
         owner=config.owner,
         certificates=config.certificates,
     )
@@ -154,13 +159,13 @@ def send_handshake(config: EndpointConfig) -> AttemptResult:
         config = run_steps(resolve_config(config, time.time()), transport().post)
     except CredentialError as error:
         return error.result
-    headers = (("User-Agent", USER_AGENT), (names.ORIGIN, get_origin()), *config.headers)
+    headers = (("User-Agent", USER_AGENT), (header_names.ORIGIN, get_origin()), *config.headers)
     return run_steps(_send_request(config, "OPTIONS", headers, b""), transport().post)
 
 
-# How much of a replayable signature is stored.
+# How many characters are stored of a `sha256=` signature, with which anyone could replay the request.
 STORED_SIGNATURE_LENGTH = 23
-# The headers of the built-in schemes that sign a timestamp.
+# These headers are stored in full, because they belong to built-in schemes that sign a timestamp.
 _STORED_HEADERS = frozenset(
     {
         *("content-digest", "signature", "signature-input", "svix-id", "svix-signature", "svix-timestamp"),
@@ -176,7 +181,7 @@ def serialize_signatures(signatures: Headers) -> str:
     replay the event. The values of a custom scheme are omitted, because they can contain the secret itself.
     """
     return "\n".join(
-        value if name == names.SIGNATURE else f"{name}: {_redact_signature(name, value)}"
+        value if name == header_names.SIGNATURE else f"{name}: {_redact_signature(name, value)}"
         for name, value in signatures
     )
 
@@ -184,14 +189,15 @@ def serialize_signatures(signatures: Headers) -> str:
 def _redact_signature(name: str, value: str) -> str:
     if value.startswith("sha256="):
         return f"{value[:STORED_SIGNATURE_LENGTH]}…"
-    # Custom schemes often use the name `Signature` too, but without this app's RFC 9421 labels.
+    # Custom schemes often use the header name `Signature` too. The value identifies the built-in RFC 9421
+    # schemes, whose signature labels start with "webhook".
     is_custom = name.lower() == "signature" and not value.startswith("webhook")
     return value if name.lower() in _STORED_HEADERS and not is_custom else "…"
 
 
 def format_signature_headers(stored: str) -> list[str]:
     """Convert an attempt's stored signatures to header lines."""
-    return [line if ": " in line else f"{names.SIGNATURE}: {line}" for line in stored.splitlines()]
+    return [line if ": " in line else f"{header_names.SIGNATURE}: {line}" for line in stored.splitlines()]
 
 
 def build_request_headers(config: EndpointConfig, message: Message, signatures: Headers) -> Headers:
@@ -203,25 +209,28 @@ def build_request_headers(config: EndpointConfig, message: Message, signatures: 
         ("Content-Type", message.content.media_type),
         ("User-Agent", USER_AGENT),
         *build_webhook_headers(config, message, signatures),
-        *(((names.ORIGIN, get_origin()),) if current().URL_PROOF == "handshake" else ()),
+        *(((header_names.ORIGIN, get_origin()),) if current().URL_PROOF == "handshake" else ()),
         *message.content.headers,
     )
     if not config.headers:
         return headers
-    return (*headers, *names.select_sendable_headers(config.headers, {name.lower() for name, _ in headers}))
+    return (
+        *headers,
+        *header_names.select_sendable_headers(config.headers, {name.lower() for name, _ in headers}),
+    )
 
 
 def build_webhook_headers(config: EndpointConfig, message: Message, signatures: Headers) -> Headers:
     """Return the metadata and signature headers, which are the same for HTTP endpoints and brokers."""
     return (
-        (names.ID, message.event_id),
-        (names.TIMESTAMP, str(message.timestamp)),
+        (header_names.ID, message.event_id),
+        (header_names.TIMESTAMP, str(message.timestamp)),
         *signatures,
-        (names.DELIVERY_ID, message.attempt_id),
-        (names.ENDPOINT_ID, config.public_id),
-        (names.ATTEMPT, str(message.number)),
-        (names.EVENT_TYPE, message.event_type),
-        *(((names.TRACEPARENT, message.traceparent),) if message.traceparent else ()),
+        (header_names.DELIVERY_ID, message.attempt_id),
+        (header_names.ENDPOINT_ID, config.public_id),
+        (header_names.ATTEMPT, str(message.number)),
+        (header_names.EVENT_TYPE, message.event_type),
+        *(((header_names.TRACEPARENT, message.traceparent),) if message.traceparent else ()),
     )
 
 
@@ -246,7 +255,7 @@ def reset() -> None:
 
 
 def _after_fork() -> None:
-    """Replace the lock, which another thread may have held. The transport detects forks itself."""
+    """Replace the lock, which another thread may have held during the fork. The transport resets itself."""
     global _transport_lock
     _transport_lock = threading.Lock()
 

@@ -38,6 +38,7 @@ class Kafka(Broker):
 
     def check(self, path: str, options: Mapping[str, str]) -> None:
         """Validate the topic and the options. Raises InvalidValue."""
+        # "a" stands in for the event type, which replaces `$type` when an event is sent.
         if not _TOPIC.fullmatch(path.replace("$type", "a")):
             raise InvalidValue("url", say("must name a topic: …/orders"))
         if options.get("sasl_mechanism", MECHANISMS[0]) not in MECHANISMS:
@@ -80,5 +81,5 @@ class Kafka(Broker):
 
 
 def _get_topic(pattern: str, record: Record) -> str:
-    """Return the topic of an event. Event types can contain `/` and `:`, but topic names cannot."""
+    """Return an event's topic. `/` and `:` become `_`, because topic names cannot contain them."""
     return record.named(pattern).replace("/", "_").replace(":", "_")

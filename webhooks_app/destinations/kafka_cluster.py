@@ -1,8 +1,9 @@
 """The connection manager that the app's `KafkaProducer` and `KafkaConsumer` use.
 
 By default, kafka-python retries in the background and reports a wrong password, a blocked address and a
-missing topic as the same timeout. This manager connects only for a current operation and reports the cause.
-It overrides undocumented methods, so the library is pinned to one minor version.
+missing topic as the same timeout. This manager connects only while an operation is running, and reports the
+actual cause of a failure. The manager overrides undocumented methods, so kafka-python is pinned to one minor
+version.
 """
 
 import re
@@ -31,12 +32,13 @@ from .kafka_errors import CLIENT_ID, ConnectionFailedError, classify_error
 from .kafka_transport import SCRAM_MECHANISMS, Transport, open_stream
 
 MECHANISMS: Final = ("PLAIN", *SCRAM_MECHANISMS)
-# The limit per client. A malicious cluster could advertise a different broker for each event.
+# The maximum number of brokers that one client connects to. A malicious cluster could advertise a different
+# broker for each event.
 MAX_BROKERS: Final = 64
 METADATA_MAX_AGE_SECONDS: Final = 1.0
 # If a broker does not return metadata within this time, the next broker is also asked.
 FAILOVER_DELAY_SECONDS: Final = 0.75
-# The library can parse these addresses. The URL rules are applied when a connection is opened.
+# The addresses that kafka-python can parse. The SSRF rules are applied later, when a connection is opened.
 _BOOTSTRAP_ADDRESS: Final = re.compile(r"(?:[A-Za-z0-9._-]{1,253}|\[[0-9A-Fa-f:]{2,39}\]):[0-9]{1,5}")
 
 # Advertised brokers have numbers, and bootstrap servers have names.
@@ -45,7 +47,10 @@ NodeId = int | str
 
 @lru_cache(maxsize=1024)
 def _get_discovered_addresses(name: str, target: Target) -> list[str]:
-    """Return the mutable list of brokers that a new client can use if the hosts in its URL are down."""
+    """Return the brokers that a new client can use if the hosts in its URL are down.
+
+    The cache makes all clients of one endpoint or subscription share the list, which they update in place.
+    """
     return []
 
 
@@ -61,36 +66,38 @@ class Cluster(KafkaConnectionManager):  # type: ignore[misc]
     """The connections of one client. Coroutines run in the client's I/O thread.
 
     Attributes:
-        budget: The limits of the current operation.
-        node_errors: The last error of each broker that has not been reconnected since.
+        budget: The time and byte limits of the current operation.
+        cluster: The cluster's metadata. kafka-python requires this attribute name.
+        node_errors: The last connection error of each broker. An entry is removed when the broker reconnects.
     """
 
     def __init__(self, place: Place, topics: Collection[str], budget: Budget, *, is_encrypted: bool) -> None:
         try:
-            # Unlike epoll, poll has no kernel state that a forked child could change.
+            # Use poll() instead of epoll, because a forked child would share its parent's epoll object.
             self.loop = NetworkSelector(client_id=CLIENT_ID, selector=selectors.PollSelector)
         except OSError as error:
             raise OutOfResources from error
         self.budget, self.node_errors = budget, dict[NodeId, Exception]()
         self._place, self._is_encrypted = place, is_encrypted
-        self._seeds = [_format_address(seed) for seed in place.target.seeds]
-        self._discovered = _get_discovered_addresses(place.name, place.target)
+        self._seed_addresses = [_format_address(seed) for seed in place.target.seeds]
+        self._discovered_addresses = _get_discovered_addresses(place.name, place.target)
         self._topics, self._topic_errors, self._refreshed_at = set(topics), dict[str, int](), 0.0
         login = place.login
         self._has_login = bool(login.username or login.password)
         super().__init__(
             self.loop,
-            bootstrap_servers=self._seeds,
+            bootstrap_servers=self._seed_addresses,
             client_id=CLIENT_ID,
             reconnect_backoff_max_ms=1000,
-            # `Transport` provides TLS.
+            # The library sees a plaintext connection, because the app's `Transport` provides TLS.
             security_protocol="SASL_PLAINTEXT" if self._has_login else "PLAINTEXT",
             sasl_mechanism=place.options.get("sasl_mechanism", MECHANISMS[0]),
             sasl_plain_username=login.username,
             sasl_plain_password=login.password,
         )
         self.cluster = _Metadata(
-            bootstrap_servers={*self._seeds, *self._discovered}, allow_auto_create_topics=False
+            bootstrap_servers={*self._seed_addresses, *self._discovered_addresses},
+            allow_auto_create_topics=False,
         )
         self.cluster.attach(self)
 
@@ -138,7 +145,10 @@ class Cluster(KafkaConnectionManager):  # type: ignore[misc]
         self._run_in_io_thread(connect_all)
 
     def send(self, request: Any, node_id: NodeId, request_timeout_ms: float | None = None) -> Any:
-        """Return the future of a request. While a broker is in backoff, it fails with the last error."""
+        """Send a request and return its future.
+
+        While the client is waiting to reconnect to a broker, the future fails with that broker's last error.
+        """
         if self.connection_delay(node_id) and node_id in self.node_errors:
             return Future().failure(self.node_errors[node_id].with_traceback(None))
         try:
@@ -180,7 +190,8 @@ class Cluster(KafkaConnectionManager):  # type: ignore[misc]
         return Transport(self.loop, stream, node.host, lambda: self.budget)
 
     async def _connect(self, node: Any, conn: Any, **options: Any) -> None:
-        # Some compatible servers give a malformed response to a version request that is too new for them.
+        # Start with the oldest version of the ApiVersions request, because some Kafka-compatible servers send
+        # a malformed response to a version that is too new for them.
         conn.broker_version_data, conn._api_versions_idx = None, 0
         conn.init_future.add_callback(lambda _: self.node_errors.pop(node.node_id, None))
         conn.close_future.add_errback(self.node_errors.__setitem__, node.node_id)
@@ -202,10 +213,10 @@ class Cluster(KafkaConnectionManager):  # type: ignore[misc]
         self._topic_errors = {topic.name: topic.error_code for topic in response.topics}
         self._refreshed_at = monotonic()
         addresses = map(_format_address, response.brokers[:MAX_SEED_HOSTS])
-        self._discovered[:] = filter(_BOOTSTRAP_ADDRESS.fullmatch, addresses)
+        self._discovered_addresses[:] = filter(_BOOTSTRAP_ADDRESS.fullmatch, addresses)
 
     async def _fetch_metadata(self) -> Any:
-        """Return the first response from any broker. If all brokers fail, raise the first one's error."""
+        """Return the first response from any broker. If all fail, raise the first broker's error."""
         candidates, requests = deque(self._list_metadata_sources()), list[Any]()
         while True:
             seconds = self.budget.seconds_left()
@@ -228,7 +239,10 @@ class Cluster(KafkaConnectionManager):  # type: ignore[misc]
                 raise self._explain_disconnection(requests[0].exception)
 
     def _explain_disconnection(self, error: Exception) -> Exception:
-        """Point out a missing login. A broker that requires one disconnects without giving a reason."""
+        """Return an error that suggests missing credentials, if that is the likely cause of a disconnection.
+
+        A broker that requires a login disconnects without giving a reason.
+        """
         is_first_request = not self._refreshed_at
         if is_first_request and not self._has_login and classify_error(error) == ("reset", "closed"):
             return ConnectionFailedError(Failure("reset", NO_LOGIN))
@@ -240,7 +254,8 @@ class Cluster(KafkaConnectionManager):  # type: ignore[misc]
             self.get_connected_nodes(), key=lambda node: len(self._conns[node].in_flight_requests)
         )
         servers = sorted(
-            self.cluster.bootstrap_brokers(), key=lambda server: _format_address(server) not in self._seeds
+            self.cluster.bootstrap_brokers(),
+            key=lambda server: _format_address(server) not in self._seed_addresses,
         )
         others = (broker.node_id for broker in (*servers, *self.cluster.brokers()[:MAX_SEED_HOSTS]))
         return list(dict.fromkeys((*connected, *others)))

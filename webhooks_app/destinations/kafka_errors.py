@@ -34,7 +34,7 @@ _ERROR_CODES: Final[dict[type[Exception], str]] = {
     errors.KafkaError: "invalid_response",
 }
 
-_is_own_call = ContextVar("webhooks_kafka_call", default=False)
+_is_app_call = ContextVar("webhooks_kafka_call", default=False)
 
 
 class ConnectionFailedError(errors.KafkaError):  # type: ignore[misc]
@@ -49,7 +49,7 @@ def classify_error(error: BaseException) -> Failure:
     """Return the error code and detail for an exception. The broker's own message is never included."""
     if isinstance(error, ConnectionFailedError):
         return error.failure
-    # The library's request timer and the budget expire together, so they must give the same result.
+    # kafka-python's timeout and the app's deadline expire at the same time, and either can be raised first.
     if isinstance(error, errors.KafkaTimeoutError | errors.RequestTimedOutError | TimeoutError):
         return Failure("timeout", WAIT)
     if isinstance(error, errors.InvalidReceiveError):
@@ -62,23 +62,23 @@ def classify_error(error: BaseException) -> Failure:
 
 @contextmanager
 def suppress_library_logs() -> Iterator[None]:
-    """Discard what kafka-python logs in this block, which includes passwords, event data and responses.
+    """Discard kafka-python's logs in this block, because they include passwords, event data and responses.
 
     Other Kafka clients in the same process keep their log messages.
     """
-    token = _is_own_call.set(True)
+    token = _is_app_call.set(True)
     try:
         yield
     finally:
-        _is_own_call.reset(token)
+        _is_app_call.reset(token)
 
 
 def _is_from_other_client(record: logging.LogRecord) -> bool:
     # The library names its background threads after the client ID.
-    return not _is_own_call.get() and CLIENT_ID not in threading.current_thread().name
+    return not _is_app_call.get() and CLIENT_ID not in threading.current_thread().name
 
 
-# A filter on the parent logger would not apply to its children.
+# Add the filter to each logger, because a filter on the `kafka` logger would not apply to its children.
 for _name in list(logging.root.manager.loggerDict):
     if _name.startswith("kafka."):
         logging.getLogger(_name).addFilter(_is_from_other_client)

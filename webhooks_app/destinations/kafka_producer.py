@@ -1,4 +1,4 @@
-"""A `KafkaProducer` that finishes each batch of events within its budget."""
+"""A `KafkaProducer` that finishes each batch of events within the batch's time limit (its `Budget`)."""
 
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
@@ -43,11 +43,13 @@ class _Write:
 class _Client(KafkaNetClient):  # type: ignore[misc]
     """The network interface of the producer's sender thread."""
 
-    # While this is true, the sender waits so that the records of a batch share requests.
+    # True while a batch's records are being queued. The sender thread waits, so that it can combine the
+    # records into few requests.
     is_collecting = False
 
     def is_ready(self, node_id: int) -> bool:
-        # Records are queued on a connection that is not open yet, so that they fail with its error.
+        # A broker counts as ready even if its connection is not open yet. If the connection then fails, its
+        # records fail with the connection's error instead of a timeout.
         return not self.is_collecting and not self._manager.is_paused(node_id)
 
     def connection_delay(self, node_id: int) -> float:
@@ -58,7 +60,8 @@ class _Client(KafkaNetClient):  # type: ignore[misc]
             super().wakeup()
 
     def send(self, node_id: int, request: Any, **options: Any) -> Any:
-        # Replication gets 90% of the remaining time, which leaves time for the response.
+        # The broker can wait for its replicas for 90% of the remaining time (900 ms per second), which leaves
+        # time for the response.
         request.timeout_ms = max(1, round((self._manager.budget.deadline - monotonic()) * 900))
         return super().send(node_id, request)
 
@@ -89,7 +92,7 @@ class _KafkaProducer(KafkaProducer):  # type: ignore[misc]
 
 
 class Producer:
-    """The producer of one endpoint. One thread uses it at a time."""
+    """The Kafka producer of one endpoint. Only one thread can use a producer at a time."""
 
     def __init__(self, cluster: Cluster, compression: str | None) -> None:
         self.cluster = cluster
@@ -105,7 +108,7 @@ class Producer:
                 max_in_flight_requests_per_connection=1,
                 batch_size=MAX_BATCH_BYTES,
                 compression_type=compression if compression and CODECS[compression]() else None,
-                # The broker limits the size of a record, and the budget limits the time.
+                # The library's limits are disabled. The broker limits the size, and the budget the time.
                 max_request_size=_UNLIMITED,
                 delivery_timeout_ms=_UNLIMITED,
                 max_block_ms=0,
@@ -129,12 +132,14 @@ class Producer:
         self, records: Sequence[Record], topics: Sequence[str], results: dict[int, AttemptResult]
     ) -> None:
         """Write each record to its topic. A failure affects only the records of the same partition."""
+        # `cluster.cluster` is kafka-python's cache of the cluster's metadata.
         self.cluster.refresh(topics, force=self.cluster.cluster.need_update and self.is_quiet())
         writes = self._route(dict(enumerate(records)), topics, results)
         self._send(writes, results)
         failed = {each.index: each for each in writes if results[each.index].error in _FAILOVER_ERRORS}
         if failed:
             self.cluster.refresh(topics, force=True)
+            # Send a failed record again only if its partition now has a different leader.
             rerouted = self._route({index: records[index] for index in failed}, topics, results)
             self._send([each for each in rerouted if each.leader != failed[each.index].leader], results)
 
@@ -142,13 +147,16 @@ class Producer:
         self, records: Mapping[int, Record], topics: Sequence[str], results: dict[int, AttemptResult]
     ) -> list[_Write]:
         """Find the partition and leader of each record. Records without a leader get a failed result."""
-        writes, counts = list[_Write](), dict[str, int]()
+        writes, partition_counts = list[_Write](), dict[str, int]()
         for index, record in records.items():
             topic = topics[index]
             try:
-                if topic not in counts:
-                    counts[topic] = self.cluster.count_partitions(topic)
-                partition = TopicPartition(topic, (murmur2(record.key.encode()) & 0x7FFFFFFF) % counts[topic])
+                if topic not in partition_counts:
+                    partition_counts[topic] = self.cluster.count_partitions(topic)
+                # This is the formula of Kafka's default partitioner.
+                partition = TopicPartition(
+                    topic, (murmur2(record.key.encode()) & 0x7FFFFFFF) % partition_counts[topic]
+                )
                 leader = self.cluster.get_leader(partition)
                 if leader is None:
                     raise errors.LeaderNotAvailableError
@@ -159,7 +167,7 @@ class Producer:
         return writes
 
     def _send(self, writes: Sequence[_Write], results: dict[int, AttemptResult]) -> None:
-        """Send records and wait for their results. Raises an exception if any are still pending."""
+        """Send records and wait for their results. Raises KafkaTimeoutError if a result is missing."""
         futures = self._enqueue(writes)
         rejected: dict[TopicPartition, list[tuple[_Write, Exception]]] = {}
         interruption: Exception | None = None
@@ -170,8 +178,8 @@ class Producer:
             if not future.is_done:
                 interruption = errors.KafkaTimeoutError()
             elif (error := future.exception) is None:
-                topic, number = write.partition
-                receipt = {"topic": topic, "partition": number, "offset": future.value.offset}
+                topic, partition_number = write.partition
+                receipt = {"topic": topic, "partition": partition_number, "offset": future.value.offset}
                 results[write.index] = stored(receipt)
             elif isinstance(error, OutOfResources):
                 interruption = error
@@ -188,7 +196,7 @@ class Producer:
     def _isolate_rejected(
         self, group: Sequence[tuple[_Write, Exception]], results: dict[int, AttemptResult]
     ) -> None:
-        """Bisect a rejected batch, because one invalid record makes the broker reject all of them."""
+        """Resend a rejected batch in halves, because one invalid record makes the broker reject the batch."""
         if len(group) == 1:
             ((write, error),) = group
             results[write.index] = refused(*classify_error(error))

@@ -24,35 +24,39 @@ from .failover import Node, classify_blocked_node, connect_node, get_cluster
 from .kafka_errors import CLIENT_ID, ConnectionFailedError
 
 SCRAM_MECHANISMS: Final = ("SCRAM-SHA-256", "SCRAM-SHA-512")
-# Parsing responses in Python is slow. The metadata for 1,000 partitions is about 50,000 bytes.
+# The maximum size of a response that contains no records, because parsing in Python is slow. The metadata for
+# 1,000 partitions is about 50,000 bytes.
 MAX_RESPONSE_BYTES: Final = 262_144
-# The server chooses the iteration count. Kafka's default is 4,096.
+# The server chooses the iteration count, and each iteration costs the client CPU time. Kafka's default is
+# 4,096.
 MAX_SCRAM_ITERATIONS: Final = 100_000
 
 
 async def open_stream(
     loop: Any, place: Place, broker: Any, budget: Budget, *, is_encrypted: bool
 ) -> GuardedSocket:
-    """Validate a broker and connect in a separate thread, so that it cannot delay the other brokers.
+    """Validate a broker and connect to it in a thread, so that a slow broker cannot delay the others.
 
     Raises ConnectionFailedError or OutOfResources.
     """
     node, finished = Node(broker.host.lower(), broker.port), Future()
     result = concurrent.futures.Future[GuardedSocket]()
-    own_budget = copy(budget)  # Each connection has its own phase, which determines the error code.
+    # The budget tracks the phase (DNS, connect or TLS) that determines the error code. Connections are opened
+    # concurrently, so each one needs its own copy.
+    connection_budget = copy(budget)
 
     def notify() -> None:
         finished.success(None)
 
     def run() -> None:
         try:
-            result.set_result(connect_node(place, node, own_budget, is_encrypted=is_encrypted))
+            result.set_result(connect_node(place, node, connection_budget, is_encrypted=is_encrypted))
         except Exception as error:
             if isinstance(error, Refused) and not get_cluster(place).is_seed(node):
                 result.set_exception(ConnectionFailedError(classify_blocked_node(error)))
             else:
-                result.set_exception(_convert_error(error, own_budget))
-        budget.peer = own_budget.peer or budget.peer
+                result.set_exception(_convert_error(error, connection_budget))
+        budget.peer = connection_budget.peer or budget.peer
         with suppress(RuntimeError):  # The client was closed in the meantime.
             loop.call_soon_threadsafe(notify)
 
@@ -75,7 +79,7 @@ def _close_unused_stream(result: concurrent.futures.Future[GuardedSocket]) -> No
 
 def _convert_error(error: Exception, budget: Budget) -> Exception:
     if not isinstance(error, OutOfResources):
-        with suppress(Exception):  # It is not a network error.
+        with suppress(Exception):  # Other errors are re-raised by the classifier, and returned unchanged.
             return ConnectionFailedError(classify_network_error(error, budget))
     return error
 
@@ -93,7 +97,7 @@ class _RawSocket:
 
 
 class Transport(KafkaTCPTransport):  # type: ignore[misc]
-    """A non-blocking transport that charges everything it reads to the current budget."""
+    """A non-blocking transport that counts everything it reads toward the current operation's byte limit."""
 
     def __init__(self, loop: Any, stream: GuardedSocket, host: str, get_budget: Callable[[], Budget]) -> None:
         super().__init__(loop, _RawSocket(stream), host=host)
@@ -149,7 +153,7 @@ class _LimitedScram(SaslMechanismScram):  # type: ignore[misc]
 
 
 def _create_scram(default: Callable[..., Any], **config: Any) -> Any:
-    """Apply the limit only to the app's clients, because the whole process shares the registry."""
+    """Use `_LimitedScram` only for the app's clients, because all Kafka clients share the SASL registry."""
     return (_LimitedScram if config.get("client_id") == CLIENT_ID else default)(**config)
 
 

@@ -33,8 +33,9 @@ class KeyService(Protocol):
     def sign(self, name: str, content: bytes) -> bytes:
         """Sign the content with Ed25519, or with ECDSA and SHA-256 (raw or DER-encoded).
 
-        This is called for every request, from several threads and outside of transactions. Any exception
-        fails the attempt with `secret_unavailable`, and the retry does not advance the retry schedule.
+        This method is called for every request, from several threads and outside of transactions. Any
+        exception fails the attempt with `secret_unavailable`. The delivery is then retried, and the failure
+        does not use up a step of its retry schedule.
         """
 
 
@@ -77,8 +78,8 @@ def create_key(endpoint_id: str) -> tuple[str, str]:
     key_service = get_key_service()
     if key_service is None:
         raise SigningError("no_key")
-    name, public = key_service.create_key(endpoint_id)
-    return PREFIX + name, format_public_key(public)
+    name, public_key = key_service.create_key(endpoint_id)
+    return PREFIX + name, format_public_key(public_key)
 
 
 def load_key(text: str) -> Key:

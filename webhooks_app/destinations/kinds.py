@@ -50,13 +50,13 @@ def instantiate_classes(names: Iterable[str], builtin: Mapping[str, str]) -> lis
 
     A class that cannot be imported is skipped so that the others still work. A system check reports it.
     """
-    objects = []
+    instances = []
     for name in names:
         try:
-            objects.append(import_string(builtin.get(name, name))())
+            instances.append(import_string(builtin.get(name, name))())
         except ImportError:
             logger.error("%s cannot be imported; see manage.py check", builtin.get(name, name))
-    return objects
+    return instances
 
 
 def get_destination_type(url: str) -> str:
@@ -66,12 +66,12 @@ def get_destination_type(url: str) -> str:
 
 
 class BatchLimits(NamedTuple):
-    """How a destination accepts events. The scheduler knows nothing else about a destination's type.
+    """How a destination batches events. This is all that the scheduler knows about a destination's type.
 
     Attributes:
-        max_size: the maximum number of events per request.
-        buffer_seconds: how long to collect events for a batch, or None to send them immediately.
-        is_atomic: the destination stores a batch as a whole, so a retry must have the same members.
+        max_size: The maximum number of events per request.
+        buffer_seconds: How long to collect events for a batch, or None to send them immediately.
+        is_atomic: The destination stores a batch as a whole, so a retry must contain the same events.
     """
 
     max_size: int = 1
@@ -86,21 +86,28 @@ def get_batch_limits(url: str) -> BatchLimits:
     if broker is None:
         return BatchLimits()
     if not broker.every:
-        # A batch that exceeds the broker's limit is sent in consecutive calls.
+        # Use at least the default batch size. If the broker's own limit is smaller, the batch is split into
+        # consecutive calls to `send()`.
         return BatchLimits(max(broker.most_events, Broker.most_events))
-    seconds = dict(parse_qsl(url.partition("?")[2])).get("every", "")
-    buffer_seconds = int(seconds) if seconds.isascii() and seconds.isdigit() else broker.every
+    every = dict(parse_qsl(url.partition("?")[2])).get("every", "")
+    buffer_seconds = int(every) if every.isascii() and every.isdigit() else broker.every
     return BatchLimits(broker.most_events, buffer_seconds, is_atomic=True)
 
 
 def get_broker_options(broker: Broker, options: NetOptions) -> NetOptions:
-    """Return network options with a broker's schemes and ports. Plain schemes are allowed only if HTTP is."""
+    """Return network options that allow a broker's URL schemes and ports.
+
+    The broker's unencrypted schemes are allowed only if the settings also allow unencrypted HTTP.
+    """
     rules = options.rules
     schemes = tuple(
         scheme for scheme in broker.ports if "http" in rules.schemes or scheme not in broker.plain
     )
     broker_ports = (*broker.ports.values(), *broker.more_ports)
+    # A range means that every port is allowed. Otherwise, the broker's ports replace the first port, 443.
     ports = rules.ports if isinstance(rules.ports, range) else (*broker_ports, *rules.ports[1:])
-    defaults = tuple(broker.ports.items())
-    rules = replace(rules, schemes=schemes, ports=ports, default_ports=defaults, max_hosts=broker.max_hosts)
+    default_ports = tuple(broker.ports.items())
+    rules = replace(
+        rules, schemes=schemes, ports=ports, default_ports=default_ports, max_hosts=broker.max_hosts
+    )
     return replace(options, rules=rules)

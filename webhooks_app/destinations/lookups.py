@@ -19,10 +19,11 @@ logger = logging.getLogger("webhooks_app.destinations")
 K = TypeVar("K", bound=Hashable)
 V = TypeVar("V")
 
-# This is well below the margin that a lease has beyond the request timeout.
+# How long a delivery waits for a credential. A worker's lease on a delivery lasts longer than the request
+# timeout, and this wait must stay well below that extra time.
 TIMEOUT_SECONDS: Final = 5.0
-# How long a failure is reused, so that a backlog does not flood the service.
-FAILURE_SECONDS: Final = 5.0
+# How long a failed lookup is cached, so that a backlog of deliveries does not flood the service with calls.
+FAILURE_CACHE_SECONDS: Final = 5.0
 # A call that has not returned after this time no longer prevents another call for the same key.
 ABANDON_SECONDS: Final = 60.0
 MAX_THREADS: Final = 64
@@ -51,9 +52,11 @@ class NotCachedError(Exception):
 
 @dataclass(slots=True, repr=False)
 class _Lookup(Generic[V]):
+    # Callers stop waiting for the lookup at this `monotonic()` time.
     deadline: float
+    # After this `monotonic()` time, a new lookup replaces this one.
     expires_at: float
-    # The detail to report while there is no value.
+    # The error detail to report while there is no value.
     detail: str
     value: V | None = None
     finished: threading.Event = field(default_factory=threading.Event)
@@ -62,23 +65,24 @@ class _Lookup(Generic[V]):
 class CredentialCache(Generic[K, V]):
     """A per-process cache in which concurrent requests for one key share one call to `fetch`.
 
-    Each call runs in its own thread, so a service that hangs cannot hold a delivery beyond its lease.
+    Each call runs in its own thread, so that a delivery can stop waiting for a hung service before the
+    worker's lease on the delivery expires.
 
     Args:
         fetch: Returns the credential for a key, or raises CredentialError.
-        seconds: How long a credential is reused.
-        outage: The error detail for a call that does not return in time.
+        cache_seconds: How long a credential is reused.
+        outage_detail: The error detail for a call that does not return in time.
     """
 
-    def __init__(self, fetch: Callable[[K], V], *, seconds: float, outage: str) -> None:
-        self._fetch, self._seconds, self._outage = fetch, seconds, outage
+    def __init__(self, fetch: Callable[[K], V], *, cache_seconds: float, outage_detail: str) -> None:
+        self._fetch, self._cache_seconds, self._outage_detail = fetch, cache_seconds, outage_detail
         self.clear()
         os.register_at_fork(after_in_child=self.clear)
 
     def clear(self) -> None:
         """Discard all credentials, and the locks that a forked process may have inherited."""
         self._lock = threading.Lock()
-        self._slots = threading.Semaphore(MAX_THREADS)
+        self._thread_slots = threading.Semaphore(MAX_THREADS)
         self._lookups: dict[K, _Lookup[V]] = {}
 
     def get(self, key: K, deadline: float | None) -> V:
@@ -98,21 +102,21 @@ class CredentialCache(Generic[K, V]):
             if deadline is None:
                 raise NotCachedError
             if not lookup.finished.wait(min(deadline, lookup.deadline) - now):
-                logger.warning("A credential lookup timed out (%s).", self._outage)
+                logger.warning("A credential lookup timed out (%s).", self._outage_detail)
         if lookup.value is None:
             raise CredentialError(lookup.detail)
         return lookup.value
 
     def _start(self, key: K, now: float) -> _Lookup[V]:
-        if not self._slots.acquire(blocking=False):
-            raise CredentialError(self._outage)
-        lookup: _Lookup[V] = _Lookup(now + TIMEOUT_SECONDS, now + ABANDON_SECONDS, self._outage)
+        if not self._thread_slots.acquire(blocking=False):
+            raise CredentialError(self._outage_detail)
+        lookup: _Lookup[V] = _Lookup(now + TIMEOUT_SECONDS, now + ABANDON_SECONDS, self._outage_detail)
         try:
-            arguments = key, lookup, self._slots
+            arguments = key, lookup, self._thread_slots
             threading.Thread(target=self._run, args=arguments, name="webhooks-lookup", daemon=True).start()
         except RuntimeError:  # The process has reached its thread limit.
-            self._slots.release()
-            raise CredentialError(self._outage) from None
+            self._thread_slots.release()
+            raise CredentialError(self._outage_detail) from None
         self._lookups.pop(key, None)
         self._evict(now)
         self._lookups[key] = lookup
@@ -131,7 +135,9 @@ class CredentialCache(Generic[K, V]):
         except CredentialError as error:
             lookup.detail = error.detail
         finally:
-            lookup.expires_at = monotonic() + (FAILURE_SECONDS if lookup.value is None else self._seconds)
+            lookup.expires_at = monotonic() + (
+                FAILURE_CACHE_SECONDS if lookup.value is None else self._cache_seconds
+            )
             slots.release()
             lookup.finished.set()
             connections.close_all()  # The project's resolver may have used the ORM in this thread.

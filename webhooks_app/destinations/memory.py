@@ -1,7 +1,7 @@
 """An in-memory broker for tests and demos, with URLs such as `memory://localhost/orders`.
 
-It receives the same records as a real broker, and `records_in()` returns them. Its URLs are rejected in
-production.
+This broker receives the same records as a real broker, and `records_in()` returns them. Its URLs are rejected
+in production.
 """
 
 import os
@@ -15,7 +15,7 @@ from ..net.sockets import Budget
 from .broker import Broker, Place, Record, stored
 
 # The maximum number of records per queue. The oldest records are discarded first.
-MOST: Final = 10_000
+MAX_RECORDS: Final = 10_000
 
 _lock = threading.Lock()
 _queues: dict[str, deque[Record]] = {}
@@ -54,7 +54,7 @@ class Memory(Broker):
     ) -> None:
         """Append the records to the queue."""
         with _lock:
-            queue = _queues.setdefault(place.path, deque(maxlen=MOST))
+            queue = _queues.setdefault(place.path, deque(maxlen=MAX_RECORDS))
             for position, record in enumerate(records):
                 queue.append(record)
                 results[position] = stored({"position": len(queue)})

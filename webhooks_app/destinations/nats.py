@@ -21,28 +21,29 @@ from .nats_publishing import Publication, Publisher
 
 # A subject token cannot contain whitespace, control characters, wildcards or dots.
 _RESERVED_CHARACTERS: Final = r"\s\x00-\x1f\x7f.*>"
-_SEPARATOR: Final = re.compile(f"[{_RESERVED_CHARACTERS}]")
+_RESERVED_CHARACTER: Final = re.compile(f"[{_RESERVED_CHARACTERS}]")
 # The limit is 900 characters, because the server disconnects if a command exceeds 4,096 bytes.
-_SUBJECT: Final = re.compile(
+_is_valid_subject: Final = re.compile(
     rf"(?!.{{901}})[^{_RESERVED_CHARACTERS}]+(?:\.[^{_RESERVED_CHARACTERS}]+)*"
 ).fullmatch
-# The limit for the responses to one batch, including its retries during a leader election.
+# The maximum size of the responses to one batch, including its retries during a leader election.
 MAX_RESPONSE_BYTES: Final = 2_000_000
 
 
 def _get_subject(pattern: str, record: Record) -> str:
-    """Return an event's subject. Special characters in the key are replaced so that it is one token."""
+    """Return an event's subject. Special characters in the key become `_`, so the key stays one token."""
     if "$key" not in pattern:
         return record.named(pattern)
-    return replace(record, key=_SEPARATOR.sub("_", record.key)).named(pattern)
+    return replace(record, key=_RESERVED_CHARACTER.sub("_", record.key)).named(pattern)
 
 
 def _build_headers(place: Place, record: Record) -> dict[str, str]:
     """Return the webhook headers and the headers of the CloudEvents NATS binding.
 
-    Streams deduplicate by `Nats-Msg-Id`. The ID includes the endpoint, because endpoints can share a stream.
+    Streams deduplicate by `Nats-Msg-Id`. That ID includes the endpoint's ID, because endpoints can share a
+    stream.
     """
-    # The ID comes first because the server searches the header block for its name.
+    # This header must come first, because the server finds it by searching the raw headers for its name.
     message_id = {"Nats-Msg-Id": f"{place.name}/{record.unique}"}
     return {
         **message_id,
@@ -56,7 +57,7 @@ def check_options(options: Mapping[str, str]) -> None:
     """Validate the query parameters of a NATS URL. Raises InvalidValue."""
     if options.get("tls_first", "true") not in ("true", "false"):
         raise InvalidValue("url", say("has the option tls_first, which must be true or false"))
-    if not _SUBJECT(options.get("inbox_prefix", "_INBOX")):
+    if not _is_valid_subject(options.get("inbox_prefix", "_INBOX")):
         raise InvalidValue(
             "url", say("has the option inbox_prefix, which must be a subject without wildcards")
         )
@@ -76,7 +77,7 @@ class NATS(Broker):
 
     def check(self, path: str, options: Mapping[str, str]) -> None:
         """Validate the subject and the options. Raises InvalidValue."""
-        if not _SUBJECT(path):
+        if not _is_valid_subject(path):
             raise InvalidValue("url", say("must name a subject without wildcards: …/orders.$type"))
         check_options(options)
 
@@ -88,7 +89,7 @@ class NATS(Broker):
         cluster, messages = get_cluster(place), list[Publication]()
         for index, record in enumerate(records):
             subject = _get_subject(place.path, record)
-            if _SUBJECT(subject):
+            if _is_valid_subject(subject):
                 messages.append(Publication(index, subject, _build_headers(place, record), record.body))
             else:
                 results[index] = refused("refused", "subject")

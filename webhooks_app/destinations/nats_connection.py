@@ -1,4 +1,8 @@
-"""A synchronous connection to one NATS server, using nats-py on a guarded socket."""
+"""A synchronous connection to one NATS server, using nats-py on a guarded socket.
+
+A guarded socket enforces a `Budget`, which holds the time and byte limits of the current operation. A `Place`
+holds the broker's address and credentials.
+"""
 
 import asyncio
 import weakref
@@ -36,10 +40,11 @@ _FAILURES_BY_CLASS: Final[Mapping[type[Exception], Failure]] = {
     errors.ConnectionClosedError: Failure("reset", "closed"),
     errors.TimeoutError: Failure("timeout", "wait"),
 }
-# nats-py raises its base exception for most errors that the server reports.
+# nats-py raises its base exception for most errors that the server reports, so the message is searched.
 _FAILURES_BY_KEYWORD: Final[Mapping[str, Failure]] = {
     "permissions": PERMISSION_DENIED,
-    "control line": Failure("unauthorized", LOGIN_TOO_LONG),  # No other command that the app sends is long.
+    # The login is the only command from the app that can exceed the server's line length limit.
+    "control line": Failure("unauthorized", LOGIN_TOO_LONG),
     "timeout": Failure("unavailable", "timeout"),
     "auth": Failure("unauthorized", "login"),
     "tls": Failure("tls", "required"),
@@ -55,13 +60,15 @@ class Inbox:
     """The replies that a connection has received.
 
     Attributes:
-        denied: The number of messages that the user was not permitted to publish. If it is None, such a
-            message fails the connection instead.
+        subject: The prefix of the subjects on which replies arrive.
+        denied_count: The number of messages that the NATS user was not permitted to publish. If this is None,
+            denials are not counted, and a denial fails the whole connection.
+        changed: Set when a reply or a denial arrives.
     """
 
     def __init__(self) -> None:
         self.subject = ""
-        self.denied: int | None = None
+        self.denied_count: int | None = None
         self.changed = asyncio.Event()
         self._messages: list[Msg] = []
 
@@ -85,9 +92,10 @@ class Inbox:
 
 
 class Connection:
-    """An authenticated connection with an inbox. It must be closed after any exception.
+    """An authenticated connection with an inbox for replies. Close the connection after any exception.
 
-    nats-py's reconnection is disabled. The caller fails over instead, which validates each node.
+    nats-py's reconnection is disabled. Instead, the caller fails over to another node, so that the SSRF rules
+    are applied to each node.
     """
 
     def __init__(self, place: Place, node: Node, budget: Budget, *, is_encrypted: bool) -> None:
@@ -137,12 +145,15 @@ def _open_loop(place: Place, node: Node, budget: Budget, *, is_encrypted: bool) 
 
 
 async def _log_in(client: LimitedClient, loop: GuardedLoop, options: Mapping[str, Any]) -> Inbox:
-    """Log in and subscribe to an inbox. No callback refers to the Connection, so that it can be finalized."""
+    """Log in and subscribe to an inbox.
+
+    The callbacks must not refer to the `Connection` object, or it could never be garbage collected.
+    """
     inbox = Inbox()
 
     async def on_error(error: Exception) -> None:
-        if inbox.denied is not None and _is_publish_denied(error):
-            inbox.denied += 1
+        if inbox.denied_count is not None and _is_publish_denied(error):
+            inbox.denied_count += 1
             inbox.changed.set()
         elif isinstance(error, errors.UnexpectedEOF) and not _is_publish_denied(client.last_error):
             loop.abort(client.last_error or error)  # The server states its reason before it disconnects.
@@ -158,7 +169,7 @@ async def _log_in(client: LimitedClient, loop: GuardedLoop, options: Mapping[str
     inbox.subject = client.new_inbox()
     await client.subscribe(f"{inbox.subject}.*", cb=inbox.add)
     # Nothing may be published before the server has accepted the subscription. nats-py sends a flush request
-    # ahead of its buffered commands, so those get a turn first.
+    # ahead of its buffered commands, so this task first yields to let nats-py send the subscription.
     await asyncio.sleep(0)
     await client.flush(UNLIMITED_SECONDS)
     return inbox
@@ -181,7 +192,10 @@ def _build_options(place: Place, *, is_encrypted: bool) -> dict[str, Any]:
 
 
 def _prepare_credentials(client: LimitedClient, login: Login) -> dict[str, Any]:
-    """Return the options for a password, a token, or an NKey seed with an optional JWT as the username."""
+    """Return nats-py's options for a login.
+
+    The password field holds a password, a token or an NKey seed. With a seed, the username can be a JWT.
+    """
     if is_user_seed(login.password):
         key = UserKey(login.password)
         client.set_public_key(key.public_key)

@@ -19,7 +19,7 @@ _SLICE_BYTES: Final = 4_096
 
 
 class LimitedClient(Client):
-    """A nats-py client that limits the CPU time which a response can use, and accepts malformed messages.
+    """A nats-py client that limits the CPU time spent on a response and tolerates malformed messages.
 
     Args:
         on_error: Called when a response cannot be parsed.
@@ -34,11 +34,14 @@ class LimitedClient(Client):
         self.header_filter: re.Pattern[bytes] | None = None
 
     def set_public_key(self, public_key: str) -> None:
-        """Set the NKey that belongs to `signature_cb`. `connect()` has no argument for it."""
+        """Set the NKey that belongs to `signature_cb`. `connect()` has no argument for this key."""
         self._public_nkey, self._auth_configured = public_key, True
 
     async def _process_info(self, info: dict[str, Any], *args: Any, **kwargs: Any) -> None:
-        """Record the advertised nodes. nats-py's own list is unlimited and takes quadratic time to update."""
+        """Record a limited number of the cluster nodes that the server advertises.
+
+        nats-py's method is not called, because its list has no size limit and takes quadratic time to update.
+        """
         self.is_clustered = bool(info.get("cluster"))
         urls = (info.get("connect_urls") or [])[:MAX_DISCOVERED_NODES]
         addresses = (url.rpartition(":") for url in urls)
@@ -47,7 +50,7 @@ class LimitedClient(Client):
         ]
 
     async def _process_headers(self, headers: Any) -> dict[str, str] | None:
-        """Ignore a malformed header block, which would otherwise block the stream that contains it."""
+        """Ignore a message's malformed headers. Otherwise, no later message of its stream could be read."""
         try:
             return await super()._process_headers(headers)
         except (IndexError, UnicodeDecodeError):
@@ -82,7 +85,7 @@ class _LimitedParser(Parser):
     def _check_incomplete_line(self) -> None:
         if self.state != AWAITING_CONTROL_LINE:
             return
-        # nats-py's pattern for INFO takes quadratic time if a run of whitespace follows the keyword.
+        # Reject extra whitespace after "INFO", because nats-py's regex would take quadratic time to parse it.
         is_padded = self.buf.startswith(b"INFO") and self.buf[5:6].isspace()
         if is_padded or len(self.buf) > MAX_LINE_BYTES:
             raise ProtocolError

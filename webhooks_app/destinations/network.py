@@ -10,7 +10,7 @@ from ..core.validation import InvalidValue
 from ..exceptions import InvalidRequest
 from ..net.guard import ResolutionError, check_registration, validate_url
 from ..net.request import NetOptions
-from .broker import query_of
+from .broker import parse_path_and_query
 from .kinds import get_broker, get_broker_options
 
 logger = logging.getLogger("webhooks_app.destinations")
@@ -47,13 +47,14 @@ def get_net_options() -> NetOptions:
 
 
 def check_endpoint_url(url: object, *, by_customer: bool = False) -> Target:
-    """Validate a URL when an endpoint is created or changed. Each new connection validates it again.
+    """Validate a URL when an endpoint is created or changed. Each new connection repeats the check.
 
-    This waits for DNS, so call it outside of transactions.
+    This function waits for DNS, so call it outside of transactions.
 
     Args:
-        by_customer: Use the same message for internal and nonexistent host names, and do not mention
-            settings. The actual reason is logged.
+        by_customer: The caller is a tenant or a partner, who must not learn about the internal network. Use
+            the same message for internal and nonexistent host names, and do not mention settings. The actual
+            reason is logged.
 
     Raises:
         InvalidRequest: For the `url` field. The message can name a setting but never an IP address.
@@ -63,7 +64,7 @@ def check_endpoint_url(url: object, *, by_customer: bool = False) -> Target:
     broker, options = get_broker(url), get_url_options(url)
     try:
         if broker is not None:
-            broker.check(*query_of(validate_url(url, options), broker.options))
+            broker.check(*parse_path_and_query(validate_url(url, options), broker.options))
         return check_registration(url, options)
     except InvalidValue as error:
         raise InvalidRequest([(error.path, error.message)]) from None
@@ -123,13 +124,13 @@ def parse_stored_url(url: str) -> Target | None:
 
 
 def _build_rules(settings: Settings) -> Rules:
-    local = settings.allows_insecure_urls and settings.DEV_RECEIVERS
-    plain_http = local or (settings.allows_insecure_urls and not settings.REQUIRE_HTTPS)
-    ports = (443, *((80,) if plain_http else ()), *settings.EXTRA_PORTS)
+    allows_local_receivers = settings.allows_insecure_urls and settings.DEV_RECEIVERS
+    allows_http = allows_local_receivers or (settings.allows_insecure_urls and not settings.REQUIRE_HTTPS)
+    ports = (443, *((80,) if allows_http else ()), *settings.EXTRA_PORTS)
     return Rules(
-        schemes=("https", "http") if plain_http else ("https",),
-        ports=range(1, 65_536) if local else ports,
-        allow_networks=(*settings.ALLOW_NETWORKS, *(_LOOPBACK if local else ())),
+        schemes=("https", "http") if allows_http else ("https",),
+        ports=range(1, 65_536) if allows_local_receivers else ports,
+        allow_networks=(*settings.ALLOW_NETWORKS, *(_LOOPBACK if allows_local_receivers else ())),
         allow_hosts=settings.ALLOW_HOSTS,
         deny_networks=settings.DENY_NETWORKS
         if settings.allows_insecure_urls

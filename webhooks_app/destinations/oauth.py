@@ -20,7 +20,8 @@ T = TypeVar("T")
 # The ways to send the client secret, as named in RFC 7591.
 BASIC, POST = "client_secret_basic", "client_secret_post"
 AUTH_METHODS: Final = (BASIC, POST)
-# Servers have many names for bearer tokens, so only the types that are known to differ are rejected.
+# Servers have many names for bearer tokens, so only types that are known not to be bearer tokens are
+# rejected.
 _UNSUPPORTED_TOKEN_TYPES: Final = frozenset({"mac", "dpop", "pop", "n_a"})
 _NUMBER: Final = re.compile(r"[0-9]{1,15}(?:\.[0-9]+)?")
 _TOKEN: Final = re.compile(r"[!-~]{1,16000}")  # RFC 6749, appendix A.12
@@ -35,7 +36,7 @@ _OAUTH_ERRORS: Final = frozenset(
         "invalid_scope",
     }
 )
-# The default applies if the response has no valid `expires_in`.
+# The default lifetime of a token applies if the response has no valid `expires_in`.
 _DEFAULT_LIFETIME_SECONDS, _MAX_LIFETIME_SECONDS = 300.0, 86_400.0
 _MAX_CACHE_ENTRIES: Final = 4_096
 # How long a process waits after a failed token request before it sends another.
@@ -61,14 +62,14 @@ class Client:
 
 
 class _Variant(NamedTuple):
-    """One way to request a token."""
+    """One way to request a token: how the client secret is sent, and which TLS certificates are used."""
 
     auth_method: str
     certificates: Certificates | None
 
     @property
     def login(self) -> tuple[str, bool]:
-        """The method and whether a client certificate is offered. An HTTP error can reject either."""
+        """What the server authenticates: the method, and whether a client certificate is offered."""
         return self.auth_method, bool(self.certificates and self.certificates.own)
 
 
@@ -83,7 +84,7 @@ class Token:
 
 _tokens: dict[Client, Token] = {}
 # The variant that last produced a token, which is tried first.
-_variants: dict[Client, _Variant] = {}
+_working_variants: dict[Client, _Variant] = {}
 # The retry time and result of failed token requests. The delay avoids flooding a third-party host.
 _failures: dict[Client, tuple[float, AttemptResult]] = {}
 
@@ -91,8 +92,8 @@ _failures: dict[Client, tuple[float, AttemptResult]] = {}
 def send_with_token(request: Request, client: Client) -> Steps[AttemptResult]:
     """Send a request with an access token. If a cached token is rejected, renew it and retry once.
 
-    If the last response is 401, the delivery is retried later under any policy, because issuing a newer
-    token may have revoked this one.
+    If the last response is 401, the result has the error `token_unavailable`, which every policy retries. The
+    credentials may be correct, because some servers revoke a token when they issue a newer one.
     """
     if request.certificates is not None:
         client = replace(client, certificates=request.certificates)
@@ -102,8 +103,9 @@ def send_with_token(request: Request, client: Client) -> Steps[AttemptResult]:
         return token
     result: AttemptResult = yield _add_token(request, token, deadline)
     latest = _tokens.get(client)
-    is_stale = latest is None or latest.value != token or latest is cached
-    if result.http_status == 401 and is_stale and deadline - monotonic() > _MIN_RETRY_SECONDS:
+    # A retry can help unless the rejected token was issued during this attempt and is still the newest.
+    should_retry = latest is None or latest.value != token or latest is cached
+    if result.http_status == 401 and should_retry and deadline - monotonic() > _MIN_RETRY_SECONDS:
         if latest is not None and latest.value == token:
             del _tokens[client]
         token = yield from _get_token(request, client, deadline)
@@ -118,62 +120,69 @@ def send_with_token(request: Request, client: Client) -> Steps[AttemptResult]:
 def _get_token(request: Request, client: Client, deadline: float) -> Steps[str | AttemptResult]:
     """Return a token, or a failed result if none is available.
 
-    Shortly before the token expires, one request renews it while the others keep using it.
+    Shortly before the token expires, one request renews it while other requests keep using the old token.
     """
     cached, now = _tokens.get(client), monotonic()
     if cached is not None and now < cached.renew_at:
         return cached.value
-    is_valid = cached is not None and now < cached.expires_at
+    is_cached_token_valid = cached is not None and now < cached.expires_at
     retry_at, failure = _failures.get(client, _NO_FAILURE)
-    if now < retry_at and not is_valid:
+    if now < retry_at and not is_cached_token_valid:
         return failure
     if cached is not None:
-        cached.renew_at = cached.expires_at
+        cached.renew_at = cached.expires_at  # This stops other requests from also renewing the token.
     outcome = yield from _request_token(request, client, now + (deadline - now) / 2)
     if isinstance(outcome, Token):
         _add_to_cache(_tokens, client, outcome)
         return outcome.value
     _add_to_cache(_failures, client, (monotonic() + _RETRY_DELAY_SECONDS, outcome))
-    return cached.value if cached is not None and is_valid else outcome
+    return cached.value if cached is not None and is_cached_token_valid else outcome
 
 
 def _request_token(request: Request, client: Client, deadline: float) -> Steps[Token | AttemptResult]:
     """Request a token, and try other variants if the server rejects the connection or the credentials."""
-    remaining, rejection = _list_variants(client), None
+    untried_variants, rejection = _list_variants(client), None
     while True:
-        variant = remaining[0]
+        variant = untried_variants[0]
         result = yield _build_token_request(request, client, variant, deadline - monotonic())
         outcome = _parse_token(result)
         if isinstance(outcome, Token):
-            _add_to_cache(_variants, client, variant)
+            _add_to_cache(_working_variants, client, variant)
             return outcome
         if result.error in ("tls", "reset"):
-            remaining = [each for each in remaining if each.certificates != variant.certificates]
+            untried_variants = [
+                each for each in untried_variants if each.certificates != variant.certificates
+            ]
         elif outcome.detail == "invalid_scope":  # The server has accepted the credentials.
             return outcome
         elif result.http_status in (400, 401, 403, 422) or outcome.detail == "invalid_client":
-            remaining = [each for each in remaining if each.login != variant.login]
+            untried_variants = [each for each in untried_variants if each.login != variant.login]
             if rejection is None or outcome.detail == "invalid_client":
                 rejection = outcome
         else:
             return outcome
-        if not remaining or monotonic() >= deadline:
+        if not untried_variants or monotonic() >= deadline:
             return rejection or outcome
 
 
 def _list_variants(client: Client) -> list[_Variant]:
     """Return the variants in the order in which they are tried.
 
-    A receiver with a private CA often uses a public token server, which may also reject the client
-    certificate. Each of the two TLS settings is therefore optional. The server is always verified.
+    A receiver with a private CA often uses a token server that has a public certificate. The token server may
+    also reject the client certificate. The variants therefore include requests without the endpoint's CA
+    certificates, without its client certificate, and without both. The token server's certificate is always
+    verified.
     """
-    options = [client.certificates]
-    if (full := client.certificates) is not None:
-        reduced = replace(full, trusted=""), Certificates(trusted=full.trusted)
-        options += [*(each for each in reduced if each.own or each.trusted), None]
+    certificate_choices = [client.certificates]
+    if (all_certificates := client.certificates) is not None:
+        partial_certificates = (
+            replace(all_certificates, trusted=""),
+            Certificates(trusted=all_certificates.trusted),
+        )
+        certificate_choices += [*(each for each in partial_certificates if each.own or each.trusted), None]
     methods = (client.auth_method,) if client.auth_method else AUTH_METHODS
-    variants = [_Variant(method, certificates) for method in methods for certificates in options]
-    return list(dict.fromkeys([_variants.get(client, variants[0]), *variants]))
+    variants = [_Variant(method, certificates) for method in methods for certificates in certificate_choices]
+    return list(dict.fromkeys([_working_variants.get(client, variants[0]), *variants]))
 
 
 def _add_to_cache(cache: dict[Client, T], client: Client, outcome: T) -> None:
@@ -185,10 +194,10 @@ def _add_to_cache(cache: dict[Client, T], client: Client, outcome: T) -> None:
 
 def _add_token(request: Request, token: str, deadline: float) -> Request:
     """Return a copy of the request with the token, which replaces any custom Authorization header."""
-    others = ((name, value) for name, value in request.headers if name.lower() != "authorization")
+    other_headers = ((name, value) for name, value in request.headers if name.lower() != "authorization")
     return replace(
         request,
-        headers=(*others, ("Authorization", f"Bearer {token}")),
+        headers=(*other_headers, ("Authorization", f"Bearer {token}")),
         secrets=(*request.secrets, token),
         total_timeout=max(0.001, deadline - monotonic()),
     )
@@ -229,9 +238,9 @@ def _parse_token(result: AttemptResult) -> Token | AttemptResult:
         lifetime, now = _parse_lifetime(data.get("expires_in")), monotonic()
         # Renew the token after 80% of its lifetime, and stop using it shortly before it expires.
         return Token(value, now + lifetime * 0.8, now + lifetime * 0.95)
-    failure = data.get("error")
-    if isinstance(failure, str) and failure in _OAUTH_ERRORS:
-        detail = failure
+    oauth_error = data.get("error")
+    if isinstance(oauth_error, str) and oauth_error in _OAUTH_ERRORS:
+        detail = oauth_error
     elif result.ok:
         detail = "no_token"
     else:

@@ -31,16 +31,20 @@ def render_content(
 ) -> Content:
     """Render an event in an endpoint's format.
 
-    The current rules apply, so a field that has since been marked as personal or redacted is also withheld
-    from retries. `cache` shares the filtered versions of this event between endpoints. Raises ValueError if
-    the stored body is not a valid envelope.
+    The current rules apply, not those from when the event was emitted. A field that has since been marked as
+    personal or redacted is therefore also withheld from retries.
+
+    `cache` holds the filtered versions of this event, so that endpoints with the same rules can share them.
+    Raises ValueError if the stored body is not a valid event envelope.
     """
-    visible = get_visible_event(event_type, event, options, cache)
+    visible_event = get_visible_event(event_type, event, options, cache)
     if options.format.startswith("cloudevents"):
-        version = visible.metadata.get(SCHEMA_VERSION)
+        version = visible_event.metadata.get(SCHEMA_VERSION)
         needs_version = options.versioned_schema_url or version != event.metadata.get(SCHEMA_VERSION)
-        visible = replace(visible, schema_url=get_schema_url(event_type, version if needs_version else None))
-    return render(visible, options, get_format(options.format))
+        visible_event = replace(
+            visible_event, schema_url=get_schema_url(event_type, version if needs_version else None)
+        )
+    return render(visible_event, options, get_format(options.format))
 
 
 def get_visible_event(
@@ -59,28 +63,35 @@ def _get_filtered_event(event: Event, rules: Rules, cache: dict[Rules, Event]) -
     return cache[rules]
 
 
-def _convert_event(event: Event, target: PayloadVersion, rules: Rules, cache: dict[Rules, Event]) -> Event:
-    """Filter an event and convert it to the version that an endpoint is pinned to."""
+def _convert_event(
+    event: Event, target_version: PayloadVersion, rules: Rules, cache: dict[Rules, Event]
+) -> Event:
+    """Filter an event, and convert it to the payload version that an endpoint has chosen to stay on."""
     metadata, converter = event.metadata, current().PAYLOAD_CONVERTER
-    source = PayloadVersion(event.api_version, metadata.get(SCHEMA_VERSION, target.schema))
-    if source == target:
+    source_version = PayloadVersion(event.api_version, metadata.get(SCHEMA_VERSION, target_version.schema))
+    if source_version == target_version:
         return _get_filtered_event(event, rules, cache)
     if converter is None or event.type.startswith(RESERVED_TYPE_PREFIX) or DATA_ENCODING in metadata:
         event = _get_filtered_event(event, rules, cache)
     else:
-        # Privacy rules use the current field names, but a snapshot uses those of the pinned version.
+        # The rules for personal and redacted fields use the current field names, so they are applied before
+        # the conversion. The field selection of snapshot mode (`rules.only`) uses the names of the pinned
+        # version, so it is applied after the conversion.
         event = _get_filtered_event(event, replace(rules, only=None), cache)
         close_broken_connections()
-        # For a payload filter, the converter runs inside the fan-out's transaction.
+        # When a payload filter is evaluated, the converter runs inside the fan-out transaction. The savepoint
+        # keeps a database error in the converter from aborting that transaction.
         with savepoint_if_atomic(current().DATABASE), isolate_errors("payload_converter", converter):
-            data = import_string(converter)(event.type, loads_exact(event.data), source, target)
+            data = import_string(converter)(
+                event.type, loads_exact(event.data), source_version, target_version
+            )
             if data is None and event.data != b"null":
                 raise TypeError("The converter must return the data.")
             event = event.with_data(encode(data))
         event = _filter_event(event, Rules(only=rules.only))
     if SCHEMA_VERSION in metadata:
-        event = replace(event, attributes=json.dumps({**metadata, SCHEMA_VERSION: target.schema}))
-    return event.with_api_version(target.api)
+        event = replace(event, attributes=json.dumps({**metadata, SCHEMA_VERSION: target_version.schema}))
+    return event.with_api_version(target_version.api)
 
 
 def is_sent_as_stored(event_type: str) -> bool:
@@ -89,7 +100,10 @@ def is_sent_as_stored(event_type: str) -> bool:
 
 
 def _filter_event(event: Event, rules: Rules) -> Event:
-    """Apply the rules to an event. Hashes include the tenant, so they cannot be compared across tenants."""
+    """Apply the rules to an event's data.
+
+    The hash of a redacted value includes the tenant, so equal values of two tenants have different hashes.
+    """
 
     def hash_value(value: bytes) -> str:
         return get_fingerprints("redaction").compute(event.tenant + value)
@@ -122,13 +136,14 @@ def _get_schema_prefix() -> str:
 
 
 def get_payload_rules(event_type: str, options: FormatOptions, settings: Settings) -> Rules:
-    """Return the payload rules for an event type, which are usually NO_RULES."""
+    """Return the rules that remove or redact fields of an event type. Usually, the result is NO_RULES."""
     definition, is_snapshot = get_event_type(event_type), options.payload == "snapshot"
-    is_changed = is_snapshot or settings.REDACT or settings.MAX_TEXT_BYTES is not None
+    has_general_rules = is_snapshot or settings.REDACT or settings.MAX_TEXT_BYTES is not None
     if event_type.startswith(RESERVED_TYPE_PREFIX) or not (
-        is_changed or (definition and definition.personal)
+        has_general_rules or (definition and definition.personal)
     ):
         return NO_RULES
+    # The personal fields that the endpoint has opted in to receive.
     acknowledged = () if options.payload == "thin" else options.acknowledged
     return Rules(
         without=frozenset(path for path in definition.personal if f"{event_type}:{path}" not in acknowledged)

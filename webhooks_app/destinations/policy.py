@@ -23,14 +23,14 @@ def resolve_policy(name: str, overrides: str) -> Policy:
     return apply_stored_overrides(policy, loads(overrides), settings.POLICY_BOUNDS)
 
 
-class _Row(Protocol):
+class _EndpointRow(Protocol):
     @property
     def policy(self) -> str: ...
     @property
     def policy_overrides(self) -> Any: ...
 
 
-def get_endpoint_policy(endpoint: _Row) -> Policy:
+def get_endpoint_policy(endpoint: _EndpointRow) -> Policy:
     """Return the policy of an endpoint row."""
     return resolve_policy(endpoint.policy, dumps(endpoint.policy_overrides, sort_keys=True))
 

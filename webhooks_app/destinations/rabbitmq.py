@@ -1,7 +1,7 @@
 """The RabbitMQ destination. An event is delivered once the broker has confirmed it.
 
 The URL is `amqps://host/vhost?queue=orders` or has the query `?exchange=events&routing_key=$type`. The client
-is py-amqp, running on a guarded socket.
+is py-amqp, running on a guarded socket, which enforces the batch's time and byte limits (its `Budget`).
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -22,14 +22,14 @@ from ..net.streams import is_quiet
 from .broker import MAX_SEED_HOSTS, Broker, Connections, Place, Record, refused, stored
 from .failover import Node, connect_node, get_cluster, get_pool_key
 
-PERSISTENT: Final = 2
-# AMQP defines the minimum.
+PERSISTENT_DELIVERY_MODE: Final = 2
+# The minimum frame size is defined by AMQP, and the maximum is RabbitMQ's default.
 MIN_FRAME_BYTES, MAX_FRAME_BYTES = 4_096, 131_072
 # The maximum length of a routing key or queue name in bytes.
 MAX_ROUTING_KEY_BYTES: Final = 255
 WRITE_BUFFER_BYTES: Final = 65_536
 READ_AHEAD_BYTES: Final = 16_384
-# The limit for the responses to one batch. Small reads are charged more than their size.
+# The maximum size of the responses to one batch. Each read counts as at least MIN_CHARGE_BYTES.
 MAX_RESPONSE_BYTES: Final = 1_000_000
 _NACK: Final = refused("throttled", "nack")
 _ERROR_CODES: Final[dict[type[AMQPError], str]] = {
@@ -85,7 +85,8 @@ class _GuardedTransport(TCPTransport):
 class Client(amqp.Connection):
     """A py-amqp connection that uses a guarded socket."""
 
-    # With this capability, py-amqp reads before each publish and could wait for a reply to buffered data.
+    # "connection.blocked" is disabled. With that capability, py-amqp reads from the socket before each
+    # publish, and could wait for a reply to data that is still in the write buffer.
     negotiate_capabilities = {**amqp.Connection.negotiate_capabilities, "connection.blocked": False}
 
     def __init__(self, stream: GuardedSocket, place: Place, *, heartbeat: float = 0, **options: Any) -> None:
@@ -126,9 +127,10 @@ class _Connection:
         self._channel.events["basic_ack"].add(partial(self._on_confirm, stored({})))
         self._channel.events["basic_nack"].add(partial(self._on_confirm, _NACK))
         self._channel.events["basic_return"].add(self._on_return)
-        self._tag = 0
+        self._last_delivery_tag = 0
         # The batch index and event ID of each unconfirmed message, by delivery tag.
         self._unconfirmed: dict[int, tuple[int, str]] = {}
+        # The failed result of each message that the broker returned as unroutable, by event ID.
         self._returned: dict[str, AttemptResult] = {}
         self._results: dict[int, AttemptResult] = {}
 
@@ -150,15 +152,17 @@ class _Connection:
                 if len(routing_key.encode()) > MAX_ROUTING_KEY_BYTES:
                     results[index] = refused("refused", "routing_key")
                     continue
-                self._tag += 1
-                self._unconfirmed[self._tag] = index, record.id
+                self._last_delivery_tag += 1
+                self._unconfirmed[self._last_delivery_tag] = index, record.id
                 self._channel._basic_publish(_build_message(record), exchange, routing_key, mandatory=True)
         while self._unconfirmed:
             self._client.drain_events()
 
     def _on_confirm(self, result: AttemptResult, tag: int, multiple: bool) -> None:
-        for confirmed in [sent for sent in self._unconfirmed if sent <= tag] if multiple else [tag]:
-            index, event_id = self._unconfirmed.pop(confirmed)
+        for confirmed_tag in (
+            [sent_tag for sent_tag in self._unconfirmed if sent_tag <= tag] if multiple else [tag]
+        ):
+            index, event_id = self._unconfirmed.pop(confirmed_tag)
             self._results[index] = self._returned.pop(event_id, result)
 
     def _on_return(self, error: AMQPError, exchange: str, routing_key: str, message: amqp.Message) -> None:
@@ -179,7 +183,7 @@ def _build_message(record: Record) -> amqp.Message:
     return amqp.Message(
         record.body,
         content_type=record.media_type,
-        delivery_mode=PERSISTENT,
+        delivery_mode=PERSISTENT_DELIVERY_MODE,
         message_id=record.id,
         application_headers={**headers, **dict(record.headers)},
     )
@@ -213,7 +217,7 @@ class RabbitMQ(Broker):
         self, place: Place, records: Sequence[Record], results: dict[int, AttemptResult], budget: Budget
     ) -> None:
         """Publish all records. If a node fails, the unconfirmed records are published on the next one."""
-        # The broker returns unroutable messages in full.
+        # The broker sends unroutable messages back in full, so the byte limit must include their size.
         budget.bytes_left = MAX_RESPONSE_BYTES + sum(len(record.body) + MIN_FRAME_BYTES for record in records)
         get_cluster(place).run(
             self, budget, lambda node: self._send_to(place, node, records, results, budget=budget)
@@ -232,21 +236,22 @@ class RabbitMQ(Broker):
 
         An oversized message fails the whole batch, and the broker does not identify it. In that case, the
         largest messages are sent individually until one is accepted, and the rest are sent as a batch again.
+        If that batch is also rejected, all remaining messages are sent individually.
         """
-        send_individually, rejected_batches = False, 0
+        send_individually, rejected_batch_count = False, 0
         while pending := {index: record for index, record in enumerate(records) if index not in results}:
             if send_individually:
-                largest = max(pending, key=lambda index: len(records[index].body))
-                pending = {largest: records[largest]}
+                largest_index = max(pending, key=lambda index: len(records[index].body))
+                pending = {largest_index: records[largest_index]}
             try:
                 self._publish(place, node, pending, results, budget=budget)
-                send_individually = rejected_batches > 1
+                send_individually = rejected_batch_count > 1
             except PreconditionFailed as error:
                 if "message size" not in str(error):
-                    raise  # The broker uses the same code for configuration errors, which can be fixed.
+                    raise  # The broker also uses this code for configuration errors, which are retried.
                 if len(pending) == 1:
                     results.update(dict.fromkeys(pending, refused("payload_too_large", error.code)))
-                send_individually, rejected_batches = True, rejected_batches + (len(pending) > 1)
+                send_individually, rejected_batch_count = True, rejected_batch_count + (len(pending) > 1)
 
     def _publish(
         self,
@@ -270,7 +275,8 @@ class RabbitMQ(Broker):
             connection.close()  # Late confirms could be mistaken for those of the next batch.
             raise
         if any(results[index] is _NACK for index in records):
-            # A channel that first used a quorum queue during a leader election can reject messages forever.
+            # Do not reuse the connection after a rejection. A channel that first used a quorum queue during a
+            # leader election can keep rejecting messages forever.
             connection.close()
         else:
             self._connections.give_back(pool_key, connection)
@@ -283,5 +289,7 @@ class RabbitMQ(Broker):
             return Failure("unavailable", "queue_down")
         if isinstance(error, NotAllowed) and "refused for user" in str(error):
             return Failure("unauthorized", str(error.code))  # The user has no access to the virtual host.
-        codes = (_ERROR_CODES[kind] for kind in type(error).__mro__ if kind in _ERROR_CODES)
+        codes = (
+            _ERROR_CODES[error_class] for error_class in type(error).__mro__ if error_class in _ERROR_CODES
+        )
         return Failure(next(codes, "unavailable"), str(error.code or ""))

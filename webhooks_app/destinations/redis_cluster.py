@@ -1,7 +1,8 @@
 """Track which node of a Redis Cluster serves each stream.
 
-redis-py's `RedisCluster` is not used, because it must be chosen before the server is known, requires more
-permissions than XADD, and cannot add WAIT to the pipeline of each node.
+redis-py's `RedisCluster` is not used, for three reasons. It must be chosen before the app knows whether the
+server is a cluster. It requires permissions for commands other than XADD. It cannot add WAIT to the pipeline
+of each node.
 """
 
 from contextlib import suppress
@@ -34,7 +35,7 @@ ANY_NODE: Final = Route()
 
 
 class Router:
-    """The owners of the hash slots, as learned from redirects. A standalone server has none."""
+    """Remembers which node serves each hash slot, from redirects. A standalone server never redirects."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
@@ -45,9 +46,9 @@ class Router:
         """Return the last known route of a stream."""
         return self._routes.get(key_slot(stream.encode()), ANY_NODE) if self._routes else ANY_NODE
 
-    def follow(self, stream: str, redirect: AskError, sender: Node) -> Route:
-        """Return the route that a MOVED or ASK reply names, and remember it if it is permanent."""
-        node = Node(redirect.host.lower() or sender.host, redirect.port)
+    def follow(self, stream: str, redirect: AskError, replying_node: Node) -> Route:
+        """Return the route that a MOVED or ASK reply names, and remember the route if it is MOVED."""
+        node = Node(redirect.host.lower() or replying_node.host, redirect.port)
         route = Route(node, is_asking=not isinstance(redirect, MovedError))
         self._cluster.add_nodes([node])
         if not route.is_asking and node in self._cluster:
@@ -55,12 +56,12 @@ class Router:
         return route
 
     def mark_failed(self, node: Node) -> None:
-        """Discard a node's routes, so that another node is asked for its successor."""
+        """Discard a failed node's routes, so that the other nodes are asked which node has replaced it."""
         self._cluster.mark_failed(node)
         self._routes = {slot: route for slot, route in self._routes.copy().items() if route.node != node}
 
     def start_discovery(self) -> bool:
-        """Return whether the list of nodes should be requested now."""
+        """Return whether the caller should request the list of nodes now. If so, start a new interval."""
         if monotonic() < self._next_discovery_at:
             return False
         self._next_discovery_at = monotonic() + _DISCOVERY_INTERVAL_SECONDS
@@ -70,11 +71,11 @@ class Router:
         """Request the list of nodes again on the next connection."""
         self._next_discovery_at = 0.0
 
-    def add_nodes(self, reply: Any, sender: Node) -> None:
+    def add_nodes(self, reply: Any, replying_node: Node) -> None:
         """Remember the nodes in a reply to CLUSTER SLOTS. An error or a malformed reply is ignored."""
         with suppress(TypeError, ValueError, AttributeError):
             self._cluster.add_nodes(
-                Node(host.decode().lower() if host else sender.host, int(port))
+                Node(host.decode().lower() if host else replying_node.host, int(port))
                 for _first_slot, _last_slot, *nodes in reply
                 for host, port, *_ in nodes
             )

@@ -1,7 +1,8 @@
 """The Redis Streams destination. An event is delivered once the server has returned its entry ID.
 
 The URL's path is the stream, as in `rediss://host:6380/orders`. The client is redis-py, which is already
-installed for Celery, running on a guarded socket.
+installed for Celery, running on a guarded socket. That socket enforces the batch's time and byte limits (its
+`Budget`).
 """
 
 import re
@@ -48,10 +49,12 @@ from .failover import (
 )
 from .redis_cluster import ANY_NODE, MAX_REDIRECTS, Route, get_router
 
-# The limit per batch. Normal responses are short, and redis-py parses long, fragmented lines slowly.
+# The maximum size of the responses to one batch. Normal responses are short, and redis-py parses long,
+# fragmented lines slowly.
 MAX_RESPONSE_BYTES: Final = 262_144
-# Every Redis server accepts values of this size. Trusting a size error below it would let a malicious server
-# cause the batch to be resent once for each event.
+# Every Redis server accepts values of this size, so a "too large" error is trusted only for larger records.
+# Each such error makes the app resend the rest of the batch, which a malicious server could otherwise trigger
+# once for each event.
 MIN_BULK_LIMIT_BYTES: Final = 1_048_576
 # How long replicas have to acknowledge a batch.
 REPLICATION_TIMEOUT_MS: Final = 1_000
@@ -69,8 +72,8 @@ _FAILURES_BY_CLASS: Final[Mapping[type[RedisError], Failure]] = {
 }
 _ERROR_CODES: Final = {"WRONGTYPE": "target_missing", "MISCONF": "unavailable", "NOREPLICAS": "unavailable"}
 _WAIT_DENIED: Final = Failure("unauthorized", WAIT_DENIED)
-_NUMBER: Final = re.compile("[0-9]{1,4}").fullmatch
-_ENTRY_ID: Final = re.compile(rb"[0-9]{1,20}-[0-9]{1,20}").fullmatch
+_is_number: Final = re.compile("[0-9]{1,4}").fullmatch
+_is_entry_id: Final = re.compile(rb"[0-9]{1,20}-[0-9]{1,20}").fullmatch
 
 
 class RedisConnection(Connection):
@@ -103,7 +106,10 @@ class RedisConnection(Connection):
         return self.stream
 
     def _discover_nodes(self) -> None:
-        """Ask for the other nodes while this one is available. Redirects also work if the request fails."""
+        """Ask this node for the cluster's other nodes, so that they are known if this node fails later.
+
+        If the request fails, nodes are still learned from redirects.
+        """
         router, bytes_left = get_router(get_cluster(self._place)), self._budget.bytes_left
         if not router.start_discovery():
             return
@@ -116,7 +122,7 @@ class RedisConnection(Connection):
             raise
         except (TooMuchData, ConnectionError):  # Some proxies disconnect after an unknown command.
             is_open = False
-        self._budget.bytes_left = bytes_left
+        self._budget.bytes_left = bytes_left  # The list of nodes does not count toward the batch's limit.
         if not is_open:
             self.close()
             self.connect()
@@ -131,7 +137,7 @@ class RedisConnection(Connection):
 
     def send_commands(self, commands: Sequence[tuple[object, ...]]) -> None:
         """Send pipelined commands. Call `read_reply()` once for each of them."""
-        # The server may have sent an error before it disconnected.
+        # Ignore a disconnection here, so that an error that the server sent first can still be read.
         with suppress(BrokenPipeError, ConnectionResetError):
             for chunk in self.pack_commands(commands):
                 self.stream.sendall(chunk)
@@ -152,8 +158,8 @@ def _build_xadd(place: Place, record: Record) -> tuple[object, ...]:
         "content-type": record.media_type,
         "data": record.body,
     }
-    flat = [part for pair in fields.items() for part in pair]
-    return "XADD", record.named(place.path), "NOMKSTREAM", "*", *flat
+    names_and_values = [part for pair in fields.items() for part in pair]
+    return "XADD", record.named(place.path), "NOMKSTREAM", "*", *names_and_values
 
 
 def _parse_xadd_reply(reply: object) -> AttemptResult:
@@ -162,7 +168,7 @@ def _parse_xadd_reply(reply: object) -> AttemptResult:
         return refused(*_classify_error(reply))
     if reply is None:
         return refused("target_missing", "no_stream")
-    if isinstance(reply, bytes) and _ENTRY_ID(reply):
+    if isinstance(reply, bytes) and _is_entry_id(reply):
         return stored({"entry": reply.decode()})
     return refused("invalid_response", "entry_id")
 
@@ -172,7 +178,11 @@ def _classify_error(error: RedisError) -> Failure:
         return Failure("target_missing", "db")
     if str(error).startswith("Protocol error: unauthenticated"):  # Long commands require a login.
         return _FAILURES_BY_CLASS[AuthenticationError]
-    matches = (_FAILURES_BY_CLASS[kind] for kind in type(error).__mro__ if kind in _FAILURES_BY_CLASS)
+    matches = (
+        _FAILURES_BY_CLASS[error_class]
+        for error_class in type(error).__mro__
+        if error_class in _FAILURES_BY_CLASS
+    )
     code = str(error).partition(" ")[0]
     return next(matches, None) or Failure(
         _ERROR_CODES.get(code, "unavailable"), code if code in _ERROR_CODES else ""
@@ -196,7 +206,7 @@ class RedisStreams(Broker):
         if not path:
             raise InvalidValue("url", say("must name a stream: …/orders"))
         for name, value in options.items():
-            if not _NUMBER(value):
+            if not _is_number(value):
                 raise InvalidValue("url", say("has the option {name}, which must be a number", name=name))
 
     def send(
@@ -204,7 +214,7 @@ class RedisStreams(Broker):
     ) -> None:
         """Add all records.
 
-        With the `replicas` option, they succeed only once that many replicas have them.
+        With the `replicas` option, a record succeeds only after that many replicas have stored it.
         """
         budget.bytes_left = MAX_RESPONSE_BYTES
         _Batch(self, self._connections, place, results=results, budget=budget).send(records)
@@ -249,15 +259,15 @@ class _Batch:
                 if route.node is None:
                     self._cluster.run(self._broker, self._budget, partial(self._send_to, route, group))
                 else:
-                    self._send_to_owner(route, group, route.node)
+                    self._send_to_slot_owner(route, group, route.node)
         for index in self._routes:
             self._results.setdefault(index, refused("unavailable", "MOVED"))
 
-    def _send_to_owner(self, route: Route, records: Mapping[int, Record], node: Node) -> None:
+    def _send_to_slot_owner(self, route: Route, records: Mapping[int, Record], node: Node) -> None:
         if node in self._node_failures:  # The cluster has not promoted a replica yet.
             self._results.update(dict.fromkeys(records, self._node_failures[node]))
             return
-        # An unresponsive node must leave time for the others.
+        # Use only half of the remaining time, so that an unresponsive node leaves time for the other nodes.
         with limit_time(self._budget, self._budget.seconds_left() / 2):
             try:
                 self._send_to(route, records, node)
@@ -296,13 +306,16 @@ class _Batch:
         self, connection: RedisConnection, records: Mapping[int, Record], *, is_asking: bool
     ) -> bool:
         """Add the records. Return False if the server disconnected because a record was too large."""
-        place, replicas = self._place, int(self._place.options.get("replicas", 0))
+        place, required_replicas = self._place, int(self._place.options.get("replicas", 0))
         prefix = [("ASKING",)] if is_asking else []
         commands = [each for record in records.values() for each in (*prefix, _build_xadd(place, record))]
         connection.send_commands(
-            [*commands, ("WAIT", replicas, REPLICATION_TIMEOUT_MS)] if replicas else commands
+            [*commands, ("WAIT", required_replicas, REPLICATION_TIMEOUT_MS)]
+            if required_replicas
+            else commands
         )
-        outcomes = dict[int, AttemptResult]() if replicas else self._results
+        # With the `replicas` option, results are kept separately until WAIT has confirmed the replication.
+        outcomes = dict[int, AttemptResult]() if required_replicas else self._results
         for index, record in records.items():
             if is_asking:
                 connection.read_reply()  # If ASKING is denied, XADD is redirected again.
@@ -311,15 +324,15 @@ class _Batch:
                 self._results[index] = refused("payload_too_large", "proto-max-bulk-len")
                 return False
             if isinstance(reply, ReadOnlyError | ClusterDownError) and "not served" not in str(reply):
-                raise reply  # This node is a replica or is cut off from its cluster, so another one is tried.
-            if isinstance(reply, AskError):
+                raise reply  # This node is a replica or is cut off from its cluster, so try another node.
+            if isinstance(reply, AskError):  # MovedError is a subclass of AskError.
                 self._routes[index] = self._router.follow(record.named(place.path), reply, connection.node)
             else:
                 outcomes[index] = _parse_xadd_reply(reply)
-        if replicas:
-            acknowledged = connection.read_reply()
-            if not isinstance(acknowledged, int) or acknowledged < replicas:
-                is_denied = isinstance(acknowledged, NoPermissionError)
+        if required_replicas:
+            acknowledged_count = connection.read_reply()
+            if not isinstance(acknowledged_count, int) or acknowledged_count < required_replicas:
+                is_denied = isinstance(acknowledged_count, NoPermissionError)
                 unreplicated = refused(*_WAIT_DENIED) if is_denied else refused("unavailable", "NOREPLICAS")
                 outcomes = {
                     index: unreplicated if result.ok else result for index, result in outcomes.items()

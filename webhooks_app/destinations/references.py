@@ -1,4 +1,7 @@
-"""Replace the secret references in an endpoint's configuration just before it is used."""
+"""Replace the secret references in an endpoint's configuration just before it is used.
+
+A secret reference is the name of a secret in an external store. It is saved instead of the secret itself.
+"""
 
 import math
 from collections.abc import Iterator
@@ -18,9 +21,11 @@ from .secret_resolver import Resolver
 
 
 def resolve_config(config: EndpointConfig, now: float) -> Steps[EndpointConfig]:
-    """Return the configuration with its secrets as of a Unix time. Raise CredentialError if one is missing.
+    """Return a copy of the configuration in which each reference is replaced with its secret.
 
-    Secrets that are not cached are awaited outside the worker's loop.
+    Signing keys that have expired by `now` (a Unix time) are left out. Secrets that are not cached are looked
+    up in a thread, so that the worker's event loop is not blocked. Raises CredentialError if a secret is
+    unavailable.
     """
     if config.secret_scope is None:
         return config
@@ -28,7 +33,8 @@ def resolve_config(config: EndpointConfig, now: float) -> Steps[EndpointConfig]:
         return _substitute(config, Resolver(config.secret_scope, config.url, None), now)
     except NotCachedError:
         resolver = Resolver(config.secret_scope, config.url, monotonic() + TIMEOUT_SECONDS)
-    # All calls share one owner, so that a stalled secret store leaves most threads to the brokers.
+    # One owner can use only a share of the threads. All lookups have the same owner, so that a stalled secret
+    # store cannot occupy the threads that deliveries to brokers need.
     resolved: EndpointConfig = yield BlockingCall(
         "secret-resolver", partial(_substitute, config, resolver, now)
     )
@@ -36,7 +42,7 @@ def resolve_config(config: EndpointConfig, now: float) -> Steps[EndpointConfig]:
 
 
 def load_resolved_keys(alias: str, endpoint: Endpoint, now: datetime) -> list[SigningKey]:
-    """Load an endpoint's valid signing keys, and wait for any referenced ones. Raise CredentialError."""
+    """Load an endpoint's valid signing keys, and look up any that are references. Raise CredentialError."""
     keys = load_keys(alias, endpoint, now)
     if not any(isinstance(each.key, ReferencedKey) for each in keys):
         return keys
@@ -57,12 +63,12 @@ def _substitute(config: EndpointConfig, resolver: Resolver, now: float) -> Endpo
     if client is not None:
         secret = replace(resolver, url=client.token_url).resolve(client.client_secret, "client_secret")
         client = replace(client, client_secret=secret)
-    secret_headers = {value: resolver.resolve(value, "header") for value in config.sealed}
+    secret_headers = {value: resolver.resolve(value, "header") for value in config.secret_values}
     return replace(
         config,
         keys=tuple(_resolve_active_keys(config, resolver, now)),
         headers=tuple((name, secret_headers.get(value, value)) for name, value in config.headers),
-        sealed=tuple(secret_headers.values()),
+        secret_values=tuple(secret_headers.values()),
         oauth=client,
         login=resolve_login(config.login, resolver),
         secret_scope=None,
@@ -70,7 +76,11 @@ def _substitute(config: EndpointConfig, resolver: Resolver, now: float) -> Endpo
 
 
 def _resolve_active_keys(config: EndpointConfig, resolver: Resolver, now: float) -> Iterator[Key]:
-    """Resolve the signing keys. A replaced key that is missing is skipped, so that a rotation fixes it."""
+    """Resolve the signing keys that have not expired.
+
+    A key that a rotation has replaced is skipped if its secret is missing or invalid, so that rotating the
+    secret repairs the endpoint. An outage of the secret store is always raised.
+    """
     for key in config.keys:
         if key.until <= now:
             continue

@@ -17,7 +17,8 @@ from .aws import AWS, serialize_record
 from .broker import Place, Record, stored
 
 MAX_BUFFER_SECONDS: Final = 3_600
-# In both the envelope and CloudEvents, the UTC timestamp comes before the data.
+# Finds the hour of an event. The first match is the event's own UTC timestamp, because that field comes
+# before the data in both the default format and CloudEvents.
 _HOUR: Final = re.compile(rb'"(?:time|occurred_at)":"(\d{4})-(\d\d)-(\d\d)T(\d\d)')
 # Raw line breaks occur only between JSON tokens, so they can safely be replaced with spaces.
 _NEWLINES_TO_SPACES: Final = bytes.maketrans(b"\r\n", b"  ")
@@ -57,7 +58,7 @@ class S3(AWS):
         lines = [
             serialize_record(record, requires_json=True).translate(_NEWLINES_TO_SPACES) for record in records
         ]
-        name = "/".join(
+        object_key = "/".join(
             [
                 *filter(None, [prefix.strip("/")]),
                 *_get_hour_path(lines),
@@ -67,12 +68,12 @@ class S3(AWS):
         body = b"".join([line + b"\n" for line in lines])
         response = client.put_object(
             Bucket=bucket,
-            Key=name,
+            Key=object_key,
             Body=body,
             ContentType="application/x-ndjson",
             ContentMD5=b64encode(md5(body, usedforsecurity=False).digest()).decode(),
         )
-        receipt = {"object": name, "etag": response["ETag"].strip('"')}
+        receipt = {"object": object_key, "etag": response["ETag"].strip('"')}
         return [stored({**receipt, "line": number}) for number in range(1, len(lines) + 1)]
 
 

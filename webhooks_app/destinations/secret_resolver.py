@@ -1,4 +1,7 @@
-"""Resolve secret references with the function in the SECRET_RESOLVER setting."""
+"""Resolve secret references with the function in the SECRET_RESOLVER setting.
+
+A secret reference is the name of a secret in an external store. It is saved instead of the secret itself.
+"""
 
 import logging
 import re
@@ -50,14 +53,17 @@ def _call_resolver(reference: SecretReference) -> str:
     return value.rstrip("\r\n")  # Secrets that are read from files usually end with a line break.
 
 
-cache: Final = CredentialCache(_call_resolver, seconds=CACHE_SECONDS, outage=RESOLVER_UNAVAILABLE)
+cache: Final = CredentialCache(
+    _call_resolver, cache_seconds=CACHE_SECONDS, outage_detail=RESOLVER_UNAVAILABLE
+)
 
 
 @dataclass(frozen=True, slots=True)
 class Resolver:
     """Resolves the references of one endpoint or subscription. Literal values are returned unchanged.
 
-    The methods raise the exceptions of `CredentialCache.get()`, which also describes `deadline`.
+    `deadline` is the `monotonic()` time until which a lookup can wait. If it is None, only cached secrets are
+    returned. The methods raise the same exceptions as `CredentialCache.get()`.
     """
 
     scope: SecretScope
@@ -65,26 +71,28 @@ class Resolver:
     deadline: float | None
 
     def resolve(self, text: str, purpose: str) -> str:
-        """Return the secret for a decrypted value."""
+        """Return the secret that a decrypted value refers to, or the value if it is not a reference."""
         if not is_stored_reference(text):
             return text
         prefix, reference = parse_stored_reference(text, self.scope, purpose, self.url)
         value, pattern = prefix + cache.get(reference, self.deadline), _PATTERN_BY_PURPOSE.get(purpose)
+        # The secret must not be empty or too long, and must be valid for its purpose.
         if not len(prefix) < len(value) <= MAX_CREDENTIAL_LENGTH or (
             pattern and not pattern.fullmatch(value)
         ):
             raise CredentialError(SECRET_INVALID)
         return value
 
-    def resolve_key(self, signing: SigningKey) -> SigningKey:
-        """Replace a placeholder with its shared signing secret."""
-        if not isinstance(signing.key, ReferencedKey):
-            return signing
-        text, schemes = self.resolve(signing.key.text, "signing_secret").strip(), get_schemes()
-        accepts_text = [name in schemes and schemes[name].accepts_text_secret for name in signing.schemes]
-        # Standard Webhooks libraries decode a `whsec_` secret, so they cannot use one as plain text.
+    def resolve_key(self, signing_key: SigningKey) -> SigningKey:
+        """If a signing key is a reference, return a copy that holds the secret. Otherwise, return the key."""
+        if not isinstance(signing_key.key, ReferencedKey):
+            return signing_key
+        text, schemes = self.resolve(signing_key.key.text, "signing_secret").strip(), get_schemes()
+        accepts_text = [name in schemes and schemes[name].accepts_text_secret for name in signing_key.schemes]
+        # Standard Webhooks libraries always decode a `whsec_` secret. Such a secret can therefore be used as
+        # plain text only if all of the key's schemes accept plain text.
         may_be_text = all(accepts_text) if text.startswith(Secret.PREFIX) else any(accepts_text)
         try:
-            return replace(signing, key=parse_shared_secret(text) if may_be_text else Secret.parse(text))
+            return replace(signing_key, key=parse_shared_secret(text) if may_be_text else Secret.parse(text))
         except SecretError:
             raise CredentialError(SECRET_INVALID) from None

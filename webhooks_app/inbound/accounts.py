@@ -1,4 +1,8 @@
-"""Look up provider accounts and verify requests with their secrets."""
+"""Look up provider accounts and verify requests with their secrets.
+
+A provider is a service that sends webhooks to you, such as Stripe. An account is one entry of the
+INBOUND_SECRETS setting, which holds the secrets for a provider and, optionally, for one tenant.
+"""
 
 import logging
 
@@ -12,12 +16,16 @@ from .providers import PROVIDERS, CertificateUnavailable, InboundRequest, Provid
 logger = logging.getLogger("webhooks_app.inbound")
 
 
-def find_account(provider: str, tenant: str | None) -> Account | None:
+def find_account(provider_name: str, tenant: str | None) -> Account | None:
     """Return the account for a provider and an optional tenant, or None if none is configured."""
-    name, settings = provider if tenant is None else f"{provider}/{tenant}", current().INBOUND_SECRETS
-    if not isinstance(settings, str):
-        return settings.get(name)
-    config = import_string(settings)(provider, tenant)
+    name, setting = (
+        provider_name if tenant is None else f"{provider_name}/{tenant}",
+        current().INBOUND_SECRETS,
+    )
+    # The setting is either a dict of accounts or the dotted path of a function that looks one up.
+    if not isinstance(setting, str):
+        return setting.get(name)
+    config = import_string(setting)(provider_name, tenant)
     return None if config is None else parse_account(name, config)
 
 

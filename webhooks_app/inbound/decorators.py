@@ -28,10 +28,12 @@ View = Callable[..., Any]
 def webhook(keys: Keys, *, source: Source | None = None, **options: Any) -> Callable[[View], View]:
     """Decorate a synchronous or asynchronous view that receives webhooks.
 
-    The parsed body is available as `request.event`. The view is not called for a request with an invalid
-    signature (401) or for a duplicate event (200). It runs in the transaction that records the event ID. If
-    it raises an exception or returns a status other than 2xx, that transaction is rolled back, so that the
-    sender's next attempt is handled.
+    The parsed body is available as `request.event`. A request with an invalid signature gets a 401 response,
+    and a duplicate event gets a 200 response. In both cases, the view is not called.
+
+    The view runs in the transaction that records the event ID. If the view raises an exception or returns a
+    status other than 2xx, that transaction is rolled back, so that the sender's next attempt is not treated
+    as a duplicate.
 
     Args:
         keys: The secrets or public keys, or a function that returns them for a request.
@@ -44,7 +46,7 @@ def webhook(keys: Keys, *, source: Source | None = None, **options: Any) -> Call
         check_keys(keys, options.get("schemes", STANDARD))
 
     def decorate(view: View) -> View:
-        return _Receiver(view, view, keys, source, options).as_view()
+        return _WebhookView(view, view, keys, source, options).as_view()
 
     return decorate
 
@@ -61,17 +63,19 @@ class WebhookMixin:
     @classmethod
     def as_view(cls, *args: Any, **initkwargs: Any) -> Any:
         """Return the view function, which requires neither a login nor a CSRF token."""
-        return _exempt(super().as_view(*args, **initkwargs))  # type: ignore[misc]
+        return _mark_exempt(super().as_view(*args, **initkwargs))  # type: ignore[misc]
 
     def dispatch(self, request: HttpRequest, *args: Any, **kwargs: Any) -> Any:
         """Handle the event if its signature is valid and it is not a duplicate."""
         view = super().dispatch  # type: ignore[misc]
-        receiver = _Receiver(view, type(self), self.webhook_keys, self.webhook_source, self.webhook_options)
-        return receiver.as_view()(request, *args, **kwargs)
+        webhook_view = _WebhookView(
+            view, type(self), self.webhook_keys, self.webhook_source, self.webhook_options
+        )
+        return webhook_view.as_view()(request, *args, **kwargs)
 
 
 @dataclass(frozen=True, slots=True, repr=False)
-class _Receiver:
+class _WebhookView:
     view: View
     # The function or class from which the default source name is derived.
     named_after: Any
@@ -84,19 +88,22 @@ class _Receiver:
             return self._receive(request, args, kwargs)
 
         async def receive_async(request: HttpRequest, *args: Any, **kwargs: Any) -> Any:
-            # A thread holds the transaction. Django runs the view's queries in that same thread.
+            # Transactions are synchronous, so `_receive()` runs in a thread. Django runs the async view's
+            # queries in that same thread, which puts them inside the transaction.
             return await sync_to_async(self._receive)(request, args, kwargs)
 
         is_async = iscoroutinefunction(self.view) or getattr(
             get_view_instance(self.view), "view_is_async", False
         )
-        return _exempt(wraps(self.view)(receive_async if is_async else receive))
+        return _mark_exempt(wraps(self.view)(receive_async if is_async else receive))
 
     @sensitive_variables()
     def _receive(self, request: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
         options = {"method": request.method, "url": request.build_absolute_uri(), **self.options}
         try:
-            request.webhook = verify(request.body, request.headers, _resolve(self.keys, request), **options)
+            request.webhook = verify(
+                request.body, request.headers, _resolve_option(self.keys, request), **options
+            )
             request.event = _parse_body(request.body)
         except VerificationError as error:
             return JsonResponse({"code": error.code, "detail": str(error)}, status=401)
@@ -108,31 +115,34 @@ class _Receiver:
 
     def _source_name(self, request: HttpRequest, args: tuple[Any, ...], kwargs: dict[str, Any]) -> SourceName:
         if self.source:
-            return build_explicit_name(_resolve(self.source, request))
-        # The path stands for the captured arguments, which a converter can turn into arbitrary objects.
+            return build_explicit_name(_resolve_option(self.source, request))
+        # If the keys depend on the request, the URL's arguments identify the sender. The path is used instead
+        # of the arguments, because a path converter can turn them into arbitrary objects.
         sender = (request.path_info if args or kwargs else "") if callable(self.keys) else None
         return build_default_name(self.named_after, request, sender)
 
     def _call_view(self, alias: str, call: Callable[[], Any]) -> Any:
         """Call the view, applying ATOMIC_REQUESTS inside the transaction that records the event.
 
-        Other databases must commit first. Otherwise, the sender's retry after a failed commit would be
-        discarded as a duplicate.
+        The transactions on other databases must commit before the event ID does. Otherwise, if one of those
+        commits failed, the sender's retry would be discarded as a duplicate.
         """
-        excluded = {alias, *getattr(self.view, "_non_atomic_requests", ())}
-        atomic = (name for name, database in connections.settings.items() if database["ATOMIC_REQUESTS"])
-        others = [name for name in atomic if name not in excluded]
+        excluded_aliases = {alias, *getattr(self.view, "_non_atomic_requests", ())}
+        atomic_aliases = (
+            name for name, database in connections.settings.items() if database["ATOMIC_REQUESTS"]
+        )
+        other_aliases = [name for name in atomic_aliases if name not in excluded_aliases]
         with ExitStack() as stack:
-            for name in others:
+            for name in other_aliases:
                 stack.enter_context(transaction.atomic(using=name))
-            response = _wait_for(call())
+            response = _await_if_needed(call())
             if not 200 <= response.status_code < 300:
-                for name in (alias, *others):
+                for name in (alias, *other_aliases):
                     transaction.set_rollback(True, using=name)
             return response
 
 
-def _exempt(view: Any) -> View:
+def _mark_exempt(view: Any) -> View:
     """Exempt a view from CSRF checks, `LoginRequiredMiddleware` and Django's per-request transactions."""
     view.csrf_exempt = True
     view.login_required = False
@@ -140,11 +150,11 @@ def _exempt(view: Any) -> View:
     return view  # type: ignore[no-any-return]
 
 
-def _resolve(option: Any, request: HttpRequest) -> Any:
-    return _wait_for(option(request)) if callable(option) else option
+def _resolve_option(option: Any, request: HttpRequest) -> Any:
+    return _await_if_needed(option(request)) if callable(option) else option
 
 
-def _wait_for(result: Any) -> Any:
+def _await_if_needed(result: Any) -> Any:
     async def wait() -> Any:
         return await result
 
@@ -166,5 +176,6 @@ def _record_event(alias: str, name: SourceName, event_id: str) -> bool:
             events.create(source=name.current, event_id=event_id)
     except IntegrityError:
         return False
-    # The read follows the write because SQLite cannot wait for a write lock once a transaction has read.
+    # The previous name is checked after the insert, because SQLite cannot wait for a write lock in a
+    # transaction that has already read.
     return name.previous is None or not events.filter(source=name.previous, event_id=event_id).exists()

@@ -1,6 +1,7 @@
 """Parse form bodies that are stored as bytes.
 
-Django's parsers need a request and apply the site-wide size limit, which inbound email often exceeds.
+Django's parsers are not used, because they need a request and apply the site-wide size limit, which inbound
+email often exceeds.
 """
 
 import json
@@ -25,7 +26,7 @@ def is_form(content_type: str) -> bool:
 
 
 def has_form_body(body: bytes, content_type: str) -> bool:
-    """Return whether a body is a form. Clients such as curl also label JSON as a form by default."""
+    """Return whether a body is a form. The body is checked because curl labels JSON as a form."""
     return is_form(content_type) and not body.startswith(b"{")
 
 
@@ -44,7 +45,10 @@ def parse_fields(body: bytes, content_type: str, names: Collection[str] | None =
 
 
 def parse_data(body: bytes, content_type: str) -> dict[str, Any]:
-    """Return a form's text fields, merged with the JSON object that GitHub and Slack send as `payload`."""
+    """Return a form's text fields.
+
+    GitHub and Slack send a JSON object in a single field named `payload`. That object's fields are included.
+    """
     fields = parse_fields(body, content_type)
     try:
         data = json.loads(fields["payload"]) if fields.keys() == {"payload"} else None

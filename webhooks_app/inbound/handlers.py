@@ -17,7 +17,7 @@ from .forms import has_form_body, parse_data, parse_files
 from .legacy import BATCH
 from .proofs import Proof, get_proof
 
-# The key of the signed query string in `InboundEvent.headers`. It is not a valid header name.
+# The key of the signed query string in `InboundEvent.headers`. The colon prevents a clash with a real header.
 QUERY_KEY = ":query"
 
 
@@ -25,7 +25,7 @@ QUERY_KEY = ":query"
 class InboundWebhook:
     """An event from a provider, as it is passed to handlers.
 
-    In tests, create one with only `provider`, `type` and `body`.
+    In tests, you can create an instance with only `provider`, `type` and `body`.
 
     Attributes:
         type: The provider's name for the event type.
@@ -68,7 +68,7 @@ Handler = Callable[[InboundWebhook], object]
 
 
 @dataclass(frozen=True, slots=True)
-class _Entry:
+class _Registration:
     provider: str
     types: tuple[str, ...]
     handler: Handler
@@ -83,14 +83,15 @@ def _matches(pattern: str, event_type: str) -> bool:
     return fnmatchcase(event_type, "*".join(glob.escape(part) for part in pattern.split("*")))
 
 
-_entries: list[_Entry] = []
+_entries: list[_Registration] = []
 
 
 def webhook_handler(provider: str, *types: str) -> Callable[[Handler], Handler]:
     """Register a function that handles a provider's webhooks.
 
     The handler runs in a worker, at least once per event. Matching handlers are called in the order in which
-    they were registered. If one raises an exception, all of them are retried, for up to three days.
+    they were registered. If any handler raises an exception, the event is retried with all of its handlers,
+    for up to three days.
 
     Args:
         provider: The provider's name in the URL and in INBOUND_SECRETS, such as `stripe`.
@@ -105,7 +106,7 @@ def webhook_handler(provider: str, *types: str) -> Callable[[Handler], Handler]:
             raise ConfigurationError(
                 f"{get_handler_name(handler)} is asynchronous; handlers must be synchronous"
             )
-        entry = _Entry(provider, types, handler)
+        entry = _Registration(provider, types, handler)
         if entry not in _entries:
             _entries.append(entry)
         return handler
@@ -114,9 +115,11 @@ def webhook_handler(provider: str, *types: str) -> Callable[[Handler], Handler]:
 
 
 def match_handlers(webhook: InboundWebhook, legacy: str = "") -> Iterator[tuple[Handler, InboundWebhook]]:
-    """Yield each matching handler with its argument.
+    """Yield each matching handler with the copy of the event to pass to it.
 
-    A handler that received a `legacy` event in version 0.2.0 still receives it, with the same kind of body.
+    `legacy` is set for an event to which release 0.2.0 of this app gave an empty type (see `inbound.legacy`).
+    A handler that matches the empty type still receives such an event, with the same kind of body as in that
+    release.
     """
     for entry in _entries:
         argument = replace(webhook, headers=dict(webhook.headers), query=dict(webhook.query))
@@ -124,6 +127,7 @@ def match_handlers(webhook: InboundWebhook, legacy: str = "") -> Iterator[tuple[
         if legacy and entry.matches(webhook.provider, ""):
             yield entry.handler, argument if matches_type else replace(argument, type="")
         elif matches_type:
+            # A BATCH event is stored as an array of one item. The slice removes the brackets.
             yield entry.handler, replace(argument, body=webhook.body[1:-1]) if legacy == BATCH else argument
 
 

@@ -1,7 +1,8 @@
 """Claim inbound events, call their handlers and record the outcome.
 
-A claim is a conditional UPDATE, so only one worker holds an event at a time. If that worker dies, the claim
-expires and the event is processed again.
+A worker claims an event by storing a random token in its `claim` field, which is valid until `next_at`. The
+UPDATE is conditional, so only one worker holds an event at a time. If that worker dies, the claim expires and
+the event is processed again.
 """
 
 import logging
@@ -72,7 +73,8 @@ def process_event(alias: str, event: InboundEvent) -> None:
             break
     if not error:
         state = InboundEvent.State.PROCESSED if handlers else InboundEvent.State.IGNORED
-        # An ignored event keeps the problem found on arrival, which can explain why no handler matched.
+        # If no handler matched, keep the error that was recorded when the event arrived, such as a missing
+        # type. That error can explain why the event was ignored.
         _finish_event(alias, event, state, error="" if handlers else event.error)
         return
     delay = get_retry_delay(STANDARD, event.attempts - 1, random())

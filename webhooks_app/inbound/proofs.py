@@ -11,7 +11,7 @@ from enum import StrEnum
 
 
 class Proof(StrEnum):
-    """The outcome of a message or payment that a verified event confirms."""
+    """The outcome that a provider's event reports, such as a delivered message or a paid invoice."""
 
     DELIVERED = "delivered"
     FAILED = "failed"
@@ -42,8 +42,11 @@ PROOFS: dict[str, dict[str, Proof]] = {
 
 
 def get_proof(provider: str, event_type: str, tenant: str | None = None) -> Proof:
-    """Return the outcome that an event type confirms. A custom name inherits the entries of its scheme."""
-    # The providers import the HTTP client and the cryptography library.
+    """Return the outcome that an event type confirms.
+
+    An account with a custom name also uses the entries of the built-in provider in its `scheme`.
+    """
+    # These imports are deferred because the providers load the HTTP client and the cryptography library.
     from .accounts import find_account
     from .providers import PROVIDERS
 

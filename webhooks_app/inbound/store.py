@@ -27,6 +27,7 @@ _COLUMN_TYPES: Final = get_column_types(
     InboundEvent,
     "provider, tenant_id, event_id, type, body, headers, state, attempts, repeats, error, fingerprint",
 )
+# `repeats` is the number of duplicates that were received for an event.
 _COUNT_DUPLICATE_SQL: Final = """ON CONFLICT (event_id, provider, tenant_id)
 DO UPDATE SET repeats = webhooks_app_inboundevent.repeats + 1"""
 
@@ -35,7 +36,7 @@ def parse_events(provider: Provider, request: InboundRequest) -> list[ProviderEv
     """Return the events of a verified request, or one untyped event if the body cannot be interpreted."""
     try:
         return provider.events(request)
-    except Exception as error:  # The request is authentic, and the provider may never send it again.
+    except Exception as error:  # Keep the request, because it is authentic and may never be sent again.
         problem = f"The body has an unexpected format ({type(error).__name__})."
         logger.warning("An inbound webhook is stored without a type. %s", problem)
         event_id = next(
@@ -61,16 +62,20 @@ def store_request(
         return
     alias, account = current().DATABASE, (provider_name, tenant or "")
     rows = InboundEvent.objects.using(alias).filter(provider=provider_name, tenant_id=tenant or "")
+    # An earlier copy of such a request may be stored as one event, instead of one row for each of its events.
     may_be_stored_whole = any(event.problem or event.legacy == BATCH for event in events)
     if may_be_stored_whole and record_if_duplicate_request(rows, provider, request):
         return
-    marker = {LEGACY_KEY: events[0].legacy} if events[0].legacy else {}
-    headers = json.dumps(select_headers(provider, request) | marker)
+    legacy_marker = {LEGACY_KEY: events[0].legacy} if events[0].legacy else {}
+    headers = json.dumps(select_headers(provider, request) | legacy_marker)
     needs_transaction = len(events) > 1 or events[0].fingerprint
     while True:
         assigned = assign_ids(rows, provider, request, events)
         # A fixed order prevents a deadlock between two requests that contain the same events.
-        values = [(*account, key, *_build_columns(assigned[key], headers)) for key in sorted(assigned)]
+        values = [
+            (*account, storage_id, *_build_columns(assigned[storage_id], headers))
+            for storage_id in sorted(assigned)
+        ]
         with transaction.atomic(using=alias) if needs_transaction else nullcontext():
             with open_cursor(alias) as tx:
                 tx.insert("webhooks_app_inboundevent", _COLUMN_TYPES, values, suffix=_COUNT_DUPLICATE_SQL)
@@ -96,4 +101,5 @@ def select_headers(provider: Provider, request: InboundRequest) -> dict[str, str
 
 def _build_columns(event: ProviderEvent, headers: str) -> tuple[object, ...]:
     event_type, state = escape_unprintable(str(event.type))[:MAX_TYPE_LENGTH], InboundEvent.State.PENDING
+    # The values follow the order of _COLUMN_TYPES. The two zeros are `attempts` and `repeats`.
     return event_type, event.body, headers, state, 0, 0, event.problem, event.fingerprint or None

@@ -18,7 +18,9 @@ if TYPE_CHECKING:
 
 
 def verify(body: bytes, headers: Mapping[str, str], keys: str | Sequence[str], **options: Any) -> "Received":
-    """Verify that a request was signed with one of the keys in the last five minutes, and return it.
+    """Verify that a request was signed with one of the keys in the last five minutes.
+
+    Return a `Received` object that describes the verified request.
 
     Args:
         body: The raw request body, before any parsing.
@@ -37,7 +39,10 @@ def verify(body: bytes, headers: Mapping[str, str], keys: str | Sequence[str], *
 
 
 def receipt_for(body: bytes, headers: Mapping[str, str], secret: str) -> dict[str, Any]:
-    """Return a signed receipt. POST it to the sender's `/v1/receipts` after you have stored the event."""
+    """Return a signed receipt, with which a receiver confirms that it has received an event.
+
+    POST the receipt to the sender's `/v1/receipts` after you have stored the event.
+    """
     from ..core.receipts import SCHEME, Receipt, sign_receipt
     from ..core.signing.keys import parse_shared_secret
 

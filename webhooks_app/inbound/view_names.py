@@ -17,10 +17,11 @@ DIGEST_LENGTH: Final = 24
 
 @dataclass(frozen=True, slots=True)
 class SourceName:
-    """The scope in which an event ID is unique."""
+    """The value of `ReceivedEvent.source` for a view. An event ID is handled once per source name."""
 
     current: str
-    # The name that version 0.2.0 used, if it differs. It is only read, to recognize retries after an upgrade.
+    # The name that release 0.2.0 of this app used, if it differs. Nothing is stored under this name any more.
+    # It is only looked up, to recognize a sender's retries after an upgrade.
     previous: str | None = None
 
 
@@ -35,23 +36,25 @@ def build_default_name(view: Any, request: HttpRequest, sender: str | None) -> S
 
     Args:
         view: A function, the result of `as_view()`, a view class, or a bound method of a view.
-        request: Its URL pattern distinguishes views that share a dotted path, such as closures.
-        sender: Distinguishes the senders of a view that looks up its keys for each request.
+        request: The current request. Its URL pattern distinguishes views that share a dotted path, such as
+            closures.
+        sender: Identifies the sender if the view looks up its keys for each request, because two senders can
+            use the same event ID. It is None if the view has fixed keys.
     """
-    previous = f"{view.__module__}.{getattr(view, '__qualname__', '')}"[-MAX_SOURCE_LENGTH:]
+    previous_name = f"{view.__module__}.{getattr(view, '__qualname__', '')}"[-MAX_SOURCE_LENGTH:]
     view_class = _get_view_class(view)
-    path, is_unique = _get_dotted_path(view_class or view)
+    path, is_path_unique = _get_dotted_path(view_class or view)
     match = request.resolver_match
     if view_class and (_has_arguments(view) or (match and _has_arguments(match.func))):
-        is_unique = False
-    if is_unique and view_class is None and sender is None and path == previous:
+        is_path_unique = False
+    if is_path_unique and view_class is None and sender is None and path == previous_name:
         return SourceName(path)
-    route = "" if is_unique else match.route if match else request.path
-    return SourceName(_append_digest(path, route, sender or ""), previous)
+    route = "" if is_path_unique else match.route if match else request.path
+    return SourceName(_append_digest(path, route, sender or ""), previous_name)
 
 
 def get_view_instance(view: Any) -> Any:
-    """Return the instance of a bound method, also through `method_decorator()`, or None."""
+    """Return the instance that a method is bound to, or None. `method_decorator()` is unwrapped first."""
     while view is not None and not hasattr(view, "__self__"):
         view = view.func if isinstance(view, partial) else getattr(view, "__wrapped__", None)
     return getattr(view, "__self__", None)

@@ -2,6 +2,9 @@
 
 `send()` is not overridden, so tools that patch `HTTPAdapter.send` keep working. The adapter overrides the
 methods that would read the environment, use proxies, reload the CA bundle or collect cookies.
+
+A guarded connection connects only to validated addresses. It also enforces the attempt's time and byte
+limits, which a `Budget` holds.
 """
 
 import http.client
@@ -36,16 +39,17 @@ _STATUS_LINE = re.compile(rb"(HTTP/1\.[0-9]) ([1-9][0-9]{2})(?: ([^\r\n]*))?\r?\
 
 
 class BudgetedReader(io.BufferedReader):
-    """A reader that charges each line to the budget, because many short lines are expensive to parse.
+    """A reader that counts each line toward the byte limit, because many short lines are slow to parse.
 
-    A bare CR is replaced with a space (RFC 9112 2.2). The header parser would treat it as a line break.
+    A bare CR is replaced with a space (RFC 9112 2.2). Otherwise, the header parser would treat the CR as a
+    line break.
     """
 
     def readline(self, size: int | None = -1) -> bytes:
         """Return the next line, up to `size` bytes."""
         line = super().readline(size)
-        sockets.get_budget().charge_minimum()
-        if line.count(b"\r") > line.endswith(b"\r\n"):
+        sockets.get_budget().charge_overhead()
+        if line.count(b"\r") > line.endswith(b"\r\n"):  # The line has a CR other than that of its final CRLF.
             return line[:-2].replace(b"\r", b" ") + line[-2:]
         return line
 
@@ -59,7 +63,7 @@ class StrictResponse(http.client.HTTPResponse):
         self.fp = BudgetedReader(self.fp.detach())
 
     def _read_status(self) -> tuple[str, int, str]:
-        """Return the first final status, or a 100 or 101 status, which the callers handle."""
+        """Skip interim responses, except for 100 and 101, which http.client handles itself."""
         while True:
             version, status, reason = self._read_status_line()
             if not 102 <= status <= 199:
@@ -86,11 +90,12 @@ class GuardedConnection(HTTPConnection):
     """A connection that uses only validated addresses and enforces the attempt's budget on its socket."""
 
     response_class = StrictResponse
-    # The `monotonic()` deadlines for reusing the connection and for establishing it.
+    # The `monotonic()` time after which the connection is too old to be reused.
     reusable_until = 0.0
+    # The `monotonic()` deadline for the TCP connection and the TLS handshake together.
     _connect_deadline = 0.0
     _peer: str | None = None
-    _pending: list[bytes] | None = None
+    _write_buffer: list[bytes] | None = None
     _request_headers: Mapping[Any, str]
 
     def _new_conn(self) -> GuardedSocket:
@@ -123,11 +128,15 @@ class GuardedConnection(HTTPConnection):
         return super().is_connected
 
     def request(self, method: str, url: str, *args: Any, **kwargs: Any) -> None:
-        """Send the headers and the body in one write, using the original path, which urllib3 re-encodes."""
+        """Send the headers and the body in one write.
+
+        The `url` argument is ignored, because urllib3 has re-encoded it. The original path is sent instead.
+        """
         budget = sockets.get_budget()
         if self.sock is None:
             self.connect()
         else:
+            # If this attempt had opened the connection, `_new_conn()` would have set `budget.peer`.
             budget.reused = budget.peer is None
             budget.peer = self._peer
         if not isinstance(self.sock, GuardedSocket):
@@ -135,10 +144,10 @@ class GuardedConnection(HTTPConnection):
             raise RuntimeError("urllib3 opened a connection that bypasses the address guard")
         self.sock.budget = budget
         budget.phase = sockets.SEND
-        self._pending, self._request_headers = [], budget.headers
+        self._write_buffer, self._request_headers = [], budget.headers
         super().request(method, budget.path, *args, **kwargs)
-        pending, self._pending = b"".join(self._pending), None
-        self.sock.sendall(pending)
+        data, self._write_buffer = b"".join(self._write_buffer), None
+        self.sock.sendall(data)
         budget.phase = sockets.WAIT
 
     def putheader(self, header: str | bytes, *values: Any) -> None:
@@ -151,10 +160,10 @@ class GuardedConnection(HTTPConnection):
 
     def send(self, data: Any) -> None:
         """Buffer the data while `request()` is running."""
-        if self._pending is None:
+        if self._write_buffer is None:
             super().send(data)
         else:
-            self._pending.append(bytes(data))
+            self._write_buffer.append(bytes(data))
 
 
 class GuardedTLSConnection(GuardedConnection, HTTPSConnection):
@@ -185,14 +194,14 @@ for _name in ("urllib3.connection", "urllib3.connectionpool"):
 PoolKey = tuple[str, str, int, Certificates | None]
 
 # How often unused pools are removed.
-_SWEEP_INTERVAL_SECONDS = 10.0
+_EVICTION_INTERVAL_SECONDS = 10.0
 
 
 class IdleConnections:
     """A LIFO queue of one host's idle connections. List operations are atomic, so it needs no lock.
 
-    The queue starts empty, whereas urllib3's queue is filled with None, which is slow. Expired connections
-    are closed so that a busy host does not keep its peak number of connections.
+    This queue starts empty. urllib3 fills its own queue with None placeholders, which is slow. Expired
+    connections are closed so that a busy host does not keep its peak number of connections.
     """
 
     def __init__(self, maxsize: int) -> None:
@@ -208,7 +217,7 @@ class IdleConnections:
         self._connections.append(connection)
         oldest = next(iter(self._connections), connection)
         if oldest.reusable_until < monotonic():
-            # Another thread took the connection and will find that it has expired.
+            # ValueError means that another thread took the connection. That thread will see that it expired.
             with suppress(ValueError):
                 self._connections.remove(oldest)
                 oldest.close()
@@ -242,8 +251,9 @@ class GuardedTLSPool(HTTPSConnectionPool):
 class GuardedPools(PoolManager):
     """The connection pools of one transport.
 
-    At the limit, the least recently used pool is evicted. A pool is also evicted when all its connections
-    have expired. An evicted pool closes its connections once no attempt uses it.
+    When there are more than `options.pools` pools, the least recently used pool is evicted. A pool is also
+    evicted when all its connections have expired. An evicted pool closes its connections when the last
+    attempt that uses the pool has finished.
     """
 
     def __init__(self, options: NetOptions) -> None:
@@ -251,33 +261,33 @@ class GuardedPools(PoolManager):
         self.pool_classes_by_scheme = {"http": GuardedPool, "https": GuardedTLSPool}
         self._options = options
         self._last_used_at: dict[PoolKey, float] = {}
-        self._next_sweep = 0.0
-        self._sweep_lock = Lock()
+        self._next_eviction_at = 0.0
+        self._eviction_lock = Lock()
 
     def get_pool(self, target: Target, certificates: Certificates | None = None) -> HTTPConnectionPool:
         """Get or create the pool for a target. Each set of certificates has a separate pool."""
         key = (target.scheme, target.host, target.port, certificates)
         now = monotonic()
         self._last_used_at[key] = now
-        if now >= self._next_sweep and self._sweep_lock.acquire(blocking=False):
+        if now >= self._next_eviction_at and self._eviction_lock.acquire(blocking=False):
             try:
-                self._sweep(now)
+                self._evict_unused_pools(now)
             finally:
-                self._sweep_lock.release()
+                self._eviction_lock.release()
         pool = self.pools.get(key)  # type: ignore[call-overload]
         return pool or self.connection_from_pool_key(key, self._build_pool_arguments(target, certificates))  # type: ignore[arg-type]
 
     def _build_pool_arguments(self, target: Target, certificates: Certificates | None) -> dict[str, Any]:
-        context = {"scheme": target.scheme, "host": target.host, "port": target.port}
+        arguments = {"scheme": target.scheme, "host": target.host, "port": target.port}
         if target.scheme == "https":
-            context["ssl_context"] = get_client_context(self._options.ca_bundle, certificates)
-        return context | self.connection_pool_kw
+            arguments["ssl_context"] = get_client_context(self._options.ca_bundle, certificates)
+        return arguments | self.connection_pool_kw
 
-    def _sweep(self, now: float) -> None:
-        self._next_sweep = now + _SWEEP_INTERVAL_SECONDS
-        oldest = now - self._options.conn_max_age
-        for key, used in list(self._last_used_at.items()):
-            if used < oldest:
+    def _evict_unused_pools(self, now: float) -> None:
+        self._next_eviction_at = now + _EVICTION_INTERVAL_SECONDS
+        cutoff = now - self._options.conn_max_age
+        for key, last_used_at in list(self._last_used_at.items()):
+            if last_used_at < cutoff:
                 self._last_used_at.pop(key, None)
                 self.pools.pop(key, None)  # type: ignore[call-overload]
 

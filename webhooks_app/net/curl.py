@@ -37,57 +37,66 @@ logger = logging.getLogger("webhooks_app.net")
 _URL_CACHE_SIZE: Final = 4_096
 # These entries stop libcurl from adding its default headers.
 _SUPPRESSED_HEADERS: Final = ("Accept:", "Expect:")
-_EVENTS: Final = {
+_EPOLL_MASKS: Final = {
     pycurl.POLL_IN: select.EPOLLIN,
     pycurl.POLL_OUT: select.EPOLLOUT,
     pycurl.POLL_INOUT: select.EPOLLIN | select.EPOLLOUT,
 }
 # pycurl has no constant for this option.
 _SUPPRESS_CONNECT_HEADERS: Final = 265
-# The limit per response or handshake. Every event costs CPU time, even if it carries little data.
+# The maximum number of epoll events on a socket during one response or handshake. Every event costs CPU time,
+# even if it carries little data.
 MAX_SOCKET_EVENTS: Final = 1_024
 
 
 # The transfer that opened a socket, its serial number at that time, and the host.
 SocketOrigin: TypeAlias = tuple[Transfer, int, HostState]
-# Older versions of pycurl cannot call the callback once the handle that opened the socket is idle or closed,
-# so the socket would leak. There libcurl closes sockets itself, and a host's connection count can be too
-# high, which only delays the DNS lookup until libcurl asks for a new socket.
+# Before 7.49.1, pycurl cannot call the close-socket callback once the handle that opened the socket is idle
+# or closed, so the socket would leak. With those versions, the callback is not set and libcurl closes sockets
+# itself. A host's connection count can then be too high. The only effect is that the DNS lookup is delayed
+# until libcurl asks for a new socket.
 USE_CLOSE_CALLBACK = tuple(map(int, re.findall(r"\d+", pycurl.version.split()[0]))) >= (7, 49, 1)
 
 
 class Loop:
-    """An event loop that sends requests in the thread that calls `run()`. Only `call()` is thread-safe."""
+    """An event loop that sends requests in the thread that calls `run()`. Only `call()` is thread-safe.
+
+    Attributes:
+        open: The number of requests that have been started and have not finished.
+        pid: The ID of the process that created the loop.
+    """
 
     def __init__(self, options: NetOptions) -> None:
         self.open, self.pid = 0, os.getpid()
         self._options = options
-        self._target = lru_cache(maxsize=_URL_CACHE_SIZE)(self._validate_url)
+        self._get_target = lru_cache(maxsize=_URL_CACHE_SIZE)(self._validate_url)
         self._transfers: dict[pycurl.Curl, Transfer] = {}
         self._idle_transfers: list[Transfer] = []
         # The transfers that have received their response headers in this iteration.
         self._headers_received: list[Transfer] = []
-        self._active: set[Transfer] = set()
+        self._active_transfers: set[Transfer] = set()
         self._hosts: dict[Hashable, HostState] = {}
-        self._opened: dict[int, SocketOrigin] = {}
+        self._socket_origins: dict[int, SocketOrigin] = {}
         # The number of events on each socket during its current request.
         self._event_counts: defaultdict[int, int] = defaultdict(int)
-        # By endpoint owner. An expensive handshake temporarily blocks the owner's new TLS connections.
+        # The time until which each endpoint owner cannot open TLS connections, after an expensive handshake.
         self._tls_blocked_until: dict[str, float] = {}
         # A heap of the deadlines for DNS lookups and response bodies.
         self._deadlines: list[tuple[float, int, int, Transfer]] = []
         self._calls: deque[Callable[[], None]] = deque()
-        # The event masks that libcurl wants and that epoll has. Idle connections stay registered.
         self._poll = select.epoll()
-        self._wanted, self._watched = dict[int, int](), dict[int, int]()
-        self._reader, self._writer = socket.socketpair()
-        for each in (self._reader, self._writer):
+        # The event masks, by socket, that libcurl has requested and that are registered with epoll. The
+        # socket of an idle connection stays registered although libcurl requests no events for it.
+        self._requested_masks, self._registered_masks = dict[int, int](), dict[int, int]()
+        # `call()` wakes the loop by writing to this socket pair.
+        self._wakeup_reader, self._wakeup_writer = socket.socketpair()
+        for each in (self._wakeup_reader, self._wakeup_writer):
             each.setblocking(False)
             # Otherwise, the socket could be collected before `__del__()` runs and emit a ResourceWarning.
             finalize(self, each.close).atexit = False
-        self._poll.register(self._reader.fileno(), select.EPOLLIN)
+        self._poll.register(self._wakeup_reader.fileno(), select.EPOLLIN)
         self._timer_at: float | None = None
-        # The socket that libcurl is processing and the start time, for the watchdog.
+        # The socket that libcurl is processing, and when it started. The watchdog thread reads this.
         self.active_socket: tuple[int, float] | None = None
         watchdog.watch_loop(self)
         self._multi, self._multi_created_at = self._new_multi(), monotonic()
@@ -99,19 +108,20 @@ class Loop:
         multi.setopt(pycurl.M_MAXCONNECTS, self._options.pools * self._options.per_host)
         return multi
 
-    def start(self, request: Request, done: ResultCallback) -> None:
-        """Start a request. `run()` calls `done` with the result."""
+    def start(self, request: Request, on_result: ResultCallback) -> None:
+        """Start a request. `run()` calls `on_result` with the result."""
         if not self.open and monotonic() - self._multi_created_at > self._options.conn_max_age:
-            # Drop the idle connections, which would stay open. libcurl closes them without callbacks.
+            # Replace the multi handle to close its idle connections, which would otherwise stay open. libcurl
+            # does not call the close-socket callback for them, so their state is cleared here.
             self._multi.close()
-            for state in (self._hosts, self._opened, self._watched):
+            for state in (self._hosts, self._socket_origins, self._registered_masks):
                 state.clear()
             self._multi, self._multi_created_at = self._new_multi(), monotonic()
         transfer = self._idle_transfers.pop() if self._idle_transfers else self._new_transfer()
-        transfer.begin(request, done, self._options)
+        transfer.begin(request, on_result, self._options)
         self.open += 1
         try:
-            transfer.target = self._target(request.url)
+            transfer.target = self._get_target(request.url)
             headers = prepare_headers(request)
         except Refused as blocked:
             self._fail(transfer, Failure(blocked.code, blocked.rule))
@@ -119,6 +129,7 @@ class Loop:
         except BadRequestError as error:
             self._fail(transfer, Failure("invalid_url", error.detail))
             return
+        # libcurl omits a header that is written as "Name:". The syntax for an empty value is "Name;".
         transfer.header_lines = [
             f"{name}: {value}" if value else f"{name};" for name, value in headers.items()
         ]
@@ -152,7 +163,7 @@ class Loop:
         """Wake the loop and make it call `function`. This method is thread-safe."""
         self._calls.append(function)
         with suppress(OSError):  # The socket is closed, or full of pending wake-ups.
-            self._writer.send(b"x")
+            self._wakeup_writer.send(b"x")
 
     def close(self) -> None:
         """Close all connections and release the loop's resources."""
@@ -162,11 +173,11 @@ class Loop:
         for transfer in self._idle_transfers:
             transfer.handle.close()
         self._poll.close()
-        self._reader.close()
-        self._writer.close()
+        self._wakeup_reader.close()
+        self._wakeup_writer.close()
 
     def __del__(self) -> None:
-        """Close the connections when the loop's thread has exited."""
+        """Close the connections. A loop is garbage collected after its thread has exited."""
         self.close()
 
     def _get_host(self, transfer: Transfer) -> HostState:
@@ -176,7 +187,7 @@ class Loop:
         return host
 
     def _evict_idle_host(self, host: HostState) -> None:
-        if not host.connections and not host.busy:
+        if not host.connections and not host.active_requests:
             self._hosts.pop(host.key, None)
 
     def _validate_url(self, url: str) -> Target:
@@ -188,8 +199,8 @@ class Loop:
             self._headers_received.append, get_proxy(options.proxy) if options.proxy else None
         )
         self._transfers[transfer.handle] = transfer
-        age, bundle = int(options.conn_max_age), tls.get_ca_bundle(options.ca_bundle)
-        fixed: dict[int, Any] = {
+        max_age_seconds, bundle = int(options.conn_max_age), tls.get_ca_bundle(options.ca_bundle)
+        fixed_options: dict[int, Any] = {
             pycurl.HEADERFUNCTION: transfer.on_header_line,
             pycurl.WRITEFUNCTION: transfer.on_body_chunk,
             pycurl.OPENSOCKETFUNCTION: partial(self._open_socket, transfer),
@@ -208,22 +219,30 @@ class Loop:
             pycurl.SSLVERSION: pycurl.SSLVERSION_TLSv1_2,
             pycurl.SSL_CIPHER_LIST: tls.CIPHERS,
             pycurl.HTTP_VERSION: pycurl.CURL_HTTP_VERSION_2TLS,
-            **({pycurl.MAXAGE_CONN: age, pycurl.MAXLIFETIME_CONN: age} if age else {pycurl.FORBID_REUSE: 1}),
+            **(
+                {pycurl.MAXAGE_CONN: max_age_seconds, pycurl.MAXLIFETIME_CONN: max_age_seconds}
+                if max_age_seconds
+                else {pycurl.FORBID_REUSE: 1}
+            ),
         }
-        for setopt, value in fixed.items():
-            transfer.handle.setopt(setopt, value)
-        # Unset the other option, or libcurl would also trust its built-in certificate authorities.
-        used, unused = pycurl.CAINFO, pycurl.CAPATH
+        for option, value in fixed_options.items():
+            transfer.handle.setopt(option, value)
+        # CAINFO takes a file, and CAPATH takes a directory. The unused option must be unset, or libcurl would
+        # also trust its built-in certificate authorities.
+        used_option, unused_option = pycurl.CAINFO, pycurl.CAPATH
         if os.path.isdir(bundle):
-            used, unused = unused, used
-        transfer.handle.unsetopt(unused)
-        transfer.handle.setopt(used, bundle)
+            used_option, unused_option = unused_option, used_option
+        transfer.handle.unsetopt(unused_option)
+        transfer.handle.setopt(used_option, bundle)
         return transfer
 
     def _resolve_host(self, transfer: Transfer) -> None:
         """Start the DNS lookup. The request is sent once the addresses are validated."""
-        serial, wait = transfer.serial, min(self._options.dns_timeout, transfer.request.total_timeout)
-        self._set_deadline(transfer, wait)
+        serial, timeout_seconds = (
+            transfer.serial,
+            min(self._options.dns_timeout, transfer.request.total_timeout),
+        )
+        self._set_deadline(transfer, timeout_seconds)
 
         def on_resolved(lookup: Future[LookupResult]) -> None:
             self.call(partial(self._handle_dns_result, transfer, serial, lookup))
@@ -256,29 +275,29 @@ class Loop:
         except (pycurl.error, ValueError):  # An invalid request must not stop the loop.
             self._fail(transfer, Failure("invalid_url", "refused_by_libcurl"))
             return
-        self._get_host(transfer).busy += 1
-        self._active.add(transfer)
+        self._get_host(transfer).active_requests += 1
+        self._active_transfers.add(transfer)
         transfer.is_added = True
         self._multi.add_handle(transfer.handle)
 
     def _configure_handle(self, transfer: Transfer) -> None:
         """Set the libcurl options for the request."""
         request, target, setopt = transfer.request, transfer.target, transfer.handle.setopt
-        remaining = request.total_timeout
+        seconds_left = request.total_timeout
         if transfer.addresses:
             addresses = ",".join(format_host(each) for each in transfer.addresses)
             setopt(pycurl.RESOLVE, [f"{target.host}:{target.port}:{addresses}"])
             if self._options.proxy:
                 self._get_host(transfer).tunnel_address = choose_address(transfer.addresses)
-            remaining = max(0.001, remaining - (monotonic() - transfer.started))
+            seconds_left = max(0.001, seconds_left - (monotonic() - transfer.started))
         # Setting options takes time, and consecutive requests usually have the same values.
-        settings = (request.url, request.method, remaining, request.connect_timeout, transfer.is_retry)
+        settings = (request.url, request.method, seconds_left, request.connect_timeout, transfer.is_retry)
         if transfer.applied_settings != settings:
             transfer.applied_settings = settings
             setopt(pycurl.URL, target.url)
             setopt(pycurl.CUSTOMREQUEST, request.method)
             setopt(pycurl.FRESH_CONNECT, int(transfer.is_retry))
-            setopt(pycurl.TIMEOUT_MS, int(remaining * 1000) or 1)
+            setopt(pycurl.TIMEOUT_MS, int(seconds_left * 1000) or 1)
             setopt(pycurl.CONNECTTIMEOUT_MS, int(request.connect_timeout * 1000) or 1)
         if self._options.proxy:
             # Reused connections need this too, because libcurl matches them by tunnel address.
@@ -297,47 +316,54 @@ class Loop:
     def _handle_events(self, events: list[tuple[int, int]]) -> None:
         """Let libcurl process the sockets that are ready."""
         cpu_time = thread_time()
-        for fd, kind in events:
-            if fd == self._reader.fileno():
+        for fd, event_mask in events:
+            if fd == self._wakeup_reader.fileno():
                 with suppress(BlockingIOError):
-                    while self._reader.recv(4096):
+                    while self._wakeup_reader.recv(4096):
                         pass
                 continue
-            if fd not in self._wanted:  # An idle connection was closed or received unexpected data.
-                if self._watched.pop(fd, None) is not None:
+            if fd not in self._requested_masks:  # An idle connection was closed or received unexpected data.
+                if self._registered_masks.pop(fd, None) is not None:
                     self._poll.unregister(fd)
                 continue
-            ready = (pycurl.CSELECT_IN if kind & ~select.EPOLLOUT else 0) | (
-                pycurl.CSELECT_OUT if kind & select.EPOLLOUT else 0
+            ready = (pycurl.CSELECT_IN if event_mask & ~select.EPOLLOUT else 0) | (
+                pycurl.CSELECT_OUT if event_mask & select.EPOLLOUT else 0
             )
             self._event_counts[fd] += 1
-            opened = self._opened.get(fd)
+            origin = self._socket_origins.get(fd)
             if self._event_counts[fd] > MAX_SOCKET_EVENTS:
-                self._abort_connection(fd, opened, "too_large")
+                self._abort_connection(fd, origin, "too_large")
                 continue
             self.active_socket = fd, monotonic()
             self._multi.socket_action(fd, ready)
             self.active_socket = None
-            before, cpu_time = cpu_time, thread_time()
-            if cpu_time - before > tls.MAX_HANDSHAKE_CPU_SECONDS:
+            previous_cpu_time, cpu_time = cpu_time, thread_time()
+            if cpu_time - previous_cpu_time > tls.MAX_HANDSHAKE_CPU_SECONDS:
                 self._abort_connection(
-                    fd, opened, "too_costly", pause=(cpu_time - before) * tls.PENALTY_FACTOR
+                    fd,
+                    origin,
+                    "too_costly",
+                    block_seconds=(cpu_time - previous_cpu_time) * tls.PENALTY_FACTOR,
                 )
 
     def _abort_connection(
-        self, fd: int, opened: SocketOrigin | None, reason: str, *, pause: float = 0.0
+        self, fd: int, origin: SocketOrigin | None, reason: str, *, block_seconds: float = 0.0
     ) -> None:
-        """Abort the requests on an expensive connection. A handshake also blocks its owner for `pause`."""
-        opener, serial, _ = opened or (None, 0, None)
+        """Abort the requests on a connection that has used too much CPU time or caused too many events.
+
+        If the connection was in its TLS handshake, the endpoint owner also cannot open new TLS connections
+        for `block_seconds`.
+        """
+        opener, serial, _ = origin or (None, 0, None)
         if opener is not None and opener.serial == serial and opener.is_added and not opener.status:
             if opener.target.scheme == "https" and not opener.handle.getinfo(pycurl.APPCONNECT_TIME):
-                self._tls_blocked_until[opener.request.owner] = monotonic() + pause
+                self._tls_blocked_until[opener.request.owner] = monotonic() + block_seconds
                 opener.failure = Failure("tls", f"handshake_{reason}")
             else:
                 opener.failure = Failure("invalid_response", reason)
             self._finish_transfer(opener, pycurl.E_OPERATION_TIMEDOUT, "")
             return
-        for transfer in list(self._active):
+        for transfer in list(self._active_transfers):
             if transfer.handle.getinfo(pycurl.ACTIVESOCKET) == fd:
                 transfer.failure = Failure("invalid_response", reason)
                 self._finish_transfer(transfer, pycurl.E_OPERATION_TIMEDOUT, "")
@@ -352,7 +378,12 @@ class Loop:
                 self._finish_transfer(self._transfers[handle], code, message)
 
     def _finish_transfer(self, transfer: Transfer, code: int, message: str) -> None:
-        if code and (transfer.needs_connection or transfer.was_stale(code)) and not transfer.addresses:
+        # If the request was meant to reuse a connection and could not, restart it with a DNS lookup.
+        if (
+            code
+            and (transfer.needs_connection or transfer.was_connection_stale(code))
+            and not transfer.addresses
+        ):
             self._remove_handle(transfer)
             transfer.is_retry = transfer.was_sent
             transfer.reset_for_retry()
@@ -365,6 +396,7 @@ class Loop:
             result = OutOfResources()
         if transfer.is_added:
             if transfer.target.scheme == "https":
+                # The value 3 is libcurl's constant CURL_HTTP_VERSION_2_0.
                 transfer.host.is_multiplexed = transfer.handle.getinfo(pycurl.INFO_HTTP_VERSION) >= 3
                 # An HTTP/2 socket stays in use, so each completed request resets its event count.
                 if transfer.host.is_multiplexed and not code:
@@ -377,13 +409,13 @@ class Loop:
         else:  # The handle is discarded so that no other request uses its certificates.
             del self._transfers[transfer.handle]
             transfer.handle.close()
-        transfer.done(result)
+        transfer.on_result(result)
 
     def _remove_handle(self, transfer: Transfer) -> None:
         self._multi.remove_handle(transfer.handle)
-        transfer.host.busy -= 1
+        transfer.host.active_requests -= 1
         self._evict_idle_host(transfer.host)
-        self._active.discard(transfer)
+        self._active_transfers.discard(transfer)
         transfer.is_added = False
 
     def _open_socket(self, transfer: Transfer, purpose: int, address: Any) -> int:
@@ -397,7 +429,7 @@ class Loop:
             self._untrack_socket(fd)  # libcurl may have closed an earlier socket with this number.
             host = transfer.host
             host.connections += 1
-            self._opened[fd] = transfer, transfer.serial, host
+            self._socket_origins[fd] = transfer, transfer.serial, host
         return fd
 
     def _close_socket(self, fd: int) -> int:
@@ -406,29 +438,29 @@ class Loop:
         return 0
 
     def _untrack_socket(self, fd: int) -> None:
-        self._watched.pop(fd, None)
-        opened = self._opened.pop(fd, None)
-        if opened is not None:
-            _, _, host = opened
+        self._registered_masks.pop(fd, None)
+        origin = self._socket_origins.pop(fd, None)
+        if origin is not None:
+            _, _, host = origin
             host.connections -= 1
             self._evict_idle_host(host)
 
-    def _watch_socket(self, kind: int, fd: int, multi: Any, data: Any) -> None:
+    def _watch_socket(self, action: int, fd: int, multi: Any, data: Any) -> None:
         """Update a socket's epoll registration. This is libcurl's socket callback."""
-        if kind == pycurl.POLL_REMOVE:
+        if action == pycurl.POLL_REMOVE:
             self._event_counts.pop(fd, None)
-            self._wanted.pop(fd, None)
-            if not USE_CLOSE_CALLBACK and self._watched.pop(fd, None) is not None:
+            self._requested_masks.pop(fd, None)
+            if not USE_CLOSE_CALLBACK and self._registered_masks.pop(fd, None) is not None:
                 with suppress(OSError):
                     self._poll.unregister(fd)
             return
-        wanted = self._wanted[fd] = _EVENTS[kind]
-        watched = self._watched.get(fd)
-        if watched is None:
-            self._poll.register(fd, wanted)
-        elif watched != wanted:
-            self._poll.modify(fd, wanted)
-        self._watched[fd] = wanted
+        requested = self._requested_masks[fd] = _EPOLL_MASKS[action]
+        registered = self._registered_masks.get(fd)
+        if registered is None:
+            self._poll.register(fd, requested)
+        elif registered != requested:
+            self._poll.modify(fd, requested)
+        self._registered_masks[fd] = requested
 
     def _set_timer(self, milliseconds: int) -> None:
         self._timer_at = None if milliseconds < 0 else monotonic() + milliseconds / 1000
@@ -459,14 +491,14 @@ class CurlTransport:
 
     def __init__(self, options: NetOptions) -> None:
         self._options = options
-        self._threads = threading.local()
+        self._thread_state = threading.local()
 
     def post(self, request: Request) -> AttemptResult:
         """Send one request. Network errors are returned in the result.
 
         Raises OutOfResources if a local problem prevents the request from being sent.
         """
-        loop, results = self._loop(), list[AttemptResult | OutOfResources]()
+        loop, results = self._get_loop(), list[AttemptResult | OutOfResources]()
         loop.start(request, results.append)
         while not results:
             loop.run(1.0)
@@ -477,12 +509,12 @@ class CurlTransport:
 
     def close(self) -> None:
         """Close the idle connections of this thread. The transport stays usable."""
-        loop = self._threads.__dict__.pop("loop", None)
-        if loop is not None and self._threads.pid == os.getpid():
+        loop = self._thread_state.__dict__.pop("loop", None)
+        if loop is not None and self._thread_state.pid == os.getpid():
             loop.close()
 
-    def _loop(self) -> Loop:
-        state = self._threads.__dict__
+    def _get_loop(self) -> Loop:
+        state = self._thread_state.__dict__
         if state.get("pid") != os.getpid():
             state.pop("loop", None)
             state["pid"] = os.getpid()

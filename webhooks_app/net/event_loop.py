@@ -1,6 +1,7 @@
-"""Run an asyncio client library from synchronous code, on one guarded socket.
+"""Run an asyncio client library from synchronous code, on one socket that has time and byte limits.
 
-The loop gives the library a socket that is already connected, and opens no other connection. It runs only
+The socket is a `GuardedSocket`, which enforces the limits of the current operation (its `Budget`). The loop
+gives the library this socket, which is already connected, and opens no other connection. The loop runs only
 during `run()`, in the calling thread, so an idle connection needs no thread.
 """
 
@@ -14,7 +15,7 @@ from typing import Any, Final, TypeVar
 from .sockets import MAX_READ_BYTES, Budget, DeadlineExceeded, GuardedSocket
 from .tls import GuardedTLSSocket
 
-# A task can suppress its cancellation or start another task while it is canceled.
+# Tasks are canceled repeatedly, because a task can suppress its cancellation or start another task.
 _MAX_CANCEL_ROUNDS: Final = 20
 
 T = TypeVar("T")
@@ -27,11 +28,11 @@ class GuardedLoop(asyncio.SelectorEventLoop):
         encrypt: Upgrades the socket when the library starts TLS.
 
     Attributes:
-        error: The first error of the connection, which cannot be used afterward.
+        error: The first error that occurred on the connection. Once this is set, the connection is unusable.
     """
 
     def __init__(self, stream: GuardedSocket, encrypt: Callable[[GuardedSocket], GuardedSocket]) -> None:
-        # A forked child would share an epoll instance with its parent, but poll() has no kernel state.
+        # The loop uses poll() instead of epoll, because a forked child would share its parent's epoll object.
         super().__init__(selectors.PollSelector())
         self.stream, self._encrypt = stream, encrypt
         self.error: BaseException | None = None
@@ -73,7 +74,7 @@ class GuardedLoop(asyncio.SelectorEventLoop):
         self.stop()
 
     def shut_down(self) -> None:
-        """Close the socket without writing to it, which is also safe in a forked child, and end all tasks."""
+        """Close the socket and cancel all tasks. Nothing is written, so this is safe in a forked child."""
         if self.is_closed() or self.is_running():
             return
         if self._transport is not None:
@@ -82,7 +83,7 @@ class GuardedLoop(asyncio.SelectorEventLoop):
         for _ in range(_MAX_CANCEL_ROUNDS):
             if not (tasks := asyncio.all_tasks(self)):
                 break
-            # One iteration comes first, so that no task is canceled before its coroutine has started.
+            # Calling stop() first runs the loop exactly once, so every task starts before it is canceled.
             self.stop()
             self._run_until_stopped()
             for task in tasks:
@@ -93,7 +94,7 @@ class GuardedLoop(asyncio.SelectorEventLoop):
         if not _has_running_loop():
             self.run_forever()
             return
-        # A thread can run only one loop, and a notebook, for example, already has one.
+        # This thread is already running a loop, as in a Jupyter notebook, so another thread must be used.
         with ThreadPoolExecutor(1) as executor:
             executor.submit(self.run_forever).result()
 
@@ -107,7 +108,7 @@ def _has_running_loop() -> bool:
 
 
 class _Transport(asyncio.Transport):
-    """A transport whose reads are charged to the budget and whose writes block until its deadline."""
+    """A transport whose reads count toward the byte limit. Its writes can block until the deadline."""
 
     def __init__(self, loop: GuardedLoop, protocol: asyncio.Protocol) -> None:
         super().__init__()
@@ -131,7 +132,8 @@ class _Transport(asyncio.Transport):
         if self._is_closed:
             return
         try:
-            # The server may have sent an error before it disconnected. The next read reports either of them.
+            # Ignore a disconnection here, because the server may have sent an error message first. The next
+            # read reports that message or the disconnection.
             with suppress(BrokenPipeError, ConnectionResetError):
                 self._loop.stream.sendall(data)
         except OSError as error:

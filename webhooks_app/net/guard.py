@@ -1,7 +1,10 @@
 """SSRF protection: resolve host names and validate their addresses.
 
-Addresses are validated for each new connection, and only a validated address is used. The check at
-registration only gives early feedback (rule R13).
+Addresses are validated for each new connection, and only a validated address is used. The check that runs
+when an endpoint is registered only gives the user early feedback, because DNS records can change afterward.
+
+The rule numbers, such as R12, are listed in docs/reference/settings.md. A target's `seeds` are the hosts that
+its URL lists. Only a broker URL can list more than one host.
 """
 
 import os
@@ -45,18 +48,20 @@ def validate_url(url: str, options: NetOptions) -> Target:
 def check_registration(url: str, options: NetOptions) -> Target:
     """Validate a URL and its current addresses when an endpoint is created or changed.
 
-    Raises Refused, or ResolutionError if a name does not resolve. All hosts share one `dns_timeout`.
+    The DNS lookups for all hosts in the URL must finish within one `dns_timeout`.
+
+    Raises Refused if the SSRF rules block the URL, or ResolutionError if a host name does not resolve.
     """
     target = validate_url(url, options)
-    remaining = options.dns_timeout
-    deadline = monotonic() + remaining
+    seconds_left = options.dns_timeout
+    deadline = monotonic() + seconds_left
     for seed in target.seeds:
         try:
-            resolve_and_validate(seed.host, options, timeout=remaining)
+            resolve_and_validate(seed.host, options, timeout=seconds_left)
         except (Refused, ResolutionError) as error:
             error.seed_host = seed.host if target.other_hosts else ""
             raise
-        remaining = max(0.0, deadline - monotonic())
+        seconds_left = max(0.0, deadline - monotonic())
     return target
 
 
@@ -77,9 +82,9 @@ def start_lookup(host: str, options: NetOptions) -> "Future[LookupResult]":
     addresses = get_static_addresses(host, options.static_hosts)
     if addresses is None:
         return _resolver.start_lookup(host)
-    known: Future[LookupResult] = Future()
-    known.set_result(LookupResult(addresses))
-    return known
+    finished_lookup: Future[LookupResult] = Future()
+    finished_lookup.set_result(LookupResult(addresses))
+    return finished_lookup
 
 
 def validate_lookup(host: str, lookup_result: "LookupResult", options: NetOptions) -> list[str]:
@@ -105,8 +110,8 @@ def _validate_addresses(host: str, resolved_addresses: Iterable[str], options: N
 def is_local_address(address: str) -> bool:
     """Return whether an address belongs to this machine.
 
-    The kernel uses the destination as the source address only if it is local. Connecting a datagram socket
-    reveals the source address without sending a packet.
+    The kernel chooses the destination address as the source address only if the destination is local.
+    Connecting a datagram socket reveals the source address without sending a packet.
     """
     with _open_socket(socket.AF_INET if ip_address(address).version == 4 else socket.AF_INET6) as probe:
         try:
@@ -150,7 +155,10 @@ def resolve(host: str, *, timeout: float, static_hosts: StaticHosts = ()) -> tup
 
 @lru_cache(maxsize=1024)
 def get_static_addresses(host: str, static_hosts: StaticHosts) -> tuple[str, ...] | None:
-    """Return the static addresses of a lowercase name, or None. The longest matching suffix is used."""
+    """Return the addresses that `static_hosts` lists for a lowercase host name, or None.
+
+    An exact entry is preferred. Otherwise, the longest matching `*.suffix` entry is used.
+    """
     table = {name.lower(): addresses for name, addresses in static_hosts}
     if host in table:
         return table[host]
@@ -185,7 +193,7 @@ class Resolver:
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._open: dict[str, Future[LookupResult]] = {}
+        self._pending_lookups: dict[str, Future[LookupResult]] = {}
         self._channel: pycares.Channel | None = None
 
     def wait_for(self, host: str, timeout: float) -> tuple[str, ...]:
@@ -203,7 +211,7 @@ class Resolver:
     def start_lookup(self, host: str) -> Future[LookupResult]:
         """Return the pending lookup for a host, or start one. Raises OutOfResources."""
         with self._lock:
-            lookup = self._open.get(host)
+            lookup = self._pending_lookups.get(host)
             return self._send_query(host) if lookup is None or lookup.done() else lookup
 
     def _send_query(self, host: str) -> Future[LookupResult]:
@@ -216,10 +224,10 @@ class Resolver:
         lookup: Future[LookupResult] = Future()
 
         def on_result(result: pycares.AddrInfoResult | None, error: int | None) -> None:
-            # Later callers start a new query. Taking the lock here could deadlock, because its holder may be
-            # waiting for this thread.
-            if self._open.get(host) is lookup:
-                self._open.pop(host, None)
+            # Remove the finished lookup, so that later callers start a new query. The lock is not taken here,
+            # because the thread that holds the lock may be waiting for this thread, which would deadlock.
+            if self._pending_lookups.get(host) is lookup:
+                self._pending_lookups.pop(host, None)
             if result is None:
                 name = pycares.errno.errorcode.get(error or 0, "")
                 lookup.set_result(LookupResult(failure=_ERROR_DETAILS.get(name, "failed")))
@@ -232,7 +240,7 @@ class Resolver:
                 self._channel = pycares.Channel(timeout=INITIAL_DNS_TIMEOUT_SECONDS, tries=MAX_DNS_TRIES)
             except pycares.AresError as error:
                 raise OutOfResources from error
-        self._open[host] = lookup
+        self._pending_lookups[host] = lookup
         self._channel.getaddrinfo(f"{host}.", None, type=socket.SOCK_STREAM, callback=on_result)
         return lookup
 
@@ -241,7 +249,7 @@ _resolver = Resolver()
 
 
 def _reset_resolver() -> None:
-    """Replace the resolver after a fork, because its thread does not exist in the child."""
+    """Replace the resolver after a fork, because the pycares thread does not exist in the child."""
     global _resolver
     _resolver = Resolver()
 

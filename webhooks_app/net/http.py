@@ -1,4 +1,8 @@
-"""The `requests` transport, which sends each request over a guarded connection."""
+"""The `requests` transport, which sends each request over a guarded connection.
+
+A guarded connection connects only to validated addresses. It also enforces the attempt's time and byte
+limits, which a `Budget` holds.
+"""
 
 import os
 from functools import lru_cache
@@ -27,7 +31,7 @@ class HttpTransport:
 
     def __init__(self, options: NetOptions) -> None:
         self._options = options
-        self._target = lru_cache(maxsize=_URL_CACHE_SIZE)(self._validate_url)
+        self._get_target = lru_cache(maxsize=_URL_CACHE_SIZE)(self._validate_url)
         self._pid = os.getpid()
         self._adapter = GuardedAdapter(options)
         self._inherited: list[GuardedAdapter] = []
@@ -65,18 +69,18 @@ class HttpTransport:
         return guard.validate_url(url, self._options)
 
     def _make_attempt(self, request: Request, budget: Budget) -> AttemptResult:
-        target = self._target(request.url)
-        message = prepare_request(request, target)
-        # The headers are copied because monitoring tools add their own to the message.
-        budget.path, budget.headers = target.path, dict(message.headers)
-        raw = self._send_with_retry(message, budget)
-        hidden = get_secret_fragments(request.secrets)
-        headers = sanitize_headers(raw.headers.items(), hidden)
-        body = read_body(raw, budget, request.reply_bytes, hidden)
+        target = self._get_target(request.url)
+        prepared = prepare_request(request, target)
+        # The headers are copied because monitoring tools add their own headers to the prepared request.
+        budget.path, budget.headers = target.path, dict(prepared.headers)
+        response = self._send_with_retry(prepared, budget)
+        secrets = get_secret_fragments(request.secrets)
+        headers = sanitize_headers(response.headers.items(), secrets)
+        body = read_body(response, budget, request.reply_bytes, secrets)
         return AttemptResult(
-            error=get_status_error(raw.status),
-            http_status=raw.status,
-            detail=body.note,
+            error=get_status_error(response.status),
+            http_status=response.status,
+            detail=body.error_detail,
             duration_ms=budget.duration_ms(),
             target_ip=budget.peer,
             headers=headers,
@@ -84,17 +88,17 @@ class HttpTransport:
             body_complete=body.complete,
         )
 
-    def _send_with_retry(self, message: GuardedRequest, budget: Budget) -> Any:
+    def _send_with_retry(self, prepared: GuardedRequest, budget: Budget) -> Any:
         adapter = self._get_adapter()
         try:
-            return _send(adapter, message, budget)
+            return _send(adapter, prepared, budget)
         except Exception as error:
-            if not self._was_stale(error, budget):
+            if not self._was_connection_stale(error, budget):
                 raise
         budget.reset_for_retry()
-        return _send(adapter, message, budget)
+        return _send(adapter, prepared, budget)
 
-    def _was_stale(self, error: Exception, budget: Budget) -> bool:
+    def _was_connection_stale(self, error: Exception, budget: Budget) -> bool:
         """Return whether a reused connection was closed before any part of the response arrived."""
         return (
             budget.reused
@@ -105,7 +109,8 @@ class HttpTransport:
     def _get_adapter(self) -> GuardedAdapter:
         """Return this process's adapter, because processes must not share connections.
 
-        The parent's adapter stays referenced after a fork. Closing it could block on an inherited lock.
+        After a fork, the child keeps a reference to the parent's adapter so that the adapter is never garbage
+        collected. Closing that adapter could block on a lock that was held during the fork.
         """
         if self._pid != os.getpid():
             self._inherited.append(self._adapter)
@@ -116,10 +121,10 @@ class HttpTransport:
 
 @lru_cache(maxsize=64)
 def _build_timeout(seconds: float) -> urllib3.Timeout:
-    """Return a fallback timeout. The guarded sockets enforce the actual deadline."""
+    """Return urllib3's timeout, which is only a fallback because the socket enforces the deadline."""
     return urllib3.Timeout(connect=seconds, read=seconds)
 
 
-def _send(adapter: GuardedAdapter, message: GuardedRequest, budget: Budget) -> Any:
+def _send(adapter: GuardedAdapter, prepared: GuardedRequest, budget: Budget) -> Any:
     timeout: Any = _build_timeout(budget.total_timeout)
-    return adapter.send(message, stream=True, timeout=timeout).raw
+    return adapter.send(prepared, stream=True, timeout=timeout).raw

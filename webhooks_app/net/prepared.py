@@ -1,4 +1,4 @@
-"""Conversion of a request for the `requests` transport."""
+"""Convert the app's `Request` to a prepared request for the `requests` library."""
 
 import requests
 
@@ -7,7 +7,7 @@ from .request import Certificates, Request, prepare_headers
 
 
 class GuardedRequest(requests.PreparedRequest):
-    """A prepared request with its validated target and certificates."""
+    """A prepared request that also holds its validated URL (`target`) and the endpoint's certificates."""
 
     def __init__(self, target: Target, certificates: Certificates | None) -> None:
         super().__init__()
@@ -19,9 +19,9 @@ def prepare_request(request: Request, target: Target) -> GuardedRequest:
     """Build the request that `requests` sends to `target`. Raises BadRequestError."""
     headers = prepare_headers(request)
     headers["Content-Length"] = str(len(request.body))
-    result = GuardedRequest(target, request.certificates)
-    result.method = request.method
+    prepared = GuardedRequest(target, request.certificates)
+    prepared.method = request.method
     # No code needs case-insensitive lookups, and a CaseInsensitiveDict adds 10% to a request's CPU time.
-    result.headers = headers  # type: ignore[assignment]
-    result.body = request.body
-    return result
+    prepared.headers = headers  # type: ignore[assignment]
+    prepared.body = request.body
+    return prepared

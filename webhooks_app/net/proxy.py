@@ -1,7 +1,8 @@
 """The outgoing proxy that PROXY_URL configures.
 
-The proxy receives a validated IP address instead of a host name, so DNS cannot redirect it. If the proxy
-itself fails, deliveries are postponed and the failure does not count against their endpoints.
+The app sends the proxy a validated IP address instead of a host name, so that a second DNS lookup by the
+proxy cannot lead to a blocked address. If the proxy itself fails, deliveries are postponed and the failure
+does not count against their endpoints.
 """
 
 import logging
@@ -27,7 +28,7 @@ LOG_INTERVAL_SECONDS: Final = 60.0
 
 
 class TunnelRefused(Exception):
-    """The proxy did not open a tunnel, because its rules forbid it (403) or it could not connect (5xx).
+    """The proxy did not open a tunnel, because the address is forbidden (403) or unreachable (5xx).
 
     Every policy retries this error, because the proxy may be misconfigured.
     """
@@ -47,14 +48,17 @@ class Proxy:
         self._auth_header = f"Proxy-Authorization: Basic {b64encode(credentials.encode()).decode()}\r\n"
         if not parts.username:
             self._auth_header = ""
-        # Whether the last probe received no response.
+        # Whether the proxy did not respond to the last health check (see `probe()`).
         self.is_unresponsive = False
         self._probed_at, self._logged_at = -PROBE_INTERVAL_SECONDS, -LOG_INTERVAL_SECONDS
 
     def connect(self, address: str, port: int, *, until: float) -> GuardedSocket:
-        """Open a tunnel to an address.
+        """Open a tunnel to an address. `until` is a `time.monotonic()` deadline.
 
-        Raises TunnelRefused, ProxyUnavailable, or TimeoutError if the receiver does not respond.
+        Raises:
+            TunnelRefused: The proxy declined to connect to the address, or failed to.
+            ProxyUnavailable: The proxy itself has failed.
+            TimeoutError: The proxy is running, but the receiver does not respond.
         """
         self.schedule_probe()
         try:
@@ -98,9 +102,10 @@ class Proxy:
         return ProxyUnavailable()
 
     def schedule_probe(self) -> None:
-        """Start a background probe if one is due. This is called for each new connection.
+        """Start a background health check of the proxy if one is due. Each new connection calls this.
 
-        After a timeout, the probe's result shows whether the proxy or the receiver is unresponsive.
+        If a connection later times out, the result of the check shows whether the proxy or the receiver is
+        unresponsive.
         """
         if monotonic() - self._probed_at > PROBE_INTERVAL_SECONDS:
             self._probed_at = monotonic()
@@ -108,7 +113,7 @@ class Proxy:
                 Thread(target=self.probe, name="webhooks-proxy", daemon=True).start()
 
     def probe(self) -> bool:
-        """Send a request that the proxy handles locally, and return whether the proxy is unresponsive.
+        """Send a request that the proxy does not forward, and return True if the proxy is unresponsive.
 
         Any response, or a closed connection, shows that the proxy is running.
         """
@@ -156,7 +161,10 @@ def choose_address(addresses: tuple[str, ...] | list[str]) -> str:
 
 
 def _read_status(connection: socket.socket, until: float) -> int:
-    """Read only the CONNECT response from the socket. Return its status, or 0 if it is not valid HTTP."""
+    """Read the CONNECT response, and return its status, or 0 if the response is not valid HTTP.
+
+    The response is read one byte at a time, so that no data from the tunnel is consumed.
+    """
     head = bytearray()
     while not head.endswith(b"\r\n\r\n") and len(head) < MAX_HEADER_BYTES:
         connection.settimeout(max(0.001, until - monotonic()))

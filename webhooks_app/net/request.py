@@ -1,4 +1,4 @@
-"""Requests and network options, which both transports use."""
+"""The request and the network options that the `curl` and `requests` transports share."""
 
 import re
 from dataclasses import dataclass, field
@@ -20,12 +20,13 @@ class NetOptions:
         static_hosts: `(name, addresses)` pairs. `*.suffix` matches all subdomains. These names skip DNS and
             the host name rules, but their addresses are still validated.
         ca_bundle: A PEM file or a directory of hashed certificates that replaces certifi's bundle.
-        pools: The number of hosts with idle connections. The least recently used host is evicted.
+        pools: The maximum number of hosts for which idle connections are kept. Beyond this number, the
+            connections of the least recently used host are closed.
         per_host: The maximum number of idle connections per host.
         dns_timeout: The timeout for a DNS lookup, which counts toward the total timeout.
         body_timeout: The timeout for reading the body after the status has arrived.
         max_response_bytes: The maximum size of a response, including the status line and the headers.
-        conn_max_age: Older connections are not reused, so that DNS changes take effect.
+        conn_max_age: A connection that is older than this is not reused, so that DNS changes take effect.
         transport: `auto`, `curl` or `requests`.
         proxy: The URL of the proxy for all requests.
     """
@@ -70,8 +71,10 @@ class Request:
         connect_timeout: The combined timeout for the TCP connection and the TLS handshake.
         total_timeout: The timeout from the DNS lookup to the last byte of the response.
         reply_bytes: How much of the response body to read and store.
-        secrets: Values that must not appear in a stored response. Up to 8 KiB are read to search for them.
-        owner: The endpoint owner. An expensive handshake temporarily blocks the owner's TLS connections.
+        secrets: Values that must not appear in a stored response. Up to 8 KiB of the body are read to search
+            for these values.
+        owner: The endpoint owner (a tenant, a partner or the platform). If the handshake uses too much CPU
+            time, new TLS connections are temporarily blocked for all endpoints of this owner.
         certificates: The endpoint's TLS credentials.
     """
 
@@ -105,26 +108,31 @@ def _validate_names(method: str, names: tuple[str, ...]) -> frozenset[str]:
     """Return header names in lowercase. Raises BadRequestError if the method or a name is invalid."""
     if not _METHOD.fullmatch(method):
         raise BadRequestError("method")
-    lowercase = frozenset(name.lower() for name in names)
-    if not all(map(_NAME.fullmatch, names)) or len(lowercase) < len(names) or lowercase & TRANSPORT_HEADERS:
+    lowercase_names = frozenset(name.lower() for name in names)
+    if (
+        not all(map(_NAME.fullmatch, names))
+        or len(lowercase_names) < len(names)
+        or lowercase_names & TRANSPORT_HEADERS
+    ):
         raise BadRequestError("header")
-    return lowercase
+    return lowercase_names
 
 
 def prepare_headers(request: Request) -> dict[str, str]:
     """Validate a request and return its headers, except for Content-Length. Raises BadRequestError.
 
-    Order and case are preserved. Names must be unique tokens and values must be printable ASCII (RFC 9110
-    5.1, 5.5), because the HTTP libraries would send folded lines and raw bytes unchanged.
+    The order and case of the headers are preserved. Names must be unique tokens, and values must be printable
+    ASCII (RFC 9110 5.1, 5.5). This function checks both rules because the HTTP libraries would send line
+    breaks and raw bytes unchanged.
     """
     headers = dict(request.headers)
-    names = _validate_names(request.method, tuple(headers))
-    values = "".join(headers.values())
-    if len(headers) < len(request.headers) or not (values.isascii() and values.isprintable()):
+    lowercase_names = _validate_names(request.method, tuple(headers))
+    joined_values = "".join(headers.values())
+    if len(headers) < len(request.headers) or not (joined_values.isascii() and joined_values.isprintable()):
         raise BadRequestError("header")
-    if " " in values and any(value != value.strip(" ") for value in headers.values()):
+    if " " in joined_values and any(value != value.strip(" ") for value in headers.values()):
         raise BadRequestError("header")
-    if "user-agent" not in names:
+    if "user-agent" not in lowercase_names:
         headers["User-Agent"] = USER_AGENT
     headers["Accept-Encoding"] = "identity"
     return headers

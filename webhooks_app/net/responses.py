@@ -1,4 +1,8 @@
-"""Classify network errors, and truncate and sanitize responses for storage."""
+"""Classify network errors, and truncate and sanitize responses for storage.
+
+The phase is the step that an attempt has reached, such as `dns`, `connect` or `wait`. The attempt's `Budget`
+tracks the phase, together with the remaining time and bytes.
+"""
 
 import errno
 import http.client
@@ -57,8 +61,8 @@ _CLIENT_CERTIFICATE_ERRORS = {
         "client_certificate_refused",
     ),
 }
-_CLOSED = (ssl.SSLEOFError, ssl.SSLZeroReturnError, http.client.RemoteDisconnected)
-_RESET = (ConnectionResetError, ConnectionAbortedError, BrokenPipeError)
+_CLOSED_ERRORS = (ssl.SSLEOFError, ssl.SSLZeroReturnError, http.client.RemoteDisconnected)
+_RESET_ERRORS = (ConnectionResetError, ConnectionAbortedError, BrokenPipeError)
 UNREACHABLE_ERRNOS = frozenset({errno.ENETUNREACH, errno.EHOSTUNREACH, errno.ENETDOWN, errno.EADDRNOTAVAIL})
 _CONNECTING_PHASES = frozenset({sockets.DNS, sockets.CONNECT, sockets.TLS})
 
@@ -66,8 +70,9 @@ _CONNECTING_PHASES = frozenset({sockets.DNS, sockets.CONNECT, sockets.TLS})
 def classify_network_error(error: BaseException, budget: Budget) -> Failure:
     """Classify an exception from an attempt, or re-raise it if it is not a network error.
 
-    The result depends on the whole exception chain and on the phase, because urllib3 reports a refused
-    connection as a timeout and a handshake timeout as a read timeout.
+    The result depends on the whole exception chain and on the phase, because the type of urllib3's exception
+    is misleading. urllib3 reports a refused connection as a timeout, and it reports a handshake timeout as a
+    read timeout.
     """
     chain = list(_walk_exception_chain(error, budget.outer_exception))
     for classify in (
@@ -86,6 +91,7 @@ def classify_network_error(error: BaseException, budget: Budget) -> Failure:
 def _walk_exception_chain(
     error: BaseException, outer_exception: BaseException | None
 ) -> Iterator[BaseException]:
+    # Skip the exception that the caller was already handling when the attempt started.
     seen: set[int] = {id(outer_exception)}
     pending: list[object] = [error]
     while pending:
@@ -97,6 +103,7 @@ def _walk_exception_chain(
 
 
 def _classify_guard_error(error: BaseException, phase: str) -> Failure | None:
+    """Classify an exception that the app's own checks raise, such as SSRF protection or the size limit."""
     if isinstance(error, Refused):
         return Failure(error.code, error.rule)
     if isinstance(error, BadRequestError):
@@ -111,7 +118,7 @@ def _classify_guard_error(error: BaseException, phase: str) -> Failure | None:
 def _classify_tls_error(error: BaseException, phase: str) -> Failure | None:
     if isinstance(error, ssl.SSLCertVerificationError):
         return Failure("tls", CERTIFICATE_ERRORS.get(error.verify_code, f"certificate_{error.verify_code}"))
-    if isinstance(error, ssl.SSLError) and not isinstance(error, _CLOSED):
+    if isinstance(error, ssl.SSLError) and not isinstance(error, _CLOSED_ERRORS):
         reason = (getattr(error, "reason", None) or "failed").lower()
         return Failure("tls", classify_tls_alert(reason) or reason)
     return None
@@ -132,8 +139,8 @@ def _classify_socket_error(error: BaseException, phase: str) -> Failure | None:
         )
     if isinstance(error, ConnectionRefusedError):
         return Failure("connect", "refused")
-    if isinstance(error, _CLOSED + _RESET):
-        detail = "closed" if isinstance(error, _CLOSED) else "reset"
+    if isinstance(error, _CLOSED_ERRORS + _RESET_ERRORS):
+        detail = "closed" if isinstance(error, _CLOSED_ERRORS) else "reset"
         return Failure(phase if phase in _CONNECTING_PHASES else "reset", detail)
     if isinstance(error, http.client.HTTPException):
         return Failure("invalid_response", _describe_protocol_error(error))
@@ -149,6 +156,7 @@ def _describe_protocol_error(error: http.client.HTTPException) -> str:
         return "bad_status"
     if isinstance(error, http.client.LineTooLong):
         return "line_too_long"
+    # http.client raises its base exception when a response has more than 100 headers.
     return "too_many_headers" if type(error) is http.client.HTTPException else "malformed"
 
 
@@ -175,46 +183,46 @@ MAX_HEADERS = 64
 MAX_HEADER_VALUE_LENGTH = 512
 MAX_HEADER_BYTES = 1_024
 
-# These headers control retries and delivery, so they take priority when others are dropped.
+# These response headers control retries and delivery, so they are kept when other headers must be dropped.
 _PRIORITY_HEADERS = frozenset({"retry-after", "webhook-delivery"})
-_CONTROL = re.compile(r"[\x00-\x08\x0a-\x1f\x7f-\x9f]")
-_PLAIN = re.compile(f"[\x20-\x7e\t]{{0,{MAX_HEADER_BYTES}}}").fullmatch
+_CONTROL_CHARACTER = re.compile(r"[\x00-\x08\x0a-\x1f\x7f-\x9f]")
+_is_short_printable_ascii = re.compile(f"[\x20-\x7e\t]{{0,{MAX_HEADER_BYTES}}}").fullmatch
 _BODYLESS_STATUSES = frozenset({204, 304})
-# The number of priority headers to keep if the headers are too large to search for secrets.
+# If the headers are too large to scan for secrets, keep only this many priority headers and drop the rest.
 MAX_PRIORITY_HEADERS = 4
 
 
 @dataclass(slots=True)
 class Body:
-    """The stored part of a response body. `note` is the error detail if reading it failed."""
+    """The stored part of a response body. `error_detail` is set if the body could not be read."""
 
     data: bytes = b""
     complete: bool = True
-    note: str = ""
+    error_detail: str = ""
 
 
 def sanitize_headers(
-    headers: Iterable[tuple[str, str]], hidden: Sequence[SecretFragment] = ()
+    headers: Iterable[tuple[str, str]], secrets: Sequence[SecretFragment] = ()
 ) -> tuple[tuple[str, str], ...]:
     """Return up to 64 headers, 1 kB in total, with secrets redacted and control characters replaced."""
     received = tuple(headers)
-    if hidden and not is_searchable(_measure_headers(received), hidden):
-        priority = [
+    if secrets and not is_searchable(_measure_headers(received), secrets):
+        priority_headers = [
             (name, value)
             for name, value in received
             if name.lower() in _PRIORITY_HEADERS and len(value) <= MAX_HEADER_VALUE_LENGTH
         ]
-        received = tuple(priority[:MAX_PRIORITY_HEADERS])
-    if hidden:
-        received = tuple((_redact(name, hidden), _redact(value, hidden)) for name, value in received)
-    if len(received) <= MAX_HEADERS and _PLAIN("".join(map("".join, received))):
+        received = tuple(priority_headers[:MAX_PRIORITY_HEADERS])
+    if secrets:
+        received = tuple((_redact(name, secrets), _redact(value, secrets)) for name, value in received)
+    if len(received) <= MAX_HEADERS and _is_short_printable_ascii("".join(map("".join, received))):
         return received
-    rows = [(_sanitize_text(name), _sanitize_text(value)) for name, value in received]
-    if len(rows) > MAX_HEADERS or _measure_headers(rows) > MAX_HEADER_BYTES:
-        rows = sorted(rows, key=_is_low_priority)[:MAX_HEADERS]
-    while _measure_headers(rows) > MAX_HEADER_BYTES:
-        rows.pop()
-    return tuple(rows)
+    kept = [(_sanitize_text(name), _sanitize_text(value)) for name, value in received]
+    if len(kept) > MAX_HEADERS or _measure_headers(kept) > MAX_HEADER_BYTES:
+        kept = sorted(kept, key=_is_low_priority)[:MAX_HEADERS]
+    while _measure_headers(kept) > MAX_HEADER_BYTES:
+        kept.pop()
+    return tuple(kept)
 
 
 def _is_low_priority(header: tuple[str, str]) -> bool:
@@ -222,75 +230,78 @@ def _is_low_priority(header: tuple[str, str]) -> bool:
     return name.lower() not in _PRIORITY_HEADERS
 
 
-def _redact(text: str, hidden: Sequence[SecretFragment]) -> str:
-    return REDACTED_RESPONSE if may_contain_secret(text.encode(), hidden) else text
+def _redact(text: str, secrets: Sequence[SecretFragment]) -> str:
+    return REDACTED_RESPONSE if may_contain_secret(text.encode(), secrets) else text
 
 
 def _sanitize_text(value: str) -> str:
-    return _CONTROL.sub("\ufffd", value[:MAX_HEADER_VALUE_LENGTH])
+    return _CONTROL_CHARACTER.sub("\ufffd", value[:MAX_HEADER_VALUE_LENGTH])
 
 
-def _measure_headers(rows: Sequence[tuple[str, str]]) -> int:
-    return sum(len(name) + len(value) for name, value in rows)
+def _measure_headers(headers: Sequence[tuple[str, str]]) -> int:
+    return sum(len(name) + len(value) for name, value in headers)
 
 
-def read_body(raw: Any, budget: Budget, max_bytes: int, hidden: Sequence[SecretFragment] = ()) -> Body:
+def read_body(response: Any, budget: Budget, max_bytes: int, secrets: Sequence[SecretFragment] = ()) -> Body:
     """Read up to `max_bytes` of the raw body. The connection is reused only if the whole body was read.
 
-    If the request contains secrets (`hidden`), the body is stored only if it is complete and contains none of
-    them. Every other body is replaced with the same placeholder, because a truncated body could end inside a
-    secret and a specific reason would help an attacker to guess it.
+    If the request contains `secrets`, the body is stored only if it is complete, is not compressed and
+    contains none of the secrets. Otherwise, a placeholder is stored, because a truncated body could end
+    inside a secret. The placeholder never gives the reason, which would help an attacker to guess the secret.
 
-    Only the status determines the attempt's outcome. An incomplete or slow body does not change it.
+    Only the status determines the attempt's outcome. An incomplete or slow body does not change the outcome.
     """
     budget.start_body()
     data = bytearray()
-    complete, note = False, ""
+    is_complete, error_detail = False, ""
     try:
-        complete = _read_into(
-            raw, data, max(max_bytes, MAX_SEARCH_BYTES) if max_bytes and hidden else max_bytes, budget
+        is_complete = _read_into(
+            response, data, max(max_bytes, MAX_SEARCH_BYTES) if max_bytes and secrets else max_bytes, budget
         )
     except Exception as error:
         failure = classify_network_error(error, budget)
-        note = f"body_{failure.detail if failure.error == 'invalid_response' else failure.error}"
+        error_detail = f"body_{failure.detail if failure.error == 'invalid_response' else failure.error}"
     finally:
-        if not complete:
-            raw.close()
-        raw.release_conn()
+        if not is_complete:
+            response.close()
+        response.release_conn()
     return sanitize_body(
         data,
         max_bytes,
-        hidden,
-        is_complete=complete,
-        is_compressed="content-encoding" in raw.headers,
-        note=note,
+        secrets,
+        is_complete=is_complete,
+        is_compressed="content-encoding" in response.headers,
+        error_detail=error_detail,
     )
 
 
 def sanitize_body(
     data: bytearray,
     max_bytes: int,
-    hidden: Sequence[SecretFragment],
+    secrets: Sequence[SecretFragment],
     *,
     is_complete: bool,
     is_compressed: bool,
-    note: str,
+    error_detail: str,
 ) -> Body:
     """Return the part of a body that can be stored, or a placeholder if it might contain a secret."""
-    if hidden and (not is_complete or is_compressed or may_contain_secret(bytes(data), hidden)):
+    if secrets and (not is_complete or is_compressed or may_contain_secret(bytes(data), secrets)):
         return Body(REDACTED_RESPONSE.encode()[:max_bytes], complete=False)
-    return Body(bytes(data[:max_bytes]), is_complete and len(data) <= max_bytes, note)
+    return Body(bytes(data[:max_bytes]), is_complete and len(data) <= max_bytes, error_detail)
 
 
-def _read_into(raw: Any, data: bytearray, max_bytes: int, budget: Budget) -> bool:
-    if raw.status < 200 or (raw.status in _BODYLESS_STATUSES and "transfer-encoding" in raw.headers):
+def _read_into(response: Any, data: bytearray, max_bytes: int, budget: Budget) -> bool:
+    """Append up to `max_bytes` of the body to `data`, and return whether the whole body was read."""
+    if response.status < 200 or (
+        response.status in _BODYLESS_STATUSES and "transfer-encoding" in response.headers
+    ):
         # The response has no body despite its headers (RFC 9112 6.3), so the connection cannot be reused.
-        raw.close()
+        response.close()
         return True
     while len(data) < max_bytes:
-        chunk = raw.read1(max_bytes - len(data), decode_content=False)
+        chunk = response.read1(max_bytes - len(data), decode_content=False)
         if not chunk:
             return True
         data += chunk
-        budget.charge_minimum()
-    return bool(max_bytes and raw.length_remaining == 0)
+        budget.charge_overhead()  # Many tiny chunks cost CPU time, so each chunk uses part of the byte limit.
+    return bool(max_bytes and response.length_remaining == 0)

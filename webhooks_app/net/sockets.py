@@ -1,7 +1,8 @@
 """Sockets that connect to validated addresses and enforce an attempt's time and size limits.
 
-The limits apply below the HTTP library, so they cover the status line, the headers, interim responses, chunk
-framing and the body.
+Other modules call such a socket "guarded". A `Budget` holds the limits. They are enforced on the socket,
+below the HTTP library, so they cover the status line, the headers, interim responses, chunk framing and the
+body.
 """
 
 import errno
@@ -17,7 +18,8 @@ from typing import Any
 from ..exceptions import OutOfResources
 from .request import NetOptions, Request
 
-# The phases of an attempt, in order. The error code of a failure depends on the phase.
+# The phases of an attempt, in order. In WAIT, the request has been sent and the response has not arrived. The
+# error code of a failure depends on the phase.
 DNS, CONNECT, TLS, SEND, WAIT, BODY = "dns", "connect", "tls", "send", "wait", "body"
 
 
@@ -29,13 +31,26 @@ class TooMuchData(Exception):
     """The response exceeds the size limit. This is not an OSError, so that libraries do not suppress it."""
 
 
-# The minimum charge for a read, a line or a chunk. It limits the CPU cost of a fragmented response.
+# Each read, line or chunk uses at least this much of the byte limit, even if it is smaller. This limits the
+# CPU time that a response made of many tiny pieces can use.
 MIN_CHARGE_BYTES = 128
 MAX_READ_BYTES = 65_536
 
 
 class Budget:
-    """The remaining time and bytes of one attempt, with its current phase and connection details."""
+    """The remaining time and bytes of one attempt, with its current phase and connection details.
+
+    Attributes:
+        deadline: The `time.monotonic()` time at which the attempt times out.
+        bytes_left: How many more bytes can be received. To "charge" the budget is to reduce this number.
+        owner: The endpoint owner, whose TLS handshakes are blocked after an expensive handshake.
+        path: The request's original path and query, which are sent instead of urllib3's re-encoded version.
+        headers: The request's original headers. Headers that other libraries add are not sent.
+        phase: The step that the attempt has reached, from DNS to BODY.
+        peer: The IP address of the server, once a connection is open.
+        reused: Whether the request was sent on a connection that an earlier attempt opened.
+        outer_exception: The exception that the caller was handling when the attempt started, if any.
+    """
 
     __slots__ = (
         "bytes_left",
@@ -70,23 +85,23 @@ class Budget:
         self.peer: str | None = None
         self.reused = False
         self.requires_new_connection = False
-        # An exception that the caller is handling appears in `__context__`, but must not be classified.
+        # Python adds this exception to the `__context__` of the attempt's errors, but it is not their cause.
         self.outer_exception = sys.exc_info()[1]
 
     def seconds_left(self) -> float:
         """Return the remaining seconds, always more than 0. Raises DeadlineExceeded."""
-        left = self.deadline - monotonic()
-        if left <= 0:
+        seconds = self.deadline - monotonic()
+        if seconds <= 0:
             raise DeadlineExceeded("the attempt timed out")
-        return left
+        return seconds
 
     def charge_bytes(self, received: int) -> None:
         """Charge the budget for received bytes. Raises TooMuchData."""
         self.bytes_received += received
         self._spend(max(received, MIN_CHARGE_BYTES))
 
-    def charge_minimum(self) -> None:
-        """Charge the budget for a line or a chunk. Raises TooMuchData."""
+    def charge_overhead(self) -> None:
+        """Charge MIN_CHARGE_BYTES for parsing one line, chunk or TLS record. Raises TooMuchData."""
         self._spend(MIN_CHARGE_BYTES)
 
     def _spend(self, size: int) -> None:
@@ -168,6 +183,7 @@ class GuardedSocket(socket.socket):
 
     def check_trailing_data(self, reader: io.BufferedReader) -> None:
         """Prevent the connection from being reused if `reader` has data beyond the end of the response."""
+        # With reads disabled, peek() returns only the data that is already buffered, and never waits.
         self._reads_disabled = True
         try:
             self.has_trailing_data = self.has_trailing_data or bool(reader.peek(1))
@@ -192,11 +208,11 @@ def open_connection(addresses: Sequence[str], port: int, *, until: float) -> Gua
     """
     error: OSError = TimeoutError("no time left to connect")
     for index, address in enumerate(addresses):
-        left = until - monotonic()
-        if left <= 0:
+        seconds_left = until - monotonic()
+        if seconds_left <= 0:
             break
         try:
-            return _connect_address(address, port, timeout=left / (len(addresses) - index))
+            return _connect_address(address, port, timeout=seconds_left / (len(addresses) - index))
         except OSError as failure:
             error = failure
     raise error
@@ -223,7 +239,10 @@ def _connect_address(address: str, port: int, *, timeout: float) -> GuardedSocke
 
 
 def _check_peer(connection: socket.socket, address: str) -> None:
-    """Check that the peer has the validated address and that a loopback socket did not connect to itself."""
+    """Check that the socket is connected to the validated address, and is not connected to itself.
+
+    A loopback socket can connect to itself if the kernel assigns it the same port that it connects to.
+    """
     try:
         peer, local = connection.getpeername()[:2], connection.getsockname()[:2]
     except OSError as error:

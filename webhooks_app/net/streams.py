@@ -1,7 +1,8 @@
 """Connections for broker clients, with SSRF protection and a deadline for the whole batch.
 
-Client libraries apply their timeouts to each read, so a server that sends one byte at a time never triggers
-them. These connections limit every read and write to the batch's remaining time.
+Client libraries apply their timeouts to each read, so a server that sends one byte at a time never triggers a
+timeout. The connections from this module limit every read and write to the batch's remaining time. A `Budget`
+holds that time, and the number of bytes that can still be received. A "stream" here is a connected socket.
 """
 
 import select
@@ -18,23 +19,29 @@ from .sockets import Budget, GuardedSocket, open_connection
 from .tls import GuardedTLSSocket, get_client_context
 
 # The maximum size in bytes of a broker's responses to one batch.
-MOST_READ: Final = 4_194_304
+MAX_RESPONSE_BYTES: Final = 4_194_304
 
 
-def budget_for(
-    options: NetOptions, *, until: float, connect_timeout: float, owner: str, most_read: int = MOST_READ
+def build_budget(
+    options: NetOptions,
+    *,
+    until: float,
+    connect_timeout: float,
+    owner: str,
+    max_response_bytes: int = MAX_RESPONSE_BYTES,
 ) -> Budget:
-    """Return the budget for one batch. `until` is a `time.monotonic()` deadline."""
-    left = max(0.001, until - monotonic())
-    batch = Request("", (), b"", connect_timeout=connect_timeout, total_timeout=left, reply_bytes=0)
-    batch.owner = owner
-    budget = Budget(batch, replace(options, max_response_bytes=most_read))
+    """Return the time and byte limits for one batch. `until` is a `time.monotonic()` deadline."""
+    seconds_left = max(0.001, until - monotonic())
+    # A budget takes its timeouts from a request. This request is never sent.
+    request = Request("", (), b"", connect_timeout=connect_timeout, total_timeout=seconds_left, reply_bytes=0)
+    request.owner = owner
+    budget = Budget(request, replace(options, max_response_bytes=max_response_bytes))
     budget.phase = sockets.WAIT  # `connect()` changes the phase if a new connection is needed.
     return budget
 
 
 def is_quiet(stream: GuardedSocket) -> bool:
-    """Return whether the stream is still open and has no unread data."""
+    """Return whether the socket can be reused, which means that it is open and has no unread data."""
     if stream.fileno() < 0:
         return False
     poll = select.poll()
@@ -61,9 +68,14 @@ def connect(
 ) -> GuardedSocket:
     """Resolve the host, validate its addresses and connect within the budget, using TLS if `is_encrypted`.
 
-    `addresses` replaces the DNS lookup and the address check, so the caller must have validated them.
+    `budget` holds the time and byte limits. If you pass `addresses`, the DNS lookup and the address
+    validation are skipped, so you must have validated those addresses yourself.
 
-    Raises Refused, ResolutionError, OSError (including ssl.SSLError), or OutOfResources for a local problem.
+    Raises:
+        Refused: The SSRF rules block one of the host's addresses.
+        ResolutionError: The DNS lookup failed.
+        OSError: The connection or the TLS handshake failed. This includes ssl.SSLError.
+        OutOfResources: A local problem, such as a lack of file descriptors, prevents the connection.
     """
     options = budget.options
     budget.phase = sockets.DNS

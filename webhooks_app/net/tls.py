@@ -1,8 +1,11 @@
 """TLS over guarded sockets, with limits that apply to the encrypted bytes.
 
-With direct access to a socket, OpenSSL reads protocol messages indefinitely, regardless of any limit. It
-therefore works on memory buffers. If a server makes its handshake expensive to process, new handshakes for
-the endpoint's owner are blocked temporarily.
+A guarded socket enforces an attempt's time and byte limits (its `Budget`). If OpenSSL had direct access to
+the socket, it would read protocol messages indefinitely, regardless of those limits. OpenSSL therefore reads
+from and writes to memory buffers.
+
+If a server makes its handshake expensive to process, all new handshakes for the endpoint owner (the tenant,
+the partner or the platform) are blocked temporarily.
 """
 
 import os
@@ -16,16 +19,17 @@ from typing import Any
 from .request import Certificates
 from .sockets import DeadlineExceeded, GuardedSocket
 
-# A long certificate chain is about 10 kB.
+# The limit for the data that a server sends during a handshake. A long certificate chain is about 10 kB.
 MAX_HANDSHAKE_BYTES = 16_384
 _CHUNK_BYTES = 16_384
 
-# A normal handshake uses a few milliseconds of CPU time. One that exceeds the limit blocks its owner for the
-# time it used, multiplied by the factor.
+# A normal handshake uses a few milliseconds of CPU time. If a handshake exceeds the limit, the endpoint
+# owner's handshakes are blocked for the CPU time that was used, multiplied by PENALTY_FACTOR.
 MAX_HANDSHAKE_CPU_SECONDS, PENALTY_FACTOR = 0.1, 100.0
 
 
-# OpenSSL's default list varies by build. DHE is excluded because servers can pick expensive parameters.
+# The ciphers are listed because OpenSSL's default list varies by build. DHE is excluded because servers can
+# pick expensive parameters.
 CIPHERS = "@SECLEVEL=2:ECDH+AESGCM:ECDH+CHACHA20:ECDH+AES:!aNULL:!eNULL:!aDSS:!SHA1:!AESCCM"
 
 
@@ -38,7 +42,7 @@ class HandshakeRefused(ssl.SSLError):
 
 
 class _HandshakeThrottle:
-    """The state that serializes an endpoint owner's handshakes and blocks them after an expensive one."""
+    """Makes an endpoint owner's handshakes run one at a time, and blocks them after an expensive one."""
 
     __slots__ = ("blocked_until", "lock")
 
@@ -48,7 +52,7 @@ class _HandshakeThrottle:
 
 
 @lru_cache(maxsize=65_536)
-def _get_throttle(name: str) -> _HandshakeThrottle:
+def _get_throttle(owner: str) -> _HandshakeThrottle:
     return _HandshakeThrottle()
 
 
@@ -63,35 +67,35 @@ class GuardedTLSSocket(GuardedSocket):
 
     def do_handshake(self, until: float, *, owner: str) -> None:
         """Perform the handshake by a `time.monotonic()` deadline. Raises OSError, including ssl.SSLError."""
-        throttle, remaining = _get_throttle(owner), MAX_HANDSHAKE_BYTES
+        throttle, bytes_left = _get_throttle(owner), MAX_HANDSHAKE_BYTES
         while not self._advance_handshake(throttle, until):
             data = bytearray(_CHUNK_BYTES)
             self.settimeout(_get_remaining_seconds(until))
             size = super().recv_into(data)
-            remaining -= size
-            if remaining < 0:
+            bytes_left -= size
+            if bytes_left < 0:
                 raise HandshakeRefused("handshake_too_large")
             self._buffer_incoming(data, size)
 
-    def _advance_handshake(self, owner: _HandshakeThrottle, until: float) -> bool:
+    def _advance_handshake(self, throttle: _HandshakeThrottle, until: float) -> bool:
         """Process the received data, send any output, and return whether the handshake is complete."""
-        if not owner.lock.acquire(timeout=_get_remaining_seconds(until)):
+        if not throttle.lock.acquire(timeout=_get_remaining_seconds(until)):
             raise DeadlineExceeded("no time left for the handshake")
         try:
-            if monotonic() < owner.blocked_until:
+            if monotonic() < throttle.blocked_until:
                 raise HandshakeRefused("handshake_too_costly")
-            started = thread_time()
+            cpu_time_before = thread_time()
             try:
                 self._tls.do_handshake()
                 return True
             except ssl.SSLWantReadError:
                 return False
             finally:
-                cost = thread_time() - started
-                if cost > MAX_HANDSHAKE_CPU_SECONDS:
-                    owner.blocked_until = monotonic() + cost * PENALTY_FACTOR
+                cpu_seconds = thread_time() - cpu_time_before
+                if cpu_seconds > MAX_HANDSHAKE_CPU_SECONDS:
+                    throttle.blocked_until = monotonic() + cpu_seconds * PENALTY_FACTOR
         finally:
-            owner.lock.release()
+            throttle.lock.release()
             self._flush()
 
     def recv_into(self, buffer: Any, nbytes: int = 0, flags: int = 0) -> int:
@@ -100,7 +104,7 @@ class GuardedTLSSocket(GuardedSocket):
             try:
                 size = int(self._tls.read(nbytes or len(buffer), buffer))
                 if self.budget is not None:
-                    self.budget.charge_minimum()  # A single socket read can contain hundreds of TLS records.
+                    self.budget.charge_overhead()  # A single socket read can contain hundreds of TLS records.
                 return size
             except ssl.SSLWantReadError:
                 self._flush()
@@ -174,9 +178,9 @@ def get_client_context(
 ) -> ssl.SSLContext:
     """Return a TLS context that trusts `ca_bundle` (a PEM file or a directory) or certifi's bundle.
 
-    Connections share the context because loading a bundle costs more than a handshake. It requires TLS 1.2 or
-    later and matches host names only against subject alternative names (RFC 9525 6.3). Raises OSError if the
-    bundle cannot be read.
+    Connections share the context because loading a bundle costs more than a handshake. The context requires
+    TLS 1.2 or later and matches host names only against subject alternative names (RFC 9525 6.3). Raises
+    OSError if the bundle cannot be read.
     """
     certificates = certificates or Certificates()
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
@@ -199,7 +203,11 @@ def get_client_context(
 
 
 def _load_client_certificate(context: ssl.SSLContext, certificates: Certificates) -> None:
-    """Load a client certificate. Python reads keys only from files, so the temporary copy is encrypted."""
+    """Load a client certificate and its private key into the context.
+
+    Python reads keys only from files, so the key is written to a temporary file. A random password protects
+    the key while it is on disk.
+    """
     from cryptography.hazmat.primitives.serialization import (
         BestAvailableEncryption,
         Encoding,

@@ -43,7 +43,7 @@ _DISCONNECT_ERRORS: Final = frozenset(
         _STREAM_RESET,
     }
 )
-# The last two mean that OpenSSL cannot load the client certificate or the CA certificates.
+# CERTPROBLEM and CACERT_BADFILE mean that OpenSSL cannot load the client certificate or the CA certificates.
 _TLS_ERRORS: Final = frozenset(
     {pycurl.E_SSL_CONNECT_ERROR, pycurl.E_SSL_CERTPROBLEM, pycurl.E_SSL_CACERT_BADFILE}
 )
@@ -51,34 +51,43 @@ _PROTOCOL_ERRORS: Final = {pycurl.E_UNSUPPORTED_PROTOCOL: "bad_status", _TOO_LAR
 
 
 class HostState:
-    """The numbers of open connections and active requests (`busy`) for a host and port.
+    """The connections to one host and port.
 
-    `tunnel_address` is the address that was last sent to the proxy.
+    Attributes:
+        connections: The number of open connections.
+        active_requests: The number of requests that libcurl is sending to the host.
+        is_multiplexed: Whether the host uses HTTP/2, so that one connection can carry all requests.
+        tunnel_address: The IP address that the proxy was last asked to connect to.
     """
 
-    __slots__ = ("busy", "connections", "is_multiplexed", "key", "tunnel_address")
+    __slots__ = ("active_requests", "connections", "is_multiplexed", "key", "tunnel_address")
 
     def __init__(self, key: Hashable) -> None:
         self.key = key
-        self.connections, self.busy, self.is_multiplexed, self.tunnel_address = 0, 0, False, ""
+        self.connections, self.active_requests, self.is_multiplexed, self.tunnel_address = 0, 0, False, ""
 
     @property
     def has_free_connection(self) -> bool:
         """Whether libcurl can send another request without opening a connection."""
-        return self.connections > (0 if self.is_multiplexed else self.busy)
+        return self.connections > (0 if self.is_multiplexed else self.active_requests)
 
 
 class Transfer:
     """A libcurl handle and the state of its current request. Instances are reused.
 
     Attributes:
-        addresses: The addresses validated for this request. Empty if it expects to reuse a connection.
+        addresses: The addresses validated for this request. Empty if the DNS lookup was skipped because a
+            connection was expected to be reused.
         needs_connection: No connection could be reused, so the request must restart with a DNS lookup.
         on_headers: Called when the response headers are complete.
         applied_settings: The option values that are already set on the handle.
-        serial: Distinguishes the successive requests that use this instance.
+        serial: A counter that increases when a request starts or finishes. A deadline or DNS result that
+            carries an older value belongs to an earlier request, and is ignored.
+        is_added: The handle has been added to the multi handle, so libcurl is processing the request.
+        on_result: Called with the result of the request.
         is_retry: The request is being sent for the second time, on a new connection.
-        was_sent: The request has been sent. This stops libcurl from retrying it on every idle connection.
+        was_sent: The request has been sent. While this is true, libcurl's automatic retries are aborted,
+            because libcurl would otherwise resend the request on every idle connection.
     """
 
     __slots__ = (
@@ -86,7 +95,6 @@ class Transfer:
         "applied_settings",
         "body",
         "bytes_left",
-        "done",
         "failure",
         "handle",
         "header_lines",
@@ -99,6 +107,7 @@ class Transfer:
         "max_body_bytes",
         "needs_connection",
         "on_headers",
+        "on_result",
         "proxy",
         "request",
         "serial",
@@ -112,16 +121,16 @@ class Transfer:
         self.handle, self.serial, self.is_added = pycurl.Curl(), 0, False
         self.on_headers, self.proxy = on_headers, proxy
         self.request: Request
-        self.done: ResultCallback
+        self.on_result: ResultCallback
         self.target: Target
         self.host: HostState
         self.header_lines: list[str] = []
         self.applied_settings: tuple[str, str, float, float, bool] | None = None
 
-    def begin(self, request: Request, done: ResultCallback, options: NetOptions) -> None:
+    def begin(self, request: Request, on_result: ResultCallback, options: NetOptions) -> None:
         """Initialize the state for a new request."""
         self.serial += 1
-        self.request, self.done, self.started = request, done, monotonic()
+        self.request, self.on_result, self.started = request, on_result, monotonic()
         self.bytes_left, self.max_body_bytes = options.max_response_bytes, request.reply_bytes
         if request.secrets and self.max_body_bytes:
             self.max_body_bytes = max(self.max_body_bytes, MAX_SEARCH_BYTES)
@@ -185,9 +194,9 @@ class Transfer:
         self.bytes_left -= max(len(data), MIN_CHARGE_BYTES)
         if self.bytes_left < 0:
             return self._abort("too_large")
-        capacity = self.max_body_bytes - len(self.body)
-        self.body += data[:capacity] if len(data) > capacity else data
-        if len(data) > capacity:
+        free_bytes = self.max_body_bytes - len(self.body)
+        self.body += data[:free_bytes] if len(data) > free_bytes else data
+        if len(data) > free_bytes:
             self.is_truncated = True
             return 0
         return None
@@ -200,7 +209,8 @@ class Transfer:
         """Open a socket for libcurl, but only for an address that was validated for this request."""
         host, *_ = address.addr
         ip = host.decode() if isinstance(host, bytes) else host
-        # The proxy's address comes from the settings, and the tunnel's address has been validated.
+        # With a proxy, `ip` is not checked, because it is the proxy's address and comes from the settings.
+        # The address that the proxy connects to has already been validated.
         if not self.addresses or (self.proxy is None and ip not in self.addresses):
             self.needs_connection = not self.addresses
             return pycurl.SOCKET_BAD
@@ -212,7 +222,7 @@ class Transfer:
             self.failure = OutOfResources() if error.errno in RESOURCE_ERRNOS else None
             return pycurl.SOCKET_BAD
 
-    def was_stale(self, code: int) -> bool:
+    def was_connection_stale(self, code: int) -> bool:
         """Return whether a reused connection was closed before any part of the response arrived."""
         return code in _DISCONNECT_ERRORS and not self.status and not self.handle.getinfo(pycurl.NUM_CONNECTS)
 
@@ -223,7 +233,8 @@ class Transfer:
         peer = self.handle.getinfo(pycurl.PRIMARY_IP) or None if self.is_added else None
         if peer and self.proxy:
             peer = self.host.tunnel_address
-        # Malformed headers after a valid status do not change the outcome, because the event was received.
+        # Incomplete headers are a failure, with one exception. If a valid final status was followed by
+        # malformed headers, the status determines the outcome, because the receiver has handled the event.
         if not self.headers_complete and not (
             self.status >= 200 and code == _WEIRD_SERVER_REPLY and self.failure is None
         ):
@@ -232,23 +243,25 @@ class Transfer:
             except ProxyUnavailable as failure:
                 return failure
             return AttemptResult(error=error, detail=detail, duration_ms=self.duration_ms(), target_ip=peer)
-        hidden = get_secret_fragments(self.request.secrets) if self.request.secrets else []
+        secrets = get_secret_fragments(self.request.secrets) if self.request.secrets else []
         body = sanitize_body(
             self.body,
             self.request.reply_bytes,
-            hidden,
+            secrets,
             is_complete=not code and not self.is_truncated,
-            is_compressed=bool(hidden)
+            is_compressed=bool(secrets)
             and any(name.lower() == "content-encoding" for name, _ in self.headers),
-            note=f"body_{self._describe_body_error(code, message)}" if code and not self.is_truncated else "",
+            error_detail=f"body_{self._describe_body_error(code, message)}"
+            if code and not self.is_truncated
+            else "",
         )
         return AttemptResult(
             error=get_status_error(self.status),
             http_status=self.status,
-            detail=body.note,
+            detail=body.error_detail,
             duration_ms=self.duration_ms(),
             target_ip=peer,
-            headers=sanitize_headers(self.headers, hidden),
+            headers=sanitize_headers(self.headers, secrets),
             body=body.data,
             body_complete=body.complete,
         )
@@ -259,12 +272,12 @@ class Transfer:
 
     def _classify_error(self, code: int, message: str) -> Failure:
         """Classify a libcurl error according to the phase in which it occurred."""
-        getinfo, phase, text = self.handle.getinfo, self._get_phase(), message.lower()
-        is_open = phase in ("send", "wait")
-        if self.proxy and not is_open and getinfo(pycurl.HTTP_CONNECTCODE) // 100 != 2:
+        getinfo, phase, lowercase_message = self.handle.getinfo, self._get_phase(), message.lower()
+        is_connected = phase in ("send", "wait")
+        if self.proxy and not is_connected and getinfo(pycurl.HTTP_CONNECTCODE) // 100 != 2:
             return self._classify_tunnel_error(self.proxy, code)
         if code == pycurl.E_OPERATION_TIMEDOUT:
-            return Failure("timeout", phase) if is_open else Failure(phase, f"{phase}_timeout")
+            return Failure("timeout", phase) if is_connected else Failure(phase, f"{phase}_timeout")
         if code == pycurl.E_COULDNT_CONNECT:
             is_unreachable = getinfo(pycurl.OS_ERRNO) in UNREACHABLE_ERRNOS
             return Failure("connect", "unreachable" if is_unreachable else "refused")
@@ -274,10 +287,12 @@ class Transfer:
         if alert := classify_tls_alert(message):
             return Failure("tls", alert)
         is_disconnected = code == pycurl.E_SSL_CONNECT_ERROR and any(
-            word in text for word in _DISCONNECT_WORDS
+            word in lowercase_message for word in _DISCONNECT_WORDS
         )
         if code in _DISCONNECT_ERRORS or is_disconnected:
-            return Failure("reset" if is_open else phase, "reset" if "reset" in text else "closed")
+            return Failure(
+                "reset" if is_connected else phase, "reset" if "reset" in lowercase_message else "closed"
+            )
         if code in _TLS_ERRORS:
             return Failure("tls", "failed")
         return Failure("invalid_response", _PROTOCOL_ERRORS.get(code, "malformed"))

@@ -48,18 +48,20 @@ def get_curl_problem() -> str:
         return f"libcurl is {release}, and must be {'.'.join(map(str, MIN_LIBCURL_VERSION))} or newer"
     if not tls_library.startswith("OpenSSL"):
         return f"libcurl uses {tls_library or 'no TLS library'}, and must use OpenSSL"
-    # A project can have an older pycurl than the extra requires, for example for Celery's SQS transport.
+    # A project can have an older pycurl than this package's extra requires, for example for Celery's SQS
+    # transport.
     return "" if hasattr(pycurl, "ACTIVESOCKET") else "pycurl is too old; install version 7.46 or newer"
 
 
 def uses_curl(options: NetOptions) -> bool:
-    """Return whether libcurl sends the requests. A system check reports a fallback to `requests`."""
+    """Return whether libcurl sends the requests. A system check reports when libcurl cannot be used."""
     if options.transport == REQUESTS or get_curl_problem():
         return False
     import pycurl
 
     _, _, version_number, *_ = pycurl.version_info()
-    # Given only a directory of certificates, libcurl before 8.24 can also load its built-in CA file.
+    # If CA_BUNDLE is a directory, libcurl before 8.24 (0x081800) can also trust its built-in CA file, so
+    # `requests` is used instead.
     return version_number >= 0x08_18_00 or not os.path.isdir(options.ca_bundle or "")
 
 

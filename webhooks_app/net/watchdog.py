@@ -11,7 +11,8 @@ from weakref import WeakSet
 if TYPE_CHECKING:
     from .curl import Loop
 
-# OpenSSL reads handshake messages indefinitely, so a socket that blocks its loop is shut down.
+# OpenSSL keeps reading for as long as a server sends handshake messages, which blocks the whole loop. The
+# watchdog thread shuts down a socket that libcurl has been processing for longer than MAX_BLOCKED_SECONDS.
 MAX_BLOCKED_SECONDS, CHECK_INTERVAL_SECONDS = 0.25, 0.125
 
 _loops: "WeakSet[Loop]" = WeakSet()
@@ -21,7 +22,7 @@ _inherited: "list[Loop]" = []
 
 
 def watch_loop(loop: "Loop") -> None:
-    """Monitor a loop until it is garbage collected."""
+    """Monitor a loop until the loop is garbage collected."""
     global _thread
     _loops.add(loop)
     if _thread is None or not _thread.is_alive():
@@ -33,10 +34,10 @@ def _run() -> None:
     while _loops:
         sleep(CHECK_INTERVAL_SECONDS)
         for loop in _list_loops():
-            busy = loop.active_socket
-            if busy is None:
+            active_socket = loop.active_socket
+            if active_socket is None:
                 continue
-            fd, started_at = busy
+            fd, started_at = active_socket
             if monotonic() - started_at > MAX_BLOCKED_SECONDS:
                 with suppress(OSError), socket.socket(fileno=os.dup(fd)) as connection:
                     connection.shutdown(socket.SHUT_RDWR)

@@ -14,18 +14,19 @@ from ..net.sockets import Budget
 
 EARLIEST: Final = "earliest"
 LATEST: Final = "latest"
+# The subscription error that means that another consumer is reading the same queue or stream.
 IN_USE: Final = "in_use"
-# These errors mean that records cannot be stored. The other errors come from the broker.
+# These subscription errors mean that records cannot be stored. All other errors concern the broker.
 DATABASE_ERROR, INTERNAL_ERROR, OUTBOX_FULL = STORAGE_ERRORS = ("database", "internal_error", "outbox_full")
-# The maximum number of records per batch, and how many seconds a reader waits for the first record.
-MOST_RECORDS: Final = 500
-WAIT: Final = 1.0
-# A read stops once it has returned this many bytes.
-USUAL_READ: Final = 4_000_000
-# The initial batch size for brokers that cannot limit a read by its size in bytes.
-FIRST_READ: Final = 32
-# A record is rejected after this many deliveries without an acknowledgment.
-MOST_TRIES: Final = 5
+MAX_BATCH_RECORDS: Final = 500
+# How long a reader waits for the first record of a batch.
+READ_WAIT_SECONDS: Final = 1.0
+# A reader stops adding records to a batch once the batch has reached this size.
+TARGET_BATCH_BYTES: Final = 4_000_000
+# The initial number of records per batch, for brokers that cannot limit a read by its size in bytes.
+INITIAL_BATCH_RECORDS: Final = 32
+# A record is rejected after the broker has delivered it this many times without receiving an acknowledgment.
+MAX_DELIVERY_COUNT: Final = 5
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,9 +36,10 @@ class Record:
     Attributes:
         id: An ID that stays the same when the record is redelivered.
         attributes: The CloudEvents attributes in binary mode.
-        sent_as: The `webhook-id` header, which is used to detect events that this project sent.
+        sent_as: The value of the `webhook-id` header. It identifies records that this project published
+            itself, which are skipped to prevent a loop.
         offset: The position to resume after, if the broker needs the consumer to track it.
-        fault: The reason why the record could not be read, if any.
+        fault: The reason why the record could not be read, if any. Such a record is stored as rejected.
     """
 
     id: str
@@ -48,11 +50,12 @@ class Record:
     partition: str = ""
     offset: str = ""
     fault: str = ""
-    # The ID that version 0.2.0 gave the record, if it differs and that version may have stored the record.
+    # The different ID that django-webhooks-app 0.2.0 gave the record. It is set only if that release may
+    # already have stored the record, so that the record is not stored twice after an upgrade.
     previous_id: str = ""
 
 
-def record_id(position: str, body: bytes, timestamp: object = "") -> str:
+def build_record_id(position: str, body: bytes, timestamp: object = "") -> str:
     """Return an ID that stays unique when a producer or a recreated topic reuses an ID or a position."""
     digest = sha256(f"{timestamp}:".encode())
     digest.update(body)
@@ -61,11 +64,13 @@ def record_id(position: str, body: bytes, timestamp: object = "") -> str:
 
 @dataclass(frozen=True, slots=True)
 class Beginning:
-    """Where a reader starts.
+    """The position at which a reader starts or resumes. It is not necessarily the start of the topic.
 
     Attributes:
-        start: `earliest` or `latest`. It applies to partitions without a stored position.
-        positions: The offset of the last stored record in each partition.
+        start: Where to start in a partition that has no entry in `positions`. `earliest` means the oldest
+            available record, and `latest` means the first record written after `since`.
+        positions: The offset of the last stored record in each partition. Reading resumes after that offset.
+            A broker without partitions uses the key "".
         since: When the subscription was created.
     """
 
@@ -74,10 +79,14 @@ class Beginning:
     since: datetime
 
 
-def next_most(most: int, records: Collection[Record]) -> int:
-    """Return the next batch size: half of `most` if the records were large, and up to double otherwise."""
-    is_small = sum(len(record.body) for record in records) < USUAL_READ
-    return min(2 * most, MOST_RECORDS) if is_small else max(1, most // 2)
+def get_next_batch_size(most: int, records: Collection[Record]) -> int:
+    """Return how many records to request next, given the last batch and its requested size (`most`).
+
+    The size is halved if the batch reached TARGET_BATCH_BYTES. Otherwise it is doubled, up to
+    MAX_BATCH_RECORDS.
+    """
+    is_small = sum(len(record.body) for record in records) < TARGET_BATCH_BYTES
+    return min(2 * most, MAX_BATCH_RECORDS) if is_small else max(1, most // 2)
 
 
 class TopicError(Exception):
@@ -91,16 +100,21 @@ class TopicError(Exception):
 class Reader(Protocol):
     """A connected consumer of one topic.
 
-    A reader can also have an attribute `has_competitor`, which `lag()` updates. While it is true, reading
-    continues and the subscription shows the error `in_use`. Likewise, `partial_error` can hold the reason why
-    only some partitions are being read.
+    A reader can also have two optional attributes:
+
+    - `has_competitor` is true while another consumer is reading the same queue. Update it in `lag()`. Reading
+      continues, but the subscription shows the error `in_use`.
+    - `partial_error` is the reason why only some partitions are being read, or an empty string.
     """
 
     def within(self, budget: Budget) -> None:
         """Set the time and size limits for the next operation."""
 
     def read(self) -> list[Record]:
-        """Return up to MOST_RECORDS records in order, or an empty list after WAIT seconds without any."""
+        """Return up to MAX_BATCH_RECORDS records in order, or an empty list if none arrives in time.
+
+        Wait at most READ_WAIT_SECONDS for the first record.
+        """
 
     def acknowledge(self) -> None:
         """Acknowledge all records that have been read."""
@@ -126,11 +140,23 @@ class Source:
         """Validate the URL's path and query, and the start position. Raises InvalidValue."""
 
     def open(self, place: Place, beginning: Beginning, budget: Budget) -> Reader:
-        """Connect within the budget and return a reader.
+        """Connect and return a reader.
+
+        `place` holds the broker's address and credentials, `beginning` is the position to start at, and
+        `budget` holds the time and byte limits.
 
         Raises TopicError, an exception from the client library, or a network error.
         """
         raise NotImplementedError
 
     def remove(self, place: Place, budget: Budget) -> None:
-        """Remove what `open()` created on the broker. This is called after the subscription is deleted."""
+        """Remove what `open()` created on the broker, such as a consumer, after a subscription is deleted."""
+
+
+# The names from release 0.2.0, which `webhooks_app.sources.topics.base` still exports.
+MOST_RECORDS: Final = MAX_BATCH_RECORDS
+WAIT: Final = READ_WAIT_SECONDS
+USUAL_READ: Final = TARGET_BATCH_BYTES
+FIRST_READ: Final = INITIAL_BATCH_RECORDS
+MOST_TRIES: Final = MAX_DELIVERY_COUNT
+next_most = get_next_batch_size

@@ -1,7 +1,8 @@
 """Expiring claims that assign each subscription to one worker at a time.
 
-Every write extends the claim. If a stalled worker resumes after another has taken over, its claim token no
-longer matches and it writes nothing.
+A claim is a random token in `TopicSubscription.claim`, and it expires at `next_at`. The worker extends its
+claim each time it updates the subscription. If a stalled worker resumes after another worker has taken over,
+the stalled worker's token no longer matches, so its updates change nothing.
 """
 
 from datetime import datetime, timedelta
@@ -14,7 +15,8 @@ from ..conf import node_name
 from ..db.transactions import db_now
 from ..models import TopicSubscription
 
-# The takeover delay after a worker dies. It must exceed the longest time between a reader's writes.
+# If a worker dies, another worker takes over after this time. It must be longer than the longest interval
+# between a reader's updates of its subscription.
 CLAIM_DURATION: Final = timedelta(seconds=12)
 # The delay before a subscription is read again after an error.
 RETRY_DELAY: Final = timedelta(seconds=5)
@@ -22,7 +24,7 @@ _MAX_CANDIDATES: Final = 20
 
 
 class ClaimLostError(Exception):
-    """Another worker has claimed the subscription, or it has been changed or paused."""
+    """Another worker has claimed the subscription, or a user has changed or paused the subscription."""
 
 
 def claim_subscription(alias: str) -> TopicSubscription | None:

@@ -1,7 +1,7 @@
 """Convert topic records into events.
 
-A structured or binary CloudEvent keeps its attributes. Any other record becomes the data of an event with the
-subscription's `event_type`.
+A CloudEvent keeps its attributes, whether they are in the body (structured mode) or in headers (binary mode).
+Any other record becomes the data of an event with the subscription's `event_type`.
 """
 
 from base64 import b64decode
@@ -24,7 +24,8 @@ from ..pipeline.emit import MAX_FUTURE_OFFSET, MAX_SUBJECT_LENGTH, Draft
 from ..tenancy import MIN_RETENTION, RetentionLookup, load_retention_days
 from .base import Record
 
-# An event that would expire sooner than this is retained from the time it is read instead.
+# An event's retention period normally starts at the record's own time. If that would leave less than this
+# much time for delivery, the period starts when the record is read.
 MIN_DELIVERY_TIME: Final = timedelta(hours=12)
 _REQUIRED_ATTRIBUTES: Final = ("specversion", "id", "source", "type")
 
@@ -35,7 +36,8 @@ class TopicEvent(NamedTuple):
     arguments: Mapping[str, Any]
     attributes: relay.Attributes
     time: datetime | None = None
-    # The `Record.previous_id` of a plain record. The IDs of CloudEvents have never changed.
+    # The `Record.previous_id` of a record that is not a CloudEvent. CloudEvents do not need it, because all
+    # releases derive the same event ID from them.
     previous_id: str = ""
 
 
@@ -57,8 +59,10 @@ def _choose_retention_start(
     now = draft.occurred_at
     if time is None or time > now + MAX_FUTURE_OFFSET:
         return now
-    needed = now - time + MIN_DELIVERY_TIME
-    is_retained = needed < MIN_RETENTION or needed < timedelta(days=get_retention_days(draft.tenant_id))
+    required_retention = now - time + MIN_DELIVERY_TIME
+    is_retained = required_retention < MIN_RETENTION or required_retention < timedelta(
+        days=get_retention_days(draft.tenant_id)
+    )
     return time if is_retained else now
 
 
@@ -98,10 +102,14 @@ def convert_record(subscription: TopicSubscription, record: Record) -> TopicEven
 
 
 def _is_unlabeled_cloudevent(subscription: TopicSubscription, value: object) -> bool:
-    """Recognize a structured event without its content type. The NATS binding has no headers."""
+    """Return whether to treat a record as a structured CloudEvent although it lacks that content type.
+
+    In the CloudEvents binding for NATS, a structured event has no headers.
+    """
     if not isinstance(value, dict) or "specversion" not in value:
         return False
-    # If the subscription accepts plain records, its endpoints expect them under its `event_type`.
+    # If the subscription has an `event_type`, its endpoints expect such records under that type. The
+    # exception is a subscription that reads the tenant from an attribute, which only a CloudEvent has.
     return subscription.event_type is None or subscription.tenant_attribute is not None
 
 
@@ -136,7 +144,7 @@ def _convert_cloudevent(
         "tenant": _get_tenant(subscription, attributes),
         "identity": attributes.get("identityid"),
         "owner": owner if any(owner) else None,
-        # Receivers get the whole subject from the relayed attributes.
+        # The stored subject is truncated, but receivers get the whole subject in the event's attributes.
         "subject": (subject[:MAX_SUBJECT_LENGTH] or None) if isinstance(subject, str) else subject,
         "event_id": topic_event_id(subscription.public_id, attributes["source"], attributes["id"]),
         "environment": subscription.environment,
@@ -149,7 +157,8 @@ def _convert_cloudevent(
 def _get_tenant(subscription: TopicSubscription, event: Mapping[str, Any]) -> Any:
     """Return the event's tenant.
 
-    A missing attribute is an error, so that the event does not become global.
+    If the subscription's tenant attribute is missing, the record is rejected. Otherwise, a tenant's event
+    would be emitted without a tenant.
     """
     name = subscription.tenant_attribute
     if name is None:

@@ -18,7 +18,16 @@ from ..destinations.kafka import Kafka as Destination
 from ..destinations.kafka_cluster import Cluster
 from ..destinations.kafka_errors import CLIENT_ID, classify_error, suppress_library_logs
 from ..net.sockets import Budget
-from .base import EARLIEST, MOST_RECORDS, USUAL_READ, WAIT, Beginning, Record, Source, record_id
+from .base import (
+    EARLIEST,
+    MAX_BATCH_RECORDS,
+    READ_WAIT_SECONDS,
+    TARGET_BATCH_BYTES,
+    Beginning,
+    Record,
+    Source,
+    build_record_id,
+)
 from .kafka_batches import BatchDecoder, Fault
 
 _ATTRIBUTE_PREFIX: Final = "ce_"
@@ -59,7 +68,7 @@ class _Reader:
             auto_offset_reset="none",  # An automatic reset would hide deleted records.
             isolation_level="read_committed",
             enable_incremental_fetch_sessions=False,
-            check_crcs=False,  # The consumer cannot continue after a mismatch.
+            check_crcs=False,  # The consumer could never read past a batch with a wrong checksum.
             metrics_enabled=False,
         )
         self._decoder = BatchDecoder(self._consumer)
@@ -81,7 +90,7 @@ class _Reader:
                 self._refresh_partitions()
             self._poll()
         records, size = list[Record](), 0
-        while self._fetched and len(records) < MOST_RECORDS and size < USUAL_READ:
+        while self._fetched and len(records) < MAX_BATCH_RECORDS and size < TARGET_BATCH_BYTES:
             records.append(self._fetched.popleft())
             size += len(records[-1].body)
         return records
@@ -92,7 +101,8 @@ class _Reader:
     @suppress_library_logs()
     def lag(self) -> int | None:
         if self._fetched:
-            # The request could wait behind an idle fetch, so it is postponed until the buffer is empty.
+            # A metadata request could have to wait for a fetch that is waiting for new records, and would
+            # delay the buffered records. The refresh is therefore postponed until the buffer is empty.
             self._cluster.cluster.request_update()
         else:
             self._refresh_partitions()
@@ -104,26 +114,27 @@ class _Reader:
         return self._cluster.budget.seconds_left() * 1000
 
     def _refresh_partitions(self) -> None:
-        """Find the current leaders and start reading new partitions. Raise an error if none is available."""
+        """Find the current leaders, and start reading new partitions. Raise if no partition is available."""
         cluster = self._cluster
         cluster.refresh([self._topic])
-        count = cluster.count_partitions(self._topic)
-        partitions = [TopicPartition(self._topic, number) for number in range(count)]
+        partition_count = cluster.count_partitions(self._topic)
+        partitions = [TopicPartition(self._topic, number) for number in range(partition_count)]
         leaders = {each: leader for each in partitions if (leader := cluster.get_leader(each)) is not None}
-        nodes = set(leaders.values())
-        cluster.connect(nodes)
+        leader_ids = set(leaders.values())
+        cluster.connect(leader_ids)
         connected = cluster.get_connected_nodes()
         available = {partition for partition, leader in leaders.items() if leader in connected}
         self.partial_error = ""
-        if len(available) < count:
-            node_errors = filter(None, map(cluster.node_errors.get, nodes))
+        if len(available) < partition_count:
+            node_errors = filter(None, map(cluster.node_errors.get, leader_ids))
             error = next(node_errors, errors.LeaderNotAvailableError())
             if not available:
                 raise error
             self.partial_error = " ".join(classify_error(error)).strip()
-        # The responses of all leaders share one budget.
+        # The responses of all leaders count toward one byte limit, so each leader gets an equal share.
         self._consumer._fetcher.config.update(
-            fetch_max_bytes=USUAL_READ // len(nodes), max_partition_fetch_bytes=USUAL_READ // max(4, count)
+            fetch_max_bytes=TARGET_BATCH_BYTES // len(leader_ids),
+            max_partition_fetch_bytes=TARGET_BATCH_BYTES // max(4, partition_count),
         )
         assigned = self._consumer.assignment()
         if offsets := self._find_start_offsets(available - assigned):
@@ -132,28 +143,34 @@ class _Reader:
                 self._consumer.seek(partition, offset)
 
     def _find_start_offsets(self, partitions: Collection[TopicPartition]) -> dict[TopicPartition, int]:
-        stored = {int(number): int(offset) for number, offset in self._beginning.positions.items()}
-        offsets = {each: stored[each.partition] + 1 for each in partitions if each.partition in stored}
-        new = [each for each in partitions if each not in offsets]
-        if new and self._beginning.start == EARLIEST:
-            offsets |= self._consumer.beginning_offsets(new, self._get_timeout_ms())
-        elif new:
-            # The end is requested first, so that a record written between the two requests is not skipped.
-            offsets |= self._consumer.end_offsets(new, self._get_timeout_ms())
-            since = dict.fromkeys(new, int(self._beginning.since.timestamp() * 1000))
-            later = self._consumer.offsets_for_times(since, self._get_timeout_ms())
-            offsets |= {partition: first.offset for partition, first in later.items() if first}
+        stored_offsets = {int(number): int(offset) for number, offset in self._beginning.positions.items()}
+        offsets = {
+            each: stored_offsets[each.partition] + 1
+            for each in partitions
+            if each.partition in stored_offsets
+        }
+        new_partitions = [each for each in partitions if each not in offsets]
+        if new_partitions and self._beginning.start == EARLIEST:
+            offsets |= self._consumer.beginning_offsets(new_partitions, self._get_timeout_ms())
+        elif new_partitions:
+            # Start at the first record written after the subscription was created, or else at the end. The
+            # end is requested first, so that a record written between the two requests is not skipped.
+            offsets |= self._consumer.end_offsets(new_partitions, self._get_timeout_ms())
+            since = dict.fromkeys(new_partitions, int(self._beginning.since.timestamp() * 1000))
+            first_new_records = self._consumer.offsets_for_times(since, self._get_timeout_ms())
+            offsets |= {partition: first.offset for partition, first in first_new_records.items() if first}
         return offsets
 
     def _poll(self) -> None:
         self._decoder.reset_limit()
         try:
-            # Take all records. Otherwise the next fetch would omit a busy partition and wait for idle ones.
-            fetched = self._consumer.poll(min(WAIT * 1000, self._get_timeout_ms()), sys.maxsize)
+            # Take all fetched records. The consumer does not fetch from a partition that still has buffered
+            # records, so its next fetch would omit the busy partition and wait for the idle partitions.
+            fetched = self._consumer.poll(min(READ_WAIT_SECONDS * 1000, self._get_timeout_ms()), sys.maxsize)
         except errors.OffsetOutOfRangeError as error:
             (offsets,) = error.args
             for partition, expected in offsets.items():
-                self._restart(partition, expected)
+                self._seek_to_oldest(partition, expected)
         except errors.LogTruncationError as error:
             # The new leader lacks records that were already read, and it reuses their offsets.
             for partition, divergent in error.divergent_offsets.items():
@@ -162,13 +179,13 @@ class _Reader:
         else:
             self._fetched += (_convert_record(record) for records in fetched.values() for record in records)
 
-    def _restart(self, partition: TopicPartition, expected: int) -> None:
+    def _seek_to_oldest(self, partition: TopicPartition, expected_offset: int) -> None:
         """Continue at the oldest record, and report any gap that the topic's retention has left."""
-        first = self._consumer.beginning_offsets([partition], self._get_timeout_ms())[partition]
-        self._consumer.seek(partition, first)
-        if first > expected:
-            reason = f"offsets {expected} to {first - 1} were deleted before they were read"
-            self._fetched.append(_build_unreadable_record(partition.partition, first - 1, reason))
+        first_offset = self._consumer.beginning_offsets([partition], self._get_timeout_ms())[partition]
+        self._consumer.seek(partition, first_offset)
+        if first_offset > expected_offset:
+            reason = f"offsets {expected_offset} to {first_offset - 1} were deleted before they were read"
+            self._fetched.append(_build_unreadable_record(partition.partition, first_offset - 1, reason))
 
 
 def _build_unreadable_record(partition: int, offset: int, reason: str) -> Record:
@@ -181,7 +198,7 @@ def _convert_record(record: Any) -> Record:
         return _build_unreadable_record(partition, record.offset, record.value.decode())
     headers = {name: (value or b"").decode("utf-8", "replace") for name, value in record.headers}
     return Record(
-        id=record_id(f"{partition}/{record.offset}", record.value or b"", record.timestamp),
+        id=build_record_id(f"{partition}/{record.offset}", record.value or b"", record.timestamp),
         partition=str(partition),
         offset=str(record.offset),
         body=record.value or b"",

@@ -18,7 +18,7 @@ from .base import TopicError
 MAX_DECOMPRESSED_BYTES: Final = 64_000_000
 _GZIP, _LZ4, _ZSTD = 1, 3, 4
 # The record format version since Kafka 0.11.
-_MAGIC: Final = 2
+_MIN_FORMAT_VERSION: Final = 2
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,7 +35,7 @@ class Unreadable:
 
     @property
     def value(self) -> "Fault":
-        """The reason, in a form that the consumer passes on."""
+        """The reason as bytes, because the consumer copies only a record's standard attributes."""
         return Fault(self.fault.encode())
 
 
@@ -62,7 +62,7 @@ class BatchDecoder:
     def _decode_next(self, batches: Any) -> Any:
         if self._bytes_left < 0 or (batch := batches.next_batch()) is None:
             return None  # Any remaining batches will be fetched again.
-        if batch.magic < _MAGIC:
+        if batch.magic < _MIN_FORMAT_VERSION:
             raise TopicError("unsupported_format")
         if batch.is_control_batch:
             return batch
@@ -111,7 +111,8 @@ def _decompress(batch: Any) -> bool:
         if len(data) > MAX_DECOMPRESSED_BYTES:
             return False
         batch._buffer, batch._pos, batch._decompressed = bytearray(data), 0, True
-    iter(batch)  # This decompresses Snappy, whose compression ratio is at most 22.
+    # iter() decompresses a Snappy batch. It needs no size limit, because its compression ratio is at most 22.
+    iter(batch)
     return True
 
 

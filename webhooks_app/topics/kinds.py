@@ -12,7 +12,7 @@ from ..conf import current
 from ..core.secret_references import SecretScope
 from ..core.ssrf import Refused
 from ..core.validation import InvalidValue
-from ..destinations.broker import Place, query_of
+from ..destinations.broker import Place, parse_path_and_query
 from ..destinations.config import Login, decrypt_authentication
 from ..destinations.kinds import get_broker_options, instantiate_classes
 from ..destinations.network import get_net_options
@@ -22,7 +22,8 @@ from ..models import TopicSubscription
 from ..net.guard import ResolutionError, check_registration, validate_url
 from .base import Source
 
-# The reader must also connect and check its lag before its claim expires.
+# The timeout for looking up a password in the secret store. It is short because the worker must also connect
+# and check the lag before its claim on the subscription expires.
 RESOLVER_TIMEOUT_SECONDS: Final = 3.0
 _PACKAGE: Final = "webhooks_app.topics"
 KINDS: Final[Mapping[str, str]] = {
@@ -35,12 +36,12 @@ KINDS: Final[Mapping[str, str]] = {
 
 def get_source(url: str) -> Source:
     """Return the source for a URL. Raises InvalidValue."""
-    enabled = load_sources(current().TOPIC_SOURCES)
+    sources = load_sources(current().TOPIC_SOURCES)
     try:
-        return enabled[url.partition("://")[0].lower()]
+        return sources[url.partition("://")[0].lower()]
     except KeyError:
         schemes = (
-            " or ".join(f"{scheme}://" for scheme in enabled)
+            " or ".join(f"{scheme}://" for scheme in sources)
             or "an enabled scheme, but TOPIC_SOURCES is empty"
         )
         raise InvalidValue("url", f"must start with {schemes}") from None
@@ -53,11 +54,11 @@ def load_sources(names: tuple[str, ...]) -> Mapping[str, Source]:
 
 
 def check_topic(url: str, start: str) -> None:
-    """Validate a topic URL and the addresses of its host. This waits for DNS. Raises InvalidValue."""
+    """Validate a topic URL and the addresses of its host. Waits for DNS. Raises InvalidValue."""
     source = get_source(url)
     options = get_broker_options(source.broker, get_net_options())
     try:
-        source.check(*query_of(validate_url(url, options), source.options), start)
+        source.check(*parse_path_and_query(validate_url(url, options), source.options), start)
         check_registration(url, options)
     except Refused as error:
         hint = f"; see the {error.setting} setting" if error.setting else ""
@@ -76,7 +77,7 @@ def build_place(subscription: TopicSubscription, source: Source) -> Place:
     """
     options = get_broker_options(source.broker, get_net_options())
     target = validate_url(subscription.url, options)
-    path, query = query_of(target, source.options)
+    path, query = parse_path_and_query(target, source.options)
     credentials = decrypt_authentication(subscription.public_id, subscription.authentication or {})
     # The platform owns every subscription, whichever tenant receives its events.
     scope = SecretScope(tenant_id=None, partner_id=None, environment=subscription.environment)

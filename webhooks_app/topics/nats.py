@@ -1,7 +1,8 @@
 """Read a NATS JetStream subject, such as `nats+tls://host/orders` or, with a wildcard, `…/orders.%3E`.
 
 Each matching stream gets a durable consumer, which keeps the position. Messages that a dead worker had
-received are redelivered after a delay, and the reader waits for them to preserve the order.
+received are redelivered after a delay. A new reader waits for that delay before it reads, so that the
+messages stay in order.
 """
 
 import json
@@ -27,29 +28,32 @@ from ..destinations.nats_connection import UNLIMITED_SECONDS, Connection, has_no
 from ..net.sockets import Budget
 from .base import (
     EARLIEST,
-    FIRST_READ,
     IN_USE,
-    MOST_RECORDS,
-    MOST_TRIES,
-    WAIT,
+    INITIAL_BATCH_RECORDS,
+    MAX_BATCH_RECORDS,
+    MAX_DELIVERY_COUNT,
+    READ_WAIT_SECONDS,
     Beginning,
     Record,
     Source,
     TopicError,
-    next_most,
-    record_id,
+    build_record_id,
+    get_next_batch_size,
 )
 from .claims import CLAIM_DURATION
 
-_SUBJECT: Final = re.compile(r"(?!.{901})[^\s\x00-\x1f\x7f.$]+(?:\.[^\s\x00-\x1f\x7f.$]+)*").fullmatch
-_NANOSECONDS: Final = 1_000_000_000
+_is_valid_subject: Final = re.compile(
+    r"(?!.{901})[^\s\x00-\x1f\x7f.$]+(?:\.[^\s\x00-\x1f\x7f.$]+)*"
+).fullmatch
+_NANOSECONDS_PER_SECOND: Final = 1_000_000_000
 _ATTRIBUTE_PREFIX: Final = "ce-"
 # The headers that `_convert_message()` reads.
 _USED_HEADERS: Final = re.compile(rb"\r\n[ \t]*(?i:ce-|content-type|webhook-id)[^\r]*")
-# Seconds between polls of several idle streams. A single stream is read with a waiting request.
+# The delay between polls when several streams match and all are empty. A single stream is not polled, because
+# its request waits on the server for a message.
 _POLL_INTERVAL_SECONDS: Final = 0.2
-# A work queue already has a consumer for these subjects.
-_CONSUMER_CONFLICTS: Final = (10099, 10100)
+# JetStream's error codes for a work queue stream that already has a consumer for the subject.
+_CONSUMER_CONFLICT_CODES: Final = (10099, 10100)
 
 T = TypeVar("T")
 
@@ -62,7 +66,7 @@ class JetStream(Source):
 
     def check(self, path: str, options: Mapping[str, str], start: str) -> None:
         """Validate the subject and the options. Raises InvalidValue."""
-        if not _SUBJECT(path):
+        if not _is_valid_subject(path):
             raise InvalidValue("url", "must name a subject: …/orders")
         check_options(options)
 
@@ -81,7 +85,10 @@ class JetStream(Source):
         return get_cluster(place).run(self.broker, budget, open_reader)
 
     def remove(self, place: Place, budget: Budget) -> None:
-        """Delete the consumers, which would block a work queue or retain messages in an interest stream."""
+        """Delete the subscription's durable consumers.
+
+        An abandoned consumer would block a work queue stream, and make an interest stream retain messages.
+        """
 
         def delete_consumers(node: Node) -> None:
             with closing(self._connect(place, node, budget)) as reader:
@@ -99,14 +106,14 @@ class _Reader:
         self._connection, self._budget = connection, budget
         connection.client.header_filter = _USED_HEADERS
         self._manager = connection.client.jsm(timeout=UNLIMITED_SECONDS)
-        self._subject, self._name = place.path, place.name
+        self._subject, self._consumer_name = place.path, place.name
         self._streams = deque[str]()
         self._config = ConsumerConfig()
         self._unacknowledged: list[Msg] = []
         self._request_ids = count()
         # The batch size of each stream.
         self._batch_sizes: dict[str, int] = {}
-        self._paused_until = 0.0
+        self._wait_until = 0.0
 
     def within(self, budget: Budget) -> None:
         self._budget = budget
@@ -117,12 +124,12 @@ class _Reader:
     def start(self, beginning: Beginning) -> None:
         is_earliest = beginning.start == EARLIEST
         self._config = ConsumerConfig(
-            durable_name=self._name,
+            durable_name=self._consumer_name,
             deliver_policy=DeliverPolicy.ALL if is_earliest else DeliverPolicy.BY_START_TIME,
             opt_start_time=None if is_earliest else beginning.since,
             ack_policy=AckPolicy.EXPLICIT,
             ack_wait=CLAIM_DURATION.total_seconds(),
-            max_ack_pending=MOST_RECORDS,
+            max_ack_pending=MAX_BATCH_RECORDS,
             filter_subject=self._subject,
         )
         self._discover_streams()
@@ -130,7 +137,7 @@ class _Reader:
     def delete_consumers(self) -> None:
         for stream in self._list_streams():
             with suppress(NotFoundError):
-                self._run(self._manager.delete_consumer(stream, self._name))
+                self._run(self._manager.delete_consumer(stream, self._consumer_name))
 
     def _list_streams(self) -> list[str]:
         """Return all streams that match the subject. nats-py's own method returns only the first."""
@@ -145,8 +152,8 @@ class _Reader:
             if not page.get("streams") or len(names) >= page["total"]:
                 break
         # A leading wildcard also matches the streams behind key-value and object stores.
-        internal = ("KV_", "OBJ_") if self._subject.startswith(("*", ">")) else ()
-        return [name for name in names if not name.startswith(internal)]
+        internal_prefixes = ("KV_", "OBJ_") if self._subject.startswith(("*", ">")) else ()
+        return [name for name in names if not name.startswith(internal_prefixes)]
 
     def _discover_streams(self) -> None:
         """Update the list of matching streams, and create a consumer on each new one."""
@@ -157,20 +164,21 @@ class _Reader:
         for stream in sorted(set(names) - set(self._streams)):
             consumer = self._get_or_create_consumer(stream)
             self._streams.append(stream)
-            self._batch_sizes[stream] = FIRST_READ
+            self._batch_sizes[stream] = INITIAL_BATCH_RECORDS
+            # An earlier reader left messages unacknowledged. Wait until the server redelivers them.
             if consumer.num_ack_pending:
-                self._paused_until = monotonic() + CLAIM_DURATION.total_seconds()
+                self._wait_until = monotonic() + CLAIM_DURATION.total_seconds()
                 self._batch_sizes[stream] = 1
 
     def _get_or_create_consumer(self, stream: str) -> ConsumerInfo:
         with suppress(NotFoundError):
-            existing: ConsumerInfo = self._run(self._manager.consumer_info(stream, self._name))
+            existing: ConsumerInfo = self._run(self._manager.consumer_info(stream, self._consumer_name))
             return existing
         return self._run(self._manager.add_consumer(stream, self._config))
 
     def read(self) -> list[Record]:
-        if monotonic() < self._paused_until:
-            sleep(WAIT)
+        if monotonic() < self._wait_until:
+            sleep(READ_WAIT_SECONDS)
             return []
         for _ in range(len(self._streams)):
             self._streams.rotate(-1)
@@ -178,7 +186,9 @@ class _Reader:
             if records := self._fetch(stream, {"batch": self._batch_sizes[stream], "no_wait": True}):
                 return records
         if len(self._streams) == 1:
-            return self._fetch(self._streams[0], {"batch": 1, "expires": round(WAIT * _NANOSECONDS)})
+            return self._fetch(
+                self._streams[0], {"batch": 1, "expires": round(READ_WAIT_SECONDS * _NANOSECONDS_PER_SECOND)}
+            )
         sleep(_POLL_INTERVAL_SECONDS)
         return []
 
@@ -187,10 +197,11 @@ class _Reader:
         metadata = [_parse_metadata(message) for message in messages]
         records = list(map(_convert_message, messages, metadata))
         if any(each.deliveries > 1 for each in metadata):
-            # Redeliveries are read singly, so that a message that fails uses up only its own attempts.
+            # Read redelivered messages one at a time. Otherwise, one message that keeps failing would make
+            # its whole batch exceed MAX_DELIVERY_COUNT.
             self._batch_sizes[stream] = 1
         elif records:
-            self._batch_sizes[stream] = next_most(self._batch_sizes[stream], records)
+            self._batch_sizes[stream] = get_next_batch_size(self._batch_sizes[stream], records)
         return records
 
     def acknowledge(self) -> None:
@@ -198,22 +209,25 @@ class _Reader:
 
     def lag(self) -> int | None:
         self._discover_streams()
-        consumers = [self._run(self._manager.consumer_info(stream, self._name)) for stream in self._streams]
+        consumers = [
+            self._run(self._manager.consumer_info(stream, self._consumer_name)) for stream in self._streams
+        ]
         return sum((info.num_pending or 0) + (info.num_ack_pending or 0) for info in consumers)
 
     async def _pull_messages(self, stream: str, request: Mapping[str, Any]) -> list[Msg]:
         """Pull messages until the batch is complete or the server reports that there are no more.
 
-        nats-py's `fetch()` always waits on an empty stream, which would delay the other streams, and it
-        mistakes a producer's `Status` header for a status from the server.
+        nats-py's `fetch()` is not used. It always waits on an empty stream, which would delay the other
+        streams. It also mistakes a producer's `Status` header for a status from the server.
         """
         inbox, messages = self._connection.inbox, list[Msg]()
-        subject = f"{DEFAULT_PREFIX}.CONSUMER.MSG.NEXT.{stream}.{self._name}"
+        subject = f"{DEFAULT_PREFIX}.CONSUMER.MSG.NEXT.{stream}.{self._consumer_name}"
         reply_subject = f"{inbox.subject}.{next(self._request_ids)}"
         await self._connection.client.publish(subject, json.dumps(request).encode(), reply_subject)
         while len(messages) < request["batch"]:
             await inbox.wait()
             replies = inbox.pop_all()
+            # Only a stream's messages have a `reply` subject, which is used to acknowledge them.
             messages += [reply for reply in replies if reply.reply]
             if status := next((reply for reply in replies if reply.subject == reply_subject), None):
                 if has_no_responders(status):  # The consumer has no leader or has been deleted.
@@ -227,7 +241,7 @@ class _Reader:
         except NoRespondersError:  # JetStream is not enabled for the account.
             raise TopicError("target_missing") from None
         except APIError as error:
-            if error.err_code in _CONSUMER_CONFLICTS:
+            if error.err_code in _CONSUMER_CONFLICT_CODES:
                 raise TopicError(IN_USE) from None
             raise
 
@@ -251,7 +265,10 @@ class _Metadata(NamedTuple):
 
 
 def _parse_metadata(message: Msg) -> _Metadata:
-    """Return the metadata. `Msg.metadata` rounds the timestamp, which would change the stored record IDs."""
+    """Parse a message's metadata from its reply subject.
+
+    `Msg.metadata` is not used because it rounds the timestamp, which would change the stored record IDs.
+    """
     # $JS.ACK.[domain.account.]stream.consumer.deliveries.sequence.consumer_sequence.time.pending[.random]
     parts = message.reply.split(".")
     stream, _, deliveries, sequence, _, timestamp = parts[2:8] if len(parts) == 9 else parts[4:10]
@@ -265,7 +282,7 @@ def _convert_message(message: Msg, metadata: _Metadata) -> Record:
         for name, value in (message.headers or {}).items()
     }
     return Record(
-        id=record_id(f"{stream}/{sequence}", message.data, timestamp),
+        id=build_record_id(f"{stream}/{sequence}", message.data, timestamp),
         previous_id=sequence if deliveries > 1 else "",
         body=message.data,
         media_type=headers.get("content-type") or headers.get("ce-datacontenttype", ""),
@@ -275,5 +292,5 @@ def _convert_message(message: Msg, metadata: _Metadata) -> Record:
             if name.startswith(_ATTRIBUTE_PREFIX)
         },
         sent_as=headers.get("webhook-id", ""),
-        fault=f"could not be read in {MOST_TRIES} tries" if deliveries > MOST_TRIES else "",
+        fault=f"could not be read in {MAX_DELIVERY_COUNT} tries" if deliveries > MAX_DELIVERY_COUNT else "",
     )

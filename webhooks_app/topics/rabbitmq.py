@@ -24,20 +24,20 @@ from ..net.streams import connect, wait_for
 from .base import (
     EARLIEST,
     IN_USE,
-    MOST_RECORDS,
-    USUAL_READ,
-    WAIT,
+    MAX_BATCH_RECORDS,
+    READ_WAIT_SECONDS,
+    TARGET_BATCH_BYTES,
     Beginning,
     Record,
     Source,
     TopicError,
-    record_id,
+    build_record_id,
 )
-from .rabbitmq_headers import UNREADABLE, tolerant_frame_handler
+from .rabbitmq_headers import UNREADABLE_HEADER, tolerant_frame_handler
 
 # The CloudEvents AMQP binding allows both prefixes.
 _ATTRIBUTE_PREFIXES: Final = ("cloudEvents_", "cloudEvents:")
-_OFFSET: Final = "x-stream-offset"
+_OFFSET_HEADER: Final = "x-stream-offset"
 # The server disconnects a worker after two intervals without traffic.
 HEARTBEAT_SECONDS: Final = 5
 
@@ -47,7 +47,8 @@ class RabbitMQQueues(Source):
 
     broker = Destination()
     options = ("queue", "stream")
-    # Servers can accept 128 MiB messages by default, and a message must be read before it can be skipped.
+    # The byte limit is high because servers can accept 128 MiB messages by default, and an oversized message
+    # must be read before it can be skipped.
     most_read = 150_000_000
 
     def check(self, path: str, options: Mapping[str, str], start: str) -> None:
@@ -71,24 +72,24 @@ class RabbitMQQueues(Source):
 
 class _Reader:
     def __init__(self, stream: GuardedSocket, place: Place, beginning: Beginning, budget: Budget) -> None:
-        self._stream = stream
+        self._stream = stream  # The socket, not a RabbitMQ stream.
         self._client = Client(
             self._stream, place, heartbeat=HEARTBEAT_SECONDS, frame_handler=tolerant_frame_handler
         )
         self._is_queue = "queue" in place.options
-        self._name = place.options["queue" if self._is_queue else "stream"]
+        self._queue_name = place.options["queue" if self._is_queue else "stream"]
         self._received: list[Message] = []
         self._last_tag = 0
-        self._arguments = None if self._is_queue else {_OFFSET: _get_start_offset(beginning)}
+        self._consume_arguments = None if self._is_queue else {_OFFSET_HEADER: _get_start_offset(beginning)}
         self._is_consuming = self._has_single_active_consumer = self.has_competitor = False
         try:
             self._client.connect()
             self._channel = self._client.channel()
             # Quorum queues ignore the exclusive flag, so the number of consumers is checked as well.
-            consumers = (
-                self._is_queue and self._channel.queue_declare(self._name, passive=True).consumer_count
+            consumer_count = (
+                self._is_queue and self._channel.queue_declare(self._queue_name, passive=True).consumer_count
             )
-            if consumers and consumers > _count_unreachable_hosts(place, budget):
+            if consumer_count and consumer_count > _count_unreachable_hosts(place, budget):
                 raise TopicError(IN_USE)
             if not self._is_queue:
                 self._consume(exclusive=False)
@@ -100,16 +101,19 @@ class _Reader:
 
     def _consume(self, *, exclusive: bool) -> None:
         self._channel.auto_decode = False  # The encoding that the producer names is not trusted.
-        self._channel.basic_qos(0, MOST_RECORDS, False)
+        self._channel.basic_qos(0, MAX_BATCH_RECORDS, False)
         try:
             self._channel.basic_consume(
-                self._name, exclusive=exclusive, callback=self._received.append, arguments=self._arguments
+                self._queue_name,
+                exclusive=exclusive,
+                callback=self._received.append,
+                arguments=self._consume_arguments,
             )
         except AccessRefused as error:
             if "in exclusive use" not in str(error):
                 raise
             self._channel = self._client.channel()
-            if not exclusive or self._channel.queue_declare(self._name, passive=True).consumer_count:
+            if not exclusive or self._channel.queue_declare(self._queue_name, passive=True).consumer_count:
                 raise TopicError(IN_USE) from None
             # A classic queue with x-single-active-consumer rejects every exclusive consumer.
             self._has_single_active_consumer = True
@@ -124,17 +128,21 @@ class _Reader:
         self._stream.close()
 
     def read(self) -> list[Record]:
-        # Consuming starts late because unread, prefetched messages count towards a queue's delivery limit.
+        # A queue is consumed only from the first read. Otherwise, messages that were prefetched but never
+        # read would count toward the queue's delivery limit.
         if not self._is_consuming:
             self._consume(exclusive=True)
         self._client.send_heartbeat()
         size = 0
-        while len(self._received) < MOST_RECORDS and size < USUAL_READ:
-            if not (self._client.transport.has_more or wait_for(self._stream, 0 if self._received else WAIT)):
+        while len(self._received) < MAX_BATCH_RECORDS and size < TARGET_BATCH_BYTES:
+            if not (
+                self._client.transport.has_more
+                or wait_for(self._stream, 0 if self._received else READ_WAIT_SECONDS)
+            ):
                 break
-            before = len(self._received)
+            previous_count = len(self._received)
             self._client.blocking_read()  # This reads one frame. A message consists of several.
-            size += sum(len(message.body) for message in self._received[before:])
+            size += sum(len(message.body) for message in self._received[previous_count:])
         records = [self._convert_message(message) for message in self._received]
         if records:
             self._last_tag = self._received[-1].delivery_tag
@@ -148,21 +156,22 @@ class _Reader:
         self._client.send_heartbeat()
         if not self._is_queue:
             return None  # The server always reports 0 for a stream.
-        queue = self._channel.queue_declare(self._name, passive=True)
-        others = queue.consumer_count - int(self._is_consuming)
-        self.has_competitor = others > 0 and not self._has_single_active_consumer
+        queue = self._channel.queue_declare(self._queue_name, passive=True)
+        other_consumer_count = queue.consumer_count - int(self._is_consuming)
+        self.has_competitor = other_consumer_count > 0 and not self._has_single_active_consumer
         return int(queue.message_count)
 
     def _convert_message(self, message: Message) -> Record:
         headers = {
             _to_text(name): value for name, value in (message.headers or {}).items() if value is not None
         }
-        offset = "" if self._is_queue else str(headers.get(_OFFSET, ""))
+        offset = "" if self._is_queue else str(headers.get(_OFFSET_HEADER, ""))
         message_id = "" if offset else message.properties.get("message_id", "")
         body = bytes(message.body or b"")  # py-amqp represents an empty body as a string.
         return Record(
-            # Without an ID, a redelivery cannot be distinguished from another message with the same body.
-            id=record_id(message_id, body) if message_id else offset or str(uuid4()),
+            # A message with neither an ID nor an offset gets a random ID, because its redelivery cannot be
+            # distinguished from another message with the same body.
+            id=build_record_id(message_id, body) if message_id else offset or str(uuid4()),
             previous_id=message_id,
             offset=offset,
             body=body,
@@ -173,31 +182,32 @@ class _Reader:
                 if name.startswith(_ATTRIBUTE_PREFIXES)
             },
             sent_as=_to_text(headers.get("webhook-id", "")),
-            fault=_get_header_error(headers.get(UNREADABLE)),
+            fault=_get_header_error(headers.get(UNREADABLE_HEADER)),
         )
 
 
 def _count_unreachable_hosts(place: Place, budget: Budget) -> int:
     """Return how many hosts in the URL are down.
 
-    A quorum queue can keep counting a consumer whose node has crashed until that node returns. Each host that
-    is down can therefore account for an earlier reader of this subscription.
+    A quorum queue can keep counting a consumer whose node has crashed until that node returns. For each host
+    that is down, one of the queue's consumers may therefore be an earlier reader of this subscription, and
+    not another application.
     """
     if not place.target.other_hosts:
         return 0
-    unreachable, seconds = 0, budget.seconds_left() / len(place.target.seeds)
+    unreachable_count, seconds_per_host = 0, budget.seconds_left() / len(place.target.seeds)
     for seed in place.target.seeds:
         try:
-            with limit_time(budget, seconds):
+            with limit_time(budget, seconds_per_host):
                 connect(seed, budget, is_encrypted=False).close()
         except (OSError, Refused, ResolutionError, TunnelRefused):
-            unreachable += 1
-    return unreachable
+            unreachable_count += 1
+    return unreachable_count
 
 
-def _get_header_error(removed: object) -> str:
-    """Return the reason to reject a message if its event depends on a header that could not be decoded."""
-    for name in map(str, removed if isinstance(removed, list) else ()):
+def _get_header_error(removed_names: object) -> str:
+    """Return the reason to reject a message if a CloudEvents header could not be decoded, or else ""."""
+    for name in map(str, removed_names if isinstance(removed_names, list) else ()):
         if name.startswith((*_ATTRIBUTE_PREFIXES, "*")):
             return f"has a header that cannot be decoded: {name}"
     return ""

@@ -1,7 +1,10 @@
 """The loop that reads, stores and acknowledges the records of a claimed subscription.
 
-Records are acknowledged only after they are stored. After a crash between the two steps, they are redelivered
-and deduplicated.
+Records are acknowledged only after they are stored. If the worker crashes between storing and acknowledging,
+the broker redelivers the records and the app skips them as duplicates.
+
+A worker's claim gives it the exclusive right to read a subscription for a limited time (see `claims`). The
+lag is the number of records that have not been processed yet.
 """
 
 import logging
@@ -21,7 +24,7 @@ from ..destinations.broker import Place
 from ..destinations.lookups import CredentialError
 from ..models import OutboxEntry, TopicSubscription
 from ..net.sockets import Budget
-from ..net.streams import budget_for
+from ..net.streams import build_budget
 from .base import (
     DATABASE_ERROR,
     IN_USE,
@@ -39,10 +42,11 @@ from .store import store_records
 
 logger = logging.getLogger("webhooks_app.topics")
 
-# The timeout for one broker operation, and the interval for extending the claim and checking the lag.
+# The timeout for one broker operation.
 OPERATION_TIMEOUT_SECONDS = 4.0
+# The interval for extending the claim and checking the lag.
 CHECK_INTERVAL_SECONDS = CLAIM_DURATION.total_seconds() / 4
-# Reading pauses while more events than this are waiting for fan-out. The broker retains the rest.
+# Reading pauses while more events than this are waiting for fan-out. Unread records stay on the broker.
 MAX_OUTBOX_BACKLOG = 20_000
 
 T = TypeVar("T")
@@ -60,8 +64,8 @@ def read_topic(
 
     Args:
         sleep: Called with the number of seconds to sleep when reading must pause.
-        is_over: Returns whether to yield the thread to another subscription. It is not called while records
-            are waiting to be stored.
+        is_over: Returns whether this subscription's time slice has ended, so that another subscription can
+            use the thread. This function is not called while records are waiting to be stored.
     """
     error = ""
     try:
@@ -96,7 +100,7 @@ def remove_from_broker(subscription: TopicSubscription) -> None:
     try:
         source = get_source(subscription.url)
         place = build_place(subscription, source)
-        budget = budget_for(
+        budget = build_budget(
             place.net,
             until=monotonic() + OPERATION_TIMEOUT_SECONDS,
             connect_timeout=OPERATION_TIMEOUT_SECONDS,
@@ -140,8 +144,8 @@ class _Consumer:
     def _try_store(self, records: list[Record]) -> bool:
         """Try to store the records, and return whether that succeeded.
 
-        After a failure, the caller keeps the records and the connection. Reconnecting would count as a failed
-        delivery, and brokers discard a message after too many of those.
+        After a failure, the caller keeps the records and the connection. If the reader reconnected, the
+        broker would redeliver the records, and brokers discard a message after too many redeliveries.
         """
         try:
             store_records(self._alias, self._subscription, records)
@@ -168,6 +172,7 @@ class _Consumer:
         """Periodically extend the claim and record the lag. Return whether the outbox is full."""
         if monotonic() < self._next_check_at:
             return False
+        # `set_aside_at` marks quarantined events, which are not waiting for fan-out.
         backlog = OutboxEntry.objects.using(self._alias).filter(dispatched_at=None, set_aside_at=None)
         is_full = backlog.order_by()[: MAX_OUTBOX_BACKLOG + 1].count() > MAX_OUTBOX_BACKLOG
         error = OUTBOX_FULL if is_full else self._error
@@ -188,13 +193,13 @@ class _Consumer:
         return self._run_with_budget(call)
 
     def _run_with_budget(self, operation: Callable[[Budget], T]) -> T:
-        """Run a broker operation with a new budget. Any exception is converted to TopicError."""
-        budget = budget_for(
+        """Run a broker operation with new time and byte limits. Every exception becomes a TopicError."""
+        budget = build_budget(
             self._place.net,
             until=monotonic() + OPERATION_TIMEOUT_SECONDS,
             connect_timeout=OPERATION_TIMEOUT_SECONDS,
             owner=self._place.owner,
-            most_read=self._source.most_read,
+            max_response_bytes=self._source.most_read,
         )
         try:
             return operation(budget)

@@ -1,7 +1,8 @@
 """Read a Redis stream, such as `rediss://host:6380/orders`.
 
-A dedicated consumer group tracks the position and makes it visible to Redis tools. All workers use the same
-consumer name, so a worker that takes over first receives the unacknowledged entries.
+A dedicated consumer group tracks the read position, which Redis tools can therefore display. All workers use
+the same consumer name, so a worker that takes over receives the previous worker's unacknowledged entries
+before any new entries.
 """
 
 import json
@@ -17,9 +18,18 @@ from ..destinations.redis_cluster import get_router
 from ..destinations.redis_streams import RedisConnection
 from ..destinations.redis_streams import RedisStreams as Destination
 from ..net.sockets import Budget
-from .base import EARLIEST, FIRST_READ, MOST_TRIES, WAIT, Beginning, Record, Source, next_most
+from .base import (
+    EARLIEST,
+    INITIAL_BATCH_RECORDS,
+    MAX_DELIVERY_COUNT,
+    READ_WAIT_SECONDS,
+    Beginning,
+    Record,
+    Source,
+    get_next_batch_size,
+)
 
-CONSUMER: Final = "webhooks"
+CONSUMER_NAME: Final = "webhooks"
 _UNACKNOWLEDGED, _NEW = "0", ">"
 _ATTRIBUTE_PREFIX: Final = "ce_"
 
@@ -67,7 +77,7 @@ class _Reader:
         self._connection = connection
         self._stream, self._group = place.path, place.name
         self._entry_ids: list[str] = []
-        self._batch_size = FIRST_READ
+        self._batch_size = INITIAL_BATCH_RECORDS
 
     def within(self, budget: Budget) -> None:
         self._connection.stream.budget = budget
@@ -78,7 +88,8 @@ class _Reader:
     def create_group(self, beginning: Beginning) -> None:
         position = beginning.positions.get("", "0")
         if not beginning.positions and beginning.start != EARLIEST:
-            # Entry IDs are normally timestamps. If producers assign smaller IDs, start after the last entry.
+            # Entry IDs are normally timestamps, so start at the time when the subscription was created.
+            # Producers can assign smaller IDs, so never start beyond the stream's last entry.
             position = min(
                 f"{round(beginning.since.timestamp() * 1000)}-0", self._get_last_id(), key=_parse_entry_id
             )
@@ -91,21 +102,21 @@ class _Reader:
 
     def _get_last_id(self) -> str:
         try:
-            row = self._execute("XINFO", "STREAM", self._stream)
+            reply = self._execute("XINFO", "STREAM", self._stream)
         except ResponseError as error:
             if "no such key" in str(error):
                 return "0-0"
             raise
-        last: bytes = dict(zip(row[::2], row[1::2], strict=True))[b"last-generated-id"]
-        return last.decode()
+        last_id: bytes = dict(zip(reply[::2], reply[1::2], strict=True))[b"last-generated-id"]
+        return last_id.decode()
 
     def read(self) -> list[Record]:
         records = self._read_pending() or [
             _convert_entry(*item)
-            for item in self._read_entries(_NEW, self._batch_size, "BLOCK", round(WAIT * 1000))
+            for item in self._read_entries(_NEW, self._batch_size, "BLOCK", round(READ_WAIT_SECONDS * 1000))
         ]
         self._entry_ids = [record.id for record in records]
-        self._batch_size = next_most(self._batch_size, records)
+        self._batch_size = get_next_batch_size(self._batch_size, records)
         return records
 
     def acknowledge(self) -> None:
@@ -120,21 +131,25 @@ class _Reader:
         return None
 
     def _read_pending(self) -> list[Record]:
-        """Return the entries that an earlier reader left pending, one at a time after repeated failures."""
-        reply = self._execute("XPENDING", self._stream, self._group, "-", "+", 1, CONSUMER)
+        """Return the entries that an earlier reader received but did not acknowledge.
+
+        Entries that have been delivered more than once are read one at a time, so that only the entry that
+        causes the failure is rejected.
+        """
+        reply = self._execute("XPENDING", self._stream, self._group, "-", "+", 1, CONSUMER_NAME)
         if not reply:
             return []
-        entry, _, _, tries = reply[0]
-        if tries > MOST_TRIES:
-            return [Record(entry.decode(), b"", fault=f"could not be read in {MOST_TRIES} tries")]
+        entry_id, _, _, delivery_count = reply[0]
+        if delivery_count > MAX_DELIVERY_COUNT:
+            return [Record(entry_id.decode(), b"", fault=f"could not be read in {MAX_DELIVERY_COUNT} tries")]
         return [
             _convert_entry(*item)
-            for item in self._read_entries(_UNACKNOWLEDGED, self._batch_size if tries == 1 else 1)
+            for item in self._read_entries(_UNACKNOWLEDGED, self._batch_size if delivery_count == 1 else 1)
         ]
 
-    def _read_entries(self, after: str, count: int, *options: object) -> list[Entry]:
-        group = "GROUP", self._group, CONSUMER, "COUNT", count, *options
-        reply = self._execute("XREADGROUP", *group, "STREAMS", self._stream, after)
+    def _read_entries(self, after_id: str, count: int, *options: object) -> list[Entry]:
+        arguments = "GROUP", self._group, CONSUMER_NAME, "COUNT", count, *options
+        reply = self._execute("XREADGROUP", *arguments, "STREAMS", self._stream, after_id)
         entries: list[Entry] = []
         if reply:
             _, entries = reply[0]
@@ -152,18 +167,19 @@ def _parse_entry_id(entry_id: str) -> tuple[int, ...]:
     return tuple(int(part) for part in entry_id.split("-"))
 
 
-def _convert_entry(entry: bytes, fields: Sequence[bytes] | None) -> Record:
+def _convert_entry(raw_id: bytes, fields: Sequence[bytes] | None) -> Record:
     """Convert an entry into a record.
 
-    `data` is the body if it is the only field or if `content-type` is present, and the other fields are
-    headers. Otherwise, all fields form a JSON object.
+    If `data` is the only field, or if the entry also has a `content-type` field, `data` is the body and the
+    other fields are headers. Otherwise, the body is a JSON object of all fields.
     """
-    entry_id = entry.decode()
+    entry_id = raw_id.decode()
     if fields is None:
         return Record(entry_id, b"", offset=entry_id, fault="was deleted before it was read")
     values = {
         name.decode("utf-8", "replace"): value for name, value in zip(fields[::2], fields[1::2], strict=True)
     }
+    # `fields` alternates between names and values, so a smaller dict means that a name is repeated.
     if 2 * len(values) < len(fields):
         return Record(
             entry_id, b" ".join(fields), offset=entry_id, fault="has several fields with the same name"

@@ -1,4 +1,7 @@
-"""Store the events, rejected records and offsets of a batch in one transaction."""
+"""Store the events, rejected records and offsets of a batch in one transaction.
+
+A rejected record is one that cannot become an event. It is stored as a `RefusedRecord`, with the reason.
+"""
 
 import hashlib
 import logging
@@ -23,11 +26,13 @@ from .events import TopicEvent, build_drafts, convert_record
 
 logger = logging.getLogger("webhooks_app.topics")
 
-# The limit per subscription. The oldest rejected records are deleted first.
+# The number of rejected records that are kept per subscription. The oldest rejected records are deleted
+# first.
 MAX_REJECTED_RECORDS: Final = 1_000
 MAX_STORED_BODY_BYTES: Final = 65_536
 MAX_ID_LENGTH: Final = 256
 _UPDATED_FIELDS: Final = ("positions", "events", "refused", "repeats", "last_event_at", "next_at", "error")
+# The reason why each record was rejected, by the record's index in the batch.
 Reasons = dict[int, str]
 
 
@@ -57,7 +62,10 @@ def store_records(alias: str, subscription: TopicSubscription, records: Sequence
 
 
 def _is_caused_by_data(error: DatabaseError) -> bool:
-    """Return whether a retry cannot succeed. Class 54 covers size limits, and P0001 is raised by triggers."""
+    """Return whether a record's data caused the error, so that a retry cannot succeed.
+
+    PostgreSQL's SQLSTATE class 54 covers size limits, and P0001 is an exception that a trigger has raised.
+    """
     return isinstance(error, DataError | IntegrityError) or (sqlstate(error) or "").startswith(
         ("54", "P0001")
     )
@@ -83,25 +91,27 @@ def _write_batch(
         del events[index]
     with transaction.atomic(using=alias):
         with open_cursor(alias) as tx:
-            if limits := tx.dialect.timeouts_sql(durable=True):
-                tx.execute(limits)
+            if timeouts_sql := tx.dialect.timeouts_sql(durable=True):
+                tx.execute(timeouts_sql)
         row = filter_claimed(alias, subscription).select_for_update(no_key=True).first()
         if row is None:
             raise ClaimLostError
-        for index in _find_own_events(alias, records):
+        for index in _find_records_sent_by_project(alias, records):
             events.pop(index, None)
-        created = _emit_valid_events(alias, events, rejected)
+        created_count = _emit_valid_events(alias, events, rejected)
         now = db_now(alias)
         _store_rejected(
             alias, row, [(records[index], reason) for index, reason in sorted(rejected.items())], now
         )
         row.positions.update({record.partition: record.offset for record in records if record.offset})
-        row.events += created
+        # These fields count the records that became events, were rejected, or were skipped as duplicates.
+        row.events += created_count
         row.refused += len(rejected)
-        row.repeats += len(records) - created - len(rejected)
-        row.last_event_at = now if created else row.last_event_at
+        row.repeats += len(records) - created_count - len(rejected)
+        row.last_event_at = now if created_count else row.last_event_at
         row.next_at = now + CLAIM_DURATION
-        # A broker's error can affect other records, such as those of a partition without a leader.
+        # This batch shows only that storing works again. An error from the broker is kept, because it can
+        # still affect other records, such as those of a partition without a leader.
         if row.error in STORAGE_ERRORS:
             row.error = ""
         row.save(using=alias, update_fields=_UPDATED_FIELDS)
@@ -110,48 +120,59 @@ def _write_batch(
 def _find_stored_before_upgrade(
     alias: str, subscription: TopicSubscription, events: Mapping[int, TopicEvent]
 ) -> list[int]:
-    """Return the indexes of the records that version 0.2.0 stored under another ID but with the same data."""
-    ids = {
+    """Return the indexes of the records that release 0.2.0 of this app stored under another ID.
+
+    A record counts as stored only if the event with its old ID has the same data.
+    """
+    previous_event_ids = {
         index: topic_event_id(subscription.public_id, "", event.previous_id)
         for index, event in events.items()
         if event.previous_id
     }
-    if not ids:
+    if not previous_event_ids:
         return []
-    entries = OutboxEntry.objects.using(alias).filter(event_id__in=set(ids.values()))
+    entries = OutboxEntry.objects.using(alias).filter(event_id__in=set(previous_event_ids.values()))
     bodies = entries.values_list("event_id", "body")
-    data = {event_id: loads(bytes(body)).get("data") for event_id, body in bodies if body}
+    stored_data = {event_id: loads(bytes(body)).get("data") for event_id, body in bodies if body}
     return [
-        index for index, key in ids.items() if key in data and data[key] == events[index].arguments["data"]
+        index
+        for index, previous_event_id in previous_event_ids.items()
+        if previous_event_id in stored_data
+        and stored_data[previous_event_id] == events[index].arguments["data"]
     ]
 
 
-def _find_own_events(alias: str, records: Sequence[Record]) -> Collection[int]:
+def _find_records_sent_by_project(alias: str, records: Sequence[Record]) -> Collection[int]:
     """Return the indexes of records that this project sent. Emitting them again would create a loop."""
-    sent = {index: record.sent_as for index, record in enumerate(records) if parse_id("evt", record.sent_as)}
-    if not sent:
+    sent_event_ids = {
+        index: record.sent_as for index, record in enumerate(records) if parse_id("evt", record.sent_as)
+    }
+    if not sent_event_ids:
         return ()
     with open_cursor(alias) as tx:  # The ORM is slow with hundreds of parameters.
-        condition, parameters = tx.dialect.in_condition("public_id", set(sent.values()))
+        condition, parameters = tx.dialect.in_condition("public_id", set(sent_event_ids.values()))
         tx.execute(f"SELECT public_id FROM webhooks_app_event WHERE {condition}", parameters)
         own_ids = {event_id for (event_id,) in tx.fetchall()}
-    return [index for index, event_id in sent.items() if event_id in own_ids]
+    return [index for index, event_id in sent_event_ids.items() if event_id in own_ids]
 
 
 def _emit_valid_events(alias: str, events: Mapping[int, TopicEvent], rejected: Reasons) -> int:
     """Emit the events in order, add invalid ones to `rejected`, and return the number of new events."""
-    indexes, created = list(events), 0
+    indexes, created_count = list(events), 0
     while indexes:
         try:
-            return created + _emit_batch(alias, events, indexes)
+            return created_count + _emit_batch(alias, events, indexes)
         except InvalidEvent as error:
-            number, _, path = error.path.lstrip("/").partition("/")
-            invalid = int(number)
-            rejected[indexes[invalid]] = f"{path}: {error.message}"
-        # Validation runs in stages, so an earlier event can also turn out to be invalid.
-        created += _emit_valid_events(alias, {index: events[index] for index in indexes[:invalid]}, rejected)
-        indexes = indexes[invalid + 1 :]
-    return created
+            position_text, _, path = error.path.lstrip("/").partition("/")
+            invalid_position = int(position_text)
+            rejected[indexes[invalid_position]] = f"{path}: {error.message}"
+        # Emit the events before the invalid event. Validation runs in stages over the whole batch, so one of
+        # those events can still turn out to be invalid.
+        created_count += _emit_valid_events(
+            alias, {index: events[index] for index in indexes[:invalid_position]}, rejected
+        )
+        indexes = indexes[invalid_position + 1 :]
+    return created_count
 
 
 def _emit_batch(alias: str, events: Mapping[int, TopicEvent], indexes: Sequence[int]) -> int:
@@ -177,9 +198,9 @@ def _store_rejected(
         for record, reason in rejected
     ]
     rows.bulk_create(new_rows, ignore_conflicts=True)
-    older = rows.filter(subscription=row).order_by("-pk").values_list("pk", flat=True)
-    if last := list(older[MAX_REJECTED_RECORDS : MAX_REJECTED_RECORDS + 1]):
-        rows.filter(subscription=row, pk__lte=last[0]).delete()
+    ids_newest_first = rows.filter(subscription=row).order_by("-pk").values_list("pk", flat=True)
+    if first_excess_id := list(ids_newest_first[MAX_REJECTED_RECORDS : MAX_REJECTED_RECORDS + 1]):
+        rows.filter(subscription=row, pk__lte=first_excess_id[0]).delete()
 
 
 def _get_storage_id(record: Record) -> str:

@@ -1,4 +1,7 @@
-"""Create, update, pause and delete topic subscriptions."""
+"""Create, update, pause and delete topic subscriptions.
+
+A topic subscription reads records from a broker and turns them into events.
+"""
 
 from collections.abc import Mapping
 from typing import Any, Final
@@ -43,10 +46,12 @@ def visible_subscriptions(actor: Actor) -> QuerySet[TopicSubscription]:
 def get_subscription(actor: Actor, public_id: str) -> TopicSubscription:
     """Return a subscription by its public ID. Raises NotFound (`subscription_not_found`)."""
     rows = visible_subscriptions(actor)
-    result = rows.filter(public_id=public_id).first() if parse_id("sub", public_id) is not None else None
-    if result is None:
+    subscription = (
+        rows.filter(public_id=public_id).first() if parse_id("sub", public_id) is not None else None
+    )
+    if subscription is None:
         raise not_found("subscription_not_found")
-    return result
+    return subscription
 
 
 def create_subscription(
@@ -67,7 +72,7 @@ def create_subscription(
         url: The topic, in the same format as an endpoint URL: `rediss://redis.example.com/orders`.
         start: `earliest` to start at the oldest available record, or `latest` to read only new records.
         event_type: The type for records that are not CloudEvents. If None, those records are rejected.
-        tenant_id: The tenant of all events.
+        tenant_id: The tenant that every event from this topic belongs to.
         tenant_attribute: Instead of `tenant_id`, the CloudEvents attribute that contains each event's tenant.
         environment: Defaults to the actor's environment, or to `live`.
         authentication: `login`, `client_certificate` and `ca_certificates`, as for endpoints.
@@ -86,6 +91,7 @@ def create_subscription(
         "enabled": enabled,
     }
     errors = ErrorCollector()
+    # Errors call the `start` argument "from", which is its name in the REST API.
     errors.check(rules.check_choice, "from", start, (EARLIEST, LATEST))
     subscription.environment = errors.check(_validate_environment, actor, environment) or ""
     _apply_changes(subscription, values, errors)
@@ -130,7 +136,7 @@ def update_subscription(
         errors.raise_if_any()
         now = transactions.db_now(alias)
         locked.updated_at = locked.next_at = now
-        locked.claim, locked.error = None, ""
+        locked.claim, locked.error = None, ""  # Clearing the claim stops the current reader.
         locked.save(using=alias)
         public_changes = {name: changes[name] for name in sorted(changes.keys() - {"authentication"})}
         details = {"fields": sorted(changes), **public_changes}
@@ -162,7 +168,8 @@ def delete_subscription(actor: Actor, subscription: TopicSubscription) -> None:
             raise not_found("subscription_not_found")
         audit.record(actor, "subscription.deleted", locked)
         locked.delete(using=alias)
-        if locked.owner:  # A subscription that was never read has no consumer on the broker.
+        # `owner` is the worker that last read the topic. If there is none, the broker has no consumer.
+        if locked.owner:
             from .reading import remove_from_broker
 
             transaction.on_commit(lambda: remove_from_broker(locked), using=alias)
@@ -234,12 +241,12 @@ def _validate_enabled(value: object) -> bool:
 
 
 def _validate_authentication(subscription: TopicSubscription, value: object) -> dict[str, Any] | None:
-    result = clean_authentication(subscription.public_id, value, subscription.authentication)
-    if result and "role_arn" in result:
+    authentication = clean_authentication(subscription.public_id, value, subscription.authentication)
+    if authentication and "role_arn" in authentication:
         raise InvalidValue("authentication/role_arn", "is not supported for topics; use login instead")
-    if result and "oauth" in result:
+    if authentication and "oauth" in authentication:
         raise InvalidValue("authentication/oauth", "is not supported for brokers; use login instead")
-    return result
+    return authentication
 
 
 def _require_permission(actor: Actor) -> None:

@@ -19,7 +19,7 @@ from webhooks_app.actions.access.actor import operator
 from webhooks_app.db.transactions import db_now
 from webhooks_app.models import OutboxEntry, RefusedRecord, TopicSubscription
 from webhooks_app.topics import reading, store
-from webhooks_app.topics.base import MOST_TRIES
+from webhooks_app.topics.base import MAX_DELIVERY_COUNT
 from webhooks_app.topics.claims import claim_subscription
 from webhooks_app.topics.subscriptions import create_subscription
 from webhooks_app.worker.topics import TopicThreads
@@ -233,7 +233,7 @@ class Topics:
         self.subscribe(url)
         found = claim_subscription("default")
         assert found is not None
-        failures = iter([OperationalError("database is locked")] * (MOST_TRIES + 1))
+        failures = iter([OperationalError("database is locked")] * (MAX_DELIVERY_COUNT + 1))
 
         def write(*arguments: Any) -> None:
             for failure in failures:

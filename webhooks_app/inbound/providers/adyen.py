@@ -55,7 +55,8 @@ def _get_signed_fields(item: dict[str, Any]) -> dict[str, str]:
 
 def _is_signed(key: bytes, item: dict[str, Any]) -> bool:
     signed = _get_signed_fields(item)
-    # A colon in any other field would make the field boundaries in the signed string ambiguous.
+    # The signed string joins the values with colons. Only `merchantReference` can contain a colon, because a
+    # colon in a second field would make the boundaries between the fields ambiguous.
     if any(":" in value for name, value in signed.items() if name != "merchantReference"):
         return False
     content = ":".join(signed.values())
@@ -63,7 +64,7 @@ def _is_signed(key: bytes, item: dict[str, Any]) -> bool:
 
 
 def _parse_events(request: InboundRequest) -> list[ProviderEvent]:
-    # The items must be split in the encoding in which they were verified.
+    # Decode the body as `json.loads()` did during verification, so that the verified items are stored.
     body = request.body.decode(json.detect_encoding(request.body), "surrogatepass")
     items = array_items(object_field(body.encode(errors="surrogatepass"), "notificationItems"))
     return [_parse_item(object_field(item, "NotificationRequestItem")) for item in items]
@@ -72,8 +73,9 @@ def _parse_events(request: InboundRequest) -> list[ProviderEvent]:
 def _parse_item(body: bytes) -> ProviderEvent:
     signed = _get_signed_fields(json.loads(body))
     event_type = signed["eventCode"] and f"{signed['eventCode']}.{signed['success']}"
-    # The reference is not unique: it is a file name for reports, and a dispute can be updated.
-    # Unsigned fields are left out, so that changing one cannot turn a replayed request into a new event.
+    # `pspReference` is not unique: it is a file name for reports, and stays the same when a dispute is
+    # updated. The fingerprint distinguishes such events. It covers only the signed fields, so that changing
+    # an unsigned field cannot turn a replayed request into a new event.
     event = make_event(signed["pspReference"], event_type, body, compute_fingerprint(signed))
     return replace(event, id=f"{event.id}.{event_type}")
 

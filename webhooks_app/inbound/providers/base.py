@@ -1,4 +1,4 @@
-"""The provider interface and shared helpers."""
+"""The interface for providers, which are services that send webhooks to you, and shared helpers."""
 
 import base64
 import hmac
@@ -15,8 +15,9 @@ from ..forms import has_form_body, parse_data
 MEBIBYTE: Final = 1_048_576
 # The maximum age of a signature from a provider that signs each attempt separately.
 TOLERANCE_SECONDS: Final = 300
-# The maximum age for other providers. It is longer than their retry periods and shorter than the retention
-# period, because an event whose row has been pruned could be replayed.
+# The maximum age of a signature from a provider that reuses the signature for its retries. The limit is
+# longer than the providers' retry periods. It is shorter than the app's retention period, because a replayed
+# request is detected as a duplicate only while its event is stored.
 MAX_SIGNATURE_AGE_SECONDS: Final = 7 * 86_400
 
 
@@ -27,7 +28,8 @@ class CertificateUnavailable(Exception):
 class InboundRequest:
     """A request with its raw body and lowercase header names.
 
-    `url` is the public URL. `urls` also contains the other ways in which the provider may have encoded it.
+    `url` is the public URL that the provider called. `urls` contains that URL, followed by the other
+    percent-encodings of it that the provider may have signed. `now` is the current Unix time.
     """
 
     def __init__(
@@ -54,23 +56,24 @@ class InboundRequest:
 
     def is_within_retention(self, timestamp: str) -> bool:
         """Return whether an ISO 8601 or Unix timestamp is recent enough for duplicates to be detected."""
-        signed = int(timestamp) if timestamp.isdecimal() else datetime.fromisoformat(timestamp).timestamp()
-        return abs(self.now - signed) <= MAX_SIGNATURE_AGE_SECONDS
+        signed_at = int(timestamp) if timestamp.isdecimal() else datetime.fromisoformat(timestamp).timestamp()
+        return abs(self.now - signed_at) <= MAX_SIGNATURE_AGE_SECONDS
 
 
 @dataclass(frozen=True, slots=True)
 class ProviderEvent:
     """One event of a request."""
 
-    # Empty if the provider sent none. The digest of the body is used instead.
+    # The provider's event ID. If it is empty, the event is stored under the digest of its body.
     id: str
     type: str
     body: bytes
-    # Distinguishes events that share an ID. A retry must have the same fingerprint.
+    # A hash that distinguishes different events with the same ID. An event counts as a retry only if it also
+    # has the same fingerprint.
     fingerprint: str = ""
-    # Describes what is missing from the event.
+    # Describes what is wrong with the event, such as a missing ID. It is stored in `InboundEvent.error`.
     problem: str = ""
-    # UNTYPED or BATCH if version 0.2.0 passed such a request to handlers without a type.
+    # UNTYPED or BATCH if release 0.2.0 of this app gave such an event an empty type. See `inbound.legacy`.
     legacy: str = ""
 
 
@@ -78,11 +81,11 @@ class ProviderEvent:
 class Provider:
     """How a provider signs its requests and where it puts the ID and type of each event."""
 
-    # Returns whether the secret has signed the request. An exception means that it has not.
+    # Returns whether the request was signed with the secret. An exception counts as an invalid signature.
     verify: Callable[[str, InboundRequest], bool]
-    # Returns the events of a verified request. After an exception, the request is stored as one event.
+    # Returns the events of a verified request. If it raises, the whole request is stored as one event.
     events: Callable[[InboundRequest], list[ProviderEvent]]
-    # Raises ValueError for a string that is not a valid secret.
+    # Raises ValueError for a string that is not a valid secret. The default accepts every string.
     check_secret: Callable[[str], object] = str
     # The headers that are stored in addition to the content type. None of them may contain a secret.
     headers: tuple[str, ...] = ()
@@ -90,7 +93,8 @@ class Provider:
     id_headers: tuple[str, ...] = ()
     # Whether the signature covers the query string, which is then passed to handlers.
     signs_query: bool = False
-    # Compares an event with the body and headers of a row that has the same ID but no fingerprint.
+    # Returns whether an event is a retry of a stored event with the same ID, given the stored body and
+    # headers. It is called only if the stored event has no fingerprint.
     matches_stored: Callable[[InboundRequest, ProviderEvent, bytes, Mapping[str, str]], bool] = lambda *_: (
         True
     )
@@ -117,7 +121,7 @@ def get_string(data: Any, *path: str) -> str:
 
 
 def make_event(event_id: str, event_type: str, body: bytes, fingerprint: str = "") -> ProviderEvent:
-    """Return an event that records whether its ID or type is missing."""
+    """Return an event. If its ID or type is missing, its `problem` field says so."""
     missing = " and no ".join(name for name, value in (("ID", event_id), ("type", event_type)) if not value)
     return ProviderEvent(event_id, event_type, body, fingerprint, missing and f"The event has no {missing}.")
 

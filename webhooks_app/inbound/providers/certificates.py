@@ -22,18 +22,18 @@ from .base import CertificateUnavailable
 
 logger = logging.getLogger("webhooks_app.inbound")
 
-# The provider is waiting for a response during the download.
+# The timeout is short because the provider is waiting for a response to its webhook during the download.
 DOWNLOAD_TIMEOUT_SECONDS: Final = 5.0
 CACHE_SECONDS: Final = 86_400.0
 MAX_CACHED_KEYS: Final = 32
-MAX_BYTES: Final = 32_768
+MAX_CERTIFICATE_BYTES: Final = 32_768
 MAX_CONCURRENT_DOWNLOADS: Final = 8
-# How long downloads stay restricted after one has timed out.
+# After a download has timed out, only one thread at a time can wait for a certificate for this long.
 RESTRICTION_SECONDS: Final = 60.0
 
 
 # The public key and refresh time for each URL. A key stays usable until a refresh succeeds. Only successful
-# downloads are stored, both here and in Django's cache, which can survive a restart.
+# downloads are stored, both in this dict and in Django's cache, which can survive a restart.
 _keys: dict[str, tuple[rsa.RSAPublicKey, float]] = {}
 
 
@@ -48,30 +48,33 @@ class _Downloads:
         self.reset()
 
     def reset(self) -> None:
-        """Clear the state. A forked process inherits none of the threads that it belongs to."""
+        """Clear the state. A forked child calls this, because it does not inherit the downloading threads."""
         self._lock = threading.Lock()
         self._running: dict[str, Future[rsa.RSAPublicKey | None]] = {}
         self._restricted_until = 0.0
 
     def get_key(self, url: str, *, wait: bool) -> rsa.RSAPublicKey | None:
-        """Download a key, or return None. With `wait`, also wait for another thread that downloads it."""
-        started = time.monotonic()
+        """Download a certificate and return its key, or return None if the key is unavailable.
+
+        If another thread is already downloading the certificate, wait for that thread only if `wait` is true.
+        """
+        started_at = time.monotonic()
         with self._lock:
-            running = self._running.get(url)
-            if self._running and started < self._restricted_until:
+            running_download = self._running.get(url)
+            if self._running and started_at < self._restricted_until:
                 return None
-            if running is None:
+            if running_download is None:
                 if len(self._running) >= MAX_CONCURRENT_DOWNLOADS:
                     return None
                 self._running[url] = Future()
-        if running is not None:
-            return running.result() if wait else None
+        if running_download is not None:
+            return running_download.result() if wait else None
         key = None
         try:
             key = _download_key(url)
         finally:
             with self._lock:
-                if key is None and time.monotonic() - started > DOWNLOAD_TIMEOUT_SECONDS / 2:
+                if key is None and time.monotonic() - started_at > DOWNLOAD_TIMEOUT_SECONDS / 2:
                     self._restricted_until = time.monotonic() + RESTRICTION_SECONDS
                 self._running.pop(url).set_result(key)
         return key
@@ -156,7 +159,7 @@ def fetch_certificate(url: str) -> bytes:
                 body=b"",
                 connect_timeout=DOWNLOAD_TIMEOUT_SECONDS,
                 total_timeout=DOWNLOAD_TIMEOUT_SECONDS,
-                reply_bytes=MAX_BYTES,
+                reply_bytes=MAX_CERTIFICATE_BYTES,
                 method="GET",
             )
         )

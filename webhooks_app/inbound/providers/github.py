@@ -16,12 +16,12 @@ from .base import (
     parse_leniently,
 )
 
-SIGNATURE, DELIVERY, EVENT = "x-hub-signature-256", "x-github-delivery", "x-github-event"
+SIGNATURE_HEADER, DELIVERY_HEADER, EVENT_HEADER = "x-hub-signature-256", "x-github-delivery", "x-github-event"
 
 
 def _verify_request(secret: str, request: InboundRequest) -> bool:
     return constant_time_equal(
-        f"sha256={hmac_hex(secret.encode(), request.body)}", request.headers[SIGNATURE]
+        f"sha256={hmac_hex(secret.encode(), request.body)}", request.headers[SIGNATURE_HEADER]
     )
 
 
@@ -30,9 +30,9 @@ def _parse_events(request: InboundRequest) -> list[ProviderEvent]:
     if has_form_body(payload, request.content_type):
         payload = dict(parse_qsl(payload.decode(errors="replace"))).get("payload", "").encode()
     data = parse_leniently(payload)
-    name, action = request.headers.get(EVENT, ""), get_string(data, "action")
+    name, action = request.headers.get(EVENT_HEADER, ""), get_string(data, "action")
     event_type = f"{name}.{action}" if name and action else name
-    event = make_event(request.headers.get(DELIVERY, ""), event_type, request.body)
+    event = make_event(request.headers.get(DELIVERY_HEADER, ""), event_type, request.body)
     return [event if isinstance(data, dict) else replace(event, problem="The payload is not a JSON object.")]
 
 
@@ -40,14 +40,14 @@ GITHUB = Provider(
     verify=_verify_request,
     events=_parse_events,
     headers=(
-        SIGNATURE,
-        DELIVERY,
-        EVENT,
+        SIGNATURE_HEADER,
+        DELIVERY_HEADER,
+        EVENT_HEADER,
         "x-github-hook-id",
         "x-github-hook-installation-target-id",
         "x-github-hook-installation-target-type",
         "x-github-enterprise-host",
     ),
-    id_headers=(DELIVERY,),
+    id_headers=(DELIVERY_HEADER,),
     max_body_bytes=26 * MEBIBYTE,
 )

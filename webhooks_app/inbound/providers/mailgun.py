@@ -1,7 +1,8 @@
 """Mailgun signs a timestamp and a token with HMAC-SHA256, but does not sign the event.
 
-The token is therefore used as the event ID, so a captured signature cannot be reused with other data while
-the event is stored. Older signatures are rejected.
+The token is therefore used as the event ID. While the event is stored, a request that reuses its signature
+with other data is skipped as a duplicate. A signature that is older than MAX_SIGNATURE_AGE_SECONDS is
+rejected, because its event may have been deleted.
 """
 
 from typing import Any
@@ -19,15 +20,16 @@ from .base import (
 )
 
 # An event of a subaccount is also signed with the primary account's key.
-SIGNATURES = ("signature", "parent-signature")
-# JSON is parsed before it is verified. Only forms contain whole emails and need a higher limit.
+SIGNATURE_FIELDS = ("signature", "parent-signature")
+# JSON must be parsed before it can be verified, so its size is limited. Forms have a higher limit, because
+# they can contain whole emails.
 MAX_JSON_BYTES = 5 * MEBIBYTE
 
 
 def _get_signature_fields(request: InboundRequest) -> Any:
-    """Return the signature object of an event, or the same fields of a form that a route has posted."""
+    """Return the signature object of an event, or the same fields of a form with an inbound email."""
     if is_form(request.content_type):
-        return parse_fields(request.body, request.content_type, ("timestamp", "token", *SIGNATURES))
+        return parse_fields(request.body, request.content_type, ("timestamp", "token", *SIGNATURE_FIELDS))
     if len(request.body) > MAX_JSON_BYTES:
         raise ValueError("The body is too large for a Mailgun event.")
     return request.data["signature"] if isinstance(request.data["signature"], dict) else request.data
@@ -37,7 +39,7 @@ def _verify_request(secret: str, request: InboundRequest) -> bool:
     fields = _get_signature_fields(request)
     timestamp = str(fields["timestamp"])
     expected = hmac_hex(secret.encode(), (timestamp + fields["token"]).encode())
-    is_signed = any(constant_time_equal(expected, get_string(fields, name)) for name in SIGNATURES)
+    is_signed = any(constant_time_equal(expected, get_string(fields, name)) for name in SIGNATURE_FIELDS)
     return is_signed and request.is_within_retention(timestamp)
 
 
@@ -48,7 +50,8 @@ def _parse_events(request: InboundRequest) -> list[ProviderEvent]:
 
 
 def _get_type(data: Any) -> str:
-    # An email's headers become fields too, so its sender could add one that is named `event`.
+    # Check for an inbound email first. Its headers become form fields, so its sender could forge an `event`
+    # field.
     if any(name in data for name in ("body-plain", "body-mime", "message-url")):
         return "inbound"
     name, severity = (get_string(data.get("event-data", data), field) for field in ("event", "severity"))

@@ -10,11 +10,11 @@ from typing import Final
 
 from .base import InboundRequest, Provider, ProviderEvent, get_string, make_event, parse_leniently
 
-CERTIFICATE: Final = re.compile(
+CERTIFICATE_URL: Final = re.compile(
     r"https://api(\.sandbox)?\.paypal\.com/v1/notifications/certs/[A-Za-z0-9-]{1,100}"
 )
-ID, TIME = "paypal-transmission-id", "paypal-transmission-time"
-SIGNATURE, URL = "paypal-transmission-sig", "paypal-cert-url"
+ID_HEADER, TIME_HEADER = "paypal-transmission-id", "paypal-transmission-time"
+SIGNATURE_HEADER, CERTIFICATE_URL_HEADER = "paypal-transmission-sig", "paypal-cert-url"
 
 
 def _verify_request(secret: str, request: InboundRequest) -> bool:
@@ -22,12 +22,12 @@ def _verify_request(secret: str, request: InboundRequest) -> bool:
 
     from .certificates import verify_rsa
 
-    url = request.headers[URL]
-    if not CERTIFICATE.fullmatch(url) or not request.is_within_retention(request.headers[TIME]):
+    url = request.headers[CERTIFICATE_URL_HEADER]
+    if not CERTIFICATE_URL.fullmatch(url) or not request.is_within_retention(request.headers[TIME_HEADER]):
         return False
     checksum = str(zlib.crc32(request.body))
-    content = "|".join((request.headers[ID], request.headers[TIME], secret, checksum))
-    return verify_rsa(url, request.headers[SIGNATURE], content.encode(), SHA256())
+    content = "|".join((request.headers[ID_HEADER], request.headers[TIME_HEADER], secret, checksum))
+    return verify_rsa(url, request.headers[SIGNATURE_HEADER], content.encode(), SHA256())
 
 
 def _parse_events(request: InboundRequest) -> list[ProviderEvent]:
@@ -35,4 +35,8 @@ def _parse_events(request: InboundRequest) -> list[ProviderEvent]:
     return [make_event(get_string(data, "id"), get_string(data, "event_type"), request.body)]
 
 
-PAYPAL = Provider(verify=_verify_request, events=_parse_events, headers=(ID, TIME, SIGNATURE, URL))
+PAYPAL = Provider(
+    verify=_verify_request,
+    events=_parse_events,
+    headers=(ID_HEADER, TIME_HEADER, SIGNATURE_HEADER, CERTIFICATE_URL_HEADER),
+)

@@ -20,8 +20,8 @@ from .base import (
 if TYPE_CHECKING:
     from cryptography.hazmat.primitives.asymmetric.ec import EllipticCurvePublicKey
 
-SIGNATURE = "x-twilio-email-event-webhook-signature"
-TIMESTAMP = "x-twilio-email-event-webhook-timestamp"
+SIGNATURE_HEADER = "x-twilio-email-event-webhook-signature"
+TIMESTAMP_HEADER = "x-twilio-email-event-webhook-timestamp"
 
 
 def _decode_public_key(secret: str) -> "EllipticCurvePublicKey":
@@ -39,10 +39,10 @@ def _verify_request(secret: str, request: InboundRequest) -> bool:
     from cryptography.hazmat.primitives.asymmetric import ec
     from cryptography.hazmat.primitives.hashes import SHA256
 
-    signature = base64.b64decode(request.headers[SIGNATURE], validate=True)
-    content = request.headers[TIMESTAMP].encode() + request.body
+    signature = base64.b64decode(request.headers[SIGNATURE_HEADER], validate=True)
+    content = request.headers[TIMESTAMP_HEADER].encode() + request.body
     _decode_public_key(secret).verify(signature, content, ec.ECDSA(SHA256()))  # Raises InvalidSignature.
-    return request.is_within_retention(request.headers[TIMESTAMP])
+    return request.is_within_retention(request.headers[TIMESTAMP_HEADER])
 
 
 def _parse_events(request: InboundRequest) -> list[ProviderEvent]:
@@ -58,7 +58,8 @@ def _parse_item(item: bytes) -> ProviderEvent:
     event = make_event(get_string(data, "sg_event_id"), get_string(data, "event"), item)
     if event.id:
         return event
-    # Version 0.2.0 used the digest of the serialized item, in which numbers can be rounded.
+    # As in release 0.2.0 of this app, the ID is the digest of the re-serialized item. Serializing can round
+    # numbers, so a fingerprint of the original bytes distinguishes items that get the same digest.
     return replace(
         event, id=compute_digest_id(json.dumps(data).encode()), fingerprint=compute_fingerprint(item.hex())
     )
@@ -68,5 +69,5 @@ SENDGRID = Provider(
     verify=_verify_request,
     events=_parse_events,
     check_secret=_decode_public_key,
-    headers=(SIGNATURE, TIMESTAMP),
+    headers=(SIGNATURE_HEADER, TIMESTAMP_HEADER),
 )

@@ -18,7 +18,8 @@ def _get_header(request: InboundRequest, name: str) -> str:
 
 
 def _verify_request(secret: str, request: InboundRequest) -> bool:
-    # The same secret signs query strings and tokens that merchants can see, but those never start with `{`.
+    # Shopify also uses this secret to sign query strings and tokens that merchants can see. Those never start
+    # with `{`, so requiring a JSON object stops a merchant from submitting one as a webhook.
     is_object = request.body.startswith(b"{")
     return is_object and constant_time_equal(
         hmac_base64(secret.encode(), request.body), _get_header(request, "hmac-sha256")
@@ -27,7 +28,8 @@ def _verify_request(secret: str, request: InboundRequest) -> bool:
 
 def _parse_events(request: InboundRequest) -> list[ProviderEvent]:
     event_id, topic = _get_header(request, "webhook-id"), _get_header(request, "topic")
-    # Several topics have identical bodies, for example `orders/create` and `orders/updated`.
+    # Without an ID, the body identifies the event. The topic and shop are added because several topics have
+    # identical bodies, for example `orders/create` and `orders/updated`.
     fingerprint = "" if event_id else compute_fingerprint([topic, _get_header(request, "shop-domain")])
     return [make_event(event_id, topic, request.body, fingerprint)]
 

@@ -11,14 +11,14 @@ from .base import (
     make_event,
 )
 
-SIGNATURE, TIMESTAMP = "x-slack-signature", "x-slack-request-timestamp"
+SIGNATURE_HEADER, TIMESTAMP_HEADER = "x-slack-signature", "x-slack-request-timestamp"
 CHALLENGE_TYPE = "url_verification"
 
 
 def _verify_request(secret: str, request: InboundRequest) -> bool:
-    timestamp = request.headers[TIMESTAMP]
+    timestamp = request.headers[TIMESTAMP_HEADER]
     expected = f"v0={hmac_hex(secret.encode(), f'v0:{timestamp}:'.encode() + request.body)}"
-    return constant_time_equal(expected, request.headers[SIGNATURE]) and request.is_fresh(timestamp)
+    return constant_time_equal(expected, request.headers[SIGNATURE_HEADER]) and request.is_fresh(timestamp)
 
 
 def _parse_events(request: InboundRequest) -> list[ProviderEvent]:
@@ -27,10 +27,10 @@ def _parse_events(request: InboundRequest) -> list[ProviderEvent]:
     if outer_type == CHALLENGE_TYPE or get_string(data, "ssl_check"):
         return []
     event_id, event_type = get_string(data, "event_id"), get_string(data, "event", "type")
-    other_type = get_string(data, "command") or outer_type
-    if other_type and other_type != "event_callback" and not event_type:
+    fallback_type = get_string(data, "command") or outer_type
+    if fallback_type and fallback_type != "event_callback" and not event_type:
         # Commands, interactions and rate limit notices have no event ID, so their content identifies them.
-        return [ProviderEvent(event_id, other_type, request.body, legacy=UNTYPED)]
+        return [ProviderEvent(event_id, fallback_type, request.body, legacy=UNTYPED)]
     return [make_event(event_id, event_type, request.body)]
 
 
@@ -40,5 +40,8 @@ def _build_response(request: InboundRequest) -> str:
 
 
 SLACK = Provider(
-    verify=_verify_request, events=_parse_events, respond=_build_response, headers=(SIGNATURE, TIMESTAMP)
+    verify=_verify_request,
+    events=_parse_events,
+    respond=_build_response,
+    headers=(SIGNATURE_HEADER, TIMESTAMP_HEADER),
 )

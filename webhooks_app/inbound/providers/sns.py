@@ -10,26 +10,35 @@ from typing import Any, Final
 
 from .base import InboundRequest, Provider, ProviderEvent, constant_time_equal
 
-# `sns.` must be followed by a region, because a host such as sns.s3.amazonaws.com is a customer's bucket.
-CERTIFICATE: Final = re.compile(
+# The URLs from which a certificate is accepted. `sns.` must be followed by a region, because a host such as
+# sns.s3.amazonaws.com is a customer's bucket.
+CERTIFICATE_URL: Final = re.compile(
     r"https://sns\.[a-z]{2}(-[a-z]{1,16}){1,3}-[0-9]{1,2}\.amazonaws\.com(\.cn)?"
     r"/SimpleNotificationService-[0-9a-f]{1,64}\.pem"
 )
-TOPIC: Final = re.compile(r"arn:aws[a-z-]*:sns:[^:\s]+:[0-9]+:\S+")
-NOTIFICATION: Final = ("Message", "MessageId", "Subject", "Timestamp", "TopicArn", "Type")
-SUBSCRIPTION: Final = ("Message", "MessageId", "SubscribeURL", "Timestamp", "Token", "TopicArn", "Type")
+TOPIC_ARN: Final = re.compile(r"arn:aws[a-z-]*:sns:[^:\s]+:[0-9]+:\S+")
+NOTIFICATION_FIELDS: Final = ("Message", "MessageId", "Subject", "Timestamp", "TopicArn", "Type")
+SUBSCRIPTION_FIELDS: Final = (
+    "Message",
+    "MessageId",
+    "SubscribeURL",
+    "Timestamp",
+    "Token",
+    "TopicArn",
+    "Type",
+)
 # The signed fields for each message type. Names and values are joined into one string that ends with the
 # type. If other types were accepted, an attacker could embed field names in a message and split the signed
-# string differently, so that it appears to come from the configured topic.
+# string differently, so that the message appears to come from the configured topic.
 SIGNED_FIELDS: Final = {
-    "Notification": NOTIFICATION,
-    "SubscriptionConfirmation": SUBSCRIPTION,
-    "UnsubscribeConfirmation": SUBSCRIPTION,
+    "Notification": NOTIFICATION_FIELDS,
+    "SubscriptionConfirmation": SUBSCRIPTION_FIELDS,
+    "UnsubscribeConfirmation": SUBSCRIPTION_FIELDS,
 }
 
 
 def _check_secret(secret: str) -> None:
-    if not TOPIC.fullmatch(secret):
+    if not TOPIC_ARN.fullmatch(secret):
         raise ValueError("the secret must be the topic's ARN")
 
 
@@ -40,7 +49,7 @@ def _verify_request(secret: str, request: InboundRequest) -> bool:
 
     message: dict[str, Any] = request.data
     url = message["SigningCertURL"]
-    if not constant_time_equal(secret, message["TopicArn"]) or not CERTIFICATE.fullmatch(url):
+    if not constant_time_equal(secret, message["TopicArn"]) or not CERTIFICATE_URL.fullmatch(url):
         return False
     if not request.is_within_retention(message["Timestamp"]):
         return False

@@ -11,11 +11,11 @@ from .base import (
     parse_leniently,
 )
 
-HEADER = "stripe-signature"
+SIGNATURE_HEADER = "stripe-signature"
 
 
 def _verify_request(secret: str, request: InboundRequest) -> bool:
-    parts = [part.strip().split("=", 1) for part in request.headers[HEADER].split(",")]
+    parts = [part.strip().split("=", 1) for part in request.headers[SIGNATURE_HEADER].split(",")]
     (timestamp,) = (value for name, value in parts if name == "t")
     expected = hmac_hex(secret.encode(), f"{timestamp}.".encode() + request.body)
     # During a rotation, Stripe signs with both the old and the new secret.
@@ -33,4 +33,6 @@ def _check_secret(secret: str) -> None:
         raise ValueError("the secret must start with whsec_")
 
 
-STRIPE = Provider(verify=_verify_request, events=_parse_events, check_secret=_check_secret, headers=(HEADER,))
+STRIPE = Provider(
+    verify=_verify_request, events=_parse_events, check_secret=_check_secret, headers=(SIGNATURE_HEADER,)
+)

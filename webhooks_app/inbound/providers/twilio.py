@@ -1,7 +1,7 @@
 """Twilio signs the public URL and the sorted form fields. For JSON, the URL contains the body's digest.
 
 The event type is the status of the message or call, such as `delivered`, `undelivered` or `completed`.
-Callbacks of other products are named after their event or their own status.
+For other Twilio products, the type comes from another field, as listed in TYPE_PREFIXES.
 """
 
 from collections.abc import Mapping
@@ -23,13 +23,15 @@ from .base import (
     parse_leniently,
 )
 
-SIGNATURE, SETTINGS = "x-twilio-signature", "x-twilio-webhooks-signature-settings"
+SIGNATURE_HEADER, SETTINGS_HEADER = "x-twilio-signature", "x-twilio-webhooks-signature-settings"
 IDEMPOTENCY_HEADER = "i-twilio-idempotency-token"
-STATUSES = ("MessageStatus", "SmsStatus", "CallStatus")
+STATUS_FIELDS = ("MessageStatus", "SmsStatus", "CallStatus")
 # The first of these fields that is present gives the event type. The prefixes keep a failed recording, for
 # example, from reaching the handlers for failed messages.
 TYPE_PREFIXES = {
-    **dict.fromkeys((*STATUSES, "EventType", "StatusCallbackEvent", "StreamEvent", "TranscriptionEvent"), ""),
+    **dict.fromkeys(
+        (*STATUS_FIELDS, "EventType", "StatusCallbackEvent", "StreamEvent", "TranscriptionEvent"), ""
+    ),
     "TranscriptionStatus": "transcription.",
     "RecordingStatus": "recording.",
     "AnsweredBy": "answered_by.",
@@ -40,11 +42,11 @@ TYPE_PREFIXES = {
 # The form is parsed before it is verified, so its size must be limited.
 MAX_FIELDS = 1_000
 EMPTY_TWIML = '<?xml version="1.0" encoding="UTF-8"?><Response/>'
-PORTS = {"https": 443, "http": 80}
+DEFAULT_PORTS = {"https": 443, "http": 80}
 
 
 def _verify_request(secret: str, request: InboundRequest) -> bool:
-    is_sha256 = "algorithm=HMAC_SHA256" in request.headers.get(SETTINGS, "")
+    is_sha256 = "algorithm=HMAC_SHA256" in request.headers.get(SETTINGS_HEADER, "")
     digest = dict(parse_qsl(urlsplit(request.url).query)).get("bodySHA256")
     if digest is None:
         fields = "".join(name + value for name, value in sorted(set(_parse_form(request))))
@@ -52,7 +54,7 @@ def _verify_request(secret: str, request: InboundRequest) -> bool:
         fields = ""
     else:
         return False
-    signature, algorithm = request.headers[SIGNATURE], "sha256" if is_sha256 else "sha1"
+    signature, algorithm = request.headers[SIGNATURE_HEADER], "sha256" if is_sha256 else "sha1"
     key, urls = secret.encode(), [variant for url in request.urls for variant in _get_port_variants(url)]
     return any(
         constant_time_equal(hmac_base64(key, (url + fields).encode(), algorithm), signature) for url in urls
@@ -64,7 +66,7 @@ def _get_port_variants(url: str) -> tuple[str, ...]:
     parts = urlsplit(url)
     if parts.port is not None:
         return (url, urlunsplit(parts._replace(netloc=parts.hostname or "")))
-    return (url, urlunsplit(parts._replace(netloc=f"{parts.netloc}:{PORTS[parts.scheme]}")))
+    return (url, urlunsplit(parts._replace(netloc=f"{parts.netloc}:{DEFAULT_PORTS[parts.scheme]}")))
 
 
 def _parse_form(request: InboundRequest) -> list[tuple[str, str]]:
@@ -84,29 +86,35 @@ def _parse_events(request: InboundRequest) -> list[ProviderEvent]:
             for item, body in zip(data, array_items(request.body), strict=True)
         ]
     types = (prefix + value for name, prefix in TYPE_PREFIXES.items() if (value := get_string(data, name)))
-    token = request.headers.get(IDEMPOTENCY_HEADER, "")
-    fingerprint = "" if token else compute_fingerprint(query)
-    legacy = UNTYPED if is_json or not any(get_string(data, name) for name in STATUSES) else ""
-    return [ProviderEvent(token, next(types, ""), request.body, fingerprint, legacy=legacy)]
+    idempotency_token = request.headers.get(IDEMPOTENCY_HEADER, "")
+    fingerprint = "" if idempotency_token else compute_fingerprint(query)
+    legacy = UNTYPED if is_json or not any(get_string(data, name) for name in STATUS_FIELDS) else ""
+    return [ProviderEvent(idempotency_token, next(types, ""), request.body, fingerprint, legacy=legacy)]
 
 
 def _matches_stored(
     request: InboundRequest, event: ProviderEvent, body: bytes, headers: Mapping[str, str]
 ) -> bool:
-    """Compare the signatures, which cover the query string that version 0.2.0 did not store."""
-    return headers.get(SIGNATURE) == request.headers[SIGNATURE]
+    """Return whether a request is a retry of an event that release 0.2.0 of this app stored.
+
+    That release did not store the query string, so the signatures, which cover it, are compared instead.
+    """
+    return headers.get(SIGNATURE_HEADER) == request.headers[SIGNATURE_HEADER]
 
 
 def _build_response(request: InboundRequest) -> str:
-    """Return empty TwiML, except to products such as Conversations that send an `EventType` and use JSON."""
+    """Return an empty TwiML document, which is the XML response that Twilio expects.
+
+    Products such as Conversations, which send an `EventType` and no status, expect JSON and get no body.
+    """
     form = dict(_parse_form(request))
-    return "" if "EventType" in form and form.keys().isdisjoint(STATUSES) else EMPTY_TWIML
+    return "" if "EventType" in form and form.keys().isdisjoint(STATUS_FIELDS) else EMPTY_TWIML
 
 
 TWILIO = Provider(
     verify=_verify_request,
     events=_parse_events,
-    headers=(SIGNATURE, SETTINGS, IDEMPOTENCY_HEADER),
+    headers=(SIGNATURE_HEADER, SETTINGS_HEADER, IDEMPOTENCY_HEADER),
     id_headers=(IDEMPOTENCY_HEADER,),
     signs_query=True,
     matches_stored=_matches_stored,

@@ -2,6 +2,7 @@
 
 import json
 from collections.abc import Iterator
+from dataclasses import replace
 from hashlib import sha256
 from typing import Any
 
@@ -96,6 +97,15 @@ class TestSQS(OfAWS):
             "no such queue": (self.url(server, "123456789012/nope"), KEYS, "target_missing"),
             "nobody listens": ("sqs+http://localhost:1/123456789012/orders", KEYS, "connect"),
         }
+
+    def test_custom_headers_fill_all_ten_attributes(self, server: Server):
+        config = replace(
+            self.config(self.make(server, "headers")), headers=(("X-A", "1"), ("X-B", "2"), ("X-C", "3"))
+        )
+        assert errors(send(config, [event(0)])) == [""]
+        (found,) = self.read(server, "headers")
+        assert len(found.headers) == 10
+        assert [name for name in sorted(found.headers) if name.startswith("X-")] == ["X-A", "X-B"]
 
     def test_fifo_queues_keep_the_order_of_each_key(self, server: Server):
         client(server, "sqs").create_queue(QueueName="own.fifo", Attributes={"FifoQueue": "true"})

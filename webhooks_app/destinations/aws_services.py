@@ -40,11 +40,9 @@ def _build_attributes(record: Record) -> dict[str, Any]:
     not match that new body, so only the content type and the event type are returned.
     """
     type_headers = (("content-type", get_media_type(record)), (EVENT_TYPE, record.type))
-    headers = [*type_headers, *(() if record.attributes else record.headers)]
-    valid_headers = [(name, value) for name, value in headers if _ATTRIBUTE_NAME.fullmatch(name)][
-        :MAX_ATTRIBUTES
-    ]
-    return {name: {"DataType": "String", "StringValue": value} for name, value in valid_headers}
+    headers = dict([*type_headers, *(() if record.attributes else record.headers)])
+    names = [name for name in headers if _ATTRIBUTE_NAME.fullmatch(name)][:MAX_ATTRIBUTES]
+    return {name: {"DataType": "String", "StringValue": headers[name]} for name in names}
 
 
 def _build_entries(place: Place, records: Sequence[Record], body_field: str) -> list[dict[str, Any]]:

@@ -244,11 +244,6 @@ def decrypt_authentication(public_id: str, stored: dict[str, Any]) -> dict[str, 
     return credentials
 
 
-def get_shape(endpoint: Endpoint, created_at: float) -> FormatOptions:
-    """Return the payload format that an endpoint had when a delivery was created (Unix time)."""
-    return _find_format_options(_parse_format_history(endpoint), created_at)
-
-
 def _find_format_options(history: Iterable[tuple[float, FormatOptions]], created_at: float) -> FormatOptions:
     for since, options in history:  # A generator expression would add 5% to a delivery's cost.
         if since < created_at:

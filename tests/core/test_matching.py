@@ -156,7 +156,7 @@ def test_compiled_filters_survive_copying_and_do_not_affect_equality() -> None:
     assert copy == sub
     assert is_subscribed(copy, EVENT)
     assert hash(copy) == hash(sub)
-    assert "_names" not in repr(sub)
+    assert "_exact_types" not in repr(sub)
     assert not is_subscribed(replace(sub, events=("b",)), EVENT)
 
 

@@ -48,8 +48,8 @@ def test_additions_and_stricter_constraints_are_compatible() -> None:
         ({**OLD, "properties": {"id": {"type": "integer"}}}, "state was removed"),
         (changed(id={"type": "string"}), "id may be of another type: string"),
         (changed(id={}), "id may be of another type"),
-        (changed(state={"enum": ["paid", "lost"]}), "state may have other values"),
-        (changed(state={"type": "string"}), "state may have other values"),
+        (changed(state={"enum": ["paid", "lost"]}), "state allows values that the locked schema did not"),
+        (changed(state={"type": "string"}), "state allows values that the locked schema did not"),
         (
             changed(note={"type": ["string", "null"], "maxLength": 10}),
             "note has a changed constraint: maxLength",

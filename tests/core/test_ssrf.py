@@ -307,7 +307,8 @@ def removed(rows, row):
 
 @pytest.mark.parametrize(
     ("table", "rows", "row"),
-    [("_V4", BLOCKED_V4, row) for row in BLOCKED_V4] + [("_V6", BLOCKED_V6, row) for row in BLOCKED_V6],
+    [("_BLOCKED_V4_TABLE", BLOCKED_V4, row) for row in BLOCKED_V4]
+    + [("_BLOCKED_V6_TABLE", BLOCKED_V6, row) for row in BLOCKED_V6],
     ids=lambda value: value[0] if isinstance(value, tuple) and isinstance(value[0], str) else None,
 )
 def test_every_range_is_needed(monkeypatch, table, rows, row):

@@ -171,8 +171,8 @@ def test_long_key_is_truncated_in_path() -> None:
 def test_depth_has_one_limit(kind: type) -> None:
     assert json.loads(encode(nested(MAX_DEPTH, kind))) == nested(MAX_DEPTH, kind)
     assert "100 levels" in get_rejection(nested(MAX_DEPTH + 1, kind)).message
-    assert encode(nested(MAX_DEPTH + 1, kind), outer=1)
-    assert "100 levels" in get_rejection(nested(MAX_DEPTH + 2, kind), outer=1).message
+    assert encode(nested(MAX_DEPTH + 1, kind), envelope_depth=1)
+    assert "100 levels" in get_rejection(nested(MAX_DEPTH + 2, kind), envelope_depth=1).message
 
 
 @pytest.mark.parametrize("levels", [5_000, 100_000])

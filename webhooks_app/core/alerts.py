@@ -1,4 +1,8 @@
-"""Rules and wording for operator alerts. Alerts are sent per cause, not per endpoint or event."""
+"""Rules and wording for the alerts that are sent to the operator.
+
+Failures are grouped by endpoint owner and by cause, such as an outage or a TLS error. Each group has one
+stored alert, so the operator does not get a message for each endpoint or event.
+"""
 
 import re
 from collections.abc import Collection, Sequence
@@ -12,15 +16,17 @@ from .causes import Cause, FixedBy
 from .states import EXPIRED, WINDOW_EXCEEDED
 from .untrusted import escape_unprintable
 
-# The alert delay. By then, a delivery under the `standard` policy has failed four times, so a brief outage
-# that retries resolve causes no alert.
+# A cause is reported this long after its failures start, and counts as resolved this long after they stop. In
+# this time, a delivery under the `standard` policy has failed four times, so a brief outage that retries
+# resolve causes no alert.
 ALERT_DELAY: Final = timedelta(minutes=15)
-# How often an alert is repeated while events keep failing permanently for the same cause.
+# How often an alert is repeated while more deliveries finish without success for the same cause.
 ALERT_REPEAT_INTERVAL: Final = timedelta(days=1)
-# The maximum number of causes per message. The remaining ones are reported in the next message.
+# The maximum number of causes per message. The remaining causes are reported in the next message.
 MAX_CAUSES_PER_MESSAGE: Final = 10
 MAX_SUBJECT_LENGTH: Final = 150
-# The causes in a message share this many lines that name an endpoint. Each cause gets at least one.
+# The number of endpoints that a message lists. It is divided equally among the message's causes, but each
+# cause can list at least one endpoint.
 MAX_LISTED_ENDPOINTS: Final = 10
 # Discord rejects messages of more than 2,000 characters.
 MAX_CHAT_LENGTH: Final = 2_000
@@ -30,9 +36,10 @@ _OUTAGE_ERRORS: Final = frozenset({"status_5xx", "timeout", "connect", "reset", 
 
 
 def get_failure_kind(error: str, state: str = "") -> str:
-    """Return the key by which failures are grouped.
+    """Return the key by which failures are grouped, which is stored as the alert's cause.
 
-    A delivery that finished without a request is grouped by its state.
+    The key is usually the error code. All errors that indicate an outage share the key `down`. A delivery
+    that finished without a request is grouped by its state.
     """
     if state in (EXPIRED, WINDOW_EXCEEDED) and error in ("", "event_unavailable"):
         return state
@@ -54,13 +61,13 @@ class AlertAction(Enum):
 
 
 class AlertState(Protocol):
-    """The recorded state of a cause.
+    """The stored state of the alert for one cause.
 
     Attributes:
         since: When the failures started.
         failing_at: When an endpoint was last seen failing. None if the alert is only about failed deliveries.
-        told_at: When the last alert was sent.
-        lost: The number of permanently failed events that have not been reported yet.
+        told_at: When the last message about this cause was sent. None if no message has been sent.
+        lost: The number of failed deliveries that have not been reported yet.
     """
 
     since: datetime
@@ -71,17 +78,24 @@ class AlertState(Protocol):
 
 def decide_alert(alert: AlertState, now: datetime) -> AlertAction:
     """Return the action to take for a cause at `now`."""
-    seen_at, alerted_at = alert.failing_at, alert.told_at
-    is_resolved = seen_at is not None and seen_at <= now - ALERT_DELAY
-    if is_resolved and alerted_at is not None:
+    last_failing_at, last_sent_at = alert.failing_at, alert.told_at
+    is_resolved = last_failing_at is not None and last_failing_at <= now - ALERT_DELAY
+    if is_resolved and last_sent_at is not None:
         return AlertAction.REPORT_RECOVERY
+    # An endpoint is failing now, and no message has been sent since the failures started.
     is_new_failure = (
-        seen_at is not None and seen_at >= now and (alerted_at is None or alerted_at < alert.since)
+        last_failing_at is not None
+        and last_failing_at >= now
+        and (last_sent_at is None or last_sent_at < alert.since)
     )
-    is_due = alerted_at is None or alerted_at <= now - ALERT_REPEAT_INTERVAL
-    if is_new_failure or (alert.lost and is_due):
+    can_send_again = last_sent_at is None or last_sent_at <= now - ALERT_REPEAT_INTERVAL
+    if is_new_failure or (alert.lost and can_send_again):
         return AlertAction.REPORT_FAILURE if alert.since <= now - ALERT_DELAY else AlertAction.NONE
-    return AlertAction.DELETE if is_due and (seen_at is None or is_resolved) else AlertAction.NONE
+    return (
+        AlertAction.DELETE
+        if can_send_again and (last_failing_at is None or is_resolved)
+        else AlertAction.NONE
+    )
 
 
 @dataclass(frozen=True, slots=True)
@@ -94,45 +108,63 @@ class AffectedObject:
 
 @dataclass(frozen=True, slots=True)
 class AlertSection:
-    """The paragraph of an alert message that describes one cause."""
+    """The paragraph of an alert message that describes one cause.
+
+    Attributes:
+        headline: The first line. The headline of the first section is also the message's subject.
+        more: The details and advice that follow the headline.
+        affected: The endpoints or topic subscriptions to list below the details.
+    """
 
     headline: str
     more: str = ""
     affected: Sequence[AffectedObject] = ()
 
 
-def describe_failures(name: str, cause: Cause, since: str, *, webhooks: int, counts: str) -> AlertSection:
-    """Describe failing endpoints. `name` is their owner, and `counts` summarizes the affected events."""
-    headline = cause.message if name in cause.message else f"{name}: {cause.message}"
-    number = "1 webhook has" if webhooks == 1 else f"{webhooks:,} webhooks have"
-    return AlertSection(headline, f"{number} failed since {since}: {counts}. {_describe_fix(cause)}")
+def describe_failures(
+    owner_name: str, cause: Cause, since: str, *, webhooks: int, counts: str
+) -> AlertSection:
+    """Describe endpoints that are failing.
+
+    `webhooks` is the number of endpoints, and `counts` is a phrase that counts the affected events.
+    """
+    headline = cause.message if owner_name in cause.message else f"{owner_name}: {cause.message}"
+    count_phrase = "1 webhook has" if webhooks == 1 else f"{webhooks:,} webhooks have"
+    return AlertSection(headline, f"{count_phrase} failed since {since}: {counts}. {_describe_fix(cause)}")
 
 
 def describe_lost_events(
-    name: str, cause: Cause, since: str, lost: str, *, is_fixed: bool = False
+    owner_name: str, cause: Cause, since: str, count_phrase: str, *, is_fixed: bool = False
 ) -> AlertSection:
-    """Describe permanently failed events. `is_fixed` means that the cause no longer applies."""
-    headline = f"{name}: {lost} failed permanently since {since}."
+    """Describe deliveries that finished without success.
+
+    `count_phrase` is a text such as "3 events". `is_fixed` means that the cause no longer applies.
+    """
+    headline = f"{owner_name}: {count_phrase} failed permanently since {since}."
     can_recover = cause.fixed_by is not FixedBy.NOBODY
     if is_fixed and can_recover:
         advice = "Deliveries are succeeding again. Recover the missing events."
         return AlertSection(headline, f"{advice} The cause at the time: {cause.message}")
-    recover = " Then recover the missing events." if can_recover else ""
-    return AlertSection(headline, f"{cause.message} {_describe_fix(cause)}{recover}")
+    recovery_advice = " Then recover the missing events." if can_recover else ""
+    return AlertSection(headline, f"{cause.message} {_describe_fix(cause)}{recovery_advice}")
 
 
-def describe_disabled(name: str, count: int) -> AlertSection:
+def describe_disabled(owner_name: str, count: int) -> AlertSection:
     """Describe endpoints that were disabled automatically."""
-    number = "1 webhook was" if count == 1 else f"{count:,} webhooks were"
+    count_phrase = "1 webhook was" if count == 1 else f"{count:,} webhooks were"
     return AlertSection(
-        f"{name}: {number} disabled automatically.", "Fix the receiver, then recover the missing events."
+        f"{owner_name}: {count_phrase} disabled automatically.",
+        "Fix the receiver, then recover the missing events.",
     )
 
 
-def describe_recovery(name: str, since: str, lost: str) -> AlertSection:
-    """Describe endpoints that have recovered. `lost` is empty if no events are missing."""
-    more = f"{lost} missing. Recover them." if lost else "No events are missing."
-    return AlertSection(f"{name}: webhooks have been working again since {since}.", more)
+def describe_recovery(owner_name: str, since: str, count_phrase: str) -> AlertSection:
+    """Describe endpoints that are working again.
+
+    `count_phrase` counts the failed deliveries, as in "3 events". It is empty if there are none.
+    """
+    details = f"{count_phrase} missing. Recover them." if count_phrase else "No events are missing."
+    return AlertSection(f"{owner_name}: webhooks have been working again since {since}.", details)
 
 
 def _describe_fix(cause: Cause) -> str:
@@ -142,8 +174,10 @@ def _describe_fix(cause: Cause) -> str:
 
 def format_subject(sections: Sequence[AlertSection]) -> str:
     """Return the subject line of an alert message."""
-    first = sections[0].headline
-    subject = escape_unprintable(first if len(sections) == 1 else f"{first} And {len(sections) - 1:,} more")
+    headline = sections[0].headline
+    subject = escape_unprintable(
+        headline if len(sections) == 1 else f"{headline} And {len(sections) - 1:,} more"
+    )
     return subject if len(subject) <= MAX_SUBJECT_LENGTH else f"{subject[: MAX_SUBJECT_LENGTH - 1]}…"
 
 
@@ -153,16 +187,16 @@ def format_body(sections: Sequence[AlertSection]) -> str:
     for section in sections:
         listed = section.affected[: max(1, MAX_LISTED_ENDPOINTS // len(sections))]
         lines = [section.headline, section.more]
-        for each in listed:
-            lines += [f"- {each.text}", each.url]
-        if omitted := len(section.affected) - len(listed):
-            lines.append(f"- and {omitted:,} more")
+        for affected_object in listed:
+            lines += [f"- {affected_object.text}", affected_object.url]
+        if omitted_count := len(section.affected) - len(listed):
+            lines.append(f"- and {omitted_count:,} more")
         paragraphs.append("\n".join(filter(None, lines)))
     return escape_unprintable("\n\n".join(paragraphs), keep="\n")
 
 
-# Chat services turn these characters into mentions and links, even in bare host names, unless a zero-width
-# space follows.
+# Chat services use these characters to detect mentions and links, including links to bare host names. A
+# zero-width space after the character prevents the detection.
 _CHAT_MARKUP: Final = re.compile(r"[.:@#\]](?=\S)")
 
 

@@ -1,12 +1,18 @@
 """The state machine of an endpoint's circuit breaker.
 
+A probe is a request that tests the receiver while other deliveries are held. A round is a group of probes
+that are sent together. The breaker has three states:
+
 - ``closed``: All requests are sent. Too many consecutive failures open the breaker.
 - ``open``: Deliveries are held, except for a periodic round of probes.
 - ``half_open``: One failure reopens the breaker, and enough successes close it.
 
-If the policy's ``probes_to_half_open`` is 0, the breaker becomes half-open after a delay and sends only
-probes. Enough successes in a round then close it, even if other probes in that round failed. Otherwise,
-successful probes make the breaker half-open, and regular deliveries determine whether it closes.
+The policy's ``probes_to_half_open`` determines how an open breaker recovers:
+
+- If it is 0, the breaker becomes half-open after a delay, and still sends only probes. Enough successful
+  probes in a round close the breaker, even if other probes in that round failed.
+- Otherwise, that number of successful probes makes the breaker half-open. Regular deliveries then resume, and
+  their results determine whether the breaker closes.
 """
 
 from dataclasses import dataclass, replace
@@ -29,8 +35,8 @@ class BreakerSnapshot:
     """The stored state of a circuit breaker.
 
     Attributes:
-        at: When the state last changed. A breaker that becomes half-open after a delay does so for every
-            round of probes, so it keeps the time at which it opened.
+        at: When the state last changed. If ``probes_to_half_open`` is 0, the breaker switches between open
+            and half-open for every round of probes. Those switches do not update this time.
         error: The error code that opened the breaker.
         successes: The number of consecutive successes in the current state.
         probe_at: The earliest time for the next probe.
@@ -61,15 +67,16 @@ def check_admission(
 def begin_probe(breaker: Breaker, snapshot: BreakerSnapshot, now: datetime) -> BreakerSnapshot:
     """Return the state after a round of probes starts. The caller stores it together with the lease.
 
-    The next round waits for ``probe_seconds``, even if this one never finishes or has an internal error.
+    The next round is scheduled here, ``probe_seconds`` from now, so that the interval also applies if this
+    round never finishes or has an internal error.
     """
     half_opens_after_delay = breaker.probes_to_half_open == 0
     if snapshot.state == CLOSED or (snapshot.state == HALF_OPEN and not half_opens_after_delay):
         return snapshot
-    next_at = _add_seconds(now, breaker.probe_seconds)
+    next_probe_at = _add_seconds(now, breaker.probe_seconds)
     if snapshot.state == OPEN and half_opens_after_delay:
-        return BreakerSnapshot(HALF_OPEN, snapshot.at, snapshot.error, probe_at=next_at)
-    return replace(snapshot, probe_at=next_at)
+        return BreakerSnapshot(HALF_OPEN, snapshot.at, snapshot.error, probe_at=next_probe_at)
+    return replace(snapshot, probe_at=next_probe_at)
 
 
 def get_probe_retry_time(breaker: Breaker, at: datetime) -> datetime:
@@ -107,9 +114,12 @@ def apply_attempt(
         # The breaker may have been removed from the policy while it was open.
         return snapshot if snapshot.state == CLOSED else BreakerSnapshot(CLOSED, at)
     if snapshot.state == CLOSED:
-        tripped = health == "failure" and (consecutive >= breaker.failures or error in _CONFIGURATION_ERRORS)
-        return _open_breaker(breaker, error, at) if tripped else snapshot
+        should_open = health == "failure" and (
+            consecutive >= breaker.failures or error in _CONFIGURATION_ERRORS
+        )
+        return _open_breaker(breaker, error, at) if should_open else snapshot
     half_opens_after_delay = breaker.probes_to_half_open == 0
+    # While the breaker admits only probes, the results of other requests are ignored.
     if not probe and (snapshot.state == OPEN or half_opens_after_delay):
         return snapshot
     if snapshot.state == OPEN and not half_opens_after_delay:

@@ -1,17 +1,21 @@
-"""The attempt details of brokers that need their own explanation, because the general one would mislead."""
+"""Explanations of message broker failures for which the general advice in `causes` would be misleading.
+
+An attempt records an error code and a detail, which is a short code that narrows down the error.
+"""
 
 from collections.abc import Mapping
 from typing import Final
 
 from .texts import Text, say
 
+# Values of an attempt's detail.
 NODE_ADDRESS: Final = "node_address"
 NODE_PORT: Final = "node_port"
 NO_LOGIN: Final = "no_login"
 LOGIN_TOO_LONG: Final = "login_too_long"
 WAIT_DENIED: Final = "wait_denied"
 
-# The message and the fix for each error code and detail. The endpoint owner must fix these.
+# The message and the fix for each pair of error code and detail. The endpoint owner must fix these errors.
 BROKER_ERRORS: Final[Mapping[tuple[str, str], tuple[Text, Text]]] = {
     ("ssrf_blocked", NODE_ADDRESS): (
         say("The broker advertises a node whose address is not public."),
@@ -35,7 +39,7 @@ BROKER_ERRORS: Final[Mapping[tuple[str, str], tuple[Text, Text]]] = {
     ),
 }
 
-# These replace the advice for HTTP servers. The keys are cause codes.
+# For a broker, these fixes replace the advice for HTTP servers. The keys are values of `Cause.code`.
 BROKER_FIXES: Final[Mapping[str, Text]] = {
     "timeout": say(
         "Check that all broker nodes are reachable and not overloaded, or increase the webhook's timeout."

@@ -18,7 +18,7 @@ from .texts import Text, say
 
 
 class FixedBy(StrEnum):
-    """The party that can fix a failure."""
+    """The party that can fix a failure. `SENDER` is the operator of this app."""
 
     RECEIVER = "receiver"
     SENDER = "sender"
@@ -33,7 +33,7 @@ class Cause:
     message: str
     fix: str
     fixed_by: FixedBy = FixedBy.RECEIVER
-    # This value comes from the response. Show it only to users who may read responses.
+    # The target of a redirect. It comes from the response, so show it only to users who may read responses.
     redirect_url: str = field(default="", repr=False, compare=False)
 
 
@@ -48,7 +48,7 @@ _FIREWALL_HEADERS: Final = {
     "x-sucuri-block": "Sucuri",
     "x-datadome": "DataDome",
 }
-# Prefixes of the `Server` header on their error pages.
+# Prefixes of the `Server` header on the error pages of firewalls and CDNs.
 _FIREWALL_SERVERS: Final = {
     "cloudflare": "Cloudflare",
     "akamaighost": "Akamai",
@@ -57,6 +57,7 @@ _FIREWALL_SERVERS: Final = {
 }
 _FIREWALL_STATUSES: Final = frozenset({403, 406, 429, 503})
 
+# The message and the fix for each HTTP status.
 _STATUS_MESSAGES: Final[Mapping[int, tuple[Text, Text]]] = {
     400: (
         say("{possessive} server rejected the request as invalid ({status})."),
@@ -101,7 +102,8 @@ _DEFAULT_STATUS_MESSAGE: Final = (
     say("Check the server logs for the cause."),
 )
 
-_CERTIFICATES: Final[Mapping[str, tuple[Text, Text]]] = {
+# The message and the fix for each attempt detail that describes a problem with the server's certificate.
+_CERTIFICATE_MESSAGES: Final[Mapping[str, tuple[Text, Text]]] = {
     "expired": (say("{possessive} certificate has expired."), say("Renew the certificate.")),
     "not_yet_valid": (
         say("{possessive} certificate is not valid yet."),
@@ -146,7 +148,7 @@ def explain_failure(
     return replace(cause, fix=BROKER_FIXES.get(cause.code, cause.fix)) if is_broker else cause
 
 
-_CLIENT_CERTIFICATES: Final[Mapping[str, tuple[Text, Text]]] = {
+_CLIENT_CERTIFICATE_MESSAGES: Final[Mapping[str, tuple[Text, Text]]] = {
     "client_certificate_expired": (
         say("{possessive} webhook's client certificate has expired."),
         say("Get a new client certificate from the same issuer, and add it to the webhook."),
@@ -163,18 +165,18 @@ _CLIENT_CERTIFICATES: Final[Mapping[str, tuple[Text, Text]]] = {
 
 
 def _explain_client_certificate(result: AttemptResult, possessive: str) -> Cause:
-    message, fix = _CLIENT_CERTIFICATES[result.detail]
+    message, fix = _CLIENT_CERTIFICATE_MESSAGES[result.detail]
     return Cause(result.detail, message.with_params(possessive=possessive), fix)
 
 
 def _explain_status(result: AttemptResult, possessive: str, host: str) -> Cause:
-    if result.detail in _CLIENT_CERTIFICATES:
+    if result.detail in _CLIENT_CERTIFICATE_MESSAGES:
         return _explain_client_certificate(result, possessive)
     status = result.http_status
     if status is None:  # Only the error code is known.
         message = say("{possessive} server returned an error.", possessive=possessive)
         return Cause(result.error, message, say("See the latest attempt for details."))
-    name = format_status(status)
+    status_text = format_status(status)
     firewall = _detect_firewall(result) if status in _FIREWALL_STATUSES else None
     if firewall:
         return Cause(
@@ -183,27 +185,30 @@ def _explain_status(result: AttemptResult, possessive: str, host: str) -> Cause:
                 "{possessive} firewall ({guard}) blocked the request with {status}.",
                 possessive=possessive,
                 guard=firewall,
-                status=name,
+                status=status_text,
             ),
             say("Allow our IP addresses in the firewall, and disable bot protection for this URL."),
         )
     if status >= 500:
         return Cause(
             f"status_{status}",
-            say("{possessive} server returned {status}.", possessive=possessive, status=name),
+            say("{possessive} server returned {status}.", possessive=possessive, status=status_text),
             say("Check the server logs at the time of the attempt."),
         )
     message, fix = _STATUS_MESSAGES.get(status, _DEFAULT_STATUS_MESSAGE)
-    return Cause(f"status_{status}", message.with_params(possessive=possessive, status=name), fix)
+    return Cause(f"status_{status}", message.with_params(possessive=possessive, status=status_text), fix)
 
 
 def _detect_firewall(result: AttemptResult) -> str | None:
     """Return the name of the firewall or CDN that sent the response, if it is recognized."""
     headers = {name.lower(): value.lower() for name, value in result.headers}
     server = headers.get("server", "")
-    by_server = (firewall for prefix, firewall in _FIREWALL_SERVERS.items() if server.startswith(prefix))
+    matches_by_server = (
+        firewall for prefix, firewall in _FIREWALL_SERVERS.items() if server.startswith(prefix)
+    )
     return next(
-        (firewall for name, firewall in _FIREWALL_HEADERS.items() if name in headers), next(by_server, None)
+        (firewall for name, firewall in _FIREWALL_HEADERS.items() if name in headers),
+        next(matches_by_server, None),
     )
 
 
@@ -223,7 +228,8 @@ def _explain_redirect(result: AttemptResult, possessive: str, host: str) -> Caus
         status=status,
     )
     fix = say("Change the webhook's URL to the redirect target.")
-    # Only these statuses mean that the resource has moved. The others can follow a processed POST.
+    # Only 301, 307 and 308 mean that the resource has moved. A receiver can return other redirects, such as
+    # 302 or 303, after it has processed the POST request.
     if result.http_status not in (301, 307, 308):
         fix = say(
             "The receiver may already have processed the event, so each retry can be a duplicate. "
@@ -265,10 +271,10 @@ def _explain_token(result: AttemptResult, possessive: str, host: str) -> Cause:
 
 
 def _explain_tls(result: AttemptResult, possessive: str, host: str) -> Cause:
-    if result.detail in _CLIENT_CERTIFICATES:
+    if result.detail in _CLIENT_CERTIFICATE_MESSAGES:
         return _explain_client_certificate(result, possessive)
-    if result.detail in _CERTIFICATES:
-        message, fix = _CERTIFICATES[result.detail]
+    if result.detail in _CERTIFICATE_MESSAGES:
+        message, fix = _CERTIFICATE_MESSAGES[result.detail]
         return Cause(f"certificate_{result.detail}", message.with_params(possessive=possessive), fix)
     return Cause(
         "tls",
@@ -295,7 +301,7 @@ def _explain_connect(result: AttemptResult, possessive: str, host: str) -> Cause
 
 
 def _explain_reset(result: AttemptResult, possessive: str, host: str) -> Cause:
-    if result.detail in _CLIENT_CERTIFICATES:
+    if result.detail in _CLIENT_CERTIFICATE_MESSAGES:
         return _explain_client_certificate(result, possessive)
     message = say("{possessive} server closed the connection before responding.", possessive=possessive)
     return Cause("reset", message, say("Check the server logs for the cause."))
@@ -315,6 +321,7 @@ def _explain_invalid_response(result: AttemptResult, possessive: str, host: str)
 def _make_explainer(
     code: str, message: Text, fix: Text, fixed_by: FixedBy = FixedBy.RECEIVER
 ) -> Callable[..., Cause]:
+    """Return an explainer function for an error whose explanation does not depend on the attempt."""
     return lambda result, possessive, host: Cause(
         code, message.with_params(possessive=possessive), fix, fixed_by
     )
@@ -324,6 +331,7 @@ _explain_unknown = _make_explainer(
     "other", say("The request failed."), say("See the latest attempt for details.")
 )
 
+# The function that explains each error code. It takes the attempt's result, the possessive and the host name.
 _EXPLAINERS: Final[Mapping[str, Callable[..., Cause]]] = {
     **dict.fromkeys(("status_4xx", "status_410", "status_5xx"), _explain_status),
     "redirect": _explain_redirect,

@@ -1,4 +1,7 @@
-"""Channels are labels on an event. An endpoint with channels receives only events that have one of them."""
+"""Validate and store channels, which are labels on an event, such as a project or a region.
+
+An endpoint that lists channels receives only the events that have at least one of those channels.
+"""
 
 from collections.abc import Sequence, Set
 from typing import Final

@@ -7,24 +7,28 @@ from urllib.parse import parse_qs, urlsplit
 
 MASK: Final = "/***"
 _MIN_TOKEN_LENGTH: Final = 16
-_MASKED: Final = re.compile(r"[^/]+//[^/]+/\*\*\*[0-9a-f]{12}")
+_MASKED_URL: Final = re.compile(r"[^/]+//[^/]+/\*\*\*[0-9a-f]{12}")
 
 
-def _compile(host: str, path: str) -> re.Pattern[str]:
+def _compile_url_pattern(host: str, path: str) -> re.Pattern[str]:
     return re.compile(rf"https://(?:{host})\.?(?::\d+)?/{path}", re.IGNORECASE | re.ASCII)
 
 
-_SLACK: Final = r"hooks\.slack(?:-gov)?\.com"
-_DISCORD: Final = r"(?:ptb\.|canary\.)?discord(?:app)?\.com"
+_SLACK_HOST: Final = r"hooks\.slack(?:-gov)?\.com"
+_DISCORD_HOST: Final = r"(?:ptb\.|canary\.)?discord(?:app)?\.com"
 _DISCORD_PATH: Final = r"api/(?:v\d+/)?webhooks/"
-_SERVICES: Final = {
-    "slack": _compile(_SLACK, "services/"),
-    "discord": _compile(_DISCORD, _DISCORD_PATH + r"[^/?]+/[^/?]+/?(?:\?|$)"),
-    "teams": _compile(r"(?:[\w-]+\.webhook|outlook)\.office(?:365)?\.(?:com|us)", "webhook"),
+_URL_PATTERN_BY_FORMAT: Final = {
+    "slack": _compile_url_pattern(_SLACK_HOST, "services/"),
+    "discord": _compile_url_pattern(_DISCORD_HOST, _DISCORD_PATH + r"[^/?]+/[^/?]+/?(?:\?|$)"),
+    "teams": _compile_url_pattern(r"(?:[\w-]+\.webhook|outlook)\.office(?:365)?\.(?:com|us)", "webhook"),
 }
-# Slack's workflow triggers and Discord's compatibility URLs are secret too, but expect other bodies.
-_OTHER_SECRET_URLS: Final = (_compile(_SLACK, ""), _compile(_DISCORD, _DISCORD_PATH))
-_WORKFLOW: Final = _compile(
+# Slack's workflow triggers and Discord's compatibility URLs are also secret, but they do not accept the
+# bodies of the `slack` and `discord` formats.
+_OTHER_SECRET_URLS: Final = (
+    _compile_url_pattern(_SLACK_HOST, ""),
+    _compile_url_pattern(_DISCORD_HOST, _DISCORD_PATH),
+)
+_WORKFLOW_URL: Final = _compile_url_pattern(
     r"[\w.-]+\.(?:logic\.azure|api\.powerplatform)\.(?:com|us)", "(?:workflows|powerautomate)/"
 )
 
@@ -34,18 +38,21 @@ def detect_chat_format(url: str) -> str | None:
 
     Teams workflows have the same URLs as other Power Automate flows, so all of them count as Teams.
     """
-    if _WORKFLOW.match(url):
+    if _WORKFLOW_URL.match(url):
         return "teams"
-    return next((name for name, pattern in _SERVICES.items() if pattern.match(url)), None)
+    return next((name for name, pattern in _URL_PATTERN_BY_FORMAT.items() if pattern.match(url)), None)
 
 
 def is_secret_url(url: str) -> bool:
     """Return whether a URL is a chat service's credential, regardless of the endpoint's format."""
-    return any(pattern.match(url) for pattern in (*_SERVICES.values(), *_OTHER_SECRET_URLS))
+    return any(pattern.match(url) for pattern in (*_URL_PATTERN_BY_FORMAT.values(), *_OTHER_SECRET_URLS))
 
 
 def request_confirmation(url: str) -> str:
-    """Add `wait=true` to a Discord URL. Otherwise, Discord reports success for an unsaved message."""
+    """Add `wait=true` to a Discord URL, and return other URLs unchanged.
+
+    Without this parameter, Discord reports success even if it fails to save the message.
+    """
     parts = urlsplit(url)
     if detect_chat_format(url) != "discord" or "wait" in parse_qs(parts.query):
         return url
@@ -60,7 +67,7 @@ def mask_url(url: str) -> str:
 
 def is_masked(url: str) -> bool:
     """Return whether a URL is a result of `mask_url()`."""
-    return _MASKED.fullmatch(url) is not None
+    return _MASKED_URL.fullmatch(url) is not None
 
 
 def find_url_tokens(url: str) -> tuple[str, ...]:

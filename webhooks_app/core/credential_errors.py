@@ -1,4 +1,7 @@
-"""The attempt details for secret references and IAM roles that cannot be used, with their explanations."""
+"""Explanations of attempts that failed because a secret reference or an IAM role could not be used.
+
+Each explanation belongs to an attempt detail, which is a short code that narrows down the attempt's error.
+"""
 
 from collections.abc import Mapping
 from typing import Final
@@ -13,7 +16,8 @@ ROLE_DENIED: Final = "role_denied"
 ROLE_UNPROTECTED: Final = "role_unprotected"
 ROLE_NOT_ALLOWED: Final = "role_not_allowed"
 
-# The message and the fix for each detail of `secret_unavailable`. The operator must fix these.
+# The message and the fix for each detail of the error `secret_unavailable`. The operator must fix these
+# errors.
 SENDER_ERRORS: Final[Mapping[str, tuple[Text, Text]]] = {
     RESOLVER_UNAVAILABLE: (
         say("Our secret store is unavailable, so the event has not been sent yet."),
@@ -24,10 +28,12 @@ SENDER_ERRORS: Final[Mapping[str, tuple[Text, Text]]] = {
         say("We need to check our AWS credentials and our access to STS. No change to the role is required."),
     ),
 }
-# These details do not advance the retry schedule. `no_answer` is an outage of the key service.
+# The details that mean that a service which the sender depends on is unavailable. Such a failure does not
+# advance the retry schedule. `no_answer` means that the key service, which signs requests, did not respond.
 OUTAGES: Final = frozenset({*SENDER_ERRORS, "no_answer"})
 
-# The message and the fix for each detail of `unauthorized`. The endpoint owner must fix these.
+# The message and the fix for each detail of the error `unauthorized`. The endpoint owner must fix these
+# errors.
 OWNER_ERRORS: Final[Mapping[str, tuple[Text, Text]]] = {
     SECRET_NOT_FOUND: (
         say("The webhook refers to a secret that does not exist."),

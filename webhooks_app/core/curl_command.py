@@ -7,7 +7,8 @@ from typing import Final
 
 from .untrusted import escape_unprintable
 
-# Linux limits one argument to 128 KiB. The limit does not apply to the shell's built-in printf.
+# Linux limits one argument to 128 KiB. A larger body is piped from the shell's built-in printf, to which the
+# limit does not apply.
 _MAX_ARGUMENT_BYTES: Final = 100_000
 
 
@@ -16,13 +17,15 @@ def format_curl_command(
 ) -> str:
     """Return a command that sends exactly `body`, and that contains only printable characters.
 
-    A URL or header value of None is read from a shell variable. curl omits a header that has no value.
+    Pass None for a URL or header value that must not be shown. The command then reads the value from a shell
+    variable. If a header's variable is not set, curl omits the header.
     """
     target = '"$WEBHOOK_URL"' if url is None else quote(url)
     lines = [f"curl --globoff -X {quote(method)} {target}"]
     for name, value in headers:
         if value is None:
-            # The prefix keeps an endpoint's owner from naming one of the user's existing variables.
+            # The endpoint owner chooses the header name. Without the prefix, that name could make the command
+            # send an existing variable from the shell of the user who runs it.
             variable = "WEBHOOK_HEADER_" + re.sub("[^A-Z0-9]", "_", name.upper())
             lines.append(f'-H {quote(f"{name}: ")}"${variable}"')
         else:

@@ -1,25 +1,42 @@
 """Decide how an attempt affects its delivery and its endpoint.
 
-``decide`` combines the retry and health rules as follows:
+``decide`` combines the retry rules and the health rules. A delivery's ``step`` is its position in the
+policy's retry schedule. An attempt's ``trigger`` is the reason why the attempt was made.
 
-- A failed scheduled attempt advances ``step``. The delivery becomes ``failed_permanent`` after a final
-  response, and ``exhausted`` when the retry schedule has no delays left.
-- A delivery's deadline is the earliest of the policy's ``window`` and ``time_to_live``, the event's
-  ``expires_at`` and the end of its retention period. A delay or Retry-After that leads past the deadline is
-  shortened, so that a last attempt happens just before it. If that attempt fails, the delivery finishes
-  immediately and keeps the error. At the ``window`` it becomes ``exhausted``, or ``window_exceeded`` if only
-  Retry-After prevents another attempt. At the other deadlines it becomes ``expired``.
-- A delivery that cannot be attempted is ``dead_lettered``, or ``expired`` if its body was removed at the end
-  of the retention period. ``check_deadlines`` finishes deliveries that were held past their deadline.
-- A ``manual`` attempt or a ``probe`` does not advance the retry schedule, but completes the delivery if it
-  succeeds. A non-retryable response to a probe fails the delivery permanently. After a manual attempt, only
-  the receiver's ``abort-message`` does so.
-- ``webhook-delivery: abort-message`` applies to one message and does not affect the endpoint's health.
+Triggers:
+
+- A failed ``schedule`` attempt advances ``step``. The delivery becomes ``failed_permanent`` after a
+  non-retryable response, and ``exhausted`` when the retry schedule has no delays left.
+- A ``manual`` attempt or a circuit breaker's ``probe`` does not advance the retry schedule. If the attempt
+  succeeds, the delivery becomes ``delivered``.
+- A non-retryable response to a probe makes the delivery ``failed_permanent``. A response to a manual attempt
+  does so only if it contains ``webhook-delivery: abort-message``.
 - A ``test`` is attempted once. It does not affect health, and never holds or disables the endpoint.
-- ``webhook-delivery: disable`` on a failure disables the endpoint and schedules the retry as usual.
-  The delivery is dead-lettered only if the endpoint is still disabled when the retry is due.
-- Internal errors do not affect health. An ``internal_error`` or an outage of the key service, the secret
-  resolver or AWS STS is retried with backoff until the deadline. The others advance ``step`` as usual.
+
+Deadlines:
+
+- A delivery's deadline is the earliest of four times: the end of the policy's retry ``window``, the end of
+  the policy's ``time_to_live``, the event's ``expires_at`` and the end of the event's retention period.
+- A retry delay or Retry-After that leads past the deadline is shortened, so that a last attempt happens just
+  before the deadline. If that attempt fails, the delivery finishes immediately and keeps the attempt's error.
+- A delivery that reaches the end of the retry window becomes ``exhausted``, or ``window_exceeded`` if only
+  Retry-After prevents another attempt. At the other three deadlines, the delivery becomes ``expired``.
+- ``check_deadlines`` returns the final state of a delivery that was held past its deadline.
+
+Instructions in the receiver's ``webhook-delivery`` response header, which is called the control header:
+
+- ``abort-message`` applies to one delivery and does not affect the endpoint's health.
+- ``disable`` on a failure disables the endpoint, and the retry is scheduled as usual. The delivery becomes
+  ``dead_lettered`` only if the endpoint is still disabled when the retry is due.
+
+Failures on the sender's side:
+
+- A delivery that cannot be attempted becomes ``dead_lettered``. It becomes ``expired`` instead if the event's
+  body was removed at the end of the retention period.
+- The errors in ``INTERNAL_ERRORS`` do not affect the endpoint's health.
+- After an ``internal_error``, or an outage of the key service, the secret resolver or AWS STS, the delivery
+  is retried with backoff until its deadline, and ``step`` does not advance. Other retryable internal errors,
+  such as ``worker_lost``, advance ``step`` as usual.
 """
 
 from dataclasses import dataclass, replace
@@ -57,14 +74,17 @@ from .states import (
 Trigger = Literal["schedule", "manual", "probe", "test"]
 AttemptStatus = Literal["succeeded", "awaiting_receipt", "failed", "dead"]
 
-# These statuses apply to the whole receiver (429: RFC 6585 §4, 503: RFC 9110 §15.6.4).
+# These statuses describe the whole receiver, so they can put all of the endpoint's deliveries on hold (429:
+# RFC 6585 §4, 503: RFC 9110 §15.6.4).
 HOLD_STATUSES = frozenset({TOO_MANY_REQUESTS, 503})
 # These statuses reject the syntax, size, media type or content of a single message.
 MESSAGE_ERROR_STATUSES = frozenset({400, 413, 415, 422})
-# The shortest hold in seconds; also used after a 429 without Retry-After.
+# The shortest hold. This is also the length of the hold after a 429 response without Retry-After.
 MIN_HOLD_SECONDS = 1.0
-# The last attempt is due this many seconds before the deadline, or a tenth of the retry period if shorter.
+# The last attempt is due this long before the deadline. The margin is reduced to a tenth of the policy's
+# `window` or `time_to_live` if that is shorter.
 DEADLINE_MARGIN_SECONDS = 60.0
+# The longest retry delay after a failure on the sender's side that does not advance the retry schedule.
 MAX_OUTAGE_DELAY_SECONDS = 3_600.0
 NEVER = datetime.max.replace(tzinfo=UTC)
 
@@ -81,14 +101,17 @@ class DeliveryContext:
     """The state of a delivery before an attempt's result is applied. Datetimes are timezone-aware.
 
     Attributes:
-        step: The index into ``policy.waits``.
-        deferrals: The number of Retry-After delays that did not use a step.
+        step: The position in the retry schedule, as an index into ``policy.waits``.
+        deferrals: The number of retries that the receiver delayed with Retry-After and that did not advance
+            ``step``. The policy's ``free_deferrals`` limits this number.
         recorded_at: When the retry schedule started, which is when the event was recorded or replayed.
         expires_at: The event's expiry time.
         replay_until: The end of the event's retention period, after which it cannot be sent or replayed.
-        held: The seconds since ``recorded_at`` that do not count toward the retry window.
+        held: The seconds since ``recorded_at`` that do not count toward the retry window, for example because
+            the endpoint was paused.
         state: The delivery's state. Empty for a ping, which has no delivery.
-        accepts_other_events: Whether several tenants share the receiver and it recently accepted a request.
+        accepts_other_events: Whether the endpoint belongs to a partner or the platform, so that several
+            tenants share it, and its receiver recently accepted a request.
         receipt_seconds: The seconds that the receiver has to confirm a success with a signed receipt. None if
             no receipt is required.
     """
@@ -117,6 +140,8 @@ class Outcome:
         hold_until: No requests are sent to the endpoint before this time.
         disable: The reason to disable the endpoint: ``gone`` (HTTP 410), ``consumer`` (requested by the
             receiver), or None.
+        health: Whether the attempt counts as a success or a failure for the endpoint's health, or ``none`` if
+            the attempt does not count.
     """
 
     state: str
@@ -173,9 +198,15 @@ def check_deadlines(
 ) -> State | None:
     """Return the final state of a delivery that is past its deadline, or None if it can be attempted.
 
-    The state is ``expired`` if the event is expired or past its retention, and ``window_exceeded`` if the
-    policy's retry window has passed. Times are Unix timestamps. ``started`` is the start of the retry
-    schedule, and ``held`` is the number of seconds spent paused or suspended since then.
+    The state is ``expired`` if the event has expired or is past its retention period. The state is
+    ``window_exceeded`` if the policy's retry window has passed. Times are Unix timestamps.
+
+    Args:
+        started: When the retry schedule started.
+        expires: The event's expiry time, if it has one.
+        replay_until: The end of the event's retention period.
+        held: The seconds since ``started`` that do not count toward the retry window, for example because the
+            endpoint was paused or its tenant was suspended.
     """
     if now >= replay_until or (expires is not None and now >= expires):
         return EXPIRED
@@ -197,18 +228,16 @@ def _decide_delivery(
     control: str | None,
 ) -> Outcome:
     """Return the part of the outcome that concerns the delivery."""
-    classification = classify_result(result, policy)
-    if (
-        classification is Verdict.SUCCESS
-        and delivery.receipt_seconds is not None
-        and delivery.trigger != "test"
-    ):
-        return _await_receipt(policy, delivery, now=now, jitter=jitter, seconds=delivery.receipt_seconds)
-    if classification is Verdict.SUCCESS:
+    verdict = classify_result(result, policy)
+    if verdict is Verdict.SUCCESS and delivery.receipt_seconds is not None and delivery.trigger != "test":
+        return _await_receipt(
+            policy, delivery, now=now, jitter=jitter, receipt_seconds=delivery.receipt_seconds
+        )
+    if verdict is Verdict.SUCCESS:
         return _keep_schedule(delivery, DELIVERED, "succeeded")
     if delivery.trigger == "test":
         return _keep_schedule(delivery, EXHAUSTED, "failed")
-    is_final = classification is Verdict.PERMANENT and (delivery.trigger != "manual" or control == ABORT)
+    is_final = verdict is Verdict.PERMANENT and (delivery.trigger != "manual" or control == ABORT)
     if is_final and delivery.state == PENDING:
         return _keep_schedule(delivery, _get_final_state(delivery, result, now), "dead")
     if delivery.trigger != "schedule":
@@ -216,10 +245,12 @@ def _decide_delivery(
     if result.error == "internal_error" or (
         result.error == "secret_unavailable" and result.detail in OUTAGES
     ):
-        # No request was sent, so the receiver keeps all of its attempts.
-        age = (now - delivery.recorded_at).total_seconds() - delivery.held
+        # No request was sent, so this failure does not use up one of the delivery's attempts.
+        elapsed_seconds = (now - delivery.recorded_at).total_seconds() - delivery.held
         wait = backoff(
-            age, minimum=min(policy.waits, default=MIN_WAIT_SECONDS), maximum=MAX_OUTAGE_DELAY_SECONDS
+            elapsed_seconds,
+            minimum=min(policy.waits, default=MIN_WAIT_SECONDS),
+            maximum=MAX_OUTAGE_DELAY_SECONDS,
         )
         return replace(
             _schedule_retry(policy, delivery, now=now, wait=wait, retry_after=None), step=delivery.step
@@ -234,22 +265,24 @@ def _decide_delivery(
 
 
 def _await_receipt(
-    policy: Policy, delivery: DeliveryContext, *, now: datetime, jitter: float, seconds: float
+    policy: Policy, delivery: DeliveryContext, *, now: datetime, jitter: float, receipt_seconds: float
 ) -> Outcome:
     """Return an outcome that waits for a receipt. The delivery is retried if no receipt arrives.
 
     The last attempt also leaves the delivery pending, because its receipt can still arrive. ``step`` is then
-    past the end of the schedule, so the next lease finishes the delivery.
+    past the end of the schedule, so the worker that next leases the delivery finishes it without a request.
     """
     if delivery.trigger != "schedule":
-        due_at = now + timedelta(seconds=seconds) if delivery.trigger == "probe" else None
+        due_at = now + timedelta(seconds=receipt_seconds) if delivery.trigger == "probe" else None
         return replace(_keep_schedule(delivery, delivery.state, "awaiting_receipt"), due_at=due_at)
     wait = get_retry_delay(policy, delivery.step, jitter) or 0.0
     due_at = now + timedelta(seconds=wait)
-    deadline = min(_get_expiry(policy, delivery), _add_to_start(delivery, policy.window, held=delivery.held))
+    deadline = min(
+        _get_expiry(policy, delivery), _get_period_end(delivery, policy.window, held=delivery.held)
+    )
     if due_at >= deadline and now < (last_attempt_at := _get_last_attempt_time(policy, deadline)):
         due_at = last_attempt_at
-    due_at = max(due_at, now + timedelta(seconds=seconds))
+    due_at = max(due_at, now + timedelta(seconds=receipt_seconds))
     return Outcome(
         state=PENDING,
         attempt_status="awaiting_receipt",
@@ -269,36 +302,46 @@ def _get_final_state(delivery: DeliveryContext, result: AttemptResult, now: date
 def _schedule_retry(
     policy: Policy, delivery: DeliveryContext, *, now: datetime, wait: float | None, retry_after: float | None
 ) -> Outcome:
+    """Return an outcome that schedules the next attempt, or that finishes the delivery if none is possible.
+
+    ``wait`` is the retry schedule's delay, or None if the schedule has no delays left. ``retry_after`` is the
+    delay that the receiver asked for, if any. The longer of the two delays applies. Both are in seconds.
+    """
     step, deferrals = delivery.step + 1, delivery.deferrals
     if retry_after is not None and deferrals < policy.free_deferrals:
         step, deferrals = delivery.step, deferrals + 1
     elif wait is None:
         return _keep_schedule(delivery, EXHAUSTED, "dead")
-    soonest = now + timedelta(seconds=wait or 0.0)
-    due_at = max(soonest, now + timedelta(seconds=retry_after or 0.0))
-    expiry, window = _get_expiry(policy, delivery), _add_to_start(delivery, policy.window, held=delivery.held)
-    deadline = min(expiry, window)
+    scheduled_at = now + timedelta(seconds=wait or 0.0)
+    due_at = max(scheduled_at, now + timedelta(seconds=retry_after or 0.0))
+    expires_at = _get_expiry(policy, delivery)
+    window_end = _get_period_end(delivery, policy.window, held=delivery.held)
+    deadline = min(expires_at, window_end)
     if due_at >= deadline and now < (last_attempt_at := _get_last_attempt_time(policy, deadline)):
-        due_at = max(soonest, last_attempt_at) if soonest < deadline else last_attempt_at
-    if due_at >= expiry:
+        due_at = max(scheduled_at, last_attempt_at) if scheduled_at < deadline else last_attempt_at
+    if due_at >= expires_at:
         return _keep_schedule(delivery, EXPIRED, "dead")
-    if due_at >= window:
-        is_last = wait is not None and soonest >= window
-        return _keep_schedule(delivery, EXHAUSTED if is_last else WINDOW_EXCEEDED, "dead")
+    if due_at >= window_end:
+        # The state is `exhausted` if the schedule's delay alone, without Retry-After, passes the window.
+        is_exhausted = wait is not None and scheduled_at >= window_end
+        return _keep_schedule(delivery, EXHAUSTED if is_exhausted else WINDOW_EXCEEDED, "dead")
     return Outcome(state=PENDING, attempt_status="failed", step=step, deferrals=deferrals, due_at=due_at)
 
 
 def _get_last_attempt_time(policy: Policy, deadline: datetime) -> datetime:
-    tenths = [period / 10 for period in (policy.window, policy.time_to_live) if period is not None]
-    return deadline - timedelta(seconds=min([DEADLINE_MARGIN_SECONDS, *tenths]))
+    proportional_margins = [
+        period / 10 for period in (policy.window, policy.time_to_live) if period is not None
+    ]
+    return deadline - timedelta(seconds=min([DEADLINE_MARGIN_SECONDS, *proportional_margins]))
 
 
 def _get_expiry(policy: Policy, delivery: DeliveryContext) -> datetime:
-    policy_expiry = _add_to_start(delivery, policy.time_to_live)
+    policy_expiry = _get_period_end(delivery, policy.time_to_live)
     return min(delivery.expires_at or NEVER, delivery.replay_until or NEVER, policy_expiry)
 
 
-def _add_to_start(delivery: DeliveryContext, seconds: float | None, *, held: float = 0.0) -> datetime:
+def _get_period_end(delivery: DeliveryContext, seconds: float | None, *, held: float = 0.0) -> datetime:
+    """Return the end of a period that starts with the retry schedule and is extended by ``held`` seconds."""
     return NEVER if seconds is None else delivery.recorded_at + timedelta(seconds=seconds + held)
 
 
@@ -325,7 +368,8 @@ def _get_hold_end(
 ) -> datetime | None:
     """Return when requests to the endpoint can resume, or None if the response causes no hold.
 
-    A hold is no longer than the policy's longest delay, so that one response cannot block the endpoint.
+    A hold lasts at most as long as the policy's longest retry delay, so that one response cannot block the
+    endpoint indefinitely.
     """
     if result.http_status not in HOLD_STATUSES or (
         retry_after is None and result.http_status != TOO_MANY_REQUESTS
@@ -347,6 +391,7 @@ def _get_disable_reason(policy: Policy, result: AttemptResult, control: str | No
 def _classify_health(delivery: DeliveryContext, result: AttemptResult, control: str | None) -> Health:
     if result.ok:
         return "success"
-    # If these counted as failures, one tenant's rejected messages could block a shared receiver for all.
+    # A status such as 400 or 413 rejects only one message. If it counted as a failure, one tenant's rejected
+    # messages could block a shared receiver for all tenants.
     is_message_error = delivery.accepts_other_events and result.http_status in MESSAGE_ERROR_STATUSES
     return "none" if result.error in INTERNAL_ERRORS or control == ABORT or is_message_error else "failure"

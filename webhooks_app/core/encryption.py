@@ -1,9 +1,9 @@
 """Encrypt and fingerprint stored secrets.
 
-A secret is stored as `whs1.{kid}.{nonce}.{ciphertext}`, using AES-256-GCM (NIST SP 800-38D). `kid` is the
-first 8 bytes of the master key's SHA-256 in hex. The nonce and the ciphertext, with its 16-byte tag, are
-unpadded base64url. The table, column and row are authenticated, so a value cannot be decrypted after it is
-moved elsewhere.
+A secret is stored as `whs1.{kid}.{nonce}.{ciphertext}`, using AES-256-GCM (NIST SP 800-38D). `kid` is the key
+ID: the first 8 bytes of the master key's SHA-256 in hex. The nonce and the ciphertext, with its 16-byte tag,
+are unpadded base64url. The table, column and row ID are authenticated as associated data (`aad`), so a value
+cannot be decrypted after it is copied to another row or column.
 
 Values that only need to be compared are stored as a keyed fingerprint, `{kid}.{mac}`. With an unkeyed digest,
 an attacker who has a copy of the database could brute-force a phone number within a second.
@@ -45,7 +45,7 @@ def aad(table: str, column: str, row_id: str | int) -> bytes:
 
 
 def get_key_id(key: bytes) -> str:
-    """Return the id of a master key."""
+    """Return the ID of a master key."""
     return hashlib.sha256(key).digest()[:8].hex()
 
 
@@ -62,7 +62,7 @@ class Keyring:
     __slots__ = ("_ciphers", "kid")
 
     def __init__(self, keys: Sequence[bytes]) -> None:
-        """Raise `EncryptionError` `bad_key` when there is no key or one is not 32 bytes long."""
+        """Raise `EncryptionError` with the code `bad_key` if `keys` is empty or a key is not 32 bytes."""
         # The library is imported on first use, because most management commands never need it.
         from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
@@ -80,7 +80,10 @@ class Keyring:
         return f"{VERSION}.{self.kid}.{_encode_base64url(nonce)}.{_encode_base64url(ciphertext)}"
 
     def decrypt(self, text: str, aad: bytes) -> bytes:
-        """Return the plaintext. Raises `EncryptionError`: `malformed`, `unknown_key` or `unreadable`."""
+        """Return the plaintext.
+
+        Raises `EncryptionError` with the code `malformed`, `unknown_key` or `unreadable`.
+        """
         match = _ENCRYPTED_VALUE.fullmatch(text)
         if match is None:
             raise EncryptionError("malformed")
@@ -99,13 +102,14 @@ class Keyring:
 class Fingerprints:
     """Keyed fingerprints for one purpose: HMAC-SHA-256 under keys derived from the master keys (HKDF).
 
-    The first key creates fingerprints. Older keys still verify theirs after a new master key is added.
+    New fingerprints use the first key. A fingerprint that was created with an older key can be verified as
+    long as that key is in the list.
     """
 
     __slots__ = ("_keys", "_kid")
 
     def __init__(self, keys: Sequence[bytes], purpose: str) -> None:
-        """Raise `EncryptionError` `bad_key` when there is no key or one is not 32 bytes long."""
+        """Raise `EncryptionError` with the code `bad_key` if `keys` is empty or a key is not 32 bytes."""
         from cryptography.hazmat.primitives.hashes import SHA256
         from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 

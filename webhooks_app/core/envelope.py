@@ -1,4 +1,7 @@
-"""Serialize the event envelope: `{id, type, api_version, occurred_at, …, sequence, data}`."""
+"""Serialize the envelope, which is the JSON object that wraps an event's data with its metadata.
+
+The fields always have the same order: `{id, type, api_version, occurred_at, …, sequence, data}`.
+"""
 
 from datetime import UTC, datetime
 from typing import Final
@@ -68,7 +71,7 @@ def build_parts(
         "sequence": None,
         "data": data,
     }
-    body = encode(envelope, default=default, outer=1)
+    body = encode(envelope, default=default, envelope_depth=1)
     # The first match is the envelope's own field, because quotes in the preceding values are escaped.
     head, _, after = body.partition(_SEQUENCE_PLACEHOLDER)
     before = head + b'"sequence":'
@@ -97,10 +100,10 @@ def build_replay_envelope(body: bytes, *, original_id: str, id: str, replay: byt
 
     `replay` is encoded JSON. Return None if `body` is not the original event's envelope.
     """
-    start = b'{"id":"%b"' % original_id.encode()
-    if not body.startswith(start) or not body.endswith(b"}"):
+    id_prefix = b'{"id":"%b"' % original_id.encode()
+    if not body.startswith(id_prefix) or not body.endswith(b"}"):
         return None
-    return b'{"id":"%b"%b,"replay":%b}' % (id.encode(), body[len(start) : -1], replay)
+    return b'{"id":"%b"%b,"replay":%b}' % (id.encode(), body[len(id_prefix) : -1], replay)
 
 
 def _format_occurred_at(value: datetime) -> str:

@@ -1,7 +1,11 @@
 """A hash chain over each delivery's history that third parties can verify.
 
-An entry holds a keyed digest of the request body. The key, called the salt, is deleted with the payload. The
-chain therefore remains verifiable after an event is erased, but cannot be used to guess its content.
+Each entry of the chain holds a commitment, which is a keyed digest of the request body. The key, called the
+salt, is deleted with the payload. The chain therefore remains verifiable after an event is erased, but cannot
+be used to guess the event's content.
+
+In exported evidence, each item of `hops` holds one entry and its hash. An item can also hold the salt and the
+body's SHA-256, from which the commitment can be recomputed.
 """
 
 import hashlib
@@ -26,9 +30,9 @@ def serialize_entry(entry: Mapping[str, Any]) -> str:
     return json.dumps(entry, ensure_ascii=False, sort_keys=True, separators=(",", ":"))
 
 
-def hash_entry(previous: bytes, entry: str) -> bytes:
+def hash_entry(previous_hash: bytes, entry: str) -> bytes:
     """Return the hash of an entry, chained to the hash of the previous entry."""
-    return hashlib.sha256(previous + entry.encode()).digest()
+    return hashlib.sha256(previous_hash + entry.encode()).digest()
 
 
 def find_evidence_errors(document: Mapping[str, Any]) -> Iterator[str]:
@@ -44,7 +48,7 @@ def find_evidence_errors(document: Mapping[str, Any]) -> Iterator[str]:
 
 
 def _check_chain(delivery_id: str, hops: Sequence[Mapping[str, Any]], event_id: str) -> Iterator[str]:
-    previous = INITIAL_HASH
+    chain_hash = INITIAL_HASH
     for number, hop in enumerate(hops, 1):
         entry, label = hop["entry"], f"entry {number} of {delivery_id}"
         if entry["number"] != number:
@@ -52,8 +56,8 @@ def _check_chain(delivery_id: str, hops: Sequence[Mapping[str, Any]], event_id: 
             return
         if entry["event_id"] != event_id:
             yield f"{label} refers to a different event"
-        previous = hash_entry(previous, serialize_entry(entry))
-        if previous.hex() != hop["hash"]:
+        chain_hash = hash_entry(chain_hash, serialize_entry(entry))
+        if chain_hash.hex() != hop["hash"]:
             yield f"{label} was changed, or an earlier entry was changed"
             return
         salt, digest = hop.get("salt"), hop.get("body_sha256")

@@ -12,16 +12,18 @@ Row = Sequence[str | int | None]
 CSV: Final = "csv"
 MEDIA_TYPES: Final = {CSV: "text/csv", "jsonl": "application/x-ndjson"}
 
-# Spreadsheets can ignore leading whitespace, and some accept the full-width forms of = + - @.
-_FORMULA: Final = re.compile(r"[\t\r\n]|[\s\ufeff\u200b]*[=+\-@\uff1d\uff0b\uff0d\uff20]")
-# In locales that separate cells with semicolons, a spreadsheet starts a new cell in the middle of a value.
-_INNER_FORMULA: Final = re.compile(r'(?<=[;\t\r\n])(?=[ "]*[=+\-@])')
+# Matches a value that a spreadsheet could evaluate as a formula. Spreadsheets can ignore leading whitespace,
+# and some accept the full-width forms of = + - @.
+_FORMULA_START: Final = re.compile(r"[\t\r\n]|[\s\ufeff\u200b]*[=+\-@\uff1d\uff0b\uff0d\uff20]")
+# Matches the start of a formula inside a value. In locales that separate cells with semicolons, a spreadsheet
+# can start a new cell in the middle of a value.
+_INNER_FORMULA_START: Final = re.compile(r'(?<=[;\t\r\n])(?=[ "]*[=+\-@])')
 
 
 def escape_formula(text: str) -> str:
     """Insert an apostrophe wherever a spreadsheet could start to evaluate the text as a formula."""
-    text = _INNER_FORMULA.sub("'", text)
-    return f"'{text}" if _FORMULA.match(text) else text
+    text = _INNER_FORMULA_START.sub("'", text)
+    return f"'{text}" if _FORMULA_START.match(text) else text
 
 
 def encode_header(file_format: str, columns: Sequence[str]) -> bytes:

@@ -29,7 +29,10 @@ NO_ENDPOINT: Final = EndpointInfo()
 
 
 class ExtensionError(ValueError):
-    """The project's own code failed or is no longer configured. `code` names the extension point."""
+    """A custom signature scheme or body format raised an error or is no longer configured.
+
+    `code` names the extension point, and is recorded as the attempt's detail.
+    """
 
     def __init__(self, code: str) -> None:
         super().__init__(code)

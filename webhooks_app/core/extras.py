@@ -6,6 +6,7 @@ directory, whether the package was installed from a checkout, a git URL or a whe
 
 from typing import Final
 
+# The pip requirement of each extra.
 REQUIREMENTS: Final = {
     "aws": "botocore>=1.36,<2",
     "curl": "pycurl>=7.46,<8",
@@ -16,7 +17,7 @@ REQUIREMENTS: Final = {
     "rfc9421": "http-message-signatures>=3,<4",
     "schemas": "jsonschema-rs>=0.30,<1",
 }
-# Destinations and topic sources that are not listed here need no extra.
+# The extra that each type of destination or topic source needs. Types that are not listed need no extra.
 EXTRA_BY_KIND: Final = {
     "eventbridge": "aws",
     "kafka": "kafka",

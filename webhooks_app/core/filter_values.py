@@ -12,7 +12,10 @@ _TIMESTAMP: Final = re.compile(r"\d{4}-\d\d-\d\d[T ][\d:.]{5,18}(?:Z|[+-][\d:]{2
 
 
 def to_number(value: object) -> Decimal | None:
-    """Return the value of a number or a numeric string, which is how Django serializes a Decimal."""
+    """Return a number or a numeric string as a Decimal, or None for other values.
+
+    Numeric strings count as numbers because Django serializes a Decimal as a string.
+    """
     if isinstance(value, str):
         return Decimal(value) if _DECIMAL.fullmatch(value) else None
     return Decimal(repr(value)) if isinstance(value, int | float) and not isinstance(value, bool) else None
@@ -29,12 +32,15 @@ def to_timestamp(value: object) -> datetime | None:
 
 
 def to_key(value: object) -> object:
-    """Return a set member for a scalar. Unlike in Python, `true` differs from `1`."""
+    """Return the form in which a scalar is stored in a set.
+
+    Booleans are wrapped in a tuple, because `True` equals `1` in Python but must not match it in a filter.
+    """
     return (value,) if isinstance(value, bool) else value
 
 
 class Values:
-    """All values at one path. A list contributes each of its items.
+    """All values that an event has at one path. If a value is a list, each of its items counts as a value.
 
     Each property is computed once, so a large event is not scanned again for every condition and endpoint.
     """
@@ -61,10 +67,12 @@ class Values:
 
     @cached_property
     def _fields(self) -> dict[str, list[Any]]:
+        """The values of each field of the objects at this path."""
         fields: dict[str, list[Any]] = {}
         for item in self._items:
             for key, value in item.items() if isinstance(item, dict) else ():
-                # As in payload rules, a path also matches a key that contains the dots itself.
+                # A key such as "a.b" is indexed like the nested object {"a": {"b": ...}}, so the path `a.b`
+                # matches either form. The `payload` module treats dotted keys in the same way.
                 name, dot, remainder = key.partition(".")
                 fields.setdefault(name, []).append({remainder: value} if dot else value)
         return fields

@@ -22,7 +22,8 @@ MAX_PATH_SEGMENTS: Final = 16
 MAX_NUMBER: Final = 10**100
 _COMPARISONS: Final = {"$gt": operator.gt, "$gte": operator.ge, "$lt": operator.lt, "$lte": operator.le}
 _FIELD_OPERATORS: Final = ("$eq", "$ne", "$in", "$nin", *_COMPARISONS, "$startsWith", "$exists")
-# Other query languages use these to select list items. As field names, they would silently match nothing.
+# Other query languages select list items with `*`, `[]`, `[*]` or `[0]`. A filter would read such a selector
+# as a field name and silently match nothing, so selectors are rejected.
 _ITEM_SELECTOR: Final = re.compile(r"^\*$|\[(?:\*|-?[0-9]*)\]$")
 
 
@@ -38,7 +39,10 @@ def clean_filter(value: object) -> dict[str, Any] | None:
 
 
 def format_filter(value: object) -> str:
-    """Return a filter as text for display or comparison. As dictionaries, `true` would equal `1`."""
+    """Return a filter as text for display or comparison.
+
+    Compare filters as text, because in a comparison of dictionaries, `true` would equal `1`.
+    """
     return "" if value is None else json.dumps(value, ensure_ascii=False, indent=2, sort_keys=True)
 
 
@@ -51,31 +55,33 @@ class _Compiler:
     """Compiles one filter. `path` refers to a field of the event, and `location` to a part of the filter."""
 
     def __init__(self) -> None:
-        self._conditions = 0
+        self._condition_count = 0
 
     def compile_object(self, value: object, path: Path, location: str, depth: int) -> Predicate:
         if not isinstance(value, Mapping) or not value:
             raise InvalidValue(location, say("must be an object with at least one condition"))
         if depth > MAX_DEPTH:
             raise InvalidValue(location, say("must be nested at most {limit} levels deep", limit=MAX_DEPTH))
-        parts = []
+        predicates = []
         for key, operand in value.items():
             if not isinstance(key, str) or not key.isprintable() or len(key) > MAX_BYTES:
                 raise InvalidValue(location, say("must have only printable field names"))
-            pointer = key.replace("~", "~0").replace("/", "~1")
-            parts.append(self._compile_entry(key, operand, path, f"{location}/{pointer}", depth=depth + 1))
-        return _combine(parts, is_any=False)
+            escaped_key = key.replace("~", "~0").replace("/", "~1")
+            predicates.append(
+                self._compile_entry(key, operand, path, f"{location}/{escaped_key}", depth=depth + 1)
+            )
+        return _combine(predicates, is_any=False)
 
     def _compile_entry(self, key: str, operand: Any, path: Path, location: str, *, depth: int) -> Predicate:
         if key == "$not":
-            inner = self.compile_object(operand, path, location, depth)
-            return lambda event: not inner(event)
+            negated = self.compile_object(operand, path, location, depth)
+            return lambda event: not negated(event)
         if key in ("$and", "$or"):
-            parts = [
+            predicates = [
                 self.compile_object(item, path, f"{location}/{index}", depth)
                 for index, item in enumerate(_check_list(operand, location))
             ]
-            return _combine(parts, is_any=key == "$or")
+            return _combine(predicates, is_any=key == "$or")
         if not key.startswith("$"):
             path = _check_path((*path, *key.split(".")), location)
             if isinstance(operand, Mapping):
@@ -84,51 +90,59 @@ class _Compiler:
         if key not in _FIELD_OPERATORS or not path:
             names = ", ".join((*(_FIELD_OPERATORS if path else ()), "$and", "$or", "$not"))
             raise InvalidValue(location, say("must be a field or one of the operators {names}", names=names))
-        self._conditions += 1
-        if self._conditions > MAX_CONDITIONS:
+        self._condition_count += 1
+        if self._condition_count > MAX_CONDITIONS:
             raise InvalidValue(location, say("exceeds the limit of {limit} conditions", limit=MAX_CONDITIONS))
         return _compile_condition(key, operand, path, location)
 
 
-def _combine(parts: Sequence[Predicate], *, is_any: bool) -> Predicate:
+def _combine(predicates: Sequence[Predicate], *, is_any: bool) -> Predicate:
     combine = any if is_any else all
-    return parts[0] if len(parts) == 1 else lambda event: combine(part(event) for part in parts)
+    return (
+        predicates[0]
+        if len(predicates) == 1
+        else lambda event: combine(predicate(event) for predicate in predicates)
+    )
 
 
-def _compile_condition(name: str, operand: Any, path: Path, location: str) -> Predicate:
-    if name == "$exists":
+def _compile_condition(operator_name: str, operand: Any, path: Path, location: str) -> Predicate:
+    if operator_name == "$exists":
         if not isinstance(operand, bool):
             raise InvalidValue(location, say("must be true or false"))
         return lambda event: event.find(path).exists is operand
-    if name == "$startsWith":
+    if operator_name == "$startsWith":
         if not isinstance(operand, str):
             raise InvalidValue(location, say("must be a string"))
         _check_scalar(operand, location)
         return lambda event: event.find(path).has_prefix(operand)
-    if name in _COMPARISONS:
-        return _compile_comparison(name, operand, path, location)
-    if name in ("$in", "$nin"):
+    if operator_name in _COMPARISONS:
+        return _compile_comparison(operator_name, operand, path, location)
+    if operator_name in ("$in", "$nin"):
         items = enumerate(_check_list(operand, location))
-        keys = {to_key(_check_scalar(item, f"{location}/{index}")) for index, item in items}
+        operand_keys = {to_key(_check_scalar(item, f"{location}/{index}")) for index, item in items}
     else:
-        keys = {to_key(_check_scalar(operand, location))}
-    is_negated = name in ("$ne", "$nin")
-    return lambda event: keys.isdisjoint(event.find(path).scalars) is is_negated
+        operand_keys = {to_key(_check_scalar(operand, location))}
+    is_negated = operator_name in ("$ne", "$nin")
+    return lambda event: operand_keys.isdisjoint(event.find(path).scalars) is is_negated
 
 
-def _compile_comparison(name: str, operand: object, path: Path, location: str) -> Predicate:
+def _compile_comparison(operator_name: str, operand: object, path: Path, location: str) -> Predicate:
     if isinstance(operand, bool) or not isinstance(operand, str | int | float):
         raise InvalidValue(location, say("must be a number or a string"))
     number = to_number(_check_scalar(operand, location))
     timestamp = to_timestamp(operand)
-    compare, index = _COMPARISONS[name], -1 if name in ("$gt", "$gte") else 0
+    # The condition holds if any value at the path satisfies it. The values are sorted, so it is enough to
+    # compare the largest value for $gt and $gte, and the smallest value for $lt and $lte.
+    compare, extreme_index = _COMPARISONS[operator_name], -1 if operator_name in ("$gt", "$gte") else 0
 
     def test(event: Values) -> bool:
         values = event.find(path)
         if timestamp and values.timestamps:
-            return bool(compare(values.timestamps[index], timestamp))
-        ordered: Sequence[Any] = values.strings if number is None else values.numbers
-        return bool(ordered and compare(ordered[index], operand if number is None else number))
+            return bool(compare(values.timestamps[extreme_index], timestamp))
+        sorted_values: Sequence[Any] = values.strings if number is None else values.numbers
+        return bool(
+            sorted_values and compare(sorted_values[extreme_index], operand if number is None else number)
+        )
 
     return test
 

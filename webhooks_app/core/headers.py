@@ -1,4 +1,4 @@
-"""Header names on the wire, and the rules for the custom headers of an endpoint (RFC 9110, section 5)."""
+"""The names of the request headers, and the rules for an endpoint's custom headers (RFC 9110, section 5)."""
 
 import re
 from collections.abc import Collection, Mapping, Sequence
@@ -42,11 +42,13 @@ TRANSPORT_HEADERS: Final = frozenset(
     }
 )
 TRACEPARENT: Final = "traceparent"
-# A custom header must not contradict the transport, the body's format, the signature or the trace.
-_NEVER_ALLOWED: Final = TRANSPORT_HEADERS | {"user-agent"}
-_RESERVED: Final = _NEVER_ALLOWED | {TRACEPARENT, "tracestate", "baggage"}
+# A custom header must not contradict the transport, the body's format, the signature or the trace. These
+# names are rejected even if the endpoint already has such a header.
+_ALWAYS_RESERVED: Final = TRANSPORT_HEADERS | {"user-agent"}
+# These names are rejected for new headers. Version 0.1.0 of this package accepted the tracing headers.
+_RESERVED: Final = _ALWAYS_RESERVED | {TRACEPARENT, "tracestate", "baggage"}
 _RESERVED_PREFIXES: Final = ("ce-", "content-", "proxy-", "webhook-")
-_FRAMING: Final = frozenset({"content-length", "transfer-encoding"})
+_FRAMING_HEADERS: Final = frozenset({"content-length", "transfer-encoding"})
 # CGI and WSGI servers convert header names to variable names and can treat all punctuation as equal.
 _PUNCTUATION_TO_HYPHEN: Final = str.maketrans(dict.fromkeys("!#$%&'*+.^_`|~", "-"))
 # A header whose name contains one of these words usually holds a credential.
@@ -94,7 +96,8 @@ def check_custom_headers(headers: object, stored: Collection[str] = ()) -> tuple
     reserved or duplicated, even if `_` is read as `-`. A value has 1 to 4096 visible ASCII characters and can
     contain inner spaces. An invalid header raises `InvalidValue` with a path such as `headers/2/name`.
 
-    `stored` holds the names that the endpoint already has. They stay valid if version 0.1.0 accepted them.
+    `stored` holds the header names that the endpoint already has. Such a name only has to satisfy the less
+    strict rules of version 0.1.0 of this package.
     """
     if not isinstance(headers, Sequence) or isinstance(headers, str | bytes):
         raise InvalidValue("headers", 'must be a list such as [{"name": "X-Team", "value": "blue"}]')
@@ -108,10 +111,13 @@ def check_custom_headers(headers: object, stored: Collection[str] = ()) -> tuple
 def select_sendable_headers(
     headers: Sequence[tuple[str, str]], taken: Collection[str]
 ) -> tuple[tuple[str, str], ...]:
-    """Return the stored custom headers to send with a request that already has the lowercase names `taken`.
+    """Return the stored custom headers to add to a request.
 
-    Names that were reserved after version 0.1.0 are still sent, except for spellings such as
-    `Transfer_Encoding`, which could make a proxy and a server disagree about where the request ends.
+    `taken` holds the lowercase names of the headers that the request already has. Custom headers with those
+    names are omitted.
+
+    Names that were reserved after version 0.1.0 of this package are still sent. The exceptions are spellings
+    such as `Transfer_Encoding`, which could make a proxy and a server disagree about where the request ends.
 
     Raises `InvalidValue` for a header that no release accepted, which means that the row was edited manually.
     """
@@ -120,7 +126,7 @@ def select_sendable_headers(
     return tuple(
         (name, value)
         for name, value in headers
-        if name.lower() not in taken and _normalize_name(name) not in _FRAMING
+        if name.lower() not in taken and _normalize_name(name) not in _FRAMING_HEADERS
     )
 
 
@@ -157,9 +163,11 @@ def _find_name_error(name: object, is_stored: bool) -> str | None:
             limit=MAX_NAME_LENGTH,
             symbols="!#$%&'*+-.^_`|~",
         )
-    compared, names = (name.lower(), _NEVER_ALLOWED) if is_stored else (_normalize_name(name), _RESERVED)
-    reserved = compared in names or compared.startswith(_RESERVED_PREFIXES)
-    return say("{name} is set by the sender", name=name) if reserved else None
+    compared_name, reserved_names = (
+        (name.lower(), _ALWAYS_RESERVED) if is_stored else (_normalize_name(name), _RESERVED)
+    )
+    is_reserved = compared_name in reserved_names or compared_name.startswith(_RESERVED_PREFIXES)
+    return say("{name} is set by the sender", name=name) if is_reserved else None
 
 
 def _normalize_name(name: str) -> str:
@@ -169,11 +177,13 @@ def _normalize_name(name: str) -> str:
 
 def _check_unique(names: Sequence[str], stored: Collection[str]) -> None:
     for index, name in enumerate(names):
-        for other in names[:index]:
-            if other.lower() == name.lower():
+        for earlier_name in names[:index]:
+            if earlier_name.lower() == name.lower():
                 raise InvalidValue(f"headers/{index}/name", say("is a duplicate"))
-            if _normalize_name(other) == _normalize_name(name) and not (name in stored and other in stored):
+            if _normalize_name(earlier_name) == _normalize_name(name) and not (
+                name in stored and earlier_name in stored
+            ):
                 raise InvalidValue(
                     f"headers/{index}/name",
-                    say("is treated as a duplicate of {other} by many receivers", other=other),
+                    say("is treated as a duplicate of {other} by many receivers", other=earlier_name),
                 )

@@ -8,17 +8,20 @@ from typing import Literal
 from .policies import AutoDisable, Policy
 from .states import AttemptResult
 
+# How an attempt counts toward an endpoint's health. "none" means that the attempt is ignored.
 Health = Literal["success", "failure", "none"]
 Responsiveness = Literal["quick", "slow", "busy", "silent"]
 
 # RFC 6585 §4
 TOO_MANY_REQUESTS = 429
 INITIAL_CONCURRENCY = 4
+# An attempt that takes longer than this is slow.
 SLOW_MS = 1000
-# Slow endpoints settle just below the concurrency at which an endpoint can use all of a process's slots.
+# The concurrency limit of a slow endpoint settles at this value. An endpoint needs a higher limit to count as
+# fast, which allows it to use all of a worker process's request slots.
 SLOW_CONCURRENCY = 7
 
-# A redirect triggers a new warning after this long without one.
+# A redirect triggers a new warning if the previous redirect was at least this long ago.
 REDIRECT_RESET_INTERVAL = timedelta(hours=24)
 
 _BEST_TO_WORST: tuple[Responsiveness, ...] = ("quick", "slow", "busy", "silent")
@@ -30,8 +33,9 @@ _CONNECTION_ERRORS = frozenset({"dns", "tls", "connect"})
 class FailureStreak:
     """The count and times of consecutive failures since the endpoint was last enabled.
 
-    ``failing_from`` is the start of the period that counts toward automatic disabling. It is the time of the
-    first failure or, if the rule sets ``start_within``, of the first failure in the current burst.
+    ``failing_from`` is the start of the period that counts toward automatic disabling. It is normally the
+    time of the first failure. If the ``AutoDisable`` rule sets ``start_within``, a long gap between two
+    failures can restart the period.
     """
 
     consecutive: int = 0
@@ -40,7 +44,7 @@ class FailureStreak:
     failing_from: datetime | None = None
 
     def after_attempt(self, health: Health, at: datetime, rule: AutoDisable | None) -> "FailureStreak":
-        """Return the state after an attempt that finished at ``at``. ``"none"`` leaves it unchanged."""
+        """Return the streak after an attempt that finished at ``at``."""
         if health == "none":
             return self
         if health == "success":
@@ -56,17 +60,22 @@ class FailureStreak:
         start = self.failing_from or self.first_failure_at
         if start is None:
             return at
-        last = self.last_failure_at or start
-        if rule is None or rule.start_within is None or last - start >= timedelta(seconds=rule.start_span):
+        last_failure_at = self.last_failure_at or start
+        if (
+            rule is None
+            or rule.start_within is None
+            or last_failure_at - start >= timedelta(seconds=rule.start_span)
+        ):
             return start
-        return at if at - last > timedelta(seconds=rule.start_within) else start
+        return at if at - last_failure_at > timedelta(seconds=rule.start_within) else start
 
 
 def get_disable_progress(rule: AutoDisable, streak: FailureStreak, now: datetime) -> float:
     """Return the progress toward automatic disabling. The endpoint is disabled at 1 or more.
 
-    The result is the smaller of two fractions: of the required failures and of the required duration.
-    Requiring both protects endpoints that have a brief outage and endpoints that are rarely used.
+    The rule requires both a number of failures and a duration, so the result is the smaller of the two
+    fractions reached. The duration protects a busy endpoint during a brief outage, and the number of failures
+    protects an endpoint that is rarely used.
     """
     start = _get_failure_period_start(rule, streak)
     if start is None:
@@ -94,12 +103,15 @@ def count_due_warnings(policy: Policy, streak: FailureStreak, now: datetime) -> 
     rule = policy.auto_disable
     if rule is None or not rule.warnings:
         return 0
-    reached = get_disable_progress(rule, streak, now)
-    return sum(reached >= fraction for fraction in rule.warnings)
+    progress = get_disable_progress(rule, streak, now)
+    return sum(progress >= fraction for fraction in rule.warnings)
 
 
 def get_next_warning_time(policy: Policy, streak: FailureStreak, sent_count: int) -> datetime | None:
-    """Return when the next warning is due, or None if none is left or it requires more failures."""
+    """Return when the next warning about automatic disabling is due.
+
+    Return None if all warnings have been sent, or if the next warning requires more failures.
+    """
     rule = policy.auto_disable
     if rule is None or sent_count >= len(rule.warnings):
         return None
@@ -112,8 +124,9 @@ def get_next_warning_time(policy: Policy, streak: FailureStreak, sent_count: int
 def is_new_redirect(warning: str, *, last_error: str, last_failure_at: datetime | None, at: datetime) -> bool:
     """Return whether a redirect at ``at`` should trigger a new warning.
 
-    It does not if the endpoint already has the warning, or if the previous failure was a redirect within
-    `REDIRECT_RESET_INTERVAL`. A receiver that alternates between redirects and successes is warned once.
+    ``warning`` is the endpoint's current health warning. No new warning is triggered if that is already the
+    redirect warning, or if the previous failure was a redirect within `REDIRECT_RESET_INTERVAL`. A receiver
+    that alternates between redirects and successes therefore causes only one warning.
     """
     if warning == "redirect":
         return False

@@ -1,6 +1,6 @@
 """A logarithmic histogram of response times. Counts can be summed to get percentiles for any period.
 
-There are two buckets per doubling, so a percentile is accurate to about a sixth at any scale.
+There are two buckets per doubling, so a percentile is accurate to about a sixth of its value.
 """
 
 from collections.abc import Mapping
@@ -21,9 +21,9 @@ def get_upper_bound_ms(bucket: int) -> int:
 
 def percentile(counts: Mapping[int, int], fraction: float) -> int | None:
     """Return the percentile in milliseconds for a fraction from 0 to 1, or None if there are no samples."""
-    rank, cumulative = fraction * sum(counts.values()), 0
+    target_count, cumulative_count = fraction * sum(counts.values()), 0
     for bucket in sorted(counts):
-        cumulative += counts[bucket]
-        if cumulative and cumulative >= rank:
+        cumulative_count += counts[bucket]
+        if cumulative_count and cumulative_count >= target_count:
             return round(2 ** (bucket / BUCKETS_PER_DOUBLING))
     return None

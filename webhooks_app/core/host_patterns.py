@@ -5,7 +5,7 @@ from ipaddress import ip_address, ip_network
 
 from .trimming import trim
 
-_PATTERN = re.compile(r"\.?[a-z0-9_-]+(\.[a-z0-9_-]+)*")
+_HOST_PATTERN = re.compile(r"\.?[a-z0-9_-]+(\.[a-z0-9_-]+)*")
 _ORIGIN = re.compile(r"(?:[a-z][a-z0-9+.-]*://)?(?P<host>[^/:]+)(?::[0-9]+)?/?")
 _SEPARATOR = re.compile(r"[\s,;]+")
 
@@ -27,8 +27,8 @@ def is_ip_address(entry: str) -> bool:
 def parse_deny_pattern(entry: str) -> str:
     """Return the pattern that blocks the host named by a `DENY_HOSTS` entry.
 
-    A scheme and a port are ignored, and `*.example.com` is read as `.example.com`. Both make the entry
-    match more URLs, so this function is not suitable for an allowlist.
+    A scheme and a port are ignored, and `*.example.com` is read as `.example.com`. These conversions make the
+    entry match more URLs, so this function is not suitable for an allowlist.
 
     Raises:
         ValueError: The entry cannot match a host name.
@@ -47,7 +47,7 @@ def parse_deny_pattern(entry: str) -> str:
         raise ValueError('a wildcard is supported only as the prefix "*."')
     if not host.isascii():
         host = _encode_international_name(host)
-    if not _PATTERN.fullmatch(host):
+    if not _HOST_PATTERN.fullmatch(host):
         raise ValueError("it is not a valid host name")
     return host
 

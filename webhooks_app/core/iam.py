@@ -28,12 +28,16 @@ def get_partition(arn: str) -> str:
 
 
 def may_use_role(owner: str, role_arn: str, principal_arn: str) -> bool:
-    """Return whether an endpoint owner may use a role. Only the platform may use the sender's account."""
+    """Return whether an endpoint owner may use a role.
+
+    `principal_arn` is the AWS identity with which this app assumes roles. Only platform endpoints may use a
+    role in the same AWS account as that identity.
+    """
     return owner == "platform" or get_account(role_arn) != get_account(principal_arn)
 
 
 def build_trust_policy(principal_arn: str, external_id: str) -> dict[str, Any]:
-    """Return the trust policy that lets the sender assume a role on behalf of one endpoint owner."""
+    """Return the trust policy that lets this app assume a role on behalf of one endpoint owner."""
     statement = {
         "Effect": "Allow",
         "Principal": {"AWS": principal_arn},

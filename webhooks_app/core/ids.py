@@ -17,14 +17,16 @@ CROCKFORD: Final = "0123456789ABCDEFGHJKMNPQRSTVWXYZ"
 PREFIXES: Final = frozenset({"evt", "whk", "dlv", "att", "key", "aud", "ptl", "job", "req", "sub"})
 EVENT_ID: Final = re.compile(r"[A-Za-z0-9_-]{1,64}")
 
-# 128 bits in 26 characters leave two bits of the first one unused, so it is never above 7.
-_BODY: Final = re.compile(rf"[0-7][{CROCKFORD}]{{25}}")
-_PAIRS: Final = tuple(high + low for high in CROCKFORD for low in CROCKFORD)
-_SHIFTS: Final = tuple(range(120, -1, -10))
-_TO_INT32: Final = str.maketrans(CROCKFORD, "0123456789abcdefghijklmnopqrstuv")
+# 26 characters can hold 130 bits. Two bits of the first character are unused, so it is never above 7.
+_ENCODED_VALUE: Final = re.compile(rf"[0-7][{CROCKFORD}]{{25}}")
+# `format_id()` encodes 10 bits at a time, by looking up the two characters for those bits.
+_CHARACTER_PAIRS: Final = tuple(high + low for high in CROCKFORD for low in CROCKFORD)
+_PAIR_SHIFTS: Final = tuple(range(120, -1, -10))
+# Converts Crockford's alphabet to the digits that `int(text, 32)` expects.
+_TO_PYTHON_BASE32: Final = str.maketrans(CROCKFORD, "0123456789abcdefghijklmnopqrstuv")
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _MILLISECOND: Final = timedelta(milliseconds=1)
-_LOW_80: Final = (1 << 80) - 1
+_LOW_80_BITS: Final = (1 << 80) - 1
 _MAX_PK: Final = (1 << 63) - 1
 
 
@@ -43,7 +45,7 @@ def format_id(prefix: str, value: int) -> str:
         raise ValueError(
             f"cannot build an ID from prefix {prefix!r} and a value of {value.bit_length()} bits"
         )
-    return prefix + "_" + "".join([_PAIRS[value >> shift & 1023] for shift in _SHIFTS])
+    return prefix + "_" + "".join([_CHARACTER_PAIRS[value >> shift & 1023] for shift in _PAIR_SHIFTS])
 
 
 def parse_id(prefix: str, text: str) -> int | None:
@@ -52,9 +54,9 @@ def parse_id(prefix: str, text: str) -> int | None:
     Only the canonical form is accepted, without lowercase letters or Crockford's aliases I, L and O.
     """
     actual_prefix, _, body = text.partition("_")
-    if actual_prefix != prefix or not _BODY.fullmatch(body):
+    if actual_prefix != prefix or not _ENCODED_VALUE.fullmatch(body):
         return None
-    return int(body.translate(_TO_INT32), 32)
+    return int(body.translate(_TO_PYTHON_BASE32), 32)
 
 
 def check_event_id(text: str) -> None:
@@ -66,30 +68,33 @@ def check_event_id(text: str) -> None:
 def tenant_event_id(
     tenant: str | None, external_id: str, *, partner: str | None = None, environment: str = "live"
 ) -> str:
-    """Return the public ID for an ID supplied through the API, scoped to its tenant and environment.
+    """Return the public ID for an event ID that an API caller supplied, scoped to its tenant and environment.
 
     The result is `evt_` and the first 128 bits of a SHA-256 over the inputs, joined as netstrings. A tenant
-    of None differs from an empty string. IDs from a `partner` have their own scope, so a partner cannot
-    suppress its tenants' later events. Raises IdError if `external_id` is invalid.
+    of None differs from an empty string. Raises IdError if `external_id` is invalid.
+
+    IDs from a `partner` have their own scope. Otherwise, a partner could use an ID first, and its tenant's
+    later event with that ID would be discarded as a duplicate.
     """
     check_event_id(external_id)
-    owner = b"-" if tenant is None else _encode_netstring(tenant)
+    scope = b"-" if tenant is None else _encode_netstring(tenant)
     if partner is not None:
-        owner += b"+" + _encode_netstring(partner)
+        scope += b"+" + _encode_netstring(partner)
     if environment != "live":
-        owner += b"/" + _encode_netstring(environment)
-    digest = hashlib.sha256(owner + _encode_netstring(external_id)).digest()
+        scope += b"/" + _encode_netstring(environment)
+    digest = hashlib.sha256(scope + _encode_netstring(external_id)).digest()
     return format_id("evt", int.from_bytes(digest[:16], "big"))
 
 
 def alternate_event_id(external_id: str, tenant: str | None, environment: str) -> str:
     """Return the public ID of an event whose `external_id` is in use by another tenant or environment.
 
-    The result never equals a `tenant_event_id()`, so API callers cannot suppress the project's own events.
+    The result never equals a `tenant_event_id()`. An API caller therefore cannot take the ID first, which
+    would cause the project's own event to be discarded as a duplicate.
     """
-    owner = b"-" if tenant is None else _encode_netstring(tenant)
+    scope = b"-" if tenant is None else _encode_netstring(tenant)
     digest = hashlib.sha256(
-        b"alternate" + owner + _encode_netstring(environment) + _encode_netstring(external_id)
+        b"alternate" + scope + _encode_netstring(environment) + _encode_netstring(external_id)
     ).digest()
     return format_id("evt", int.from_bytes(digest[:16], "big"))
 
@@ -97,7 +102,8 @@ def alternate_event_id(external_id: str, tenant: str | None, environment: str) -
 def topic_event_id(subscription: str, source: str, external_id: str) -> str:
     """Return the event ID for a topic record, which is the same each time the subscription reads it.
 
-    `source` and `external_id` are a CloudEvent's source and ID, or another record's topic and position.
+    For a CloudEvent, `source` and `external_id` are its source and ID. For any other record, they are the
+    topic and the record's position.
     """
     digest = hashlib.sha256(b"".join(map(_encode_netstring, (subscription, source, external_id)))).digest()
     return format_id("evt", int.from_bytes(digest[:16], "big"))
@@ -109,8 +115,8 @@ def system_event_id(*, at: datetime, seed: str) -> str:
     The ID is `evt_` and a ULID: the milliseconds of `at`, then the first 10 bytes of SHA-256(`seed`).
     Raises ValueError when `at` is naive or outside the 48 bits of a ULID's time.
     """
-    tail = hashlib.sha256(seed.encode()).digest()[:10]
-    return format_id("evt", _to_milliseconds(at) << 80 | int.from_bytes(tail, "big"))
+    seed_digest = hashlib.sha256(seed.encode()).digest()[:10]
+    return format_id("evt", _to_milliseconds(at) << 80 | int.from_bytes(seed_digest, "big"))
 
 
 def delivery_id(pk: int, created_at: datetime) -> str:
@@ -126,21 +132,23 @@ def delivery_id(pk: int, created_at: datetime) -> str:
 def parse_delivery_id(text: str) -> int | None:
     """Return the primary key in a delivery ID, or None if the ID is invalid or the key exceeds a bigint.
 
-    The ID also contains a timestamp, so compare `text` with `delivery_id(row.pk, row.created_at)`.
+    This function ignores the timestamp in the ID. After loading the row, the caller must check that `text`
+    equals `delivery_id(row.pk, row.created_at)`.
     """
     value = parse_id("dlv", text)
-    pk = _MAX_PK + 1 if value is None else value & _LOW_80
+    pk = _MAX_PK + 1 if value is None else value & _LOW_80_BITS
     return pk if pk <= _MAX_PK else None
 
 
 def attempt_id(token: uuid.UUID, pk: int) -> int:
     """Return the numeric attempt ID for the delivery `pk` under the lease `token`.
 
-    The ID is the token's 48-bit timestamp followed by its 80 random bits plus `pk`, modulo 2**80. One token
-    thus identifies every attempt in a batch without a random value for each row.
+    The high 48 bits are the token's timestamp. The low 80 bits are the sum of the token's random bits and
+    `pk`, modulo 2**80. Every attempt in a batch thus gets a distinct ID from one token, without a random
+    value for each row.
     """
     value = token.int
-    return value & ~_LOW_80 | (value + pk) & _LOW_80
+    return value & ~_LOW_80_BITS | (value + pk) & _LOW_80_BITS
 
 
 def message_id(endpoint: str, pk: int, event_type: str) -> str:
@@ -157,13 +165,13 @@ def _encode_netstring(text: str) -> bytes:
 def _to_milliseconds(at: datetime) -> int:
     if at.utcoffset() is None:
         raise ValueError("the timestamp of an ID must not be a naive datetime")
-    millis = (at - _EPOCH) // _MILLISECOND
-    if not 0 <= millis < 1 << 48:
+    milliseconds = (at - _EPOCH) // _MILLISECOND
+    if not 0 <= milliseconds < 1 << 48:
         raise ValueError("the timestamp of an ID must be between 1970 and 10889")
-    return millis
+    return milliseconds
 
 
 def stringify_id(value: object) -> object:
     """Convert an integer or a UUID to a string. Return other values unchanged."""
-    is_key = isinstance(value, int | uuid.UUID) and not isinstance(value, bool)
-    return str(value) if is_key else value
+    is_convertible = isinstance(value, int | uuid.UUID) and not isinstance(value, bool)
+    return str(value) if is_convertible else value

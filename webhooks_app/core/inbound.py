@@ -7,13 +7,13 @@ from typing import Any, Final
 
 from .trimming import trim
 
-# The name in the URL: `provider` or `provider/tenant`.
+# An account's name as it appears in the inbound URL: `provider` or `provider/tenant`.
 NAME: Final = re.compile(r"[a-z0-9-]{1,64}(/[^/\x00]{1,128})?")
 
 
 @dataclass(frozen=True, slots=True)
 class Account:
-    """A provider account's signing secrets. There are several during a rotation.
+    """A provider account's signing secrets. An account has several secrets during a rotation.
 
     `scheme` names the provider whose signature scheme the account uses.
     """

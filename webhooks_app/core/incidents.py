@@ -1,15 +1,20 @@
-"""Rules for when an endpoint's owner is emailed about an incident."""
+"""Rules for when an endpoint's owner is emailed about an incident.
+
+An incident is the period from an endpoint's first failure until the endpoint works again.
+"""
 
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from enum import StrEnum
 from typing import Final
 
-# A shorter outage causes no email. This also limits how often an unstable endpoint causes one.
+# The owner is emailed once an endpoint has been failing for this long. The delay also limits how often the
+# owner of an unstable endpoint is emailed.
 FAILING_DELAY: Final = timedelta(minutes=15)
 # The owner is warned halfway to automatic disabling.
 WARNING_PROGRESS: Final = 0.5
-# An event occurs before its first attempt, normally by less than this.
+# An event's first attempt normally happens within this time after the event occurred. Subtract it from the
+# time of the first failure to include the event that failed first.
 ATTEMPT_DELAY: Final = timedelta(minutes=1)
 
 
@@ -28,6 +33,7 @@ class EndpointCondition:
 
     # When the current failures began. None if the endpoint is healthy, paused or disabled.
     failing_since: datetime | None
+    # The progress toward automatic disabling, which happens at 1.
     disable_progress: float
     auto_disabled_at: datetime | None
     # The time of the latest success. None if the endpoint is failing or disabled.
@@ -42,7 +48,15 @@ def get_due_stage(
     notified_at: datetime | None,
     now: datetime,
 ) -> Stage | None:
-    """Return the stage to notify the owner of, or None. Stages that have already passed are skipped."""
+    """Return the stage to notify the owner of, or None if no email is due.
+
+    If the incident has passed several stages since the last email, only the latest stage is returned.
+
+    Args:
+        started_at: When the incident started.
+        notified_stage: The stage of the last email, or an empty string if no email has been sent.
+        notified_at: When the last email was sent.
+    """
     if condition.working_at and condition.working_at > started_at:
         return Stage.RECOVERED if notified_stage else None
     if since := condition.auto_disabled_at:

@@ -61,6 +61,7 @@ class NumberParser:
         return _NegativeZero()
 
 
+# This parser is shared, so its `found_exact` flag is not meaningful.
 _PARSER: Final = NumberParser()
 
 
@@ -77,25 +78,29 @@ class ExactEncoder(json.JSONEncoder):
         # The json module has no hook for writing numbers. They pass through it as strings between random
         # markers, which the data cannot predict, and are unquoted afterwards.
         marker = uuid4().hex
-        text = super().encode(self._mark(o, marker))
+        text = super().encode(self._mark_numbers(o, marker))
         return text.replace(f'"{marker}', "").replace(f'{marker}"', "")
 
     def keeps_text(self, number: ExactNumber) -> bool:
         """Return whether `number` is written as its original text."""
         return True
 
-    def _mark(self, value: Any, marker: str) -> Any:
+    def _mark_numbers(self, value: Any, marker: str) -> Any:
         if isinstance(value, dict):
-            return {key: self._mark(item, marker) for key, item in value.items()}
+            return {key: self._mark_numbers(item, marker) for key, item in value.items()}
         if isinstance(value, list | tuple):
-            return [self._mark(item, marker) for item in value]
+            return [self._mark_numbers(item, marker) for item in value]
         if isinstance(value, ExactNumber) and self.keeps_text(value):
             return f"{marker}{value.text}{marker}"
         return value
 
 
 class HashingEncoder(ExactEncoder):
-    """A JSON encoder for hash input: `10.50` equals `10.5`, but rounding never makes two numbers equal."""
+    """A JSON encoder for values that are hashed.
+
+    Numbers with the same value, such as `10.50` and `10.5`, are written identically. A number that Python
+    would round keeps its original digits, so that different numbers never get the same hash.
+    """
 
     def keeps_text(self, number: ExactNumber) -> bool:
         """Return whether Python's spelling of `number` has a different value."""

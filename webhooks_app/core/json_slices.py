@@ -20,7 +20,7 @@ def array_items(document: bytes) -> list[bytes]:
 
 
 def object_field(document: bytes, name: str) -> bytes:
-    """Return the value of a field. As in `json.loads()`, the last of several fields with that name counts.
+    """Return the value of a field. If the name is repeated, the last value is used, as in `json.loads()`.
 
     Raises:
         ValueError: The document is not an object.
@@ -31,6 +31,7 @@ def object_field(document: bytes, name: str) -> bytes:
 
 
 def _split(document: bytes, brackets: bytes, separators: bytes) -> Iterator[bytes]:
+    """Yield the parts between the top-level `separators` of a document that is enclosed in `brackets`."""
     document = document.removeprefix(_BYTE_ORDER_MARK).strip()
     if document[:1] + document[-1:] != brackets:
         raise ValueError(f"the document is not enclosed in {brackets.decode()}")

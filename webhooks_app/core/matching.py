@@ -30,7 +30,7 @@ def check_patterns(events: Sequence[str]) -> None:
     """Check an endpoint's list of event patterns, as parsed from JSON.
 
     The list is empty, ``["*"]``, or up to 100 distinct event types and prefix patterns such as
-    ``order.*``. ``*`` cannot be combined with other entries, because it would hide them.
+    ``order.*``. ``*`` cannot be combined with other entries, because it already matches every type.
 
     Raises ``InvalidValue`` with the path of the first invalid entry.
     """
@@ -73,12 +73,14 @@ def find_uncovered_patterns(before: Sequence[str], after: Sequence[str]) -> list
     return [name for name in after if name not in before and not name.startswith(prefixes)]
 
 
-# These types are sent to a single endpoint on request and never to other subscribers.
+# An event of these types is created for one specific endpoint. It is never sent to other endpoints, even if
+# their patterns match.
 NEVER_FANNED_OUT = frozenset({"webhook.test", "webhook.ping", "webhook.verify"})
 # This prefix is reserved for operational events about endpoints. Projects cannot emit such types.
 RESERVED_TYPE_PREFIX = "webhook."
 ATTEMPT_EXHAUSTED: Final = "webhook.attempt_exhausted"
-# These go to platform and partner endpoints, and to tenant endpoints only if the policy sets `notify_tenant`.
+# Events of these types go to platform and partner endpoints. They go to a tenant's endpoints only if the
+# policy of the affected endpoint sets `notify_tenant`.
 OPERATIONAL_TYPES = frozenset({ATTEMPT_EXHAUSTED, "webhook.disabled", "webhook.recovered", "webhook.warning"})
 Scope = Literal["tenant", "partner", "platform"]
 
@@ -111,8 +113,8 @@ class Subscription:
     Attributes:
         events: ``("*",)``, or event types and patterns such as ``order.*``. An empty tuple matches nothing.
         identity_ids: The identities to match. None matches all events, and an empty tuple matches none.
-        chosen_by_partner: The partner that set the URL of a tenant's endpoint. That partner can read the
-            requests, so only events that belong to the partner match.
+        chosen_by_partner: The ID of the partner that configured the URL of a tenant's endpoint, if any. That
+            partner can read the requests, so an event matches only if its ``partner_id`` is this ID.
         channels: An event must have at least one of these channels. None matches all events.
     """
 
@@ -125,7 +127,7 @@ class Subscription:
     endpoint_id: str = ""
     chosen_by_partner: str | None = None
     channels: frozenset[str] | None = None
-    _names: frozenset[str] = field(init=False, repr=False, compare=False)
+    _exact_types: frozenset[str] = field(init=False, repr=False, compare=False)
     _prefixes: tuple[str, ...] = field(init=False, repr=False, compare=False)
     _identities: frozenset[str] | None = field(init=False, repr=False, compare=False)
 
@@ -134,53 +136,62 @@ class Subscription:
         patterns = [name for name in self.events if name.endswith(WILDCARDS)]
         prefixes = ("",) if EVERYTHING in self.events else tuple(name[:-1] for name in patterns)
         identities = None if self.identity_ids is None else frozenset(self.identity_ids)
-        object.__setattr__(self, "_names", frozenset(self.events).difference(patterns))
+        object.__setattr__(self, "_exact_types", frozenset(self.events).difference(patterns))
         object.__setattr__(self, "_prefixes", prefixes)
         object.__setattr__(self, "_identities", identities)
 
 
-def is_subscribed(sub: Subscription, event: EventAttributes) -> bool:
+def is_subscribed(subscription: Subscription, event: EventAttributes) -> bool:
     """Return whether the endpoint subscribes to ``event``.
 
     The caller is responsible for excluding disabled and deleted endpoints.
     """
     return (
-        sub.environment == event.environment
-        and (event.type in sub._names or event.type.startswith(sub._prefixes))
-        and _matches_identity(sub, event)
-        and (sub.channels is None or not sub.channels.isdisjoint(event.channels))
-        and _is_in_scope(sub, event)
+        subscription.environment == event.environment
+        and (event.type in subscription._exact_types or event.type.startswith(subscription._prefixes))
+        and _matches_identity(subscription, event)
+        and (subscription.channels is None or not subscription.channels.isdisjoint(event.channels))
+        and _is_in_scope(subscription, event)
         and event.type not in NEVER_FANNED_OUT
-        and (event.type not in OPERATIONAL_TYPES or _receives_operational_event(sub, event))
+        and (event.type not in OPERATIONAL_TYPES or _receives_operational_event(subscription, event))
     )
 
 
-def _matches_identity(sub: Subscription, event: EventAttributes) -> bool:
-    if sub._identities is None:
+def _matches_identity(subscription: Subscription, event: EventAttributes) -> bool:
+    if subscription._identities is None:
         return True
-    return bool(event.identity_id) and event.identity_id in sub._identities
+    return bool(event.identity_id) and event.identity_id in subscription._identities
 
 
-def _is_in_scope(sub: Subscription, event: EventAttributes) -> bool:
+def _is_in_scope(subscription: Subscription, event: EventAttributes) -> bool:
     """Return whether the event is within the endpoint's tenant, partner or platform scope."""
-    match sub.scope:
+    match subscription.scope:
         case "tenant":
-            is_own = bool(sub.tenant_id) and not sub.partner_id and sub.tenant_id == event.tenant_id
-            return is_own and sub.chosen_by_partner in (None, event.partner_id)
+            is_same_tenant = (
+                bool(subscription.tenant_id)
+                and not subscription.partner_id
+                and subscription.tenant_id == event.tenant_id
+            )
+            return is_same_tenant and subscription.chosen_by_partner in (None, event.partner_id)
         case "partner":
-            return bool(sub.partner_id) and not sub.tenant_id and sub.partner_id == event.partner_id
+            return (
+                bool(subscription.partner_id)
+                and not subscription.tenant_id
+                and subscription.partner_id == event.partner_id
+            )
         case "platform":
-            return not sub.tenant_id and not sub.partner_id
+            return not subscription.tenant_id and not subscription.partner_id
         case _:
             return False
 
 
-def _receives_operational_event(sub: Subscription, event: EventAttributes) -> bool:
-    if event.about_endpoint_id and event.about_endpoint_id == sub.endpoint_id:
+def _receives_operational_event(subscription: Subscription, event: EventAttributes) -> bool:
+    if event.about_endpoint_id and event.about_endpoint_id == subscription.endpoint_id:
         return False
-    return sub.scope != "tenant" or event.notify_tenant
+    return subscription.scope != "tenant" or event.notify_tenant
 
 
+# The values of an endpoint's `ordering` field.
 NONE: Final = "none"
 FIFO: Final = "fifo"
 SUBJECT: Final = "subject"
@@ -193,8 +204,10 @@ def get_ordering_group(
 ) -> str | None:
     """Return the key of an event's ordering group, or None if the event is unordered.
 
-    ``fifo`` uses a single group with an empty key. ``subject`` gives each sequence owner a unique key of at
-    most 200 characters, and leaves events without an owner unordered.
+    The deliveries in an ordering group are sent one at a time. With ``fifo`` ordering, all events are in one
+    group, whose key is empty. With ``subject`` ordering, each sequence owner (``owner_kind`` and
+    ``owner_id``) has its own group, whose key has at most 200 characters. Events without a sequence owner are
+    then unordered.
     """
     if ordering == FIFO:
         return ""

@@ -11,6 +11,7 @@ from typing import Final
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 is_user_seed: Final = re.compile("SU[A-Z2-7]{56}").fullmatch
+# Base32 encodes the first five bits, 20, as "U", which marks the key of a user.
 _USER_KEY_PREFIX: Final = bytes([20 << 3])
 
 

@@ -1,17 +1,23 @@
-"""The rule that decides which events are numbered and ordered together."""
+"""The rule that decides which events are numbered and ordered together.
+
+In this module, "owner" means the sequence owner: the object passed as `emit(owner=...)`, whose events are
+numbered consecutively. It is identified by a kind and an ID, and is unrelated to the owner of an endpoint.
+"""
 
 import hashlib
 from typing import Final
 
-# The owner kind of events that have only a subject. Callers cannot use it, because kinds must not be empty.
-# An outbox entry has this kind, and no owner ID, until fan-out gives it a sequence number.
+# The owner kind of events that have a subject but no owner. It cannot collide with a kind from a caller of
+# `emit()`, because those must not be empty. The outbox entry of such an event has this kind, and no owner ID,
+# until fan-out gives the event a sequence number.
 SUBJECT_KIND: Final = ""
 
 
 def subject_owner(subject: str, environment: str) -> tuple[str, str]:
     """Return the (kind, ID) pair that stands in for the owner of an event that has only a subject.
 
-    The subject is hashed because it can be longer than an owner ID, and counters outlive their events.
+    The subject is hashed for two reasons. It can be longer than an owner ID, and the ID stays in the sequence
+    counter after the events have been deleted.
     """
     return SUBJECT_KIND, hashlib.sha256(f"{environment}:{subject}".encode()).hexdigest()[:32]
 

@@ -1,4 +1,8 @@
-"""Validate and apply policy overrides, for individual endpoints and for custom policies."""
+"""Validate and apply policy overrides, for individual endpoints and for custom policies.
+
+An override replaces one field of a policy. A bound is the operator's limit on such a value (POLICY_BOUNDS).
+To clamp a value is to replace it with the nearest value within the bounds.
+"""
 
 import math
 import re
@@ -59,9 +63,11 @@ class Bounds:
 
 
 DEFAULT_BOUNDS = Bounds()
-# Version 0.1.0 had these wider defaults. Values within them are clamped instead of rejected.
+# Version 0.1.0 of this package had these wider default bounds. A value that only these bounds allow is
+# clamped instead of rejected, so that existing callers keep working.
 _VERSION_0_1_BOUNDS: Mapping[str, Any] = {"min_wait": 1.0, "min_probe_wait": 1.0, "max_reply_bytes": 65_536}
-# The allowed range of each bound. Every combination of bounds leaves some valid overrides.
+# The allowed range of each bound. The ranges are chosen so that no combination of bounds rejects all
+# overrides.
 BOUND_LIMITS: Mapping[str, tuple[float, float]] = {
     "max_attempts": (1, 1000),
     "max_window": (60, 365 * DAY),
@@ -90,6 +96,7 @@ def parse_bounds(values: Mapping[str, object]) -> Bounds:
     return Bounds(**validated, configured=frozenset(validated))  # type: ignore[arg-type]
 
 
+# The lowest and the highest HTTP status that a policy can list.
 STATUSES = (300, 599)
 SIGNING = ("v1", "v1a", "sha256", "svix", "django-webhook")
 FORMATS = ("envelope", "cloudevents", "cloudevents-binary", "raw", "django-webhook")
@@ -106,12 +113,15 @@ def _between(
     high: float | str,
     check: Callable[[str, object, float, float], object] = check_number,
     *,
-    null: bool = False,
+    allow_null: bool = False,
 ) -> Check:
-    """Return a range validator. A string limit names a field of `Bounds`, and `null` allows None."""
+    """Return a function that validates a number from `low` to `high`.
+
+    If `low` or `high` is a string, it names the field of `Bounds` that holds the limit.
+    """
 
     def validate(path: str, value: object, bounds: Bounds) -> object:
-        if null and value is None:
+        if allow_null and value is None:
             return None
         limits = [getattr(bounds, limit) if isinstance(limit, str) else limit for limit in (low, high)]
         return check(path, value, *limits)
@@ -164,13 +174,14 @@ def _check_warnings(path: str, value: object, bounds: Bounds) -> tuple[float, ..
     return fractions
 
 
+# The validator of each policy field that an endpoint can override, apart from `_NESTED_FIELDS`.
 OVERRIDES: dict[str, Check] = {
     "waits": _check_waits,
     "jitter": _between(0, "max_jitter"),
     "jitter_kind": _one_of("random", "delivery", "none"),
     "max_wait": _between("min_wait", "max_window"),
-    "window": _between(MIN_PERIOD_SECONDS, "max_window", null=True),
-    "time_to_live": _between(MIN_PERIOD_SECONDS, "max_window", null=True),
+    "window": _between(MIN_PERIOD_SECONDS, "max_window", allow_null=True),
+    "time_to_live": _between(MIN_PERIOD_SECONDS, "max_window", allow_null=True),
     "connect_timeout": _between("min_timeout", "max_total_timeout"),
     "total_timeout": _between("min_timeout", "max_total_timeout"),
     "reply_bytes": _between(0, "max_reply_bytes", check_integer),
@@ -185,6 +196,7 @@ OVERRIDES: dict[str, Check] = {
     "replay_id": _one_of("same", "new"),
     "replay_while_open": _check_boolean,
 }
+# The validators of the defaults for new endpoints. Only a custom policy can set these fields.
 DEFAULTS: dict[str, Check] = {
     "default_signing": _check_signing,
     "default_format": _one_of(*FORMATS),
@@ -198,7 +210,7 @@ _NESTED_FIELDS: Mapping[str, tuple[type[AutoDisable] | type[Breaker], Mapping[st
         {
             "failures": _between(1, 10_000, check_integer),
             "span": _between(0, MAX_SPAN_SECONDS),
-            "start_within": _between(1, MAX_SPAN_SECONDS, null=True),
+            "start_within": _between(1, MAX_SPAN_SECONDS, allow_null=True),
             "start_span": _between(0, MAX_SPAN_SECONDS),
             "warnings": _check_warnings,
         },
@@ -223,9 +235,11 @@ def apply_overrides(
     """Validate an endpoint's overrides and return the resulting policy.
 
     ``overrides`` is a parsed JSON object with any policy fields except the name and the defaults for new
-    endpoints. ``auto_disable`` and ``breaker`` are ``false`` or an object that is merged into the policy's.
-    Some values are clamped, which ``get_clamping_warnings`` reports. This function is too slow to call for
-    each delivery, so cache its result.
+    endpoints. ``auto_disable`` and ``breaker`` can be ``false``, which turns the feature off, or an object
+    whose fields replace those in the policy. Some values are clamped, which ``get_clamping_warnings``
+    reports.
+
+    This function is too slow to call for each delivery, so cache its result.
 
     Raises ``InvalidValue`` naming the field and the bound.
     """
@@ -257,14 +271,16 @@ def _format_value(value: Any) -> str:
 def _validate_and_apply(
     policy: Policy, overrides: Mapping[str, object], bounds: Bounds, checks: Mapping[str, Check]
 ) -> Policy:
-    wider = {name: value for name, value in _VERSION_0_1_BOUNDS.items() if bounds.is_default(name)}
+    """Apply the overrides. Clamp values that only the bounds of version 0.1.0 allow, and reject the rest."""
+    wider_bounds = {name: value for name, value in _VERSION_0_1_BOUNDS.items() if bounds.is_default(name)}
     try:
         return _apply_strictly(policy, overrides, _adjust_bounds(bounds, policy), checks)
     except InvalidValue as strict_error:
         try:
-            _apply_strictly(policy, overrides, replace(bounds, **wider), checks)
+            _apply_strictly(policy, overrides, replace(bounds, **wider_bounds), checks)
         except InvalidValue as error:
-            # The first message names the range in which the value would not be clamped.
+            # If both errors concern the same field, report the range of the current bounds. A value in that
+            # range is used without being clamped.
             raise (strict_error if strict_error.path == error.path else error) from None
     return _apply_clamped(policy, overrides, bounds, checks)
 
@@ -336,7 +352,7 @@ def _apply_clamped(
 
 
 def _adjust_bounds(bounds: Bounds, policy: Policy) -> Bounds:
-    """Allow retries as early as the policy's own, unless the operator has set a minimum."""
+    """Lower ``min_wait`` to the policy's shortest retry delay, unless the operator has set that bound."""
     if not bounds.is_default("min_wait"):
         return bounds
     return replace(bounds, min_wait=min((bounds.min_wait, *policy.waits)))
@@ -350,20 +366,20 @@ def _mutable_copy(value: Any) -> Any:
 
 def _clamp_or_remove(values: dict[str, Any], error: InvalidValue) -> bool:
     """Clamp or remove the value that the error names. Return whether anything changed."""
-    steps = error.path.split("/")
-    if steps[0] not in values:
+    segments = error.path.split("/")
+    if segments[0] not in values:
         return False
     if error.nearest is None:
-        del values[steps[0]]
+        del values[segments[0]]
         return True
     parent: Any = values
-    for step in steps[:-1]:
-        parent = parent[step]
-    parent[int(steps[-1]) if isinstance(parent, list) else steps[-1]] = error.nearest
+    for segment in segments[:-1]:
+        parent = parent[segment]
+    parent[int(segments[-1]) if isinstance(parent, list) else segments[-1]] = error.nearest
     return True
 
 
-_NAME = re.compile("[a-z][a-z0-9_-]{0,63}")
+_POLICY_NAME = re.compile("[a-z][a-z0-9_-]{0,63}")
 
 
 def build_custom_policy(
@@ -380,7 +396,7 @@ def build_custom_policy(
     Raises ``InvalidValue`` when the name is taken or not made of lower-case letters, digits, ``-`` and
     ``_``, when the base is unknown, or as ``apply_overrides`` does.
     """
-    if not isinstance(name, str) or not _NAME.fullmatch(name):
+    if not isinstance(name, str) or not _POLICY_NAME.fullmatch(name):
         raise InvalidValue(
             "", "the name must be 1 to 64 characters of a-z, 0-9, - and _, starting with a letter"
         )

@@ -1,6 +1,10 @@
-"""Filter and redact the fields of an event's data. Paths are dot-separated and pass through lists.
+"""Filter and redact the fields of an event's data.
 
-A path also matches a key that contains the dots itself, so an ambiguous path withholds more data, not less.
+A path consists of field names separated by dots. At a list, the rest of the path applies to every item, so
+`lines.sku` refers to the `sku` of each line.
+
+The path `a.b` matches both the nested field and a key that is literally named "a.b". An ambiguous path in
+`without` or `redact` therefore withholds both values.
 """
 
 from collections.abc import Callable, Mapping
@@ -34,15 +38,18 @@ class Rules:
     max_text: int | None = None
 
 
-def apply_rules(data: bytes, rules: Rules, hashed: Callable[[bytes], str]) -> bytes:
-    """Apply the rules to JSON data. `hashed` returns the replacement string for a value that is hashed."""
+def apply_rules(data: bytes, rules: Rules, compute_hash: Callable[[bytes], str]) -> bytes:
+    """Apply the rules to JSON data.
+
+    `compute_hash` takes the JSON of a value that is redacted with `HASH`, and returns the replacement string.
+    """
     if not _may_change(data, rules):
         return data
     parser = NumberParser()
     value = parser.parse(data)
 
     def hash_value(item: Any) -> str:
-        return hashed(
+        return compute_hash(
             encode_unchecked(item, HashingEncoder) if parser.found_exact else encode_unchecked(item)
         )
 
@@ -64,6 +71,8 @@ def _may_change(data: bytes, rules: Rules) -> bool:
     if rules.only is not None or rules.max_text is not None:
         return True
     paths = (*rules.without, *(path for path, _ in rules.redact))
+    # Search for the last name of each path, as JSON. The opening quote is left out, because the name can also
+    # be the end of a dotted key.
     return any(encode_unchecked(path.rpartition(".")[2])[1:] in data for path in paths)
 
 
@@ -112,6 +121,7 @@ def _select_paths(value: Any, paths: frozenset[str], prefix: str = "") -> Any:
 def _truncate_strings(value: Any, max_bytes: int) -> Any:
     """Truncate all strings to `max_bytes` at a character boundary."""
     if isinstance(value, str):
+        # A character has at most four bytes in UTF-8, so a short string does not have to be encoded.
         return value if len(value) * 4 <= max_bytes else value.encode()[:max_bytes].decode(errors="ignore")
     if isinstance(value, list):
         return [_truncate_strings(item, max_bytes) for item in value]

@@ -13,11 +13,14 @@ DAY = 86_400.0
 class AutoDisable:
     """The rule for disabling an endpoint after sustained failure. Times are in seconds.
 
+    The failure period normally starts at the first of the consecutive failures. ``start_within`` and
+    ``start_span`` keep isolated failures from starting it.
+
     Attributes:
         failures: The minimum number of consecutive failures.
         span: The minimum length of the failure period.
-        start_within: Until ``start_span`` is reached, a longer gap between two failures restarts the period.
-            If None, the period always starts at the first failure.
+        start_within: The longest gap between two failures that does not restart the period. Gaps no longer
+            matter once the failures cover ``start_span``. If None, the period never restarts.
         start_span: The period counts only once its first and last failures are this far apart.
         warnings: The fractions of progress toward disabling at which to warn, in ascending order.
     """
@@ -31,7 +34,9 @@ class AutoDisable:
 
 @dataclass(frozen=True, slots=True)
 class Breaker:
-    """Circuit breaker settings. Deliveries wait while the breaker is open. Times are in seconds.
+    """Circuit breaker settings. Times are in seconds.
+
+    While the breaker is open, deliveries are held, and periodic rounds of probe requests test the receiver.
 
     Attributes:
         failures: The number of consecutive failures that open the breaker.
@@ -39,8 +44,9 @@ class Breaker:
         probe_seconds: The minimum interval between rounds of probes.
         probes: The maximum number of requests per round.
         probes_to_half_open: The number of consecutive successful probes that make the breaker half-open. If
-            0, it becomes half-open after the delay and sends only probes in that state.
-        successes_to_close: The number of consecutive successes that close it. One failure reopens it.
+            0, the breaker becomes half-open after ``open_seconds``, and sends only probes in that state.
+        successes_to_close: The number of consecutive successes that close a half-open breaker. One failure
+            reopens the breaker.
     """
 
     failures: int
@@ -58,25 +64,29 @@ class Policy:
     The ``default_*`` fields apply to endpoints that are created without those options.
 
     Attributes:
-        waits: The nominal retry delay after each failed attempt.
+        waits: The retry schedule: the delay after each failed attempt, before jitter is applied.
         jitter: The maximum deviation from a delay, as a fraction (0.1 means ±10%).
         jitter_kind: ``random``, ``delivery`` (deterministic for each delivery and step) or ``none``.
         max_wait: The longest delay that jitter or Retry-After can cause.
-        window: How long after the schedule starts attempts can be made. None means no limit.
-        time_to_live: How long after the schedule starts the event expires. None means no limit.
+        window: The retry window. No attempt is made after this time, which is measured from the start of the
+            retry schedule and excludes pauses. None means no limit.
+        time_to_live: The time after which a delivery expires. It is measured from the start of the retry
+            schedule and includes pauses. None means no limit.
         connect_timeout: The connection timeout, which is part of ``total_timeout``.
         total_timeout: The timeout for a whole request.
         reply_bytes: The maximum number of response bytes to read and store.
-        retried: The HTTP statuses that are retried. Other error statuses fail permanently.
+        retried: The HTTP statuses that are retried. Any other error status makes the delivery
+            ``failed_permanent``.
         retry_refused: Whether to retry after a blocked address or an invalid URL.
         retry_after_on: The statuses for which Retry-After extends the delay (RFC 9110 §10.2.3).
-        free_deferrals: How many Retry-After delays do not use a step of the schedule.
+        free_deferrals: How many times the receiver can delay a delivery with Retry-After without using up
+            one of the delivery's attempts.
         honours_control: Whether to obey the ``webhook-delivery`` response header.
         gone_disables: Whether a 410 response disables the endpoint, as Standard Webhooks 1.0.0 recommends.
         warns_redirect: Whether a redirect sets a health warning on the endpoint.
         auto_disable: When sustained failure disables the endpoint. None means never.
         breaker: The circuit breaker settings, or None for no breaker.
-        notify_tenant: Whether the tenant's other endpoints receive operational events.
+        notify_tenant: Whether the tenant's other endpoints receive operational events about this endpoint.
         replay_id: Whether a replay keeps the ``webhook-id`` or gets a new one.
         replay_while_open: Whether replays are accepted while the breaker is open.
     """
@@ -115,16 +125,19 @@ class Policy:
 
     @property
     def longest_wait(self) -> float:
-        """The longest nominal retry delay within ``window``, or 0 if there are no retries."""
+        """The longest delay in ``waits`` that ends within ``window``, or 0 if there are no retries."""
         pairs = zip(self.waits, accumulate(self.waits), strict=True)
-        return max((wait for wait, end in pairs if self.window is None or end < self.window), default=0.0)
+        return max(
+            (wait for wait, total_wait in pairs if self.window is None or total_wait < self.window),
+            default=0.0,
+        )
 
     def with_max_timeout(self, seconds: float) -> "Policy":
         """Return a copy of the policy with ``total_timeout`` capped at ``seconds``."""
         return replace(self, total_timeout=min(self.total_timeout, seconds))
 
 
-_FAILING = frozenset(range(300, 600))
+_FAILURE_STATUSES = frozenset(range(300, 600))
 _REDIRECTS = frozenset(range(300, 400))
 _SERVER_ERRORS = frozenset(range(500, 600))
 
@@ -136,8 +149,8 @@ STANDARD = Policy(
     connect_timeout=5.0,
     total_timeout=15.0,
     reply_bytes=4096,
-    retried=_FAILING - {410},
-    retry_after_on=_FAILING,
+    retried=_FAILURE_STATUSES - {410},
+    retry_after_on=_FAILURE_STATUSES,
     retry_refused=True,
     gone_disables=True,
     auto_disable=AutoDisable(failures=100, span=DAY),
@@ -149,7 +162,8 @@ STRICT = Policy(
     jitter=0.2,
     jitter_kind="delivery",
     max_wait=103_680.0,  # The longest delay with maximum jitter, 28.8 hours.
-    # This covers all delays with maximum jitter (91 hours). Receivers keep IDs for the same period.
+    # The window covers all delays with maximum jitter (91 hours). Receivers keep event IDs for the same
+    # period to detect duplicates.
     window=4 * DAY,
     connect_timeout=5.0,
     total_timeout=20.0,
@@ -165,7 +179,7 @@ STRICT = Policy(
         span=5 * DAY,
         start_within=DAY,
         start_span=DAY / 2,
-        warnings=(0.6,),  # after 72 hours
+        warnings=(0.6,),  # 60% of the span is 72 hours.
     ),
     breaker=Breaker(
         failures=10,
@@ -192,7 +206,7 @@ EXPONENTIAL = Policy(
     total_timeout=20.0,
     reply_bytes=8192,
     retried=frozenset({408, 429}) | _SERVER_ERRORS | _REDIRECTS,
-    retry_after_on=_FAILING,
+    retry_after_on=_FAILURE_STATUSES,
     retry_refused=False,
     gone_disables=False,
     auto_disable=None,
@@ -217,7 +231,7 @@ QUICK = Policy(
     total_timeout=10.0,
     reply_bytes=4096,
     retried=frozenset({408, 429}) | _SERVER_ERRORS,
-    retry_after_on=_FAILING,
+    retry_after_on=_FAILURE_STATUSES,
     retry_refused=False,
     gone_disables=False,
     auto_disable=None,

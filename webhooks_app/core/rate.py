@@ -58,7 +58,8 @@ def count_tokens(rate: Rate, tokens: float | None, since: datetime | None, now: 
 def seconds_until_token(rate: Rate, tokens: float) -> float:
     """Return the seconds until a whole token is available, or 0 if one is available now.
 
-    The result is rounded up to microseconds, plus one, so that rounding never makes the wait too short.
+    The result is rounded up to whole microseconds, and one more microsecond is added, so that rounding
+    errors never make the wait too short.
     """
     if tokens >= 1.0:
         return 0.0

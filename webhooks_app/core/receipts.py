@@ -1,4 +1,4 @@
-"""Signed receipts (`whr.v1`), with which a receiver confirms that it has an event."""
+"""Signed receipts (`whr.v1`), with which a receiver confirms that it has received an event."""
 
 import base64
 import hmac
@@ -51,13 +51,14 @@ def get_receipt_effect(
         state: The delivery's state.
         is_accepted: Whether an attempt has received a 2xx response.
         digest_matches: Whether the receipt's digest matches the body that was sent.
-        is_manual: Whether that attempt was manual. A manual success also completes a failed delivery.
+        is_manual: Whether the accepted attempt was manual. A manual attempt can complete a delivery that has
+            already finished without success.
 
     Returns:
         `delivers`: The delivery is complete.
         `waits`: The receipt takes effect with the next 2xx response.
         `late`: The delivery has already finished without success.
-        `ends`: The digest differs, which fails the pending delivery.
+        `ends`: The digest differs, so the pending delivery finishes without success.
         `refused`: The digest differs, but the delivery has already finished.
     """
     if not digest_matches:

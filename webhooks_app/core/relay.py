@@ -1,7 +1,8 @@
-"""The attributes and data of an event that is relayed from a topic.
+"""The attributes and data of an event that is relayed from a message broker's topic to endpoints.
 
-Event data is always stored as JSON. Other data becomes a string, and the stored attribute `data_encoding`
-says how to restore its bytes. CloudEvents attribute names have no underscores, so the names cannot collide.
+Event data is always stored as JSON. Data that is not JSON is stored as a string, and the attribute
+`data_encoding` records how to restore its bytes. That name cannot collide with a relayed attribute, because
+CloudEvents attribute names have no underscores.
 """
 
 import re
@@ -27,10 +28,10 @@ _NOT_RELAYED: Final = frozenset(
 )
 ATTRIBUTE_NAME: Final = re.compile(r"[A-Za-z0-9]{1,64}")
 # CloudEvents strings contain no control characters, surrogates or noncharacters.
-_FORBIDDEN: Final = re.compile("[\x00-\x1f\x7f-\x9f\ud800-\udfff\ufdd0-\ufdef\ufffe\uffff]")
+_FORBIDDEN_CHARACTER: Final = re.compile("[\x00-\x1f\x7f-\x9f\ud800-\udfff\ufdd0-\ufdef\ufffe\uffff]")
 # AMQP limits a content type to 255 bytes.
 _CONTENT_TYPE: Final = re.compile(r"(?=.{3,255}\Z)[\w!#$&^.+-]+/[\w!#$&^.+-]+(?: *;[ -~]*)?", re.ASCII)
-# Many clients use one of these types for every message, including JSON.
+# Many clients use one of these content types for every message, even if the body is JSON.
 _GENERIC_TYPES: Final = ("text/plain", OCTET_STREAM)
 _TEXT_TYPE: Final = re.compile(r"text/.*|.*[/+](?:xml|yaml|x-ndjson|x-www-form-urlencoded)")
 
@@ -57,13 +58,17 @@ def clean_content_type(value: object) -> str:
     if value is None or value == "application/json":
         return ""
     text = value.strip() if isinstance(value, str) else ""
-    # A receiver would mistake the data for the event itself.
+    # The CloudEvents content types are dropped, because a receiver would mistake the data for a whole
+    # CloudEvent.
     is_event = get_media_type(text).startswith("application/cloudevents")
     return text if _CONTENT_TYPE.fullmatch(text) and not is_event else ""
 
 
 def convert_bytes(body: bytes, content_type: str) -> Data:
-    """Convert a record's body. Raises PayloadError if it should be JSON and is not."""
+    """Convert a record's body to event data.
+
+    Raises PayloadError if the content type is JSON but the body is not valid JSON.
+    """
     if is_json(content_type):
         return convert_value(loads(body), content_type)
     with suppress(PayloadError):
@@ -85,29 +90,40 @@ def convert_value(value: Any, content_type: str) -> Data:
 
 
 def restore_bytes(text: str, encoding: object) -> bytes:
-    """Return the original bytes of data that is not JSON. The text may have been truncated."""
+    """Return the original bytes of data that is not JSON.
+
+    A payload rule may have truncated the text, so an incomplete base64 group at its end is ignored.
+    """
     return b64decode(text[: len(text) // 4 * 4]) if encoding == BASE64 else text.encode()
 
 
 def select_attributes(event: Mapping[str, Any], internal: Collection[str | None]) -> Attributes:
-    """Return the attributes to pass on, in a form that is valid in a CloudEvent."""
+    """Return the attributes to pass on to receivers, in a form that is valid in a CloudEvent.
+
+    `internal` names additional attributes to omit, such as the attribute that holds the tenant ID.
+    """
     selected: Attributes = {}
     for name, value in event.items():
-        if (key := name.lower()) in _NOT_RELAYED:
+        if (lowercase_name := name.lower()) in _NOT_RELAYED:
             continue
-        is_shadowed = key != name and key in event
+        # If names differ only in case, the attribute whose name is already lowercase takes precedence.
+        is_shadowed = lowercase_name != name and lowercase_name in event
         if name in internal or is_shadowed or not ATTRIBUTE_NAME.fullmatch(name):
             continue
-        if isinstance(value, int) and -(2**31) <= value < 2**31 and key not in ("subject", "dataschema"):
-            selected[key] = value
+        if (
+            isinstance(value, int)
+            and -(2**31) <= value < 2**31
+            and lowercase_name not in ("subject", "dataschema")
+        ):
+            selected[lowercase_name] = value
         elif value != "":
             text = value if isinstance(value, str) else encode(value).decode()
-            selected[key] = text if text.isprintable() else _FORBIDDEN.sub(" ", text)
+            selected[lowercase_name] = text if text.isprintable() else _FORBIDDEN_CHARACTER.sub(" ", text)
     return _drop_longest(selected)
 
 
 def _drop_longest(attributes: Attributes) -> Attributes:
-    """Remove the longest attributes until the others fit the limit."""
+    """Remove the longest attributes until the total length is within `MAX_ATTRIBUTES_LENGTH`."""
     lengths = {name: len(name) + len(str(value)) for name, value in attributes.items()}
     excess = sum(lengths.values()) - MAX_ATTRIBUTES_LENGTH
     if excess <= 0:

@@ -1,12 +1,13 @@
 """A compact record of the parts of an HTTP request that cannot be reconstructed later.
 
-An example is `1766665406 PUT X-Team Authorization`. It never contains the value of a custom header.
+The summary `1766665406 PUT X-Team Authorization` holds the signed timestamp, the method and the names of two
+custom headers. A summary never contains the value of a custom header.
 """
 
 from collections.abc import Iterable
 from typing import Final, NamedTuple
 
-# Header names cannot contain this character.
+# This character precedes the trace context. It is unambiguous because header names cannot contain it.
 _TRACE_PREFIX: Final = "="
 
 

@@ -10,6 +10,7 @@ from datetime import UTC, datetime, timedelta
 from .policies import Policy
 from .states import AttemptResult
 
+# The response header in which a receiver gives an instruction, followed by the two possible instructions.
 CONTROL_HEADER = "webhook-delivery"
 ABORT = "abort-message"
 DISABLE = "disable"
@@ -20,7 +21,8 @@ BLOCKED_URL_ERRORS = frozenset({"ssrf_blocked", "invalid_url"})
 PERMANENT_ERRORS = frozenset(
     {"event_unavailable", "endpoint_disabled", "endpoint_deleted", "payload_too_large", "refused"}
 )
-# These errors do not reflect the receiver's health.
+# These errors do not count toward the endpoint's health, because they do not show that the receiver is
+# unhealthy.
 INTERNAL_ERRORS = PERMANENT_ERRORS | {"secret_unavailable", "worker_lost", "internal_error"}
 _ERROR_BY_STATUS_CLASS = {2: "", 3: "redirect", 4: "status_4xx", 5: "status_5xx"}
 
@@ -47,9 +49,9 @@ class Verdict(enum.Enum):
 def classify_result(result: AttemptResult, policy: Policy) -> Verdict:
     """Classify ``result`` as a success, a retryable failure or a permanent failure.
 
-    ``policy.retried`` applies to HTTP statuses and ``policy.retry_refused`` to blocked addresses. An abort by
-    the receiver is permanent. Timeouts, resets, DNS and TLS errors, and invalid responses are retried under
-    every policy.
+    An HTTP error status is retried if it is in ``policy.retried``. A blocked address or an invalid URL is
+    retried if ``policy.retry_refused`` is set. Timeouts, resets, DNS and TLS errors, and invalid responses
+    are retried under every policy. A failure is permanent if the receiver responded with ``abort-message``.
     """
     if result.ok:
         return Verdict.SUCCESS
@@ -82,11 +84,14 @@ ROUNDING_THRESHOLD_SECONDS = 30.0
 
 
 def get_retry_delay(policy: Policy, step: int, jitter: float) -> float | None:
-    """Return the seconds to wait after the failed attempt at ``step``, or ``None`` after the last one.
+    """Return the seconds to wait after the failed attempt at ``step``, or ``None`` after the last attempt.
 
-    ``step`` is 0 for the first attempt. ``jitter``, in [0, 1), selects a delay within ±``policy.jitter`` of
-    the nominal one. Delays of 30 seconds or more are rounded to whole seconds. Jitter never raises a delay
-    above ``policy.max_wait`` or lowers it below one second, but the nominal delay can be outside that range.
+    ``step`` is 0 for the first attempt. The nominal delay is ``policy.waits[step]``. ``jitter``, in [0, 1),
+    selects a delay within ±``policy.jitter`` of the nominal delay. If the nominal delay is 30 seconds or
+    more, the result is rounded to whole seconds.
+
+    Jitter never raises a delay above ``policy.max_wait`` or lowers it below one second. These limits do not
+    apply to the nominal delay itself.
     """
     if step < 0:
         raise ValueError("step must not be negative")
@@ -111,8 +116,12 @@ def backoff(elapsed: float, *, minimum: float, maximum: float) -> float:
 def compute_jitter(policy: Policy, *, delivery: str, step: int, chance: float) -> float:
     """Return the jitter, in [0, 1), for a delivery's retry delay after ``step``.
 
-    Random jitter returns ``chance``. Per-delivery jitter uses 53 bits of a SHA-256 of the ID and the step, so
-    it is uniform and the same on every machine. Without jitter, the result is 0.5, the nominal delay.
+    The result depends on the policy's ``jitter_kind``:
+
+    - ``random``: The result is ``chance``, a random number that the caller supplies.
+    - ``delivery``: The result comes from 53 bits of a SHA-256 of the delivery's ID (``delivery``) and the
+      step, so it is uniformly distributed and the same on every machine.
+    - ``none``: The result is 0.5, which selects the nominal delay.
     """
     if policy.jitter_kind == "random":
         return chance
@@ -171,24 +180,25 @@ def _parse_http_date(text: str, now: datetime) -> datetime | None:
         return None
 
 
-def _expand_year(two_digits: int, rest: tuple[int, ...], now: datetime) -> int:
+def _expand_year(two_digits: int, date_and_time: tuple[int, ...], now: datetime) -> int:
     """Expand a two-digit year to the latest year at most 50 years after ``now`` (RFC 9110 §5.6.7)."""
-    horizon = (now.year + 50, *now.timetuple()[1:6])
+    latest_allowed = (now.year + 50, *now.timetuple()[1:6])
     century = now.year - now.year % 100
     years = (century + 100 + two_digits, century + two_digits, century - 100 + two_digits)
-    return next(year for year in years if (year, *rest) <= horizon)
+    return next(year for year in years if (year, *date_and_time) <= latest_allowed)
 
 
-# The start and end of a period on hold, as Unix timestamps.
+# The start and end of a period that does not count toward the retry window, such as a pause. Both are Unix
+# timestamps.
 Span = Sequence[float]
 MAX_HOLD_SPANS = 20
 
 
 def add_hold_span(spans: Iterable[Span] | None, begin: datetime, end: datetime) -> list[list[float]]:
-    """Return the spans with a new one added, sorted by start time.
+    """Return the spans with the period from ``begin`` to ``end`` added, sorted by start time.
 
-    If there are too many, the two oldest are merged, including the gap between them. This can only extend a
-    retry window, so no delivery fails early.
+    If there are more than ``MAX_HOLD_SPANS``, the two oldest spans are merged, including the gap between
+    them. Merging can only extend a retry window, so it never makes a delivery finish early.
     """
     result = sorted([*map(list, spans or ()), [begin.timestamp(), end.timestamp()]])
     while len(result) > MAX_HOLD_SPANS:
@@ -197,7 +207,7 @@ def add_hold_span(spans: Iterable[Span] | None, begin: datetime, end: datetime) 
 
 
 def count_held_seconds(spans: Iterable[Span], since: float) -> float:
-    """Return the seconds spent on hold after `since`. Overlapping spans are counted once."""
+    """Return the seconds that the spans cover after `since`. Overlapping spans are counted once."""
     total, counted_until = 0.0, since
     for begin, end in sorted(map(tuple, spans)):
         total += max(0.0, end - max(begin, counted_until))

@@ -1,7 +1,11 @@
 """Find the changes to an event's JSON Schema that can break receivers.
 
-A change is breaking if it removes a declared property, or allows data that the old schema rejects.
-A change that cannot be shown to be safe, such as a different `pattern`, is reported too.
+A change is breaking if it removes a declared property, or allows data that the old schema rejects. A change
+that cannot be shown to be safe, such as a different `pattern`, is reported too.
+
+The new schema is split into variants, each of which has one JSON type and no alternatives. A check tests
+whether a part of the old schema accepts every value of one variant. Checks depend on the checks for their
+properties and items, so they form a graph, which has cycles if a schema is recursive.
 """
 
 import re
@@ -23,16 +27,21 @@ from .schema_variants import (
 )
 
 _MAX_CHECKS: Final = 500_000
-_OTHER_TYPE: Final = "may be of another type: "
-_OTHER_VALUES: Final = "may have other values than before"
-_STRUCTURAL: Final = frozenset(
+_NEW_TYPE_PROBLEM: Final = "may be of another type: "
+_NEW_VALUES_PROBLEM: Final = "allows values that the locked schema did not"
+# These keywords describe properties and items, which have their own comparison methods.
+_STRUCTURAL_KEYWORDS: Final = frozenset(
     {"properties", "required", "additionalProperties", "patternProperties", "items", "prefixItems"}
 )
-_MEANINGFUL: Final = CONSTRAINTS | {"$ref", *CHOICES}
+# The keywords that affect which values are valid, unlike annotations such as `description`.
+_VALIDATING_KEYWORDS: Final = CONSTRAINTS | {"$ref", *CHOICES}
 _NUMBER_BOUNDS: Final = ("minimum", "exclusiveMinimum", "maximum", "exclusiveMaximum")
 _SIZE_BOUNDS: Final = ("minLength", "maxLength", "minItems", "maxItems", "minProperties", "maxProperties")
 # Keywords that have a meaning only together.
-_GROUPS: Final = {"if": ("if", "then", "else"), "contains": ("contains", "minContains", "maxContains")}
+_KEYWORD_GROUPS: Final = {
+    "if": ("if", "then", "else"),
+    "contains": ("contains", "minContains", "maxContains"),
+}
 
 
 def find_breaking_changes(old: Schema, new: Schema) -> list[str]:
@@ -50,25 +59,29 @@ class _Check:
     parents: list["_Check"] = field(default_factory=list)
     # The untried branches of a union. Only one branch has to accept the variant.
     branches: Iterator["_Check"] | None = None
-    failed: bool = False
+    has_failed: bool = False
 
 
 class _Comparison:
-    """Compares each pair of subschemas once. A check passes until a problem propagates to it."""
+    """Compares each pair of subschemas once.
+
+    A check counts as passed unless it has a problem or depends on a check that has failed.
+    """
 
     def __init__(self, old: Schema, new: Schema) -> None:
         self.old, self.new = old, new
         self.checks: dict[tuple[int, Variant], _Check] = {}
         self.variants: dict[frozenset[int], list[Variant]] = {}
         self.pending: deque[tuple[_Check, Any, Variant]] = deque()
+        # The checks that have a problem or a failed child, and that `_propagate()` has not handled yet.
         self.failing: list[_Check] = []
-        self.shared: dict[tuple[str, frozenset[int]], Variant] = {}
+        self.interned_variants: dict[tuple[str, frozenset[int]], Variant] = {}
 
     def run(self) -> list[str]:
         if self._is_equivalent(self.old, self.new):
             return []
         root = _Check()
-        self._require(root, "", self.old, [self.new])
+        self._require_accepts(root, "", self.old, [self.new])
         while self.pending or self.failing:
             if len(self.checks) > _MAX_CHECKS:
                 return ["the schema has changed and has too many alternatives to compare"]
@@ -82,16 +95,18 @@ class _Comparison:
         return _describe_problems(root)
 
     def _propagate(self, check: _Check) -> None:
+        """Try the next branch if `check` is a union. Otherwise, mark it as failed and queue its parents."""
         if check.branches and (branch := next(check.branches, None)):
             self._link(check, "", branch)
-        elif not check.failed:
-            check.failed = True
+        elif not check.has_failed:
+            check.has_failed = True
             self.failing += check.parents
 
     def _link(self, parent: _Check, step: str, child: _Check) -> None:
+        """Make `parent` depend on `child`. `step` is the data path from the parent to the child."""
         parent.children.append((step, child))
         child.parents.append(parent)
-        if child.failed:
+        if child.has_failed:
             self.failing.append(parent)
 
     def _get_or_queue_check(self, old: Any, variant: Variant) -> _Check:
@@ -101,7 +116,7 @@ class _Comparison:
             self.pending.append((self.checks[key], old, variant))
         return self.checks[key]
 
-    def _split(self, schemas: Sequence[Any], root: Schema) -> list[Variant]:
+    def _get_variants(self, schemas: Sequence[Any], root: Schema) -> list[Variant]:
         key = frozenset(map(id, schemas))
         if key not in self.variants:
             self.variants[key] = [self._intern_variant(variant) for variant in split_variants(schemas, root)]
@@ -110,21 +125,22 @@ class _Comparison:
     def _intern_variant(self, variant: Variant) -> Variant:
         """Return one object for equal variants, so that all uses of a definition share their checks."""
         key = variant.type, frozenset(map(id, [*variant.parts, *variant.unexpanded]))
-        return self.shared.setdefault(key, variant)
+        return self.interned_variants.setdefault(key, variant)
 
-    def _require(self, check: _Check, step: str, old: Any, new: Sequence[Any]) -> None:
+    def _require_accepts(self, check: _Check, step: str, old: Any, new: Sequence[Any]) -> None:
         """Make `check` depend on `old` accepting every value that satisfies all schemas in `new`."""
         if old is True:
             return
-        variants = self._split(new, self.new)
+        variants = self._get_variants(new, self.new)
         for variant in variants:
             self._link(check, step, self._get_or_queue_check(old, variant))
-        # Authors often leave out `"type": "object"` next to `properties`.
+        # Authors often leave out `"type": "object"` next to `properties`, so the old schema accepts any type.
+        # If the new schema no longer allows an object, report the old properties as removed.
         if (
             old
             and "type" not in old
             and not _has_object(variants)
-            and _has_object(self._split([old], self.old))
+            and _has_object(self._get_variants([old], self.old))
         ):
             check.problems += [(f"{step}.{name}", "was removed") for name in old.get("properties", ())]
 
@@ -133,15 +149,15 @@ class _Comparison:
             check.problems += [] if old else [("", "was not allowed before")]
             return
         if not allows_type(old, new.type):
-            check.problems.append(("", _OTHER_TYPE + new.type))
+            check.problems.append(("", _NEW_TYPE_PROBLEM + new.type))
             return
         values = listed_values(old)
         if values is not None and (new.values is None or not new.values.keys() <= values.keys()):
-            check.problems.append(("", _OTHER_VALUES))
+            check.problems.append(("", _NEW_VALUES_PROBLEM))
         for keyword in (*KEYWORDS_BY_TYPE[new.type], "not", "if"):
             if (
                 keyword in old
-                and keyword not in _STRUCTURAL
+                and keyword not in _STRUCTURAL_KEYWORDS
                 and not self._satisfies_keyword(old, keyword, new)
             ):
                 check.problems.append(("", f"has a changed constraint: {keyword}"))
@@ -153,31 +169,36 @@ class _Comparison:
         self._compare_included(check, old, new)
 
     def _compare_included(self, check: _Check, old: Schema, new: Variant) -> None:
+        """Compare the variant with the schemas that `old` includes through `$ref`, `allOf` and unions."""
         referenced = [resolve(old["$ref"], self.old)] if "$ref" in old else []
         for part in (*referenced, *old.get("allOf", ())):
             self._link(check, "", self._get_or_queue_check(part, new))
         for branches in (old[keyword] for keyword in UNIONS if keyword in old):
             if any(self._is_equivalent({"anyOf": branches}, {"anyOf": other}) for other in new.unexpanded):
                 continue
-            fits_one = any(
+            fits_one_branch = any(
                 each.type == new.type
                 and new.values
                 and each.values
                 and new.values.keys() <= each.values.keys()
                 for branch in branches
-                for each in self._split([branch], self.old)
+                for each in self._get_variants([branch], self.old)
             )
-            for variant in [new] if fits_one else new.by_value:
-                union = _Check(branches=self._branch_checks(branches, variant))
+            # Unless one branch lists all of the variant's values, each value may match a different branch.
+            for variant in [new] if fits_one_branch else new.by_value:
+                union = _Check(branches=self._iter_branch_checks(branches, variant))
                 self._link(check, "", union)
                 self._propagate(union)
 
-    def _branch_checks(self, branches: Sequence[Any], new: Variant) -> Iterator[_Check]:
-        """Yield a check for each branch, the most similar first. Only that branch is reported."""
+    def _iter_branch_checks(self, branches: Sequence[Any], new: Variant) -> Iterator[_Check]:
+        """Yield a check for each branch of a union, starting with the branch most similar to `new`.
+
+        If all branches fail, only the problems of the first branch are reported.
+        """
 
         def similarity(branch: Any) -> int:
-            same_type = (each for each in self._split([branch], self.old) if each.type == new.type)
-            return max((_similarity(each, new) for each in same_type), default=-1)
+            same_type = (each for each in self._get_variants([branch], self.old) if each.type == new.type)
+            return max((_score_similarity(each, new) for each in same_type), default=-1)
 
         for branch in sorted(branches, key=similarity, reverse=True):
             yield self._get_or_queue_check(branch, new)
@@ -192,40 +213,43 @@ class _Comparison:
             if name in old.get("required", ()) and name not in required:
                 check.problems.append((f".{name}", "may be missing"))
             if name in declared:
-                self._require(check, f".{name}", declared[name], new.properties[name])
+                self._require_accepts(check, f".{name}", declared[name], new.properties[name])
 
     def _is_removed(self, old: Any, new: Sequence[Any] | None) -> bool:
         """Return whether a property is no longer declared, or can no longer have any value."""
-        return new is None or (not self._split(new, self.new) and bool(self._split([old], self.old)))
+        return new is None or (
+            not self._get_variants(new, self.new) and bool(self._get_variants([old], self.old))
+        )
 
     def _compare_extra_properties(self, check: _Check, old: Schema, new: Variant) -> None:
-        patterns, extra = old.get("patternProperties", {}), old.get("additionalProperties", True)
+        patterns, additional_schema = old.get("patternProperties", {}), old.get("additionalProperties", True)
         new_patterns = [pattern for each in new.get_all("patternProperties") for pattern in each]
         for pattern in dict.fromkeys([*patterns, *new_patterns]):
             schemas = [
                 part.get("patternProperties", {}).get(pattern, part.get("additionalProperties", True))
                 for part in new.parts
             ]
-            self._require(check, ".*", patterns.get(pattern, extra), schemas)
-        self._require(check, ".*", extra, new.get_all("additionalProperties"))
-        if extra is True and "unevaluatedProperties" not in old and not patterns:
+            self._require_accepts(check, ".*", patterns.get(pattern, additional_schema), schemas)
+        self._require_accepts(check, ".*", additional_schema, new.get_all("additionalProperties"))
+        if additional_schema is True and "unevaluatedProperties" not in old and not patterns:
             return
         declared = set(old.get("properties", ()))
         if "additionalProperties" not in old:
-            extra = old.get("unevaluatedProperties", True)
-            declared.update(*(each.properties for each in self._split([old], self.old)))
+            additional_schema = old.get("unevaluatedProperties", True)
+            declared.update(*(each.properties for each in self._get_variants([old], self.old)))
         for name in (name for name in new.properties if name not in declared):
-            schemas = [schema for part in new.parts for schema in _property_schemas(part, name)]
-            for schema in _property_schemas(
-                {"patternProperties": patterns, "additionalProperties": extra}, name
+            schemas = [schema for part in new.parts for schema in _get_property_schemas(part, name)]
+            for schema in _get_property_schemas(
+                {"patternProperties": patterns, "additionalProperties": additional_schema}, name
             ):
-                self._require(check, f".{name}", schema, schemas)
+                self._require_accepts(check, f".{name}", schema, schemas)
 
     def _compare_items(self, check: _Check, old: Schema, new: Variant) -> None:
-        fixed = max(len(part.get("prefixItems", ())) for part in (old, *new.parts))
-        for index in range(int(min([fixed + 1, *new.get_all("maxItems")]))):
-            step = f"[{index}]" if index < fixed else "[]"
-            self._require(
+        prefix_length = max(len(part.get("prefixItems", ())) for part in (old, *new.parts))
+        # Compare each position in `prefixItems`, and one more position that stands for all remaining items.
+        for index in range(int(min([prefix_length + 1, *new.get_all("maxItems")]))):
+            step = f"[{index}]" if index < prefix_length else "[]"
+            self._require_accepts(
                 check,
                 step,
                 _get_item_schema(old, index),
@@ -238,7 +262,7 @@ class _Comparison:
             return True
 
         def select(schema: Schema) -> Schema:
-            return {name: schema[name] for name in _GROUPS.get(keyword, [keyword]) if name in schema}
+            return {name: schema[name] for name in _KEYWORD_GROUPS.get(keyword, [keyword]) if name in schema}
 
         return any(self._is_equivalent(select(old), select(part)) for part in new.parts)
 
@@ -270,7 +294,7 @@ def _build_outline(schema: Any, root: Schema) -> tuple[Any, list[Any]]:
     """Return a schema's constraints with None for each subschema, and the subschemas in sorted order."""
     if not isinstance(schema, Mapping):
         return {} if schema is True else schema, []
-    ordered = {keyword: schema[keyword] for keyword in sorted(_MEANINGFUL.intersection(schema))}
+    ordered = {keyword: schema[keyword] for keyword in sorted(_VALIDATING_KEYWORDS.intersection(schema))}
     for keyword in SCHEMA_MAPS.intersection(ordered):
         ordered[keyword] = dict(sorted(ordered[keyword].items()))
     children: list[Any] = []
@@ -283,14 +307,17 @@ def _build_outline(schema: Any, root: Schema) -> tuple[Any, list[Any]]:
     return outline, children
 
 
-def _similarity(old: Variant, new: Variant) -> int:
-    """Count the shared values and properties. An identical property, such as a tag, counts twice."""
+def _score_similarity(old: Variant, new: Variant) -> int:
+    """Count the values and properties that two variants share.
+
+    A property that has the same schema in both variants, such as the tag of a union, counts twice.
+    """
     names = old.properties.keys() & new.properties.keys()
     values = (old.values or {}).keys() & (new.values or {}).keys()
     return len(values) + sum(1 + (old.properties[name] == new.properties[name]) for name in names)
 
 
-def _property_schemas(schema: Schema, name: str) -> list[Any]:
+def _get_property_schemas(schema: Schema, name: str) -> list[Any]:
     """Return the subschemas that apply to a property."""
     found = [
         child for pattern, child in schema.get("patternProperties", {}).items() if _matches(pattern, name)
@@ -313,10 +340,10 @@ def _matches(pattern: str, text: str) -> bool:
 
 
 def _implies(new: Variant, keyword: str, limit: Any) -> bool:
-    """Return whether the variant's values or stricter limits guarantee a keyword."""
+    """Return whether the variant's listed values or its own limits guarantee `keyword: limit`."""
     values = list((new.values or {}).values())
     if keyword in _NUMBER_BOUNDS:
-        return _within_bound(new, keyword, limit, values)
+        return _is_within_bound(new, keyword, limit, values)
     if keyword in _SIZE_BOUNDS:
         sizes = [len(value) for value in values]
         if keyword.startswith("min"):
@@ -331,20 +358,21 @@ def _implies(new: Variant, keyword: str, limit: Any) -> bool:
     return keyword == "uniqueItems" and not limit
 
 
-def _within_bound(new: Variant, keyword: str, limit: float, values: Sequence[float]) -> bool:
+def _is_within_bound(new: Variant, keyword: str, limit: float, values: Sequence[float]) -> bool:
     is_lower = keyword in _NUMBER_BOUNDS[:2]
     inclusive, exclusive = _NUMBER_BOUNDS[:2] if is_lower else _NUMBER_BOUNDS[2:]
 
-    def strictness(name: str, value: float) -> tuple[float, bool]:
+    def get_strictness(name: str, value: float) -> tuple[float, bool]:
+        """Return a sort key for a bound, which is greater for a stricter bound."""
         value = value if is_lower else -value
         if new.type == "integer":
             return floor(value) + 1 if name == exclusive else -floor(-value), False
         return value, name == exclusive
 
-    bounds = [strictness(name, value) for name in (inclusive, exclusive) for value in new.get_all(name)]
+    bounds = [get_strictness(name, value) for name in (inclusive, exclusive) for value in new.get_all(name)]
     if values:
-        bounds.append(min(strictness(inclusive, value) for value in values))
-    return any(bound >= strictness(keyword, limit) for bound in bounds)
+        bounds.append(min(get_strictness(inclusive, value) for value in values))
+    return any(bound >= get_strictness(keyword, limit) for bound in bounds)
 
 
 def _describe_problems(root: _Check) -> list[str]:
@@ -356,9 +384,9 @@ def _describe_problems(root: _Check) -> list[str]:
             continue
         seen.add(check)
         for step, problem in check.problems:
-            text, marker, type_name = problem.partition(_OTHER_TYPE)
-            where = (path + step).removeprefix(".") or "the data"
-            sentences.setdefault(f"{where} {text}{marker}", set()).add(type_name)
+            text, marker, type_name = problem.partition(_NEW_TYPE_PROBLEM)
+            location = (path + step).removeprefix(".") or "the data"
+            sentences.setdefault(f"{location} {text}{marker}", set()).add(type_name)
         children = check.children[:1] if check.branches else check.children
-        pending += [(path + step, child) for step, child in children if child.failed]
+        pending += [(path + step, child) for step, child in children if child.has_failed]
     return [sentence + ", ".join(sorted(types)) for sentence, types in sentences.items()]

@@ -22,6 +22,7 @@ ANNOTATIONS: Final = frozenset(
     {"title", "description", "examples", "default", "deprecated", "readOnly", "writeOnly", "$comment"}
 )
 
+# The keywords whose value is an object of subschemas, a list of subschemas or a single subschema.
 SCHEMA_MAPS: Final = frozenset({"properties", "patternProperties", "dependentSchemas", "dependencies"})
 _SCHEMA_LISTS: Final = frozenset({*CHOICES, "prefixItems"})
 _SINGLE_SCHEMAS: Final = frozenset(
@@ -30,11 +31,22 @@ _SINGLE_SCHEMAS: Final = frozenset(
 )
 _APPLICATORS: Final = SCHEMA_MAPS | _SCHEMA_LISTS | _SINGLE_SCHEMAS
 # The values of these keywords are data, in which "$ref" is an ordinary key.
-_DATA: Final = frozenset({"const", "enum", "default", "examples", "example", "required", "dependentRequired"})
-_REFERENCES: Final = ("$ref", "$dynamicRef")
+_DATA_KEYWORDS: Final = frozenset(
+    {"const", "enum", "default", "examples", "example", "required", "dependentRequired"}
+)
+_REFERENCE_KEYWORDS: Final = ("$ref", "$dynamicRef")
 # These keywords identify or point to locations, which normalization changes.
-_LOCATORS: Final = frozenset(
-    {*_REFERENCES, "$defs", "definitions", "$id", "$schema", "$anchor", "$dynamicAnchor", "discriminator"}
+_LOCATION_KEYWORDS: Final = frozenset(
+    {
+        *_REFERENCE_KEYWORDS,
+        "$defs",
+        "definitions",
+        "$id",
+        "$schema",
+        "$anchor",
+        "$dynamicAnchor",
+        "discriminator",
+    }
 )
 _MAX_INLINE_DEPTH: Final = 12
 
@@ -72,7 +84,7 @@ def resolve(reference: str, root: Schema) -> Any:
 
 
 def alternatives(schema: Any, root: Schema, keywords: tuple[str, ...] = CHOICES) -> Iterator[Schema]:
-    """Yield `schema` and, once each, the schemas that it includes through `$ref` and `keywords`."""
+    """Yield `schema` and each schema that it includes through `$ref` and `keywords`, without duplicates."""
     pending, seen = [schema], set()
     while pending:
         current = pending.pop()
@@ -118,7 +130,7 @@ def normalize(schema: Schema, *, strict: bool = False) -> dict[str, Any]:
         if not isinstance(node, Mapping):
             return node
         result = map_subschemas({key: node[key] for key in node if _is_kept(key, node[key])}, convert_child)
-        for keyword in _REFERENCES:
+        for keyword in _REFERENCE_KEYWORDS:
             if link := links.get((id(node), keyword)):
                 pointer = {"$ref": locations[id(link[1])]}
                 result |= {"allOf": [*result.get("allOf", ()), pointer]} if "$ref" in result else pointer
@@ -144,7 +156,7 @@ def _find_links(schema: Schema, *, strict: bool) -> dict[tuple[int, str], tuple[
         if not isinstance(node, Mapping) or id(node) in seen:
             continue
         seen.add(id(node))
-        for keyword in (keyword for keyword in _REFERENCES if keyword in node):
+        for keyword in (keyword for keyword in _REFERENCE_KEYWORDS if keyword in node):
             try:
                 target = resolver.lookup(node[keyword])
             except Unresolvable:
@@ -162,11 +174,13 @@ def _find_links(schema: Schema, *, strict: bool) -> dict[tuple[int, str], tuple[
 
 
 def _is_kept(keyword: str, value: Any) -> bool:
-    if keyword in _LOCATORS:
+    """Return whether normalization keeps a keyword."""
+    if keyword in _LOCATION_KEYWORDS:
         return False
-    if keyword in _APPLICATORS or keyword in _DATA or not isinstance(value, dict | list):
+    if keyword in _APPLICATORS or keyword in _DATA_KEYWORDS or not isinstance(value, dict | list):
         return True
-    # References inside an extension keyword would no longer have a target.
+    # An extension keyword that contains a reference is dropped, because the reference would no longer have a
+    # target.
     return '"$ref":' not in json.dumps(value)
 
 
@@ -208,9 +222,9 @@ def count_references(root: Schema) -> Counter[str]:
 
 
 def inline_single_uses(root: Schema) -> dict[str, Any]:
-    """Inline the definitions that a normalized schema uses only once, which never makes it larger."""
+    """Inline the definitions that a normalized schema uses only once. The schema never becomes larger."""
     counts = count_references(root)
-    kept: list[str] = []
+    kept_references: list[str] = []
     seen = {ROOT}
 
     def convert(node: Any, depth: int = 0) -> Any:
@@ -224,12 +238,14 @@ def inline_single_uses(root: Schema) -> dict[str, Any]:
             can_merge = isinstance(target, Mapping) and siblings.keys() <= ANNOTATIONS
             if counts[reference] == 1 and can_merge and depth < _MAX_INLINE_DEPTH:
                 return convert(target, depth + 1) | siblings
-            kept.append(reference)
+            kept_references.append(reference)
         return map_subschemas(node, lambda child: convert(child, depth + 1))
 
     result = convert(root)
-    # Converting a definition can append further references to `kept`.
-    return with_definitions(result, {each.removeprefix(DEFS): convert(resolve(each, root)) for each in kept})
+    # Converting a definition can append further references to `kept_references` during this loop.
+    return with_definitions(
+        result, {each.removeprefix(DEFS): convert(resolve(each, root)) for each in kept_references}
+    )
 
 
 def embed(root: Schema, prefix: str, components: dict[str, Any]) -> Any:
@@ -246,7 +262,7 @@ def embed(root: Schema, prefix: str, components: dict[str, Any]) -> Any:
     def convert(node: Any) -> Any:
         if not isinstance(node, Mapping):
             return node
-        result = map_subschemas({key: node[key] for key in node if key not in _LOCATORS}, convert)
+        result = map_subschemas({key: node[key] for key in node if key not in _LOCATION_KEYWORDS}, convert)
         if "$ref" in node:
             result["$ref"] = f"#/components/schemas/{names[node['$ref']]}"
         return result
@@ -259,7 +275,7 @@ def embed(root: Schema, prefix: str, components: dict[str, Any]) -> Any:
 
 
 def _as_object(schema: Any) -> Any:
-    """Spell out a boolean schema, because code generators expect each component to be an object."""
+    """Convert a boolean schema to an object, because code generators expect components to be objects."""
     if isinstance(schema, bool):
         return {} if schema else {"not": {}}
     return schema

@@ -38,20 +38,20 @@ _TYPE_NAMES: Final = {
     list: "array",
     dict: "object",
 }
-# An `allOf` of n unions has exponentially many variants, so expansion has a budget.
-# Each step costs the number of unions that apply together.
+# An `allOf` of n unions has exponentially many variants, so expansion stops at this total cost. Expanding one
+# union adds the number of unions that are still unexpanded at that point.
 _MAX_EXPANSION_COST: Final = 500
 
 
 @dataclass(eq=False)
 class Variant:
-    """The values of one type that satisfy all of `parts`."""
+    """The values of one JSON type that satisfy all of the schemas in `parts`."""
 
     type: str
     parts: Sequence[Schema]
-    # The allowed values by their JSON text, or None if the schema does not list them.
+    # The allowed values, keyed by their JSON text. None if the schema has no `const` or `enum`.
     values: Mapping[str, Any] | None
-    # The branches of each further union that applies but was not expanded.
+    # The branches of each union that also applies, but was not expanded because of `_MAX_EXPANSION_COST`.
     unexpanded: Sequence[Sequence[Any]]
 
     def get_all(self, keyword: str) -> list[Any]:
@@ -85,7 +85,9 @@ def split_variants(schemas: Sequence[Any], root: Schema) -> list[Variant]:
         if any(_includes_false(each, root) for each in included):
             continue
         parts = parts | {id(each): each for each in included if not CONSTRAINTS.isdisjoint(each)}
-        unions = unions | {id(each[word]): each[word] for each in included for word in UNIONS if word in each}
+        unions = unions | {
+            id(each[keyword]): each[keyword] for each in included for keyword in UNIONS if keyword in each
+        }
         state = frozenset([*parts, *unions])
         if state in seen:
             continue
@@ -105,18 +107,20 @@ def _includes_false(schema: Schema, root: Schema) -> bool:
 
 def _split_by_type(parts: Sequence[Schema], unexpanded: Sequence[Any]) -> Iterator[Variant]:
     listed = [values for part in parts if (values := listed_values(part)) is not None]
-    for name in KEYWORDS_BY_TYPE:
-        if not all(allows_type(part, name) for part in parts):
+    for type_name in KEYWORDS_BY_TYPE:
+        if not all(allows_type(part, type_name) for part in parts):
             continue
-        sources = listed or ([_index_by_json([None, True, False])] if name in ("null", "boolean") else [])
-        if not sources:
-            yield Variant(name, parts, None, unexpanded)
+        value_sets = listed or (
+            [_index_by_json([None, True, False])] if type_name in ("null", "boolean") else []
+        )
+        if not value_sets:
+            yield Variant(type_name, parts, None, unexpanded)
         elif values := {
             text: value
-            for text, value in sources[0].items()
-            if get_json_type(value) == name and all(text in other for other in sources)
+            for text, value in value_sets[0].items()
+            if get_json_type(value) == type_name and all(text in value_set for value_set in value_sets)
         }:
-            yield Variant(name, parts, values, unexpanded)
+            yield Variant(type_name, parts, values, unexpanded)
 
 
 def get_json_type(value: Any) -> str:
@@ -124,10 +128,10 @@ def get_json_type(value: Any) -> str:
     return _TYPE_NAMES[type(value)]
 
 
-def allows_type(schema: Schema, name: str) -> bool:
+def allows_type(schema: Schema, type_name: str) -> bool:
     """Return whether the `type` keyword of a schema allows a type."""
     declared = declared_types(schema)
-    return not declared or name in declared or (name == "integer" and "number" in declared)
+    return not declared or type_name in declared or (type_name == "integer" and "number" in declared)
 
 
 def listed_values(schema: Schema) -> dict[str, Any] | None:
@@ -137,6 +141,6 @@ def listed_values(schema: Schema) -> dict[str, Any] | None:
 
 
 def _index_by_json(values: Sequence[Any]) -> dict[str, Any]:
-    """Key values as JSON Schema compares them: 1.0 equals 1, but true does not."""
-    plain = (int(each) if isinstance(each, float) and each.is_integer() else each for each in values)
-    return {json.dumps(value, sort_keys=True): value for value in plain}
+    """Index values by their JSON text. As in JSON Schema, 1.0 equals 1, but true does not equal 1."""
+    normalized = (int(each) if isinstance(each, float) and each.is_integer() else each for each in values)
+    return {json.dumps(value, sort_keys=True): value for value in normalized}

@@ -8,12 +8,16 @@ from .trimming import trim
 
 MAX_SEARCH_LENGTH: Final = 256
 MAX_SEARCH_WORDS: Final = 6
-# A list of event types, such as "order.paid, bill.*", is one word.
+# Matches the whitespace in a list of event types such as "order.paid, bill.*", which must stay one search
+# word.
 _TYPE_LIST_GAP: Final = re.compile(r"(\.[\w*-]+,)\s+(?=[\w-]+\.)")
 
 
 def split_words(text: str) -> list[str]:
-    """Split a search into words, without the punctuation around them. Excess words form one final phrase."""
+    """Split a search into words, without the punctuation around them.
+
+    The result has at most `MAX_SEARCH_WORDS` items. The last item holds all of the remaining text.
+    """
     parts = _TYPE_LIST_GAP.sub(r"\1", text[:MAX_SEARCH_LENGTH]).split(None, MAX_SEARCH_WORDS - 1)
     words = (trim(word).strip("\"'“”„`,;()").removeprefix("#") for word in parts)
     return list(dict.fromkeys(filter(None, words)))

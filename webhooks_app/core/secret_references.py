@@ -1,7 +1,8 @@
 """The syntax and the scope of secret references, such as `${vault://billing/api-key}`.
 
-A reference is encrypted and stored in place of the secret, behind a marker that no literal secret can
-contain. A stored password that only looks like a reference therefore remains a password.
+A secret reference names a secret in an external secret store. The reference is encrypted and stored in place
+of the secret. It is prefixed with `MARKER`, which no literal secret can contain, so a stored password that
+only looks like a reference remains a password.
 """
 
 import re
@@ -19,7 +20,7 @@ MAX_REFERENCE_LENGTH: Final = 200
 _SEGMENT: Final = "[A-Za-z0-9_][A-Za-z0-9_.-]*"
 PATTERN: Final = rf"\$\{{([a-z][a-z0-9+.-]*)://({_SEGMENT}(?:/{_SEGMENT})*)\}}"
 _REFERENCE: Final = re.compile(PATTERN)
-_START: Final = re.compile(r"\$\{\s*[A-Za-z][A-Za-z0-9+.-]*://")
+_REFERENCE_START: Final = re.compile(r"\$\{\s*[A-Za-z][A-Za-z0-9+.-]*://")
 
 
 class SecretScope(NamedTuple):
@@ -68,7 +69,10 @@ class SecretReference:
 
 
 def _escape(owner_id: str) -> str:
-    """Encode an ID as one path segment. Escapes start with `=`, because an HTTP server would decode `%`."""
+    """Encode an ID as one path segment.
+
+    Escapes start with `=` instead of `%`, because the secret store's HTTP server would decode `%` escapes.
+    """
     return quote(owner_id, safe="").replace(".", "%2E").replace("~", "%7E").replace("%", "=")
 
 
@@ -86,7 +90,7 @@ class ReferencedKey:
 
 def contains_reference(value: object) -> TypeGuard[str]:
     """Return whether user input is meant as a reference, even if it is malformed."""
-    return isinstance(value, str) and _START.search(value) is not None
+    return isinstance(value, str) and _REFERENCE_START.search(value) is not None
 
 
 def mark_reference(path: str, value: str, *, allow_prefix: bool = False) -> str:

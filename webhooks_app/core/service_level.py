@@ -1,4 +1,7 @@
-"""The buckets of the delivery latency histogram, and the event classes that label it."""
+"""The buckets of the delivery latency histogram, and the event classes that label it.
+
+An event class is a named group of event types, which the EVENT_CLASSES setting defines.
+"""
 
 import re
 from collections.abc import Mapping

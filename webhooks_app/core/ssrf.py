@@ -27,6 +27,7 @@ from .texts import say
 
 Network = IPv4Network | IPv6Network
 Address = IPv4Address | IPv6Address
+# A violation of these rules has the error code "ssrf_blocked". The other rules default to "invalid_url".
 _SSRF_RULES = frozenset({"R6", "R8", "R9", "R10", "R11", "R12"})
 
 
@@ -40,7 +41,7 @@ class Refused(Exception):
         message: An explanation for the endpoint's owner.
         code: The attempt's error code, "ssrf_blocked" or "invalid_url".
         setting: The setting that could allow the URL, or "" if there is none.
-        seed_host: The host whose address is blocked, if the URL lists several.
+        seed_host: The host whose address is blocked, if the URL lists several hosts of a broker cluster.
     """
 
     seed_host = ""
@@ -125,7 +126,7 @@ _PATH = re.compile(
 )
 _ENCODED_CONTROL = re.compile(r"%(?:[01][0-9A-Fa-f]|7[Ff])")
 _NOT_IN_HOST = re.compile(r"[^a-z0-9.-]")
-_LABEL = re.compile(r"[a-z0-9](?:[a-z0-9-]{0,61}[a-z0-9])?")
+_DNS_LABEL = re.compile(r"[a-z0-9](?:[a-z0-9-]{0,61}[a-z0-9])?")
 _IP_LITERAL = re.compile(r"\[.*|(?:.*\.)?(?:[0-9]+|0x[0-9a-f]*)\.?")
 
 
@@ -142,7 +143,7 @@ class Target:
 
     @property
     def seeds(self) -> "tuple[Target, ...]":
-        """One target for each host in the URL."""
+        """One target for each host in the URL. A broker client uses these seed hosts to reach a cluster."""
         if not self.other_hosts:
             return (self,)
         hosts = ((self.host, self.port), *self.other_hosts)
@@ -167,8 +168,8 @@ class Target:
     def url(self) -> str:
         """The URL rebuilt from its parts, without a default port."""
         port = "" if self.port == _DEFAULT_PORTS.get(self.scheme) else f":{self.port}"
-        others = "".join(f",{host}:{number}" for host, number in self.other_hosts)
-        return f"{self.scheme}://{self.host}{port}{others}{self.path}"
+        other_hosts = "".join(f",{host}:{number}" for host, number in self.other_hosts)
+        return f"{self.scheme}://{self.host}{port}{other_hosts}{self.path}"
 
 
 def check_url(url: str, rules: Rules) -> Target:
@@ -193,8 +194,8 @@ def parse_url(url: str, rules: Rules) -> Target:
         raise Refused("R3", _explain_credentials(scheme))
     path = rest[len(authority) :]
     if rules.max_hosts > 1 and "," in authority:
-        (host, port), *others = _split_hosts(authority.lower(), scheme, rules)
-        return Target(scheme, host, port, _validate_path(path), tuple(others))
+        (host, port), *other_hosts = _split_hosts(authority.lower(), scheme, rules)
+        return Target(scheme, host, port, _validate_path(path), tuple(other_hosts))
     host, port = _split_authority(authority.lower(), scheme, rules)
     return Target(scheme, host, port, _validate_path(path))
 
@@ -237,7 +238,7 @@ def _explain_character(url: str, index: int) -> str:
         return _explain_path_character(character)
     if origin is not None and "@" in origin[0] and character != "\\":
         return _explain_credentials(origin[1].lower())
-    name = _character_name(character)
+    name = _describe_character(character)
     if origin is not None and character.isalnum():
         return say(
             "the host name contains {character}; write it in its punycode form (xn--…)", character=name
@@ -246,7 +247,7 @@ def _explain_character(url: str, index: int) -> str:
 
 
 def _explain_path_character(character: str) -> str:
-    name = _character_name(character)
+    name = _describe_character(character)
     if not character.isprintable():
         return say("the URL contains {character}; remove it", character=name)
     encoded = quote(character, safe="")
@@ -255,7 +256,7 @@ def _explain_path_character(character: str) -> str:
     )
 
 
-def _character_name(character: str) -> str:
+def _describe_character(character: str) -> str:
     if character.isprintable() and character != " ":
         return f'"{character}"'
     return f"U+{ord(character):04X} {unicodedata.name(character, '')}".rstrip()
@@ -268,6 +269,8 @@ def _split_scheme(url: str, rules: Rules) -> tuple[str, str]:
             "the URL must start with {schemes} and a host",
             schemes=" or ".join(f"{each}://" for each in rules.schemes),
         )
+        # DEV_RECEIVERS could allow http, and DESTINATIONS could allow any other scheme. No setting allows a
+        # URL without a scheme.
         setting = {"http": "DEV_RECEIVERS", "": ""}.get(match[1].lower() if match else "", "DESTINATIONS")
         raise Refused("R1", message, setting=setting)
     return match[1].lower(), url[match.end() :]
@@ -294,19 +297,19 @@ def _check_host(host: str) -> None:
     if _IP_LITERAL.fullmatch(host):
         raise Refused("R5", say("the host must be a name, not an IP address"), code="ssrf_blocked")
     if invalid := _NOT_IN_HOST.search(host):
-        name = _character_name(invalid[0])
+        name = _describe_character(invalid[0])
         raise Refused(
             "R5", say("the host must be a DNS name, which cannot contain {character}", character=name)
         )
     labels = host.split(".")
-    if not all(map(_LABEL.fullmatch, labels)) or not labels[-1][0].isalpha():
+    if not all(map(_DNS_LABEL.fullmatch, labels)) or not labels[-1][0].isalpha():
         raise Refused("R5", say("the host must be a DNS name: labels of letters, digits and inner hyphens"))
 
 
 def _validate_path(path: str) -> str:
-    valid = _PATH.match(path)
-    if rest := path[valid.end() if valid else 0 :]:
-        raise Refused("R2", _explain_path_character(rest[0]))
+    valid_prefix = _PATH.match(path)
+    if invalid_rest := path[valid_prefix.end() if valid_prefix else 0 :]:
+        raise Refused("R2", _explain_path_character(invalid_rest[0]))
     if control := _ENCODED_CONTROL.search(path):
         message = say("the URL contains the encoded control character {code}; remove it", code=control[0])
         raise Refused("R2", message)
@@ -336,6 +339,7 @@ def _suggest_setting(host: str, setting: str) -> str:
 
 
 def _is_listed(host: str, entries: tuple[str, ...]) -> bool:
+    """Return whether a host matches an entry. An entry that starts with a dot also matches subdomains."""
     for entry in entries:
         name = entry.lower().rstrip(".")
         if host == name.lstrip(".") or (name.startswith(".") and host.endswith(name)):
@@ -343,6 +347,8 @@ def _is_listed(host: str, entries: tuple[str, ...]) -> bool:
     return False
 
 
+# The network address and the netmask of each blocked range, as integers, and the reason for blocking the
+# range.
 Table = tuple[tuple[int, int, str], ...]
 
 
@@ -354,10 +360,10 @@ def _build_table(rows: Iterable[Row]) -> Table:
 MAX_CONNECT_ADDRESSES = 4
 # ALLOW_NETWORKS cannot override these reasons for blocking an address.
 _METADATA_REASON, _DENIED_REASON = "cloud metadata", "denied by the operator"
-_V4 = _build_table(BLOCKED_V4)
-_V6 = _build_table(BLOCKED_V6)
+_BLOCKED_V4_TABLE = _build_table(BLOCKED_V4)
+_BLOCKED_V6_TABLE = _build_table(BLOCKED_V6)
 _GLOBAL_V6 = IPv6Network(GLOBAL_V6)
-_METADATA = frozenset(ip_address(text) for text, _ in METADATA)
+_METADATA_ADDRESSES = frozenset(ip_address(text) for text, _ in METADATA)
 
 
 def check_addresses(addresses: Iterable[str], rules: Rules) -> list[str]:
@@ -374,7 +380,10 @@ def check_addresses(addresses: Iterable[str], rules: Rules) -> list[str]:
 
 
 def is_allowlisted(address: str, rules: Rules) -> bool:
-    """Return whether the address is in `allow_networks`, which can also allow this machine's addresses."""
+    """Return whether the address is in `allow_networks`.
+
+    Such an address is allowed even if it belongs to this machine.
+    """
     return _is_in_networks(ip_address(address), parse_networks(rules).allow)
 
 
@@ -396,28 +405,32 @@ def _check_address(address: Address, networks: Networks, rule: str) -> Address:
         setting = "" if reason in (_METADATA_REASON, _DENIED_REASON) else "ALLOW_NETWORKS"
         raise Refused(rule, f"the name resolves to a blocked address ({reason})", setting=setting)
     if _is_in_networks(address, networks.nat64):
+        # A NAT64 gateway forwards to the IPv4 address in the low 32 bits, so that address must be allowed
+        # too.
         _check_address(IPv4Address(int(address) & 0xFFFFFFFF), networks, rule)
     return address
 
 
 def _find_block_reason(address: Address, networks: Networks) -> str | None:
-    if address in _METADATA:
+    if address in _METADATA_ADDRESSES:
         return _METADATA_REASON
     if _is_in_networks(address, networks.deny):
         return _DENIED_REASON
     if _is_in_networks(address, networks.nat64):
-        return None
+        return None  # The caller checks the embedded IPv4 address.
     if _is_in_networks(address, networks.allow):
         return _find_embedded_metadata(address)
     return (
-        _find_in_table(int(address), _V4) if address.version == 4 else _find_ipv6_block_reason(int(address))
+        _find_in_table(int(address), _BLOCKED_V4_TABLE)
+        if address.version == 4
+        else _find_ipv6_block_reason(int(address))
     )
 
 
 def _find_ipv6_block_reason(value: int) -> str | None:
     if IPv6Address(value) not in _GLOBAL_V6:
         return "not global unicast"
-    return "ISATAP" if (value >> 32) & 0xFFFFFFFF in ISATAP else _find_in_table(value, _V6)
+    return "ISATAP" if (value >> 32) & 0xFFFFFFFF in ISATAP else _find_in_table(value, _BLOCKED_V6_TABLE)
 
 
 def _find_in_table(value: int, table: Table) -> str | None:
@@ -426,14 +439,18 @@ def _find_in_table(value: int, table: Table) -> str | None:
 
 def _find_embedded_metadata(address: Address) -> str | None:
     """Return a reason to block an IPv6 address that reaches cloud metadata through NAT64 or a tunnel."""
-    hidden = address.version == 6 and any(
-        IPv4Address(v) in _METADATA for v in _extract_ipv4_addresses(int(address))
+    embeds_metadata = address.version == 6 and any(
+        IPv4Address(embedded) in _METADATA_ADDRESSES for embedded in _extract_ipv4_addresses(int(address))
     )
-    return _METADATA_REASON if hidden else None
+    return _METADATA_REASON if embeds_metadata else None
 
 
 def _extract_ipv4_addresses(value: int) -> tuple[int, ...]:
-    """Return the possible embedded IPv4 addresses: low bits, Teredo (RFC 4380), 6to4 and RFC 6052 /48."""
+    """Return the IPv4 addresses that an IPv6 address could embed.
+
+    They are, in order: the low 32 bits, the inverted low 32 bits (Teredo, RFC 4380), the 6to4 address, and
+    the address after a NAT64 /48 prefix (RFC 6052).
+    """
     low = value & 0xFFFFFFFF
     six_to_four = (value >> 80) & 0xFFFFFFFF
     nat64_48 = ((value >> 64) & 0xFFFF) << 16 | (value >> 40) & 0xFFFF
@@ -445,9 +462,10 @@ def _is_in_networks(address: Address, networks: tuple[Network, ...]) -> bool:
 
 
 def _interleave_families(addresses: list[Address]) -> list[Address]:
-    rank: dict[int, int] = {}
-    order = []
+    """Alternate between IPv4 and IPv6 addresses, and keep the order within each family."""
+    rank_by_version: dict[int, int] = {}
+    ranked = []
     for index, address in enumerate(addresses):
-        rank[address.version] = rank.get(address.version, -1) + 1
-        order.append((rank[address.version], index, address))
-    return [address for _, _, address in sorted(order, key=lambda row: row[:2])]
+        rank_by_version[address.version] = rank_by_version.get(address.version, -1) + 1
+        ranked.append((rank_by_version[address.version], index, address))
+    return [address for _, _, address in sorted(ranked, key=lambda row: row[:2])]

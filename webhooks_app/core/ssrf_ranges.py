@@ -6,6 +6,7 @@ registry of special-use domain names (RFC 6761), and the cloud providers' metada
 IPv4-compatible and multicast addresses pass.
 """
 
+# A network or an address, and the reason why it is blocked.
 Row = tuple[str, str]
 
 # Blocked IPv4 ranges.

@@ -11,7 +11,7 @@ from typing import Final
 
 # The maximum difference between the signed timestamp and the clock, as in the official libraries.
 TOLERANCE_SECONDS: Final = 300
-# Further signatures in a header are ignored.
+# Only this many signatures in a header are checked. The rest are ignored.
 MAX_SIGNATURES: Final = 50
 
 

@@ -27,6 +27,7 @@ DEAD_LETTERED = State.DEAD_LETTERED
 CANCELLED = State.CANCELLED
 
 FINAL_STATES: frozenset[State] = frozenset(State) - {PENDING}
+# The states of a delivery that finished without success.
 UNDELIVERED_STATES: frozenset[State] = FINAL_STATES - {DELIVERED}
 
 ERRORS: frozenset[str] = frozenset(
@@ -54,7 +55,8 @@ ERRORS: frozenset[str] = frozenset(
         "internal_error",
         "receipt_missing",
         "receipt_mismatch",
-        # Broker errors. The first two require a configuration change, and `refused` applies to one event.
+        # Broker errors. `unauthorized` and `target_missing` require a configuration change. `refused` means
+        # that the broker rejected one event.
         "unauthorized",
         "target_missing",
         "throttled",

@@ -1,6 +1,6 @@
 """Lenient readers for JSON columns that may have been edited manually. Malformed values are ignored.
 
-The delivery pipeline is stricter: an endpoint with malformed headers receives nothing until they are fixed.
+The delivery pipeline is stricter: an endpoint with malformed headers gets no requests until they are fixed.
 """
 
 from collections.abc import Mapping
@@ -60,7 +60,10 @@ def read_spans(value: object) -> list[list[float]]:
 
 
 def read_formats(value: object) -> list[dict[str, Any]]:
-    """Return the entries of a format history that have a start time and a known format."""
+    """Return the entries of a format history that have a start time and a known format.
+
+    An endpoint's format history lists the formats that it has used, each with the time from which it applied.
+    """
     entries = value if isinstance(value, list) else []
     return [_normalize_format(entry) for entry in entries if isinstance(entry, dict) and _is_format(entry)]
 
@@ -86,7 +89,8 @@ def _is_format(entry: Mapping[str, Any]) -> bool:
     since, source = entry.get("since"), entry.get("source", "")
     is_number = isinstance(since, int | float) and not isinstance(since, bool)
     name = entry.get("format")
-    # A custom format stays valid without its class, so that the endpoint is never sent another format.
+    # An entry for a custom format stays valid even if its class is no longer configured. If the entry were
+    # ignored, the endpoint would receive events in a different format.
     is_known = isinstance(name, str) and (name in FORMATS or entry.get("custom") is True)
     return is_number and isinstance(source, str) and is_known
 

@@ -24,15 +24,18 @@ Default = Callable[[Any], str | int | float | bool | None]
 # The maximum number of lists and objects to search when locating an error.
 MAX_SEARCHED_CONTAINERS: Final = 5_000
 # Matches the NUL escape unless its backslash is itself escaped.
-_NUL: Final = re.compile(rb"(?<!\\)(?:\\\\)*\\u0000")
+_NUL_ESCAPE: Final = re.compile(rb"(?<!\\)(?:\\\\)*\\u0000")
+# A finding is the result of the quick check of a value. These three findings are error messages.
 _UNWRITABLE: Final = "cannot be written as JSON"
 _HAS_NUL: Final = "contains the character NUL (U+0000)"
 _TOO_DEEP: Final = f"is nested deeper than {MAX_DEPTH} levels"
+# These two findings are not errors. They mean that the value must be encoded again with `ExactEncoder`.
+# Non-string keys must also be validated individually.
 _NON_STRING_KEYS: Final = "has keys that are not strings"
 _EXACT_NUMBERS: Final = "has numbers that must keep their digits"
 
 _CONTAINERS: Final = (dict, list, tuple)
-_INSPECTED: Final = (*_CONTAINERS, ExactNumber)
+_INSPECTED_TYPES: Final = (*_CONTAINERS, ExactNumber)
 _SCALARS: Final = (str, int, float, type(None))
 # Looking up the exact type is faster than an isinstance() check that fails.
 _PLAIN_TYPES: Final = frozenset({*_SCALARS, bool})
@@ -103,23 +106,31 @@ class _StructureFound(Exception):
     """The value must be converted with `to_builtins()` before it is encoded."""
 
 
-def encode(value: object, *, default: Default | None = None, outer: int = 0) -> bytes:
+def encode(value: object, *, default: Default | None = None, envelope_depth: int = 0) -> bytes:
     """Return `value` as compact UTF-8 JSON.
 
-    `default` converts a value of an unsupported type to a string, number, boolean or None. It raises
-    TypeError or `UnserializableValue` if it cannot.
+    Keys can be strings, integers, booleans or None, and are converted as in the `json` module. Dataclass
+    instances and pydantic models are written as objects, and enum members as their values.
 
-    Keys can be strings, integers, booleans or None, and are converted as in the `json` module.
-    Dataclass instances and pydantic models are written as objects, and enum members as their values.
+    Args:
+        default: Converts a value of an unsupported type to a string, number, boolean or None. It raises
+            TypeError or `UnserializableValue` if it cannot.
+        envelope_depth: The number of outer levels that only wrap the caller's data. These levels do not count
+            toward MAX_DEPTH.
 
-    Raises PayloadError for: NaN and Infinity, lone surrogates, NUL characters, integers above the
-    interpreter's limit (4300 digits), other keys, keys that are equal once written, other types, cycles, and
-    more than MAX_DEPTH levels of lists and objects. The first `outer` levels do not count toward that limit.
+    Raises:
+        PayloadError: The value contains any of the following:
+
+            - NaN, Infinity, or an integer with more digits than the interpreter allows (4300).
+            - A lone surrogate or a NUL character.
+            - A key or a value of an unsupported type.
+            - Two keys that are equal as strings, such as 1 and "1".
+            - A cycle, or more than MAX_DEPTH levels of lists and objects.
     """
     try:
-        return _encode(value, default, outer)
+        return _encode(value, default, envelope_depth)
     except _StructureFound:
-        return _encode(_convert_structures(value), default, outer)
+        return _encode(_convert_structures(value), default, envelope_depth)
 
 
 def _convert_structures(value: object) -> Any:
@@ -131,18 +142,19 @@ def _convert_structures(value: object) -> Any:
         raise PayloadError(problem.path, problem.message) from None
 
 
-def _encode(value: object, default: Default | None, outer: int) -> bytes:
+def _encode(value: object, default: Default | None, envelope_depth: int) -> bytes:
     body = _dump(value, default)
     finding = _UNWRITABLE if body is None else None
     # The substring test comes first because the regex alone would double the encoding time.
-    if body and rb"\u0000" in body and _NUL.search(body):
+    if body and rb"\u0000" in body and _NUL_ESCAPE.search(body):
         finding = _HAS_NUL
-    finding = finding or _inspect(value, MAX_DEPTH + outer)
+    finding = finding or _inspect(value, MAX_DEPTH + envelope_depth)
     if finding and finding != _EXACT_NUMBERS:
-        _ErrorLocator(default, MAX_DEPTH + outer, finding).visit(value)
+        _ErrorLocator(default, MAX_DEPTH + envelope_depth, finding).visit(value)
     if body is None or finding not in (None, _NON_STRING_KEYS, _EXACT_NUMBERS):
         raise PayloadError("", str(finding))
-    # The inspection stops at the first non-string key, so such a value can also contain exact numbers.
+    # `body` does not preserve the digits of exact numbers, so such a value is encoded again. The same applies
+    # after a non-string key, because `_inspect()` stops there and may have missed exact numbers.
     return _get_encoder(default, ExactEncoder).encode(value).encode() if finding else body
 
 
@@ -171,8 +183,8 @@ def _get_encoder(
 
 
 def _inspect(value: object, max_depth: int) -> str | None:
-    """Report non-string keys, nesting deeper than `max_depth` or exact numbers. Return None otherwise."""
-    result = _EXACT_NUMBERS if isinstance(value, ExactNumber) else None
+    """Return the finding for non-string keys, excessive nesting or exact numbers, or otherwise None."""
+    finding = _EXACT_NUMBERS if isinstance(value, ExactNumber) else None
     level: list[Any] = [value] if isinstance(value, _CONTAINERS) else []
     while level and max_depth:
         max_depth -= 1
@@ -185,13 +197,13 @@ def _inspect(value: object, max_depth: int) -> str | None:
                     return _NON_STRING_KEYS
                 node = node.values()
             for child in node:  # A comprehension per node would be a third slower.
-                if type(child) not in _PLAIN_TYPES and isinstance(child, _INSPECTED):
+                if type(child) not in _PLAIN_TYPES and isinstance(child, _INSPECTED_TYPES):
                     if isinstance(child, _CONTAINERS):
                         children.append(child)
                     else:
-                        result = _EXACT_NUMBERS
+                        finding = _EXACT_NUMBERS
         level = children
-    return _TOO_DEEP if level else result
+    return _TOO_DEEP if level else finding
 
 
 def _apply_default(value: object, default: Default | None) -> str | int | float | None:
@@ -204,32 +216,32 @@ def _apply_default(value: object, default: Default | None) -> str | int | float 
 class _ErrorLocator:
     """Traverses a value in document order and raises PayloadError at the first invalid part.
 
-    Non-string keys can be valid, so all of them are checked. Any other finding is certain to be an error, and
-    is reported without a path once the search limit is reached.
+    The search stops after MAX_SEARCHED_CONTAINERS lists and objects, and `finding` is then raised without a
+    path. This limit does not apply if the finding is `_NON_STRING_KEYS`, because those keys may all be valid.
     """
 
     def __init__(self, default: Default | None, max_depth: int, finding: str) -> None:
         self._finding = finding
-        self._remaining = MAX_SEARCHED_CONTAINERS
+        self._remaining_containers = MAX_SEARCHED_CONTAINERS
         self._default = default
         self._max_depth = max_depth
-        self._ancestors: set[int] = set()
+        self._ancestor_ids: set[int] = set()
         self._path: list[object] = []
 
     def visit(self, value: object) -> None:
         if not isinstance(value, _CONTAINERS):
             _raise_if_error(self._find_scalar_error(value), self._path)
             return
-        if id(value) in self._ancestors:
+        if id(value) in self._ancestor_ids:
             _raise_if_error("contains itself", self._path)
         if len(self._path) >= self._max_depth:
             _raise_if_error(_TOO_DEEP, self._path)
-        self._remaining -= 1
-        if self._remaining < 0 and self._finding != _NON_STRING_KEYS:
+        self._remaining_containers -= 1
+        if self._remaining_containers < 0 and self._finding != _NON_STRING_KEYS:
             _raise_if_error(self._finding, ())
-        self._ancestors.add(id(value))
+        self._ancestor_ids.add(id(value))
         self._visit_children(value)
-        self._ancestors.remove(id(value))
+        self._ancestor_ids.remove(id(value))
 
     def _visit_children(self, value: Any) -> None:
         if isinstance(value, dict):
@@ -252,7 +264,10 @@ class _ErrorLocator:
 
 
 def _is_common_scalar(value: object) -> bool:
-    """Accept common scalars quickly, because untrusted input can have many of them before the error."""
+    """Return whether a value is an ordinary scalar that is certainly valid.
+
+    This shortcut keeps the search fast, because untrusted input can have many scalars before the error.
+    """
     if isinstance(value, str):
         return value.isprintable()
     if isinstance(value, int | float):
@@ -261,7 +276,7 @@ def _is_common_scalar(value: object) -> bool:
 
 
 def _check_keys(value: dict[Any, Any], path: Sequence[object]) -> None:
-    written = set()
+    seen_keys = set()
     for key in value:
         text = _format_key(key)
         if text is None and is_enum_key(key):
@@ -272,10 +287,10 @@ def _check_keys(value: dict[Any, Any], path: Sequence[object]) -> None:
             else _find_string_error(text)
         )
         _raise_if_error(
-            problem or ("two keys are equal after conversion to strings" if text in written else None),
+            problem or ("two keys are equal after conversion to strings" if text in seen_keys else None),
             (*path, key),
         )
-        written.add(text)
+        seen_keys.add(text)
 
 
 def _format_key(key: object) -> str | None:

@@ -22,17 +22,17 @@ def to_builtins(value: Any) -> Any:
     if isinstance(value, Enum):
         return to_builtins(value.value)
     if isinstance(value, dict):
-        converted = {_key(key): to_builtins(item) for key, item in value.items()}
+        converted = {_convert_key(key): to_builtins(item) for key, item in value.items()}
         if len(converted) < len(value):
             raise InvalidValue("", "contains an enum key whose value equals another key")
         return converted
     if isinstance(value, list | tuple):
         return [to_builtins(item) for item in value]
     if _is_pydantic_model(value):
-        # The model's JSON schema also uses aliases.
+        # Fields are written under their aliases, so that the data matches the model's JSON schema.
         try:
             return value.model_dump(mode="json", by_alias=True)
-        except ValueError:  # The message from pydantic can include the data.
+        except ValueError:  # pydantic's own message is not used, because it can include the data.
             raise InvalidValue("", "contains a pydantic model that cannot be serialized as JSON") from None
     if is_dataclass(type(value)):
         return {field.name: to_builtins(getattr(value, field.name)) for field in fields(value)}
@@ -44,7 +44,7 @@ def is_enum_key(key: object) -> TypeGuard[Enum]:
     return isinstance(key, Enum) and isinstance(key.value, str | int)
 
 
-def _key(key: object) -> object:
+def _convert_key(key: object) -> object:
     return key.value if is_enum_key(key) else key
 
 

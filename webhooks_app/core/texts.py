@@ -4,10 +4,11 @@ from collections.abc import Mapping
 
 
 class Text(str):
-    """An English message.
+    """An English message that remembers how it was formatted.
 
-    `form` is the format string, which is also the gettext message ID, and `parts` holds its parameters. Both
-    are empty if the message has no parameters.
+    Attributes:
+        form: The format string, which is also the gettext message ID. Empty if the message has no parameters.
+        parts: The parameters of the format string.
     """
 
     form = ""

@@ -15,13 +15,13 @@ _UNITS: Final = {"s": "seconds", "m": "minutes", "h": "hours", "d": "days", "w":
 _MONTHS: Final = ("jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec")
 
 # Units are case-sensitive, because "1M" could mean a month.
-_AGE: Final = re.compile(r"([0-9]{1,6})([smhdw])")
+_AGE_PATTERN: Final = re.compile(r"([0-9]{1,6})([smhdw])")
 # Nearly all machine-written times have this form, which the standard library parses much faster.
 _RFC_3339: Final = re.compile(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(?:\.\d{1,9})?(?:Z|[-+]\d\d:[0-5]\d)", re.ASCII)
 _CLOCK: Final = r"(?P<clock>\d\d?:\d\d?(?::\d\d?)?|(?:\d\d){1,3})(?:[.,](?P<fraction>\d+))?(?P<zone>.*)"
 _MONTH: Final = f"(?P<month>{'|'.join(_MONTHS)})"
 _WEEKDAY: Final = r"(?:(?:mon|tue|wed|thu|fri|sat|sun),? +)?"
-_DATE_FIRST: Final = tuple(
+_DATE_FIRST_PATTERNS: Final = tuple(
     rf"{date}(?:(?:[T_]| +){_CLOCK})?"
     for date in (
         r"(?P<year>\d{4})[-/](?P<month>\d\d?)[-/](?P<day>\d\d?)",
@@ -30,11 +30,12 @@ _DATE_FIRST: Final = tuple(
         rf"{_WEEKDAY}{_MONTH} (?P<day>\d\d?),? (?P<year>\d{{4}})",  # JavaScript's Date.toString()
     )
 )
+# The empty `fraction` group lets `_parse_local_time()` read the same groups for every format.
 _CTIME: Final = rf"{_WEEKDAY}{_MONTH} +(?P<day>\d\d?) (?P<clock>\d\d:\d\d:\d\d)(?P<fraction>)"
 _FORMATS: Final = tuple(
     re.compile(pattern, _FLAGS)
     for pattern in (
-        *_DATE_FIRST,
+        *_DATE_FIRST_PATTERNS,
         rf"(?P<day>\d\d)/{_MONTH}/(?P<year>\d{{4}}):{_CLOCK}",  # Web server access logs
         rf"{_CTIME} (?P<year>\d{{4}})(?P<zone>.*)",  # Git
         rf"{_CTIME}(?P<zone> +\S+) (?P<year>\d{{4}})",  # The date command
@@ -48,7 +49,7 @@ _OFFSET: Final = re.compile(
     r"(?: [A-Z]{3,5}| \([^()]+\)|(?<=\d{4}) [-+](?P=hours)(?P=minutes)?|\[[\w/+-]+\])?",
     _FLAGS,
 )
-_UTC: Final = re.compile(r" *(?:Z|UTC?|GMT)(?:\[[\w/+-]+\])?", _FLAGS)
+_UTC_SUFFIX: Final = re.compile(r" *(?:Z|UTC?|GMT)(?:\[[\w/+-]+\])?", _FLAGS)
 _ZONE_NAME: Final = re.compile(r" +([A-Z]+(?:/[\w+-]+){1,2})", _FLAGS)
 _ABBREVIATION: Final = re.compile(r" *[A-Z]{3,5}", _FLAGS)
 
@@ -69,12 +70,12 @@ def parse_time(text: str, *, now: datetime | None = None, default_zone: tzinfo |
     try:
         if _RFC_3339.fullmatch(text):
             return datetime.fromisoformat(text).astimezone(UTC)
-        if now is not None and (age := _AGE.fullmatch(text)):
+        if now is not None and (age := _AGE_PATTERN.fullmatch(text)):
             return now.astimezone(UTC) - timedelta(**{_UNITS[age[2]]: int(age[1])})
         for pattern in _FORMATS if len(text) <= _MAX_LENGTH else ():
             match = pattern.fullmatch(text)
             if match and (zone := _parse_zone(match["zone"], default_zone)):
-                return _to_utc(_local_time(match.groupdict("")), zone)
+                return _to_utc(_parse_local_time(match.groupdict("")), zone)
     except InvalidValue:
         raise
     except (ValueError, OverflowError):
@@ -88,10 +89,10 @@ def parse_time(text: str, *, now: datetime | None = None, default_zone: tzinfo |
 
 def is_age(text: str) -> bool:
     """Return whether the text is an age such as `7d`, whose meaning depends on the current time."""
-    return _AGE.fullmatch(trim(text)) is not None
+    return _AGE_PATTERN.fullmatch(trim(text)) is not None
 
 
-def _local_time(parts: dict[str, str]) -> datetime:
+def _parse_local_time(parts: dict[str, str]) -> datetime:
     if "iso" in parts:
         date = parts["iso"].upper()
     else:
@@ -112,10 +113,11 @@ def _parse_zone(text: str | None, default: tzinfo | None) -> tzinfo | None:
                 "", say("has no time zone; add Z or an offset, as in 2026-10-01T12:00:00+01:00")
             )
         return default
-    if _UTC.fullmatch(text):
+    if _UTC_SUFFIX.fullmatch(text):
         return UTC
     if match := _OFFSET.fullmatch(text):
-        # A form does not lose a plus sign, so "10 15" in a form is not a time with an offset.
+        # A space stands for "+" only in a query string. Input with a default zone comes from a form, which
+        # preserves plus signs, so "10 15" is not a time with an offset there.
         if match["sign"] == " " and default is not None:
             return None
         offset = timedelta(**{unit: int(match[unit] or 0) for unit in ("hours", "minutes", "seconds")})

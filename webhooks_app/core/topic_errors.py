@@ -1,4 +1,7 @@
-"""Advice for the errors of topic subscriptions. Each text says who must fix what."""
+"""Advice for the errors of topic subscriptions, which read records from a broker and turn them into events.
+
+Each text says what must be fixed, and by whom.
+"""
 
 from typing import Final
 

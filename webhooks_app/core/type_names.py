@@ -6,8 +6,8 @@ import re
 def url_name(event_type: str) -> str:
     """Return the name for a URL path.
 
-    Proxies and clients collapse "//" and "/./". A name that contains either is written with "~" for
-    each slash. Event types cannot contain "~", so two types never share a URL.
+    Proxies and clients collapse "//" and "/./" in a path. If a name contains either sequence, all of its
+    slashes are replaced with "~". Event types cannot contain "~", so two types never share a URL.
     """
     return event_type.replace("/", "~") if "//" in event_type or "/./" in event_type else event_type
 

@@ -1,4 +1,7 @@
-"""Sanitize untrusted text for terminals, logs and errors, and detect secrets echoed in responses."""
+"""Sanitize untrusted text for terminals, logs and errors, and detect secrets echoed in responses.
+
+To detect a secret, a response is searched for a fragment, which is the last few bytes of the secret.
+"""
 
 import re
 from collections.abc import Collection
@@ -19,15 +22,15 @@ def escape_unprintable(text: str, *, keep: str = "") -> str:
 
 
 def format_field_name(name: object) -> str:
-    """Return a field name, truncated and escaped for use in an error path."""
+    """Truncate and escape an untrusted name, such as a field name, for use in an error path or a message."""
     text = str(name)
     return escape_unprintable(text[:_MAX_NAME_LENGTH]) + ("…" if len(text) > _MAX_NAME_LENGTH else "")
 
 
-# Replaces a response body or header that might reveal a secret header. It deliberately does not say which of
-# the two reasons applies.
+# Replaces a response body or header that might reveal the value of a secret header. The text deliberately
+# does not say whether the secret was found or the response was not read in full.
 REDACTED_RESPONSE: Final = "[not kept: it repeats a secret header or was not read in full]"
-# Shorter secrets offer no protection and would match unrelated text.
+# Shorter secrets are not searched for. They offer no protection and would match unrelated text.
 MIN_FRAGMENT_LENGTH: Final = 4
 
 # JSON, URLs and HTML escape punctuation differently: `/` can be echoed as `\/`, `\u002f`, `%2F` or `&#x2F;`.
@@ -41,7 +44,8 @@ _PUNCTUATION: Final = re.compile(rb"[^0-9A-Za-z]+")
 # Only this many trailing bytes of a secret are compared. Both the secret and the response are untrusted, and
 # searching for a long, repetitive string is slow.
 MAX_FRAGMENT_BYTES: Final = 16
-# The limit for the data size times the number of fragments. Larger data is assumed to contain a secret.
+# The limit for the size of the data multiplied by the number of fragments. Data that exceeds the limit is not
+# searched, and is assumed to contain a secret.
 MAX_SEARCH_BYTES: Final = 8_192
 
 # A fragment of a secret in three forms: verbatim, without punctuation, and without punctuation or escapes.
@@ -49,32 +53,43 @@ SecretFragment = tuple[bytes, bytes, bytes]
 
 
 def get_secret_fragments(secrets: Collection[str]) -> list[SecretFragment]:
-    """Return the fragments to search for. For example, `Bearer abcd` can be echoed as just `abcd`."""
-    ends = ((value, value.rpartition(" ")[2]) for value in secrets)
-    parts = {end if len(end) >= MIN_FRAGMENT_LENGTH else value for value, end in ends}
+    """Return the fragments to search for.
+
+    Only the last word of a secret is used, unless that word is too short, because a receiver can echo `Bearer
+    abcd` as just `abcd`.
+    """
+    last_words = ((value, value.rpartition(" ")[2]) for value in secrets)
+    search_texts = {
+        last_word if len(last_word) >= MIN_FRAGMENT_LENGTH else value for value, last_word in last_words
+    }
     fragments = []
-    for part in parts:
-        if len(part) >= MIN_FRAGMENT_LENGTH:
-            raw = part[-8 * MAX_FRAGMENT_BYTES :].encode()
-            plain = [each.sub(b"", raw) for each in (_PUNCTUATION, _ESCAPES_AND_PUNCTUATION)]
-            first, second = (
+    for text in search_texts:
+        if len(text) >= MIN_FRAGMENT_LENGTH:
+            # More characters than a fragment needs are taken here, because removing punctuation shortens the
+            # text.
+            raw = text[-8 * MAX_FRAGMENT_BYTES :].encode()
+            stripped_forms = [each.sub(b"", raw) for each in (_PUNCTUATION, _ESCAPES_AND_PUNCTUATION)]
+            without_punctuation, without_escapes = (
                 each[-MAX_FRAGMENT_BYTES:] if len(each) >= MIN_FRAGMENT_LENGTH else raw[-MAX_FRAGMENT_BYTES:]
-                for each in plain
+                for each in stripped_forms
             )
-            fragments.append((raw[-MAX_FRAGMENT_BYTES:], first, second))
+            fragments.append((raw[-MAX_FRAGMENT_BYTES:], without_punctuation, without_escapes))
     return fragments
 
 
-def is_searchable(size: int, parts: Collection[SecretFragment]) -> bool:
+def is_searchable(size: int, fragments: Collection[SecretFragment]) -> bool:
     """Return whether searching `size` bytes for these fragments is within the limit."""
-    return size * len(parts) <= MAX_SEARCH_BYTES
+    return size * len(fragments) <= MAX_SEARCH_BYTES
 
 
-def may_contain_secret(data: bytes, parts: Collection[SecretFragment]) -> bool:
+def may_contain_secret(data: bytes, fragments: Collection[SecretFragment]) -> bool:
     """Return whether `data` contains a fragment, verbatim or escaped, or is too large to search."""
-    if not parts:
+    if not fragments:
         return False
-    if not is_searchable(len(data), parts):
+    if not is_searchable(len(data), fragments):
         return True
-    plain = _ESCAPES_AND_PUNCTUATION.sub(b"", data)
-    return any(raw in data or first in plain or second in plain for raw, first, second in parts)
+    stripped_data = _ESCAPES_AND_PUNCTUATION.sub(b"", data)
+    return any(
+        raw in data or without_punctuation in stripped_data or without_escapes in stripped_data
+        for raw, without_punctuation, without_escapes in fragments
+    )

@@ -23,7 +23,10 @@ class InvalidValue(ValueError):
 
 
 def check_number(path: str, value: object, low: float, high: float) -> float:
-    """Validate a JSON number. The range is checked first, so NaN fails and a huge integer cannot overflow."""
+    """Validate that a value is a JSON number from `low` to `high`, and return it as a float.
+
+    The range check also rejects NaN. It precedes the conversion, which could overflow for a huge integer.
+    """
     if isinstance(value, bool) or not isinstance(value, int | float):
         raise InvalidValue(path, say("must be a number"))
     if not low <= value <= high:

@@ -24,6 +24,7 @@ from .signing.keys import PUBLIC_PREFIX, Secret, SecretError, parse_shared_secre
 from .standard_webhooks import MAX_SIGNATURES, TOLERANCE_SECONDS, find_valid_scheme
 from .trimming import trim
 
+# The scheme names: the HMAC of the body, HTTP Message Signatures, and the two Standard Webhooks schemes.
 HASH: Final = "sha256"
 MESSAGE: Final = "rfc9421"
 STANDARD: Final = ("v1", "v1a")
@@ -32,7 +33,8 @@ SCHEMES: Final = (*STANDARD, HASH, MESSAGE)
 _TIMESTAMP: Final = re.compile("[0-9]{1,12}")
 _TAG: Final = re.compile(r'tag="(webhook[a-z0-9-]*)"')
 MAX_ID_LENGTH: Final = 256
-# How public keys start in PEM, as a JSON Web Key, and in base64 DER for P-256 and Ed25519.
+# The first characters of a public key in PEM format, as a JSON Web Key, and in base64 DER (P-256 and
+# Ed25519).
 _ENCODED_KEY_PREFIXES: Final = ("-----", '{"', "MFkwEwYH", "MDkwEwYH", "MCowBQYD")
 
 
@@ -94,7 +96,7 @@ def verify(
         )
     if not results:
         raise VerificationError("missing_header", "the request has no signature in an accepted scheme")
-    # One valid scheme is enough, because a sender uses two while it switches from one to the other.
+    # One valid signature is enough, because a sender uses two schemes while it switches between them.
     for scheme in filter(None, results):
         return Received(event_id, scheme, body)
     raise VerificationError(
@@ -134,7 +136,8 @@ class _Verifier:
         self._secrets: list[Secret] = []
         self._public_keys: list[Any] = []
         for key in map(trim, keys):
-            # A public key must never become an HMAC key, even if it is malformed.
+            # A public key must never be used as a plain-text HMAC secret, even if it is malformed, because
+            # anyone who knows the key could then forge a signature.
             if allow_text and not key.startswith((PUBLIC_PREFIX, *_ENCODED_KEY_PREFIXES)):
                 self._secrets.append(parse_shared_secret(key))
             elif key.startswith(Secret.PREFIX):

@@ -1,4 +1,7 @@
-"""The payload versions that an endpoint is pinned to."""
+"""The payload versions that an endpoint is pinned to.
+
+A pinned endpoint keeps receiving these versions after the project publishes newer ones.
+"""
 
 from dataclasses import dataclass
 from typing import Final, NamedTuple
@@ -16,7 +19,12 @@ class PayloadVersion(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class PinnedVersions:
-    """The versions at the time an endpoint was pinned. `schemas` omits the types that had version 1."""
+    """The versions at the time an endpoint was pinned.
+
+    Attributes:
+        api: The project's API_VERSION.
+        schemas: Pairs of an event type and its version. Types that had version 1 are omitted.
+    """
 
     api: str
     schemas: frozenset[tuple[str, int]] = frozenset()

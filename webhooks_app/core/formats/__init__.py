@@ -8,7 +8,7 @@ from ..headers import REPLAY_OF
 from . import a2a, chat, cloudevents, django_webhook, mcp, plain
 from .base import BodyFormat, Content, Event, FormatOptions, FunctionFormat
 
-# In this format, each endpoint receives an event under a different `webhook-id`.
+# In the Model Context Protocol format, each endpoint receives an event under a different `webhook-id`.
 MCP: Final = "mcp"
 FORMATS: Final[Mapping[str, BodyFormat]] = {
     body_format.name: body_format
@@ -30,14 +30,15 @@ FORMATS: Final[Mapping[str, BodyFormat]] = {
         *chat.CHAT_FORMATS.values(),
     )
 }
+# The default options, which select the `envelope` format.
 ENVELOPE: Final = FormatOptions()
 
 
 def render(event: Event, options: FormatOptions, body_format: BodyFormat | None = None) -> Content:
     """Render an event in an endpoint's format. The same input always produces the same bytes.
 
-    `body_format` is required if it is not built in.
-    Raises ValueError if the event's body is not a valid envelope.
+    Pass `body_format` if `options.format` names a custom format. Raises ValueError if the event's body is not
+    a valid envelope.
     """
     body_format = body_format or FORMATS[options.format]
     content = body_format.render(event, options)
@@ -47,7 +48,10 @@ def render(event: Event, options: FormatOptions, body_format: BodyFormat | None 
 
 
 def add_attributes(content: Content, attributes: Mapping[str, str | int]) -> Content:
-    """Add CloudEvents attributes to rendered content. Other formats get them as `x-` headers."""
+    """Add attributes to rendered content.
+
+    A CloudEvent gets them as CloudEvents attributes. Content in any other format gets them as `x-` headers.
+    """
     if content.media_type == cloudevents.STRUCTURED:
         return cloudevents.prepend_attributes(content, attributes)
     prefix = "ce-" if any(name.startswith("ce-") for name, _ in content.headers) else "x-"

@@ -1,4 +1,4 @@
-"""A2A 1.0 push notifications. The body is the event's data, which is an A2A `StreamResponse`."""
+"""Agent2Agent (A2A) 1.0 push notifications. The body is the event's data, an A2A `StreamResponse`."""
 
 from typing import Final
 
@@ -7,6 +7,6 @@ from .base import Content, Event, FormatOptions
 MEDIA_TYPE: Final = "application/a2a+json"
 
 
-def render_notification(event: Event, shape: FormatOptions) -> Content:
-    """Return the data as it was emitted (section 4.3.3)."""
+def render_notification(event: Event, options: FormatOptions) -> Content:
+    """Return the data as it was emitted (A2A specification, section 4.3.3)."""
     return Content(event.data, MEDIA_TYPE)

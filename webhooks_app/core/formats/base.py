@@ -13,7 +13,8 @@ from ..versions import PinnedVersions
 
 JSON: Final = "application/json"
 _JSON_STRING: Final = rb'"(?:[^"\\]|\\.)*"'
-# Matches the start of an envelope as `core.envelope` writes it. This is four times as fast as parsing JSON.
+# Matches the fields before `data` in an envelope as `core.envelope` writes it. This is four times as fast as
+# parsing JSON. The groups are the ID, type, occurrence time, tenant ID (as JSON) and sequence number.
 _HEAD: Final = re.compile(
     rb'\{"id":"([\w-]+)","type":"([\w./:-]+)","api_version":%b,"occurred_at":"([^"\\]+)",'
     rb'"tenant_id":(null|%b),"identity_id":(?:null|%b),"sequence":(?:null|(\d+)),"data":'
@@ -29,7 +30,7 @@ class FormatOptions:
     Attributes:
         source: The CloudEvents `source` attribute.
         payload: `thin` omits personal fields, `fat` includes them, and `snapshot` sends only `fields`.
-        acknowledged: The personal fields that may be sent, each qualified with its event type.
+        acknowledged: The personal fields that the endpoint has opted in to, such as `order.paid:email`.
         endpoint: The endpoint, if the format sets `uses_endpoint`.
         pinned: The payload versions that the endpoint expects, or None if it follows the current ones.
         versioned_schema_url: Whether `dataschema` always includes the version.
@@ -59,6 +60,7 @@ class Event:
     """A stored event: its envelope and additional metadata.
 
     Attributes:
+        envelope: The stored JSON object that wraps the data with the event's ID, type and time.
         replay: The JSON of the envelope's final `replay` field, if the event is a replay with a new ID.
         schema_url: The URL of the data's JSON Schema.
         attributes: A JSON object with the attributes that are not in the envelope.
@@ -74,12 +76,18 @@ class Event:
 
     @property
     def metadata(self) -> dict[str, Any]:
-        """The parsed `attributes`. Names with an underscore are internal, and the others are relayed."""
+        """The parsed `attributes`.
+
+        Names that contain an underscore are internal. The other attributes are passed on to receivers.
+        """
         return json.loads(self.attributes) if self.attributes else {}
 
     @property
     def raw_content(self) -> Content:
-        """The data with its content type. Data that a topic record did not have as JSON is restored."""
+        """The data with its content type.
+
+        If the event came from a topic record that was not JSON, the body is the record's original bytes.
+        """
         metadata, body = self.metadata, self.data
         if DATA_ENCODING in metadata:
             body = restore_bytes(json.loads(body), metadata[DATA_ENCODING])
@@ -136,8 +144,8 @@ class Event:
 
     @property
     def _data_end(self) -> int:
-        after = 1 if self.replay is None else len(b',"replay":}') + len(self.replay.encode())
-        return len(self.envelope) - after
+        suffix_length = 1 if self.replay is None else len(b',"replay":}') + len(self.replay.encode())
+        return len(self.envelope) - suffix_length
 
     @property
     def data(self) -> bytes:
@@ -173,7 +181,8 @@ class BodyFormat:
         name: The value of an endpoint's `format` field.
         label: The name to show in forms.
         uses_endpoint: Whether `render()` reads `options.endpoint`. If not, endpoints share a rendered body.
-        marks_replays: Whether the content names a replay's original event. If not, a header names it.
+        marks_replays: Whether the rendered content includes the original event's ID when the event is a
+            replay with a new ID. If not, the ID is sent in the `webhook-replay-of` header.
         has_secret_url: Whether the endpoint's URL is a credential, which is encrypted and never displayed.
     """
 

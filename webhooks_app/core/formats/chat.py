@@ -1,4 +1,7 @@
-"""Messages for Slack, Microsoft Teams and Discord. Event text appears only where markup is not parsed."""
+"""Messages for Slack, Microsoft Teams and Discord.
+
+Event data is untrusted, so it is placed only in parts of a message where the service does not parse markup.
+"""
 
 import json
 from collections.abc import Callable, Iterator
@@ -39,14 +42,19 @@ class Slack(ChatFormat):
     def render(self, event: Event, options: FormatOptions) -> Content:
         """Return the message."""
 
-        def plain(text: str) -> dict[str, Any]:
+        def build_plain_text(text: str) -> dict[str, Any]:
             return {"type": "plain_text", "text": text, "emoji": False}
 
         lines = (line.translate(_SLACK_ESCAPES) for line in _list_fields(event))
         blocks = [
-            {"type": "header", "text": plain(event.type)},
-            {"type": "section", "text": plain("\n".join(_fit(lines, SLACK_SECTION_LENGTH, _count_utf16)))},
-            {"type": "context", "elements": [plain(_build_footer(event))]},
+            {"type": "header", "text": build_plain_text(event.type)},
+            {
+                "type": "section",
+                "text": build_plain_text(
+                    "\n".join(_take_fitting_lines(lines, SLACK_SECTION_LENGTH, _count_utf16))
+                ),
+            },
+            {"type": "context", "elements": [build_plain_text(_build_footer(event))]},
         ]
         flags = {"mrkdwn": False, "unfurl_links": False, "unfurl_media": False}
         return Content(_encode({"text": event.type, "blocks": blocks, **flags}))
@@ -62,18 +70,18 @@ class Teams(ChatFormat):
     def render(self, event: Event, options: FormatOptions) -> Content:
         """Return the message."""
 
-        def block(text: str, **style: Any) -> dict[str, Any]:
+        def build_block(text: str, **style: Any) -> dict[str, Any]:
             # A text run still evaluates {{DATE()}} functions, and a workflow resolves <at> tags.
             text = text.replace("{{", "{" + _ZERO_WIDTH_SPACE + "{" + _ZERO_WIDTH_SPACE)
             text = text.replace("<", "<" + _ZERO_WIDTH_SPACE)
             return {"type": "RichTextBlock", "inlines": [{"type": "TextRun", "text": text, **style}]}
 
         lines = _list_fields(event)
-        fields = _fit(lines, TEAMS_DATA_BYTES, lambda line: len(json.dumps(block(line))))
+        fields = _take_fitting_lines(lines, TEAMS_DATA_BYTES, lambda line: len(json.dumps(build_block(line))))
         body = [
-            block(event.type, weight="Bolder"),
-            *map(block, fields),
-            block(_build_footer(event), isSubtle=True),
+            build_block(event.type, weight="Bolder"),
+            *map(build_block, fields),
+            build_block(_build_footer(event), isSubtle=True),
         ]
         card = {"type": "AdaptiveCard", "version": "1.2", "body": body}
         attachment = {
@@ -96,7 +104,7 @@ class Discord(ChatFormat):
         head, tail = f"**`{event.type}`**\n```\n", f"\n```\n`{_build_footer(event)}`"
         # Consecutive backticks would end the code block.
         lines = (line.replace("`", "`" + _ZERO_WIDTH_SPACE) for line in _list_fields(event))
-        text = "\n".join(_fit(lines, DISCORD_CONTENT_LENGTH - len(head + tail), _count_utf16))
+        text = "\n".join(_take_fitting_lines(lines, DISCORD_CONTENT_LENGTH - len(head + tail), _count_utf16))
         message = {
             "content": head + text + tail,
             "allowed_mentions": {"parse": []},
@@ -123,7 +131,7 @@ def _flatten(value: Any, path: str) -> Iterator[str]:
         yield f"{path or 'data'}: {value if isinstance(value, str) else json.dumps(value)}"
 
 
-def _fit(lines: Iterator[str], limit: int, measure: Callable[[str], int]) -> Iterator[str]:
+def _take_fitting_lines(lines: Iterator[str], limit: int, measure: Callable[[str], int]) -> Iterator[str]:
     """Yield the lines that fit within `limit`, followed by an ellipsis if any are omitted."""
     remaining = limit - measure(_ELLIPSIS)
     for index, line in enumerate(lines):

@@ -8,7 +8,7 @@ import re
 from base64 import b64encode
 from collections.abc import Iterable, Mapping
 from json import dumps
-from json.encoder import encode_basestring as _quoted
+from json.encoder import encode_basestring as _encode_json_string
 from typing import Final
 from urllib.parse import quote
 
@@ -20,19 +20,19 @@ BATCH: Final = "application/cloudevents-batch+json"
 # The characters that RFC 3986 allows in a URI reference.
 SOURCE: Final = re.compile(r"(?:[A-Za-z0-9._~:/?#\[\]@!$&'()*+,;=-]|%[0-9A-Fa-f]{2}){1,500}")
 # Core specification, "Type System": strings hold neither control characters nor noncharacters.
-_FORBIDDEN: Final = re.compile("[\x00-\x1f\x7f-\x9f\ufdd0-\ufdef\ufffe\uffff]")
+_FORBIDDEN_CHARACTER: Final = re.compile("[\x00-\x1f\x7f-\x9f\ufdd0-\ufdef\ufffe\uffff]")
 # The characters that are not percent-encoded in a header (HTTP binding, section 3.1.3.2).
 _HEADER_SAFE_CHARACTERS: Final = "".join(chr(code) for code in range(0x21, 0x7F) if chr(code) not in '"%')
 
 
-def render_structured(event: Event, shape: FormatOptions) -> Content:
+def render_structured(event: Event, options: FormatOptions) -> Content:
     """Render the event as one JSON object with `data` unchanged."""
     metadata = event.metadata
-    attributes = _build_attributes(event, shape, metadata)
+    attributes = _build_attributes(event, options, metadata)
     attributes.setdefault("datacontenttype", JSON)
     fields = ",".join(
         [
-            f'"{name}":{_quoted(value) if isinstance(value, str) else dumps(value)}'
+            f'"{name}":{_encode_json_string(value) if isinstance(value, str) else dumps(value)}'
             for name, value in attributes.items()
         ]
     ).encode()
@@ -41,11 +41,11 @@ def render_structured(event: Event, shape: FormatOptions) -> Content:
     return Content(b'{%b,"data":%b}' % (fields, event.data), STRUCTURED)
 
 
-def render_binary(event: Event, shape: FormatOptions) -> Content:
+def render_binary(event: Event, options: FormatOptions) -> Content:
     """Render the event's data as the body and its attributes as headers."""
     headers = tuple(
         (f"ce-{name}", encode_header_value(value) if isinstance(value, str) else dumps(value))
-        for name, value in _build_attributes(event, shape, event.metadata).items()
+        for name, value in _build_attributes(event, options, event.metadata).items()
         if name != "datacontenttype"
     )
     content = event.raw_content
@@ -54,6 +54,8 @@ def render_binary(event: Event, shape: FormatOptions) -> Content:
 
 def prepend_attributes(content: Content, attributes: Mapping[str, str | int]) -> Content:
     """Prepend attributes to a structured event."""
+    # Join the two JSON objects by removing the closing brace of the first and the opening brace of the
+    # second.
     return Content(b"%b,%b" % (dumps(attributes).encode()[:-1], content.body[1:]), STRUCTURED)
 
 
@@ -67,16 +69,17 @@ def render_batch(bodies: Iterable[bytes]) -> Content:
     return Content(b"[%b]" % b",".join(bodies), BATCH)
 
 
-def _build_attributes(event: Event, shape: FormatOptions, metadata: Attributes) -> Attributes:
+def _build_attributes(event: Event, options: FormatOptions, metadata: Attributes) -> Attributes:
     id, event_type, occurred_at, sequence = event.labels
-    attributes: Attributes = {"specversion": "1.0", "id": id, "source": shape.source, "type": event_type}
+    attributes: Attributes = {"specversion": "1.0", "id": id, "source": options.source, "type": event_type}
     if event.schema_url:
         attributes["dataschema"] = event.schema_url
     if event.subject:
-        attributes["subject"] = _FORBIDDEN.sub(" ", event.subject)
+        attributes["subject"] = _FORBIDDEN_CHARACTER.sub(" ", event.subject)
     attributes["time"] = occurred_at
     if sequence is not None:
-        # Both are strings because CloudEvents integers are limited to 32 bits. The padded one is sortable.
+        # Both attributes are strings, because CloudEvents integers are limited to 32 bits. `sequence` is
+        # padded with zeros, so that it sorts correctly as text.
         attributes["seq"], attributes["sequence"] = sequence, sequence.zfill(20)
     if event.environment:
         attributes["environment"] = event.environment
@@ -85,6 +88,7 @@ def _build_attributes(event: Event, shape: FormatOptions, metadata: Attributes) 
     if metadata:
         attributes |= {name: value for name, value in metadata.items() if "_" not in name}
     if original_id := event.original_id:
-        # A receiver would discard the replay as a duplicate if it kept a relayed ID.
+        # An event from a topic can have its producer's ID in `metadata`. A replay must use its own new ID
+        # instead, or the receiver would discard the replay as a duplicate.
         attributes["id"], attributes["replayof"] = id, metadata.get("id", original_id)
     return attributes

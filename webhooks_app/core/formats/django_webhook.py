@@ -15,7 +15,10 @@ class DjangoWebhookFormat(BodyFormat):
     name = label = "django-webhook"
 
     def render(self, event: Event, options: FormatOptions) -> Content:
-        """Match the output of `json.dumps()`, because some receivers serialize the body again."""
+        """Return the body with the default spacing and escaping of `json.dumps()`.
+
+        Some receivers serialize the parsed body again, and must get the same bytes.
+        """
         match = _MODEL_EVENT.fullmatch(event.type)
         topic = "/".join(match.groups()) if match else event.type
         body = {

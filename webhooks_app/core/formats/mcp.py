@@ -1,7 +1,11 @@
-"""MCP Events (SEP-3415). An event is sent as an `EventOccurrence`, and a permanent failure as a `gap`.
+"""The Events extension of the Model Context Protocol (MCP, SEP-3415).
 
-Delivery progress is tracked in the database, so a subscription's cursor never changes and every attempt has
-the same body. The cursor is stored as the endpoint's `source`.
+An event is sent as an `EventOccurrence`. A failed delivery is reported with a `gap` message, which tells the
+client that it has missed events.
+
+In MCP, a cursor marks a subscription's position in the event stream. This app tracks delivery progress in the
+database instead, so the cursor never changes and every attempt has the same body. The cursor is stored as the
+endpoint's `source`.
 """
 
 from typing import Final
@@ -10,16 +14,17 @@ from ..matching import ATTEMPT_EXHAUSTED
 from .base import Content, Event, FormatOptions
 
 CURSOR_PREFIX: Final = "cursor_"
-# These errors cause no gap, because the receiver declined the event or gets it when the subscription resumes.
+# No `gap` message is sent after these errors. Either the receiver declined the event, or the receiver gets
+# the event when the subscription resumes.
 NO_GAP_ERRORS: Final = frozenset(
     {"status_410", "aborted_by_consumer", "endpoint_disabled", "endpoint_deleted"}
 )
 
 
-def render_occurrence(event: Event, shape: FormatOptions) -> Content:
+def render_occurrence(event: Event, options: FormatOptions) -> Content:
     """Render the event with its data unchanged. Only endpoints that are MCP subscriptions have a cursor."""
     id, event_type, occurred_at, _ = event.labels
-    cursor = f',"cursor":"{shape.source}"' if shape.source.startswith(CURSOR_PREFIX) else ""
+    cursor = f',"cursor":"{options.source}"' if options.source.startswith(CURSOR_PREFIX) else ""
     if cursor and event_type == ATTEMPT_EXHAUSTED:
         return Content(f'{{"type":"gap"{cursor}}}'.encode())
     head = f'{{"eventId":"{id}","name":"{event_type}","timestamp":"{occurred_at}"{cursor},"data":'

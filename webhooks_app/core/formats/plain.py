@@ -3,11 +3,11 @@
 from .base import Content, Event, FormatOptions
 
 
-def render_envelope(event: Event, shape: FormatOptions) -> Content:
+def render_envelope(event: Event, options: FormatOptions) -> Content:
     """Return the stored bytes."""
     return Content(event.envelope)
 
 
-def render_raw(event: Event, shape: FormatOptions) -> Content:
+def render_raw(event: Event, options: FormatOptions) -> Content:
     """Return only the data. The request headers identify the event."""
     return event.raw_content

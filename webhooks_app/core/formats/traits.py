@@ -1,4 +1,7 @@
-"""How formats differ in delivery, apart from rendering. The pipeline uses this instead of format names."""
+"""The ways in which body formats affect delivery, apart from rendering.
+
+The delivery pipeline calls `get_traits()`, so that it does not have to check for specific format names.
+"""
 
 from collections.abc import Mapping
 from typing import Final
@@ -15,7 +18,10 @@ class FormatTraits:
         return event_id
 
     def reports_gap(self, source: str, error: str) -> bool:
-        """Return whether to notify the receiver that a delivery failed permanently with `error`."""
+        """Return whether to notify the receiver that a delivery finished without success with `error`.
+
+        `source` is the endpoint's `source` field, in which an MCP subscription stores its cursor.
+        """
         return False
 
 

@@ -32,18 +32,22 @@ def sign_request(
     """
     if not keys:
         raise SigningError("no_key")
-    by_scheme: dict[str, list[SigningKey]] = {}
+    keys_by_scheme: dict[str, list[SigningKey]] = {}
     for key in keys:
         for name in key.schemes:
-            scheme_keys = by_scheme.setdefault(name, [])
+            scheme_keys = keys_by_scheme.setdefault(name, [])
             if key.key is not NO_KEY:
                 scheme_keys.append(key)
     headers: dict[str, str] = {}
-    for scheme, scheme_keys in by_scheme.items():
+    for scheme, scheme_keys in keys_by_scheme.items():
         if scheme not in schemes:
             raise SigningError("unknown_scheme")
-        signed = schemes[scheme].sign(request, scheme_keys)
-        for name, value in signed.items() if hasattr(signed, "items") else signed:
+        signature_headers = schemes[scheme].sign(request, scheme_keys)
+        for name, value in (
+            signature_headers.items() if hasattr(signature_headers, "items") else signature_headers
+        ):
+            # Several keys or schemes can produce the same header. Append each value that the header does not
+            # have yet.
             if headers.setdefault(name, value) != value:
                 separator = " " if name == SIGNATURE else ", "
                 if value not in headers[name].split(separator):

@@ -10,7 +10,8 @@ from .keys import SECRET, Key
 
 Headers = tuple[tuple[str, str], ...]
 
-# Visible ASCII without the dot that separates the parts of the signed content.
+# A message ID consists of visible ASCII characters except the dot, which separates the parts of the signed
+# content.
 _MESSAGE_ID: Final = re.compile(r"[!-\-/-~]{1,256}")
 
 

@@ -13,7 +13,8 @@ from typing import Any, ClassVar, Final, Protocol, Self
 from ..texts import say
 
 SECRET, ED25519, ES256 = "secret", "ed25519", "es256"
-# The random input for a new key. This is more than P-256 needs, which avoids modulo bias.
+# The number of random bytes from which a new key is generated. A P-256 key has only 32 bytes, but the extra
+# bytes avoid modulo bias.
 RANDOM_BYTES: Final = 48
 
 
@@ -195,9 +196,9 @@ def parse_key(text: object) -> Secret | Ed25519 | Es256:
     missing padding, inner whitespace, nonzero trailing bits or an invalid length.
     """
     key = text.strip() if isinstance(text, str) else ""
-    for kind in KEY_CLASSES.values():
-        if key.startswith(kind.PREFIX):
-            return kind.parse(key)
+    for key_class in KEY_CLASSES.values():
+        if key.startswith(key_class.PREFIX):
+            return key_class.parse(key)
     raise SecretError(
         say(
             "a secret must start with {secret}, and a private key with {key}",
@@ -218,7 +219,10 @@ def parse_shared_secret(text: str, min_length: int = TextSecret.MIN_LENGTH) -> S
 
 
 def encode_stored_key(key: Key) -> str:
-    """Return the string to encrypt. Plain text gets a prefix, so that it is never read as another type."""
+    """Return the string to encrypt.
+
+    A plain-text secret gets a prefix, so that it is never mistaken for another type of key when it is read.
+    """
     return TextSecret.STORAGE_PREFIX + key.text if isinstance(key, TextSecret) else key.text
 
 
@@ -269,6 +273,7 @@ def jwk(public: str) -> dict[str, Any]:
     if public.startswith(PUBLIC_PREFIX):
         raw = base64.b64decode(public.removeprefix(PUBLIC_PREFIX))
         return {"kty": "OKP", "crv": "Ed25519", "alg": "EdDSA", "use": "sig", "x": _encode_base64url(raw)}
+    # The DER encoding of a P-256 key ends with the two 32-byte coordinates.
     point = base64.b64decode(public)[-64:]
     x, y = _encode_base64url(point[:32]), _encode_base64url(point[32:])
     return {"kty": "EC", "crv": "P-256", "alg": "ES256", "use": "sig", "x": x, "y": y}
@@ -284,8 +289,10 @@ def _encode_base64url(raw: bytes) -> str:
 
 def _decode_key(text: str, prefix: str, sizes: range | tuple[int, ...]) -> bytes:
     encoded = text.removeprefix(prefix)
+    # Base64 uses four characters for every three bytes, rounded up. Longer input is not decoded.
+    max_encoded_length = 4 * -(-sizes[-1] // 3)
     try:
-        raw = base64.b64decode(encoded, validate=True) if len(encoded) <= 4 * -(-sizes[-1] // 3) else b""
+        raw = base64.b64decode(encoded, validate=True) if len(encoded) <= max_encoded_length else b""
     except ValueError:
         raise SecretError(say("a key must be standard base64 with padding")) from None
     if len(raw) not in sizes:

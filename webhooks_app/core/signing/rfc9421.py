@@ -1,6 +1,7 @@
 """`rfc9421` and `rfc9421-es256`: HTTP Message Signatures (RFC 9421) over the request and its Content-Digest.
 
-The signature base is short regardless of the body's size, so a key service can sign it.
+The signed text (the signature base) contains a digest of the body instead of the body. It is therefore short
+enough for a key service to sign, regardless of the body's size.
 """
 
 from collections.abc import Iterator, Sequence
@@ -48,8 +49,8 @@ def _build_signer(key_type: str) -> "HTTPMessageSigner":
         from http_message_signatures import HTTPMessageSigner, algorithms
     except ImportError:
         raise SigningError("no_library") from None
-    algorithm_by_kind = {ED25519_KEYS: algorithms.ED25519, ES256_KEYS: algorithms.ECDSA_P256_SHA256}
-    return HTTPMessageSigner(signature_algorithm=algorithm_by_kind[key_type])
+    algorithm_by_key_type = {ED25519_KEYS: algorithms.ED25519, ES256_KEYS: algorithms.ECDSA_P256_SHA256}
+    return HTTPMessageSigner(signature_algorithm=algorithm_by_key_type[key_type])
 
 
 def _sign(request: UnsignedRequest, keys: Sequence[SigningKey], key_type: str) -> Iterator[tuple[str, str]]:

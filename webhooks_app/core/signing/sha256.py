@@ -9,7 +9,8 @@ from collections.abc import Iterator, Sequence
 
 from .base import SignatureScheme, SigningKey, UnsignedRequest
 
-# The header holds only one signature, so the previous key uses a second header during a rotation.
+# Templates for the header names, in which `{}` is the configured name. A header holds only one signature, so
+# the previous key uses a second header during a rotation.
 NAMES = ("{}", "{}-Previous")
 
 

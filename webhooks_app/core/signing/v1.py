@@ -17,6 +17,6 @@ class StandardHmac(SignatureScheme):
     def sign(self, request: UnsignedRequest, keys: Sequence[SigningKey]) -> Iterator[tuple[str, str]]:
         """Yield one signature for each key."""
         content = request.content
-        for each in keys:
-            raw = each.key.sign(content)
-            yield SIGNATURE, f"v1,{binascii.b2a_base64(raw, newline=False).decode('ascii')}"
+        for signing_key in keys:
+            signature = signing_key.key.sign(content)
+            yield SIGNATURE, f"v1,{binascii.b2a_base64(signature, newline=False).decode('ascii')}"

@@ -1,4 +1,4 @@
-"""`v1a`: Ed25519 over the same content as `v1`; the receiver needs no secret, only the public key."""
+"""`v1a`: Ed25519 over the same content as `v1`. The receiver needs only the public key, not a secret."""
 
 import binascii
 from collections.abc import Iterator, Sequence
@@ -18,6 +18,6 @@ class StandardEd25519(SignatureScheme):
     def sign(self, request: UnsignedRequest, keys: Sequence[SigningKey]) -> Iterator[tuple[str, str]]:
         """Yield one signature for each key."""
         content = request.content
-        for each in keys:
-            raw = each.key.sign(content)
-            yield SIGNATURE, f"v1a,{binascii.b2a_base64(raw, newline=False).decode('ascii')}"
+        for signing_key in keys:
+            signature = signing_key.key.sign(content)
+            yield SIGNATURE, f"v1a,{binascii.b2a_base64(signature, newline=False).decode('ascii')}"

@@ -242,7 +242,7 @@ def test_unreachable_outbox_is_tried_once_and_reported(second_is_down, monkeypat
 def test_the_error_fits_its_column():
     job = Job(params={"unreachable": {f"outbox{number}": "OperationalError" for number in range(20)}})
     job.created_at = timezone.now()
-    error = Progress.from_job(job).error()
+    error = Progress.from_job(job).format_error()
     assert len(error) <= MAX_ERROR_LENGTH
     assert error.endswith("erase again")
 

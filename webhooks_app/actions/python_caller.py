@@ -1,4 +1,7 @@
-"""The actor and the argument handling that the functions of the Python API share."""
+"""The actor and the argument handling that the functions of the Python API share.
+
+An actor is the caller of an operation, with a scope and permissions. See `access/actor.py`.
+"""
 
 from collections.abc import Iterator, Set
 from contextlib import contextmanager
@@ -19,7 +22,7 @@ PYTHON: Final = operator("system", "python")
 
 
 def reference_id(argument: str, value: object) -> str | None:
-    """Return the ID of a tenant, partner or identity that is given as in `emit()`."""
+    """Return the ID for a tenant, partner or identity argument, which can be an ID or a model instance."""
     if isinstance(value, Model):
         if value.pk is None or value._state.adding:
             raise InvalidRequest([(argument, "is an unsaved model instance; save it first")])
@@ -53,7 +56,8 @@ def to_plain_value(value: Any) -> Any:
     return str(value) if isinstance(value, Promise) else value
 
 
-_ARGUMENTS: Final = {
+# Maps the REST API's field names to the Python API's argument names, where they differ.
+_ARGUMENT_NAMES_BY_FIELD: Final = {
     "events": "event_types",
     "from": "earliest",
     "partner_id": "partner",
@@ -70,5 +74,5 @@ def use_argument_names() -> Iterator[None]:
         errors = []
         for path, message in error.errors:
             field, slash, rest = path.partition("/")
-            errors.append((_ARGUMENTS.get(field, field) + slash + rest, message))
+            errors.append((_ARGUMENT_NAMES_BY_FIELD.get(field, field) + slash + rest, message))
         raise InvalidRequest(errors, code=error.code, fix=error.fix) from None

@@ -1,4 +1,10 @@
-"""The caller on whose behalf an action runs, and permission checks."""
+"""The caller on whose behalf an action runs, and permission checks.
+
+An action is a function in `webhooks_app.actions`, and its caller is an actor. An actor's scope is the data
+that it can access: that of a tenant (a customer), a partner (a reseller that manages tenants) or the platform
+(the whole installation). An operator is an actor that runs the installation: a staff user, a management
+command or the project's own code.
+"""
 
 from collections.abc import Collection, Mapping
 from collections.abc import Set as AbstractSet
@@ -37,8 +43,8 @@ class Actor:
             audit log and can have up to 16 characters.
         id: Identifies the caller within its kind. It is stored in the audit log and can have up to 128
             characters.
-        scope: `platform` sees everything, `partner` sees its own and its tenants' objects, and `tenant` sees
-            only its own.
+        scope: `platform`, `partner` or `tenant`. The platform sees all objects. A partner sees its own
+            objects and those of its tenants. A tenant sees only its own objects.
         scope_id: The ID of the partner or tenant. None for the platform.
         environment: Restricts the actor to `live` or `test`. None allows both.
         permissions: Names such as `webhooks:manage`. Staff actors also have Django permissions, such as
@@ -63,7 +69,7 @@ class Actor:
         self._check_scope()
         if self.environment not in ENVIRONMENTS:
             raise InvalidActor(f"environment must be live, test or None, not {self.environment!r:.40}")
-        # With a string, `in` would match every permission that is a substring of it.
+        # A single string is a likely mistake. It would be treated as a collection of characters.
         if not isinstance(self.permissions, AbstractSet) or not all(
             isinstance(each, str) for each in self.permissions
         ):
@@ -103,7 +109,7 @@ def _check_text(name: str, value: object, max_length: int) -> None:
 
 
 def require(actor: Actor, permission: str) -> None:
-    """Raise PermissionDenied unless the actor has ``permission``."""
+    """Raise PermissionDenied unless the actor has `permission`."""
     if not actor.may(permission):
         raise PermissionDenied(
             f"this action requires the permission {permission}",
@@ -115,7 +121,7 @@ def require(actor: Actor, permission: str) -> None:
 def require_operator(actor: Actor) -> None:
     """Raise PermissionDenied unless the actor is an operator.
 
-    API keys cannot create keys or run maintenance.
+    An API key is never an operator, so it cannot create keys or run maintenance.
     """
     if not actor.is_operator:
         raise PermissionDenied("only the operator may do this", fix="Use the admin or a management command.")
@@ -157,7 +163,10 @@ def get_django_permissions(permission: str) -> Collection[str]:
 
 
 def find_missing_permissions(actor: Actor, names: Collection[str]) -> list[str]:
-    """Return the Django permissions in `names` that a staff actor lacks. Other actors need none."""
+    """Return the Django permissions in `names` that a staff actor lacks.
+
+    Django permissions apply only to staff actors, so the list is empty for any other kind of actor.
+    """
     return (
         sorted({f"{APP_LABEL}.{name}" for name in names} - actor.permissions) if actor.kind == "staff" else []
     )
@@ -175,5 +184,5 @@ def require_django_permissions(actor: Actor, names: Collection[str]) -> None:
 
 def _has_permission(user: Any, name: str) -> bool:
     """Return whether the user has a Django permission. As in the admin, `change` includes `view`."""
-    includes = {name, name.replace("view_", "change_", 1)}
-    return any(user.has_perm(f"{APP_LABEL}.{each}") for each in includes)
+    sufficient_names = {name, name.replace("view_", "change_", 1)}
+    return any(user.has_perm(f"{APP_LABEL}.{each}") for each in sufficient_names)

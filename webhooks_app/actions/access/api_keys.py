@@ -23,14 +23,15 @@ from . import audit
 from .actor import SCOPES, Actor, get_django_permissions, require_django_permissions, require_operator
 from .visible import get_api_key
 
+# Portal links are also stored as `ApiKey` rows. Their public IDs have this prefix instead of `key`.
 LINK_PREFIX = "ptl"
 TOKEN_BYTES = 32
 MAX_PERMISSIONS = 50
 # Update `last_used_at` at most this often, to avoid a write on every request.
 LAST_USED_UPDATE_INTERVAL = timedelta(minutes=1)
 
-_PERMISSION = re.compile(r"[a-z][a-z0-9_]*:[a-z][a-z0-9_]*")
-_KEY = re.compile(r"key_[0-9A-Z]{26}_[A-Za-z0-9_-]{43}")
+_PERMISSION_PATTERN = re.compile(r"[a-z][a-z0-9_]*:[a-z][a-z0-9_]*")
+_KEY_PATTERN = re.compile(r"key_[0-9A-Z]{26}_[A-Za-z0-9_-]{43}")
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,24 +55,26 @@ def create_api_key(
     """Create an API key for a tenant, a partner or the platform.
 
     Args:
-        permissions: API permissions such as `events:write` or `webhooks:manage`, and any that sensitive event
-            types require. The default is none.
+        permissions: API permissions such as `events:write` or `webhooks:manage`, and any custom permissions
+            that sensitive event types require. By default, the key has no permissions.
         expires_at: An aware datetime, or None for a key that never expires.
 
     Raises:
         InvalidRequest: One or more values are invalid.
-        PermissionDenied: The actor is not an operator, or is a staff user with less access than the key.
+        PermissionDenied: The actor is not an operator, or is a staff user who lacks a Django permission that
+            corresponds to one of the key's permissions.
     """
     require_operator(actor)
     errors = ErrorCollector()
     errors.check(_validate_scope, scope, scope_id)
-    granted = errors.check(_clean_permissions, permissions)
+    granted_permissions = errors.check(_clean_permissions, permissions)
     errors.check(fields.clean_environment, environment)
     errors.check(_validate_name, name)
     errors.check(_validate_expiry, expires_at)
     errors.raise_if_any()
     require_django_permissions(
-        actor, {name for permission in granted or () for name in get_django_permissions(permission)}
+        actor,
+        {name for permission in granted_permissions or () for name in get_django_permissions(permission)},
     )
     alias, public_id = conf.current().DATABASE, new_id("key")
     key = f"{public_id}_{secrets.token_urlsafe(TOKEN_BYTES)}"
@@ -84,7 +87,7 @@ def create_api_key(
             scope=scope,
             scope_id=scope_id,
             environment=environment,
-            permissions=granted,
+            permissions=granted_permissions,
             created_at=now,
             expires_at=expires_at,
         )
@@ -122,7 +125,7 @@ def authenticate(key: str, *, request_id: str = "") -> Actor | None:
 
     The lookup uses the hash of a random token, so its timing reveals nothing about other tokens.
     """
-    if not _KEY.fullmatch(key):
+    if not _KEY_PATTERN.fullmatch(key):
         return None
     alias = conf.current().DATABASE
     now = transactions.db_now(alias)
@@ -143,16 +146,16 @@ def active_keys(now: datetime) -> QuerySet[ApiKey]:
 def active_links(now: datetime) -> QuerySet[Any]:
     """Return the active portal links, annotated with their `creator_id` and `creator_kind`.
 
-    The creator comes from the audit entry that is committed with the link, so it is also known for links
-    that an older version creates during an upgrade.
+    The creator is read from the audit entry that is committed with the link. The creator is therefore known
+    even for a link that a process with an older release creates during an upgrade.
     """
-    created = AuditEntry.objects.using(conf.current().DATABASE).filter(
+    creation_entries = AuditEntry.objects.using(conf.current().DATABASE).filter(
         target_type="api_key", target_id=OuterRef("public_id"), action="portal_link.created"
     )
     links = active_keys(now).filter(public_id__startswith=f"{LINK_PREFIX}_")
     return links.annotate(
-        creator_id=Subquery(created.values("actor_id")[:1]),
-        creator_kind=Subquery(created.values("actor_kind")[:1]),
+        creator_id=Subquery(creation_entries.values("actor_id")[:1]),
+        creator_kind=Subquery(creation_entries.values("actor_kind")[:1]),
     )
 
 
@@ -187,7 +190,7 @@ def _clean_permissions(permissions: object) -> list[str]:
     if not isinstance(permissions, list | tuple | set | frozenset) or len(permissions) > MAX_PERMISSIONS:
         raise InvalidValue("permissions", f"must be a list of at most {MAX_PERMISSIONS} names")
     for name in permissions:
-        if not isinstance(name, str) or len(name) > MAX_ID_LENGTH or not _PERMISSION.fullmatch(name):
+        if not isinstance(name, str) or len(name) > MAX_ID_LENGTH or not _PERMISSION_PATTERN.fullmatch(name):
             raise InvalidValue("permissions", "must contain names such as webhooks:manage")
     return sorted(set(permissions))
 

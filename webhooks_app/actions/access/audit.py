@@ -50,11 +50,12 @@ def record(
         action: A noun and a past participle, such as `webhook.updated`.
         target: The affected object or a tenant ID. None for maintenance of the whole installation.
         details: JSON-compatible IDs, names and settings. Never include payloads, secrets, header values or
-            any part of a URL except its host. Long values are truncated unless the actor is an operator.
+            any part of a URL except its host. Values longer than MAX_VALUE_LENGTH are truncated unless the
+            actor is an operator.
         now: The database time. It is queried if omitted.
 
     Raises:
-        QuotaExceeded: The actor has used up its storage quota and the overdraft.
+        QuotaExceeded: The actor has exceeded its storage quota by more than the allowed overdraft.
     """
     alias = conf.current().DATABASE
     charge(actor, ROW_BYTES, overdraw=True)
@@ -93,6 +94,7 @@ def _build_target_fields(target: Target) -> dict[str, Any]:
     return {"target_type": "api_key", "target_id": target.public_id, **owner}
 
 
+# A precondition, such as an ETag comparison. It receives the locked rows and raises an exception to abort.
 Check = Callable[[Endpoint, EndpointState], None]
 
 
@@ -103,7 +105,8 @@ def locked_endpoint(
     """Start a transaction, lock the endpoint and its state, and yield their current rows.
 
     Args:
-        check: Called first with both rows. It can raise an exception to abort the action.
+        check: Called with the locked endpoint and state before they are yielded. The function can raise an
+            exception to abort the action.
 
     Raises:
         NotFound: The endpoint is deleted or outside the actor's scope.

@@ -1,4 +1,7 @@
-"""Identify callers through ACTOR_RESOLVER and apply the API rate limits."""
+"""Identify callers through ACTOR_RESOLVER and apply the API rate limits.
+
+ACTOR_RESOLVER is the setting that names the project's function for authenticating a request.
+"""
 
 import hashlib
 import json
@@ -22,15 +25,15 @@ logger = logging.getLogger("webhooks_app.api")
 WINDOW_SECONDS: Final = 60
 # After a cache error, skip the cache for this long, so that not every request waits and logs a warning.
 CACHE_RETRY_SECONDS: Final = 10.0
-# Tests replace this clock.
+# The current Unix time. Tests replace this function.
 now_seconds = time.time
 
 
 def resolve_actor(request: HttpRequest) -> Actor | None:
     """Return the actor from ACTOR_RESOLVER, or None if it is not set or does not recognize the caller.
 
-    The resolver may rely on a cookie, so apply Django's CSRF check to the request. Raise ConfigurationError
-    if the resolver cannot be imported or returns an invalid value.
+    The resolver may rely on a cookie, so the calling view must apply Django's CSRF check to the request.
+    Raise ConfigurationError if the resolver cannot be imported or returns an invalid value.
     """
     dotted_path = conf.current().ACTOR_RESOLVER
     if dotted_path is None:
@@ -51,14 +54,25 @@ def resolve_actor(request: HttpRequest) -> Actor | None:
 
 
 def hash_caller(actor: Actor) -> str:
-    """Return a hash that identifies the caller. It scopes cursors, idempotency keys and rate limits."""
+    """Return a hash that identifies the caller.
+
+    The hash keeps each caller's pagination cursors, idempotency keys and rate limits separate.
+    """
     identity = [actor.kind, actor.id, actor.scope, actor.scope_id, actor.environment]
     return hashlib.sha256(json.dumps(identity).encode()).hexdigest()
 
 
 @dataclass(frozen=True, slots=True)
 class RateLimitStatus:
-    """The state of one rate limit after a request. `is_reached` means that the request must be rejected."""
+    """The state of one rate limit after a request.
+
+    Attributes:
+        bucket: The name of the limit in API_RATE_LIMITS.
+        limit: The number of requests that are allowed per minute.
+        remaining: The number of requests left in this minute. It can be negative.
+        reset: The number of seconds until the count starts again.
+        is_reached: Whether the request must be rejected.
+    """
 
     bucket: str
     limit: int
@@ -106,12 +120,16 @@ class _RequestCounters:
 def count_requests(actor: Actor, weight: int = 1, operation: str = "") -> RateLimitStatus | None:
     """Count a request and return the rate limit that is closest to being reached, if any.
 
-    An expensive `operation` is also counted separately. If the cache is unavailable, all requests are
-    allowed.
+    If the cache is unavailable, all requests are allowed.
+
+    Args:
+        weight: The number of requests that this request counts as.
+        operation: The name of an expensive operation. The request then also counts toward a separate limit
+            for that operation.
     """
     now = now_seconds()
-    minute, reset = int(now // WINDOW_SECONDS), math.ceil(WINDOW_SECONDS - now % WINDOW_SECONDS)
-    limits, counted = conf.current().API_RATE_LIMITS, []
+    minute, reset_seconds = int(now // WINDOW_SECONDS), math.ceil(WINDOW_SECONDS - now % WINDOW_SECONDS)
+    limits, statuses = conf.current().API_RATE_LIMITS, []
     caller = hash_caller(actor)
     buckets = [("operation", f"{caller} {operation}")] if operation else []
     buckets.append(("key", caller))
@@ -125,8 +143,9 @@ def count_requests(actor: Actor, weight: int = 1, operation: str = "") -> RateLi
         if total is None:
             return None
         limit, remaining = limits[bucket], limits[bucket] - total
-        # Allow the request if any capacity remained. Otherwise a large body could never pass a low limit.
+        # Allow the request if any capacity remained before it was counted. Otherwise a request whose weight
+        # is greater than the limit, such as one with a large body, would always be rejected.
         if remaining + weight <= 0:
-            return RateLimitStatus(bucket, limit, remaining, reset, is_reached=True)
-        counted.append(RateLimitStatus(bucket, limit, remaining, reset))
-    return min(counted, key=lambda each: each.remaining / each.limit, default=None)
+            return RateLimitStatus(bucket, limit, remaining, reset_seconds, is_reached=True)
+        statuses.append(RateLimitStatus(bucket, limit, remaining, reset_seconds))
+    return min(statuses, key=lambda each: each.remaining / each.limit, default=None)

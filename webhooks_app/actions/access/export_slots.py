@@ -1,7 +1,7 @@
 """Limit the number of concurrent exports across all web processes.
 
-Each running export has a `RateBucket` row that it keeps up to date. The row of a crashed process stops
-counting after `IDLE_TIMEOUT`, and pruning deletes it.
+Each running export holds a slot, which is a `RateBucket` row whose `updated_at` the export keeps current. The
+row of a crashed process stops counting after `IDLE_TIMEOUT`, and pruning deletes it.
 """
 
 from contextlib import suppress
@@ -23,7 +23,10 @@ _PREFIX: Final = "export:"
 
 
 class ExportSlot:
-    """One of the MAX_CONCURRENT_EXPORTS slots. An owner can use half of them, rounded up."""
+    """One of the MAX_CONCURRENT_EXPORTS slots. A tenant or partner can use half of them, rounded up.
+
+    The same limit applies to each caller with platform scope.
+    """
 
     def __init__(self, actor: Actor) -> None:
         self._owner = _PREFIX + (get_budget_owner(actor) or f"{actor.kind}:{actor.id}")
@@ -31,7 +34,7 @@ class ExportSlot:
         self._rows = RateBucket.objects.using(conf.current().DATABASE)
 
     def acquire(self) -> None:
-        """Acquire or renew the slot. Raise TooManyRequests (`exports`) if none is available."""
+        """Acquire or renew the slot. Raise TooManyRequests (`exports`) if no slot is available."""
         now, limit = db_now(self._rows.db), conf.current().MAX_CONCURRENT_EXPORTS
         active = self._rows.filter(key__startswith=_PREFIX, updated_at__gt=now - IDLE_TIMEOUT)
         if active.filter(key=self._key).update(updated_at=now):

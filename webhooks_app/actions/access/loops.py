@@ -1,4 +1,7 @@
-"""Prevent event loops: an endpoint must not publish to a topic that a subscription consumes."""
+"""Prevent event loops: an endpoint must not publish to a topic that a subscription consumes.
+
+A subscription (`TopicSubscription`) reads records from a broker's topic and turns them into events.
+"""
 
 import glob
 import re
@@ -22,30 +25,34 @@ def check_topic_not_consumed(url: str) -> None:
     """Raise InvalidValue if an endpoint URL points to a topic that a subscription consumes."""
     if get_broker(url) is None:
         return
-    topics = TopicSubscription.objects.using(conf.current().DATABASE).values_list("url", flat=True)
-    if any(is_same_topic(url, topic) for topic in topics):
+    topic_urls = TopicSubscription.objects.using(conf.current().DATABASE).values_list("url", flat=True)
+    if any(is_same_topic(url, topic_url) for topic_url in topic_urls):
         raise InvalidValue("url", say("is a topic that events are read from, which would create a loop"))
 
 
-def check_topic_not_published(topic: str) -> None:
+def check_topic_not_published(topic_url: str) -> None:
     """Raise InvalidValue if a subscription URL points to a topic that an endpoint publishes to."""
-    webhooks = Endpoint.objects.using(conf.current().DATABASE).filter(deleted_at=None).exclude(kind=HTTPS)
-    for public_id, url in webhooks.values_list("public_id", "url"):
-        if is_same_topic(url, topic):
+    endpoints = Endpoint.objects.using(conf.current().DATABASE).filter(deleted_at=None).exclude(kind=HTTPS)
+    for public_id, url in endpoints.values_list("public_id", "url"):
+        if is_same_topic(url, topic_url):
             raise InvalidValue("url", f"is the destination of webhook {public_id}, which would create a loop")
 
 
-def is_same_topic(webhook: str, topic: str) -> bool:
-    """Return whether an endpoint with this URL could publish to the topic.
+def is_same_topic(endpoint_url: str, topic_url: str) -> bool:
+    """Return whether an endpoint with `endpoint_url` could publish to the topic at `topic_url`.
 
-    URLs do not reveal bindings from an exchange to a queue. Events that loop back that way are detected by
-    their IDs.
+    Either URL can list several hosts, so every pair of hosts is compared.
+
+    URLs do not show whether an AMQP exchange is bound to a queue, so this function cannot detect such a loop.
+    An event that comes back that way is recognized by its ID instead.
     """
-    return any(starmap(_is_same_topic_on_host, product(split_seed_urls(webhook), split_seed_urls(topic))))
+    return any(
+        starmap(_is_same_topic_on_host, product(split_seed_urls(endpoint_url), split_seed_urls(topic_url)))
+    )
 
 
-def _is_same_topic_on_host(webhook: str, topic: str) -> bool:
-    broker, destination, source = get_broker(webhook), urlsplit(webhook), urlsplit(topic)
+def _is_same_topic_on_host(endpoint_url: str, topic_url: str) -> bool:
+    broker, destination, source = get_broker(endpoint_url), urlsplit(endpoint_url), urlsplit(topic_url)
     if broker is None or source.scheme not in broker.ports or destination.hostname != source.hostname:
         return False
     # A server uses different ports with and without TLS, so compare ports only if the schemes match.
@@ -60,9 +67,11 @@ def _is_same_topic_on_host(webhook: str, topic: str) -> bool:
 
 
 def _parse_topic_names(url: SplitResult) -> tuple[str, str, str]:
+    """Return the URL's path, queue or stream name, and database number, which together identify a topic."""
     options = dict(parse_qsl(url.query))
     return unquote(url.path[1:]), options.get("queue") or options.get("stream", ""), options.get("db", "0")
 
 
 def _matches_template(pattern: str, name: str) -> bool:
+    """Return whether `name` matches `pattern`, in which a placeholder stands for any text."""
     return fnmatchcase(name, "*".join(glob.escape(part) for part in _PLACEHOLDER.split(pattern)))

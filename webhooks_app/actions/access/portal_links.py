@@ -1,8 +1,11 @@
 """Single-use links that open a portal session of at most one hour, without a login in the project.
 
-A link is stored as an API key that only opens the portal, so it is listed and revoked like other keys. If an
-API key created the link, the link and its session work only while that key has access to the link's owner.
-If a staff user created it, they work only while that user is active.
+The portal is the set of pages on which customers manage their endpoints. A link is stored as an `ApiKey` row
+that only opens the portal, so links are listed and revoked like API keys.
+
+A link and its session depend on the link's creator. If an API key created the link, they work only while that
+key has access to the link's tenant or partner. If a staff user created the link, they work only while that
+user is active.
 """
 
 import secrets
@@ -57,7 +60,7 @@ def create_link(
     permissions: Sequence[str] = (WEBHOOKS_READ,),
     expires_in: int = MAX_LIFETIME_SECONDS,
 ) -> Link:
-    """Create a portal link for a tenant or partner. The default is the actor's own scope.
+    """Create a portal link for a tenant or partner. By default, it is for the actor's own tenant or partner.
 
     Args:
         permissions: A subset of the actor's permissions, excluding `events:write`.
@@ -67,8 +70,8 @@ def create_link(
     Raises:
         InvalidRequest: One or more values are invalid.
         NotFound: The tenant or partner is outside the actor's scope.
-        PermissionDenied: The actor lacks `webhooks:manage`, or is a staff user with less access than the
-            link.
+        PermissionDenied: The actor lacks `webhooks:manage`, or is a staff user who lacks a Django permission
+            that corresponds to one of the link's permissions.
     """
     require(actor, WEBHOOKS_MANAGE)
     errors = ErrorCollector()
@@ -91,9 +94,9 @@ def create_link(
     with transaction.atomic(using=alias):
         now = transactions.db_now(alias)
         expires_at = now + timedelta(seconds=expires_in)
-        key = active_keys(now).filter(public_id=actor.id).first() if actor.kind == "key" else None
-        if key is not None and key.expires_at is not None:
-            expires_at = min(expires_at, key.expires_at)
+        creator_key = active_keys(now).filter(public_id=actor.id).first() if actor.kind == "key" else None
+        if creator_key is not None and creator_key.expires_at is not None:
+            expires_at = min(expires_at, creator_key.expires_at)
         row = ApiKey.objects.using(alias).create(
             public_id=new_id(PREFIX),
             name="Portal",
@@ -144,8 +147,9 @@ def _is_in_scope(actor: Actor, row: ApiKey) -> bool:
     """Return whether the link's owner and environment are within the actor's scope."""
     if actor.environment not in (None, row.environment):
         return False
+    tenant_id, partner_id = (row.scope_id, None) if row.scope == "tenant" else (None, row.scope_id)
     try:
-        resolve_owner(actor, *((row.scope_id, None) if row.scope == "tenant" else (None, row.scope_id)))
+        resolve_owner(actor, tenant_id, partner_id)
     except NotFound:
         return False
     return True
@@ -157,10 +161,11 @@ def _find_valid_link(credential: str) -> ApiKey | None:
     link = active_links(now).filter(sha256=hash_token(credential)).first()
     if link is None or link.creator_id is None:
         return None
-    # The key is checked on every use, because it can be deleted, or revoked while it is creating the link.
+    # Revoking a key also revokes its links, but that misses a link that the key is creating at that moment. A
+    # key can also be deleted. The creator's key is therefore checked every time the link is used.
     if parse_id("key", link.creator_id) is not None:
-        key = active_keys(now).filter(public_id=link.creator_id).first()
-        if key is None or not _is_in_scope(key_actor(key), link):
+        creator_key = active_keys(now).filter(public_id=link.creator_id).first()
+        if creator_key is None or not _is_in_scope(key_actor(creator_key), link):
             return None
     if link.creator_kind == "staff" and not _is_active_user(link.creator_id):
         return None
@@ -184,8 +189,9 @@ def redeem_link(token: str) -> str | None:
     if link is None:
         return None
     secret = secrets.token_urlsafe(TOKEN_BYTES)
-    unused = ApiKey.objects.using(conf.current().DATABASE).filter(pk=link.pk, sha256=link.sha256)
-    return secret if unused.update(sha256=hash_token(f"session:{secret}")) else None
+    # The session's hash replaces the token's hash, so the token cannot be used again.
+    unredeemed = ApiKey.objects.using(conf.current().DATABASE).filter(pk=link.pk, sha256=link.sha256)
+    return secret if unredeemed.update(sha256=hash_token(f"session:{secret}")) else None
 
 
 def find_session_link(secret: str) -> ApiKey | None:

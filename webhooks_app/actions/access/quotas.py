@@ -1,9 +1,14 @@
 """Limits on the storage and the request time that tenants and partners can use.
 
-The storage quota is a token bucket per tenant or partner. It refills over RETENTION_DAYS, because older data
-has been pruned by then. API callers are charged here: the envelope size for an event, and a fixed size for
-each delivery, audit entry and idempotency key. The delivery pipeline charges retries and long responses to
-the endpoint's owner. Platform keys, staff users and direct calls to `emit()` have no quota.
+In this module, an owner is the tenant or partner whose limits a request counts toward.
+
+The storage quota is a token bucket of bytes for each owner. The bucket refills over RETENTION_DAYS, because
+older data has been pruned by then. This module charges API callers the size of each event's body, and a fixed
+size for each delivery, audit entry and idempotency key. The delivery pipeline charges retries and long
+responses to the endpoint's owner. Platform keys, staff users and direct calls to `emit()` have no quota.
+
+The wait budget is a token bucket of seconds for each owner. It limits how long the owner's API requests can
+wait for receivers, DNS servers and slow queries.
 """
 
 import logging
@@ -34,13 +39,15 @@ from .loops import check_topic_not_consumed
 
 logger = logging.getLogger("webhooks_app.api")
 
+# The fraction by which an owner can exceed its storage quota in a charge with `overdraw=True`.
 OVERDRAFT_RATIO: Final = 0.05
-# A test or resend requires this much free quota, so that its result can be stored. The API rate limits keep
-# the owner's other requests from using that much while the receiver responds.
+# A test event or resend requires this much free quota, so that its result can be stored afterward. The API
+# rate limits prevent the owner's other requests from using this much before the receiver responds.
 HEADROOM_BYTES: Final = 1_024 * ROW_BYTES
+# A warning is logged when an owner has used this fraction of its storage quota.
 WARNING_RATIO: Final = 0.8
-# A bucket with this prefix records that a warning was logged. Pruning deletes it after a day, which allows
-# the next warning.
+# A `RateBucket` row whose key has this prefix records that a warning was logged. Pruning deletes the row
+# after a day, which allows the next warning.
 _WARNED_PREFIX: Final = "warned:"
 
 
@@ -58,10 +65,12 @@ class Quota:
 
 
 def charge(actor: Actor, size: int, *, overdraw: bool = False) -> Quota | None:
-    """Deduct `size` bytes from the actor's storage quota. Return the quota, or None if there is none.
+    """Deduct `size` bytes from the actor's storage quota.
 
-    Call this late in the transaction that writes the data, because it blocks the owner's other writes until
-    the transaction ends.
+    Return the updated quota, or None if nothing was charged.
+
+    Call this late in the transaction that writes the data, because the lock on the bucket blocks the owner's
+    other writes until the transaction ends.
 
     Args:
         overdraw: Allow a small overdraft, so that an owner whose events have used up the quota can still
@@ -94,8 +103,8 @@ def _deduct_tokens(key: str, rate: Rate, amount: float, minimum: float = 0.0) ->
     Return the resulting balance, whether or not it was saved, and the current time.
     """
     now = transactions.db_now(conf.current().DATABASE)
-    full = {"tokens": rate.burst, "updated_at": now}
-    row, _ = _get_buckets().select_for_update(no_key=True).get_or_create(pk=key, defaults=full)
+    full_bucket = {"tokens": rate.burst, "updated_at": now}
+    row, _ = _get_buckets().select_for_update(no_key=True).get_or_create(pk=key, defaults=full_bucket)
     # The previous lock holder may have read the clock after this transaction did.
     now = max(now, row.updated_at)
     remaining_tokens = count_tokens(rate, row.tokens, row.updated_at, now) - amount
@@ -115,7 +124,8 @@ def check_quota(actor: Actor) -> None:
 def _log_quota_warning(actor: Actor, quota: Quota, now: datetime) -> None:
     """Log a quota warning, at most once a day for each owner."""
     alias, key = conf.current().DATABASE, _WARNED_PREFIX + get_quota_key(actor.scope, str(actor.scope_id))
-    if _get_buckets().get_or_create(pk=key, defaults={"tokens": 0, "updated_at": now})[1]:
+    _, is_first_warning = _get_buckets().get_or_create(pk=key, defaults={"tokens": 0, "updated_at": now})
+    if is_first_warning:
         text = "%s %r has used %d %% of its storage quota (TENANT_STORAGE_BYTES)"
         log_warning = partial(logger.warning, text, actor.scope, actor.scope_id, quota.used * 100)
         transaction.on_commit(log_warning, using=alias, robust=True)
@@ -126,14 +136,17 @@ def load_quotas(scope: str, ids: Collection[str]) -> dict[str, Quota]:
     alias, rate = conf.current().DATABASE, get_storage_rate()
     if rate is None:
         return {}
-    keys = {get_quota_key(scope, each): each for each in ids}
+    ids_by_key = {get_quota_key(scope, each): each for each in ids}
     with open_cursor(alias) as tx:
-        remaining_tokens = read_remaining(tx, keys, transactions.db_now(alias))
-    return {keys[key]: Quota(int(rate.burst), int(tokens)) for key, tokens in remaining_tokens.items()}
+        remaining_tokens = read_remaining(tx, ids_by_key, transactions.db_now(alias))
+    return {ids_by_key[key]: Quota(int(rate.burst), int(tokens)) for key, tokens in remaining_tokens.items()}
 
 
 def get_budget_owner(actor: Actor) -> str | None:
-    """Return the budget key that all callers of a tenant or partner share, or None for an operator."""
+    """Return the name under which the actor's request limits are counted, or None for an operator.
+
+    All callers of a tenant or partner share one name. Any other caller has a name of its own.
+    """
     if actor.is_operator:
         return None
     return f"{actor.kind}:{actor.id}" if actor.scope_id is None else f"{actor.scope}:{actor.scope_id}"
@@ -144,25 +157,27 @@ class RequestSlots:
 
     def __init__(self, message: str) -> None:
         self._message = message
-        # The owner of each occupied slot. A forked child clears the list because it inherits no threads.
-        self._taken: list[str] = []
-        os.register_at_fork(after_in_child=self._taken.clear)
+        # The owner of each occupied slot. A forked process clears the list, because the threads that hold the
+        # slots exist only in its parent.
+        self._slot_owners: list[str] = []
+        os.register_at_fork(after_in_child=self._slot_owners.clear)
 
     @contextmanager
     def take(self, actor: Actor, limit: int) -> Iterator[None]:
         """Hold one of `limit` slots. Raise TooManyRequests (`process`) if none is available."""
         owner = get_budget_owner(actor) or f"{actor.kind}:{actor.id}"
         # Appending before counting needs no lock, but two requests for the last slot may both be rejected.
-        self._taken.append(owner)
+        self._slot_owners.append(owner)
         try:
-            if len(self._taken) > limit or self._taken.count(owner) > (limit + 1) // 2:
+            if len(self._slot_owners) > limit or self._slot_owners.count(owner) > (limit + 1) // 2:
                 raise TooManyRequests(self._message, limit="process", retry_after=1)
             yield
         finally:
-            self._taken.remove(owner)
+            self._slot_owners.remove(owner)
 
 
-# The seconds that each owner can spend on slow operations. On average, an owner can occupy half of a thread.
+# The seconds that each owner can spend on slow operations. The budget refills by half a second per second, so
+# an owner can keep one thread waiting half of the time.
 WAIT_BUDGET = Rate(per_second=0.5, burst=35.0)
 
 _slots = RequestSlots("too many requests are waiting for a receiver, a DNS server or the database")
@@ -170,7 +185,7 @@ _slots = RequestSlots("too many requests are waiting for a receiver, a DNS serve
 
 @contextmanager
 def limit_waiting(actor: Actor, seconds: float) -> Iterator[None]:
-    """Apply the concurrency limit and the time budget to a slow operation that takes up to `seconds`.
+    """Apply the concurrency limit and the wait budget to a slow operation that takes up to `seconds`.
 
     Use this outside a transaction. Raise TooManyRequests (`process` or `waiting`) if a limit is reached.
     """
@@ -187,10 +202,11 @@ SEARCH_TIMEOUT_SECONDS: Final = 10.0
 
 
 @contextmanager
-def limit_search(actor: Actor, path: str) -> Iterator[None]:
+def limit_search(actor: Actor, error_field: str) -> Iterator[None]:
     """Run expensive queries with a statement timeout, under the limits of `limit_waiting()`.
 
-    Use this outside a transaction. Raise InvalidRequest for the field `path` if a query times out.
+    Use this outside a transaction. If a query times out, raise InvalidRequest and report the error for the
+    field `error_field`.
     """
     with limit_waiting(actor, SEARCH_TIMEOUT_SECONDS):
         try:
@@ -198,7 +214,7 @@ def limit_search(actor: Actor, path: str) -> Iterator[None]:
                 yield
         except transactions.StatementTimeout:
             message = "covers too many events to search in time; narrow the selection"
-            raise InvalidRequest([(path, message)]) from None
+            raise InvalidRequest([(error_field, message)]) from None
 
 
 def validate_url(actor: Actor, url: object) -> Target:
@@ -217,6 +233,7 @@ def validate_url(actor: Actor, url: object) -> Target:
 
 @contextmanager
 def _charge_wait_time(actor: Actor, seconds: float) -> Iterator[None]:
+    """Deduct `seconds` from the owner's wait budget in advance, and refund the unused time afterward."""
     owner = get_budget_owner(actor)
     if owner is None:
         yield
@@ -235,10 +252,10 @@ def _charge_wait_time(actor: Actor, seconds: float) -> Iterator[None]:
         yield
     finally:
         # This is negative if the operation overran, so the extra time is charged too.
-        unused = seconds - (monotonic() - started)
+        unused_seconds = seconds - (monotonic() - started)
         # The bucket refills anyway, so a failed refund must not fail the completed operation.
         with suppress(Error):
-            _get_buckets().filter(pk=key).update(tokens=F("tokens") + unused)
+            _get_buckets().filter(pk=key).update(tokens=F("tokens") + unused_seconds)
 
 
 def _get_buckets() -> QuerySet[RateBucket]:

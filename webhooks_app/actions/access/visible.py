@@ -1,4 +1,8 @@
-"""Restrict queries to an actor's scope. An object outside it raises the same NotFound as a missing one."""
+"""Restrict queries to an actor's scope, and check which events the actor may read.
+
+Looking up an object outside the scope raises the same NotFound error as looking up an object that does not
+exist. A sensitive event type is an event type that was registered with a `permission`.
+"""
 
 from collections.abc import Collection
 from itertools import islice
@@ -43,14 +47,15 @@ def visible_deliveries(actor: Actor) -> QuerySet[Delivery]:
 
 
 def visible_attempts(actor: Actor) -> QuerySet[Attempt]:
-    """Return the attempts of the endpoints the actor can see, including tests."""
+    """Return the attempts of the endpoints the actor can see, including those of test events."""
     return Attempt.objects.using(_get_alias()).filter(endpoint__in=visible_endpoints(actor))
 
 
 def visible_audit(actor: Actor) -> QuerySet[AuditEntry]:
     """Return the audit entries in the actor's scope.
 
-    Entries about endpoints, jobs and API keys in the other environment are excluded.
+    If the actor is restricted to one environment (`live` or `test`), entries about the endpoints, jobs and
+    API keys of the other environment are excluded.
     """
     rows = AuditEntry.objects.using(_get_alias()).filter(_build_scope_filter(actor))
     if actor.environment is None:
@@ -62,7 +67,8 @@ def visible_audit(actor: Actor) -> QuerySet[AuditEntry]:
     return rows
 
 
-# With more owners than this, one scan of all rows is cheaper than an index scan for each owner.
+# A list is built by merging one index scan for each tenant, partner or endpoint. With more of them than this,
+# a single scan of all rows is cheaper.
 MAX_MERGED_OWNERS: Final = 200
 
 
@@ -87,8 +93,10 @@ def visible_jobs(actor: Actor) -> QuerySet[Job]:
     rows = Job.objects.using(_get_alias()).filter(_build_scope_filter(actor))
     if actor.environment is None:
         return rows
-    within = Q(environment=actor.environment)
-    return rows.filter(within | Q(environment__isnull=True) if actor.scope == "platform" else within)
+    in_environment = Q(environment=actor.environment)
+    if actor.scope == "platform":
+        return rows.filter(in_environment | Q(environment__isnull=True))
+    return rows.filter(in_environment)
 
 
 def visible_api_keys(actor: Actor) -> QuerySet[ApiKey]:
@@ -131,14 +139,15 @@ def get_api_key(actor: Actor, public_id: str) -> ApiKey:
     return _get_or_raise(visible_api_keys(actor), "api_key_not_found", public_id)
 
 
-def _get_or_raise(rows: QuerySet[Row], code: str, public_id: str, **key: object) -> Row:
+def _get_or_raise(rows: QuerySet[Row], code: str, public_id: str, **pk_lookup: object) -> Row:
     """Return the object with this public ID, or raise NotFound with `code`.
 
     For a model without a `public_id` column, pass the primary key that the ID encodes as `pk`.
     """
-    # A NUL character or unpaired surrogate in a parameter would cause a database error.
-    is_id = EVENT_ID.fullmatch(public_id)
-    found = rows.filter(**(key or {"public_id": public_id})).first() if is_id else None
+    # Reject malformed IDs without a query, because a NUL character or an unpaired surrogate would cause a
+    # database error. The pattern for event IDs also matches every other kind of public ID.
+    is_well_formed = EVENT_ID.fullmatch(public_id)
+    found = rows.filter(**(pk_lookup or {"public_id": public_id})).first() if is_well_formed else None
     if found is None or found.public_id != public_id:
         raise not_found(code)
     return found
@@ -156,20 +165,28 @@ def _build_owner_filter(actor: Actor) -> Q:
 
 
 def _build_scope_filter(actor: Actor) -> Q:
-    """Return the scope filter for models that store a tenant or a partner, including a partner's tenants."""
-    own = _build_owner_filter(actor)
+    """Return the scope filter for models that store either a tenant or a partner.
+
+    For a partner, the filter also matches the rows of the partner's current tenants.
+    """
+    owner_filter = _build_owner_filter(actor)
     if actor.scope == "partner" and actor.scope_id:
-        return own | Q(tenant_id__in=load_tenant_ids(_get_alias(), actor.scope_id))
-    return own
+        return owner_filter | Q(tenant_id__in=load_tenant_ids(_get_alias(), actor.scope_id))
+    return owner_filter
 
 
 def require_event_access(actor: Actor, patterns: Collection[str]) -> None:
     """Raise PermissionDenied unless the actor may read all events that match these patterns.
 
-    Call this for changes that can expose events to a new reader: creating an endpoint, changing its URL,
-    headers or secret, widening its filters, or taking it over from a former partner. Headers count because
-    they can select the recipient on a shared host. Removing event types, pausing and editing the description
-    need no check.
+    Call this for changes that can expose events to a new reader:
+
+    - Creating an endpoint.
+    - Changing its URL, headers or secret. Headers are included because they can select the recipient on a
+      host that several customers share.
+    - Widening its filters.
+    - Enabling an endpoint that the tenant's former partner configured.
+
+    Removing event types, pausing and editing the description need no check.
     """
     require_django_permissions(actor, {VIEW_EVENT})
     require_event_type_permissions(actor, patterns)
@@ -192,13 +209,14 @@ def require_event_type_permissions(actor: Actor, patterns: Collection[str]) -> N
 def find_forbidden_pending_types(actor: Actor, endpoint: Endpoint) -> set[str]:
     """Return the event types in an endpoint's pending deliveries that the actor may not read.
 
-    The endpoint may no longer subscribe to them. The query can be slow, so call this without holding locks.
+    The result can include types that the endpoint no longer subscribes to. The query can be slow, so call
+    this without holding locks.
     """
-    names = get_forbidden_types(actor)
-    if not names:
+    forbidden_types = get_forbidden_types(actor)
+    if not forbidden_types:
         return set()
     pending = Delivery.objects.using(conf.current().DATABASE).filter(endpoint=endpoint.pk, state=PENDING)
-    types = pending.filter(event__type__in=names).order_by().values_list("event__type", flat=True)
+    types = pending.filter(event__type__in=forbidden_types).order_by().values_list("event__type", flat=True)
     return set(types.distinct())
 
 
@@ -214,18 +232,21 @@ def get_forbidden_types(actor: Actor) -> list[str]:
 def find_hidden_responses(actor: Actor, attempts: Collection[Attempt]) -> set[UUID]:
     """Return the IDs of attempts whose responses could echo an event that the actor may not read.
 
-    This covers sensitive event types and, for a partner, events from a time when it did not own the tenant.
-    All responses are hidden from staff users who may not view attempts or events.
+    A response is hidden if the actor lacks the permission for its event's type. For a partner, a response is
+    also hidden if its event is from a time when the tenant did not belong to that partner. All responses are
+    hidden from staff users who may not view attempts or events.
     """
     if find_missing_permissions(actor, ("view_attempt", VIEW_EVENT)):
         return {attempt.pk for attempt in attempts}
-    types = get_forbidden_types(actor)
-    hidden = {attempt.pk for attempt in attempts if attempt.event_type in types}
+    forbidden_types = get_forbidden_types(actor)
+    hidden_ids = {attempt.pk for attempt in attempts if attempt.event_type in forbidden_types}
     if actor.scope != "partner":
-        return hidden
+        return hidden_ids
     # Test attempts have no delivery and contain no tenant data.
     event_ids = {attempt.pk: attempt.event_id for attempt in attempts if attempt.delivery_id is not None}
     visible_ids = set(
         visible_events(actor).filter(public_id__in=event_ids.values()).values_list("public_id", flat=True)
     )
-    return hidden | {key for key, event_id in event_ids.items() if event_id not in visible_ids}
+    return hidden_ids | {
+        attempt_id for attempt_id, event_id in event_ids.items() if event_id not in visible_ids
+    }

@@ -33,16 +33,18 @@ from ..endpoints.update import confirm_url, update_endpoint
 from .cancel import build_in_flight_error
 from .eligible import EligibleEvents, get_partner_id, is_payload_removed
 
-# A request reserves this much of its owner's waiting budget. Any further time is charged when it ends.
+# A request reserves this much of its owner's wait budget (see `access/quotas.py`). If the request takes
+# longer, the extra time is charged when it ends.
 RESERVED_SECONDS = 10.0
 
 
 def resend(actor: Actor, delivery: Delivery) -> Attempt:
     """Send the delivery once and return the attempt, whether or not it succeeded.
 
-    Success marks a pending delivery as delivered, and an `abort-message` response fails it permanently. Any
-    other failure leaves its state and retry schedule unchanged. Pauses, circuit breakers and delivery rate
-    limits do not apply.
+    If the attempt succeeds, a pending delivery is marked as delivered. If the receiver responds with the
+    header `webhook-delivery: abort-message` to stop the retries, a pending delivery ends as
+    `failed_permanent`. Any other failure leaves the delivery's state and retry schedule unchanged. Pauses,
+    circuit breakers and delivery rate limits do not apply.
 
     The call blocks for up to the policy's total timeout, at most a minute. Call it outside a transaction.
 
@@ -80,7 +82,10 @@ def resend(actor: Actor, delivery: Delivery) -> Attempt:
 
 
 def is_gap_notice(row: Delivery) -> bool:
-    """Return whether the delivery notifies an MCP client that it has missed events."""
+    """Return whether the delivery tells a Model Context Protocol (MCP) client that it has missed events.
+
+    A gap notice is the only event that is delivered to the endpoint that the event is about.
+    """
     return row.event.about_endpoint_id == row.endpoint_id
 
 
@@ -96,7 +101,7 @@ def check_event_sendable(actor: Actor, row: Delivery) -> None:
     now, partner_id = transactions.db_now(alias), get_partner_id(actor)
     event, eligible = row.event, EligibleEvents(alias, endpoint, now, partner_id=partner_id)
     if not eligible.matches(event):
-        # A user who may not read this event type could have changed the URL since then.
+        # After the endpoint unsubscribed, a user who may not read this event type could have changed its URL.
         raise Conflict(
             "the webhook no longer subscribes to the event",
             code="not_subscribed",
@@ -119,17 +124,18 @@ def send_test(
 ) -> Attempt:
     """Send one `webhook.test` event and return the attempt, whether or not it succeeded.
 
-    Tests work on disabled and paused endpoints. They are never retried, fanned out or replayed, and do not
-    affect failure counts, the retry schedule, the circuit breaker or the concurrency limit. After a
-    successful test, the endpoint is shown as healthy until a delivery fails. If it was disabled as
-    `url_changed` or `unverified`, a successful test that satisfies URL_PROOF enables it.
+    Test events can be sent to disabled and paused endpoints. They are never retried, fanned out or replayed,
+    and do not affect failure counts, the retry schedule, the circuit breaker or the concurrency limit. After
+    a successful test, the endpoint is shown as healthy until a delivery fails. If the endpoint was disabled
+    with the reason `url_changed` or `unverified`, a successful test enables it. The receiver must then also
+    pass the verification that URL_PROOF selects.
 
     The call blocks for up to the policy's total timeout, at most a minute. Call it outside a transaction.
 
     Args:
         event_type: A registered event type whose example is sent instead.
-        forged: Sign with keys that the receiver does not know, so it should reject the request. A 2xx
-            response does not count as a successful test.
+        forged: Sign with keys that the receiver does not know, to check that the receiver rejects the
+            request. A 2xx response to such a request does not count as a successful test.
 
     Raises:
         Conflict: The tenant or partner is suspended (`tenant_suspended`).
@@ -145,8 +151,8 @@ def send_test(
     current = get_endpoint(actor, endpoint.public_id)
     if proof.is_unverified(current.state):
         require(actor, WEBHOOKS_MANAGE)
-    example = get_event_type(event_type) if event_type is not None else None
-    if event_type is not None and example is None:
+    registered_type = get_event_type(event_type) if event_type is not None else None
+    if event_type is not None and registered_type is None:
         raise InvalidRequest([("event_type", "is not a registered event type")])
     check_not_suspended(alias, current)
     config = load_configs(alias, [current.pk]).get(current.pk)
@@ -155,29 +161,34 @@ def send_test(
     now = transactions.db_now(alias)
     trigger = Attempt.Trigger.FORGED if forged else Attempt.Trigger.TEST
     attempt = Attempt(id=new_token(), endpoint=current, number=1, trigger=trigger, created_at=now)
-    is_default_test = example is None and not forged
-    # A broker URL is verified when the broker accepts the event with the owner's credentials.
-    # Chat services cannot respond to a challenge, and their URLs are credentials too.
-    can_challenge = is_default_test and config.is_http and not detect_chat_format(config.secret_url)
+    is_default_test = registered_type is None and not forged
+    # Only ordinary HTTP receivers are asked for a challenge or handshake. A broker URL is verified when the
+    # broker accepts the event with the owner's credentials. A chat service cannot respond to a challenge, but
+    # its URL is itself a credential.
+    can_verify_url = is_default_test and config.is_http and not detect_chat_format(config.secret_url)
     challenge = (
         proof.new_challenge()
-        if can_challenge and proof.needs_verification(current.state, "challenge")
+        if can_verify_url and proof.needs_verification(current.state, "challenge")
         else ""
     )
-    event = (TEST_EVENT_TYPE, TEST_EVENT_DATA) if example is None else (example.name, example.example or {})
+    type_and_data = (
+        (TEST_EVENT_TYPE, TEST_EVENT_DATA)
+        if registered_type is None
+        else (registered_type.name, registered_type.example or {})
+    )
     if challenge:
-        event = proof.EVENT_TYPE, {"challenge": challenge}
-    config, message = _prepare_test(current, config, attempt, event)
+        type_and_data = proof.EVENT_TYPE, {"challenge": challenge}
+    config, message = _prepare_test(current, config, attempt, type_and_data)
     check_quota(actor)
     with limit_waiting(actor, RESERVED_SECONDS):
         stored_bytes, config = config.policy.reply_bytes, config.with_max_timeout(LONGEST_WAIT)
         config = proof.build_challenge_config(config) if challenge else config
-        needs_handshake = can_challenge and proof.needs_verification(current.state, "handshake")
-        consent = proof.perform_handshake(config) if needs_handshake else None
-        is_rejected = consent is not None and not consent.result.ok
+        needs_handshake = can_verify_url and proof.needs_verification(current.state, "handshake")
+        handshake = proof.perform_handshake(config) if needs_handshake else None
+        is_handshake_rejected = handshake is not None and not handshake.result.ok
         sent = (
-            SentRequest(consent.result)
-            if consent and is_rejected
+            SentRequest(handshake.result)
+            if handshake and is_handshake_rejected
             else batches.send(config.with_invalid_keys() if forged else config, message)
         )
     if challenge:
@@ -202,8 +213,8 @@ def send_test(
         }
         audit.record(actor, "webhook.tested", current, details=details)
     if is_success:
-        if consent is not None and consent.rate_limit and current.rate_limit is None:
-            update_endpoint(actor, current, {"rate_limit": consent.rate_limit})
+        if handshake is not None and handshake.rate_limit and current.rate_limit is None:
+            update_endpoint(actor, current, {"rate_limit": handshake.rate_limit})
         confirm_url(actor, current, config.url, attempt=attempt.public_id)
     return attempt
 
@@ -234,5 +245,5 @@ def _populate_attempt(attempt: Attempt, config: EndpointConfig, message: Message
     attempt.url, attempt.target_ip = config.display_url, result.target_ip
     attempt.body_sha256, attempt.signature = sent.body_sha256, sent.signature
     attempt.request_summary = sent.summary
-    limit = None if conf.current().KEEP_ALL_RESPONSES else TRUNCATED_BODY_BYTES
-    attempt.reply_headers, attempt.reply_body = list(result.headers), result.body[:limit]
+    max_body_bytes = None if conf.current().KEEP_ALL_RESPONSES else TRUNCATED_BODY_BYTES
+    attempt.reply_headers, attempt.reply_body = list(result.headers), result.body[:max_body_bytes]

@@ -1,4 +1,8 @@
-"""Cancel pending deliveries. Like other finished deliveries, they can be replayed later."""
+"""Cancel pending deliveries. Like other finished deliveries, they can be replayed later.
+
+A worker holds a lease on a delivery while it sends the delivery. A delivery with an active lease is in flight
+and cannot be canceled.
+"""
 
 import time
 from collections.abc import Collection
@@ -60,11 +64,16 @@ def select_pending(alias: str, endpoint_id: int) -> QuerySet[Delivery]:
     return rows.order_by("priority", "due_at", "id")
 
 
-def finish_deliveries(alias: str, keys: Collection[int], final_state: FinalState, now: datetime) -> int:
-    """Finish pending, unleased deliveries and return the count. Lock their endpoints' state rows first."""
+def finish_deliveries(
+    alias: str, delivery_ids: Collection[int], final_state: FinalState, now: datetime
+) -> int:
+    """Finish those of the deliveries that are pending and not leased, and return the count.
+
+    The caller must already hold the locks on the state rows of their endpoints.
+    """
     with open_cursor(alias) as tx:
         finished_rows, _ = finish_without_request(
-            tx, keys, now, state=final_state.state, error=final_state.error
+            tx, delivery_ids, now, state=final_state.state, error=final_state.error
         )
     publisher.wake_on_commit(alias)
     transaction.on_commit(

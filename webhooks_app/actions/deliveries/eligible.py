@@ -1,4 +1,8 @@
-"""Decide which stored events an endpoint can receive, based on its scope, its filters and event age."""
+"""Decide which stored events an endpoint can receive, based on its scope, its filters and event age.
+
+An endpoint's payload filter is a set of conditions on an event's data. Applying it requires reading the
+payload, so SQL queries only select candidates, and Python code makes the final decision.
+"""
 
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
@@ -45,9 +49,9 @@ class EligibleEvents:
     """The events that an endpoint can receive at `now`.
 
     Args:
-        partner_id: The requesting partner, if any. Events from before it owned the tenant are excluded, even
-            from counts.
-        periods: The retention periods, if they are already loaded.
+        partner_id: The requesting partner, if any. Events from before the tenant joined that partner are
+            excluded, even from counts.
+        retention: The retention periods, if they are already loaded.
     """
 
     def __init__(
@@ -57,21 +61,22 @@ class EligibleEvents:
         now: datetime,
         *,
         partner_id: str | None = None,
-        periods: Retention | None = None,
+        retention: Retention | None = None,
     ) -> None:
         self._partner_id = partner_id
         self._alias = alias
         self._endpoint = endpoint
         self.now = now
         self._subscription = build_subscription(endpoint)
-        self._retention = periods or load_retention(alias)
+        self._retention = retention or load_retention(alias)
         self.payload_filter = load_filter(endpoint.filter, endpoint.formats)
-        # The results of `evaluate_filter()` so far.
+        # Whether each event that has been checked passes the payload filter, by primary key. The value is
+        # None if the event's payload has been removed.
         self.filter_results: dict[int, bool | None] = {}
 
     @property
     def retention_cutoff(self) -> datetime:
-        """The retention cutoff. Earlier events are never eligible."""
+        """The start of the endpoint's retention period. Earlier events are never eligible."""
         return self._retention.cutoff(self.now, self._endpoint.tenant_id)
 
     def select_unexpired(self) -> QuerySet[Event]:
@@ -93,6 +98,8 @@ class EligibleEvents:
     def select_in_scope(self) -> QuerySet[Event]:
         """Return all events in the endpoint's scope."""
         endpoint = self._endpoint
+        # If a partner configured a tenant's endpoint, the endpoint receives only the events from the time
+        # when the tenant belonged to that partner.
         partner_id = endpoint.partner_id or endpoint.chosen_by_partner
         scope_fields = {"tenant_id": endpoint.tenant_id, "partner_id": partner_id}
         scope_filter = {name: value for name, value in scope_fields.items() if value is not None}
@@ -109,23 +116,26 @@ class EligibleEvents:
         self.prefetch([event.pk])
         return not self.is_filtered_out(event.pk)
 
-    def prefetch(self, keys: Iterable[int]) -> None:
+    def prefetch(self, event_pks: Iterable[int]) -> None:
         """Apply the payload filter to these events in bulk, so that `matches()` needs no query for each."""
         if self.payload_filter is not None:
-            missing = [key for key in keys if key not in self.filter_results]
-            self.filter_results |= evaluate_filter(self._alias, self.payload_filter, missing)
+            unchecked = [pk for pk in event_pks if pk not in self.filter_results]
+            self.filter_results |= evaluate_filter(self._alias, self.payload_filter, unchecked)
 
-    def is_filtered_out(self, key: int) -> bool:
+    def is_filtered_out(self, event_pk: int) -> bool:
         """Return whether the payload filter has rejected a prefetched event."""
-        return self.filter_results.get(key) is False
+        return self.filter_results.get(event_pk) is False
 
     def exclude_filtered(self, rows: QuerySet[Any], column: str = "pk") -> QuerySet[Any]:
-        """Prepare rows for counting by excluding those whose event, in `column`, fails the payload filter."""
+        """Exclude the rows whose event fails the payload filter, so that the rest can be counted.
+
+        `column` holds the event's primary key. Only the newest MAX_COUNTED_PAYLOADS rows are checked.
+        """
         if self.payload_filter is None:
             return rows
-        keys = list(rows.order_by("-occurred_at").values_list(column, flat=True)[:MAX_COUNTED_PAYLOADS])
-        self.prefetch(keys)
-        return rows.exclude(**{f"{column}__in": list(filter(self.is_filtered_out, keys))})
+        event_pks = list(rows.order_by("-occurred_at").values_list(column, flat=True)[:MAX_COUNTED_PAYLOADS])
+        self.prefetch(event_pks)
+        return rows.exclude(**{f"{column}__in": list(filter(self.is_filtered_out, event_pks))})
 
     def is_available(self, event: Event) -> bool:
         """Return whether the event is neither expired nor past its retention period."""
@@ -133,7 +143,7 @@ class EligibleEvents:
         return not has_expired and self.is_retained(event)
 
     def is_retained(self, event: Event) -> bool:
-        """Return whether the event is within the retention periods of its own tenant and the endpoint's."""
+        """Return whether the event's tenant and the endpoint's tenant both still retain the event."""
         return event.occurred_at > self._retention.cutoff(self.now, event.tenant_id, self._endpoint.tenant_id)
 
     def accepts(self, event: Event) -> bool:
@@ -183,6 +193,7 @@ def _build_event_attributes(event: Event) -> EventAttributes:
 
 def has_payload(prefix: str = "") -> Q:
     """Return a filter for events that still have a payload. `prefix` is a lookup path such as `event__`."""
+    # The payload is stored either in the event's own `body` or in the outbox database `outbox_alias`.
     return Q(**{f"{prefix}body__isnull": False}) | Q(**{f"{prefix}outbox_alias__isnull": False})
 
 
@@ -212,12 +223,12 @@ def match_event(actor: Actor, event: EventAttributes) -> list[Match]:
     Raise PermissionDenied if the actor lacks `webhooks:read`.
     """
     require(actor, WEBHOOKS_READ)
-    owner = Q(tenant_id__isnull=True, partner_id__isnull=True)
+    owner_filter = Q(tenant_id__isnull=True, partner_id__isnull=True)
     if event.tenant_id is not None:
-        owner |= Q(tenant_id=event.tenant_id)
+        owner_filter |= Q(tenant_id=event.tenant_id)
     if event.partner_id is not None:
-        owner |= Q(partner_id=event.partner_id)
-    rows = visible_endpoints(actor).filter(owner).select_related("state").order_by("pk")
+        owner_filter |= Q(partner_id=event.partner_id)
+    rows = visible_endpoints(actor).filter(owner_filter).select_related("state").order_by("pk")
     return [Match(each, _find_mismatch(each, event)) for each in rows[:MAX_MATCHES]]
 
 
@@ -240,11 +251,11 @@ def _apply_filters_cumulatively(
     subscription: Subscription, event: EventAttributes
 ) -> Iterator[tuple[str, Subscription]]:
     """Apply the subscription's filters one at a time, yielding each filter's name and the result so far."""
-    everything = replace(
+    scope_only = replace(
         subscription, environment=event.environment, events=(EVERYTHING,), identity_ids=None, channels=None
     )
-    yield "scope", everything
-    yield "environment", replace(everything, environment=subscription.environment)
-    yield "event_type", replace(everything, environment=subscription.environment, events=subscription.events)
+    yield "scope", scope_only
+    yield "environment", replace(scope_only, environment=subscription.environment)
+    yield "event_type", replace(scope_only, environment=subscription.environment, events=subscription.events)
     yield "identity", replace(subscription, channels=None)
     yield "channel", subscription

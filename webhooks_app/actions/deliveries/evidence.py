@@ -1,4 +1,7 @@
-"""Export an event's delivery evidence for independent verification."""
+"""Export an event's delivery evidence for independent verification.
+
+The evidence of a delivery is a hash chain of entries about its attempts. The export calls each entry a hop.
+"""
 
 from json import loads
 from typing import Any

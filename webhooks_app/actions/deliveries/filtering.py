@@ -11,27 +11,32 @@ from ...pipeline.payloads import read_payloads
 
 
 class PayloadsUnavailable(ActionError, OperationalError):
-    """Payloads cannot be read at the moment. A job retries its batch, as after other operational errors."""
+    """Payloads cannot be read at the moment.
+
+    This is an OperationalError so that a background job retries its batch, as it does after a database error.
+    """
 
     code = "unavailable"
 
 
-def evaluate_filter(alias: str, payload_filter: PayloadFilter, keys: Sequence[int]) -> dict[int, bool | None]:
-    """Return whether each event matches, by primary key. The result is None if its payload has been removed.
+def evaluate_filter(
+    alias: str, payload_filter: PayloadFilter, event_pks: Sequence[int]
+) -> dict[int, bool | None]:
+    """Return whether each event matches, by primary key. The value is None if the payload has been removed.
 
     Raise PayloadsUnavailable if an outbox database or the TENANCY class is unavailable.
     """
-    results: dict[int, bool | None] = dict.fromkeys(keys)
-    for start in range(0, len(keys), PAYLOADS_PER_QUERY):
-        chunk = set(keys[start : start + PAYLOADS_PER_QUERY])
+    results: dict[int, bool | None] = dict.fromkeys(event_pks)
+    for start in range(0, len(event_pks), PAYLOADS_PER_QUERY):
+        chunk = set(event_pks[start : start + PAYLOADS_PER_QUERY])
         payloads = read_payloads(alias, chunk)
         if len(payloads) < len(chunk):
             raise PayloadsUnavailable(
                 "the payloads that the webhook's filter needs are temporarily unavailable",
                 fix="Retry the request later.",
             )
-        for key, payload in payloads.items():
+        for pk, payload in payloads.items():
             if payload.body is not None:
                 event = Event(payload.body, replay=payload.replay, attributes=payload.attributes)
-                results[key] = FilterInput(event).matches(payload_filter)
+                results[pk] = FilterInput(event).matches(payload_filter)
     return results

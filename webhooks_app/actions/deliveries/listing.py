@@ -1,4 +1,8 @@
-"""Select the deliveries of a list or an export in the portal and the API."""
+"""Select the deliveries of a list or an export in the portal and the API.
+
+Lists are ordered by event, newest first, and use keyset pagination. A page scans a limited number of rows, so
+it can be short or empty even though more matches follow.
+"""
 
 from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
@@ -20,7 +24,8 @@ from .search import MAX_INDEX_MATCHES, EventMatches, search_events
 
 # Matching text is slow, so the first page of an unindexed search scans fewer rows than later pages.
 FIRST_SEARCH_SCAN_ROWS: Final = 250
-# Later pages read this many matches from the index, to skip to old events that a scan would reach slowly.
+# For a search with many matches, pages after the first read up to this many events from the search index.
+# They can then skip directly to old matches, which a scan would take long to reach.
 MAX_CANDIDATES: Final = 50_000
 # This binary search narrows the primary keys to a range of 32 around the given time, and returns the first
 # event after that range. It returns NULL if no event is known to be recorded after that time.
@@ -31,7 +36,8 @@ UNION ALL SELECT CASE WHEN (SELECT recorded_at >= %s FROM webhooks_app_event WHE
 ORDER BY id LIMIT 1) THEN low ELSE low + size / 2 END, size - size / 2 FROM step WHERE size > 32)
 SELECT min((SELECT CASE WHEN recorded_at >= %s AND fanned_out_at >= %s THEN id END
 FROM webhooks_app_event WHERE id >= low + size ORDER BY id LIMIT 1)) FROM step"""
-# A delivery's creation time is read shortly before its event is inserted.
+# A delivery's `created_at` is read from the clock shortly before its event is inserted, so it can be slightly
+# earlier than the event's position in the table suggests. This margin covers the difference.
 _CLOCK_MARGIN: Final = timedelta(seconds=2)
 
 
@@ -44,7 +50,8 @@ class DeliverySelection:
         endpoint_id: The primary key of one of these endpoints, to list only its deliveries.
         condition: A filter on the deliveries' own columns.
         until: The exclusive upper bound of `created_at`.
-        is_dead: Whether `condition` selects only undelivered final states, which have their own index.
+        is_dead: Whether `condition` selects only deliveries that finished without success (the status
+            `dead`). These deliveries have their own index.
         events: Searches that the event must match.
     """
 
@@ -60,14 +67,14 @@ class DeliverySelection:
         return replace(self, events=(*self.events, matches))
 
     def filter_type(self, event_type: str | None) -> Self:
-        """Keep the deliveries of one event type. An empty type keeps all."""
+        """Keep the deliveries of one event type. If the type is empty, keep all deliveries."""
         if not event_type:
             return self
         events = Event.objects.using(conf.current().DATABASE)
         return self.filter_events(EventMatches(events.filter(type=event_type)))
 
     def search(self, actor: Actor, text: str | None) -> Self:
-        """Keep the deliveries that match a search. An empty search keeps all."""
+        """Keep the deliveries that match a search. If the text is empty, keep all deliveries."""
         if not text:
             return self
         public_id = normalize_id(text)
@@ -94,16 +101,26 @@ class DeliverySelection:
         return self._filter(*(Q(IsNull(Subquery(rows.values("pk")), False)) for rows in scanned))
 
     def is_quick_scan(self, last: Key | None) -> bool:
-        """Return whether the page after `last` searches only the newest rows, even if none of them match."""
+        """Return whether the page after the key `last` scans only FIRST_SEARCH_SCAN_ROWS rows.
+
+        This applies to the first page of a slow text search, even if none of those rows match.
+        """
         return last is None and any(each.is_partial_text for each in self.events)
 
     def limit_scan(self, *keys: str) -> ScanLimiter:
-        """Return the scan bounds for pages that are ordered by `keys`, which start with `event_id`."""
+        """Return the function that limits how many rows each page scans.
+
+        `keys` are the columns that order the list, and the first must be `event_id`. The function receives
+        the key of the previous page's last row and the page size. It returns a condition for the rows to scan
+        and the lowest key to scan, which is None if the scan reaches the end of the list.
+        """
         if any(each.ids is not None for each in self.events):
+            # The matching events are already known, so the scan needs no limit.
             return lambda last, limit: (Q(), None)
 
         def bound_scan(last: Key | None, limit: int) -> tuple[Q, Key | None]:
             if last is not None and (ids := self._find_candidates(last[0])) is not None:
+                # A key is `[event_id]` or `[event_id, pk]`. A `pk` of 0 is below every delivery of the event.
                 end = [ids[-1], 0][: len(keys)] if len(ids) == MAX_INDEX_MATCHES else None
                 return Q(InArray(F("event_id"), ids)), end
             is_filtered = bool(self.condition or self.events or self.until)
@@ -118,13 +135,16 @@ class DeliverySelection:
 
         return bound_scan
 
-    def _find_candidates(self, newest: int) -> list[int] | None:
-        """Return the next events that can match, from the key `newest` down, or None if a scan is needed."""
+    def _find_candidates(self, newest_pk: int) -> list[int] | None:
+        """Return the primary keys of the next events that can match, in descending order from `newest_pk`.
+
+        Return None if the search index cannot supply them, so that a scan is needed.
+        """
         for each in self.events:
             if each.candidates is not None:
                 ids = list(each.candidates.values_list("pk", flat=True)[: MAX_CANDIDATES + 1])
                 if len(ids) <= MAX_CANDIDATES:
-                    return nlargest(MAX_INDEX_MATCHES, (key for key in ids if key <= newest))
+                    return nlargest(MAX_INDEX_MATCHES, (key for key in ids if key <= newest_pk))
         return None
 
     def _build_limiter(self, *keys: str, **options: bool) -> ScanLimiter:

@@ -1,4 +1,8 @@
-"""List the events that an endpoint missed, newest first, with a bounded cost per page."""
+"""List the events that an endpoint missed, newest first, with a bounded cost per page.
+
+An endpoint has missed an event if the event's delivery finished without success, or if the event matches the
+endpoint but has no delivery. The endpoint may have been disabled at the time, for example.
+"""
 
 import re
 from collections.abc import Collection, Sequence
@@ -30,8 +34,8 @@ from ..endpoints.fields import ErrorCollector
 from .eligible import EligibleEvents, get_partner_id
 from .replay_selection import check_time_range
 
-# The states that recovery retries. Expired deliveries are retried only if the event itself is still valid.
-# Canceled deliveries stay canceled.
+# The final states from which a recovery job queues a delivery again. An `expired` delivery is queued only if
+# the event itself has not expired. Canceled deliveries stay canceled.
 RECOVERABLE_STATES = (EXHAUSTED, FAILED_PERMANENT, DEAD_LETTERED, WINDOW_EXCEEDED, EXPIRED)
 
 
@@ -53,7 +57,7 @@ class TimeRange:
 def filter_missed(
     rows: QuerySet[Event],
     endpoint: Endpoint,
-    window: TimeRange,
+    time_range: TimeRange,
     *,
     states: Collection[str],
     between: tuple[int, int] | None = None,
@@ -65,20 +69,23 @@ def filter_missed(
 
     Args:
         states: The delivery states that count as missed. A delivery that once succeeded never counts.
-        between: An (exclusive, inclusive) range of event primary keys that limits the scan.
-        due_after: Also include failed deliveries whose next retry is after this time.
+        between: `(low, high)`, to scan only the events with `low < pk <= high`.
+        due_after: Also include pending deliveries whose last attempt failed and whose next retry is after
+            this time.
     """
     has_failed = Q(state__in=[str(state) for state in states], first_delivered_at__isnull=True)
     if due_after is not None:
         has_failed |= Q(state=PENDING, due_at__gt=due_after) & ~Q(last_error="")
     if between is not None:
         rows = rows.filter(pk__gt=between[0], pk__lte=between[1])
-    rows = rows.filter(occurred_at__gte=window.since)
-    if window.until is not None:
-        rows = rows.filter(occurred_at__lt=window.until)
+    rows = rows.filter(occurred_at__gte=time_range.since)
+    if time_range.until is not None:
+        rows = rows.filter(occurred_at__lt=time_range.until)
     # Use a subquery. With a join, a planner that expects one delivery compares every event with all
     # deliveries. An unsaved endpoint has no primary key and no deliveries.
     deliveries = Delivery.objects.using(rows.db).filter(endpoint=endpoint.pk or 0, event=OuterRef("pk"))
+    # An event with a delivery is missed if that delivery has failed. An event without a delivery is missed if
+    # it has been fanned out and is not a replay copy.
     is_original = Q(replay_of__isnull=True, fanned_out_at__isnull=False)
     rows = rows.alias(
         is_missed=Coalesce(
@@ -148,7 +155,7 @@ def list_missed_events(
     cursor: str | None = None,
     limit: int = 25,
 ) -> MissedPage:
-    """Return events whose delivery failed permanently, and matching events that were never queued.
+    """Return events whose delivery finished without success, and matching events that were never queued.
 
     This includes events from before the endpoint was created. Events past their retention period are excluded
     even if they have not been pruned yet. One call scans at most 50,000 events.
@@ -171,12 +178,14 @@ def list_missed_events(
     alias = conf.current().DATABASE
     current = get_endpoint(actor, endpoint.public_id)
     eligible = EligibleEvents(alias, current, transactions.db_now(alias), partner_id=get_partner_id(actor))
-    window, position = TimeRange.clamp_to_retention(eligible, since, until), _parse_cursor(cursor)
+    time_range, position = TimeRange.clamp_to_retention(eligible, since, until), _parse_cursor(cursor)
     with limit_search(actor, "since"):
-        found, next_position = _Search(current, eligible, window).page(position, limit)
-    keys = {event.pk: key for event in found if (key := get_delivery_pk(event)) is not None}
-    deliveries = Delivery.objects.using(alias).in_bulk(list(keys.values()))
-    rows = [MissedEvent(event, deliveries.get(keys.get(event.pk, 0))) for event in found]
+        found, next_position = _Search(current, eligible, time_range).find_page(position, limit)
+    delivery_pks = {
+        event.pk: delivery_pk for event in found if (delivery_pk := get_delivery_pk(event)) is not None
+    }
+    deliveries = Delivery.objects.using(alias).in_bulk(list(delivery_pks.values()))
+    rows = [MissedEvent(event, deliveries.get(delivery_pks.get(event.pk, 0))) for event in found]
     return MissedPage(rows, next_position and next_position.as_text())
 
 
@@ -195,18 +204,23 @@ def _parse_cursor(cursor: str | None) -> _Position | None:
 class _Search:
     """Scans the events in an endpoint's scope in chunks and collects those that it missed."""
 
-    def __init__(self, endpoint: Endpoint, eligible: EligibleEvents, window: TimeRange) -> None:
+    def __init__(self, endpoint: Endpoint, eligible: EligibleEvents, time_range: TimeRange) -> None:
         self._eligible = eligible
         # Follow the order of the scope's index. Platform endpoints scan all events by primary key.
         self._keys = ("pk",) if endpoint.scope == "platform" else ("occurred_at", "pk")
-        self._window = window
-        self._all = eligible.select_in_scope()
+        self._time_range = time_range
+        self._scanned_events = eligible.select_in_scope()
         if endpoint.scope != "platform":
-            # Exclude the other environment, so that paging does not reveal how many events it has.
-            self._all = self._all.filter(self._build_time_filter(), environment=endpoint.environment)
-        self._missed = filter_missed(eligible.select_matching(), endpoint, window, states=UNDELIVERED_STATES)
+            # Exclude the events of the other environment (`live` or `test`), so that the number of pages does
+            # not reveal how many there are.
+            self._scanned_events = self._scanned_events.filter(
+                self._build_time_filter(), environment=endpoint.environment
+            )
+        self._missed = filter_missed(
+            eligible.select_matching(), endpoint, time_range, states=UNDELIVERED_STATES
+        )
 
-    def page(self, position: _Position | None, limit: int) -> tuple[list[Event], _Position | None]:
+    def find_page(self, position: _Position | None, limit: int) -> tuple[list[Event], _Position | None]:
         """Return up to `limit` events after `position` (None for the start), and the next position."""
         page: list[Event] = []
         for _ in range(MAX_CHUNKS):
@@ -236,22 +250,27 @@ class _Search:
 
         The scan stops at events recorded well before the time range, because they cannot have occurred in it.
         """
-        ends = self._select_range(self._all, position, None)[CHUNK_SIZE - 1 : CHUNK_SIZE]
+        ends = self._select_range(self._scanned_events, position, None)[CHUNK_SIZE - 1 : CHUNK_SIZE]
         found = ends.values_list("occurred_at", "pk", "recorded_at").first()
         if found is None:
             return None, True
         occurred_at, pk, recorded_at = found
-        return _Position(occurred_at, pk), recorded_at < self._window.since - MAX_CLOCK_SKEW
+        return _Position(occurred_at, pk), recorded_at < self._time_range.since - MAX_CLOCK_SKEW
 
     def _select_range(
         self, rows: QuerySet[Event], position: _Position | None, end: _Position | None
     ) -> QuerySet[Event]:
         """Return the rows after `position`, up to and including `end`, newest first."""
+        # Reduce each position to the columns in `self._keys`. A missing position stays None.
         last, lowest = (each and each[-len(self._keys) :] for each in (position, end))
         return rows.filter(build_range_filter(self._keys, last, lowest)).order_by(
             *(f"-{key}" for key in self._keys)
         )
 
     def _build_time_filter(self) -> Q:
-        within = Q(occurred_at__gte=self._window.since)
-        return within if self._window.until is None else within & Q(occurred_at__lt=self._window.until)
+        after_start = Q(occurred_at__gte=self._time_range.since)
+        return (
+            after_start
+            if self._time_range.until is None
+            else after_start & Q(occurred_at__lt=self._time_range.until)
+        )

@@ -1,7 +1,7 @@
 """Paginate the newest deliveries of a set of endpoints without scanning the whole table.
 
-For a few endpoints, each one's newest deliveries are read from the (endpoint, event) index and merged. For
-many endpoints, the event index is scanned instead.
+For a few endpoints, the newest deliveries of each endpoint are read from the (endpoint, event) index and
+merged. For many endpoints, the event index is scanned instead.
 """
 
 from collections.abc import Collection
@@ -24,11 +24,12 @@ DEAD_CONDITION_SQL: Final = (
 def limit_delivery_scan(
     endpoints: QuerySet[Endpoint], *keys: str, is_dead: bool = False, is_filtered: bool = False
 ) -> ScanLimiter:
-    """Return the scan bounds for pages of these endpoints' deliveries.
+    """Return the function that limits how many rows each page of these endpoints' deliveries scans.
 
     Args:
-        keys: The ordering, by default `event_id` and `pk`.
-        is_dead: Select only permanently failed deliveries, which have their own index.
+        keys: The columns that order the list, by default `event_id` and `pk`.
+        is_dead: Select only deliveries that finished without success (the status `dead`). These deliveries
+            have their own index.
         is_filtered: Scan more rows because the page has additional filters.
     """
     keys = keys or ("event_id", "pk")
@@ -41,8 +42,8 @@ def limit_delivery_scan(
 def limit_scan_per_endpoint(
     endpoint_ids: Collection[int], *keys: str, is_dead: bool, is_filtered: bool
 ) -> ScanLimiter:
-    """Return the scan bounds for the deliveries of a few endpoints, ordered by `keys`."""
-    only = DEAD_CONDITION_SQL if is_dead else ""
+    """Return the scan limiter for the deliveries of a few endpoints, ordered by the columns in `keys`."""
+    condition_sql = DEAD_CONDITION_SQL if is_dead else ""
     return limit_scan_per_owner(
-        Delivery, {"endpoint_id": endpoint_ids}, *keys, is_filtered=is_filtered, only=only
+        Delivery, {"endpoint_id": endpoint_ids}, *keys, is_filtered=is_filtered, only=condition_sql
     )

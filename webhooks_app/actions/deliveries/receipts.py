@@ -1,4 +1,7 @@
-"""Accept signed receipts. If an endpoint uses receipts, an event is delivered only once one arrives."""
+"""Accept signed receipts, with which a receiver confirms that it has an event.
+
+If an endpoint uses receipts, an event counts as delivered only after its receipt has arrived.
+"""
 
 from uuid import UUID
 
@@ -28,7 +31,7 @@ def accept_receipt(receipt: Receipt, signature: str) -> str:
             does not exist (`delivery_not_found`).
         PermissionDenied: The signature matches none of the endpoint's secrets (`invalid_receipt`).
         Conflict: The delivery has already finished (`receipt_late`), or the hash does not match the body that
-            was sent (`receipt_mismatch`). A mismatch fails the delivery permanently.
+            was sent (`receipt_mismatch`). After a mismatch, a pending delivery finishes without success.
     """
     alias = conf.current().DATABASE
     endpoints = Endpoint.objects.using(alias).filter(deleted_at=None, receipts=True)
@@ -39,6 +42,8 @@ def accept_receipt(receipt: Receipt, signature: str) -> str:
     with transaction.atomic(using=alias), open_cursor(alias) as tx:
         now = lock_states(tx, [endpoint.pk]).now
         deliveries = Delivery.objects.using(alias).filter(endpoint=endpoint)
+        # A receipt's fields are named after the request headers. `webhook_id` is the event's ID, and
+        # `delivery_id` is the attempt's ID.
         delivery = deliveries.filter(event__public_id=receipt.webhook_id).first()
         if delivery is None:
             raise NotFound("this webhook has no delivery of that event", code="delivery_not_found")
@@ -60,6 +65,7 @@ def accept_receipt(receipt: Receipt, signature: str) -> str:
             code="receipt_late",
             fix="Send the receipt as soon as the event is stored. This delivery failed; replay the event.",
         )
+    # These two effects mean that the hash differs. With `ends`, the receipt has also failed the delivery.
     if effect in ("ends", "refused"):
         raise Conflict(
             "the receipt's hash does not match the body that was sent",

@@ -1,4 +1,8 @@
-"""Queue past events for an endpoint again, regardless of their earlier outcome."""
+"""Queue past events for an endpoint again, regardless of their earlier outcome.
+
+A replay either keeps the events' IDs or sends replay copies, which are new events with new IDs. The target is
+the endpoint that receives the events. It differs from the source endpoint only if the caller passes `to`.
+"""
 
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import nullcontext
@@ -65,24 +69,30 @@ def explain_skipped(
         found: The public IDs of the selected events, by primary key.
         in_flight: The primary keys of the events that are in flight.
     """
-    in_flight_ids = {found[key] for key in in_flight if key in found}
+    in_flight_ids = {found[pk] for pk in in_flight if pk in found}
     queued_ids = set(found.values()) - in_flight_ids
-    missing = [name for name in dict.fromkeys([*requested, *sorted(in_flight_ids)]) if name not in queued_ids]
-    if not missing:
+    skipped_ids = [
+        public_id
+        for public_id in dict.fromkeys([*requested, *sorted(in_flight_ids)])
+        if public_id not in queued_ids
+    ]
+    if not skipped_ids:
         return ()
     alias = conf.current().DATABASE
     eligible = EligibleEvents(alias, endpoint, transactions.db_now(alias), partner_id=get_partner_id(actor))
     existing = visible_events(actor).filter(
-        public_id__in=[name for name in missing if EVENT_ID.fullmatch(name)]
+        public_id__in=[public_id for public_id in skipped_ids if EVENT_ID.fullmatch(public_id)]
     )
     events = {event.public_id: event for event in existing.defer("body")}
     eligible.prefetch(event.pk for event in events.values())
     return [
         SkippedEvent(
-            name,
-            "delivery_in_flight" if name in in_flight_ids else _find_skip_reason(events.get(name), eligible),
+            public_id,
+            "delivery_in_flight"
+            if public_id in in_flight_ids
+            else _find_skip_reason(events.get(public_id), eligible),
         )
-        for name in missing
+        for public_id in skipped_ids
     ]
 
 
@@ -94,7 +104,8 @@ def _find_skip_reason(event: Event | None, eligible: EligibleEvents) -> str:
     return "event_unavailable" if eligible.matches(event) else "not_subscribed"
 
 
-# Replays up to this size have retry priority. Larger ones have bulk priority, which is the lowest.
+# A replay of up to this many events has the same priority as retries. A larger replay has bulk priority,
+# which is the lowest.
 MAX_RETRY_PRIORITY_EVENTS = 100
 
 
@@ -120,9 +131,9 @@ def replay(
 ) -> Replayed:
     """Queue events for immediate delivery, and return how many were queued and which were skipped.
 
-    Existing deliveries restart their retry schedule, whether they are pending or finished. Events without a
-    delivery get a new one. Events that are in flight or outside the endpoint's scope, filters or retention
-    period are skipped.
+    Existing deliveries restart their retry schedule, whether they are pending or finished. A delivery is
+    created for each event that has none. Events that are in flight or outside the endpoint's scope, filters
+    or retention period are skipped.
 
     Args:
         event_ids: Up to 100 event IDs.
@@ -130,13 +141,14 @@ def replay(
         status: Restricts the range to deliveries that are `dead` (finished and never delivered), `failed`
             (pending after a failed attempt) or `succeeded` (delivered at least once).
         event_type: Restricts the range to events of this type.
-        to: Another endpoint in the same environment to send to. Its scope, filters and policy apply.
-        webhook_id: `same` keeps the event IDs. `new` sends copies with new IDs and a `replay` field. By
-            default, the policy decides.
+        to: Send the events to this endpoint instead. It must be in the same environment. Its scope, filters
+            and policy apply.
+        webhook_id: Selects the value of the `webhook-id` header. `same` keeps the event IDs. `new` sends
+            copies with new IDs and a `replay` field. By default, the policy decides.
 
     Raises:
-        InvalidRequest: A value is invalid, too many events match, or not exactly one of `event_ids` and
-            `since` is set.
+        InvalidRequest: A value is invalid, too many events match, or the call has both or neither of
+            `event_ids` and `since`.
         TooManyRequests: Too many searches are in progress.
         Conflict: The endpoint is disabled (`webhook_disabled`), its policy forbids replays while the circuit
             breaker is open (`breaker_open`), or the only requested event is being sent
@@ -190,7 +202,10 @@ def check_replayable(actor: Actor, endpoint: Endpoint) -> None:
 
 
 class _FoundEvents(NamedTuple):
-    """The events that can be replayed, and the IDs to report as skipped unless they are queued."""
+    """The events that can be replayed, and the public IDs of all events that the caller asked for.
+
+    A requested event that is not queued is reported as skipped.
+    """
 
     events: Sequence[Event]
     requested_ids: Sequence[str]
@@ -214,7 +229,8 @@ def _queue_replay(
         audit.record(actor, "webhook.replayed", target, details=details)
         publisher.wake_on_commit(alias)
         charge(actor, ROW_BYTES * plan.count)
-        # Queue last, because assigning positions in ordering groups takes a global lock.
+        # Queue the deliveries last. Assigning positions to ordered deliveries takes a global lock, which is
+        # held until the transaction ends.
         plan.queue(alias, target)
     return Replayed(plan.count, skipped)
 
@@ -263,6 +279,7 @@ class _Selection:
 def _prepare_events(
     actor: Actor, target: Endpoint, request: ReplayRequest, found: Sequence[Event]
 ) -> _Selection:
+    """Return the events to queue. If the replay uses new IDs, create and return copies of the events."""
     alias = conf.current().DATABASE
     now = transactions.db_now(alias)
     # Check again, because the endpoint may have changed since the search.
@@ -272,12 +289,12 @@ def _prepare_events(
     if (request.webhook_id or get_endpoint_policy(target).replay_id) != NEW:
         return _Selection(events, {event.pk: event.public_id for event in events}, are_copies=False)
     # Reuse pending copies, so that submitting a replay twice does not duplicate them.
-    existing = find_pending_copies(alias, target, events)
-    uncopied = [event for event in events if event.pk not in existing]
-    copies = existing | create_copies(alias, uncopied, ReplayMetadata(now, actor.request_id or None))
+    pending_copies = find_pending_copies(alias, target, events)
+    uncopied = [event for event in events if event.pk not in pending_copies]
+    copies = pending_copies | create_copies(alias, uncopied, ReplayMetadata(now, actor.request_id or None))
     original_ids = {copies[event.pk]: event.public_id for event in events if event.pk in copies}
     return _Selection(
-        list(original_ids), {copy.pk: name for copy, name in original_ids.items()}, are_copies=True
+        list(original_ids), {copy.pk: public_id for copy, public_id in original_ids.items()}, are_copies=True
     )
 
 
@@ -309,22 +326,22 @@ def _plan_replay(
     alias: str, target: Endpoint, selected: _Selection, request: ReplayRequest, *, source_id: int
 ) -> _ReplayPlan:
     now = transactions.db_now(alias)
-    existing = _load_deliveries(alias, target, selected.events)
+    deliveries_by_event = _load_deliveries(alias, target, selected.events)
     events = selected.events
     if request.status and source_id == target.pk and not selected.are_copies:
         # The status may have changed while this transaction waited for the lock.
-        matching_ids = _filter_by_status(alias, existing.values(), request.status)
+        matching_ids = _filter_by_status(alias, deliveries_by_event.values(), request.status)
         events = [event for event in events if event.pk in matching_ids]
-    in_flight = {key for key, row in existing.items() if is_leased(row, now)}
+    in_flight = {key for key, row in deliveries_by_event.items() if is_leased(row, now)}
     available = [event for event in events if event.pk not in in_flight]
     if events and not available and request.event_ids is not None and len(request.event_ids) == 1:
         raise build_in_flight_error()
     to_queue: list[QueueItem] = []
     to_restart: list[PendingDelivery] = []
     for event in available:
-        row = existing.get(event.pk)
+        row = deliveries_by_event.get(event.pk)
         if row is not None and row.state == PENDING:
-            to_restart.append(PendingDelivery(row.pk, row.lane))
+            to_restart.append(PendingDelivery(row.pk, row.lane))  # `lane` is the ordering group.
         elif row is None or not selected.are_copies:
             to_queue.append(QueueItem.from_event(event, target.ordering, row.pk if row else None))
     return _ReplayPlan(now, to_restart, to_queue, in_flight)
@@ -352,6 +369,6 @@ def _build_audit_details(request: ReplayRequest, queued: int, source: Endpoint |
         details["event_type"] = request.event_type
     if request.event_ids is not None:
         return {**details, "asked": len(request.event_ids)}
-    window = {"since": request.since, "until": request.until}
-    timestamps = {name: value.isoformat() for name, value in window.items() if value is not None}
+    bounds = {"since": request.since, "until": request.until}
+    timestamps = {name: value.isoformat() for name, value in bounds.items() if value is not None}
     return {**details, "status": request.status, **timestamps}

@@ -1,4 +1,7 @@
-"""Validate a replay request, select its events and create replay copies."""
+"""Validate a replay request, select its events and create replay copies.
+
+A replay copy is a new event with a new ID. Its `replay_of` column refers to the original event.
+"""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -102,9 +105,9 @@ def check_time_range(since: object, until: object, errors: ErrorCollector) -> No
 def select_events(
     alias: str, eligible: EligibleEvents, request: ReplayRequest, *, source_id: int
 ) -> list[Event]:
-    """Return the events that match the request and the endpoint's subscription, in recording order.
+    """Return the events that match the request and the endpoint's filters, in recording order.
 
-    The result silently omits unknown IDs, test sends, copies from earlier replays, events outside the
+    The result silently omits unknown IDs, test events, copies from earlier replays, events outside the
     endpoint's scope or filters, and events that are expired, erased or past their retention period.
 
     Args:
@@ -117,13 +120,13 @@ def select_events(
         has_payload(), _build_request_filter(alias, request, source_id), replay_of__isnull=True
     )
     if eligible.payload_filter is not None:
-        keys = list(rows.values_list("pk", flat=True)[: MAX_FILTERED_EVENTS + 1])
-        if len(keys) > MAX_FILTERED_EVENTS:
+        event_pks = list(rows.values_list("pk", flat=True)[: MAX_FILTERED_EVENTS + 1])
+        if len(event_pks) > MAX_FILTERED_EVENTS:
             message = say(
                 "selects more than {limit} events; choose a narrower window", limit=MAX_FILTERED_EVENTS
             )
             raise InvalidRequest([("since", message)])
-        eligible.prefetch(keys)
+        eligible.prefetch(event_pks)
     events: list[Event] = []
     for event in rows.order_by("id").defer("body").iterator(chunk_size=MAX_EVENTS + 1):
         if eligible.accepts(event):
@@ -143,7 +146,8 @@ def select_events(
 def list_requested_ids(events: QuerySet[Event], request: ReplayRequest, *, source_id: int) -> Sequence[str]:
     """Return the IDs of the events that the caller expects to be replayed, whether or not they can be.
 
-    For a time range, these are the events that have a delivery at the source endpoint, up to a limit.
+    For a time range, these are the events in the range that have a delivery at the endpoint `source_id`. At
+    most twice MAX_EVENTS IDs are returned.
     """
     if request.event_ids is not None:
         return request.event_ids

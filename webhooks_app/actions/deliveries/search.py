@@ -1,5 +1,8 @@
 """Search events by ID, subject and sequence owner.
 
+The subject and the sequence owner are the `subject` and `owner` arguments of `emit()`. In this module,
+"owner" always means the sequence owner.
+
 Payloads are never searched, because they can contain fields that an endpoint may not receive.
 """
 
@@ -23,9 +26,12 @@ from ..access.visible import get_forbidden_types, visible_events
 # A word with more matches than this is so common that scanning the newest rows finds it faster.
 MAX_INDEX_MATCHES: Final = 500
 _INDEXED_COLUMNS: Final = ("subject", "owner_id")
+# The highest Unicode code point. The keys from `word` to `word + _LAST_CHARACTER` start with `word`.
 _LAST_CHARACTER: Final = "\U0010ffff"
-# Spaces and separators such as "-" and "/" sort before this character.
+# Spaces and separators such as "-" and "/" sort before this character. The keys from `word` to `word +
+# _WORD_END` therefore start with `word` as a whole word.
 _WORD_END: Final = "0"
+# Captures the number at the end of a word that has no other digits, without its leading zeros.
 _LAST_NUMBER: Final = re.compile(r"[^0-9]*0*([1-9][0-9]*)")
 _EVENT_TYPE: Final = re.compile(r"[A-Za-z][\w-]*\.[A-Za-z*]")
 
@@ -37,8 +43,10 @@ class EventMatches:
     Attributes:
         rows: All matching events. Unless `ids` is set, evaluating this queryset can scan the table.
         ids: The primary keys of all matches, or None if they could not be read from an index.
-        candidates: If there were too many matches for `ids`, a superset of them that an index serves.
-        is_partial_text: Whether the search is for unindexed text or the start of many numbers.
+        candidates: If there were too many matches for `ids`, a queryset that includes all matches and can be
+            read from an index.
+        is_partial_text: Whether the search is slow, because it is for text that is not indexed or for a
+            prefix that many numbers share.
     """
 
     rows: QuerySet[Event]
@@ -68,10 +76,10 @@ def search_events(actor: Actor, text: str) -> EventMatches:
     if EVENT_ID.fullmatch(text):
         by_id += visible.filter(public_id__in={text, normalize_id(text)}).values_list("pk", flat=True)
     if not words or (by_id and text.lower().startswith("evt_")):
-        return _select(visible, by_id)
+        return _build_matches(visible, by_id)
     condition = Q(*(match_word(word) | _match_type(word) for word in words))
     matches = match_keys(readable_events(actor), words, condition)
-    return _select(visible, [*by_id, *(matches.ids or ())]) if by_id else matches
+    return _build_matches(visible, [*by_id, *(matches.ids or ())]) if by_id else matches
 
 
 def _match_type(word: str) -> Q:
@@ -88,7 +96,9 @@ def find_exact_matches(events: QuerySet[Event], **values: str) -> EventMatches:
     if values.keys().isdisjoint({"public_id", *_INDEXED_COLUMNS}):
         return EventMatches(rows)
     ids = list(rows.values_list("pk", flat=True)[: MAX_INDEX_MATCHES + 1])
-    return EventMatches(rows, candidates=rows) if len(ids) > MAX_INDEX_MATCHES else _select(events, ids)
+    return (
+        EventMatches(rows, candidates=rows) if len(ids) > MAX_INDEX_MATCHES else _build_matches(events, ids)
+    )
 
 
 def match_word(word: str) -> Q:
@@ -103,32 +113,37 @@ def match_keys(events: QuerySet[Event], words: Sequence[str], condition: Q) -> E
     """Look up words in the subject and owner indexes, and return the events that also meet `condition`.
 
     Whole numbers take precedence over prefixes, so "order 12" finds order 123 only if there is no order 12.
+
+    If any words contain a digit, only those words are looked up. A lookup is called common if it has more
+    than MAX_INDEX_MATCHES matches, and rare otherwise.
     """
-    numbers = [word for word in words if has_digit(word)]
-    for end in (_WORD_END, _LAST_CHARACTER) if numbers else (_LAST_CHARACTER,):
-        ids, common = list[int](), Q()
-        for in_range, ordering in _build_lookups(numbers or words, end):
+    words_with_digits = [word for word in words if has_digit(word)]
+    for range_end in (_WORD_END, _LAST_CHARACTER) if words_with_digits else (_LAST_CHARACTER,):
+        ids, common_condition = list[int](), Q()
+        for in_range, ordering in _build_lookups(words_with_digits or words, range_end):
             rows = events.filter(in_range).order_by(*ordering).values_list("pk", flat=True)
             found = list(rows[: MAX_INDEX_MATCHES + 1])
             if len(found) > MAX_INDEX_MATCHES:
-                common |= in_range
+                common_condition |= in_range
             else:
                 ids += found
         if ids:
             ids = list(events.filter(InArray(F("pk"), ids), condition).values_list("pk", flat=True))
-        # A rare word decides the result. A single word, however, can be rare in only one of the columns.
-        if ids and (not common or len(numbers or words) > 1):
-            return _select(events, ids)
-        if common:
-            candidates = events.filter(common | Q(pk__in=ids))
-            is_prefix = bool(numbers) and end == _LAST_CHARACTER
+        # Every word must match, so the matches of one rare word are the whole result. The exception is a
+        # single word that is rare in one column and common in the other.
+        if ids and (not common_condition or len(words_with_digits or words) > 1):
+            return _build_matches(events, ids)
+        if common_condition:
+            candidates = events.filter(common_condition | Q(pk__in=ids))
+            is_prefix = bool(words_with_digits) and range_end == _LAST_CHARACTER
             return EventMatches(
                 candidates.filter(condition), candidates=candidates, is_partial_text=is_prefix
             )
-    # Labels, such as "order", and event types are not indexed.
-    if all(_EVENT_TYPE.match(word) for word in numbers):
+    # The indexes found nothing. Words without digits, such as "order", and event types are not indexed, so a
+    # search that has only such words needs a scan.
+    if all(_EVENT_TYPE.match(word) for word in words_with_digits):
         return EventMatches(events.filter(condition), is_partial_text=not any(map(_EVENT_TYPE.match, words)))
-    return _select(events, [])
+    return _build_matches(events, [])
 
 
 def _build_lookups(words: Sequence[str], end: str) -> Iterator[tuple[Q, list[SearchKey]]]:
@@ -148,5 +163,5 @@ def _build_lookups(words: Sequence[str], end: str) -> Iterator[tuple[Q, list[Sea
             yield subject | owner, []
 
 
-def _select(events: QuerySet[Event], ids: Sequence[int]) -> EventMatches:
+def _build_matches(events: QuerySet[Event], ids: Sequence[int]) -> EventMatches:
     return EventMatches(events.filter(InArray(F("pk"), ids)), ids)

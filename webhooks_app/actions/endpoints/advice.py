@@ -32,7 +32,7 @@ def collect_warnings(alias: str, endpoint: Endpoint, key: Key | None) -> tuple[s
 
 
 def get_policy_warnings(endpoint: Endpoint) -> list[str]:
-    """Return warnings about policy overrides that are clamped to a limit."""
+    """Return warnings about policy overrides that are outside the allowed range and so are clamped."""
     return get_clamping_warnings(endpoint.policy_overrides, get_endpoint_policy(endpoint))
 
 
@@ -75,7 +75,10 @@ def _find_unknown_types(patterns: Sequence[str]) -> list[str]:
 
 
 def get_tenant_warnings(alias: str, tenant_id: str | None) -> Iterator[str]:
-    """Yield a warning if no tenant or event has this ID. Skip the check if the Tenant table is not in use."""
+    """Yield a warning if no tenant or event has this tenant ID.
+
+    Skip the check if the project does not use the Tenant table.
+    """
     tenants = Tenant.objects.using(alias)
     if tenant_id is None or get_tenancy_backend() is not None or not tenants.exists():
         return

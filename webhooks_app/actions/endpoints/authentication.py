@@ -1,6 +1,7 @@
 """Validate an endpoint's client certificate, CA certificates, OAuth client, broker login and IAM role.
 
-Private keys, client secrets and passwords are stored encrypted and are never returned to users.
+Private keys, client secrets and passwords are stored encrypted and are never returned to users. In the stored
+settings, each section holds its encrypted secret under the key `sealed`.
 """
 
 from collections.abc import Collection, Mapping
@@ -27,6 +28,7 @@ if TYPE_CHECKING:
     from cryptography.x509 import Certificate
 
 FIELD: Final = "authentication"
+# The sections of the `authentication` field, apart from the IAM role.
 PARTS: Final = ("client_certificate", "ca_certificates", "oauth", "login")
 ROLE_FIELDS: Final = ("role_arn", "external_id")
 MAX_PEM_LENGTH: Final = 16_384
@@ -34,7 +36,7 @@ MAX_TEXT_LENGTH: Final = 4_096
 # Larger keys make every TLS handshake expensive. A 4,096-bit key has about 3,300 characters in PEM format.
 MIN_RSA_BITS, MAX_RSA_BITS, MAX_KEY_LENGTH = 2_048, 4_096, 3_500
 _HOST_CHANGED_MESSAGE: Final = "the stored {} is not used for another host"
-# The sections whose credentials a receiving host could reuse, with the name of each secret field.
+# The sections whose credentials a new host could capture and reuse, mapped to the name of their secret field.
 _SECRET_FIELDS: Final = {"oauth": "client_secret", "login": "password"}
 
 StoredCredentials = Mapping[str, Any]
@@ -45,8 +47,8 @@ def clean_authentication(
 ) -> dict[str, Any] | None:
     """Validate the `authentication` field and return the value to store, or None if it is empty.
 
-    An omitted secret keeps its stored value. Raise InvalidValue for invalid input.
-    Messages never contain a secret.
+    An omitted secret keeps its stored value. Raise InvalidValue for invalid input. Error messages never
+    contain a secret.
     """
     if data is None:
         return None
@@ -68,7 +70,7 @@ def clean_authentication(
     if parts.get("role_arn") is not None:
         if "login" in result:
             raise InvalidValue(ROLE_PATH, "cannot be combined with login; remove one of them")
-        # `roles.attach_external_id()` checks and replaces the external ID.
+        # The caller's external ID is passed on unchecked. `roles.attach_external_id()` checks it later.
         result |= {"role_arn": clean_role_arn(parts["role_arn"]), "external_id": parts.get("external_id")}
     return result or None
 
@@ -101,7 +103,9 @@ def reencrypt_authentication(public_id: str, stored: StoredCredentials | None) -
 
 
 def check_token_url(actor: Actor, data: object) -> None:
-    """Validate the OAuth token URL, if there is one. This waits for DNS, so call it before taking locks.
+    """Validate the OAuth token URL, if there is one.
+
+    This function waits for a DNS lookup, so call it before taking locks.
 
     Raise InvalidRequest for an invalid URL, or TooManyRequests if too many lookups are in progress.
     """
@@ -112,7 +116,8 @@ def check_token_url(actor: Actor, data: object) -> None:
         validate_url(actor, oauth["token_url"])
     except InvalidRequest as error:
         path = f"{FIELD}/oauth/token_url"
-        if error.errors[0][1] == CREDENTIALS_IN_URL:
+        _, first_message = error.errors[0]
+        if first_message == CREDENTIALS_IN_URL:
             advice = "must not contain a username or password; use client_id and client_secret"
             raise InvalidRequest([(path, advice)]) from None
         raise InvalidRequest([(path, message) for _, message in error.errors]) from None
@@ -133,15 +138,17 @@ def check_credentials_resubmitted(changes: Mapping[str, Any], stored: StoredCred
 
     Otherwise the new host would receive the password or an access token.
     """
-    for part, secret in _SECRET_FIELDS.items():
+    for part, secret_field in _SECRET_FIELDS.items():
         if not (stored or {}).get(part):
             continue
-        message = _HOST_CHANGED_MESSAGE.format(secret.replace("_", " "))
+        message = _HOST_CHANGED_MESSAGE.format(secret_field.replace("_", " "))
         if FIELD not in changes:
-            raise InvalidValue(FIELD, f"{message}; also send {FIELD}, either with {secret} or without {part}")
+            raise InvalidValue(
+                FIELD, f"{message}; also send {FIELD}, either with {secret_field} or without {part}"
+            )
         data = changes[FIELD].get(part) if isinstance(changes[FIELD], Mapping) else None
-        if isinstance(data, Mapping) and secret not in data:
-            raise InvalidValue(f"{FIELD}/{part}/{secret}", f"is required: {message}")
+        if isinstance(data, Mapping) and secret_field not in data:
+            raise InvalidValue(f"{FIELD}/{part}/{secret_field}", f"is required: {message}")
 
 
 def _clean_object(
@@ -172,12 +179,12 @@ def _clean_client_certificate(public_id: str, data: object, existing: StoredCred
         key = _clean_private_key(f"{path}/key", data["key"])
     else:
         key = _decrypt_stored_key(public_id, f"{path}/key", existing)
-    public = chain[0].public_key()
-    if load_pem_private_key(key.encode(), None).public_key() != public:
+    public_key = chain[0].public_key()
+    if load_pem_private_key(key.encode(), None).public_key() != public_key:
         raise InvalidValue(
             f"{path}/certificate", say("must start with the certificate that matches the private key")
         )
-    if isinstance(public, RSAPublicKey) and not MIN_RSA_BITS <= public.key_size <= MAX_RSA_BITS:
+    if isinstance(public_key, RSAPublicKey) and not MIN_RSA_BITS <= public_key.key_size <= MAX_RSA_BITS:
         raise InvalidValue(f"{path}/certificate", f"must have a key of {MIN_RSA_BITS} to {MAX_RSA_BITS} bits")
     expires_at = chain[0].not_valid_after_utc
     if expires_at <= transactions.db_now(conf.current().DATABASE):
@@ -255,7 +262,8 @@ def _clean_oauth(public_id: str, data: object, existing: StoredCredentials) -> d
         result["sealed"] = encrypt_credential(public_id, "client_secret", secret)
     elif "sealed" not in existing:
         raise InvalidValue(f"{path}/client_secret", say("is required: none is stored"))
-    elif url != existing["token_url"]:  # On a shared host, another path can belong to another customer.
+    elif url != existing["token_url"]:
+        # Compare the whole URL, because another path on the same host can belong to another customer.
         raise InvalidValue(
             f"{path}/client_secret", say("is required: the stored one is not sent to another token_url")
         )

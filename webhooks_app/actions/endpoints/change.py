@@ -1,4 +1,9 @@
-"""Update endpoint rows. Only changed columns are written, so concurrent edits do not undo each other."""
+"""Update endpoint rows. Only changed columns are written, so concurrent edits do not undo each other.
+
+An endpoint has two rows: `Endpoint` holds its configuration, and `EndpointState` (the state row) holds its
+health. The state row has a counter called `generation`, which increases when the health is reset. The result
+of a request from an earlier generation does not affect the endpoint's health.
+"""
 
 from collections.abc import Mapping
 from datetime import datetime
@@ -32,7 +37,7 @@ CLOSED_BREAKER: Mapping[str, Any] = {
 # The health state at the start of a new generation. Delivery counters and the last error are kept.
 INITIAL_HEALTH: Mapping[str, Any] = {
     **CLOSED_BREAKER,
-    "window": INITIAL_CONCURRENCY,
+    "window": INITIAL_CONCURRENCY,  # The current concurrency limit.
     "hold_until": None,
     "consecutive_failures": 0,
     "first_failure_at": None,
@@ -58,7 +63,9 @@ def change_endpoint(
 def change_state(
     alias: str, state: EndpointState, columns: Mapping[str, Any], *, new_generation: bool = False
 ) -> None:
-    """Update a locked state row and make a worker poll the endpoint, because it may be able to send now.
+    """Update a locked state row, and make a worker poll the endpoint.
+
+    The poll is needed because the change may allow waiting deliveries to be sent.
 
     With `new_generation`, the results of requests that started earlier no longer affect the endpoint's
     health.

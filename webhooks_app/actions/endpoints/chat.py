@@ -1,4 +1,9 @@
-"""Apply the defaults of the chat formats, and encrypt their URLs."""
+"""Apply the defaults of the chat formats, and encrypt their URLs.
+
+A chat format posts events as messages to a service such as Slack. The URL of such a service contains its
+credential, so it is a secret URL. A secret URL is stored encrypted in `Endpoint.sealed_url`, and
+`Endpoint.url` holds a masked form that is safe to display.
+"""
 
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
@@ -14,29 +19,33 @@ from ...destinations.network import parse_stored_url
 from ...exceptions import InvalidRequest
 from ...models import Attempt, Endpoint
 
-_BURST: Final = 4
+_RATE_LIMIT_BURST: Final = 4
 _BATCH_SIZE: Final = 500
 
 
 def apply_chat_defaults(url: object, data: Mapping[str, Any]) -> dict[str, Any]:
     """Fill in a new endpoint's rate limit if it has the URL and the format of a chat service."""
     values = dict(data)
-    name = detect_chat_format(url) if isinstance(url, str) else None
-    if name and values["format"] == name and values["rate_limit"] is None:
-        values["rate_limit"] = {"per_second": CHAT_FORMATS[name].per_second, "burst": _BURST}
+    chat_format = detect_chat_format(url) if isinstance(url, str) else None
+    if chat_format and values["format"] == chat_format and values["rate_limit"] is None:
+        values["rate_limit"] = {
+            "per_second": CHAT_FORMATS[chat_format].per_second,
+            "burst": _RATE_LIMIT_BURST,
+        }
     return values
 
 
 def resolve_url_change(endpoint: Endpoint, changes: Mapping[str, Any]) -> Mapping[str, Any]:
     """Return validated `changes` with the format that a chat endpoint's new URL needs.
 
-    If the current secret URL is submitted again, it is replaced with its masked form and so is not a change.
+    If `changes` contains the endpoint's current secret URL, the URL is replaced with its masked form. It then
+    equals `endpoint.url` and does not count as a change.
     """
     url = changes["url"]
     if url == endpoint.url or (endpoint.sealed_url and mask_url(url) == endpoint.url):
         return {**changes, "url": endpoint.url}
-    name = detect_chat_format(url)
-    return {"format": name, **changes} if name and endpoint.format in CHAT_FORMATS else changes
+    chat_format = detect_chat_format(url)
+    return {"format": chat_format, **changes} if chat_format and endpoint.format in CHAT_FORMATS else changes
 
 
 def build_url_columns(
@@ -44,7 +53,9 @@ def build_url_columns(
 ) -> dict[str, Any]:
     """Return the columns that store a validated URL. Raise InvalidRequest if it is a masked URL.
 
-    The host alone does not make a URL secret, because API clients that use other formats read it back.
+    A URL is encrypted if its format has secret URLs. A chat service's URL is also encrypted if the endpoint's
+    previous URL was secret (`was_secret`). Otherwise, even a chat service's URL is stored as plain text,
+    because API clients that use other formats expect to read their URL back.
     """
     if is_masked(url):
         raise InvalidRequest([("url", say("is masked; paste the complete URL from your chat service"))])
@@ -73,10 +84,10 @@ def mask_attempt_urls(endpoint: Endpoint, url: str) -> None:
 
 def get_chat_warnings(url: str, format_name: str) -> Iterator[str]:
     """Yield a warning if a chat service would not understand the endpoint's format."""
-    name = detect_chat_format(url)
-    if name and format_name not in (name, "raw"):
+    chat_format = detect_chat_format(url)
+    if chat_format and format_name not in (chat_format, "raw"):
         yield say(
             'To post messages to {service}, set the format to "{name}".',
-            service=CHAT_FORMATS[name].label,
-            name=name,
+            service=CHAT_FORMATS[chat_format].label,
+            name=chat_format,
         )

@@ -28,7 +28,10 @@ T = TypeVar("T")
 
 
 class ErrorCollector:
-    """Collects validation errors."""
+    """Collects validation errors.
+
+    Use it to run several validators and then report all of their errors in one InvalidRequest.
+    """
 
     def __init__(self) -> None:
         self._errors: list[tuple[str, str]] = []
@@ -64,8 +67,9 @@ def clean_headers(
 ) -> list[dict[str, Any]]:
     """Validate custom headers and return the list to store.
 
-    A secret header without a value keeps the stored value of the same name. Removing the `secret` flag
-    requires a value, so a stored secret can never become readable.
+    If a secret header has no value in `data`, it keeps the value of the stored header with the same name. To
+    remove the `secret` flag, the caller must supply a new value, so a stored secret can never become
+    readable.
 
     Raise InvalidValue with a path such as `headers/0/value`. Messages never contain a header value.
     """
@@ -74,13 +78,19 @@ def clean_headers(
     checked = check_custom_headers(_add_placeholders(data, stored_secrets), get_header_names(stored))
     items: Sequence[StoredHeader] = data  # type: ignore[assignment]
     return [
-        _build_header_entry(endpoint_public_id, item, _accept_reference(index, item, header), stored_secrets)
+        _build_header_entry(
+            endpoint_public_id, item, _mark_secret_if_reference(index, item, header), stored_secrets
+        )
         for index, (item, header) in enumerate(zip(items, checked, strict=True))
     ]
 
 
-def _accept_reference(index: int, item: StoredHeader, header: CustomHeader) -> CustomHeader:
-    """Make a header with a secret reference secret. With `"secret": false`, its value is literal text."""
+def _mark_secret_if_reference(index: int, item: StoredHeader, header: CustomHeader) -> CustomHeader:
+    """Return the header, marked as secret if its value contains a secret reference.
+
+    The value is treated as literal text instead if the caller passed `"secret": false`, or if the header is
+    not secret and SECRET_RESOLVER is not set.
+    """
     if not contains_reference(header.value):
         return header
     if not header.secret and ("secret" in item or conf.current().SECRET_RESOLVER is None):
@@ -132,7 +142,7 @@ def is_secret_header(entry: StoredHeader) -> bool:
 
 
 def build_secret_header(endpoint_public_id: str, name: str, value: str) -> dict[str, Any]:
-    """Encrypt a secret header and return the entry to store."""
+    """Return the entry to store for a secret header. Its key `sealed` holds the encrypted value."""
     return {"name": name, "secret": True, "sealed": encrypt_header(endpoint_public_id, name, value)}
 
 
@@ -166,16 +176,18 @@ def _build_header_entry(
     stored_secrets: Mapping[str, StoredHeader],
 ) -> dict[str, Any]:
     if not header.secret:
+        # A name such as `Authorization` makes a header secret by default, so store the caller's override.
         flag = {"secret": False} if is_secret(header.name) else {}
         return {"name": header.name, "value": header.value, **flag}
     previous = {} if "value" in item else stored_secrets[header.name.lower()]
     if "sealed" in previous:
         return {"name": header.name, "secret": True, "sealed": previous["sealed"]}
+    # A stored secret value that is still plain text is encrypted now.
     return build_secret_header(endpoint_public_id, header.name, previous.get("value", header.value))
 
 
 def clean_policy(name: object, overrides: object) -> tuple[str, dict[str, Any]]:
-    """Validate a policy name together with its overrides, and return both."""
+    """Validate a policy name together with its overrides, and return the name and the overrides."""
     policies = conf.policies()
     name = check_choice("policy", name, tuple(policies))
     data = {} if overrides is None else overrides
@@ -188,7 +200,7 @@ def clean_policy(name: object, overrides: object) -> tuple[str, dict[str, Any]]:
 
 
 def clean_ordering(value: object) -> str:
-    """Validate the ordering mode: `none`, `fifo` or `subject` (ordered per sequence owner or subject)."""
+    """Validate the ordering mode, which is `none`, `fifo` or `subject`."""
     return check_choice("ordering", value, ORDERINGS)
 
 
@@ -263,7 +275,10 @@ def clean_events(value: object) -> list[str]:
 
 
 def clean_identity_ids(value: object) -> list[str] | None:
-    """Validate the identity filter. None matches all events, and an empty list matches none."""
+    """Validate the IDs of the identities (users or accounts within a tenant) whose events are sent.
+
+    None matches all events. An empty list matches no events.
+    """
     if value is None:
         return None
     if not isinstance(value, list | tuple):
@@ -318,7 +333,7 @@ def clean_environment(value: object) -> str:
 
 
 def clean_expires_at(value: object) -> datetime | None:
-    """Validate the time at which the endpoint is disabled. None means that it never expires."""
+    """Validate the time at which the endpoint will be disabled. None means that it never expires."""
     if value is None:
         return None
     if not isinstance(value, datetime) or value.utcoffset() is None:
@@ -353,7 +368,8 @@ FIELD_VALIDATORS: Mapping[str, Callable[[object], Any]] = {
     **formats.VALIDATORS,
 }
 
-# Validators that encrypt secrets, and keep the stored ones if a request omits them.
+# Validators for the fields that contain secrets. They encrypt new secrets and keep a stored secret that the
+# request omits.
 SECRET_FIELD_VALIDATORS: Mapping[str, Callable[[str, object, Any], Any]] = {
     "headers": clean_headers,
     "authentication": clean_authentication,
@@ -375,8 +391,10 @@ def clean_fields(data: Mapping[str, Any], endpoint: Endpoint, errors: ErrorColle
     errors.check(formats.check_api_version, cleaned.get("api_version"), endpoint)
     if data.keys() & {"policy", "policy_overrides"}:
         name = data.get("policy", endpoint.policy)
-        pair = errors.check(clean_policy, name, data.get("policy_overrides", endpoint.policy_overrides))
-        cleaned["policy"], cleaned["policy_overrides"] = pair or (None, None)
+        policy_and_overrides = errors.check(
+            clean_policy, name, data.get("policy_overrides", endpoint.policy_overrides)
+        )
+        cleaned["policy"], cleaned["policy_overrides"] = policy_and_overrides or (None, None)
     if data.keys() & {"ordering", "max_in_flight"}:
         check_fifo_concurrency(
             {name: cleaned.get(name, getattr(endpoint, name)) for name in ORDERING_FIELDS}, errors

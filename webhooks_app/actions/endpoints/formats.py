@@ -1,4 +1,14 @@
-"""Validate an endpoint's payload format and data selection. Pending deliveries keep their earlier format."""
+"""Validate an endpoint's payload format and the selection of fields that it receives.
+
+`Endpoint.formats` is the history of these settings, newest first. A delivery is sent with the settings that
+applied when the delivery was created, so a change does not affect pending deliveries.
+
+The payload mode selects the fields. `thin` sends everything except personal fields, `fat` includes personal
+fields, and `snapshot` sends only the paths in `fields`. The endpoint's owner opts in to a personal field by
+listing it in `acknowledged_fields`.
+
+A pinned endpoint has an `api_version`. It stays on its payload versions when new versions are published.
+"""
 
 from collections.abc import Callable, Mapping
 from typing import Any
@@ -44,14 +54,23 @@ def _clean_api_version(value: object) -> str | None:
 
 
 def check_api_version(value: str | None, endpoint: Endpoint) -> None:
-    """Raise InvalidValue for an earlier version, because its schema versions are not known."""
+    """Raise InvalidValue unless the value is None, `latest`, API_VERSION or the endpoint's own version.
+
+    An endpoint cannot be pinned to any other version, because the schema versions that belong to it are not
+    known.
+    """
     version = conf.current().API_VERSION
     if value not in (None, LATEST, version, endpoint.api_version):
         raise InvalidValue("api_version", f'must be "{LATEST}", "{version}" or null')
 
 
 def _pin_versions(columns: Mapping[str, Any], endpoint: Endpoint) -> dict[str, Any]:
-    """Return the versions for a new history entry. An endpoint is pinned when it becomes a snapshot."""
+    """Return the pinned versions for a new entry in the format history.
+
+    The endpoint is pinned to the current versions if `columns` sets `api_version`, or if an unpinned endpoint
+    changes to the `snapshot` payload mode. Otherwise, a pinned endpoint keeps its versions unless `columns`
+    clears `api_version`.
+    """
     becomes_snapshot = columns.get("payload_mode") == SNAPSHOT and endpoint.api_version is None
     if columns.get("api_version") or becomes_snapshot:
         return {"api_version": conf.current().API_VERSION, "schema_versions": get_schema_versions()}
@@ -61,7 +80,10 @@ def _pin_versions(columns: Mapping[str, Any], endpoint: Endpoint) -> dict[str, A
 
 
 def _has_unversioned_schema_url(endpoint: Endpoint) -> bool:
-    """Return whether the receiver has had the `dataschema` of version 0.2.0 so far, and may depend on it."""
+    """Return whether the endpoint's CloudEvents have a `dataschema` URL without a version.
+
+    Release 0.2.0 of this package sent such URLs, and the receiver may depend on them.
+    """
     if not endpoint.formats or not endpoint.format.startswith("cloudevents"):
         return False
     return not endpoint.formats[0].get("versioned_schema_url")
@@ -105,11 +127,12 @@ def list_personal_fields() -> list[str]:
 def check_personal_fields(columns: Mapping[str, Any], endpoint: Endpoint, *, is_new: bool = False) -> None:
     """Raise InvalidValue if the endpoint would receive a personal field that its owner has not acknowledged.
 
-    A new endpoint cannot receive personal fields, so that its owner first sees the payloads without them.
+    A new endpoint cannot receive personal fields, so that its owner sees the payloads without personal data
+    before opting in.
     """
     if not columns.keys() & {"events", *VALIDATORS}:
         return
-    mode, events, selected, acknowledged = (
+    mode, events, selected_paths, acknowledged = (
         columns.get(name, getattr(endpoint, name))
         for name in ("payload_mode", "events", "fields", "acknowledged_fields")
     )
@@ -123,13 +146,13 @@ def check_personal_fields(columns: Mapping[str, Any], endpoint: Endpoint, *, is_
         raise InvalidValue("acknowledged_fields", message)
     if mode == THIN:
         return
-    required = [
+    required_acknowledgments = [
         f"{each.name}:{path}"
         for each in match_event_types(events)
         for path in each.personal
-        if mode == FAT or any(_paths_overlap(path, field) for field in selected)
+        if mode == FAT or any(_paths_overlap(path, field) for field in selected_paths)
     ]
-    if missing := [each for each in required if each not in acknowledged]:
+    if missing := [each for each in required_acknowledgments if each not in acknowledged]:
         if is_new:
             raise InvalidValue(
                 "fields", "has personal fields; create the webhook without them, then update it"
@@ -147,23 +170,28 @@ def _paths_overlap(path: str, other: str) -> bool:
 def apply_format_history(columns: Mapping[str, Any], endpoint: Endpoint, *, since: float) -> dict[str, Any]:
     """Return `columns` with the format fields replaced by a new first entry in the `formats` history.
 
-    The entry applies from the Unix time `since`. Earlier events use the earlier entries, and the oldest
-    retained entry applies to all events before it.
+    The entry applies from the Unix time `since`. Deliveries that were created before that time use the
+    earlier entries. The oldest retained entry also applies to all deliveries before it.
     """
     result = dict(columns)
     if not result.keys() & VALIDATORS.keys():
         return result
-    first = {"since": since} | {name: result.pop(name, getattr(endpoint, name)) for name in VALIDATORS}
-    first |= _pin_versions(columns, endpoint)
-    default = {"since": 0.0} | {name: getattr(Endpoint(), name) for name in VALIDATORS}
-    if first["format"] not in FORMATS:
-        first["custom"] = True
-    if first["format"].startswith("cloudevents"):
-        first["source"] = first["source"] or conf.current().event_source
-        first["versioned_schema_url"] = "api_version" in columns or not _has_unversioned_schema_url(endpoint)
-    if endpoint.formats or first | {"since": 0.0} != default:
-        earlier = endpoint.formats or ([default] if since else [])
+    new_entry = {"since": since} | {name: result.pop(name, getattr(endpoint, name)) for name in VALIDATORS}
+    new_entry |= _pin_versions(columns, endpoint)
+    default_entry = {"since": 0.0} | {name: getattr(Endpoint(), name) for name in VALIDATORS}
+    if new_entry["format"] not in FORMATS:
+        new_entry["custom"] = True
+    if new_entry["format"].startswith("cloudevents"):
+        new_entry["source"] = new_entry["source"] or conf.current().event_source
+        new_entry["versioned_schema_url"] = "api_version" in columns or not _has_unversioned_schema_url(
+            endpoint
+        )
+    # An endpoint that has only ever had the default settings needs no history.
+    if endpoint.formats or new_entry | {"since": 0.0} != default_entry:
+        earlier_entries = endpoint.formats or ([default_entry] if since else [])
         # Only the current acknowledgments decide which personal fields are sent, even for earlier events.
-        history = [first, *({**each, "acknowledged_fields": []} for each in earlier)][:MAX_FORMAT_HISTORY]
+        history = [new_entry, *({**each, "acknowledged_fields": []} for each in earlier_entries)][
+            :MAX_FORMAT_HISTORY
+        ]
         result["formats"] = [*history[:-1], {**history[-1], "since": 0.0}]
     return result

@@ -1,4 +1,9 @@
-"""Generate, import and store an endpoint's signing keys."""
+"""Generate, import and store an endpoint's signing keys.
+
+A scheme is a way to sign requests, such as `v1`. Each scheme uses one type of key: a shared secret or a
+private key. An endpoint needs one key for each key type that its schemes use. `NO_KEY` is the placeholder
+that is stored for an endpoint that was imported without a secret.
+"""
 
 import os
 from collections.abc import Iterable, Mapping, Sequence
@@ -34,9 +39,10 @@ from ...models import Endpoint, EndpointSecret
 from .pasted import trim_value
 from .references import clean_secret
 
-# Every key adds a signature to each request.
+# The number of active keys is limited, because every key adds a signature to each request.
 MAX_KEYS = 10
-_NEEDS_LIBRARY = ("rfc9421", "rfc9421-es256")
+# These schemes need an optional dependency.
+_SCHEMES_NEEDING_LIBRARY = ("rfc9421", "rfc9421-es256")
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,7 +67,7 @@ def clean_signing(value: object) -> tuple[str, ...]:
     if len(set(schemes)) != len(schemes):
         raise InvalidValue("signing", "must not repeat a scheme")
     for index, name in enumerate(schemes):
-        if name in _NEEDS_LIBRARY and not is_installed():
+        if name in _SCHEMES_NEEDING_LIBRARY and not is_installed():
             raise InvalidValue(
                 f"signing/{index}", f"{name} is not available here; ask the operator to install it"
             )
@@ -71,7 +77,8 @@ def clean_signing(value: object) -> tuple[str, ...]:
 def parse_supplied_key(value: object, schemes: object = ()) -> Key | None:
     """Parse a key that the caller supplied, if any. Error messages never contain the key.
 
-    Plain text is accepted if one of `schemes`, which need not be validated yet, supports it.
+    A plain-text secret is accepted if one of `schemes` supports such secrets. `schemes` can be unvalidated
+    input.
     """
     if value is None:
         return None
@@ -97,6 +104,7 @@ def parse_existing_secrets(values: object, schemes: Sequence[str]) -> list[Key]:
     Receivers already depend on these values, so plain text is not trimmed and has no minimum length.
     """
     path, key_types = "existing_secrets", group_by_key_type(schemes)
+    # Leave room for one key of each key type other than the shared secret.
     limit = MAX_KEYS - len(key_types) + 1
     if not isinstance(values, list | tuple) or len(values) > limit:
         raise InvalidValue(path, f"must be a list of at most {limit} secrets")
@@ -117,26 +125,29 @@ def find_scheme_requiring_secret(schemes: Sequence[str]) -> str | None:
 
 
 def _parse_key(path: str, text: object, schemes: object, min_length: int) -> Key:
-    selected = schemes if isinstance(schemes, list | tuple) else ()
-    shared = [each for each in get_schemes().values() if each.key_type == SECRET]
-    accepts_text = [each.accepts_text_secret for each in shared if each.name in selected]
-    text_schemes = ""
+    selected_names = schemes if isinstance(schemes, list | tuple) else ()
+    shared_secret_schemes = [each for each in get_schemes().values() if each.key_type == SECRET]
+    accepts_text = [each.accepts_text_secret for each in shared_secret_schemes if each.name in selected_names]
+    suggested_schemes = ""
     try:
         if isinstance(text, str) and not text.startswith(("whsk_", "whpk_")):
-            # Standard Webhooks libraries decode a `whsec_` secret, so they cannot use one as plain text.
+            # Standard Webhooks libraries base64-decode a secret that starts with `whsec_`. Such a secret can
+            # be treated as plain text only if every selected shared-secret scheme accepts plain text.
             has_prefix = text.startswith(Secret.PREFIX)
             if any(accepts_text) and (all(accepts_text) or not has_prefix):
                 return parse_shared_secret(text, min_length)
             if not has_prefix:
-                text_schemes = ", ".join(each.name for each in shared if each.accepts_text_secret)
+                suggested_schemes = ", ".join(
+                    each.name for each in shared_secret_schemes if each.accepts_text_secret
+                )
         return parse_key(text)
     except SecretError as error:
         message = error.args[0]  # Unlike str(error), the argument can still be translated.
-        if text_schemes:
+        if suggested_schemes:
             message = say(
                 "{reason}; plain text requires one of these schemes: {names}",
                 reason=message,
-                names=text_schemes,
+                names=suggested_schemes,
             )
         raise InvalidValue(path, message) from None
 
@@ -149,11 +160,11 @@ def check_key_compatible(key: Key | None, schemes: Sequence[str]) -> None:
         return
     if isinstance(key, TextSecret):  # It was checked against the schemes when it was parsed.
         return
-    kinds = group_by_key_type(schemes).items()
+    scheme_groups = group_by_key_type(schemes).items()
     prefixes = [
-        KEY_CLASSES[kind].PREFIX
-        for kind, names in kinds
-        if kind != ES256 and not _uses_key_service(kind, names)
+        KEY_CLASSES[key_type].PREFIX
+        for key_type, names in scheme_groups
+        if key_type != ES256 and not _uses_key_service(key_type, names)
     ]
     if key is not None and not key.text.startswith(tuple(prefixes)):
         names = ", ".join(schemes)
@@ -185,30 +196,30 @@ def generate_keys(public_id: str, schemes: Sequence[str], supplied: Key | None) 
     A key management service can take seconds, so call this before the transaction that stores the keys.
     """
     return {
-        kind: _prepare_key(public_id, kind, names, supplied)
-        for kind, names in group_by_key_type(schemes).items()
+        key_type: _prepare_key(public_id, key_type, scheme_names, supplied)
+        for key_type, scheme_names in group_by_key_type(schemes).items()
     }
 
 
 def add_keys(
-    endpoint: Endpoint, schemes: Sequence[str], generated: KeyMaterial, *, after: int, now: datetime
+    endpoint: Endpoint, schemes: Sequence[str], generated: KeyMaterial, *, after_version: int, now: datetime
 ) -> NewKeys:
-    """Store new keys with versions above `after`. The first scheme's key gets the highest version."""
+    """Store new keys with versions above `after_version`. The first scheme's key gets the highest version."""
     secret: str | None = None
     public_keys: list[str] = []
-    kinds = list(group_by_key_type(schemes).items())
-    for version, (kind, names) in enumerate(reversed(kinds), after + 1):
-        text, public = generated[kind]
-        if kind == SECRET and not is_stored_reference(text):
+    scheme_groups = list(group_by_key_type(schemes).items())
+    for version, (key_type, scheme_names) in enumerate(reversed(scheme_groups), after_version + 1):
+        text, public_key = generated[key_type]
+        if key_type == SECRET and not is_stored_reference(text):
             secret = None if text == NO_KEY.text else text.removeprefix(TextSecret.STORAGE_PREFIX)
-        if public is not None:
-            public_keys.insert(0, public)
+        if public_key is not None:
+            public_keys.insert(0, public_key)
         EndpointSecret.objects.using(conf.current().DATABASE).create(
             endpoint=endpoint,
             version=version,
-            scheme=" ".join(names),
+            scheme=" ".join(scheme_names),
             sealed=encrypt_secret(endpoint.public_id, version, text),
-            public_key=public,
+            public_key=public_key,
             created_at=now,
         )
     return NewKeys(tuple(schemes), secret, tuple(public_keys))
@@ -217,36 +228,37 @@ def add_keys(
 def add_older_secrets(
     endpoint: Endpoint, schemes: Sequence[str], secrets: Sequence[Key], now: datetime
 ) -> None:
-    """Store a new endpoint's additional secrets, oldest first. They sign until the next rotation."""
+    """Store a new endpoint's additional secrets, oldest first. They stay active until a rotation."""
     for index, secret in enumerate(secrets):
         material = {SECRET: (encode_stored_key(secret), None)}
-        add_keys(endpoint, group_by_key_type(schemes)[SECRET], material, after=index, now=now)
+        add_keys(endpoint, group_by_key_type(schemes)[SECRET], material, after_version=index, now=now)
 
 
 def is_placeholder(endpoint: Endpoint, key: EndpointSecret) -> bool:
-    """Return whether a key only marks an endpoint that was imported without a secret."""
+    """Return whether the key is the placeholder of an endpoint that was imported without a secret."""
     try:
         return decrypt_secret(endpoint.public_id, key.version, key.sealed) == NO_KEY.text
     except EncryptionError:
         return False
 
 
-def _uses_key_service(kind: str, names: Sequence[str]) -> bool:
+def _uses_key_service(key_type: str, scheme_names: Sequence[str]) -> bool:
     """Return whether the key management service creates the keys of this type."""
     key_service = get_key_service()
-    return key_service is not None and kind != SECRET and set(names) <= set(key_service.schemes)
+    return key_service is not None and key_type != SECRET and set(scheme_names) <= set(key_service.schemes)
 
 
 def _prepare_key(
-    public_id: str, kind: str, names: Sequence[str], supplied: Key | None
+    public_id: str, key_type: str, scheme_names: Sequence[str], supplied: Key | None
 ) -> tuple[str, str | None]:
-    if _uses_key_service(kind, names):
+    """Return the text to encrypt and the public key for one key type. Use `supplied` if it has that type."""
+    if _uses_key_service(key_type, scheme_names):
         return create_key(public_id)
     if supplied is not None and (supplied is NO_KEY or isinstance(supplied, TextSecret | ReferencedKey)):
-        if kind == SECRET:
+        if key_type == SECRET:
             return encode_stored_key(supplied), None
         supplied = None
-    generated = KEY_CLASSES[kind].from_random_bytes(os.urandom(RANDOM_BYTES))
+    generated = KEY_CLASSES[key_type].from_random_bytes(os.urandom(RANDOM_BYTES))
     key = supplied if supplied is not None and supplied.text.startswith(generated.PREFIX) else generated
     return key.text, key.public
 

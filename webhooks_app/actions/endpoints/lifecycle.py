@@ -1,4 +1,9 @@
-"""Enable, disable, pause, resume and delete an endpoint."""
+"""Enable, disable, pause, resume and delete an endpoint.
+
+`Endpoint.chosen_by_partner` is the ID of the partner that configured a tenant's endpoint. If the tenant
+leaves that partner, the endpoint is disabled, because the former partner may control the receiver. The actor
+that enables the endpoint again takes over the responsibility for its configuration.
+"""
 
 from collections.abc import Collection, Mapping
 from contextlib import suppress
@@ -30,14 +35,15 @@ ENABLED_STATE = {"enabled": True, "disabled_reason": None, "disabled_at": None}
 def enable(actor: Actor, endpoint: Endpoint) -> Endpoint:
     """Enable an endpoint.
 
-    Deliveries that became due while it was disabled are dead-lettered and need a replay.
+    Deliveries that became due while the endpoint was disabled end in the state `dead_lettered`. They are sent
+    only if they are replayed.
 
     Enabling an enabled endpoint does not reset its failure count, so repeated calls cannot prevent automatic
-    disabling. If a former partner of the tenant chose the destination, the actor takes it over.
+    disabling. If the tenant's former partner configured the endpoint, the actor takes the endpoint over.
 
     Raises:
-        Conflict: A partner would take over while deliveries from before it owned the tenant are pending
-            (`deliveries_pending`).
+        Conflict: The actor is a partner that would take the endpoint over, and some pending deliveries are
+            for events from before the tenant joined that partner (`deliveries_pending`).
         InvalidRequest: The URL has not been verified by a test, or `expires_at` has passed.
         NotFound: The endpoint is deleted or outside the actor's scope.
         PermissionDenied: The actor lacks `webhooks:manage` or, for a takeover, permission to read the events.
@@ -64,7 +70,7 @@ def enable(actor: Actor, endpoint: Endpoint) -> Endpoint:
 
 
 def _has_partner_changed(alias: str, endpoint: Endpoint) -> bool:
-    """Return whether the tenant has left the partner that chose the endpoint's destination."""
+    """Return whether the tenant has left the partner that configured the endpoint."""
     partner_id = endpoint.chosen_by_partner
     return partner_id is not None and partner_id != load_partner_id(alias, endpoint.tenant_id or "")
 
@@ -74,7 +80,7 @@ def _prepare_takeover(actor: Actor, endpoint: Endpoint) -> dict[str, Any]:
     if not _has_partner_changed(conf.current().DATABASE, endpoint):
         return {}
     require_event_access(actor, endpoint.events)
-    # This slow query can run under the locks because a disabled endpoint sends nothing.
+    # This query is slow, but holding the locks delays no deliveries, because the endpoint is disabled.
     if would_block_earlier_events(actor, endpoint):
         raise build_earlier_events_error()
     return {"chosen_by_partner": get_responsible_partner(actor, endpoint.tenant_id)}
@@ -126,10 +132,10 @@ def disable(actor: Actor, endpoint: Endpoint, *, reason: str = "manual") -> Endp
 
 
 def disable_former_partner_endpoints(actor: Actor, tenant_ids: Collection[str]) -> int:
-    """Disable these tenants' endpoints whose destination a former partner chose, and return the count.
+    """Disable these tenants' endpoints that a former partner configured, and return how many there are.
 
-    Call this in the transaction that moves the tenants. Otherwise the change is detected at the tenant's next
-    event or delivery.
+    Call this in the transaction that moves the tenants to another partner. Otherwise the change is detected
+    at the tenant's next event or delivery.
     """
     alias = conf.current().DATABASE
     rows = Endpoint.objects.using(alias).filter(deleted_at__isnull=True, chosen_by_partner__isnull=False)
@@ -138,15 +144,16 @@ def disable_former_partner_endpoints(actor: Actor, tenant_ids: Collection[str]) 
     for endpoint in affected:
         with suppress(NotFound):  # The endpoint was deleted concurrently.
             disable(actor, endpoint, reason=PARTNER_CHANGED.value)
-    # Update endpoints that were already disabled too, so that a user who enables one knows that a former
-    # partner chose it. Unverified endpoints keep their reason because they still need a test.
+    # Also set the reason on endpoints that were already disabled, so that a user who enables such an endpoint
+    # knows that a former partner configured it. Unverified endpoints keep their reason, because they still
+    # need a test event.
     states = EndpointState.objects.using(alias).filter(enabled=False, endpoint__in=affected)
     states.exclude(disabled_reason__in=UNVERIFIED_REASONS).update(disabled_reason=PARTNER_CHANGED)
     return len(affected)
 
 
 def pause(actor: Actor, endpoint: Endpoint) -> Endpoint:
-    """Hold the endpoint's deliveries. Requests in flight finish normally. Pausing again has no effect.
+    """Pause the endpoint's deliveries. Requests in flight finish normally. Pausing again has no effect.
 
     Raises:
         NotFound: The endpoint is deleted or outside the actor's scope.
@@ -164,12 +171,13 @@ def pause(actor: Actor, endpoint: Endpoint) -> Endpoint:
 
 
 def resume(actor: Actor, endpoint: Endpoint) -> Endpoint:
-    """End a pause or a hold that the receiver requested, and close the circuit breaker.
+    """End a manual pause, end a hold caused by the receiver's `Retry-After`, and close the circuit breaker.
 
-    Due deliveries are sent immediately, but a delivery still honors its own Retry-After. Closing the breaker
-    resets the concurrency limit to its initial value. The count of consecutive failures is kept, so one more
-    failure reopens the breaker, and repeated calls cannot prevent automatic disabling. The call has no effect
-    if nothing is holding the deliveries.
+    Due deliveries are sent immediately, but a delivery that itself received a `Retry-After` header still
+    waits until that time. Closing the breaker resets the concurrency limit to its initial value. The count of
+    consecutive failures is kept, so one more failure reopens the breaker, and repeated calls cannot prevent
+    automatic disabling. The call has no effect if the endpoint is not paused or held and its breaker is
+    closed.
 
     Raises:
         NotFound: The endpoint is deleted or outside the actor's scope.
@@ -180,13 +188,14 @@ def resume(actor: Actor, endpoint: Endpoint) -> Endpoint:
         alias = conf.current().DATABASE
         now = transactions.db_now(alias)
         has_receiver_hold = state.hold_until is not None and state.hold_until > now
-        is_held = has_receiver_hold or state.paused_at is not None
+        is_paused_or_held = has_receiver_hold or state.paused_at is not None
         is_breaker_open = state.breaker != EndpointState.Breaker.CLOSED
-        if is_held or is_breaker_open:
-            if is_held:
+        if is_paused_or_held or is_breaker_open:
+            if is_paused_or_held:
                 updates: dict[str, Any] = {"paused_at": None, "hold_until": None}
                 if has_receiver_hold:
-                    # Exclude the hold from the retry window. For a pause, the lease step does this.
+                    # Record the hold, so that its duration does not count toward the deliveries' retry
+                    # window. Workers record a pause in the same way when they lease deliveries.
                     updates["held_spans"] = add_hold_span(
                         read_spans(state.held_spans), state.last_failure_at or now, now
                     )
@@ -237,18 +246,22 @@ def delete_endpoint(actor: Actor, endpoint: Endpoint, *, check: Check | None = N
         now = transactions.db_now(alias)
         EndpointSecret.objects.using(alias).filter(endpoint=current).delete()
         change_state(alias, state, {}, new_generation=True)
-        cleared = {"headers": [], "events": [], "identity_ids": [], "url": current.url.partition("?")[0]}
+        emptied = {"headers": [], "events": [], "identity_ids": [], "url": current.url.partition("?")[0]}
         change_endpoint(
             alias,
             current,
             now,
             {
                 "deleted_at": now,
-                **dict.fromkeys(("authentication", "metadata", "sealed_url", "channels", "filter")),
-                **cleared,
+                "authentication": None,
+                "metadata": None,
+                "sealed_url": None,
+                "channels": None,
+                "filter": None,
+                **emptied,
             },
         )
         Endpoint.objects.using(alias).filter(dead_letter_to=current.public_id).update(dead_letter_to=None)
         audit.record(actor, "webhook.deleted", current, now=now)
-    # Dead-letter the first batch now. Workers and pruning handle the rest in the background.
+    # Finish the first batch of pending deliveries now. Workers and pruning finish the rest in the background.
     finish_pending_batch(alias, current.pk, DELETED)

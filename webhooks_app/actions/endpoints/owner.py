@@ -1,4 +1,8 @@
-"""Rules for which tenant or partner owns an endpoint."""
+"""Rules for which tenant or partner owns an endpoint.
+
+An endpoint's owner is a tenant, a partner or, if the endpoint has neither, the platform. A partner can also
+configure the endpoints of its tenants. `Endpoint.chosen_by_partner` then holds the partner's ID.
+"""
 
 from django.db.models import OuterRef, Q, QuerySet, Subquery, Value
 from django.db.models.functions import Coalesce
@@ -16,7 +20,8 @@ from .fields import MAX_ID_LENGTH, clean_text
 
 OwnerFields = dict[str, str | None]
 
-# Deliveries beyond this limit are not checked here. Each one is still checked before it is sent.
+# `would_block_earlier_events()` examines at most this many pending deliveries. Workers still check every
+# delivery before they send it.
 MAX_CHECKED_DELIVERIES = 5_000
 
 
@@ -40,9 +45,9 @@ def resolve_owner(actor: Actor, tenant_id: str | None, partner_id: str | None) -
 
 
 def get_responsible_partner(actor: Actor, tenant_id: str | None) -> str | None:
-    """Return the `chosen_by_partner` value for an endpoint whose destination this actor sets.
+    """Return the `chosen_by_partner` value for an endpoint that this actor configures.
 
-    It is the partner's ID if a partner configures a tenant's endpoint, and None otherwise.
+    The value is the partner's ID if a partner configures a tenant's endpoint, and None otherwise.
     """
     return actor.scope_id if actor.scope == "partner" and tenant_id is not None else None
 
@@ -58,8 +63,8 @@ def would_block_earlier_events(actor: Actor, endpoint: Endpoint) -> bool:
         return False
     alias = conf.current().DATABASE
     # Use a subquery. With a join, the planner may scan all of the partner's events.
-    partner = Event.objects.using(alias).filter(pk=OuterRef("event_id")).values("partner_id")
-    belongs_to_partner = Q(Exact(Coalesce(Subquery(partner), Value("")), partner_id))
+    event_partner_id = Event.objects.using(alias).filter(pk=OuterRef("event_id")).values("partner_id")
+    belongs_to_partner = Q(Exact(Coalesce(Subquery(event_partner_id), Value("")), partner_id))
     oldest = select_pending(alias, endpoint.pk).values("pk")[:MAX_CHECKED_DELIVERIES]
     return Delivery.objects.using(alias).filter(pk__in=oldest).exclude(belongs_to_partner).exists()
 
@@ -82,7 +87,8 @@ def select_sibling_endpoints(alias: str, endpoint: Endpoint) -> QuerySet[Endpoin
 def reserve_external_id(endpoint: Endpoint, external_id: str | None) -> None:
     """Raise InvalidRequest if another endpoint of the same owner and environment has this external ID.
 
-    Call this in the transaction that stores the ID. The owner stays locked until it ends.
+    Call this in the transaction that stores the ID. It takes the owner's lock for endpoint creation, so no
+    concurrent request can store the same ID before the transaction ends.
     """
     if external_id is None:
         return
@@ -94,7 +100,10 @@ def reserve_external_id(endpoint: Endpoint, external_id: str | None) -> None:
 
 
 def clean_dead_letter_to(endpoint: Endpoint, value: object) -> str | None:
-    """Validate the ID of the dead-letter endpoint, which can be None. Raise InvalidValue if it is invalid."""
+    """Validate the ID of the endpoint to which this endpoint's failed deliveries are forwarded.
+
+    The value can be None. Raise InvalidValue if it is invalid.
+    """
     if value is None:
         return None
     alias = conf.current().DATABASE

@@ -1,4 +1,4 @@
-"""Handle the whitespace and invisible characters that surround pasted values."""
+"""Trim the whitespace and invisible characters around pasted values, or warn about them."""
 
 import logging
 from collections.abc import Mapping
@@ -8,7 +8,8 @@ from ...core.trimming import trim
 
 logger = logging.getLogger("webhooks_app.api")
 
-# Descriptions are free text. IDs that the project assigns are never trimmed: "acme " can be another tenant.
+# Descriptions are not trimmed, because they are free text. Tenant, partner and identity IDs are not trimmed
+# either, because "acme " and "acme" can be different tenants.
 _TRIMMED_FIELDS: Final = frozenset(
     {
         "acknowledged_fields",
@@ -29,6 +30,7 @@ _TRIMMED_FIELDS: Final = frozenset(
         "url",
     }
 )
+# The number of nested lists and mappings in which strings are trimmed.
 _MAX_DEPTH: Final = 2
 
 

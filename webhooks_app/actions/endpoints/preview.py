@@ -37,17 +37,20 @@ class PreviewRow(NamedTuple):
 
 
 def preview_filter(actor: Actor, endpoint: Endpoint | None, values: Mapping[str, Any]) -> list[PreviewRow]:
-    """Test the newest events of the subscribed types, or of all types if none is selected.
+    """Return the newest events of the selected types, and whether the endpoint would receive each event.
 
-    `values` contains changes to `endpoint`, or the arguments for a new endpoint if that is None.
+    If no event type is selected, all types are included. `values` contains the changes to `endpoint`. If
+    `endpoint` is None, `values` contains the arguments for a new endpoint.
     """
     require(actor, WEBHOOKS_MANAGE)
     require_event_access(actor, ())
     alias, draft = conf.current().DATABASE, _build_draft(actor, endpoint, values)
-    unfiltered, now = copy(draft), transactions.db_now(alias)
-    unfiltered.channels = None
+    # Select the candidates without the channel filter, so that the result shows the events that it rejects.
+    without_channels, now = copy(draft), transactions.db_now(alias)
+    without_channels.channels = None
     eligible, candidates = (
-        EligibleEvents(alias, each, now, partner_id=get_partner_id(actor)) for each in (draft, unfiltered)
+        EligibleEvents(alias, each, now, partner_id=get_partner_id(actor))
+        for each in (draft, without_channels)
     )
     order = ("-pk",) if draft.scope == "platform" else ("-occurred_at", "-pk")
     recent = candidates.select_in_scope().filter(environment=draft.environment).order_by(*order)
@@ -62,6 +65,7 @@ def preview_filter(actor: Actor, endpoint: Endpoint | None, values: Mapping[str,
 
 
 def _build_draft(actor: Actor, endpoint: Endpoint | None, values: Mapping[str, Any]) -> Endpoint:
+    """Return an endpoint instance that has `values` applied. The instance is never saved."""
     errors = ErrorCollector()
     if endpoint is None:
         owner = errors.check(resolve_owner, actor, values.get("tenant_id"), values.get("partner_id"))

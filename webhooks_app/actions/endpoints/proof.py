@@ -1,8 +1,8 @@
-"""Verify with a test request that a URL's owner wants events, before any others are sent.
+"""Verify with a test request that a receiver wants events, before any real events are sent to it.
 
-URL_PROOF selects the method. With `challenge`, the receiver must echo a random value. With `handshake`, it
-must allow our origin in its response to OPTIONS, as specified in section 4 of CloudEvents' "HTTP 1.1 Web
-Hooks for Event Delivery".
+The URL_PROOF setting selects the method. With `challenge`, the receiver must echo a random value. With
+`handshake`, the receiver must allow this installation's origin in its response to OPTIONS, as specified in
+section 4 of CloudEvents' "HTTP 1.1 Web Hooks for Event Delivery".
 """
 
 import os
@@ -24,7 +24,7 @@ CHALLENGE_RESPONSE_BYTES = 1_024
 
 
 def needs_verification(state: EndpointState, method: str) -> bool:
-    """Return whether the endpoint's URL still has to be verified with this method."""
+    """Return whether the endpoint's URL still has to be verified with this URL_PROOF method."""
     return method == conf.current().URL_PROOF and is_unverified(state)
 
 
@@ -49,12 +49,12 @@ def check_challenge_response(
 ) -> AttemptResult:
     """Return the result, marked as failed unless the response contains the challenge.
 
-    A response that also contains the event ID fails, because some servers echo every request. The body of
-    the returned result is truncated to `stored_bytes`.
+    A response that also contains the event ID counts as a failure. Some servers echo every request, and that
+    does not show that they want events. The body of the returned result is truncated to `stored_bytes`.
     """
-    is_echoed = challenge.encode() in result.body and event_id.encode() not in result.body
+    is_challenge_met = challenge.encode() in result.body and event_id.encode() not in result.body
     result = replace(result, body=result.body[:stored_bytes])
-    if not result.ok or is_echoed:
+    if not result.ok or is_challenge_met:
         return result
     return replace(result, error="invalid_response", detail="no_challenge")
 
@@ -68,15 +68,17 @@ class HandshakeResult:
 
 
 def perform_handshake(config: EndpointConfig) -> HandshakeResult:
-    """Perform the CloudEvents handshake. The result is a failure unless the receiver allows our origin."""
+    """Perform the CloudEvents handshake. The result is a failure unless the receiver allows the origin."""
     result = https.send_handshake(config)
-    allowed, rate = (result.header(f"webhook-allowed-{name}") or "" for name in ("origin", "rate"))
+    allowed_origin, allowed_rate = (
+        result.header(f"webhook-allowed-{name}") or "" for name in ("origin", "rate")
+    )
     # The HTTP status does not indicate consent (section 4.2). The rate is in requests per minute.
-    is_allowed = bool(allowed) and allowed.lower() in ("*", https.get_origin())
-    limit = None
-    if rate.isascii() and rate.isdigit():
-        limit = {"per_second": min(max(0.1, int(rate[:9]) / 60), MAX_PER_SECOND)}
+    is_allowed = bool(allowed_origin) and allowed_origin.lower() in ("*", https.get_origin())
+    rate_limit = None
+    if allowed_rate.isascii() and allowed_rate.isdigit():
+        rate_limit = {"per_second": min(max(0.1, int(allowed_rate[:9]) / 60), MAX_PER_SECOND)}
     if is_allowed:
-        return HandshakeResult(replace(result, error="", detail=""), limit)
+        return HandshakeResult(replace(result, error="", detail=""), rate_limit)
     failure = replace(result, error=result.error or "invalid_response", detail=result.detail or "no_consent")
     return HandshakeResult(failure, None)

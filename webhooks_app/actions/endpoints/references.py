@@ -1,4 +1,8 @@
-"""Accept a secret reference in place of a secret."""
+"""Accept a secret reference in place of a secret.
+
+A secret reference, such as `${vault://billing/api-key}`, names a secret in an external store. The function in
+the SECRET_RESOLVER setting looks the secret up when it is needed.
+"""
 
 from ... import conf
 from ...core.secret_references import contains_reference, mark_reference

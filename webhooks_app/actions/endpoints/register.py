@@ -26,12 +26,16 @@ from ..access.quotas import limit_search, validate_url
 from ..access.visible import require_event_access
 from ..jobs.recover import count_from_earliest, replay_from_earliest
 from . import advice, chat, keys
-from . import fields as checks
-from . import owner as owners
 from .authentication import check_login_supported, check_token_url
-from .fields import ErrorCollector, apply_defaults
+from .fields import ErrorCollector, apply_defaults, clean_environment, clean_fields
 from .formats import apply_format_history, check_personal_fields
-from .owner import get_responsible_partner, resolve_owner, select_sibling_endpoints
+from .owner import (
+    clean_dead_letter_to,
+    get_responsible_partner,
+    reserve_external_id,
+    resolve_owner,
+    select_sibling_endpoints,
+)
 from .pasted import trim_fields, trim_value
 
 
@@ -95,38 +99,45 @@ def register_endpoint(
 
     Args:
         events: Event types, patterns such as `order.*`, or `["*"]`. An empty list matches no events.
-        identity_ids: Send only these identities' events. None matches all, and an empty list matches none.
+        identity_ids: Send only the events of these identities (users or accounts within a tenant). None
+            matches all events, and an empty list matches no events.
         channels: Send only events that have one of these channels. None or an empty list matches all.
         filter: Send only events whose payload meets these conditions.
         policy: The retry policy. Defaults to DEFAULT_POLICY.
         policy_overrides: Values that replace those of the policy.
         secret: An existing secret or `whsk_` private key to import. By default, one is generated.
-        headers: Dictionaries with `name`, `value` and optionally `secret`. Secret values are encrypted.
-            Without the flag, the name determines whether a header is secret.
+        headers: Dictionaries with `name`, `value` and optionally `secret`. Secret values are encrypted. If
+            `secret` is omitted, the header's name determines whether it is secret.
         authentication: The `client_certificate`, `ca_certificates`, `oauth` or `login` settings.
-        max_in_flight: The concurrency limit. Defaults to 1 for `fifo` ordering, otherwise to the policy's.
+        max_in_flight: The concurrency limit. Defaults to 1 for `fifo` ordering, and otherwise to the policy's
+            limit.
         ordering: `none`, `fifo` or `subject`. Defaults to the policy's ordering.
         rate_limit: `{"per_second": n, "burst": n}`, or None for no limit.
         environment: Defaults to the actor's environment, or to `live`.
-        signing: Signature schemes, such as `["v1"]`. Defaults to the policy's, or one that can use `secret`.
+        signing: Signature schemes, such as `["v1"]`. Defaults to the policy's schemes. If they cannot use the
+            given `secret`, a compatible scheme is chosen.
         format: The payload format. The default depends on the URL and the policy.
         source: The CloudEvents `source` attribute. Defaults to the project's event source.
         payload_mode: `thin` sends everything except personal fields. `snapshot` sends only `fields`.
         expires_at: When the endpoint is disabled, or None for never.
-        dead_letter_to: Another endpoint of the same owner that receives permanently failed events.
+        dead_letter_to: The ID of another endpoint of the same owner. If a delivery finishes without success,
+            its event is forwarded to that endpoint.
         receipts: Whether an event counts as delivered only after the receiver sends a signed receipt.
-        earliest: Start a job that queues all retained matching events. By default, only new ones are sent.
+        earliest: Start a job that queues all retained matching events. By default, only new events are sent.
         external_id: The endpoint's ID in another system. It is unique per owner and environment.
         metadata: Key-value pairs for the owner's own use.
-        api_version: `latest` pins the current payload versions. A snapshot is pinned automatically.
+        api_version: `latest` pins the endpoint to the current payload versions. An endpoint with
+            `payload_mode="snapshot"` is always pinned.
         enabled: Whether the endpoint receives events immediately.
-        existing_secrets: Instead of `secret`, all secrets from another system, oldest first. It can be empty.
-        check_siblings: Whether to enforce MAX_ENDPOINTS and find duplicate URLs. Both scan the owner's
-            endpoints, so a bulk import does them itself.
+        existing_secrets: The secrets that the endpoint had in another system, oldest first. Use this instead
+            of `secret`. An empty list creates an endpoint without a secret.
+        check_siblings: Whether to enforce MAX_ENDPOINTS and find duplicate URLs. These checks scan all of the
+            owner's endpoints, so a bulk import turns them off and runs its own.
         before_commit: Called with the saved endpoint, inside its transaction.
 
     Raises:
-        InvalidRequest: A field is invalid, or `earliest` matches over a million events (reported as `from`).
+        InvalidRequest: A field is invalid, or `earliest` matches over a million events (the error's path is
+            `from`, the REST API's name for `earliest`).
         NotFound: The tenant or partner is outside the actor's scope.
         LimitReached: The owner already has MAX_ENDPOINTS endpoints.
         TooManyRequests: Too many DNS lookups are in progress.
@@ -164,15 +175,17 @@ def register_endpoint(
     owner = errors.check(resolve_owner, actor, tenant_id, partner_id)
     environment = errors.check(_clean_environment, actor, environment) or "live"
     endpoint = Endpoint(public_id=new_id("whk"), environment=environment, **(owner or {}))
-    endpoint.dead_letter_to = errors.check(owners.clean_dead_letter_to, endpoint, owner and dead_letter_to)
-    kind = get_destination_type(url) if isinstance(url, str) else HTTPS
-    data = apply_defaults(chat.apply_chat_defaults(url, data), is_broker=kind != HTTPS)
-    columns = checks.clean_fields(data, endpoint, errors)
+    # `dead_letter_to` must have the same owner, so it cannot be checked if the owner is invalid.
+    if owner is not None:
+        endpoint.dead_letter_to = errors.check(clean_dead_letter_to, endpoint, dead_letter_to)
+    destination_type = get_destination_type(url) if isinstance(url, str) else HTTPS
+    data = apply_defaults(chat.apply_chat_defaults(url, data), is_broker=destination_type != HTTPS)
+    columns = clean_fields(data, endpoint, errors)
     supplied_key = errors.check(keys.parse_supplied_key, secret, data["signing"])
-    default = (
+    requested_schemes = (
         data["signing"] if signing is not None else keys.choose_default_schemes(supplied_key, data["signing"])
     )
-    if schemes := errors.check(keys.clean_signing, default):
+    if schemes := errors.check(keys.clean_signing, requested_schemes):
         errors.check(keys.check_key_compatible, supplied_key, schemes)
         errors.check(partial(keys.check_receipts, enabled=columns["receipts"]), schemes)
     older_keys: list[Key] = []
@@ -183,10 +196,11 @@ def register_endpoint(
         supplied_key = older_keys.pop() if older_keys else None
     if supplied_key is NO_KEY and receipts:
         errors.add("receipts", "requires a secret")
-    errors.check(partial(_check_enabled, earliest=earliest), enabled)
+    errors.check(partial(_validate_enabled, earliest=earliest), enabled)
     if columns["events"] is not None:
         errors.check(partial(check_personal_fields, is_new=True), columns, endpoint)
-    # Check this first, because the DNS lookup reveals which host names exist.
+    # Check the permission before the URL, because the result of the DNS lookup reveals which host names
+    # exist.
     require_django_permissions(actor, {VIEW_EVENT})
     target = errors.check(validate_url, actor, url)
     errors.check(check_token_url, actor, data["authentication"])
@@ -197,17 +211,18 @@ def register_endpoint(
     for name, value in {
         **apply_format_history(columns, endpoint, since=0.0),
         **chat.build_url_columns(endpoint.public_id, url, columns["format"]),
-        "kind": kind,
+        "kind": destination_type,
     }.items():
         setattr(endpoint, name, value)
+    # If a partner configures a tenant's endpoint, record the partner's ID.
     endpoint.chosen_by_partner = get_responsible_partner(actor, endpoint.tenant_id)
-    # Count before taking the lock that serializes endpoint creation for this owner.
-    total = _set_starting_point(actor, endpoint, earliest=earliest)
+    # Counting can be slow, so do it before taking the lock that serializes endpoint creation for this owner.
+    past_event_count = _set_starting_point(actor, endpoint, earliest=earliest)
     alias = conf.current().DATABASE
     warnings = advice.collect_warnings(alias, endpoint, supplied_key)
     key_material = keys.generate_keys(endpoint.public_id, schemes or (), supplied_key)
     with transaction.atomic(using=alias):
-        created = _save_endpoint(
+        result = _save_endpoint(
             actor,
             endpoint,
             schemes or (),
@@ -217,10 +232,10 @@ def register_endpoint(
             enabled=enabled,
             check_siblings=check_siblings,
         )
-        if total is not None:
-            replay_from_earliest(actor, endpoint, total=total)
+        if past_event_count is not None:
+            replay_from_earliest(actor, endpoint, total=past_event_count)
         before_commit(endpoint)
-    return replace(created, warnings=(*warnings, *chat.get_chat_warnings(url, endpoint.format)))
+    return replace(result, warnings=(*warnings, *chat.get_chat_warnings(url, endpoint.format)))
 
 
 def _set_starting_point(actor: Actor, endpoint: Endpoint, *, earliest: bool) -> int | None:
@@ -229,14 +244,16 @@ def _set_starting_point(actor: Actor, endpoint: Endpoint, *, earliest: bool) -> 
     Return the number of past events to queue, or None if `earliest` is false.
     """
     if not earliest:
+        # These are database transaction snapshots, which are unrelated to the `snapshot` payload mode.
+        # Fan-out uses them to skip the events that were committed before the endpoint was created.
         endpoint.snapshots = read_snapshots()
         return None
     endpoint.snapshots = None  # Also receive events that are still waiting for fan-out.
-    with limit_search(actor, "from"):
+    with limit_search(actor, error_field="from"):  # Applies a statement timeout.
         return count_from_earliest(endpoint)
 
 
-def _check_enabled(enabled: object, *, earliest: bool) -> None:
+def _validate_enabled(enabled: object, *, earliest: bool) -> None:
     if not isinstance(enabled, bool):
         raise InvalidValue("enabled", "must be true or false")
     if earliest and not enabled:
@@ -248,7 +265,7 @@ def _check_enabled(enabled: object, *, earliest: bool) -> None:
 def _clean_environment(actor: Actor, data: object) -> str:
     if data is None:
         return actor.environment or "live"
-    name = checks.clean_environment(data)
+    name = clean_environment(data)
     if actor.environment not in (None, name):
         raise InvalidValue("environment", f"must be {actor.environment}, the environment of the API key")
     return name
@@ -267,9 +284,9 @@ def _save_endpoint(
 ) -> RegistrationResult:
     alias = conf.current().DATABASE
     with transaction.atomic(using=alias):
-        owners.reserve_external_id(endpoint, endpoint.external_id)
+        reserve_external_id(endpoint, endpoint.external_id)
         if check_siblings:
-            _check_limit(alias, actor, endpoint)
+            _check_endpoint_limit(alias, actor, endpoint)
         same_url = _find_duplicate_urls(alias, endpoint, target) if check_siblings else ()
         now = endpoint.created_at = endpoint.updated_at = transactions.db_now(alias)
         endpoint.save(using=alias, force_insert=True)
@@ -277,11 +294,11 @@ def _save_endpoint(
             endpoint=endpoint, **_build_initial_state(now, enabled=enabled)
         )
         keys.add_older_secrets(endpoint, schemes, older_keys, now)
-        created = keys.add_keys(endpoint, schemes, key_material, after=len(older_keys), now=now)
+        new_keys = keys.add_keys(endpoint, schemes, key_material, after_version=len(older_keys), now=now)
         audit.record(
             actor, "webhook.registered", endpoint, details=_build_audit_details(endpoint, target), now=now
         )
-    return RegistrationResult(endpoint, created, same_url)
+    return RegistrationResult(endpoint, new_keys, same_url)
 
 
 def _build_initial_state(now: datetime, *, enabled: bool) -> dict[str, Any]:
@@ -295,7 +312,7 @@ def _build_initial_state(now: datetime, *, enabled: bool) -> dict[str, Any]:
     return {"enabled": False, "disabled_reason": reason, "disabled_at": now}
 
 
-def _check_limit(alias: str, actor: Actor, endpoint: Endpoint) -> None:
+def _check_endpoint_limit(alias: str, actor: Actor, endpoint: Endpoint) -> None:
     lock_endpoint_limit(alias, endpoint.scope, endpoint.tenant_id or endpoint.partner_id)
     limit = conf.current().MAX_ENDPOINTS
     if select_sibling_endpoints(alias, endpoint).count() >= limit:

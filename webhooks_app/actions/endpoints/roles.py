@@ -1,4 +1,8 @@
-"""Validate an endpoint's IAM role and attach its owner's external ID."""
+"""Validate an endpoint's IAM role and attach its owner's external ID.
+
+The external ID is a random value for each endpoint owner, which AWS checks when the app assumes the owner's
+role. It prevents one customer from using another customer's role. It is unrelated to `Endpoint.external_id`.
+"""
 
 from hashlib import sha256
 from typing import Any

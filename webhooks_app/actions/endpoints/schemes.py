@@ -17,26 +17,26 @@ from .keys import NewKeys, find_scheme_requiring_secret, is_placeholder
 
 
 def change_schemes(actor: Actor, endpoint: Endpoint, schemes: Sequence[str]) -> NewKeys:
-    """Assign validated schemes to the current keys. Raise InvalidRequest if they need other keys."""
+    """Assign validated schemes to the current keys. Raise InvalidRequest if the schemes need other keys."""
     require(actor, WEBHOOKS_SECRETS)
-    alias, groups = conf.current().DATABASE, group_by_key_type(schemes)
+    alias, schemes_by_key_type = conf.current().DATABASE, group_by_key_type(schemes)
     with locked_endpoint(actor, endpoint) as (current, _):
         require_event_access(actor, current.events)
         rows = (
             EndpointSecret.objects.using(alias).filter(endpoint=current, expires_at=None).order_by("-version")
         )
-        if {_get_key_type(row) for row in rows} != groups.keys():
+        if {_get_key_type(row) for row in rows} != schemes_by_key_type.keys():
             raise InvalidRequest(
                 [("keep_secret", "is not possible, because these schemes use other key types")]
             )
-        if (name := find_scheme_requiring_secret(schemes)) and any(
+        if (scheme_name := find_scheme_requiring_secret(schemes)) and any(
             is_placeholder(current, row) for row in rows
         ):
             raise InvalidRequest(
-                [("keep_secret", f"is not possible, because the webhook has no secret for {name}")]
+                [("keep_secret", f"is not possible, because the webhook has no secret for {scheme_name}")]
             )
         for row in rows:
-            rows.filter(pk=row.pk).update(scheme=" ".join(groups[_get_key_type(row)]))
+            rows.filter(pk=row.pk).update(scheme=" ".join(schemes_by_key_type[_get_key_type(row)]))
         now = transactions.db_now(alias)
         change_endpoint(alias, current, now)
         details = {"fields": ["signing"], "signing": schemes}

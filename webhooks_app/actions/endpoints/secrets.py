@@ -1,4 +1,8 @@
-"""Rotate signing keys, and re-encrypt stored secrets after a master key change."""
+"""Rotate signing keys, and re-encrypt stored secrets after a master key change.
+
+Master keys (the MASTER_KEYS setting) encrypt the stored secrets. Columns and JSON keys that are named
+`sealed` or `sealed_url` hold encrypted values.
+"""
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
@@ -60,16 +64,17 @@ def rotate_secret(
     """Create new signing keys. The existing keys also sign requests for at most `overlap_hours`.
 
     Args:
-        overlap_hours: From 0 to 168. Use 0 after a leak to delete the old keys immediately.
+        overlap_hours: How long the existing keys stay active, from 0 to 168 hours. Use 0 after a leak to
+            delete the old keys immediately.
         secret: An existing secret or `whsk_` private key to import. By default, one is generated.
         signing: The signature schemes to use from now on. By default, they do not change.
         keep_secret: Change only the schemes, immediately, and keep the current keys.
 
     Raises:
         InvalidRequest: The overlap, secret or schemes are invalid.
-        Conflict: More than ten keys would be active (`too_many_secrets`), the schemes changed concurrently
-            (`conflict`), or the actor is a partner and deliveries from before it owned the tenant are pending
-            (`deliveries_pending`).
+        Conflict: The code is `too_many_secrets` if more than ten keys would be active, and `conflict` if
+            another request changed the schemes. It is `deliveries_pending` if the actor is a partner and some
+            pending deliveries are for events from before the tenant joined that partner.
         NotFound: The endpoint is deleted or outside the actor's scope.
         PermissionDenied: The actor lacks `webhooks:secrets` or permission to read the endpoint's events.
     """
@@ -99,13 +104,13 @@ def rotate_secret(
         errors.check(partial(keys.check_receipts, enabled=current.receipts), schemes)
         errors.raise_if_any()
         now = transactions.db_now(alias)
-        until = now + timedelta(hours=overlap_hours)
+        overlap_end = now + timedelta(hours=overlap_hours)
         last_version = _expire_old_keys(
-            alias, current, now=now, until=until, new=len(group_by_key_type(schemes))
+            alias, current, now=now, until=overlap_end, new_key_count=len(group_by_key_type(schemes))
         )
-        new = keys.add_keys(current, schemes, key_material, after=last_version, now=now)
-        # A partner that knows the secret can forge requests. Record it, so that the endpoint is disabled when
-        # the tenant leaves that partner.
+        new_keys = keys.add_keys(current, schemes, key_material, after_version=last_version, now=now)
+        # A partner that knows the secret can forge requests. Record the partner's ID, so that the endpoint is
+        # disabled when the tenant leaves that partner.
         partner_id = get_responsible_partner(actor, current.tenant_id)
         change_endpoint(
             alias, current, now, None if partner_id is None else {"chosen_by_partner": partner_id}
@@ -113,7 +118,7 @@ def rotate_secret(
         details = {"version": last_version + 1, "overlap_hours": overlap_hours, "signing": schemes}
         audit.record(actor, "webhook.secret_rotated", current, details=details, now=now)
     return RotationResult(
-        new, until if until > now else None, tuple(advice.get_secret_warnings(supplied_key))
+        new_keys, overlap_end if overlap_end > now else None, tuple(advice.get_secret_warnings(supplied_key))
     )
 
 
@@ -127,16 +132,18 @@ def _validate_overlap(hours: object) -> None:
         raise InvalidValue("overlap_hours", f"must be a whole number from 0 to {MAX_OVERLAP_HOURS}")
 
 
-def _expire_old_keys(alias: str, endpoint: Endpoint, *, now: datetime, until: datetime, new: int) -> int:
+def _expire_old_keys(
+    alias: str, endpoint: Endpoint, *, now: datetime, until: datetime, new_key_count: int
+) -> int:
     """Make the existing keys expire by `until`, delete expired keys and return the highest version.
 
-    Raise Conflict if adding `new` keys would exceed the limit.
+    Raise Conflict if adding `new_key_count` keys would exceed MAX_KEYS.
     """
     rows = EndpointSecret.objects.using(alias).filter(endpoint=endpoint)
     last_version = rows.order_by("-version").values_list("version", flat=True).first() or 0
     rows.exclude(expires_at__lt=until).update(expires_at=until)
     rows.filter(expires_at__lte=now).delete()
-    if rows.count() + new > MAX_KEYS:
+    if rows.count() + new_key_count > MAX_KEYS:
         raise Conflict(
             f"a webhook can have at most {MAX_KEYS} active secrets",
             code="too_many_secrets",
@@ -147,9 +154,10 @@ def _expire_old_keys(alias: str, endpoint: Endpoint, *, now: datetime, until: da
 
 @dataclass(frozen=True, slots=True)
 class ReencryptionResult:
-    """The number of values that were re-encrypted, that still need it, and that could not be decrypted.
+    """The number of values that were re-encrypted, that remain, and that could not be decrypted.
 
-    Each signing key and secret URL counts as one value. An endpoint's other secrets count as one together.
+    Each signing key and secret URL counts as one value. The secret headers and credentials of one endpoint or
+    topic subscription together count as one value.
     """
 
     done: int
@@ -158,7 +166,7 @@ class ReencryptionResult:
 
 
 def reencrypt_secrets(*, limit: int | None = None) -> ReencryptionResult:
-    """Encrypt with the first master key all secrets that use another key or are not encrypted.
+    """Encrypt stored secrets with the first master key, if they use another key or are not encrypted.
 
     Each value is updated in its own transaction without overwriting concurrent changes, so it is safe to run
     this in production, interrupt it and run it again.
@@ -195,13 +203,13 @@ def _find_outdated(alias: str, key_id: str) -> Iterator[Callable[[], bool]]:
     for pk, headers, credentials in list(endpoints.values_list("pk", "headers", "authentication")):
         if any(_is_outdated(each, current_prefix) for each in (*headers, *_get_encrypted_parts(credentials))):
             yield partial(_reencrypt_endpoint, alias, pk, current_prefix)
-    urls = (
+    url_endpoints = (
         Endpoint.objects.using(alias).exclude(sealed_url=None).exclude(sealed_url__startswith=current_prefix)
     )
-    for public_id, encrypted in list(urls.values_list("public_id", "sealed_url")):
+    for public_id, encrypted in list(url_endpoints.values_list("public_id", "sealed_url")):
         yield partial(_reencrypt_url, alias, public_id, encrypted or "")
-    topics = TopicSubscription.objects.using(alias).filter(authentication__isnull=False).order_by("pk")
-    for pk, credentials in list(topics.values_list("pk", "authentication")):
+    subscriptions = TopicSubscription.objects.using(alias).filter(authentication__isnull=False).order_by("pk")
+    for pk, credentials in list(subscriptions.values_list("pk", "authentication")):
         if any(_is_outdated(each, current_prefix) for each in _get_encrypted_parts(credentials)):
             yield partial(_reencrypt_topic, alias, pk)
 
@@ -214,10 +222,11 @@ def _get_encrypted_parts(credentials: Mapping[str, Any] | None) -> list[dict[str
     )
 
 
-def _is_outdated(header: dict[str, Any], current_prefix: str) -> bool:
-    if "sealed" in header:
-        return not header["sealed"].startswith(current_prefix)
-    return "value" in header and is_secret_header(header)
+def _is_outdated(entry: dict[str, Any], current_prefix: str) -> bool:
+    """Return whether a stored header or credential uses an older master key or is an unencrypted secret."""
+    if "sealed" in entry:
+        return not entry["sealed"].startswith(current_prefix)
+    return "value" in entry and is_secret_header(entry)
 
 
 def _reencrypt_secret(alias: str, pk: int) -> bool:
@@ -278,5 +287,5 @@ def _reencrypt_header(public_id: str, header: dict[str, Any], current_prefix: st
 
 
 def _increment_revision(alias: str, endpoint_id: int) -> None:
-    """Invalidate the workers' cached copies of the endpoint before the old master key is removed."""
+    """Invalidate the workers' cached copies of the endpoint, so that they stop needing the old master key."""
     Endpoint.objects.using(alias).filter(pk=endpoint_id).update(revision=F("revision") + 1)

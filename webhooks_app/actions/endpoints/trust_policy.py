@@ -1,4 +1,4 @@
-"""Provide the values that a customer needs to create an IAM role."""
+"""Provide the values that a customer needs to create an AWS IAM role that the app can assume."""
 
 from typing import Any, NamedTuple
 
@@ -11,7 +11,10 @@ from .roles import get_external_id
 
 
 class TrustPolicy(NamedTuple):
-    """An IAM trust policy and the two values in it. All fields are None if roles are not enabled."""
+    """An IAM trust policy with the principal and external ID that it contains.
+
+    All fields are None if AWS_PRINCIPAL_ARN is not set.
+    """
 
     principal_arn: str | None = None
     external_id: str | None = None

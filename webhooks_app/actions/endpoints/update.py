@@ -1,4 +1,4 @@
-"""Update the requested fields of an endpoint without overwriting concurrent changes to others."""
+"""Update the requested fields of an endpoint without overwriting concurrent changes to other fields."""
 
 from collections.abc import Collection, Mapping
 from datetime import datetime
@@ -43,25 +43,32 @@ DISABLE_ON_URL_CHANGE = "disable"
 
 
 def retarget(
-    actor: Actor, endpoint: Endpoint, state: EndpointState, target: Target, *, keep: bool, now: datetime
+    actor: Actor,
+    endpoint: Endpoint,
+    state: EndpointState,
+    target: Target,
+    *,
+    retarget_pending: bool,
+    now: datetime,
 ) -> dict[str, Any]:
     """Reset a locked state row for a new URL, and return the details for the audit log.
 
     Args:
-        keep: Whether pending deliveries are sent to the new URL.
+        retarget_pending: Whether pending deliveries are sent to the new URL.
 
     Raises:
-        Conflict: Deliveries are pending and `keep` is false (`deliveries_pending`).
+        Conflict: Deliveries are pending and `retarget_pending` is false (`deliveries_pending`).
     """
     alias = conf.current().DATABASE
     has_pending = bool(select_pending(alias, endpoint.pk).values_list("pk")[:1])
-    if has_pending and not keep:
+    if has_pending and not retarget_pending:
         raise Conflict(
             "deliveries to the current URL are still pending",
             code="deliveries_pending",
             fix="Wait for them to finish, or set retarget_pending: true to send them to the new URL.",
         )
-    # Clear the success history too, so that the new URL is unproven until its first successful response.
+    # Clear the record of earlier successes too, so that the new URL is treated as untested until its first
+    # successful response.
     columns = {**INITIAL_HEALTH, "latency_ms": None, "last_success_at": None, "tested_at": None}
     if conf.current().URL_CHANGE == DISABLE_ON_URL_CHANGE or conf.current().URL_PROOF != "none":
         columns |= _require_verification(actor, endpoint, state, now)
@@ -70,9 +77,10 @@ def retarget(
 
 
 def confirm_url(actor: Actor, endpoint: Endpoint, url: str, *, attempt: str) -> None:
-    """Enable an unverified endpoint after a successful test of `url`, unless the URL has changed again.
+    """Enable an unverified endpoint after a successful test of `url`, unless its URL has changed since.
 
-    Raise NotFound if the endpoint was deleted concurrently.
+    `attempt` is the public ID of the test's attempt, for the audit log. Raise NotFound if the endpoint was
+    deleted concurrently.
     """
     alias = conf.current().DATABASE
     unverified = EndpointState.objects.using(alias).filter(
@@ -89,7 +97,10 @@ def confirm_url(actor: Actor, endpoint: Endpoint, url: str, *, attempt: str) -> 
 def _require_verification(
     actor: Actor, endpoint: Endpoint, state: EndpointState, now: datetime
 ) -> dict[str, Any]:
-    """Return the columns that disable the endpoint until a test succeeds, replacing any other reason."""
+    """Return the columns that disable the endpoint until a test succeeds.
+
+    If the endpoint is already disabled, `url_changed` replaces its previous reason.
+    """
     if state.enabled or state.disabled_reason != URL_CHANGED:
         audit.record(actor, "webhook.disabled", endpoint, details={"reason": URL_CHANGED.value}, now=now)
     return {"enabled": False, "disabled_reason": URL_CHANGED, "disabled_at": state.disabled_at or now}
@@ -100,7 +111,8 @@ def _extract_host(url: str) -> str:
 
 
 POLICY_FIELDS = frozenset({"policy", "policy_overrides"})
-# On a shared host, these fields can determine who receives an event.
+# The fields `headers` and `authentication`. On a host that several customers share, they can determine who
+# receives an event.
 RECIPIENT_FIELDS = frozenset(fields.SECRET_FIELD_VALIDATORS)
 COLUMNS = frozenset({*fields.FIELD_VALIDATORS, *POLICY_FIELDS, *RECIPIENT_FIELDS})
 # Changing these fields can allow waiting deliveries to be sent.
@@ -129,12 +141,14 @@ _READ_ONLY_MESSAGES = {
 def update_endpoint(
     actor: Actor, endpoint: Endpoint, changes: Mapping[str, Any], *, check: Check | None = None
 ) -> Endpoint:
-    """Apply `changes`, whose keys are arguments of `register_endpoint`, `enabled` or `retarget_pending`.
+    """Apply `changes` to an endpoint and return the updated endpoint.
+
+    The keys of `changes` are the names in FIELDS. Most of them are arguments of `register_endpoint()`.
 
     `headers` replaces the whole list, but a secret header without a value keeps its stored value. If the
-    URL's origin changes, secret headers and credentials must be supplied again. Pending deliveries go to a
-    new URL only with `retarget_pending`. If URL_CHANGE is `disable`, a new URL disables the endpoint until a
-    test succeeds.
+    URL's origin changes, secret headers and credentials must be supplied again. If deliveries are pending,
+    the URL can be changed only with `retarget_pending`, which sends them to the new URL. If URL_CHANGE is
+    `disable`, a new URL disables the endpoint until a test succeeds.
 
     A new `ordering` applies to events that are fanned out from now on. A policy change closes the circuit
     breaker.
@@ -144,40 +158,47 @@ def update_endpoint(
 
     Raises:
         InvalidRequest: A field is invalid, or there is no field to change.
-        Conflict: The URL changes without `retarget_pending` while deliveries are pending, or a partner
-            changes the recipient while deliveries from before it owned the tenant are pending
-            (`deliveries_pending`).
+        Conflict: Pending deliveries prevent the change (`deliveries_pending`). Either the URL changes without
+            `retarget_pending`, or a partner changes the URL, headers or authentication while some pending
+            deliveries are for events from before the tenant joined that partner.
         NotFound: The endpoint is deleted or outside the actor's scope.
         PermissionDenied: The actor lacks `webhooks:manage` or permission to read events that the change
             exposes.
-        TooManyRequests: The recipient changes while too many slow operations are in progress.
+        TooManyRequests: The URL, headers or authentication change while too many slow operations are in
+            progress.
     """
     require(actor, WEBHOOKS_MANAGE)
     changes = trim_fields(changes)
     errors = ErrorCollector()
     _check_names(changes, errors)
     if changes.get("url", endpoint.url) != endpoint.url:
-        # Check this early, because the DNS lookup reveals which host names exist.
+        # Check the permission before the URL, because the DNS lookup reveals which host names exist.
         require_django_permissions(actor, {VIEW_EVENT})
     # The DNS lookup can take seconds, so it runs before the locks are taken.
     target = errors.check(validate_url, actor, changes["url"]) if "url" in changes else None
     errors.check(authentication.check_token_url, actor, changes.get(authentication.FIELD))
-    # Inspect pending deliveries before locking too. The result includes the current event patterns, which
-    # cover any types that are unsubscribed in the meantime.
+    # Inspecting the pending deliveries is slow, so it also runs before the locks are taken. `event_types`
+    # includes the currently subscribed patterns. They cover any delivery that is created after the
+    # inspection, even if another request unsubscribes from its type.
     changes_recipient = _changes_recipient(endpoint, changes)
     event_types, has_earlier_events = set[str](), False
     if changes_recipient:
-        with limit_search(actor, ""):  # The backlog can be very large.
+        with limit_search(actor, error_field=""):  # The backlog can be very large.
             event_types, has_earlier_events = _inspect_backlog(actor, endpoint)
     with locked_endpoint(actor, endpoint, check) as (current, state):
         previous_url = current.url
         changes = changes if target is None else chat.resolve_url_change(current, changes)
-        url_change, keep = _get_url_change(current, changes, target), bool(changes.get("retarget_pending"))
+        url_change, retarget_pending = (
+            _get_url_change(current, changes, target),
+            bool(changes.get("retarget_pending")),
+        )
         if url_change is not None and _adds_origin(current, url_change.target):
             fields.check_headers_resubmitted(changes, current.headers, errors)
             errors.check(authentication.check_credentials_resubmitted, changes, current.authentication)
         columns = _clean_changes(current, changes, errors)
         _check_consistency(current, columns, url_change.url if url_change else current.url, errors)
+        # Keep only the values that change. A malformed stored value is always rewritten. Filters are also
+        # compared as text, because `True == 1` in Python.
         columns = {
             name: value
             for name, value in columns.items()
@@ -191,10 +212,13 @@ def update_endpoint(
             require_event_access(actor, {*event_types, *current.events, *columns.get("events", ())})
             if has_earlier_events:
                 raise build_earlier_events_error()
-        elif exposed := _find_exposed_patterns(current, columns):
-            require_event_access(actor, exposed)
-        _apply_changes(actor, current, state, columns, target=url_change, keep=keep)
+        elif exposed_patterns := _find_exposed_patterns(current, columns):
+            require_event_access(actor, exposed_patterns)
+        _apply_changes(
+            actor, current, state, columns, url_change=url_change, retarget_pending=retarget_pending
+        )
         _stop_awaiting_receipts(current, columns)
+        # Changing `expires_at` enables an expired endpoint, unless the request also sets `enabled` to false.
         is_renewed = "expires_at" in columns and state.disabled_reason == EXPIRED
         if "enabled" in changes or is_renewed:
             current = (
@@ -208,7 +232,10 @@ def update_endpoint(
 
 
 def _stop_awaiting_receipts(endpoint: Endpoint, columns: Mapping[str, Any]) -> None:
-    """Mark unconfirmed attempts as failed if receipts are turned off, because retries no longer do that."""
+    """If receipts are being turned off, mark the attempts that still await a receipt as failed.
+
+    The next retry normally does this, but only while the endpoint uses receipts.
+    """
     if columns.get("receipts") is not False:
         return
     alias = conf.current().DATABASE
@@ -247,6 +274,7 @@ def _check_consistency(
 def _changes_recipient(endpoint: Endpoint, changes: Mapping[str, Any]) -> bool:
     """Return whether the URL, headers or authentication change, so events could reach another recipient."""
     headers, credentials = changes.get("headers", endpoint.headers), endpoint.authentication
+    # A client can send back the redacted values that it has read, which is not a change.
     is_same = headers in (endpoint.headers, fields.redact_headers(endpoint.headers))
     is_same = is_same and changes.get(authentication.FIELD, credentials) in (
         credentials,
@@ -256,10 +284,13 @@ def _changes_recipient(endpoint: Endpoint, changes: Mapping[str, Any]) -> bool:
 
 
 def _inspect_backlog(actor: Actor, endpoint: Endpoint) -> tuple[set[str], bool]:
-    """Return the endpoint's subscribed and pending event types, and whether any predate the partner."""
-    return {*endpoint.events, *find_forbidden_pending_types(actor, endpoint)}, would_block_earlier_events(
-        actor, endpoint
-    )
+    """Return the event types that a new recipient could read, and whether the change would block events.
+
+    The types are the subscribed patterns, plus the types of pending deliveries that the actor may not read.
+    The second value is the result of `would_block_earlier_events()`.
+    """
+    event_types = {*endpoint.events, *find_forbidden_pending_types(actor, endpoint)}
+    return event_types, would_block_earlier_events(actor, endpoint)
 
 
 def _get_url_change(
@@ -271,23 +302,23 @@ def _get_url_change(
 
 def _adds_origin(endpoint: Endpoint, target: Target) -> bool:
     """Return whether the new URL has an origin that the stored credentials were not entered for."""
-    before = parse_stored_url(endpoint.url)
-    return before is None or not target.origins <= before.origins
+    current_target = parse_stored_url(endpoint.url)
+    return current_target is None or not target.origins <= current_target.origins
 
 
-def _find_exposed_patterns(before: Endpoint, columns: Mapping[str, Any]) -> Collection[str]:
+def _find_exposed_patterns(endpoint: Endpoint, columns: Mapping[str, Any]) -> Collection[str]:
     """Return the event patterns for which the change exposes additional events or data."""
-    events = columns.get("events", before.events)
+    events = columns.get("events", endpoint.events)
     if columns.keys() & {"payload_mode", "fields", "acknowledged_fields"} or columns.get(DEAD_LETTER_FIELD):
         return events  # type: ignore[no-any-return]
     # Even a narrower payload filter reveals data, because the user can see which events match it.
     if "filter" in columns:
         return events  # type: ignore[no-any-return]
     for name in columns.keys() & {"identity_ids", "channels"}:
-        old, new = getattr(before, name), columns[name]
+        old, new = getattr(endpoint, name), columns[name]
         if old is not None and (new is None or not set(new) <= set(old)):
             return events  # type: ignore[no-any-return]
-    return find_uncovered_patterns(before.events, events)
+    return find_uncovered_patterns(endpoint.events, events)
 
 
 def _apply_changes(
@@ -296,8 +327,8 @@ def _apply_changes(
     state: EndpointState,
     columns: dict[str, Any],
     *,
-    target: UrlChange | None,
-    keep: bool,
+    url_change: UrlChange | None,
+    retarget_pending: bool,
 ) -> None:
     alias = conf.current().DATABASE
     now = transactions.db_now(alias)
@@ -305,16 +336,19 @@ def _apply_changes(
     if columns.keys() & POLICY_FIELDS and state.breaker != EndpointState.Breaker.CLOSED:
         start_generation(actor, endpoint, state, CLOSED_BREAKER, cause="policy_changed", now=now)
     if columns.keys() & ADMISSION_FIELDS:
-        change_state(alias, state, {})
+        change_state(alias, state, {})  # Make a worker poll the endpoint.
     partner_id = get_responsible_partner(actor, endpoint.tenant_id)
-    if partner_id is not None and (target is not None or columns.keys() & RECIPIENT_FIELDS):
-        # Changes by other actors never clear this, because the partner may still know a header or the secret.
+    if partner_id is not None and (url_change is not None or columns.keys() & RECIPIENT_FIELDS):
+        # Record the partner that configures the endpoint. A later change by the tenant or the operator does
+        # not clear the value, because the partner may still know a header or the secret.
         columns["chosen_by_partner"] = partner_id
-    if target is not None:
-        columns["url"], new_target = target
+    if url_change is not None:
+        columns["url"], new_target = url_change
         columns["kind"] = get_destination_type(columns["url"])
-        details["host"] = retarget(actor, endpoint, state, new_target, keep=keep, now=now)
-    if target is not None or ("format" in columns and not endpoint.sealed_url):
+        details["host"] = retarget(
+            actor, endpoint, state, new_target, retarget_pending=retarget_pending, now=now
+        )
+    if url_change is not None or ("format" in columns and not endpoint.sealed_url):
         url, format_name = columns.get("url", endpoint.url), columns.get("format", endpoint.format)
         columns |= chat.build_url_columns(
             endpoint.public_id, url, format_name, was_secret=bool(endpoint.sealed_url)
@@ -335,9 +369,9 @@ def _check_names(changes: Mapping[str, Any], errors: ErrorCollector) -> None:
 
 
 def _build_audit_details(columns: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the changed field names for the audit log, with new values except for secrets and free text."""
-    hidden = {*RECIPIENT_FIELDS, "description", "identity_ids", "channels", "filter", "metadata"}
-    values = {name: columns[name] for name in columns.keys() - hidden}
+    """Return the names and new values of the changed fields. Values with secrets or free text are omitted."""
+    omitted_fields = {*RECIPIENT_FIELDS, "description", "identity_ids", "channels", "filter", "metadata"}
+    values = {name: columns[name] for name in columns.keys() - omitted_fields}
     if "headers" in columns:
         values["headers"] = fields.get_header_names(columns["headers"])
     if columns.get("expires_at"):

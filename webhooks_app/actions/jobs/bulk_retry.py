@@ -58,9 +58,9 @@ def bulk_retry(
 ) -> Job:
     """Start a job that restarts the retry schedule of every matching delivery.
 
-    The job skips events that are expired, past their retention period or no longer subscribed to. It also
-    skips disabled endpoints, but fails with `webhook_disabled` if `endpoint` becomes disabled. Sensitive
-    event types that the actor may not read are never selected.
+    The job skips events that are expired, past their retention period or no longer subscribed to. A job for
+    all endpoints skips the disabled endpoints. A job for one `endpoint` fails with `webhook_disabled` if that
+    endpoint becomes disabled. Sensitive event types that the actor may not read are never selected.
 
     Args:
         endpoint: Select only this endpoint's deliveries. The default is all of the actor's endpoints.
@@ -74,18 +74,19 @@ def bulk_retry(
         InvalidRequest: A value is invalid, or more than a million deliveries match.
         Conflict: The endpoint is disabled (`webhook_disabled`).
         NotFound: The endpoint is deleted or outside the actor's scope.
-        PermissionDenied: The actor lacks `webhooks:replay`, or the permission for `event_type` (or, without
-            it, for the endpoint's event types).
+        PermissionDenied: The actor lacks `webhooks:replay`, or the permission for a sensitive event type. The
+            check covers `event_type` if it is given, and otherwise the event types of `endpoint`.
     """
     filters = {"status": status, "error": error, "event_type": event_type, "since": since, "until": until}
     selection = _prepare_selection(actor, endpoint, filters)
-    newest = Delivery.objects.using(conf.current().DATABASE).aggregate(last=Max("pk"))["last"]
+    # The job stores this key as its `last` parameter and ignores deliveries that are created later.
+    max_delivery_pk = Delivery.objects.using(conf.current().DATABASE).aggregate(last=Max("pk"))["last"]
     return jobs.create_job(
         actor,
         Job.Kind.BULK_RETRY,
         endpoint=selection.endpoint,
         total=selection.total,
-        params={**selection.params, "last": newest or 0},
+        params={**selection.params, "last": max_delivery_pk or 0},
         action="deliveries.retry_begun",
     )
 
@@ -128,9 +129,9 @@ def _prepare_selection(actor: Actor, endpoint: Endpoint | None, filters: Mapping
 
 
 def _get_requested_patterns(endpoint: Endpoint | None, event_type: str | None) -> Sequence[str]:
-    """Return the explicitly requested event patterns.
+    """Return the event patterns that the caller explicitly asked for, which need a permission check.
 
-    Other forbidden types are filtered out without an error.
+    Any other event types that the actor may not read are left out of the job without an error.
     """
     if event_type is not None:
         return [event_type]
@@ -168,9 +169,9 @@ def _apply_filters(rows: QuerySet[Delivery], params: Mapping[str, Any]) -> Query
         rows = rows.filter(last_error=params["error"])
     if params["event_type"]:
         rows = rows.filter(event__type=params["event_type"])
-    if params["without"]:
+    if params["without"]:  # The event types that the actor may not read.
         rows = rows.exclude(event__type__in=params["without"])
-    if params.get("partner_id"):  # Hide events from before the partner owned the tenant.
+    if params.get("partner_id"):  # Exclude events from before the tenant joined the partner.
         rows = rows.filter(event__partner_id=params["partner_id"])
     for name, condition in (("since", "occurred_at__gte"), ("until", "occurred_at__lt")):
         if (bound := parse_time_param(params, name)) is not None:
@@ -183,7 +184,7 @@ class RetrySteps:
 
     def find_batch(self, alias: str, job: Job) -> JobBatch:
         """Find the next batch of matching deliveries that can still be sent."""
-        last = int(job.params["last"])
+        last_pk = int(job.params["last"])
         rows = _get_job_deliveries(alias, job)
         if rows is None:
             return JobBatch((), job.cursor, is_last=True)
@@ -193,9 +194,9 @@ class RetrySteps:
         def read(low: int, high: int, limit: int) -> list[Delivery]:
             return list(selected.filter(pk__gt=low, pk__lte=high).order_by("pk")[:limit])
 
-        found = scan_key_ranges(read, lambda row: row.pk, after=job.cursor, last=last, limit=BATCH_SIZE)
+        found = scan_key_ranges(read, lambda row: row.pk, after=job.cursor, last=last_pk, limit=BATCH_SIZE)
         accepted = _filter_eligible(alias, found.rows)
-        return JobBatch(accepted, found.cursor, found.cursor >= last, len(found.rows) - len(accepted))
+        return JobBatch(accepted, found.cursor, found.cursor >= last_pk, len(found.rows) - len(accepted))
 
     def process_batch(self, tx: Tx, job: Job, batch: JobBatch, now: datetime) -> BatchResult:
         """Queue a batch, skipping deleted and disabled endpoints.
@@ -205,6 +206,7 @@ class RetrySteps:
         by_endpoint: dict[int, list[Delivery]] = {}
         for row in batch.rows:
             by_endpoint.setdefault(row.endpoint_id, []).append(row)
+        # Count every row as skipped at first, and subtract the rows that are queued.
         result = BatchResult(skipped=batch.skipped + len(batch.rows))
         orderings = lock_orderings(tx, by_endpoint)
         if job.params["webhook_id"] and None in orderings.values():
@@ -231,13 +233,14 @@ def _get_job_deliveries(alias: str, job: Job) -> QuerySet[Delivery] | None:
 
 
 def _filter_eligible(alias: str, rows: Sequence[Delivery]) -> list[Delivery]:
-    now, periods = transactions.db_now(alias), load_retention(alias)
+    now, retention = transactions.db_now(alias), load_retention(alias)
     endpoints = Endpoint.objects.using(alias).in_bulk({row.endpoint_id for row in rows})
     eligible_by_endpoint = {
-        key: EligibleEvents(alias, endpoint, now, periods=periods) for key, endpoint in endpoints.items()
+        endpoint_id: EligibleEvents(alias, endpoint, now, retention=retention)
+        for endpoint_id, endpoint in endpoints.items()
     }
-    for key, eligible in eligible_by_endpoint.items():
-        eligible.prefetch(row.event.pk for row in rows if row.endpoint_id == key)
+    for endpoint_id, eligible in eligible_by_endpoint.items():
+        eligible.prefetch(row.event.pk for row in rows if row.endpoint_id == endpoint_id)
     return [
         row
         for row in rows

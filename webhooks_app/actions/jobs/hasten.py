@@ -1,4 +1,7 @@
-"""Make an endpoint's scheduled retries due now, using a background job for a large backlog."""
+"""Make an endpoint's scheduled retries due now, using a background job for a large backlog.
+
+The job's kind is `Job.Kind.HASTEN`. Its `last` parameter is the primary key of the last event to scan.
+"""
 
 from datetime import datetime
 from typing import Any
@@ -10,7 +13,7 @@ from ...core.states import FINAL_STATES, PENDING
 from ...db import transactions
 from ...db.transactions import Tx, open_cursor
 from ...models import Delivery, Endpoint, EndpointState, Event, Job
-from ...pipeline.requeue import make_due_now as hasten_rows
+from ...pipeline.requeue import make_due_now
 from ..access.actor import Actor
 from ..deliveries.cancel import build_unleased_filter
 from . import job as jobs
@@ -24,7 +27,8 @@ MAX_INLINE_DELIVERIES = 500
 def make_retries_due(actor: Actor, endpoint: Endpoint) -> None:
     """Make a locked endpoint's pending deliveries due now. If there are more than 500, start a job.
 
-    Do nothing for a disabled endpoint, because its deliveries would be dead-lettered once they are due.
+    Do nothing for a disabled endpoint, because its deliveries would end in the state `dead_lettered` as soon
+    as they were due.
     """
     alias = conf.current().DATABASE
     if not EndpointState.objects.using(alias).get(pk=endpoint.pk).enabled:
@@ -33,32 +37,35 @@ def make_retries_due(actor: Actor, endpoint: Endpoint) -> None:
     delivery_ids = _find_scheduled(alias, endpoint.pk, now)
     if len(delivery_ids) <= MAX_INLINE_DELIVERIES:
         with open_cursor(alias) as tx:
-            hasten_rows(tx, endpoint.pk, delivery_ids, now)
+            make_due_now(tx, endpoint.pk, delivery_ids, now)
         return
-    last = Event.objects.using(alias).aggregate(last=Max("pk"))["last"] or 0
-    if _restart_job(alias, endpoint, last):
+    last_event_pk = Event.objects.using(alias).aggregate(last=Max("pk"))["last"] or 0
+    if _restart_job(alias, endpoint, last_event_pk):
         return
     jobs.create_job(
         actor,
         Job.Kind.HASTEN,
         endpoint=endpoint,
         total=None,
-        params={"last": last},
+        params={"last": last_event_pk},
         action="webhook.hastening_begun",
     )
 
 
-def _restart_job(alias: str, endpoint: Endpoint, last: int) -> bool:
-    """Restart the endpoint's active job and return whether there was one. Its worker loses the claim.
+def _restart_job(alias: str, endpoint: Endpoint, last_event_pk: int) -> bool:
+    """Restart the endpoint's active job from the beginning, and return whether a job was restarted.
 
-    A job whose batch is being written is skipped, because it is waiting for the caller's lock on the
-    endpoint.
+    A worker that has claimed the job loses its claim. If a worker has locked the job to write a batch, the
+    job is skipped. That worker is waiting for the caller's lock on the endpoint, so waiting for it would
+    deadlock.
     """
     rows = Job.objects.using(alias).filter(
         endpoint=endpoint, kind=Job.Kind.HASTEN, state__in=jobs.ACTIVE_STATES, cancel_requested_at=None
     )
     unlocked = list(rows.select_for_update(skip_locked=True).values_list("pk", flat=True))
-    return bool(rows.filter(pk__in=unlocked).update(params={"last": last}, cursor=0, claimed_until=None))
+    return bool(
+        rows.filter(pk__in=unlocked).update(params={"last": last_event_pk}, cursor=0, claimed_until=None)
+    )
 
 
 def _find_scheduled(alias: str, endpoint_id: int, now: datetime) -> list[int]:
@@ -74,31 +81,38 @@ def _find_scheduled(alias: str, endpoint_id: int, now: datetime) -> list[int]:
 
 
 class HastenSteps:
-    """Scans deliveries in event order, so that one that fails again during the job is not made due twice."""
+    """Runs a job that makes retries due.
+
+    The job scans deliveries in event order, so a delivery that fails again during the job is not made due a
+    second time.
+    """
 
     def find_batch(self, alias: str, job: Job) -> JobBatch:
         """Find the next deliveries that are due later."""
-        last = int(job.params["last"])
+        last_event_pk = int(job.params["last"])
         rows = Delivery.objects.using(alias).filter(
             endpoint_id=job.endpoint_id or 0, due_at__gt=transactions.db_now(alias)
         )
-        # Filtering on `pending` would select the partial index, and every batch would sort all pending rows.
+        # Exclude the final states instead of filtering on `pending`. That filter would make the database use
+        # the partial index of pending deliveries and sort all of them for every batch.
         rows = rows.exclude(state__in=sorted(str(state) for state in FINAL_STATES)).order_by("event_id")
 
         def read(low: int, high: int, limit: int) -> list[Any]:
             part = rows.filter(event_id__gt=low, event_id__lte=high)
             return list(part.values_list("event_id", "id", named=True)[:limit])
 
-        found = scan_key_ranges(read, lambda row: row.event_id, after=job.cursor, last=last, limit=BATCH_SIZE)
-        return JobBatch([row.id for row in found.rows], found.cursor, found.cursor >= last)
+        found = scan_key_ranges(
+            read, lambda row: row.event_id, after=job.cursor, last=last_event_pk, limit=BATCH_SIZE
+        )
+        return JobBatch([row.id for row in found.rows], found.cursor, found.cursor >= last_event_pk)
 
     def process_batch(self, tx: Tx, job: Job, batch: JobBatch, now: datetime) -> BatchResult:
-        """Make a batch due. Stop the job if the endpoint is disabled, and skip the batch if it is deleted."""
+        """Make a batch due. If the endpoint is disabled, stop the job. If it is deleted, skip the batch."""
         endpoint_id = job.endpoint_id or 0
         orderings = lock_orderings(tx, [endpoint_id])
         if endpoint_id not in orderings:
             return BatchResult(skipped=len(batch.rows))
         if orderings[endpoint_id] is None:
             return BatchResult(error="webhook_disabled")
-        done = hasten_rows(tx, endpoint_id, batch.rows, now)
+        done = make_due_now(tx, endpoint_id, batch.rows, now)
         return BatchResult(done, len(batch.rows) - done)

@@ -1,4 +1,8 @@
-"""Create and cancel background jobs, which workers process in batches."""
+"""Create and cancel background jobs, which workers process in batches.
+
+A worker claims a job until `claimed_until`, processes one batch and saves the job's `cursor`. The cursor is
+the primary key up to which the job has scanned its rows.
+"""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
@@ -31,6 +35,7 @@ from ..access.quotas import charge
 from ..access.visible import get_job
 
 ACTIVE_STATES = (Job.State.QUEUED, Job.State.RUNNING)
+# The maximum number of rows that a recovery or bulk retry can select.
 MAX_TOTAL = 1_000_000
 _NO_DETAILS: Mapping[str, Any] = {}
 
@@ -42,7 +47,8 @@ def cancel_job(actor: Actor, job: Job) -> Job:
         Conflict: The job has already succeeded or failed (`job_ended`).
         NotFound: The job does not exist or is outside the actor's scope.
         PermissionDenied: The actor lacks `webhooks:replay`, or is restricted to one environment while the job
-            covers both. Only operators can cancel an erasure, and staff users need `change_job` for it.
+            covers both. To cancel an erasure, the actor must be an operator, and a staff user also needs the
+            Django permission `change_job`.
     """
     require(actor, WEBHOOKS_REPLAY)
     alias = conf.current().DATABASE
@@ -55,11 +61,13 @@ def cancel_job(actor: Actor, job: Job) -> Job:
     with transaction.atomic(using=alias):
         now = transactions.db_now(alias)
         rows = Job.objects.using(alias).filter(pk=current.pk, state__in=ACTIVE_STATES)
+        # An unclaimed job is canceled immediately. For a claimed job, the request is only recorded, and the
+        # worker cancels the job after its current batch.
         clear_erasure_criteria(rows.filter(build_unclaimed_filter(now)))
-        ended = rows.filter(build_unclaimed_filter(now)).update(
+        cancelled_count = rows.filter(build_unclaimed_filter(now)).update(
             state=Job.State.CANCELLED, cancel_requested_at=now, finished_at=now, claimed_until=None
         )
-        if ended or rows.update(cancel_requested_at=now):
+        if cancelled_count or rows.update(cancel_requested_at=now):
             audit.record(actor, "job.cancelled", current, now=now)
         current.refresh_from_db(using=alias)
     if current.state not in (*ACTIVE_STATES, Job.State.CANCELLED):
@@ -72,7 +80,10 @@ def cancel_job(actor: Actor, job: Job) -> Job:
 
 
 def clear_erasure_criteria(jobs: QuerySet[Job]) -> None:
-    """Clear the search criteria of finishing erasure jobs, because the criteria can be personal data."""
+    """Clear the search criteria of erasure jobs that are about to finish.
+
+    The criteria can themselves be personal data.
+    """
     jobs.filter(kind=Job.Kind.ERASE).update(params={})
 
 
@@ -112,7 +123,8 @@ def create_job(
 
     Args:
         endpoint: The job's endpoint, or None for everything in the actor's scope.
-        total: The number of rows, at most MAX_TOTAL. None if counting would hold locks for too long.
+        total: The number of rows that the job will process, at most MAX_TOTAL. None if counting would hold
+            locks for too long.
         params: JSON-compatible parameters for the worker.
         action: The audit action, such as `webhook.recovery_begun`.
         target: A tenant ID to use as the audit target. Defaults to the endpoint, or else the job.
@@ -183,7 +195,7 @@ class BatchResult:
         skipped: The number of rows skipped.
         error: An error that fails the job, or "".
         delay_seconds: If set, the job runs again after this many seconds, even after its final batch.
-        ended: The deliveries that finished.
+        ended: The deliveries that this batch finished without success.
         is_finished: Whether the job finished with this batch.
         at: When the batch was written.
     """
@@ -201,7 +213,7 @@ class JobSteps(Protocol):
     """The interface that each kind of job implements."""
 
     def find_batch(self, alias: str, job: Job) -> JobBatch:
-        """Find the next batch without taking locks. It can be partial or empty even if rows remain."""
+        """Find the next batch without taking locks. The batch can be short or empty even if rows remain."""
 
     def process_batch(self, tx: Tx, job: Job, batch: JobBatch, now: datetime) -> BatchResult:
         """Process a batch inside `run_transaction()`, which can call this method again after an error."""

@@ -1,4 +1,10 @@
-"""Queue the events that an endpoint missed, in a background job."""
+"""Queue the events that an endpoint missed, in a background job.
+
+A recovery queues the missed events of a time range. A catch-up is a recovery that starts when an endpoint is
+enabled, and queues only the events that the endpoint missed while it was disabled.
+
+In this module, `error_field` is the request field for which an error is reported if too many events match.
+"""
 
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
@@ -42,8 +48,8 @@ def recover(actor: Actor, endpoint: Endpoint, *, since: datetime, until: datetim
 
     The job restarts the retry schedule for:
 
-    - Deliveries that failed permanently without ever succeeding, except canceled ones.
-    - Failed deliveries whose next retry is more than a minute away.
+    - Deliveries that finished without ever succeeding, except canceled deliveries.
+    - Pending deliveries whose last attempt failed and whose next retry is more than a minute away.
     - Matching events that were never queued, for example while the endpoint was disabled or did not exist.
 
     Events that are expired or past their retention period are never sent.
@@ -60,7 +66,9 @@ def recover(actor: Actor, endpoint: Endpoint, *, since: datetime, until: datetim
     """
     require(actor, WEBHOOKS_REPLAY)
     _validate_range(since, until)
-    return _start_recovery(actor, _prepare_selection(actor, endpoint, since=since, until=until, path="since"))
+    return _start_recovery(
+        actor, _prepare_selection(actor, endpoint, since=since, until=until, error_field="since")
+    )
 
 
 def replay_from_earliest(actor: Actor, endpoint: Endpoint, *, total: int | None = None) -> Job:
@@ -71,7 +79,7 @@ def replay_from_earliest(actor: Actor, endpoint: Endpoint, *, total: int | None 
     """
     require(actor, WEBHOOKS_REPLAY)
     return _start_recovery(
-        actor, _prepare_selection(actor, endpoint, since=None, until=None, path="from", total=total)
+        actor, _prepare_selection(actor, endpoint, since=None, until=None, error_field="from", total=total)
     )
 
 
@@ -87,10 +95,10 @@ def count_from_earliest(endpoint: Endpoint) -> int:
 
 
 def count_catch_up(actor: Actor, endpoint: Endpoint, *, since: datetime | None) -> tuple[int, bool]:
-    """Return how many events `catch_up` would queue, and whether it would omit any.
+    """Return how many events `catch_up` would queue, and whether it would omit any missed events.
 
-    It omits events that occurred before `since`, have expired or may be past their retention period. Call
-    this outside a transaction.
+    A catch-up omits events that occurred before `since`, have expired or may be past their retention period.
+    Call this outside a transaction.
 
     Raise InvalidRequest if there are too many events for one job, or TooManyRequests if too many searches are
     in progress.
@@ -101,26 +109,27 @@ def count_catch_up(actor: Actor, endpoint: Endpoint, *, since: datetime | None) 
 
     def count(rows: QuerySet[Event], since: datetime | None) -> int:
         events = rows.filter(_build_disabled_filter(endpoint, disabled_at))
-        window = TimeRange.clamp_to_retention(eligible, since, None)
-        events = filter_missed(events, endpoint, window, states=CATCH_UP_STATES)
+        time_range = TimeRange.clamp_to_retention(eligible, since, None)
+        events = filter_missed(events, endpoint, time_range, states=CATCH_UP_STATES)
         return jobs.count_rows(eligible.exclude_filtered(events), "since")
 
     with limit_search(actor, "since"):
-        missed, available = (
+        missed_count, available_count = (
             count(eligible.select_matching(), None),
             count(eligible.select_unexpired().filter(has_payload()), since),
         )
-    return available, available < missed or disabled_at < eligible.retention_cutoff
+    return available_count, available_count < missed_count or disabled_at < eligible.retention_cutoff
 
 
 def catch_up(actor: Actor, endpoint: Endpoint, *, since: datetime | None, total: int) -> Job:
     """Start a job that queues only the events that the endpoint missed because it was disabled.
 
-    Call this in the transaction that enables the endpoint. Pass the instance from before it was enabled, and
-    the `total` from `count_catch_up`. The exceptions are those of `recover`.
+    Call this in the transaction that enables the endpoint. Pass an `Endpoint` instance that was loaded while
+    the endpoint was still disabled, because the job needs its `disabled_at`. `total` is the count from
+    `count_catch_up`. The exceptions are those of `recover`.
     """
     require(actor, WEBHOOKS_REPLAY)
-    selection = _prepare_selection(actor, endpoint, since=since, until=None, path="since", total=total)
+    selection = _prepare_selection(actor, endpoint, since=since, until=None, error_field="since", total=total)
     return _start_recovery(
         actor, selection, disabled_at=(endpoint.state.disabled_at or endpoint.created_at).isoformat()
     )
@@ -128,19 +137,21 @@ def catch_up(actor: Actor, endpoint: Endpoint, *, since: datetime | None, total:
 
 def _build_disabled_filter(endpoint: Endpoint, disabled_at: datetime) -> Q:
     """Return a filter for events that were fanned out, or whose delivery finished, since `disabled_at`."""
-    ended = Delivery.objects.filter(endpoint=endpoint.pk, event=OuterRef("pk"), finished_at__gte=disabled_at)
+    finished_delivery = Delivery.objects.filter(
+        endpoint=endpoint.pk, event=OuterRef("pk"), finished_at__gte=disabled_at
+    )
     return Q(fanned_out_at__gte=max(endpoint.created_at, disabled_at - MAX_FAN_OUT_DURATION)) | Q(
-        Exists(ended)
+        Exists(finished_delivery)
     )
 
 
 def count_recoverable(
     actor: Actor, endpoint: Endpoint, *, since: datetime, until: datetime | None = None
 ) -> int:
-    """Count the events that `recover` would queue at most, with the same arguments and exceptions."""
+    """Return the maximum number of events that `recover` would queue. It has the same exceptions."""
     require(actor, WEBHOOKS_REPLAY)
     _validate_range(since, until)
-    return _prepare_selection(actor, endpoint, since=since, until=until, path="since").total
+    return _prepare_selection(actor, endpoint, since=since, until=until, error_field="since").total
 
 
 @contextmanager
@@ -149,7 +160,7 @@ def open_recovery_counter(
 ) -> Iterator[Callable[[datetime, datetime | None], int]]:
     """Yield a function that counts like `count_recoverable()`, given `since` and `until`.
 
-    All counts share one permission check and one search limit.
+    All counts share one permission check and one call to `limit_search()`.
     """
     require(actor, WEBHOOKS_REPLAY)
     current, eligible = _load_enabled_endpoint(actor, endpoint)
@@ -170,18 +181,24 @@ def count_recoverable_since(
     """
     require(actor, WEBHOOKS_REPLAY)
     current, eligible = _load_enabled_endpoint(actor, endpoint)
-    windows = {since: TimeRange.clamp_to_retention(eligible, since, None).since for since in start_times}
-    if not windows:
+    clamped_times = {
+        since: TimeRange.clamp_to_retention(eligible, since, None).since for since in start_times
+    }
+    if not clamped_times:
         return {}
-    widest_range = TimeRange(since=min(windows.values()))
-    counts = {
+    widest_range = TimeRange(since=min(clamped_times.values()))
+    aggregates = {
         f"since_{index}": Count("pk", filter=Q(occurred_at__gte=since))
-        for index, since in enumerate(windows.values())
+        for index, since in enumerate(clamped_times.values())
     }
     with limit_search(actor, "since"):
-        found = [rows.aggregate(**counts) for rows in _select_missed(eligible, current, widest_range)]
-    totals = [sum(each[name] for each in found) for name in counts]
-    return {since: total for since, total in zip(windows, totals, strict=True) if total <= jobs.MAX_TOTAL}
+        counts_per_query = [
+            rows.aggregate(**aggregates) for rows in _select_missed(eligible, current, widest_range)
+        ]
+    totals = [sum(each[name] for each in counts_per_query) for name in aggregates]
+    return {
+        since: total for since, total in zip(clamped_times, totals, strict=True) if total <= jobs.MAX_TOTAL
+    }
 
 
 def _validate_range(since: object, until: object) -> None:
@@ -197,7 +214,7 @@ class _Selection:
     """An endpoint, a time range and the number of events that the endpoint missed in it."""
 
     endpoint: Endpoint
-    window: TimeRange
+    time_range: TimeRange
     total: int
 
 
@@ -207,17 +224,17 @@ def _prepare_selection(
     *,
     since: datetime | None,
     until: datetime | None,
-    path: str,
+    error_field: str,
     total: int | None = None,
 ) -> _Selection:
     current, eligible = _load_enabled_endpoint(actor, endpoint)
     # `until` does not default to now, because an emitter's clock may be ahead. The job's `last` parameter
     # excludes events that are recorded later.
-    window = TimeRange.clamp_to_retention(eligible, since, until)
+    time_range = TimeRange.clamp_to_retention(eligible, since, until)
     if total is None:
-        with limit_search(actor, path):
-            total = _count_missed(eligible, current, window, path)
-    return _Selection(current, window, total)
+        with limit_search(actor, error_field):
+            total = _count_missed(eligible, current, time_range, error_field)
+    return _Selection(current, time_range, total)
 
 
 def _load_enabled_endpoint(actor: Actor, endpoint: Endpoint) -> tuple[Endpoint, EligibleEvents]:
@@ -230,37 +247,39 @@ def _load_enabled_endpoint(actor: Actor, endpoint: Endpoint) -> tuple[Endpoint, 
     )
 
 
-def _count_missed(eligible: EligibleEvents, endpoint: Endpoint, window: TimeRange, path: str) -> int:
-    return sum(jobs.count_rows(rows, path) for rows in _select_missed(eligible, endpoint, window))
+def _count_missed(
+    eligible: EligibleEvents, endpoint: Endpoint, time_range: TimeRange, error_field: str
+) -> int:
+    return sum(jobs.count_rows(rows, error_field) for rows in _select_missed(eligible, endpoint, time_range))
 
 
 def _select_missed(
-    eligible: EligibleEvents, endpoint: Endpoint, window: TimeRange
+    eligible: EligibleEvents, endpoint: Endpoint, time_range: TimeRange
 ) -> tuple[QuerySet[Any], QuerySet[Any]]:
     """Return the events that a recovery would queue, and the pending deliveries that it would make due."""
     rows = filter_missed(
-        eligible.select_unexpired().filter(has_payload()), endpoint, window, states=RECOVERABLE_STATES
+        eligible.select_unexpired().filter(has_payload()), endpoint, time_range, states=RECOVERABLE_STATES
     )
     # Query pending deliveries separately. Combined with other states, the query may scan the whole table.
     scheduled = select_pending(conf.current().DATABASE, endpoint.pk or 0).exclude(last_error="")
-    scheduled = scheduled.filter(due_at__gt=eligible.now + MIN_RETRY_DELAY, occurred_at__gte=window.since)
-    if window.until is not None:
-        scheduled = scheduled.filter(occurred_at__lt=window.until)
+    scheduled = scheduled.filter(due_at__gt=eligible.now + MIN_RETRY_DELAY, occurred_at__gte=time_range.since)
+    if time_range.until is not None:
+        scheduled = scheduled.filter(occurred_at__lt=time_range.until)
     return eligible.exclude_filtered(rows), eligible.exclude_filtered(scheduled, "event_id")
 
 
 def _start_recovery(actor: Actor, selection: _Selection, **extra_params: str) -> Job:
-    window = selection.window
-    newest = Event.objects.using(conf.current().DATABASE).aggregate(last=Max("pk"))["last"]
+    time_range = selection.time_range
+    max_event_pk = Event.objects.using(conf.current().DATABASE).aggregate(last=Max("pk"))["last"]
     return jobs.create_job(
         actor,
         Job.Kind.RECOVER,
         endpoint=selection.endpoint,
         total=selection.total,
         params={
-            "since": window.since.isoformat(),
-            "until": window.until and window.until.isoformat(),
-            "last": newest or 0,
+            "since": time_range.since.isoformat(),
+            "until": time_range.until and time_range.until.isoformat(),
+            "last": max_event_pk or 0,
             "partner_id": get_partner_id(actor),
             **extra_params,
         },
@@ -274,8 +293,9 @@ class RecoverSteps:
     def find_batch(self, alias: str, job: Job) -> JobBatch:
         """Find the next batch of events that the endpoint missed."""
         disabled_at = parse_time_param(job.params, "disabled_at") if "disabled_at" in job.params else None
-        # Wait for fan-outs that started before the endpoint was enabled, because they may have skipped it.
-        last = wait_for_fan_outs(alias) if disabled_at else int(job.params["last"])
+        # Only a catch-up has `disabled_at`. It waits for the fan-outs that started before the endpoint was
+        # enabled, because they may have skipped the endpoint.
+        last_event_pk = wait_for_fan_outs(alias) if disabled_at else int(job.params["last"])
         endpoint = jobs.get_job_endpoint(alias, job)
         if endpoint is None:
             return JobBatch((), job.cursor, is_last=True)
@@ -285,7 +305,7 @@ class RecoverSteps:
         now = job.created_at if disabled_at else transactions.db_now(alias)
         eligible = EligibleEvents(alias, endpoint, now, partner_id=partner_id)
         # The start of the range may have passed the retention cutoff since the job was created.
-        window = TimeRange.clamp_to_retention(
+        time_range = TimeRange.clamp_to_retention(
             eligible, parse_time_param(job.params, "since"), parse_time_param(job.params, "until")
         )
         rows = eligible.select_unexpired().filter(
@@ -297,21 +317,23 @@ class RecoverSteps:
             found = filter_missed(
                 rows,
                 endpoint,
-                window,
+                time_range,
                 states=states,
                 between=(low, high),
                 due_after=eligible.now + MIN_RETRY_DELAY,
             )
             return list(found.only(*EVENT_COLUMNS).order_by("pk")[:limit])
 
-        found = scan_key_ranges(read, lambda event: event.pk, after=job.cursor, last=last, limit=BATCH_SIZE)
+        found = scan_key_ranges(
+            read, lambda event: event.pk, after=job.cursor, last=last_event_pk, limit=BATCH_SIZE
+        )
         eligible.prefetch(event.pk for event in found.rows)
         matching = [event for event in found.rows if not eligible.is_filtered_out(event.pk)]
         accepted = [event for event in matching if eligible.accepts(event)]
-        return JobBatch(accepted, found.cursor, found.cursor >= last, len(matching) - len(accepted))
+        return JobBatch(accepted, found.cursor, found.cursor >= last_event_pk, len(matching) - len(accepted))
 
     def process_batch(self, tx: Tx, job: Job, batch: JobBatch, now: datetime) -> BatchResult:
-        """Queue a batch. Stop the job if the endpoint is disabled, and skip the batch if it is deleted."""
+        """Queue a batch. If the endpoint is disabled, stop the job. If it is deleted, skip the batch."""
         endpoint_id = job.endpoint_id or 0
         orderings = lock_orderings(tx, [endpoint_id])
         if endpoint_id not in orderings:

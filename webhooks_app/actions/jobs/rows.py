@@ -29,7 +29,7 @@ class LockedJob:
 
 
 def lock_job(tx: Tx, job_id: int, *, claimed_until: datetime, cursor: int) -> LockedJob:
-    """Lock a job's row. Raise ClaimLostError if it has changed since it was claimed."""
+    """Lock a job's row. Raise ClaimLostError if the row has changed since this worker claimed the job."""
     claimed = Job.objects.using(tx.alias).filter(
         pk=job_id, state=Job.State.RUNNING, claimed_until=claimed_until, cursor=cursor
     )
@@ -82,7 +82,7 @@ def finish_job(
 def lock_orderings(tx: Tx, endpoint_ids: Collection[int]) -> dict[int, str | None]:
     """Lock these endpoints' state rows and return each endpoint's ordering mode.
 
-    The mode is None for disabled endpoints. Deleted endpoints are omitted.
+    The result has None instead of a mode for a disabled endpoint. Deleted endpoints are omitted.
     """
     enabled = {key: state.enabled for key, state in lock_states(tx, endpoint_ids).rows.items()}
     # A separate query sees changes that were committed while this transaction waited for the locks.
@@ -92,6 +92,7 @@ def lock_orderings(tx: Tx, endpoint_ids: Collection[int]) -> dict[int, str | Non
 
 T = TypeVar("T")
 
+# The number of primary keys that one query covers. The range grows by GROWTH_FACTOR while few rows match.
 INITIAL_RANGE_SIZE = 4_096
 MAX_RANGE_SIZE = 262_144
 GROWTH_FACTOR = 4
@@ -121,9 +122,9 @@ def scan_key_ranges(
         key: Returns a row's key.
     """
     rows: list[T] = []
-    size, deadline = INITIAL_RANGE_SIZE, time.monotonic() + SCAN_TIMEOUT_SECONDS
+    range_size, deadline = INITIAL_RANGE_SIZE, time.monotonic() + SCAN_TIMEOUT_SECONDS
     while after < last and len(rows) < limit:
-        started, high = time.monotonic(), min(after + size, last)
+        started, high = time.monotonic(), min(after + range_size, last)
         remaining = limit - len(rows)
         found = read(after, high, remaining)
         rows += found
@@ -133,5 +134,5 @@ def scan_key_ranges(
             break
         # Widen the range only if the larger query is expected to finish before the deadline.
         if len(found) < remaining // GROWTH_FACTOR and now + GROWTH_FACTOR * (now - started) < deadline:
-            size = min(size * GROWTH_FACTOR, MAX_RANGE_SIZE)
+            range_size = min(range_size * GROWTH_FACTOR, MAX_RANGE_SIZE)
     return ScanResult(rows, after)

@@ -1,4 +1,8 @@
-"""Permanently erase the payloads of a tenant, identity, subject or channel from all databases."""
+"""Permanently erase the payloads of a tenant, identity, subject or channel from all databases.
+
+An erasure's labels are its search criteria: the values of `tenant_id`, `identity_id`, `subject` and `channel`
+that an event must have.
+"""
 
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
@@ -52,17 +56,18 @@ def erase(
 ) -> Job:
     """Start a job that erases the payloads of events that match all the supplied criteria.
 
-    The job removes event bodies, including replay copies and events awaiting fan-out, as well as responses
-    and rejected topic records that could match. If `tenant_id` is the only criterion, it also erases the
-    tenant's inbound events. Event metadata and delivery outcomes are kept. Pending deliveries are
-    dead-lettered with `event_unavailable`.
+    The job removes the bodies of the events, including replay copies and events that await fan-out. It also
+    removes the receivers' responses to these events, and the bodies of rejected broker records that could
+    match. If `tenant_id` is the only criterion, it also erases the tenant's inbound events. Event metadata
+    and delivery outcomes are kept. Pending deliveries end in the state `dead_lettered` with the error
+    `event_unavailable`.
 
     Events that are recorded or committed after the job is created are not covered. The job finishes when no
     request with an erased payload is in flight.
 
     If an outbox database is unreachable, the job erases everything else and then fails with
-    `outbox_unreachable`. References to that outbox are kept for a later erasure. It is safe to repeat an
-    erasure.
+    `outbox_unreachable`. Events keep their references to the entries in that outbox, so that a later erasure
+    can find them. It is safe to repeat an erasure.
 
     Raises:
         InvalidRequest: No criterion is set, or a value is invalid.
@@ -96,10 +101,10 @@ def count_erasable(actor: Actor, **labels: str | None) -> int:
         errors.add("tenant_id", "give at least one of tenant_id, identity_id, subject and channel")
     errors.raise_if_any()
     alias = conf.current().DATABASE
-    fanned_out = (
+    fanned_out_count = (
         Event.objects.using(alias).filter(has_payload(), match_labels(criteria, match_exactly)).count()
     )
-    return fanned_out + count_undispatched(criteria) + filter_inbound_events(alias, criteria).count()
+    return fanned_out_count + count_undispatched(criteria) + filter_inbound_events(alias, criteria).count()
 
 
 def _drop_unset(**labels: str | None) -> dict[str, str]:
@@ -133,8 +138,8 @@ class _EraseBatch(JobBatch):
 class EraseSteps:
     """Erases outbox entries, then events in primary key order, and then waits for in-flight requests.
 
-    Outboxes come first so that no more matching events are fanned out. Each step is safe to repeat after a
-    crash.
+    The outboxes are erased first, so that no more matching events are fanned out. Each step is safe to repeat
+    after a crash.
     """
 
     def find_batch(self, alias: str, job: Job) -> JobBatch:
@@ -143,15 +148,17 @@ class EraseSteps:
         inbound_events = filter_inbound_events(alias, progress.labels).filter(
             received_at__lte=progress.before
         )
-        if erased := erase_inbound_batch(alias, inbound_events, INBOUND_BATCH_SIZE):
-            return _EraseBatch((), job.cursor, is_last=False, progress=progress, erased_without_event=erased)
+        if erased_count := erase_inbound_batch(alias, inbound_events, INBOUND_BATCH_SIZE):
+            return _EraseBatch(
+                (), job.cursor, is_last=False, progress=progress, erased_without_event=erased_count
+            )
         erased_without_event = erase_from_outboxes(progress)
         if progress.outboxes:
             return _EraseBatch(
                 (), job.cursor, is_last=False, progress=progress, erased_without_event=erased_without_event
             )
-        if progress.last is None:
-            progress.last = wait_for_fan_outs(alias)
+        if progress.last_event_pk is None:
+            progress.last_event_pk = wait_for_fan_outs(alias)
         rows = _select_events(alias, progress)
 
         def read(low: int, high: int, limit: int) -> list[_EventRow]:
@@ -159,15 +166,19 @@ class EraseSteps:
             return [_EventRow(*row) for row in found.values_list(*_EventRow._fields)[:limit]]
 
         found = scan_key_ranges(
-            read, lambda event: event.pk, after=job.cursor, last=progress.last, limit=EVENT_BATCH_SIZE
+            read,
+            lambda event: event.pk,
+            after=job.cursor,
+            last=progress.last_event_pk,
+            limit=EVENT_BATCH_SIZE,
         )
         events = _limit_batch(alias, found.rows)
-        reached = events[-1].pk if len(events) < len(found.rows) else found.cursor
+        cursor = events[-1].pk if len(events) < len(found.rows) else found.cursor
         targets = _delete_outbox_entries(events, progress)
         return _EraseBatch(
             targets,
-            reached,
-            reached >= progress.last,
+            cursor,
+            cursor >= progress.last_event_pk,
             progress=progress,
             erased_without_event=erased_without_event,
         )
@@ -182,19 +193,22 @@ class EraseSteps:
         progress = batch.progress
         erased = erase_events(tx, batch.rows, now) if batch.rows else ErasureResult()
         revisited = (
-            _erase_in_flight(tx, progress.busy, now) if batch.is_last else ErasureResult(busy=progress.busy)
+            _erase_in_flight(tx, progress.in_flight_ids, now)
+            if batch.is_last
+            else ErasureResult(in_flight_ids=progress.in_flight_ids)
         )
-        busy = sorted({*erased.busy, *revisited.busy})
-        save_params(tx, job.pk, {**progress.params(), "busy": busy})
+        in_flight_ids = sorted({*erased.in_flight_ids, *revisited.in_flight_ids})
+        save_params(tx, job.pk, {**progress.to_params(), "busy": in_flight_ids})
         if batch.is_last:
             _erase_rejected_records(tx.alias, progress)
         result = BatchResult(
-            batch.erased_without_event + erased.payloads, sum(each.is_unreachable for each in batch.rows)
+            done=batch.erased_without_event + erased.payload_count,
+            skipped=sum(each.is_unreachable for each in batch.rows),
         )
         result.ended = [*erased.ended, *revisited.ended]
         if batch.is_last:
-            result.delay_seconds = POLL_INTERVAL_SECONDS if busy else None
-            result.error = "" if busy else progress.error()
+            result.delay_seconds = POLL_INTERVAL_SECONDS if in_flight_ids else None
+            result.error = "" if in_flight_ids else progress.format_error()
         return result
 
 
@@ -207,12 +221,16 @@ def _erase_rejected_records(alias: str, progress: Progress) -> None:
 
 
 def _select_events(alias: str, progress: Progress) -> QuerySet[Event]:
-    """Return the events to erase. A replay copy is included if its original precedes the erasure."""
+    """Return the events to erase.
+
+    A replay copy that was created after the erasure started is included, unless its original was also
+    recorded after that time.
+    """
     events = Event.objects.using(alias)
-    later = events.filter(pk=OuterRef("replay_of"), recorded_at__gt=progress.before)
-    copies = Q(replay_of__isnull=False) & ~Exists(later)
+    later_original = events.filter(pk=OuterRef("replay_of"), recorded_at__gt=progress.before)
+    is_copy_to_erase = Q(replay_of__isnull=False) & ~Exists(later_original)
     return events.filter(
-        Q(recorded_at__lte=progress.before) | copies, match_labels(progress.labels, match_exactly)
+        Q(recorded_at__lte=progress.before) | is_copy_to_erase, match_labels(progress.labels, match_exactly)
     )
 
 
@@ -220,10 +238,10 @@ def _limit_batch(alias: str, events: Sequence[_EventRow]) -> Sequence[_EventRow]
     """Truncate the batch so that its deliveries can be erased in one short transaction."""
     rows = Delivery.objects.using(alias).filter(event_id__in=[event.pk for event in events])
     counts = dict(rows.values_list("event_id").annotate(Count("pk")).order_by())
-    deliveries = 0
+    delivery_count = 0
     for index, event in enumerate(events):
-        deliveries += counts.get(event.pk, 0)
-        if deliveries > DELIVERY_BATCH_SIZE and index:
+        delivery_count += counts.get(event.pk, 0)
+        if delivery_count > DELIVERY_BATCH_SIZE and index > 0:  # Always keep the first event.
             return events[:index]
     return events
 
@@ -243,11 +261,11 @@ def _delete_outbox_entries(events: Sequence[_EventRow], progress: Progress) -> l
     return [Target(row.pk, is_unreachable=row.outbox_alias in progress.unreachable) for row in events]
 
 
-def _erase_in_flight(tx: Tx, busy: Collection[int], now: datetime) -> ErasureResult:
+def _erase_in_flight(tx: Tx, in_flight_ids: Collection[int], now: datetime) -> ErasureResult:
     """Erase the deliveries that were in flight during an earlier batch."""
-    keys = sorted(busy)
-    if not keys:
+    delivery_ids = sorted(in_flight_ids)
+    if not delivery_ids:
         return ErasureResult()
-    revisited = erase_deliveries(tx, keys[:DELIVERY_BATCH_SIZE], now)
-    revisited.busy += keys[DELIVERY_BATCH_SIZE:]
+    revisited = erase_deliveries(tx, delivery_ids[:DELIVERY_BATCH_SIZE], now)
+    revisited.in_flight_ids += delivery_ids[DELIVERY_BATCH_SIZE:]
     return revisited

@@ -1,8 +1,10 @@
 """Erase event bodies, responses and digests from the delivery database.
 
-The lock order is events, endpoint state rows, deliveries, attempts. A worker always leases a delivery before
-it reads the body. Deliveries that are leased during an erasure are reported as `busy`, and their responses
-are erased after the lease ends.
+A digest is a hash of the payload. To prevent deadlocks, rows are locked in this order: events, endpoint state
+rows, deliveries, attempts.
+
+A worker always leases a delivery before it reads the body, so only a leased delivery can still send an erased
+payload. Such deliveries are returned in `in_flight_ids`, and their responses are erased after the lease ends.
 """
 
 from collections.abc import Collection, Sequence
@@ -35,33 +37,35 @@ class Target:
 class ErasureResult:
     """The number of erased payloads, the finished deliveries and the IDs of deliveries still in flight."""
 
-    payloads: int = 0
+    payload_count: int = 0
     ended: list[FailedDelivery] = field(default_factory=list)
-    busy: list[int] = field(default_factory=list)
+    in_flight_ids: list[int] = field(default_factory=list)
 
 
 def erase_events(tx: Tx, targets: Sequence[Target], now: datetime) -> ErasureResult:
-    """Erase these events' bodies, responses and digests, and dead-letter their pending deliveries.
+    """Erase these events' bodies, responses and digests, and finish their pending deliveries.
 
-    A delivery in flight finishes when its request completes or when it is next due.
+    The pending deliveries end in the state `dead_lettered`. A delivery in flight finishes when its request
+    completes or when it is next due.
     """
     event_ids = [target.id for target in targets]
-    payloads = _erase_bodies(tx, [target.id for target in targets if not target.is_unreachable])
+    payload_count = _erase_bodies(tx, [target.id for target in targets if not target.is_unreachable])
     _end_fan_out(tx, event_ids, now)
     deliveries = Delivery.objects.using(tx.alias).filter(event_id__in=event_ids)
     erased = _erase_delivery_rows(tx, list(deliveries.values_list("pk", "endpoint_id")), now)
-    erased.payloads = payloads
+    erased.payload_count = payload_count
     return erased
 
 
 def erase_deliveries(tx: Tx, delivery_ids: Collection[int], now: datetime) -> ErasureResult:
-    """Erase the responses of deliveries whose event is already erased, and dead-letter the pending ones."""
+    """Erase the responses of deliveries whose event is already erased, and finish any that are pending."""
     deliveries = Delivery.objects.using(tx.alias).filter(InArray(F("pk"), delivery_ids))
     return _erase_delivery_rows(tx, list(deliveries.values_list("pk", "endpoint_id")), now)
 
 
 def _erase_bodies(tx: Tx, event_ids: Collection[int]) -> int:
     events = Event.objects.using(tx.alias).filter(pk__in=event_ids)
+    # Without its salt, the evidence cannot be used to confirm a guess of the payload.
     Evidence.objects.using(tx.alias).filter(event_id__in=events.values("public_id")).update(salt=None)
     return events.filter(has_payload()).update(body=None, outbox_alias=None, outbox_id=None)
 
@@ -73,16 +77,16 @@ def _end_fan_out(tx: Tx, event_ids: Collection[int], now: datetime) -> None:
 
 
 def _erase_delivery_rows(tx: Tx, rows: Sequence[tuple[int, int]], now: datetime) -> ErasureResult:
-    """Dead-letter and erase deliveries, passed as (delivery ID, endpoint ID) pairs."""
+    """Finish deliveries and erase their responses. `rows` contains (delivery ID, endpoint ID) pairs."""
     if not rows:
         return ErasureResult()
-    deliveries = sorted(delivery_id for delivery_id, _ in rows)
+    delivery_ids = sorted(delivery_id for delivery_id, _ in rows)
     lock_states(tx, {endpoint_id for _, endpoint_id in rows})
-    busy = _lock_deliveries(tx, deliveries, now)
-    ended, _ = finish_without_request(tx, deliveries, now, state=DEAD_LETTERED, error=ERROR)
-    _clear_expired_leases(tx, deliveries, now)
-    _erase_attempt_data(tx, deliveries)
-    return ErasureResult(ended=ended, busy=busy)
+    in_flight_ids = _lock_deliveries(tx, delivery_ids, now)
+    ended, _ = finish_without_request(tx, delivery_ids, now, state=DEAD_LETTERED, error=ERROR)
+    _clear_expired_leases(tx, delivery_ids, now)
+    _erase_attempt_data(tx, delivery_ids)
+    return ErasureResult(ended=ended, in_flight_ids=in_flight_ids)
 
 
 def _lock_deliveries(tx: Tx, delivery_ids: Sequence[int], now: datetime) -> list[int]:

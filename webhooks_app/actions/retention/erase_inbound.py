@@ -1,4 +1,4 @@
-"""Erase the bodies and headers of inbound events."""
+"""Erase the bodies and headers of inbound events, which are webhooks received from providers."""
 
 from collections.abc import Mapping
 from typing import Final
@@ -13,7 +13,11 @@ ERASED: Final = "erased"
 
 
 def filter_inbound_events(alias: str, labels: Mapping[str, str]) -> QuerySet[InboundEvent]:
-    """Return the events that match an erasure's labels. The only label of an inbound event is its tenant."""
+    """Return the inbound events that match an erasure's criteria (`labels`).
+
+    An inbound event has a tenant but no identity, subject or channel, so it matches only if `tenant_id` is
+    the only criterion.
+    """
     rows = InboundEvent.objects.using(alias)
     return rows.filter(**labels, body__isnull=False) if labels.keys() == {"tenant_id"} else rows.none()
 

@@ -1,4 +1,9 @@
-"""Erase outbox entries in short transactions on their own databases, and release quarantined entries."""
+"""Erase outbox entries in short transactions on their own databases, and release quarantined entries.
+
+The outbox is the table in which `emit()` stores events. Each database in OUTBOX_DATABASES has one. An entry
+is dispatched once it has been fanned out. An entry that could not be fanned out is quarantined, which sets
+its `set_aside_at` column.
+"""
 
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
@@ -31,10 +36,10 @@ _CHANNEL_PREFIX: Final = "channel:"
 
 
 def format_cutoff(before: datetime, labels: Mapping[str, str]) -> str:
-    """Return an erasure's `before` parameter.
+    """Return an erasure's `before` parameter, with a prefix if the erasure selects a channel.
 
-    Workers up to version 0.2.0 would ignore a channel and erase other events too. They cannot parse a
-    timestamp with the prefix, so they fail the job before they erase anything.
+    A worker that runs release 0.2.0 or earlier would ignore the channel and erase other events too. Such a
+    worker cannot parse a timestamp with the prefix, so it fails the job before it erases anything.
     """
     return (_CHANNEL_PREFIX if "channel" in labels else "") + before.isoformat()
 
@@ -46,18 +51,19 @@ class Progress:
     Attributes:
         labels: The values of `tenant_id`, `identity_id`, `subject` and `channel` to match.
         before: Events recorded after this time are not erased.
-        outboxes: The cursor and highest primary key (None until queried) of each unfinished outbox.
-        unreachable: The error name for each unreachable outbox.
-        last: The primary key of the last event to scan. None until the outboxes are finished.
-        busy: The IDs of deliveries that were in flight.
+        outboxes: Maps the alias of each unfinished outbox to two primary keys: the key that the scan has
+            reached, and the outbox's highest key (None until it is queried).
+        unreachable: Maps the alias of each unreachable outbox to the name of the exception.
+        last_event_pk: The primary key of the last event to scan. None until the outboxes are finished.
+        in_flight_ids: The IDs of deliveries that were in flight.
     """
 
     labels: Mapping[str, str]
     before: datetime
     outboxes: dict[str, tuple[int, int | None]]
     unreachable: dict[str, str]
-    last: int | None
-    busy: list[int]
+    last_event_pk: int | None
+    in_flight_ids: list[int]
 
     @classmethod
     def from_job(cls, job: Job) -> "Progress":
@@ -73,22 +79,22 @@ class Progress:
                 alias: (reached, last) for alias, (reached, last) in _load_outbox_cursors(params).items()
             },
             unreachable=dict(params.get("unreachable", {})),
-            last=params.get("last"),
-            busy=list(params.get("busy", [])),
+            last_event_pk=params.get("last"),
+            in_flight_ids=list(params.get("busy", [])),
         )
 
-    def params(self) -> dict[str, Any]:
+    def to_params(self) -> dict[str, Any]:
         """Serialize the progress as job parameters."""
         return {
             **self.labels,
             "before": format_cutoff(self.before, self.labels),
             "outboxes": self.outboxes,
             "unreachable": self.unreachable,
-            "last": self.last,
-            "busy": self.busy,
+            "last": self.last_event_pk,
+            "busy": self.in_flight_ids,
         }
 
-    def error(self) -> str:
+    def format_error(self) -> str:
         """Return the job's final error, or "" if every outbox was reachable."""
         if not self.unreachable:
             return ""
@@ -151,7 +157,7 @@ def read_matching_entries(
 
     Args:
         labels: At least one of `tenant_id`, `identity_id`, `subject` and `channel`, with the value to match.
-        between: An (exclusive, inclusive) range of primary keys.
+        between: `(low, high)`, to read only the entries with `low < pk <= high`.
     """
     low, high = between
     entries = OutboxEntry.objects.using(tx.alias).filter(
@@ -177,10 +183,11 @@ def delete_entries(tx: Tx, ids: Collection[int], event_ids: Collection[str]) -> 
     """Delete entries by both primary key and event ID, because a restored outbox can reuse primary keys."""
     if ids:
         # `QuerySet.delete()` would pass the payloads to any `pre_delete` receiver, such as an audit log.
-        condition, values = tx.dialect.in_condition("id", sorted(ids))
-        event_condition, names = tx.dialect.in_condition("event_id", sorted(event_ids))
+        id_condition, id_params = tx.dialect.in_condition("id", sorted(ids))
+        event_condition, event_params = tx.dialect.in_condition("event_id", sorted(event_ids))
         tx.execute(
-            f"DELETE FROM webhooks_app_outboxentry WHERE {condition} AND {event_condition}", [*values, *names]
+            f"DELETE FROM webhooks_app_outboxentry WHERE {id_condition} AND {event_condition}",
+            [*id_params, *event_params],
         )
 
 
@@ -208,14 +215,14 @@ def erase_from_outboxes(progress: Progress) -> int:
 
     Return how many of them had not been fanned out.
     """
-    waiting = 0
+    undispatched_count = 0
     for outbox_alias in list(progress.outboxes):
         try:
-            waiting += _erase_outbox_batch(progress, outbox_alias)
+            undispatched_count += _erase_outbox_batch(progress, outbox_alias)
         except OutboxUnreachable as error:
             progress.unreachable[outbox_alias] = error.reason
             del progress.outboxes[outbox_alias]
-    return waiting
+    return undispatched_count
 
 
 def _erase_outbox_batch(progress: Progress, outbox_alias: str) -> int:
@@ -266,7 +273,10 @@ def read_latest_time() -> datetime:
 
 
 def wait_for_fan_outs(alias: str) -> int:
-    """Wait for running fan-outs, which may hold stale data, and return the highest event primary key."""
+    """Wait until the running fan-outs have committed, and return the highest primary key of any event.
+
+    A running fan-out may have read outbox entries or endpoints before the caller changed them.
+    """
     for outbox_alias in conf.current().OUTBOX_DATABASES:
         run_transaction(alias, partial(acquire_lock, name=get_fan_out_lock_name(outbox_alias)))
     # Workers that found the lock taken have skipped their fan-out, so wake them again.

@@ -1,9 +1,13 @@
 """Delete data that is past its retention period, in short transactions that do not block deliveries.
 
-Deliveries and their attempts are pruned by `finished_at`, test attempts by `created_at`, and events by
-`occurred_at`. Undispatched outbox entries are kept unless they are quarantined. Events with pending
-deliveries are kept too, so deliveries that are too old are expired first. An event's row stays, without its
-payload, until its last delivery is deleted. A deleted endpoint's row stays until nothing refers to it.
+The cutoff is the time before which data is past its retention period. These rules apply:
+
+- A delivery and its attempts are deleted when the delivery's `finished_at` is before the cutoff.
+- The attempts of test events are deleted by `created_at`, and events are deleted by `occurred_at`.
+- An outbox entry that has not been fanned out is kept, unless it is quarantined because its fan-out failed.
+- An event with pending deliveries is kept, so pruning first expires the deliveries that are too old.
+- An event's row stays, without its payload, until its last delivery is deleted.
+- A deleted endpoint's row stays until no delivery or attempt refers to it.
 
 Pruning also removes expired idempotency keys and signing secrets, old jobs, full token buckets and old audit
 entries.
@@ -59,17 +63,17 @@ def prune_idempotency(run: PruneRun) -> None:
 def prune_quarantined(run: PruneRun) -> None:
     """Delete quarantined outbox entries that are past their retention period and can no longer be sent."""
     for outbox_alias in conf.current().OUTBOX_DATABASES:
-        entries, after = OutboxEntry.objects.using(outbox_alias), 0
+        entries, after_pk = OutboxEntry.objects.using(outbox_alias), 0
         quarantined = entries.filter(set_aside_at__isnull=False).order_by("pk")
         while run.should_continue():
             rows = list(
-                quarantined.filter(pk__gt=after).values_list("pk", "tenant_id", "occurred_at")[: run.batch]
+                quarantined.filter(pk__gt=after_pk).values_list("pk", "tenant_id", "occurred_at")[: run.batch]
             )
-            old = [pk for pk, tenant_id, occurred_at in rows if occurred_at <= run.cutoff(tenant_id)]
-            run.counts["outbox"] += quarantined.filter(pk__in=old).delete()[0]
+            old_pks = [pk for pk, tenant_id, occurred_at in rows if occurred_at <= run.cutoff(tenant_id)]
+            run.counts["outbox"] += quarantined.filter(pk__in=old_pks).delete()[0]
             if len(rows) < run.batch:
                 break
-            after, _, _ = rows[-1]
+            after_pk, _, _ = rows[-1]
 
 
 # A bucket that is unused for this long has refilled, and a full bucket does not need a row.
@@ -83,7 +87,7 @@ def prune_jobs(run: PruneRun) -> None:
 
 
 def prune_secrets(run: PruneRun) -> None:
-    """Delete signing secrets whose overlap has ended."""
+    """Delete signing secrets that have expired after a rotation."""
     _delete_in_batches(
         run, "secrets", EndpointSecret.objects.using(run.alias).filter(expires_at__lte=run.now)
     )
@@ -132,7 +136,7 @@ def prune_inbound(run: PruneRun) -> None:
 
 
 def prune_rejected_records(run: PruneRun) -> None:
-    """Delete topic records that were rejected before the retention cutoff."""
+    """Delete the broker records that topic subscriptions rejected before the retention cutoff."""
     rows = RefusedRecord.objects.using(run.alias).filter(refused_at__lte=run.cutoff(None))
     _delete_in_batches(run, "refused_records", rows, order_by="refused_at")
 
@@ -147,7 +151,11 @@ def prune_buckets(run: PruneRun) -> None:
 
 
 def prune_audit(run: PruneRun) -> None:
-    """Delete audit entries if AUDIT_DAYS is set. Automatic health entries expire after RETENTION_DAYS."""
+    """Delete old audit entries. If AUDIT_DAYS is not set, all entries are kept.
+
+    Entries are deleted after AUDIT_DAYS. The entries that the app itself writes about endpoint health are
+    already deleted after RETENTION_DAYS.
+    """
     days = conf.current().AUDIT_DAYS
     if days is None:
         return
@@ -158,26 +166,29 @@ def prune_audit(run: PruneRun) -> None:
     # Primary key order is oldest first, so the scan stops soon after the last expired entry.
     while run.should_continue():
         oldest = entries.order_by("pk").values_list("pk", "created_at")[: run.batch]
-        old = [pk for pk, at in oldest if at <= run.now - timedelta(days=days)]
-        run.counts["audit"] += entries.filter(pk__in=old).delete()[0]
-        if len(old) < run.batch:
+        old_pks = [pk for pk, created_at in oldest if created_at <= run.now - timedelta(days=days)]
+        run.counts["audit"] += entries.filter(pk__in=old_pks).delete()[0]
+        if len(old_pks) < run.batch:
             return
 
 
-def _delete_in_batches(run: PruneRun, name: str, rows: QuerySet[Model], *, order_by: str = "pk") -> None:
+def _delete_in_batches(
+    run: PruneRun, counter_name: str, rows: QuerySet[Model], *, order_by: str = "pk"
+) -> None:
     while run.should_continue():
         with transaction.atomic(using=run.alias):
             chunk = rows.select_for_update(skip_locked=True).order_by(order_by)
             keys = list(chunk.values_list("pk", flat=True)[: run.batch])
-            run.counts[name] += rows.filter(pk__in=keys).delete()[0]
+            run.counts[counter_name] += rows.filter(pk__in=keys).delete()[0]
         if len(keys) < run.batch:
             return
 
 
 def prune_counted_rows(run: PruneRun) -> None:
-    """Update the totals, then prune and merge the rows that they are computed from.
+    """Update the running totals, then prune and merge the audit entries and statistics that they count.
 
-    These tasks share one deadline, so rows are never merged or deleted before they have been counted.
+    These tasks share one deadline. If updating the totals uses up the time, the later tasks do nothing, so no
+    row is merged or deleted before it has been counted.
     """
     for work in (add_to_totals, prune_audit, prune_statistics, merge_minutes):
         work(run)

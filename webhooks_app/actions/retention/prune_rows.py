@@ -1,4 +1,7 @@
-"""Prune deliveries, attempts, events and endpoints."""
+"""Prune deliveries, attempts, events and endpoints.
+
+A tenant's cutoff is the time before which its data is past the retention period. `prune.py` lists the rules.
+"""
 
 import time
 from collections import Counter
@@ -38,7 +41,7 @@ class PruneRun:
 
     alias: str
     now: datetime
-    batch: int
+    batch: int  # The number of rows per transaction.
     retention: Retention
     deadline: float | None
     on_progress: Callable[[Mapping[str, int]], None] | None = None
@@ -74,10 +77,11 @@ class PruneRun:
         return self.now - timedelta(days=self.retention.shortest)
 
 
-# The lock row that stores the delivery ID at which an interrupted scan resumes.
+# The name of the `PipelineLock` row whose `value` is the delivery ID at which an interrupted scan resumes.
 CHECKPOINT_LOCK = "prune"
 PAST_RETENTION = FinalState(EXPIRED, "event_unavailable")
-# A fan-out that read the endpoint just before it was deleted may still add deliveries.
+# A deleted endpoint's row is kept for this long, because a fan-out that read the endpoint just before the
+# deletion may still add deliveries.
 DELETION_GRACE_PERIOD = timedelta(days=1)
 
 
@@ -92,7 +96,7 @@ class _OldDelivery(NamedTuple):
 
 
 def finish_orphaned_deliveries(run: PruneRun) -> None:
-    """Dead-letter the pending deliveries of deleted endpoints."""
+    """Finish the pending deliveries of deleted endpoints with the state `dead_lettered`."""
     pending = Delivery.objects.using(run.alias).filter(endpoint_id=OuterRef("pk"), state=PENDING)
     deleted = Endpoint.objects.using(run.alias).filter(Exists(pending), deleted_at__isnull=False)
     for endpoint_id in deleted.order_by("pk").values_list("pk", flat=True):
@@ -105,73 +109,80 @@ def prune_deliveries(run: PruneRun) -> None:
     for rows in _scan_old_deliveries(run):
         cutoffs = _load_cutoffs(run, rows)
         _delete_deliveries(
-            run, [r.pk for r in rows if r.finished_at is not None and r.finished_at <= cutoffs[r.pk]]
+            run,
+            [row.pk for row in rows if row.finished_at is not None and row.finished_at <= cutoffs[row.pk]],
         )
-        _expire_deliveries(run, [r for r in rows if r.state == PENDING and r.occurred_at <= cutoffs[r.pk]])
+        _expire_deliveries(
+            run, [row for row in rows if row.state == PENDING and row.occurred_at <= cutoffs[row.pk]]
+        )
 
 
 def _load_cutoffs(run: PruneRun, rows: list[_OldDelivery]) -> dict[int, datetime]:
-    """Return the cutoff of each delivery, which is that of its event's tenant."""
+    """Map each delivery's primary key to the cutoff of its event's tenant."""
     events = Event.objects.using(run.alias).filter(pk__in={row.event_id for row in rows})
     tenants = dict(events.values_list("pk", "tenant_id"))
     return {row.pk: run.cutoff(tenants.get(row.event_id)) for row in rows}
 
 
 def expire_held_deliveries(run: PruneRun) -> None:
-    """Expire deliveries that a pause or suspension has held past their retention period.
+    """Expire deliveries that have passed their retention period during a pause or a tenant's suspension.
 
-    At other endpoints, the lease step expires such deliveries when they become due.
+    At all other endpoints, workers expire such deliveries when they become due.
     """
     held = EndpointState.objects.using(run.alias).filter(held_from__isnull=False)
     for endpoint_id, tenant_id in held.order_by("pk").values_list("pk", "endpoint__tenant_id"):
         # A tenant's endpoint has only that tenant's events, so other tenants' cutoffs are irrelevant.
-        after, latest_cutoff = 0, run.latest_cutoff if tenant_id is None else run.cutoff(tenant_id)
+        after_event_pk, latest_cutoff = 0, run.latest_cutoff if tenant_id is None else run.cutoff(tenant_id)
         while run.should_continue():
-            # Scan all pending rows. A recovered delivery can have a new primary key but an old event.
+            # Scan all of the endpoint's pending deliveries. The scan in `prune_deliveries()` can miss a
+            # delivery that a recovery created, because it has a recent primary key but an old event.
             old = Delivery.objects.using(run.alias).filter(
-                endpoint_id=endpoint_id, state=PENDING, event_id__gt=after, occurred_at__lte=latest_cutoff
+                endpoint_id=endpoint_id,
+                state=PENDING,
+                event_id__gt=after_event_pk,
+                occurred_at__lte=latest_cutoff,
             )
             found = old.order_by("event_id").values_list(*_OldDelivery._fields)
             rows = [_OldDelivery(*row) for row in found[: run.batch]]
             if not rows:
                 break
-            after, cutoffs = rows[-1].event_id, _load_cutoffs(run, rows)
+            after_event_pk, cutoffs = rows[-1].event_id, _load_cutoffs(run, rows)
             _expire_deliveries(run, [row for row in rows if row.occurred_at <= cutoffs[row.pk]])
 
 
 def _scan_old_deliveries(run: PruneRun) -> Iterator[list[_OldDelivery]]:
-    """Yield batches of deliveries in primary key order, until one is newer than every cutoff.
+    """Yield batches of deliveries in primary key order, until a batch reaches past every cutoff.
 
     An interrupted scan resumes in the next run. Otherwise rows with a long retention period could use up the
     time of every run.
     """
     checkpoint = PipelineLock.objects.using(run.alias).get_or_create(name=CHECKPOINT_LOCK)[0]
-    start = last = checkpoint.value
+    resumed_at_pk = last_pk = checkpoint.value
     while run.should_continue():
-        rows = Delivery.objects.using(run.alias).filter(pk__gt=last).order_by("pk")
+        rows = Delivery.objects.using(run.alias).filter(pk__gt=last_pk).order_by("pk")
         chunk = [_OldDelivery(*row) for row in rows.values_list(*_OldDelivery._fields)[: run.batch]]
         if chunk:
             yield chunk
-            last = chunk[-1].pk
+            last_pk = chunk[-1].pk
         if len(chunk) < run.batch or chunk[-1].created_at > run.latest_cutoff:
-            if not start:
-                last = 0
+            if not resumed_at_pk:
+                last_pk = 0
                 break
-            start = last = 0  # Wrap around to the rows before the point where this scan resumed.
-    PipelineLock.objects.using(run.alias).filter(name=CHECKPOINT_LOCK).update(value=last)
+            resumed_at_pk = last_pk = 0  # Wrap around to the rows before the point where this scan resumed.
+    PipelineLock.objects.using(run.alias).filter(name=CHECKPOINT_LOCK).update(value=last_pk)
 
 
-def _delete_deliveries(run: PruneRun, keys: list[int]) -> None:
-    if not keys:
+def _delete_deliveries(run: PruneRun, delivery_ids: list[int]) -> None:
+    if not delivery_ids:
         return
     with transaction.atomic(using=run.alias):
         # A finished delivery can be leased for a manual resend.
-        rows = Delivery.objects.using(run.alias).filter(build_unleased_filter(run.now), pk__in=keys)
+        rows = Delivery.objects.using(run.alias).filter(build_unleased_filter(run.now), pk__in=delivery_ids)
         rows = rows.exclude(state=PENDING)
-        locked = list(rows.select_for_update(skip_locked=True).values_list("pk", flat=True))
-        attempts = Attempt.objects.using(run.alias).filter(delivery_id__in=locked)
+        locked_ids = list(rows.select_for_update(skip_locked=True).values_list("pk", flat=True))
+        attempts = Attempt.objects.using(run.alias).filter(delivery_id__in=locked_ids)
         run.counts["attempts"] += attempts.delete()[0]
-        run.counts["deliveries"] += Delivery.objects.using(run.alias).filter(pk__in=locked).delete()[0]
+        run.counts["deliveries"] += Delivery.objects.using(run.alias).filter(pk__in=locked_ids).delete()[0]
 
 
 def _expire_deliveries(run: PruneRun, rows: list[_OldDelivery]) -> None:
@@ -191,37 +202,40 @@ def prune_test_attempts(run: PruneRun) -> None:
 
     An attempt's primary key starts with its timestamp, so the scan can stop at the cutoff.
     """
-    last, bound = UUID(int=0), UUID(int=int(run.latest_cutoff.timestamp() * 1000) << 80)
+    # The top 48 of the key's 128 bits are the Unix time in milliseconds.
+    last_pk, cutoff_pk = UUID(int=0), UUID(int=int(run.latest_cutoff.timestamp() * 1000) << 80)
     while run.should_continue():
-        rows = Attempt.objects.using(run.alias).filter(delivery__isnull=True, pk__gt=last, pk__lt=bound)
+        rows = Attempt.objects.using(run.alias).filter(
+            delivery__isnull=True, pk__gt=last_pk, pk__lt=cutoff_pk
+        )
         columns = rows.order_by("pk").values_list("pk", "created_at", "endpoint__tenant_id")
         chunk = list(columns[: run.batch])
         if not chunk:
             return
-        last, _, _ = chunk[-1]
+        last_pk, _, _ = chunk[-1]
         keys = [pk for pk, created_at, tenant_id in chunk if created_at <= run.cutoff(tenant_id)]
         run.counts["attempts"] += Attempt.objects.using(run.alias).filter(pk__in=keys).delete()[0]
 
 
 def prune_endpoints(run: PruneRun) -> None:
     """Remove soft-deleted endpoints that have no deliveries or attempts left."""
-    of_endpoint, last = {"endpoint_id": OuterRef("pk")}, 0
+    of_endpoint, last_pk = {"endpoint_id": OuterRef("pk")}, 0
     while run.should_continue():
         with transaction.atomic(using=run.alias):
             rows = Endpoint.objects.using(run.alias).filter(
                 ~Exists(Delivery.objects.using(run.alias).filter(**of_endpoint)),
                 ~Exists(Attempt.objects.using(run.alias).filter(**of_endpoint)),
                 deleted_at__lte=run.now - DELETION_GRACE_PERIOD,
-                pk__gt=last,
+                pk__gt=last_pk,
             )
             locked = rows.select_for_update(skip_locked=True).order_by("pk")
-            keys = list(locked.values_list("pk", flat=True)[: run.batch])
-            Statistic.objects.using(run.alias).filter(endpoint_id__in=keys).delete()
-            Endpoint.objects.using(run.alias).filter(pk__in=keys).delete()
-            run.counts["endpoints"] += len(keys)
-        if len(keys) < run.batch:
+            endpoint_ids = list(locked.values_list("pk", flat=True)[: run.batch])
+            Statistic.objects.using(run.alias).filter(endpoint_id__in=endpoint_ids).delete()
+            Endpoint.objects.using(run.alias).filter(pk__in=endpoint_ids).delete()
+            run.counts["endpoints"] += len(endpoint_ids)
+        if len(endpoint_ids) < run.batch:
             return
-        last = keys[-1]
+        last_pk = endpoint_ids[-1]
 
 
 class _OldEvent(NamedTuple):
@@ -244,14 +258,15 @@ def prune_events(run: PruneRun) -> None:
 
 
 def _iterate_tenants(run: PruneRun) -> Iterator[str | None]:
-    """Yield None and then the ID of each tenant that has events, using one index lookup per tenant.
+    """Yield None, for events without a tenant, and then the ID of each tenant that has events.
 
-    The scan starts at a random tenant, so that interrupted runs do not always miss the same ones.
+    Each tenant takes one index lookup. The scan starts at a random tenant, so that interrupted runs do not
+    always miss the same tenants.
     """
     yield None
     events = Event.objects.using(run.alias).filter(tenant_id__isnull=False).order_by("tenant_id")
-    pivot = _pick_random_tenant(run)
-    for part in (events.filter(tenant_id__gte=pivot), events.filter(tenant_id__lt=pivot)):
+    first_tenant_id = _pick_random_tenant(run)
+    for part in (events.filter(tenant_id__gte=first_tenant_id), events.filter(tenant_id__lt=first_tenant_id)):
         tenant_id = part.values_list("tenant_id", flat=True).first()
         while tenant_id is not None:
             yield tenant_id
@@ -294,7 +309,8 @@ def _build_deliveries_subquery(run: PruneRun) -> QuerySet[Delivery]:
 def _delete_outbox_entries(run: PruneRun, rows: list[_OldEvent]) -> list[int]:
     """Delete these events' dispatched outbox entries, and return the IDs of events with no entry left.
 
-    The entry is deleted first so that, after an interruption, the next run can still find the event.
+    An entry is deleted before its event. If the run is interrupted in between, the next run still finds the
+    event. In the opposite order, nothing would refer to the remaining entry.
     """
     by_alias: dict[str, dict[int, int]] = {}
     for row in rows:
@@ -309,12 +325,12 @@ def _delete_outbox_entries(run: PruneRun, rows: list[_OldEvent]) -> list[int]:
     return event_ids
 
 
-def _delete_events(run: PruneRun, keys: list[int]) -> None:
-    """Delete events without deliveries. For the others, clear the payload, responses and digests."""
-    if not keys:
+def _delete_events(run: PruneRun, event_pks: list[int]) -> None:
+    """Delete the events that have no deliveries. Clear the payloads, responses and digests of the rest."""
+    if not event_pks:
         return
     with transaction.atomic(using=run.alias):
-        rows = Event.objects.using(run.alias).filter(pk__in=keys)
+        rows = Event.objects.using(run.alias).filter(pk__in=event_pks)
         # A digest and its salt could be used to confirm a guess of the payload.
         public_ids = list(rows.values_list("public_id", flat=True))
         Evidence.objects.using(run.alias).filter(event_id__in=public_ids).update(salt=None)

@@ -14,8 +14,9 @@ from ...pipeline.totals import update_totals
 from .prune_rows import PruneRun
 
 MINUTE = timedelta(minutes=1)
+# Statistics keep their per-minute rows for at least this long.
 MINUTE_RESOLUTION_PERIOD = timedelta(hours=1)
-# The lock row that stores the Unix time up to which minutes have been merged.
+# The name of the `PipelineLock` row whose `value` is the Unix time up to which minutes have been merged.
 MERGE_LOCK = "statistics"
 
 _COLUMNS = f"event_type, outcome, error, http_status, latency, count, {', '.join(Statistic.STATE_COLUMNS)}"
@@ -24,7 +25,10 @@ SELECT endpoint_id, %s, {_COLUMNS} FROM webhooks_app_statistic WHERE at = %s {AD
 
 
 def add_to_totals(run: PruneRun) -> None:
-    """Update the totals before statistics are merged or deleted, in case the periodic sweep is behind."""
+    """Update the running totals before statistics are merged or deleted.
+
+    The periodic sweep normally updates the totals, but it may be behind.
+    """
     while run.should_continue() and update_totals(run.alias):
         pass
 
@@ -32,12 +36,12 @@ def add_to_totals(run: PruneRun) -> None:
 def merge_minutes(run: PruneRun) -> None:
     """Merge each minute that is old enough into the row for the start of its hour."""
     rows, locks = Statistic.objects.using(run.alias), PipelineLock.objects.using(run.alias)
-    last = _truncate_to_hour(run.now - MINUTE_RESOLUTION_PERIOD)
+    merge_before = _truncate_to_hour(run.now - MINUTE_RESOLUTION_PERIOD)
     locks.get_or_create(name=MERGE_LOCK)
     while run.should_continue():
-        merged = datetime.fromtimestamp(locks.get(name=MERGE_LOCK).value, UTC)
-        oldest = rows.filter(at__gte=merged).aggregate(at=Min("at"))["at"]
-        if oldest is None or oldest >= last:
+        merged_until = datetime.fromtimestamp(locks.get(name=MERGE_LOCK).value, UTC)
+        oldest = rows.filter(at__gte=merged_until).aggregate(at=Min("at"))["at"]
+        if oldest is None or oldest >= merge_before:
             return
         run_transaction(run.alias, partial(_merge_minute, minute=oldest))
 
@@ -60,18 +64,20 @@ def prune_statistics(run: PruneRun) -> None:
     """Delete statistics past the default retention period, then those of tenants with a shorter period."""
     rows, default_cutoff = Statistic.objects.using(run.alias), run.cutoff(None)
     old = rows.filter(at__lte=default_cutoff)
-    while run.should_continue() and (first := old.aggregate(at=Min("at"))["at"]) is not None:
-        run.counts["statistics"] += old.filter(at=first).delete()[0]
+    while run.should_continue() and (oldest_at := old.aggregate(at=Min("at"))["at"]) is not None:
+        run.counts["statistics"] += old.filter(at=oldest_at).delete()[0]
     if run.latest_cutoff <= default_cutoff:
         return
     ids_by_cutoff: dict[datetime, list[int]] = defaultdict(list)
     endpoints = Endpoint.objects.using(run.alias).filter(tenant_id__isnull=False).order_by("pk")
-    for key, tenant_id in endpoints.values_list("pk", "tenant_id").iterator():
-        ids_by_cutoff[run.cutoff(tenant_id)].append(key)
-    for cutoff, keys in ids_by_cutoff.items():
-        for start in range(0, len(keys) if cutoff > default_cutoff else 0, run.batch):
+    for endpoint_id, tenant_id in endpoints.values_list("pk", "tenant_id").iterator():
+        ids_by_cutoff[run.cutoff(tenant_id)].append(endpoint_id)
+    for cutoff, endpoint_ids in ids_by_cutoff.items():
+        if cutoff <= default_cutoff:  # The default period has already covered these endpoints.
+            continue
+        for start in range(0, len(endpoint_ids), run.batch):
             if run.should_continue():
-                expired = rows.filter(endpoint_id__in=keys[start : start + run.batch], at__lte=cutoff)
+                expired = rows.filter(endpoint_id__in=endpoint_ids[start : start + run.batch], at__lte=cutoff)
                 run.counts["statistics"] += expired.delete()[0]
 
 

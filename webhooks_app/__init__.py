@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from .pipeline.listeners import FannedOut, on_event
     from .portal_links import create_portal_link, revoke_portal_link
 
-_LAZY = {
+_MODULE_BY_NAME = {
     "Actor": "actions.access.actor",
     "EventRef": "events",
     "FannedOut": "pipeline.listeners",
@@ -62,6 +62,6 @@ def __getattr__(name: str) -> Any:
     """Import a public name on first use, because Django imports this module before models can be loaded."""
     if name == "endpoints":
         return import_module(".endpoints", __name__)
-    if name not in _LAZY:
+    if name not in _MODULE_BY_NAME:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    return getattr(import_module(f".{_LAZY[name]}", __name__), name)
+    return getattr(import_module(f".{_MODULE_BY_NAME[name]}", __name__), name)

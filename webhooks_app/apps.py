@@ -10,7 +10,8 @@ class WebhooksAppConfig(AppConfig):
     name = "webhooks_app"
     verbose_name = "Webhooks"
     default_auto_field = "django.db.models.BigAutoField"
-    # Test runners set DEBUG to False after the apps are loaded.
+    # The value of DEBUG in the project's settings. It is saved here because test runners set DEBUG to False
+    # after the apps are loaded.
     debug_at_startup = False
 
     def ready(self) -> None:

@@ -19,7 +19,8 @@ def beat_schedule(*, queue: str = "webhooks", bulk_queue: str | None = None) -> 
         queue: The queue that the workers consume. It must match QUEUE_NAME.
         bulk_queue: The queue for recovery jobs. It must match BULK_QUEUE_NAME, and defaults to `queue`.
 
-    A missed, late or duplicate run is harmless. Each message expires when the next one is due.
+    A missed, late or duplicate run is harmless. Each Celery message expires when the task's next run is due.
+    The `webhooks-tick` entry runs the periodic sweep, which finds work that no worker has picked up.
     """
     return {
         "webhooks-tick": _build_entry(TICK, SWEEP_INTERVAL_SECONDS, queue),
@@ -29,7 +30,12 @@ def beat_schedule(*, queue: str = "webhooks", bulk_queue: str | None = None) -> 
     }
 
 
-def _build_entry(task: str, seconds: float, queue: str) -> dict[str, Any]:
+def _build_entry(task: str, interval_seconds: float, queue: str) -> dict[str, Any]:
     # Celery's scheduler reads `expires`. django-celery-beat reads only `expire_seconds`.
-    options = {"queue": queue, "expires": seconds, "expire_seconds": int(seconds), "ignore_result": True}
-    return {"task": task, "schedule": seconds, "options": options}
+    options = {
+        "queue": queue,
+        "expires": interval_seconds,
+        "expire_seconds": int(interval_seconds),
+        "ignore_result": True,
+    }
+    return {"task": task, "schedule": interval_seconds, "options": options}

@@ -1,7 +1,10 @@
 """Create and manage endpoints from Python, with the validation and audit log of the REST API.
 
-The functions act with every permission, unless you pass an `actor`. They raise subclasses of
-`webhooks_app.exceptions.ActionError`, which leave the caller's transaction usable.
+An endpoint is a URL that is registered to receive events. The REST API and the admin call it a webhook.
+
+The functions act with every permission, unless you pass an `actor` that has a narrower scope or fewer
+permissions. They raise subclasses of `webhooks_app.exceptions.ActionError`. Your transaction remains usable
+after such an exception.
 """
 
 import logging
@@ -139,12 +142,13 @@ def create_endpoint(
         url: The URL that receives the events. Its host name is resolved and validated.
         event_types: Event types or patterns, such as `["order.*"]`. `["*"]` subscribes to all types.
         tenant: The tenant whose events the endpoint receives, given as in `emit()`. If you omit both
-            `tenant` and `partner`, the endpoint receives the events of **every** tenant. None is rejected.
+            `tenant` and `partner`, the endpoint receives the events of **every** tenant. Passing None
+            raises InvalidRequest.
         partner: Instead of `tenant`, the partner whose tenants' events the endpoint receives.
 
     Raises:
         InvalidRequest: An argument is invalid. `errors` lists each problem.
-        LimitReached: The owner already has MAX_ENDPOINTS endpoints.
+        LimitReached: The tenant, partner or platform already has MAX_ENDPOINTS endpoints.
     """
     _check_keywords("create_endpoint", options, CreateOptions.__optional_keys__)
     with use_argument_names():
@@ -167,7 +171,8 @@ def aws_trust_policy(
 ) -> TrustPolicy:
     """Return the trust policy, with the external ID, that the IAM roles of a tenant or partner must have.
 
-    The owner is given as in `create_endpoint()`. All fields are None unless AWS_PRINCIPAL_ARN is set.
+    Pass `tenant` or `partner` as in `create_endpoint()`. All fields of the result are None unless
+    AWS_PRINCIPAL_ARN is set.
     """
     with use_argument_names():
         return get_trust_policy(actor, owner_id("tenant", tenant), owner_id("partner", partner))
@@ -207,8 +212,8 @@ def list(
 ) -> QuerySet[Endpoint]:
     """Return the endpoints that are not deleted, oldest first.
 
-    A filter that is None raises InvalidRequest, so that a user without a tenant is never shown
-    the endpoints of all tenants. Omit the argument to list all endpoints.
+    Passing None as a filter raises InvalidRequest, so that a user without a tenant is never shown the
+    endpoints of all tenants. To list all endpoints, omit the argument.
     """
     require(actor, WEBHOOKS_READ)
     errors, filters = fields.ErrorCollector(), {}
@@ -242,17 +247,17 @@ def update(endpoint: EndpointRef, *, actor: Actor = PYTHON, **changes: Unpack[Up
 
 
 def delete(endpoint: EndpointRef, *, actor: Actor = PYTHON) -> None:
-    """Delete an endpoint, destroy its secrets and dead-letter its pending deliveries."""
+    """Delete an endpoint and destroy its secrets. Its pending deliveries finish as `dead_lettered`."""
     lifecycle.delete_endpoint(actor, get(endpoint, actor=actor))
 
 
 def pause(endpoint: EndpointRef, *, actor: Actor = PYTHON) -> Endpoint:
-    """Hold the endpoint's deliveries until `resume()` is called. New events are still queued."""
+    """Stop sending to the endpoint until `resume()` is called. New events are still queued."""
     return get(lifecycle.pause(actor, get(endpoint, actor=actor)), actor=actor)
 
 
 def resume(endpoint: EndpointRef, *, actor: Actor = PYTHON) -> Endpoint:
-    """Release the endpoint's held deliveries and close its circuit breaker."""
+    """Send to a paused endpoint again, and close its circuit breaker."""
     return get(lifecycle.resume(actor, get(endpoint, actor=actor)), actor=actor)
 
 
@@ -266,11 +271,11 @@ def rotate(
     keep_secret: bool = False,
     actor: Actor = PYTHON,
 ) -> EndpointWithSecret:
-    """Replace the signing secret and return the endpoint with the new one.
+    """Replace the signing secret and return the endpoint with the new secret.
 
     Args:
         overlap_hours: How long requests are also signed with the previous secret, from 0 to 168.
-        secret: Your own secret or `whsk_...` private key. By default, one is generated.
+        secret: Your own secret or `whsk_...` private key. By default, a secret is generated.
         signing: The signature schemes to use from now on. By default, they do not change.
         keep_secret: Change only the schemes. The returned secret is then empty.
     """
@@ -328,9 +333,11 @@ def replay(
         event_ids: Up to 100 event IDs.
         since: Instead of IDs, the start of a period that contains up to 1,000 events.
         until: The exclusive end of the period.
-        status: Restricts the period to events whose delivery has this status.
-        to: Another endpoint that receives the events.
-        webhook_id: Whether the events keep their `webhook-id`. By default, the policy decides.
+        status: Replay only the events of the period whose delivery has this status. `dead` means that the
+            delivery finished without success or was canceled. `failed` means that it is still being retried.
+        to: Send the events to this endpoint instead of `endpoint`.
+        webhook_id: Whether the events keep their `webhook-id` header or get a new one. By default, the
+            endpoint's policy decides.
     """
     return replay_events(
         actor,
@@ -347,7 +354,7 @@ def replay(
 def recover(
     endpoint: EndpointRef, since: datetime, *, until: datetime | None = None, actor: Actor = PYTHON
 ) -> Job:
-    """Start a background job that queues the events of a period that the endpoint has not received."""
+    """Start a background job that queues the events which the endpoint missed from `since` to `until`."""
     return recovery.recover(actor, get(endpoint, actor=actor), since=since, until=until)
 
 
@@ -370,7 +377,7 @@ def _check_keywords(function: str, keywords: Collection[str], allowed: frozenset
 
 
 def _build_action_fields(actor: Actor, options: Mapping[str, Any]) -> dict[str, Any]:
-    """Convert keyword arguments to the JSON values that the actions validate."""
+    """Convert keyword arguments to the JSON values that the functions in `actions` expect."""
     values = {name: to_plain_value(value) for name, value in options.items()}
     if "event_types" in values:
         values["events"] = values.pop("event_types")

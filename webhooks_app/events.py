@@ -1,4 +1,8 @@
-"""Public functions that record events in the outbox."""
+"""Public functions that record events in the outbox.
+
+The outbox is a table that is written in the caller's transaction. After the commit, workers read the events
+from that table and send them. A draft is an event that has been validated but not yet written.
+"""
 
 from collections.abc import Collection, Iterable, Mapping
 from contextlib import nullcontext
@@ -54,14 +58,17 @@ def emit(
         identity: A user or account within the tenant. Endpoints can filter by it.
         owner: An object, such as an order, whose events are numbered consecutively. Pass `(kind, id)` or a
             saved model instance. Its sequence counter stays locked until the transaction ends.
-        subject: What the event is about, in at most 256 characters. Events without an owner are numbered and
-            ordered by their subject. The worker assigns those numbers, so the returned `sequence` is None.
-        event_id: Your own ID, with 1 to 64 characters of `A-Z a-z 0-9 _ -`. Using it again in the same tenant
-            and environment returns the existing event.
-        occurred_at: An aware datetime within the retention period and at most 1 hour ahead. Defaults to now.
+        subject: What the event is about, in at most 256 characters. If you pass no `owner`, events with the
+            same subject are numbered and ordered together. A worker assigns those numbers later, so the
+            returned `sequence` is None.
+        event_id: Your own ID, with 1 to 64 characters of `A-Z a-z 0-9 _ -`. If the ID has already been used
+            in the same tenant and environment, the existing event is returned.
+        occurred_at: An aware datetime within the retention period and at most 1 hour in the future. Defaults
+            to now.
         expires_at: An aware datetime after which no delivery attempt starts.
         environment: `live` or `test`.
-        channels: Up to 10 labels. An endpoint with channels receives the event only if one of them matches.
+        channels: Up to 10 labels. An endpoint that has channels receives the event only if it subscribes to
+            at least one of these labels.
         using: The alias of the outbox database. Defaults to `WEBHOOKS["DATABASE"]`.
 
     Raises:
@@ -91,12 +98,13 @@ _EMIT_ARGUMENTS = signature(emit).parameters.keys() - {"using"}
 def emit_many(events: Iterable[Mapping[str, Any]], *, using: str | None = None) -> list[EventRef]:
     """Record several events. Each item is a dictionary of keyword arguments for `emit()`.
 
-    Sequence owners are locked in sorted order, so two batches cannot deadlock. Separate `emit()` calls can
-    deadlock if two transactions use the same owners in opposite order.
+    The sequence counters of the events' `owner` values are locked in sorted order, so two batches cannot
+    deadlock. Separate `emit()` calls can deadlock if two transactions use the same owners in opposite order.
 
     Raises:
         OutboxError: The call is outside `transaction.atomic()` and `REQUIRE_ATOMIC` is enabled.
-        InvalidEvent: An item is invalid. The path starts with its index, such as `/3/data/price`.
+        InvalidEvent: An item is invalid. The error's path starts with the item's index, as in
+            `/3/data/price`.
     """
     drafts = prepare_many(events, using)
     return record_drafts(drafts, using) if drafts else []
@@ -152,11 +160,13 @@ def prepare(values: Mapping[str, Any], using: str | None) -> Draft:
 
 def prepare_many(events: Iterable[Mapping[str, Any]], using: str | None) -> list[Draft]:
     """Validate the items of `emit_many()`, except for their `data`, and return them as drafts."""
-    days, now = _build_retention_lookup(using), timezone.now()
-    return [_build_item_draft(index, item, days, now) for index, item in enumerate(events)]
+    get_retention_days, now = _build_retention_lookup(using), timezone.now()
+    return [_build_item_draft(index, item, get_retention_days, now) for index, item in enumerate(events)]
 
 
-def _build_item_draft(index: int, item: Mapping[str, Any], days: RetentionLookup, now: datetime) -> Draft:
+def _build_item_draft(
+    index: int, item: Mapping[str, Any], get_retention_days: RetentionLookup, now: datetime
+) -> Draft:
     if not isinstance(item, Mapping) or not {"type", "data"} <= item.keys():
         raise InvalidEvent(f"/{index}", 'must be a dict with at least "type" and "data"')
     for key in item.keys() - _EMIT_ARGUMENTS:
@@ -164,13 +174,14 @@ def _build_item_draft(index: int, item: Mapping[str, Any], days: RetentionLookup
             f"/{index}/{key}",
             f"is not an argument; the valid arguments are {', '.join(sorted(_EMIT_ARGUMENTS))}",
         )
-    return _validate_draft(build_draft(item, days, now, path=f"/{index}"))
+    return _validate_draft(build_draft(item, get_retention_days, now, path=f"/{index}"))
 
 
 def _build_retention_lookup(using: str | None) -> RetentionLookup:
     """Return a cached function that gives a tenant's retention in days.
 
-    If a separate delivery database is down, the function returns the default, so that `emit()` still works.
+    Retention periods are stored in WEBHOOKS["DATABASE"]. If that database is down and the outbox is in
+    another database, the function returns RETENTION_DAYS, so that `emit()` still works.
     """
     settings = current()
 
@@ -186,14 +197,14 @@ def _build_retention_lookup(using: str | None) -> RetentionLookup:
     return get_days
 
 
-def _validate_draft(event: Draft) -> Draft:
-    prefix = f"{event.path}/" if event.path else ""
-    if event.expires_at and event.expires_at > _MAX_DATETIME:
+def _validate_draft(draft: Draft) -> Draft:
+    prefix = f"{draft.path}/" if draft.path else ""
+    if draft.expires_at and draft.expires_at > _MAX_DATETIME:
         raise InvalidEvent(f"{prefix}expires_at", "must not be after the year 9999 in UTC")
-    if event.tenant_id is None and current().REQUIRE_TENANT:
+    if draft.tenant_id is None and current().REQUIRE_TENANT:
         message = "is required, because REQUIRE_TENANT is enabled"
         raise InvalidEvent(f"{prefix}tenant", message)
-    return event
+    return draft
 
 
 def _get_outbox_alias(using: str | None) -> str:
@@ -214,9 +225,12 @@ def record_drafts(drafts: list[Draft], using: str | None) -> list[EventRef]:
             f"emit() must be called inside transaction.atomic({argument}), so that the event is committed "
             "with your changes. In async code, use aemit() or run the atomic block with sync_to_async()."
         )
-    traced = tracing.trace_emit(drafts) if settings.TRACING else nullcontext(drafts)
+    tracing_context = tracing.trace_emit(drafts) if settings.TRACING else nullcontext(drafts)
     try:
-        with nullcontext() if is_atomic else transaction.atomic(using=alias), traced as traced_drafts:
+        with (
+            nullcontext() if is_atomic else transaction.atomic(using=alias),
+            tracing_context as traced_drafts,
+        ):
             refs = append_to_outbox(alias, traced_drafts, settings)
             publisher.wake_on_commit(alias)
             return refs

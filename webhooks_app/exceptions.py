@@ -93,13 +93,13 @@ class InvalidEvent(EmitError, ValueError):
 
 
 class EventTooLarge(InvalidEvent):
-    """The envelope is larger than MAX_BODY_BYTES."""
+    """The event's JSON body, including the envelope around its data, is larger than MAX_BODY_BYTES."""
 
     code = "payload_too_large"
 
 
 class ActionError(WebhooksError):
-    """An action was rejected, and nothing was changed.
+    """An operation, such as creating an endpoint, was rejected. Nothing was changed.
 
     Args:
         message: A description of the problem.
@@ -167,7 +167,7 @@ class Conflict(ActionError):
 
 
 class LimitReached(ActionError):
-    """The owner has reached the maximum number of endpoints."""
+    """The tenant, partner or platform has reached the maximum number of endpoints."""
 
     code = "webhook_limit_reached"
 
@@ -176,7 +176,8 @@ class TooManyRequests(ActionError):
     """Too many slow operations are in progress. The request can be retried later.
 
     Args:
-        limit: `waiting` for the caller's time budget, or `process` for the web process's concurrency limit.
+        limit: The limit that was reached. `waiting` means that the caller has used up the time that it may
+            spend on slow operations. `process` means that the web process is running too many of them.
         retry_after: The number of seconds to wait before retrying.
     """
 

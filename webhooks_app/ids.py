@@ -15,7 +15,7 @@ def _generate_ulid(millis: int) -> int:
     return millis << _RANDOM_BITS | int.from_bytes(os.urandom(_RANDOM_BITS // 8))
 
 
-class _Sequence:
+class _UlidSequence:
     """ULIDs that increase within this process, even within one millisecond or when the clock steps back."""
 
     def __init__(self) -> None:
@@ -29,13 +29,13 @@ class _Sequence:
             return self._last
 
 
-_sequence = _Sequence()
+_sequence = _UlidSequence()
 
 
 def _reset_sequence() -> None:
     """Reset the sequence in a forked child, which would otherwise repeat its parent's IDs."""
     global _sequence
-    _sequence = _Sequence()
+    _sequence = _UlidSequence()
 
 
 os.register_at_fork(after_in_child=_reset_sequence)
@@ -54,7 +54,8 @@ def new_id(prefix: str) -> str:
 def new_token() -> uuid.UUID:
     """Return a lease token with a 48-bit timestamp and 80 random bits.
 
-    Tokens are deliberately not sequential. An attempt's ID is the token plus the delivery's primary key, so
-    consecutive tokens could give two attempts the same ID.
+    A lease is a worker's claim on deliveries. Its token is deliberately not sequential. An attempt's ID is
+    the sum of the token and the delivery's primary key, so consecutive tokens could give two attempts the
+    same ID.
     """
     return uuid.UUID(int=_generate_ulid(time.time_ns() // 1_000_000))

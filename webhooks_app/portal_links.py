@@ -21,7 +21,7 @@ from .routing import reverse_url
 
 __all__ = ["PortalLink", "create_portal_link", "revoke_portal_link"]
 
-_VIEW = "webhooks_portal:enter"
+_ENTRY_URL_NAME = "webhooks_portal:enter"
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,14 +48,16 @@ def create_portal_link(
     Args:
         permissions: The default is read-only. Pass `["webhooks:manage"]` to allow changes.
         expires_in: Seconds until the link and its session expire, from 60 to 3600.
-        request: Supplies the scheme and host if SITE_URL is not set. Without either, the URL is a path.
+        request: Supplies the scheme and host if SITE_URL is not set. Without `request` and SITE_URL, the
+            link's URL is only a path.
 
     Raises:
         ConfigurationError: The portal is not in the URLconf.
-        InvalidRequest: An argument is invalid, `tenant` or `partner` is None, or both are omitted.
+        InvalidRequest: An argument is invalid. This includes passing None for `tenant` or `partner`, and
+            passing neither argument.
     """
     try:
-        reverse_url(_VIEW, ["token"], request=request)
+        reverse_url(_ENTRY_URL_NAME, ["token"], request=request)
     except NoReverseMatch:
         raise ConfigurationError(
             "The portal is not in the URLconf. "
@@ -73,7 +75,7 @@ def create_portal_link(
             permissions=to_plain_value(permissions),
             expires_in=expires_in,
         )
-    url = urljoin(site, reverse_url(_VIEW, [link.token], request=request))
+    url = urljoin(site, reverse_url(_ENTRY_URL_NAME, [link.token], request=request))
     return PortalLink(link.row.public_id, url, cast(datetime, link.row.expires_at))
 
 

@@ -14,21 +14,22 @@ def reverse_url(name: str, args: Sequence[Any] = (), *, request: HttpRequest | N
 
     Django's ``reverse()`` only finds an application namespace at the top level of the URLconf. This function
     also finds it inside the project's own namespaces. If the project includes the same URLs more than once,
-    the instance closest to ``request`` is used.
+    the instance that shares the most namespaces with ``request`` is used.
 
     Raise NoReverseMatch if the project does not include the URL.
     """
     app_name, _, url_name = name.rpartition(":")
     match = getattr(request, "resolver_match", None)
-    current = match.namespaces if match else ()
+    request_namespaces = match.namespaces if match else ()
 
-    def preference(namespaces: tuple[str, ...]) -> tuple[int, int, bool]:
-        shared = takewhile(lambda pair: pair[0] == pair[1], zip(namespaces, current, strict=False))
+    def rank_instance(namespaces: tuple[str, ...]) -> tuple[int, int, bool]:
+        """Prefer the most namespaces shared with the request, then the least nesting, then the default."""
+        shared = takewhile(lambda pair: pair[0] == pair[1], zip(namespaces, request_namespaces, strict=False))
         return len(list(shared)), -len(namespaces), namespaces[-1] == app_name
 
     instances = _find_instances(get_resolver(get_urlconf()), app_name)
     if instances:
-        name = ":".join((*max(instances, key=preference), url_name))
+        name = ":".join((*max(instances, key=rank_instance), url_name))
     return reverse(name, args=args)
 
 

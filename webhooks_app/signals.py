@@ -1,4 +1,4 @@
-"""Public signals. They are sent after the transaction commits, and exceptions in receivers are logged."""
+"""Public signals. Each is sent after the transaction commits. An exception in a signal handler is logged."""
 
 from django.dispatch import Signal
 
@@ -32,10 +32,12 @@ endpoint_disabled = Signal()
 # Arguments: endpoint_id, reason ("delivered" or "breaker_closed").
 endpoint_recovered = Signal()
 
-# An endpoint redirects, or has been failing for a long time but is not disabled yet. The sender is Endpoint.
+# An endpoint's receiver responded with a redirect, or the endpoint has been failing for a long time but is
+# not disabled yet. The sender is Endpoint.
 # Arguments: endpoint_id, reason ("failing" or "redirect").
 endpoint_warned = Signal()
 
-# An outbox entry was quarantined after three failed fan-outs and needs attention. The sender is OutboxEntry.
+# An outbox entry was quarantined because creating its deliveries (fan-out) failed three times. Workers skip
+# the entry until an operator retries it. The sender is OutboxEntry.
 # Arguments: event_id, outbox_alias.
 entry_set_aside = Signal()

@@ -1,5 +1,8 @@
 """Look up a tenant's partner, suspension and retention period, in the models or through the TENANCY class.
 
+A tenant is one of the project's customers, and a partner is a reseller that manages several tenants. The
+instance of the class that the TENANCY setting names is called the backend.
+
 A TENANCY class must implement these methods:
 
     partner_of(tenant_id) -> str | None
@@ -32,7 +35,8 @@ from .models import Endpoint, Partner, Tenant
 logger = logging.getLogger("webhooks_app.pipeline")
 
 _BACKEND_ERROR_NOTE = 'Raised by the class in WEBHOOKS["TENANCY"].'
-# Stands in for a retention period that cannot be looked up, so that nothing expires or is deleted.
+# The retention period that is used when a tenant's period cannot be looked up. It is so long that none of the
+# tenant's data expires or is deleted.
 UNKNOWN_RETENTION_DAYS = 15_000
 
 
@@ -52,13 +56,13 @@ def _create_backend(path: str | None) -> Any:
         raise
 
 
-def _call_backend(instance: Any, method: str, *args: str | None) -> Any:
+def _call_backend(backend: Any, method: str, *args: str | None) -> Any:
     """Call a method of the TENANCY class.
 
-    An exception keeps its type and is marked for `is_tenancy_backend_error()`.
+    If the method raises an exception, a note is added so that `is_tenancy_backend_error()` recognizes it.
     """
     try:
-        return getattr(instance, method)(*args)
+        return getattr(backend, method)(*args)
     except Exception as error:
         if not is_tenancy_backend_error(error):
             error.add_note(_BACKEND_ERROR_NOTE)
@@ -76,7 +80,11 @@ def ask_backend_for_partner(backend: Any, tenant_id: str) -> str | None:
 
 
 def is_suspended(tenant_id: str | None, partner_id: str | None) -> bool:
-    """Return whether the TENANCY class suspends this owner. The lease query checks the models separately."""
+    """Return whether the TENANCY class reports the tenant or partner as suspended.
+
+    This does not check the Tenant and Partner models. Workers check those in the query that claims
+    deliveries.
+    """
     backend = get_tenancy_backend()
     return (
         backend is not None
@@ -105,9 +113,10 @@ def check_not_suspended(alias: str, endpoint: Endpoint) -> None:
 def has_left_partner(
     tenant_id: str | None, configuring_partner_id: str | None, stored_partner_id: str | None
 ) -> bool:
-    """Return whether the tenant has left the partner (if any) that configured its endpoint.
+    """Return whether the tenant no longer belongs to the partner that configured the tenant's endpoint.
 
-    `stored_partner_id` is the partner stored in the Tenant model. A TENANCY class takes precedence over it.
+    The result is False if no partner configured the endpoint. `stored_partner_id` is the tenant's current
+    partner according to the Tenant model. It is ignored if there is a TENANCY class.
     """
     if tenant_id is None or configuring_partner_id is None:
         return False
@@ -144,8 +153,12 @@ def load_tenant_ids(alias: str, partner_id: str) -> Iterable[str | None]:
     if backend is None:
         return Tenant.objects.using(alias).filter(partner_id=partner_id).values_list("pk", flat=True)
     endpoints = Endpoint.objects.using(alias).filter(tenant_id__isnull=False, deleted_at__isnull=True)
-    ids = endpoints.order_by("tenant_id").values_list("tenant_id", flat=True).distinct()
-    return [tenant_id for tenant_id in ids if ask_backend_for_partner(backend, str(tenant_id)) == partner_id]
+    tenant_ids = endpoints.order_by("tenant_id").values_list("tenant_id", flat=True).distinct()
+    return [
+        tenant_id
+        for tenant_id in tenant_ids
+        if ask_backend_for_partner(backend, str(tenant_id)) == partner_id
+    ]
 
 
 def load_tenant_names(tenant_ids: Collection[str]) -> Mapping[str, str]:
@@ -172,7 +185,8 @@ def find_tenants(alias: str, text: str, limit: int) -> list[str]:
 
 
 RetentionLookup = Callable[[str | None], int]
-# The shortest possible retention period. Newer events need no lookup of their tenant's period.
+# The shortest possible retention period. An event that is newer than this cannot be past retention, so its
+# tenant's period does not have to be looked up.
 MIN_RETENTION = timedelta(days=1)
 
 
@@ -180,21 +194,24 @@ MIN_RETENTION = timedelta(days=1)
 class Retention:
     """The retention periods of all tenants.
 
-    `days` returns the period for a tenant ID, which can be None. `shortest` is a lower bound on all periods.
+    Attributes:
+        days: A function that returns the period in days for a tenant ID. It also accepts None, for no tenant.
+        shortest: A number of days that no tenant's period is shorter than. It is 0 with a TENANCY class.
     """
 
     days: RetentionLookup
     shortest: int
 
     def cutoff(self, now: datetime, *tenant_ids: str | None) -> datetime:
-        """Return the cutoff for the shortest retention period among these tenants."""
+        """Return the time before which data has expired, using the shortest period among these tenants."""
         return now - timedelta(days=min(map(self.days, tenant_ids)))
 
 
 def load_retention(alias: str, *, keep_on_error: bool = False) -> Retention:
     """Return the retention periods of all tenants. The Tenant table is read once.
 
-    With `keep_on_error`, a tenant for which the TENANCY class raises an exception keeps all of its data.
+    If `keep_on_error` is true, an exception from the TENANCY class is logged instead of raised, and the
+    affected tenant keeps all of its data.
     """
     default = current().RETENTION_DAYS
     if get_tenancy_backend() is not None:
@@ -227,7 +244,7 @@ def load_retention_days(alias: str, tenant_id: str | None) -> int:
 def resolve_retention_days(tenant_id: str | None, stored_days: int | None = None) -> int:
     """Return a tenant's retention in days.
 
-    A TENANCY class takes precedence over `stored_days`.
+    `stored_days` is the value from the Tenant model. It is ignored if there is a TENANCY class.
     """
     backend, days = get_tenancy_backend(), stored_days
     if backend is not None:

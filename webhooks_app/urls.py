@@ -1,8 +1,9 @@
 """The REST API's URLs for your project: `path("webhooks/", include("webhooks_app.urls"))`.
 
-These patterns mirror `api/urls.py` and import it at the first API request. Django loads the URLconf for most
-management commands, which would otherwise import REST framework and drf-spectacular. Because the views here
-are plain functions, they also stay out of the project's own OpenAPI schema.
+These patterns repeat those of `api/urls.py`, which is imported only at the first API request. Django loads
+the URLconf for most management commands, and importing the API there would make each command import REST
+framework and drf-spectacular. Because the views here are plain functions, they also stay out of the project's
+own OpenAPI schema.
 """
 
 from collections.abc import Callable

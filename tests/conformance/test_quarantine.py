@@ -12,7 +12,7 @@ from django.urls import reverse
 from tests.conformance.consumer import Consumer
 from tests.conformance.driving import delivery
 from webhooks_app.models import Endpoint, OutboxEntry
-from webhooks_app.ops.doctor.flow import check_set_aside
+from webhooks_app.ops.doctor.flow import check_quarantine
 from webhooks_app.pipeline.fan_out import batch
 from webhooks_app.worker import inline
 
@@ -54,13 +54,13 @@ def release(client: Client, entry: OutboxEntry, run: Any) -> str:
 def test_doctor_reports_quarantined_event_and_admin_releases_it(
     entry: OutboxEntry, consumer: Consumer, admin_client: Client, django_capture_on_commit_callbacks: Any
 ):
-    (finding,) = check_set_aside()
+    (finding,) = check_quarantine()
     assert entry.event_id in finding.message
     assert entry.event_id in admin_client.get(reverse(LIST) + "?progress=set_aside").content.decode()
     assert "1 of 1" in release(admin_client, entry, django_capture_on_commit_callbacks)
     assert delivery().state == "delivered"
     assert [request.headers["webhook-id"] for request in consumer.requests] == [entry.event_id]
-    (finding,) = check_set_aside()
+    (finding,) = check_quarantine()
     assert "no events are quarantined" in finding.message
 
 

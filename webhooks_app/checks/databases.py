@@ -14,12 +14,14 @@ SUPPORTED_DATABASES = ("postgresql", "sqlite")
 
 
 def check_databases(settings: conf.Settings) -> Iterator[CheckMessage]:
-    aliases = dict.fromkeys(settings.OUTBOX_DATABASES, "OUTBOX_DATABASES") | {settings.DATABASE: "DATABASE"}
-    for alias, key in aliases.items():
+    setting_by_alias = dict.fromkeys(settings.OUTBOX_DATABASES, "OUTBOX_DATABASES") | {
+        settings.DATABASE: "DATABASE"
+    }
+    for alias, setting_name in setting_by_alias.items():
         if alias not in django_settings.DATABASES:
             yield build_message(
                 "E003",
-                f'WEBHOOKS["{key}"] refers to the database "{alias}", which is not in DATABASES.',
+                f'WEBHOOKS["{setting_name}"] refers to the database "{alias}", which is not in DATABASES.',
                 f"Known aliases: {', '.join(sorted(django_settings.DATABASES))}.",
             )
             continue
@@ -27,7 +29,7 @@ def check_databases(settings: conf.Settings) -> Iterator[CheckMessage]:
         if vendor not in SUPPORTED_DATABASES:
             yield build_message(
                 "E004",
-                f'WEBHOOKS["{key}"] refers to the {vendor} database "{alias}". '
+                f'WEBHOOKS["{setting_name}"] refers to the {vendor} database "{alias}". '
                 "Only PostgreSQL and SQLite are supported.",
                 "Add a PostgreSQL database, name it in both DATABASE and OUTBOX_DATABASES, and add "
                 '"webhooks_app.db.routers.DedicatedDatabaseRouter" to DATABASE_ROUTERS. Events are then '
@@ -46,9 +48,9 @@ def _check_sqlite_options(alias: str, database: Mapping[str, Any]) -> Iterator[C
             f'Transactions in the SQLite database "{alias}" can fail while a worker is writing.',
             'Add "transaction_mode": "IMMEDIATE" to the OPTIONS of the database.',
         )
-    in_memory = ":memory:" in str(database["NAME"]) or "mode=memory" in str(database["NAME"])
+    is_in_memory = ":memory:" in str(database["NAME"]) or "mode=memory" in str(database["NAME"])
     pragmas = "".join(str(options.get("init_command", "")).lower().split())
-    if not in_memory and "journal_mode=wal" not in pragmas:
+    if not is_in_memory and "journal_mode=wal" not in pragmas:
         yield build_message(
             "W003",
             f'The SQLite database "{alias}" has no write-ahead log, so readers and writers block each other.',
@@ -76,11 +78,17 @@ def check_tenant_schemas(settings: conf.Settings) -> Iterator[CheckMessage]:
 
 
 def _list_tenant_apps() -> list[str]:
+    """Return the apps that django-tenants installs in the schema of each tenant."""
     if not getattr(django_settings, "HAS_MULTI_TYPE_TENANTS", False):
         return list(getattr(django_settings, "TENANT_APPS", ()))
-    public = getattr(django_settings, "PUBLIC_SCHEMA_NAME", "public")
-    types = getattr(django_settings, "TENANT_TYPES", {})
-    return [app for name, options in types.items() if name != public for app in options.get("APPS", ())]
+    public_schema = getattr(django_settings, "PUBLIC_SCHEMA_NAME", "public")
+    tenant_types = getattr(django_settings, "TENANT_TYPES", {})
+    return [
+        app
+        for name, options in tenant_types.items()
+        if name != public_schema
+        for app in options.get("APPS", ())
+    ]
 
 
 CHECKS = (check_databases, check_time_zones, check_tenant_schemas)

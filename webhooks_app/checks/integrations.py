@@ -23,13 +23,13 @@ _REQUIRED_METHODS = {
 
 
 def check_dotted_paths(settings: conf.Settings) -> Iterator[CheckMessage]:
-    for key, methods in _REQUIRED_METHODS.items():
-        path = getattr(settings, key)
+    for setting_name, methods in _REQUIRED_METHODS.items():
+        path = getattr(settings, setting_name)
         if isinstance(path, str) and (error := _find_import_error(path, methods)):
             expected = "function" if "__call__" in methods else f"class with {', '.join(methods)}"
             yield build_message(
                 "E012",
-                f'WEBHOOKS["{key}"] is "{path}", which {error}.',
+                f'WEBHOOKS["{setting_name}"] is "{path}", which {error}.',
                 f"Set it to the dotted path of a {expected}.",
             )
 
@@ -63,27 +63,31 @@ def check_extensions(settings: conf.Settings) -> Iterator[CheckMessage]:
 
 
 def _check_kind(
-    key: str, name: str, kinds: Mapping[str, str], methods: Sequence[str]
+    setting_name: str, name: str, builtin_paths: Mapping[str, str], required_methods: Sequence[str]
 ) -> Iterator[CheckMessage]:
-    error = _find_import_error(kinds.get(name, name), methods)
+    """Report an entry of DESTINATIONS or TOPIC_SOURCES whose class cannot be used.
+
+    `name` is the entry: either a built-in kind, such as "kafka", or the dotted path of a class.
+    """
+    error = _find_import_error(builtin_paths.get(name, name), required_methods)
     if not error:
         return
-    if name not in kinds:
-        hint = f"Use one of {', '.join(sorted(kinds))}, or the dotted path of a class."
+    if name not in builtin_paths:
+        hint = f"Use one of {', '.join(sorted(builtin_paths))}, or the dotted path of a class."
     elif extra := EXTRA_BY_KIND.get(name):
         hint = f"It requires the [{extra}] extra. Run: {install_command(extra)}"
     else:
         hint = "A required dependency is missing or incompatible. Run: pip check"
-    yield build_message("E012", f'WEBHOOKS["{key}"] contains "{name}", which {error}.', hint)
+    yield build_message("E012", f'WEBHOOKS["{setting_name}"] contains "{name}", which {error}.', hint)
 
 
-def _find_import_error(path: str, methods: Sequence[str]) -> str:
+def _find_import_error(path: str, required_methods: Sequence[str]) -> str:
     """Return why the object at `path` cannot be used, or an empty string."""
     try:
         target = import_string(path)
     except Exception as error:  # Importing the project's module can raise any exception.
         return f"cannot be imported ({type(error).__name__})"
-    missing = [name for name in methods if not callable(getattr(target, name, None))]
+    missing = [name for name in required_methods if not callable(getattr(target, name, None))]
     return f"has no {', '.join(missing)}" if missing else ""
 
 
@@ -110,8 +114,9 @@ def check_inbound_providers(settings: conf.Settings) -> Iterator[CheckMessage]:
                 f'WEBHOOKS["INBOUND_SECRETS"]: all webhooks from {name} are rejected because {error}.',
                 "Copy the secret from the provider's settings for this webhook.",
             )
-    configured = {name.partition("/")[0] for name, error in errors.items() if not error}
-    for name in sorted(configured - get_handled_providers()):
+    # Each name has the form "provider" or "provider/tenant".
+    configured_providers = {name.partition("/")[0] for name, error in errors.items() if not error}
+    for name in sorted(configured_providers - get_handled_providers()):
         yield build_message(
             "W009",
             f"Webhooks from {name} are accepted, but no handler is registered.",

@@ -15,7 +15,7 @@ from ..core.ssrf_ranges import METADATA
 from ..net.transport import CURL, NO_EPOLL, NOT_INSTALLED, REQUESTS, get_curl_problem
 from .messages import build_message
 
-LOOPBACK = (ip_network("127.0.0.0/8"), ip_network("::1/128"))
+LOOPBACK_NETWORKS = (ip_network("127.0.0.0/8"), ip_network("::1/128"))
 
 
 def check_testing_mode(settings: conf.Settings) -> Iterator[CheckMessage]:
@@ -36,7 +36,8 @@ def check_development_settings(settings: conf.Settings) -> Iterator[CheckMessage
             'WEBHOOKS["DEV_RECEIVERS"] is True, but DEBUG is False.',
             'It allows requests to services on this machine. Write "DEV_RECEIVERS": DEBUG.',
         )
-    # The test runner disables DEBUG. The following settings then have no effect, and must not stop the tests.
+    # Test runners set DEBUG to False. The settings that are checked below then have no effect, and reporting
+    # them as errors would prevent the project's tests from running.
     if is_development():
         return
     if not settings.REQUIRE_HTTPS:
@@ -54,12 +55,12 @@ def check_development_settings(settings: conf.Settings) -> Iterator[CheckMessage
 
 
 def check_allowed_networks(settings: conf.Settings) -> Iterator[CheckMessage]:
-    metadata = {ip_network(address) for address, _ in METADATA}
+    metadata_networks = {ip_network(address) for address, _ in METADATA}
     for network in map(ip_network, settings.ALLOW_NETWORKS):
         includes_loopback = any(
-            network.version == each.version and network.overlaps(each) for each in LOOPBACK
+            network.version == each.version and network.overlaps(each) for each in LOOPBACK_NETWORKS
         )
-        if network.is_link_local or network in metadata:
+        if network.is_link_local or network in metadata_networks:
             yield build_message(
                 "E007",
                 f'WEBHOOKS["ALLOW_NETWORKS"] contains the link-local or cloud metadata network {network}.',
@@ -78,7 +79,8 @@ def check_denied_hosts(settings: conf.Settings) -> Iterator[CheckMessage]:
         try:
             parse_deny_pattern(entry)
         except ValueError as error:
-            # Projects commonly extend ALLOWED_HOSTS, where addresses and "*" are valid.
+            # Projects often copy ALLOWED_HOSTS into DENY_HOSTS. IP addresses and "*" are valid in
+            # ALLOWED_HOSTS, so such an entry causes only a warning.
             is_harmless = is_ip_address(entry) or entry in django_settings.ALLOWED_HOSTS
             yield build_message(
                 "W011" if is_harmless else "E001",
@@ -109,6 +111,8 @@ def check_ca_bundle(settings: conf.Settings) -> Iterator[CheckMessage]:
 
 def check_transport(settings: conf.Settings) -> Iterator[CheckMessage]:
     reason = "" if settings.TRANSPORT == REQUESTS else get_curl_problem()
+    # With TRANSPORT = "auto", using requests is expected when libcurl is not installed or the operating
+    # system has no epoll.
     if reason and (settings.TRANSPORT == CURL or reason not in (NOT_INSTALLED, NO_EPOLL)):
         yield build_message(
             "W007",

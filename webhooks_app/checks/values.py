@@ -39,16 +39,17 @@ def check_retired_settings(settings: conf.Settings) -> Iterator[CheckMessage]:
 
 
 def check_default_policy(settings: conf.Settings) -> Iterator[CheckMessage]:
-    known = [*PRESETS, *settings.POLICIES]
-    if settings.DEFAULT_POLICY not in known:
+    policy_names = [*PRESETS, *settings.POLICIES]
+    if settings.DEFAULT_POLICY not in policy_names:
         yield build_message(
             "E009",
             f'WEBHOOKS["DEFAULT_POLICY"] is "{settings.DEFAULT_POLICY}", which is not a known policy.',
-            f"Known policies: {', '.join(known)}.",
+            f"Known policies: {', '.join(policy_names)}.",
         )
 
 
 def check_clamped_policies(settings: conf.Settings) -> Iterator[CheckMessage]:
+    """Report the values of custom policies that were adjusted to fit within POLICY_BOUNDS."""
     raw = getattr(django_settings, "WEBHOOKS", {})
     for name, policy in settings.POLICIES.items():
         for text in get_clamping_warnings(raw["POLICIES"][name], policy):
@@ -76,13 +77,14 @@ def check_redaction(settings: conf.Settings) -> Iterator[CheckMessage]:
 
     hint = "Check the spelling. A field that no rule matches is sent unredacted."
     for pattern, paths in settings.REDACT.items():
-        known = [each for each in event_types() if matches(pattern, each.name)]
-        if event_types() and not known:
+        matching_types = [each for each in event_types() if matches(pattern, each.name)]
+        if event_types() and not matching_types:
             yield build_message(
                 "W006", f'WEBHOOKS["REDACT"]: no registered event type matches "{pattern}".', hint
             )
-        schemas = [each.schema for each in known if each.schema]
-        if not known or len(schemas) < len(known):
+        schemas = [each.schema for each in matching_types if each.schema]
+        # A path can be reported as unknown only if every matching event type has a schema.
+        if not matching_types or len(schemas) < len(matching_types):
             continue
         for path in paths:
             if not any(has_path(schema, path) for schema in schemas):

@@ -38,14 +38,15 @@ def check_threads(settings: conf.Settings) -> Iterator[CheckMessage]:
 def check_beat_schedule(settings: conf.Settings) -> Iterator[CheckMessage]:
     if settings.QUEUE != "celery" or is_eager():
         return
-    required = {TICK: "a worker with a solo or threads pool stays idle until the next event"}
+    # The tasks that must be scheduled, and what happens without each. TICK runs the periodic sweep.
+    consequence_by_task = {TICK: "a worker with a solo or threads pool stays idle until the next event"}
     if settings.ALERT_EMAILS or settings.ALERT_SECRET_URL:
-        required[ALERT] = "no alerts are sent"
-    scheduled = get_scheduled_tasks()
-    for task in [] if scheduled is None else sorted(required.keys() - scheduled):
+        consequence_by_task[ALERT] = "no alerts are sent"
+    scheduled_tasks = get_scheduled_tasks()
+    for task in [] if scheduled_tasks is None else sorted(consequence_by_task.keys() - scheduled_tasks):
         yield build_message(
             "W004",
-            f"Celery's beat schedule does not run {task}, so {required[task]}.",
+            f"Celery's beat schedule does not run {task}, so {consequence_by_task[task]}.",
             "Call app.conf.beat_schedule.update(webhooks_app.beat_schedule()) in celery.py, and import "
             "the Celery app in the project's __init__.py. The schedule also deletes expired data. "
             'If you do not use Celery, set QUEUE to "poll".',

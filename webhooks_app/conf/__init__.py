@@ -54,8 +54,10 @@ __all__ = [
     "policies",
 ]
 
+# The parser and the error hint of each setting, by name.
 _FIELDS = {each.name: each.metadata for each in fields(Settings)}
-# Settings of earlier releases, with the hint of their warning. They are accepted and ignored.
+# Settings of earlier releases, which are accepted but ignored. Each value is the hint that a system check
+# shows in its warning about the setting.
 RETIRED_SETTINGS = {
     "PIN_TO_CORE": "Remove it. Worker processes no longer need a dedicated core.",
     "SLOW_QUEUE_NAME": "Remove it, and let the workers of that queue consume QUEUE_NAME.",
@@ -75,9 +77,10 @@ def current() -> Settings:
     """Return the settings.
 
     Raises:
-        ConfigurationError: A key is unknown or a value is invalid. The message names the first one.
+        ConfigurationError: A key is unknown or a value is invalid. The message describes the first problem.
     """
-    # Every entry point reads the settings, so this covers projects that import Sentry after Django starts.
+    # A project can import Sentry after Django has started. Every entry point of the app reads the settings,
+    # so the filter for Sentry reports is also installed here.
     protect_error_reports()
     settings, problems = load()
     if problems:
@@ -98,10 +101,10 @@ def node_name() -> str:
 
 
 def deny_patterns(settings: Settings) -> tuple[str, ...]:
-    """Return the host patterns that endpoints must not match.
+    """Return the patterns of the hosts that an endpoint's URL must not point to.
 
-    The default is the project's own hosts, because a request from inside the network can reach views that
-    are closed to the outside.
+    The default is ALLOWED_HOSTS. A webhook to the project's own host would come from inside the network, so
+    it could reach views that are closed to the public.
     """
     entries = django_settings.ALLOWED_HOSTS if settings.DENY_HOSTS is None else settings.DENY_HOSTS
     return tuple(_parse_deny_entries(entries))
@@ -139,7 +142,11 @@ def load() -> tuple[Settings, tuple[Problem, ...]]:
 def _build_policies(
     definitions: Mapping[str, Any], bounds: Bounds
 ) -> tuple[dict[str, Policy], list[Problem]]:
-    """Build the custom policies. The bounds apply, but a retry delay may be as short as in the presets."""
+    """Build the policies that the POLICIES setting defines. Return them with the problems found.
+
+    POLICY_BOUNDS applies to these policies, with one exception: a retry delay can always be as short as the
+    shortest delay of the `quick` preset.
+    """
     bounds = replace(bounds, min_wait=min(bounds.min_wait, *QUICK.waits))
     built: dict[str, Policy] = {}
     problems = []

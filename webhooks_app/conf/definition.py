@@ -30,10 +30,13 @@ PORTAL_OPTIONS = (
 )
 URL_CHANGES = ("keep", "disable")
 URL_PROOFS = ("none", "challenge", "handshake")
-# This limit covers all endpoints of a tenant, so several names for one host do not raise its rate.
+# All endpoints of a tenant share this limit. A tenant therefore cannot send more requests to one server by
+# registering several host names for that server.
 TENANT_RATE_LIMIT = Rate(per_second=200, burst=1_000)
-# This limit exceeds the tenant limit, so that one tenant cannot delay the others at a shared host.
+# All endpoints with the same host name share this limit. It is higher than the tenant limit, so that one
+# tenant cannot delay other tenants that use the same host.
 HOST_RATE_LIMIT = Rate(per_second=400, burst=2_000)
+# The limit per host for unproven endpoints, which have failed and have never succeeded at their current URL.
 UNPROVEN_RATE_LIMIT = Rate(per_second=1, burst=10)
 
 _RATE_HINT = 'Write {"per_second": 50, "burst": 100}, or None for no limit.'
@@ -150,7 +153,8 @@ class Settings:
     ALERT_EMAILS: tuple[str, ...] = field(
         default=(), metadata=_parsed_by(parse.list_of(parse.email), 'Write ["ops@example.com"].')
     )
-    # Anyone with this URL can post to the chat. Django's error reports hide names that contain SECRET.
+    # Anyone who knows this URL can post to the chat. The setting's name contains SECRET so that Django's
+    # error reports hide the value.
     ALERT_SECRET_URL: str | None = field(
         default=None,
         repr=False,
@@ -181,7 +185,8 @@ class Settings:
         metadata=_parsed_by(parse.optional(parse.event_source), 'Write "https://www.example.com/orders".'),
     )
     VALIDATE_EVENTS: str = field(default="warn", metadata=_parsed_by(parse.choice("off", "warn", "error")))
-    # Maps each event pattern to data paths and their actions, which are applied in order.
+    # Maps each event type pattern to paths in the event's data, and each path to "drop" or "hash". The rules
+    # are applied in order.
     REDACT: Mapping[str, Mapping[str, str]] = field(
         default_factory=dict,
         metadata=_parsed_by(
@@ -230,7 +235,7 @@ class Settings:
     KEEP_ALL_RESPONSES: bool = field(default=False, metadata=_parsed_by(parse.boolean))
     TRACING: bool = field(default=False, metadata=_parsed_by(parse.boolean))
     TESTING: bool = field(default=False, metadata=_parsed_by(parse.boolean))
-    # The minimum is enough for the largest recovery job.
+    # The lowest accepted quota, 2 GiB, is enough for the largest recovery job.
     TENANT_STORAGE_BYTES: int | None = field(
         default=10 * 1024**3, metadata=_parsed_by(parse.optional(parse.integer(2 * 1024**3, 1024**5)))
     )
@@ -247,9 +252,9 @@ class Settings:
 
     @property
     def encryption_keys(self) -> tuple[bytes, ...]:
-        """The master keys, followed in development by a key derived from SECRET_KEY.
+        """The master keys, followed in development by the keys that are derived from SECRET_KEY.
 
-        The derived key encrypts only if there is no master key. It stays available for decryption, so that
-        endpoints keep working after a developer adds a master key.
+        A derived key encrypts new secrets only if there is no master key. Derived keys can always decrypt in
+        development, so that existing endpoints keep working after a developer adds a master key.
         """
         return (*self.MASTER_KEYS, *derive_keys()) if is_development() else self.MASTER_KEYS

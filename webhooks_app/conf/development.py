@@ -1,4 +1,4 @@
-"""Detection of development and test runs, and the encryption key that they use by default."""
+"""Detection of development and test runs, and the default encryption keys for development."""
 
 from django.apps import apps
 from django.conf import settings
@@ -13,7 +13,7 @@ def is_test_run() -> bool:
 
 
 def is_development() -> bool:
-    """Return whether the project's settings enable DEBUG, even if a test runner has disabled it since."""
+    """Return whether the project's settings enable DEBUG, even if a test runner later set it to False."""
     if settings.DEBUG:
         return True
     return is_test_run() and getattr(apps.app_configs.get("webhooks_app"), "debug_at_startup", False)

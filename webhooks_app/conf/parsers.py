@@ -25,8 +25,9 @@ from ..core.validation import InvalidValue
 
 KEY_BYTES = 32
 MAX_NODE_NAME_LENGTH = 64
-# The requests per minute for each caller, tenant and partner. `operation` limits one caller's requests to
-# one expensive operation.
+# The default limits of the REST API, in requests per minute. `key` applies to each caller, `tenant` to each
+# tenant and `partner` to each partner. `operation` applies to one caller's requests to one expensive
+# operation.
 API_RATE_LIMITS = {"key": 600, "tenant": 1_800, "partner": 1_800, "operation": 30}
 
 
@@ -50,10 +51,10 @@ def boolean(value: Any) -> bool:
     return value
 
 
-def integer(low: int, high: int) -> Callable[[Any], int]:
+def integer(minimum: int, maximum: int) -> Callable[[Any], int]:
     def parse(value: Any) -> int:
-        if isinstance(value, bool) or not isinstance(value, int) or not low <= value <= high:
-            raise ValueError(f"must be a whole number from {low} to {high}")
+        if isinstance(value, bool) or not isinstance(value, int) or not minimum <= value <= maximum:
+            raise ValueError(f"must be a whole number from {minimum} to {maximum}")
         return value
 
     return parse
@@ -111,7 +112,7 @@ def master_keys(value: Any) -> tuple[bytes, ...]:
     """Parse the keys. Empty entries come from unset environment variables and are skipped."""
     keys = list_of(lambda key: _master_key(key) if key else None)(() if value is None else value)
     if any(keys) and (not (first := next(iter(value))) or _is_blank(first)):
-        # Skipping this entry would encrypt new secrets with a key that is being retired.
+        # The first key encrypts new secrets. If it were skipped, an older key would take its place.
         raise ValueError("has an empty first key: check that its environment variable is set")
     return tuple(filter(None, keys))
 
@@ -133,12 +134,13 @@ def dictionary(value: Any) -> dict[str, Any]:
 
 
 def redactions(value: Any) -> dict[str, dict[str, str]]:
-    found: dict[str, dict[str, str]] = {}
+    """Parse the REDACT setting, which has the form {event type pattern: {data path: action}}."""
+    rules: dict[str, dict[str, str]] = {}
     for pattern, paths in dictionary(value).items():
         check_patterns([string(pattern)])
         actions = {string(path): choice(DROP, HASH)(action) for path, action in dictionary(paths).items()}
-        found.setdefault(string(pattern), {}).update(actions)
-    return found
+        rules.setdefault(string(pattern), {}).update(actions)
+    return rules
 
 
 def api_rate_limits(value: Any) -> dict[str, int]:
@@ -186,5 +188,5 @@ def proxy_url(value: Any) -> str:
 def static_hosts(value: Any) -> dict[str, tuple[str, ...]]:
     if not isinstance(value, Mapping):
         raise TypeError("must be a dict of host name to list of addresses")
-    addresses = list_of(lambda item: str(ipaddress.ip_address(string(item))))
-    return {string(name).lower(): addresses(hosts) for name, hosts in value.items()}
+    parse_addresses = list_of(lambda item: str(ipaddress.ip_address(string(item))))
+    return {string(name).lower(): parse_addresses(host_addresses) for name, host_addresses in value.items()}

@@ -1,4 +1,12 @@
-"""Emit events automatically when the rows of a model change."""
+"""Emit events automatically when the rows of a model change.
+
+The modules of this package use these terms:
+
+- A *connected model* has been passed to `connect_model()`. Its rows are *connected rows*.
+- A *binding* holds the arguments of one `connect_model()` call.
+- A *watch* describes a related table. A change in that table counts as an update of a connected row.
+- A *link* is a row in the through table of a many-to-many field.
+"""
 
 import warnings
 from collections.abc import Callable, Mapping, Sequence
@@ -17,8 +25,9 @@ from .bindings import registry as _connected
 
 __all__ = ["connect_model"]
 
+# An attribute path such as "customer.organization_id", or a function that takes the instance.
 Value = str | Callable[[Any], Any]
-_ARGUMENTS = signature(emit).parameters.keys() - {"type", "data", "using"}
+_FORWARDED_EMIT_ARGUMENTS = signature(emit).parameters.keys() - {"type", "data", "using"}
 
 
 def connect_model(
@@ -58,14 +67,17 @@ def bind_model(
     related: Sequence[str] = (),
     many_to_many: bool = True,
 ) -> None:
-    """Connect a model. `many_to_many` determines whether changes to such fields count as updates."""
+    """Connect a model. See `connect_model()` for the arguments.
+
+    If `many_to_many` is true, a change to one of the model's many-to-many fields counts as an update.
+    """
     _validate(model, events, values)
     if model._meta.abstract:
         warnings.warn(
             f"{model.__name__} is abstract and emits nothing. Connect its subclasses.", stacklevel=3
         )
         return
-    watches = relations.watches_for(model, related)
+    watches = relations.build_watches(model, related)
     if existing := _connected.get(model):
         if (existing.events, existing.related) != (events, frozenset(related)):
             raise ConfigurationError(
@@ -73,13 +85,15 @@ def bind_model(
             )
         return
     getters = {name: attrgetter(value) if isinstance(value, str) else value for name, value in values.items()}
-    binding = Binding(model, dict(events), _as_function(serializer), getters, frozenset(related))
+    binding = Binding(model, dict(events), _to_serializer_function(serializer), getters, frozenset(related))
     _connected[model] = binding
     receivers.watch_model(binding)
-    if binding.has_snapshots:
+    if binding.has_save_events:
         receivers.watch_relations(binding, watches)
         if many_to_many:
-            relations.watch_many_to_many(model, lambda found: receivers.watch_relations(binding, found))
+            relations.watch_many_to_many(
+                model, lambda field_watches: receivers.watch_relations(binding, field_watches)
+            )
 
 
 def _validate(model: type[Model], events: Mapping[str, str], values: Mapping[str, Value]) -> None:
@@ -92,14 +106,14 @@ def _validate(model: type[Model], events: Mapping[str, str], values: Mapping[str
             raise ConfigurationError(
                 f"The event type {name!r} uses the reserved prefix {RESERVED_TYPE_PREFIX!r}."
             )
-    if unknown := values.keys() - _ARGUMENTS:
+    if unknown := values.keys() - _FORWARDED_EMIT_ARGUMENTS:
         raise ConfigurationError(
             f"connect_model() has no argument {min(unknown)!r}. "
-            f"It passes these to emit(): {', '.join(sorted(_ARGUMENTS))}."
+            f"It passes these to emit(): {', '.join(sorted(_FORWARDED_EMIT_ARGUMENTS))}."
         )
 
 
-def _as_function(serializer: Callable[[Any], Any]) -> Callable[[Any], Any]:
+def _to_serializer_function(serializer: Callable[[Any], Any]) -> Callable[[Any], Any]:
     if hasattr(serializer, "to_representation"):
         return lambda instance: serializer(instance).data
     return serializer

@@ -6,7 +6,7 @@ from typing import Any, Final
 
 from django.db.models import Model
 
-from .relations import Watch, concrete
+from .relations import Watch, get_concrete_model
 
 CREATED: Final = "created"
 UPDATED: Final = "updated"
@@ -19,23 +19,34 @@ class Binding:
     """The arguments of one `connect_model()` call, and the relations that it watches."""
 
     model: type[Model]
+    # The event type for each action ("created", "updated" or "deleted") that emits an event.
     events: Mapping[str, str]
     serializer: Callable[[Any], Any]
+    # For each further argument of `emit()`, such as `tenant`, the function that reads it from an instance.
     getters: Mapping[str, Callable[[Any], Any]]
     related: frozenset[str]
     watches: list[Watch] = field(default_factory=list)
 
     @property
-    def has_snapshots(self) -> bool:
-        """Whether any event describes a row that still exists, and therefore depends on its relations."""
+    def has_save_events(self) -> bool:
+        """Whether the binding emits a "created" or an "updated" event.
+
+        These events describe a row that still exists, so changes to the row's relations affect them.
+        """
         return CREATED in self.events or UPDATED in self.events
 
     def get_pk(self, instance: Model) -> Any:
-        """Return the primary key of `instance` in this model's table. A child model can have a second one."""
+        """Return the primary key that `instance` has in the connected model's table.
+
+        With multi-table inheritance, a child model can have a different primary key, so `instance.pk` is not
+        used.
+        """
         pk = self.model._meta.pk
         return pk.to_python(getattr(instance, pk.attname))
 
-    def emit_arguments(self, event_type: str, instance: Model, *, omit: Collection[str]) -> dict[str, Any]:
+    def build_emit_arguments(
+        self, event_type: str, instance: Model, *, omit: Collection[str]
+    ) -> dict[str, Any]:
         """Serialize `instance` and return the arguments for `emit()`, except those in `omit`."""
         values = {name: getter(instance) for name, getter in self.getters.items() if name not in omit}
         return {"type": event_type, "data": self.serializer(instance), **values}
@@ -44,19 +55,26 @@ class Binding:
 registry: dict[type[Model], Binding] = {}
 
 
-def bindings_for(model: type[Model]) -> list[Binding]:
-    """Return the binding of the closest connected class for each table of `model`, child tables first."""
+def get_bindings(model: type[Model]) -> list[Binding]:
+    """Return the bindings that apply to an instance of `model`, with at most one for each database table.
+
+    With multi-table inheritance, an instance has rows in several tables, and child tables are listed first.
+    If several connected classes share a table, the first one in the method resolution order applies.
+    """
     by_table: dict[type[Model], Binding] = {}
     for cls in model.__mro__:
         if cls in registry:
-            by_table.setdefault(concrete(cls), registry[cls])
+            by_table.setdefault(get_concrete_model(cls), registry[cls])
     return list(by_table.values())
 
 
-def watches_on(model: type[Model]) -> list[tuple[Binding, Watch]]:
-    """Return the watches on the rows of `model`.
+def get_watches(model: type[Model]) -> list[tuple[Binding, Watch]]:
+    """Return the watches that observe the rows of `model`, each with its binding.
 
-    Bindings that emit the same event take precedence in this order: child models, parents, proxies.
+    The bindings of child models come first, then those of their parents, and then those of proxies. If
+    several bindings emit the same event type, the first one takes precedence.
     """
-    found = [(each, watch) for each in registry.values() for watch in each.watches if watch.model is model]
-    return sorted(found, key=lambda pair: (pair[0].model._meta.proxy, -len(pair[0].model.__mro__)))
+    pairs = [
+        (binding, watch) for binding in registry.values() for watch in binding.watches if watch.model is model
+    ]
+    return sorted(pairs, key=lambda pair: (pair[0].model._meta.proxy, -len(pair[0].model.__mro__)))

@@ -18,11 +18,16 @@ from ..exceptions import ConfigurationError
 from . import Value, bind_model
 from .bindings import CREATED, DELETED, UPDATED
 
-_TOPICS: Final = {CREATED: "create", UPDATED: "update", DELETED: "delete"}
+# django-webhook calls an event type a topic. These are the endings of its topics, as in `shop.Order/create`.
+_TOPIC_BY_ACTION: Final = {CREATED: "create", UPDATED: "update", DELETED: "delete"}
 
 
 class _Encoder(DjangoJSONEncoder):
-    """Also encodes files. django-webhook cannot, but it skips models that have no subscribers."""
+    """A JSON encoder that also writes a file field, as the name of the file.
+
+    django-webhook's encoder fails on files, but django-webhook serializes only the models that have
+    subscribers. This app serializes every connected model, so a file field must not make a save fail.
+    """
 
     def default(self, o: Any) -> Any:
         return o.name if isinstance(o, FieldFile) else super().default(o)
@@ -45,16 +50,18 @@ def connect_django_webhook_models(
         ConfigurationError: A model is unknown, or django-webhook still sends its events.
     """
     old_settings = getattr(settings, "DJANGO_WEBHOOK", {})
-    old_labels = (old_settings.get("MODELS") or ()) if apps.is_installed("django_webhook") else ()
-    chosen = encoder or old_settings.get("PAYLOAD_ENCODER_CLASS", _Encoder)
-    serializer = partial(_serialize, import_string(chosen) if isinstance(chosen, str) else chosen)
+    still_connected_labels = (old_settings.get("MODELS") or ()) if apps.is_installed("django_webhook") else ()
+    encoder_class = encoder or old_settings.get("PAYLOAD_ENCODER_CLASS", _Encoder)
+    serializer = partial(
+        _serialize, import_string(encoder_class) if isinstance(encoder_class, str) else encoder_class
+    )
     for model in map(_get_model, [models] if isinstance(models, str) else models):
-        if model._meta.label.lower() in map(str.lower, old_labels):
+        if model._meta.label.lower() in map(str.lower, still_connected_labels):
             raise ConfigurationError(
                 f"django-webhook also sends the events of {model._meta.label}, so they would arrive twice. "
                 'Remove "django_webhook" from INSTALLED_APPS.'
             )
-        events = {action: f"{model._meta.label}/{topic}" for action, topic in _TOPICS.items()}
+        events = {action: f"{model._meta.label}/{topic}" for action, topic in _TOPIC_BY_ACTION.items()}
         bind_model(model, events, serializer, values, many_to_many=False)
 
 

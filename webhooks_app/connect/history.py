@@ -1,7 +1,7 @@
 """Remember values until the current transaction ends or their savepoint is rolled back.
 
 Django has no transaction-local storage, but it discards `on_commit()` callbacks on every kind of rollback.
-Each value is therefore paired with a callback and counts for as long as the connection holds that callback.
+Each value is therefore paired with a callback. The value is valid while the callback is still registered.
 """
 
 from collections.abc import Callable, Hashable, Iterator
@@ -18,7 +18,8 @@ T = TypeVar("T")
 class _Entry(Generic[T]):
     value: T
     callback: Callable[[], None]
-    # The index of the callback. A rollback only removes callbacks from the end of the list.
+    # The position of the callback in `connection.run_on_commit`. The position never changes, because a
+    # rollback removes callbacks only from the end of that list.
     index: int
 
     def is_rolled_back(self, connection: Any) -> bool:
@@ -28,6 +29,8 @@ class _Entry(Generic[T]):
 
 @dataclass(frozen=True)
 class _State(Generic[T]):
+    """The values of one transaction. `block` is the result of `_identify_outermost_block()`."""
+
     block: object
     entries: dict[Hashable, list[_Entry[T]]] = field(default_factory=dict)
 
@@ -41,7 +44,7 @@ class TransactionHistory(Generic[T]):
     def add(self, using: str, key: Hashable, value: T) -> None:
         """Append a value. Outside a transaction, this has no effect."""
         connection = connections[using]
-        if state := self._state(connection):
+        if state := self._get_state(connection):
             entry = _Entry(value, lambda: state.entries.clear(), len(connection.run_on_commit))
             state.entries.setdefault(key, []).append(entry)
             connection.on_commit(entry.callback)
@@ -49,12 +52,12 @@ class TransactionHistory(Generic[T]):
     def newest_first(self, using: str, key: Hashable) -> Iterator[T]:
         """Return the values of `key` that have not been rolled back."""
         connection = connections[using]
-        state = self._state(connection)
+        state = self._get_state(connection)
         entries = state.entries.get(key, []) if state else []
         return (entry.value for entry in reversed(entries) if not entry.is_rolled_back(connection))
 
-    def _state(self, connection: Any) -> _State[T] | None:
-        block = _outermost_block(connection)
+    def _get_state(self, connection: Any) -> _State[T] | None:
+        block = _identify_outermost_block(connection)
         if block is None:
             return None
         if connection not in self._states or self._states[connection].block != block:
@@ -62,10 +65,13 @@ class TransactionHistory(Generic[T]):
         return self._states[connection]
 
 
-def _outermost_block(connection: Any) -> object:
-    """Identify the outermost atomic block. Those of `TestCase` are skipped, so tests behave like production.
+def _identify_outermost_block(connection: Any) -> object:
+    """Return a value that identifies the outermost atomic block, or None outside an atomic block.
 
-    The savepoints distinguish the calls of a decorated function, which all use one `Atomic` instance.
+    The blocks that `TestCase` opens are skipped, so that tests behave like production code.
+
+    All calls of a function that is decorated with `atomic` use the same `Atomic` instance. The value includes
+    the savepoint IDs to tell those calls apart.
     """
     for depth, block in enumerate(connection.atomic_blocks):
         if not getattr(block, "_from_testcase", False):

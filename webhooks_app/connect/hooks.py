@@ -12,11 +12,12 @@ from django.dispatch import receiver
 
 from ..pipeline.sequences import with_subclasses
 
-# Takes the wrapped model, the instance and the database alias.
+# Returns the context manager that a wrapped method runs in. The arguments are the model whose method is
+# wrapped, the instance and the database alias.
 Context = Callable[[type[Model], Model, str], AbstractContextManager[None]]
 
 _listeners: list[tuple[type[Model], ModelSignal, Callable[..., None]]] = []
-_wrapped: set[tuple[type[Model], str]] = set()
+_wrapped_methods: set[tuple[type[Model], str]] = set()
 
 
 def listen(model: type[Model], signal: ModelSignal, function: Callable[..., None]) -> None:
@@ -39,11 +40,12 @@ def _connect_subclass(sender: type[Model], **_: Any) -> None:
 def wrap(model: type[Model], name: str, context: Context) -> None:
     """Run the method `name` of `model` inside `context`, except for raw saves.
 
-    Signals cannot give a save a transaction, because Django sends none when the save fails.
+    Signals cannot be used to run a save in a transaction. Django sends no signal when a save fails, so the
+    transaction would never be closed.
     """
-    if (model, name) in _wrapped:
+    if (model, name) in _wrapped_methods:
         return
-    _wrapped.add((model, name))
+    _wrapped_methods.add((model, name))
     own_method = vars(model).get(name)
 
     @wraps(getattr(model, name))

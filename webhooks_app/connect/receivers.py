@@ -1,4 +1,7 @@
-"""Detect changes to connected rows and their relations."""
+"""Detect changes to connected rows and their relations, with Django's model signals.
+
+The package docstring defines connected rows, bindings, watches and links.
+"""
 
 from collections.abc import Collection, Iterable, Iterator
 from contextlib import contextmanager, nullcontext
@@ -11,18 +14,21 @@ from django.db.models import Model, Q
 from django.db.models.signals import m2m_changed, post_delete, post_save, pre_delete
 
 from . import hooks
-from .bindings import CREATED, UPDATED, Binding, bindings_for, registry, watches_on
+from .bindings import CREATED, UPDATED, Binding, get_bindings, get_watches, registry
 from .recording import record_deletion, record_related_change, record_save
-from .relations import LinkWatch, RowWatch, Watch, concrete
+from .relations import LinkWatch, RowWatch, Watch, get_concrete_model
 
-# Keys in the instance's `_state`, which carry information from one signal to the next.
+# Attributes that are stored on `instance._state` to pass information from one signal to the next.
 _IS_FIXTURE = "webhooks_is_fixture"
 _AFFECTED_BY_DELETE = "webhooks_affected_by_delete"
 _AFFECTED_BY_UNLINK = "webhooks_affected_by_unlink"
 
 
 class _Row(NamedTuple):
-    """A connected row whose relations change, and the project's instance of it if that is known."""
+    """A connected row whose relations change.
+
+    `instance` is the model instance through which the project made the change, if that is known.
+    """
 
     model: type[Model]
     pk: Any
@@ -31,24 +37,28 @@ class _Row(NamedTuple):
 
 @dataclass(frozen=True)
 class _Save:
-    """A save in progress, and the related changes that wait for its event."""
+    """A save in progress.
+
+    `postponed` lists the relation changes of the row that is being saved. They are recorded after the save
+    has emitted its own event.
+    """
 
     instance: Model
     using: str
     postponed: list[_Row] = field(default_factory=list)
 
-    def writes(self, row: _Row, using: str) -> bool:
-        is_same_table = using == self.using and isinstance(self.instance, concrete(row.model))
+    def is_saving(self, row: _Row, using: str) -> bool:
+        is_same_table = using == self.using and isinstance(self.instance, get_concrete_model(row.model))
         return is_same_table and registry[row.model].get_pk(self.instance) == row.pk
 
 
-_saves: ContextVar[tuple[_Save, ...]] = ContextVar("webhooks_saves", default=())
+_saves_in_progress: ContextVar[tuple[_Save, ...]] = ContextVar("webhooks_saves", default=())
 
 
 def watch_model(binding: Binding) -> None:
     """Start detecting saves and deletions of the connected model."""
-    hooks.listen(concrete(binding.model), pre_delete, _on_pre_delete)
-    if binding.has_snapshots:
+    hooks.listen(get_concrete_model(binding.model), pre_delete, _on_pre_delete)
+    if binding.has_save_events:
         hooks.wrap(binding.model, "save_base", _track_write)
         hooks.listen(binding.model, post_save, _on_post_save)
 
@@ -74,18 +84,24 @@ def watch_relations(binding: Binding, watches: Iterable[Watch]) -> None:
 
 @contextmanager
 def _track_write(model: type[Model], instance: Model, using: str) -> Iterator[None]:
-    """Run a write in a transaction, and report it to the rows that were or now are related to `instance`."""
-    watches = [(binding, watch) for binding, watch in watches_on(model) if watch.includes_saves]
+    """Run a save or a deletion of `instance` in a transaction, and update the events of related rows.
+
+    The connected rows that are related to `instance` are looked up before and after the write, because the
+    write can move `instance` from one connected row to another.
+    """
+    watches = [(binding, watch) for binding, watch in get_watches(model) if watch.includes_saves]
     needs_transaction = (watches or model in registry) and not connections[using].in_atomic_block
     with transaction.atomic(using=using) if needs_transaction else nullcontext():
-        before = _lock_affected_rows(watches, instance, using)
+        rows_before = _lock_affected_rows(watches, instance, using)
         save = _Save(instance, using)
-        token = _saves.set((*_saves.get(), save))
+        token = _saves_in_progress.set((*_saves_in_progress.get(), save))
         try:
             yield
         finally:
-            _saves.reset(token)
-        _record_changes([*before, *_lock_affected_rows(watches, instance, using), *save.postponed], using)
+            _saves_in_progress.reset(token)
+        _record_changes(
+            [*rows_before, *_lock_affected_rows(watches, instance, using), *save.postponed], using
+        )
 
 
 def _on_post_save(instance: Model, using: str, *, created: bool, raw: bool = False, **details: Any) -> None:
@@ -99,15 +115,18 @@ def _on_pre_delete(instance: Model, using: str, **_: Any) -> None:
 
 
 def _mark_fixture(instance: Model, *, raw: bool = False, **_: Any) -> None:
-    """Remember a raw save, because `loaddata` sets many-to-many fields like ordinary code."""
+    """Record whether the instance was saved by `loaddata`, which must not emit events.
+
+    `loaddata` sets many-to-many fields after the save, and the `m2m_changed` signal has no `raw` argument.
+    """
     vars(instance._state)[_IS_FIXTURE] = raw
 
 
 def _on_related_pre_delete(instance: Model, using: str, **_: Any) -> None:
     watches = [
         (binding, watch)
-        for binding, watch in watches_on(concrete(type(instance)))
-        if isinstance(watch, RowWatch) or watch.is_standard
+        for binding, watch in get_watches(get_concrete_model(type(instance)))
+        if isinstance(watch, RowWatch) or watch.is_django_field
     ]
     vars(instance._state)[_AFFECTED_BY_DELETE] = _lock_affected_rows(watches, instance, using)
 
@@ -117,54 +136,62 @@ def _on_related_post_delete(instance: Model, using: str, **_: Any) -> None:
 
 
 def _on_m2m_changed(sender: type[Model], instance: Model, action: str, using: str, **details: Any) -> None:
-    state, keys = vars(instance._state), details["pk_set"]
-    if action == "pre_add" or state.get(_IS_FIXTURE) or (keys is not None and not keys):
+    state, other_pks = vars(instance._state), details["pk_set"]
+    # `pk_set` is None for clear(). It is empty if the call changes no links.
+    if action == "pre_add" or state.get(_IS_FIXTURE) or (other_pks is not None and not other_pks):
         return
     # Django's managers send this signal inside a transaction, but third-party managers may not.
     with nullcontext() if connections[using].in_atomic_block else transaction.atomic(using=using):
-        pending = f"{_AFFECTED_BY_UNLINK}:{sender._meta.label}"
+        state_key = f"{_AFFECTED_BY_UNLINK}:{sender._meta.label}"
         if action in ("post_remove", "post_clear"):
-            _record_changes(state.pop(pending, ()), using)
+            _record_changes(state.pop(state_key, ()), using)
             return
         is_add = action == "post_add"
-        rows = _lock_linked_rows(sender, instance, keys, using, reverse=details["reverse"], is_add=is_add)
+        rows = _lock_linked_rows(
+            sender, instance, other_pks, using, reverse=details["reverse"], is_add=is_add
+        )
         if is_add:
             _record_changes(rows, using)
         else:
-            state[pending] = rows
+            # The links are about to be removed. Keep the affected rows for the "post_" signal.
+            state[state_key] = rows
 
 
 def _lock_linked_rows(
-    through: type[Model], instance: Model, keys: Any, using: str, *, reverse: bool, is_add: bool
+    through: type[Model], instance: Model, other_pks: Any, using: str, *, reverse: bool, is_add: bool
 ) -> list[_Row]:
-    """Return the connected rows that are affected by the existing links between `instance` and `keys`."""
+    """Lock and return the connected rows that the links between `instance` and `other_pks` affect.
+
+    `other_pks` holds the primary keys at the other end of the links. None selects all links of `instance`.
+    """
     rows: list[_Row] = []
-    for binding, watch in watches_on(through):
+    for binding, watch in get_watches(through):
         if not isinstance(watch, LinkWatch):
             continue
+        # Whether `instance` is at the source end of the relation, as `LinkWatch` defines it.
         is_source = reverse == watch.reverse
-        # Several models can share a generic through model.
-        if is_source and (watch.is_standard or isinstance(instance, watch.field.model)):
+        # Several models can share a third-party through model, so the instance may belong to another field.
+        if is_source and (watch.is_django_field or isinstance(instance, watch.field.model)):
             rows += _lock_source_rows(binding, watch, instance, using)
-        if watch.is_standard and (not is_source or watch.field.remote_field.symmetrical):
+        if watch.is_django_field and (not is_source or watch.field.remote_field.symmetrical):
             if is_source and is_add and through._meta.auto_created:
-                _add_mirror_links(watch, instance, keys, using)
-            rows += _lock_rows(binding, watch.linked_to(instance, keys), using)
+                _add_mirror_links(watch, instance, other_pks, using)
+            rows += _lock_rows(binding, watch.build_linked_filter(instance, other_pks), using)
     return rows
 
 
 def _lock_source_rows(binding: Binding, watch: LinkWatch, instance: Model, using: str) -> list[_Row]:
     if watch.prefix:
         return _lock_rows(binding, Q(**{f"{watch.prefix}pk": instance.pk}), using)
-    if binding not in bindings_for(instance._meta.model):
+    if binding not in get_bindings(instance._meta.model):
         return []
     return _lock_rows(binding, Q(pk=binding.get_pk(instance)), using, instance)
 
 
-def _add_mirror_links(watch: LinkWatch, instance: Model, keys: Collection[Any], using: str) -> None:
+def _add_mirror_links(watch: LinkWatch, instance: Model, other_pks: Collection[Any], using: str) -> None:
     """Insert the reverse links of a symmetrical relation, which Django adds only after its last signal."""
-    source, target = watch.ends
-    links = [watch.model(**{f"{source}_id": key, target: instance}) for key in keys]
+    source, target = watch.foreign_key_names
+    links = [watch.model(**{f"{source}_id": other_pk, target: instance}) for other_pk in other_pks]
     watch.model._base_manager.using(using).bulk_create(links, ignore_conflicts=True)
 
 
@@ -172,12 +199,16 @@ def _lock_affected_rows(watches: Iterable[tuple[Binding, Watch]], instance: Mode
     rows: list[_Row] = []
     for binding, watch in watches:
         if (pk := getattr(instance, watch.model._meta.pk.attname)) is not None:
-            rows += _lock_rows(binding, watch.affected_by(pk), using)
+            rows += _lock_rows(binding, watch.build_affected_filter(pk), using)
     return rows
 
 
 def _lock_rows(binding: Binding, condition: Q, using: str, instance: Model | None = None) -> list[_Row]:
-    """Lock and return the matching rows, so that the later of two concurrent events includes both changes."""
+    """Lock and return the connected rows that match `condition`.
+
+    If two transactions change the relations of the same row, the lock makes the second transaction wait. The
+    event of the second transaction then includes both changes.
+    """
     model = binding.model
     # Without an instance, only the default manager determines which rows belong to a proxy.
     manager = model._default_manager if model._meta.proxy and instance is None else model._base_manager
@@ -189,8 +220,9 @@ def _lock_rows(binding: Binding, condition: Q, using: str, instance: Model | Non
 
 def _record_changes(rows: Iterable[_Row], using: str) -> None:
     for row in {(row.model, row.pk): row for row in rows}.values():
-        # A post_save receiver of the project can change a relation before the "created" event exists.
-        if save := next((save for save in _saves.get() if save.writes(row, using)), None):
+        # A `post_save` receiver in the project can change a relation before the row's "created" event has
+        # been written. Such a change is recorded when the save has finished.
+        if save := next((save for save in _saves_in_progress.get() if save.is_saving(row, using)), None):
             save.postponed.append(row)
         else:
             record_related_change(registry[row.model], row.pk, using, row.instance)

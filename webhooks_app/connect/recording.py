@@ -1,7 +1,10 @@
 """Write the events of connected rows, and keep them current until their transaction commits.
 
 Django has no hook before a commit. An event is therefore written when its row is saved, and its data is
-replaced whenever a relation changes later in the same transaction. Workers only see the final version.
+replaced whenever a relation changes later in the same transaction. Workers see only the final version.
+
+If the model is in a database that cannot hold the outbox, such as MySQL, the event is instead written to the
+app's database after the commit.
 """
 
 import functools
@@ -20,15 +23,18 @@ from ..events import prepare, record_drafts
 from ..ids import new_id
 from ..pipeline.emit import Draft, replace_data, serialize
 from ..pipeline.sequences import base_model
-from .bindings import DELETED, UPDATED, Binding, bindings_for
+from .bindings import DELETED, UPDATED, Binding, get_bindings
 from .history import TransactionHistory
-from .relations import concrete
+from .relations import get_concrete_model
 
 logger = logging.getLogger("webhooks_app.pipeline")
 
+# The databases that can hold the outbox table.
 OUTBOX_VENDORS: Final = ("postgresql", "sqlite")
 _PREFETCH_CACHE: Final = "_prefetched_objects_cache"
-# These come from columns such as a version or a modification time, which a relation change does not update.
+# The arguments of `emit()` that are omitted when only a relation has changed. Projects derive them from
+# columns such as a version number or a modification time, and a relation change does not update those
+# columns.
 _SAVE_ARGUMENTS: Final = ("event_id", "occurred_at")
 
 
@@ -41,8 +47,10 @@ class _RowEvent:
     pk: Any
     # Attributes that the project set on the instance, which the serializer can depend on.
     attributes: dict[str, Any] = field(default_factory=dict)
+    # The ID of the outbox entry whose data can still be replaced, or None if there is no such entry.
     event_id: str | None = None
-    # Whether an event that is written after the commit must be serialized again.
+    # Whether a relation changed after the data was serialized. This applies only to an event that is written
+    # after the commit, which then serializes the row again.
     is_stale: bool = False
     omitted_arguments: tuple[str, ...] = ()
 
@@ -53,8 +61,10 @@ class _RowEvent:
             vars(instance).update(self.attributes)
         return instance
 
-    def draft(self, instance: Model, using: str) -> Draft:
-        return prepare(self.binding.emit_arguments(self.type, instance, omit=self.omitted_arguments), using)
+    def build_draft(self, instance: Model, using: str) -> Draft:
+        return prepare(
+            self.binding.build_emit_arguments(self.type, instance, omit=self.omitted_arguments), using
+        )
 
 
 @dataclass(frozen=True)
@@ -67,7 +77,10 @@ class _Deletion:
 
 @dataclass
 class _Failure:
-    """A many-to-many change that could not be serialized. A later event about the row resolves it."""
+    """A many-to-many change after which the row could not be serialized.
+
+    The failure is resolved, and is not logged, if the row is serialized later in the same transaction.
+    """
 
     binding: Binding
     pk: Any
@@ -87,32 +100,42 @@ _history: TransactionHistory[_RowEvent | _Deletion] = TransactionHistory()
 _failures: TransactionHistory[_Failure] = TransactionHistory()
 
 
-def row_key(model: type[Model], pk: Any) -> Hashable:
+def _build_row_key(model: type[Model], pk: Any) -> Hashable:
     """Return a key that identifies a row regardless of the class through which it was loaded."""
     return base_model(model), model._meta.pk.to_python(pk)
 
 
 def record_save(instance: Model, action: str, using: str, *, is_partial: bool) -> None:
     """Emit the events of a saved instance. `is_partial` means that only some fields were written."""
-    by_type: dict[str, Binding] = {}
-    for binding in bindings_for(type(instance)):
+    binding_by_event_type: dict[str, Binding] = {}
+    for binding in get_bindings(type(instance)):
         if action in binding.events:
-            by_type.setdefault(binding.events[action], binding)
-    for event_type, binding in by_type.items():
+            binding_by_event_type.setdefault(binding.events[action], binding)
+    for event_type, binding in binding_by_event_type.items():
         event = _RowEvent(binding, event_type, binding.get_pk(instance), _get_custom_attributes(instance))
-        reload = is_partial or binding.related or type(instance) is not binding.model or _is_stale(instance)
-        loaded = event.load(using) if reload else None
+        needs_reload = (
+            is_partial
+            or binding.related
+            or type(instance) is not binding.model
+            or _may_have_stale_values(instance)
+        )
+        loaded = event.load(using) if needs_reload else None
         _write_event(event, instance if loaded is None else loaded, using)
         if binding.watches:
-            _history.add(using, row_key(binding.model, event.pk), event)
+            _history.add(using, _build_row_key(binding.model, event.pk), event)
 
 
 def record_deletion(instance: Model, using: str) -> None:
-    """Emit the event of an instance that is about to be deleted. Django reports each table separately."""
-    table = concrete(type(instance))
-    binding = next((each for each in bindings_for(type(instance)) if concrete(each.model) is table), None)
+    """Emit the event of an instance that is about to be deleted.
+
+    With multi-table inheritance, this function is called once for each of the instance's tables.
+    """
+    table = get_concrete_model(type(instance))
+    binding = next(
+        (each for each in get_bindings(type(instance)) if get_concrete_model(each.model) is table), None
+    )
     event_type = binding.events.get(DELETED) if binding else None
-    key = row_key(table, instance.pk)
+    key = _build_row_key(table, instance.pk)
     previous = next(_history.newest_first(using, key), None)
     if isinstance(previous, _Deletion) and previous.table is not table and previous.type == event_type:
         event_type = None  # A child model and its parent are connected to the same event type.
@@ -127,8 +150,10 @@ def record_deletion(instance: Model, using: str) -> None:
 def record_related_change(binding: Binding, pk: Any, using: str, instance: Model | None = None) -> None:
     """Update the row's last event in this transaction, or emit an "updated" event if there is none.
 
-    Without `related`, the project has not asked for its serializer to run between saves, for example halfway
-    through `set()`. An error then does not fail the change. It is logged on commit unless it was resolved.
+    Many-to-many fields are watched even if the project did not pass `related` to `connect_model()`. Such a
+    project does not expect its serializer to run between saves, for example halfway through `set()`. An error
+    from the serializer therefore does not make the change fail. The error is logged on commit, unless the row
+    was serialized successfully later in the transaction.
     """
     try:
         _amend_or_write(binding, pk, using, instance)
@@ -146,11 +171,17 @@ def _resolve_failures(event: _RowEvent, using: str) -> None:
 
 
 def _amend_or_write(binding: Binding, pk: Any, using: str, instance: Model | None) -> None:
-    key = row_key(binding.model, pk)
-    last = next(
+    key = _build_row_key(binding.model, pk)
+    last_entry = next(
         (each for each in _history.newest_first(using, key) if _belongs_to_binding(each, binding)), None
     )
-    if isinstance(last, _Deletion) or (last and _amend_event(last, using)) or UPDATED not in binding.events:
+    # No new event is written if the row was deleted, if its last event could be updated, or if the binding
+    # has no "updated" event.
+    if (
+        isinstance(last_entry, _Deletion)
+        or (last_entry and _amend_event(last_entry, using))
+        or UPDATED not in binding.events
+    ):
         return
     attributes = {} if instance is None else _get_custom_attributes(instance)
     event = _RowEvent(binding, binding.events[UPDATED], pk, attributes, omitted_arguments=_SAVE_ARGUMENTS)
@@ -161,29 +192,34 @@ def _amend_or_write(binding: Binding, pk: Any, using: str, instance: Model | Non
 
 def _belongs_to_binding(entry: _RowEvent | _Deletion, binding: Binding) -> bool:
     if isinstance(entry, _Deletion):
-        return entry.table is concrete(binding.model)
-    return concrete(entry.binding.model) is concrete(binding.model) or entry.type in binding.events.values()
+        return entry.table is get_concrete_model(binding.model)
+    return (
+        get_concrete_model(entry.binding.model) is get_concrete_model(binding.model)
+        or entry.type in binding.events.values()
+    )
 
 
 def _write_event(event: _RowEvent, instance: Model, using: str) -> None:
-    draft = event.draft(instance, using)
+    draft = event.build_draft(instance, using)
     _resolve_failures(event, using)
     if connections[using].vendor in OUTBOX_VENDORS:
         (ref,) = record_drafts([draft], using)
-        # A duplicate refers to an earlier event, which must not be changed.
+        # If `created` is false, the event ID was already in use. That earlier event must not be changed.
         event.event_id = ref.id if ref.created else None
         return
-    # Invalid data must fail the save, and later changes to the instance must not affect the event.
+    # The event can be written only after the commit, but it is serialized now. Invalid data then makes the
+    # save fail, and later changes to the instance do not affect the event. `serialize()` returns the body in
+    # two parts, and "null" stands in for the sequence number between them.
     body = b"null".join(serialize(draft.event_id or new_id("evt"), draft, current()))
-    frozen = replace(draft, data=loads_exact(body)["data"])
-    transaction.on_commit(lambda: _write_after_commit(event, frozen, using), using=using)
+    frozen_draft = replace(draft, data=loads_exact(body)["data"])
+    transaction.on_commit(lambda: _write_after_commit(event, frozen_draft, using), using=using)
 
 
 def _write_after_commit(event: _RowEvent, draft: Draft, using: str) -> None:
     alias = current().DATABASE
     try:
         if event.is_stale and (loaded := event.load(using)) is not None:
-            draft = event.draft(loaded, using)
+            draft = event.build_draft(loaded, using)
         with transaction.atomic(using=alias):
             record_drafts([draft], alias)
     except Exception:  # Raising would skip the remaining callbacks, and the change is already committed.
@@ -200,12 +236,12 @@ def _amend_event(event: _RowEvent, using: str) -> bool:
         return True
     if event.event_id is None or (loaded := event.load(using)) is None:
         return False
-    draft = event.draft(loaded, using)
+    draft = event.build_draft(loaded, using)
     _resolve_failures(event, using)
     return replace_data(using, event.event_id, draft, current())
 
 
-def _is_stale(instance: Model) -> bool:
+def _may_have_stale_values(instance: Model) -> bool:
     """Return whether the instance holds prefetched rows, cached properties or database-computed values."""
     if any(each.generated for each in instance._meta.concrete_fields):
         return True

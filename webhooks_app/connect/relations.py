@@ -12,23 +12,36 @@ from ..exceptions import ConfigurationError
 
 @dataclass(frozen=True)
 class RowWatch:
-    """A watch on the rows of a related model. `prefix` is the lookup that leads there, such as "lines__"."""
+    """A watch on the rows of a related model.
+
+    Attributes:
+        model: The related model.
+        prefix: The lookup that leads from the connected model to the related model, such as "lines__".
+        includes_saves: Whether saving a related row counts as a change. Deleting one always counts.
+    """
 
     model: type[Model]
     prefix: str
     includes_saves: bool = True
 
-    def affected_by(self, pk: Any) -> Q:
+    def build_affected_filter(self, pk: Any) -> Q:
         """Return the filter for the connected rows that are currently related to the row `pk`."""
         return Q(**{f"{self.prefix}pk": pk})
 
 
 @dataclass(frozen=True)
 class LinkWatch:
-    """A watch on the through model of a many-to-many field.
+    """A watch on the through model of a many-to-many field. Each row of the through model is a link.
 
-    The source is the end of the relation that is closer to the connected model, and `prefix` leads to it.
-    `reverse` is true if `field` is declared on the other end, the target.
+    The *source* is the end of the relation that is closer to the connected model. The *target* is the
+    opposite end.
+
+    Attributes:
+        model: The through model.
+        prefix: The lookup that leads from the connected model to the source. It is empty if the connected
+            model is the source.
+        field: The many-to-many field.
+        reverse: Whether `field` is declared on the target.
     """
 
     model: type[Model]
@@ -37,40 +50,46 @@ class LinkWatch:
     reverse: bool = False
 
     @property
-    def is_standard(self) -> bool:
-        """Whether the through model has two foreign keys. With django-taggit, only the source is known."""
+    def is_django_field(self) -> bool:
+        """Whether the field is a `ManyToManyField`, whose through model has a foreign key to each end.
+
+        With a third-party field, such as django-taggit's, a change can be traced only to the source.
+        """
         return isinstance(self.field, ManyToManyField)
 
     @property
     def includes_saves(self) -> bool:
         """Whether saving a row of the through model counts as a change."""
-        return self.is_standard
+        return self.is_django_field
 
     @property
-    def ends(self) -> tuple[str, str]:
+    def foreign_key_names(self) -> tuple[str, str]:
         """The names of the through model's foreign keys to the source and the target."""
         first, second = self.field.m2m_field_name(), self.field.m2m_reverse_field_name()
         return (second, first) if self.reverse else (first, second)
 
-    def affected_by(self, pk: Any) -> Q:
+    def build_affected_filter(self, pk: Any) -> Q:
         """Return the filter for the connected rows that the link `pk` currently belongs to."""
-        return self._sources_of(Q(pk=pk))
+        return self._build_source_filter(Q(pk=pk))
 
-    def linked_to(self, instance: Model, source_keys: Collection[Any] | None) -> Q:
-        """Return the filter for the connected rows linked to the target `instance`, among `source_keys`."""
-        source, target = self.ends
-        among = {} if source_keys is None else {f"{source}__in": source_keys}
-        return self._sources_of(Q(**{target: instance}, **among))
+    def build_linked_filter(self, instance: Model, source_keys: Collection[Any] | None) -> Q:
+        """Return the filter for the connected rows whose source is linked to the target `instance`.
 
-    def _sources_of(self, links: Q) -> Q:
-        sources = self.model._base_manager.filter(links).values(f"{self.ends[0]}__pk")
+        `source_keys` restricts the result to the sources with these primary keys, unless it is None.
+        """
+        source, target = self.foreign_key_names
+        source_lookup = {} if source_keys is None else {f"{source}__in": source_keys}
+        return self._build_source_filter(Q(**{target: instance}, **source_lookup))
+
+    def _build_source_filter(self, links: Q) -> Q:
+        sources = self.model._base_manager.filter(links).values(f"{self.foreign_key_names[0]}__pk")
         return Q(**{f"{self.prefix}pk__in": sources})
 
 
 Watch = RowWatch | LinkWatch
 
 
-def concrete(model: type[Model]) -> type[Model]:
+def get_concrete_model(model: type[Model]) -> type[Model]:
     """Return the model that owns the table of `model`."""
     return model._meta.concrete_model or model
 
@@ -78,18 +97,20 @@ def concrete(model: type[Model]) -> type[Model]:
 def watch_many_to_many(model: type[Model], register: Callable[[list[Watch]], None]) -> None:
     """Call `register` with the watches for each many-to-many field of `model`, once its models are loaded."""
 
-    def loaded(_: type[Model], target: type[Model], through: type[Model], field: Any) -> None:
+    def register_field(_: type[Model], target: type[Model], through: type[Model], field: Any) -> None:
         # Deleting a target removes its links without sending m2m_changed.
-        targets = RowWatch(concrete(target), f"{field.name}__", includes_saves=False)
-        register([LinkWatch(through, "", field), targets])
+        target_watch = RowWatch(get_concrete_model(target), f"{field.name}__", includes_saves=False)
+        register([LinkWatch(through, "", field), target_watch])
 
     for field in model._meta.many_to_many:
         # Third-party fields can lack a through model.
         if through := getattr(field.remote_field, "through", None):
-            lazy_related_operation(loaded, field.model, field.remote_field.model, through, field=field)
+            lazy_related_operation(
+                register_field, field.model, field.remote_field.model, through, field=field
+            )
 
 
-def watches_for(model: type[Model], related: Sequence[str]) -> list[Watch]:
+def build_watches(model: type[Model], related: Sequence[str]) -> list[Watch]:
     """Return the watches for the `related` argument. Raise ConfigurationError if it is invalid."""
     if isinstance(related, str) or not all(isinstance(path, str) for path in related):
         raise ConfigurationError('related must be a list of accessor names, such as ["lines"].')
@@ -97,15 +118,15 @@ def watches_for(model: type[Model], related: Sequence[str]) -> list[Watch]:
         raise ConfigurationError("Call connect_model() in AppConfig.ready() when you pass related.")
     watches: list[Watch] = []
     for path in related:
-        current, prefix = model, ""
+        current_model, prefix = model, ""
         for name in path.split("__"):
-            relation = _get_relation(current, name)
+            relation = _get_relation(current_model, name)
             if relation.many_to_many:
-                reverse = isinstance(relation, ForeignObjectRel)
-                field = relation.field if reverse else relation
-                watches.append(LinkWatch(field.remote_field.through, prefix, field, reverse))
-            current, prefix = relation.related_model, f"{prefix}{relation.name}__"
-            watches.append(RowWatch(concrete(current), prefix))
+                is_reverse = isinstance(relation, ForeignObjectRel)
+                field = relation.field if is_reverse else relation
+                watches.append(LinkWatch(field.remote_field.through, prefix, field, is_reverse))
+            current_model, prefix = relation.related_model, f"{prefix}{relation.name}__"
+            watches.append(RowWatch(get_concrete_model(current_model), prefix))
     return watches
 
 

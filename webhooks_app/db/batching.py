@@ -1,11 +1,11 @@
 """Send several statements to PostgreSQL in one round trip.
 
-A `BatchCursor` queues statements until a result is needed, and then sends them as one query string.
-PostgreSQL runs them in order, gives each its own snapshot and stops at the first error, so they behave as if
-they had been sent separately.
+A `BatchCursor` queues statements until a result is needed, and then sends them as one query string, which is
+called a batch. PostgreSQL runs the statements in order, gives each statement its own snapshot and stops at
+the first error. The statements therefore behave as if they had been sent separately.
 
-psycopg's pipeline mode is not used, because the server starts to run a pipeline before all of it has arrived.
-If a worker froze in the middle of one, no timeout would release its locks.
+psycopg's pipeline mode is not used, because in that mode the server starts to run statements before the last
+one has arrived. If a worker froze while it was still sending, no timeout would release the worker's locks.
 """
 
 import select
@@ -20,12 +20,14 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 
 from .drivers import is_psycopg3
 
-# The key in a connection's settings that allows prepared statements. They require a direct connection.
+# The key in a connection's settings that enables prepared statements. Prepared statements require a direct
+# connection to PostgreSQL, without a transaction pooler.
 PREPARE_STATEMENTS = "WEBHOOKS_PREPARE_STATEMENTS"
 MAX_PREPARED_STATEMENTS = 500
-# A prepared plan assumes short arrays, so a query with longer arguments is planned for its actual values.
+# The plan of a prepared statement assumes that array arguments are short. A query with longer arguments is
+# not prepared, so that PostgreSQL plans it for the actual values.
 MAX_PREPARED_ARGUMENT_BYTES = 600
-# PostgreSQL infers the types of all other parameters from the statement.
+# The PostgreSQL types that are declared for parameters. PostgreSQL infers the type of any other parameter.
 _PARAMETER_TYPES = {
     bool: "boolean",
     int: "bigint",
@@ -34,11 +36,13 @@ _PARAMETER_TYPES = {
     datetime: "timestamptz",
     UUID: "uuid",
 }
-# A prepared statement no longer exists, or a migration changed the types of its result.
+# The SQLSTATE codes which mean that a prepared statement no longer exists, or that a migration has changed
+# the types of its result.
 _STALE_STATEMENT_STATES = ("26000", "0A000")
-# Planning costs more than running the pipeline's small statements, so their plans are reused. A plan must
-# look rows up by index even if it was made while a table was empty. That inflates some cost estimates, which
-# must not trigger JIT compilation.
+# Planning the delivery pipeline's small statements takes longer than running them, so their plans are reused.
+# A reused plan must look rows up by index, even if it was made while a table was empty. Disabling the other
+# scan and join methods inflates some cost estimates. JIT is off so that those estimates do not trigger
+# compilation.
 _PLANNER_SETTINGS = {
     "plan_cache_mode": "force_generic_plan",
     "enable_seqscan": "off",
@@ -46,7 +50,8 @@ _PLANNER_SETTINGS = {
     "enable_mergejoin": "off",
     "jit": "off",
 }
-# The lock protocol requires each statement to see everything that was committed before it started.
+# The delivery pipeline locks a row and then reads the data that the lock protects. Each statement must
+# therefore see everything that was committed before the statement started.
 _BEGIN = "BEGIN ISOLATION LEVEL READ COMMITTED"
 
 
@@ -64,7 +69,8 @@ def can_batch(connection: Any) -> bool:
     """Return whether a Django connection supports batches.
 
     Batches bypass Django's cursor, so they are not used while the project instruments or captures queries.
-    They are also not used if the backend sets up each cursor, as django-tenants does to select a schema.
+    Batches are also not used if the database backend customizes each cursor, as django-tenants does to
+    select a schema.
     """
     return (
         is_psycopg3(connection)
@@ -75,7 +81,10 @@ def can_batch(connection: Any) -> bool:
 
 
 class Result:
-    """The result of a queued statement. `rows` is None until the statement has succeeded."""
+    """The result of a queued statement. `rows` is None until the statement has succeeded.
+
+    If `is_optional` is true, a failure of the statement raises no exception.
+    """
 
     __slots__ = ("is_optional", "rowcount", "rows")
 
@@ -90,7 +99,10 @@ _IGNORED = Result()
 
 
 class BatchCursor:
-    """A cursor that delays its statements. An error is raised by the call that sends them."""
+    """A cursor that queues its statements.
+
+    If a statement fails, the exception is raised by the call that sends the queue, not by `execute()`.
+    """
 
     def __init__(self, connection: Any) -> None:
         if connection.connection is None:
@@ -103,7 +115,7 @@ class BatchCursor:
         self._wrap_errors = connection.wrap_database_errors
         self._queue: list[tuple[str, Sequence[Any], Result]] = []
         self._after_commit: list[tuple[str, Sequence[Any], Result]] = []
-        self._last = Result()
+        self._last_result = Result()
         self._is_planner_set = False
 
     def begin(self, settings: Mapping[str, str]) -> None:
@@ -117,13 +129,13 @@ class BatchCursor:
         if not self._is_planner_set:
             self._queue.append((_SET_PLANNER_SQL, (), _IGNORED))
             self._is_planner_set = True
-        self._last = Result()
-        self._queue.append((statement, params, self._last))
+        self._last_result = Result()
+        self._queue.append((statement, params, self._last_result))
 
     def query(self, statement: str, params: Sequence[Any] = ()) -> Iterator[Any]:
         """Queue a query, and return an iterator that sends the queue when its first row is needed."""
         self.execute(statement, params)
-        return self._iter_rows(self._last)
+        return self._iter_rows(self._last_result)
 
     def _iter_rows(self, result: Result) -> Iterator[Any]:
         if result.rows is None:
@@ -139,7 +151,7 @@ class BatchCursor:
     def fetchall(self) -> list[Any]:
         """Send the queue and return the rows of the last statement."""
         self.flush()
-        return self._last.rows or []
+        return self._last_result.rows or []
 
     def fetchone(self) -> Any:
         """Send the queue and return the next row of the last statement, or None."""
@@ -150,7 +162,7 @@ class BatchCursor:
     def rowcount(self) -> int:
         """The number of rows that the last statement changed. Reading it sends the queue."""
         self.flush()
-        return self._last.rowcount
+        return self._last_result.rowcount
 
     def commit(self) -> None:
         """Send the queue together with COMMIT."""
@@ -159,7 +171,8 @@ class BatchCursor:
 
     def flush_before(self, execute: Callable[..., Any], *args: Any) -> Any:
         """Send the queue before an ORM query. Install this with `connection.execute_wrapper()`."""
-        if self._is_planner_set:  # The query may come from the project's TENANCY class.
+        # The query may come from the project's TENANCY class, so it must run with the usual planner settings.
+        if self._is_planner_set:
             self._queue.append((_RESET_PLANNER_SQL, (), _IGNORED))
             self._is_planner_set = False
         self.flush()
@@ -184,23 +197,27 @@ class _Session:
         self._psycopg = connection.Database
         self._transformer = Transformer(self.driver_connection)
         self._can_prepare = connection.settings_dict.get(PREPARE_STATEMENTS, False)
-        self._prepared: dict[tuple[Any, ...], bytes] = {}
+        self._prepared_names: dict[tuple[Any, ...], bytes] = {}
         statuses = self._psycopg.pq.ExecStatus
         self._success_statuses = {statuses.COMMAND_OK, statuses.TUPLES_OK}
-        self._numbers = count(1)
+        self._statement_numbers = count(1)
 
     def render(self, statement: str, params: Sequence[Any]) -> bytes:
         """Return the SQL that runs a statement."""
         literals = [self._quote(value) for value in params]
         if self._can_prepare and statement not in (_BEGIN, "COMMIT"):
             arguments = b",".join(literals)
-            has_fixed_plan = len(arguments) <= MAX_PREPARED_ARGUMENT_BYTES or statement.startswith("INSERT")
-            if has_fixed_plan and (name := self._prepare(statement, params)):
+            # The plan of an INSERT does not depend on the size of its arguments.
+            can_reuse_plan = len(arguments) <= MAX_PREPARED_ARGUMENT_BYTES or statement.startswith("INSERT")
+            if can_reuse_plan and (name := self._prepare(statement, params)):
                 return b"EXECUTE %s(%s)" % (name, arguments) if params else b"EXECUTE " + name
         return statement.encode() % tuple(literals)
 
     def _quote(self, value: Any) -> bytes:
-        """Return a value as an SQL literal. psycopg quotes every value that can contain arbitrary text."""
+        """Return a value as an SQL literal.
+
+        Only None and datetimes are formatted here. psycopg quotes all other values, including any text.
+        """
         if value is None:
             return b"NULL"
         if type(value) is datetime:
@@ -210,14 +227,14 @@ class _Session:
     def _prepare(self, statement: str, params: Sequence[Any]) -> bytes | None:
         """Prepare a statement on first use and return its name, or None if too many are prepared."""
         key = (statement, *map(type, params))
-        if key not in self._prepared and len(self._prepared) < MAX_PREPARED_STATEMENTS:
-            name = f"webhooks_{next(self._numbers)}"
+        if key not in self._prepared_names and len(self._prepared_names) < MAX_PREPARED_STATEMENTS:
+            name = f"webhooks_{next(self._statement_numbers)}"
             types = ", ".join(_PARAMETER_TYPES.get(type(value), "unknown") for value in params)
             signature = f"{name}({types})" if params else name
             body = statement % tuple(f"${number}" for number in range(1, len(params) + 1))
             self.run(f"PREPARE {signature} AS {body}".encode(), [_IGNORED])
-            self._prepared[key] = name.encode()
-        return self._prepared.get(key)
+            self._prepared_names[key] = name.encode()
+        return self._prepared_names.get(key)
 
     def run(self, sql: bytes, results: Sequence[Result]) -> None:
         """Run a query string, and store the outcome of each of its statements in `results`."""
@@ -244,17 +261,17 @@ class _Session:
 
     def _exchange(self, sql: bytes) -> list[Any]:
         """Send a query string with libpq's asynchronous API, and return all responses."""
-        libpq, socket = self.driver_connection.pgconn, select.poll()
+        libpq, poller = self.driver_connection.pgconn, select.poll()
         libpq.send_query(sql)
         while libpq.flush():
-            socket.register(libpq.socket, select.POLLIN | select.POLLOUT)
-            socket.poll()
+            poller.register(libpq.socket, select.POLLIN | select.POLLOUT)
+            poller.poll()
             libpq.consume_input()
-        socket.register(libpq.socket, select.POLLIN)
+        poller.register(libpq.socket, select.POLLIN)
         responses: list[Any] = []
         while True:
             while libpq.is_busy():
-                socket.poll()
+                poller.poll()
                 libpq.consume_input()
             if (response := libpq.get_result()) is None:
                 return responses
@@ -265,13 +282,14 @@ class _Session:
         fields = self._psycopg.pq.DiagnosticField
         state = (response.error_field(fields.SQLSTATE) or b"").decode()
         if state in _STALE_STATEMENT_STATES:
-            self._prepared.clear()
+            self._prepared_names.clear()
         if is_optional:
             return
         try:
             error_class = self._psycopg.errors.lookup(state)
         except KeyError:  # An error from libpq itself has no code.
             error_class = self._psycopg.OperationalError
-        # The full message can quote the query string, which may contain a receiver's response.
+        # Use only the primary message. The full message can quote the query string, which may contain the
+        # response body of a webhook receiver.
         message = response.error_field(fields.MESSAGE_PRIMARY) or response.error_message
         raise error_class(message.decode(errors="replace"))

@@ -1,4 +1,4 @@
-"""Select events and outbox entries by channel."""
+"""Select events and outbox entries by channel, which is a label that `emit(channels=...)` sets."""
 
 from collections.abc import Iterable
 
@@ -11,6 +11,8 @@ from ..core.channels import SEPARATOR
 
 def has_any_channel(names: Iterable[str]) -> Q:
     """Return a filter for the rows that have at least one of these channels."""
+    # The column is a list of names with separators. Adding a separator at both ends lets whole names be
+    # matched.
     column = Concat(Value(SEPARATOR), "channels", Value(SEPARATOR), output_field=TextField())
     condition = Q(pk__in=[])
     for name in names:

@@ -1,7 +1,8 @@
 """Read a large queryset in constant memory.
 
 Server-side cursors do not work behind transaction poolers, and an open transaction would hold back vacuuming
-during a slow download. Instead, one query divides the rows into primary key ranges, which are read in turn.
+during a slow download. Instead, one query divides the rows into primary key ranges, called chunks. Each chunk
+is then read with a separate query.
 """
 
 from collections.abc import Iterator, Sequence
@@ -21,7 +22,13 @@ WHERE position = 1 OR position %% %s = 0 OR next_id IS NULL ORDER BY position"""
 
 
 class ChunkPlan(NamedTuple):
-    """The number of rows, and the descending primary keys of the first row and of each chunk's last row."""
+    """The primary key ranges in which a queryset is read.
+
+    Attributes:
+        total: The number of rows.
+        boundaries: The highest primary key, followed by the lowest primary key of each chunk, in descending
+            order.
+    """
 
     total: int
     boundaries: Sequence[Any]
@@ -42,10 +49,11 @@ def plan_chunks(rows: QuerySet[Any], limit: int) -> ChunkPlan:
 def read_chunks(rows: QuerySet[Any], plan: ChunkPlan, *columns: str) -> Iterator[list[Any]]:
     """Yield lists of named tuples with `id` and `columns`, highest primary key first."""
     selected = rows.prefetch_related(None).order_by("-pk").values_list("id", *columns, named=True)
-    for previous, lowest in pairwise([None, *plan.boundaries]):
-        upper_bound = Q(pk__lte=lowest) if previous is None else Q(pk__lt=previous)
-        # More rows of a range can match now than when it was planned, so it can take several queries.
-        while chunk := list(selected.filter(upper_bound, pk__gte=lowest)[: CHUNK_SIZE + 1]):
+    for previous_lowest_pk, lowest_pk in pairwise([None, *plan.boundaries]):
+        upper_bound = Q(pk__lte=lowest_pk) if previous_lowest_pk is None else Q(pk__lt=previous_lowest_pk)
+        # A range can contain more matching rows now than when it was planned. Reading it then takes several
+        # queries.
+        while chunk := list(selected.filter(upper_bound, pk__gte=lowest_pk)[: CHUNK_SIZE + 1]):
             yield chunk
             if len(chunk) <= CHUNK_SIZE:
                 break

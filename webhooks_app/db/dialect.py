@@ -1,7 +1,9 @@
 """SQL differences between PostgreSQL and SQLite for the delivery pipeline's raw queries.
 
-The shared part of each statement is written where it is used. SQLite stores datetimes and UUIDs as text, so
-pass parameters through `adapt_datetime()` and `adapt_uuid()`, and read datetimes with `parse_datetime()`.
+Callers write the part of a statement that is the same for both databases, and get the rest from a `Dialect`.
+
+SQLite stores datetimes and UUIDs as text. Pass such parameters through `adapt_datetime()` and `adapt_uuid()`,
+and read datetimes with `parse_datetime()`.
 """
 
 from collections.abc import Callable, Collection, Hashable, Iterable, Sequence
@@ -14,13 +16,13 @@ from django.db.models import Model
 
 
 def format_array_literal(column_type: str, values: Iterable[Any]) -> str:
-    """Return the array literal of values for a column of PostgreSQL type `column_type`; None becomes NULL.
+    """Return a PostgreSQL array literal whose items have the type `column_type`. None becomes NULL.
 
-    Raises KeyError for a type that has no entry here.
+    Raise KeyError if the type is not in `_FORMATTERS`.
     """
     format_value, values = _FORMATTERS[column_type], list(values)
     if len(values) > 1 and values[0] == values[-1] and values.count(values[0]) == len(values):
-        # Most columns of a batch have the same value in every row.
+        # Most columns of a batch have the same value in every row. Such a value is formatted only once.
         items = ["NULL" if values[0] is None else format_value(values[0])] * len(values)
     else:
         items = ["NULL" if value is None else format_value(value) for value in values]
@@ -68,11 +70,14 @@ class Dialect(Hashable, Protocol):
     elapsed_sql: str  # Seconds since the statement started.
     row_lock_sql: str
     skip_locked_sql: str
+    # Locks the selected rows, and skips those that are already locked.
     try_lock_sql: str
     supports_batch_queries: bool  # Whether a single statement can select, update and return many rows.
-    # The column that identifies an outbox entry's transaction, and a query for the transactions that have
-    # finished. Fan-out compares them to decide whether an event predates an endpoint.
+    # The outbox column that identifies the transaction which wrote an entry.
     transaction_id_column: str
+    # A query for a snapshot, which records the transactions that have finished. Fan-out compares an entry's
+    # transaction with the snapshot stored on an endpoint, to decide whether the event is older than the
+    # endpoint.
     snapshot_sql: str
 
     def in_condition(self, column: str, values: Collection[Any]) -> tuple[str, list[Any]]:
@@ -110,11 +115,11 @@ class Dialect(Hashable, Protocol):
     def replace_first_sql(self, column: str, old: str, new: str) -> str:
         """Return the expression for a UTF-8 binary column with its first `old` replaced by `new`.
 
-        Both are SQL text expressions, and the column must contain `old`.
+        `old` and `new` are SQL text expressions, and the column must contain `old`.
         """
 
     def timestamp_text_sql(self, column: str) -> str:
-        """Return SQL that reads a timestamp as text, to pass it back to `adapt_datetime()` unparsed."""
+        """Return SQL that reads a timestamp as text. `adapt_datetime()` accepts that text unchanged."""
 
     def epoch_sql(self, column: str) -> str:
         """Return SQL that reads a timestamp as Unix time, which is much cheaper to parse than a datetime."""
@@ -129,12 +134,13 @@ class Dialect(Hashable, Protocol):
         """Return SQL that sets the transaction's statement timeout, or "" if that is not supported."""
 
 
-# Up to this many strings are looked up individually. For more, expanding the JSON array is cheaper.
+# `filter_json_array()` looks up each of the wanted strings in the JSON array if there are at most this many.
+# With more strings, it is cheaper to expand the array into rows.
 MAX_INDIVIDUAL_LOOKUPS = 8
 
 
 class PostgreSQL:
-    """Passes batches as arrays, so the SQL text is the same for every batch size."""
+    """The PostgreSQL dialect. It passes rows as arrays, so the SQL is the same for any number of rows."""
 
     now_sql = "clock_timestamp()"
     elapsed_sql = "extract(epoch FROM clock_timestamp() - statement_timestamp())"
@@ -143,14 +149,15 @@ class PostgreSQL:
     try_lock_sql = "FOR UPDATE SKIP LOCKED"
     supports_batch_queries = True
     transaction_id_column = "transaction_id"
-    # Include the current transaction among those in progress, regardless of when it got its ID.
+    # Add the current transaction to the snapshot's list of transactions in progress. PostgreSQL leaves it
+    # out.
     snapshot_sql = "SELECT txid_current_snapshot()::text || ',' || txid_current()"
 
     def in_condition(self, column: str, values: Collection[Any]) -> tuple[str, list[Any]]:
         if not values:
             return "FALSE", []
-        kind = "text" if any(isinstance(value, str) for value in values) else "bigint"
-        return f"{column} = ANY(%s::{kind}[])", [format_array_literal(kind, values)]
+        column_type = "text" if any(isinstance(value, str) for value in values) else "bigint"
+        return f"{column} = ANY(%s::{column_type}[])", [format_array_literal(column_type, values)]
 
     def in_subquery_sql(self, column: str, subquery: str) -> str:
         return f"{column} = ANY(ARRAY({subquery}))"
@@ -162,8 +169,8 @@ class PostgreSQL:
         else:
             array_literal = format_array_literal("jsonb", map(dumps, values))
             # `IS TRUE` keeps this a hashed subquery. Without it, the list is scanned once per item.
-            among = "item IN (SELECT unnest(%s::jsonb[]))"
-            items = f"jsonb_array_elements({column}) item WHERE ({among}) IS TRUE"
+            is_wanted_sql = "item IN (SELECT unnest(%s::jsonb[]))"
+            items = f"jsonb_array_elements({column}) item WHERE ({is_wanted_sql}) IS TRUE"
         query = f"SELECT COALESCE(jsonb_agg(item), '[]') FROM {items}"
         return f"CASE WHEN jsonb_typeof({column}) = 'array' THEN ({query}) ELSE {column} END", [array_literal]
 
@@ -185,15 +192,15 @@ class PostgreSQL:
                 f"INSERT INTO {table} ({', '.join(types)}) VALUES ({placeholders}) {suffix}", rows[0]
             )
             return
-        arrays = ", ".join(f"%s::{kind}[]" for kind in types.values())
+        arrays = ", ".join(f"%s::{column_type}[]" for column_type in types.values())
         sql = f"INSERT INTO {table} ({', '.join(types)}) SELECT * FROM unnest({arrays}) {suffix}"
         cursor.execute(sql, _build_column_arrays(types, rows))
 
     def values_table(self, types: dict[str, str], rows: Sequence[Row]) -> tuple[str, list[Any]]:
         if len(rows) == 1:  # PostgreSQL then needs no join.
-            columns = ", ".join(f"%s::{kind} AS {name}" for name, kind in types.items())
+            columns = ", ".join(f"%s::{column_type} AS {name}" for name, column_type in types.items())
             return f"(SELECT {columns}) AS v", list(rows[0])
-        arrays = ", ".join(f"%s::{kind}[]" for kind in types.values())
+        arrays = ", ".join(f"%s::{column_type}[]" for column_type in types.values())
         return f"unnest({arrays}) AS v({', '.join(types)})", _build_column_arrays(types, rows)
 
     def replace_first_sql(self, column: str, old: str, new: str) -> str:
@@ -217,8 +224,8 @@ class PostgreSQL:
 
 def _build_column_arrays(types: dict[str, str], rows: Sequence[Row]) -> list[str]:
     return [
-        format_array_literal(kind, column)
-        for kind, column in zip(types.values(), zip(*rows, strict=True), strict=True)
+        format_array_literal(column_type, column)
+        for column_type, column in zip(types.values(), zip(*rows, strict=True), strict=True)
     ]
 
 
@@ -237,7 +244,7 @@ def get_transaction_settings(*, durable: bool, short_lock_timeout: bool) -> dict
 
 
 class SQLite:
-    """Needs no row locks, because BEGIN IMMEDIATE allows only one writer at a time."""
+    """The SQLite dialect. It needs no row locks, because BEGIN IMMEDIATE allows one writer at a time."""
 
     now_sql = "NULL"
     elapsed_sql = "0"
@@ -247,6 +254,7 @@ class SQLite:
     supports_batch_queries = False
     # With a single writer, primary keys are assigned in commit order.
     transaction_id_column = "id"
+    # Imitate PostgreSQL's snapshot format, "xmin:xmax:transactions in progress", with entry IDs.
     snapshot_sql = "SELECT '0:' || (COALESCE(max(id), 0) + 1) || ':' FROM webhooks_app_outboxentry"
 
     def in_condition(self, column: str, values: Collection[Any]) -> tuple[str, list[Any]]:
@@ -298,6 +306,8 @@ class SQLite:
 
     def epoch_sql(self, column: str) -> str:
         # SQLite's date functions have millisecond precision at best, but IDs and deadlines use microseconds.
+        # The whole seconds (the first 19 characters) and the fraction are therefore converted separately.
+        # 2440587.5 is the Julian day of 1970-01-01.
         seconds = f"round((julianday(substr({column}, 1, 19)) - 2440587.5) * 86400.0)"
         return f"({seconds} + CAST('0' || substr({column}, 20) AS REAL))"
 
@@ -325,7 +335,7 @@ _COLUMN_TYPES = {
 def get_column_types(model: type[Model], columns: str) -> dict[str, str]:
     """Map quoted column names to PostgreSQL types, in the form that `Dialect.values_table()` expects.
 
-    `columns` is a comma-separated list, such as `id, state`.
+    `columns` is a comma-separated list of column names, such as `id, state`.
     """
     fields = {name: model._meta.get_field(name) for name in columns.replace(",", " ").split()}
     return {

@@ -32,8 +32,8 @@ def execute_directly(connection: Any, statements: str) -> None:
 def bypass_pools() -> None:
     """Make the calling thread connect without psycopg's pool. Call this when a background thread starts.
 
-    Celery's prefork workers close the pools before and after every task, while the app's threads keep
-    running. A long-lived thread would also hold one of the pool's connections permanently.
+    Celery's prefork workers close the pools before and after every task, but the app's threads keep running
+    and need their connections. A long-lived thread would also occupy a pooled connection permanently.
     """
     for alias, settings in connections.settings.items():
         if settings["OPTIONS"].get("pool") and not connections[alias].in_atomic_block:

@@ -1,4 +1,10 @@
-"""Keyset pagination that limits how many rows a page query scans."""
+"""Keyset pagination that limits how many rows a page query scans.
+
+A *key* is a row's values for the ordering columns. Each page continues after the key of the previous page's
+last row. Because the scan is limited, a page can be short or empty even though more rows follow.
+
+In this module, an *owner* is a value that rows are grouped by, such as an endpoint ID or a tenant ID.
+"""
 
 import time
 from collections.abc import Callable, Collection, Mapping, Sequence
@@ -14,11 +20,13 @@ from .transactions import open_cursor
 
 # A row's values for the ordering columns. The last column is unique.
 Key = Sequence[Any]
-# A function that bounds the scan for one page. It takes the key of the previous page's last row and the page
-# size. It returns a condition for the rows to scan and their lowest key, or None if the scan reaches the end.
+# A function that limits the scan for one page. It takes the key of the previous page's last row and the page
+# size. It returns a condition that selects the rows to scan, and the lowest key to scan. The lowest key is
+# None if the scan reaches the end of the list.
 ScanLimiter = Callable[[Key | None, int], tuple[Q, Key | None]]
 
 MAX_SCANNED_ROWS: Final = 2_000
+# How long `skip_empty_pages()` keeps looking for a page that has rows.
 MAX_SKIP_SECONDS: Final = 2.0
 
 
@@ -47,18 +55,26 @@ def build_range_filter(keys: Sequence[str], last: Key | None, lowest: Key | None
     return after if lowest is None else after & _compare_keys(keys, lowest, "gt", "gte")
 
 
-def _compare_keys(keys: Sequence[str], key: Key, lookup: str, last_lookup: str) -> Q:
-    """Compare several columns with a key. The condition on the first column allows an index range scan."""
-    (first, *rest), (value, *values) = keys, key
-    if not rest:
-        return Q(**{f"{first}__{last_lookup}": value})
-    further = Q(**{f"{first}__{lookup}": value}) | _compare_keys(rest, values, lookup, last_lookup)
-    return Q(**{f"{first}__{lookup}e": value}) & further
+def _compare_keys(columns: Sequence[str], key: Key, lookup: str, last_lookup: str) -> Q:
+    """Return a condition that compares several columns with a key, in the way that tuples are compared.
+
+    `last_lookup` applies to the last column, and `lookup` ("gt" or "lt") applies to the columns before it.
+    The separate condition on the first column allows an index range scan.
+    """
+    (first_column, *other_columns), (value, *other_values) = columns, key
+    if not other_columns:
+        return Q(**{f"{first_column}__{last_lookup}": value})
+    is_beyond_key = Q(**{f"{first_column}__{lookup}": value}) | _compare_keys(
+        other_columns, other_values, lookup, last_lookup
+    )
+    # Appending "e" turns "gt" into "gte" and "lt" into "lte".
+    return Q(**{f"{first_column}__{lookup}e": value}) & is_beyond_key
 
 
-# A range condition, ordered by both columns, forces the (owner, key) index. With an equality, the planner may
-# scan all owners' rows backward, which is slow if this owner has no recent rows.
-_NEWEST_ROWS_SQL = """{table} AS t WHERE t.{owner} >= o.owner AND t.{owner} <= o.owner{more}
+# The owner is compared with a range, and the rows are ordered by both columns. This forces the planner to use
+# the (owner, key) index. With an equality condition, the planner may scan the rows of all owners backward,
+# which is slow if this owner has no recent rows.
+_NEWEST_ROWS_SQL = """{table} AS t WHERE t.{owner} >= o.owner AND t.{owner} <= o.owner{extra_conditions}
 ORDER BY t.{owner} DESC, t.{key} DESC LIMIT %s"""
 
 
@@ -87,38 +103,44 @@ def fetch_newest_per_owner(
         only: An extra SQL condition on the alias `t`, written exactly as in the partial index.
 
     Returns:
-        The (key, primary key) pairs, newest first, and the lowest key down to which the list is complete.
-            That key is None if no rows remain.
+        A list of (value of `key`, primary key) pairs, newest first, and the value of `key` at which the list
+            ends. Older rows can exist below that value. The value is None if there are no older rows.
     """
     field: Any = model._meta.get_field(key)
-    bound = [] if last is None else [field.get_db_prep_value(last, connections[alias])]
-    found: list[list[_OwnedRow]] = []
+    upper_bound_params = [] if last is None else [field.get_db_prep_value(last, connections[alias])]
+    rows_per_owner: list[list[_OwnedRow]] = []
     with open_cursor(alias) as tx:
-        for owner, values in owners.items():
-            extra_sql = f" AND (t.{owner}, t.{key}) <= (o.owner, %s)" if bound else ""
-            rows = _NEWEST_ROWS_SQL.format(
+        for owner_column, owner_ids in owners.items():
+            extra_sql = f" AND (t.{owner_column}, t.{key}) <= (o.owner, %s)" if upper_bound_params else ""
+            rows_sql = _NEWEST_ROWS_SQL.format(
                 table=model._meta.db_table,
-                owner=owner,
+                owner=owner_column,
                 key=key,
-                more=f"{extra_sql} AND {only}" if only else extra_sql,
+                extra_conditions=f"{extra_sql} AND {only}" if only else extra_sql,
             )
             if tx.dialect.supports_batch_queries:
-                kind = "text" if isinstance(model._meta.get_field(owner), CharField) else "bigint"
+                column_type = (
+                    "text" if isinstance(model._meta.get_field(owner_column), CharField) else "bigint"
+                )
                 tx.execute(
-                    f"""SELECT o.owner, e.* FROM unnest(%s::{kind}[]) AS o(owner)
-                    CROSS JOIN LATERAL (SELECT t.id, t.{key} FROM {rows}) AS e""",
-                    [list(values), *bound, count],
+                    f"""SELECT o.owner, e.* FROM unnest(%s::{column_type}[]) AS o(owner)
+                    CROSS JOIN LATERAL (SELECT t.id, t.{key} FROM {rows_sql}) AS e""",
+                    [list(owner_ids), *upper_bound_params, count],
                 )
                 owned_rows = starmap(_OwnedRow, tx.fetchall())
-                found += [list(group) for _, group in groupby(owned_rows, key=attrgetter("owner"))]
+                rows_per_owner += [list(group) for _, group in groupby(owned_rows, key=attrgetter("owner"))]
                 continue
-            for value in values:
-                statement = f"SELECT o.owner, t.id, t.{key} FROM (SELECT %s AS owner) AS o CROSS JOIN {rows}"
-                tx.execute(statement, [value, *bound, count])
-                found.append(list(starmap(_OwnedRow, tx.fetchall())))
-    lowest = max((rows[-1].sort_key for rows in found if len(rows) == count), default=None)
+            for owner_id in owner_ids:
+                statement = (
+                    f"SELECT o.owner, t.id, t.{key} FROM (SELECT %s AS owner) AS o CROSS JOIN {rows_sql}"
+                )
+                tx.execute(statement, [owner_id, *upper_bound_params, count])
+                rows_per_owner.append(list(starmap(_OwnedRow, tx.fetchall())))
+    # An owner that returned `count` rows may have older rows that were not fetched. The merged list is
+    # complete only down to the newest point at which such an owner was cut off.
+    lowest = max((rows[-1].sort_key for rows in rows_per_owner if len(rows) == count), default=None)
     # The set removes duplicates, because a row can match two owners.
-    pairs = {(row.sort_key, row.pk) for rows in found for row in rows}
+    pairs = {(row.sort_key, row.pk) for rows in rows_per_owner for row in rows}
     return sorted((pair for pair in pairs if lowest is None or pair[0] >= lowest), reverse=True), lowest
 
 
@@ -150,7 +172,11 @@ def limit_scan(queryset: QuerySet[Any], *keys: str) -> ScanLimiter:
 
 
 def _is_after_cursor(pair: tuple[Any, Any], cursor: tuple[Any, Any]) -> bool:
-    """Return whether a row comes after the cursor. The cursor's second value is None if one key is unique."""
+    """Return whether a row comes after the cursor in descending order.
+
+    `pair` and `cursor` each hold the first ordering column and the primary key. The cursor has no primary key
+    if the first column is already unique.
+    """
     return pair[0] != cursor[0] if cursor[1] is None else pair < cursor
 
 
@@ -175,24 +201,26 @@ def limit_scan_per_owner(
         count = limit + 1 + (last is not None)
         if is_filtered:
             count += max(0, MAX_SCANNED_ROWS // max(1, sum(map(len, owners.values()))) - limit)
-        newest = min((each for each in (last and field.to_python(last[0]), until) if each), default=None)
-        found, lowest = fetch_newest_per_owner(
-            conf.current().DATABASE, model, owners, key=keys[0], last=newest, count=count, only=only
+        # The scan starts at the cursor or at `until`, whichever is older.
+        upper_bound = min((each for each in (last and field.to_python(last[0]), until) if each), default=None)
+        pairs, lowest = fetch_newest_per_owner(
+            conf.current().DATABASE, model, owners, key=keys[0], last=upper_bound, count=count, only=only
         )
-        bound = None if lowest is None else (lowest, 0)
-        # Without filters, one page of rows after the cursor is enough, even if some are hidden.
+        lowest_key = None if lowest is None else (lowest, 0)
+        # Without filters, it is enough to scan one page of rows after the cursor. The page is shorter if the
+        # caller is not allowed to see some of those rows.
         if not is_filtered:
-            cursor = None if last is None else (newest, last[1] if len(last) > 1 else None)
-            found = [
+            cursor = None if last is None else (upper_bound, last[1] if len(last) > 1 else None)
+            pairs = [
                 (key, pk)
-                for key, pk in found
+                for key, pk in pairs
                 if cursor is None or _is_after_cursor((field.to_python(key), pk), cursor)
             ]
-            if len(found) > limit + 1:
-                found, bound = found[: limit + 1], found[limit]
-        among = Q(InArray(F("pk"), [pk for _, pk in found]))
-        if bound is None or (since and field.to_python(bound[0]) < since):
-            return among, None
-        return among, bound[: len(keys)]
+            if len(pairs) > limit + 1:
+                pairs, lowest_key = pairs[: limit + 1], pairs[limit]
+        condition = Q(InArray(F("pk"), [pk for _, pk in pairs]))
+        if lowest_key is None or (since and field.to_python(lowest_key[0]) < since):
+            return condition, None
+        return condition, lowest_key[: len(keys)]
 
     return bound_scan

@@ -1,4 +1,8 @@
-"""Named row locks that serialize fan-out and the periodic sweep, and assign positions in commit order."""
+"""Named locks, which are rows of the `PipelineLock` table.
+
+The locks ensure that only one worker at a time runs fan-out or the periodic sweep. One row is also the
+counter for `Delivery.position`, which determines the order in which ordered deliveries are sent.
+"""
 
 from datetime import datetime
 from typing import Any
@@ -6,7 +10,8 @@ from typing import Any
 from . import transactions
 from .transactions import Deferred, Tx
 
-# The lock for the periodic sweep. Its value is the time of the last sweep.
+# The lock for the periodic sweep. The row's `value` is the Unix time of the last sweep. "tick" is the stored
+# name.
 SWEEP_LOCK = "tick"
 
 
@@ -16,9 +21,10 @@ def get_fan_out_lock_name(outbox_alias: str) -> str:
 
 
 def request_lock(tx: Tx, name: str) -> Deferred[datetime | None]:
-    """Queue an attempt to acquire a lock.
+    """Queue an attempt to acquire a lock, and return a function that gives the result.
 
-    The result is the current time, or None if another transaction holds the lock or its row does not exist.
+    The result is the current time if the lock was acquired. It is None if another transaction holds the lock
+    or if the lock's row does not exist.
     """
     rows = tx.query(
         f"""SELECT {tx.dialect.now_sql} FROM webhooks_app_pipelinelock
@@ -33,12 +39,13 @@ def try_lock(tx: Tx, name: str) -> datetime | None:
 
     Return the current time, or None if another transaction holds the lock.
     """
+    # The first pass creates the lock's row if it is missing, and the second pass then locks the row.
     for _ in range(2):
         get_lock_time = request_lock(tx, name)
-        existing = tx.query("SELECT 1 FROM webhooks_app_pipelinelock WHERE name = %s", [name])
+        existing_rows = tx.query("SELECT 1 FROM webhooks_app_pipelinelock WHERE name = %s", [name])
         if now := get_lock_time():
             return now
-        if list(existing):
+        if list(existing_rows):
             return None
         _create_lock_row(tx.cursor, name)
     return None
@@ -55,6 +62,7 @@ def reserve_positions(cursor: Any, count: int) -> int:
 
     The counter stays locked until the transaction ends, so positions increase in commit order.
     """
+    # The first pass creates the counter's row if it is missing, and the second pass then updates the row.
     for _ in range(2):
         cursor.execute(
             "UPDATE webhooks_app_pipelinelock SET value = value + %s WHERE name = %s RETURNING value",

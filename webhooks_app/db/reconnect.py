@@ -6,7 +6,8 @@ from django.db import connections
 def close_broken_connections() -> None:
     """Close this thread's unusable connections, so that the next query reconnects.
 
-    Django does this between requests and Celery between tasks. Neither happens in the worker's threads.
+    Django closes broken connections between requests, and Celery closes them between tasks. The worker's
+    own threads run outside requests and tasks, so they must call this function.
     """
     for connection in connections.all(initialized_only=True):
         is_suspect = connection.connection is not None and connection.errors_occurred

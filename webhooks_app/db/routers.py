@@ -30,20 +30,26 @@ class AppRouter:
             return None
         instance = hints.get("instance")
         if instance is not None and _belongs_to_app(instance) and instance._state.db:
-            # An instance that was loaded from another alias, with using(), follows the project's rules.
-            return instance._state.db if instance._state.db in _app_aliases() else None
+            # If using() loaded the instance from a database that the app does not use, the project's routers
+            # decide.
+            return instance._state.db if instance._state.db in _get_app_aliases() else None
         alias = conf.load()[0].DATABASE
-        # A system check reports an unknown alias, and Django's own checks must be able to run before it.
+        # An unknown alias is reported by one of the app's system checks. Django's own checks ask the routers
+        # first, so returning the unknown alias would make them fail before that report.
         return alias if alias in connections.settings else None
 
     db_for_write = db_for_read
 
     def allow_relation(self, first: Model, second: Model, **hints: Any) -> bool | None:
-        """Let a project's object that was read from a replica refer to one of the app's objects."""
+        """Allow a project's object that was read from a replica to refer to one of the app's objects."""
         if _belongs_to_app(first) == _belongs_to_app(second) or first._state.db == second._state.db:
             return None
-        own, other = (first, second) if _belongs_to_app(first) else (second, first)
-        return True if router.db_for_write(other.__class__, instance=other) == own._state.db else None
+        app_object, project_object = (first, second) if _belongs_to_app(first) else (second, first)
+        return (
+            True
+            if router.db_for_write(project_object.__class__, instance=project_object) == app_object._state.db
+            else None
+        )
 
     def allow_migrate(self, db: str, app_label: str, **hints: Any) -> bool | None:
         """Keep the app's tables out of databases that cannot hold them, such as MySQL."""
@@ -56,9 +62,12 @@ class DedicatedDatabaseRouter:
     """Reserve WEBHOOKS["DATABASE"] for the app, and create the app's tables only where it uses them."""
 
     def allow_migrate(self, db: str, app_label: str, **hints: Any) -> bool | None:
-        """Decide for the app and for its database. Other routers decide the rest."""
+        """Migrate the app only in the databases that it uses, and keep other apps out of its database.
+
+        Other apps can always be migrated in the default database. Return None to let other routers decide.
+        """
         if app_label == APP_LABEL:
-            return db in _app_aliases()
+            return db in _get_app_aliases()
         if db == conf.load()[0].DATABASE and db != DEFAULT_DB_ALIAS:
             return False
         return None
@@ -68,8 +77,10 @@ def install(**_: Any) -> None:
     """Put `AppRouter` ahead of the project's routers. Calling this again has no effect."""
     others = [each for each in router.routers if not isinstance(each, AppRouter)]
     router.routers = [AppRouter(), *others]
-    # django.test resets the routers when a test overrides DATABASE_ROUTERS, and `_reinstall` must run after
-    # that. The test runner imports django.test after start-up but before it migrates, so reconnect then.
+    # When a test overrides DATABASE_ROUTERS, a signal receiver in django.test resets the routers.
+    # `_reinstall` must run after that receiver, so it must be connected later. The test runner imports
+    # django.test after start-up but before it migrates, so `pre_migrate` calls this function again to
+    # reconnect `_reinstall`.
     setting_changed.disconnect(_reinstall)
     setting_changed.connect(_reinstall)
     pre_migrate.connect(install)
@@ -84,6 +95,6 @@ def _belongs_to_app(model: type[Model] | Model) -> bool:
     return model._meta.app_label == APP_LABEL
 
 
-def _app_aliases() -> tuple[str, ...]:
+def _get_app_aliases() -> tuple[str, ...]:
     settings = conf.load()[0]
     return (settings.DATABASE, *settings.OUTBOX_DATABASES)

@@ -19,16 +19,19 @@ from .drivers import execute_directly, sqlstate
 logger = logging.getLogger("webhooks_app.pipeline")
 
 T = TypeVar("T")
-# Returns the result of a queued query. Statements that are queued before the call share its round trip.
+# A function that returns the result of a queued query. Calling it sends all queued statements in one round
+# trip.
 Deferred: TypeAlias = Callable[[], T]
 
-# PostgreSQL, Appendix A: serialization failure, deadlock, lock not available.
+# These are SQLSTATE codes, from Appendix A of the PostgreSQL manual.
 _LOCK_NOT_AVAILABLE = "55P03"
+# Serialization failure, deadlock and lock timeout.
 _RETRYABLE_STATES = frozenset({"40001", "40P01", _LOCK_NOT_AVAILABLE})
 # The server closed the session: idle-in-transaction timeout, administrator command, crash, startup or
 # shutdown.
 _DISCONNECT_STATES = frozenset({"25P03", "57P01", "57P02", "57P03"})
-# After a failover, a session that started while the database was read-only can stay read-only permanently.
+# A write in a read-only session. After a failover, a session that started while the database was read-only
+# can stay read-only, so the connection must be reopened.
 _READ_ONLY = "25006"
 # The query was canceled by statement_timeout or by an administrator.
 _QUERY_CANCELED = "57014"
@@ -139,26 +142,26 @@ def run_transaction(
 
     Args:
         durable: Pass False for changes that are safe to lose in a database crash.
-        skip_locked: Use a short lock timeout and then retry with `tx.skip_locked` set, so that one locked row
-            does not delay the others.
+        skip_locked: Wait only briefly for locks. After a lock timeout, retry with `tx.skip_locked` set, so
+            that one locked row does not delay the work on the other rows.
         batched: Queue statements until a result is needed, to save round trips. See `db.batching`.
 
     Raises:
         DatabaseError: The error is not transient, or the last retry failed.
     """
     run = partial(_run_once, alias, work, durable=durable, short_lock_timeout=skip_locked, batched=batched)
-    timed_out = False
+    had_lock_timeout = False
     for delay in _RETRY_DELAYS_SECONDS:
         try:
-            return run(skip_locked=timed_out)
+            return run(skip_locked=had_lock_timeout)
         except (OperationalError, InterfaceError, InternalError) as error:
             if not is_transient_error(alias, error):
                 raise
             close_if_broken(alias, error)
-            timed_out = timed_out or (skip_locked and sqlstate(error) == _LOCK_NOT_AVAILABLE)
+            had_lock_timeout = had_lock_timeout or (skip_locked and sqlstate(error) == _LOCK_NOT_AVAILABLE)
             logger.info("Retrying a transaction after %s.", type(error.__cause__ or error).__name__)
             time.sleep(delay)
-    return run(skip_locked=timed_out)
+    return run(skip_locked=had_lock_timeout)
 
 
 def _run_once(
@@ -182,20 +185,21 @@ def _run_once(
             connection.validate_no_broken_transaction()
             cursor.commit()
             return result
-    limits = dialect.timeouts_sql(durable=durable, short_lock_timeout=short_lock_timeout)
-    with _atomic_with_own_limits(connection), open_cursor(alias, skip_locked=skip_locked) as tx:
-        if limits and is_outermost:
-            execute_directly(connection, f"SET TRANSACTION ISOLATION LEVEL READ COMMITTED; {limits}")
-        elif limits:
-            tx.cursor.execute(limits)
+    timeouts_sql = dialect.timeouts_sql(durable=durable, short_lock_timeout=short_lock_timeout)
+    with _atomic_with_local_timeouts(connection), open_cursor(alias, skip_locked=skip_locked) as tx:
+        if timeouts_sql and is_outermost:
+            execute_directly(connection, f"SET TRANSACTION ISOLATION LEVEL READ COMMITTED; {timeouts_sql}")
+        elif timeouts_sql:
+            tx.cursor.execute(timeouts_sql)
         return work(tx)
 
 
 @contextmanager
-def _atomic_with_own_limits(connection: Any) -> Iterator[None]:
+def _atomic_with_local_timeouts(connection: Any) -> Iterator[None]:
     """Run an atomic block whose SET LOCAL statements do not affect the caller's transaction.
 
-    PostgreSQL undoes SET LOCAL when it rolls back to a savepoint, but not when it releases one.
+    PostgreSQL undoes SET LOCAL when it rolls back to a savepoint, but not when it releases the savepoint. A
+    nested block therefore restores the previous values itself.
     """
     is_nested = connection.vendor == "postgresql" and not connection.get_autocommit()
     with transaction.atomic(using=connection.alias):
@@ -204,10 +208,10 @@ def _atomic_with_own_limits(connection: Any) -> Iterator[None]:
             return
         with connection.cursor() as cursor:
             cursor.execute(_READ_SETTINGS_SQL)
-            previous = cursor.fetchone()
+            previous_values = cursor.fetchone()
             yield
             if not connection.needs_rollback:
-                cursor.execute(_RESTORE_SETTINGS_SQL, previous)
+                cursor.execute(_RESTORE_SETTINGS_SQL, previous_values)
 
 
 @contextmanager
@@ -215,10 +219,10 @@ def statement_timeout(alias: str, seconds: float) -> Iterator[None]:
     """Run a transaction with a statement timeout. Raise StatementTimeout if a statement exceeds it."""
     connection = connections[alias]
     try:
-        with _atomic_with_own_limits(connection):
-            if limit := get_dialect(connection).statement_timeout_sql(seconds):
+        with _atomic_with_local_timeouts(connection):
+            if timeout_sql := get_dialect(connection).statement_timeout_sql(seconds):
                 with connection.cursor() as cursor:
-                    cursor.execute(limit)
+                    cursor.execute(timeout_sql)
             yield
     except OperationalError as error:
         if sqlstate(error) != _QUERY_CANCELED:
@@ -229,14 +233,15 @@ def statement_timeout(alias: str, seconds: float) -> Iterator[None]:
 def is_transient_error(alias: str, error: Exception) -> bool:
     """Return whether a retry may succeed: the error is a lock conflict, a lost connection or a failover.
 
-    To retry, call `close_if_broken()` as well.
+    Call `close_if_broken()` before the retry.
     """
     if _is_lock_conflict(error):
         return True
     connection = connections[alias]
     if connection.in_atomic_block:
         return False
-    # Django may have reconnected when it left the broken transaction, so a usable connection proves nothing.
+    # Django may already have reconnected when it left the failed transaction. A usable connection therefore
+    # does not rule out a disconnect, and the error code is checked too.
     return _is_disconnect(error, sqlstate(error)) or _is_broken(connection, error)
 
 
@@ -266,15 +271,16 @@ def _is_disconnect(error: Exception, state: str | None) -> bool:
     """Return whether PostgreSQL closed the session or libpq lost the connection (an error without a code)."""
     if state is None:
         return isinstance(error, OperationalError | InterfaceError)
+    # Codes of class 08 are connection exceptions.
     return state in _DISCONNECT_STATES or state.startswith("08")
 
 
-def _keep_time(value: datetime) -> datetime:
+def _return_unchanged(value: datetime) -> datetime:
     return value
 
 
 # Every reading of the database clock passes through this function. Tests replace it to shift the time.
-translate: Callable[[datetime], datetime] = _keep_time
+translate: Callable[[datetime], datetime] = _return_unchanged
 
 
 def parse_db_time(value: object) -> datetime:

@@ -1,6 +1,8 @@
 """The registry of the project's event types, with their schemas, examples and personal fields.
 
 Register types in `AppConfig.ready()`. Unregistered types can be emitted too.
+
+A personal field is a part of an event's data that is sent only to endpoints that have opted in to it.
 """
 
 import json
@@ -14,7 +16,7 @@ from typing import Any
 from ..core.matching import EVENT_TYPE, EVENT_TYPE_RULE, EVERYTHING, MAX_PATTERN_LENGTH, WILDCARDS
 from ..core.versions import SCHEMA_VERSION
 from ..exceptions import ConfigurationError
-from .examples import as_sent
+from .examples import to_serialized_value
 from .schemas import (
     Schema,
     SchemaViolation,
@@ -28,7 +30,6 @@ from .schemas import (
 
 logger = logging.getLogger("webhooks_app.pipeline")
 
-PREFIX = ".*"
 MAX_VERSION = 1_000
 
 
@@ -49,7 +50,7 @@ class EventType:
 
     @cached_property
     def published_schema(self) -> Schema:
-        """The normalized schema with optional personal fields. It is empty if the type has no schema."""
+        """The schema as it is published, in which personal fields are optional. Empty without a schema."""
         return build_published_schema(self.schema, self.personal) if self.schema else {}
 
     def find_schema_error(self, data: Any) -> SchemaViolation | None:
@@ -76,15 +77,17 @@ def event_type(
 
     Args:
         name: The type as passed to `emit()`, such as `order.paid`.
-        permission: The permission that an API key needs to read or replay these events, to subscribe
-            an endpoint to them, and to change such an endpoint's URL, headers or secret.
+        permission: The permission that an API key needs to read or replay events of this type. The key also
+            needs it to subscribe an endpoint to the type, and to change a subscribed endpoint's URL, headers
+            or secret.
         description: An explanation for the developers of receivers.
         example: Sample data. It can contain any type that `emit()` accepts.
         title: A display name, such as "Order paid".
-        version: The version of the schema. Raise it with each breaking change.
+        version: The version of the schema. Increase it with each breaking change.
         schema: A JSON Schema (2020-12), dataclass, DRF serializer or pydantic model for the data.
-        personal: Paths in the data, such as `customer.email`, that endpoints receive only on request.
-        previous_schemas: The schemas of earlier versions by number, so that their URLs keep working.
+        personal: Paths in the data, such as `customer.email`, that an endpoint receives only if it opts in.
+        previous_schemas: The schemas of earlier versions, by version number. They remain available at their
+            published URLs.
 
     Raises:
         ConfigurationError: An argument is invalid, the example or a personal path does not match the
@@ -110,7 +113,7 @@ def event_type(
         validator=validator,
         previous_schemas=_build_previous_schemas(name, version, previous_schemas or {}),
     )
-    _check_personal(definition)
+    _check_personal_paths(definition)
     if _types.setdefault(name, definition) != definition:
         raise ConfigurationError(f"the event type {name} is registered twice, with different arguments")
     return definition
@@ -130,29 +133,30 @@ def _build_previous_schemas(name: str, version: int, schemas: Mapping[int, Any])
 def _validate_example(name: str, example: Any, validator: Validator | None) -> Any:
     """Return the example as receivers get it. Raise ConfigurationError if it contradicts the schema."""
     try:
-        sent = as_sent(example)
+        serialized = to_serialized_value(example)
     except (TypeError, ValueError, RecursionError) as error:
         if validator is not None:
             raise ConfigurationError(f"the example of {name} cannot be written as JSON: {error}") from None
         logger.warning("The example of %s is ignored because it cannot be written as JSON: %s", name, error)
         return None
-    if validator is None or (violation := find_first_error(validator, sent)) is None:
-        return sent
-    # Version 0.2.0 validated the Python value, so it accepted a Decimal as a number.
+    if validator is None or (violation := find_first_error(validator, serialized)) is None:
+        return serialized
+    # django-webhooks-app 0.2.0 validated the example before serializing it, so it accepted a Decimal as a
+    # number. An example that is valid in that way causes only a warning.
     with suppress(ValueError):
         if validator.is_valid(example):
             logger.warning(
                 "The example for %s does not match its schema when it is sent: %s", name, violation
             )
-            return sent
+            return serialized
     raise ConfigurationError(f"the example for {name} does not match its schema: {violation}")
 
 
-def _check_personal(definition: EventType) -> None:
+def _check_personal_paths(definition: EventType) -> None:
     """Reject personal paths that the schema lacks, because a typo would expose the data."""
     if definition.schema is None:
         for path in definition.personal:
-            _check_path(definition.name, path)
+            _check_path_syntax(definition.name, path)
         return
     for path in definition.personal:
         if not has_path(definition.schema, path):
@@ -161,7 +165,7 @@ def _check_personal(definition: EventType) -> None:
             )
 
 
-def _check_path(name: str, path: str) -> None:
+def _check_path_syntax(name: str, path: str) -> None:
     """Reject a malformed path. Without a schema, a misspelled field name cannot be detected."""
     steps = path.split(".")
     if any(step != step.strip() or not step for step in steps):
@@ -183,7 +187,11 @@ def get_event_type(name: str) -> EventType | None:
 
 
 def add_schema_version(name: str, attributes: str | None = None) -> str | None:
-    """Add a type's current version to the JSON attributes that are stored with a new event."""
+    """Add the current schema version of the event type `name` to the attributes of a new event.
+
+    `attributes` is the JSON object that is stored in `OutboxEntry.attributes`. It is returned unchanged if
+    the type is not registered, or if the type has no schema and is at version 1.
+    """
     definition = _types.get(name)
     if definition is None or (definition.schema is None and definition.version == 1):
         return attributes
@@ -198,11 +206,11 @@ def get_schema_versions() -> dict[str, int]:
 def match_event_types(patterns: Collection[str]) -> tuple[EventType, ...]:
     """Return the registered types that match patterns such as `*`, `order.paid` or `order.*`."""
     prefixes = tuple(pattern[:-1] for pattern in patterns if pattern.endswith(WILDCARDS))
-    everything = EVERYTHING in patterns
+    matches_everything = EVERYTHING in patterns
     return tuple(
         each
         for each in event_types()
-        if everything or each.name in patterns or each.name.startswith(prefixes)
+        if matches_everything or each.name in patterns or each.name.startswith(prefixes)
     )
 
 

@@ -14,7 +14,7 @@ from django.utils.functional import Promise
 
 from ..core.schema_refs import DEFS, ROOT, Schema, unique_name, with_definitions
 from ..exceptions import ConfigurationError
-from .examples import as_sent
+from .examples import to_serialized_value
 
 # Each schema describes what `emit()` writes for the type. Subclasses come before their base classes.
 _SCALARS: Final[dict[type, Schema]] = {
@@ -40,10 +40,11 @@ _COLLECTIONS: Final = (
 )
 
 
-def dataclass_schema(source: Any) -> Schema:
+def build_dataclass_schema(source: Any) -> Schema:
     """Return the schema of a dataclass. Raise ConfigurationError if a field's type is unsupported."""
     builder = _Builder(source)
     root = builder.define(source)
+    # `define()` appends to `pending` when it finds further classes, so this loop also covers those.
     for name, annotation in builder.pending:
         builder.definitions[name] = builder.define(annotation, name)
     return with_definitions(root, builder.definitions)
@@ -55,27 +56,31 @@ class _Builder:
     def __init__(self, root: Any) -> None:
         self.references = {root: ROOT}
         self.definitions: dict[str, Schema] = {}
+        # The names and annotations of the definitions that have been referenced but must still be built.
         self.pending: list[tuple[str, Any]] = []
-        # The classes seen so far resolve forward references that are not defined at module level.
+        # The classes seen so far, by name. They are used to resolve forward references to classes that are
+        # not defined at module level.
         self.classes: dict[str, Any] = {}
         # The type arguments of the class that is being defined.
         self.type_arguments: dict[Any, Any] = {}
-        self.current = ""
+        self.current_class_name = ""
 
     def define(self, annotation: Any, name: str = "") -> Schema:
         """Return the definition of a dataclass, TypedDict, named tuple, pydantic model or type alias."""
         source = typing.get_origin(annotation) or annotation
-        self.current = source.__name__
+        self.current_class_name = source.__name__
         parameters = getattr(source, "__parameters__", ())
         self.type_arguments = dict(zip(parameters, typing.get_args(annotation), strict=False))
+        # A pydantic model.
         if hasattr(source, "model_json_schema"):
             template = f"{DEFS}{name}/$defs/{{model}}"
             return dict(source.model_json_schema(mode="serialization", ref_template=template))
+        # A type alias.
         if hasattr(source, "__value__"):
             return self.convert(source.__value__)
-        hints = self._hints(source)
+        hints = self._get_hints(source)
         if issubclass(source, tuple):
-            return self._tuple([hints.get(field, Any) for field in source._fields])
+            return self._convert_tuple([hints.get(field, Any) for field in source._fields])
         if dataclasses.is_dataclass(source):
             fields = dataclasses.fields(source)
             hints = {field.name: hints[field.name] for field in fields}
@@ -91,7 +96,7 @@ class _Builder:
         properties = {key: self.convert(hint) for key, hint in hints.items()}
         return {"type": "object", "properties": properties, "required": required}
 
-    def _hints(self, source: Any) -> dict[str, Any]:
+    def _get_hints(self, source: Any) -> dict[str, Any]:
         self.classes[source.__name__] = source
         try:
             try:
@@ -99,7 +104,9 @@ class _Builder:
             except NameError:
                 return typing.get_type_hints(source, localns=self.classes, include_extras=True)
         except NameError as error:
-            raise ConfigurationError(f"cannot resolve an annotation of {self.current}: {error}") from None
+            raise ConfigurationError(
+                f"cannot resolve an annotation of {self.current_class_name}: {error}"
+            ) from None
 
     def convert(self, annotation: Any) -> Schema:
         """Return the schema of an annotation."""
@@ -111,7 +118,13 @@ class _Builder:
             return {"anyOf": [self.convert(argument) for argument in arguments]}
         if origin is typing.Literal or isinstance(origin, enum.EnumMeta):
             is_flag = isinstance(origin, type) and issubclass(origin, enum.Flag)
-            return {"type": "integer"} if is_flag else {"enum": as_sent(list(arguments or annotation))}
+            return (
+                {"type": "integer"}
+                if is_flag
+                else {"enum": to_serialized_value(list(arguments or annotation))}
+            )
+        # These attributes identify a dataclass, a TypedDict, a named tuple, a pydantic model and a type
+        # alias.
         markers = ("__dataclass_fields__", "__required_keys__", "_fields", "model_json_schema", "__value__")
         if any(hasattr(origin, marker) for marker in markers):
             if annotation not in self.references:
@@ -119,7 +132,7 @@ class _Builder:
                 self.references[annotation], self.definitions[name] = DEFS + name, {}
                 self.pending.append((name, annotation))
             return {"$ref": self.references[annotation]}
-        return self._builtin(origin, arguments)
+        return self._convert_builtin(origin, arguments)
 
     def _unwrap(self, annotation: Any) -> Any:
         """Substitute type arguments and remove wrappers such as Annotated and NewType."""
@@ -133,22 +146,24 @@ class _Builder:
             return self._unwrap(annotation.__supertype__)
         return type(None) if annotation is None else annotation
 
-    def _builtin(self, origin: Any, arguments: tuple[Any, ...]) -> Schema:
+    def _convert_builtin(self, origin: Any, arguments: tuple[Any, ...]) -> Schema:
         if isinstance(origin, type):
             for scalar, schema in _SCALARS.items():
                 if issubclass(origin, scalar):
                     return schema
             if origin is tuple and arguments and ... not in arguments:
-                return self._tuple(arguments)
+                return self._convert_tuple(arguments)
             if issubclass(origin, collections.abc.Mapping):
+                # The padding supplies Any if the annotation has no type arguments, as in a bare `dict` or
+                # `list`.
                 return {"type": "object", "additionalProperties": self.convert((*arguments, Any, Any)[1])}
             if issubclass(origin, list | tuple) or origin in _COLLECTIONS:
                 return {"type": "array", "items": self.convert((*arguments, Any)[0])}
         raise ConfigurationError(
-            f"cannot generate a schema for {origin!r} in {self.current}; "
+            f"cannot generate a schema for {origin!r} in {self.current_class_name}; "
             "use a type that emit() accepts, or pass a JSON Schema"
         )
 
-    def _tuple(self, annotations: collections.abc.Sequence[Any]) -> Schema:
+    def _convert_tuple(self, annotations: collections.abc.Sequence[Any]) -> Schema:
         items = [self.convert(annotation) for annotation in annotations]
         return {"type": "array", "prefixItems": items, "minItems": len(items), "maxItems": len(items)}

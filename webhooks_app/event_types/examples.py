@@ -8,7 +8,7 @@ from django.core.serializers.json import DjangoJSONEncoder
 from ..core.structures import to_builtins
 
 
-def as_sent(value: Any) -> Any:
+def to_serialized_value(value: Any) -> Any:
     """Return `value` as a receiver parses it. Raise TypeError or ValueError if it has no JSON form."""
     return json.loads(json.dumps(to_builtins(value), default=_encode, allow_nan=False))
 

@@ -13,10 +13,11 @@ from ..core.extras import install_command
 from ..core.schema_paths import contains_path, make_optional
 from ..core.schema_refs import UNIONS, UnresolvedReference, inline_single_uses, normalize
 from ..exceptions import ConfigurationError
-from .annotations import dataclass_schema
+from .annotations import build_dataclass_schema
 
 Schema: TypeAlias = Mapping[str, Any]
 
+# Matches a reference that is a URI, as opposed to a fragment such as "#/$defs/Line".
 _URI_REFERENCE: Final = re.compile(r'"\$(?:ref|dynamicRef)": "[^#]')
 
 
@@ -38,14 +39,14 @@ def build_schema(name: str, source: Any) -> Schema | None:
     if source is None:
         return None
     is_dataclass = dataclasses.is_dataclass(typing.get_origin(source) or source)
-    built = _build(name, source, is_dataclass=is_dataclass)
+    built = _convert_source(name, source, is_dataclass=is_dataclass)
     try:
-        text = json.dumps(built, default=_lazy_text)
+        text = json.dumps(built, default=_encode_lazy_string)
     except (TypeError, ValueError) as error:
         raise ConfigurationError(f"the schema of {name} is not valid JSON: {error}") from None
     schema: Schema = json.loads(text)
     has_nullable = '"nullable": true' in text
-    # Most schemas need no rewriting, so start-up does not pay for normalizing them.
+    # Most schemas need no rewriting. Returning them unchanged keeps start-up fast.
     if not (has_nullable or (is_dataclass and "$defs" in schema) or _URI_REFERENCE.search(text)):
         return schema
     try:
@@ -63,30 +64,33 @@ def build_schema(name: str, source: Any) -> Schema | None:
     return normalized if has_nullable else schema
 
 
-def _build(name: str, source: Any, *, is_dataclass: bool) -> Schema:
+def _convert_source(name: str, source: Any, *, is_dataclass: bool) -> Schema:
     if isinstance(source, Mapping):
         return dict(source)
     if is_dataclass:
-        return dataclass_schema(type(source) if dataclasses.is_dataclass(type(source)) else source)
+        return build_dataclass_schema(type(source) if dataclasses.is_dataclass(type(source)) else source)
     if hasattr(source, "model_json_schema"):
         return dict(source.model_json_schema(mode="serialization"))
     if hasattr(source, "to_representation"):
-        from .serializers import serializer_schema
+        from .serializers import build_serializer_schema
 
-        return serializer_schema(source)
+        return build_serializer_schema(source)
     raise ConfigurationError(
         f"the schema of {name} must be a JSON Schema, a dataclass, a DRF serializer or a pydantic model"
     )
 
 
-def _lazy_text(value: object) -> str:
+def _encode_lazy_string(value: object) -> str:
     if isinstance(value, Promise):
         return str(value)
     raise TypeError(f"it contains a value of type {type(value).__name__}")
 
 
 def compile_schema(name: str, schema: Schema) -> Validator:
-    """Return a validator. Raise ConfigurationError if the schema is invalid or the extra is missing."""
+    """Return a validator for the schema.
+
+    Raise ConfigurationError if the schema is invalid or the `schemas` extra is not installed.
+    """
     try:
         from jsonschema_rs import Draft202012Validator
     except ImportError:
@@ -137,7 +141,11 @@ def _get_keyword(error: Any) -> str:
 
 
 def _find_most_specific(error: Any) -> Any:
-    """Descend into a union if only one branch has the value's type, as with an optional object."""
+    """Return the error that best explains why a value does not match an `anyOf` or a `oneOf`.
+
+    If only one branch allows the value's JSON type, return the error from that branch. This is the case with
+    an optional object, whose other branch allows only null.
+    """
     while _get_keyword(error) in UNIONS:
         branches = [
             errors
@@ -153,12 +161,15 @@ def _find_most_specific(error: Any) -> Any:
 
 
 def has_path(schema: Schema, path: str) -> bool:
-    """Return whether the schema declares a property at a dotted path. Paths pass through lists."""
+    """Return whether the schema declares a property at a dotted path.
+
+    A path has no list indexes: `lines.sku` refers to the `sku` of each item in `lines`.
+    """
     return contains_path(normalize(schema), path)
 
 
 def inline_definitions(schema: Schema) -> dict[str, Any]:
-    """Return the normalized schema with the definitions that it uses only once inlined."""
+    """Return the normalized schema, in which each definition that is used only once replaces its `$ref`."""
     return inline_single_uses(normalize(schema))
 
 

@@ -1,7 +1,8 @@
 """Build the JSON Schema of a DRF serializer's output.
 
 drf-spectacular describes input and output together, and guesses "string" for types that it cannot
-infer. Events are validated against the result, so this module corrects both.
+infer. Events are validated against the schema, so this module describes only the output and allows any value
+where the type is unknown.
 """
 
 # mypy: disable-error-code="no-untyped-call"
@@ -28,15 +29,18 @@ from rest_framework.utils.encoders import JSONEncoder
 from rest_framework.views import APIView
 
 from ..core.schema_refs import ANNOTATIONS, DEFS, ROOT, Schema, map_subschemas, unique_name, with_definitions
-from .examples import as_sent
+from .examples import to_serialized_value
 from .spectacular import isolated_settings
 
-_COMPONENTS: Final = "#/components/schemas/"
-_DECIMAL: Final = {"type": "string", "format": "decimal"}
+_COMPONENTS_PREFIX: Final = "#/components/schemas/"
+_DECIMAL_SCHEMA: Final = {"type": "string", "format": "decimal"}
 
 
-def serializer_schema(source: Any) -> Schema:
-    """Return the schema of `.data` for a serializer class or instance. It may contain `nullable`."""
+def build_serializer_schema(source: Any) -> Schema:
+    """Return the schema of `.data` for a serializer class or instance.
+
+    The schema can contain OpenAPI's `nullable` keyword, which the caller must convert to JSON Schema.
+    """
     inspector, view = _OutputSchema(), APIView()
     view.request = view.format_kwarg = None
     inspector.view = view
@@ -46,14 +50,16 @@ def serializer_schema(source: Any) -> Schema:
     root = root or {"type": "object"}
     root_reference = root.get("$ref")
     if root_reference:
-        root = definitions.pop(root_reference.removeprefix(_COMPONENTS))
+        root = definitions.pop(root_reference.removeprefix(_COMPONENTS_PREFIX))
 
     def convert(node: Any) -> Any:
         if not isinstance(node, dict):
             return node
         result = _to_json_schema(map_subschemas(node, convert))
         if reference := result.get("$ref"):
-            result["$ref"] = ROOT if reference == root_reference else reference.replace(_COMPONENTS, DEFS)
+            result["$ref"] = (
+                ROOT if reference == root_reference else reference.replace(_COMPONENTS_PREFIX, DEFS)
+            )
         return result
 
     schema = with_definitions(convert(root), {name: convert(each) for name, each in definitions.items()})
@@ -61,15 +67,18 @@ def serializer_schema(source: Any) -> Schema:
 
 
 def _to_json_schema(schema: dict[str, Any]) -> dict[str, Any]:
+    """Convert the keywords of one OpenAPI 3.0 schema, except `nullable`, to JSON Schema."""
     schema.pop("x-spec-enum-id", None)
-    # The branches can overlap. For example, "" is both blank and a string of format "email".
+    # `oneOf` rejects a value that matches two branches, and drf-spectacular's branches can overlap. For
+    # example, "" matches both the branch for a blank value and the branch for a string of format "email".
     if "oneOf" in schema and "anyOf" not in schema:
         schema["anyOf"] = schema.pop("oneOf")
+    # In OpenAPI 3.0, `exclusiveMinimum` is a flag that modifies `minimum`. In JSON Schema, it is the number.
     for exclusive, inclusive in (("exclusiveMinimum", "minimum"), ("exclusiveMaximum", "maximum")):
         if isinstance(schema.get(exclusive), bool) and schema.pop(exclusive) and inclusive in schema:
             schema[exclusive] = schema.pop(inclusive)
     if "enum" in schema:
-        schema["enum"] = as_sent(schema["enum"])
+        schema["enum"] = to_serialized_value(schema["enum"])
     return schema
 
 
@@ -80,8 +89,9 @@ class _OutputSchema(AutoSchema):
         self.names: dict[tuple[Any, ...], str] = {}
 
     def _get_serializer_name(self, serializer: Any, direction: Any, bypass_extensions: bool = False) -> str:
-        """Keep serializers apart that share a name but not their class or fields."""
-        # drf-spectacular also passes the classes that its extensions describe, such as pydantic models.
+        """Give different names to serializers that have the same name but different classes or fields."""
+        # `serializer` is not always a serializer instance. drf-spectacular also passes the classes that its
+        # extensions describe, such as pydantic models.
         if getattr(serializer, "context", None) == {}:
             serializer.context.update(request=None)
         is_class = isinstance(serializer, type)
@@ -122,11 +132,12 @@ class _OutputSchema(AutoSchema):
         schema = super()._map_response_type_hint(method)
         if _contains_mixed_tuple(hint):
             schema = _without_tuple_item_types(schema)
-        return _decimals_as_strings(schema) if _contains_decimal(hint) else schema
+        return _allow_decimal_strings(schema) if _contains_decimal(hint) else schema
 
     def _insert_field_validators(self, field: Any, schema: Any) -> None:
         super()._insert_field_validators(field, schema)
-        # A JSON Schema pattern has no flags and no inverse, and its \w matches only ASCII.
+        # Remove a pattern that JSON Schema would interpret differently. JSON Schema has no regex flags and no
+        # inverse match, and its \w matches only ASCII characters.
         regexes: list[Any] = [each for each in field.validators if isinstance(each, RegexValidator)]
         if any(
             each.inverse_match or each.regex.flags & ~(re.UNICODE | re.ASCII) or r"\w" in each.regex.pattern
@@ -137,13 +148,14 @@ class _OutputSchema(AutoSchema):
 
 
 def _contains_mixed_tuple(hint: Any) -> bool:
+    """Return whether a type hint contains a tuple whose items have different types."""
     arguments = get_args(hint)
     is_mixed = get_origin(hint) is tuple and any(each not in (arguments[0], ...) for each in arguments)
     return is_mixed or any(map(_contains_mixed_tuple, arguments))
 
 
 def _without_tuple_item_types(schema: Any) -> Any:
-    """Allow any items in a tuple, because drf-spectacular gives all of them the type of the first."""
+    """Allow any items in a tuple, because drf-spectacular gives every item the type of the first item."""
     if not isinstance(schema, dict):
         return schema
     result = map_subschemas(schema, _without_tuple_item_types)
@@ -155,11 +167,11 @@ def _contains_decimal(hint: Any) -> bool:
     return hint is Decimal or any(map(_contains_decimal, getattr(hint, "__args__", ())))
 
 
-def _decimals_as_strings(schema: Any) -> Any:
+def _allow_decimal_strings(schema: Any) -> Any:
     """Allow a string wherever a number is declared, because `emit()` writes a Decimal as a string."""
     if not isinstance(schema, dict):
         return schema
-    result = map_subschemas(schema, _decimals_as_strings)
+    result = map_subschemas(schema, _allow_decimal_strings)
     return result | {"type": ["number", "string"]} if result.get("type") == "number" else result
 
 
@@ -168,25 +180,35 @@ def _has_declared_schema(field: Any) -> bool:
 
 
 def _get_corrected_schema(field: Any) -> dict[str, Any] | None:
-    """Return the schema of a field that drf-spectacular misjudges, or None for other fields."""
+    """Return the schema of a field that drf-spectacular describes incorrectly.
+
+    An empty schema, `{}`, allows any value. None means that drf-spectacular's schema should be used.
+    """
+    # The project overrides `to_representation()`, so the type of the output is unknown.
     if not type(field).to_representation.__module__.startswith("rest_framework."):
         return {}
     if isinstance(field, serializers.ChoiceField):
         return _build_mixed_choices_schema(field)
     if isinstance(field, serializers.DecimalField):
         is_string = getattr(field, "coerce_to_string", api_settings.COERCE_DECIMAL_TO_STRING)
-        return None if is_string else dict(_DECIMAL)
+        return None if is_string else dict(_DECIMAL_SCHEMA)
     if isinstance(field, getattr(serializers, "BigIntegerField", ())):
         is_string = getattr(field, "coerce_to_string", api_settings.COERCE_BIGINT_TO_STRING)
         return {"type": "string"} if is_string else None
     if isinstance(field, serializers.UUIDField) and field.uuid_format == "int":
         return {"type": "integer"}
-    inferred = (serializers.ReadOnlyField, serializers.PrimaryKeyRelatedField, serializers.SlugRelatedField)
-    if not isinstance(field, inferred) or getattr(field, "queryset", None) is not None:
+    model_typed_fields = (
+        serializers.ReadOnlyField,
+        serializers.PrimaryKeyRelatedField,
+        serializers.SlugRelatedField,
+    )
+    if not isinstance(field, model_typed_fields) or getattr(field, "queryset", None) is not None:
         return None
-    # The type of these fields comes from the model, which may not know their source.
-    owner = field.parent if isinstance(field.parent, serializers.ManyRelatedField) else field
-    return None if getattr(field, "pk_field", None) or _follow_source(owner) else {}
+    # drf-spectacular infers the type of these fields from the model. If the field's `source` is not an
+    # attribute of the model, the type is unknown, so any value is allowed. With `many=True`, `source` is set
+    # on the parent field.
+    declared_field = field.parent if isinstance(field.parent, serializers.ManyRelatedField) else field
+    return None if getattr(field, "pk_field", None) or _follow_source(declared_field) else {}
 
 
 def _build_mixed_choices_schema(field: Any) -> dict[str, Any] | None:
@@ -200,7 +222,11 @@ def _build_mixed_choices_schema(field: Any) -> dict[str, Any] | None:
 
 
 def _follow_source(field: Any) -> list[Any]:
-    """Return the model field or attribute for each step of the source, or nothing if one is unknown."""
+    """Look up each part of a serializer field's dotted `source` on the serializer's model.
+
+    Return a model field for each part, or the part's name if it is another kind of attribute. Return an empty
+    list if any part is not an attribute of its model.
+    """
     model = getattr(getattr(field.parent, "Meta", None), "model", None)
     steps = []
     for name in getattr(field, "source_attrs", ()):
@@ -218,7 +244,11 @@ def _is_nullable(model_field: Any) -> bool:
 
 
 def _can_be_omitted(field: Any) -> bool:
-    """Return whether DRF can skip the field because its source is missing or passes through None."""
+    """Return whether DRF can leave the field out of its output.
+
+    DRF skips an optional field if the instance lacks the field's `source`, or if a relation on the way to
+    that source is None.
+    """
     if field.required or field.allow_null or not field.source_attrs:
         return False
     steps = _follow_source(field)

@@ -25,20 +25,22 @@ os.register_at_fork(after_in_child=_reset_lock)
 def isolated_settings(overrides: Mapping[str, Any]) -> Iterator[None]:
     """Apply drf-spectacular's defaults and `overrides` in the current thread.
 
-    The library's `patched_settings()` is not suitable. It imports the project's hooks, cannot be
-    nested, and also changes a schema that the project generates in another thread.
+    drf-spectacular's own `patched_settings()` is not suitable. It imports the project's hooks and cannot be
+    nested. It also applies to all threads, so it would affect a schema that the project is generating.
     """
-    values, thread = {**SPECTACULAR_DEFAULTS, **overrides}, threading.get_ident()
+    values, thread_id = {**SPECTACULAR_DEFAULTS, **overrides}, threading.get_ident()
     with _lock:
-        original = type(spectacular_settings)
+        original_class = type(spectacular_settings)
 
         def get_setting(self: Any, name: str) -> Any:
-            if name in values and threading.get_ident() == thread:
+            if name in values and threading.get_ident() == thread_id:
                 return perform_import(values[name], name) if name in IMPORT_STRINGS else values[name]
-            return original.__getattribute__(self, name)
+            return original_class.__getattribute__(self, name)
 
-        spectacular_settings.__class__ = type("Isolated", (original,), {"__getattribute__": get_setting})
+        spectacular_settings.__class__ = type(
+            "Isolated", (original_class,), {"__getattribute__": get_setting}
+        )
         try:
             yield
         finally:
-            spectacular_settings.__class__ = original
+            spectacular_settings.__class__ = original_class

@@ -53,7 +53,10 @@ JOB_POLL_SECONDS = 0.5
 
 
 def run_job(job: Job) -> Job:
-    """Process a job alongside any workers until it finishes. Raise CommandError unless it succeeds."""
+    """Run a job in this process until it finishes, and return it. Workers can run parts of the job too.
+
+    Raise CommandError unless the job succeeds.
+    """
     alias = conf.current().DATABASE
     while job.state in ACTIVE_STATES:
         if not run_batch(alias, job.pk):

@@ -22,8 +22,11 @@ class ApiKey(TolerantJsonModel):
     id = models.BigAutoField(primary_key=True)
     public_id = models.CharField(max_length=30, unique=True)
     name = models.CharField(max_length=100, blank=True, default="")
+    # The SHA-256 digest of the token.
     sha256 = models.CharField(max_length=64, unique=True)
     scope = models.CharField(max_length=8, choices=Scope)
+    # The ID of the tenant or partner. It is null for the platform scope, which includes all tenants and
+    # partners.
     scope_id = models.CharField(max_length=128, null=True, blank=True)
     environment = models.CharField(max_length=8, default="live")
     permissions = models.JSONField(default=list)
@@ -46,8 +49,8 @@ class ApiKey(TolerantJsonModel):
         return self.public_id
 
 
-# Automatic audit entries about endpoint health. An unstable receiver can cause any number of them, so they
-# expire with RETENTION_DAYS instead of AUDIT_DAYS.
+# The audit entries that the app itself writes about endpoint health. An unstable receiver can cause any
+# number of these entries, so they are pruned after RETENTION_DAYS instead of AUDIT_DAYS.
 HEALTH_ENTRIES = models.Q(
     actor_kind="system",
     action__in=[
@@ -99,9 +102,10 @@ class AuditEntry(TolerantJsonModel):
 
 
 class IdempotencyRecord(TolerantJsonModel):
-    """A caller's Idempotency-Key and the stored response.
+    """The Idempotency-Key of an API request, and the response that is returned if the request is repeated.
 
-    A retry takes over a stalled request with a compare-and-set on `started_at`.
+    If the first request stalls, a repeated request can take over. It does so by updating `started_at` on the
+    condition that the value has not changed, so that only one request succeeds.
     """
 
     normalizers = {"headers": stored_json.read_object}
@@ -118,6 +122,7 @@ class IdempotencyRecord(TolerantJsonModel):
     path = models.CharField(max_length=512)
     fingerprint = models.CharField(max_length=64, help_text="Keyed hash of the method, path, query and body.")
     state = models.CharField(max_length=12, choices=State, default=State.IN_PROGRESS)
+    # The HTTP status of the response. `headers` and `body` also belong to the response.
     status = models.PositiveSmallIntegerField(null=True)
     headers = models.JSONField(default=dict)
     body = models.BinaryField(null=True, help_text="The response body, without one-time secrets.")
@@ -137,7 +142,10 @@ class IdempotencyRecord(TolerantJsonModel):
 
 
 class Partner(models.Model):
-    """An organization that owns tenants. Suspending it holds its own and its tenants' deliveries."""
+    """A reseller that manages several tenants.
+
+    While a partner is suspended, nothing is sent to the partner's endpoints or to those of its tenants.
+    """
 
     id = models.CharField(primary_key=True, max_length=128)
     suspended_at = models.DateTimeField(null=True, blank=True)

@@ -1,6 +1,6 @@
 """Models for deliveries, attempts, receipts and evidence.
 
-The delivery row is the source of truth. Queue messages only wake the workers.
+The database records all work that remains to be done. Celery messages only prompt workers to check it.
 """
 
 from django.db import models
@@ -13,8 +13,9 @@ from .endpoint import Endpoint
 from .event import Event
 from .tolerant_json import TolerantJsonModel
 
-# This SQL assignment remembers when a delivery failed permanently. Include it in every update that makes a
-# delivery pending again or marks it as delivered.
+# An SQL assignment that copies the time at which a delivery failed to `previously_failed_at`, before
+# `finished_at` is overwritten. Include it in every update that makes a delivery pending again or marks it as
+# delivered.
 KEEP_FAILURE_TIME = """previously_failed_at = COALESCE(previously_failed_at,
 CASE WHEN first_delivered_at IS NULL AND state <> 'cancelled' THEN finished_at END)"""
 
@@ -22,19 +23,25 @@ CASE WHEN first_delivered_at IS NULL AND state <> 'cancelled' THEN finished_at E
 class Delivery(models.Model):
     """One event to be sent to one endpoint.
 
-    `due_at` is the time of the next attempt. A worker claims the delivery with a lease that expires.
+    `due_at` is the time of the next attempt. Before a worker sends the delivery, it takes a lease: it sets
+    `lease_token` and `lease_until`. If the worker stops, the lease expires and another worker takes over.
+
+    An ordering group is a set of deliveries that must be sent one at a time, in order.
     """
 
     class Priority(models.IntegerChoices):
+        # The first attempt for a new event.
         LIVE = 0
         RETRY = 1
+        # Deliveries that were queued in bulk, such as by a recovery job.
         BULK = 2
-        # Deliveries in an ordering group. A separate query selects them, outside the three weighted
-        # priorities.
+        # Deliveries in an ordering group. Workers divide their capacity among the three priorities above by
+        # weight, and select ordered deliveries with a separate query.
         ORDERED = 3
 
     id = models.BigAutoField(primary_key=True)
-    # Foreign key constraints cost up to 45% of fan-out time. The indexes in Meta cover both columns.
+    # These two foreign keys have no database constraints, because checking constraints takes up to 45% of the
+    # time needed to create deliveries. The indexes in Meta cover both columns.
     endpoint = models.ForeignKey(
         Endpoint, on_delete=models.DO_NOTHING, db_constraint=False, db_index=False, related_name="deliveries"
     )
@@ -51,7 +58,7 @@ class Delivery(models.Model):
     attempts = models.PositiveIntegerField(default=0)
     # The index of the next delay in the policy's retry schedule.
     step = models.PositiveSmallIntegerField(default=0)
-    # The number of Retry-After delays that did not advance the retry schedule.
+    # The number of times that a Retry-After header postponed the delivery without advancing `step`.
     deferrals = models.PositiveSmallIntegerField(default=0)
     # The number of consecutive leases that expired without a recorded result, such as after a worker crash.
     lapses = models.PositiveSmallIntegerField(default=0)
@@ -77,6 +84,7 @@ class Delivery(models.Model):
         null=True, help_text="Start of the retry schedule (emit or replay time). Null means created_at."
     )
     finished_at = models.DateTimeField(null=True)
+    # When the delivery first finished without success. See KEEP_FAILURE_TIME.
     previously_failed_at = models.DateTimeField(
         null=True, help_text="When it failed permanently, set once it is replayed or resent successfully."
     )
@@ -107,8 +115,8 @@ class Delivery(models.Model):
                 name="webhooks_delivery_batch",
                 condition=Q(state="pending", batch__isnull=False),
             ),
-            # No index includes a lease column, so PostgreSQL can claim a delivery with a heap-only tuple
-            # update.
+            # No index includes `lease_token` or `lease_until`. PostgreSQL can therefore store a lease without
+            # updating any index (a heap-only tuple update).
             models.Index(fields=["event"], name="webhooks_delivery_event"),
             # A small partial index that finds failed deliveries among millions of successful ones.
             models.Index(
@@ -139,21 +147,29 @@ class Delivery(models.Model):
 
 
 class Attempt(TolerantJsonModel):
-    """A request and its response. Responses are untrusted input, so always escape them for display."""
+    """A request to a receiver, and the response.
+
+    `reply_headers` and `reply_body` hold the response. They are untrusted input, so always escape them for
+    display.
+    """
 
     normalizers = {"reply_headers": stored_json.read_pairs}
 
     class Trigger(models.TextChoices):
         SCHEDULE = "schedule"
         MANUAL = "manual"
+        # A request that tests the receiver while the circuit breaker holds the other deliveries.
         PROBE = "probe"
         TEST = "test"
+        # A test that is signed with a wrong key on purpose, to check that the receiver rejects it.
         FORGED = "forged"
 
     class Status(models.TextChoices):
         SUCCEEDED = "succeeded"
         AWAITING_RECEIPT = "awaiting_receipt"
+        # The attempt failed, but the failure did not end the delivery.
         FAILED = "failed"
+        # The attempt failed, and the delivery finished without success.
         DEAD = "dead"
 
     id = models.UUIDField(primary_key=True)
@@ -173,6 +189,8 @@ class Attempt(TolerantJsonModel):
     number = models.PositiveIntegerField()
     trigger = models.CharField(max_length=8, choices=Trigger)
     status = models.CharField(max_length=16, choices=Status)
+    # `error` is a code from `core.states.ERRORS`, or empty. `detail` is a more specific code, such as
+    # `dns_timeout`.
     error = models.CharField(max_length=32, default="")
     detail = models.CharField(max_length=64, default="")
     http_status = models.PositiveSmallIntegerField(null=True)
@@ -208,7 +226,10 @@ class Attempt(TolerantJsonModel):
 
 
 class Receipt(models.Model):
-    """A receipt that arrived before a 2xx response was recorded for its delivery."""
+    """A receipt that arrived before a 2xx response was recorded for its delivery.
+
+    A receipt is a signed request in which a receiver confirms that it got an event. See `Endpoint.receipts`.
+    """
 
     delivery_id = models.BigIntegerField(primary_key=True)
     attempt_id = models.UUIDField()
@@ -222,7 +243,11 @@ class Receipt(models.Model):
 
 
 class Evidence(models.Model):
-    """An entry in a delivery's hash chain (`core.evidence`). It is kept after the delivery is pruned."""
+    """An entry in the tamper-evident record of a delivery's attempts.
+
+    Each entry's hash covers the previous entry (see `core.evidence`). The entries are kept after the delivery
+    is pruned.
+    """
 
     id = models.BigAutoField(primary_key=True)
     delivery_id = models.BigIntegerField()

@@ -10,7 +10,11 @@ from .tolerant_json import TolerantJsonModel
 
 
 class Endpoint(TolerantJsonModel):
-    """A destination for events. It belongs to a tenant, a partner or, if neither is set, the platform."""
+    """A URL that is registered to receive events. The REST API, the admin and the portal call it a webhook.
+
+    The endpoint's owner is a tenant or a partner. If neither is set, the owner is the platform, which means
+    the project's own organization.
+    """
 
     normalizers = {
         "events": stored_json.read_strings,
@@ -44,12 +48,14 @@ class Endpoint(TolerantJsonModel):
     public_id = models.CharField(max_length=30, unique=True, editable=False)
     tenant_id = models.CharField(max_length=128, null=True, blank=True)
     partner_id = models.CharField(max_length=128, null=True, blank=True)
+    # The ID of the partner that configured this endpoint.
     chosen_by_partner = models.CharField(
         max_length=128,
         null=True,
         editable=False,
         help_text="The partner that chose the destination. Null if the tenant or an operator chose it.",
     )
+    # The type of destination, such as `https` or `kafka`.
     kind = models.CharField(max_length=16, default="https", editable=False)
     url = models.CharField(max_length=2048)
     sealed_url = models.TextField(
@@ -61,13 +67,16 @@ class Endpoint(TolerantJsonModel):
     metadata = models.JSONField(null=True, blank=True, help_text="Key-value pairs for the owner's own use.")
     method = models.CharField(max_length=5, choices=Method, default=Method.POST)
     description = models.CharField(max_length=500, blank=True, default="")
+    # The event types and patterns that the endpoint subscribes to.
     events = models.JSONField(default=list)
     identity_ids = models.JSONField(null=True, blank=True)
     channels = models.JSONField(null=True, blank=True)
+    # Conditions that an event's data must meet for the event to be sent to this endpoint.
     filter = models.JSONField(null=True, blank=True)
     policy = models.CharField(max_length=64, default="standard")
     policy_overrides = models.JSONField(default=dict, blank=True)
     headers = models.JSONField(default=list, blank=True, help_text="Secret values are stored encrypted.")
+    # The maximum number of concurrent requests.
     max_in_flight = models.PositiveSmallIntegerField(default=100)
     ordering = models.CharField(
         max_length=8, choices=Ordering, default=Ordering.NONE, db_default=Ordering.NONE.value
@@ -87,6 +96,8 @@ class Endpoint(TolerantJsonModel):
     authentication = models.JSONField(
         null=True, help_text="Client certificate, CA certificates, OAuth or login. Secrets are encrypted."
     )
+    # The public ID of the endpoint that events are forwarded to when their delivery to this endpoint has
+    # failed.
     dead_letter_to = models.CharField(
         max_length=30, null=True, help_text="The webhook that receives this one's permanently failed events."
     )
@@ -94,6 +105,8 @@ class Endpoint(TolerantJsonModel):
     revision = models.PositiveIntegerField(
         default=1, editable=False, help_text="Incremented on every change to invalidate caches."
     )
+    # Database transaction snapshots (see `Dialect.snapshot_sql`). They are unrelated to the `snapshot`
+    # payload mode.
     snapshots = models.JSONField(
         null=True,
         editable=False,
@@ -183,17 +196,20 @@ class Endpoint(TolerantJsonModel):
         return self.formats[0]["acknowledged_fields"] if self.formats else []
 
 
-# Endpoints that have failed and have never succeeded at their current URL. The receiver may not want events.
+# A filter on EndpointState for unproven endpoints, which have failed and have never succeeded at their
+# current URL. Nothing shows that the receiver wants the events, so UNPROVEN_RATE_LIMIT applies.
 UNPROVEN = models.Q(last_success_at=None) & (models.Q(retried__gt=0) | models.Q(failed__gt=0))
 
-# Endpoints whose latest attempt failed. A later successful test clears this status in the UI and in alerts.
-# The circuit breaker and automatic disabling ignore tests.
+# A filter on Endpoint for the endpoints whose latest attempt failed, unless a test event has succeeded since.
+# The UI and alerts use this filter. The circuit breaker and automatic disabling do not take test events into
+# account.
 FAILING = models.Q(state__consecutive_failures__gt=0) & ~models.Q(
     state__tested_at__gt=models.F("state__last_failure_at")
 )
 
 
-# Failing endpoints that are muted until they recover and then fail again.
+# A filter on Endpoint for the failing endpoints that an operator has chosen to ignore. Such an endpoint is
+# reported again only if it recovers and then starts to fail again.
 IGNORED = FAILING & models.Q(state__ignored_at__gte=models.F("state__first_failure_at"))
 
 
@@ -206,10 +222,14 @@ class EndpointState(models.Model):
     class DisabledReason(models.TextChoices):
         MANUAL = "manual"
         FAILING = "failing"
+        # The receiver responded with 410 Gone.
         GONE = "gone"
+        # The receiver responded with the header `webhook-delivery: disable`.
         CONSUMER = "consumer"
         URL_CHANGED = "url_changed"
+        # The tenant left the partner that configured the endpoint.
         PARTNER_CHANGED = "partner_changed"
+        # The new endpoint has not passed the test that URL_PROOF requires.
         UNVERIFIED = "unverified"
         EXPIRED = "expired"
 
@@ -244,7 +264,8 @@ class EndpointState(models.Model):
     ignored_at = models.DateTimeField(
         null=True, help_text="Failures that started before this time are not reported."
     )
-    # This counter increases when the health is reset. Results from an earlier generation do not affect it.
+    # A counter that increases when the endpoint's health is reset, such as after a URL change. The results of
+    # requests that started in an earlier generation do not affect the endpoint's health.
     generation = models.PositiveIntegerField(default=1)
     failing_from = models.DateTimeField(
         null=True, help_text="Start of the failure period for automatic disabling."
@@ -270,7 +291,9 @@ class EndpointState(models.Model):
     probe_token = models.UUIDField(null=True, help_text="The lease token of the current probe.")
     probe_until = models.DateTimeField(null=True, help_text="When the current probe is considered lost.")
     tokens = models.FloatField(null=True, help_text="Remaining rate limit tokens. Null means a full burst.")
+    # When `tokens` was last computed.
     tokens_at = models.DateTimeField(null=True)
+    # The name of a worker process (see `conf.node_name()`). It is unrelated to the endpoint's owner.
     owner = models.CharField(
         max_length=64,
         default="",
@@ -285,6 +308,7 @@ class EndpointState(models.Model):
     failed = models.BigIntegerField(
         default=0, db_default=0, help_text="Failed attempts that were not retried."
     )
+    # Despite its name, this counter is not limited to deliveries in the state `dead_lettered`.
     dead_lettered = models.BigIntegerField(
         default=0, db_default=0, help_text="Deliveries that finished without being delivered."
     )
@@ -322,15 +346,20 @@ class EndpointState(models.Model):
     @property
     def is_failing(self) -> bool:
         """Whether the latest attempt failed and no test has succeeded since. Matches the FAILING filter."""
-        tested, failed = self.tested_at, self.last_failure_at
-        works_again = tested is not None and failed is not None and tested > failed
-        return self.consecutive_failures > 0 and not works_again
+        tested_at, failed_at = self.tested_at, self.last_failure_at
+        has_passed_test = tested_at is not None and failed_at is not None and tested_at > failed_at
+        return self.consecutive_failures > 0 and not has_passed_test
 
     @property
     def is_ignored(self) -> bool:
-        """Whether the endpoint's failures are muted until it recovers. Matches the IGNORED filter."""
-        ignored, failed = self.ignored_at, self.first_failure_at
-        return self.is_failing and ignored is not None and failed is not None and ignored >= failed
+        """Whether an operator is ignoring the endpoint's current failures. Matches the IGNORED filter."""
+        ignored_at, failing_since = self.ignored_at, self.first_failure_at
+        return (
+            self.is_failing
+            and ignored_at is not None
+            and failing_since is not None
+            and ignored_at >= failing_since
+        )
 
     @property
     def health(self) -> FailureStreak:
@@ -360,8 +389,10 @@ class EndpointState(models.Model):
 class EndpointSecret(models.Model):
     """A signing key of an endpoint.
 
-    `expires_at` is set on a replaced key, which keeps signing until the rotation overlap ends. `scheme` is a
-    space-separated list of signature schemes. `public_key` is set only for asymmetric keys.
+    When a key is replaced, its `expires_at` is set. Until that time, requests are signed with both the old
+    and the new key.
+
+    `scheme` is a space-separated list of signature schemes. `public_key` is set only for asymmetric keys.
     """
 
     id = models.BigAutoField(primary_key=True)

@@ -1,4 +1,9 @@
-"""Models for the outbox and for the event index that fan-out and replay read."""
+"""Models for events.
+
+`emit()` writes an `OutboxEntry` in the caller's transaction. A worker then runs fan-out, which creates an
+`Event` for the entry and a `Delivery` for each matching endpoint. The outbox can be in another database than
+the events and deliveries.
+"""
 
 from typing import Any, Final
 
@@ -9,15 +14,18 @@ from django.db.models.lookups import IsNull
 
 from .search_key import NumberSuffix, SearchKey
 
-# The `outbox_alias` of a replay copy, whose body is built from the original event's body. Version 0.1.0
-# workers treat it as an unreachable outbox and leave the delivery to newer workers.
+# The `outbox_alias` of a replay copy, which is a replayed event that has a new ID. The copy's body is built
+# from the original event's body. A worker that runs django-webhooks-app 0.1.0 treats this alias as an
+# unreachable outbox, and therefore leaves the delivery to newer workers.
 REPLAY_COPY_ALIAS: Final = ""
 
 
 class Event(models.Model):
-    """An event in the delivery database.
+    """An event in the database that holds the deliveries.
 
-    `body` is set only for operational events. The body of an emitted event stays in its outbox entry.
+    An event from `emit()` has no `body` here. Its body stays in the outbox entry that `outbox_alias` and
+    `outbox_id` identify. `body` is set only for operational events, which the app itself emits about
+    endpoints.
     """
 
     id = models.BigAutoField(primary_key=True)
@@ -26,6 +34,8 @@ class Event(models.Model):
     tenant_id = models.CharField(max_length=128, null=True)
     partner_id = models.CharField(max_length=128, null=True)
     identity_id = models.CharField(max_length=128, null=True)
+    # The `owner` that was passed to `emit()`, such as an order. `sequence` is the event's number among the
+    # events of that owner. This owner is unrelated to the owner of an endpoint.
     owner_kind = models.CharField(max_length=64, null=True)
     owner_id = models.CharField(max_length=128, null=True)
     sequence = models.BigIntegerField(null=True)
@@ -38,6 +48,7 @@ class Event(models.Model):
     outbox_alias = models.CharField(max_length=64, null=True)
     outbox_id = models.BigIntegerField(null=True)
     body = models.BinaryField(null=True)
+    # The endpoint that an operational event is about.
     about_endpoint_id = models.BigIntegerField(null=True, help_text="Never delivered to this endpoint.")
     replay_of = models.BigIntegerField(
         null=True,
@@ -112,7 +123,7 @@ class Event(models.Model):
 
 
 class OwnerSequence(models.Model):
-    """The last sequence number assigned to an owner's events, incremented by an upsert.
+    """The last sequence number that was assigned to the events of an `owner` passed to `emit()`.
 
     Each tenant has its own counters, so two tenants that use the same owner ID see no gaps in their
     sequences. Events without a tenant use an empty `tenant_id`.
@@ -158,7 +169,10 @@ class TransactionId(Func):
 
 
 class OutboxEntry(models.Model):
-    """An emitted event, stored in the caller's transaction. `body` is the envelope used for every attempt."""
+    """An emitted event, stored in the caller's transaction.
+
+    `body` is the JSON envelope, which contains the event's data and is used for every attempt.
+    """
 
     id = models.BigAutoField(primary_key=True)
     event_id = models.CharField(max_length=64, unique=True)
@@ -175,9 +189,11 @@ class OutboxEntry(models.Model):
     occurred_at = models.DateTimeField()
     recorded_at = models.DateTimeField(db_default=Now())
     expires_at = models.DateTimeField(null=True)
+    # When fan-out processed the entry.
     dispatched_at = models.DateTimeField(null=True)
-    # The number of failed fan-outs, and the time at which the entry was quarantined because of them.
+    # The number of times that fan-out has failed for this entry.
     failures = models.SmallIntegerField(default=0)
+    # When the entry was quarantined because of those failures. Workers skip it until an operator retries it.
     set_aside_at = models.DateTimeField(null=True)
     transaction_id = models.BigIntegerField(null=True, editable=False, db_default=TransactionId())
     traceparent = models.CharField(

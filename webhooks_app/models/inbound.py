@@ -8,7 +8,8 @@ from django.db.models.functions import Now
 class InboundEvent(models.Model):
     """A verified event from a provider, with its processing state.
 
-    The row is saved before the response is sent to the provider. While a worker holds a claim on the event,
+    The row is saved before the response is sent to the provider. `next_at` is the time at which a worker can
+    next process the event. While a worker is processing the event, `claim` holds that worker's token and
     `next_at` is the time at which the claim expires.
     """
 

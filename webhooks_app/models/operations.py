@@ -16,7 +16,8 @@ class Job(TolerantJsonModel):
         RECOVER = "recover"
         BULK_RETRY = "bulk_retry"
         ERASE = "erase"
-        # Makes an endpoint's scheduled retries due immediately, such as after a URL change.
+        # A "retry now" job. It makes an endpoint's scheduled retries due immediately, such as after a URL
+        # change.
         HASTEN = "hasten"
 
     class State(models.TextChoices):
@@ -67,9 +68,14 @@ class Job(TolerantJsonModel):
 
 
 class PipelineLock(models.Model):
-    """A named row to lock. Unlike session locks, row locks work behind transaction poolers."""
+    """A named row that workers lock to coordinate their work. Some rows also store a checkpoint in `value`.
+
+    Unlike PostgreSQL's session-level advisory locks, row locks work behind transaction poolers.
+    """
 
     name = models.CharField(primary_key=True, max_length=80)
+    # The meaning depends on `name`, and is described where each row is used. For example, the periodic sweep
+    # stores the Unix time of its last run, and pruning stores the delivery ID at which to resume.
     value = models.BigIntegerField(default=0)
 
     def __str__(self) -> str:
@@ -81,12 +87,13 @@ class RateBucket(models.Model):
 
     The prefix of `key` identifies what it limits:
 
-    - `tenant:` and `host:`: deliveries.
+    - `tenant:`, `partner:` and `host:`: the deliveries to a tenant, a partner or a host.
     - `unproven:`: deliveries to endpoints that have never succeeded.
     - `waiting:`: the seconds that API requests spend on slow operations.
     - `storage:`: the bytes written for a tenant or partner.
 
-    Rows with the prefixes `export:` and `warned:` mark a running export and a logged quota warning.
+    Two kinds of rows are markers instead of buckets. `export:` marks a running export, and `warned:` marks a
+    quota warning that has been logged.
     """
 
     key = models.CharField(primary_key=True, max_length=300)
@@ -98,9 +105,10 @@ class RateBucket(models.Model):
 
 
 class Alert(models.Model):
-    """An alert about an owner's failing endpoints or permanently failed events, for one alert channel.
+    """An alert to operators about failing endpoints, failed deliveries or an internal problem.
 
-    The row is deleted when there is nothing left to report.
+    There is one row for each combination of alert channel, endpoint owner and cause. The row is deleted when
+    there is nothing left to report.
     """
 
     id = models.BigAutoField(primary_key=True)
@@ -108,11 +116,17 @@ class Alert(models.Model):
     place = models.CharField(max_length=8)
     tenant_id = models.CharField(max_length=128, null=True)
     partner_id = models.CharField(max_length=128, null=True)
+    # The key by which problems are grouped. It is a result of `core.alerts.get_failure_kind()`, or a string
+    # that starts with `check_` for an internal problem.
     cause = models.CharField(max_length=80)
+    # When the failures started.
     since = models.DateTimeField()
+    # When the problem was last seen. It is null if the alert is only about deliveries that have already
+    # failed.
     failing_at = models.DateTimeField(
         null=True, help_text="When a failure was last seen. Null if the alert is only about lost events."
     )
+    # The number of failed deliveries that have not been reported yet. Their events are still stored.
     lost = models.PositiveIntegerField(default=0, help_text="Permanently failed events not yet reported.")
     # When the alert was last sent.
     told_at = models.DateTimeField(null=True)

@@ -1,4 +1,4 @@
-"""The expressions by which subjects and owner IDs are indexed."""
+"""SQL expressions that index the `subject` and `owner_id` of events, so that users can search by number."""
 
 from string import digits
 from typing import Any
@@ -9,10 +9,11 @@ from django.db.models.lookups import Exact
 
 
 class SearchKey(Func):
-    """A string in lowercase, from its first digit on. A string without digits is kept whole.
+    """The part of a string that starts at its first digit, in lowercase. A string without digits is not cut.
 
     "Order 4711", "#4711" and "4711" have the same key, so one B-tree index finds a subject with or without
-    its label. Keys are compared bytewise. Changing the SQL requires a migration that rebuilds the indexes.
+    the text before its number. Keys are compared bytewise. Changing the SQL requires a migration that
+    rebuilds the indexes.
     """
 
     arity = 1
@@ -33,13 +34,15 @@ class SearchKey(Func):
             non_digits, collation = text, ""
             for digit in digits:
                 non_digits = f"replace({non_digits}, '{digit}', '')"
+        # ltrim() removes the leading characters that occur in `non_digits`, so it stops at the first digit.
         return f"lower(COALESCE(NULLIF(ltrim({text}, {non_digits}), ''), {text})){collation}"
 
 
 class NumberSuffix(SearchKey):
     """The number that follows a string's last separator, without leading zeros: "42" for "INV-2026-0042".
 
-    It is NULL if there is none or if it equals the `SearchKey`, so most events need no second index entry.
+    The result is NULL if the string does not end with such a number, or if the number equals the `SearchKey`.
+    Most events therefore need no second index entry.
     """
 
     @staticmethod

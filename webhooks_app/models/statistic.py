@@ -18,21 +18,25 @@ class _LatencyManager(models.Manager["Statistic"]):
 
 
 class Statistic(models.Model):
-    """The number of attempts with one outcome, per endpoint and minute.
+    """The number of attempts with one outcome, per endpoint and minute. Older minutes are merged into hours.
 
-    Older minutes are merged into hours. Each completed minute also has summary rows, which add up all
-    endpoints and omit event types and errors.
+    The table holds three kinds of rows, which `endpoint_id` distinguishes:
 
-    Rows with a negative `endpoint_id` hold delivery latencies until they are added to the totals. They share
-    this table so that one statement writes both kinds, and only the `latencies` manager returns them. Their
-    `event_type` is `<first attempt>:<event class>`, `latency` indexes `LATENCY_BOUNDS`, and `count` is 0.
+    - A positive value: the attempts of that endpoint.
+    - `TOGETHER` (0): a summary of all endpoints for a completed minute. Summaries omit event types and
+      errors.
+    - A negative value: delivery latencies that have not been added to `Total` yet.
+
+    Latency rows share this table so that one statement can write both attempts and latencies. Only the
+    `latencies` manager returns them. In a latency row, `event_type` is `<result of the first attempt>:<event
+    class>`, `latency` is an index into `LATENCY_BOUNDS`, and `count` is 0.
     """
 
-    # The `endpoint_id` of the summary rows.
+    # The `endpoint_id` of the rows that summarize all endpoints.
     TOGETHER = 0
     # The `latency` of rows for deliveries that finished without a request. Their `count` is 0.
     NO_REQUEST = -1
-    # The columns that count unsuccessful deliveries. Each is named after a final state.
+    # The columns that count the deliveries that finished without success. Each is named after a final state.
     STATE_COLUMNS = (
         "failed_permanent",
         "exhausted",
@@ -64,6 +68,7 @@ class Statistic(models.Model):
     window_exceeded = models.BigIntegerField(db_default=0)
     dead_lettered = models.BigIntegerField(db_default=0)
     cancelled = models.BigIntegerField(db_default=0)
+    # Set only in latency rows: the number of deliveries, and the sum of their latencies.
     latency_count = models.BigIntegerField(null=True)
     latency_sum_ms = models.BigIntegerField(null=True)
 
@@ -85,8 +90,9 @@ class Statistic(models.Model):
 def statistic_sums() -> dict[str, Sum]:
     """Return the aggregates for a group of Statistic rows.
 
-    `total_attempts` counts requests. `total` also includes deliveries that failed without a request, except
-    cancelled ones. `total_<state>` counts the deliveries that finished in that state.
+    - `total_attempts` counts requests.
+    - `total` counts requests and the deliveries that failed without a request. It omits canceled deliveries.
+    - `total_<state>` counts the deliveries that finished in that state.
     """
     failures = reduce(add, (F(state) for state in Statistic.STATE_COLUMNS if state != "cancelled"))
     return {
@@ -105,7 +111,7 @@ def statistic_sums() -> dict[str, Sum]:
 class Total(models.Model):
     """An all-time counter that does not decrease when old rows are pruned.
 
-    `pipeline.totals` records the time up to which it has been updated.
+    The `pipeline.totals` module updates the counters, and records the time up to which they are complete.
     """
 
     pk = models.CompositePrimaryKey("name", "label")

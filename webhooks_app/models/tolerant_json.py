@@ -9,8 +9,8 @@ from django.db import models
 class TolerantJsonModel(models.Model):
     """A model that normalizes its JSON fields when it is loaded.
 
-    `normalizers` maps field names to normalizing functions. `malformed_fields` lists the fields that they
-    changed.
+    `normalizers` maps each field name to a function that converts a stored value to the expected structure.
+    `malformed_fields` lists the fields of a loaded instance whose values had to be changed.
     """
 
     normalizers: ClassVar[Mapping[str, Callable[[Any], Any]]] = {}
@@ -23,8 +23,12 @@ class TolerantJsonModel(models.Model):
     def from_db(cls, *args: Any, **kwargs: Any) -> Self:
         """Create an instance from a database row and normalize its JSON fields."""
         row = super().from_db(*args, **kwargs)
-        loaded = row.__dict__
-        normalized = {name: read(loaded[name]) for name, read in cls.normalizers.items() if name in loaded}
-        row.malformed_fields = [name for name, value in normalized.items() if value != loaded[name]]
-        loaded.update(normalized)
+        loaded_values = row.__dict__
+        normalized = {
+            name: normalize(loaded_values[name])
+            for name, normalize in cls.normalizers.items()
+            if name in loaded_values
+        }
+        row.malformed_fields = [name for name, value in normalized.items() if value != loaded_values[name]]
+        loaded_values.update(normalized)
         return row

@@ -10,8 +10,9 @@ from .tolerant_json import TolerantJsonModel
 class TopicSubscription(TolerantJsonModel):
     """A subscription to a broker topic, with its tenant mapping and read positions.
 
-    One worker at a time consumes the topic. It holds `claim` until `next_at` and renews it periodically. If
-    there is no claim, `next_at` is the earliest time at which a worker can take one.
+    One worker at a time consumes the topic. That worker stores its token in `claim`. The claim expires at
+    `next_at`, so the worker renews it periodically. If no worker has a claim, `next_at` is the earliest time
+    at which a worker can claim the topic.
     """
 
     normalizers = {"authentication": stored_json.read_authentication, "positions": stored_json.read_object}
@@ -52,6 +53,7 @@ class TopicSubscription(TolerantJsonModel):
     next_at = models.DateTimeField()
     events = models.BigIntegerField(default=0, help_text="Records that became events.")
     repeats = models.BigIntegerField(default=0, help_text="Duplicate records that were skipped.")
+    # The number of records that were rejected. See `RefusedRecord`.
     refused = models.BigIntegerField(default=0)
     lag = models.BigIntegerField(null=True, help_text="Unread records in the topic. Null if unknown.")
     last_event_at = models.DateTimeField(null=True)

@@ -1,7 +1,10 @@
 """Count failed and recovered deliveries from the delivery rows.
 
-The counters in `Statistic` never decrease. They include a delivery each time it fails, even after it has
-been recovered, so they cannot show how many events are still undelivered.
+A failed delivery has finished without success and was not canceled. It is recovered if it is sent again later
+and succeeds.
+
+The counters in `Statistic` never decrease. They count a delivery each time it fails, and they keep that count
+after the delivery is recovered. They therefore cannot show how many events are still undelivered.
 """
 
 from collections import Counter, defaultdict
@@ -18,13 +21,14 @@ from ..db.transactions import open_cursor
 from ..models import Delivery, Statistic
 from .statistics import Metrics
 
-# A cancelled delivery was stopped on purpose, so it is not a failure.
+# A canceled delivery was stopped on purpose, so it is not a failure.
 FAILED_STATES: Final = sorted(state.value for state in UNDELIVERED_STATES - {CANCELLED})
-# Failed deliveries that never arrived and that no operator has dismissed with "Ignore".
-UNRESOLVED: Final = Q(state__in=FAILED_STATES, first_delivered_at=None) & (
+# A filter for failed deliveries that have never succeeded and that no operator has dismissed with "Ignore".
+UNRESOLVED_FAILURE: Final = Q(state__in=FAILED_STATES, first_delivered_at=None) & (
     Q(endpoint__state__ignored_at=None) | Q(finished_at__gt=F("endpoint__state__ignored_at"))
 )
-# A page counts at most this many rows. Above the limit, it uses the counters.
+# `count_failures()` reads at most this many deliveries. If there are more, pages also use the `Statistic`
+# counters.
 MAX_ROWS: Final = 50_000
 
 # SQLite uses a partial index only if the query repeats its condition exactly.
@@ -37,20 +41,25 @@ _COUNT_SQL: Final = f"""SELECT endpoint, FLOOR(({{seconds}} - %s) / %s), count(*
 
 @dataclass(frozen=True, slots=True)
 class FailureCounts:
-    """The number of deliveries that are still failed, by endpoint and by start of the interval."""
+    """The numbers of failed deliveries that have not been recovered, by endpoint ID and interval start."""
 
     counts: defaultdict[int, Counter[datetime]]
-    # Counts of earlier intervals are lower bounds, because rows were pruned or were too many to read.
+    # The counts of intervals that start before this time may be too low, because deliveries have been pruned
+    # or there were too many to read.
     exact_from: datetime
 
     def apply(self, intervals: Iterable[Metrics], endpoint_id: int = Statistic.TOGETHER) -> list[Metrics]:
-        """Replace the failure counters in `intervals`, and add the intervals that have only failures."""
-        counts, failed = self.counts[endpoint_id], Statistic.Outcome.FAILED
+        """Replace the failure count of each interval with the number of deliveries that are still failed.
+
+        An interval before `exact_from` keeps its own count if that count is higher. Intervals that have
+        failed deliveries but are not in `intervals` are added.
+        """
+        counts, failed_outcome = self.counts[endpoint_id], Statistic.Outcome.FAILED
         by_start = {start: Metrics(start) for start in counts}
         by_start.update((interval.at, interval) for interval in intervals if interval.at)
         for start, interval in by_start.items():
-            counter = interval.outcomes[failed] if start < self.exact_from else 0
-            interval.outcomes[failed] = max(counts[start], counter)
+            recorded_count = interval.outcomes[failed_outcome] if start < self.exact_from else 0
+            interval.outcomes[failed_outcome] = max(counts[start], recorded_count)
         return [by_start[start] for start in sorted(by_start)]
 
 
@@ -64,31 +73,33 @@ def count_failures(
 ) -> FailureCounts:
     """Count the deliveries that failed after `since` and have never been delivered.
 
-    Intervals start at the full hour (UTC) before `since`. Without `endpoint_ids`, all endpoints are
-    counted together.
+    The first interval starts at `since`, rounded down to the hour in UTC. Without `endpoint_ids`, all
+    endpoints are counted together.
     """
     origin = since.astimezone(UTC).replace(minute=0, second=0, microsecond=0)
     counts: defaultdict[int, Counter[datetime]] = defaultdict(Counter)
     with open_cursor(alias) as tx:
-        condition, ids = (
+        condition, condition_params = (
             ("TRUE", []) if endpoint_ids is None else tx.dialect.in_condition("endpoint_id", endpoint_ids)
         )
         column = Statistic.TOGETHER if endpoint_ids is None else "endpoint_id"
         sql = _COUNT_SQL.format(
             seconds=tx.dialect.epoch_sql("finished_at"), endpoint=column, condition=condition
         )
-        window = tx.dialect.adapt_datetime(since), tx.dialect.adapt_datetime(now)
-        tx.execute(sql, [origin.timestamp(), interval.total_seconds(), *window, *ids, MAX_ROWS])
-        first, last = (since - origin) // interval, (now - origin) // interval
+        time_range = tx.dialect.adapt_datetime(since), tx.dialect.adapt_datetime(now)
+        tx.execute(
+            sql, [origin.timestamp(), interval.total_seconds(), *time_range, *condition_params, MAX_ROWS]
+        )
+        first_index, last_index = (since - origin) // interval, (now - origin) // interval
         for endpoint_id, index, count in tx.fetchall():
-            # SQLite rounds timestamps, which can move a row just outside the window.
-            counts[endpoint_id][origin + interval * min(max(int(index), first), last)] += count
+            # SQLite rounds timestamps, which can move a row just outside the time range.
+            counts[endpoint_id][origin + interval * min(max(int(index), first_index), last_index)] += count
     is_truncated = sum(each.total() for each in counts.values()) >= MAX_ROWS
     return FailureCounts(counts, now if is_truncated else now - timedelta(days=current().RETENTION_DAYS))
 
 
 def count_recovered(alias: str, since: datetime, endpoint_id: int | None = None) -> int:
-    """Count the deliveries that had failed permanently and then arrived after `since`."""
+    """Count the deliveries that had failed and were then delivered at or after `since`."""
     rows = Delivery.objects.using(alias).filter(
         previously_failed_at__isnull=False, first_delivered_at__gte=since
     )

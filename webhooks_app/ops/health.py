@@ -45,7 +45,10 @@ def get_endpoint_status(endpoint: Endpoint) -> EndpointStatus:
 
 
 def format_owner_possessive(endpoint: Endpoint) -> str:
-    """Return the possessive that starts a failure message, such as "Acme's". Load the owner's name first."""
+    """Return the possessive that starts a failure message, such as "Acme's".
+
+    Call `attach_owner_names()` on the endpoint first.
+    """
     return f"{escape_unprintable(endpoint.owner_name)}'s" if endpoint.owner_name else "The receiver's"
 
 
@@ -60,9 +63,9 @@ def get_failure_cause(alias: str, endpoint: Endpoint, possessive: str = "The rec
 
 
 class Health:
-    """Computed health data for an endpoint that was loaded with its state.
+    """Computed health data for an endpoint. Load the endpoint with `select_related("state")`.
 
-    Only the cached properties query the database. Each reads a bounded part of an index.
+    Only the cached properties query the database. Each query reads a bounded part of an index.
     """
 
     def __init__(self, alias: str, endpoint: Endpoint, now: datetime) -> None:
@@ -97,16 +100,19 @@ class Health:
 
     @property
     def owner(self) -> str | None:
-        """The node that owns an ordered endpoint, while its claim is valid or requests are in flight."""
+        """The name of the worker process that is sending to an ordered endpoint, or None.
+
+        The name is returned while the process's claim on the endpoint is valid or requests are in flight.
+        """
         state = self.endpoint.state
-        owned = self.delivering or (state.owner_until is not None and state.owner_until > self._now)
-        return state.owner if owned and state.owner else None
+        is_claimed = self.delivering or (state.owner_until is not None and state.owner_until > self._now)
+        return state.owner if is_claimed and state.owner else None
 
     @cached_property
     def ever_matched(self) -> bool:
         """Whether any event has matched the endpoint. This runs at most one query.
 
-        An endpoint with a misspelled event type or tenant ID would otherwise always look healthy.
+        This reveals an endpoint with a misspelled event type or tenant ID, which never has a failure.
         """
         state = self.endpoint.state
         has_counts = any((state.delivered, state.retried, state.failed, state.dead_lettered))
@@ -130,10 +136,10 @@ class Health:
     @cached_property
     def limited_by(self) -> str | None:
         """The rate limit that is delaying deliveries, if any. None during a receiver-requested delay."""
-        limited = self.backlog_seconds > NORMAL_DELAY_SECONDS and self.hold_until is None
-        return find_limiting_rate(self._alias, self.endpoint, self._now) if limited else None
+        is_delayed = self.backlog_seconds > NORMAL_DELAY_SECONDS and self.hold_until is None
+        return find_limiting_rate(self._alias, self.endpoint, self._now) if is_delayed else None
 
     @cached_property
     def lag(self) -> Backlog:
-        """The pending deliveries. This runs two queries."""
+        """The number of pending deliveries and how overdue the oldest one is. This runs two queries."""
         return measure_backlog(self._alias, self.endpoint.pk, self._now)

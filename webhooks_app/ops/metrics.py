@@ -1,6 +1,9 @@
-"""Prometheus metrics. They are read from the database on each scrape, so all processes agree.
+"""Prometheus metrics. Each scrape reads them from the database, so every process reports the same values.
 
 This module requires prometheus-client. No label identifies an endpoint, event or tenant.
+
+In metric names, `dead` means finished without success, `set_aside` means quarantined, and `tick` is the
+periodic sweep.
 """
 
 from collections.abc import Iterable, Iterator
@@ -42,8 +45,9 @@ MAX_COUNTED = 10_000
 MAX_CHECKED_ENDPOINTS = 100
 # An endpoint counts as failing after this many consecutive failures.
 MIN_CONSECUTIVE_FAILURES = 10
-# Upper bounds of the buckets, as `core.histogram` steps. They double from 9 ms to 39 s.
-BUCKETS = range(6, 31, 2)
+# The upper bounds of the attempt duration buckets, as steps of `core.histogram`. They range from 9 ms to 39
+# s, and each bound is twice the previous one.
+DURATION_BUCKET_STEPS = range(6, 31, 2)
 
 
 def exposition(accept: str) -> tuple[bytes, str]:
@@ -78,8 +82,9 @@ def _collect_counters(counters: Totals) -> Iterator[Metric]:
     yield CounterMetricFamily(
         "webhook_ssrf_blocked", "Attempts that SSRF protection blocked.", counters[ATTEMPTS, "ssrf_blocked"]
     )
-    # This counter has no labels, because deployed alert rules add it to a series without labels.
-    yield CounterMetricFamily("webhook_dead", "Deliveries that failed permanently.", counters[DEAD, ""])
+    # Do not add labels to this counter. Users' alert rules add it to another series that has no labels, and
+    # Prometheus adds only series whose labels match.
+    yield CounterMetricFamily("webhook_dead", "Deliveries that finished without success.", counters[DEAD, ""])
     finished = CounterMetricFamily(
         "webhook_deliveries_finished", "Finished deliveries, by final state.", labels=["state"]
     )
@@ -93,26 +98,30 @@ def _collect_counters(counters: Totals) -> Iterator[Metric]:
     for reason in _get_label_values(counters, DISABLES, EndpointState.DisabledReason.values):
         disabled.add_metric([reason], counters[DISABLES, reason])
     yield disabled
-    steps = {int(label): counters[DURATIONS, label] for label in _get_label_values(counters, DURATIONS)}
+    count_by_step = {
+        int(label): counters[DURATIONS, label] for label in _get_label_values(counters, DURATIONS)
+    }
     buckets = [
         (
-            str(get_upper_bound_ms(end) / 1000),
-            float(sum(count for step, count in steps.items() if step <= end)),
+            str(get_upper_bound_ms(last_step) / 1000),
+            float(sum(count for step, count in count_by_step.items() if step <= last_step)),
         )
-        for end in BUCKETS
+        for last_step in DURATION_BUCKET_STEPS
     ]
-    # Only bucket counts are stored, so there is no _sum series, and the client then omits _count too.
+    # Only the bucket counts are stored, so there is no _sum series. prometheus-client then also omits _count.
     yield HistogramMetricFamily(
         "webhook_attempt_duration_seconds",
         "Duration of delivery attempts.",
-        [*buckets, ("+Inf", float(sum(steps.values())))],
+        [*buckets, ("+Inf", float(sum(count_by_step.values())))],
         sum_value=None,
     )
 
 
 def _collect_by_event_class(counters: Totals) -> Iterator[Metric]:
     dead = CounterMetricFamily(
-        "webhook_dead_by_class", "Deliveries that failed permanently, by event class.", labels=["event_class"]
+        "webhook_dead_by_class",
+        "Deliveries that finished without success, by event class.",
+        labels=["event_class"],
     )
     latency = HistogramMetricFamily(
         "webhook_delivery_latency_seconds",
@@ -122,27 +131,32 @@ def _collect_by_event_class(counters: Totals) -> Iterator[Metric]:
     bounds = [*(str(float(bound)) for bound in LATENCY_BOUNDS), "+Inf"]
     for event_class in sorted({DEFAULT_CLASS, *dict(current().EVENT_CLASSES)}):
         dead.add_metric([event_class], counters[DEAD_BY_CLASS, event_class])
-        for first_attempt, name in LATENCIES.items():
-            counts = accumulate(counters[name, f"{event_class}:{index}"] for index in range(len(bounds)))
-            seconds = counters[name, f"{event_class}:sum"] / 1000
-            latency.add_metric([event_class, first_attempt], list(zip(bounds, counts, strict=True)), seconds)
+        for first_attempt, total_name in LATENCIES.items():
+            counts = accumulate(
+                counters[total_name, f"{event_class}:{index}"] for index in range(len(bounds))
+            )
+            sum_seconds = counters[total_name, f"{event_class}:sum"] / 1000
+            latency.add_metric(
+                [event_class, first_attempt], list(zip(bounds, counts, strict=True)), sum_seconds
+            )
     yield from (dead, latency)
 
 
 def _get_label_values(counters: Totals, name: str, known: Iterable[str] = ()) -> list[str]:
     """Return a counter's label values, including those whose count is still zero.
 
-    Prometheus detects no increase in a series whose first sample is 1.
+    A series must exist before its first increase, because Prometheus detects no increase in a series whose
+    first sample is 1.
     """
     return sorted({*known, *(label for each, label in counters if each == name)})
 
 
 def _collect_deliveries(alias: str, now: datetime) -> Iterator[Metric]:
-    waiting = Delivery.objects.using(alias).filter(state=PENDING)
+    pending = Delivery.objects.using(alias).filter(state=PENDING)
     yield GaugeMetricFamily(
         "webhook_deliveries_open",
         f"Pending deliveries, including scheduled retries. Capped at {MAX_COUNTED}.",
-        _count_capped(waiting.order_by("endpoint_id", "priority", "due_at", "id")),
+        _count_capped(pending.order_by("endpoint_id", "priority", "due_at", "id")),
     )
     due_at, _ = find_oldest_due(alias, now, max_endpoints=MAX_CHECKED_ENDPOINTS) or (None, "")
     yield GaugeMetricFamily(
@@ -206,14 +220,14 @@ def _collect_endpoints(alias: str) -> Metric:
 
 
 def _collect_workers(alias: str, now: datetime) -> Iterator[Metric]:
-    last_run = (
+    last_sweep_timestamp = (
         PipelineLock.objects.using(alias).filter(name=SWEEP_LOCK).values_list("value", flat=True).first()
     )
-    if last_run:
+    if last_sweep_timestamp:
         yield GaugeMetricFamily(
             "webhook_tick_age_seconds",
             "Time since the last periodic sweep, which normally runs every 5 seconds.",
-            _get_age_seconds(datetime.fromtimestamp(last_run, UTC), now),
+            _get_age_seconds(datetime.fromtimestamp(last_sweep_timestamp, UTC), now),
         )
     jobs = Job.objects.using(alias).filter(state__in=[Job.State.QUEUED, Job.State.RUNNING])
     yield GaugeMetricFamily("webhook_jobs_open", "Queued and running jobs, such as recoveries.", jobs.count())

@@ -24,10 +24,10 @@ from .doctor.flow import (
     check_inbound,
     check_jobs,
     check_outbox,
-    check_set_aside,
+    check_quarantine,
     check_tick,
 )
-from .failures import UNRESOLVED, count_failures, count_recovered
+from .failures import UNRESOLVED_FAILURE, count_failures, count_recovered
 from .health import EndpointStatus, format_owner_possessive, get_endpoint_status, get_failure_cause
 from .sample import get_latest_failures
 from .statistics import Metrics, aggregate_statistics, sum_metrics
@@ -36,7 +36,8 @@ from .subscriptions import FailingSubscription, find_failing_subscriptions
 DAY: Final = timedelta(days=1)
 MAX_LISTED_ISSUES: Final = 5
 MAX_LISTED_JOBS: Final = 3
-# Counting stops here. The recovery page shows the exact number before it starts a job.
+# Counts of failed and pending deliveries stop at this number. The recovery page shows the exact number before
+# it starts a job.
 MAX_COUNTED_DELIVERIES: Final = 2_000
 
 _REASON: Final = EndpointState.DisabledReason
@@ -45,8 +46,10 @@ _ACTIVE: Final = _ENABLED & Q(state__paused_at=None)
 # The reasons for which an endpoint is disabled without any action by its owner or an operator.
 _AUTOMATIC_REASONS: Final = (_REASON.FAILING, _REASON.GONE, _REASON.CONSUMER, _REASON.PARTNER_CHANGED)
 AUTO_DISABLED: Final = Q(state__enabled=False, state__disabled_reason__in=_AUTOMATIC_REASONS)
-REPORTED_FAILING: Final = _ACTIVE & FAILING & ~IGNORED
-REPORTED_DISABLED: Final = (
+# The overview and alerts report the endpoints that match the next two filters. An endpoint is left out if an
+# operator has chosen to ignore its current problem.
+REPORTABLE_FAILING: Final = _ACTIVE & FAILING & ~IGNORED
+REPORTABLE_DISABLED: Final = (
     AUTO_DISABLED & ~IGNORED & (Q(state__ignored_at=None) | Q(state__ignored_at__lt=F("state__disabled_at")))
 )
 
@@ -56,11 +59,12 @@ class Issue:
     """An endpoint that is failing, was disabled automatically or has failed deliveries."""
 
     endpoint: Endpoint
+    # When the endpoint was disabled, was paused or started to fail. Otherwise, the time of its last failure.
     since: datetime | None
     cause: Cause | None
-    # Deliveries that failed permanently in the last 24 hours and have not been recovered.
+    # The number of deliveries that failed in the last 24 hours and have not been recovered.
     missing: int
-    # Pending deliveries.
+    # The number of pending deliveries.
     waiting: int
 
     @property
@@ -74,6 +78,7 @@ class Overview:
     """Everything that the overview page shows."""
 
     now: datetime
+    # The number of endpoints. The next two fields count the reportable endpoints among them.
     webhooks: int
     failing: int
     auto_disabled: int
@@ -82,17 +87,20 @@ class Overview:
     # The first few of the `issue_count` endpoints that need attention.
     issues: Sequence[Issue]
     issue_count: int
+    # The metrics of the last 24 hours, and the number of failed deliveries that were recovered in that time.
     day: Metrics
     recovered: int
     # The hours with any activity, oldest first.
     hours: Sequence[Metrics]
     jobs: Sequence[Job]
+    # The results of the checks of the workers and the outbox.
     findings: Sequence[Finding]
+    # The topic subscriptions that are not being read.
     subscriptions: Sequence[FailingSubscription]
 
     @property
     def is_healthy(self) -> bool:
-        """Whether no event is delayed by a problem on the sending side."""
+        """Whether the installation has no problem of its own. Failing receivers do not affect this."""
         return not self.subscriptions and all(each.level is Level.OK for each in self.findings)
 
 
@@ -103,8 +111,8 @@ def build_overview(alias: str) -> Overview:
     endpoints = Endpoint.objects.using(alias).filter(deleted_at__isnull=True)
     counts = endpoints.aggregate(
         all=Count("pk"),
-        failing=Count("pk", filter=REPORTED_FAILING),
-        auto_disabled=Count("pk", filter=REPORTED_DISABLED),
+        failing=Count("pk", filter=REPORTABLE_FAILING),
+        auto_disabled=Count("pk", filter=REPORTABLE_DISABLED),
         ignored=Count("pk", filter=_ACTIVE & IGNORED),
         paused=Count("pk", filter=_ENABLED & Q(state__paused_at__isnull=False)),
         off=Count("pk", filter=~_ENABLED),
@@ -130,7 +138,7 @@ def build_overview(alias: str) -> Overview:
         findings=[
             *check_tick(now),
             *check_outbox(),
-            *check_set_aside(),
+            *check_quarantine(),
             *check_inbound(),
             *(check_jobs() if jobs else ()),
             _check_polling(counts["next_poll_at"], now),
@@ -147,17 +155,19 @@ def is_auto_disabled(endpoint: Endpoint) -> bool:
 def needs_attention(alias: str) -> Q:
     """Return the condition for all endpoints that the overview reports."""
     since = transactions.db_now(alias) - DAY
-    return REPORTED_FAILING | REPORTED_DISABLED | _has_failed_deliveries(alias, since)
+    return REPORTABLE_FAILING | REPORTABLE_DISABLED | _build_failed_deliveries_filter(alias, since)
 
 
-def _has_failed_deliveries(alias: str, since: datetime) -> Q:
-    failed = Delivery.objects.using(alias).filter(UNRESOLVED, finished_at__gte=since)
+def _build_failed_deliveries_filter(alias: str, since: datetime) -> Q:
+    failed = Delivery.objects.using(alias).filter(UNRESOLVED_FAILURE, finished_at__gte=since)
     return Q(pk__in=failed.values("endpoint_id").distinct()) & ~IGNORED
 
 
 def _find_issues(endpoints: QuerySet[Endpoint], since: datetime) -> tuple[list[Issue], int]:
     """Return the first few endpoints that need attention, and their total number."""
-    incomplete = _has_failed_deliveries(endpoints.db, since) & ~REPORTED_FAILING & ~REPORTED_DISABLED
+    has_only_failed_deliveries = (
+        _build_failed_deliveries_filter(endpoints.db, since) & ~REPORTABLE_FAILING & ~REPORTABLE_DISABLED
+    )
     groups = [
         list(
             _order_round_robin(endpoints.filter(condition), order).annotate(total=Window(Count("pk")))[
@@ -165,17 +175,19 @@ def _find_issues(endpoints: QuerySet[Endpoint], since: datetime) -> tuple[list[I
             ]
         )
         for condition, order in (
-            (REPORTED_FAILING, F("state__first_failure_at").asc()),
-            (REPORTED_DISABLED, F("state__disabled_at").desc()),
-            (incomplete, F("state__last_failure_at").desc()),
+            (REPORTABLE_FAILING, F("state__first_failure_at").asc()),
+            (REPORTABLE_DISABLED, F("state__disabled_at").desc()),
+            (has_only_failed_deliveries, F("state__last_failure_at").desc()),
         )
     ]
-    # The groups share the rows round-robin, so that one kind of problem cannot hide another.
+    # Take endpoints from the three groups round-robin, so that one kind of problem cannot fill the list. Then
+    # list the chosen endpoints group by group.
     chosen = [row for rows in zip_longest(*groups) for row in rows if row][:MAX_LISTED_ISSUES]
     shown = [row for group in groups for row in group if row in chosen]
     counts = count_undelivered(endpoints.db, [row.pk for row in shown], since)
     attach_owner_names(shown)
     issues = [_build_issue(endpoints.db, row, counts[row.pk]) for row in shown]
+    # Each row's `total` is the size of its whole group, before the slice.
     return issues, sum(group[0].total for group in groups if group)
 
 
@@ -186,12 +198,12 @@ def _order_round_robin(rows: QuerySet[Endpoint], order_by: OrderBy) -> QuerySet[
     return rows.annotate(rank_within_owner=rank_within_owner).order_by("rank_within_owner", order_by, "pk")
 
 
-def _build_issue(alias: str, endpoint: Endpoint, found: "Undelivered") -> Issue:
+def _build_issue(alias: str, endpoint: Endpoint, counts: "Undelivered") -> Issue:
     state = endpoint.state
     since = state.first_failure_at if state.is_failing else state.last_failure_at
     since = (state.paused_at or since) if state.enabled else state.disabled_at
     return Issue(
-        endpoint, since, get_failure_cause(alias, endpoint, format_owner_possessive(endpoint)), *found
+        endpoint, since, get_failure_cause(alias, endpoint, format_owner_possessive(endpoint)), *counts
     )
 
 
@@ -204,6 +216,7 @@ class EndpointSummary:
     cause: Cause | None
     day: Metrics
     hours: Sequence[Metrics]
+    # The number of failed deliveries that have not been recovered.
     missing: int
 
 
@@ -215,35 +228,43 @@ def summarize_endpoints(
     possessive: str = "Their",
     include_ignored: bool = False,
 ) -> list[EndpointSummary]:
-    """Summarize a page of endpoints in a fixed number of queries."""
+    """Summarize a page of endpoints in a fixed number of queries.
+
+    `possessive` starts the description of a failure's cause. See `count_undelivered()` for `include_ignored`.
+    """
     endpoint_ids = [endpoint.pk for endpoint in endpoints]
-    counted = Statistic.objects.using(alias).filter(endpoint_id__in=endpoint_ids, at__gte=now - DAY)
-    hours: dict[str | None, list[Metrics]] = {}
-    for each in aggregate_statistics(counted, span="hour", by=["webhook"]) if endpoint_ids else []:
-        hours.setdefault(each.webhook_id, []).append(each)
+    statistics = Statistic.objects.using(alias).filter(endpoint_id__in=endpoint_ids, at__gte=now - DAY)
+    hours_by_public_id: dict[str | None, list[Metrics]] = {}
+    for each in aggregate_statistics(statistics, span="hour", by=["webhook"]) if endpoint_ids else []:
+        hours_by_public_id.setdefault(each.webhook_id, []).append(each)
     failures = count_failures(alias, now - DAY, now, endpoint_ids=endpoint_ids)
     counts = count_undelivered(alias, endpoint_ids, now - DAY, include_ignored=include_ignored)
     attach_owner_names(endpoints)
     failing = [each for each in endpoints if get_endpoint_status(each) is EndpointStatus.FAILING]
     latest_failures = get_latest_failures(alias, failing)
-    found = []
+    summaries = []
     for endpoint in endpoints:
-        hourly = failures.apply(hours.get(endpoint.public_id, []), endpoint.pk)
+        hourly = failures.apply(hours_by_public_id.get(endpoint.public_id, []), endpoint.pk)
         endpoint_status = get_endpoint_status(endpoint)
         failure, host = latest_failures.get(endpoint.pk), urlsplit(endpoint.url).hostname or ""
         cause = (
             explain_failure(failure, possessive=possessive, host=host, url=endpoint.url) if failure else None
         )
-        found.append(
+        summaries.append(
             EndpointSummary(
                 endpoint, endpoint_status, cause, sum_metrics(hourly), hourly, counts[endpoint.pk].missing
             )
         )
-    return found
+    return summaries
 
 
 class Undelivered(NamedTuple):
-    """The numbers of failed deliveries that need recovery (`missing`) and of pending ones (`waiting`)."""
+    """The numbers of an endpoint's deliveries that have not succeeded.
+
+    Attributes:
+        missing: The number of failed deliveries that have not been recovered.
+        waiting: The number of pending deliveries.
+    """
 
     missing: int
     waiting: int
@@ -268,22 +289,25 @@ def count_undelivered(
 ) -> dict[int, Undelivered]:
     """Count each endpoint's pending deliveries and its unrecovered failures after `since`.
 
-    Each count stops at MAX_COUNTED_DELIVERIES. The portal passes `include_ignored`, because an operator's
-    "Ignore" must not hide missing events from the customer.
+    Each count stops at MAX_COUNTED_DELIVERIES.
+
+    `include_ignored` also counts the failed deliveries that an operator has dismissed with "Ignore". The
+    portal sets it, because the customer must still see those failures.
     """
     with open_cursor(alias) as tx:
-        condition, ids = tx.dialect.in_condition("s.endpoint_id", endpoint_ids)
+        condition, condition_params = tx.dialect.in_condition("s.endpoint_id", endpoint_ids)
         tx.execute(
-            _UNDELIVERED_SQL.format(ids=condition), [tx.dialect.adapt_datetime(since), include_ignored, *ids]
+            _UNDELIVERED_SQL.format(ids=condition),
+            [tx.dialect.adapt_datetime(since), include_ignored, *condition_params],
         )
-        return {key: Undelivered(*counts) for key, *counts in tx.fetchall()}
+        return {endpoint_id: Undelivered(*counts) for endpoint_id, *counts in tx.fetchall()}
 
 
 def _get_active_jobs(alias: str) -> list[Job]:
     unfinished = Job.objects.using(alias).filter(state__in=[Job.State.QUEUED, Job.State.RUNNING])
-    found = list(unfinished.order_by("pk").select_related("endpoint")[:MAX_LISTED_JOBS])
-    attach_owner_names(job.endpoint for job in found if job.endpoint is not None)
-    return found
+    jobs = list(unfinished.order_by("pk").select_related("endpoint")[:MAX_LISTED_JOBS])
+    attach_owner_names(job.endpoint for job in jobs if job.endpoint is not None)
+    return jobs
 
 
 def _check_polling(next_poll_at: datetime | None, now: datetime) -> Finding:

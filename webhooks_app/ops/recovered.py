@@ -1,4 +1,7 @@
-"""Count the outcomes of the deliveries that a recovery job queued."""
+"""Count the outcomes of the deliveries that a recovery job queued.
+
+A recovery job queues the events that an endpoint has not received.
+"""
 
 from dataclasses import dataclass
 from typing import Final
@@ -8,7 +11,8 @@ from django.db.models import Count, Q
 from ..core.states import CANCELLED, DELIVERED, PENDING, UNDELIVERED_STATES
 from ..models import Delivery, Job
 
-# Maximum number of deliveries to read, starting at the first queued one. This takes tens of milliseconds.
+# The maximum number of deliveries to read, starting at the first delivery that the job queued. Reading this
+# many takes tens of milliseconds.
 MAX_SCANNED_DELIVERIES: Final = 10_000
 
 
@@ -46,6 +50,7 @@ def count_recovery_outcomes(alias: str, job: Job) -> RecoveryOutcomes | None:
         rows = rows.filter(event_id__lt=end_event_id)
     # Queuing a delivery always sets `started_at`, which identifies those queued during this job.
     queued = rows.filter(started_at__gte=job.started_at, started_at__lte=job.finished_at)
+    # A failed attempt increases `step` or `deferrals`, and queuing a delivery again resets both.
     untried = Q(step=0, deferrals=0)
     conditions = {
         "delivered": Q(state=DELIVERED),
@@ -56,5 +61,6 @@ def count_recovery_outcomes(alias: str, job: Job) -> RecoveryOutcomes | None:
     }
     counts = queued.aggregate(**{name: Count("pk", filter=each) for name, each in conditions.items()})
     others = max(0, job.done - sum(counts.values()))
+    # If the scan was cut short, the deliveries that were not found may be beyond its end.
     is_complete = end_event_id is None or not others
     return RecoveryOutcomes(**counts, others=others if is_complete else 0, is_complete=is_complete)

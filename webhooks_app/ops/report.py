@@ -29,7 +29,7 @@ _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
 @dataclass(frozen=True, slots=True)
 class Period:
-    """A reporting period that ends now and consists of `spans` intervals of equal `length`.
+    """A reporting period that ends now. `spans` is its number of intervals, and `length` is their duration.
 
     `long_format` and `short_format` format an interval's start with Django's `date` filter.
     """
@@ -43,9 +43,9 @@ class Period:
     def get_interval_starts(self, now: datetime) -> list[datetime]:
         """Return each interval's start, oldest first. Days start at midnight in the current time zone."""
         # Round the offset down to whole hours, because older statistics are aggregated by UTC hour.
-        offset = (localtime(now).utcoffset() or timedelta()) // _HOUR * _HOUR
-        last = now - (now - _EPOCH + offset) % self.length
-        return [last - back * self.length for back in reversed(range(self.spans))]
+        utc_offset = (localtime(now).utcoffset() or timedelta()) // _HOUR * _HOUR
+        last_start = now - (now - _EPOCH + utc_offset) % self.length
+        return [last_start - intervals_ago * self.length for intervals_ago in reversed(range(self.spans))]
 
 
 PERIODS: Final = {
@@ -63,8 +63,9 @@ class Report:
     Attributes:
         cause: Why the endpoint is failing, worded for an operator. None if it is not failing.
         owner_cause: The same cause, worded for the endpoint's owner.
-        missing: The number of deliveries that failed permanently in the last 24 hours.
+        missing: The number of deliveries that failed in the last 24 hours and have not been recovered.
         waiting: The number of pending deliveries.
+        recovered: The number of deliveries that succeeded in the period after they had failed.
         undelivered: The newest deliveries that failed or are being retried.
         spans: Metrics for each interval of the period, oldest first.
         responses: Counts of the most frequent HTTP statuses and errors.
@@ -75,7 +76,6 @@ class Report:
     owner_cause: Cause | None
     missing: int
     waiting: int
-    # Deliveries that arrived in the period after having failed permanently.
     recovered: int
     undelivered: Sequence[Delivery]
     spans: Sequence[Metrics]
@@ -109,8 +109,8 @@ def build_report(alias: str, endpoint: Endpoint, period: Period, *, include_igno
     )
 
 
-# The row comparison forces the composite index. With a time range alone, the planner reads all endpoints'
-# rows.
+# Comparing (endpoint_id, at) as a pair forces the planner to use the index on both columns. With only a time
+# range, the planner reads the rows of all endpoints.
 _FROM_STATISTICS: Final = """FROM webhooks_app_statistic
 WHERE endpoint_id = %s AND (endpoint_id, at) BETWEEN (%s, %s) AND (%s, %s)"""
 _INTERVALS_SQL: Final = f"""SELECT (CAST({{seconds}} AS bigint) - %s) / %s, outcome, latency,
@@ -126,12 +126,12 @@ def _read_statistics(
 ) -> tuple[list[Metrics], list[Metrics]]:
     """Return the metrics for each interval, and the counts of the most frequent responses."""
     spans, responses = [Metrics(start) for start in period.get_interval_starts(now)], []
-    first = period.get_interval_starts(now)[0]
+    first_start = period.get_interval_starts(now)[0]
     with open_cursor(alias) as tx:
         # Stop at `now`, because a minute that starts later belongs to no interval.
-        begin, end = tx.dialect.adapt_datetime(first), tx.dialect.adapt_datetime(now)
+        begin, end = tx.dialect.adapt_datetime(first_start), tx.dialect.adapt_datetime(now)
         range_params = [endpoint_id, endpoint_id, begin, endpoint_id, end]
-        interval_params = [int(first.timestamp()), int(period.length.total_seconds())]
+        interval_params = [int(first_start.timestamp()), int(period.length.total_seconds())]
         tx.execute(
             _INTERVALS_SQL.format(seconds=tx.dialect.epoch_sql("at")), [*interval_params, *range_params]
         )
@@ -153,8 +153,14 @@ def _get_recent_undelivered(alias: str, endpoint: Endpoint, since: datetime) -> 
     failed = deliveries.filter(state__in=FAILED_STATES, first_delivered_at__isnull=True).order_by("-event_id")
     retrying = deliveries.filter(state=PENDING, priority=Delivery.Priority.RETRY).order_by("-due_at")
     failed_rows = rows.filter(pk__in=failed.values("pk")[:MAX_LISTED_DELIVERIES])
-    both = failed_rows.union(rows.filter(pk__in=retrying.values("pk")[:MAX_LISTED_DELIVERIES]), all=True)
-    found = [row for row in both if row.state == PENDING or (row.finished_at and row.finished_at >= since)]
-    for row in found:
+    failed_or_retrying = failed_rows.union(
+        rows.filter(pk__in=retrying.values("pk")[:MAX_LISTED_DELIVERIES]), all=True
+    )
+    recent = [
+        row
+        for row in failed_or_retrying
+        if row.state == PENDING or (row.finished_at and row.finished_at >= since)
+    ]
+    for row in recent:
         row.endpoint = endpoint
-    return sorted(found, key=lambda each: each.event_id, reverse=True)[:MAX_LISTED_DELIVERIES]
+    return sorted(recent, key=lambda each: each.event_id, reverse=True)[:MAX_LISTED_DELIVERIES]

@@ -43,10 +43,11 @@ class Latency:
 class Sample:
     """A summary of up to MAX_SAMPLE_SIZE attempts from the last SAMPLE_PERIOD.
 
-    Older attempts are added if needed to reach MIN_SAMPLE_SIZE. Tests and pings are excluded.
+    Older attempts are added if needed to reach MIN_SAMPLE_SIZE. Test events and `webhook.ping` events are
+    excluded.
 
     Internal errors, such as a secret that cannot be decrypted, appear in `errors` but do not affect `latency`
-    or `success_rate`. The rate is between 0 and 1, or None if there are no attempts.
+    or `success_rate`. `success_rate` is between 0 and 1, or None if there are no other attempts.
     """
 
     attempts: int = 0
@@ -66,8 +67,9 @@ class _Row(NamedTuple):
 def _get_recent_attempts(alias: str, endpoint_id: int) -> QuerySet[Attempt]:
     """Return an endpoint's attempts, newest first.
 
-    The range condition and the two-column ordering force the (endpoint, id) index. With an equality
-    condition, the planner may scan the primary key backward, which is slow for an idle endpoint.
+    The endpoint ID is compared with a range, and the rows are ordered by two columns. This forces the planner
+    to use the (endpoint, id) index. With an equality condition, the planner may scan the primary key
+    backward, which is slow for an idle endpoint.
     """
     rows = Attempt.objects.using(alias).filter(endpoint_id__gte=endpoint_id, endpoint_id__lte=endpoint_id)
     return rows.order_by("-endpoint_id", "-id")
@@ -76,8 +78,8 @@ def _get_recent_attempts(alias: str, endpoint_id: int) -> QuerySet[Attempt]:
 def get_latest_failure(alias: str, endpoint: Endpoint) -> AttemptResult:
     """Return the result of the latest failed attempt, with the details that are still stored.
 
-    Most repeated failures do not store their response, so the headers can come from an earlier attempt with
-    the same error and status.
+    When the same failure repeats, most attempts are stored without the response. The returned headers can
+    therefore come from an earlier attempt with the same error and status.
     """
     return _find_failure(
         endpoint, _get_recent_attempts(alias, endpoint.pk).only(*_FAILURE_COLUMNS)[:MAX_SEARCHED_ATTEMPTS]
@@ -89,28 +91,30 @@ def get_latest_failures(alias: str, endpoints: Sequence[Endpoint]) -> dict[int, 
     if not endpoints:
         return {}
     rows = Attempt.objects.using(alias).only("endpoint_id", *_FAILURE_COLUMNS)
-    first, *others = (
+    first_query, *other_queries = (
         rows.filter(pk__in=_get_recent_attempts(alias, each.pk).values("pk")[:MAX_SEARCHED_ATTEMPTS])
         for each in endpoints
     )
     attempts: dict[int, list[Attempt]] = {each.pk: [] for each in endpoints}
-    for row in sorted(first.union(*others, all=True), key=lambda row: row.pk, reverse=True):
+    for row in sorted(first_query.union(*other_queries, all=True), key=lambda row: row.pk, reverse=True):
         attempts[row.endpoint_id].append(row)
     return {each.pk: _find_failure(each, attempts[each.pk]) for each in endpoints}
 
 
 def _find_failure(endpoint: Endpoint, newest_first: Iterable[Attempt]) -> AttemptResult:
-    failed = [row for row in newest_first if row.error]
-    if not failed:
+    failed_attempts = [row for row in newest_first if row.error]
+    if not failed_attempts:
         return AttemptResult(error=endpoint.state.last_error or "other")
-    last = failed[0]
-    similar = (row for row in failed if (row.error, row.http_status) == (last.error, last.http_status))
+    latest = failed_attempts[0]
+    similar = (
+        row for row in failed_attempts if (row.error, row.http_status) == (latest.error, latest.http_status)
+    )
     headers: list[list[str]] = next((row.reply_headers for row in similar if row.reply_headers), [])
     return AttemptResult(
-        error=last.error,
-        http_status=last.http_status,
-        detail=last.detail,
-        duration_ms=last.duration_ms,
+        error=latest.error,
+        http_status=latest.http_status,
+        detail=latest.detail,
+        duration_ms=latest.duration_ms,
         headers=tuple((name, value) for name, value in headers),
     )
 
@@ -137,15 +141,15 @@ def _select_sample(rows: Iterable[_Row], now: datetime) -> list[_Row]:
 
 def summarize_attempts(rows: Sequence[Any]) -> Sample:
     """Summarize rows that have `error`, `duration_ms` and `created_at` attributes."""
-    external = [row for row in rows if row.error not in INTERNAL_ERRORS]
+    rated_rows = [row for row in rows if row.error not in INTERNAL_ERRORS]
     if not rows:
         return Sample()
-    succeeded = sum(not row.error for row in external)
+    success_count = sum(not row.error for row in rated_rows)
     return Sample(
         attempts=len(rows),
         since=min(row.created_at for row in rows),
-        success_rate=succeeded / len(external) if external else None,
-        latency=_compute_latency(sorted(row.duration_ms for row in external)),
+        success_rate=success_count / len(rated_rows) if rated_rows else None,
+        latency=_compute_latency(sorted(row.duration_ms for row in rated_rows)),
         errors=_count_errors(rows),
     )
 

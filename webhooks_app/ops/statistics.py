@@ -23,7 +23,8 @@ DIMENSIONS: Final = {
     "error": "error",
 }
 SPANS: Final = ("minute", "hour", "day")
-# The response must fit in the socket buffers. Otherwise, a client that stops reading would block a thread.
+# The maximum number of groups in an API response. The response must fit in the socket buffers, because
+# otherwise a client that stops reading would block a thread of the web server.
 MAX_GROUPS: Final = 1_000
 # Each group is built from several rows, one per outcome and latency bucket.
 MAX_ROWS: Final = 20 * MAX_GROUPS
@@ -37,17 +38,19 @@ class TooManyGroups(Exception):
 class Metrics:
     """Attempt metrics for one interval and group. Dimensions that were not requested are None."""
 
+    # The start of the interval, or None if the metrics cover the whole time range.
     at: datetime | None
     webhook_id: str | None = None
     tenant_id: str | None = None
     event_type: str | None = None
     http_status: int | None = None
     error: str | None = None
-    # "failed" includes deliveries that failed without a request, but not cancelled ones.
+    # The number of attempts for each `Statistic.Outcome`. "failed" also includes the deliveries that failed
+    # without a request, except canceled deliveries.
     outcomes: Counter[str] = field(default_factory=Counter)
     # The number of attempts in each response time bucket of `core.histogram`.
     times: Counter[int] = field(default_factory=Counter)
-    # Deliveries that finished unsuccessfully, by state.
+    # The number of deliveries that finished without success, by state.
     final_states: Counter[str] = field(default_factory=Counter)
     failed_without_request: int = 0
 
@@ -80,12 +83,12 @@ def aggregate_statistics(
     if span is not None:
         rows = rows.annotate(start=Trunc("at", span, tzinfo=UTC))
         columns.insert(0, "start")
-    counted = rows.order_by().values(*columns, "outcome", "latency").annotate(**statistic_sums())
-    results = list(counted[: MAX_ROWS + 1] if bounded else counted)
+    summed_rows = rows.order_by().values(*columns, "outcome", "latency").annotate(**statistic_sums())
+    results = list(summed_rows[: MAX_ROWS + 1] if bounded else summed_rows)
     if bounded and len(results) > MAX_ROWS:
         raise TooManyGroups
     groups = _group_rows(
-        results, by, _load_owners(rows.db, results) if {"webhook", "tenant"} & set(by) else {}
+        results, by, _load_endpoint_labels(rows.db, results) if {"webhook", "tenant"} & set(by) else {}
     )
     if bounded and len(groups) > MAX_GROUPS:
         raise TooManyGroups
@@ -103,7 +106,8 @@ def sum_metrics(results: Iterable[Metrics]) -> Metrics:
     return metrics
 
 
-def _load_owners(alias: str, results: Iterable[dict[str, Any]]) -> dict[int, tuple[str, str | None]]:
+def _load_endpoint_labels(alias: str, results: Iterable[dict[str, Any]]) -> dict[int, tuple[str, str | None]]:
+    """Return the public ID and the tenant ID of each endpoint in `results`, by primary key."""
     endpoint_ids = {row["endpoint_id"] for row in results}
     rows = (
         Endpoint.objects.using(alias).filter(pk__in=endpoint_ids).values_list("pk", "public_id", "tenant_id")
@@ -112,11 +116,11 @@ def _load_owners(alias: str, results: Iterable[dict[str, Any]]) -> dict[int, tup
 
 
 def _group_rows(
-    results: Iterable[dict[str, Any]], by: Collection[str], owners: dict[int, tuple[str, str | None]]
+    results: Iterable[dict[str, Any]], by: Collection[str], endpoint_labels: dict[int, tuple[str, str | None]]
 ) -> list[Metrics]:
     groups: dict[tuple[Any, ...], Metrics] = {}
     for row in results:
-        webhook_id, tenant_id = owners.get(row.get("endpoint_id", 0), (None, None))
+        webhook_id, tenant_id = endpoint_labels.get(row.get("endpoint_id", 0), (None, None))
         key = (
             row.get("start"),
             webhook_id if "webhook" in by else None,

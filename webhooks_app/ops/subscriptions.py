@@ -23,8 +23,10 @@ class FailingSubscription:
 
 def find_failing_subscriptions(alias: str, now: datetime) -> list[FailingSubscription]:
     """Return the enabled subscriptions that have an error or that no worker has claimed."""
-    overdue = now - DELAY_WARNING_THRESHOLD
-    rows = TopicSubscription.objects.using(alias).filter(~Q(error="") | Q(next_at__lte=overdue), enabled=True)
+    overdue_before = now - DELAY_WARNING_THRESHOLD
+    rows = TopicSubscription.objects.using(alias).filter(
+        ~Q(error="") | Q(next_at__lte=overdue_before), enabled=True
+    )
     failing = []
     for row in rows.order_by("pk").only("public_id", "error"):
         if row.error:

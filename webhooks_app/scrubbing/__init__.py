@@ -24,7 +24,10 @@ def protect_error_reports() -> None:
 
 @contextmanager
 def unrecorded() -> Iterator[None]:
-    """Discard the breadcrumbs and spans of a block. Use it around requests whose URL can contain a token."""
+    """Keep Sentry from recording the breadcrumbs and spans of a block.
+
+    Use this around an HTTP request whose URL can contain a token.
+    """
     if "sentry_sdk" not in sys.modules or not _register():
         yield
         return
@@ -58,8 +61,9 @@ def _register() -> bool:
 
 
 def _process_event(event: Any, hint: Any) -> Any:
-    # A global processor runs for every client, including those created later, but it runs before the SDK adds
-    # the request to the event. It only makes sure that the client has the hooks, which run last.
+    # Sentry runs a global processor for every client, including clients that are created later. The processor
+    # cannot filter the event itself, because it runs before the SDK adds the request to the event. It only
+    # installs the `before_send` hooks on the client, and those hooks run last.
     _install_hooks()
     return event
 
@@ -84,7 +88,8 @@ def _install_hooks() -> None:
 
 
 def _on_request_started(**kwargs: Any) -> None:
-    # Middleware can fail before any of the app's code runs, and logs and spans bypass event processors.
+    # Install the hooks at the start of each request, for two reasons. Middleware can fail before any of the
+    # app's code runs. Logs and spans also do not pass through `_process_event()`.
     if "sentry_sdk" in sys.modules and _register():
         _install_hooks()
 

@@ -1,4 +1,8 @@
-"""Remove secrets from serialized Sentry events, logs and spans."""
+"""Remove secrets from serialized Sentry events, logs and spans.
+
+In this module, an event is a Sentry report, not a webhook event. To *filter* a value is to replace all of it
+with a placeholder. To *mask* a string is to replace only the secrets in it.
+"""
 
 import re
 import sys
@@ -16,13 +20,15 @@ Report = dict[str, Any]
 
 _APP: Final = "webhooks_app"
 _NAMESPACES: Final = frozenset({_APP, "webhooks_portal", "webhooks_in"})
-# If one of the project's views calls these modules, its request probably contains a secret.
+# If a view of the project calls one of these modules, the view's request probably contains a secret.
 _MODULES_GIVEN_SECRETS: Final = tuple(
     f"{_APP}.{name}" for name in ("actions", "admin", "agents", "api", "endpoints", "inbound", "portal")
 )
-# Frames of these packages hold the arguments that they forward to the app.
+# The stack frames of these packages hold the arguments that they pass to the app, so their variables are
+# filtered too.
 _FRAMEWORKS: Final = sys.stdlib_module_names | {"asgiref", "django", "rest_framework"}
-# Providers authenticate with headers of any name, so only headers that are known to be harmless are kept.
+# A provider of inbound webhooks can send credentials in any header, so only headers that are known to be
+# harmless are kept.
 _SAFE_HEADERS: Final = frozenset({"accept", "content-length", "content-type", "host", "user-agent"})
 _HEADER_ATTRIBUTE: Final = "http.request.header."
 # Django attaches the request to its log records, and a request's repr() includes the query string.
@@ -33,14 +39,14 @@ _PORTAL_COOKIE: Final = "webhooks_portal"
 def scrub_event(event: Report) -> Report:
     """Return an error or transaction event without the app's secrets.
 
-    An event that does not involve the app only loses recognizable tokens and the parameters of queries on
-    the app's tables.
+    If the event does not involve the app, only two things are removed: recognizable tokens, and the
+    parameters of queries on the app's tables.
     """
     event = _map_strings(event, _mask_text)
-    exceptions = _values(event, "exception")
-    traces = (each.get("stacktrace") or {} for each in (event, *exceptions, *_values(event, "threads")))
+    exceptions = _get_entries(event, "exception")
+    traces = (each.get("stacktrace") or {} for each in (event, *exceptions, *_get_entries(event, "threads")))
     stacks = [trace.get("frames") or [] for trace in traces]
-    modules = {frame.get("module") or "" for frames in stacks for frame in frames} | _running_modules()
+    modules = {frame.get("module") or "" for frames in stacks for frame in frames} | _get_running_modules()
     request = event.get("request") or {}
     is_app_request = _is_app_url(request.get("url"))
 
@@ -52,7 +58,7 @@ def scrub_event(event: Report) -> Report:
         for exception in exceptions:
             _mask_fields(exception, ("value",))
         _mask_fields(event, ("message", "logentry", "extra"))
-    for entry in (*_values(event, "breadcrumbs"), *_values(event, "spans")):
+    for entry in (*_get_entries(event, "breadcrumbs"), *_get_entries(event, "spans")):
         if f"{_APP}_" in str(entry.get("message") or entry.get("description")):
             _filter_fields(entry.get("data") or {}, ("db.params",))
         if _is_app_module(entry.get("category")):
@@ -81,7 +87,7 @@ def _mask_text(text: str) -> str:
     return mask_tokens(text)
 
 
-def _running_modules() -> set[str]:
+def _get_running_modules() -> set[str]:
     """Return the modules on the stack of the thread that is reporting the event.
 
     If a library logs an exception that it caught itself, the traceback does not show that the app called it.
@@ -91,13 +97,19 @@ def _running_modules() -> set[str]:
 
 
 def _scrub_frames(frames: list[Report], *, keep_callers: bool) -> None:
-    """Filter the local variables of a stack, optionally except those of the code that called the app.
+    """Filter the local variables of a stack's frames.
 
-    A stack without any of the app's frames belongs to code that the app called, and is filtered completely.
+    If `keep_callers` is true, the frames of the project's code that called the app keep their variables. A
+    stack without any of the app's frames belongs to code that the app called, so all of its frames are
+    filtered.
     """
-    first = next((index for index, frame in enumerate(frames) if _is_app_module(frame.get("module"))), 0)
+    first_app_index = next(
+        (index for index, frame in enumerate(frames) if _is_app_module(frame.get("module"))), 0
+    )
     for index, frame in enumerate(frames):
-        is_caller = index < first and (frame.get("module") or "").partition(".")[0] not in _FRAMEWORKS
+        is_caller = (
+            index < first_app_index and (frame.get("module") or "").partition(".")[0] not in _FRAMEWORKS
+        )
         if frame.get("vars") and not (keep_callers and is_caller):
             frame["vars"] = dict.fromkeys(frame["vars"], FILTERED)
 
@@ -125,8 +137,11 @@ def _is_app_url(url: str | None) -> bool:
     return not _NAMESPACES.isdisjoint(match.app_names) or (match.url_name or "").startswith(f"{_APP}_")
 
 
-def _values(event: Report, name: str) -> list[Report]:
-    """Return the entries of an event interface, which is a list or an object that contains one."""
+def _get_entries(event: Report, name: str) -> list[Report]:
+    """Return a list from a Sentry event, such as its breadcrumbs.
+
+    Sentry stores such a list either directly or under the key "values".
+    """
     entries = event.get(name)
     if isinstance(entries, dict):
         entries = entries.get("values")

@@ -41,50 +41,50 @@ class CapturedEvents(Sequence[CapturedEvent]):
     """The events emitted so far, in order. Events from rolled-back transactions are excluded."""
 
     def __init__(self) -> None:
-        self._ids: dict[str, list[str]] = {}
+        self._event_ids_by_alias: dict[str, list[str]] = {}
         self._positions: dict[str, int] = {}
-        self._final: list[CapturedEvent] | None = None
+        self._frozen_events: list[CapturedEvent] | None = None
 
     def track(self, alias: str, refs: Sequence[EventRef]) -> None:
         """Track events that were written to an outbox."""
         for ref in refs:
             if ref.created:
-                self._ids.setdefault(alias, []).append(ref.id)
+                self._event_ids_by_alias.setdefault(alias, []).append(ref.id)
                 self._positions[ref.id] = len(self._positions)
 
     def finish(self) -> None:
         """Freeze the list and mark its events as dispatched, so that they are never sent."""
-        self._final = self._read()
-        for alias, ids in self._ids.items():
+        self._frozen_events = self._load_events()
+        for alias, ids in self._event_ids_by_alias.items():
             OutboxEntry.objects.using(alias).filter(event_id__in=ids).update(dispatched_at=Now())
 
-    def _read(self) -> list[CapturedEvent]:
+    def _load_events(self) -> list[CapturedEvent]:
         entries: dict[str, OutboxEntry] = {}
-        for alias, ids in self._ids.items():
+        for alias, ids in self._event_ids_by_alias.items():
             entries |= OutboxEntry.objects.using(alias).in_bulk(ids, field_name="event_id")
         return [
             _build_captured_event(row)
             for row in sorted(entries.values(), key=lambda row: self._positions[row.event_id])
         ]
 
-    def _events(self) -> list[CapturedEvent]:
-        return self._read() if self._final is None else self._final
+    def _get_events(self) -> list[CapturedEvent]:
+        return self._load_events() if self._frozen_events is None else self._frozen_events
 
     def __iter__(self) -> Iterator[CapturedEvent]:
-        return iter(self._events())
+        return iter(self._get_events())
 
     def __len__(self) -> int:
-        return len(self._events())
+        return len(self._get_events())
 
     @overload
     def __getitem__(self, index: int) -> CapturedEvent: ...
     @overload
     def __getitem__(self, index: slice) -> list[CapturedEvent]: ...
     def __getitem__(self, index: int | slice) -> CapturedEvent | list[CapturedEvent]:
-        return self._events()[index]
+        return self._get_events()[index]
 
     def __repr__(self) -> str:
-        return repr(self._events())
+        return repr(self._get_events())
 
 
 def _build_captured_event(row: OutboxEntry) -> CapturedEvent:

@@ -49,6 +49,7 @@ class Command(DatabaseCommand):
     def _create(self, options: dict[str, Any]) -> None:
         scope, _, scope_id = options["scope"].partition(":")
         scope = trim(scope)
+        # The platform scope takes no ID. The other scopes require an ID.
         if scope not in SCOPES or (scope == "platform") != (not scope_id):
             raise CommandError("--scope must be platform, partner:ID or tenant:ID")
         days = options["days"]
@@ -75,10 +76,18 @@ class Command(DatabaseCommand):
         self.stderr.write(f"Revoked {row.public_id}.")
 
 
-def _format_columns(row: ApiKey) -> list[str]:
-    state = "revoked" if row.revoked_at else "active"
-    if row.expires_at and row.expires_at <= timezone.now():
+def _format_columns(api_key: ApiKey) -> list[str]:
+    state = "revoked" if api_key.revoked_at else "active"
+    if api_key.expires_at and api_key.expires_at <= timezone.now():
         state = "expired"
-    scope = row.scope if row.scope_id is None else f"{row.scope}:{row.scope_id}"
-    used = "never used" if row.last_used_at is None else f"used {row.last_used_at:%Y-%m-%d}"
-    return [row.public_id, state, scope, row.environment, " ".join(row.permissions), used, row.name]
+    scope = api_key.scope if api_key.scope_id is None else f"{api_key.scope}:{api_key.scope_id}"
+    last_use = "never used" if api_key.last_used_at is None else f"used {api_key.last_used_at:%Y-%m-%d}"
+    return [
+        api_key.public_id,
+        state,
+        scope,
+        api_key.environment,
+        " ".join(api_key.permissions),
+        last_use,
+        api_key.name,
+    ]

@@ -10,7 +10,12 @@ from ...exceptions import InvalidRequest
 from ..base import DatabaseCommand, run_job
 
 ACTOR = operator("command", "webhooks_erase")
-OPTIONS = {"tenant_id": "tenant", "identity_id": "identity", "subject": "subject", "channel": "channel"}
+OPTION_BY_FILTER = {
+    "tenant_id": "tenant",
+    "identity_id": "identity",
+    "subject": "subject",
+    "channel": "channel",
+}
 
 
 class Command(DatabaseCommand):
@@ -30,7 +35,7 @@ class Command(DatabaseCommand):
 
     def handle(self, *args: Any, yes: bool, **options: Any) -> None:
         """Count the matching events, or erase them and wait for the job to finish."""
-        filters = {field: options[option] for field, option in OPTIONS.items()}
+        filters = {field: options[option] for field, option in OPTION_BY_FILTER.items()}
         if all(value is None for value in filters.values()):
             raise CommandError("Specify at least one of --tenant, --identity, --subject and --channel.")
         try:
@@ -40,6 +45,6 @@ class Command(DatabaseCommand):
                 return
             job = erase(ACTOR, **filters)
         except InvalidRequest as error:
-            messages = (f"--{OPTIONS.get(path, path)} {message}" for path, message in error.errors)
+            messages = (f"--{OPTION_BY_FILTER.get(path, path)} {message}" for path, message in error.errors)
             raise CommandError("; ".join(messages)) from error
         self.stdout.write(f"{run_job(job).done} payloads removed")

@@ -24,7 +24,7 @@ from ...importing.svix import read_svix
 from ...importing.svix_client import SvixClient, get_cloud_url
 from ..base import DatabaseCommand
 
-PROGRESS_SECONDS: Final = 2.0
+PROGRESS_INTERVAL_SECONDS: Final = 2.0
 MAX_LOCATIONS_PER_WARNING: Final = 3
 _FILE_OPTIONS: Final = (
     "file",
@@ -35,13 +35,14 @@ _FILE_OPTIONS: Final = (
     "encoding",
     "ignore_unknown",
 )
+# The options that apply only to certain sources.
 _SOURCE_OPTIONS: Final = {
     "svix": ("svix_url", "tenant_from"),
     "django-webhook": ("database",),
     "csv": _FILE_OPTIONS,
     "json": _FILE_OPTIONS,
 }
-_LABELS: Final = {
+_STATUS_LABELS: Final = {
     Status.IMPORTED: "Imported",
     Status.EXISTING: "Already imported",
     Status.INCOMPLETE: "Disabled until fixed",
@@ -65,14 +66,19 @@ class Command(DatabaseCommand):
         add("--environment", choices=["live", "test"], default="live", help="Default: live.")
         add("--policy", help="The retry policy. Default: the DEFAULT_POLICY setting.")
         add("--include-personal-fields", action="store_true", help="Also send fields marked as personal.")
-        add("--restore-deleted", action="store_true", help="Import endpoints again that were deleted here.")
+        add(
+            "--restore-deleted",
+            action="store_true",
+            help="Import endpoints again even if you have deleted them.",
+        )
         add = parser.add_argument_group("svix", "The API key is read from SVIX_AUTH_TOKEN.").add_argument
         add("--svix-url", help="Default: SVIX_SERVER_URL, or else Svix's hosted service in the key's region.")
         add(
-            "--tenant-from", help="The application's field for the tenant: uid (default), id or metadata.KEY."
+            "--tenant-from",
+            help="The Svix application field that holds the tenant ID: uid (default), id or metadata.KEY.",
         )
         add = parser.add_argument_group("django-webhook").add_argument
-        add("--database", help='The alias of the database with its tables. Default: "default".')
+        add("--database", help='The alias of the database that holds its tables. Default: "default".')
         add = parser.add_argument_group("csv and json").add_argument
         add("--signing", help="Comma-separated signature schemes for rows that have none.")
         add("--format", help="The body format for rows that have none. Default: raw.")
@@ -86,11 +92,11 @@ class Command(DatabaseCommand):
         """Import the endpoints. Fail if any of them needs attention."""
         _check_options(options)
         self._verbosity, self._is_dry_run = options["verbosity"], options["dry_run"]
-        self._labels = _LABELS | ({Status.IMPORTED: "Ready to import"} if self._is_dry_run else {})
+        self._labels = _STATUS_LABELS | ({Status.IMPORTED: "Ready to import"} if self._is_dry_run else {})
         self._counts: Counter[Status] = Counter()
-        self._warnings: defaultdict[str, list[str]] = defaultdict(list)
+        self._locations_by_warning: defaultdict[str, list[str]] = defaultdict(list)
         try:
-            self._import_all(self._read(options), Importer(_build_import_options(options)))
+            self._import_all(self._read_records(options), Importer(_build_import_options(options)))
         except SourceError as error:
             raise CommandError(_sanitize(str(error))) from None
         except KeyboardInterrupt:
@@ -98,7 +104,7 @@ class Command(DatabaseCommand):
         if self._counts[Status.FAILED] or self._counts[Status.INCOMPLETE]:
             raise CommandError("Some endpoints need attention. Fix them and run the command again.")
 
-    def _read(self, options: Mapping[str, Any]) -> Iterable[Record]:
+    def _read_records(self, options: Mapping[str, Any]) -> Iterable[Record]:
         if options["source"] == "django-webhook":
             return read_django_webhook(options["database"] or DEFAULT_DB_ALIAS)
         if options["source"] == "svix":
@@ -116,13 +122,13 @@ class Command(DatabaseCommand):
         return read(content, encoding=options["encoding"], ignore_unknown=options["ignore_unknown"])
 
     def _import_all(self, records: Iterable[Record], importer: Importer) -> None:
-        total = f" of {len(records):,}" if isinstance(records, Sized) else ""
-        next_progress = 0.0
+        total_suffix = f" of {len(records):,}" if isinstance(records, Sized) else ""
+        next_progress_at = 0.0
         try:
             for number, record in enumerate(records, 1):
-                if monotonic() >= next_progress:
-                    self._show_progress(f"Processing endpoint {number:,}{total}...")
-                    next_progress = monotonic() + PROGRESS_SECONDS
+                if monotonic() >= next_progress_at:
+                    self._show_progress(f"Processing endpoint {number:,}{total_suffix}...")
+                    next_progress_at = monotonic() + PROGRESS_INTERVAL_SECONDS
                 self._report(record, importer.import_record(record))
         finally:
             self._summarize()
@@ -135,7 +141,7 @@ class Command(DatabaseCommand):
         self._counts[outcome.status] += 1
         if outcome.status in (Status.IMPORTED, Status.INCOMPLETE):
             for warning in record.warnings:
-                self._warnings[warning].append(record.location)
+                self._locations_by_warning[warning].append(record.location)
         if outcome.reasons or self._verbosity > 1:
             line = f"{self._labels[outcome.status]}: {record.location}"
             if host := _HOST.fullmatch(str(record.fields.get("url"))):
@@ -147,7 +153,7 @@ class Command(DatabaseCommand):
             self.stdout.write(_sanitize(line))
 
     def _summarize(self) -> None:
-        for warning, locations in self._warnings.items():
+        for warning, locations in self._locations_by_warning.items():
             shown = locations if self._verbosity > 1 else locations[:MAX_LOCATIONS_PER_WARNING]
             others = f" and {len(locations) - len(shown):,} more" if shown != locations else ""
             self.stdout.write(_sanitize(f"Warning for {', '.join(shown)}{others}: {warning}"))

@@ -1,4 +1,4 @@
-"""`webhooks_listen`: forward events from a running service to a local receiver."""
+"""`webhooks_listen`: forward events from a running installation's REST API to a local receiver."""
 
 import os
 import time
@@ -21,7 +21,7 @@ from ...core.validation import InvalidValue
 from ...net.plain import Unreachable, send_request
 
 API_KEY_VARIABLE = "WEBHOOKS_API_KEY"
-POLL_SECONDS = 2.0
+POLL_INTERVAL_SECONDS = 2.0
 PAGE_SIZE = 100
 # The envelope fields that are copied from the API's event object.
 ENVELOPE_FIELDS = ("id", "type", "occurred_at", "tenant_id", "identity_id", "sequence", "data")
@@ -92,7 +92,7 @@ class Command(BaseCommand):
         except KeyboardInterrupt:
             self.stdout.write("Stopped.")
 
-    def _forward(self, to: str, event: dict[str, Any], key: SigningKey) -> None:
+    def _forward(self, receiver_url: str, event: dict[str, Any], key: SigningKey) -> None:
         envelope = {name: event[name] for name in ENVELOPE_FIELDS}
         body = encode({**envelope, "api_version": current().API_VERSION})
         request = UnsignedRequest(event["id"], int(time.time()), body)
@@ -103,7 +103,7 @@ class Command(BaseCommand):
         }
         try:
             status, response = send_request(
-                "POST", to, {**headers, **dict(sign_request(request, [key]))}, body
+                "POST", receiver_url, {**headers, **dict(sign_request(request, [key]))}, body
             )
             result = f"{status} {response[:100].decode(errors='replace')}"
         except Unreachable as error:
@@ -114,34 +114,34 @@ class Command(BaseCommand):
 class _EventsClient:
     """A client for the service's events API."""
 
-    def __init__(self, root: str, key: str) -> None:
-        self._root = root.rstrip("/")
-        self._headers = {"Authorization": f"Bearer {key}"}
+    def __init__(self, base_url: str, api_key: str) -> None:
+        self._base_url = base_url.rstrip("/")
+        self._headers = {"Authorization": f"Bearer {api_key}"}
 
     def poll_events(self) -> Iterator[dict[str, Any]]:
         """Yield events that are created from now on, oldest first, with their data."""
-        known = {each["id"] for each in self._get("events", limit=PAGE_SIZE)["data"]}
+        known_ids = {each["id"] for each in self._get("events", limit=PAGE_SIZE)["data"]}
         while True:
-            for id in reversed(self._fetch_new_ids(known)):
-                known.add(id)
-                yield self._get(f"events/{id}")
-            time.sleep(POLL_SECONDS)
+            for event_id in reversed(self._fetch_new_ids(known_ids)):
+                known_ids.add(event_id)
+                yield self._get(f"events/{event_id}")
+            time.sleep(POLL_INTERVAL_SECONDS)
 
-    def _fetch_new_ids(self, known: set[str]) -> list[str]:
+    def _fetch_new_ids(self, known_ids: set[str]) -> list[str]:
         """Return the IDs of events that are newer than the known ones, newest first."""
         event_ids: list[str] = []
         query: dict[str, Any] = {"limit": PAGE_SIZE}
         while True:
             page = self._get("events", **query)
-            new = [each["id"] for each in page["data"] if each["id"] not in known]
-            event_ids += new
+            new_ids = [each["id"] for each in page["data"] if each["id"] not in known_ids]
+            event_ids += new_ids
             # Stop at the first page that contains a known event, or at the last page.
-            if len(new) < len(page["data"]) or not page["next_cursor"]:
+            if len(new_ids) < len(page["data"]) or not page["next_cursor"]:
                 return event_ids
             query["cursor"] = page["next_cursor"]
 
     def _get(self, path: str, **query: Any) -> dict[str, Any]:
-        status, body = send_request("GET", f"{self._root}/v1/{path}?{urlencode(query)}", self._headers)
+        status, body = send_request("GET", f"{self._base_url}/v1/{path}?{urlencode(query)}", self._headers)
         response: dict[str, Any] = loads(body)
         if status != 200:
             raise ValueError(response.get("detail", f"status {status}"))

@@ -44,15 +44,15 @@ def _format_counts(counts: Mapping[str, int]) -> str:
 
 
 def _make_progress_callback(
-    write: Callable[[str], Any], seconds: float = 5.0
+    write: Callable[[str], Any], interval_seconds: float = 5.0
 ) -> Callable[[Mapping[str, int]], None]:
-    """Return a callback that writes progress at most once per `seconds`."""
-    last = time.monotonic()
+    """Return a callback that writes progress at most once per `interval_seconds`."""
+    last_written_at = time.monotonic()
 
     def report_progress(counts: Mapping[str, int]) -> None:
-        nonlocal last
-        if time.monotonic() - last >= seconds:
-            last = time.monotonic()
+        nonlocal last_written_at
+        if time.monotonic() - last_written_at >= interval_seconds:
+            last_written_at = time.monotonic()
             write(_format_counts(counts))
 
     return report_progress

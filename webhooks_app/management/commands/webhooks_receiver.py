@@ -24,6 +24,7 @@ from ..base import DatabaseCommand
 
 # Twice the largest value of MAX_BODY_BYTES.
 MAX_REQUEST_BYTES = 8_000_000
+# Takes a request's method, path, headers and body, and returns the response status.
 Receive = Callable[[str, str, Mapping[str, str], bytes], int]
 
 

@@ -35,8 +35,8 @@ class Command(DatabaseCommand):
         parser.add_argument(
             "--status",
             type=trim,
-            help="Filter by delivery status: dead (failed permanently or canceled), failed (still being "
-            "retried) or succeeded. Default: all.",
+            help="Filter by delivery status: dead (finished without success or canceled), failed (still "
+            "being retried) or succeeded. Default: all.",
         )
         parser.add_argument(
             "--to", type=trim, metavar="WEBHOOK", help="Send the events to this webhook instead."
@@ -52,8 +52,8 @@ class Command(DatabaseCommand):
         selection = {"event_ids": options["events"], "status": options["status"]}
         selection |= {name: parse_time_option(name, options[name]) for name in ("since", "until")}
         endpoint = get_endpoint(ACTOR, options["webhook"])
-        to = None if options["to"] is None else get_endpoint(ACTOR, options["to"])
-        result = replay(ACTOR, endpoint, to=to, webhook_id=options["webhook_id"], **selection)
+        target_endpoint = None if options["to"] is None else get_endpoint(ACTOR, options["to"])
+        result = replay(ACTOR, endpoint, to=target_endpoint, webhook_id=options["webhook_id"], **selection)
         self.stdout.write(f"queued: {result.queued}")
         for each in result.skipped:
             self.stdout.write(f"left out: {escape_unprintable(each.event_id)} ({each.reason})")

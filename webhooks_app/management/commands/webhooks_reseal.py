@@ -27,21 +27,26 @@ class Command(DatabaseCommand):
         """Re-encrypt the values, reporting progress after each batch."""
         if batch < 1 or (limit is not None and limit < 1):
             raise CommandError("--limit and --batch must be at least 1")
-        total = 0
+        reencrypted_count = 0
         while True:
-            step = reencrypt_secrets(limit=batch if limit is None else min(batch, limit - total))
-            total += step.done
-            self.stderr.write(f"{total} resealed, {step.remaining} remain")
-            if not step.done or step.remaining == step.failed or total == limit:
+            result = reencrypt_secrets(
+                limit=batch if limit is None else min(batch, limit - reencrypted_count)
+            )
+            reencrypted_count += result.done
+            self.stderr.write(f"{reencrypted_count} resealed, {result.remaining} remain")
+            # Stop if the batch made no progress, if only undecryptable values remain, or at --limit.
+            if not result.done or result.remaining == result.failed or reencrypted_count == limit:
                 break
-        self.stdout.write(f"resealed: {total}, remaining: {step.remaining}, do not open: {step.failed}")
-        if step.failed:
+        self.stdout.write(
+            f"resealed: {reencrypted_count}, remaining: {result.remaining}, do not open: {result.failed}"
+        )
+        if result.failed:
             message = (
                 "Some values cannot be decrypted with any key in MASTER_KEYS. Run webhooks_doctor for "
                 "details."
             )
             raise CommandError(message, returncode=EXIT_DECRYPTION_FAILED)
-        if step.remaining:
+        if result.remaining:
             raise CommandError(
                 "Some values still use an older key. Run the command again to continue.",
                 returncode=EXIT_UNFINISHED,

@@ -21,9 +21,10 @@ logger = logging.getLogger("webhooks_app.pipeline")
 PRUNE_INTERVAL_SECONDS = 3600.0
 MAX_PRUNE_SECONDS = 60.0
 ALERT_INTERVAL_SECONDS = 60.0
-# Alerts wait for the worker's first periodic sweep. Otherwise they would report that no worker is running.
+# The first check for alerts is delayed until the worker has run its first periodic sweep. An earlier check
+# would report that no worker is running.
 FIRST_ALERT_DELAY_SECONDS = 10.0
-# How long shutdown waits for each periodic task. The next run continues an interrupted pruning.
+# How long shutdown waits for each periodic task. If pruning is interrupted, its next run continues the work.
 PERIODIC_GRACE_SECONDS = 5.0
 
 
@@ -48,9 +49,9 @@ class Command(DatabaseCommand):
         # Report missing migrations now, instead of logging an error on every poll.
         Endpoint.objects.using(current().DATABASE).select_related("state").first()
         stop = threading.Event()
-        for number in (signal.SIGTERM, signal.SIGINT):
-            signal.signal(number, lambda *_: stop.set())
-        periodic = [
+        for signal_number in (signal.SIGTERM, signal.SIGINT):
+            signal.signal(signal_number, lambda *_: stop.set())
+        periodic_threads = [
             _start_periodic_task(
                 stop,
                 lambda: prune(max_seconds=MAX_PRUNE_SECONDS),
@@ -65,10 +66,10 @@ class Command(DatabaseCommand):
             ),
         ]
         self.stderr.write("Delivering webhooks; stop with Ctrl-C or SIGTERM.")
-        finished = standalone.run(stop, interval=interval)
-        for thread in periodic:
+        has_finished = standalone.run(stop, interval=interval)
+        for thread in periodic_threads:
             thread.join(PERIODIC_GRACE_SECONDS)
-        if not finished:
+        if not has_finished:
             raise CommandError(
                 "Some work did not finish before the shutdown deadline. See the log for details."
             )

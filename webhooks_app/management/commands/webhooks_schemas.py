@@ -33,16 +33,18 @@ class Command(BaseCommand):
 
     def handle(self, *args: Any, verb: str, file: Path, **options: Any) -> None:
         """Write or check the lock file."""
-        current = loads(dumps(get_published_schemas()))
+        current_schemas = loads(dumps(get_published_schemas()))
         if verb == "lock":
             try:
-                file.write_text(dumps(current, indent=2, sort_keys=True, ensure_ascii=False) + "\n", "utf-8")
+                file.write_text(
+                    dumps(current_schemas, indent=2, sort_keys=True, ensure_ascii=False) + "\n", "utf-8"
+                )
             except OSError as error:
                 raise CommandError(f"{file} cannot be written: {error.strerror}") from None
-            self.stdout.write(f"Wrote {len(current)} schemas to {file}. Commit it.")
+            self.stdout.write(f"Wrote {len(current_schemas)} schemas to {file}. Commit it.")
             return
         try:
-            locked = loads(file.read_bytes())
+            locked_schemas = loads(file.read_bytes())
         except FileNotFoundError:
             raise CommandError(f"{file} does not exist. Write it with: webhooks_schemas lock") from None
         except OSError as error:
@@ -52,7 +54,7 @@ class Command(BaseCommand):
                 f"{file} is not valid JSON. Write it again with: webhooks_schemas lock"
             ) from None
         try:
-            changes = list(_find_breaking_changes(locked, current))
+            changes = list(_find_breaking_changes(locked_schemas, current_schemas))
         except (AttributeError, KeyError, TypeError):
             raise CommandError(
                 f"{file} is not a schema lock file. Write it again with: webhooks_schemas lock"
@@ -60,11 +62,12 @@ class Command(BaseCommand):
         if changes:
             raise CommandError("\n".join([ERROR_HEADING, *(f"  {change}" for change in changes), ERROR_HINT]))
         self.stdout.write("No breaking changes found.")
-        if locked != current:
+        if locked_schemas != current_schemas:
             self.stdout.write("The lock file is out of date. Update it with: webhooks_schemas lock")
 
 
 def _find_breaking_changes(locked: dict[str, Any], current: dict[str, Any]) -> Any:
+    """Yield a message for each change that breaks receivers without increasing the type's version."""
     for name, old in locked.items():
         new = current.get(name)
         if new is None:

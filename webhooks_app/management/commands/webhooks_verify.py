@@ -1,4 +1,8 @@
-"""`webhooks_verify`: check exported evidence, without a database or a network."""
+"""`webhooks_verify`: check an exported evidence file, without a database or a network.
+
+Evidence is the record of an event's attempts. Each entry includes the hash of the previous entry, so that
+changes can be detected. The file lists the entries under the key `hops`.
+"""
 
 from json import loads
 from pathlib import Path

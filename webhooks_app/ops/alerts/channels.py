@@ -1,4 +1,4 @@
-"""The email and chat channels for alerts. Both use short timeouts so that they cannot block a worker."""
+"""The email and chat channels for alerts. Each channel has a short timeout, so it cannot block a worker."""
 
 from collections.abc import Collection
 from contextlib import closing, suppress
@@ -38,14 +38,15 @@ def get_channels() -> dict[str, Channel]:
 
 
 def admin_url(name: str, *args: Any) -> str:
-    """Return the absolute URL of an admin page, or "" without SITE_URL or an admin site that has it."""
-    site = current().SITE_URL
-    if not site:
+    """Return the absolute URL of an admin page, or "" without SITE_URL or if no admin site has the page."""
+    site_url = current().SITE_URL
+    if not site_url:
         return ""
-    # A worker has no request to identify the admin site, so each site is tried, the default one first.
+    # A worker has no request from which to identify the admin site, so it tries every admin site, starting
+    # with the default site.
     for namespace in ("admin", *get_resolver().app_dict.get("admin", ())):
         with suppress(NoReverseMatch):
-            return site.rstrip("/") + reverse(f"{namespace}:{name}", args=args)
+            return site_url.rstrip("/") + reverse(f"{namespace}:{name}", args=args)
     return ""
 
 

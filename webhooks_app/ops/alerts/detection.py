@@ -1,4 +1,9 @@
-"""Find the problems that cause alerts, and describe each one from the current rows."""
+"""Detect the problems that operators are alerted about, and build the text of each alert.
+
+There are three kinds of problems: failing endpoints, failed deliveries, and internal problems such as a
+stopped worker. Problems are grouped into one alert for each endpoint owner and cause (see `Alert.cause`). The
+text is built from the current rows just before the alert is sent.
+"""
 
 from collections import Counter
 from collections.abc import Sequence
@@ -20,14 +25,14 @@ from ...models.endpoint import FAILING, IGNORED
 from ...tenancy import load_tenant_names
 from ..doctor.environment import check_master_keys
 from ..doctor.finding import Level
-from ..doctor.flow import SWEEP_SUBJECT, check_outbox, check_set_aside, check_tick
-from ..failures import UNRESOLVED
+from ..doctor.flow import SWEEP_SUBJECT, check_outbox, check_quarantine, check_tick
+from ..failures import UNRESOLVED_FAILURE
 from ..health import EndpointStatus, get_endpoint_status
 from ..overview import (
     DAY,
     MAX_COUNTED_DELIVERIES,
-    REPORTED_DISABLED,
-    REPORTED_FAILING,
+    REPORTABLE_DISABLED,
+    REPORTABLE_FAILING,
     Undelivered,
     count_undelivered,
     is_auto_disabled,
@@ -38,24 +43,38 @@ from .channels import admin_url
 
 # A single failed request is not enough to cause an alert.
 MIN_CONSECUTIVE_FAILURES: Final = 3
-# This is longer than any retry delay. An endpoint whose last failure is older is idle, and its health is
-# unknown.
+# An endpoint whose last failure is older than this causes no alert. The period is longer than any retry
+# delay, so such an endpoint is idle and its health is unknown.
 MAX_FAILURE_AGE: Final = 2 * DAY
 MAX_LISTED_ENDPOINTS: Final = 1_000
-# A transaction that finishes a delivery has committed after this long.
+# Deliveries that finished more recently than this are left for the next run, because their transactions may
+# not have committed yet.
 COMMIT_GRACE_PERIOD: Final = timedelta(minutes=1)
 
-# The `Alert.cause` that all versions store when the periodic sweep has stopped.
+# The `Alert.cause` for a periodic sweep that has stopped. Keep this value, because earlier releases stored
+# it.
 _SWEEP_CAUSE: Final = "check_tick tick"
+# The other doctor checks that cause alerts. `Alert.cause` stores the name given here and the subject of the
+# check's finding, so neither must change.
+_STORED_CHECK_NAMES: Final = {
+    check_outbox: "check_outbox",
+    check_quarantine: "check_set_aside",
+    check_master_keys: "check_master_keys",
+}
 # Alerts by (tenant ID, partner ID, cause). The cause is a kind of failure, or a doctor check and its subject.
 DetectedAlerts = dict[tuple[str | None, str | None, str], Alert]
 
 
-def detect_alerts(alias: str, now: datetime, start: datetime, until: datetime) -> DetectedAlerts:
-    """Return unsaved alerts for current problems and for deliveries that failed in the time range."""
+def detect_alerts(
+    alias: str, now: datetime, failed_after: datetime, failed_until: datetime
+) -> DetectedAlerts:
+    """Return unsaved alerts for the problems that exist at `now` and for recently failed deliveries.
+
+    Only the deliveries that failed between `failed_after` and `failed_until` are counted.
+    """
     detected: DetectedAlerts = {}
 
-    def record(tenant_id: str | None, partner_id: str | None, cause: str, since: datetime) -> Alert:
+    def get_or_add_alert(tenant_id: str | None, partner_id: str | None, cause: str, since: datetime) -> Alert:
         new = Alert(tenant_id=tenant_id, partner_id=partner_id, cause=cause, since=since)
         alert = detected.setdefault((tenant_id, partner_id, cause), new)
         alert.since = min(alert.since, since)
@@ -63,11 +82,13 @@ def detect_alerts(alias: str, now: datetime, start: datetime, until: datetime) -
 
     groups = _get_failing_endpoints(alias, now).values_list("tenant_id", "partner_id", "state__last_error")
     for tenant_id, partner_id, error, since in groups.annotate(Min("state__first_failure_at")):
-        record(tenant_id, partner_id, alerts.get_failure_kind(error), since).failing_at = now
-    for tenant_id, partner_id, error, state, since, count in _count_failed_deliveries(alias, start, until):
-        record(tenant_id, partner_id, alerts.get_failure_kind(error, state), since).lost += count
+        get_or_add_alert(tenant_id, partner_id, alerts.get_failure_kind(error), since).failing_at = now
+    for tenant_id, partner_id, error, state, since, count in _count_failed_deliveries(
+        alias, failed_after, failed_until
+    ):
+        get_or_add_alert(tenant_id, partner_id, alerts.get_failure_kind(error, state), since).lost += count
     for cause in _find_internal_problems(alias, now):
-        record(None, None, cause, now).failing_at = now
+        get_or_add_alert(None, None, cause, now).failing_at = now
     return detected
 
 
@@ -79,7 +100,7 @@ def _get_monitored_endpoints(alias: str) -> QuerySet[Endpoint]:
 
 def _get_failing_endpoints(alias: str, now: datetime) -> QuerySet[Endpoint]:
     return _get_monitored_endpoints(alias).filter(
-        REPORTED_FAILING,
+        REPORTABLE_FAILING,
         state__consecutive_failures__gte=MIN_CONSECUTIVE_FAILURES,
         state__first_failure_at__lte=now - ALERT_DELAY,
         state__last_failure_at__gt=now - MAX_FAILURE_AGE,
@@ -87,25 +108,25 @@ def _get_failing_endpoints(alias: str, now: datetime) -> QuerySet[Endpoint]:
 
 
 def _count_failed_deliveries(
-    alias: str, start: datetime, until: datetime
+    alias: str, failed_after: datetime, failed_until: datetime
 ) -> QuerySet[Delivery, tuple[Any, ...]]:
-    rows = Delivery.objects.using(alias).filter(UNRESOLVED, endpoint__in=_get_monitored_endpoints(alias))
-    rows = rows.filter(finished_at__gt=start, finished_at__lte=until)
+    rows = Delivery.objects.using(alias).filter(
+        UNRESOLVED_FAILURE, endpoint__in=_get_monitored_endpoints(alias)
+    )
+    rows = rows.filter(finished_at__gt=failed_after, finished_at__lte=failed_until)
     groups = rows.values_list("endpoint__tenant_id", "endpoint__partner_id", "last_error", "state")
     return groups.annotate(Min("finished_at"), Count("pk"))
 
 
 def _find_internal_problems(alias: str, now: datetime) -> dict[str, AlertSection]:
-    """Return the problems on the sending side that a running worker can detect, by alert cause."""
-    # The names of the checks and their subjects are stored in `Alert.cause`, so they must not change.
-    problems = {
-        (_SWEEP_CAUSE if check is check_tick else f"{check.__name__} {finding.subject}"): AlertSection(
-            f"{capfirst(finding.subject)}: {finding.message}.", finding.fix
-        )
-        for check in (check_tick, check_outbox, check_set_aside, check_master_keys)
-        for finding in check()
-        if finding.level is Level.FAILED
-    }
+    """Return the problems of this installation that a running worker can detect, by `Alert.cause`."""
+    problems = {}
+    for check in (check_tick, *_STORED_CHECK_NAMES):
+        for finding in check():
+            if finding.level is not Level.FAILED:
+                continue
+            cause = _SWEEP_CAUSE if check is check_tick else f"{_STORED_CHECK_NAMES[check]} {finding.subject}"
+            problems[cause] = AlertSection(f"{capfirst(finding.subject)}: {finding.message}.", finding.fix)
     # One unavailable broker stops many subscriptions, so they share an alert.
     if subscriptions := find_failing_subscriptions(alias, now):
         affected = [
@@ -126,106 +147,120 @@ def describe_alert(alias: str, alert: Alert, action: AlertAction, now: datetime)
         subject = SWEEP_SUBJECT if alert.cause == _SWEEP_CAUSE else alert.cause.partition(" ")[2]
         resolved = AlertSection(f"{capfirst(subject)}: resolved.")
         return [_find_internal_problems(alias, now).get(alert.cause, resolved)]
-    description = _Description(alias, alert, now)
+    builder = _SectionBuilder(alias, alert, now)
     if action is AlertAction.REPORT_RECOVERY:
-        description.add_working()
-    elif alert.failing_at == now:
-        description.add_failing()
-    if alert.lost:
-        description.add_failed_deliveries()
+        builder.add_recovered_endpoints()
+    elif alert.failing_at == now:  # `detect_alerts()` saw the failure in this run.
+        builder.add_failing_endpoints()
+    if alert.lost:  # Some failed deliveries have not been reported yet.
+        builder.add_failed_deliveries()
     if action is AlertAction.REPORT_RECOVERY:
-        description.add_disabled()
-    return description.sections
+        builder.add_disabled_endpoints()
+    return builder.sections
 
 
-class _Description:
-    """Builds the paragraphs about one owner and cause. Each endpoint appears in at most one of them."""
+class _SectionBuilder:
+    """Builds the paragraphs of one alert. Each endpoint is listed in at most one paragraph."""
 
     def __init__(self, alias: str, alert: Alert, now: datetime) -> None:
         self.alias, self.alert, self.now = alias, alert, now
         tenant_name = load_tenant_names({alert.tenant_id}).get(alert.tenant_id) if alert.tenant_id else None
-        self.owner = format_field_name(tenant_name or alert.tenant_id or alert.partner_id or "")
-        self.name = self.owner or "Platform"
-        self.remaining = _get_monitored_endpoints(alias).filter(
+        # The name comes from the project. `format_field_name()` truncates it and escapes control characters.
+        self.owner_name = format_field_name(tenant_name or alert.tenant_id or alert.partner_id or "")
+        self.heading = self.owner_name or "Platform"
+        self.unlisted_endpoints = _get_monitored_endpoints(alias).filter(
             tenant_id=alert.tenant_id, partner_id=alert.partner_id
         )
         self.sections: list[AlertSection] = []
 
-    def add_failing(self) -> None:
+    def add_failing_endpoints(self) -> None:
         """Describe the endpoints that are failing with this cause now."""
         alert = self.alert
-        if endpoints := self._select(
-            REPORTED_FAILING, state__last_error__in=alerts.get_error_codes(alert.cause)
+        if endpoints := self._select_endpoints(
+            REPORTABLE_FAILING, state__last_error__in=alerts.get_error_codes(alert.cause)
         ):
-            count = _sum_undelivered(self.alias, [each.pk for each in endpoints], alert.since)
+            failed_count, pending_count = _sum_undelivered(
+                self.alias, [each.pk for each in endpoints], alert.since
+            )
             counts = (
-                f"{_format_capped_count(count.waiting)} waiting, {_format_capped_count(count.missing)} "
+                f"{_format_capped_count(pending_count)} waiting, {_format_capped_count(failed_count)} "
                 "failed permanently"
             )
-            cause = _get_cause(self.alias, alert.cause, self.owner, endpoints[0])
+            explanation = _explain_failure_kind(self.alias, alert.cause, self.owner_name, endpoints[0])
             section = alerts.describe_failures(
-                self.name, cause, _format_time(alert.since), webhooks=len(endpoints), counts=counts
+                self.heading, explanation, _format_time(alert.since), webhooks=len(endpoints), counts=counts
             )
-            self._add(section, endpoints)
+            self._add_section(section, endpoints)
 
-    def add_working(self) -> None:
+    def add_recovered_endpoints(self) -> None:
         """Describe the endpoints that failed during the alert and work again."""
         alert = self.alert
-        if endpoints := self._select(~FAILING, state__enabled=True, state__last_failure_at__gte=alert.since):
-            missing = _sum_undelivered(self.alias, [each.pk for each in endpoints], alert.since).missing
+        if endpoints := self._select_endpoints(
+            ~FAILING, state__enabled=True, state__last_failure_at__gte=alert.since
+        ):
+            failed_count, _ = _sum_undelivered(self.alias, [each.pk for each in endpoints], alert.since)
             section = alerts.describe_recovery(
-                self.name, _format_time(alert.failing_at), _format_capped_count(missing) if missing else ""
+                self.heading,
+                _format_time(alert.failing_at),
+                _format_capped_count(failed_count) if failed_count else "",
             )
-            if failing := self.remaining.filter(REPORTED_FAILING).count():
+            if failing_count := self.unlisted_endpoints.filter(REPORTABLE_FAILING).count():
                 section = replace(
-                    section, more=f"{section.more} Other webhooks that are still failing: {failing:,}."
+                    section, more=f"{section.more} Other webhooks that are still failing: {failing_count:,}."
                 )
-            self._add(section, endpoints)
+            self._add_section(section, endpoints)
 
-    def add_disabled(self) -> None:
+    def add_disabled_endpoints(self) -> None:
         """Describe the endpoints that stopped failing only because they were disabled."""
         errors, since = alerts.get_error_codes(self.alert.cause), self.alert.since
-        if endpoints := self._select(
-            REPORTED_DISABLED, state__last_error__in=errors, state__disabled_at__gte=since
+        if endpoints := self._select_endpoints(
+            REPORTABLE_DISABLED, state__last_error__in=errors, state__disabled_at__gte=since
         ):
-            self._add(alerts.describe_disabled(self.name, len(endpoints)), endpoints)
+            self._add_section(alerts.describe_disabled(self.heading, len(endpoints)), endpoints)
 
     def add_failed_deliveries(self) -> None:
         """Describe the deliveries that failed with this cause, unless they were reported or recovered."""
         alert = self.alert
+        # `told_at` is when the alert was last sent. Continue from the end of the period that it covered.
         since = alert.told_at - COMMIT_GRACE_PERIOD if alert.told_at else alert.since
-        window = since.replace(microsecond=0), (self.now - COMMIT_GRACE_PERIOD).replace(microsecond=0)
+        time_range = since.replace(microsecond=0), (self.now - COMMIT_GRACE_PERIOD).replace(microsecond=0)
         rows = Delivery.objects.using(self.alias).filter(
-            UNRESOLVED, endpoint__in=self.remaining, finished_at__range=window
+            UNRESOLVED_FAILURE, endpoint__in=self.unlisted_endpoints, finished_at__range=time_range
         )
         groups = rows.values_list("endpoint_id", "last_error", "state").annotate(
             Count("pk"), Max("finished_at")
         )
         counts: Counter[int] = Counter()
-        latest: dict[int, datetime] = {}
+        last_failed_at: dict[int, datetime] = {}
         for endpoint_id, error, state, count, finished_at in groups:
             if alerts.get_failure_kind(error, state) == alert.cause:
                 counts[endpoint_id] += count
-                latest[endpoint_id] = max(finished_at, latest.get(endpoint_id, finished_at))
-        if endpoints := self._select(pk__in=[key for key, _ in counts.most_common(MAX_LISTED_ENDPOINTS)]):
-            unfixed = [each for each in endpoints if not _has_worked_since(each, latest[each.pk])]
-            cause = _get_cause(self.alias, alert.cause, self.owner, (unfixed or endpoints)[0])
+                last_failed_at[endpoint_id] = max(finished_at, last_failed_at.get(endpoint_id, finished_at))
+        if endpoints := self._select_endpoints(
+            pk__in=[pk for pk, _ in counts.most_common(MAX_LISTED_ENDPOINTS)]
+        ):
+            still_affected = [
+                each for each in endpoints if not _has_worked_since(each, last_failed_at[each.pk])
+            ]
+            explanation = _explain_failure_kind(
+                self.alias, alert.cause, self.owner_name, (still_affected or endpoints)[0]
+            )
             section = alerts.describe_lost_events(
-                self.name,
-                cause,
+                self.heading,
+                explanation,
                 _format_time(since),
                 _format_event_count(counts.total()),
-                is_fixed=not unfixed,
+                is_fixed=not still_affected,
             )
-            self._add(section, endpoints)
+            self._add_section(section, endpoints)
 
-    def _select(self, *conditions: Q, **lookups: Any) -> list[Endpoint]:
-        rows = self.remaining.filter(*conditions, **lookups).select_related("state")
+    def _select_endpoints(self, *conditions: Q, **lookups: Any) -> list[Endpoint]:
+        rows = self.unlisted_endpoints.filter(*conditions, **lookups).select_related("state")
         return list(rows.order_by("-state__last_failure_at", "pk")[:MAX_LISTED_ENDPOINTS])
 
-    def _add(self, section: AlertSection, endpoints: Sequence[Endpoint]) -> None:
+    def _add_section(self, section: AlertSection, endpoints: Sequence[Endpoint]) -> None:
         self.sections.append(replace(section, affected=[_describe_endpoint(each) for each in endpoints]))
-        self.remaining = self.remaining.exclude(pk__in=[each.pk for each in endpoints])
+        self.unlisted_endpoints = self.unlisted_endpoints.exclude(pk__in=[each.pk for each in endpoints])
 
 
 def _has_worked_since(endpoint: Endpoint, failed_at: datetime) -> bool:
@@ -247,18 +282,25 @@ def _describe_endpoint(endpoint: Endpoint) -> AffectedObject:
 
 
 def _sum_undelivered(alias: str, endpoint_ids: Sequence[int], since: datetime) -> Undelivered:
-    """Return the total failed and pending deliveries of several endpoints."""
-    found = count_undelivered(alias, endpoint_ids, since).values()
-    return Undelivered(sum(each.missing for each in found), sum(each.waiting for each in found))
+    """Return the numbers of failed and of pending deliveries, each summed over several endpoints."""
+    counts = count_undelivered(alias, endpoint_ids, since).values()
+    return Undelivered(sum(each.missing for each in counts), sum(each.waiting for each in counts))
 
 
-def _get_cause(alias: str, kind: str, owner: str, endpoint: Endpoint) -> Cause:
-    """Return the cause, with the details of the endpoint's latest failure if that is of the same kind."""
-    latest = get_latest_failure(alias, endpoint)
-    result = latest if latest.error in alerts.get_error_codes(kind) else AttemptResult(error=kind)
+def _explain_failure_kind(alias: str, kind: str, owner_name: str, endpoint: Endpoint) -> Cause:
+    """Return the explanation and the fix for a kind of failure.
+
+    If the endpoint's latest failure is of that kind, the explanation includes its details.
+    """
+    latest_failure = get_latest_failure(alias, endpoint)
+    result = (
+        latest_failure if latest_failure.error in alerts.get_error_codes(kind) else AttemptResult(error=kind)
+    )
     # Omit the host name. A spam filter could reject the whole email because of one listed domain.
-    cause = explain_failure(result, possessive=f"{owner}'s" if owner else "The receiver's", url=endpoint.url)
-    return cause or Cause(kind, "", "")
+    explanation = explain_failure(
+        result, possessive=f"{owner_name}'s" if owner_name else "The receiver's", url=endpoint.url
+    )
+    return explanation or Cause(kind, "", "")
 
 
 def _format_time(at: datetime | None) -> str:

@@ -3,6 +3,11 @@
 The Alert table records what has been sent to each channel. A worker claims the alerts that are due, sends
 them, and then marks them as sent. If the worker dies or the channel is unavailable, the claim expires and the
 alerts are sent again. Each alert is therefore sent at least once.
+
+Each channel has two `PipelineLock` rows, whose values are Unix times:
+
+- `alerts:<channel>` is the checkpoint up to which failed deliveries have been counted.
+- `alerts:<channel>:rest` is the earliest time at which the next message can be sent.
 """
 
 import logging
@@ -25,7 +30,8 @@ from .detection import COMMIT_GRACE_PERIOD, DetectedAlerts, describe_alert, dete
 
 logger = logging.getLogger("webhooks_app.alerts")
 
-# Longer than the channels' timeouts. This is also the retry delay after a failure to send.
+# A claim must last longer than the channels' timeouts. If sending fails, the alert is retried after this
+# time.
 CLAIM_DURATION: Final = timedelta(minutes=5)
 # Minimum time between messages. A local network outage would otherwise cause new alerts every minute.
 MIN_MESSAGE_INTERVAL: Final = timedelta(minutes=15)
@@ -60,30 +66,30 @@ def send_alerts() -> None:
 
 
 def order_alerts(due: Sequence[tuple[Alert, AlertAction]]) -> list[tuple[Alert, AlertAction]]:
-    """Order alerts with internal problems first, then round-robin by customer."""
-    counts: Counter[tuple[str | None, str | None]] = Counter()
+    """Put internal problems first, and order the other alerts round-robin by endpoint owner."""
+    alerts_per_owner: Counter[tuple[str | None, str | None]] = Counter()
     ranks = []
     for alert, _ in due:
         owner = alert.tenant_id, alert.partner_id
-        ranks.append(-1 if alert.cause.startswith("check_") else counts[owner])
-        counts[owner] += 1
+        ranks.append(-1 if alert.cause.startswith("check_") else alerts_per_owner[owner])
+        alerts_per_owner[owner] += 1
     return [due[index] for index in sorted(range(len(due)), key=ranks.__getitem__)]
 
 
 def _claim_due_alerts(alias: str, channel: str, now: datetime) -> list[tuple[Alert, AlertAction]]:
     """Detect and store alerts, then claim and return those that are due."""
     locks = PipelineLock.objects.using(alias)
-    name, until = f"alerts:{channel}", int((now - COMMIT_GRACE_PERIOD).timestamp())
-    watermark = locks.get_or_create(name=name)[0].value
-    if until <= watermark:
+    lock_name, next_checkpoint = f"alerts:{channel}", int((now - COMMIT_GRACE_PERIOD).timestamp())
+    checkpoint = locks.get_or_create(name=lock_name)[0].value
+    if next_checkpoint <= checkpoint:
         return []
-    start = max(datetime.fromtimestamp(watermark, UTC), now - DAY)
-    detected = detect_alerts(alias, now, start, datetime.fromtimestamp(until, UTC))
+    failed_after = max(datetime.fromtimestamp(checkpoint, UTC), now - DAY)
+    detected = detect_alerts(alias, now, failed_after, datetime.fromtimestamp(next_checkpoint, UTC))
     with transaction.atomic(using=alias):
-        # Only the worker that advances the watermark stores its results, so each failure is counted once.
-        advanced = locks.filter(name=name, value=watermark).update(value=until)
-        due = _store_alerts(alias, channel, detected, now) if advanced else []
-        if locks.filter(name=f"{name}:rest", value__gt=now.timestamp()).exists():
+        # Only the worker that advances the checkpoint stores its results, so each failure is counted once.
+        has_advanced = locks.filter(name=lock_name, value=checkpoint).update(value=next_checkpoint)
+        due = _store_alerts(alias, channel, detected, now) if has_advanced else []
+        if locks.filter(name=f"{lock_name}:rest", value__gt=now.timestamp()).exists():
             return []
         for alert, _ in due:
             alert.claimed_until = now + CLAIM_DURATION
@@ -97,14 +103,16 @@ def _store_alerts(
     """Merge detected alerts into the stored ones. Return those that are due and not claimed."""
     rows = Alert.objects.using(alias).filter(place=channel).select_for_update()
     stored = {(row.tenant_id, row.partner_id, row.cause): row for row in rows}
-    for key, new in detected.items():
-        new.place = channel
-        alert = stored.setdefault(key, new)
-        if alert is not new:
-            if new.failing_at and not alert.failing_at:
-                alert.since = new.since
-            alert.failing_at = new.failing_at or alert.failing_at
-            alert.lost += new.lost
+    for key, detected_alert in detected.items():
+        detected_alert.place = channel
+        alert = stored.setdefault(key, detected_alert)
+        if alert is not detected_alert:
+            # The stored alert was only about failed deliveries, so the period of failing endpoints starts
+            # now.
+            if detected_alert.failing_at and not alert.failing_at:
+                alert.since = detected_alert.since
+            alert.failing_at = detected_alert.failing_at or alert.failing_at
+            alert.lost += detected_alert.lost
     due: list[tuple[Alert, AlertAction]] = []
     for alert in stored.values():
         action = alerts.decide_alert(alert, now)
@@ -120,9 +128,13 @@ def _store_alerts(
 def _release_claim(alias: str, alert: Alert, action: AlertAction, now: datetime, *, was_sent: bool) -> None:
     """Record the result and release the claim, unless another worker has claimed the alert since."""
     claimed = Alert.objects.using(alias).filter(pk=alert.pk, claimed_until=alert.claimed_until)
+    # `lost` counts unreported failed deliveries, and another worker can have increased it since the claim.
+    # Only the number that this worker read is subtracted, and the row is kept if the number has changed.
     if was_sent and action is AlertAction.REPORT_RECOVERY:
         claimed.filter(lost=alert.lost).delete()
     elif was_sent:
         claimed.update(told_at=now, lost=F("lost") - alert.lost, claimed_until=None)
-    else:  # The endpoints were disabled, paused or deleted, and the failed deliveries were recovered.
+    else:
+        # There was nothing to report, because the endpoints were disabled, paused or deleted, and any failed
+        # deliveries were recovered.
         claimed.update(failing_at=None, lost=F("lost") - alert.lost, claimed_until=None)

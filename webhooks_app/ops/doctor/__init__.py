@@ -23,9 +23,9 @@ CHECKS: tuple[tuple[str, Check], ...] = (
     ("SSRF protection", environment.check_ssrf_protection),
     ("headers", environment.check_headers),
     ("outbox", flow.check_outbox),
-    ("outbox", flow.check_set_aside),
+    ("outbox", flow.check_quarantine),
     (flow.SWEEP_SUBJECT, flow.check_tick),
-    ("deliveries", flow.check_due),
+    ("deliveries", flow.check_overdue_deliveries),
     ("jobs", flow.check_jobs),
     ("inbound webhooks", flow.check_inbound),
     ("topics", flow.check_topics),
@@ -36,7 +36,8 @@ CHECKS: tuple[tuple[str, Check], ...] = (
 def run_diagnostics() -> Iterator[Finding]:
     """Run all checks and yield their findings. A check that raises an exception is reported as a finding."""
     yield from environment.check_settings()
-    if load()[1]:
+    _, setting_problems = load()
+    if setting_problems:
         yield Finding(Level.SKIPPED, "everything else", "not checked: fix the settings first")
         return
     for subject, check in CHECKS:

@@ -13,12 +13,13 @@ from ...conf import current
 from ...db import transactions
 from .finding import Finding, failed, ok, warning
 
-APP = "webhooks_app"
+APP_LABEL = "webhooks_app"
 MIN_POSTGRESQL_VERSION = (14, 0)
 MIN_SQLITE_VERSION = (3, 35)
-CLOCK_SKEW_WARNING = timedelta(seconds=2)
-# Standard Webhooks receivers reject timestamps that are off by more than five minutes.
-CLOCK_SKEW_FAILURE = timedelta(seconds=60)
+CLOCK_SKEW_WARNING_THRESHOLD = timedelta(seconds=2)
+# Standard Webhooks receivers reject timestamps that are off by more than five minutes. The check fails well
+# before the clocks are that far apart.
+CLOCK_SKEW_FAILURE_THRESHOLD = timedelta(seconds=60)
 
 
 def get_aliases() -> list[str]:
@@ -38,7 +39,7 @@ def check_databases() -> Iterator[Finding]:
             message = f"cannot be reached ({type(error).__name__})"
             yield failed(subject, message, f'Start the database, or correct DATABASES["{alias}"].')
             continue
-        yield from _VENDORS.get(connection.vendor, _report_unsupported)(subject, connection)
+        yield from _INSPECTOR_BY_VENDOR.get(connection.vendor, _report_unsupported)(subject, connection)
         yield _check_migrations(subject, connection)
 
 
@@ -53,8 +54,8 @@ def _report_unsupported(subject: str, connection: Any) -> Iterator[Finding]:
 def _inspect_postgresql(subject: str, connection: Any) -> Iterator[Finding]:
     with connection.cursor() as cursor:
         cursor.execute("SELECT current_setting('transaction_isolation'), pg_is_in_recovery()")
-        isolation, replica = cursor.fetchone()
-    yield from check_postgresql(subject, divmod(connection.pg_version, 10_000), isolation, replica=replica)
+        isolation, is_replica = cursor.fetchone()
+    yield from check_postgresql(subject, divmod(connection.pg_version, 10_000), isolation, replica=is_replica)
 
 
 def check_postgresql(
@@ -81,9 +82,9 @@ def check_postgresql(
 def _inspect_sqlite(subject: str, connection: Any) -> Iterator[Finding]:
     with connection.cursor() as cursor:
         cursor.execute("PRAGMA journal_mode")
-        (journal,) = cursor.fetchone()
+        (journal_mode,) = cursor.fetchone()
     version = connection.Database.sqlite_version_info
-    yield from check_sqlite(subject, version, journal, str(connection.transaction_mode))
+    yield from check_sqlite(subject, version, journal_mode, str(connection.transaction_mode))
 
 
 def check_sqlite(subject: str, version: tuple[int, ...], journal: str, mode: str) -> Iterator[Finding]:
@@ -105,26 +106,26 @@ def check_sqlite(subject: str, version: tuple[int, ...], journal: str, mode: str
         yield warning(subject, "transaction mode is DEFERRED, so concurrent writes can fail", fix)
 
 
-_VENDORS = {"postgresql": _inspect_postgresql, "sqlite": _inspect_sqlite}
+_INSPECTOR_BY_VENDOR = {"postgresql": _inspect_postgresql, "sqlite": _inspect_sqlite}
 
 
 def _check_migrations(subject: str, connection: Any) -> Finding:
     executor = MigrationExecutor(connection)
-    targets = [node for node in executor.loader.graph.leaf_nodes() if node[0] == APP]
+    targets = [node for node in executor.loader.graph.leaf_nodes() if node[0] == APP_LABEL]
     plan = executor.migration_plan(targets)
-    missing = [migration.name for migration, _ in plan if migration.app_label == APP]
-    if missing:
+    missing_migrations = [migration.name for migration, _ in plan if migration.app_label == APP_LABEL]
+    if missing_migrations:
         fix = f"Run: manage.py migrate --database {connection.alias}"
-        return failed(subject, f"migrations are missing: {', '.join(missing)}", fix)
-    absent = _find_missing_tables(connection)
-    if absent:
+        return failed(subject, f"migrations are missing: {', '.join(missing_migrations)}", fix)
+    missing_tables = _find_missing_tables(connection)
+    if missing_tables:
         fix = "The migrations are recorded as applied. Restore the tables from a backup."
-        return failed(subject, f"tables are missing: {', '.join(absent)}", fix)
+        return failed(subject, f"tables are missing: {', '.join(missing_tables)}", fix)
     return ok(subject, "all migrations are applied")
 
 
 def _find_missing_tables(connection: Any) -> list[str]:
-    models = router.get_migratable_models(apps.get_app_config(APP), connection.alias)
+    models = router.get_migratable_models(apps.get_app_config(APP_LABEL), connection.alias)
     return sorted({model._meta.db_table for model in models} - set(connection.introspection.table_names()))
 
 
@@ -133,12 +134,13 @@ def check_clock() -> Iterator[Finding]:
     before = timezone.now()
     database_now = transactions.db_now(current().DATABASE)
     after = timezone.now()
+    # The clocks agree if the database time is between the two local readings.
     difference = max(before - database_now, database_now - after, timedelta(0))
     message = f"the database and system clocks differ by {difference.total_seconds():.1f} s"
     fix = "Synchronize both clocks with NTP. Receivers reject timestamps that are five minutes off."
-    if difference > CLOCK_SKEW_FAILURE:
+    if difference > CLOCK_SKEW_FAILURE_THRESHOLD:
         yield failed("clock", message, fix)
-    elif difference > CLOCK_SKEW_WARNING:
+    elif difference > CLOCK_SKEW_WARNING_THRESHOLD:
         yield warning("clock", message, fix)
     else:
         yield ok("clock", message)

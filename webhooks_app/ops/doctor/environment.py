@@ -23,7 +23,8 @@ from ...net.transport import NOT_INSTALLED, get_curl_problem, uses_curl
 from ...pipeline import publisher
 from .finding import Finding, failed, ok, warning
 
-SAMPLE_SIZE = 200
+# The number of rows that `check_master_keys()` reads for each kind of encrypted value.
+MAX_SAMPLED_ROWS = 200
 BROKER_TIMEOUT_SECONDS = 2.0
 DNS_TIMEOUT_SECONDS = 2.0
 # RFC 2606, section 3, reserves this name, so it always resolves.
@@ -61,50 +62,57 @@ def check_headers() -> Iterator[Finding]:
 
 def check_master_keys() -> Iterator[Finding]:
     """Check that the newest secrets, header values and credentials can be decrypted."""
-    broken, sampled = [], 0
+    undecryptable_ids, sample_count = [], 0
     alias = current().DATABASE
-    secrets = EndpointSecret.objects.using(alias).select_related("endpoint").order_by("-pk")[:SAMPLE_SIZE]
+    secrets = (
+        EndpointSecret.objects.using(alias).select_related("endpoint").order_by("-pk")[:MAX_SAMPLED_ROWS]
+    )
+    # Columns and JSON keys with "sealed" in their names hold encrypted values.
     for secret in secrets:
-        sampled += 1
+        sample_count += 1
         public_id = secret.endpoint.public_id
         if not _can_decrypt(decrypt_secret, public_id, secret.version, secret.sealed):
-            broken.append(public_id)
-    endpoints = Endpoint.objects.using(alias).exclude(headers=[]).order_by("-pk")[:SAMPLE_SIZE]
+            undecryptable_ids.append(public_id)
+    endpoints = Endpoint.objects.using(alias).exclude(headers=[]).order_by("-pk")[:MAX_SAMPLED_ROWS]
     for endpoint in endpoints:
-        sealed = [header for header in endpoint.headers if "sealed" in header]
-        sampled += len(sealed)
-        if not all(_can_decrypt(decrypt_header, endpoint.public_id, h["name"], h["sealed"]) for h in sealed):
-            broken.append(endpoint.public_id)
-    authenticated = (
-        Endpoint.objects.using(alias).filter(authentication__isnull=False).order_by("-pk")[:SAMPLE_SIZE]
+        encrypted_headers = [header for header in endpoint.headers if "sealed" in header]
+        sample_count += len(encrypted_headers)
+        if not all(
+            _can_decrypt(decrypt_header, endpoint.public_id, header_entry["name"], header_entry["sealed"])
+            for header_entry in encrypted_headers
+        ):
+            undecryptable_ids.append(endpoint.public_id)
+    endpoints_with_credentials = (
+        Endpoint.objects.using(alias).filter(authentication__isnull=False).order_by("-pk")[:MAX_SAMPLED_ROWS]
     )
-    for endpoint in authenticated:
+    for endpoint in endpoints_with_credentials:
         credentials = {
             name: (endpoint.authentication or {})[part]["sealed"]
             for part, name in CREDENTIAL_FIELDS.items()
             if part in (endpoint.authentication or {})
         }
-        sampled += len(credentials)
+        sample_count += len(credentials)
         if not all(
             _can_decrypt(decrypt_credential, endpoint.public_id, *each) for each in credentials.items()
         ):
-            broken.append(endpoint.public_id)
-    for endpoint in Endpoint.objects.using(alias).exclude(sealed_url=None).order_by("-pk")[:SAMPLE_SIZE]:
-        sampled += 1
+            undecryptable_ids.append(endpoint.public_id)
+    for endpoint in Endpoint.objects.using(alias).exclude(sealed_url=None).order_by("-pk")[:MAX_SAMPLED_ROWS]:
+        sample_count += 1
         if not _can_decrypt(decrypt_credential, endpoint.public_id, "url", endpoint.sealed_url):
-            broken.append(endpoint.public_id)
-    if broken:
+            undecryptable_ids.append(endpoint.public_id)
+    if undecryptable_ids:
         message = (
-            f"{len(broken)} of {sampled} sampled values cannot be decrypted, including one for {broken[0]}"
+            f"{len(undecryptable_ids)} of {sample_count} sampled values cannot be decrypted, "
+            f"including one for {undecryptable_ids[0]}"
         )
         yield failed("master keys", message, "Add the key that encrypted them to the end of MASTER_KEYS.")
     else:
-        yield ok("master keys", f"all {sampled} sampled values can be decrypted")
+        yield ok("master keys", f"all {sample_count} sampled values can be decrypted")
 
 
-def _can_decrypt(decrypt: Callable[..., str], *sealed: Any) -> bool:
+def _can_decrypt(decrypt: Callable[..., str], *arguments: Any) -> bool:
     try:
-        decrypt(*sealed)
+        decrypt(*arguments)
     except EncryptionError:
         return False
     return True
@@ -120,7 +128,9 @@ def check_broker() -> Iterator[Finding]:
         return
     errors: list[Exception] = []
     finished = threading.Event()
-    threading.Thread(target=_ping, args=(errors, finished), name="webhooks-doctor", daemon=True).start()
+    threading.Thread(
+        target=_ping_broker, args=(errors, finished), name="webhooks-doctor", daemon=True
+    ).start()
     fix = "Start the broker, or correct CELERY_BROKER_URL. Events are delayed but not lost."
     if not finished.wait(BROKER_TIMEOUT_SECONDS + 0.5):
         yield failed("broker", f"did not respond within {BROKER_TIMEOUT_SECONDS:g} s", fix)
@@ -133,7 +143,7 @@ def check_broker() -> Iterator[Finding]:
         yield ok("broker", "reachable")
 
 
-def _ping(errors: list[Exception], finished: threading.Event) -> None:
+def _ping_broker(errors: list[Exception], finished: threading.Event) -> None:
     try:
         publisher.ping(BROKER_TIMEOUT_SECONDS)
     except Exception as error:  # Exception types vary by transport, and messages can contain passwords.
@@ -152,7 +162,8 @@ def check_transport() -> Iterator[Finding]:
         yield ok("transport", "requests")
     if options.proxy is None:
         return
-    if get_proxy(options.proxy).probe():
+    is_unresponsive = get_proxy(options.proxy).probe()
+    if is_unresponsive:
         fix = "Start the proxy, or correct PROXY_URL. Events are delayed but not lost."
         yield failed("proxy", "the proxy at PROXY_URL is not responding", fix)
     else:
@@ -173,6 +184,7 @@ def check_dns() -> Iterator[Finding]:
 
 
 def _get_newest_host() -> str | None:
+    """Return the host name of the newest endpoint that needs a DNS lookup, or None."""
     options = get_net_options()
     endpoints = Endpoint.objects.using(current().DATABASE).filter(deleted_at__isnull=True)
     for url in endpoints.order_by("-pk").values_list("url", flat=True)[:20]:

@@ -1,4 +1,8 @@
-"""Doctor checks that events, deliveries, jobs and inbound messages are being processed."""
+"""Doctor checks that events, deliveries, jobs and inbound messages are being processed.
+
+Fan-out is the step that creates the deliveries for an event in the outbox. The periodic sweep is a task that
+runs every few seconds to find work that no worker has picked up.
+"""
 
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
@@ -74,14 +78,14 @@ def check_outbox() -> Iterator[Finding]:
             yield ok(subject, message)
 
 
-def check_set_aside() -> Iterator[Finding]:
+def check_quarantine() -> Iterator[Finding]:
     """Check for outbox entries that were quarantined after three failed fan-outs."""
     for alias in get_aliases():
         rows = OutboxEntry.objects.using(alias).filter(dispatched_at=None, set_aside_at__isnull=False)
         count = rows.count()
         if count:
-            first = rows.order_by("pk").values_list("event_id", flat=True).first()
-            message = f"events quarantined after three failed fan-outs: {count} (first: {first})"
+            first_event_id = rows.order_by("pk").values_list("event_id", flat=True).first()
+            message = f"events quarantined after three failed fan-outs: {count} (first: {first_event_id})"
             fix = (
                 "Search the log for the event ID, fix the cause, then retry the outbox entries in the admin."
             )
@@ -90,21 +94,23 @@ def check_set_aside() -> Iterator[Finding]:
             yield ok(f"outbox {alias}", "no events are quarantined")
 
 
-def check_due() -> Iterator[Finding]:
+def check_overdue_deliveries() -> Iterator[Finding]:
     """Check the most overdue delivery, and report what is delaying it."""
     alias = current().DATABASE
     now = transactions.db_now(alias)
-    found = find_oldest_due(alias, now)
-    if found is None:
+    oldest_due = find_oldest_due(alias, now)
+    if oldest_due is None:
         yield ok("deliveries", "none is overdue")
         return
-    due_at, public_id = found
+    due_at, public_id = oldest_due
     message = f"a delivery to {public_id} has been due for {(now - due_at).total_seconds():.0f} s"
     endpoint = Endpoint.objects.using(alias).select_related("state").get(public_id=public_id)
     if now - due_at <= DELAY_WARNING_THRESHOLD:
         yield ok("deliveries", message)
-    elif limit := find_limiting_rate(alias, endpoint, now):
-        yield warning("deliveries", f"{message} because of the {limit} rate limit", _RATE_LIMIT_HINTS[limit])
+    elif limit_name := find_limiting_rate(alias, endpoint, now):
+        yield warning(
+            "deliveries", f"{message} because of the {limit_name} rate limit", _RATE_LIMIT_HINTS[limit_name]
+        )
     else:
         yield warning(
             "deliveries",
@@ -121,14 +127,17 @@ _RATE_LIMIT_HINTS = {
 
 
 def check_tick(now: datetime | None = None) -> Iterator[Finding]:
-    """Check when the periodic sweep last ran. Passing `now` saves a query."""
+    """Check when the periodic sweep last ran. The sweep's Celery task is named `tick`.
+
+    Pass `now` to avoid a query for the database time.
+    """
     alias = current().DATABASE
-    last_run = (
+    last_run_timestamp = (
         PipelineLock.objects.using(alias).filter(name=SWEEP_LOCK).values_list("value", flat=True).first()
     )
     message = "no worker has run it yet"
-    if last_run:
-        age = (now or transactions.db_now(alias)) - datetime.fromtimestamp(last_run, UTC)
+    if last_run_timestamp:
+        age = (now or transactions.db_now(alias)) - datetime.fromtimestamp(last_run_timestamp, UTC)
         message = f"a worker last ran it {max(0.0, age.total_seconds()):.0f} s ago"
         if age <= MAX_SWEEP_AGE:
             yield ok(SWEEP_SUBJECT, message)
@@ -140,21 +149,23 @@ def check_tick(now: datetime | None = None) -> Iterator[Finding]:
 
 
 def check_jobs() -> Iterator[Finding]:
-    """Check that jobs are making progress. Jobs run round-robin, so activity on any of them is enough."""
+    """Check that jobs are making progress.
+
+    Workers run jobs round-robin, so activity on any job shows that all jobs are being processed.
+    """
     settings = current()
     jobs = Job.objects.using(settings.DATABASE)
     unfinished = jobs.filter(state__in=[Job.State.QUEUED, Job.State.RUNNING])
-    found = unfinished.aggregate(count=Count("pk"), first=Min("created_at"), claimed=Max("claimed_until"))
-    if not found["count"]:
+    summary = unfinished.aggregate(count=Count("pk"), first=Min("created_at"), claimed=Max("claimed_until"))
+    if not summary["count"]:
         yield ok("jobs", "none is queued or running")
         return
-    activity_times = (found["first"], found["claimed"], jobs.aggregate(last=Max("finished_at"))["last"])
-    idle = transactions.db_now(settings.DATABASE) - max(at for at in activity_times if at is not None)
-    message = (
-        f"{found['count']} queued or running, with no progress for {max(0.0, idle.total_seconds()):.0f} s"
-    )
+    activity_times = (summary["first"], summary["claimed"], jobs.aggregate(last=Max("finished_at"))["last"])
+    idle_time = transactions.db_now(settings.DATABASE) - max(at for at in activity_times if at is not None)
+    idle_seconds = max(0.0, idle_time.total_seconds())
+    message = f"{summary['count']} queued or running, with no progress for {idle_seconds:.0f} s"
     fix = _format_worker_hint(settings.BULK_QUEUE_NAME or settings.QUEUE_NAME)
-    yield failed("jobs", message, fix) if idle > MAX_JOB_IDLE_TIME else ok("jobs", message)
+    yield failed("jobs", message, fix) if idle_time > MAX_JOB_IDLE_TIME else ok("jobs", message)
 
 
 def check_inbound() -> Iterator[Finding]:
@@ -166,13 +177,15 @@ def check_inbound() -> Iterator[Finding]:
     if count := events.filter(state=InboundEvent.State.FAILED).count():
         fix = 'Fix the handler errors shown in the log, then choose "Process again" in the admin.'
         yield warning("inbound webhooks", f"{count} failed permanently because of handler errors", fix)
-    waiting = events.filter(state=InboundEvent.State.PENDING)
-    first = waiting.aggregate(first=Min("next_at"))["first"]
-    if first is None or now - first <= DELAY_WARNING_THRESHOLD:
+    pending_events = events.filter(state=InboundEvent.State.PENDING)
+    earliest_due_at = pending_events.aggregate(first=Min("next_at"))["first"]
+    if earliest_due_at is None or now - earliest_due_at <= DELAY_WARNING_THRESHOLD:
         yield ok("inbound webhooks", "none is overdue")
         return
     fix = _format_worker_hint(settings.BULK_QUEUE_NAME or settings.QUEUE_NAME)
-    message = f"the oldest due event has waited {(now - first).total_seconds():.0f} s for its handler"
+    message = (
+        f"the oldest due event has waited {(now - earliest_due_at).total_seconds():.0f} s for its handler"
+    )
     yield warning(
         "inbound webhooks", message, f"{fix} If workers are already running, your handlers cannot keep up."
     )
@@ -184,8 +197,8 @@ def check_topics() -> Iterator[Finding]:
     if not settings.TOPIC_SOURCES:
         return
     subscriptions = TopicSubscription.objects.using(settings.DATABASE).filter(enabled=True).order_by("pk")
-    overdue = transactions.db_now(settings.DATABASE) - DELAY_WARNING_THRESHOLD
-    if unclaimed := subscriptions.filter(next_at__lte=overdue).first():
+    overdue_before = transactions.db_now(settings.DATABASE) - DELAY_WARNING_THRESHOLD
+    if unclaimed := subscriptions.filter(next_at__lte=overdue_before).first():
         yield failed("topics", f"no worker is reading {unclaimed}", _format_worker_hint(settings.QUEUE_NAME))
     elif broken := subscriptions.exclude(error="").first():
         message = f"{broken} cannot be read: {escape_unprintable(broken.error)}"
@@ -202,8 +215,8 @@ def check_endpoints() -> Iterator[Finding]:
     disabled = endpoints.filter(state__enabled=False, state__disabled_reason__in=reasons)
     count = disabled.count()
     if count:
-        first = disabled.order_by("pk").values_list("public_id", flat=True).first()
-        message = f"{count} of {endpoints.count()} disabled after failures, including {first}"
+        first_public_id = disabled.order_by("pk").values_list("public_id", flat=True).first()
+        message = f"{count} of {endpoints.count()} disabled after failures, including {first_public_id}"
         yield warning(
             "webhooks",
             message,
@@ -212,6 +225,6 @@ def check_endpoints() -> Iterator[Finding]:
     else:
         yield ok("webhooks", f"0 of {endpoints.count()} disabled after failures")
     unproven = endpoints.filter(state__in=EndpointState.objects.using(alias).filter(UNPROVEN, enabled=True))
-    if first := unproven.order_by("pk").values_list("public_id", flat=True).first():
-        message = f"{unproven.count()} failing without ever having succeeded, including {first}"
+    if first_public_id := unproven.order_by("pk").values_list("public_id", flat=True).first():
+        message = f"{unproven.count()} failing without ever having succeeded, including {first_public_id}"
         yield ok("webhooks", f"{message}; UNPROVEN_RATE_LIMIT applies")

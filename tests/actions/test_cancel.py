@@ -6,7 +6,7 @@ import pytest
 from django.utils import timezone
 
 from tests.actions.builders import OPERATOR, leased, make_delivery, make_endpoint, make_event, tenant
-from tests.pipeline.driving import ringing
+from tests.pipeline.driving import due_endpoint_ids
 from webhooks_app.actions.deliveries import cancel as ending
 from webhooks_app.actions.deliveries.cancel import CancelResult, cancel, cancel_pending
 from webhooks_app.actions.deliveries.replay import replay
@@ -102,7 +102,7 @@ def test_next_delivery_in_the_ordering_group_becomes_due(wakes, django_capture_o
         cancel(OPERATOR, head)
     descheduled.refresh_from_db()
     assert descheduled.due_at <= timezone.now()
-    assert (set(wakes), ringing()) == ({FAN_OUT}, [endpoint.pk])
+    assert (set(wakes), due_endpoint_ids()) == ({FAN_OUT}, [endpoint.pk])
 
 
 def test_all_pending_deliveries_can_be_cancelled(monkeypatch):

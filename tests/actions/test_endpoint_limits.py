@@ -5,7 +5,7 @@ import math
 import pytest
 
 from tests.actions.builders import OPERATOR, URL, make_delivery, make_endpoint, tenant
-from tests.pipeline.driving import ringing
+from tests.pipeline.driving import due_endpoint_ids
 from webhooks_app.actions.endpoints.register import register_endpoint
 from webhooks_app.actions.endpoints.update import update_endpoint
 from webhooks_app.exceptions import InvalidRequest
@@ -224,4 +224,4 @@ def test_changing_a_limit_schedules_a_poll(wakes, django_capture_on_commit_callb
     row = make_endpoint()
     with django_capture_on_commit_callbacks(execute=True):
         update_endpoint(tenant(), row, change)
-    assert (wakes, ringing()) == (([FAN_OUT], [row.pk]) if moves else ([], []))
+    assert (wakes, due_endpoint_ids()) == (([FAN_OUT], [row.pk]) if moves else ([], []))

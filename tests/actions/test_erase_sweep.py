@@ -12,7 +12,7 @@ from django.utils import timezone
 
 from tests.actions.builders import OPERATOR, make_endpoint
 from tests.actions.erasing import gone_on
-from tests.pipeline.driving import claim, committed_in_both, in_threads, insist, send
+from tests.pipeline.driving import claim, committed_in_both, in_threads, record_with_retries, send
 from tests.pipeline.receiver import Receiver, reply
 from webhooks_app.actions.deliveries.attempt import resend
 from webhooks_app.actions.deliveries.replay import replay
@@ -92,7 +92,7 @@ def emitted(count: int, *, identity: str = "ann", text: str = PAYLOAD, using: st
 
 def deliver(endpoints: list[Endpoint]) -> None:
     Delivery.objects.filter(state="pending", due_at__isnull=False).update(due_at=timezone.now())
-    insist(send(claim(*endpoints)))
+    record_with_retries(send(claim(*endpoints)))
 
 
 def everywhere(endpoints: list[Endpoint]) -> None:

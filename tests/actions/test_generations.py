@@ -8,7 +8,7 @@ import pytest
 from django.utils import timezone
 
 from tests.actions.builders import make_endpoint, tenant
-from tests.pipeline.driving import ringing
+from tests.pipeline.driving import due_endpoint_ids
 from webhooks_app.actions.endpoints.lifecycle import disable, enable, pause, resume
 from webhooks_app.actions.endpoints.update import update_endpoint
 from webhooks_app.models import AuditEntry, Endpoint, EndpointState
@@ -203,7 +203,7 @@ def test_closing_the_breaker_manually_wakes_workers(wakes, django_capture_on_com
     row = failing_endpoint()
     with django_capture_on_commit_callbacks(execute=True):
         resume(tenant(), row)
-    assert (set(wakes), ringing()) == ({FAN_OUT}, [row.pk])
+    assert (set(wakes), due_endpoint_ids()) == ({FAN_OUT}, [row.pk])
 
 
 @pytest.mark.parametrize("act", [resume, lambda by, row: update_endpoint(by, row, {"policy": "strict"})])

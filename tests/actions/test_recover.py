@@ -7,7 +7,7 @@ from django.utils import timezone
 
 from tests.actions.builders import OPERATOR, leased, make_delivery, make_endpoint, make_event, partner, tenant
 from tests.actions.jobs import counts, finished
-from tests.pipeline.driving import ringing
+from tests.pipeline.driving import due_endpoint_ids
 from webhooks_app.actions.endpoints.lifecycle import delete_endpoint, disable, enable, pause
 from webhooks_app.actions.jobs import job as jobs
 from webhooks_app.actions.jobs.recover import recover, replay_from_earliest
@@ -269,4 +269,4 @@ def test_workers_are_woken(wakes):
     row = old_endpoint()
     make_delivery(row, state=EXHAUSTED)
     finished(recover_recent(row))
-    assert (set(wakes), ringing()) == ({FAN_OUT}, [row.pk])
+    assert (set(wakes), due_endpoint_ids()) == ({FAN_OUT}, [row.pk])

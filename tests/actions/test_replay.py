@@ -17,7 +17,7 @@ from tests.actions.builders import (
     tenant,
     together,
 )
-from tests.pipeline.driving import ringing
+from tests.pipeline.driving import due_endpoint_ids
 from webhooks_app.actions.deliveries import replay_selection
 from webhooks_app.actions.deliveries.replay import replay
 from webhooks_app.actions.endpoints.lifecycle import delete_endpoint, disable, pause
@@ -301,7 +301,7 @@ def test_workers_are_woken_after_commit(wakes, django_capture_on_commit_callback
     row, event = make_endpoint(), make_event()
     with django_capture_on_commit_callbacks(execute=True):
         by_id(row, event)
-    assert (set(wakes), ringing()) == ({FAN_OUT}, [row.pk])
+    assert (set(wakes), due_endpoint_ids()) == ({FAN_OUT}, [row.pk])
 
 
 def test_action_is_audited():

@@ -8,7 +8,7 @@ from django.test.utils import CaptureQueriesContext
 from django.utils import timezone
 
 from tests.actions.builders import OPERATOR, make_delivery, make_endpoint, tenant, together
-from tests.pipeline.driving import ringing
+from tests.pipeline.driving import due_endpoint_ids
 from webhooks_app.actions.endpoints.lifecycle import delete_endpoint, disable, enable, pause, resume
 from webhooks_app.exceptions import InvalidRequest, NotFound, PermissionDenied
 from webhooks_app.models import AuditEntry, EndpointState
@@ -97,7 +97,7 @@ def test_workers_are_woken(before, switch, wakes, django_capture_on_commit_callb
     before(tenant(), row)
     with django_capture_on_commit_callbacks(execute=True):
         switch(tenant(), row)
-    assert (set(wakes), ringing()) == ({FAN_OUT}, [row.pk])
+    assert (set(wakes), due_endpoint_ids()) == ({FAN_OUT}, [row.pk])
 
 
 @pytest.mark.parametrize("switch", [enable, disable])

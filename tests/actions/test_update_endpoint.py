@@ -7,7 +7,7 @@ import pytest
 from django.utils import timezone
 
 from tests.actions.builders import OPERATOR, URL, make_delivery, make_endpoint, tenant, together
-from tests.pipeline.driving import ringing
+from tests.pipeline.driving import due_endpoint_ids
 from webhooks_app.actions.access.actor import WEBHOOKS_READ
 from webhooks_app.actions.endpoints.lifecycle import delete_endpoint
 from webhooks_app.actions.endpoints.update import update_endpoint
@@ -119,7 +119,7 @@ def test_url_change_starts_a_new_generation(wakes, django_capture_on_commit_call
         update_endpoint(tenant(), row, {"url": OTHER})
     state = EndpointState.objects.get()
     assert (state.consecutive_failures, state.window, state.generation, state.enabled) == (0, 4, 2, True)
-    assert (set(wakes), ringing()) == ({FAN_OUT}, [row.pk])
+    assert (set(wakes), due_endpoint_ids()) == ({FAN_OUT}, [row.pk])
 
 
 def test_the_audit_has_both_hosts_and_no_more_of_the_url():

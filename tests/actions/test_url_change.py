@@ -8,7 +8,7 @@ from django.utils import timezone
 
 from tests.actions.builders import OPERATOR, make_delivery, tenant, together
 from tests.actions.receiving import Receiver
-from tests.pipeline.driving import ringing
+from tests.pipeline.driving import due_endpoint_ids
 from webhooks_app.actions.deliveries import attempt as sending
 from webhooks_app.actions.endpoints.lifecycle import delete_endpoint, disable, enable
 from webhooks_app.actions.endpoints.update import update_endpoint
@@ -92,7 +92,7 @@ def test_successful_test_enables_the_endpoint_and_is_audited(
     assert audited()[2:] == ["webhook.tested", "webhook.enabled"]
     details = AuditEntry.objects.latest("id").details
     assert details == {"disabled_reason": "url_changed", "attempt": attempt.public_id}
-    assert (set(wakes), ringing()) == ({FAN_OUT}, [moved.pk])
+    assert (set(wakes), due_endpoint_ids()) == ({FAN_OUT}, [moved.pk])
     assert Endpoint.objects.get().revision == moved.revision + 1
 
 

@@ -14,7 +14,7 @@ from tests.admin.pages import list_url, listed, page_url, verb_url
 from tests.admin.test_overview import PAGE, lose, state, text
 from tests.api.rows import subscription
 from tests.pipeline.conftest import receiver
-from tests.pipeline.driving import run_path, waiting
+from tests.pipeline.driving import run_pipeline, waiting
 from tests.pipeline.receiver import Receiver, reply
 from tests.portal.conftest import _worker, visitor
 from tests.portal.test_pages import text_of
@@ -40,7 +40,7 @@ def test_recovered_events_are_not_counted_as_failed(
     endpoint = rows.endpoint(policy_overrides={"waits": []})
 
     def pages() -> list[str]:
-        run_path()
+        run_pipeline()
         return [
             text(boss).replace(" in 24 h", ""),
             text(boss, page_url("endpoint", endpoint.pk)),
@@ -50,7 +50,7 @@ def test_recovered_events_are_not_counted_as_failed(
     receiver.always(endpoint, reply(500))
     *replayed, resent = waiting(endpoint, 4)
     event_ids = [each.event.public_id for each in replayed]
-    run_path()
+    run_pipeline()
     replay(rows.OPERATOR, endpoint, event_ids=event_ids)
     for page in pages():
         assert "Delivered 0 0.0% success rate Failed 4" in page
@@ -125,7 +125,7 @@ def test_endpoint_disabled_by_410_is_shown_with_the_reason(
     endpoint = rows.endpoint(description="Orders")
     receiver.always(endpoint, reply(410))
     waiting(endpoint, 3)
-    run_path()
+    run_pipeline()
     page = text(boss)
     assert "1 webhook was disabled automatically" in page
     assert "returned 410 Gone. New events are not sent. 3 failed" in page

@@ -64,11 +64,11 @@ class Monkey:
         """SIGTERM a worker: a deploy."""
         self.chance.choice(self.workers).terminate()
 
-    def nap(self) -> None:
+    def freeze_briefly(self) -> None:
         """Freeze a worker for less than the lease duration."""
         self._freeze(self.chance.uniform(0.2, 1.5))
 
-    def sleep(self) -> None:
+    def freeze_past_lease(self) -> None:
         """Freeze a worker until its leases have expired."""
         self._freeze(self.chance.uniform(3.5, 6.0))
 
@@ -109,8 +109,8 @@ _ACTS: dict[str, Callable[[Monkey], None]] = {
     "kill_worker": Monkey.kill_worker,
     "kill_main": Monkey.kill_main,
     "terminate": Monkey.terminate,
-    "nap": Monkey.nap,
-    "sleep": Monkey.sleep,
+    "freeze_briefly": Monkey.freeze_briefly,
+    "freeze_past_lease": Monkey.freeze_past_lease,
     "kill_emitter": Monkey.kill_emitter,
     "flush_redis": Monkey.flush_redis,
     "freeze_redis": Monkey.freeze_redis,
@@ -122,8 +122,8 @@ WEIGHTS = {
     "kill_worker": 2,
     "kill_main": 2,
     "terminate": 2,
-    "nap": 3,
-    "sleep": 3,
+    "freeze_briefly": 3,
+    "freeze_past_lease": 3,
     "kill_emitter": 2,
     "flush_redis": 2,
     "freeze_redis": 1,
@@ -131,4 +131,11 @@ WEIGHTS = {
     "crash_postgres": 1,
 }
 # Brief failures, for runs that last only seconds.
-BRIEF = {"kill_child": 3, "kill_main": 1, "nap": 2, "kill_emitter": 1, "flush_redis": 1, "restart_redis": 1}
+BRIEF = {
+    "kill_child": 3,
+    "kill_main": 1,
+    "freeze_briefly": 2,
+    "kill_emitter": 1,
+    "flush_redis": 1,
+    "restart_redis": 1,
+}

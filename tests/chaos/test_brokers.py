@@ -55,7 +55,7 @@ def test_retry_delay_exceeds_redis_visibility_timeout(make_stage, redis_url, del
     events = stage.emit(5)
     stage.settle(len(waits) * (delay + 6) + 20)
     report = check(stage.receiver.posts, events, endpoints=1, ends=("exhausted",))
-    assert report.doubled == 0
+    assert report.unrecorded_requests == 0
     attempts_on_time(stage, waits, events)
 
 

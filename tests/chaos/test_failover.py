@@ -14,7 +14,7 @@ from django.db import connections
 
 from tests.chaos.monkey import WEIGHTS, Monkey
 from tests.chaos.replication import ReplicatedPostgres
-from tests.chaos.story import Emitter, fields_of, seed
+from tests.chaos.scenario import Emitter, fields_of, seed
 from tests.e2e.broker import Broker
 from tests.e2e.invariants import check
 from tests.e2e.settings import ALIAS

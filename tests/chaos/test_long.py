@@ -8,7 +8,7 @@ import time
 import pytest
 
 from scripts.processes import signal_tree
-from tests.chaos.people import cancel_some, edit_endpoints, pause_and_resume, prune_often
+from tests.chaos.operator_actions import cancel_some, edit_endpoints, pause_and_resume, prune_often
 from tests.e2e.broker import redis_broker
 from tests.e2e.invariants import check
 from tests.e2e.receiver import Reply
@@ -53,7 +53,7 @@ def test_worker_frozen_inside_a_lease_with_the_real_limits(stage):
     signal_tree(stage.struck(fault), signal.SIGCONT)
     later = stage.emit(3)
     stage.settle(40)
-    assert check(stage.receiver.posts, events + later, endpoints=2).doubled == 0
+    assert check(stage.receiver.posts, events + later, endpoints=2).unrecorded_requests == 0
 
 
 def test_large_backlog_for_dead_endpoint_does_not_delay_other_tenant(stage):
@@ -100,7 +100,7 @@ def test_eight_workers_with_mixed_results_and_operator_actions(stage):
     for each in operator_threads:
         each.join()
     report = check(stage.receiver.posts, events, endpoints=10, ends=("delivered", "cancelled"))
-    assert report.doubled == 0
+    assert report.unrecorded_requests == 0
     deadlocks = stage.value("SELECT deadlocks FROM pg_stat_database WHERE datname = current_database()")
     print(f"\n{stage.states()}, deadlocks: {deadlocks}")
     assert deadlocks == 0

@@ -6,7 +6,7 @@ CHAOS_SEED      repeats the order of failures of an earlier run, though not its 
 
 import os
 
-from tests.chaos.story import tell
+from tests.chaos.scenario import run_scenario
 from tests.e2e.broker import Broker
 
 
@@ -14,4 +14,4 @@ def test_invariants_hold_under_random_failures(make_stage, own_redis, own_postgr
     stage = make_stage(Broker(own_redis.url), postgres=own_postgres.url)
     seconds = float(os.environ.get("CHAOS_SECONDS") or 60)
     with capsys.disabled():
-        tell(stage, own_redis, own_postgres, seconds=seconds, workers=3, concurrency=2)
+        run_scenario(stage, own_redis, own_postgres, seconds=seconds, workers=3, concurrency=2)

@@ -17,7 +17,7 @@ from tests.actions.builders import make_endpoint
 from tests.api.conftest import api, tenants
 from tests.conformance.consumer import Consumer
 from tests.pipeline.conftest import Clock
-from tests.pipeline.driving import committed, committed_in_both, in_threads, run_path
+from tests.pipeline.driving import committed, committed_in_both, in_threads, run_pipeline
 from tests.timeouts import TIMEOUT_SECONDS
 from webhooks_app import events
 from webhooks_app.core.ids import tenant_event_id
@@ -58,7 +58,7 @@ def test_same_id_in_another_scope_is_another_event(consumer: Consumer, in_one_ba
     ids = [ref.id for ref in refs]
     assert [ref.created for ref in refs] == [True] * 4 + [False] * 4
     assert (ids[:4], len(set(ids))) == (ids[4:], 4)
-    run_path()
+    run_pipeline()
     assert received(consumer) == {"1001": "a", ids[1]: "b"}
 
 
@@ -77,7 +77,7 @@ def test_repeat_is_recognized_after_the_other_tenants_event_is_pruned(db: None, 
     Tenant.objects.create(id="a", retention_days=1)
     record(tenant="a")
     first = record(tenant="b")
-    run_path()
+    run_pipeline()
     clock.ahead += timedelta(days=3)
     call_command("webhooks_prune", stdout=StringIO())
     assert not Event.objects.filter(public_id="1001").exists()

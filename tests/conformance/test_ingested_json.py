@@ -11,7 +11,7 @@ from tests.api.client import Api
 from tests.api.conftest import api, mine, tenants
 from tests.conformance.consumer import Consumer
 from tests.data_formats import DATA_FORMATS
-from tests.pipeline.driving import run_path
+from tests.pipeline.driving import run_pipeline
 from webhooks_app.models import OutboxEntry
 
 __all__ = ["api", "mine", "tenants"]
@@ -50,9 +50,9 @@ def test_deliveries_and_replays_keep_digits(
     product(REDACT=redact)
     endpoint = make_endpoint(url=consumer.url, tenant_id="a", format=format)
     event_id = mine.post("/events", EVENT).json()["id"]
-    run_path()
+    run_pipeline()
     mine.post(f"/webhooks/{endpoint.public_id}/replay", {"event_ids": [event_id], "webhook_id": "new"})
-    run_path()
+    run_pipeline()
     assert [(NUMBERS in each.body, b"a@example" in each.body) for each in consumer.requests] == [
         (True, not redact)
     ] * 2
@@ -63,7 +63,7 @@ def test_snapshot_payload_keeps_digits(mine: Api, consumer: Consumer):
     response = mine.patch(f"/webhooks/{endpoint.public_id}", {"payload_mode": "snapshot", "fields": ["n"]})
     assert response.status_code == 200, response.json()
     mine.post("/events", EVENT)
-    run_path()
+    run_pipeline()
     assert consumer.requests[0].body == b"{%b}" % NUMBERS
 
 

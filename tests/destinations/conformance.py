@@ -106,7 +106,7 @@ class Conformance:
         """Return all stored records, oldest first."""
         raise NotImplementedError
 
-    def misfortunes(self, server: Server) -> dict[str, tuple[str, Login, str]]:
+    def get_misconfigurations(self, server: Server) -> dict[str, tuple[str, Login, str]]:
         """Return invalid URLs and logins with their expected error codes, keyed by description."""
         raise NotImplementedError
 
@@ -163,7 +163,7 @@ class Conformance:
 
     def test_misconfigurations_have_specific_error_codes(self, server: Server):
         expected, found = {}, {}
-        for what, (url, login, code) in self.misfortunes(server).items():
+        for what, (url, login, code) in self.get_misconfigurations(server).items():
             (sent,) = send(self.config(url, login=login, seconds=LIMIT * 2), [event(1)])
             expected[what], found[what] = code, sent.result.error
             assert login.password not in repr(sent) or not login.password

@@ -26,7 +26,7 @@ def client(server: Server, service: str) -> Any:
     return session.create_client(service, "eu-west-1", endpoint_url=server.url, **keys)
 
 
-class OfAWS(Conformance):
+class AwsConformance(Conformance):
     """Shared tests for the AWS services."""
 
     service: str
@@ -70,7 +70,7 @@ class OfAWS(Conformance):
         )
 
 
-class AlsoOfAWS(OfAWS):
+class AwsWithoutNetworkTests(AwsConformance):
     """All services share the same transport, so only TestSQS runs the network failure tests."""
 
     test_frozen_server_times_out = None
@@ -79,7 +79,7 @@ class AlsoOfAWS(OfAWS):
     test_threads_and_forks_do_not_share_connections = None
 
 
-class TestSQS(OfAWS):
+class TestSQS(AwsConformance):
     kind = service = "sqs"
     too_large = 1_100_000
 
@@ -90,7 +90,7 @@ class TestSQS(OfAWS):
     def read(self, server: Server, name: str) -> list[Found]:
         return list(_messages(server, name))
 
-    def misfortunes(self, server: Server) -> dict[str, tuple[str, Login, str]]:
+    def get_misconfigurations(self, server: Server) -> dict[str, tuple[str, Login, str]]:
         queue = self.make(server, "misfortunes")
         return {
             "no login": (queue, Login(), "unauthorized"),
@@ -141,7 +141,7 @@ def _messages(server: Server, queue: str) -> Iterator[Found]:
         reader.delete_message_batch(QueueUrl=url, Entries=read)
 
 
-class TestSNS(AlsoOfAWS):
+class TestSNS(AwsWithoutNetworkTests):
     kind = service = "sns"
     too_large = 300_000
 
@@ -158,12 +158,12 @@ class TestSNS(AlsoOfAWS):
     def read(self, server: Server, name: str) -> list[Found]:
         return list(_messages(server, name))
 
-    def misfortunes(self, server: Server) -> dict[str, tuple[str, Login, str]]:
+    def get_misconfigurations(self, server: Server) -> dict[str, tuple[str, Login, str]]:
         nope = "arn:aws:sns:eu-west-1:123456789012:nope"
         return {"no such topic": (self.url(server, nope), KEYS, "target_missing")}
 
 
-class TestEventBridge(AlsoOfAWS):
+class TestEventBridge(AwsWithoutNetworkTests):
     kind, service = "eventbridge", "events"
     has_headers = False
 
@@ -181,11 +181,11 @@ class TestEventBridge(AlsoOfAWS):
         found = [json.loads(each.body) for each in _messages(server, name)]
         return [Found(json.dumps(each["detail"], ensure_ascii=False).encode()) for each in found]
 
-    def misfortunes(self, server: Server) -> dict[str, tuple[str, Login, str]]:
+    def get_misconfigurations(self, server: Server) -> dict[str, tuple[str, Login, str]]:
         return {"no such bus": (self.url(server, "nope"), KEYS, "target_missing")}
 
 
-class TestKinesis(AlsoOfAWS):
+class TestKinesis(AwsWithoutNetworkTests):
     kind = service = "kinesis"
     has_headers = False
     too_large = 1_100_000
@@ -207,5 +207,5 @@ class TestKinesis(AlsoOfAWS):
         )
         return [Found(each["Data"], key=each["PartitionKey"]) for each in found["Records"]]
 
-    def misfortunes(self, server: Server) -> dict[str, tuple[str, Login, str]]:
+    def get_misconfigurations(self, server: Server) -> dict[str, tuple[str, Login, str]]:
         return {"no such stream": (self.url(server, "nope"), KEYS, "target_missing")}

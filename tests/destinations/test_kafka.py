@@ -59,7 +59,7 @@ class TestKafka(Conformance):
         client.close()
         return found
 
-    def misfortunes(self, server: Server) -> dict[str, tuple[str, Login, str]]:
+    def get_misconfigurations(self, server: Server) -> dict[str, tuple[str, Login, str]]:
         server.send_command("topic", "secret", 1)
         server.send_command("topic_error", "secret", NOT_AUTHORIZED)
         base_url = f"kafka://localhost:{server.port}"
@@ -229,7 +229,7 @@ class TestTansu(Conformance):
         server.create_topic(name)
         return f"kafka://localhost:{server.port}/{name}"
 
-    def misfortunes(self, server: Server) -> dict[str, tuple[str, Login, str]]:
+    def get_misconfigurations(self, server: Server) -> dict[str, tuple[str, Login, str]]:
         return {"no such topic": (f"kafka://localhost:{server.port}/nope", Login(), "target_missing")}
 
 

@@ -72,7 +72,7 @@ class TestLines(Conformance):
     def read(self, server: Server, name: str) -> list[Found]:
         return [Found(line) for line in (server.folder / name).read_bytes().splitlines()]
 
-    def misfortunes(self, server: Server) -> dict[str, tuple[str, Login, str]]:
+    def get_misconfigurations(self, server: Server) -> dict[str, tuple[str, Login, str]]:
         return {"a name that the server refuses": (f"lines://localhost:{server.port}/1", Login(), "refused")}
 
     def test_tls(self, server: Server):

@@ -55,7 +55,7 @@ class TestNATS(Conformance):
             last = ask(f"STREAM.INFO.{name}")["state"]["last_seq"]
             return [found(ask(f"STREAM.MSG.GET.{name}", {"seq": each})) for each in range(1, last + 1)]
 
-    def misfortunes(self, server: Server) -> dict[str, tuple[str, Login, str]]:
+    def get_misconfigurations(self, server: Server) -> dict[str, tuple[str, Login, str]]:
         url = self.make(server, "orders")
         return {
             "another password": (url, Login("shop", "hunter2-x"), "unauthorized"),

@@ -57,7 +57,7 @@ class TestRabbitMQ(Conformance):
                 found.append(Found(body, message.properties["content_type"], attributes, headers))
         return found
 
-    def misfortunes(self, server: Server) -> dict[str, tuple[str, Login, str]]:
+    def get_misconfigurations(self, server: Server) -> dict[str, tuple[str, Login, str]]:
         url = f"amqp://localhost:{server.port}"
         return {
             "another password": (f"{url}/?queue=orders", Login("guest", "hunter2-x"), "unauthorized"),

@@ -49,7 +49,7 @@ class TestRedisStreams(Conformance):
             for fields in entries
         ]
 
-    def misfortunes(self, server: Server) -> dict[str, tuple[str, Login, str]]:
+    def get_misconfigurations(self, server: Server) -> dict[str, tuple[str, Login, str]]:
         url = self.make(server, "orders")
         with self._client(server) as client:
             client.set("text", "no stream")

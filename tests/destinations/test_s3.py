@@ -9,10 +9,10 @@ from webhooks_app.destinations.base import Message
 from webhooks_app.destinations.config import Login
 
 from .conformance import STRUCTURED, Found, errors, event, send
-from .test_aws import KEYS, AlsoOfAWS, client
+from .test_aws import KEYS, AwsWithoutNetworkTests, client
 
 
-class TestS3(AlsoOfAWS):
+class TestS3(AwsWithoutNetworkTests):
     kind = service = "s3"
     has_headers = False
 
@@ -29,7 +29,7 @@ class TestS3(AlsoOfAWS):
         texts.sort(key=lambda text: json.loads(text.splitlines()[0]).get("data", {}).get("n", 0))
         return [Found(line) for text in texts for line in text.splitlines()]
 
-    def misfortunes(self, server: Server) -> dict[str, tuple[str, Login, str]]:
+    def get_misconfigurations(self, server: Server) -> dict[str, tuple[str, Login, str]]:
         return {"no such bucket": (self.url(server, "nope/events"), KEYS, "target_missing")}
 
     def test_resent_batch_overwrites_the_same_object(self, server: Server):

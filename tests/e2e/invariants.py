@@ -24,7 +24,7 @@ class Report:
     unrecorded: list[Post]
 
     @property
-    def doubled(self) -> int:
+    def unrecorded_requests(self) -> int:
         """The number of received requests that have no recorded attempt."""
         return len(self.unrecorded)
 
@@ -38,7 +38,7 @@ def rows(sql: str, *values: Any) -> list[tuple[Any, ...]]:
 
 # Finds deliveries whose endpoint has no next poll time, or a later one than admission checks and requests in
 # flight explain. The half second allows for rate limits and for endpoints where nothing could be leased.
-_LATE_ALARMS = """SELECT w.url, d.id, d.due_at, s.next_at, now() FROM webhooks_app_delivery d
+_LATE_POLL_TIMES = """SELECT w.url, d.id, d.due_at, s.next_at, now() FROM webhooks_app_delivery d
 JOIN webhooks_app_endpointstate s ON s.endpoint_id = d.endpoint_id
 JOIN webhooks_app_endpoint w ON w.id = d.endpoint_id
 WHERE d.state = 'pending' AND d.due_at IS NOT NULL AND s.paused_at IS NULL
@@ -47,7 +47,7 @@ s.probe_until, (SELECT max(lease_until) FROM webhooks_app_delivery l
 WHERE l.endpoint_id = s.endpoint_id AND l.lease_token IS NOT NULL))) LIMIT 5"""
 
 
-class AlarmWatch(threading.Thread):
+class PollTimeWatcher(threading.Thread):
     """A context manager that repeatedly checks a database snapshot for late poll times."""
 
     def __init__(self) -> None:
@@ -58,7 +58,7 @@ class AlarmWatch(threading.Thread):
 
     def run(self) -> None:
         while not self._stopped.wait(0.05):
-            self.late += rows(_LATE_ALARMS)
+            self.late += rows(_LATE_POLL_TIMES)
             self.looks += 1
         connections[ALIAS].close()
 

@@ -35,7 +35,7 @@ def test_results_of_expired_lease_are_rejected(stage):
     assert set(before) < set(after)
     assert not frozen.said("Could not record a batch"), "only the unique numbers stopped it, not the fence"
     assert len(after) == 6
-    assert report.doubled == 4
+    assert report.unrecorded_requests == 4
     assert {post.attempt for post in stage.receiver.posts} == {1}
     assert stage.value("SELECT consecutive_failures FROM webhooks_app_endpointstate") == 0
 
@@ -59,7 +59,7 @@ def test_worker_frozen_while_leasing_is_disconnected(stage):
     stage.settle()
     stage.until(lambda: "] succeeded in" in frozen.text()[so_far:], "the sleeper works again")
     report = check(stage.receiver.posts, events + later, endpoints=1)
-    assert report.doubled == 0
+    assert report.unrecorded_requests == 0
 
 
 def test_one_locked_endpoint_does_not_stop_the_others(stage):
@@ -76,7 +76,7 @@ def test_one_locked_endpoint_does_not_stop_the_others(stage):
         stage.until(lambda: stage.receiver.count("free") == 5, "the other endpoint got its events")
         assert stage.receiver.count("stuck") == 0
     stage.settle()
-    assert check(stage.receiver.posts, events, endpoints=2).doubled == 0
+    assert check(stage.receiver.posts, events, endpoints=2).unrecorded_requests == 0
 
 
 @pytest.mark.parametrize("place", [0, pytest.param(1, marks=pytest.mark.chaos)])

@@ -56,13 +56,13 @@ def run_with_faults(stage, faults, **fields):
 
 def test_child_dies_with_no_request_in_flight(stage):
     # Send sequentially, so that no request is in flight while another is recorded.
-    assert run_with_faults(stage, faults_at(OUTSIDE_OF_REQUESTS), max_in_flight=1).doubled == 0
+    assert run_with_faults(stage, faults_at(OUTSIDE_OF_REQUESTS), max_in_flight=1).unrecorded_requests == 0
 
 
 def test_child_dies_around_a_request(stage):
     faults = faults_at(AROUND_REQUESTS)
     # Two kills precede the first recorded batch, so only the last can see an increased concurrency limit.
-    assert 1 <= run_with_faults(stage, faults).doubled <= len(faults) * 2 * WINDOW
+    assert 1 <= run_with_faults(stage, faults).unrecorded_requests <= len(faults) * 2 * WINDOW
 
 
 @pytest.mark.chaos
@@ -83,7 +83,7 @@ def test_child_dies_while_awaiting_response(stage):
     stage.settle()
     assert killed
     report = check(stage.receiver.posts, events, endpoints=1)
-    assert 1 <= report.doubled <= WINDOW
+    assert 1 <= report.unrecorded_requests <= WINDOW
     first = stage.receiver.posts[0]
     again = [post for post in stage.receiver.posts if post.event_id == first.event_id]
     assert [post.attempt for post in again] == [1, 1]
@@ -111,8 +111,8 @@ def test_worker_dies(stage, orphans):
     stage.worker(concurrency=2)
     stage.settle()
     report = check(stage.receiver.posts, events, endpoints=1)
-    assert report.doubled <= WINDOW
-    assert orphans or report.doubled >= 1
+    assert report.unrecorded_requests <= WINDOW
+    assert orphans or report.unrecorded_requests >= 1
 
 
 def test_delivery_that_crashes_worker_fails_without_affecting_others(stage):

@@ -52,7 +52,7 @@ def test_ordering_group_is_taken_over_after_kill(stage):
     stage.settle()
     report = check(stage.receiver.posts, events, endpoints=1)
     assert check_order(stage.receiver, "a") == 1
-    assert 1 <= report.doubled < CHAIN
+    assert 1 <= report.unrecorded_requests < CHAIN
     assert stage.receiver.peak["/a"] == 1
     later = stage.value("SELECT min(created_at) FROM webhooks_app_attempt WHERE created_at > %s", killed_at)
     assert later >= until, "the lane was taken before the claim had lapsed"
@@ -85,7 +85,7 @@ def test_failing_owner_does_not_block_others(stage):
     stage.settle()
     report = check(stage.receiver.posts, others + blocked, endpoints=1)
     assert check_order(stage.receiver, "a") == 10
-    assert report.doubled == 0
+    assert report.unrecorded_requests == 0
 
 
 def tries(stage, events):

@@ -39,7 +39,7 @@ def test_deploy_in_the_middle_of_a_batch(stage, pool):
     stage.tick()
     stage.settle()
     report = check(stage.receiver.posts, events, endpoints=2)
-    assert report.doubled == 0
+    assert report.unrecorded_requests == 0
     assert report.attempts == 24
 
 
@@ -60,7 +60,7 @@ def test_waiting_deliveries_survive_a_deploy(stage):
     stage.worker(concurrency=2)
     stage.settle()
     report = check(stage.receiver.posts, events, endpoints=1)
-    assert (report.attempts, report.doubled) == (10, 0)
+    assert (report.attempts, report.unrecorded_requests) == (10, 0)
     assert [post.event_id for post in stage.receiver.posts] == events
     assert stage.receiver.peak["/a"] == 1
 
@@ -108,7 +108,7 @@ def test_sigterm_to_every_process_of_the_worker(stage):
     stage.tick()
     stage.settle()
     report = check(stage.receiver.posts, events, endpoints=1)
-    assert report.doubled == 0
+    assert report.unrecorded_requests == 0
 
 
 @pytest.mark.chaos
@@ -124,4 +124,4 @@ def test_recycled_pool_processes(stage):
     stage.settle()
     assert worker.children != first, "nothing was replaced"
     report = check(stage.receiver.posts, events, endpoints=1)
-    assert (report.attempts, report.doubled) == (24, 0)
+    assert (report.attempts, report.unrecorded_requests) == (24, 0)

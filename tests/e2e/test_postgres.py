@@ -57,5 +57,5 @@ def test_crash_under_load(make_stage, own_postgres, redis_url):
     assert set(emitter.sure) <= committed
     report = check(stage.receiver.posts, committed, endpoints=2)
     # Each crash can lose the records of requests that two processes had in flight to two endpoints.
-    assert report.doubled <= 2 * 2 * 2 * 100
-    assert report.doubled < report.posts / 2
+    assert report.unrecorded_requests <= 2 * 2 * 2 * 100
+    assert report.unrecorded_requests < report.posts / 2

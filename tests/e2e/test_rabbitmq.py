@@ -22,7 +22,7 @@ def test_delivery_survives_frozen_and_stopped_broker(make_stage, own_rabbitmq):
     assert longest < MAX_EMIT_SECONDS
     stage.settle()
     events += more
-    assert check(stage.receiver.posts, events, endpoints=1).doubled == 0
+    assert check(stage.receiver.posts, events, endpoints=1).unrecorded_requests == 0
 
     own_rabbitmq.kill()
     more, longest = emit_timed(stage, 5)
@@ -31,4 +31,4 @@ def test_delivery_survives_frozen_and_stopped_broker(make_stage, own_rabbitmq):
     stage.settle()
     assert worker.running
     report = check(stage.receiver.posts, events + more, endpoints=1)
-    assert (report.attempts, report.doubled) == (40, 0)
+    assert (report.attempts, report.unrecorded_requests) == (40, 0)

@@ -44,7 +44,7 @@ def test_redis_stops_while_emitting(redis_stage, own_redis):
     stage.settle()
     assert worker.running
     report = check(stage.receiver.posts, events + more, endpoints=1)
-    assert (report.attempts, report.doubled) == (7, 0)
+    assert (report.attempts, report.unrecorded_requests) == (7, 0)
 
 
 @pytest.mark.chaos
@@ -58,7 +58,7 @@ def test_redis_is_unavailable_at_startup(redis_stage, own_redis):
     redis_stage.worker(concurrency=1)
     redis_stage.tick()
     redis_stage.settle()
-    assert check(redis_stage.receiver.posts, events, endpoints=1).doubled == 0
+    assert check(redis_stage.receiver.posts, events, endpoints=1).unrecorded_requests == 0
 
 
 def test_redis_is_frozen(redis_stage, own_redis):
@@ -74,7 +74,7 @@ def test_redis_is_frozen(redis_stage, own_redis):
         assert longest < MAX_EMIT_SECONDS
     stage.settle()
     assert worker.running
-    assert check(stage.receiver.posts, events + more, endpoints=1).doubled == 0
+    assert check(stage.receiver.posts, events + more, endpoints=1).unrecorded_requests == 0
 
 
 def test_redis_is_flushed(redis_stage, own_redis):
@@ -92,7 +92,7 @@ def test_redis_is_flushed(redis_stage, own_redis):
     stage.tick()
     stage.settle()
     report = check(stage.receiver.posts, events, endpoints=1)
-    assert (report.attempts, report.doubled) == (70, 0)
+    assert (report.attempts, report.unrecorded_requests) == (70, 0)
 
 
 @pytest.mark.chaos
@@ -110,7 +110,7 @@ def test_redis_restarts_without_data(redis_stage, own_redis):
     stage.settle()
     assert worker.running
     report = check(stage.receiver.posts, events, endpoints=1)
-    assert (report.attempts, report.doubled) == (30, 0)
+    assert (report.attempts, report.unrecorded_requests) == (30, 0)
 
 
 @pytest.mark.parametrize("state", ["down", "frozen"])

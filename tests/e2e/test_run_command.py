@@ -59,4 +59,4 @@ def test_replacement_process_continues_after_kill(stage):
     command.kill()
     run_command(stage)
     stage.settle()
-    assert check(stage.receiver.posts, events, endpoints=1).doubled <= 8
+    assert check(stage.receiver.posts, events, endpoints=1).unrecorded_requests <= 8

@@ -47,7 +47,7 @@ def test_retries_survive_worker_death(stage):
     stage.tick()
     stage.settle()
     report = check(stage.receiver.posts, events, endpoints=1)
-    assert (report.attempts, report.doubled) == (80, 0)
+    assert (report.attempts, report.unrecorded_requests) == (80, 0)
 
 
 @pytest.mark.chaos
@@ -155,5 +155,5 @@ def test_receivers_that_close_idle_connections_cost_no_attempt(make_stage, redis
         stage.pause_until(last + 0.27 + 0.01 * round_number)
     stage.settle()
     report = check(stage.receiver.posts, events, endpoints=1)
-    assert (report.attempts, report.doubled) == (8, 0)
+    assert (report.attempts, report.unrecorded_requests) == (8, 0)
     assert stage.receiver.connections > 1

@@ -3,9 +3,9 @@
 import pytest
 
 from tests.chaos.monkey import BRIEF
-from tests.chaos.story import tell
+from tests.chaos.scenario import run_scenario
 from tests.e2e.broker import Broker
-from tests.e2e.invariants import AlarmWatch
+from tests.e2e.invariants import PollTimeWatcher
 from webhooks_app.worker import inline
 
 # Lock waits always succeed and no sweep repairs missing poll times, so no poll time may ever be late.
@@ -19,8 +19,8 @@ STRICT = {
 def test_poll_times_stay_correct_under_random_failures(make_stage, own_redis, own_postgres, seconds):
     stage = make_stage(Broker(own_redis.url), postgres=own_postgres.url)
     stage.choice.constants |= STRICT
-    with AlarmWatch() as watch:
-        tell(stage, own_redis, own_postgres, seconds=seconds, workers=2, weights=BRIEF, concurrency=1)
+    with PollTimeWatcher() as watch:
+        run_scenario(stage, own_redis, own_postgres, seconds=seconds, workers=2, weights=BRIEF, concurrency=1)
     assert watch.looks > seconds
     assert watch.late == []
 
@@ -29,7 +29,7 @@ def test_monitor_detects_late_poll_time(stage):
     stage.endpoint()
     stage.emit()
     inline.fan_out()
-    with AlarmWatch() as watch:
+    with PollTimeWatcher() as watch:
         stage.until(lambda: watch.looks > 1, "it has looked")
         assert watch.late == []
         stage.rows("UPDATE webhooks_app_endpointstate SET next_at = now() + interval '1 hour'")

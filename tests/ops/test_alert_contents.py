@@ -9,7 +9,7 @@ from django.core import mail
 from tests.api import rows
 from tests.ops.test_alerts import CHAT, OPERATOR, chat, pass_by, wanted, webhooks
 from tests.pipeline.conftest import clock, receiver
-from tests.pipeline.driving import committed, run_path, waiting
+from tests.pipeline.driving import committed, run_pipeline, waiting
 from tests.pipeline.receiver import Receiver, reply
 from webhooks_app.actions.deliveries.replay import replay
 from webhooks_app.db.transactions import db_now
@@ -84,7 +84,7 @@ def test_failures_after_an_alert_are_reported_when_the_endpoint_is_paused(
     waiting(endpoint, 2)
     pass_by(25, step=5)
     waiting(endpoint)
-    run_path()
+    run_pipeline()
     EndpointState.objects.update(paused_at=db_now("default"))
     pass_by(25, step=5)
     assert mail.outbox[1].subject.startswith("acme: 1 event failed permanently")

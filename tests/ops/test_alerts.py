@@ -12,7 +12,7 @@ import pytest
 from django.core import mail
 
 from tests.pipeline.conftest import Clock, clock, receiver
-from tests.pipeline.driving import committed, in_threads, run_path, waiting
+from tests.pipeline.driving import committed, in_threads, run_pipeline, waiting
 from tests.pipeline.factories import EndpointFactory
 from tests.pipeline.receiver import Receiver, reply
 from webhooks_app import beat_schedule, tasks
@@ -58,7 +58,7 @@ def pass_by(clock: Clock) -> Callable[..., None]:
         for _ in range(0, minutes, step):
             clock.advance(minutes=step)
             sweep.run_sweep("default")
-            run_path()
+            run_pipeline()
             send_alerts()
 
     return keep_running
@@ -126,7 +126,7 @@ def test_resolution_includes_missed_events(receiver: Receiver, pass_by: Callable
     pass_by(20, step=5)
     receiver.script(row, reply(404), reply(404))
     waiting(row, 2)
-    run_path()
+    run_pipeline()
     receiver.always(row, reply(200))
     waiting(row)
     pass_by(40, step=5)
@@ -286,7 +286,7 @@ def test_concurrent_workers_send_one_alert(
     for _ in range(4):
         clock.advance(minutes=5)
         sweep.run_sweep("default")
-        run_path()
+        run_pipeline()
         in_threads(*[send_alerts] * 4)
     assert len(mail.outbox) == 1
 

@@ -13,7 +13,7 @@ from django.db import connection, transaction
 from django.utils import timezone
 
 from tests.pipeline.conftest import clock, receiver
-from tests.pipeline.driving import in_threads, run_path
+from tests.pipeline.driving import in_threads, run_pipeline
 from tests.pipeline.factories import EndpointFactory
 from tests.pipeline.receiver import reply
 from tests.timeouts import TIMEOUT_SECONDS
@@ -59,7 +59,7 @@ def send(receiver, clock):
         with transaction.atomic():
             for number in range(count):
                 emit("order.paid", {"order": number}, tenant=endpoint.tenant_id)
-        run_path()
+        run_pipeline()
 
     return emit_events
 
@@ -90,7 +90,7 @@ def test_each_stage_is_sent_once(endpoint, send, subjects_after):
     assert subjects_after(hours=11) == []
     assert subjects_after(hours=1) == ["Webhook will be disabled: Orders"]
     assert subjects_after(hours=12) == []
-    run_path()
+    run_pipeline()
     assert subjects_after(minutes=1) == ["Webhook was disabled: Orders"]
     enable(PYTHON, endpoint)
     assert subjects_after(minutes=1) == []

@@ -7,7 +7,6 @@ from django.utils import timezone
 
 from webhooks_app.models import Attempt, AuditEntry, Delivery, Endpoint, EndpointState
 
-from .driving import ringing
 from .factories import EndpointFactory
 
 # Counters and poll times change regardless of the endpoint's health.
@@ -70,8 +69,3 @@ def triggers(endpoint: Endpoint) -> list[str]:
 def untouched(endpoint: Endpoint) -> int:
     """Return the number of pending deliveries that have no attempts."""
     return Delivery.objects.filter(endpoint=endpoint, state="pending", attempts=0).count()
-
-
-def looked() -> list[int]:
-    """Return the endpoints that are due for polling."""
-    return ringing()

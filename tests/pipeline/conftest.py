@@ -68,7 +68,7 @@ def wakes(monkeypatch: pytest.MonkeyPatch) -> Wakes:
 
 
 @pytest.fixture(autouse=True)
-def from_the_start() -> Iterator[None]:
+def reset_scheduler_state() -> Iterator[None]:
     """Reset the tenant round-robin position between tests."""
     yield
     inline_state.outbox_cursors.clear()

@@ -36,13 +36,13 @@ def keys_of(endpoints: Iterable[Endpoint]) -> list[int]:
     return [endpoint.pk for endpoint in endpoints]
 
 
-def ringing() -> list[int]:
+def due_endpoint_ids() -> list[int]:
     """Return the endpoints that are due for polling."""
     due_states = EndpointState.objects.filter(next_at__lte=db_now(ALIAS))
     return list(due_states.order_by("pk").values_list("pk", flat=True))
 
 
-def next_look(endpoint: Endpoint, lease: Lease | None = None) -> float | None:
+def seconds_until_poll(endpoint: Endpoint, lease: Lease | None = None) -> float | None:
     """Return the seconds from now, or from a lease, to the endpoint's next poll.
 
     Return None if unscheduled.
@@ -58,7 +58,7 @@ def tick() -> None:
     inline.run()
 
 
-def run_path() -> None:
+def run_pipeline() -> None:
     """Fan out pending events and send all due deliveries."""
     inline.fan_out()
     inline.deliver(keys_of(Endpoint.objects.order_by("pk")))
@@ -73,9 +73,9 @@ def waiting(endpoint: Endpoint, count: int = 1, **values: Any) -> list[Delivery]
     return list(rows.order_by("pk"))
 
 
-def claim(*endpoints: Endpoint, senders: int = 1_000, cautious: int | None = None) -> Lease:
+def claim(*endpoints: Endpoint, senders: int = 1_000, slow_slots: int | None = None) -> Lease:
     """Lease the due deliveries of these endpoints."""
-    capacity = Capacity(senders, senders if cautious is None else cautious)
+    capacity = Capacity(senders, senders if slow_slots is None else slow_slots)
     return claim_deliveries(ALIAS, capacity, db_now(ALIAS), keys_of(endpoints))
 
 
@@ -106,7 +106,7 @@ def send(
     return lambda: sending.record(ALIAS)
 
 
-def send_unit(sending: InFlight, group: SendGroup, configs: ConfigCache, *, stopping: bool = False) -> None:
+def send_group(sending: InFlight, group: SendGroup, configs: ConfigCache, *, stopping: bool = False) -> None:
     """Send one send group and wait for the responses."""
     run_steps(sending.send(group, configs.get(group[0].endpoint_id), lambda: stopping), post)
 
@@ -120,7 +120,7 @@ def disabled_by(recorded: Recorded) -> list[tuple[int, str]]:
     ]
 
 
-def insist(record: Callable[[], Recorded]) -> Recorded:
+def record_with_retries(record: Callable[[], Recorded]) -> Recorded:
     """Record results, retrying any that were deferred because a row was locked."""
     while True:
         with contextlib.suppress(ResultsNotRecordedError):
@@ -137,7 +137,7 @@ def attempts_of(delivery: Delivery) -> list[Attempt]:
     return list(Attempt.objects.filter(delivery=delivery).order_by("number"))
 
 
-def check_books() -> None:
+def check_invariants() -> None:
     """Assert that attempt numbers have no gaps, counters match the rows, and no lease remains."""
     for delivery in Delivery.objects.all():
         numbers = [each.number for each in attempts_of(delivery)]
@@ -182,5 +182,5 @@ def send_without_recording(endpoint: Endpoint, senders: int = 1_000) -> tuple[In
     )
     sending = prepare_sending(ALIAS, lease, configs)
     for group in lease.groups:
-        send_unit(sending, group, configs)
+        send_group(sending, group, configs)
     return sending, configs

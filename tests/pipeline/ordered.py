@@ -40,7 +40,7 @@ def ids_of(rows: Sequence[Delivery]) -> list[str]:
     return [row.event.public_id for row in rows]
 
 
-def units_of(lease: Lease) -> list[list[int]]:
+def send_groups_of(lease: Lease) -> list[list[int]]:
     """Return the primary keys of the deliveries in each send group of a lease."""
     return [[job.id for job in group] for group in lease.groups]
 

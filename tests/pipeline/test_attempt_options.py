@@ -8,7 +8,7 @@ from tests.actions.builders import tenant
 from webhooks_app.actions.deliveries.attempt import resend, send_test
 
 from .conftest import Clock
-from .driving import attempts_of, run_path, waiting
+from .driving import attempts_of, run_pipeline, waiting
 from .factories import EndpointFactory
 from .receiver import Receiver, reply
 
@@ -21,7 +21,7 @@ def test_all_responses_can_be_kept(receiver: Receiver, clock: Clock, configure: 
     receiver.script(endpoint, *(reply(500, body=body, server="nginx") for body in bodies))
     [delivery] = waiting(endpoint)
     for _ in range(5):
-        run_path()
+        run_pipeline()
         clock.advance(hours=3)
     attempts = [*attempts_of(delivery), send_test(tenant(endpoint.tenant_id), endpoint)]
     assert [bytes(each.reply_body) for each in attempts] == bodies

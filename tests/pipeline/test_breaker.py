@@ -21,7 +21,6 @@ from .breakers import (
     breaker_of,
     changes,
     health_of,
-    looked,
     opened,
     set_state,
     state_of,
@@ -29,7 +28,16 @@ from .breakers import (
     untouched,
 )
 from .conftest import Clock
-from .driving import attempt, attempts_of, check_books, claim, run_path, send, waiting
+from .driving import (
+    attempt,
+    attempts_of,
+    check_invariants,
+    claim,
+    due_endpoint_ids,
+    run_pipeline,
+    send,
+    waiting,
+)
 from .factories import EndpointFactory, PartnerFactory, TenantFactory, emit_for
 from .receiver import OK, TIMEOUT, Receiver, headers_of, reply
 
@@ -107,7 +115,7 @@ def test_rejected_events_do_not_open_breaker_of_shared_endpoint(
     )
     receiver.always(endpoint, reply(status))
     emit_for("loud", 60)
-    run_path()
+    run_pipeline()
     assert breaker_of(endpoint) == expected
 
 
@@ -141,14 +149,14 @@ def test_probe_lease_expires_when_worker_dies(policy: str, receiver: Receiver, c
         assert lease.deliveries
         assert not claim(endpoint).deliveries
         clock.advance(seconds=61)
-    run_path()
+    run_pipeline()
     assert breaker_of(endpoint) in {"closed", "open"}
     clock.advance(seconds=61)
-    run_path()
-    run_path()
+    run_pipeline()
+    run_pipeline()
     assert breaker_of(endpoint) == "closed"
     assert set(Delivery.objects.values_list("state", flat=True)) == {"delivered"}
-    check_books()
+    check_invariants()
 
 
 @EVERY_POLICY
@@ -260,7 +268,7 @@ def test_endpoint_held_for_another_reason_is_not_probed(
     EndpointState.objects.update(paused_at=None, hold_until=None)
     Tenant.objects.update(suspended_at=None)
     Partner.objects.update(suspended_at=None)
-    run_path()
+    run_pipeline()
     assert {each.trigger for each in claim(endpoint).deliveries} <= {"schedule", "probe"}
     assert triggers(endpoint)[0] == "probe"
 
@@ -269,11 +277,11 @@ def test_probe_respects_retry_after(receiver: Receiver, clock: Clock):
     endpoint = opened()
     waiting(endpoint)
     receiver.script(endpoint, reply(503, retry_after="300"))
-    run_path()
+    run_pipeline()
     clock.advance(seconds=290)
-    assert looked() == []
+    assert due_endpoint_ids() == []
     clock.advance(seconds=11)
-    assert looked() == [endpoint.pk]
+    assert due_endpoint_ids() == [endpoint.pk]
 
 
 @EVERY_POLICY
@@ -327,7 +335,7 @@ def test_ordering_group_resumes_in_order_after_breaker_closes(policy: str, recei
     endpoint = opened(policy, ordering="fifo", max_in_flight=1)
     rows = waiting(endpoint, 6)
     for _ in range(3):
-        run_path()
+        run_pipeline()
         clock.advance(seconds=61)
     assert breaker_of(endpoint) == "closed"
     assert receiver.ids() == [row.event.public_id for row in rows]
@@ -359,7 +367,7 @@ def test_deleted_and_disabled_endpoints_are_not_probed(receiver: Receiver, clock
         for _ in range(3):
             inline.deliver()
             clock.advance(seconds=61)
-            assert looked() == []
+            assert due_endpoint_ids() == []
     assert receiver.requests == []
 
 
@@ -369,9 +377,9 @@ def test_endpoint_is_not_polled_before_probe_is_due(policy: str, clock: Clock):
     waiting(endpoint, 2)
     claim(endpoint)
     clock.advance(seconds=OPEN_SECONDS[policy] - 1)
-    assert looked() == []
+    assert due_endpoint_ids() == []
     clock.advance(seconds=1.5)
-    assert looked() == [endpoint.pk]
+    assert due_endpoint_ids() == [endpoint.pk]
 
 
 def test_a_policy_without_a_breaker_is_not_probed_and_holds_nothing(receiver: Receiver, clock: Clock):
@@ -380,7 +388,7 @@ def test_a_policy_without_a_breaker_is_not_probed_and_holds_nothing(receiver: Re
     type(endpoint).objects.update(policy="standard")
     assert not claim(endpoint).deliveries
     waiting(endpoint, 3)
-    run_path()
+    run_pipeline()
     assert [headers_of(request)["webhook-attempt"] for request in receiver.requests] == ["1"] * 3
     assert set(triggers(endpoint)) == {"schedule"}
     assert breaker_of(endpoint) == "closed"
@@ -416,16 +424,16 @@ def test_inconclusive_probe_is_not_retried_immediately(
     else:
         EndpointSecret.objects.update(sealed="whs1.0000000000000000.AAAAAAAAAAAAAAAA.AAAA")
     for _ in range(5):
-        run_path()
+        run_pipeline()
     assert Attempt.objects.count() == PROBES[policy]
     assert breaker_of(endpoint) != "closed"
     assert state_of(endpoint).consecutive_failures == 30
     states = sorted(set(Delivery.objects.values_list("state", flat=True)))
     assert states == (["dead_lettered", "pending"] if what == "event" else ["pending"])
     clock.advance(seconds=61)
-    run_path()
+    run_pipeline()
     assert Attempt.objects.count() > PROBES[policy]
-    check_books()
+    check_invariants()
 
 
 def test_signal_receiver_error_does_not_affect_breaker(receiver: Receiver, clock: Clock):
@@ -438,7 +446,7 @@ def test_signal_receiver_error_does_not_affect_breaker(receiver: Receiver, clock
     try:
         endpoint = opened()
         waiting(endpoint, 3)
-        run_path()
+        run_pipeline()
         assert breaker_of(endpoint) == "closed"
         assert Delivery.objects.filter(state="delivered").count() == 3
     finally:

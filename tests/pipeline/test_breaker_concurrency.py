@@ -25,13 +25,13 @@ from .breakers import PROBES, breaker_of, changes, opened, set_state, state_of, 
 from .conftest import Clock
 from .driving import (
     ALIAS,
-    check_books,
+    check_invariants,
     claim,
     claim_of,
     committed,
     disabled_by,
     in_threads,
-    insist,
+    record_with_retries,
     send,
     waiting,
 )
@@ -83,7 +83,7 @@ def worker(endpoint: Endpoint, stop: threading.Event) -> Callable[[], int]:
 
 def _send(lease: Lease) -> None:
     try:
-        insist(send(lease))
+        record_with_retries(send(lease))
     finally:
         connections.close_all()
 
@@ -109,7 +109,7 @@ def test_eight_workers_respect_probe_limit(policy: str, receiver: Receiver, unti
     assert sum(sent) == len(receiver.requests) <= PROBES[policy]
     assert untouched(endpoint) == 50 - sum(sent)
     assert breaker_of(endpoint) == "open"
-    check_books()
+    check_invariants()
 
 
 @EVERY_POLICY
@@ -126,14 +126,14 @@ def test_two_workers_at_threshold_open_breaker_once(policy: str, receiver: Recei
     breaker_changed.connect(listen)
     try:
         records = [send(claim_of(30, endpoint)) for _ in range(2)]
-        in_threads(*[partial(insist, record) for record in records])
+        in_threads(*[partial(record_with_retries, record) for record in records])
     finally:
         breaker_changed.disconnect(listen)
     state = state_of(endpoint)
     assert (state.breaker, state.generation) == ("open", 2)
     assert (changes(endpoint), received) == (["opened"], ["open"])
     assert Attempt.objects.count() == 60
-    check_books()
+    check_invariants()
 
 
 def test_one_success_among_concurrent_probes_closes_breaker_once(receiver: Receiver):
@@ -141,7 +141,7 @@ def test_one_success_among_concurrent_probes_closes_breaker_once(receiver: Recei
     waiting(endpoint, 3)
     lease = claim(endpoint)
     records = [send(_part(lease, index)) for index in range(3)]
-    in_threads(*[partial(insist, record) for record in records])
+    in_threads(*[partial(record_with_retries, record) for record in records])
     assert changes(endpoint) == ["closed"]
     assert Event.objects.filter(type="webhook.recovered").count() == 1
     assert state_of(endpoint).probe_token is None
@@ -165,7 +165,7 @@ def test_twenty_failures_from_two_workers_disable_once(receiver: Receiver):
     endpoint_disabled.connect(fail)
     try:
         records = [send(claim_of(size, endpoint)) for size in (11, 10)]
-        results = in_threads(*[partial(insist, record) for record in records])
+        results = in_threads(*[partial(record_with_retries, record) for record in records])
     finally:
         endpoint_disabled.disconnect(fail)
     assert [each for result in results for each in disabled_by(result)] == [(endpoint.pk, "failing")]
@@ -186,7 +186,7 @@ def test_failures_from_eight_workers_are_all_counted(receiver: Receiver):
     waiting(endpoint, 100)
     receiver.always(endpoint, FAILED)
     records = [send(claim_of(size, endpoint)) for size in (13, 12, 13, 12, 13, 12, 13, 12)]
-    in_threads(*[partial(insist, record) for record in records])
+    in_threads(*[partial(record_with_retries, record) for record in records])
     assert state_of(endpoint).consecutive_failures == 100
     assert set(Delivery.objects.values_list("attempts", "step")) == {(1, 1)}
 
@@ -201,11 +201,11 @@ def test_lease_waits_for_transaction_that_opens_breaker(policy: str, receiver: R
         record = send(claim(endpoint))
         waiting(endpoint, 20)
         set_state(endpoint, window=100)
-        _, later = in_threads(partial(insist, record), partial(claim, endpoint))
+        _, later = in_threads(partial(record_with_retries, record), partial(claim, endpoint))
         assert breaker_of(endpoint) == "open"
         if later.deliveries:
             assert {each.generation for each in later.deliveries} == {1}, "it left before the opening"
-            insist(send(later))
+            record_with_retries(send(later))
         assert state_of(endpoint).generation == 2
 
 
@@ -236,7 +236,7 @@ def test_concurrent_workers_lose_nothing_with_flapping_receiver(receiver: Receiv
     assert set(Delivery.objects.values_list("state", flat=True)) == {"delivered"}
     assert len(receiver.requests) == Attempt.objects.filter(endpoint=endpoint).count()
     assert state_of(endpoint).breaker == "closed"
-    check_books()
+    check_invariants()
 
 
 def test_eight_workers_probe_once():

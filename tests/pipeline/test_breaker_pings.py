@@ -10,9 +10,9 @@ from webhooks_app.actions.endpoints.lifecycle import delete_endpoint
 from webhooks_app.models import Attempt, Delivery, Event
 from webhooks_app.worker import inline
 
-from .breakers import OPEN_SECONDS, PROBES, breaker_of, health_of, looked, opened
+from .breakers import OPEN_SECONDS, PROBES, breaker_of, health_of, opened
 from .conftest import Clock
-from .driving import claim, next_look, ringing, send
+from .driving import claim, due_endpoint_ids, seconds_until_poll, send
 from .receiver import OK, Receiver, headers_of, reply
 
 pytestmark = pytest.mark.django_db
@@ -27,9 +27,9 @@ def test_ping_lease_expires_when_worker_dies(policy: str, receiver: Receiver, cl
     endpoint = opened(policy)
     assert [each.is_ping for each in claim(endpoint).deliveries] == [True]
     assert not claim(endpoint).deliveries
-    assert endpoint.pk not in looked()
+    assert endpoint.pk not in due_endpoint_ids()
     clock.advance(seconds=61)
-    assert looked() == [endpoint.pk]
+    assert due_endpoint_ids() == [endpoint.pk]
     assert [each.is_ping for each in claim(endpoint).deliveries] == [True]
 
 
@@ -90,13 +90,13 @@ def test_endpoint_is_polled_when_ping_is_due(policy: str, clock: Clock):
     endpoint = opened(policy, due=False)
     claim(endpoint)
     clock.advance(seconds=OPEN_SECONDS[policy] - 1)
-    assert ringing() == []
+    assert due_endpoint_ids() == []
     clock.advance(seconds=1.5)
-    assert ringing() == [endpoint.pk]
+    assert due_endpoint_ids() == [endpoint.pk]
     claim(endpoint)
-    assert ringing() == [], "it is on its way"
+    assert due_endpoint_ids() == [], "it is on its way"
     clock.advance(seconds=61)
-    assert ringing() == [endpoint.pk], "its worker has died"
+    assert due_endpoint_ids() == [endpoint.pk], "its worker has died"
 
 
 @pytest.mark.parametrize("capacity", [{"senders": 0}, {"senders": 100, "cautious": 0}])
@@ -105,7 +105,7 @@ def test_ping_is_delayed_when_no_request_slot_is_free(capacity: dict[str, int], 
     endpoint = opened()
     lease = claim(endpoint, **capacity)
     assert (lease.groups, lease.has_more) == ((), False)
-    assert next_look(endpoint, lease) == pytest.approx(0.1)
+    assert seconds_until_poll(endpoint, lease) == pytest.approx(0.1)
 
 
 def test_pings_repeat_until_success_threshold_is_reached(receiver: Receiver, clock: Clock):

@@ -18,7 +18,7 @@ from webhooks_app.worker import inline
 from .breakers import PROBES, breaker_of, changes, opened, state_of, triggers, untouched
 from .conftest import Clock
 from .copies import copies
-from .driving import attempt, check_books, claim, next_look, run_path, send, waiting
+from .driving import attempt, check_invariants, claim, run_pipeline, seconds_until_poll, send, waiting
 from .factories import EndpointFactory
 from .receiver import OK, TIMEOUT, Receiver, reply
 
@@ -116,7 +116,7 @@ def test_constant_429_responses_open_breaker(receiver: Receiver, clock: Clock):
     waiting(endpoint, 200)
     receiver.always(endpoint, reply(429))
     for _ in range(12):
-        run_path()
+        run_pipeline()
         clock.advance(seconds=1.1)
     assert breaker_of(endpoint) == "open"
     assert untouched(endpoint) > 100
@@ -130,7 +130,7 @@ def test_endpoint_is_polled_when_short_hold_ends(receiver: Receiver):
     attempt(endpoint)
     waiting(endpoint)
     inline.deliver()
-    assert next_look(endpoint) == pytest.approx(1, abs=0.5)
+    assert seconds_until_poll(endpoint) == pytest.approx(1, abs=0.5)
 
 
 def test_concurrency_limit_restarts_low(receiver: Receiver, clock: Clock):
@@ -157,7 +157,7 @@ def test_held_deliveries_expire_on_time(policy: str, receiver: Receiver, clock: 
     assert states == {"window_exceeded": 150, "pending": 1}
     assert breaker_of(endpoint) == "open"
     assert "schedule" not in triggers(endpoint)
-    check_books()
+    check_invariants()
 
 
 @EVERY_POLICY
@@ -169,7 +169,7 @@ def test_alternating_success_and_failure_does_not_open_breaker(policy: str, rece
     receiver.always(endpoint, lambda request: OK if next(turn) % 2 else FAILED)
     waiting(endpoint, 60)
     for _ in range(20):
-        run_path()
+        run_pipeline()
         clock.advance(seconds=1.1)
     assert set(Delivery.objects.values_list("state", flat=True)) == {"delivered"}
     assert (breaker_of(endpoint), changes(endpoint)) == ("closed", [])
@@ -182,7 +182,7 @@ def test_occasional_success_keeps_breaker_closed(policy: str, receiver: Receiver
     maximum = 9 if policy == "strict" else 29
     receiver.script(endpoint, *([FAILED] * maximum + [OK]) * 3)
     waiting(endpoint, 3 * (maximum + 1))
-    run_path()
+    run_pipeline()
     assert (breaker_of(endpoint), state_of(endpoint).consecutive_failures) == ("closed", 0)
 
 
@@ -207,7 +207,7 @@ def test_single_410_is_one_failure_if_policy_does_not_disable(receiver: Receiver
     endpoint = EndpointFactory(policy="exponential")
     receiver.script(endpoint, reply(410))
     gone, good = waiting(endpoint, 2)
-    run_path()
+    run_pipeline()
     states = dict(Delivery.objects.values_list("pk", "state"))
     assert states == {gone.pk: "failed_permanent", good.pk: "delivered"}
     assert (state_of(endpoint).enabled, state_of(endpoint).consecutive_failures) == (True, 0)
@@ -273,7 +273,7 @@ def test_always_rejected_head_does_not_block_ordering_group_forever(
     for lane in (rows[1:4], rows[4:]):
         mine = [row.event.public_id for row in lane]
         assert [event_id for event_id in sent if event_id in mine] == mine
-    check_books()
+    check_invariants()
 
 
 @pytest.mark.parametrize("count", [1, 30])
@@ -287,7 +287,7 @@ def test_breaker_recovers_after_any_idle_period(policy: str, count: int, receive
         poll_and_send()
         clock.advance(seconds=61)
     waiting(endpoint)
-    run_path()
+    run_pipeline()
     assert breaker_of(endpoint) == "closed"
     assert set(Delivery.objects.values_list("state", flat=True)) == {"delivered"}
     pings = Attempt.objects.filter(event_type="webhook.ping").count()
@@ -300,9 +300,9 @@ def test_open_breaker_does_not_affect_other_endpoints(
     failing, healthy = opened("strict", due=False), EndpointFactory(policy="strict")
     for endpoint in (failing, healthy):
         waiting(endpoint, 10)
-    run_path()
+    run_pipeline()
     assert (untouched(failing), untouched(healthy)) == (10, 0)
-    assert next_look(healthy) is None
+    assert seconds_until_poll(healthy) is None
 
 
 @pytest.mark.parametrize("policy", ["quick", "strict", "exponential"])
@@ -325,7 +325,7 @@ def test_always_failing_head_exhausts_its_retry_schedule(policy: str, receiver: 
     sent = [event_id for event_id in receiver.ids(endpoint) if event_id != bad]
     mine = [row.event.public_id for row in rows[1:]]
     assert [event_id for event_id in sent if event_id in mine] == mine
-    check_books()
+    check_invariants()
 
 
 @EVERY_POLICY

@@ -30,7 +30,7 @@ from webhooks_app.worker import inline
 
 from .breakers import breaker_of, opened
 from .conftest import Clock
-from .driving import ALIAS, attempt, claim, next_look, run_path, send, waiting
+from .driving import ALIAS, attempt, claim, run_pipeline, seconds_until_poll, send, waiting
 from .factories import EndpointFactory, emit_for
 from .receiver import Receiver
 
@@ -66,12 +66,12 @@ def buffering_endpoint(**values: object) -> Endpoint:
 def test_events_wait_until_the_first_is_old_enough(receiver: Receiver, clock: Clock):
     endpoint = buffering_endpoint()
     waiting(endpoint, 3)
-    run_path()
+    run_pipeline()
     assert memory.records_in("heap") == []
-    assert next_look(endpoint, claim(endpoint)) == buffering.BUFFER_POLL_SECONDS
+    assert seconds_until_poll(endpoint, claim(endpoint)) == buffering.BUFFER_POLL_SECONDS
     clock.advance(seconds=SECONDS - 5)
     waiting(endpoint)
-    run_path()
+    run_pipeline()
     assert memory.records_in("heap") == []
     clock.advance(seconds=6)
     assert [len(group) for group in claim(endpoint).groups] == [4]
@@ -81,7 +81,7 @@ def test_events_wait_until_the_first_is_old_enough(receiver: Receiver, clock: Cl
 def test_full_batch_is_sent_immediately_in_order(receiver: Receiver, ordering: str):
     endpoint = buffering_endpoint(ordering=ordering)
     rows = waiting(endpoint, 2 * MAXIMUM + 2)
-    run_path()
+    run_pipeline()
     ids = [record.id for record in memory.records_in("heap")]
     assert ids == [row.event.public_id for row in rows[: 2 * MAXIMUM]]
     assert Delivery.objects.filter(state="pending").count() == 2
@@ -98,14 +98,14 @@ def test_a_batch_is_one_request_in_flight(receiver: Receiver):
 def test_url_option_disables_buffering(receiver: Receiver):
     endpoint = EndpointFactory(url="heap://localhost/heap?every=0", kind="heap")
     waiting(endpoint, 2)
-    run_path()
+    run_pipeline()
     assert len(memory.records_in("heap")) == 2
 
 
 def test_events_are_not_buffered_past_their_deadline(receiver: Receiver, clock: Clock):
     endpoint = buffering_endpoint()
     waiting(endpoint, expires_at=timezone.now() + timedelta(seconds=30))
-    run_path()
+    run_pipeline()
     assert memory.records_in("heap") == []
     clock.advance(seconds=26)
     assert len(claim(endpoint).deliveries) == 1
@@ -177,10 +177,10 @@ def test_same_object_is_rewritten_after_lost_response(
     attempt(endpoint)
     waiting(endpoint, MAXIMUM)  # Enough to be sent immediately, unless they are ordered.
     clock.advance(seconds=3_600)
-    run_path()
+    run_pipeline()
     assert written[:2] == [ids, ids], "whatever else waits"
     clock.advance(seconds=24 * 3_600)
-    run_path()
+    run_pipeline()
     behind = [3, MAXIMUM] if ordering == "fifo" else [MAXIMUM, 3]
     assert [len(each) for each in written[2:]] == behind
     assert ids in written[2:]
@@ -196,7 +196,7 @@ def test_after_a_crash_the_same_object_is_written(
     send(claim(endpoint))  # The result is never recorded.
     waiting(endpoint, 2)
     clock.advance(seconds=120)
-    run_path()
+    run_pipeline()
     assert [len(each) for each in written] == [3, 3, 2]
     assert written[0] == written[1]
 
@@ -246,11 +246,11 @@ def test_replayed_event_is_detached_from_its_old_object(clock: Clock, monkeypatc
     endpoint = buffering_endpoint(ordering="fifo")
     written = written_to(monkeypatch, True, False)
     waiting(endpoint, 2 * MAXIMUM)
-    run_path()
+    run_pipeline()
     replay(OPERATOR, endpoint, event_ids=written[0][:1])
-    run_path()
+    run_pipeline()
     clock.advance(seconds=3_600)
-    run_path()
+    run_pipeline()
     assert written[2:] == [written[1], written[0][:1]]
 
 
@@ -285,7 +285,7 @@ def test_each_event_is_in_one_object_in_order_despite_failures(
             record()
     for _ in responses:
         clock.advance(hours=13)
-        run_path()
+        run_pipeline()
     assert set(Delivery.objects.values_list("state", flat=True)) == {"delivered"}
     # Objects are ordered by their last write.
     stored = list(chain.from_iterable(reversed(dict.fromkeys(map(tuple, reversed(written))))))
@@ -306,7 +306,7 @@ def test_object_is_not_split_after_repeated_worker_crashes(
         clock.advance(seconds=300)
     assert [each.result.error for each in attempt(endpoint).attempts] == ["worker_lost"] * MAXIMUM
     clock.advance(seconds=300)
-    run_path()
+    run_pipeline()
     assert written == [written[0]] * 4
 
 
@@ -315,9 +315,9 @@ def test_nothing_overtakes_a_body_that_cannot_be_read(clock: Clock, monkeypatch:
     rows = waiting(endpoint, MAXIMUM)
     with monkeypatch.context() as patch:
         patch.setattr(in_flight, "read_payloads", lambda alias, keys: read(alias, keys - {rows[1].event_id}))
-        run_path()
+        run_pipeline()
     clock.advance(seconds=SECONDS)
-    run_path()
+    run_pipeline()
     assert [each.id for each in memory.records_in("heap")] == [row.event.public_id for row in rows]
 
 
@@ -342,5 +342,5 @@ def test_object_consumes_rate_tokens_by_size(configure: Callable[..., None]):
     configure(TENANT_RATE_LIMIT={"per_second": 0.1, "burst": 4})
     endpoint = buffering_endpoint()
     waiting(endpoint, 2 * MAXIMUM, data={"text": "x" * 60_000})
-    run_path()
+    run_pipeline()
     assert len(memory.records_in("heap")) == MAXIMUM

@@ -25,14 +25,14 @@ from webhooks_app.worker import sweep
 from .conftest import Clock
 from .driving import (
     ALIAS,
-    check_books,
+    check_invariants,
     claim,
     claim_of,
     committed,
     disabled_by,
     in_threads,
-    insist,
-    run_path,
+    record_with_retries,
+    run_pipeline,
     send,
 )
 from .factories import EndpointFactory, emit_for
@@ -101,7 +101,7 @@ class Workload:
         while self.busy():
             lease = claim(*random.sample(self.endpoints, 3))
             if lease.deliveries:
-                insist(send(lease))
+                record_with_retries(send(lease))
 
     def cancel(self) -> None:
         while self.busy():
@@ -144,7 +144,7 @@ def test_all_pipeline_steps_run_concurrently_without_deadlock_or_lost_update(
         in_threads(*functions, *[workload.deliver] * 4)
     clock.advance(minutes=1)
     for _ in range(25):
-        run_path()
+        run_pipeline()
         clock.advance(seconds=2)
     events = Event.objects.filter(public_id__startswith="evt_0")
     assert events.count() == ROUNDS * EVENTS
@@ -155,7 +155,7 @@ def test_all_pipeline_steps_run_concurrently_without_deadlock_or_lost_update(
     ends = Counter(Delivery.objects.values_list("state", flat=True))
     assert set(ends) <= {"delivered", "cancelled"}
     assert not Delivery.objects.filter(endpoint__in=endpoints[2:]).exclude(state="delivered").exists()
-    check_books()
+    check_invariants()
     check_requests(receiver)
     assert mixed.overlaps == 0
     assert not Event.objects.filter(public_id__startswith="evt_old").exists()
@@ -179,7 +179,7 @@ def test_many_workers_at_the_threshold_disable_once(receiver: Receiver):
     emit_for(endpoint, 80)
     run_fan_out()
     records = [send(claim_ten(endpoint)) for _ in range(8)]
-    results = in_threads(*[partial(insist, record) for record in records])
+    results = in_threads(*[partial(record_with_retries, record) for record in records])
     assert sum(len(disabled_by(each)) for each in results) == 1
     state = EndpointState.objects.get()
     assert (state.enabled, state.disabled_reason, state.generation) == (False, "failing", 2)

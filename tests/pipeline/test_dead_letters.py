@@ -11,7 +11,7 @@ from webhooks_app.actions.endpoints.update import update_endpoint
 from webhooks_app.exceptions import InvalidRequest
 from webhooks_app.models import Delivery, Endpoint
 
-from .driving import attempt, committed, run_path, waiting
+from .driving import attempt, committed, run_pipeline, waiting
 from .factories import EndpointFactory, emit_for
 from .receiver import Receiver, headers_of, reply
 
@@ -31,7 +31,7 @@ def test_permanently_failed_event_goes_to_dead_letter_endpoint(receiver: Receive
     endpoint, letters = pair()
     receiver.always(endpoint, FINAL)
     waiting(endpoint, 3)
-    run_path()
+    run_pipeline()
     failed, sent = receiver.to(endpoint), receiver.to(letters)
     assert len(failed) == len(sent) == 3
     assert {request.body for request in sent} == {request.body for request in failed}
@@ -55,7 +55,7 @@ def test_cloudevents_attributes_mark_dead_letter(receiver: Receiver):
     endpoint, letters = pair(formats=formats)
     receiver.always(endpoint, FINAL)
     waiting(endpoint)
-    run_path()
+    run_pipeline()
     (request,) = receiver.to(letters)
     event = json.loads(request.body)
     assert event["webhookid"] == endpoint.public_id
@@ -69,7 +69,7 @@ def test_dead_letter_is_not_forwarded_again(receiver: Receiver):
     for each in (endpoint, letters):
         receiver.always(each, FINAL)
     waiting(endpoint)
-    run_path()
+    run_pipeline()
     assert len(receiver.requests) == 2
     assert set(Delivery.objects.values_list("state", flat=True)) == {"failed_permanent"}
 
@@ -79,7 +79,7 @@ def test_subscribed_dead_letter_endpoint_gets_event_once(receiver: Receiver):
     Endpoint.objects.filter(pk=letters.pk).update(events=["*"])
     receiver.always(endpoint, FINAL)
     emit_for(endpoint.tenant_id)
-    run_path()
+    run_pipeline()
     assert len(receiver.to(letters)) == 1
 
 
@@ -87,7 +87,7 @@ def test_pending_deliveries_of_disabled_endpoint_are_forwarded(receiver: Receive
     endpoint, letters = pair()
     waiting(endpoint, 5)
     update_endpoint(tenant(endpoint.tenant_id), endpoint, {"enabled": False})
-    run_path()
+    run_pipeline()
     assert len(receiver.to(letters)) == 5
 
 
@@ -115,10 +115,10 @@ def test_shared_target_gets_one_letter_per_failed_endpoint(receiver: Receiver, s
     event_id = waiting(first)[0].event.public_id
     if separately:
         attempt(first)
-    run_path()
+    run_pipeline()
     for endpoint in endpoints:  # A second failure at the same endpoint adds no letter.
         replay(OPERATOR, endpoint, event_ids=[event_id])
-    run_path()
+    run_pipeline()
     assert len(receiver.to(first)) == 2
     requests = receiver.to(letters)
     assert sorted(headers_of(each)["x-webhookid"] for each in requests) == sorted(

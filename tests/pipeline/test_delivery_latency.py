@@ -13,7 +13,7 @@ from webhooks_app.core.service_level import parse_event_classes
 from webhooks_app.models import Statistic
 
 from .conftest import Clock
-from .driving import committed, run_path, waiting
+from .driving import committed, run_pipeline, waiting
 from .factories import EndpointFactory, emit_for
 from .receiver import Receiver, reply
 
@@ -33,7 +33,7 @@ def test_latency_includes_queueing_and_retries_and_survives_pruning(receiver: Re
     emit_for("acme")
     for minutes in (3, 20):
         clock.advance(minutes=minutes)
-        run_path()
+        run_pipeline()
     for _ in range(3):
         samples = scrape()
         assert get_counts() == [1, 1]
@@ -50,9 +50,9 @@ def test_replays_and_resends_are_not_counted_again(values: dict[str, str], recei
     endpoint = EndpointFactory(**values)
     clock.advance(seconds=1)
     [delivery] = waiting(endpoint)
-    run_path()
+    run_pipeline()
     replay(OPERATOR, endpoint, event_ids=[delivery.event.public_id])
-    run_path()
+    run_pipeline()
     resend(OPERATOR, delivery)
     assert len(receiver.requests) == 3
     assert get_counts() == [1, 0]
@@ -64,10 +64,10 @@ def test_failure_and_recovery_are_counted_by_class(receiver: Receiver, configure
     endpoint = EndpointFactory()
     receiver.script(endpoint, reply(500, webhook_delivery="abort-message"))
     [event] = emit_for(endpoint)
-    run_path()
+    run_pipeline()
     assert scrape()["webhook_dead_by_class_total{orders}"] == 1
     replay(OPERATOR, endpoint, event_ids=[event.id])
-    run_path()
+    run_pipeline()
     assert [get_counts(name) for name in ("orders", "mail", "other")] == [[0, 1], [0, 0], [0, 0]]
 
 

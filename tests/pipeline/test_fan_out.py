@@ -16,7 +16,7 @@ from webhooks_app.pipeline.fan_out.entries import has_pending_entries
 from webhooks_app.worker import inline
 
 from .conftest import Wakes
-from .driving import ALIAS, committed, in_threads, keys_of, ringing
+from .driving import ALIAS, committed, due_endpoint_ids, in_threads, keys_of
 from .factories import EndpointFactory, PartnerFactory, TenantFactory, emit_for
 
 pytestmark = pytest.mark.django_db
@@ -49,7 +49,7 @@ def test_an_entry_becomes_an_event_and_a_delivery(wakes: Wakes):
     assert (delivery.priority, delivery.attempts, delivery.step, delivery.lapses) == (0, 0, 0, 0)
     assert (delivery.occurred_at, delivery.expires_at) == (event.occurred_at, expires_at)
     assert delivery.due_at == delivery.created_at
-    assert ringing() == [endpoint.pk]
+    assert due_endpoint_ids() == [endpoint.pk]
 
 
 def test_event_without_subscribers_is_marked_dispatched():

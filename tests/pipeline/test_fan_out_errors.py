@@ -21,7 +21,7 @@ from webhooks_app.worker import inline, sweep
 from webhooks_app.worker.polling import poll_database
 
 from .conftest import Clock
-from .driving import ALIAS, attempts_of, check_books, committed_in_both, next_look, run_path
+from .driving import ALIAS, attempts_of, check_invariants, committed_in_both, run_pipeline, seconds_until_poll
 from .factories import EndpointFactory, emit_for
 from .receiver import Receiver
 
@@ -224,11 +224,11 @@ def test_duplicate_id_does_not_restore_erased_payload(using: str, receiver: Rece
     """A caller that retries after an erasure does not intend to create a new event."""
     endpoint = EndpointFactory()
     emit_for(endpoint, event_id="mine", using=using)
-    run_path()
+    run_pipeline()
     Event.objects.update(body=None, outbox_alias=None, outbox_id=None)
     OutboxEntry.objects.using(using).all().delete()
     emit_for(endpoint, event_id="mine", using=using)
-    run_path()
+    run_pipeline()
     assert not OutboxEntry.objects.using(using).exists()
     assert receiver.ids() == ["mine"]
 
@@ -238,14 +238,14 @@ def test_duplicate_id_does_not_restore_erased_payload(using: str, receiver: Rece
 def test_entries_of_both_databases_are_delivered(receiver: Receiver):
     endpoint = EndpointFactory()
     refs = [*emit_for(endpoint, 2), *emit_for(endpoint, 2, using="second")]
-    run_path()
+    run_pipeline()
     assert sorted(receiver.ids()) == sorted(ref.id for ref in refs)
     assert set(Event.objects.values_list("outbox_alias", flat=True)) == {"default", "second"}
     assert not has_pending_entries("default")
     assert not has_pending_entries("second")
     bodies = {bytes(entry.body) for entry in OutboxEntry.objects.using("second")}
     assert bodies <= {request.body for request in receiver.requests}
-    check_books()
+    check_invariants()
 
 
 @in_both
@@ -257,7 +257,7 @@ def test_duplicate_id_from_another_database_is_quarantined(
     emit_for(endpoint, event_id="mine")
     emit_for(endpoint, event_id="mine", using="second")
     emit_for(endpoint, event_id="next", using="second")
-    run_path()
+    run_pipeline()
     assert sorted(receiver.ids()) == ["mine", "next"]
     assert OutboxEntry.objects.using("second").get(event_id="mine").set_aside_at is not None
     assert OutboxEntry.objects.get(event_id="mine").set_aside_at is None
@@ -305,7 +305,7 @@ def test_crash_between_the_two_commits_creates_no_duplicates(
     Delivery.objects.update(state="delivered", due_at=None, finished_at=timezone.now())
     # Created after the events, so it gets them only through a replay.
     EndpointFactory(tenant_id=endpoint.tenant_id)
-    run_path()
+    run_pipeline()
     assert not has_pending_entries("second")
     assert (Event.objects.count(), Delivery.objects.count()) == (len(refs), 3)
     assert not receiver.requests
@@ -375,12 +375,12 @@ def test_temporarily_unreadable_body_does_not_block_others(
         for _ in range(4):
             inline.deliver([endpoint.pk])
         assert receiver.ids() == [here.id]
-        assert next_look(endpoint) == pytest.approx(10, abs=1)
+        assert seconds_until_poll(endpoint) == pytest.approx(10, abs=1)
     assert set(Delivery.objects.filter(state="pending").values_list("attempts", "lapses")) == {(0, 0)}
     clock.advance(minutes=1)
-    run_path()
+    run_pipeline()
     assert sorted(receiver.ids()) == sorted([here.id, *(ref.id for ref in there)])
-    check_books()
+    check_invariants()
 
 
 @pytest.fixture
@@ -452,6 +452,6 @@ def test_a_fan_out_survives_a_lost_connection(alias: str, receiver: Receiver, lo
     lose(alias)
     with contextlib.suppress(OperationalError):
         inline.fan_out()
-    run_path()
+    run_pipeline()
     assert len(receiver.requests) == 3
     assert set(OutboxEntry.objects.using("second").values_list("failures", flat=True)) == {0}

@@ -18,7 +18,7 @@ from webhooks_app.worker import inline
 
 from .breakers import health_of
 from .conftest import Clock, Wakes
-from .driving import attempt, attempts_of, check_books, claim, disabled_by, run_path, send, waiting
+from .driving import attempt, attempts_of, check_invariants, claim, disabled_by, run_pipeline, send, waiting
 from .factories import EndpointFactory, PartnerFactory, TenantFactory
 from .receiver import OK, TIMEOUT, Receiver, reply
 
@@ -235,19 +235,19 @@ def test_410_disables_endpoint_and_ends_delivery(receiver: Receiver, clock: Cloc
     receiver.script(endpoint, reply(410))
     Delivery.objects.filter(pk=due.pk).update(due_at=timezone.now() + timedelta(minutes=1))
     Delivery.objects.filter(pk=later.pk).update(due_at=timezone.now() + timedelta(hours=1))
-    run_path()
+    run_pipeline()
     state = state_of(endpoint)
     assert (state.enabled, state.disabled_reason) == (False, "gone")
     gone.refresh_from_db()
     assert (gone.state, gone.last_error, gone.attempts) == ("failed_permanent", "status_410", 1)
     clock.advance(minutes=2)
-    run_path()
+    run_pipeline()
     due.refresh_from_db()
     later.refresh_from_db()
     assert (due.state, due.last_error) == ("dead_lettered", "endpoint_disabled")
     assert later.state == "pending"
     assert len(receiver.requests) == 1
-    check_books()
+    check_invariants()
 
 
 @pytest.mark.parametrize(("status", "state"), [(200, "delivered"), (500, "pending")])
@@ -321,7 +321,7 @@ def test_disabled_event_goes_only_to_platform_and_partner(receiver: Receiver):
     platform = EndpointFactory(tenant_id=None)
     disable_by_410(subject, receiver)
     assert recipient_ids(subject) == {of_partner.pk, platform.pk}
-    run_path()
+    run_pipeline()
     assert any("webhook.disabled" in request.body.decode() for request in receiver.to(platform))
 
 
@@ -337,7 +337,7 @@ def test_other_partner_endpoints_get_disabled_event(receiver: Receiver):
     subject, other = (EndpointFactory(tenant_id=None, partner_id=partner.pk) for _ in range(2))
     waiting(EndpointFactory(tenant_id=TenantFactory(partner=partner).pk))
     receiver.script(subject, reply(410))
-    run_path()
+    run_pipeline()
     inline.fan_out()
     assert recipient_ids(subject) == {other.pk}
 

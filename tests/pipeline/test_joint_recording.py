@@ -10,7 +10,7 @@ from webhooks_app.pipeline import in_flight
 from webhooks_app.pipeline.in_flight import InFlight, record_leases
 from webhooks_app.worker import loop, polling
 
-from .driving import ALIAS, attempts_of, check_books, committed, send_without_recording, waiting
+from .driving import ALIAS, attempts_of, check_invariants, committed, send_without_recording, waiting
 from .factories import EndpointFactory, emit_for
 from .receiver import reply
 
@@ -37,7 +37,7 @@ def test_each_lease_gets_its_own_attempts_and_releases_its_claim():
     states = EndpointState.objects.order_by("pk").values_list("delivered", "claims", "next_at")
     assert list(states) == [(5, {}, None), (1, {}, None)]
     assert all(each.is_fully_recorded for each in leases)
-    check_books()
+    check_invariants()
 
 
 def test_expired_lease_records_nothing_alongside_the_lease_that_replaced_it(clock):
@@ -63,7 +63,7 @@ def test_database_error_keeps_the_results_of_every_lease(monkeypatch):
         with pytest.raises(OperationalError):
             record_leases(ALIAS, leases)
     assert [len(each.attempts) for each in record_leases(ALIAS, leases)] == [1, 1]
-    check_books()
+    check_invariants()
 
 
 @pytest.mark.parametrize(
@@ -105,4 +105,4 @@ def test_worker_keeps_sending_and_then_records_the_delayed_leases(
     else:
         assert worker().drain(30)
     assert Delivery.objects.filter(state="delivered").count() == 3
-    check_books()
+    check_invariants()

@@ -18,12 +18,12 @@ from .conftest import Clock
 from .driving import (
     attempt,
     attempts_of,
-    check_books,
+    check_invariants,
     claim,
     claimed,
-    next_look,
-    ringing,
-    run_path,
+    due_endpoint_ids,
+    run_pipeline,
+    seconds_until_poll,
     send,
     waiting,
 )
@@ -69,9 +69,9 @@ def test_deliveries_of_held_endpoint_are_unchanged(close: Callable[[Endpoint], N
     assert (lease.deliveries, lease.failed, lease.has_more) == ((), (), False)
     assert list(Delivery.objects.order_by("pk").values()) == before
     open_again()
-    run_path()
+    run_pipeline()
     assert len(receiver.requests) == 3
-    check_books()
+    check_invariants()
 
 
 def test_a_suspended_partner_holds_its_own_endpoints():
@@ -131,11 +131,11 @@ def test_disabling_or_deleting_endpoint_ends_due_deliveries(name: str, receiver:
     later.refresh_from_db()
     assert later.state == "pending"
     clock.advance(hours=2)
-    run_path()
+    run_pipeline()
     later.refresh_from_db()
     assert later.state == "dead_lettered"
     assert not receiver.requests
-    check_books()
+    check_invariants()
 
 
 def test_deliveries_not_yet_due_survive_disable_and_enable(receiver: Receiver, clock: Clock):
@@ -143,10 +143,10 @@ def test_deliveries_not_yet_due_survive_disable_and_enable(receiver: Receiver, c
     waiting(endpoint)
     Delivery.objects.update(due_at=timezone.now() + timedelta(hours=1))
     set_state(endpoint, enabled=False)
-    run_path()
+    run_pipeline()
     set_state(endpoint, enabled=True)
     clock.advance(hours=2)
-    run_path()
+    run_pipeline()
     assert len(receiver.requests) == 1
 
 
@@ -191,7 +191,7 @@ def test_active_leases_count_toward_concurrency_limit_until_expiry(clock: Clock)
     endpoint = EndpointFactory(state__window=5)
     waiting(endpoint, 12)
     assert [len(claim(endpoint).deliveries) for _ in range(3)] == [5, 0, 0]
-    assert next_look(endpoint) == pytest.approx(30, abs=2), "its worker may die"
+    assert seconds_until_poll(endpoint) == pytest.approx(30, abs=2), "its worker may die"
     clock.advance(seconds=31)
     assert len(claim(endpoint).deliveries) == 5
 
@@ -221,11 +221,11 @@ def test_expired_events_end_without_a_request(receiver: Receiver, clock: Clock):
     waiting(endpoint, 2, expires_at=timezone.now() + timedelta(minutes=1))
     waiting(endpoint, 1)
     clock.advance(minutes=2)
-    run_path()
+    run_pipeline()
     assert len(receiver.requests) == 1
     rows = Delivery.objects.filter(state="expired").values_list("last_error", "attempts")
     assert list(rows) == [("event_unavailable", 0)] * 2
-    check_books()
+    check_invariants()
 
 
 @pytest.mark.parametrize(("days", "own"), [(30, None), (3, 3), (3, "host")])
@@ -241,7 +241,7 @@ def test_events_older_than_the_retention_end(
     assert not claim(endpoint).failed
     set_state(endpoint, paused_at=None)
     clock.advance(minutes=2)
-    run_path()
+    run_pipeline()
     assert Delivery.objects.get().state == "expired"
     assert not receiver.requests
 
@@ -261,18 +261,18 @@ def test_delivery_with_missing_body_ends_without_retry(receiver: Receiver):
     endpoint = EndpointFactory()
     gone, kept = waiting(endpoint, 2)
     OutboxEntry.objects.filter(event_id=gone.event.public_id).delete()
-    run_path()
+    run_pipeline()
     gone.refresh_from_db()
     assert (gone.state, gone.last_error, gone.attempts) == ("dead_lettered", "event_unavailable", 1)
     assert receiver.ids() == [kept.event.public_id]
-    check_books()
+    check_invariants()
 
 
 def test_delivery_with_missing_event_ends_without_retry(receiver: Receiver):
     endpoint = EndpointFactory()
     (delivery,) = waiting(endpoint)
     delivery.event.delete()
-    run_path()
+    run_pipeline()
     assert Delivery.objects.values_list("state", "last_error").get() == ("dead_lettered", "event_unavailable")
     assert not receiver.requests
 
@@ -314,8 +314,8 @@ def test_freed_slot_marks_waiting_endpoint_due(receiver: Receiver):
 
     lease = claim(endpoint)
     assert not claim(endpoint).deliveries
-    assert ringing() == []
+    assert due_endpoint_ids() == []
     send(lease)()
-    assert ringing() == [endpoint.pk]
+    assert due_endpoint_ids() == [endpoint.pk]
     attempt(endpoint)
-    assert next_look(endpoint) is None
+    assert seconds_until_poll(endpoint) is None

@@ -9,7 +9,7 @@ from webhooks_app.pipeline.lease.claim import claim_deliveries
 from webhooks_app.pipeline.work import Lease
 
 from .breakers import opened
-from .driving import ALIAS, claim, keys_of, next_look, waiting
+from .driving import ALIAS, claim, keys_of, seconds_until_poll, waiting
 from .factories import EndpointFactory
 
 pytestmark = pytest.mark.django_db
@@ -25,8 +25,10 @@ def due(*, live: int = 0, bulk: int = 0, **values: object) -> Endpoint:
     return endpoint
 
 
-def take(*endpoints: Endpoint, bulk: int, senders: int = 100, cautious: int = 100) -> Lease:
-    return claim_deliveries(ALIAS, Capacity(senders, cautious, bulk=bulk), db_now(ALIAS), keys_of(endpoints))
+def take(*endpoints: Endpoint, bulk: int, senders: int = 100, slow_slots: int = 100) -> Lease:
+    return claim_deliveries(
+        ALIAS, Capacity(senders, slow_slots, bulk=bulk), db_now(ALIAS), keys_of(endpoints)
+    )
 
 
 def taken(lease: Lease, priority: int) -> int:
@@ -37,7 +39,7 @@ def test_excess_bulk_work_is_throttled_and_live_work_keeps_its_slots():
     endpoint = due(live=60, bulk=60)
     lease = take(endpoint, bulk=0)
     assert (taken(lease, LIVE), taken(lease, BULK)) == (50, 0)
-    assert next_look(endpoint, lease) == pytest.approx(0.05)
+    assert seconds_until_poll(endpoint, lease) == pytest.approx(0.05)
 
 
 def test_bulk_allowance_is_shared_by_all_endpoints():
@@ -52,23 +54,23 @@ def test_endpoint_without_remaining_bulk_work_is_not_throttled():
     endpoint = due(live=1, bulk=5)
     lease = take(endpoint, bulk=5)
     assert (taken(lease, LIVE), taken(lease, BULK)) == (1, 5)
-    assert next_look(endpoint) == pytest.approx(30, abs=2), "when the claim lapses"
+    assert seconds_until_poll(endpoint) == pytest.approx(30, abs=2), "when the claim lapses"
 
 
 def test_poll_is_delayed_when_no_request_slot_is_free():
     """A throttled endpoint is polled as soon as bulk work is allowed, which would cause a busy loop here."""
     endpoint = due(bulk=20)
     EndpointState.objects.update(window=5)
-    lease = take(endpoint, bulk=2, cautious=0)
+    lease = take(endpoint, bulk=2, slow_slots=0)
     assert (lease.deliveries, lease.has_more) == ((), False)
-    assert next_look(endpoint, lease) == pytest.approx(0.05)
+    assert seconds_until_poll(endpoint, lease) == pytest.approx(0.05)
 
 
 def test_poll_is_delayed_when_no_rate_token_is_available():
     endpoint = due(bulk=20, rate_limit={"per_second": 0.1, "burst": 2})
     lease = take(endpoint, bulk=10)
     assert (taken(lease, BULK), lease.has_more) == (2, False)
-    assert next_look(endpoint) == pytest.approx(10, abs=1)
+    assert seconds_until_poll(endpoint) == pytest.approx(10, abs=1)
 
 
 def test_probe_ignores_bulk_allowance():

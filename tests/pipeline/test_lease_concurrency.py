@@ -18,7 +18,7 @@ from webhooks_app.pipeline.admission import Capacity
 from webhooks_app.pipeline.in_flight import ResultsNotRecordedError
 from webhooks_app.pipeline.lease.claim import claim_deliveries as leasing
 
-from .driving import ALIAS, claim, committed, in_threads, insist, run_path, send, waiting
+from .driving import ALIAS, claim, committed, in_threads, record_with_retries, run_pipeline, send, waiting
 from .factories import EndpointFactory
 from .receiver import Receiver, reply
 
@@ -53,7 +53,7 @@ def drain_backlog(endpoints: list[Endpoint], seconds: float = TIMEOUT_SECONDS) -
             lease = claim(*endpoints)
             sent += len(lease.deliveries)
             if lease.deliveries:
-                insist(send(lease))
+                record_with_retries(send(lease))
         return sent
 
     return run
@@ -191,6 +191,6 @@ def test_locked_row_defers_only_its_own_results(receiver: Receiver):
     states = dict(Delivery.objects.values_list("endpoint_id", "state"))
     assert states == {busy.pk: "pending", free.pk: "delivered"}
     record()
-    run_path()
+    run_pipeline()
     assert set(Delivery.objects.values_list("state", "attempts")) == {("delivered", 1)}
     assert len(receiver.requests) == 2

@@ -9,7 +9,7 @@ from webhooks_app.pipeline import send as sending
 from webhooks_app.worker import inline
 
 from .conftest import Clock
-from .driving import attempt, attempts_of, check_books, claim, run_path, send, waiting
+from .driving import attempt, attempts_of, check_invariants, claim, run_pipeline, send, waiting
 from .factories import EndpointFactory
 from .receiver import OK, Receiver, reply
 
@@ -30,7 +30,7 @@ def test_expired_lease_is_claimed_again(receiver: Receiver, clock: Clock):
     inline.deliver([endpoint.pk])
     assert len(receiver.requests) == 3
     assert set(Delivery.objects.values_list("attempts", "lapses", "state")) == {(1, 0, "delivered")}
-    check_books()
+    check_invariants()
 
 
 def test_expired_leases_are_counted_and_suspect_delivery_is_isolated(receiver: Receiver, clock: Clock):
@@ -69,10 +69,10 @@ def test_third_expired_lease_counts_as_failed_attempt(receiver: Receiver, clock:
     assert (row.status, row.error, row.number, row.http_status) == ("failed", "worker_lost", 1, None)
     assert not receiver.requests
     clock.advance(seconds=40)
-    run_path()
+    run_pipeline()
     delivery.refresh_from_db()
     assert (delivery.state, delivery.attempts) == ("delivered", 2)
-    check_books()
+    check_invariants()
 
 
 def test_worker_crash_does_not_affect_endpoint_health(receiver: Receiver, clock: Clock):
@@ -96,7 +96,7 @@ def test_delivery_that_crashes_every_worker_exhausts_its_retries(clock: Clock, r
         clock.advance(seconds=2)
     delivery.refresh_from_db()
     assert (delivery.state, delivery.last_error, delivery.attempts) == ("exhausted", "worker_lost", 3)
-    check_books()
+    check_invariants()
 
 
 def test_recorded_attempt_resets_expired_lease_count(receiver: Receiver, clock: Clock):
@@ -155,7 +155,7 @@ def test_late_worker_records_result_if_lease_was_not_reclaimed(receiver: Receive
     late = send(claim(endpoint))
     clock.advance(hours=1)
     assert len(late().attempts) == 1
-    check_books()
+    check_invariants()
 
 
 def test_recording_is_idempotent(receiver: Receiver):

@@ -12,7 +12,7 @@ from webhooks_app.pipeline.lease.claim import claim_deliveries
 from webhooks_app.worker import inline
 
 from .conftest import Clock
-from .driving import ALIAS, claim, claimed, keys_of, next_look, send, waiting
+from .driving import ALIAS, claim, claimed, keys_of, seconds_until_poll, send, waiting
 from .factories import EndpointFactory, PartnerFactory, TenantFactory, emit_for
 from .receiver import Receiver, reply
 
@@ -172,7 +172,7 @@ def test_slow_and_new_endpoints_use_at_most_half_of_slots():
     slow, quick = EndpointFactory(state__window=4), open_endpoint()
     for endpoint in (slow, quick):
         waiting(endpoint, 20)
-    lease = claim(slow, quick, senders=12, cautious=2)
+    lease = claim(slow, quick, senders=12, slow_slots=2)
     assert claimed(lease) == {slow.pk: 2, quick.pk: 8}
 
 
@@ -238,12 +238,12 @@ def test_a_partner_and_its_tenants_are_one_owner():
 @pytest.mark.parametrize(("latency_ms", "cautious"), [(None, True), (5, False), (1_001, True)])
 @pytest.mark.parametrize("cap", [1, 4])
 def test_low_max_in_flight_does_not_exempt_new_endpoint_from_slot_limit(
-    cap: int, latency_ms: int | None, cautious: bool
+    cap: int, latency_ms: int | None, slow_slots: bool
 ):
     """Otherwise, hundreds of hanging FIFO endpoints could occupy all request slots."""
     endpoint = EndpointFactory(max_in_flight=cap, state__latency_ms=latency_ms)
     waiting(endpoint, 6)
-    assert bool(claim(endpoint, senders=10, cautious=0).deliveries) is not cautious
+    assert bool(claim(endpoint, senders=10, slow_slots=0).deliveries) is not slow_slots
 
 
 def test_poll_is_rescheduled_when_no_slot_is_free():
@@ -251,7 +251,7 @@ def test_poll_is_rescheduled_when_no_slot_is_free():
     waiting(endpoint)
     lease = claim(endpoint, senders=0)
     assert (lease.deliveries, lease.has_more) == ((), False)
-    assert next_look(endpoint, lease) == pytest.approx(0.1)
+    assert seconds_until_poll(endpoint, lease) == pytest.approx(0.1)
 
 
 def test_poll_of_slow_endpoint_is_delayed_when_its_slots_are_full():
@@ -259,10 +259,10 @@ def test_poll_of_slow_endpoint_is_delayed_when_its_slots_are_full():
     slow, quick = EndpointFactory(state__window=4), open_endpoint()
     for endpoint in (slow, quick):
         waiting(endpoint, 3)
-    lease = claim(slow, quick, senders=10, cautious=0)
+    lease = claim(slow, quick, senders=10, slow_slots=0)
     assert claimed(lease) == {quick.pk: 3}
     assert not lease.has_more
-    assert next_look(slow, lease) == pytest.approx(0.1)
+    assert seconds_until_poll(slow, lease) == pytest.approx(0.1)
     assert claimed(claim(slow)) == {slow.pk: 3}
 
 

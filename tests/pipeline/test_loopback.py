@@ -19,7 +19,7 @@ from webhooks_app.net import guard
 from webhooks_app.worker.loop import Worker
 
 from .conftest import Clock
-from .driving import attempts_of, check_books, committed, run_path, waiting
+from .driving import attempts_of, check_invariants, committed, run_pipeline, waiting
 from .factories import SECRET, EndpointFactory, emit_for
 
 HOST = "hooks.customer.com"
@@ -67,7 +67,7 @@ def test_a_delivery_over_a_socket(serve: Callable[..., Server]):
     server = serve(answers(reply(body=b"thanks")))
     endpoint = endpoint_at(server)
     emit_for(endpoint, data={"text": "😊 \u2028 \x1b"})
-    run_path()
+    run_pipeline()
     ((head, body),) = server.requests
     first, *rows = head.decode("latin-1").split("\r\n")
     headers = {name.lower(): value.strip() for name, _, value in (row.partition(":") for row in rows)}
@@ -80,7 +80,7 @@ def test_a_delivery_over_a_socket(serve: Callable[..., Server]):
     assert (row.status, row.http_status, row.target_ip) == ("succeeded", 200, "127.0.0.1")
     assert bytes(row.reply_body) == b"thanks"
     assert row.url == f"http://{HOST}:{server.port}/hook"
-    check_books()
+    check_invariants()
 
 
 @pytest.mark.once
@@ -103,16 +103,16 @@ def test_one_request_on_the_wire_per_attempt(
     server = serve(behaviour)
     endpoint = endpoint_at(server, policy_overrides={"total_timeout": 0.3, "connect_timeout": 0.3})
     (delivery,) = waiting(endpoint)
-    run_path()
+    run_pipeline()
     row = only_attempt()
     assert (row.error, row.http_status) == (error, status)
     assert len(server.requests) == 1
     clock.advance(minutes=3)
-    run_path()
+    run_pipeline()
     assert len(server.requests) == 2
     delivery.refresh_from_db()
     assert (delivery.state, delivery.attempts, delivery.last_error) == ("pending", 2, error)
-    check_books()
+    check_invariants()
 
 
 @pytest.mark.django_db
@@ -120,7 +120,7 @@ def test_a_closed_port_is_a_failed_attempt(serve: Callable[..., Server]):
     server = serve(answers(reply()))
     server.close()
     waiting(endpoint_at(server))
-    run_path()
+    run_pipeline()
     assert only_attempt().error == "connect"
 
 
@@ -132,7 +132,7 @@ def test_blocked_address_is_never_connected_to(
     configure(STATIC_HOSTS={HOST: ["10.1.2.3"]}, ALLOW_NETWORKS=[])
     https.reset()
     waiting(endpoint_at(server))
-    run_path()
+    run_pipeline()
     row = only_attempt()
     assert (row.error, row.target_ip) == ("ssrf_blocked", None)
     assert not server.connections
@@ -159,10 +159,10 @@ def test_dns_failure_is_retried(
     monkeypatch.setattr(guard, "look_up", look_up)
     (delivery,) = waiting(endpoint_at(server))
     for _ in range(2):
-        run_path()
+        run_pipeline()
         clock.advance(minutes=10)
     known.append(1)
-    run_path()
+    run_pipeline()
     assert [row.error for row in attempts_of(delivery)] == ["dns", "dns", ""]
 
 
@@ -182,11 +182,11 @@ def test_connection_is_reused_and_stale_connection_uses_no_attempt(serve: Callab
     endpoint = endpoint_at(server)
     for _ in range(2):
         waiting(endpoint)
-        run_path()
+        run_pipeline()
     assert server.connections == 1
     assert closed.wait(TIMEOUT_SECONDS)
     waiting(endpoint)
-    run_path()
+    run_pipeline()
     assert server.connections == 2
     assert set(Delivery.objects.values_list("attempts", "state")) == {(1, "delivered")}
 
@@ -204,7 +204,7 @@ def test_worker_delivers_while_another_receiver_hangs(
     until(lambda: len(healthy.requests) == 30)
     until(lambda: Delivery.objects.filter(endpoint=quick, state="delivered").count() == 30)
     until(lambda: Delivery.objects.filter(endpoint=slow, last_error="timeout").count() == 4)
-    check_books()
+    check_invariants()
 
 
 @committed

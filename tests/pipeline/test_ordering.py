@@ -26,17 +26,17 @@ from .driving import (
     ALIAS,
     attempt,
     attempts_of,
-    check_books,
+    check_invariants,
     claim,
-    next_look,
-    ringing,
-    run_path,
+    due_endpoint_ids,
+    run_pipeline,
+    seconds_until_poll,
     send,
-    send_unit,
+    send_group,
     waiting,
 )
 from .factories import emit_for
-from .ordered import check_lanes, crowd, ids_of, ordered, units_of
+from .ordered import check_lanes, crowd, ids_of, ordered, send_groups_of
 from .receiver import OK, TIMEOUT, Receiver, reply
 
 pytestmark = pytest.mark.django_db
@@ -76,12 +76,12 @@ def test_only_one_send_group_is_in_flight(receiver: Receiver):
     keys = [row.pk for row in rows]
     for start in (0, MAX_GROUP_SIZE, 2 * MAX_GROUP_SIZE):
         lease = claim(endpoint)
-        assert units_of(lease) == [keys[start : start + MAX_GROUP_SIZE]]
+        assert send_groups_of(lease) == [keys[start : start + MAX_GROUP_SIZE]]
         assert not claim(endpoint).deliveries
         check_lanes()
         send(lease)()
     assert receiver.ids() == ids_of(rows)
-    check_books()
+    check_invariants()
 
 
 def test_lowest_position_is_sent_first_regardless_of_due_time():
@@ -90,7 +90,7 @@ def test_lowest_position_is_sent_first_regardless_of_due_time():
     now = timezone.now()
     for hours, row in enumerate(rows):
         Delivery.objects.filter(pk=row.pk).update(due_at=now - timedelta(hours=hours))
-    assert units_of(claim(endpoint)) == [[row.pk for row in rows]]
+    assert send_groups_of(claim(endpoint)) == [[row.pk for row in rows]]
 
 
 def test_failing_head_blocks_later_deliveries_without_using_their_attempts(receiver: Receiver, clock: Clock):
@@ -108,11 +108,11 @@ def test_failing_head_blocks_later_deliveries_without_using_their_attempts(recei
     lease = claim(endpoint)
     assert not lease.deliveries
     clock.advance(seconds=34)
-    run_path()
+    run_pipeline()
     assert receiver.ids() == ids_of([*rows[:3], *rows[2:]])
     numbers = [[each.number for each in attempts_of(row)] for row in rows]
     assert numbers == [[1], [1], [1, 2], [1], [1], [1]]
-    check_books()
+    check_invariants()
 
 
 @pytest.mark.parametrize("response", [TIMEOUT, reply(302), reply(404), reply(503, retry_after="60")])
@@ -151,9 +151,9 @@ def test_failed_send_group_waits_for_retry_of_head(receiver: Receiver):
     waiting(endpoint, 5)
     receiver.script(endpoint, reply(500))
     attempt(endpoint)
-    assert ringing() == [endpoint.pk]
+    assert due_endpoint_ids() == [endpoint.pk]
     inline.deliver()
-    assert next_look(endpoint) == pytest.approx(30, abs=4)
+    assert seconds_until_poll(endpoint) == pytest.approx(30, abs=4)
 
 
 @pytest.mark.parametrize("positions", [[0], [1], [3], [0, 1, 3], [0, 1, 2, 3]])
@@ -169,12 +169,12 @@ def test_expired_deliveries_end_without_stopping_send_group(
     lease = claim(endpoint)
     assert [each.delivery_id for each in lease.failed] == keys
     left = [row for row in rows if row not in expired]
-    assert units_of(lease) == ([[row.pk for row in left]] if left else [])
+    assert send_groups_of(lease) == ([[row.pk for row in left]] if left else [])
     check_lanes()
     send(lease)()
     assert receiver.ids() == ids_of(left)
     assert facts(expired, "state", "attempts") == [("expired", 0)] * len(expired)
-    check_books()
+    check_invariants()
 
 
 def test_a_backlog_that_waited_too_long_ends_and_the_rest_is_sent(receiver: Receiver, clock: Clock):
@@ -196,17 +196,17 @@ def test_send_group_of_killed_worker_is_reclaimed_in_order(receiver: Receiver, c
     endpoint = ordered("fifo")
     rows = waiting(endpoint, 5)
     keys = [row.pk for row in rows]
-    assert units_of(claim(endpoint)) == [keys]
+    assert send_groups_of(claim(endpoint)) == [keys]
     clock.advance(seconds=29)
     assert not claim(endpoint).deliveries
     clock.advance(seconds=2)
     lease = claim(endpoint)
-    assert units_of(lease) == [keys]
+    assert send_groups_of(lease) == [keys]
     assert {each.lapses for each in lease.deliveries} == {1}
     send(lease)()
     assert receiver.ids() == ids_of(rows)
     assert set(facts(rows, "attempts", "lapses", "state")) == {(1, 0, "delivered")}
-    check_books()
+    check_invariants()
 
 
 def test_worker_that_lost_its_lease_records_nothing(receiver: Receiver, clock: Clock):
@@ -218,7 +218,7 @@ def test_worker_that_lost_its_lease_records_nothing(receiver: Receiver, clock: C
     assert not frozen().attempts
     assert facts(rows, "state", "lease_token") == [("pending", lease.token)] * 3
     send(lease)()
-    check_books()
+    check_invariants()
 
 
 def test_deliveries_are_isolated_after_two_worker_crashes(receiver: Receiver, clock: Clock):
@@ -231,10 +231,10 @@ def test_deliveries_are_isolated_after_two_worker_crashes(receiver: Receiver, cl
     fresh = waiting(endpoint, 3)
     for row in rows:
         lease = claim(endpoint)
-        assert units_of(lease) == [[row.pk]]
-        assert next_look(endpoint) == pytest.approx(30, abs=2), "when its claim lapses"
+        assert send_groups_of(lease) == [[row.pk]]
+        assert seconds_until_poll(endpoint) == pytest.approx(30, abs=2), "when its claim lapses"
         send(lease)()
-    assert units_of(claim(endpoint)) == [[row.pk for row in fresh]]
+    assert send_groups_of(claim(endpoint)) == [[row.pk for row in fresh]]
     assert receiver.ids() == ids_of(rows)
 
 
@@ -250,9 +250,9 @@ def test_third_worker_crash_counts_as_failure_and_blocks(receiver: Receiver, clo
     assert [each.error for each in attempts_of(rows[0])] == ["worker_lost"]
     assert not claim(endpoint).deliveries
     clock.advance(seconds=61)
-    run_path()
+    run_pipeline()
     assert receiver.ids() == ids_of(rows)
-    check_books()
+    check_invariants()
 
 
 def test_unreadable_body_briefly_delays_its_ordering_group(
@@ -267,7 +267,7 @@ def test_unreadable_body_briefly_delays_its_ordering_group(
     assert not claim(endpoint).deliveries
     check_lanes()
     clock.advance(seconds=11)
-    run_path()
+    run_pipeline()
     assert receiver.ids() == ids_of(rows)
 
 
@@ -298,14 +298,14 @@ def test_send_group_to_slow_receiver_stops_before_lease_expires(
     assert recorded.has_more
     inline.deliver([endpoint.pk])
     assert receiver.ids() == ids_of(rows)
-    check_books()
+    check_invariants()
 
 
 def test_send_group_needs_only_one_slot():
     """A send group counts once toward `max_in_flight`, because its requests are sequential."""
     endpoint = ordered("fifo", max_in_flight=1)
     rows = waiting(endpoint, 4)
-    assert units_of(claim(endpoint)) == [[row.pk for row in rows]]
+    assert send_groups_of(claim(endpoint)) == [[row.pk for row in rows]]
     assert not claim(endpoint).deliveries
 
 
@@ -315,9 +315,9 @@ def test_new_deliveries_are_sent_as_soon_as_active_send_group_ends(receiver: Rec
     lease = claim(endpoint)
     rows += waiting(endpoint, 2)
     assert not claim(endpoint).deliveries
-    assert ringing() == []
+    assert due_endpoint_ids() == []
     send(lease)()
-    assert ringing() == [endpoint.pk]
+    assert due_endpoint_ids() == [endpoint.pk]
     inline.deliver([endpoint.pk])
     assert receiver.ids() == ids_of(rows)
 
@@ -334,7 +334,7 @@ def test_partly_recorded_send_group_does_not_trigger_poll(receiver: Receiver, un
 
     receiver.script(endpoint, OK, OK, hang)
     sending = prepare_sending(ALIAS, lease, configs)
-    sender = threading.Thread(target=lambda: send_unit(sending, lease.groups[0], configs))
+    sender = threading.Thread(target=lambda: send_group(sending, lease.groups[0], configs))
     sender.start()
     until(lambda: sending._open == 1)
     recorded = sending.record(ALIAS)
@@ -349,12 +349,12 @@ def test_deliveries_behind_failed_head_cause_no_busy_loop(receiver: Receiver, cl
     rows = waiting(endpoint, 5)
     receiver.script(endpoint, reply(500))
     inline.deliver([endpoint.pk])
-    assert ringing() == []
+    assert due_endpoint_ids() == []
     rows += waiting(endpoint, 1)
     inline.deliver([endpoint.pk])
-    assert ringing() == []
+    assert due_endpoint_ids() == []
     clock.advance(seconds=34)
-    assert ringing() == [endpoint.pk]
+    assert due_endpoint_ids() == [endpoint.pk]
     inline.deliver([endpoint.pk])
     assert receiver.ids() == ids_of([rows[0], *rows])
 
@@ -376,7 +376,7 @@ def test_ordered_and_unordered_deliveries_are_sent_concurrently(receiver: Receiv
     receiver.script(endpoint, reply(500))
     groups = []
     while (lease := claim(endpoint)).deliveries:
-        groups += units_of(lease)
+        groups += send_groups_of(lease)
         send(lease)()
     kinds = [{row.pk for row in rows} for rows in (loose, strict)]
     assert all(any(set(group) <= kind for kind in kinds) for group in groups)
@@ -420,14 +420,14 @@ def test_blocked_fifo_group_does_not_starve_owner_groups(blocked: str, receiver:
 def test_replayed_event_joins_end_of_queue(receiver: Receiver, replay: Callable[[Delivery], None]):
     endpoint = ordered("fifo")
     first, second = waiting(endpoint, 2)
-    run_path()
+    run_pipeline()
     third, fourth = waiting(endpoint, 2)
     receiver.script(endpoint, reply(500))
     attempt(endpoint)
     replay(first)
     check_lanes()
     Delivery.objects.filter(pk=third.pk).update(due_at=timezone.now())
-    run_path()
+    run_pipeline()
     assert receiver.ids() == ids_of([first, second, third, third, fourth, first])
 
 

@@ -18,7 +18,7 @@ from webhooks_app.net.request import Request
 from webhooks_app.worker import inline
 from webhooks_app.worker.loop import Worker, shut_down
 
-from .driving import ALIAS, check_books, claim, committed, in_threads, insist, send
+from .driving import ALIAS, check_invariants, claim, committed, in_threads, record_with_retries, send
 from .ordered import Watch, check_lanes, emit_owned, ordered
 from .receiver import OK, Receiver, reply
 
@@ -69,11 +69,11 @@ def test_eight_workers_never_overlap_and_never_overtake(ordering: str, receiver:
     def work() -> None:
         while Delivery.objects.filter(state="pending").exists():
             assert time.monotonic() < give_up, "it does not come to an end"
-            insist(send(claim(endpoint)))
+            record_with_retries(send(claim(endpoint)))
 
     in_threads(*[work] * WORKERS)
     check_order(watch)
-    check_books()
+    check_invariants()
     assert Counter(Attempt.objects.values_list("status", flat=True)) == {"succeeded": 180, "failed": 3}
 
 
@@ -104,7 +104,7 @@ class Workload:
 
     def work(self) -> None:
         while self.busy():
-            insist(send(claim(self.endpoint)))
+            record_with_retries(send(claim(self.endpoint)))
 
     def cancel(self) -> None:
         while self.busy():
@@ -153,7 +153,7 @@ def test_worker_preserves_order_without_periodic_sweep(
     # Well below the five-second interval of the periodic sweep.
     until(lambda: Delivery.objects.filter(state="delivered").count() == total, 4.5)
     check_order(watch)
-    check_books()
+    check_invariants()
 
 
 def test_different_owners_are_sent_concurrently(

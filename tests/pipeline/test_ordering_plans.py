@@ -11,7 +11,7 @@ from webhooks_app.models import Delivery, Endpoint
 from webhooks_app.pipeline.ordering import MAX_DESCHEDULED_PER_LEASE, MAX_GROUP_SIZE
 from webhooks_app.worker import inline
 
-from .driving import claim, ringing
+from .driving import claim, due_endpoint_ids
 from .ordered import crowd, ordered, owned
 from .receiver import Receiver, reply
 
@@ -70,7 +70,7 @@ def test_retry_of_head_reads_only_one_send_group(blocked_endpoint: Endpoint):
 def test_sweep_does_not_scan_descheduled_deliveries(blocked_endpoint: Endpoint):
     with explained(analyze=True) as plans:
         inline.deliver()
-        assert ringing() == []
+        assert due_endpoint_ids() == []
     plans.check()
     assert plans.most_read(TABLE) <= MAX_GROUP_SIZE
 

@@ -15,9 +15,18 @@ from webhooks_app.pipeline.ordering import MAX_DESCHEDULED_PER_LEASE, MAX_GROUP_
 from webhooks_app.worker import inline
 
 from .conftest import Clock
-from .driving import ALIAS, check_books, claim, next_look, ringing, run_path, send, waiting
+from .driving import (
+    ALIAS,
+    check_invariants,
+    claim,
+    due_endpoint_ids,
+    run_pipeline,
+    seconds_until_poll,
+    send,
+    waiting,
+)
 from .factories import emit_for
-from .ordered import check_lanes, crowd, ids_of, ordered, owned, units_of
+from .ordered import check_lanes, crowd, ids_of, ordered, owned, send_groups_of
 from .receiver import OK, TIMEOUT, Receiver, reply
 
 pytestmark = pytest.mark.django_db
@@ -41,10 +50,10 @@ def test_delivery_is_concurrent_across_owners_and_sequential_per_owner(receiver:
     endpoint = ordered("subject")
     rows = {owner: owned(endpoint, owner, 3) for owner in ("a", "b", "c")}
     lease = claim(endpoint)
-    assert units_of(lease) == [[row.pk for row in mine] for mine in rows.values()]
+    assert send_groups_of(lease) == [[row.pk for row in mine] for mine in rows.values()]
     assert not claim(endpoint).deliveries
     send(lease)()
-    check_books()
+    check_invariants()
 
 
 def test_events_without_an_owner_are_not_ordered():
@@ -60,7 +69,7 @@ def test_unordered_backlog_does_not_starve_ordered_deliveries(receiver: Receiver
     waiting(endpoint, 20)
     [row] = owned(endpoint, "any")
     lease = claim(endpoint)
-    assert [row.pk] in units_of(lease)
+    assert [row.pk] in send_groups_of(lease)
     assert len(lease.groups) == 2
 
 
@@ -97,7 +106,7 @@ def test_each_ordering_group_counts_once_toward_concurrency_limit(
     first = claim(endpoint)
     assert [len(group) for group in first.groups] == [4] * min(window, maximum)
     assert not claim(endpoint).deliveries
-    assert ringing() == []
+    assert due_endpoint_ids() == []
     assert send(first)().has_more
     EndpointState.objects.update(window=window)
     assert len(claim(endpoint).groups) == min(window, maximum, 5 - len(first.groups))
@@ -113,10 +122,10 @@ def test_failing_owner_blocks_only_itself(receiver: Receiver, clock: Clock):
     assert descheduled() == 2
     check_lanes()
     clock.advance(seconds=34)
-    run_path()
+    run_pipeline()
     assert [one for one in receiver.ids() if one in ids_of(bad)] == ids_of([*bad[:2], *bad[1:]])
     assert {row.attempts for row in Delivery.objects.exclude(pk=bad[1].pk)} == {1}
-    check_books()
+    check_invariants()
 
 
 @pytest.mark.once
@@ -130,7 +139,7 @@ def test_large_backlog_behind_blocked_head_does_not_starve_others(window: int, r
     leases = 0
     while not (lease := claim(endpoint)).deliveries:
         leases += 1
-        assert ringing() == [endpoint.pk] or next_look(endpoint) < 0.2
+        assert due_endpoint_ids() == [endpoint.pk] or seconds_until_poll(endpoint) < 0.2
         assert leases <= 10_000 / MAX_DESCHEDULED_PER_LEASE + 1
     send(lease)()
     inline.deliver([endpoint.pk])
@@ -193,7 +202,7 @@ def test_new_deliveries_are_sent_after_active_send_group_ends(receiver: Receiver
     assert not receiver.requests
     assert descheduled() == 2
     send(lease)()
-    assert ringing() == [endpoint.pk]
+    assert due_endpoint_ids() == [endpoint.pk]
     inline.deliver([endpoint.pk])
     assert receiver.ids() == ids_of(rows)
 
@@ -214,7 +223,7 @@ def test_canceled_head_unblocks_next_immediately(receiver: Receiver):
     check_lanes()
     inline.deliver([endpoint.pk])
     assert receiver.ids() == ids_of(others)
-    check_books()
+    check_invariants()
 
 
 def test_expired_head_unblocks_next_immediately(receiver: Receiver, clock: Clock):
@@ -225,7 +234,7 @@ def test_expired_head_unblocks_next_immediately(receiver: Receiver, clock: Clock
     inline.deliver([endpoint.pk])
     assert states([head]) == ["expired"]
     assert receiver.ids() == ids_of(others)
-    check_books()
+    check_invariants()
 
 
 def test_expired_descheduled_delivery_ends_when_group_resumes(receiver: Receiver, clock: Clock):
@@ -235,7 +244,7 @@ def test_expired_descheduled_delivery_ends_when_group_resumes(receiver: Receiver
     clock.advance(hours=1)
     inline.deliver([endpoint.pk])
     assert states(rows) == ["delivered", "expired", "delivered"]
-    check_books()
+    check_invariants()
 
 
 @pytest.mark.parametrize("response", [TIMEOUT, reply(400, webhook_delivery="abort-message")])
@@ -255,9 +264,9 @@ def test_permanently_rejected_head_unblocks_next(response: Any, receiver: Receiv
 def test_sweep_finds_retry_of_head_and_resumes_descheduled_deliveries(receiver: Receiver, clock: Clock):
     endpoint = ordered("subject")
     rows = deschedule_behind(endpoint)
-    assert ringing() == []
+    assert due_endpoint_ids() == []
     clock.advance(hours=1)
-    assert ringing() == [endpoint.pk]
+    assert due_endpoint_ids() == [endpoint.pk]
     inline.deliver([endpoint.pk])
     assert receiver.ids() == ids_of(rows)
 
@@ -289,7 +298,7 @@ def test_descheduled_deliveries_end_with_their_endpoint(
     assert not Delivery.objects.filter(state="pending").exists()
     assert set(Delivery.objects.values_list("state", "attempts")) == {("dead_lettered", 0)}
     assert not receiver.requests
-    check_books()
+    check_invariants()
 
 
 def test_descheduled_deliveries_survive_if_endpoint_is_reenabled_in_time(receiver: Receiver, clock: Clock):
@@ -297,11 +306,11 @@ def test_descheduled_deliveries_survive_if_endpoint_is_reenabled_in_time(receive
     endpoint = ordered("subject")
     rows = deschedule_behind(endpoint)
     EndpointState.objects.update(enabled=False)
-    run_path()
+    run_pipeline()
     assert set(states(rows)) == {"pending"}
     EndpointState.objects.update(enabled=True)
     clock.advance(hours=1)
-    run_path()
+    run_pipeline()
     assert receiver.ids() == ids_of(rows)
 
 
@@ -313,7 +322,7 @@ def test_paused_ordering_group_resumes_in_order(receiver: Receiver, clock: Clock
     rows += owned(endpoint, "a", 2)
     assert not claim(endpoint).deliveries
     EndpointState.objects.update(paused_at=None)
-    run_path()
+    run_pipeline()
     assert receiver.ids() == ids_of(rows)
     assert set(Delivery.objects.values_list("attempts", flat=True)) == {1}
 
@@ -327,5 +336,5 @@ def test_existing_groups_stay_ordered_after_ordering_is_turned_off(receiver: Rec
     inline.deliver([endpoint.pk])
     assert sorted(receiver.ids()) == sorted(ids_of(loose))
     clock.advance(hours=1)
-    run_path()
+    run_pipeline()
     assert receiver.ids()[2:] == ids_of(rows)

@@ -15,7 +15,7 @@ from webhooks_app.pipeline.totals import update_totals
 from webhooks_app.worker import inline, sweep
 from webhooks_app.worker.polling import poll_database
 
-from .driving import ALIAS, claim, run_path, waiting
+from .driving import ALIAS, claim, run_pipeline, waiting
 from .factories import EndpointFactory, emit_for
 from .receiver import Receiver, reply
 
@@ -140,7 +140,7 @@ def test_recording_uses_indexes(
     waiting(large_dataset[0], 40)
     receiver.script(large_dataset[0], *[reply(500)] * 20)
     with explained() as plans:
-        run_path()
+        run_pipeline()
     assert len(receiver.requests) == 40
     plans.check()
 

@@ -30,7 +30,7 @@ from webhooks_app.worker import standalone
 from webhooks_app.worker.inline import InlineQueue
 
 from .conftest import Wakes
-from .driving import check_books, committed, in_threads
+from .driving import check_invariants, committed, in_threads
 from .factories import EndpointFactory, emit_for
 from .receiver import OK, Receiver, reply
 
@@ -321,7 +321,7 @@ def test_inline_queue_delivers_before_commit_returns(receiver: Receiver):
     emit_for(endpoint)
     assert len(receiver.to(endpoint)) == 2
     assert b"webhook.disabled" in receiver.to(listener)[0].body
-    check_books()
+    check_invariants()
 
 
 @committed
@@ -403,7 +403,7 @@ def test_run_command_runs_whole_pipeline(receiver: Receiver, monkeypatch: pytest
     thread.join(TIMEOUT_SECONDS)
     assert ended == [True]
     assert len(receiver.requests) == 4
-    check_books()
+    check_invariants()
 
 
 _SCRIPT = """

@@ -21,9 +21,19 @@ from webhooks_app.pipeline.limits import get_host
 from webhooks_app.worker import inline
 
 from .copies import copies
-from .driving import ALIAS, check_books, claim, committed, in_threads, insist, next_look, send, waiting
+from .driving import (
+    ALIAS,
+    check_invariants,
+    claim,
+    committed,
+    in_threads,
+    record_with_retries,
+    seconds_until_poll,
+    send,
+    waiting,
+)
 from .factories import EndpointFactory, emit_for
-from .ordered import ids_of, units_of
+from .ordered import ids_of, send_groups_of
 from .receiver import Receiver, reply
 
 pytestmark = pytest.mark.django_db
@@ -74,7 +84,7 @@ def test_full_bucket_allows_exactly_one_burst(frozen: Callable[..., None]):
     lease = claim(endpoint)
     assert len(lease.deliveries) == 5
     assert not lease.has_more
-    assert next_look(endpoint) == pytest.approx(0.5, abs=1e-5)
+    assert seconds_until_poll(endpoint) == pytest.approx(0.5, abs=1e-5)
 
 
 @pytest.mark.once
@@ -104,7 +114,7 @@ def test_long_term_throughput_matches_rate(per_second: float, burst: float, froz
 def wait_of(endpoint: Endpoint) -> float:
     """Return the seconds until the next poll that the lease scheduled."""
     claim(endpoint)
-    return next_look(endpoint) or 0.0
+    return seconds_until_poll(endpoint) or 0.0
 
 
 @pytest.mark.once
@@ -202,10 +212,10 @@ def test_fifo_endpoint_respects_rate_limit(receiver: Receiver, frozen: Callable[
     endpoint = limited(2, 3, ordering="fifo")
     rows = waiting(endpoint, 8)
     lease = claim(endpoint)
-    assert units_of(lease) == [[row.pk for row in rows[:3]]]
+    assert send_groups_of(lease) == [[row.pk for row in rows[:3]]]
     send(lease)()
     assert not claim(endpoint).deliveries
-    assert next_look(endpoint) == pytest.approx(0.5, abs=1e-5)
+    assert seconds_until_poll(endpoint) == pytest.approx(0.5, abs=1e-5)
     sizes = [3]
     while Delivery.objects.filter(state="pending").exists():
         frozen(0.500_002)
@@ -214,7 +224,7 @@ def test_fifo_endpoint_respects_rate_limit(receiver: Receiver, frozen: Callable[
         send(lease)()
     assert sizes == [3, 1, 1, 1, 1, 1]
     assert receiver.ids() == ids_of(rows)
-    check_books()
+    check_invariants()
 
 
 def test_failed_send_group_refunds_unused_tokens(receiver: Receiver, frozen: Callable[..., None]):
@@ -337,7 +347,7 @@ def test_every_applicable_bucket_is_enforced(configure: Configure, frozen: Calla
     backlog(endpoint, 20)
     lease = claim(endpoint)
     assert len(lease.deliveries) == 4
-    assert next_look(endpoint) == pytest.approx(10, abs=1e-4)
+    assert seconds_until_poll(endpoint) == pytest.approx(10, abs=1e-4)
     assert EndpointState.objects.get().tokens == pytest.approx(2)
     assert RateBucket.objects.get(key="tenant:acme").tokens == pytest.approx(5)
 
@@ -369,7 +379,7 @@ def test_endpoints_waiting_for_shared_bucket_are_polled_together(
     for endpoint in endpoints:
         backlog(endpoint, 5)
     claim(*endpoints)
-    (wait,) = {next_look(endpoint) for endpoint in endpoints}
+    (wait,) = {seconds_until_poll(endpoint) for endpoint in endpoints}
     assert soonest <= wait <= latest + 1e-4
 
 
@@ -401,7 +411,7 @@ def run_workers(shares: list[list[Endpoint]], seconds: float) -> tuple[int, floa
         while not stop.is_set():
             lease = claim(*endpoints)
             if lease.deliveries:
-                count += len(insist(send(lease)).attempts)
+                count += len(record_with_retries(send(lease)).attempts)
             elif time.monotonic() - started > seconds:
                 stop.set()
         return count
@@ -449,13 +459,13 @@ def test_eight_workers_with_many_buckets_do_not_deadlock(
         deadline = time.monotonic() + TIMEOUT_SECONDS
         while Delivery.objects.filter(endpoint__in=mine, state="pending").exists():
             assert time.monotonic() < deadline, "it does not come to an end"
-            insist(send(claim(*mine), stopping=random.random() < 0.2))
+            record_with_retries(send(claim(*mine), stopping=random.random() < 0.2))
 
     with caplog.at_level("INFO", logger="webhooks_app.pipeline"):
         in_threads(*[partial(work, endpoints[index::8]) for index in range(8)])
     # Deadlocks would cause dozens of retries. A busy machine may cause one.
     assert caplog.text.count("repeating") < 5
-    check_books()
+    check_invariants()
 
 
 @committed

@@ -17,7 +17,7 @@ from webhooks_app.pipeline.send import ConfigCache
 from webhooks_app.worker import polling
 from webhooks_app.worker.process import dedicate_connection
 
-from .driving import ALIAS, check_books, committed, send
+from .driving import ALIAS, check_invariants, committed, send
 from .factories import EndpointFactory, emit_for
 
 pytestmark = [pytest.mark.pg, committed]
@@ -66,7 +66,7 @@ def test_single_event_takes_seven_round_trips(receiver, configure):
         trips["record"], _ = count_round_trips(record)
     assert trips == {"fan out and claim": 5, "send": 0, "record": 2}
     assert Attempt.objects.filter(status="succeeded").count() == 2
-    check_books()
+    check_invariants()
 
 
 def test_round_trips_of_a_backlog_are_per_batch(receiver):

@@ -14,7 +14,7 @@ from webhooks_app.signals import delivery_ended
 from webhooks_app.worker import inline
 
 from .conftest import Clock
-from .driving import ALIAS, attempt, attempts_of, check_books, claim, run_path, waiting
+from .driving import ALIAS, attempt, attempts_of, check_invariants, claim, run_pipeline, waiting
 from .factories import EndpointFactory, emit_for
 from .receiver import TIMEOUT, Receiver, headers_of, reply
 
@@ -48,7 +48,7 @@ def test_standard_policy_follows_documented_schedule(
     (delivery,) = waiting(endpoint)
     receiver.always(endpoint, reply(500))
     caplog.set_level(logging.WARNING, "webhooks_app")
-    run_path()
+    run_pipeline()
     for step, nominal in enumerate(STANDARD.waits, 1):
         delivery.refresh_from_db()
         assert (delivery.state, delivery.attempts, delivery.step) == ("pending", step, step)
@@ -74,9 +74,9 @@ def test_standard_policy_follows_documented_schedule(
     assert endpoint.url not in caplog.text
     assert ended == [("exhausted", "status_5xx", 13)]
     clock.advance(days=1)
-    run_path()
+    run_pipeline()
     assert len(receiver.requests) == 13
-    check_books()
+    check_invariants()
     delivery_ended.disconnect(listen)
 
 
@@ -101,7 +101,7 @@ def test_success_ends_delivery_without_warning(receiver: Receiver, caplog: pytes
 
     delivery_ended.connect(listen)
     waiting(EndpointFactory())
-    run_path()
+    run_pipeline()
     delivery_ended.disconnect(listen)
     assert not ended
     assert not [line for line in caplog.messages if "ended as" in line]
@@ -112,13 +112,13 @@ def test_success_after_failures_ends_delivery(receiver: Receiver, clock: Clock):
     (delivery,) = waiting(endpoint)
     receiver.script(endpoint, TIMEOUT, reply(503), reply(204))
     for _ in range(3):
-        run_path()
+        run_pipeline()
         clock.advance(minutes=5)
     delivery.refresh_from_db()
     assert (delivery.state, delivery.attempts, delivery.last_error) == ("delivered", 3, "")
     assert delivery.first_delivered_at is not None
     assert [row.error for row in attempts_of(delivery)] == ["timeout", "status_5xx", ""]
-    check_books()
+    check_invariants()
 
 
 @pytest.mark.parametrize("status", [200, 201, 202, 204, 206, 226, 299])
@@ -126,7 +126,7 @@ def test_every_2xx_is_success(status: int, receiver: Receiver):
     endpoint = EndpointFactory()
     (delivery,) = waiting(endpoint)
     receiver.always(endpoint, reply(status))
-    run_path()
+    run_pipeline()
     delivery.refresh_from_db()
     assert delivery.state == "delivered"
 
@@ -151,7 +151,7 @@ def test_every_failure_status_except_410_is_retried(status: int, error: str, rec
     endpoint = EndpointFactory()
     (delivery,) = waiting(endpoint)
     receiver.always(endpoint, reply(status))
-    run_path()
+    run_pipeline()
     delivery.refresh_from_db()
     assert (delivery.state, delivery.last_error, delivery.step) == ("pending", error, 1)
 
@@ -183,7 +183,7 @@ def test_retry_after_extends_delay(value: str | int, low: float, high: float, re
     endpoint = EndpointFactory()
     (delivery,) = waiting(endpoint)
     receiver.script(endpoint, reply(429, retry_after=retry_after(value)))
-    run_path()
+    run_pipeline()
     assert low <= wait_of(delivery) <= high
 
 
@@ -196,15 +196,15 @@ def test_retry_after_holds_the_endpoints_other_deliveries(status: int, receiver:
     assert not claim(endpoint).deliveries
     emit_for(endpoint)
     emit_for(other)
-    run_path()
+    run_pipeline()
     assert (len(receiver.to(endpoint)), len(receiver.to(other))) == (1, 1)
     clock.advance(seconds=590)
-    run_path()
+    run_pipeline()
     assert len(receiver.to(endpoint)) == 1
     clock.advance(seconds=15)
-    run_path()
+    run_pipeline()
     assert set(Delivery.objects.values_list("state", flat=True)) == {"delivered"}
-    check_books()
+    check_invariants()
 
 
 def test_retry_after_with_other_statuses_does_not_hold_endpoint(receiver: Receiver):
@@ -230,7 +230,7 @@ def test_retry_is_not_scheduled_after_event_expiry(receiver: Receiver):
     endpoint = EndpointFactory()
     (delivery,) = waiting(endpoint, expires_at=timezone.now() + timedelta(seconds=20))
     receiver.always(endpoint, reply(500))
-    run_path()
+    run_pipeline()
     delivery.refresh_from_db()
     assert (delivery.state, delivery.last_error, delivery.attempts) == ("expired", "status_5xx", 1)
 
@@ -239,7 +239,7 @@ def test_abort_by_receiver_is_final(receiver: Receiver):
     endpoint = EndpointFactory()
     (delivery,) = waiting(endpoint)
     receiver.always(endpoint, reply(500, webhook_delivery="abort-message"))
-    run_path()
+    run_pipeline()
     delivery.refresh_from_db()
     assert (delivery.state, delivery.last_error) == ("failed_permanent", "aborted_by_consumer")
     (row,) = attempts_of(delivery)
@@ -254,10 +254,10 @@ def test_custom_delays_and_timeouts_are_used(receiver: Receiver, clock: Clock):
     (delivery,) = waiting(endpoint)
     receiver.always(endpoint, reply(500))
     for nominal in (7, 9):
-        run_path()
+        run_pipeline()
         assert wait_of(delivery) == nominal
         clock.advance(seconds=nominal + 0.01)
-    run_path()
+    run_pipeline()
     delivery.refresh_from_db()
     assert (delivery.state, delivery.attempts) == ("exhausted", 3)
     assert {(each.connect_timeout, each.total_timeout) for each in receiver.requests} == {(2, 3)}
@@ -267,5 +267,5 @@ def test_endpoint_with_invalid_stored_overrides_still_delivers(receiver: Receive
     endpoint = EndpointFactory(policy="gone", policy_overrides={"waits": "x", "nonsense": 1})
     (delivery,) = waiting(endpoint)
     receiver.always(endpoint, reply(500))
-    run_path()
+    run_pipeline()
     assert 26 <= wait_of(delivery) <= 34

@@ -24,7 +24,7 @@ from webhooks_app.signals import attempt_recorded
 from webhooks_app.worker import inline
 
 from .conftest import Clock
-from .driving import attempt, attempts_of, claim, run_path, send, waiting
+from .driving import attempt, attempts_of, claim, run_pipeline, send, waiting
 from .factories import OLD_SECRET, SECRET, EndpointFactory, SecretFactory, emit_for
 from .receiver import OK, Receiver, headers_of, reply
 
@@ -62,7 +62,7 @@ def test_the_official_libraries_verify_a_request(receiver: Receiver):
     """The signing key is the decoded secret, not its base64 text."""
     endpoint = EndpointFactory()
     emit_for(endpoint, data={"text": "😊 \u2028 \x1b ü"})
-    run_path()
+    run_pipeline()
     (request,) = receiver.requests
     assert verified(request, SECRET)
     assert not verified(request, OLD_SECRET)
@@ -72,7 +72,7 @@ def test_the_official_libraries_verify_a_request(receiver: Receiver):
 def test_request_has_expected_headers(receiver: Receiver):
     endpoint = EndpointFactory(method="PUT")
     (ref,) = emit_for(endpoint)
-    run_path()
+    run_pipeline()
     (request,) = receiver.requests
     headers = headers_of(request)
     assert request.method == "PUT"
@@ -97,7 +97,7 @@ def test_every_attempt_sends_the_same_bytes_with_a_fresh_timestamp(
     for hours in (0, 1, 2.5, 30):
         clock.advance(hours=hours)
         Delivery.objects.update(due_at=timezone.now())
-        run_path()
+        run_pipeline()
         timestamps.append(timezone.now() + clock.ahead)
         assert verified(receiver.requests[-1], SECRET)
     assert {request.body for request in receiver.requests} == {bytes(OutboxEntry.objects.get().body)}
@@ -128,12 +128,12 @@ def test_both_secrets_sign_during_rotation_overlap(receiver: Receiver, clock: Cl
     endpoint = EndpointFactory(secret__text=OLD_SECRET)
     waiting(endpoint)
     receiver.always(endpoint, reply(500))
-    run_path()
+    run_pipeline()
     rotate(endpoint, timezone.now() + timedelta(hours=24))
     for hours in (1, 24):
         clock.advance(hours=hours)
         Delivery.objects.update(due_at=timezone.now())
-        run_path()
+        run_pipeline()
     before, within, after = receiver.requests
     assert [len(signatures(request)) for request in (before, within, after)] == [1, 2, 1]
     clock.ahead = timedelta(0)
@@ -170,10 +170,10 @@ def test_success_records_last_use_of_signing_secrets(receiver: Receiver, clock: 
     rotate(endpoint, timezone.now() - timedelta(minutes=1))
     receiver.script(endpoint, reply(500))
     waiting(endpoint)
-    run_path()
+    run_pipeline()
     assert not EndpointSecret.objects.filter(last_used_at__isnull=False).exists()
     emit_for(endpoint)
-    run_path()
+    run_pipeline()
     used = EndpointSecret.objects.filter(last_used_at__isnull=False)
     assert list(used.values_list("version", flat=True)) == [2]
 
@@ -185,7 +185,7 @@ def test_last_use_stays_current_across_successes(receiver: Receiver, clock: Cloc
     def ages(seconds: int) -> list[float]:
         clock.advance(seconds=seconds)
         emit_for(endpoint)
-        run_path()
+        run_pipeline()
         used = endpoint.secrets.order_by("version").values_list("last_used_at", flat=True)
         return [(clock(timezone.now()) - each).total_seconds() for each in used]
 
@@ -261,7 +261,7 @@ def test_undecryptable_secret_prevents_request(
     endpoint = EndpointFactory(state__consecutive_failures=5)
     fault(endpoint, configure)
     (delivery,) = waiting(endpoint)
-    run_path()
+    run_pipeline()
     assert not receiver.to(endpoint)
     delivery.refresh_from_db()
     assert (delivery.state, delivery.last_error, delivery.step) == ("pending", "secret_unavailable", 1)
@@ -284,11 +284,11 @@ def test_delivery_resumes_when_secret_can_be_decrypted_again(
     sealed = endpoint.secrets.get().sealed
     damaged(endpoint, configure)
     waiting(endpoint)
-    run_path()
+    run_pipeline()
     EndpointSecret.objects.update(sealed=sealed)
     Endpoint.objects.update(revision=2)
     clock.advance(minutes=1)
-    run_path()
+    run_pipeline()
     assert verified(receiver.requests[0], SECRET)
 
 
@@ -331,7 +331,7 @@ def test_custom_headers_are_sent_with_secret_values_decrypted(receiver: Receiver
         headers=[{"name": "X-Plain", "value": "1"}, {"name": "X-Token", "sealed": sealed, "secret": True}]
     )
     waiting(endpoint)
-    run_path()
+    run_pipeline()
     headers = headers_of(receiver.requests[0])
     assert (headers["x-plain"], headers["x-token"]) == ("1", "hush")
 
@@ -342,7 +342,7 @@ def test_custom_headers_are_sent_with_secret_values_decrypted(receiver: Receiver
 def test_invalid_stored_header_prevents_request(header: dict[str, str], receiver: Receiver):
     endpoint = EndpointFactory(headers=[header])
     (delivery,) = waiting(endpoint)
-    run_path()
+    run_pipeline()
     assert not receiver.requests
     delivery.refresh_from_db()
     assert (delivery.last_error, delivery.attempts) == ("invalid_url", 1)
@@ -362,7 +362,7 @@ def test_attempt_details_are_recorded_without_secrets(receiver: Receiver):
     )
     receiver.script(endpoint, response)
     (delivery,) = waiting(endpoint)
-    run_path()
+    run_pipeline()
     (row,) = attempts_of(delivery)
     body = bytes(OutboxEntry.objects.get().body)
     assert (row.endpoint_id, row.event_id, row.event_type) == (

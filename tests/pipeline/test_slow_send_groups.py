@@ -13,7 +13,7 @@ from webhooks_app.pipeline import in_flight
 from webhooks_app.pipeline.work import MAX_GROUP_SECONDS
 from webhooks_app.worker.loop import Worker
 
-from .driving import check_books, claim, committed, send, waiting
+from .driving import check_invariants, claim, committed, send, waiting
 from .ordered import Watch, emit_owned, ordered
 from .receiver import OK, Receiver
 
@@ -68,7 +68,7 @@ def test_slow_receiver_causes_no_extra_attempts_or_expired_leases(
     assert (watch.seen[""], watch.overlaps) == (ids, [])
     assert claims_made() > 1
     assert set(Delivery.objects.values_list("attempts", "lapses")) == {(1, 0)}
-    check_books()
+    check_invariants()
 
 
 @committed

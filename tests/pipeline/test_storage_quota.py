@@ -21,7 +21,7 @@ from webhooks_app.pipeline.quotas import ROW_BYTES
 from webhooks_app.worker import inline
 
 from .conftest import Clock
-from .driving import attempt, committed, in_threads, run_path, waiting
+from .driving import attempt, committed, in_threads, run_pipeline, waiting
 from .factories import EndpointFactory, PartnerFactory, TenantFactory, emit_for
 from .receiver import Receiver, reply
 
@@ -92,8 +92,8 @@ def test_cascading_failure_events_are_charged(receiver: Receiver):
         receiver.always(endpoint, fail_with_long_body)
     before = size_of_tables()
     emit_for("a", 3)
-    run_path()
-    run_path()
+    run_pipeline()
+    run_pipeline()
     assert Attempt.objects.count() == 3 * 400
     assert charged()["tenant:a"] > (size_of_tables() - before) / 2
 
@@ -115,7 +115,7 @@ def test_endpoint_owner_is_charged(receiver: Receiver):
     for endpoint in endpoints:
         receiver.always(endpoint, FAILURE)
     emit_for(tenant.pk)
-    run_path()
+    run_pipeline()
     assert Attempt.objects.count() == 3
     first = LARGE + len('[["server", "x"]]') - ROW_BYTES
     assert charged() == {f"tenant:{tenant.pk}": first, f"partner:{partner.pk}": first}
@@ -134,8 +134,8 @@ def test_responses_are_not_stored_over_quota(limit: int | None, receiver: Receiv
         receiver.always(endpoint, FAILURE)
     set_remaining_bytes("tenant:a", 100)
     emit_for("a")
-    run_path()
-    run_path()
+    run_pipeline()
+    run_pipeline()
     kept = Attempt.objects.filter(event_type="order.paid")
     assert [(row.http_status, row.error) for row in kept] == [(500, "status_5xx")] * 2
     whole = ([["server", "x"]], LARGE) if limit is None else ([], 0)
@@ -152,7 +152,7 @@ def test_only_first_and_last_attempts_are_stored_over_quota(receiver: Receiver, 
     set_remaining_bytes(f"tenant:{endpoint.tenant_id}", -LIMIT)
     emit_for(endpoint)
     for _ in range(10):
-        run_path()
+        run_pipeline()
         clock.advance(seconds=10)
     assert len(receiver.requests) == 10
     assert list(Attempt.objects.order_by("number").values_list("number", flat=True)) == [1, 2, 3, 10]

@@ -11,7 +11,7 @@ from webhooks_app.models import Delivery, Endpoint, EndpointState, Event, Pipeli
 from webhooks_app.worker import inline, polling, sweep
 
 from .conftest import Clock
-from .driving import ALIAS, claim, committed, in_threads, next_look, ringing, send, waiting
+from .driving import ALIAS, claim, committed, due_endpoint_ids, in_threads, seconds_until_poll, send, waiting
 from .factories import EndpointFactory, emit_for
 from .receiver import Receiver, reply
 
@@ -55,8 +55,8 @@ def test_sweep_restores_missing_poll_time(receiver: Receiver):
     clear_poll_times()
     assert not inline.run()
     sweep.run_sweep(ALIAS)
-    assert ringing() == [endpoint.pk]
-    assert next_look(idle) is None
+    assert due_endpoint_ids() == [endpoint.pk]
+    assert seconds_until_poll(idle) is None
     inline.run()
     assert Delivery.objects.get().state == "delivered"
 
@@ -94,7 +94,7 @@ def test_sweep_covers_all_endpoints(monkeypatch: pytest.MonkeyPatch):
     for _ in range(4):
         clear_poll_times()
         sweep.run_sweep(ALIAS)
-        found += ringing()
+        found += due_endpoint_ids()
     assert found == [*(endpoint.pk for endpoint in endpoints), *(each.pk for each in endpoints[:3])]
 
 
@@ -108,14 +108,14 @@ def test_held_endpoint_is_not_due_for_polling(gate: dict[str, Any]):
     # The endpoint is polled once to record when the hold began.
     assert not claim(endpoint).deliveries
     sweep.run_sweep(ALIAS)
-    assert ringing() == []
+    assert due_endpoint_ids() == []
 
 
 def test_endpoint_is_due_when_hold_ends(clock: Clock):
     endpoint = EndpointFactory(state__hold_until=timezone.now() + timedelta(minutes=1))
     waiting(endpoint)
     assert not claim(endpoint).deliveries
-    assert next_look(endpoint) == pytest.approx(60, abs=5)
+    assert seconds_until_poll(endpoint) == pytest.approx(60, abs=5)
     clock.advance(seconds=61)
     assert claim(endpoint).deliveries
 
@@ -128,7 +128,7 @@ def test_due_deliveries_of_disabled_and_deleted_endpoints_are_ended():
     Endpoint.objects.filter(pk=deleted.pk).update(deleted_at=timezone.now())
     inline.run()
     assert Delivery.objects.filter(state="dead_lettered").count() == 2
-    assert ringing() == []
+    assert due_endpoint_ids() == []
 
 
 @pytest.mark.parametrize("wait", [2, 3600])
@@ -139,7 +139,7 @@ def test_poll_time_is_set_to_next_retry(wait: int, receiver: Receiver):
     receiver.always(endpoint, reply(500))
     lease = claim(endpoint)
     send(lease)()
-    assert next_look(endpoint, lease) == pytest.approx(wait, abs=0.5)
+    assert seconds_until_poll(endpoint, lease) == pytest.approx(wait, abs=0.5)
 
 
 def test_open_breaker_defers_poll_until_next_probe(receiver: Receiver):
@@ -149,7 +149,7 @@ def test_open_breaker_defers_poll_until_next_probe(receiver: Receiver):
     receiver.always(endpoint, reply(500))
     lease = claim(endpoint)
     send(lease)()
-    assert next_look(endpoint, lease) == pytest.approx(30, abs=0.5)
+    assert seconds_until_poll(endpoint, lease) == pytest.approx(30, abs=0.5)
 
 
 def test_sweep_records_its_last_run():
@@ -168,6 +168,6 @@ def test_locked_endpoint_is_left_for_next_sweep():
     with transaction.atomic():
         EndpointState.objects.select_for_update().get(pk=busy.pk)
         in_threads(lambda: sweep.run_sweep(ALIAS))
-    assert ringing() == [free.pk]
+    assert due_endpoint_ids() == [free.pk]
     sweep.run_sweep(ALIAS)
-    assert ringing() == [busy.pk, free.pk]
+    assert due_endpoint_ids() == [busy.pk, free.pk]

@@ -29,7 +29,7 @@ from webhooks_app.worker import inline
 from webhooks_app.worker.loop import Worker
 
 from .conftest import Clock
-from .driving import committed, committed_in_both, run_path, waiting
+from .driving import committed, committed_in_both, run_pipeline, waiting
 from .factories import EndpointFactory, emit_for
 from .receiver import Receiver, headers_of, reply
 from .test_loopback import endpoint_at, serve
@@ -121,7 +121,7 @@ def test_a_failed_attempt_and_the_end_of_its_delivery_are_errors(spans: Spans, r
     endpoint = EndpointFactory()
     receiver.always(endpoint, reply(410))
     emit_for(endpoint)
-    run_path()
+    run_pipeline()
     [emitted], [attempt], [end] = map(spans, ("emit", "attempt", "given_up"))
     assert parent_of(attempt) == parent_of(end) == emitted.get_span_context().span_id
     assert error_of(attempt) == error_of(end) == "status_410"
@@ -133,7 +133,7 @@ def test_a_delivery_that_expires_unsent_is_an_error(spans: Spans, receiver: Rece
     endpoint = EndpointFactory()
     [event] = emit_for(endpoint, expires_at=timezone.now() + timedelta(hours=1))
     clock.advance(hours=2)
-    run_path()
+    run_pipeline()
     [emitted], [end] = map(spans, ("emit", "given_up"))
     assert not receiver.requests
     assert parent_of(end) == emitted.get_span_context().span_id
@@ -175,10 +175,10 @@ def test_copies_and_second_database_events_join_trace_of_their_emit(
     configure(OUTBOX_DATABASES=["default", "second"])
     endpoint = EndpointFactory()
     [event] = emit_for(endpoint, using="second")
-    run_path()
+    run_pipeline()
     receiver.always(endpoint, reply(410))
     replay(OPERATOR, endpoint, event_ids=[event.id], webhook_id="new")
-    run_path()
+    run_pipeline()
     [emitted], [first, again], [end] = map(spans, ("emit", "attempt", "given_up"))
     assert {parent_of(span) for span in (first, again, end)} == {emitted.get_span_context().span_id}
     sent = [headers_of(request)["traceparent"] for request in receiver.requests]
@@ -192,7 +192,7 @@ def test_request_has_the_real_traceparent_and_no_baggage(spans: Spans, receiver:
     emit_for(EndpointFactory(headers=forged))
     token = context.attach(baggage.set_baggage("user", "ann"))
     try:
-        run_path()
+        run_pipeline()
     finally:
         context.detach(token)
     [request] = receiver.requests
@@ -208,7 +208,7 @@ def test_disabled_tracing_imports_sends_and_stores_nothing(
     endpoint = EndpointFactory()
     emit_for(endpoint)
     receiver.always(endpoint, reply(410))
-    run_path()
+    run_pipeline()
     assert "traceparent" not in headers_of(receiver.requests[0])
     assert OutboxEntry.objects.get().traceparent is None
     assert "opentelemetry" not in sys.modules
@@ -234,14 +234,14 @@ def test_telemetry_errors_do_not_affect_delivery(
     for number, broken in enumerate(breaks(monkeypatch), 1):
         broken()
         emit_for(EndpointFactory())
-        run_path()
+        run_pipeline()
         assert Delivery.objects.filter(state="delivered", attempts=1).count() == number
 
 
 @committed
 def test_erasure_removes_trace_context(spans: Spans, receiver: Receiver):
     emit_for(EndpointFactory(tenant_id="acme"), identity="ann")
-    run_path()
+    run_pipeline()
     assert OutboxEntry.objects.get().traceparent
     erase(OPERATOR, tenant_id="acme", identity_id="ann")
     inline.run_jobs()
@@ -254,7 +254,7 @@ def test_a_broker_gets_the_trace_of_each_event(spans: Spans, configure: Callable
     memory.forget()
     endpoint = EndpointFactory(url="memory://localhost/traced", kind="memory")
     waiting(endpoint, 3)
-    run_path()
+    run_pipeline()
     records = memory.records_in("traced")
     sent = {dict(record.headers)["traceparent"].split("-")[2] for record in records}
     attempts = spans("attempt")
@@ -270,7 +270,7 @@ def test_every_failed_attempt_stores_its_trace_id(spans: Spans, receiver: Receiv
     receiver.always(endpoint, reply(500))
     emit_for(endpoint)
     for _ in range(5):
-        run_path()
+        run_pipeline()
         clock.advance(hours=3)
     [emitted] = spans("emit")
     assert [each.trace_id for each in Attempt.objects.all()] == [

@@ -26,7 +26,7 @@ from webhooks_app.pipeline.record import write as record
 from .driving import (
     ALIAS,
     attempts_of,
-    check_books,
+    check_invariants,
     claim,
     committed,
     committed_in_both,
@@ -149,7 +149,7 @@ def test_outcomes_survive_a_connection_lost_while_they_are_recorded(
     monkeypatch.setattr(record, "insert_attempts", lose_once)
     assert len(write().attempts) == 1
     assert len(attempts_of(delivery)) == 1
-    check_books()
+    check_invariants()
 
 
 @committed

@@ -22,7 +22,7 @@ from webhooks_app.worker.polling import has_overdue_work, poll_database
 from webhooks_app.worker.throttle import THROTTLED_BULK_LIMIT, BulkThrottle
 
 from .conftest import Wakes
-from .driving import ALIAS, check_books, claim, committed, waiting
+from .driving import ALIAS, check_invariants, claim, committed, waiting
 from .factories import EndpointFactory, emit_for
 from .receiver import OK, Receiver, headers_of, reply
 
@@ -114,7 +114,7 @@ def test_one_wakeup_sends_and_records_everything(worker: GetWorker, receiver: Re
     worker().wake()
     until(lambda: delivered() == 180)
     assert all(len(receiver.to(endpoint)) == 60 for endpoint in endpoints)
-    check_books()
+    check_invariants()
 
 
 def test_running_worker_finds_new_work_by_polling(
@@ -161,7 +161,7 @@ def test_hanging_endpoints_do_not_hold_up_a_healthy_one(
     assert blocking_receiver.count <= 16
     blocking_receiver.opened.set()
     until(lambda: delivered() == 100)
-    check_books()
+    check_invariants()
 
 
 def test_hanging_endpoints_use_at_most_half_of_slots(
@@ -385,7 +385,7 @@ def test_drain_releases_unsent_and_records_in_flight_deliveries(
     assert delivered() == blocking_receiver.count == 2
     left = Delivery.objects.filter(state="pending")
     assert set(left.values_list("attempts", "lapses", "lease_token")) == {(0, 0, None)}
-    check_books()
+    check_invariants()
 
 
 def test_drain_respects_timeout_and_starts_no_requests(

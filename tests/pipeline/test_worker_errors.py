@@ -23,7 +23,7 @@ from .conftest import Clock
 from .driving import (
     ALIAS,
     attempts_of,
-    check_books,
+    check_invariants,
     committed,
     committed_in_both,
     send_without_recording,
@@ -82,7 +82,7 @@ def test_outcomes_are_kept_while_they_cannot_be_recorded(
     until(lambda: states() == {"delivered"})
     assert failing.calls >= 6
     assert len(receiver.requests) == 3
-    check_books()
+    check_invariants()
 
 
 def test_unrecorded_results_are_dropped_and_resent_after_lease_expiry(
@@ -132,7 +132,7 @@ def test_unstorable_response_does_not_block_other_results(
     (row,) = attempts_of(bad)
     assert (row.detail, bytes(row.reply_body)) == ("unrecordable", b"")
     assert all(bytes(attempts_of(each)[0].reply_body) == b"ok" for each in good)
-    check_books()
+    check_invariants()
 
 
 STEPS = [
@@ -173,7 +173,7 @@ def test_worker_recovers_from_error_in_any_step(
     until(arrived)
     assert worker() is first
     until(lambda: states() == {"delivered"})
-    check_books()
+    check_invariants()
 
 
 @pytest.mark.parametrize("name", [in_flight.load_missing_configs.__name__, in_flight.load_payloads.__name__])

@@ -14,7 +14,7 @@ from webhooks_app.models import Attempt, Delivery
 from webhooks_app.worker import loop
 from webhooks_app.worker.loop import Worker
 
-from .driving import check_books, committed
+from .driving import check_invariants, committed
 from .factories import EndpointFactory, emit_for
 
 pytestmark = [committed, pytest.mark.pg]
@@ -109,4 +109,4 @@ def test_warm_shutdown_finishes_thousand_open_requests_without_duplicates(
     assert loop.shut_down(TIMEOUT_SECONDS)
     assert Delivery.objects.filter(state="delivered", attempts=1).count() == ENDPOINTS * EVENTS_PER_ENDPOINT
     assert Attempt.objects.count() == ENDPOINTS * EVENTS_PER_ENDPOINT
-    check_books()
+    check_invariants()

@@ -9,7 +9,7 @@ from django.utils import timezone
 
 from .. import conf
 from ..actions.access.actor import find_missing_permissions
-from ..actions.access.visible import find_hidden_responses
+from ..actions.access.visible import find_unreadable_responses
 from ..core.causes import explain_failure
 from ..core.states import DELIVERED, PENDING, AttemptResult
 from ..models import Attempt, Delivery, Event
@@ -39,7 +39,7 @@ def build_delivery_context(context: RequestContext, delivery: Delivery) -> dict[
     for attempt in attempts:
         # This avoids a query for each attempt.
         attempt.endpoint = delivery.endpoint
-    unreadable_attempt_ids = find_hidden_responses(actor, attempts)
+    unreadable_attempt_ids = find_unreadable_responses(actor, attempts)
     endpoint = get_visible_endpoint(request, delivery)
     attach_owner_names([endpoint] if endpoint else [])
     # Failure messages start with this possessive, as in "Acme's server ...".

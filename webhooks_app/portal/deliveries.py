@@ -16,7 +16,7 @@ from .. import conf
 from ..actions.access.actor import WEBHOOKS_REPLAY, WEBHOOKS_SECRETS, Actor
 from ..actions.access.visible import (
     MAX_MERGED_OWNERS,
-    find_hidden_responses,
+    find_unreadable_responses,
     get_delivery,
     get_endpoint,
     get_forbidden_types,
@@ -205,7 +205,7 @@ def detail(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
         # This avoids a query for each attempt.
         attempt.endpoint = delivery.endpoint
     unreadable_attempt_ids, request_display = (
-        find_hidden_responses(actor, attempts),
+        find_unreadable_responses(actor, attempts),
         RequestDisplay(delivery.endpoint, delivery),
     )
     url = delivery.endpoint.url

@@ -6,7 +6,7 @@ from django.http import HttpRequest, HttpResponse
 
 from ..actions.access.actor import WEBHOOKS_MANAGE, WEBHOOKS_SECRETS, Actor, require
 from ..actions.access.quotas import validate_url
-from ..actions.access.visible import find_hidden_responses, get_attempt, get_endpoint
+from ..actions.access.visible import find_unreadable_responses, get_attempt, get_endpoint
 from ..actions.deliveries.attempt import TEST_EVENT_TYPE
 from ..actions.endpoints.keys import NewKeys
 from ..actions.endpoints.register import register_endpoint
@@ -92,7 +92,7 @@ def _show_keys(
 def show_test_result(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
     """Show the result of a test event, an example event or a signature verification test."""
     attempt = get_attempt(actor, id)
-    may_read = attempt.pk not in find_hidden_responses(actor, [attempt])
+    may_read = attempt.pk not in find_unreadable_responses(actor, [attempt])
     endpoint = get_endpoint(actor, attempt.endpoint.public_id)
     # A signature test sends a request with a deliberately invalid (forged) signature.
     is_forged, status = attempt.trigger == Attempt.Trigger.FORGED, attempt.http_status or 0

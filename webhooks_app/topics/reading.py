@@ -58,20 +58,20 @@ def read_topic(
     *,
     stopping: Callable[[], bool],
     sleep: Callable[[float], object],
-    is_over: Callable[[], bool] = lambda: False,
+    is_time_up: Callable[[], bool] = lambda: False,
 ) -> None:
     """Read a claimed subscription until `stopping()` is true or an error occurs, then release the claim.
 
     Args:
         sleep: Called with the number of seconds to sleep when reading must pause.
-        is_over: Returns whether this subscription's time slice has ended, so that another subscription can
+        is_time_up: Returns whether this subscription's time slice has ended, so that another subscription can
             use the thread. This function is not called while records are waiting to be stored.
     """
     error = ""
     try:
         source = get_source(subscription.url)
         _Consumer(alias, subscription, source, build_place(subscription, source)).run(
-            stopping, sleep, is_over
+            stopping, sleep, is_time_up
         )
     except ClaimLostError:
         logger.info("Subscription %s was changed or claimed by another worker.", subscription)
@@ -122,7 +122,7 @@ class _Consumer:
         self._error = ""
 
     def run(
-        self, stopping: Callable[[], bool], sleep: Callable[[float], object], is_over: Callable[[], bool]
+        self, stopping: Callable[[], bool], sleep: Callable[[float], object], is_time_up: Callable[[], bool]
     ) -> None:
         """Read until `stopping()` is true. Raises TopicError, ClaimLostError or a database error."""
         subscription = self._subscription
@@ -131,7 +131,7 @@ class _Consumer:
             self._run_with_budget(lambda budget: self._source.open(self._place, beginning, budget))
         ) as reader:
             records: list[Record] = []
-            while not stopping() and (records or not is_over()):
+            while not stopping() and (records or not is_time_up()):
                 if self._check_backlog(reader):
                     sleep(1.0)
                 elif records := records or self._call_reader(reader, reader.read):

@@ -67,7 +67,7 @@ class TopicThreads(BackgroundThread):
                 subscription,
                 stopping=self._stopping.is_set,
                 sleep=self._stopping.wait,
-                is_over=lambda: self._has_waiting_topics and time.monotonic() > until,
+                is_time_up=lambda: self._has_waiting_topics and time.monotonic() > until,
             )
         except Exception:  # The claim will expire, and the topic will be read again.
             logger.exception("Could not read subscription %s.", subscription)

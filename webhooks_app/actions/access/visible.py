@@ -229,7 +229,7 @@ def get_forbidden_types(actor: Actor) -> list[str]:
     ]
 
 
-def find_hidden_responses(actor: Actor, attempts: Collection[Attempt]) -> set[UUID]:
+def find_unreadable_responses(actor: Actor, attempts: Collection[Attempt]) -> set[UUID]:
     """Return the IDs of attempts whose responses could echo an event that the actor may not read.
 
     A response is hidden if the actor lacks the permission for its event's type. For a partner, a response is

@@ -24,7 +24,7 @@ from ..access.audit import Check, locked_endpoint
 from ..access.visible import require_event_access
 from ..deliveries.cancel import FinalState, finish_pending_batch
 from .change import CLOSED_BREAKER, INITIAL_HEALTH, change_endpoint, change_state, start_generation
-from .owner import build_earlier_events_error, get_responsible_partner, would_block_earlier_events
+from .owner import build_earlier_events_error, get_configuring_partner_id, would_block_earlier_events
 
 URL_CHANGED = EndpointState.DisabledReason.URL_CHANGED
 # An endpoint that is disabled for one of these reasons can only be enabled by a successful test.
@@ -83,7 +83,7 @@ def _prepare_takeover(actor: Actor, endpoint: Endpoint) -> dict[str, Any]:
     # This query is slow, but holding the locks delays no deliveries, because the endpoint is disabled.
     if would_block_earlier_events(actor, endpoint):
         raise build_earlier_events_error()
-    return {"chosen_by_partner": get_responsible_partner(actor, endpoint.tenant_id)}
+    return {"chosen_by_partner": get_configuring_partner_id(actor, endpoint.tenant_id)}
 
 
 def enable_locked(

@@ -44,7 +44,7 @@ def resolve_owner(actor: Actor, tenant_id: str | None, partner_id: str | None) -
     return {"tenant_id": tenant_id, "partner_id": partner_id}
 
 
-def get_responsible_partner(actor: Actor, tenant_id: str | None) -> str | None:
+def get_configuring_partner_id(actor: Actor, tenant_id: str | None) -> str | None:
     """Return the `chosen_by_partner` value for an endpoint that this actor configures.
 
     The value is the partner's ID if a partner configures a tenant's endpoint, and None otherwise.
@@ -58,7 +58,7 @@ def would_block_earlier_events(actor: Actor, endpoint: Endpoint) -> bool:
     An endpoint that a partner configures receives only events from the time when the tenant belonged to that
     partner. The query checks thousands of the oldest deliveries, so call this without holding locks.
     """
-    partner_id = get_responsible_partner(actor, endpoint.tenant_id)
+    partner_id = get_configuring_partner_id(actor, endpoint.tenant_id)
     if partner_id in (None, endpoint.chosen_by_partner):
         return False
     alias = conf.current().DATABASE

@@ -31,7 +31,7 @@ from .fields import ErrorCollector, apply_defaults, clean_environment, clean_fie
 from .formats import apply_format_history, check_personal_fields
 from .owner import (
     clean_dead_letter_to,
-    get_responsible_partner,
+    get_configuring_partner_id,
     reserve_external_id,
     resolve_owner,
     select_sibling_endpoints,
@@ -215,7 +215,7 @@ def register_endpoint(
     }.items():
         setattr(endpoint, name, value)
     # If a partner configures a tenant's endpoint, record the partner's ID.
-    endpoint.chosen_by_partner = get_responsible_partner(actor, endpoint.tenant_id)
+    endpoint.chosen_by_partner = get_configuring_partner_id(actor, endpoint.tenant_id)
     # Counting can be slow, so do it before taking the lock that serializes endpoint creation for this owner.
     past_event_count = _set_starting_point(actor, endpoint, earliest=earliest)
     alias = conf.current().DATABASE

@@ -29,7 +29,7 @@ from . import advice, authentication, keys
 from .change import change_endpoint
 from .fields import ErrorCollector, build_secret_header, is_secret_header
 from .keys import MAX_KEYS
-from .owner import build_earlier_events_error, get_responsible_partner, would_block_earlier_events
+from .owner import build_earlier_events_error, get_configuring_partner_id, would_block_earlier_events
 from .schemes import change_schemes
 
 MAX_OVERLAP_HOURS = 168
@@ -111,7 +111,7 @@ def rotate_secret(
         new_keys = keys.add_keys(current, schemes, key_material, after_version=last_version, now=now)
         # A partner that knows the secret can forge requests. Record the partner's ID, so that the endpoint is
         # disabled when the tenant leaves that partner.
-        partner_id = get_responsible_partner(actor, current.tenant_id)
+        partner_id = get_configuring_partner_id(actor, current.tenant_id)
         change_endpoint(
             alias, current, now, None if partner_id is None else {"chosen_by_partner": partner_id}
         )

@@ -31,7 +31,7 @@ from .lifecycle import UNVERIFIED_REASONS, URL_CHANGED, disable, enable, enable_
 from .owner import (
     build_earlier_events_error,
     clean_dead_letter_to,
-    get_responsible_partner,
+    get_configuring_partner_id,
     reserve_external_id,
     would_block_earlier_events,
 )
@@ -337,7 +337,7 @@ def _apply_changes(
         start_generation(actor, endpoint, state, CLOSED_BREAKER, cause="policy_changed", now=now)
     if columns.keys() & ADMISSION_FIELDS:
         change_state(alias, state, {})  # Make a worker poll the endpoint.
-    partner_id = get_responsible_partner(actor, endpoint.tenant_id)
+    partner_id = get_configuring_partner_id(actor, endpoint.tenant_id)
     if partner_id is not None and (url_change is not None or columns.keys() & RECIPIENT_FIELDS):
         # Record the partner that configures the endpoint. A later change by the tenant or the operator does
         # not clear the value, because the partner may still know a header or the secret.

@@ -21,7 +21,7 @@ from rest_framework.response import Response
 from ... import conf
 from ...actions.access.actor import WEBHOOKS_REPLAY, Actor
 from ...actions.access.visible import (
-    find_hidden_responses,
+    find_unreadable_responses,
     get_attempt,
     get_delivery,
     get_endpoint,
@@ -125,7 +125,7 @@ class DeliveryViewSet(ApiViewSet):
         delivery = get_delivery(self.actor, id)
         self.validate_empty_body()
         attempt = resend(self.actor, delivery)
-        return self.respond(attempt, hide_responses_of=find_hidden_responses(self.actor, [attempt]))
+        return self.respond(attempt, hide_responses_of=find_unreadable_responses(self.actor, [attempt]))
 
     @Operation(
         "cancelDelivery",
@@ -212,7 +212,7 @@ class WebhookDeliveryViewSet(ApiViewSet):
         )
         rows = endpoint.attempts.using(conf.current().DATABASE).filter(**filters)
         page = self.paginate_queryset(rows.select_related("delivery"))
-        return self.respond_with_page(page, hide_responses_of=find_hidden_responses(self.actor, page))
+        return self.respond_with_page(page, hide_responses_of=find_unreadable_responses(self.actor, page))
 
     @Operation(
         "exportWebhookAttempts",
@@ -312,7 +312,7 @@ class AttemptViewSet(ApiViewSet):
     def retrieve(self, request: Request, id: str) -> Response:
         """Get an attempt."""
         attempt = get_attempt(self.actor, id)
-        return self.respond(attempt, hide_responses_of=find_hidden_responses(self.actor, [attempt]))
+        return self.respond(attempt, hide_responses_of=find_unreadable_responses(self.actor, [attempt]))
 
 
 @extend_schema(tags=["Jobs"])

@@ -12,7 +12,7 @@ from rest_framework.response import Response
 from ... import conf
 from ...actions.access.actor import WEBHOOKS_READ, WEBHOOKS_REPLAY, WEBHOOKS_SECRETS
 from ...actions.access.audit import Check
-from ...actions.access.visible import find_hidden_responses, get_endpoint, visible_endpoints
+from ...actions.access.visible import find_unreadable_responses, get_endpoint, visible_endpoints
 from ...actions.deliveries.attempt import send_test
 from ...actions.deliveries.eligible import match_event
 from ...actions.deliveries.replay import replay
@@ -217,7 +217,7 @@ class WebhookViewSet(ApiViewSet):
         """
         endpoint = get_endpoint(self.actor, id)
         attempt = send_test(self.actor, endpoint, **self.validated_data())
-        return self.respond(attempt, hide_responses_of=find_hidden_responses(self.actor, [attempt]))
+        return self.respond(attempt, hide_responses_of=find_unreadable_responses(self.actor, [attempt]))
 
     @Operation(
         "replayWebhook",

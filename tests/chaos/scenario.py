@@ -17,7 +17,7 @@ from tests.e2e.receiver import Post, Reply
 from tests.e2e.stage import QUICK, Stage
 
 # A test lease lasts three seconds. A process can be a few seconds late on a busy machine.
-EXPLAINS_SECONDS = 8.0
+FAILURE_EFFECT_SECONDS = 8.0
 RATE, BURST = 200, 50
 
 
@@ -73,7 +73,7 @@ def fields_of(name: str) -> dict[str, Any]:
     return {"policy_overrides": policy, **fields.get(name, {})}
 
 
-def tell(
+def run_scenario(
     stage: Stage,
     redis: Redis,
     postgres: Postgres,
@@ -109,7 +109,7 @@ def tell(
         emitter.close()
     print(f"\nCHAOS_SEED={number}, {seconds:g} s, acts: {dict(monkey.acts)}")
     stage.settle(120)
-    _judge(stage, monkey, set().union(*(emitter.confirmed() for emitter in emitters)), len(endpoints))
+    _check_outcome(stage, monkey, set().union(*(emitter.confirmed() for emitter in emitters)), len(endpoints))
 
 
 def _emitter(stage: Stage) -> Emitter:
@@ -119,20 +119,22 @@ def _emitter(stage: Stage) -> Emitter:
     return emitter
 
 
-def _judge(stage: Stage, monkey: Monkey, confirmed: set[str], endpoints: int) -> None:
+def _check_outcome(stage: Stage, monkey: Monkey, confirmed: set[str], endpoints: int) -> None:
     committed = {row[0] for row in rows("SELECT event_id FROM webhooks_app_outboxentry")}
     assert confirmed
     assert confirmed <= committed, "a confirmed event is not there"
     report = check(stage.receiver.posts, committed, endpoints=endpoints, rude=["rude"])
     print(
         f"{len(committed)} events, {report.deliveries} deliveries, {report.attempts} attempts, "
-        f"{report.posts} requests, {report.doubled} of them unrecorded; "
+        f"{report.posts} requests, {report.unrecorded_requests} of them unrecorded; "
         f"peak of the narrow endpoint: {stage.receiver.peak['/narrow']} of 3"
     )
     unexplained = [post for post in report.unrecorded if not _explained(post.at, monkey.spans)]
     assert unexplained == [], "requests were repeated although nothing had happened"
     # A process that froze between its last check and the request may overlap with its successor.
-    assert stage.receiver.peak["/narrow"] <= 3 + 3 * (monkey.acts["sleep"] + monkey.acts["nap"])
+    assert stage.receiver.peak["/narrow"] <= 3 + 3 * (
+        monkey.acts["freeze_past_lease"] + monkey.acts["freeze_briefly"]
+    )
     _check_sequences()
     assert check_order(stage.receiver, "ordered") == 1
     assert check_order(stage.receiver, "by_owner") > 1
@@ -144,7 +146,7 @@ def _check_rate(timestamps: Sequence[float], monkey: Monkey) -> None:
 
     Tokens are taken at lease time, so a frozen worker sends late.
     """
-    late = BURST * (1 + monkey.acts["sleep"] + monkey.acts["nap"])
+    late = BURST * (1 + monkey.acts["freeze_past_lease"] + monkey.acts["freeze_briefly"])
     for start, at in enumerate(timestamps):
         within = bisect_right(timestamps, at + 10.0) - start
         assert within <= 10 * RATE + 2 * BURST + late
@@ -161,4 +163,6 @@ def _check_sequences() -> None:
 
 def _explained(timestamp: float, spans: list[tuple[float, float]]) -> bool:
     """Return whether a failure was injected during the lease of a request sent at this time."""
-    return any(start - 1 <= timestamp + EXPLAINS_SECONDS and timestamp - 1 <= end for start, end in spans)
+    return any(
+        start - 1 <= timestamp + FAILURE_EFFECT_SECONDS and timestamp - 1 <= end for start, end in spans
+    )

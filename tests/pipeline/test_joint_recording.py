@@ -84,6 +84,36 @@ def test_recording_is_delayed_only_if_nothing_depends_on_it(receiver, fields, co
     assert send_events(endpoint, count).can_delay_recording is can_delay
 
 
+def test_success_at_a_failing_endpoint_is_not_delayed():
+    endpoint = create_endpoint()
+    EndpointState.objects.update(consecutive_failures=1)
+    assert not send_events(endpoint).can_delay_recording
+
+
+def test_worker_retries_the_delayed_leases_together(worker, receiver, until, monkeypatch):
+    """Separate retries would each wait for a locked state row, and block the worker in between."""
+    real_record, lease_counts = in_flight.record_results, []
+
+    def fail_once(alias, results):
+        lease_counts.append(len(results))
+        if len(lease_counts) == 1:
+            raise OperationalError("the database is unavailable")
+        return real_record(alias, results)
+
+    monkeypatch.setattr(in_flight, "record_results", fail_once)
+    monkeypatch.setattr(in_flight, "MAX_RECORD_DELAY_SECONDS", 600)
+    monkeypatch.setattr(polling.Poller, "is_active", lambda *_: True)
+    endpoint = create_endpoint()
+    worker()
+    for count in (1, 2, 3):
+        emit_for(endpoint)
+        until(lambda count=count: len(receiver.requests) == count)
+    until(lambda: not any(each.is_sending for each in worker()._in_flight))
+    assert worker().drain(30)
+    assert lease_counts == [3, 3]
+    check_invariants()
+
+
 @pytest.mark.parametrize("trigger", ["failure", "shutdown"])
 def test_worker_keeps_sending_and_then_records_the_delayed_leases(
     worker, receiver, until, monkeypatch, trigger

@@ -213,12 +213,12 @@ class InFlight:
     @property
     def can_delay_recording(self) -> bool:
         """Whether the lease is complete and may wait until `record_by` to be recorded with other leases."""
-        return self._is_routine and not self._unfinished_count and bool(self._results) and not self.retry_at
+        return self._is_routine and not self._unfinished_count and bool(self._results)
 
     @property
     def record_by(self) -> float:
         """The latest time to record the available results, on the monotonic clock."""
-        return self._first_result_at + MAX_RECORD_DELAY_SECONDS
+        return max(self._first_result_at + MAX_RECORD_DELAY_SECONDS, self.retry_at)
 
     def is_ready_to_record(self, now: float) -> bool:
         """Return whether there are results that should be recorded now."""
@@ -312,8 +312,8 @@ def record_leases(alias: str, leases: Sequence[InFlight]) -> list[Recorded]:
 def _blocks_no_deliveries(lease: Lease) -> bool:
     """Return whether other deliveries can be claimed as usual while this lease is not recorded.
 
-    That is the case for a small lease of scheduled, unordered deliveries whose endpoints have at least half
-    of their concurrency limit free and do not use receipts.
+    That is the case for a small lease of scheduled, unordered deliveries whose endpoints are not failing,
+    have at least half of their concurrency limit free and do not use receipts.
     """
     if lease.has_more or lease.lost or len(lease.deliveries) > MAX_DELAYED_LEASE_SIZE:
         return False
@@ -321,6 +321,7 @@ def _blocks_no_deliveries(lease: Lease) -> bool:
     return all(each.lane is None and each.trigger == "schedule" for each in lease.deliveries) and all(
         2 * (lease.endpoints[endpoint_id].in_flight + count) <= lease.endpoints[endpoint_id].concurrency_limit
         and not lease.endpoints[endpoint_id].wants_receipts
+        and not lease.endpoints[endpoint_id].state.consecutive_failures
         for endpoint_id, count in requests.items()
     )
 

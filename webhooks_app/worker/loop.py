@@ -241,7 +241,9 @@ class Worker:
         if source is None:
             result = fan_out_operational(self.alias)
         else:
-            can_claim = self._has_capacity() and not self._is_last_lease_full
+            # A fan-out claims only its own endpoints. If others are due, they must share the next lease, or a
+            # stream of events could delay them indefinitely.
+            can_claim = self._has_capacity() and not (self._is_last_lease_full or self._has_due_endpoints)
             result = fan_out_batch(self.alias, source, self._claim_during_fan_out if can_claim else None)
         del self._fan_out_retry_at[source]
         self._poller.record_events(result.events)
@@ -313,8 +315,9 @@ class Worker:
         # During a stream of events, small successful leases wait briefly and share one transaction. They are
         # recorded before the other leases. Otherwise, an earlier success could reset the endpoint's health
         # after a later failure.
-        delayed = [each for each in self._in_flight if each.can_delay_recording]
-        ready = [each for each in self._in_flight if each not in delayed and each.is_ready_to_record(now)]
+        available = [each for each in self._in_flight if each.is_ready_to_record(now)]
+        delayed = [each for each in available if each.can_delay_recording]
+        ready = [each for each in available if each not in delayed]
         is_stream = self._poller.is_active(now) and not self.is_stopping()
         if delayed and (ready or not is_stream or now >= min(each.record_by for each in delayed)):
             self._record(delayed)
@@ -350,6 +353,7 @@ class Worker:
                 if recorded.has_operational_events or recorded.has_poll_time:
                     self._poll_soon()
         except ResultsNotRecordedError:
+            self._poll_soon()  # The results that were recorded may have made deliveries due.
             raise
         # The database is unavailable or temporarily read-only.
         except (OperationalError, InterfaceError, InternalError) as error:

@@ -5,6 +5,7 @@ an event has more endpoints than fit, the next batch continues after the last en
 marked as dispatched when all of its deliveries have been created.
 """
 
+import logging
 import math
 import time
 from collections import Counter
@@ -56,6 +57,8 @@ from .write import (
     write_deliveries,
     write_events,
 )
+
+logger = logging.getLogger("webhooks_app.pipeline")
 
 # Do not change this value. Workers of earlier releases use the same lock during a rolling upgrade.
 OPERATIONAL_LOCK_NAME = "own events"
@@ -223,7 +226,21 @@ def _run_batch(
         skip_locked=True,
         batched=True,
     )
-    if batch.dispatched and batch.now and not same_database:
+    try:
+        _finish_batch(alias, outbox_alias, batch, started_ns)
+    except Exception as error:
+        if batch.lease is None:
+            raise
+        # The caller must get the committed lease, or its deliveries would wait until it expires. The entries
+        # stay pending, so the next batch updates the outbox.
+        close_if_broken(outbox_alias, error)
+        logger.warning("Could not update outbox %s after a fan-out: %s", outbox_alias, type(error).__name__)
+    return batch
+
+
+def _finish_batch(alias: str, outbox_alias: str, batch: FanOutResult, started_ns: int) -> None:
+    """Update the outbox and queue the `on_event` calls after a batch has committed."""
+    if batch.dispatched and batch.now and alias != outbox_alias:
         now, ids = batch.now, batch.dispatched
         run_transaction(outbox_alias, lambda tx: mark_dispatched(tx, ids, now), batched=True)
     if batch.duplicate_ids:
@@ -234,7 +251,6 @@ def _run_batch(
     # This runs after the commit, so that signal receivers cannot delay fan-out or see a rolled-back change.
     for entry in batch.quarantined:
         quarantine_entry(outbox_alias, entry, transactions.db_now(outbox_alias))
-    return batch
 
 
 def _trace(events: Sequence[PlannedEvent], started_ns: int) -> None:

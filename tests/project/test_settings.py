@@ -31,7 +31,7 @@ def settings_for(monkeypatch: pytest.MonkeyPatch, **variables: str) -> dict[str,
     """Return the settings that these variables give."""
     for name, value in variables.items():
         monkeypatch.setenv(name, value)
-    return runpy.run_pipeline(str(ROOT / "project" / "settings.py"))
+    return runpy.run_path(str(ROOT / "project" / "settings.py"))
 
 
 def check(*arguments: str, **variables: str) -> subprocess.CompletedProcess[str]:

@@ -98,7 +98,7 @@ def test_database_password_can_contain_any_character(monkeypatch, password):
     dotenv = {**PRODUCTION, "DATABASE_URL": "", "POSTGRES_PASSWORD": password}
     for name, value in build_environment(dotenv).items():
         monkeypatch.setenv(name, value)
-    database = runpy.run_pipeline(str(ROOT / "project/settings.py"))["DATABASES"]["default"]
+    database = runpy.run_path(str(ROOT / "project/settings.py"))["DATABASES"]["default"]
     assert (database["HOST"], database["USER"], database["PASSWORD"]) == ("postgres", "webhooks", password)
 
 

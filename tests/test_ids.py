@@ -109,7 +109,7 @@ def test_unknown_prefix_is_rejected() -> None:
 
 
 def test_tokens_are_far_apart_even_within_one_millisecond() -> None:
-    tokens = [ids.new_token() for _ in range(2000)]
+    tokens = [ids.new_lease_token() for _ in range(2000)]
     assert all(isinstance(token, uuid.UUID) for token in tokens)
     attempts = {attempt_id(token, pk) for token in tokens for pk in range(1, 6)}
     assert len(attempts) == 10_000

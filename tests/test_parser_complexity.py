@@ -14,7 +14,7 @@ from webhooks_app.api.authentication import KeyAuthentication
 from webhooks_app.api.cloudevents import CloudEvent, from_headers
 from webhooks_app.api.serializers.fields import Timestamp
 from webhooks_app.core import encryption, headers, ids, matching, retry, ssrf
-from webhooks_app.core.untrusted import format_field_name
+from webhooks_app.core.untrusted import sanitize_name
 from webhooks_app.net.connections import _STATUS_LINE
 from webhooks_app.net.responses import sanitize_headers
 from webhooks_app.pages.endpoint_form.fields import parse_duration
@@ -59,7 +59,7 @@ READERS: dict[str, Callable[[str], Any]] = {
     "a duration in a form": parse_duration,
     "a URL or certificate in a form": remove_embedded_secrets,
     "JSON of a request": lambda text: parsers.loads(text.encode()),
-    "the name of a member": format_field_name,
+    "the name of a member": sanitize_name,
     "a time": Timestamp().run_validation,
     "an attribute of a CloudEvent": lambda text: CloudEvent().run_validation({**EVENT, "subject": text}),
     "the source of a CloudEvent": lambda text: CloudEvent().run_validation({**EVENT, "source": text}),

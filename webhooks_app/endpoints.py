@@ -23,17 +23,17 @@ from .actions.deliveries.attempt import send_test
 from .actions.deliveries.replay import Replayed
 from .actions.deliveries.replay import replay as replay_events
 from .actions.endpoints import advice, fields, keys, lifecycle
-from .actions.endpoints.pasted import trim_value
 from .actions.endpoints.register import register_endpoint
 from .actions.endpoints.secrets import rotate_secret
+from .actions.endpoints.trimming import trim_value
 from .actions.endpoints.trust_policy import TrustPolicy, get_trust_policy
 from .actions.endpoints.update import update_endpoint
 from .actions.jobs import recover as recovery
 from .actions.python_caller import (
-    PYTHON,
+    SYSTEM_ACTOR,
     Reference,
     owner_id,
-    reference_id,
+    resolve_id_argument,
     to_plain_value,
     use_argument_names,
 )
@@ -131,7 +131,7 @@ def create_endpoint(
     tenant: Reference | EllipsisType = ...,
     *,
     partner: Reference | EllipsisType = ...,
-    actor: Actor = PYTHON,
+    actor: Actor = SYSTEM_ACTOR,
     **options: Unpack[CreateOptions],
 ) -> EndpointWithSecret:
     """Create an endpoint and return it with its signing secret.
@@ -167,7 +167,10 @@ create = create_endpoint
 
 
 def aws_trust_policy(
-    tenant: Reference | EllipsisType = ..., *, partner: Reference | EllipsisType = ..., actor: Actor = PYTHON
+    tenant: Reference | EllipsisType = ...,
+    *,
+    partner: Reference | EllipsisType = ...,
+    actor: Actor = SYSTEM_ACTOR,
 ) -> TrustPolicy:
     """Return the trust policy, with the external ID, that the IAM roles of a tenant or partner must have.
 
@@ -178,7 +181,9 @@ def aws_trust_policy(
         return get_trust_policy(actor, owner_id("tenant", tenant), owner_id("partner", partner))
 
 
-def get(endpoint: EndpointRef, *, tenant: Reference | EllipsisType = ..., actor: Actor = PYTHON) -> Endpoint:
+def get(
+    endpoint: EndpointRef, *, tenant: Reference | EllipsisType = ..., actor: Actor = SYSTEM_ACTOR
+) -> Endpoint:
     """Read an endpoint and its `state` from the database.
 
     Pass `tenant` when the ID comes from a user, so that another tenant's endpoint is not found.
@@ -208,7 +213,7 @@ def list(
     partner: Reference | EllipsisType = ...,
     environment: Literal["live", "test"] | EllipsisType = ...,
     external_id: str | int | UUID | EllipsisType = ...,
-    actor: Actor = PYTHON,
+    actor: Actor = SYSTEM_ACTOR,
 ) -> QuerySet[Endpoint]:
     """Return the endpoints that are not deleted, oldest first.
 
@@ -229,7 +234,9 @@ def list(
 
 
 @sensitive_variables()
-def update(endpoint: EndpointRef, *, actor: Actor = PYTHON, **changes: Unpack[UpdateOptions]) -> Endpoint:
+def update(
+    endpoint: EndpointRef, *, actor: Actor = SYSTEM_ACTOR, **changes: Unpack[UpdateOptions]
+) -> Endpoint:
     """Change the given fields and return the updated endpoint.
 
     Raises:
@@ -246,17 +253,17 @@ def update(endpoint: EndpointRef, *, actor: Actor = PYTHON, **changes: Unpack[Up
     return get(updated, actor=actor)
 
 
-def delete(endpoint: EndpointRef, *, actor: Actor = PYTHON) -> None:
+def delete(endpoint: EndpointRef, *, actor: Actor = SYSTEM_ACTOR) -> None:
     """Delete an endpoint and destroy its secrets. Its pending deliveries finish as `dead_lettered`."""
     lifecycle.delete_endpoint(actor, get(endpoint, actor=actor))
 
 
-def pause(endpoint: EndpointRef, *, actor: Actor = PYTHON) -> Endpoint:
+def pause(endpoint: EndpointRef, *, actor: Actor = SYSTEM_ACTOR) -> Endpoint:
     """Stop sending to the endpoint until `resume()` is called. New events are still queued."""
     return get(lifecycle.pause(actor, get(endpoint, actor=actor)), actor=actor)
 
 
-def resume(endpoint: EndpointRef, *, actor: Actor = PYTHON) -> Endpoint:
+def resume(endpoint: EndpointRef, *, actor: Actor = SYSTEM_ACTOR) -> Endpoint:
     """Send to a paused endpoint again, and close its circuit breaker."""
     return get(lifecycle.resume(actor, get(endpoint, actor=actor)), actor=actor)
 
@@ -269,7 +276,7 @@ def rotate(
     secret: str | None = None,
     signing: Sequence[str] | None = None,
     keep_secret: bool = False,
-    actor: Actor = PYTHON,
+    actor: Actor = SYSTEM_ACTOR,
 ) -> EndpointWithSecret:
     """Replace the signing secret and return the endpoint with the new secret.
 
@@ -287,7 +294,7 @@ def rotate(
     return EndpointWithSecret(get(row, actor=actor), rotated.secret)
 
 
-def public_keys(endpoint: EndpointRef, *, actor: Actor = PYTHON) -> tuple[str, ...]:
+def public_keys(endpoint: EndpointRef, *, actor: Actor = SYSTEM_ACTOR) -> tuple[str, ...]:
     """Return the keys that verify the endpoint's asymmetric signatures, newest first."""
     return tuple(
         key.public_key for key in keys.load_active_keys(get(endpoint, actor=actor)) if key.public_key
@@ -299,7 +306,7 @@ def test(
     *,
     event_type: str | None = None,  # noqa: PT028
     forged: bool = False,  # noqa: PT028
-    actor: Actor = PYTHON,  # noqa: PT028
+    actor: Actor = SYSTEM_ACTOR,  # noqa: PT028
 ) -> Attempt:
     """Send one test event immediately and return the attempt, whether or not it succeeded.
 
@@ -325,7 +332,7 @@ def replay(
     status: Literal["dead", "failed", "succeeded"] | None = None,
     to: EndpointRef | None = None,
     webhook_id: Literal["same", "new"] | None = None,
-    actor: Actor = PYTHON,
+    actor: Actor = SYSTEM_ACTOR,
 ) -> Replayed:
     """Queue past events again, including events that were already delivered.
 
@@ -352,7 +359,7 @@ def replay(
 
 
 def recover(
-    endpoint: EndpointRef, since: datetime, *, until: datetime | None = None, actor: Actor = PYTHON
+    endpoint: EndpointRef, since: datetime, *, until: datetime | None = None, actor: Actor = SYSTEM_ACTOR
 ) -> Job:
     """Start a background job that queues the events which the endpoint missed from `since` to `until`."""
     return recovery.recover(actor, get(endpoint, actor=actor), since=since, until=until)
@@ -363,7 +370,7 @@ def _clean_owner_filter(name: str, owner: object) -> str:
 
 
 def _clean_external_id_filter(value: object) -> str:
-    text = trim_value(reference_id("external_id", value))
+    text = trim_value(resolve_id_argument("external_id", value))
     return fields.clean_text("external_id", text, at_most=fields.MAX_EXTERNAL_ID_LENGTH)
 
 
@@ -385,7 +392,7 @@ def _build_action_fields(actor: Actor, options: Mapping[str, Any]) -> dict[str, 
         values["headers"] = [{"name": name, "value": value} for name, value in values["headers"].items()]
     identities = values.get("identity_ids")
     if isinstance(identities, Sequence) and not isinstance(identities, str | bytes):
-        values["identity_ids"] = [reference_id("identity_ids", identity) for identity in identities]
+        values["identity_ids"] = [resolve_id_argument("identity_ids", identity) for identity in identities]
     if values.get("dead_letter_to") is not None:
         values["dead_letter_to"] = get(values["dead_letter_to"], actor=actor).public_id
     return values

@@ -51,7 +51,7 @@ def new_id(prefix: str) -> str:
     return format_id(prefix, new_ulid_int())
 
 
-def new_token() -> uuid.UUID:
+def new_lease_token() -> uuid.UUID:
     """Return a lease token with a 48-bit timestamp and 80 random bits.
 
     A lease is a worker's claim on deliveries. Its token is deliberately not sequential. An attempt's ID is

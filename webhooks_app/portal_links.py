@@ -15,7 +15,7 @@ from . import conf
 from .actions.access.actor import WEBHOOKS_READ
 from .actions.access.portal_links import MAX_LIFETIME_SECONDS, create_link, revoke_link
 from .actions.endpoints import fields
-from .actions.python_caller import PYTHON, Reference, owner_id, to_plain_value, use_argument_names
+from .actions.python_caller import SYSTEM_ACTOR, Reference, owner_id, to_plain_value, use_argument_names
 from .exceptions import ConfigurationError
 from .routing import reverse_url
 
@@ -69,7 +69,7 @@ def create_portal_link(
     site = conf.current().SITE_URL or (request.build_absolute_uri("/") if request else "")
     with use_argument_names():
         link = create_link(
-            replace(PYTHON, environment=environment),
+            replace(SYSTEM_ACTOR, environment=environment),
             tenant_id=owner_id("tenant", tenant),
             partner_id=owner_id("partner", partner),
             permissions=to_plain_value(permissions),
@@ -85,4 +85,4 @@ def revoke_portal_link(link: PortalLink | str) -> None:
     Raises:
         NotFound: The link does not exist.
     """
-    revoke_link(PYTHON, link.id if isinstance(link, PortalLink) else link)
+    revoke_link(SYSTEM_ACTOR, link.id if isinstance(link, PortalLink) else link)

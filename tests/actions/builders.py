@@ -13,7 +13,7 @@ from tests.timeouts import TIMEOUT_SECONDS
 from webhooks_app.actions.access.actor import PERMISSIONS, Actor, operator
 from webhooks_app.actions.endpoints.register import register_endpoint
 from webhooks_app.core.states import DELIVERED, PENDING
-from webhooks_app.ids import new_id, new_token
+from webhooks_app.ids import new_id, new_lease_token
 from webhooks_app.models import Attempt, Delivery, Endpoint, Event, OutboxEntry
 
 URL = "https://hooks.customer.com/in"
@@ -71,7 +71,7 @@ def make_delivery(endpoint: Endpoint, event: Event | None = None, **values: Any)
 def make_attempt(delivery: Delivery, number: int = 1) -> Attempt:
     """Create a failed attempt."""
     return Attempt.objects.create(
-        id=new_token(),
+        id=new_lease_token(),
         delivery=delivery,
         endpoint_id=delivery.endpoint_id,
         event_id="evt",
@@ -87,7 +87,10 @@ def make_attempt(delivery: Delivery, number: int = 1) -> Attempt:
 
 def leased(until: datetime | None = None) -> dict[str, Any]:
     """The columns of a delivery that is being sent."""
-    return {"lease_token": new_token(), "lease_until": until or timezone.now() + timedelta(seconds=30)}
+    return {
+        "lease_token": new_lease_token(),
+        "lease_until": until or timezone.now() + timedelta(seconds=30),
+    }
 
 
 # Other test processes share the server. Row locks do not identify a database, but a waiting session also

@@ -12,7 +12,7 @@ from tests.actions.jobs import counts, finished, one_batch
 from webhooks_app.actions.jobs import rows
 from webhooks_app.actions.retention import erase_outbox
 from webhooks_app.actions.retention.erase import count_erasable, erase
-from webhooks_app.actions.retention.erase_outbox import MAX_ERROR_LENGTH, Progress
+from webhooks_app.actions.retention.erase_outbox import MAX_ERROR_LENGTH, ErasureProgress
 from webhooks_app.core.states import DEAD_LETTERED, DELIVERED
 from webhooks_app.db import transactions
 from webhooks_app.models import Attempt, Event, Job, OutboxEntry
@@ -155,7 +155,7 @@ def test_job_from_an_earlier_version_uses_its_creation_time():
     Job.objects.update(params={"identity_id": "ann"})
     waiting_entry("new", recorded_at=timezone.now() + timedelta(seconds=1))
     job.refresh_from_db()
-    assert Progress.from_job(job).before == job.created_at
+    assert ErasureProgress.from_job(job).before == job.created_at
     finished(job)
     assert OutboxEntry.objects.get().event_id == "new"
 
@@ -242,7 +242,7 @@ def test_unreachable_outbox_is_tried_once_and_reported(second_is_down, monkeypat
 def test_the_error_fits_its_column():
     job = Job(params={"unreachable": {f"outbox{number}": "OperationalError" for number in range(20)}})
     job.created_at = timezone.now()
-    error = Progress.from_job(job).format_error()
+    error = ErasureProgress.from_job(job).format_error()
     assert len(error) <= MAX_ERROR_LENGTH
     assert error.endswith("erase again")
 

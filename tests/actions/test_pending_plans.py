@@ -14,8 +14,8 @@ from webhooks_app.actions.deliveries import cancel
 from webhooks_app.actions.deliveries.cancel import FinalState, finish_pending_batch
 from webhooks_app.actions.deliveries.missed import CHUNK_SIZE, list_missed_events
 from webhooks_app.actions.endpoints.update import update_endpoint
-from webhooks_app.actions.jobs.hasten import MAX_INLINE_DELIVERIES, HastenSteps
 from webhooks_app.actions.jobs.job import BATCH_SIZE
+from webhooks_app.actions.jobs.retry_now import MAX_INLINE_DELIVERIES, RetryNowSteps
 from webhooks_app.core.policies import PRESETS
 from webhooks_app.core.states import CANCELLED
 from webhooks_app.db.transactions import open_cursor
@@ -96,7 +96,7 @@ def test_plan_for_a_hasten_batch(endpoint: Endpoint) -> None:
     job = Job.objects.get()
     for _ in range(2):
         with explained(analyze=True) as plans:
-            portion = HastenSteps().find_batch("default", job)
+            portion = RetryNowSteps().find_batch("default", job)
         assert len(portion.rows) == BATCH_SIZE
         # A scan of the global index also reads the other endpoint's rows.
         assert plans.most_read(DELIVERY) <= 2 * BATCH_SIZE

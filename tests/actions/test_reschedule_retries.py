@@ -17,7 +17,7 @@ from tests.timeouts import TIMEOUT_SECONDS
 from webhooks_app.actions.deliveries import attempt as sending
 from webhooks_app.actions.endpoints.lifecycle import delete_endpoint, disable, enable
 from webhooks_app.actions.endpoints.update import update_endpoint
-from webhooks_app.actions.jobs import hasten as hasten_module
+from webhooks_app.actions.jobs import retry_now
 from webhooks_app.models import AuditEntry, Delivery, Endpoint, Job
 
 pytestmark = pytest.mark.django_db
@@ -28,8 +28,8 @@ LATER = timezone.now() + timedelta(hours=8)
 @pytest.fixture(autouse=True)
 def small_limits(monkeypatch: pytest.MonkeyPatch) -> None:
     """Lower the inline limit and the batch size to two."""
-    monkeypatch.setattr(hasten_module, "MAX_INLINE_DELIVERIES", 2)
-    monkeypatch.setattr(hasten_module, "BATCH_SIZE", 2)
+    monkeypatch.setattr(retry_now, "MAX_INLINE_DELIVERIES", 2)
+    monkeypatch.setattr(retry_now, "BATCH_SIZE", 2)
 
 
 def create_retries(endpoint: Endpoint, count: int) -> list[Delivery]:

@@ -36,7 +36,7 @@ def test_old_key_can_be_removed_after_reencryption(endpoint, network):
     assert reencrypt_secrets() == ReencryptionResult(done=3, remaining=0, failed=0)
     network(MASTER_KEYS=[NEW])
     after = config(endpoint)
-    assert after.fault == ""
+    assert after.error_code == ""
     assert [each.signing.key.text for each in after.keys] == [each.signing.key.text for each in before.keys]
     assert after.headers == before.headers == (("X-Key", "s3cr3t"), ("X-Team", "blue"))
     assert after.revision > before.revision
@@ -55,7 +55,7 @@ def test_a_second_run_has_nothing_to_do(endpoint, network):
 def test_a_limit_leaves_the_rest_for_the_next_run(endpoint, network):
     network(MASTER_KEYS=[NEW, OLD])
     assert reencrypt_secrets(limit=2) == ReencryptionResult(done=2, remaining=1, failed=0)
-    assert config(endpoint).fault == ""
+    assert config(endpoint).error_code == ""
     assert reencrypt_secrets(limit=2) == ReencryptionResult(done=1, remaining=0, failed=0)
 
 

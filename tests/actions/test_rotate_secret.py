@@ -129,7 +129,7 @@ def test_ciphertext_is_bound_to_its_row():
         with pytest.raises(EncryptionError):
             decrypt_secret(public_id, version, sealed)
     other.secrets.update(sealed=sealed)
-    assert load_configs("default", [other.pk])[other.pk].fault == "secret_unavailable"
+    assert load_configs("default", [other.pk])[other.pk].error_code == "secret_unavailable"
 
 
 def test_rotation_replaces_an_undecryptable_secret():

@@ -37,7 +37,7 @@ SEARCHES: dict[str, Callable[[Endpoint], Any]] = {
 def test_concurrent_searches_are_limited(name: str, network: Callable[..., None]) -> None:
     row = make_endpoint()
     network(MAX_WAITING_REQUESTS=1)
-    with quotas.limit_search(OPERATOR, "since"), pytest.raises(TooManyRequests):
+    with quotas.limit_query_time(OPERATOR, "since"), pytest.raises(TooManyRequests):
         SEARCHES[name](row)
     SEARCHES[name](row)
 
@@ -55,6 +55,6 @@ def test_slow_search_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(quotas, "SEARCH_TIMEOUT_SECONDS", 0.05)
     with (
         pytest.raises(InvalidRequest, match="since: covers too many events"),
-        quotas.limit_search(tenant(), "since"),
+        quotas.limit_query_time(tenant(), "since"),
     ):
         connection.cursor().execute("SELECT pg_sleep(60)")

@@ -12,7 +12,7 @@ from tests.actions.builders import OPERATOR, make_delivery, make_endpoint, partn
 from tests.net.servers import Server, hangs
 from webhooks_app.actions.access import quotas as module
 from webhooks_app.actions.access.actor import Actor
-from webhooks_app.actions.access.quotas import WAIT_BUDGET, limit_waiting
+from webhooks_app.actions.access.quotas import WAIT_BUDGET, limit_slow_operation
 from webhooks_app.actions.deliveries import attempt as sending
 from webhooks_app.actions.deliveries.attempt import resend
 from webhooks_app.actions.jobs.bulk_retry import count_retryable
@@ -37,7 +37,7 @@ def remaining_slots(actor: Actor, *, seconds: float = 10) -> int:
     with ExitStack() as stack:
         for count in range(20):
             try:
-                stack.enter_context(limit_waiting(actor, seconds))
+                stack.enter_context(limit_slow_operation(actor, seconds))
             except TooManyRequests:
                 return count
     return 20
@@ -54,7 +54,7 @@ def test_budget_is_shared_per_owner():
     other_key = Actor("key", "key_5", scope="tenant", scope_id="acme", permissions=tenant().permissions)
     same_name = partner("acme")
     other_platform = Actor("key", "key_8", scope="platform", permissions=tenant().permissions)
-    with limit_waiting(tenant(), WAIT_BUDGET.burst), limit_waiting(PLATFORM, WAIT_BUDGET.burst):
+    with limit_slow_operation(tenant(), WAIT_BUDGET.burst), limit_slow_operation(PLATFORM, WAIT_BUDGET.burst):
         assert [remaining_slots(each) for each in (tenant(), other_key, PLATFORM)] == [0, 0, 0]
         assert [remaining_slots(each) for each in (tenant("globex"), same_name, other_platform)] == [3, 3, 3]
         assert remaining_slots(OPERATOR) == 20
@@ -79,18 +79,18 @@ def test_counting_millions_of_rows_is_charged_like_waiting(ask: Callable[..., in
 def test_used_time_is_not_refunded(monkeypatch: pytest.MonkeyPatch):
     timestamps = iter([0.0, 25.0])
     monkeypatch.setattr(module, "monotonic", lambda: next(timestamps))
-    with limit_waiting(tenant(), WAIT_BUDGET.burst):
+    with limit_slow_operation(tenant(), WAIT_BUDGET.burst):
         pass
     assert RateBucket.objects.get().tokens == pytest.approx(WAIT_BUDGET.burst - 25, abs=0.5)
-    with pytest.raises(TooManyRequests) as caught, limit_waiting(tenant(), 20):
+    with pytest.raises(TooManyRequests) as caught, limit_slow_operation(tenant(), 20):
         pass
     assert (caught.value.limit, caught.value.retry_after) == ("waiting", pytest.approx(20, abs=1))
 
 
 def test_process_limit_applies_to_all_callers(network: Callable[..., None]):
     network(MAX_WAITING_REQUESTS=2)
-    with limit_waiting(OPERATOR, 1), limit_waiting(tenant("a"), 1):
-        with pytest.raises(TooManyRequests) as caught, limit_waiting(tenant("b"), 1):
+    with limit_slow_operation(OPERATOR, 1), limit_slow_operation(tenant("a"), 1):
+        with pytest.raises(TooManyRequests) as caught, limit_slow_operation(tenant("b"), 1):
             pass
         assert (caught.value.limit, caught.value.retry_after) == ("process", 1)
     assert not RateBucket.objects.filter(key="waiting:tenant:b").exists()
@@ -99,32 +99,32 @@ def test_process_limit_applies_to_all_callers(network: Callable[..., None]):
 def test_one_staff_user_can_use_half_of_the_slots(network: Callable[..., None]):
     """Otherwise one staff user could block the tests of all customers."""
     network(MAX_WAITING_REQUESTS=4)
-    with limit_waiting(OPERATOR, 1), limit_waiting(OPERATOR, 1):
-        with pytest.raises(TooManyRequests), limit_waiting(OPERATOR, 1):
+    with limit_slow_operation(OPERATOR, 1), limit_slow_operation(OPERATOR, 1):
+        with pytest.raises(TooManyRequests), limit_slow_operation(OPERATOR, 1):
             pass
-        with limit_waiting(tenant(), 1):
+        with limit_slow_operation(tenant(), 1):
             pass
 
 
 def test_one_tenant_can_use_half_of_the_slots(network: Callable[..., None]):
     network(MAX_WAITING_REQUESTS=4)
     other_key = Actor("key", "key_5", scope="tenant", scope_id="acme", permissions=tenant().permissions)
-    with limit_waiting(tenant(), 1), limit_waiting(other_key, 1):
-        with pytest.raises(TooManyRequests) as caught, limit_waiting(tenant(), 1):
+    with limit_slow_operation(tenant(), 1), limit_slow_operation(other_key, 1):
+        with pytest.raises(TooManyRequests) as caught, limit_slow_operation(tenant(), 1):
             pass
         assert caught.value.limit == "process"
-        with limit_waiting(tenant("globex"), 1), limit_waiting(OPERATOR, 1):
+        with limit_slow_operation(tenant("globex"), 1), limit_slow_operation(OPERATOR, 1):
             pass
 
 
 @pytest.mark.once
 def test_forked_process_has_all_slots_free(network: Callable[..., None]):
     network(MAX_WAITING_REQUESTS=1)
-    with limit_waiting(OPERATOR, 1):
+    with limit_slow_operation(OPERATOR, 1):
         child = os.fork()
         if not child:
             try:
-                with limit_waiting(OPERATOR, 1):
+                with limit_slow_operation(OPERATOR, 1):
                     os._exit(0)
             finally:
                 os._exit(1)
@@ -144,7 +144,7 @@ def unresponsive_endpoint(network: Callable[..., None]) -> Iterator[Endpoint]:
 
 def test_policy_cannot_extend_the_wait(unresponsive_endpoint: Endpoint, monkeypatch: pytest.MonkeyPatch):
     for each in (sending, manual):
-        monkeypatch.setattr(each, "LONGEST_WAIT", 0.2)
+        monkeypatch.setattr(each, "MAX_MANUAL_TIMEOUT_SECONDS", 0.2)
     attempts = [
         sending.send_test(tenant(), unresponsive_endpoint),
         resend(tenant(), make_delivery(unresponsive_endpoint)),

@@ -6,7 +6,7 @@ from typing import Any
 
 from webhooks_app.actions.access.actor import operator
 from webhooks_app.actions.endpoints.register import RegistrationResult, register_endpoint
-from webhooks_app.ids import new_id, new_token
+from webhooks_app.ids import new_id, new_lease_token
 from webhooks_app.models import Attempt, Delivery, Endpoint, Event, InboundEvent, OutboxEntry
 
 NOW = datetime(2026, 10, 1, 12, 0, tzinfo=UTC)
@@ -48,7 +48,7 @@ def delivery(of: Endpoint, about: Event | None = None, **values: Any) -> Deliver
 def attempt(job: Delivery, **values: Any) -> Attempt:
     """Return a failed attempt of a delivery."""
     values = {
-        "id": new_token(),
+        "id": new_lease_token(),
         "delivery": job,
         "endpoint": job.endpoint,
         "event_id": job.event.public_id,

@@ -28,7 +28,7 @@ from tests.api.every import operations as described
 from tests.pipeline.factories import EndpointFactory
 from webhooks_app import event_type, event_types
 from webhooks_app.actions.access.api_keys import create_api_key
-from webhooks_app.actions.python_caller import PYTHON
+from webhooks_app.actions.python_caller import SYSTEM_ACTOR
 from webhooks_app.api import schema
 from webhooks_app.api.errors import ERROR_CATALOG
 from webhooks_app.api.views import docs
@@ -254,7 +254,7 @@ def test_document_describes_every_error_code(document: Any) -> None:
 @pytest.mark.skipif(not shutil.which("curl"), reason="not run: the curl examples (package curl)")
 def test_curl_examples_run(document: Any, live_server: Any) -> None:
     commands = {each["operationId"]: each["x-codeSamples"][0]["source"] for each in operations(document)}
-    key = create_api_key(PYTHON, scope="platform", permissions=["webhooks:manage", "events:write"]).key
+    key = create_api_key(SYSTEM_ACTOR, scope="platform", permissions=["webhooks:manage", "events:write"]).key
     variables = {"PATH": os.environ["PATH"], "API_URL": f"{live_server.url}/webhooks", "API_KEY": key}
 
     def run(name: str, **more: str) -> Any:

@@ -14,7 +14,7 @@ from webhooks_app import exceptions
 from webhooks_app.api.errors import ERROR_CATALOG
 from webhooks_app.api.exceptions import ApiError, convert_to_problem
 from webhooks_app.api.schema import document
-from webhooks_app.core.untrusted import format_field_name
+from webhooks_app.core.untrusted import sanitize_name
 
 PACKAGE = Path(webhooks_app.__file__).parent
 PAGE = PACKAGE.parent / "docs" / "reference" / "errors.md"
@@ -114,7 +114,7 @@ def test_every_exception_has_a_code(error: Exception, code: str) -> None:
     ],
 )
 def test_names_are_shown_short_and_printable(name: str, expected: str) -> None:
-    assert format_field_name(name) == expected
+    assert sanitize_name(name) == expected
 
 
 def test_action_fix_overrides_catalog_fix() -> None:

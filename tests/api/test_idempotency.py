@@ -23,7 +23,7 @@ from tests.timeouts import TIMEOUT_SECONDS
 from webhooks_app.api import idempotency
 from webhooks_app.api.views import webhooks
 from webhooks_app.models import ApiKey, Endpoint, EndpointSecret, IdempotencyRecord, OutboxEntry
-from webhooks_app.pipeline.manual import LONGEST_WAIT
+from webhooks_app.pipeline.manual import MAX_MANUAL_TIMEOUT_SECONDS
 
 pytestmark = pytest.mark.django_db
 KEY = {"HTTP_IDEMPOTENCY_KEY": "4f7b-1"}
@@ -215,7 +215,7 @@ def test_claim_outlasts_the_receiver_timeout(mine: Api) -> None:
     """The wait is limited to a minute under any policy. Another 30 seconds cover the remaining work."""
     mine.post("/events", EVENT, **KEY)
     leave_in_progress()
-    age(LONGEST_WAIT + 15)
+    age(MAX_MANUAL_TIMEOUT_SECONDS + 15)
     assert mine.post("/events", EVENT, **KEY).json()["code"] == "request_in_progress"
     age(15)
     assert mine.post("/events", EVENT, **KEY).status_code == 202

@@ -87,6 +87,6 @@ def _add_past_statistics(endpoint: Endpoint) -> None:
     }
     Statistic.objects.bulk_create(
         Statistic(endpoint_id=key, at=hour - timedelta(hours=back), count=40 + 9 * (back % 12), **common)
-        for key in (endpoint.pk, Statistic.TOGETHER)
+        for key in (endpoint.pk, Statistic.ALL_ENDPOINTS)
         for back in range(1, 24)
     )

@@ -15,7 +15,7 @@ from tests.net.servers import reply
 from tests.pipeline.conftest import Clock
 from tests.pipeline.driving import tick
 from webhooks_app import event_types
-from webhooks_app.actions.endpoints import proof
+from webhooks_app.actions.endpoints import url_verification
 from webhooks_app.actions.endpoints.lifecycle import disable, pause, resume
 from webhooks_app.actions.jobs import job
 from webhooks_app.agents import mcp
@@ -36,7 +36,7 @@ def server(db: None, product: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     """An MCP server with one event type and a predictable nonce."""
     product(MCP_EVENTS=True)
     monkeypatch.setattr(event_types, "_types", {})
-    monkeypatch.setattr(proof, "new_challenge", lambda: NONCE)
+    monkeypatch.setattr(url_verification, "new_challenge", lambda: NONCE)
     event_types.event_type("order.paid", description="Somebody has paid.")
 
 

@@ -15,7 +15,7 @@ from tests.net.servers import reply
 from tests.pipeline.conftest import Clock
 from webhooks_app.actions.deliveries import attempt as attempt_module
 from webhooks_app.actions.deliveries.attempt import send_test
-from webhooks_app.actions.endpoints import proof
+from webhooks_app.actions.endpoints import url_verification
 from webhooks_app.actions.endpoints.lifecycle import enable
 from webhooks_app.actions.endpoints.update import update_endpoint
 from webhooks_app.exceptions import InvalidRequest
@@ -49,7 +49,7 @@ def test_url_must_echo_challenge(
     assert first["type"] == "webhook.verify"
 
     assert len(first["data"]["challenge"]) == 32
-    monkeypatch.setattr(proof, "new_challenge", lambda: "sesame")
+    monkeypatch.setattr(url_verification, "new_challenge", lambda: "sesame")
     monkeypatch.setattr(attempt_module, "new_id", lambda _: "evt_known")
     consumer.answer(reply("200 OK", b'{"id": "evt_known", "data": {"challenge": "sesame"}}'))
     assert send_test(OPERATOR, endpoint).detail == "no_challenge", "an echo"
@@ -96,7 +96,7 @@ def test_challenge_works_without_response_storage(
 ):
     product(URL_PROOF="challenge")
     endpoint = make_endpoint(url=consumer.url, policy_overrides={"reply_bytes": 0})
-    monkeypatch.setattr(proof, "new_challenge", lambda: "sesame")
+    monkeypatch.setattr(url_verification, "new_challenge", lambda: "sesame")
     consumer.answer(reply("200 OK", b"sesame"))
     attempt = send_test(OPERATOR, endpoint)
     assert (attempt.status, bytes(attempt.reply_body), reason()) == ("succeeded", b"", None)

@@ -87,7 +87,7 @@ def test_alert_names_the_responsible_party() -> None:
         "acme", cause, "12:00", webhooks=40, counts="3 events waiting, 1 given up"
     )
     assert message.headline == "acme's server returned 500."
-    assert message.more == (
+    assert message.details == (
         "40 webhooks have failed since 12:00: 3 events waiting, 1 given up. "
         "The receiver must fix this: Look into its log."
     )
@@ -98,7 +98,7 @@ def test_alert_names_the_responsible_party() -> None:
     )
     assert (
         "You can fix this: Enable the webhook."
-        in alerts.describe_lost_events("acme", ours, "12:00", "1 event").more
+        in alerts.describe_failed_deliveries("acme", ours, "12:00", "1 event").details
     )
 
 

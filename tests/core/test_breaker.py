@@ -15,7 +15,7 @@ from webhooks_app.core.breaker import (
     BreakerSnapshot,
     apply_attempt,
     begin_probe,
-    check_admission,
+    get_allowed_requests,
     get_probe_retry_time,
 )
 from webhooks_app.core.health import FailureStreak
@@ -44,8 +44,8 @@ def opened(probe_at: float = 30, **values: Any) -> BreakerSnapshot:
 
 @KINDS
 def test_closed_breaker_admits_all_requests(breaker: Breaker) -> None:
-    assert check_admission(breaker, BreakerSnapshot(), NOW, probing=False) == "all"
-    assert check_admission(breaker, BreakerSnapshot(), NOW, probing=True) == "all"
+    assert get_allowed_requests(breaker, BreakerSnapshot(), NOW, probing=False) == "all"
+    assert get_allowed_requests(breaker, BreakerSnapshot(), NOW, probing=True) == "all"
 
 
 @KINDS
@@ -75,12 +75,12 @@ def test_presets_open_after_ten_and_after_thirty() -> None:
 def test_open_breaker_admits_due_probe(
     breaker: Breaker, after_seconds: float, probing: bool, expected: str
 ) -> None:
-    assert check_admission(breaker, opened(), seconds(after_seconds), probing=probing) == expected
+    assert get_allowed_requests(breaker, opened(), seconds(after_seconds), probing=probing) == expected
 
 
 @KINDS
 def test_open_breaker_without_probe_time_probes_immediately(breaker: Breaker) -> None:
-    assert check_admission(breaker, replace(opened(), probe_at=None), NOW, probing=False) == "probe"
+    assert get_allowed_requests(breaker, replace(opened(), probe_at=None), NOW, probing=False) == "probe"
 
 
 @KINDS
@@ -101,11 +101,11 @@ def test_two_good_probes_a_minute_apart_make_it_half_open_and_one_success_closes
     assert facts == opened(120)
     facts = apply_result(BY_PROBES, facts, health="success", at=seconds(61))
     assert facts == opened(121, successes=1)
-    assert check_admission(BY_PROBES, facts, seconds(120.9), probing=False) == "none"
+    assert get_allowed_requests(BY_PROBES, facts, seconds(120.9), probing=False) == "none"
     facts = begin_probe(BY_PROBES, facts, seconds(121))
     facts = apply_result(BY_PROBES, facts, health="success", at=seconds(122))
     assert facts == BreakerSnapshot(HALF_OPEN, seconds(122), "status_5xx")
-    assert check_admission(BY_PROBES, facts, seconds(122), probing=True) == "all"
+    assert get_allowed_requests(BY_PROBES, facts, seconds(122), probing=True) == "all"
     facts = apply_result(BY_PROBES, facts, health="success", probe=False, at=seconds(123))
     assert facts == BreakerSnapshot(CLOSED, seconds(123))
 
@@ -125,11 +125,11 @@ def test_failed_delivery_reopens_half_open_breaker() -> None:
 def test_timed_breaker_half_opens_and_probe_sets_next_state() -> None:
     facts = begin_probe(BY_TIME, opened(), seconds(30))
     assert facts == BreakerSnapshot(HALF_OPEN, NOW, "status_5xx", probe_at=seconds(60))
-    assert check_admission(BY_TIME, facts, seconds(60), probing=True) == "none"
+    assert get_allowed_requests(BY_TIME, facts, seconds(60), probing=True) == "none"
     # The result does not reflect the receiver's health.
-    assert check_admission(BY_TIME, facts, seconds(59), probing=False) == "none"
+    assert get_allowed_requests(BY_TIME, facts, seconds(59), probing=False) == "none"
     assert (
-        check_admission(BY_TIME, facts, seconds(60), probing=False) == "probe"
+        get_allowed_requests(BY_TIME, facts, seconds(60), probing=False) == "probe"
     )  # The round's lease has expired.
     assert apply_result(BY_TIME, facts, health="success", at=seconds(31)) == BreakerSnapshot(
         CLOSED, seconds(31)
@@ -164,7 +164,7 @@ def test_each_round_waits_for_the_one_before() -> None:
     lenient = replace(BY_TIME, successes_to_close=2)
     once = apply_result(lenient, facts, health="success", at=seconds(6))
     assert once == BreakerSnapshot(HALF_OPEN, NOW, "dns", successes=1, probe_at=seconds(6))
-    assert check_admission(lenient, once, seconds(6), probing=False) == "probe"
+    assert get_allowed_requests(lenient, once, seconds(6), probing=False) == "probe"
 
 
 @pytest.mark.parametrize(("breaker", "wait"), [(BY_TIME, 60), (BY_PROBES, 240)])
@@ -183,7 +183,7 @@ def test_closing_can_require_several_successes() -> None:
 
 
 def test_policy_without_breaker_admits_everything() -> None:
-    assert check_admission(None, opened(), NOW, probing=True) == "all"
+    assert get_allowed_requests(None, opened(), NOW, probing=True) == "all"
     assert apply_result(None, BreakerSnapshot(), consecutive=10**6) == BreakerSnapshot()
 
 
@@ -215,7 +215,7 @@ def test_admission_limits_hold_for_any_history(breaker: Breaker, steps: list[tup
     rounds: list[datetime] = []
     for wait, outcome in steps:
         now += timedelta(seconds=wait)
-        admission = check_admission(breaker, facts, now, probing=False)
+        admission = get_allowed_requests(breaker, facts, now, probing=False)
         if facts.state == OPEN and admission == "probe":
             assert opened_at is not None
             assert now >= opened_at + timedelta(seconds=min(breaker.open_seconds, breaker.probe_seconds))
@@ -251,7 +251,7 @@ def test_recovered_receiver_is_detected(breaker: Breaker) -> None:
     facts, now, requests = opened(breaker.open_seconds), NOW, 0
     while facts.state != CLOSED:
         now += timedelta(seconds=1)
-        if check_admission(breaker, facts, now, probing=False) != "none":
+        if get_allowed_requests(breaker, facts, now, probing=False) != "none":
             requests += 1
             facts = begin_probe(breaker, facts, now)
             facts = apply_result(breaker, facts, health="success", consecutive=0, at=now)

@@ -19,7 +19,7 @@ from tests.pipeline.receiver import reply
 from tests.timeouts import TIMEOUT_SECONDS
 from webhooks_app import emit, tasks
 from webhooks_app.actions.endpoints.lifecycle import delete_endpoint, disable, enable, pause
-from webhooks_app.actions.python_caller import PYTHON
+from webhooks_app.actions.python_caller import SYSTEM_ACTOR
 from webhooks_app.models import Delivery, Incident
 from webhooks_app.notifications import OwnerContact
 from webhooks_app.notifications.incidents import send_owner_emails
@@ -92,7 +92,7 @@ def test_each_stage_is_sent_once(endpoint, send, subjects_after):
     assert subjects_after(hours=12) == []
     run_pipeline()
     assert subjects_after(minutes=1) == ["Webhook was disabled: Orders"]
-    enable(PYTHON, endpoint)
+    enable(SYSTEM_ACTOR, endpoint)
     assert subjects_after(minutes=1) == []
     send(endpoint, 200)
     assert subjects_after(minutes=1) == ["Webhook is working again: Orders"]
@@ -113,7 +113,7 @@ def test_endpoint_that_is_disabled_again_is_reported_again(endpoint, send, subje
     for _ in range(2):
         send(endpoint, 410)
         assert subjects_after(minutes=1) == ["Webhook was disabled: Orders"]
-        enable(PYTHON, endpoint)
+        enable(SYSTEM_ACTOR, endpoint)
 
 
 def test_brief_outage_sends_nothing(endpoint, send, subjects_after):
@@ -127,7 +127,7 @@ def test_brief_outage_sends_nothing(endpoint, send, subjects_after):
 @pytest.mark.parametrize("action", [pause, disable, delete_endpoint])
 def test_manual_changes_send_nothing(action, endpoint, send, subjects_after):
     send(endpoint, 500)
-    action(PYTHON, endpoint)
+    action(SYSTEM_ACTOR, endpoint)
     assert subjects_after(hours=1) == []
 
 

@@ -112,7 +112,7 @@ def test_counters_are_rolled_up_and_pruned() -> None:
 
     def kept(now: datetime) -> list[tuple[datetime, str, int]]:
         prune(now=now)
-        rows = Statistic.objects.exclude(endpoint_id=Statistic.TOGETHER)
+        rows = Statistic.objects.exclude(endpoint_id=Statistic.ALL_ENDPOINTS)
         return list(rows.order_by("at", "error").values_list("at", "error", "count"))
 
     assert len(kept(NOON + HOUR)) == 6
@@ -130,7 +130,7 @@ def test_counters_follow_the_tenants_retention_period() -> None:
     for endpoint in (EndpointFactory(tenant_id="brief"), EndpointFactory()):
         count(NOON, endpoint_id=endpoint.pk)
     prune(now=NOON + timedelta(days=2))
-    assert Statistic.objects.exclude(endpoint_id=Statistic.TOGETHER).get().endpoint_id == endpoint.pk
+    assert Statistic.objects.exclude(endpoint_id=Statistic.ALL_ENDPOINTS).get().endpoint_id == endpoint.pk
 
 
 @given(st.lists(st.integers(0, 65_000), min_size=1), st.sampled_from([0.5, 0.95, 0.99]))

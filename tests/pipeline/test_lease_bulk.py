@@ -27,7 +27,7 @@ def due(*, live: int = 0, bulk: int = 0, **values: object) -> Endpoint:
 
 def take(*endpoints: Endpoint, bulk: int, senders: int = 100, slow_slots: int = 100) -> Lease:
     return claim_deliveries(
-        ALIAS, Capacity(senders, slow_slots, bulk=bulk), db_now(ALIAS), keys_of(endpoints)
+        ALIAS, Capacity(senders, slow_slots, bulk_slots=bulk), db_now(ALIAS), keys_of(endpoints)
     )
 
 

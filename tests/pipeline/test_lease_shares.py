@@ -105,7 +105,7 @@ def test_fast_endpoint_gets_several_deliveries_per_slot():
     lease = claim(quick)
     assert [each.endpoint_id for each in lease.deliveries] == [quick.pk] * 70
     assert {len(group) for group in lease.groups} == {3, 4}
-    assert len(lease.groups) == lease.endpoints[quick.pk].free_slots == 20
+    assert len(lease.groups) == lease.endpoints[quick.pk].remaining_concurrency == 20
     assert [group[0].id for group in lease.groups] == [row.pk for row in rows[:20]], "the oldest leave first"
     assert not claim(quick).groups, "its places are taken"
 
@@ -191,7 +191,7 @@ def test_one_owner_cannot_use_all_slots(owner: dict[str, str | None]):
 @pytest.mark.parametrize(("window", "webhooks"), [(100, 1), (4, 10)])
 def test_several_busy_owners_cannot_use_all_slots(window: int, webhooks: int):
     """If each took a share of the remainder, no slot would be left for an owner with a single event."""
-    capacity = Capacity(64, 32, reserved=4)
+    capacity = Capacity(64, 32, reserved_slots=4)
     for owner in range(6):
         his = [EndpointFactory(state__window=window, tenant_id=f"hanging-{owner}") for _ in range(webhooks)]
         for endpoint in his:
@@ -207,7 +207,7 @@ def test_several_busy_owners_cannot_use_all_slots(window: int, webhooks: int):
 def test_hanging_tenant_leaves_slot_for_each_other_tenant_of_partner():
     umbrella = PartnerFactory()
     tenants = [TenantFactory(partner=umbrella).pk for _ in range(4)]
-    capacity = Capacity(64, 64, reserved=8)
+    capacity = Capacity(64, 64, reserved_slots=8)
     his = [open_endpoint(tenant_id=tenants[0]) for _ in range(4)]
     for endpoint in his:
         waiting(endpoint, 20)
@@ -235,15 +235,15 @@ def test_a_partner_and_its_tenants_are_one_owner():
     assert sum(claimed(claim(*his, senders=50)).values()) == 40
 
 
-@pytest.mark.parametrize(("latency_ms", "cautious"), [(None, True), (5, False), (1_001, True)])
+@pytest.mark.parametrize(("latency_ms", "is_limited"), [(None, True), (5, False), (1_001, True)])
 @pytest.mark.parametrize("cap", [1, 4])
 def test_low_max_in_flight_does_not_exempt_new_endpoint_from_slot_limit(
-    cap: int, latency_ms: int | None, slow_slots: bool
+    cap: int, latency_ms: int | None, is_limited: bool
 ):
     """Otherwise, hundreds of hanging FIFO endpoints could occupy all request slots."""
     endpoint = EndpointFactory(max_in_flight=cap, state__latency_ms=latency_ms)
     waiting(endpoint, 6)
-    assert bool(claim(endpoint, senders=10, slow_slots=0).deliveries) is not slow_slots
+    assert bool(claim(endpoint, senders=10, slow_slots=0).deliveries) is not is_limited
 
 
 def test_poll_is_rescheduled_when_no_slot_is_free():

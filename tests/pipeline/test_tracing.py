@@ -161,7 +161,7 @@ def test_quarantined_event_is_an_error(spans: Spans, monkeypatch: pytest.MonkeyP
     [entry] = OutboxEntry.objects.all()
     OutboxEntry.objects.update(failures=2)
     monkeypatch.setattr(batch, "plan_batch", lambda *_: 1 / 0)
-    monkeypatch.setattr(batch, "run_control", lambda *_: True)
+    monkeypatch.setattr(batch, "try_control_event", lambda *_: True)
     inline.fan_out()
     [fan_out] = spans("fan_out")
     assert error_of(fan_out) == "set_aside"

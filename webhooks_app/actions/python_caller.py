@@ -18,10 +18,10 @@ from .access.actor import operator
 Reference: TypeAlias = str | int | UUID | Model
 
 # The project's own code has every permission. The audit log shows it as "system python".
-PYTHON: Final = operator("system", "python")
+SYSTEM_ACTOR: Final = operator("system", "python")
 
 
-def reference_id(argument: str, value: object) -> str | None:
+def resolve_id_argument(argument: str, value: object) -> str | None:
     """Return the ID for a tenant, partner or identity argument, which can be an ID or a model instance."""
     if isinstance(value, Model):
         if value.pk is None or value._state.adding:
@@ -44,7 +44,7 @@ def owner_id(argument: str, value: object) -> str | None:
             f"must not be None; pass a {argument}, or omit the argument if you do not mean to select one"
         )
         raise InvalidRequest([(argument, message)])
-    return None if value is ... else reference_id(argument, value)
+    return None if value is ... else resolve_id_argument(argument, value)
 
 
 def to_plain_value(value: Any) -> Any:

@@ -23,9 +23,9 @@ from django.db.models import Q
 from .. import conf
 from ..actions.access.actor import Actor
 from ..actions.access.callers import hash_caller
-from ..actions.access.quotas import limit_waiting
+from ..actions.access.quotas import limit_slow_operation
 from ..actions.access.visible import get_endpoint, require_event_access, visible_deliveries
-from ..actions.endpoints import proof
+from ..actions.endpoints import url_verification
 from ..actions.endpoints.fields import ErrorCollector, clean_identity_ids
 from ..actions.endpoints.register import register_endpoint
 from ..actions.endpoints.secrets import rotate_secret
@@ -52,7 +52,7 @@ from ..exceptions import (
     PermissionDenied,
     TooManyRequests,
 )
-from ..ids import new_token
+from ..ids import new_lease_token
 from ..models import Endpoint, EndpointState
 from .webhooks import delete_endpoints, filter_by_description, get_or_create_endpoint
 
@@ -416,8 +416,8 @@ def _verify_url(actor: Actor, endpoint: Endpoint) -> None:
 
     If the check fails, raise Refusal. A new endpoint is also deleted.
     """
-    nonce = proof.new_challenge()
-    with limit_waiting(actor, VERIFICATION_TIMEOUT_SECONDS):
+    nonce = url_verification.new_challenge()
+    with limit_slow_operation(actor, VERIFICATION_TIMEOUT_SECONDS):
         result = _send_control_message(_load_config(endpoint), {"type": "verification", "challenge": nonce})
     if result.ok and _echoes_challenge(result.body, nonce):
         return
@@ -447,12 +447,13 @@ def _send_control_message(config: EndpointConfig, payload: Json) -> AttemptResul
         event_id=f"msg_{payload['type']}_{secrets.token_hex(16)}",
         event_type=payload["type"],
         content=Content(json.dumps(payload).encode()),
-        attempt_id=format_id("att", new_token().int),
+        attempt_id=format_id("att", new_lease_token().int),
         number=1,
         timestamp=int(_now().timestamp()),
     )
     return https.send(
-        proof.build_challenge_config(config.with_max_timeout(VERIFICATION_TIMEOUT_SECONDS)), message
+        url_verification.build_challenge_config(config.with_max_timeout(VERIFICATION_TIMEOUT_SECONDS)),
+        message,
     ).result
 
 

@@ -19,7 +19,7 @@ from rest_framework.settings import api_settings
 from rest_framework.views import set_rollback
 
 from .. import conf, exceptions
-from ..core.untrusted import escape_unprintable, format_field_name
+from ..core.untrusted import escape_unprintable, sanitize_name
 from ..db.transactions import close_if_broken, is_transient_error
 from ..routing import reverse_url
 from .errors import ERROR_CATALOG
@@ -191,7 +191,7 @@ def flatten_errors(detail: Any, path: tuple[str, ...] = ()) -> Iterator[tuple[st
     """Yield a path and message for each error in a serializer's nested errors."""
     if isinstance(detail, Mapping):
         for name, nested in detail.items():
-            segment = () if name == api_settings.NON_FIELD_ERRORS_KEY else (format_field_name(name),)
+            segment = () if name == api_settings.NON_FIELD_ERRORS_KEY else (sanitize_name(name),)
             yield from flatten_errors(nested, path + segment)
     elif isinstance(detail, list):
         for index, nested in enumerate(detail):

@@ -34,7 +34,7 @@ from ..db import transactions
 from ..destinations.encryption import get_fingerprints
 from ..exceptions import Conflict, InvalidRequest, QuotaExceeded
 from ..models import IdempotencyRecord, RateBucket
-from ..pipeline.manual import LONGEST_WAIT
+from ..pipeline.manual import MAX_MANUAL_TIMEOUT_SECONDS
 from ..pipeline.quotas import ROW_BYTES
 from .exceptions import ApiError
 from .schema import IDEMPOTENCY_KEY_HEADER, IDEMPOTENCY_KEY_PATTERN, MAX_IDEMPOTENCY_KEY_LENGTH, Operation
@@ -43,7 +43,7 @@ from .stored_responses import replay_response, serialize_response
 logger = logging.getLogger("webhooks_app.api")
 
 # The longest that a request can take to acquire locks, wait for a receiver and record the result.
-CLAIM_TIMEOUT: Final = timedelta(seconds=LONGEST_WAIT + 30)
+CLAIM_TIMEOUT: Final = timedelta(seconds=MAX_MANUAL_TIMEOUT_SECONDS + 30)
 _VALID_KEY: Final = re.compile(IDEMPOTENCY_KEY_PATTERN)
 _MAX_PATH_LENGTH: Final = 512
 _FINGERPRINT_PURPOSE: Final = "idempotent requests"

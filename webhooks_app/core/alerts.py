@@ -112,12 +112,12 @@ class AlertSection:
 
     Attributes:
         headline: The first line. The headline of the first section is also the message's subject.
-        more: The details and advice that follow the headline.
+        details: The details and advice that follow the headline.
         affected: The endpoints or topic subscriptions to list below the details.
     """
 
     headline: str
-    more: str = ""
+    details: str = ""
     affected: Sequence[AffectedObject] = ()
 
 
@@ -133,7 +133,7 @@ def describe_failures(
     return AlertSection(headline, f"{count_phrase} failed since {since}: {counts}. {_describe_fix(cause)}")
 
 
-def describe_lost_events(
+def describe_failed_deliveries(
     owner_name: str, cause: Cause, since: str, count_phrase: str, *, is_fixed: bool = False
 ) -> AlertSection:
     """Describe deliveries that finished without success.
@@ -186,7 +186,7 @@ def format_body(sections: Sequence[AlertSection]) -> str:
     paragraphs = []
     for section in sections:
         listed = section.affected[: max(1, MAX_LISTED_ENDPOINTS // len(sections))]
-        lines = [section.headline, section.more]
+        lines = [section.headline, section.details]
         for affected_object in listed:
             lines += [f"- {affected_object.text}", affected_object.url]
         if omitted_count := len(section.affected) - len(listed):

@@ -49,7 +49,7 @@ class BreakerSnapshot:
     probe_at: datetime | None = None
 
 
-def check_admission(
+def get_allowed_requests(
     breaker: Breaker | None, snapshot: BreakerSnapshot, now: datetime, *, probing: bool
 ) -> Admission:
     """Return whether the endpoint can be sent all requests, one round of probes, or nothing.

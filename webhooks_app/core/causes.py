@@ -308,12 +308,12 @@ def _explain_reset(result: AttemptResult, possessive: str, host: str) -> Cause:
 
 
 # The attempt detail for an unexpected broker response or an error in the broker client.
-NOT_UNDERSTOOD: Final = "not_understood"
+UNEXPECTED_RESPONSE_DETAIL: Final = "not_understood"
 
 
 def _explain_invalid_response(result: AttemptResult, possessive: str, host: str) -> Cause:
     message = say("{possessive} server returned an invalid response.", possessive=possessive)
-    if result.detail == NOT_UNDERSTOOD:
+    if result.detail == UNEXPECTED_RESPONSE_DETAIL:
         message = say("{possessive} broker returned an unexpected response.", possessive=possessive)
     return Cause("invalid_response", message, say("Check that the URL points to the right service."))
 

@@ -30,7 +30,7 @@ SENDER_ERRORS: Final[Mapping[str, tuple[Text, Text]]] = {
 }
 # The details that mean that a service which the sender depends on is unavailable. Such a failure does not
 # advance the retry schedule. `no_answer` means that the key service, which signs requests, did not respond.
-OUTAGES: Final = frozenset({*SENDER_ERRORS, "no_answer"})
+OUTAGE_ERRORS: Final = frozenset({*SENDER_ERRORS, "no_answer"})
 
 # The message and the fix for each detail of the error `unauthorized`. The endpoint owner must fix these
 # errors.

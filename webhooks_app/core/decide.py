@@ -44,7 +44,7 @@ from datetime import UTC, datetime, timedelta
 from functools import lru_cache
 from typing import Literal
 
-from .credential_errors import OUTAGES
+from .credential_errors import OUTAGE_ERRORS
 from .health import TOO_MANY_REQUESTS, Health
 from .policies import Policy
 from .retry import (
@@ -243,7 +243,7 @@ def _decide_delivery(
     if delivery.trigger != "schedule":
         return _keep_schedule(delivery, delivery.state, "failed")
     if result.error == "internal_error" or (
-        result.error == "secret_unavailable" and result.detail in OUTAGES
+        result.error == "secret_unavailable" and result.detail in OUTAGE_ERRORS
     ):
         # No request was sent, so this failure does not use up one of the delivery's attempts.
         elapsed_seconds = (now - delivery.recorded_at).total_seconds() - delivery.held

@@ -21,7 +21,7 @@ EVENT_TYPE_RULE: Final = (
 EVENT_PATTERN = re.compile(rf"(?:\*|{EVENT_TYPE.pattern}(?:[./:]\*)?)")
 # The endings of a prefix pattern, such as order.* or orders/*.
 WILDCARDS: Final = (".*", "/*", ":*")
-EVERYTHING = "*"
+ALL_EVENTS_PATTERN = "*"
 MAX_PATTERNS = 100
 MAX_PATTERN_LENGTH = 128
 
@@ -49,7 +49,7 @@ def check_patterns(events: Sequence[str]) -> None:
 def _find_pattern_error(name: object, *, is_only_entry: bool, seen: set[str]) -> str | None:
     if not isinstance(name, str):
         return "must be a string"
-    if name == EVERYTHING:
+    if name == ALL_EVENTS_PATTERN:
         return (
             None if is_only_entry else say('"*" matches all events and cannot be combined with other entries')
         )
@@ -68,7 +68,9 @@ def matches(pattern: str, event_type: str) -> bool:
 def find_uncovered_patterns(before: Sequence[str], after: Sequence[str]) -> list[str]:
     """Return the patterns in `after` that match event types not covered by `before`."""
     prefixes = (
-        ("",) if EVERYTHING in before else tuple(name[:-1] for name in before if name.endswith(WILDCARDS))
+        ("",)
+        if ALL_EVENTS_PATTERN in before
+        else tuple(name[:-1] for name in before if name.endswith(WILDCARDS))
     )
     return [name for name in after if name not in before and not name.startswith(prefixes)]
 
@@ -134,7 +136,7 @@ class Subscription:
     def __post_init__(self) -> None:
         """Compile the filters. An empty prefix matches every type."""
         patterns = [name for name in self.events if name.endswith(WILDCARDS)]
-        prefixes = ("",) if EVERYTHING in self.events else tuple(name[:-1] for name in patterns)
+        prefixes = ("",) if ALL_EVENTS_PATTERN in self.events else tuple(name[:-1] for name in patterns)
         identities = None if self.identity_ids is None else frozenset(self.identity_ids)
         object.__setattr__(self, "_exact_types", frozenset(self.events).difference(patterns))
         object.__setattr__(self, "_prefixes", prefixes)

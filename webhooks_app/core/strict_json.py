@@ -15,7 +15,7 @@ from typing import Any, Final
 
 from .json_numbers import ExactEncoder, ExactNumber, NumberParser
 from .structures import is_enum_key, is_structure, to_builtins
-from .untrusted import format_field_name
+from .untrusted import sanitize_name
 from .validation import InvalidValue
 
 MAX_DEPTH: Final = 100
@@ -91,7 +91,7 @@ def _build_object(pairs: Sequence[tuple[str, Any]]) -> dict[str, Any]:
     result = dict(pairs)
     if len(result) < len(pairs):
         duplicate, _ = Counter(name for name, _ in pairs).most_common(1)[0]
-        raise PayloadError("", f"The key {format_field_name(duplicate)} appears more than once in an object.")
+        raise PayloadError("", f"The key {sanitize_name(duplicate)} appears more than once in an object.")
     return result
 
 
@@ -338,4 +338,4 @@ def _raise_if_error(problem: str | None, path: Sequence[object]) -> None:
 def _format_segment(key: object) -> str:
     """Return a short, printable JSON Pointer segment that is safe for logs and responses."""
     text = key if isinstance(key, str) else _format_key(key) or type(key).__qualname__
-    return format_field_name(text).replace("~", "~0").replace("/", "~1")
+    return sanitize_name(text).replace("~", "~0").replace("/", "~1")

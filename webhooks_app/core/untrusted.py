@@ -21,7 +21,7 @@ def escape_unprintable(text: str, *, keep: str = "") -> str:
     return "".join(each if each.isprintable() or each in keep else f"\\u{ord(each):04x}" for each in text)
 
 
-def format_field_name(name: object) -> str:
+def sanitize_name(name: object) -> str:
     """Truncate and escape an untrusted name, such as a field name, for use in an error path or a message."""
     text = str(name)
     return escape_unprintable(text[:_MAX_NAME_LENGTH]) + ("…" if len(text) > _MAX_NAME_LENGTH else "")

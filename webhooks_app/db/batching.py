@@ -65,7 +65,7 @@ _SET_PLANNER_SQL = _set_local_sql(**_PLANNER_SETTINGS)
 _RESET_PLANNER_SQL = "SELECT " + ", ".join(f"set_config('{name}', NULL, true)" for name in _PLANNER_SETTINGS)
 
 
-def can_batch(connection: Any) -> bool:
+def supports_batching(connection: Any) -> bool:
     """Return whether a Django connection supports batches.
 
     Batches bypass Django's cursor, so they are not used while the project instruments or captures queries.

@@ -12,7 +12,7 @@ from typing import Any, TypeAlias, TypeVar
 from django.db import InterfaceError, InternalError, OperationalError, connections, transaction
 from django.utils import timezone
 
-from .batching import BatchCursor, Result, can_batch
+from .batching import BatchCursor, Result, supports_batching
 from .dialect import Dialect, Row, get_dialect, get_transaction_settings
 from .drivers import execute_directly, sqlstate
 
@@ -121,7 +121,7 @@ def open_cursor(alias: str, *, skip_locked: bool = False) -> Iterator[Tx]:
 def fetch_rows(alias: str, statement: str, params: Sequence[Any] = ()) -> list[Any]:
     """Return the rows of a frequent query. On the worker's connection, the query is prepared."""
     connection = connections[alias]
-    if can_batch(connection) and connection.autocommit:
+    if supports_batching(connection) and connection.autocommit:
         return list(BatchCursor(connection).query(statement, params))
     with open_cursor(alias) as tx:
         return list(tx.query(statement, params))
@@ -175,7 +175,7 @@ def _run_once(
 ) -> T:
     connection = connections[alias]
     dialect, is_outermost = get_dialect(connection), connection.get_autocommit()
-    if batched and is_outermost and can_batch(connection):
+    if batched and is_outermost and supports_batching(connection):
         # `atomic()` sends nothing here, because the cursor sends BEGIN and COMMIT with other statements.
         with transaction.atomic(using=alias):
             cursor = BatchCursor(connection)

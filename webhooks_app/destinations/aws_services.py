@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from ..core.headers import EVENT_TYPE
 from ..core.states import AttemptResult
-from ..core.untrusted import format_field_name
+from ..core.untrusted import sanitize_name
 from .aws import AWS, INVALID_INPUT, classify_error, get_media_type, serialize_record
 from .broker import Place, Record, refused, stored
 
@@ -172,7 +172,7 @@ class EventBridge(AWS):
             message = (
                 "Could not check the EventBridge bus of endpoint %s (%s). It needs events:DescribeEventBus."
             )
-            logger.warning(message, place.webhook, format_field_name(error.response["Error"].get("Code")))
+            logger.warning(message, place.webhook, sanitize_name(error.response["Error"].get("Code")))
         self._checked_endpoints.add(place.name)
         return False
 

@@ -10,7 +10,7 @@ from time import monotonic
 from urllib.parse import unquote
 
 from ..core import headers as header_names
-from ..core.causes import NOT_UNDERSTOOD
+from ..core.causes import UNEXPECTED_RESPONSE_DETAIL
 from ..core.extensions import ExtensionError
 from ..core.signing import SigningError
 from ..core.ssrf import Refused
@@ -78,8 +78,8 @@ def exchange(
         start_deadline: A `time.monotonic()` deadline. OutOfResources is raised if no thread is free by then.
         in_order: Whether to stop after a batch that contains a failure.
     """
-    if config.fault:
-        return [SentRequest(AttemptResult(error=config.fault)) for _ in messages]
+    if config.error_code:
+        return [SentRequest(AttemptResult(error=config.error_code)) for _ in messages]
     broker = get_broker(config.url)
     try:
         if broker is None:
@@ -210,7 +210,7 @@ def classify_broker_error(broker: Broker, error: BaseException, budget: Budget) 
         try:
             failure = classify_network_error(error, budget)
         except Exception:  # The cause is an unexpected response or a bug.
-            failure = Failure("invalid_response", NOT_UNDERSTOOD)
+            failure = Failure("invalid_response", UNEXPECTED_RESPONSE_DETAIL)
     if failure.error == "invalid_response":
         # Built-in destinations log only the exception type, because the message can quote the response.
         exc_info = None if type(broker).__module__.startswith(__package__ or "") else error

@@ -16,7 +16,7 @@ from weakref import WeakMethod
 from ..core.ssrf import Target
 from ..core.states import AttemptResult
 from ..core.texts import say
-from ..core.untrusted import format_field_name
+from ..core.untrusted import sanitize_name
 from ..core.validation import InvalidValue
 from ..net.request import Certificates, NetOptions
 from ..net.responses import Failure
@@ -147,7 +147,7 @@ def parse_path_and_query(target: Target, valid_names: Collection[str]) -> tuple[
                 "url",
                 say(
                     "has the unknown option {name}; valid options: {known}",
-                    name=format_field_name(name),
+                    name=sanitize_name(name),
                     known=names_text,
                 ),
             )
@@ -170,7 +170,7 @@ def refused(error: str, word: object = "") -> AttemptResult:
         word: The broker's own error code, which is stored as the error detail. Never pass the broker's error
             message.
     """
-    return AttemptResult(error=error, detail=format_field_name(str(word))[:MAX_DETAIL_LENGTH] if word else "")
+    return AttemptResult(error=error, detail=sanitize_name(str(word))[:MAX_DETAIL_LENGTH] if word else "")
 
 
 class Connection(Protocol):

@@ -54,7 +54,7 @@ class EndpointConfig:
     """One revision of an endpoint with its secrets decrypted.
 
     The revision is a counter that increases when the endpoint's configuration changes. If the configuration
-    is unusable, `fault` is the error code with which attempts fail.
+    is unusable, `error_code` is the error code with which attempts fail.
     """
 
     public_id: str
@@ -66,7 +66,7 @@ class EndpointConfig:
     headers: tuple[tuple[str, str], ...] = field(repr=False)
     # The decrypted values of the secret headers and URL tokens. They are redacted from stored responses.
     secret_values: tuple[str, ...] = field(default=(), repr=False)
-    fault: str = ""
+    error_code: str = ""
     # The history of payload formats, newest first, each with the Unix time at which it took effect.
     format_history: tuple[tuple[float, FormatOptions], ...] = ()
     # The endpoint owner, from `format_owner()`. Limits on shared resources, such as threads, apply per owner.
@@ -165,7 +165,7 @@ def _build_config(endpoint: Any, secrets: list[Any]) -> EndpointConfig:
     headers: tuple[tuple[str, str], ...] = ()
     secret_values: tuple[str, ...] = ()
     credentials: dict[str, Any] = {}
-    fault = ""
+    error_code = ""
     try:
         keys = tuple(_decrypt_keys(endpoint, secrets))
         headers = tuple(_read_header(endpoint, header) for header in endpoint.headers)
@@ -183,9 +183,9 @@ def _build_config(endpoint: Any, secrets: list[Any]) -> EndpointConfig:
             credentials["secret_url"] = request_confirmation(url)
             secret_values += find_url_tokens(url)
     except (EncryptionError, SecretError, SigningError):
-        fault = "secret_unavailable"
+        error_code = "secret_unavailable"
     except (AttributeError, KeyError, TypeError, ValueError):
-        fault = "invalid_url"  # Malformed stored JSON must affect only this endpoint.
+        error_code = "invalid_url"  # Malformed stored JSON must affect only this endpoint.
     return EndpointConfig(
         public_id=endpoint.public_id,
         revision=endpoint.revision,
@@ -195,7 +195,7 @@ def _build_config(endpoint: Any, secrets: list[Any]) -> EndpointConfig:
         keys=keys,
         headers=headers,
         secret_values=secret_values,
-        fault=fault or ("" if keys else "secret_unavailable"),
+        error_code=error_code or ("" if keys else "secret_unavailable"),
         format_history=tuple(_parse_format_history(endpoint)),
         owner=format_owner(endpoint.tenant_id, endpoint.partner_id),
         info=_build_info(endpoint),

@@ -49,11 +49,11 @@ def send(config: EndpointConfig, message: Message) -> SentRequest:
 def exchange(config: EndpointConfig, message: Message) -> Steps[SentRequest]:
     """Sign a message, yield its request, and return the result.
 
-    If `config.fault` is set, that error is returned without a request. `result.error` is empty after a 2xx
-    response, and an error code otherwise.
+    If `config.error_code` is set, that error is returned without a request. `result.error` is empty after a
+    2xx response, and an error code otherwise.
     """
-    if config.fault:
-        return SentRequest(AttemptResult(error=config.fault))
+    if config.error_code:
+        return SentRequest(AttemptResult(error=config.error_code))
     try:
         if config.secret_scope is not None:
             config = yield from resolve_config(config, message.timestamp)

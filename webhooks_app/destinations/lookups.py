@@ -10,7 +10,7 @@ from typing import Final, Generic, TypeVar
 
 from django.db import connections
 
-from ..core.credential_errors import OUTAGES
+from ..core.credential_errors import OUTAGE_ERRORS
 from ..core.states import AttemptResult
 from ..exceptions import ActionError
 
@@ -42,7 +42,7 @@ class CredentialError(ActionError):
     @property
     def result(self) -> AttemptResult:
         """The result of an attempt that needed the credential."""
-        error = "secret_unavailable" if self.detail in OUTAGES else "unauthorized"
+        error = "secret_unavailable" if self.detail in OUTAGE_ERRORS else "unauthorized"
         return AttemptResult(error=error, detail=self.detail)
 
 

@@ -15,7 +15,7 @@ from uuid import uuid4
 from weakref import WeakKeyDictionary
 
 from ..core.states import AttemptResult
-from ..core.untrusted import format_field_name
+from ..core.untrusted import sanitize_name
 from ..net.sockets import Budget
 from .broker import refused, stored
 from .failover import Cluster
@@ -146,6 +146,6 @@ def _parse_ack(data: bytes) -> AttemptResult:
         if error := ack.get("error"):
             code = int(error["err_code"])
             return refused(_ERROR_CODES.get(code, "unavailable"), code)
-        return stored({"stream": format_field_name(ack["stream"]), "sequence": int(ack["seq"])})
+        return stored({"stream": sanitize_name(ack["stream"]), "sequence": int(ack["seq"])})
     except (ValueError, TypeError, LookupError, AttributeError):
         return refused("invalid_response", "acknowledgement")

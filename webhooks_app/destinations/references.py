@@ -10,7 +10,7 @@ from datetime import datetime
 from functools import partial
 from time import monotonic
 
-from ..core.credential_errors import OUTAGES
+from ..core.credential_errors import OUTAGE_ERRORS
 from ..core.secret_references import ReferencedKey
 from ..core.signing import SigningKey
 from ..models import Endpoint
@@ -87,5 +87,5 @@ def _resolve_active_keys(config: EndpointConfig, resolver: Resolver, now: float)
         try:
             yield Key(resolver.resolve_key(key.signing), key.until)
         except CredentialError as error:
-            if key.until == math.inf or error.detail in OUTAGES:
+            if key.until == math.inf or error.detail in OUTAGE_ERRORS:
                 raise

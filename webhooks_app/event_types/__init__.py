@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from functools import cached_property
 from typing import Any
 
-from ..core.matching import EVENT_TYPE, EVENT_TYPE_RULE, EVERYTHING, MAX_PATTERN_LENGTH, WILDCARDS
+from ..core.matching import ALL_EVENTS_PATTERN, EVENT_TYPE, EVENT_TYPE_RULE, MAX_PATTERN_LENGTH, WILDCARDS
 from ..core.versions import SCHEMA_VERSION
 from ..exceptions import ConfigurationError
 from .examples import to_serialized_value
@@ -206,7 +206,7 @@ def get_schema_versions() -> dict[str, int]:
 def match_event_types(patterns: Collection[str]) -> tuple[EventType, ...]:
     """Return the registered types that match patterns such as `*`, `order.paid` or `order.*`."""
     prefixes = tuple(pattern[:-1] for pattern in patterns if pattern.endswith(WILDCARDS))
-    matches_everything = EVERYTHING in patterns
+    matches_everything = ALL_EVENTS_PATTERN in patterns
     return tuple(
         each
         for each in event_types()

@@ -9,7 +9,7 @@ from itertools import zip_longest
 from typing import Any, Final
 
 from ..core.trimming import trim
-from ..core.untrusted import format_field_name
+from ..core.untrusted import sanitize_name
 from .columns import build_record, find_field, is_unknown_heading
 from .records import Record, SourceError
 
@@ -129,7 +129,7 @@ def _read_rows(lines: list[str], header_index: int, delimiter: str) -> Iterator[
 
 def _check_headings(headings: Iterable[str]) -> None:
     """Reject unknown columns, because ignoring a column such as `deleted` could misdirect events."""
-    if unknown := sorted(format_field_name(each) for each in set(headings) if is_unknown_heading(each)):
+    if unknown := sorted(sanitize_name(each) for each in set(headings) if is_unknown_heading(each)):
         raise SourceError(
             f"The file has unknown columns: {', '.join(unknown[:20])}. Rename them, or pass --ignore-unknown."
         )
@@ -151,7 +151,7 @@ def _build_object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     result: dict[str, Any] = {}
     for name, value in pairs:
         if result.setdefault(name, value) != value:
-            raise ValueError(f'an object has two values for "{format_field_name(name)}"')
+            raise ValueError(f'an object has two values for "{sanitize_name(name)}"')
     return result
 
 

@@ -22,7 +22,7 @@ from ..actions.endpoints.owner import select_sibling_endpoints
 from ..actions.endpoints.register import register_endpoint
 from ..actions.endpoints.update import update_endpoint
 from ..core.chat_urls import mask_url
-from ..core.matching import EVERYTHING
+from ..core.matching import ALL_EVENTS_PATTERN
 from ..core.secret_references import contains_reference
 from ..core.signing.keys import SECRET
 from ..core.trimming import trim
@@ -211,7 +211,7 @@ class Importer:
                 transaction.set_rollback(True, using=self._alias)
 
         created = register_endpoint(
-            _ACTOR, **fields | overrides, check_siblings=False, before_commit=before_commit
+            _ACTOR, **fields | overrides, check_limit_and_duplicates=False, before_commit=before_commit
         )
         record.warnings += created.warnings
         if _receives_operational_events(created.endpoint):
@@ -273,7 +273,7 @@ def _has_url(endpoint: Endpoint, url: str) -> bool:
 
 def _receives_operational_events(endpoint: Endpoint) -> bool:
     """Return whether the endpoint's `*` pattern also matches the app's own events about endpoints."""
-    if EVERYTHING not in endpoint.events or endpoint.channels or endpoint.identity_ids is not None:
+    if ALL_EVENTS_PATTERN not in endpoint.events or endpoint.channels or endpoint.identity_ids is not None:
         return False
     return endpoint.scope != "tenant" or get_endpoint_policy(endpoint).notify_tenant
 

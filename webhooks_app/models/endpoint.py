@@ -369,14 +369,14 @@ class EndpointState(models.Model):
         )
 
     @property
-    def circuit(self) -> BreakerSnapshot:
+    def breaker_snapshot(self) -> BreakerSnapshot:
         """The state of the circuit breaker."""
         return BreakerSnapshot(
             self.breaker, self.breaker_at, self.breaker_error, self.breaker_successes, self.probe_at
         )
 
-    @circuit.setter
-    def circuit(self, snapshot: BreakerSnapshot) -> None:
+    @breaker_snapshot.setter
+    def breaker_snapshot(self, snapshot: BreakerSnapshot) -> None:
         self.breaker, self.breaker_at, self.breaker_error = snapshot.state, snapshot.at, snapshot.error
         self.breaker_successes, self.probe_at = snapshot.successes, snapshot.probe_at
 

@@ -23,7 +23,7 @@ class Statistic(models.Model):
     The table holds three kinds of rows, which `endpoint_id` distinguishes:
 
     - A positive value: the attempts of that endpoint.
-    - `TOGETHER` (0): a summary of all endpoints for a completed minute. Summaries omit event types and
+    - `ALL_ENDPOINTS` (0): a summary of all endpoints for a completed minute. Summaries omit event types and
       errors.
     - A negative value: delivery latencies that have not been added to `Total` yet.
 
@@ -33,7 +33,7 @@ class Statistic(models.Model):
     """
 
     # The `endpoint_id` of the rows that summarize all endpoints.
-    TOGETHER = 0
+    ALL_ENDPOINTS = 0
     # The `latency` of rows for deliveries that finished without a request. Their `count` is 0.
     NO_REQUEST = -1
     # The columns that count the deliveries that finished without success. Each is named after a final state.

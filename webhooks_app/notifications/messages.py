@@ -19,7 +19,7 @@ from django.utils import translation
 from django.utils.module_loading import import_string
 
 from ..actions.deliveries.missed import list_missed_events
-from ..actions.python_caller import PYTHON
+from ..actions.python_caller import SYSTEM_ACTOR
 from ..conf import current
 from ..core.causes import explain_failure
 from ..core.incidents import ATTEMPT_DELAY, Stage
@@ -98,7 +98,7 @@ def _count_events(endpoint: Endpoint, since: datetime) -> dict[str, int]:
     # Use the larger of two counts, because neither is complete. Only `missed` includes events that were never
     # queued because the endpoint was disabled. Only `deliveries.missing`, the number of failed deliveries,
     # includes events that were already pending when the incident began.
-    missed = list_missed_events(PYTHON, endpoint, since=since, limit=MAX_COUNTED_DELIVERIES)
+    missed = list_missed_events(SYSTEM_ACTOR, endpoint, since=since, limit=MAX_COUNTED_DELIVERIES)
     counts_by_endpoint = count_undelivered(current().DATABASE, [endpoint.pk], since, include_ignored=True)
     deliveries = counts_by_endpoint[endpoint.pk]
     missed_count = max(len(missed.rows), deliveries.missing)

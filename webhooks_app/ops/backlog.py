@@ -19,7 +19,7 @@ from ..models.endpoint import UNPROVEN
 from ..pipeline.limits import (
     REFILL_SECONDS,
     SHARED_REFILL_SECONDS,
-    get_refill,
+    count_refill_tokens,
     get_shared_limits,
     resolve_rate,
 )
@@ -133,7 +133,7 @@ def find_limiting_rate(alias: str, endpoint: Endpoint, now: datetime) -> str | N
     """Return the name of the rate limit that is delaying an endpoint's deliveries, or None.
 
     Each limit is a token bucket. When a bucket runs out, workers wait until it has refilled to the level that
-    `get_refill()` returns. A limit is reported if its bucket is below that level.
+    `count_refill_tokens()` returns. A limit is reported if its bucket is below that level.
 
     Load the endpoint with `select_related("state")`.
     """
@@ -141,7 +141,7 @@ def find_limiting_rate(alias: str, endpoint: Endpoint, now: datetime) -> str | N
     endpoint_limit = resolve_rate(dumps(endpoint.rate_limit))
     if endpoint_limit is not None and count_tokens(
         endpoint_limit, state.tokens, state.tokens_at, now
-    ) < get_refill(endpoint_limit, REFILL_SECONDS):
+    ) < count_refill_tokens(endpoint_limit, REFILL_SECONDS):
         return "webhook"
     limits = get_shared_limits(
         endpoint.tenant_id, endpoint.partner_id, endpoint.url, unproven=state.is_unproven
@@ -151,7 +151,7 @@ def find_limiting_rate(alias: str, endpoint: Endpoint, now: datetime) -> str | N
         row.key
         for row in rows
         if count_tokens(limits[row.key], row.tokens, row.updated_at, now)
-        < get_refill(limits[row.key], SHARED_REFILL_SECONDS) * MIN_TOKEN_FRACTION
+        < count_refill_tokens(limits[row.key], SHARED_REFILL_SECONDS) * MIN_TOKEN_FRACTION
     ]
     if not depleted_keys:
         return None

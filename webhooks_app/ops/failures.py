@@ -48,7 +48,9 @@ class FailureCounts:
     # or there were too many to read.
     exact_from: datetime
 
-    def apply(self, intervals: Iterable[Metrics], endpoint_id: int = Statistic.TOGETHER) -> list[Metrics]:
+    def apply(
+        self, intervals: Iterable[Metrics], endpoint_id: int = Statistic.ALL_ENDPOINTS
+    ) -> list[Metrics]:
         """Replace the failure count of each interval with the number of deliveries that are still failed.
 
         An interval before `exact_from` keeps its own count if that count is higher. Intervals that have
@@ -82,7 +84,7 @@ def count_failures(
         condition, condition_params = (
             ("TRUE", []) if endpoint_ids is None else tx.dialect.in_condition("endpoint_id", endpoint_ids)
         )
-        column = Statistic.TOGETHER if endpoint_ids is None else "endpoint_id"
+        column = Statistic.ALL_ENDPOINTS if endpoint_ids is None else "endpoint_id"
         sql = _COUNT_SQL.format(
             seconds=tx.dialect.epoch_sql("finished_at"), endpoint=column, condition=condition
         )

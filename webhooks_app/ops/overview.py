@@ -25,7 +25,7 @@ from .doctor.flow import (
     check_jobs,
     check_outbox,
     check_quarantine,
-    check_tick,
+    check_sweep,
 )
 from .failures import UNRESOLVED_FAILURE, count_failures, count_recovered
 from .health import EndpointStatus, format_owner_possessive, get_endpoint_status, get_failure_cause
@@ -136,7 +136,7 @@ def build_overview(alias: str) -> Overview:
         hours=hours,
         jobs=jobs,
         findings=[
-            *check_tick(now),
+            *check_sweep(now),
             *check_outbox(),
             *check_quarantine(),
             *check_inbound(),

@@ -16,7 +16,7 @@ from django.utils.translation import gettext_lazy as _
 from .. import conf
 from ..actions.endpoints.keys import get_current_schemes
 from ..core.causes import explain_failure, format_status
-from ..core.matching import EVERYTHING
+from ..core.matching import ALL_EVENTS_PATTERN
 from ..core.states import AttemptResult
 from ..core.untrusted import escape_unprintable
 from ..destinations.policy import get_endpoint_policy
@@ -187,7 +187,7 @@ def summarize_configuration(endpoint: Endpoint, now: datetime) -> dict[str, str]
 
 def summarize_event_types(events: Sequence[str]) -> str:
     """Return a list of subscribed event types as text, abbreviated if it is long."""
-    if EVERYTHING in events:
+    if ALL_EVENTS_PATTERN in events:
         return gettext("All event types")
     listed = ", ".join(isolate_bidi(escape_unprintable(each)) for each in events[:MAX_LISTED_TYPES])
     if len(events) > MAX_LISTED_TYPES:

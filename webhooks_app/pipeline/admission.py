@@ -10,7 +10,7 @@ from dataclasses import dataclass, field, replace
 from datetime import datetime
 
 from ..core import stored_json
-from ..core.breaker import CLOSED, Admission, check_admission
+from ..core.breaker import CLOSED, Admission, get_allowed_requests
 from ..core.health import SLOW_CONCURRENCY, SLOW_MS
 from ..core.matching import FIFO
 from ..core.policies import Policy
@@ -93,7 +93,7 @@ class EndpointSnapshot:
         return self.state.enabled and not self.deleted
 
     @property
-    def is_multi_tenant(self) -> bool:
+    def can_interleave_tenants(self) -> bool:
         """Whether this is a partner or platform endpoint without FIFO order, so tenants can take turns."""
         return self.tenant_id is None and self.ordering != FIFO
 
@@ -106,7 +106,7 @@ class EndpointSnapshot:
         """Return how many requests a send group of this size counts as for limits."""
         return 1 if self.atomic_batches else delivery_count
 
-    def get_held_seconds(self, timestamp: float) -> float:
+    def get_paused_or_suspended_seconds(self, timestamp: float) -> float:
         """Return the seconds that the endpoint was paused or suspended since a Unix timestamp."""
         return (
             count_held_seconds(stored_json.read_spans(self.state.held_spans), timestamp)
@@ -114,17 +114,17 @@ class EndpointSnapshot:
             else 0.0
         )
 
-    def admission(self, now: datetime) -> Admission:
+    def get_allowed_requests(self, now: datetime) -> Admission:
         """Return which requests the circuit breaker allows."""
         if self.state.breaker == CLOSED:
             return "all"
         is_probing = self.state.probe_until is not None and self.state.probe_until >= now
-        return check_admission(self.policy.breaker, self.state.circuit, now, probing=is_probing)
+        return get_allowed_requests(self.policy.breaker, self.state.breaker_snapshot, now, probing=is_probing)
 
     def get_next_allowed_time(self, now: datetime) -> datetime:
         """Return the earliest time at which neither `Retry-After` nor the circuit breaker holds requests."""
         timestamps = [self.state.hold_until]
-        if self.admission(now) == "none":
+        if self.get_allowed_requests(now) == "none":
             timestamps += [self.state.probe_at, self.state.probe_until]
         return max([now, *(timestamp for timestamp in timestamps if timestamp is not None)])
 
@@ -133,7 +133,7 @@ class EndpointSnapshot:
         return self.enabled and not self.is_paused_or_suspended and self.get_next_allowed_time(now) <= now
 
     @property
-    def owner(self) -> EndpointOwner:
+    def slot_owner(self) -> EndpointOwner:
         """The owner whose share of the request slots this endpoint uses.
 
         The tenants of a partner share the partner's slots, because the partner can create endpoints for all
@@ -152,7 +152,7 @@ class EndpointSnapshot:
         return min(concurrency_limit, MAX_BATCHES_IN_FLIGHT) if self.max_batch_size > 1 else concurrency_limit
 
     @property
-    def free_slots(self) -> int:
+    def remaining_concurrency(self) -> int:
         """The number of additional requests that may start."""
         return max(0, self.concurrency_limit - self.in_flight)
 
@@ -176,7 +176,9 @@ class EndpointSnapshot:
         is_fast = self.state.latency_ms is not None and self.state.latency_ms <= FAST_RESPONSE_MS
         has_full_concurrency = self.state.window >= self.max_in_flight
         return (
-            FAST_DELIVERIES_PER_SLOT if is_fast and has_full_concurrency and not self.is_multi_tenant else 1
+            FAST_DELIVERIES_PER_SLOT
+            if is_fast and has_full_concurrency and not self.can_interleave_tenants
+            else 1
         )
 
     @property
@@ -192,14 +194,14 @@ class Capacity:
     Attributes:
         slots: the number of free slots.
         slow_slots: the number of free slots that new and slow endpoints may use.
-        bulk: the number of free slots that bulk deliveries may use.
-        reserved: how many of `slots` and `slow_slots` only a tenant without requests in flight may use.
+        bulk_slots: the number of free slots that bulk deliveries may use.
+        reserved_slots: how many of `slots` and `slow_slots` only a tenant without requests in flight may use.
     """
 
     slots: int
     slow_slots: int
-    bulk: int = MAX_LEASE_SIZE
-    reserved: int = 0
+    bulk_slots: int = MAX_LEASE_SIZE
+    reserved_slots: int = 0
     used_by_owner: Counter[EndpointOwner] = field(default_factory=Counter)
     slow_used_by_owner: Counter[EndpointOwner] = field(default_factory=Counter)
     used_by_tenant: Counter[EndpointOwner] = field(default_factory=Counter)
@@ -212,30 +214,30 @@ class Capacity:
         """
         # A partner's tenants share the partner's slots. The reserved slots keep one tenant with hanging
         # receivers from using all of them.
-        reserved = self.reserved if self.used_by_tenant[endpoint.tenant_id, endpoint.partner_id] else 0
-        if endpoint.is_new_or_slow and self.slow_used_by_owner[endpoint.owner] >= SLOTS_PER_FREE_SLOT * (
+        reserved = self.reserved_slots if self.used_by_tenant[endpoint.tenant_id, endpoint.partner_id] else 0
+        if endpoint.is_new_or_slow and self.slow_used_by_owner[endpoint.slot_owner] >= SLOTS_PER_FREE_SLOT * (
             self.slow_slots - reserved
         ):
             return False
-        return self.used_by_owner[endpoint.owner] < SLOTS_PER_FREE_SLOT * (self.slots - reserved)
+        return self.used_by_owner[endpoint.slot_owner] < SLOTS_PER_FREE_SLOT * (self.slots - reserved)
 
     def acquire(self, endpoint: EndpointSnapshot) -> None:
         """Mark one slot as used by the endpoint."""
         self.slots -= 1
-        self.used_by_owner[endpoint.owner] += 1
+        self.used_by_owner[endpoint.slot_owner] += 1
         self.used_by_tenant[endpoint.tenant_id, endpoint.partner_id] += 1
         if endpoint.is_new_or_slow:
             self.slow_slots -= 1
-            self.slow_used_by_owner[endpoint.owner] += 1
+            self.slow_used_by_owner[endpoint.slot_owner] += 1
 
     def release(self, endpoint: EndpointSnapshot) -> None:
         """Free a slot that was acquired for the endpoint."""
         self.slots += 1
         tenant = endpoint.tenant_id, endpoint.partner_id
-        counts = [(self.used_by_owner, endpoint.owner), (self.used_by_tenant, tenant)]
+        counts = [(self.used_by_owner, endpoint.slot_owner), (self.used_by_tenant, tenant)]
         if endpoint.is_new_or_slow:
             self.slow_slots += 1
-            counts.append((self.slow_used_by_owner, endpoint.owner))
+            counts.append((self.slow_used_by_owner, endpoint.slot_owner))
         for count, key in counts:
             count[key] -= 1
             if not count[key]:

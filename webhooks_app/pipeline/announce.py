@@ -10,7 +10,7 @@ from django.db import DatabaseError, InterfaceError
 from django.dispatch import Signal
 
 from ..conf import current
-from ..core.credential_errors import OUTAGES
+from ..core.credential_errors import OUTAGE_ERRORS
 from ..models import Attempt, Delivery, Endpoint, Event
 from ..signals import (
     attempt_recorded,
@@ -70,7 +70,7 @@ def _log_undecryptable_secrets(attempts: Iterable[EvaluatedAttempt]) -> None:
     endpoint_ids = {
         each.delivery.endpoint_id
         for each in attempts
-        if each.outcome.error == "secret_unavailable" and each.result.detail not in OUTAGES
+        if each.outcome.error == "secret_unavailable" and each.result.detail not in OUTAGE_ERRORS
     }
     now = time.monotonic()
     if endpoint_ids and now >= _next_log_at:

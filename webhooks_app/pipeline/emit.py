@@ -24,7 +24,7 @@ from ..core.matching import EVENT_TYPE, EVENT_TYPE_RULE, RESERVED_TYPE_PREFIX
 from ..core.ordering import SUBJECT_KIND
 from ..core.strict_json import UnserializableValue
 from ..core.trimming import trim
-from ..core.untrusted import format_field_name
+from ..core.untrusted import sanitize_name
 from ..core.validation import InvalidValue
 from ..db.dialect import Dialect, get_column_types
 from ..db.transactions import Tx, open_cursor
@@ -412,7 +412,7 @@ def _check_schema(draft: Draft, after: bytes, *, is_strict: bool) -> None:
         )
     # Field names in the data can be untrusted input.
     if _is_first_warning(f"{draft.type} {violation.detail}"):
-        where = format_field_name(violation.path)
+        where = sanitize_name(violation.path)
         logger.warning(
             "An event of type %s breaks the rule %s of its schema at %s", draft.type, violation.detail, where
         )

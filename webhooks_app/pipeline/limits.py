@@ -57,7 +57,7 @@ def get_host(url: str) -> str:
     return match[1].lower().rstrip(".") if match else ""
 
 
-def get_refill(rate: Rate, seconds: float) -> float:
+def count_refill_tokens(rate: Rate, seconds: float) -> float:
     """Return the tokens that an empty bucket gains in `seconds`, but at least one."""
     return max(1.0, min(rate.burst, rate.per_second * seconds))
 
@@ -80,7 +80,7 @@ class Bucket:
     def wait(self, refill_seconds: float) -> float:
         """Return the seconds until the bucket holds the tokens of `refill_seconds`, or at least one token."""
         return seconds_until_token(
-            self.rate, self.tokens - self.taken - get_refill(self.rate, refill_seconds) + 1.0
+            self.rate, self.tokens - self.taken - count_refill_tokens(self.rate, refill_seconds) + 1.0
         )
 
 

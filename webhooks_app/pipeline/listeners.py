@@ -17,7 +17,7 @@ from typing import Any, Final, TypeAlias, TypeVar
 
 from django.db import connections
 
-from ..core.matching import EVERYTHING, check_patterns, matches
+from ..core.matching import ALL_EVENTS_PATTERN, check_patterns, matches
 from ..core.validation import InvalidValue
 from ..db.drivers import bypass_pools
 from ..db.reconnect import close_broken_connections
@@ -72,7 +72,7 @@ def on_event(*patterns: str) -> Callable[[L], L]:
     Raises:
         ConfigurationError: a pattern is invalid.
     """
-    type_patterns = list(patterns) or [EVERYTHING]
+    type_patterns = list(patterns) or [ALL_EVENTS_PATTERN]
     try:
         check_patterns(type_patterns)
     except InvalidValue as error:

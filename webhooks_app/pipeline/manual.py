@@ -14,7 +14,7 @@ from django.db import InterfaceError, OperationalError
 
 from ..db.transactions import Tx, close_if_broken, run_transaction
 from ..destinations.base import run_steps
-from ..ids import new_token
+from ..ids import new_lease_token
 from . import publisher
 from .in_flight import InFlight, ResultsNotRecordedError, prepare_sending
 from .lease.candidates import claim_one
@@ -28,7 +28,7 @@ RECORD_RETRY_SECONDS = 0.2
 # The maximum request timeout in seconds, because a web server thread waits for the response. This equals the
 # default of `max_total_timeout`, so it shortens a policy's timeout only in projects that have raised that
 # bound.
-LONGEST_WAIT = 60.0
+MAX_MANUAL_TIMEOUT_SECONDS = 60.0
 
 
 class InFlightError(Exception):
@@ -53,7 +53,7 @@ class ManualResult:
 def send_now(alias: str, delivery_id: int) -> ManualResult:
     """Make one attempt of a pending or finished delivery. Call this outside a transaction.
 
-    The call waits for the policy's total timeout, but at most `LONGEST_WAIT`.
+    The call waits for the policy's total timeout, but at most `MAX_MANUAL_TIMEOUT_SECONDS`.
 
     Raises:
         InFlightError: the delivery is already being sent.
@@ -65,7 +65,7 @@ def send_now(alias: str, delivery_id: int) -> ManualResult:
     configs, (delivery,) = ConfigCache(), lease.deliveries
     in_flight, config = prepare_sending(alias, lease, configs), configs.get(delivery.endpoint_id)
     if config is not None:
-        configs.add({delivery.endpoint_id: config.with_max_timeout(LONGEST_WAIT)})
+        configs.add({delivery.endpoint_id: config.with_max_timeout(MAX_MANUAL_TIMEOUT_SECONDS)})
     for steps in in_flight.iter_send_steps(configs, lambda: False):
         run_steps(steps, post)
     recorded = _record(alias, in_flight)
@@ -100,8 +100,8 @@ def _claim_delivery(tx: Tx, delivery_id: int) -> Lease:
     if not endpoints or endpoints[0].deleted:
         raise GoneError
     token, endpoint = (
-        new_token(),
-        replace(endpoints[0], policy=endpoints[0].policy.with_max_timeout(LONGEST_WAIT)),
+        new_lease_token(),
+        replace(endpoints[0], policy=endpoints[0].policy.with_max_timeout(MAX_MANUAL_TIMEOUT_SECONDS)),
     )
     until = now + LEASE_MARGIN + timedelta(seconds=endpoint.policy.total_timeout)
     delivery = claim_one(tx, delivery_id, endpoint, token=token, until=until, now=now)

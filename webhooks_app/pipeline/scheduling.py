@@ -58,7 +58,7 @@ def get_next_poll_time(endpoint: EndpointSnapshot, now: datetime) -> datetime | 
         # The result is None if the endpoint has no pending work.
         return earliest_work_at and now + SUSPENDED_POLL_INTERVAL
     allowed_at = endpoint.get_next_allowed_time(now)
-    if state.breaker != EndpointState.Breaker.CLOSED and endpoint.admission(now) != "all":
+    if state.breaker != EndpointState.Breaker.CLOSED and endpoint.get_allowed_requests(now) != "all":
         return allowed_at  # If no delivery is due then, the endpoint is pinged.
     if due_at is None or sum(count for _, count in claims) >= endpoint.concurrency_limit:
         return first_expiry  # Recording a result normally frees a slot earlier, and sets a new poll time.

@@ -42,9 +42,10 @@ _TYPES = get_column_types(Total, "name, label, count")
 _COUNTERS = ("count", *Statistic.STATE_COLUMNS)
 _AGGREGATE_SQL = f"""INSERT INTO webhooks_app_statistic
 (endpoint_id, at, event_type, outcome, error, http_status, latency, {", ".join(_COUNTERS)})
-SELECT {Statistic.TOGETHER}, at, '', outcome, '', 0, latency, {", ".join(map("sum({})".format, _COUNTERS))}
+SELECT {Statistic.ALL_ENDPOINTS}, at, '', outcome, '', 0, latency,
+{", ".join(map("sum({})".format, _COUNTERS))}
 FROM webhooks_app_statistic
-WHERE at >= %s AND at < %s AND endpoint_id > {Statistic.TOGETHER} GROUP BY at, outcome, latency"""
+WHERE at >= %s AND at < %s AND endpoint_id > {Statistic.ALL_ENDPOINTS} GROUP BY at, outcome, latency"""
 _ADD = """ON CONFLICT (name, label) DO UPDATE SET count = webhooks_app_total.count + excluded.count"""
 
 Totals = Counter[tuple[str, str]]
@@ -96,9 +97,9 @@ def _add_period(tx: Tx, until: datetime) -> None:
 
 def get_combined_statistics(alias: str, since: datetime) -> QuerySet[Statistic]:
     """Return the statistics of all endpoints from `since`, using the summary rows where they exist."""
-    summary_rows = Q(endpoint_id=Statistic.TOGETHER, at__gte=since)
+    summary_rows = Q(endpoint_id=Statistic.ALL_ENDPOINTS, at__gte=since)
     until = max(since, _to_datetime(_read_stored(alias)[_UNTIL]))
-    recent_rows = Q(at__gte=until) & ~Q(endpoint_id=Statistic.TOGETHER)
+    recent_rows = Q(at__gte=until) & ~Q(endpoint_id=Statistic.ALL_ENDPOINTS)
     return Statistic.objects.using(alias).filter(summary_rows | recent_rows)
 
 
@@ -109,7 +110,7 @@ def _read_stored(alias: str) -> Totals:
 
 def _count_period(alias: str, *, since: datetime, until: datetime | None = None) -> Totals:
     counts = _count_latencies(alias, since, until)
-    attempts = Statistic.objects.using(alias).exclude(endpoint_id=Statistic.TOGETHER).order_by()
+    attempts = Statistic.objects.using(alias).exclude(endpoint_id=Statistic.ALL_ENDPOINTS).order_by()
     attempts = attempts.filter(**_between("at", since, until))
     groups: Iterable[Any] = attempts.values("error", "outcome", "latency").annotate(**statistic_sums())
     for group in groups:

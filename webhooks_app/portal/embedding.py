@@ -15,7 +15,7 @@ from django.http import HttpRequest, HttpResponse
 from django.utils.translation import get_supported_language_variant, override
 
 from ..actions.access.actor import Actor
-from ..actions.access.portal_links import find_session_link, session_actor
+from ..actions.access.portal_links import find_session_link, get_session_actor
 from ..routing import reverse_url
 
 COOKIE: Final = "webhooks_portal"
@@ -74,7 +74,7 @@ def set_cookie(request: HttpRequest, response: HttpResponse, name: str, value: s
 def get_link_actor(request: HttpRequest) -> Actor | None:
     """Return the actor of the link session, or None if no session is active. Also set `request.has_link`."""
     secret = get_session_secret(request)
-    actor = session_actor(secret) if secret else None
+    actor = get_session_actor(secret) if secret else None
     request.has_link = actor is not None  # type: ignore[attr-defined]
     return actor
 

@@ -35,7 +35,7 @@ from ..actions.access.callers import count_requests, resolve_actor
 from ..core.untrusted import escape_unprintable
 from ..exceptions import ActionError, Conflict, InvalidRequest, NotFound, PermissionDenied, TooManyRequests
 from ..ops.doctor.finding import Level
-from ..ops.doctor.flow import check_tick
+from ..ops.doctor.flow import check_sweep
 from ..pages.permissions import may_read_responses
 from ..pages.texts import isolate_bidi
 from ..tenancy import load_tenant_names
@@ -308,7 +308,7 @@ def is_delayed() -> bool:
 
     The portal then shows a notice, so that customers do not suspect their own servers.
     """
-    return any(each.level is Level.FAILED for each in check_tick(timezone.now()))
+    return any(each.level is Level.FAILED for each in check_sweep(timezone.now()))
 
 
 def _get_permission_flags(actor: Actor) -> dict[str, bool]:

@@ -15,8 +15,8 @@ from ..actions.access.visible import get_endpoint, visible_endpoints
 from ..actions.deliveries.attempt import send_test
 from ..actions.endpoints.advice import get_event_warnings
 from ..actions.endpoints.lifecycle import delete_endpoint, disable, enable, pause, resume
-from ..actions.endpoints.proof import is_unverified
 from ..actions.endpoints.update import update_endpoint
+from ..actions.endpoints.url_verification import is_unverified
 from ..exceptions import ActionError, Conflict, NotFound
 from ..models import Endpoint
 from ..models.endpoint import FAILING

@@ -10,7 +10,6 @@ from django.db.models import F, Min, Q, QuerySet
 from django.db.models.functions import Coalesce
 
 from ..actions.jobs.bulk_retry import RetrySteps
-from ..actions.jobs.hasten import HastenSteps
 from ..actions.jobs.job import (
     ACTIVE_STATES,
     BatchResult,
@@ -20,6 +19,7 @@ from ..actions.jobs.job import (
     clear_erasure_criteria,
 )
 from ..actions.jobs.recover import RecoverSteps
+from ..actions.jobs.retry_now import RetryNowSteps
 from ..actions.jobs.rows import ClaimLostError, finish_job, lock_job, save_progress
 from ..actions.retention.erase import EraseSteps
 from ..conf import current
@@ -46,7 +46,7 @@ STEPS: Mapping[str, JobSteps] = {
     Job.Kind.RECOVER: RecoverSteps(),
     Job.Kind.BULK_RETRY: RetrySteps(),
     Job.Kind.ERASE: EraseSteps(),
-    Job.Kind.HASTEN: HastenSteps(),
+    Job.Kind.HASTEN: RetryNowSteps(),
 }
 
 

@@ -79,7 +79,7 @@ class Worker:
         # The capacity is updated as requests start and finish, because recounting thousands of open requests
         # would be slow. New and slow endpoints get at least one slot, or they could never prove to be fast.
         self._capacity = Capacity(
-            max_requests, max(1, max_requests // 2), reserved=max_requests // RESERVED_SLOT_DIVISOR
+            max_requests, max(1, max_requests // 2), reserved_slots=max_requests // RESERVED_SLOT_DIVISOR
         )
         self._bulk_in_flight = 0
         # The outbox databases with pending events, as an ordered set. None stands for operational events.
@@ -265,7 +265,9 @@ class Worker:
 
     def get_capacity(self) -> Capacity:
         """Return the process's free capacity, with the current limit for bulk deliveries."""
-        return replace(self._capacity, bulk=max(0, self.bulk_throttle.bulk_limit - self._bulk_in_flight))
+        return replace(
+            self._capacity, bulk_slots=max(0, self.bulk_throttle.bulk_limit - self._bulk_in_flight)
+        )
 
     def _claim_and_send(self) -> None:
         """Claim due deliveries, from about as many endpoints as were needed to fill the last lease."""

@@ -18,7 +18,7 @@ from ...ids import new_id
 from ...models import ApiKey, AuditEntry
 from ..endpoints import fields
 from ..endpoints.fields import MAX_ID_LENGTH, ErrorCollector
-from ..endpoints.pasted import log_padded_id
+from ..endpoints.trimming import log_padded_id
 from . import audit
 from .actor import SCOPES, Actor, get_django_permissions, require_django_permissions, require_operator
 from .visible import get_api_key
@@ -111,7 +111,7 @@ def revoke_api_key(actor: Actor, public_id: str) -> ApiKey:
         now = transactions.db_now(alias)
         if ApiKey.objects.using(alias).filter(pk=row.pk, revoked_at__isnull=True).update(revoked_at=now):
             audit.record(actor, "api_key.revoked", row, now=now)
-            links = active_links(now).filter(creator_id=row.public_id)
+            links = select_active_links(now).filter(creator_id=row.public_id)
             for link in links.select_for_update().order_by("pk"):
                 link.revoked_at = now
                 link.save(using=alias, update_fields=["revoked_at"])
@@ -129,21 +129,21 @@ def authenticate(key: str, *, request_id: str = "") -> Actor | None:
         return None
     alias = conf.current().DATABASE
     now = transactions.db_now(alias)
-    row = active_keys(now).filter(sha256=hash_token(key)).first()
+    row = select_active_keys(now).filter(sha256=hash_token(key)).first()
     if row is None:
         return None
     if row.last_used_at is None or row.last_used_at < now - LAST_USED_UPDATE_INTERVAL:
         ApiKey.objects.using(alias).filter(pk=row.pk).update(last_used_at=now)
-    return key_actor(row, request_id=request_id)
+    return build_key_actor(row, request_id=request_id)
 
 
-def active_keys(now: datetime) -> QuerySet[ApiKey]:
+def select_active_keys(now: datetime) -> QuerySet[ApiKey]:
     """Return the keys and portal links that are neither revoked nor expired."""
     unexpired = Q(expires_at__isnull=True) | Q(expires_at__gt=now)
     return ApiKey.objects.using(conf.current().DATABASE).filter(unexpired, revoked_at__isnull=True)
 
 
-def active_links(now: datetime) -> QuerySet[Any]:
+def select_active_links(now: datetime) -> QuerySet[Any]:
     """Return the active portal links, annotated with their `creator_id` and `creator_kind`.
 
     The creator is read from the audit entry that is committed with the link. The creator is therefore known
@@ -152,14 +152,14 @@ def active_links(now: datetime) -> QuerySet[Any]:
     creation_entries = AuditEntry.objects.using(conf.current().DATABASE).filter(
         target_type="api_key", target_id=OuterRef("public_id"), action="portal_link.created"
     )
-    links = active_keys(now).filter(public_id__startswith=f"{LINK_PREFIX}_")
+    links = select_active_keys(now).filter(public_id__startswith=f"{LINK_PREFIX}_")
     return links.annotate(
         creator_id=Subquery(creation_entries.values("actor_id")[:1]),
         creator_kind=Subquery(creation_entries.values("actor_kind")[:1]),
     )
 
 
-def key_actor(row: ApiKey, *, request_id: str = "") -> Actor:
+def build_key_actor(row: ApiKey, *, request_id: str = "") -> Actor:
     """Return the actor that an API key represents."""
     return Actor(
         kind="key",

@@ -27,7 +27,7 @@ from ...ids import new_id
 from ...models import ApiKey
 from ..endpoints.fields import ErrorCollector
 from ..endpoints.owner import resolve_owner
-from ..endpoints.pasted import log_padded_id
+from ..endpoints.trimming import log_padded_id
 from . import audit
 from .actor import (
     EVENTS_WRITE,
@@ -38,7 +38,14 @@ from .actor import (
     require,
     require_django_permissions,
 )
-from .api_keys import LINK_PREFIX, TOKEN_BYTES, active_keys, active_links, hash_token, key_actor
+from .api_keys import (
+    LINK_PREFIX,
+    TOKEN_BYTES,
+    build_key_actor,
+    hash_token,
+    select_active_keys,
+    select_active_links,
+)
 
 PREFIX: Final = LINK_PREFIX
 MAX_LIFETIME_SECONDS: Final = 3600
@@ -94,7 +101,9 @@ def create_link(
     with transaction.atomic(using=alias):
         now = transactions.db_now(alias)
         expires_at = now + timedelta(seconds=expires_in)
-        creator_key = active_keys(now).filter(public_id=actor.id).first() if actor.kind == "key" else None
+        creator_key = (
+            select_active_keys(now).filter(public_id=actor.id).first() if actor.kind == "key" else None
+        )
         if creator_key is not None and creator_key.expires_at is not None:
             expires_at = min(expires_at, creator_key.expires_at)
         row = ApiKey.objects.using(alias).create(
@@ -158,14 +167,14 @@ def _is_in_scope(actor: Actor, row: ApiKey) -> bool:
 def _find_valid_link(credential: str) -> ApiKey | None:
     """Return the link for a token or session secret, unless the link or its creator has lost access."""
     now = transactions.db_now(conf.current().DATABASE)
-    link = active_links(now).filter(sha256=hash_token(credential)).first()
+    link = select_active_links(now).filter(sha256=hash_token(credential)).first()
     if link is None or link.creator_id is None:
         return None
     # Revoking a key also revokes its links, but that misses a link that the key is creating at that moment. A
     # key can also be deleted. The creator's key is therefore checked every time the link is used.
     if parse_id("key", link.creator_id) is not None:
-        creator_key = active_keys(now).filter(public_id=link.creator_id).first()
-        if creator_key is None or not _is_in_scope(key_actor(creator_key), link):
+        creator_key = select_active_keys(now).filter(public_id=link.creator_id).first()
+        if creator_key is None or not _is_in_scope(build_key_actor(creator_key), link):
             return None
     if link.creator_kind == "staff" and not _is_active_user(link.creator_id):
         return None
@@ -201,7 +210,7 @@ def find_session_link(secret: str) -> ApiKey | None:
     )
 
 
-def session_actor(secret: str) -> Actor | None:
+def get_session_actor(secret: str) -> Actor | None:
     """Return the actor for a portal session, or None if the session has ended."""
     row = _find_valid_link(f"session:{secret}")
     if row is None:

@@ -184,7 +184,7 @@ _slots = RequestSlots("too many requests are waiting for a receiver, a DNS serve
 
 
 @contextmanager
-def limit_waiting(actor: Actor, seconds: float) -> Iterator[None]:
+def limit_slow_operation(actor: Actor, seconds: float) -> Iterator[None]:
     """Apply the concurrency limit and the wait budget to a slow operation that takes up to `seconds`.
 
     Use this outside a transaction. Raise TooManyRequests (`process` or `waiting`) if a limit is reached.
@@ -202,13 +202,13 @@ SEARCH_TIMEOUT_SECONDS: Final = 10.0
 
 
 @contextmanager
-def limit_search(actor: Actor, error_field: str) -> Iterator[None]:
-    """Run expensive queries with a statement timeout, under the limits of `limit_waiting()`.
+def limit_query_time(actor: Actor, error_field: str) -> Iterator[None]:
+    """Run expensive queries with a statement timeout, under the limits of `limit_slow_operation()`.
 
     Use this outside a transaction. If a query times out, raise InvalidRequest and report the error for the
     field `error_field`.
     """
-    with limit_waiting(actor, SEARCH_TIMEOUT_SECONDS):
+    with limit_slow_operation(actor, SEARCH_TIMEOUT_SECONDS):
         try:
             with transactions.statement_timeout(conf.current().DATABASE, SEARCH_TIMEOUT_SECONDS):
                 yield
@@ -225,7 +225,7 @@ def validate_url(actor: Actor, url: object) -> Target:
         InvalidValue: The URL points to a topic that a subscription consumes.
         TooManyRequests: Too many slow operations are in progress.
     """
-    with limit_waiting(actor, get_net_options().dns_timeout):
+    with limit_slow_operation(actor, get_net_options().dns_timeout):
         target = check_endpoint_url(url, by_customer=actor.scope != "platform")
     check_topic_not_consumed(str(url))
     return target

@@ -16,18 +16,18 @@ from ...destinations.config import EndpointConfig, load_configs
 from ...destinations.payload import render_content
 from ...event_types import add_schema_version, get_event_type
 from ...exceptions import ActionError, Conflict, InvalidRequest, NotFound
-from ...ids import new_id, new_token
+from ...ids import new_id, new_lease_token
 from ...models import Attempt, Delivery, Endpoint, EndpointState
 from ...pipeline import manual
-from ...pipeline.manual import LONGEST_WAIT
+from ...pipeline.manual import MAX_MANUAL_TIMEOUT_SECONDS
 from ...pipeline.operational_events import build_operational_body
 from ...pipeline.record.attempts import TRUNCATED_BODY_BYTES
 from ...tenancy import check_not_suspended
 from ..access import audit
 from ..access.actor import WEBHOOKS_MANAGE, WEBHOOKS_REPLAY, Actor, require
-from ..access.quotas import check_quota, limit_waiting
+from ..access.quotas import check_quota, limit_slow_operation
 from ..access.visible import get_delivery, get_endpoint, not_found, require_event_type_permissions
-from ..endpoints import proof
+from ..endpoints import url_verification
 from ..endpoints.change import check_enabled
 from ..endpoints.update import confirm_url, update_endpoint
 from .cancel import build_in_flight_error
@@ -66,7 +66,7 @@ def resend(actor: Actor, delivery: Delivery) -> Attempt:
     check_event_sendable(actor, row)
     check_quota(actor)
     try:
-        with limit_waiting(actor, RESERVED_SECONDS):
+        with limit_slow_operation(actor, RESERVED_SECONDS):
             outcome = manual.send_now(alias, row.pk)
     except manual.InFlightError:
         raise build_in_flight_error() from None
@@ -149,7 +149,7 @@ def send_test(
     require(actor, WEBHOOKS_REPLAY)
     alias = conf.current().DATABASE
     current = get_endpoint(actor, endpoint.public_id)
-    if proof.is_unverified(current.state):
+    if url_verification.is_unverified(current.state):
         require(actor, WEBHOOKS_MANAGE)
     registered_type = get_event_type(event_type) if event_type is not None else None
     if event_type is not None and registered_type is None:
@@ -160,15 +160,15 @@ def send_test(
         raise not_found("webhook_not_found")
     now = transactions.db_now(alias)
     trigger = Attempt.Trigger.FORGED if forged else Attempt.Trigger.TEST
-    attempt = Attempt(id=new_token(), endpoint=current, number=1, trigger=trigger, created_at=now)
+    attempt = Attempt(id=new_lease_token(), endpoint=current, number=1, trigger=trigger, created_at=now)
     is_default_test = registered_type is None and not forged
     # Only ordinary HTTP receivers are asked for a challenge or handshake. A broker URL is verified when the
     # broker accepts the event with the owner's credentials. A chat service cannot respond to a challenge, but
     # its URL is itself a credential.
     can_verify_url = is_default_test and config.is_http and not detect_chat_format(config.secret_url)
     challenge = (
-        proof.new_challenge()
-        if can_verify_url and proof.needs_verification(current.state, "challenge")
+        url_verification.new_challenge()
+        if can_verify_url and url_verification.needs_verification(current.state, "challenge")
         else ""
     )
     type_and_data = (
@@ -177,14 +177,14 @@ def send_test(
         else (registered_type.name, registered_type.example or {})
     )
     if challenge:
-        type_and_data = proof.EVENT_TYPE, {"challenge": challenge}
+        type_and_data = url_verification.EVENT_TYPE, {"challenge": challenge}
     config, message = _prepare_test(current, config, attempt, type_and_data)
     check_quota(actor)
-    with limit_waiting(actor, RESERVED_SECONDS):
-        stored_bytes, config = config.policy.reply_bytes, config.with_max_timeout(LONGEST_WAIT)
-        config = proof.build_challenge_config(config) if challenge else config
-        needs_handshake = can_verify_url and proof.needs_verification(current.state, "handshake")
-        handshake = proof.perform_handshake(config) if needs_handshake else None
+    with limit_slow_operation(actor, RESERVED_SECONDS):
+        stored_bytes, config = config.policy.reply_bytes, config.with_max_timeout(MAX_MANUAL_TIMEOUT_SECONDS)
+        config = url_verification.build_challenge_config(config) if challenge else config
+        needs_handshake = can_verify_url and url_verification.needs_verification(current.state, "handshake")
+        handshake = url_verification.perform_handshake(config) if needs_handshake else None
         is_handshake_rejected = handshake is not None and not handshake.result.ok
         sent = (
             SentRequest(handshake.result)
@@ -194,7 +194,7 @@ def send_test(
     if challenge:
         sent = replace(
             sent,
-            result=proof.check_challenge_response(
+            result=url_verification.check_challenge_response(
                 sent.result, challenge, event_id=message.event_id, stored_bytes=stored_bytes
             ),
         )
@@ -232,7 +232,7 @@ def _prepare_test(
     try:
         content = render_content(event_type, event, format_options, {})
     except ExtensionError as error:
-        config, content = replace(config, fault=error.result.error), Content(b"")
+        config, content = replace(config, error_code=error.result.error), Content(b"")
     return config, Message(event_id, event_type, content, attempt.public_id, 1, int(now.timestamp()))
 
 

@@ -12,7 +12,13 @@ from typing import Any
 from django.db.models import Q, QuerySet
 
 from ...core.channels import split_channels
-from ...core.matching import EVERYTHING, NEVER_FANNED_OUT, EventAttributes, Subscription, is_subscribed
+from ...core.matching import (
+    ALL_EVENTS_PATTERN,
+    NEVER_FANNED_OUT,
+    EventAttributes,
+    Subscription,
+    is_subscribed,
+)
 from ...db.channels import has_any_channel
 from ...models import Endpoint, Event
 from ...pipeline.filters import load_filter
@@ -252,7 +258,11 @@ def _apply_filters_cumulatively(
 ) -> Iterator[tuple[str, Subscription]]:
     """Apply the subscription's filters one at a time, yielding each filter's name and the result so far."""
     scope_only = replace(
-        subscription, environment=event.environment, events=(EVERYTHING,), identity_ids=None, channels=None
+        subscription,
+        environment=event.environment,
+        events=(ALL_EVENTS_PATTERN,),
+        identity_ids=None,
+        channels=None,
     )
     yield "scope", scope_only
     yield "environment", replace(scope_only, environment=subscription.environment)

@@ -28,7 +28,7 @@ from ...db.keyset import build_range_filter
 from ...exceptions import InvalidRequest
 from ...models import Delivery, Endpoint, Event
 from ..access.actor import WEBHOOKS_READ, Actor, require
-from ..access.quotas import limit_search
+from ..access.quotas import limit_query_time
 from ..access.visible import get_endpoint
 from ..endpoints.fields import ErrorCollector
 from .eligible import EligibleEvents, get_partner_id
@@ -179,7 +179,7 @@ def list_missed_events(
     current = get_endpoint(actor, endpoint.public_id)
     eligible = EligibleEvents(alias, current, transactions.db_now(alias), partner_id=get_partner_id(actor))
     time_range, position = TimeRange.clamp_to_retention(eligible, since, until), _parse_cursor(cursor)
-    with limit_search(actor, "since"):
+    with limit_query_time(actor, "since"):
         found, next_position = _Search(current, eligible, time_range).find_page(position, limit)
     delivery_pks = {
         event.pk: delivery_pk for event in found if (delivery_pk := get_delivery_pk(event)) is not None

@@ -26,7 +26,7 @@ from ...pipeline.requeue import PendingDelivery, QueueItem
 from ..access import audit
 from ..access.actor import WEBHOOKS_REPLAY, Actor, require
 from ..access.audit import lock_endpoint, lock_state
-from ..access.quotas import charge, limit_search
+from ..access.quotas import charge, limit_query_time
 from ..access.visible import get_endpoint, require_event_type_permissions, visible_events
 from ..endpoints.change import check_enabled
 from .cancel import build_in_flight_error, is_leased
@@ -167,7 +167,7 @@ def replay(
         webhook_id=webhook_id,
     )
     # A time range can scan millions of events and write a thousand, so limit how many run concurrently.
-    with limit_search(actor, "since") if request.event_ids is None else nullcontext():
+    with limit_query_time(actor, "since") if request.event_ids is None else nullcontext():
         found = _find_events(actor, endpoint, to, request)
         return _queue_replay(actor, endpoint, to, request, found=found)
 
@@ -186,7 +186,7 @@ def preview_replay(
     request = clean_request(
         event_ids=None, since=since, until=until, status=status, event_type=event_type, webhook_id=None
     )
-    with limit_search(actor, "since"):
+    with limit_query_time(actor, "since"):
         found = _find_events(actor, endpoint, None, request)
     public_ids = {event.pk: event.public_id for event in found.events}
     return Replayed(

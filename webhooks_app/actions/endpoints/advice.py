@@ -3,16 +3,16 @@
 from collections.abc import Iterator, Sequence
 from difflib import get_close_matches
 
-from ...core.matching import EVERYTHING, OPERATIONAL_TYPES, WILDCARDS
+from ...core.matching import ALL_EVENTS_PATTERN, OPERATIONAL_TYPES, WILDCARDS
 from ...core.overrides import get_clamping_warnings
 from ...core.signing import Key
-from ...core.signing.keys import NO_KEY, Secret, TextSecret
+from ...core.signing.keys import PLACEHOLDER_KEY, Secret, TextSecret
 from ...core.texts import say
 from ...destinations.policy import get_endpoint_policy
 from ...event_types import event_types
 from ...models import Endpoint, Event, Tenant
 from ...tenancy import get_tenancy_backend
-from .pasted import get_padded_id_warning
+from .trimming import get_padded_id_warning
 
 # Limit the warnings of each kind, because searching for similar event type names is slow.
 MAX_WARNINGS = 5
@@ -46,7 +46,7 @@ def get_event_warnings(patterns: Sequence[str]) -> list[str]:
     warnings = []
     if not patterns:
         warnings = [say("No event types are selected, so this webhook receives no events.")]
-    elif EVERYTHING in patterns:
+    elif ALL_EVENTS_PATTERN in patterns:
         warnings = [say("This webhook receives all event types, including any added later.")]
     return [*warnings, *_find_unknown_types(patterns)]
 
@@ -61,7 +61,7 @@ def _find_unknown_types(patterns: Sequence[str]) -> list[str]:
         if len(warnings) == MAX_WARNINGS:
             break
         is_prefix = pattern.endswith(WILDCARDS)
-        if pattern == EVERYTHING or pattern in known:
+        if pattern == ALL_EVENTS_PATTERN or pattern in known:
             continue
         if is_prefix and any(name.startswith(pattern[:-1]) for name in known):
             continue
@@ -89,7 +89,7 @@ def get_tenant_warnings(alias: str, tenant_id: str | None) -> Iterator[str]:
 
 def get_secret_warnings(key: Key | None) -> Iterator[str]:
     """Yield a warning if the secret is missing or may be easy to guess."""
-    if key is NO_KEY:
+    if key is PLACEHOLDER_KEY:
         yield "The webhook has no secret, so its receiver cannot verify requests. Rotate to add one."
     elif isinstance(key, TextSecret):
         if len(key.raw) < Secret.SIZES.start:

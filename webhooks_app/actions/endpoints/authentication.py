@@ -11,7 +11,7 @@ from ... import conf
 from ...core.encryption import EncryptionError
 from ...core.ssrf import CREDENTIALS_IN_URL
 from ...core.texts import say
-from ...core.untrusted import format_field_name
+from ...core.untrusted import sanitize_name
 from ...core.validation import InvalidValue, check_choice
 from ...db import transactions
 from ...destinations.encryption import CREDENTIAL_FIELDS, decrypt_credential, encrypt_credential
@@ -160,7 +160,7 @@ def _clean_object(
     for name in value.keys() - {*required, *optional}:
         raise InvalidValue(
             path,
-            f"must only have the fields {', '.join((*required, *optional))}, not {format_field_name(name)}",
+            f"must only have the fields {', '.join((*required, *optional))}, not {sanitize_name(name)}",
         )
     for name in required:
         if name not in value:

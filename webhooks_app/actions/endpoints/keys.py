@@ -1,8 +1,8 @@
 """Generate, import and store an endpoint's signing keys.
 
 A scheme is a way to sign requests, such as `v1`. Each scheme uses one type of key: a shared secret or a
-private key. An endpoint needs one key for each key type that its schemes use. `NO_KEY` is the placeholder
-that is stored for an endpoint that was imported without a secret.
+private key. An endpoint needs one key for each key type that its schemes use. `PLACEHOLDER_KEY` is
+stored for an endpoint that was imported without a secret.
 """
 
 import os
@@ -17,7 +17,7 @@ from ...core.secret_references import ReferencedKey, contains_reference, is_stor
 from ...core.signing import KEY_CLASSES
 from ...core.signing.keys import (
     ES256,
-    NO_KEY,
+    PLACEHOLDER_KEY,
     RANDOM_BYTES,
     SECRET,
     Key,
@@ -36,8 +36,8 @@ from ...destinations.encryption import decrypt_secret, encrypt_secret
 from ...destinations.extensions import get_schemes, group_by_key_type
 from ...destinations.key_service import create_key, get_key_service
 from ...models import Endpoint, EndpointSecret
-from .pasted import trim_value
 from .references import clean_secret
+from .trimming import trim_value
 
 # The number of active keys is limited, because every key adds a signature to each request.
 MAX_KEYS = 10
@@ -99,7 +99,9 @@ def parse_supplied_key(value: object, schemes: object = ()) -> Key | None:
 
 
 def parse_existing_secrets(values: object, schemes: Sequence[str]) -> list[Key]:
-    """Parse the shared secrets that an endpoint had in another system. An empty list returns `[NO_KEY]`.
+    """Parse the shared secrets that an endpoint had in another system.
+
+    An empty list returns `[PLACEHOLDER_KEY]`.
 
     Receivers already depend on these values, so plain text is not trimmed and has no minimum length.
     """
@@ -115,7 +117,7 @@ def parse_existing_secrets(values: object, schemes: Sequence[str]) -> list[Key]:
     parsed = [_parse_key(f"{path}/{index}", value, schemes, 1) for index, value in enumerate(values)]
     if not all(isinstance(key, Secret) for key in parsed):
         raise InvalidValue(path, "must contain only shared secrets")
-    return parsed or [NO_KEY]
+    return parsed or [PLACEHOLDER_KEY]
 
 
 def find_scheme_requiring_secret(schemes: Sequence[str]) -> str | None:
@@ -211,7 +213,7 @@ def add_keys(
     for version, (key_type, scheme_names) in enumerate(reversed(scheme_groups), after_version + 1):
         text, public_key = generated[key_type]
         if key_type == SECRET and not is_stored_reference(text):
-            secret = None if text == NO_KEY.text else text.removeprefix(TextSecret.STORAGE_PREFIX)
+            secret = None if text == PLACEHOLDER_KEY.text else text.removeprefix(TextSecret.STORAGE_PREFIX)
         if public_key is not None:
             public_keys.insert(0, public_key)
         EndpointSecret.objects.using(conf.current().DATABASE).create(
@@ -237,7 +239,7 @@ def add_older_secrets(
 def is_placeholder(endpoint: Endpoint, key: EndpointSecret) -> bool:
     """Return whether the key is the placeholder of an endpoint that was imported without a secret."""
     try:
-        return decrypt_secret(endpoint.public_id, key.version, key.sealed) == NO_KEY.text
+        return decrypt_secret(endpoint.public_id, key.version, key.sealed) == PLACEHOLDER_KEY.text
     except EncryptionError:
         return False
 
@@ -254,7 +256,9 @@ def _prepare_key(
     """Return the text to encrypt and the public key for one key type. Use `supplied` if it has that type."""
     if _uses_key_service(key_type, scheme_names):
         return create_key(public_id)
-    if supplied is not None and (supplied is NO_KEY or isinstance(supplied, TextSecret | ReferencedKey)):
+    if supplied is not None and (
+        supplied is PLACEHOLDER_KEY or isinstance(supplied, TextSecret | ReferencedKey)
+    ):
         if key_type == SECRET:
             return encode_stored_key(supplied), None
         supplied = None

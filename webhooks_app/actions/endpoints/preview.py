@@ -8,7 +8,7 @@ from ... import conf
 from ...db import transactions
 from ...models import Endpoint, Event
 from ..access.actor import WEBHOOKS_MANAGE, Actor, require
-from ..access.quotas import limit_search
+from ..access.quotas import limit_query_time
 from ..access.visible import get_endpoint, get_forbidden_types, require_event_access
 from ..deliveries.eligible import EligibleEvents, get_partner_id, has_payload
 from .fields import FIELD_VALIDATORS, ErrorCollector
@@ -58,7 +58,7 @@ def preview_filter(actor: Actor, endpoint: Endpoint | None, values: Mapping[str,
         has_payload(), pk__in=recent.values("pk")[:MAX_SCANNED_EVENTS], replay_of__isnull=True
     )
     rows = rows.exclude(type__in=get_forbidden_types(actor)).defer("body").order_by(*order)
-    with limit_search(actor, "filter"):
+    with limit_query_time(actor, "filter"):
         events = [event for event in rows[:MAX_EVENTS] if eligible.is_retained(event)]
         eligible.prefetch(event.pk for event in events)
     return [PreviewRow(event, eligible.matches(event)) for event in events]

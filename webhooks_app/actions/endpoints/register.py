@@ -9,7 +9,7 @@ from typing import Any
 from django.db import transaction
 
 from ... import conf
-from ...core.signing.keys import NO_KEY, Key
+from ...core.signing.keys import PLACEHOLDER_KEY, Key
 from ...core.ssrf import Target
 from ...core.validation import InvalidValue
 from ...db import transactions
@@ -18,11 +18,11 @@ from ...destinations.network import parse_stored_url
 from ...exceptions import LimitReached
 from ...ids import new_id
 from ...models import Endpoint, EndpointState
-from ...pipeline.fan_out.match import read_snapshots
+from ...pipeline.fan_out.match import read_transaction_snapshots
 from ..access import audit
 from ..access.actor import VIEW_EVENT, WEBHOOKS_MANAGE, Actor, require, require_django_permissions
 from ..access.audit import lock_endpoint_limit
-from ..access.quotas import limit_search, validate_url
+from ..access.quotas import limit_query_time, validate_url
 from ..access.visible import require_event_access
 from ..jobs.recover import count_from_earliest, replay_from_earliest
 from . import advice, chat, keys
@@ -36,7 +36,7 @@ from .owner import (
     resolve_owner,
     select_sibling_endpoints,
 )
-from .pasted import trim_fields, trim_value
+from .trimming import trim_fields, trim_value
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,7 +92,7 @@ def register_endpoint(
     api_version: str | None = None,
     enabled: bool = True,
     existing_secrets: Sequence[str] | None = None,
-    check_siblings: bool = True,
+    check_limit_and_duplicates: bool = True,
     before_commit: Callable[[Endpoint], None] = lambda endpoint: None,
 ) -> RegistrationResult:
     """Create an endpoint for a tenant or partner. The default owner is the actor's own scope.
@@ -131,8 +131,8 @@ def register_endpoint(
         enabled: Whether the endpoint receives events immediately.
         existing_secrets: The secrets that the endpoint had in another system, oldest first. Use this instead
             of `secret`. An empty list creates an endpoint without a secret.
-        check_siblings: Whether to enforce MAX_ENDPOINTS and find duplicate URLs. These checks scan all of the
-            owner's endpoints, so a bulk import turns them off and runs its own.
+        check_limit_and_duplicates: Whether to enforce MAX_ENDPOINTS and find duplicate URLs. These checks
+            scan all of the owner's endpoints, so a bulk import turns them off and runs its own.
         before_commit: Called with the saved endpoint, inside its transaction.
 
     Raises:
@@ -194,7 +194,7 @@ def register_endpoint(
     elif existing_secrets is not None and schemes:
         older_keys = errors.check(keys.parse_existing_secrets, existing_secrets, schemes) or []
         supplied_key = older_keys.pop() if older_keys else None
-    if supplied_key is NO_KEY and receipts:
+    if supplied_key is PLACEHOLDER_KEY and receipts:
         errors.add("receipts", "requires a secret")
     errors.check(partial(_validate_enabled, earliest=earliest), enabled)
     if columns["events"] is not None:
@@ -230,7 +230,7 @@ def register_endpoint(
             key_material=key_material,
             older_keys=older_keys,
             enabled=enabled,
-            check_siblings=check_siblings,
+            check_limit_and_duplicates=check_limit_and_duplicates,
         )
         if past_event_count is not None:
             replay_from_earliest(actor, endpoint, total=past_event_count)
@@ -246,10 +246,10 @@ def _set_starting_point(actor: Actor, endpoint: Endpoint, *, earliest: bool) -> 
     if not earliest:
         # These are database transaction snapshots, which are unrelated to the `snapshot` payload mode.
         # Fan-out uses them to skip the events that were committed before the endpoint was created.
-        endpoint.snapshots = read_snapshots()
+        endpoint.snapshots = read_transaction_snapshots()
         return None
     endpoint.snapshots = None  # Also receive events that are still waiting for fan-out.
-    with limit_search(actor, error_field="from"):  # Applies a statement timeout.
+    with limit_query_time(actor, error_field="from"):  # Applies a statement timeout.
         return count_from_earliest(endpoint)
 
 
@@ -280,14 +280,14 @@ def _save_endpoint(
     key_material: keys.KeyMaterial,
     older_keys: Sequence[Key],
     enabled: bool,
-    check_siblings: bool,
+    check_limit_and_duplicates: bool,
 ) -> RegistrationResult:
     alias = conf.current().DATABASE
     with transaction.atomic(using=alias):
         reserve_external_id(endpoint, endpoint.external_id)
-        if check_siblings:
+        if check_limit_and_duplicates:
             _check_endpoint_limit(alias, actor, endpoint)
-        same_url = _find_duplicate_urls(alias, endpoint, target) if check_siblings else ()
+        same_url = _find_duplicate_urls(alias, endpoint, target) if check_limit_and_duplicates else ()
         now = endpoint.created_at = endpoint.updated_at = transactions.db_now(alias)
         endpoint.save(using=alias, force_insert=True)
         EndpointState.objects.using(alias).create(

@@ -18,10 +18,10 @@ from ...models import Attempt, Endpoint, EndpointState
 from ..access import audit
 from ..access.actor import VIEW_EVENT, WEBHOOKS_MANAGE, Actor, require, require_django_permissions
 from ..access.audit import Check, locked_endpoint
-from ..access.quotas import limit_search, validate_url
+from ..access.quotas import limit_query_time, validate_url
 from ..access.visible import find_forbidden_pending_types, require_event_access
 from ..deliveries.cancel import select_pending
-from ..jobs.hasten import make_retries_due
+from ..jobs.retry_now import make_retries_due
 from . import authentication, chat, fields
 from .change import CLOSED_BREAKER, INITIAL_HEALTH, change_endpoint, change_state, start_generation
 from .fields import ErrorCollector
@@ -35,7 +35,7 @@ from .owner import (
     reserve_external_id,
     would_block_earlier_events,
 )
-from .pasted import trim_fields
+from .trimming import trim_fields
 
 EXPIRED = EndpointState.DisabledReason.EXPIRED
 # The URL_CHANGE value that disables an endpoint until a test of its new URL succeeds.
@@ -183,7 +183,7 @@ def update_endpoint(
     changes_recipient = _changes_recipient(endpoint, changes)
     event_types, has_earlier_events = set[str](), False
     if changes_recipient:
-        with limit_search(actor, error_field=""):  # The backlog can be very large.
+        with limit_query_time(actor, error_field=""):  # The backlog can be very large.
             event_types, has_earlier_events = _inspect_backlog(actor, endpoint)
     with locked_endpoint(actor, endpoint, check) as (current, state):
         previous_url = current.url

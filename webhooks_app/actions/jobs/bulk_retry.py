@@ -17,7 +17,7 @@ from ...pipeline import requeue
 from ...pipeline.requeue import PendingDelivery, QueueItem
 from ...tenancy import load_retention
 from ..access.actor import WEBHOOKS_REPLAY, Actor, require
-from ..access.quotas import limit_search
+from ..access.quotas import limit_query_time
 from ..access.visible import (
     get_endpoint,
     get_forbidden_types,
@@ -120,7 +120,7 @@ def _prepare_selection(actor: Actor, endpoint: Endpoint | None, filters: Mapping
         "without": get_forbidden_types(actor),
         "partner_id": get_partner_id(actor),
     }
-    with limit_search(actor, "since"):
+    with limit_query_time(actor, "since"):
         return _Selection(
             current,
             params,

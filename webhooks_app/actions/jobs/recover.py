@@ -22,7 +22,7 @@ from ...models import Delivery, Endpoint, Event, Job
 from ...pipeline import requeue
 from ...pipeline.requeue import PendingDelivery, QueueItem
 from ..access.actor import WEBHOOKS_REPLAY, Actor, require
-from ..access.quotas import limit_search
+from ..access.quotas import limit_query_time
 from ..access.visible import get_endpoint, require_event_type_permissions
 from ..deliveries.cancel import select_pending
 from ..deliveries.eligible import EVENT_COLUMNS, EligibleEvents, get_partner_id, has_payload
@@ -113,7 +113,7 @@ def count_catch_up(actor: Actor, endpoint: Endpoint, *, since: datetime | None) 
         events = filter_missed(events, endpoint, time_range, states=CATCH_UP_STATES)
         return jobs.count_rows(eligible.exclude_filtered(events), "since")
 
-    with limit_search(actor, "since"):
+    with limit_query_time(actor, "since"):
         missed_count, available_count = (
             count(eligible.select_matching(), None),
             count(eligible.select_unexpired().filter(has_payload()), since),
@@ -160,7 +160,7 @@ def open_recovery_counter(
 ) -> Iterator[Callable[[datetime, datetime | None], int]]:
     """Yield a function that counts like `count_recoverable()`, given `since` and `until`.
 
-    All counts share one permission check and one call to `limit_search()`.
+    All counts share one permission check and one call to `limit_query_time()`.
     """
     require(actor, WEBHOOKS_REPLAY)
     current, eligible = _load_enabled_endpoint(actor, endpoint)
@@ -168,7 +168,7 @@ def open_recovery_counter(
     def count(since: datetime, until: datetime | None) -> int:
         return _count_missed(eligible, current, TimeRange.clamp_to_retention(eligible, since, until), "since")
 
-    with limit_search(actor, "since"):
+    with limit_query_time(actor, "since"):
         yield count
 
 
@@ -191,7 +191,7 @@ def count_recoverable_since(
         f"since_{index}": Count("pk", filter=Q(occurred_at__gte=since))
         for index, since in enumerate(clamped_times.values())
     }
-    with limit_search(actor, "since"):
+    with limit_query_time(actor, "since"):
         counts_per_query = [
             rows.aggregate(**aggregates) for rows in _select_missed(eligible, current, widest_range)
         ]
@@ -232,7 +232,7 @@ def _prepare_selection(
     # excludes events that are recorded later.
     time_range = TimeRange.clamp_to_retention(eligible, since, until)
     if total is None:
-        with limit_search(actor, error_field):
+        with limit_query_time(actor, error_field):
             total = _count_missed(eligible, current, time_range, error_field)
     return _Selection(current, time_range, total)
 

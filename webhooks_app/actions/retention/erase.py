@@ -1,7 +1,7 @@
 """Permanently erase the payloads of a tenant, identity, subject or channel from all databases.
 
-An erasure's labels are its search criteria: the values of `tenant_id`, `identity_id`, `subject` and `channel`
-that an event must have.
+An erasure's criteria are the values of `tenant_id`, `identity_id`, `subject` and `channel` that an event must
+have.
 """
 
 from collections.abc import Collection, Sequence
@@ -23,18 +23,18 @@ from ..endpoints.fields import ErrorCollector, clean_text
 from ..jobs import job as jobs
 from ..jobs.job import BatchResult, JobBatch
 from ..jobs.rows import save_params, scan_key_ranges
-from .erase_events import ErasureResult, Target, erase_deliveries, erase_events
+from .erase_events import ErasureResult, EventToErase, erase_deliveries, erase_events
 from .erase_inbound import erase_inbound_batch, filter_inbound_events
 from .erase_outbox import (
-    MAX_LABEL_LENGTHS,
+    MAX_CRITERION_LENGTHS,
+    ErasureProgress,
     OutboxUnreachable,
-    Progress,
-    count_undispatched,
+    count_awaiting_fan_out,
     delete_from_outbox,
     erase_from_outboxes,
     format_cutoff,
-    match_labels,
-    read_latest_time,
+    match_criteria,
+    read_latest_database_time,
     wait_for_fan_outs,
 )
 
@@ -76,24 +76,24 @@ def erase(
     total = count_erasable(
         actor, tenant_id=tenant_id, identity_id=identity_id, subject=subject, channel=channel
     )
-    labels = _drop_unset(tenant_id=tenant_id, identity_id=identity_id, subject=subject, channel=channel)
+    criteria = _drop_unset(tenant_id=tenant_id, identity_id=identity_id, subject=subject, channel=channel)
     return jobs.create_job(
         actor,
         Job.Kind.ERASE,
         endpoint=None,
         total=total,
-        params={**labels, "before": format_cutoff(read_latest_time(), labels)},
+        params={**criteria, "before": format_cutoff(read_latest_database_time(), criteria)},
         action="payloads.erasure_begun",
         target=tenant_id,
         # Record only the field names. The audit log would otherwise keep a personal identifier.
-        details={"labels": sorted(labels)},
+        details={"labels": sorted(criteria)},
     )
 
 
-def count_erasable(actor: Actor, **labels: str | None) -> int:
+def count_erasable(actor: Actor, **arguments: str | None) -> int:
     """Count the matching events that have a payload. The arguments and exceptions are those of `erase`."""
     require_operator(actor)
-    criteria = _drop_unset(**labels)
+    criteria = _drop_unset(**arguments)
     errors = ErrorCollector()
     for name in criteria:
         errors.check(_validate_label, name, criteria[name])
@@ -102,17 +102,19 @@ def count_erasable(actor: Actor, **labels: str | None) -> int:
     errors.raise_if_any()
     alias = conf.current().DATABASE
     fanned_out_count = (
-        Event.objects.using(alias).filter(has_payload(), match_labels(criteria, match_exactly)).count()
+        Event.objects.using(alias).filter(has_payload(), match_criteria(criteria, match_exactly)).count()
     )
-    return fanned_out_count + count_undispatched(criteria) + filter_inbound_events(alias, criteria).count()
+    return (
+        fanned_out_count + count_awaiting_fan_out(criteria) + filter_inbound_events(alias, criteria).count()
+    )
 
 
-def _drop_unset(**labels: str | None) -> dict[str, str]:
-    return {name: value for name, value in labels.items() if value is not None}
+def _drop_unset(**criteria: str | None) -> dict[str, str]:
+    return {name: value for name, value in criteria.items() if value is not None}
 
 
 def _validate_label(name: str, value: object) -> None:
-    clean_text(name, value, at_most=MAX_LABEL_LENGTHS[name])
+    clean_text(name, value, at_most=MAX_CRITERION_LENGTHS[name])
     if name == "channel" and clean_channel(name, value) != value:
         raise InvalidValue(name, "must not start or end with whitespace")
 
@@ -131,7 +133,7 @@ class _EraseBatch(JobBatch):
     `erased_without_event` counts the erased inbound events and outbox entries that have no Event row.
     """
 
-    progress: Progress
+    progress: ErasureProgress
     erased_without_event: int = 0
 
 
@@ -144,8 +146,8 @@ class EraseSteps:
 
     def find_batch(self, alias: str, job: Job) -> JobBatch:
         """Delete the next outbox entries, which may be in other databases, and find the next events."""
-        progress = Progress.from_job(job)
-        inbound_events = filter_inbound_events(alias, progress.labels).filter(
+        progress = ErasureProgress.from_job(job)
+        inbound_events = filter_inbound_events(alias, progress.criteria).filter(
             received_at__lte=progress.before
         )
         if erased_count := erase_inbound_batch(alias, inbound_events, INBOUND_BATCH_SIZE):
@@ -212,15 +214,15 @@ class EraseSteps:
         return result
 
 
-def _erase_rejected_records(alias: str, progress: Progress) -> None:
+def _erase_rejected_records(alias: str, progress: ErasureProgress) -> None:
     """Clear the bodies of rejected topic records, unless they are known to belong to another tenant."""
     rows = RefusedRecord.objects.using(alias).filter(refused_at__lte=progress.before)
-    if tenant_id := progress.labels.get("tenant_id"):
+    if tenant_id := progress.criteria.get("tenant_id"):
         rows = rows.filter(Q(subscription__tenant_id=tenant_id) | Q(subscription__tenant_id=None))
     rows.update(body=b"")
 
 
-def _select_events(alias: str, progress: Progress) -> QuerySet[Event]:
+def _select_events(alias: str, progress: ErasureProgress) -> QuerySet[Event]:
     """Return the events to erase.
 
     A replay copy that was created after the erasure started is included, unless its original was also
@@ -230,7 +232,8 @@ def _select_events(alias: str, progress: Progress) -> QuerySet[Event]:
     later_original = events.filter(pk=OuterRef("replay_of"), recorded_at__gt=progress.before)
     is_copy_to_erase = Q(replay_of__isnull=False) & ~Exists(later_original)
     return events.filter(
-        Q(recorded_at__lte=progress.before) | is_copy_to_erase, match_labels(progress.labels, match_exactly)
+        Q(recorded_at__lte=progress.before) | is_copy_to_erase,
+        match_criteria(progress.criteria, match_exactly),
     )
 
 
@@ -246,7 +249,7 @@ def _limit_batch(alias: str, events: Sequence[_EventRow]) -> Sequence[_EventRow]
     return events
 
 
-def _delete_outbox_entries(events: Sequence[_EventRow], progress: Progress) -> list[Target]:
+def _delete_outbox_entries(events: Sequence[_EventRow], progress: ErasureProgress) -> list[EventToErase]:
     """Delete these events' outbox entries, and mark the events whose outbox is unreachable."""
     by_alias: dict[str, list[_EventRow]] = {}
     for event in events:
@@ -258,7 +261,7 @@ def _delete_outbox_entries(events: Sequence[_EventRow], progress: Progress) -> l
             delete_from_outbox(outbox_alias, [(row.outbox_id or 0, row.public_id) for row in rows])
         except OutboxUnreachable as error:
             progress.unreachable[outbox_alias] = error.reason
-    return [Target(row.pk, is_unreachable=row.outbox_alias in progress.unreachable) for row in events]
+    return [EventToErase(row.pk, is_unreachable=row.outbox_alias in progress.unreachable) for row in events]
 
 
 def _erase_in_flight(tx: Tx, in_flight_ids: Collection[int], now: datetime) -> ErasureResult:

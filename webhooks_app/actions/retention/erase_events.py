@@ -26,7 +26,7 @@ ERROR = "event_unavailable"
 
 
 @dataclass(frozen=True, slots=True)
-class Target:
+class EventToErase:
     """An event to erase. If its outbox is unreachable, the reference to the outbox entry is kept."""
 
     id: int
@@ -42,7 +42,7 @@ class ErasureResult:
     in_flight_ids: list[int] = field(default_factory=list)
 
 
-def erase_events(tx: Tx, targets: Sequence[Target], now: datetime) -> ErasureResult:
+def erase_events(tx: Tx, targets: Sequence[EventToErase], now: datetime) -> ErasureResult:
     """Erase these events' bodies, responses and digests, and finish their pending deliveries.
 
     The pending deliveries end in the state `dead_lettered`. A delivery in flight finishes when its request

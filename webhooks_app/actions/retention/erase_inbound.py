@@ -12,14 +12,14 @@ State = InboundEvent.State
 ERASED: Final = "erased"
 
 
-def filter_inbound_events(alias: str, labels: Mapping[str, str]) -> QuerySet[InboundEvent]:
-    """Return the inbound events that match an erasure's criteria (`labels`).
+def filter_inbound_events(alias: str, criteria: Mapping[str, str]) -> QuerySet[InboundEvent]:
+    """Return the inbound events that match an erasure's criteria.
 
     An inbound event has a tenant but no identity, subject or channel, so it matches only if `tenant_id` is
     the only criterion.
     """
     rows = InboundEvent.objects.using(alias)
-    return rows.filter(**labels, body__isnull=False) if labels.keys() == {"tenant_id"} else rows.none()
+    return rows.filter(**criteria, body__isnull=False) if criteria.keys() == {"tenant_id"} else rows.none()
 
 
 def erase_inbound_batch(alias: str, rows: QuerySet[InboundEvent], limit: int) -> int:

@@ -27,7 +27,7 @@ from ..access import audit
 from ..access.actor import Actor, require_operator
 from ..jobs.rows import scan_key_ranges
 
-MAX_LABEL_LENGTHS: Final = {"tenant_id": 128, "identity_id": 128, "subject": 256, "channel": 128}
+MAX_CRITERION_LENGTHS: Final = {"tenant_id": 128, "identity_id": 128, "subject": 256, "channel": 128}
 # The length of the `Job.error` column.
 MAX_ERROR_LENGTH: Final = 200
 UNREACHABLE: Final = "outbox_unreachable"
@@ -35,21 +35,21 @@ _FIX: Final = "make these DATABASES aliases reachable, then erase again"
 _CHANNEL_PREFIX: Final = "channel:"
 
 
-def format_cutoff(before: datetime, labels: Mapping[str, str]) -> str:
+def format_cutoff(before: datetime, criteria: Mapping[str, str]) -> str:
     """Return an erasure's `before` parameter, with a prefix if the erasure selects a channel.
 
     A worker that runs release 0.2.0 or earlier would ignore the channel and erase other events too. Such a
     worker cannot parse a timestamp with the prefix, so it fails the job before it erases anything.
     """
-    return (_CHANNEL_PREFIX if "channel" in labels else "") + before.isoformat()
+    return (_CHANNEL_PREFIX if "channel" in criteria else "") + before.isoformat()
 
 
 @dataclass(slots=True)
-class Progress:
+class ErasureProgress:
     """The state of an erasure between batches.
 
     Attributes:
-        labels: The values of `tenant_id`, `identity_id`, `subject` and `channel` to match.
+        criteria: The values of `tenant_id`, `identity_id`, `subject` and `channel` to match.
         before: Events recorded after this time are not erased.
         outboxes: Maps the alias of each unfinished outbox to two primary keys: the key that the scan has
             reached, and the outbox's highest key (None until it is queried).
@@ -58,7 +58,7 @@ class Progress:
         in_flight_ids: The IDs of deliveries that were in flight.
     """
 
-    labels: Mapping[str, str]
+    criteria: Mapping[str, str]
     before: datetime
     outboxes: dict[str, tuple[int, int | None]]
     unreachable: dict[str, str]
@@ -66,12 +66,12 @@ class Progress:
     in_flight_ids: list[int]
 
     @classmethod
-    def from_job(cls, job: Job) -> "Progress":
+    def from_job(cls, job: Job) -> "ErasureProgress":
         """Load the progress from a job's parameters."""
         params: Mapping[str, Any] = job.params
         before = params.get("before")
         return cls(
-            labels={name: params[name] for name in MAX_LABEL_LENGTHS if name in params},
+            criteria={name: params[name] for name in MAX_CRITERION_LENGTHS if name in params},
             before=job.created_at
             if before is None
             else datetime.fromisoformat(before.removeprefix(_CHANNEL_PREFIX)),
@@ -86,8 +86,8 @@ class Progress:
     def to_params(self) -> dict[str, Any]:
         """Serialize the progress as job parameters."""
         return {
-            **self.labels,
-            "before": format_cutoff(self.before, self.labels),
+            **self.criteria,
+            "before": format_cutoff(self.before, self.criteria),
             "outboxes": self.outboxes,
             "unreachable": self.unreachable,
             "last": self.last_event_pk,
@@ -144,33 +144,36 @@ class MatchingEntry(NamedTuple):
     is_pending: bool
 
 
-def match_labels(labels: Mapping[str, str], match_columns: Callable[..., Q] = Q) -> Q:
-    """Return a filter for the outbox entries or events that have all of an erasure's labels."""
-    condition = match_columns(**{name: value for name, value in labels.items() if name != "channel"})
-    return condition & has_any_channel([labels["channel"]]) if "channel" in labels else condition
+def match_criteria(criteria: Mapping[str, str], match_columns: Callable[..., Q] = Q) -> Q:
+    """Return a filter for the outbox entries or events that have all of an erasure's criteria."""
+    condition = match_columns(**{name: value for name, value in criteria.items() if name != "channel"})
+    return condition & has_any_channel([criteria["channel"]]) if "channel" in criteria else condition
 
 
 def read_matching_entries(
-    tx: Tx, labels: Mapping[str, str], before: datetime, *, between: tuple[int, int], limit: int
+    tx: Tx, criteria: Mapping[str, str], before: datetime, *, between: tuple[int, int], limit: int
 ) -> list[MatchingEntry]:
     """Return the matching entries recorded up to `before`, in primary key order.
 
     Args:
-        labels: At least one of `tenant_id`, `identity_id`, `subject` and `channel`, with the value to match.
+        criteria: At least one of `tenant_id`, `identity_id`, `subject` and `channel`, with the value to
+            match.
         between: `(low, high)`, to read only the entries with `low < pk <= high`.
     """
     low, high = between
     entries = OutboxEntry.objects.using(tx.alias).filter(
-        match_labels(labels), pk__gt=low, pk__lte=high, recorded_at__lte=before
+        match_criteria(criteria), pk__gt=low, pk__lte=high, recorded_at__lte=before
     )
     rows = entries.order_by("pk").values_list("pk", "event_id", "dispatched_at")[:limit]
     return [MatchingEntry(pk, event_id, dispatched_at is None) for pk, event_id, dispatched_at in rows]
 
 
-def count_matching_entries(tx: Tx, labels: Mapping[str, str]) -> int:
+def count_matching_entries(tx: Tx, criteria: Mapping[str, str]) -> int:
     """Count the matching entries that are waiting for fan-out."""
     return (
-        OutboxEntry.objects.using(tx.alias).filter(match_labels(labels), dispatched_at__isnull=True).count()
+        OutboxEntry.objects.using(tx.alias)
+        .filter(match_criteria(criteria), dispatched_at__isnull=True)
+        .count()
     )
 
 
@@ -210,7 +213,7 @@ class OutboxUnreachable(Exception):
         self.reason = reason
 
 
-def erase_from_outboxes(progress: Progress) -> int:
+def erase_from_outboxes(progress: ErasureProgress) -> int:
     """Delete the next batch of matching entries, dispatched or not, from each unfinished outbox.
 
     Return how many of them had not been fanned out.
@@ -225,7 +228,7 @@ def erase_from_outboxes(progress: Progress) -> int:
     return undispatched_count
 
 
-def _erase_outbox_batch(progress: Progress, outbox_alias: str) -> int:
+def _erase_outbox_batch(progress: ErasureProgress, outbox_alias: str) -> int:
     after, last = progress.outboxes[outbox_alias]
     if last is None:
         last = run_on_outbox(outbox_alias, read_max_pk)
@@ -233,7 +236,7 @@ def _erase_outbox_batch(progress: Progress, outbox_alias: str) -> int:
     def read(low: int, high: int, limit: int) -> Sequence[MatchingEntry]:
         def query(tx: Tx) -> list[MatchingEntry]:
             return read_matching_entries(
-                tx, progress.labels, progress.before, between=(low, high), limit=limit
+                tx, progress.criteria, progress.before, between=(low, high), limit=limit
             )
 
         return run_on_outbox(outbox_alias, query)
@@ -253,16 +256,16 @@ def delete_from_outbox(outbox_alias: str, entries: Sequence[Entry]) -> None:
     run_on_outbox(outbox_alias, lambda tx: delete_entries(tx, ids, event_ids))
 
 
-def count_undispatched(labels: Mapping[str, str]) -> int:
+def count_awaiting_fan_out(criteria: Mapping[str, str]) -> int:
     """Count the matching entries that are waiting for fan-out in all reachable outboxes."""
     count = 0
     for outbox_alias in conf.current().OUTBOX_DATABASES:
         with suppress(OutboxUnreachable):
-            count += run_on_outbox(outbox_alias, lambda tx: count_matching_entries(tx, labels))
+            count += run_on_outbox(outbox_alias, lambda tx: count_matching_entries(tx, criteria))
     return count
 
 
-def read_latest_time() -> datetime:
+def read_latest_database_time() -> datetime:
     """Return the latest current time of all databases, which no existing `recorded_at` exceeds."""
     times = [transactions.db_now(conf.current().DATABASE)]
     for outbox_alias in conf.current().OUTBOX_DATABASES:

@@ -9,7 +9,7 @@ from rest_framework.request import Request
 from rest_framework.response import Response
 
 from ... import conf
-from ...actions.access.quotas import limit_search
+from ...actions.access.quotas import limit_query_time
 from ...actions.access.visible import get_endpoint, visible_endpoints
 from ...db import transactions
 from ...exceptions import InvalidRequest
@@ -39,7 +39,7 @@ class StatsViewSet(ApiViewSet):
         `webhook.ping` events are excluded.
         """
         # Limit the query's duration. A timeout is reported as an error in the `since` parameter.
-        with limit_search(self.actor, "since"):
+        with limit_query_time(self.actor, "since"):
             try:
                 interval, dimensions = self.query.get("interval"), self.query["group_by"]
                 return self.respond_with_page(

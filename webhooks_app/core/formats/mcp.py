@@ -16,7 +16,7 @@ from .base import Content, Event, FormatOptions
 CURSOR_PREFIX: Final = "cursor_"
 # No `gap` message is sent after these errors. Either the receiver declined the event, or the receiver gets
 # the event when the subscription resumes.
-NO_GAP_ERRORS: Final = frozenset(
+ERRORS_WITHOUT_GAP_NOTICE: Final = frozenset(
     {"status_410", "aborted_by_consumer", "endpoint_disabled", "endpoint_deleted"}
 )
 

@@ -32,7 +32,7 @@ class _McpTraits(FormatTraits):
         return message_id(endpoint_id, delivery_id, event_type)
 
     def reports_gap(self, source: str, error: str) -> bool:
-        return source.startswith(mcp.CURSOR_PREFIX) and error not in mcp.NO_GAP_ERRORS
+        return source.startswith(mcp.CURSOR_PREFIX) and error not in mcp.ERRORS_WITHOUT_GAP_NOTICE
 
 
 _DEFAULT: Final = FormatTraits()

@@ -6,7 +6,7 @@ from typing import Final
 from ..headers import SIGNATURE
 from . import django_webhook, rfc9421, sha256, svix, v1, v1a
 from .base import Headers, SignatureScheme, SigningError, SigningKey, UnsignedRequest
-from .keys import KEY_CLASSES, NO_KEY, Key
+from .keys import KEY_CLASSES, PLACEHOLDER_KEY, Key
 
 SCHEMES: Final[Mapping[str, SignatureScheme]] = {
     scheme.name: scheme
@@ -36,7 +36,7 @@ def sign_request(
     for key in keys:
         for name in key.schemes:
             scheme_keys = keys_by_scheme.setdefault(name, [])
-            if key.key is not NO_KEY:
+            if key.key is not PLACEHOLDER_KEY:
                 scheme_keys.append(key)
     headers: dict[str, str] = {}
     for scheme, scheme_keys in keys_by_scheme.items():

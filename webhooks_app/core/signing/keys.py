@@ -97,7 +97,7 @@ class TextSecret(Secret):
         return cls(text)
 
 
-class _NoKey:
+class _PlaceholderKey:
     """The placeholder key of an endpoint that was imported without a secret."""
 
     text = "unsigned"
@@ -107,7 +107,7 @@ class _NoKey:
         raise SecretError("the webhook has no secret")
 
 
-NO_KEY: Final[Key] = _NoKey()
+PLACEHOLDER_KEY: Final[Key] = _PlaceholderKey()
 
 
 class Ed25519:
@@ -230,7 +230,7 @@ def decode_stored_key(text: str) -> Key:
     """Reverse `encode_stored_key()`. Raises SecretError."""
     if text.startswith(TextSecret.STORAGE_PREFIX):
         return TextSecret(text.removeprefix(TextSecret.STORAGE_PREFIX))
-    return NO_KEY if text == NO_KEY.text else parse_key(text)
+    return PLACEHOLDER_KEY if text == PLACEHOLDER_KEY.text else parse_key(text)
 
 
 def to_raw_es256(signature: bytes) -> bytes:

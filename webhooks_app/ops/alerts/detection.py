@@ -19,13 +19,13 @@ from ...core import alerts
 from ...core.alerts import ALERT_DELAY, AffectedObject, AlertAction, AlertSection
 from ...core.causes import Cause, explain_failure
 from ...core.states import AttemptResult
-from ...core.untrusted import format_field_name
+from ...core.untrusted import sanitize_name
 from ...models import Alert, Delivery, Endpoint
 from ...models.endpoint import FAILING, IGNORED
 from ...tenancy import load_tenant_names
 from ..doctor.environment import check_master_keys
 from ..doctor.finding import Level
-from ..doctor.flow import SWEEP_SUBJECT, check_outbox, check_quarantine, check_tick
+from ..doctor.flow import SWEEP_SUBJECT, check_outbox, check_quarantine, check_sweep
 from ..failures import UNRESOLVED_FAILURE
 from ..health import EndpointStatus, get_endpoint_status
 from ..overview import (
@@ -121,11 +121,13 @@ def _count_failed_deliveries(
 def _find_internal_problems(alias: str, now: datetime) -> dict[str, AlertSection]:
     """Return the problems of this installation that a running worker can detect, by `Alert.cause`."""
     problems = {}
-    for check in (check_tick, *_STORED_CHECK_NAMES):
+    for check in (check_sweep, *_STORED_CHECK_NAMES):
         for finding in check():
             if finding.level is not Level.FAILED:
                 continue
-            cause = _SWEEP_CAUSE if check is check_tick else f"{_STORED_CHECK_NAMES[check]} {finding.subject}"
+            cause = (
+                _SWEEP_CAUSE if check is check_sweep else f"{_STORED_CHECK_NAMES[check]} {finding.subject}"
+            )
             problems[cause] = AlertSection(f"{capfirst(finding.subject)}: {finding.message}.", finding.fix)
     # One unavailable broker stops many subscriptions, so they share an alert.
     if subscriptions := find_failing_subscriptions(alias, now):
@@ -165,8 +167,8 @@ class _SectionBuilder:
     def __init__(self, alias: str, alert: Alert, now: datetime) -> None:
         self.alias, self.alert, self.now = alias, alert, now
         tenant_name = load_tenant_names({alert.tenant_id}).get(alert.tenant_id) if alert.tenant_id else None
-        # The name comes from the project. `format_field_name()` truncates it and escapes control characters.
-        self.owner_name = format_field_name(tenant_name or alert.tenant_id or alert.partner_id or "")
+        # The name comes from the project. `sanitize_name()` truncates it and escapes control characters.
+        self.owner_name = sanitize_name(tenant_name or alert.tenant_id or alert.partner_id or "")
         self.heading = self.owner_name or "Platform"
         self.unlisted_endpoints = _get_monitored_endpoints(alias).filter(
             tenant_id=alert.tenant_id, partner_id=alert.partner_id
@@ -206,7 +208,8 @@ class _SectionBuilder:
             )
             if failing_count := self.unlisted_endpoints.filter(REPORTABLE_FAILING).count():
                 section = replace(
-                    section, more=f"{section.more} Other webhooks that are still failing: {failing_count:,}."
+                    section,
+                    details=f"{section.details} Other webhooks that are still failing: {failing_count:,}.",
                 )
             self._add_section(section, endpoints)
 
@@ -245,7 +248,7 @@ class _SectionBuilder:
             explanation = _explain_failure_kind(
                 self.alias, alert.cause, self.owner_name, (still_affected or endpoints)[0]
             )
-            section = alerts.describe_lost_events(
+            section = alerts.describe_failed_deliveries(
                 self.heading,
                 explanation,
                 _format_time(since),

@@ -24,7 +24,7 @@ CHECKS: tuple[tuple[str, Check], ...] = (
     ("headers", environment.check_headers),
     ("outbox", flow.check_outbox),
     ("outbox", flow.check_quarantine),
-    (flow.SWEEP_SUBJECT, flow.check_tick),
+    (flow.SWEEP_SUBJECT, flow.check_sweep),
     ("deliveries", flow.check_overdue_deliveries),
     ("jobs", flow.check_jobs),
     ("inbound webhooks", flow.check_inbound),

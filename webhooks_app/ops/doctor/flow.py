@@ -126,7 +126,7 @@ _RATE_LIMIT_HINTS = {
 }
 
 
-def check_tick(now: datetime | None = None) -> Iterator[Finding]:
+def check_sweep(now: datetime | None = None) -> Iterator[Finding]:
     """Check when the periodic sweep last ran. The sweep's Celery task is named `tick`.
 
     Pass `now` to avoid a query for the database time.

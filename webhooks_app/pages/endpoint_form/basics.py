@@ -7,7 +7,7 @@ from django import forms
 from django.utils.translation import gettext as _
 
 from ... import conf
-from ...core.matching import EVERYTHING
+from ...core.matching import ALL_EVENTS_PATTERN
 from ...core.trimming import trim
 from ...core.type_names import group_title
 from ...event_types import event_types
@@ -76,8 +76,8 @@ class EventsSection(Section):
             name for _title, types in group_event_choices(events, ()) for name, _text in types
         ]
         values["events"] = (
-            [EVERYTHING]
-            if EVERYTHING in events
+            [ALL_EVENTS_PATTERN]
+            if ALL_EVENTS_PATTERN in events
             else [name for name in names_in_display_order if name in events]
         )
 
@@ -93,7 +93,7 @@ def group_event_choices(
     ]
     listed_types = dict(types)
     unlisted_patterns = [
-        (name, "") for name in selected_events if name not in listed_types and name != EVERYTHING
+        (name, "") for name in selected_events if name not in listed_types and name != ALL_EVENTS_PATTERN
     ]
     groups: dict[str, list[tuple[str, str]]] = {}
     for name, title in types:

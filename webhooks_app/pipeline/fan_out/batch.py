@@ -37,7 +37,7 @@ from .entries import (
     read_entry,
     select_entries,
 )
-from .errors import collect_errors, postponed_tenants, record_errors, run_control
+from .errors import collect_errors, postponed_tenants, record_errors, try_control_event
 from .match import (
     MAX_DELIVERIES,
     Item,
@@ -205,7 +205,7 @@ def _fan_out_control_event(alias: str, outbox_alias: str, entry: Entry) -> bool:
         )
         _match_and_write(tx, outbox_alias, items, transactions.db_now(alias))
 
-    return run_control(alias, entry, attempt)
+    return try_control_event(alias, entry, attempt)
 
 
 def _run_batch(

@@ -66,7 +66,7 @@ def record_errors(
             record_failure(outbox_alias, entry, error, transactions.db_now(outbox_alias))
 
 
-def run_control(alias: str, entry: Entry, attempt: Callable[[Tx, Entry], None]) -> bool:
+def try_control_event(alias: str, entry: Entry, attempt: Callable[[Tx, Entry], None]) -> bool:
     """Return whether a control event, a minimal event of the same tenant, can be fanned out.
 
     The transaction is always rolled back.

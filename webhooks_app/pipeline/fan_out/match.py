@@ -95,7 +95,7 @@ class EndpointCreation(NamedTuple):
         return recorded_at < self.at and is_finished_in(self.snapshot, item.entry.transaction)
 
 
-def read_snapshots() -> dict[str, str]:
+def read_transaction_snapshots() -> dict[str, str]:
     """Return the current transaction snapshot of each outbox database.
 
     A new endpoint stores the snapshots, so that fan-out can skip events that were committed before the

@@ -344,7 +344,7 @@ def _read_multi_tenant(
     The rows are chosen round-robin by tenant, so that a burst from one tenant does not delay other tenants.
     """
     multi_tenant_ids, now_timestamp = (
-        {key for key in read_limits if endpoints[key].is_multi_tenant},
+        {key for key in read_limits if endpoints[key].can_interleave_tenants},
         now.timestamp(),
     )
     due_counts = Counter(
@@ -354,7 +354,7 @@ def _read_multi_tenant(
     )
     for (endpoint_id, priority), count in due_counts.items():
         # One row is enough if the circuit breaker allows only a probe.
-        size = 1 if endpoints[endpoint_id].admission(now) == "probe" else read_limits[endpoint_id]
+        size = 1 if endpoints[endpoint_id].get_allowed_requests(now) == "probe" else read_limits[endpoint_id]
         if count > size:
             yield from _read_round_robin(
                 tx, (endpoint_id, priority), size, now, cursors=get_scheduler_state().tenant_cursors
@@ -399,7 +399,7 @@ def _build_delivery(row: _DeliveryRow, endpoint: EndpointSnapshot) -> ClaimedDel
         generation=endpoint.state.generation,
         priority=row.priority,
         lane=row.lane,
-        held=endpoint.get_held_seconds(row.started_at),
+        held=endpoint.get_paused_or_suspended_seconds(row.started_at),
         due=row.due_at,
         dead_letter=row.dead_letter,
         batch=row.batch,

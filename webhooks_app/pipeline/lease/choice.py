@@ -51,16 +51,17 @@ def get_read_limits(
     for endpoint in endpoints:
         if not endpoint.enabled:
             read_limits[endpoint.endpoint_id] = max(1, MAX_FINISHED_PER_LEASE // disabled_count)
-        elif endpoint.can_send(now) and endpoint.admission(now) == "probe":
+        elif endpoint.can_send(now) and endpoint.get_allowed_requests(now) == "probe":
             read_limits[endpoint.endpoint_id] = (
                 endpoint.max_batch_size if endpoint.atomic_batches else PROBE_READ_LIMIT
             )
-        elif endpoint.can_send(now) and endpoint.free_slots and endpoint.atomic_batches:
+        elif endpoint.can_send(now) and endpoint.remaining_concurrency and endpoint.atomic_batches:
             if capacity.has_slot_for(endpoint) and not is_buffering(endpoint, now):
                 read_limits[endpoint.endpoint_id] = endpoint.max_batch_size
-        elif endpoint.can_send(now) and endpoint.free_slots:
+        elif endpoint.can_send(now) and endpoint.remaining_concurrency:
             read_limits[endpoint.endpoint_id] = min(
-                min(endpoint.free_slots, max_requests) * endpoint.deliveries_per_slot, max_deliveries
+                min(endpoint.remaining_concurrency, max_requests) * endpoint.deliveries_per_slot,
+                max_deliveries,
             )
     return read_limits
 
@@ -82,7 +83,7 @@ def choose_groups(
     probing_ids = {
         endpoint.endpoint_id
         for endpoint in endpoints
-        if endpoint.can_send(now) and endpoint.admission(now) == "probe"
+        if endpoint.can_send(now) and endpoint.get_allowed_requests(now) == "probe"
     }
     choice, queues = Choice(), list[list[SendGroup]]()
     for endpoint_id, by_priority in candidates.by_endpoint.items():
@@ -130,8 +131,8 @@ def _fill_slots(
     offset: float,
 ) -> list[SendGroup]:
     """Fill the endpoint's free slots, giving each priority its share."""
-    if len(by_priority[BULK]) > capacity.bulk:
-        del by_priority[BULK][capacity.bulk :]
+    if len(by_priority[BULK]) > capacity.bulk_slots:
+        del by_priority[BULK][capacity.bulk_slots :]
         choice.waits[endpoint.endpoint_id] = BULK_DELAY_SECONDS
     live, retries, bulk, ordered = by_priority
     if endpoint.max_batch_size > 1:
@@ -142,9 +143,9 @@ def _fill_slots(
             offset,
         )
         return [group] if group else []
-    live = _merge_groups(live, min(endpoint.free_slots, MAX_REQUESTS_PER_ENDPOINT))
+    live = _merge_groups(live, min(endpoint.remaining_concurrency, MAX_REQUESTS_PER_ENDPOINT))
     return pick_by_priority(
-        endpoint.free_slots, [_interleave_live(live, ordered, offset), retries, bulk], offset
+        endpoint.remaining_concurrency, [_interleave_live(live, ordered, offset), retries, bulk], offset
     )
 
 
@@ -182,7 +183,7 @@ def _choose_probes(
 
     A multi-tenant endpoint rotates among tenants, because the receiver may always reject one tenant's events.
     """
-    if endpoint.is_multi_tenant:
+    if endpoint.can_interleave_tenants:
         first = int(offset * len(by_priority))
         return pick_round_robin([*by_priority[first:], *by_priority[:first]], _get_probe_limit(endpoint))
     groups = sorted(chain.from_iterable(by_priority), key=lambda group: (group[0].due or 0.0, group[0].id))
@@ -192,7 +193,7 @@ def _choose_probes(
 def _get_probe_limit(endpoint: EndpointSnapshot) -> int:
     limit = endpoint.policy.breaker.probes if endpoint.policy.breaker else 1
     # Allow a probe even if the adaptive concurrency limit is reached, but never exceed `max_in_flight`.
-    return min(max(1, endpoint.free_slots), endpoint.max_in_flight - endpoint.in_flight, limit)
+    return min(max(1, endpoint.remaining_concurrency), endpoint.max_in_flight - endpoint.in_flight, limit)
 
 
 def _shorten_groups(
@@ -261,7 +262,7 @@ def _apply_limits(
     offset: float,
 ) -> None:
     """Add the `wanted` groups to `choice`, as far as the free request slots and the rate limits allow."""
-    remaining, bulk_slots, capacity = MAX_LEASE_SIZE, capacity.bulk, capacity.copy()
+    remaining, bulk_slots, capacity = MAX_LEASE_SIZE, capacity.bulk_slots, capacity.copy()
     rate_limited: set[int] = set()
     for group in wanted:
         endpoint_id = group[0].endpoint_id

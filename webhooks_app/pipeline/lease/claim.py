@@ -21,7 +21,7 @@ from ...core.retry import add_hold_span
 from ...db.transactions import Tx, run_transaction
 from ...destinations.kinds import get_batch_limits
 from ...destinations.policy import resolve_policy
-from ...ids import new_token
+from ...ids import new_lease_token
 from ...models import EndpointState
 from ...tenancy import UNKNOWN_RETENTION_DAYS, has_left_partner, is_suspended, resolve_retention_days
 from ..admission import MAX_LEASE_SIZE, Capacity, EndpointOwner, EndpointSnapshot
@@ -212,7 +212,7 @@ def claim_due(
         elif due_at is not None:
             state.due_at = min(state.due_at or due_at, due_at)
     # Pairs database time with the local monotonic clock, from which later times of the lease are computed.
-    lease = Lease(token=new_token(), claimed_at=now, until=now, monotonic_start=states.monotonic)
+    lease = Lease(token=new_lease_token(), claimed_at=now, until=now, monotonic_start=states.monotonic)
     if not endpoints:
         return lease
     lease.endpoints = {endpoint.endpoint_id: endpoint for endpoint in endpoints}
@@ -323,7 +323,7 @@ def _write_claims(tx: Tx, lease: Lease, groups: Sequence[SendGroup], now: dateti
         breaker_rule = lease.endpoints[group[0].endpoint_id].policy.breaker
         if group[0].trigger == "probe" and breaker_rule is not None and state.probe_token != lease.token:
             # Only a result with this token changes the circuit breaker. The token expires with the lease.
-            state.circuit = begin_probe(breaker_rule, state.circuit, now)
+            state.breaker_snapshot = begin_probe(breaker_rule, state.breaker_snapshot, now)
             state.probe_token, state.probe_until = lease.token, lease.until
         if any(delivery.lane is not None for delivery in group):
             # Record which worker node sends the ordered deliveries. This is not the endpoint's owner.

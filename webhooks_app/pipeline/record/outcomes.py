@@ -262,7 +262,7 @@ class _HealthUpdater:
         state.health_warning = "redirect"
 
     def _update_breaker(self, attempt: EvaluatedAttempt) -> None:
-        state, before = self._state, self._state.circuit
+        state, before = self._state, self._state.breaker_snapshot
         updated = apply_attempt(
             self._policy.breaker,
             before,
@@ -272,7 +272,7 @@ class _HealthUpdater:
             error=attempt.outcome.error,
             at=attempt.send_result.finished_at,
         )
-        state.circuit = updated
+        state.breaker_snapshot = updated
         # A failed probe does not start a generation. The breaker was open already, and other probes can still
         # close it.
         if updated.state != before.state and updated.at != before.at:

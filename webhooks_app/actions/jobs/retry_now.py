@@ -80,7 +80,7 @@ def _find_scheduled(alias: str, endpoint_id: int, now: datetime) -> list[int]:
     return found
 
 
-class HastenSteps:
+class RetryNowSteps:
     """Runs a job that makes retries due.
 
     The job scans deliveries in event order, so a delivery that fails again during the job is not made due a

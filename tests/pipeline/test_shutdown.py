@@ -49,7 +49,7 @@ def test_calls_left_at_the_deadline_are_logged(worker: Any, until: Any, caplog: 
     until(started.is_set)
     until(lambda: not running.drain(0.01) and all(event.id in caplog.text for event in left))
     resume.set()
-    assert caplog.text.count("shut down before the call") == 2
+    assert caplog.text.count("shut down before it could call the listener") == 2
 
 
 def test_draining_worker_blocks_while_it_waits(worker: Any, until: Any, receiver: Any, monkeypatch: Any):

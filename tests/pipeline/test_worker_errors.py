@@ -102,7 +102,7 @@ def test_unrecorded_results_are_dropped_and_resent_after_lease_expiry(
     (held,) = worker()._in_flight
     # Expire the lease on the local clock too, as if 30 seconds had passed.
     object.__setattr__(held.lease, "monotonic_start", held.lease.monotonic_start - 31)
-    until(lambda: "not recorded in time" in caplog.text)
+    until(lambda: "not recorded before their lease expired" in caplog.text)
     failing.left = 0
     clock.advance(seconds=31)
     worker().wake()

@@ -21,20 +21,22 @@ from ..models import EndpointState
 # The (tenant ID, partner ID) that owns an endpoint. The two IDs are None for a platform endpoint.
 EndpointOwner = tuple[str | None, str | None]
 
-# The most requests that one lease starts for an endpoint. This is half of the default `max_in_flight`, so
-# that a second process can send while the first process records results.
+# The maximum number of requests that one lease starts for an endpoint. This is half of the default
+# `max_in_flight`, so that a second process can send while the first process records results.
 MAX_REQUESTS_PER_ENDPOINT = 50
 # The maximum number of deliveries in a lease. An atomic batch counts as one delivery.
 MAX_LEASE_SIZE = 200
-# The most concurrent batches per broker endpoint. Each batch uses a thread and keeps its bodies in memory.
+# The maximum number of concurrent batches for an endpoint that is a message broker, such as Kafka. Each batch
+# uses a thread and keeps its bodies in memory.
 MAX_BATCHES_IN_FLIGHT = 8
 # An endpoint whose concurrency limit has grown to this value no longer counts as new or slow.
 MIN_FAST_CONCURRENCY = SLOW_CONCURRENCY + 1
 # If a receiver responds within FAST_RESPONSE_MS, claiming a delivery takes longer than sending it. Each
 # request slot then claims several deliveries together and sends them in sequence.
 FAST_RESPONSE_MS, FAST_DELIVERIES_PER_SLOT = 50, 4
-# An owner can use this many slots for each slot that remains free. Of the default 256 slots, one owner gets
-# 192, which is almost a full lease, and 64 remain for other owners.
+# An owner gets another slot only while `used < SLOTS_PER_FREE_SLOT * (free - reserved)`. For example, a
+# process has 256 slots by default, and 16 of them are reserved. One busy tenant stops at 192 slots, because
+# 192 = 4 * (64 - 16). That is almost a full lease, and leaves 64 slots for other owners.
 SLOTS_PER_FREE_SLOT = 4
 
 
@@ -94,16 +96,20 @@ class EndpointSnapshot:
 
     @property
     def can_interleave_tenants(self) -> bool:
-        """Whether this is a partner or platform endpoint without FIFO order, so tenants can take turns."""
+        """Whether the endpoint serves several tenants and may alternate between their deliveries.
+
+        Partner and platform endpoints serve several tenants. A FIFO endpoint may not alternate, because it
+        must receive all events in order.
+        """
         return self.tenant_id is None and self.ordering != FIFO
 
     @property
     def is_paused_or_suspended(self) -> bool:
-        """Whether the endpoint is paused or suspended, which stops the clock of its retry window."""
+        """Whether the endpoint is paused or suspended. That time does not count toward the retry window."""
         return self.suspended or self.state.paused_at is not None
 
     def count_requests(self, delivery_count: int) -> int:
-        """Return how many requests a send group of this size counts as for limits."""
+        """Return a send group's request count for limits: one per delivery, or one for an atomic batch."""
         return 1 if self.atomic_batches else delivery_count
 
     def get_paused_or_suspended_seconds(self, timestamp: float) -> float:
@@ -115,7 +121,7 @@ class EndpointSnapshot:
         )
 
     def get_allowed_requests(self, now: datetime) -> Admission:
-        """Return which requests the circuit breaker allows."""
+        """Return which requests the circuit breaker allows: "all", "none", or only a "probe"."""
         if self.state.breaker == CLOSED:
             return "all"
         is_probing = self.state.probe_until is not None and self.state.probe_until >= now
@@ -194,8 +200,14 @@ class Capacity:
     Attributes:
         slots: the number of free slots.
         slow_slots: the number of free slots that new and slow endpoints may use.
-        bulk_slots: the number of free slots that bulk deliveries may use.
-        reserved_slots: how many of `slots` and `slow_slots` only a tenant without requests in flight may use.
+        bulk_slots: the number of free slots that deliveries queued by jobs, such as a recovery, may use.
+        reserved_slots: the number of free slots that are kept for tenants with no request in flight. For
+            every other tenant, this number is subtracted from `slots` and from `slow_slots`.
+        used_by_owner: the slots in use, by `EndpointSnapshot.slot_owner`. A partner and all of its tenants
+            count as one owner.
+        slow_used_by_owner: the part of `used_by_owner` that new and slow endpoints use.
+        used_by_tenant: the slots in use, by the endpoint's own tenant ID and partner ID. Each tenant of a
+            partner is counted separately, and so are the partner's own endpoints.
     """
 
     slots: int

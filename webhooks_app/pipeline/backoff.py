@@ -1,4 +1,4 @@
-"""Postpone the work of a tenant whose callbacks fail, while the work of other tenants continues.
+"""Postpone one tenant's work after an error, for example in the TENANCY class. Other tenants continue.
 
 The delays are kept in memory. A restarted worker, or another process, does not know them and retries the work
 earlier, which is harmless.

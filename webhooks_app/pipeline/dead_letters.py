@@ -86,11 +86,11 @@ def _insert_letters(tx: Tx, letters: Sequence[_Letter], now: datetime) -> list[_
 
 
 def _copy_events(tx: Tx, letters: Sequence[_Letter], now: datetime) -> list[_Letter]:
-    """Copy the events of letters whose target already has the event as a letter from another endpoint.
+    """Copy an event if the target already has a dead letter for that event from another endpoint.
 
-    Return those letters, each with the ID of its copy. The copy is needed because a target can have only one
-    delivery per event, and its receiver would discard a second request with the same event ID. The ID of a
-    copy is deterministic, so a delivery that fails again does not create another letter.
+    Return the affected letters, each with the ID of its copy. The copy is needed because a target can have
+    only one delivery per event, and its receiver would discard a second request with the same event ID. The
+    ID of a copy is deterministic, so a delivery that fails again does not create another letter.
     """
     stored = Delivery.objects.using(tx.alias).filter(
         event_id__in={letter.event_id for letter in letters}, dead_letter__isnull=False

@@ -84,7 +84,8 @@ class Draft:
     attributes: str | None = None
     # The time that receivers see for a relayed event. Retention is always based on `occurred_at`.
     original_time: datetime | None = None
-    # The names of all model classes that can represent the owner. They share one sequence.
+    # The names of all model classes that can represent the owner, such as a model and its child models.
+    # Events share one sequence, whichever of these classes the caller passes.
     owner_kinds: tuple[str, ...] = ()
 
     @property
@@ -202,7 +203,7 @@ def _clean_owner(value: object) -> tuple[str, str] | None:
         raise InvalidEvent("owner", "must be a pair (kind, id) or a saved model instance")
     kind, owner_id = _clean_reference("owner kind", value[0]), _clean_reference("owner id", value[1])
     if kind is None or owner_id is None:
-        raise InvalidEvent("owner", "must be a pair (kind, id) without None")
+        raise InvalidEvent("owner", "must be a pair (kind, id) in which neither value is None")
     return kind, owner_id
 
 
@@ -296,7 +297,8 @@ def append_to_outbox(alias: str, drafts: Sequence[Draft], settings: Settings) ->
 def replace_data(alias: str, event_id: str, draft: Draft, settings: Settings) -> bool:
     """Replace the data of an event that the current transaction wrote with the data of `draft`.
 
-    Return False without changing anything if the draft has a different audience, owner or subject.
+    Return False without changing anything if the draft has a different sequence owner, tenant, identity,
+    subject, environment or channels.
     """
     kind, owner_id = draft.owner_columns(settings)
     entries = OutboxEntry.objects.using(alias).filter(event_id=event_id, dispatched_at__isnull=True)

@@ -47,7 +47,7 @@ def finish_without_request(
     Args:
         error: the error code to store. If it is empty, each delivery keeps its last error.
         schedule_limit: how many of the next deliveries in each ordering group become due. Pass more than 1 if
-            the whole group is going to fail.
+            the whole group is going to fail, as at a disabled endpoint.
 
     Returns:
         The finished deliveries, and the IDs of endpoints that now have dead letters or gap notices due. See

@@ -29,8 +29,8 @@ logger = logging.getLogger("webhooks_app.pipeline")
 
 RECORD_BATCH_SIZE = MAX_LEASE_SIZE
 MAX_RECORD_DELAY_SECONDS = 0.1
-# Only a lease up to this size waits to share a recording transaction with other leases. A larger lease is
-# recorded as soon as it is complete, because it is worth a transaction of its own.
+# The results of a lease with at most this many deliveries can wait, so that one transaction records several
+# leases. The results of a larger lease are recorded as soon as all of them are available.
 MAX_DELAYED_LEASE_SIZE = 20
 # The maximum total size of the bodies that wait in one send group. All tenants share the process's memory.
 MAX_WAITING_BYTES = 262_144
@@ -71,7 +71,8 @@ class InFlight:
         self._first_result_at = self.sent_at if self._results else 0.0
         # Routine results are plain successes that no other delivery waits for, so they can be recorded later.
         self._is_routine = _blocks_no_deliveries(lease)
-        # A broker accepts many events per request, so the next lease does not have to wait for free slots.
+        # Whether all endpoints of the lease are message brokers, which accept many events per request. The
+        # worker does not wait for such a lease before it claims more deliveries.
         self.is_for_brokers = all(
             lease.endpoints[group[0].endpoint_id].max_batch_size > 1 for group in lease.groups
         )
@@ -359,8 +360,8 @@ def prepare_sending(
 ) -> InFlight:
     """Load the configurations and payloads for a lease.
 
-    If loading fails, the lease is released. Otherwise, its deliveries would wait until the lease expires, and
-    the expiry would make them look as if they had crashed a worker.
+    If loading fails, the lease is released. Without the release, its deliveries would wait until the lease
+    expires, and would then be suspected of having crashed a worker.
     """
     try:
         load_missing_configs(alias, lease, configs)

@@ -26,9 +26,9 @@ from .admission import EndpointSnapshot
 from .scheduler_state import get_scheduler_state
 from .work import ClaimedDelivery, Lease
 
-# An empty bucket refills for this long before the next poll, so that 100 requests per second do not need 100
-# polls. Shared buckets refill for longer, because every waiting endpoint would otherwise poll ten times per
-# second.
+# When an endpoint's own bucket is empty, the next poll waits for REFILL_SECONDS of tokens, so that 100
+# requests per second do not need 100 polls. For a shared bucket, the poll waits for SHARED_REFILL_SECONDS of
+# tokens. Otherwise, every endpoint that shares the bucket would be polled ten times per second.
 REFILL_SECONDS, SHARED_REFILL_SECONDS = 0.1, 5.0
 # A request takes one extra token from the shared buckets for each multiple of this size.
 BYTES_PER_EXTRA_TOKEN = 65_536
@@ -157,7 +157,8 @@ def get_shared_limits(
         limits[f"host:{get_host(url)}"] = settings.HOST_RATE_LIMIT
     if unproven and (unproven_rate := settings.UNPROVEN_RATE_LIMIT) is not None:
         limits[f"{UNPROVEN_HOST_PREFIX}{get_host(url)}"] = unproven_rate
-        # One owner could use many host names that point to the same third party.
+        # A limit per host is not enough, because one owner could register many host names that point to the
+        # same third party.
         if not is_platform:
             limits[f"unproven:{owner}"] = Rate(
                 unproven_rate.per_second / 2, max(1.0, unproven_rate.burst / 2)

@@ -112,15 +112,15 @@ class ListenerThread:
         if not self._thread.is_alive():
             return True
         for _, event in _take_queued():
-            _log_failure(event, "the worker shut down before the call")
+            _log_failure(event, "the worker shut down before it could call the listener")
         return False
 
     def _run(self) -> None:
         bypass_pools()
         while not (self._stopping and _waiting.empty()):
             with suppress(queue.Empty):
-                # `stop()` queues None to wake this thread. The timeout covers the case that another thread
-                # takes that item.
+                # `stop()` queues None to wake this thread. If another thread takes that item first, the
+                # timeout ends the wait instead.
                 if call := _waiting.get(timeout=1):
                     _call(*call)
             if _waiting.empty():

@@ -25,9 +25,9 @@ from .states import lock_states
 from .work import Lease
 
 RECORD_RETRY_SECONDS = 0.2
-# The maximum request timeout in seconds, because a web server thread waits for the response. This equals the
-# default of `max_total_timeout`, so it shortens a policy's timeout only in projects that have raised that
-# bound.
+# The timeout of a manual attempt is capped, because a web server thread waits for the response. The cap
+# equals the default of `max_total_timeout`, the longest timeout that a policy may set. It therefore matters
+# only in projects that have increased `max_total_timeout`.
 MAX_MANUAL_TIMEOUT_SECONDS = 60.0
 
 

@@ -124,9 +124,9 @@ def write_audit(tx: Tx, changes: Sequence[HealthChange], now: datetime) -> None:
 def write_failure_events(tx: Tx, failed: Sequence[FailedDelivery], now: datetime) -> set[int]:
     """Write `webhook.attempt_exhausted` events for failed deliveries that were not canceled.
 
-    Deliveries of operational events are ignored, because two failing receivers would otherwise report each
-    other forever. Many failures at one endpoint share an event, because disabling an endpoint can fail
-    millions of deliveries.
+    A failed delivery of an operational event is not reported. Otherwise, two failing endpoints would be sent
+    events about each other's failures forever. If many deliveries to one endpoint fail together, one event
+    reports all of them, because disabling an endpoint can fail millions of deliveries.
 
     Return the IDs of endpoints that now have dead letters or gap notices due.
     """

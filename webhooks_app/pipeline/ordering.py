@@ -9,7 +9,7 @@ A FIFO endpoint has a single group, whose `lane` is "". Its rows are not desched
 flight, because they will be sent shortly. The exception is a FIFO endpoint that still has other groups from
 an earlier ordering mode.
 
-Invariant: the pending row with the lowest position in each group has a `due_at`.
+The head of a group, its pending row with the lowest position, always has a `due_at`.
 """
 
 from collections import Counter

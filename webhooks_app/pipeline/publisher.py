@@ -1,8 +1,8 @@
 """Publish wake-up messages, which notify workers that there is new work.
 
 A message has no payload, because the work is in the database. Workers also poll, so a message may be lost,
-duplicated or late. A daemon thread publishes the messages, so a slow or unavailable broker does not delay the
-caller.
+duplicated or late. A daemon thread publishes the messages, so a slow or unavailable Celery broker does not
+delay the caller. In this module, "broker" always means the Celery broker.
 """
 
 import atexit
@@ -91,7 +91,7 @@ class CeleryQueue:
             raise
 
     def close(self) -> None:
-        """Close and discard the broker connection."""
+        """Close and discard the connection to the Celery broker."""
         producer, self._producer = self._producer, None
         if producer is not None:
             try:
@@ -128,7 +128,7 @@ def get_max_tasks_per_child() -> int | None:
 
 
 def ping(timeout: float) -> None:
-    """Connect to the broker within `timeout` seconds, or raise the transport's exception."""
+    """Connect to the Celery broker within `timeout` seconds, or raise the transport's exception."""
     from celery import current_app
 
     connection = _create_connection(current_app)
@@ -259,7 +259,7 @@ class Publisher:
                 self._queue.publish(task)
         except Exception as error:  # A transport can raise anything. The work remains in the database.
             logger.warning(
-                "Could not publish a wake-up message to the broker (%s). "
+                "Could not publish a wake-up message to the Celery broker (%s). "
                 "Workers will find pending work when they next poll the database.",
                 type(error).__name__,
             )

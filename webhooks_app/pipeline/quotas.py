@@ -1,9 +1,11 @@
 """Storage quotas, as token buckets of the bytes that each tenant and partner can still store.
 
-API requests are charged for their events and for the first attempt of each delivery. Everything else that the
-pipeline stores, such as retries and responses, is charged to the endpoint's owner. The owner has a second
-bucket of the same size for that purpose. When the second bucket is empty, attempts are stored with fewer
-details. Nothing is rejected, because a failing receiver must not block new events.
+Each tenant and partner has two buckets of the same size. The first bucket is charged for the events of API
+requests, and for the first attempt of each of their deliveries. The second bucket is charged for everything
+else that the pipeline stores for the owner's endpoints, such as retries and responses.
+
+When the second bucket is empty, attempts are stored with fewer details. An empty second bucket never causes
+an event to be rejected, because a failing receiver must not block new events.
 """
 
 from collections import Counter

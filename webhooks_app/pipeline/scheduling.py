@@ -3,9 +3,9 @@
 A poll time may be early, which only wastes a query. It must never be late, because workers poll only
 endpoints that are due. An endpoint with a late poll time waits until the periodic sweep repairs the time.
 
-The poll time is computed mainly from two other columns of the state row. `due_at` is a lower bound for the
-due times of the endpoint's unclaimed deliveries. `claims` has the number of requests in flight and the expiry
-time of each lease.
+The poll time is computed mainly from two other columns of the state row. `due_at` is a time before which none
+of the endpoint's unclaimed deliveries is due. `claims` stores, for each lease, when the lease expires and how
+many of its requests are in flight.
 """
 
 from collections.abc import Collection

@@ -143,7 +143,8 @@ def _prepare_message(
         return SentRequest(AttemptResult(error="endpoint_disabled"))
     if payload is None or payload.body is None:
         return SentRequest(AttemptResult(error="event_unavailable"))
-    # If a partner configured this URL, it must not receive events from before the tenant joined that partner.
+    # `chosen_by_partner` is the ID of the partner that configured the URL, if any. That URL must not receive
+    # the events from before the tenant joined the partner.
     predates_partner = not delivery.is_ping and endpoint.chosen_by_partner not in (None, payload.partner_id)
     if predates_partner or now >= get_retention_deadline(delivery, endpoint, payload):
         return SentRequest(AttemptResult(error="event_unavailable"))

@@ -97,9 +97,9 @@ def add_counts(
         )
         for group, count in sorted(attempts.items())
     ]
-    # Latency rows are marked by a negative endpoint ID (see `Statistic`). All samples of the batch use the ID
-    # of one endpoint that this transaction has locked. They therefore need few rows, and no other worker
-    # writes the same rows.
+    # Latency rows are marked by a negative endpoint ID (see `Statistic`). All samples of the batch are stored
+    # under the ID of a single endpoint, whichever endpoints they came from, so that they need few rows. This
+    # transaction has locked that endpoint's state row, so no other worker writes the same rows.
     latency_endpoint_id = -min(attempts).endpoint_id
     rows += [
         (

@@ -7,6 +7,7 @@ The steps are fan-out (`fan_out.batch`), claiming (`lease.claim`), sending (`sen
   deliveries.
 - Lease: the deliveries that a worker claimed in one transaction. If the lease expires before their results
   are recorded, another worker can claim them.
+- Claim: to reserve a delivery for a lease, so that no other worker sends it.
 - Request slot: the capacity for one concurrent request in a worker process.
 - Send group: the deliveries that one request slot sends.
 - Ordering group: deliveries that must be sent in order. The `lane` column holds the key of the group.
@@ -16,6 +17,11 @@ The steps are fan-out (`fan_out.batch`), claiming (`lease.claim`), sending (`sen
 - Probe: a request that tests the receiver while the circuit breaker holds the other deliveries.
 - Ping: a `webhook.ping` event that is sent as a probe when no delivery is due.
 - Failed delivery: a delivery in any final state other than `delivered`.
+- Generation: a counter that increases when an endpoint's health is reset, such as after a URL change. A late
+  timeout from the old URL belongs to an earlier generation, so it does not count against the new URL.
+- Multi-tenant endpoint: a partner or platform endpoint, which receives the events of several tenants.
+- Broker: a message broker that is an endpoint's destination, such as Kafka. Only `publisher` uses the Celery
+  broker.
 """
 
 from collections.abc import Mapping

@@ -51,8 +51,9 @@ RESULT_CHECK_SECONDS = 0.01
 SWEEP_INTERVAL_SECONDS = 5.0
 # Retry delays: after an error, for endpoints whose state rows were locked, and after a failed fan-out.
 RETRY_SECONDS, UNSCHEDULED_RETRY_SECONDS, FAN_OUT_RETRY_SECONDS = 0.5, 1.0, 5.0
-# Before it claims again, the worker waits up to this long for the requests of its previous lease. Otherwise,
-# two processes would split a busy endpoint's free slots into ever smaller leases.
+# Before it claims again, the worker waits up to this long for the requests of its previous lease. Without the
+# wait, two processes would each claim for a busy endpoint as soon as a few requests had finished. Their
+# leases would keep getting smaller, and each lease costs a transaction.
 LEASE_WAIT_SECONDS = 0.1
 # A lease of at least this size is called full. It indicates a backlog, so the worker claims again before it
 # fans out new events.
@@ -67,8 +68,8 @@ class Worker:
     def __init__(self, *, idle: float = IDLE_POLL_SECONDS, pool_index: int | None = None) -> None:
         settings = current()
         self.alias = settings.DATABASE
-        # The senders also carry the loop's notifications: None for a wake-up, or an InFlight that has results
-        # to record.
+        # The loop waits for notifications in `senders.take()`. A notification is None for a wake-up, or an
+        # InFlight that has results to record.
         self.senders = build_senders()
         self.configs = ConfigCache()
         self.bulk_throttle = BulkThrottle()
@@ -241,8 +242,9 @@ class Worker:
         if source is None:
             result = fan_out_operational(self.alias)
         else:
-            # A fan-out claims only its own endpoints. If others are due, they must share the next lease, or a
-            # stream of events could delay them indefinitely.
+            # A fan-out claims deliveries only for the endpoints that its events match. If other endpoints are
+            # due, the fan-out claims nothing, and the next lease covers all due endpoints. Otherwise, a
+            # stream of events could delay those other endpoints indefinitely.
             can_claim = self._has_capacity() and not (self._is_last_lease_full or self._has_due_endpoints)
             result = fan_out_batch(self.alias, source, self._claim_during_fan_out if can_claim else None)
         del self._fan_out_retry_at[source]
@@ -344,7 +346,8 @@ class Worker:
                 in_flight.retry_at = now + RETRY_SECONDS
                 if in_flight.lease.seconds_left(now) <= 0:
                     logger.error(
-                        "%d results were not recorded in time. Their deliveries will be sent again.",
+                        "The results of %d deliveries were not recorded before their lease expired. "
+                        "The deliveries will be sent again.",
                         in_flight.discard_results(),
                     )
 

@@ -27,8 +27,9 @@ logger = logging.getLogger("webhooks_app.pipeline")
 
 # The poll intervals: shortly after there was work, while leases are full, and when idle.
 ACTIVE_POLL_SECONDS, BUSY_POLL_SECONDS, IDLE_POLL_SECONDS = 0.0125, 0.03, 0.25
-# Polls become slow while another database session holds an old snapshot. The poll interval then grows to this
-# multiple of the query time, so that polling takes about 2% of the worker's time.
+# A long-running transaction keeps PostgreSQL from removing dead index entries, which makes the poll query
+# slow. The poll interval then grows to this multiple of the query time, so that polling takes about 2% of the
+# worker's time.
 INTERVAL_PER_QUERY_SECOND = 50.0
 # How long frequent polling continues after the last work.
 ACTIVE_PERIOD_SECONDS = 0.1
@@ -63,8 +64,8 @@ class PollResult:
     def since(self) -> datetime:
         """A lower bound for all poll times, except those that a slow transaction commits late.
 
-        With this bound, queries skip the dead index entries that remain while another database session holds
-        an old snapshot.
+        Queries start their index scan at this time. They then skip the dead index entries that PostgreSQL
+        cannot remove while a long-running transaction is open.
         """
         return min(self.next_at or self.now, self.now) - COMMIT_MARGIN
 

@@ -23,7 +23,8 @@ if TYPE_CHECKING:
 logger = logging.getLogger("webhooks_app.pipeline")
 
 SLOW_REQUEST_SECONDS = 0.01
-# The maximum number of threads for broker batches, which libcurl's event loop cannot send.
+# The maximum number of threads that send batches to message brokers, such as Kafka. libcurl's event loop
+# cannot send those batches.
 MAX_BROKER_THREADS = 64
 IDLE_EXIT_SECONDS = 10.0
 

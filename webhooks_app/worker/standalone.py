@@ -1,4 +1,4 @@
-"""Run the delivery pipeline in one process, without Celery or a broker. `webhooks_run` uses this module."""
+"""Run the delivery pipeline in one process, without Celery. `webhooks_run` uses this module."""
 
 import gc
 import threading

@@ -18,12 +18,13 @@ from ..pipeline.states import EPOCH, lock_states
 from ..pipeline.totals import update_totals
 from ..pipeline.work import HealthChange
 
-# The name of the lock whose `value` is the last endpoint ID that was checked for missed deliveries.
+# The name of the lock whose `value` is the last endpoint ID that was checked for overlooked deliveries, which
+# are deliveries that the endpoint's state row does not account for.
 REPAIR_LOCK_NAME = "sweep"
 MAX_WARNINGS_PER_SWEEP = 100
 MAX_EXPIRED_PER_SWEEP = 100
 EXPIRED = EndpointState.DisabledReason.EXPIRED.value
-# The number of endpoints that one sweep checks for missed deliveries.
+# The number of endpoints that one sweep checks for overlooked deliveries.
 ENDPOINTS_PER_SWEEP = 2_000
 # The sweep repairs a poll time that is further ahead than this if a delivery is already due.
 LATE_POLL_THRESHOLD = timedelta(minutes=1)
@@ -79,10 +80,10 @@ def _disable_expired(tx: Tx, now: datetime) -> list[HealthChange]:
     return changes
 
 
-# Find the endpoints with missed deliveries. A delivery is missed if it is unclaimed and due earlier than its
-# state row says, or if it is due now but no poll is scheduled soon. That happens if the delivery was written
-# manually, by an older release, or while the state row was locked. Each priority is queried in index order,
-# because PostgreSQL may scan the whole table for a plain EXISTS.
+# Find the endpoints with overlooked deliveries. A delivery is overlooked if it is unclaimed and due earlier
+# than its endpoint's state row says, or if it is due now but no poll is scheduled soon. That happens if the
+# delivery was written manually, by an older release, or while the state row was locked. Each priority is
+# queried in index order, because PostgreSQL may scan the whole table for a plain EXISTS.
 _FIRST = """(SELECT 1 FROM webhooks_app_delivery d
  WHERE d.endpoint_id = s.endpoint_id AND d.state = 'pending' AND d.priority = {} AND d.due_at < s.until
  AND (d.lease_until IS NULL OR d.lease_until < s.now) ORDER BY d.due_at, d.id LIMIT 1)"""
@@ -95,7 +96,7 @@ FROM (SELECT endpoint_id, CASE WHEN due_at IS NULL OR due_at > %s
 
 
 def _repair_poll_times(tx: Tx, now: datetime) -> None:
-    """Mark endpoints with missed deliveries as due.
+    """Mark endpoints with overlooked deliveries as due.
 
     Each call checks the next range of endpoint IDs. After the last endpoint, it starts again at the first.
     """

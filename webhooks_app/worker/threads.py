@@ -1,4 +1,4 @@
-"""A thread pool for blocking broker calls, used alongside the event loop for HTTP requests."""
+"""A thread pool for blocking calls to destinations such as Kafka. HTTP requests use an event loop instead."""
 
 import logging
 import threading
@@ -9,8 +9,8 @@ from ..exceptions import OutOfResources
 
 logger = logging.getLogger("webhooks_app.pipeline")
 
-# An owner can start more work only while it uses less than the number of free threads divided by this value.
-# The hanging brokers of one owner therefore cannot occupy the whole pool.
+# An endpoint owner gets another thread only while `used < max(1, free // OWNER_SHARE_DIVISOR)`. An owner
+# whose message brokers stop responding therefore cannot occupy the whole pool.
 OWNER_SHARE_DIVISOR = 4
 # An idle thread exits after this time.
 IDLE_EXIT_SECONDS = 10.0
@@ -55,7 +55,7 @@ class FairThreads:
             try:
                 work()
             except BaseException:  # The thread must survive to run other work.
-                logger.exception("Internal error in a broker thread.")
+                logger.exception("Internal error in a thread that sends events to a message broker.")
             finally:
                 with self._changed:
                     self._running[owner] -= 1

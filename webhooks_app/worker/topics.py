@@ -70,7 +70,7 @@ class TopicThreads(BackgroundThread):
                 is_time_up=lambda: self._has_waiting_topics and time.monotonic() > until,
             )
         except Exception:  # The claim will expire, and the topic will be read again.
-            logger.exception("Could not read subscription %s.", subscription)
+            logger.exception("Could not read topic subscription %s. It will be retried.", subscription)
         finally:
             connections.close_all()
             self._readers.discard(threading.current_thread())

@@ -150,8 +150,9 @@ def _fan_out_operational(tx: Tx, delivery_counts: Counter[int]) -> FanOutResult:
     if now is None:
         return FanOutResult(has_lock=False)
     # The deliveries of operational events have not been charged to a storage quota in advance. Each failed
-    # delivery can create a `webhook.attempt_exhausted` event, so those events go only to owners with free
-    # quota. The other types are rare, so they are fanned out first and are not charged.
+    # delivery can create a `webhook.attempt_exhausted` event, so events of that type go only to owners with
+    # free quota. Health events, such as `webhook.disabled`, are rare, so they are fanned out first and are
+    # not charged.
     if health_events := read_operational_events(tx, MAX_EVENTS, exhausted=False):
         _, batch = _match_and_write(tx, "", health_events, now)
         batch.has_more = True
@@ -197,7 +198,7 @@ def _fan_out_entry(alias: str, outbox_alias: str, entry: Entry, result: FanOutRe
 
 
 def _fan_out_control_event(alias: str, outbox_alias: str, entry: Entry) -> bool:
-    """Return whether a minimal event of the entry's tenant can be fanned out. See `errors`."""
+    """Return whether a minimal test event of the entry's tenant can be fanned out. See `fan_out.errors`."""
 
     def attempt(tx: Tx, control: Entry) -> None:
         items, _, _ = _classify_entries(
@@ -217,8 +218,9 @@ def _run_batch(
     after: str | None = None,
 ) -> FanOutResult:
     same_database, started_ns = alias == outbox_alias, time.time_ns()
-    # An asynchronous commit is safe only within one database. Otherwise the deliveries must be on disk before
-    # the outbox marks their entries as dispatched.
+    # An asynchronous commit can be lost in a database crash. That is safe only if the outbox is in the
+    # delivery database, where the entries then become pending again. With a separate outbox database, the
+    # deliveries must be on disk before the outbox marks their entries as dispatched.
     batch = run_transaction(
         alias,
         lambda tx: _fan_out(tx, outbox_alias, only_entry_id, claim, after=after),

@@ -312,8 +312,8 @@ def _build_selection(
 def _read_shares(tx: Tx, shares: TenantCounts, *, same_database: bool) -> list[Entry]:
     """Read each tenant's share in one statement.
 
-    If a tenant's entries were read in two statements, a commit in between could break the order of a sequence
-    owner's events.
+    If a tenant's entries were read in two statements, a transaction could commit between them. An event could
+    then be fanned out before an earlier event of the same sequence owner (`emit(owner=...)`).
     """
     column_sql = get_columns_sql(tx.dialect, same_database=same_database)
     read_separately = [None] if tx.dialect.supports_batch_queries else list(shares)

@@ -91,7 +91,8 @@ class EndpointCreation(NamedTuple):
         recorded_at = datetime.fromisoformat(item.recorded_at)
         if recorded_at.tzinfo is None:
             recorded_at = recorded_at.replace(tzinfo=UTC)
-        # Compare the timestamps first, because transaction IDs restart when a database is restored elsewhere.
+        # The snapshot alone is not enough, because transaction IDs restart when a database is restored on
+        # another server. The event must therefore also have an earlier timestamp than the endpoint.
         return recorded_at < self.at and is_finished_in(self.snapshot, item.entry.transaction)
 
 

@@ -72,7 +72,8 @@ def write_deliveries(
     for each in events:
         item, lanes = each.item, _get_lanes(each, subscribers.orderings) if subscribers.orderings else {}
         # `turn` is the tenant's round-robin key: a hash of the tenant ID, shifted to fit a signed 32-bit
-        # column. Tenants whose hashes collide share one turn.
+        # column. An endpoint that serves several tenants alternates between their deliveries by this key.
+        # Tenants whose hashes collide are treated as one tenant.
         turn = crc32((item.attributes.tenant_id or "").encode()) >> 1
         for endpoint_id in each.endpoint_ids:
             lane = lanes.get(endpoint_id)

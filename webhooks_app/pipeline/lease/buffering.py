@@ -4,7 +4,7 @@ Before a batch is first sent, its deliveries, called members, are marked with th
 column. After a lost response or a crash, the same members are sent again, so the destination replaces the
 stored batch with an identical batch.
 
-Invariant: in an ordering group, the members of a batch precede all other pending rows.
+In an ordering group, the members of a batch always come before all other pending deliveries.
 """
 
 from collections.abc import Sequence

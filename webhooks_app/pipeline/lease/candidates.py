@@ -2,6 +2,9 @@
 
 A candidate is a send group that is due and could be claimed. The query returns each endpoint's earliest
 deliveries even if they are not due yet, so it also provides the next poll time.
+
+A descheduled delivery has no due time, because it waits for an earlier delivery in its ordering group. See
+`pipeline.ordering`, and `pipeline.work` for the other terms.
 """
 
 from collections import Counter
@@ -82,8 +85,8 @@ class Candidates:
         by_endpoint: the candidate send groups, by endpoint and priority.
         failed: the deliveries that were finished because they can no longer be sent.
         waiting: the IDs of endpoints with an ordering group that another lease is sending.
-        poll_again: endpoints to poll again immediately, for example because finishing or descheduling
-            deliveries may have uncovered others.
+        poll_again: the IDs of endpoints to poll again immediately. For example, if the rows that were read
+            have been finished or descheduled, more due rows may follow them.
         due_times: the due time of each unclaimed delivery that was read, by endpoint.
         bounds: for each endpoint, a lower bound for the due times of deliveries that were not read.
     """
@@ -339,7 +342,7 @@ def _read_multi_tenant(
     *,
     now: datetime,
 ) -> Iterator[_DeliveryRow]:
-    """Yield rows that take precedence over `rows` at multi-tenant endpoints with a backlog.
+    """Yield deliveries to send before those in `rows`, for multi-tenant endpoints with a backlog.
 
     The rows are chosen round-robin by tenant, so that a burst from one tenant does not delay other tenants.
     """
@@ -390,7 +393,7 @@ def _build_delivery(row: _DeliveryRow, endpoint: EndpointSnapshot) -> ClaimedDel
         attempts=row.attempts,
         step=row.step,
         deferrals=row.deferrals,
-        # A remaining token means that the previous lease expired.
+        # `lapses` counts expired leases. If the row still has a lease token, its previous lease expired.
         lapses=row.lapses + bool(row.has_lease_token),
         occurred=row.occurred_at,
         created=row.created_at,

@@ -1,7 +1,8 @@
 """Choose the candidates to claim, fairly across priorities and endpoints, within capacity and rate limits.
 
-A suspect is a delivery whose leases have expired repeatedly, which suggests that it crashes workers. It is
-sent in a lease of its own, so that it cannot take other deliveries down with it.
+A suspect is a delivery whose leases have expired repeatedly, which suggests that it crashes workers. A
+suspect is sent in a lease of its own, so that another crash does not count against other deliveries. See
+`pipeline.work` for the other terms.
 """
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
@@ -168,8 +169,9 @@ def _merge_groups(groups: Sequence[SendGroup], slots: int) -> list[SendGroup]:
 def _interleave_live(
     unordered: Sequence[SendGroup], ordered: Sequence[SendGroup], offset: float
 ) -> list[SendGroup]:
-    """Alternate ordered and unordered groups, starting with either, so that neither starves the other."""
-    # Use the fraction that `pick_by_priority()` discards, so that the two random choices are independent.
+    """Alternate ordered and unordered groups. The first kind is random, so that neither kind starves."""
+    # `pick_by_priority()` uses the integer part of this product. The fractional part is used here, so that
+    # one random `offset` gives two independent choices.
     unordered_first = offset * len(PRIORITY_PATTERN) % 1 < 0.5
     return pick_round_robin(
         [unordered, ordered] if unordered_first else [ordered, unordered], len(unordered) + len(ordered)

@@ -326,7 +326,8 @@ def _write_claims(tx: Tx, lease: Lease, groups: Sequence[SendGroup], now: dateti
             state.breaker_snapshot = begin_probe(breaker_rule, state.breaker_snapshot, now)
             state.probe_token, state.probe_until = lease.token, lease.until
         if any(delivery.lane is not None for delivery in group):
-            # Record which worker node sends the ordered deliveries. This is not the endpoint's owner.
+            # Despite its name, `state.owner` is the worker node that sends the ordered deliveries. It is
+            # unrelated to the tenant or partner that owns the endpoint.
             state.owner, state.owner_until = node_name(), lease.until
 
 

@@ -59,9 +59,10 @@ def _build_payload(endpoint: EndpointSnapshot, at: datetime) -> Payload:
     return Payload(event_id, PING, body)
 
 
-# A delivery has failed as a probe if it has more attempts than its retry schedule accounts for. Only the
-# earliest MAX_SCANNED_RETRIES rows are examined, and a failed probe behind them keeps its scheduled time. The
-# ORDER BY matches the index. With another order, PostgreSQL may scan the whole table by primary key.
+# A failed probe adds an attempt without advancing the retry schedule. The query therefore finds failed probes
+# by looking for deliveries with more attempts than their schedule accounts for. It examines only the earliest
+# MAX_SCANNED_RETRIES rows, so a failed probe that is due later keeps its due time. The ORDER BY matches the
+# index. With another order, PostgreSQL may scan the whole table by primary key.
 _FAILED_PROBES_SQL = """SELECT id FROM (
 SELECT id, attempts, step, deferrals, lease_token FROM webhooks_app_delivery
 WHERE endpoint_id = %s AND state = 'pending' AND priority = %s AND due_at > %s AND due_at <= %s

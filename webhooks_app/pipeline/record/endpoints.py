@@ -126,8 +126,8 @@ def _group_by_endpoint(evaluated: Sequence[EvaluatedAttempt]) -> dict[int, list[
 def _update_counters(state: EndpointState, outcomes: Sequence[EvaluatedAttempt], now: datetime) -> None:
     """Add the outcomes to the endpoint's counters.
 
-    Outcomes of an earlier generation may come from another URL, so they do not update the latency or the time
-    of the last success.
+    A request from an earlier generation (see `pipeline.work`) may have gone to the endpoint's previous URL.
+    Its outcome therefore does not update the latency or the time of the last success.
     """
     for each in outcomes:
         is_stale = each.delivery.generation != state.generation

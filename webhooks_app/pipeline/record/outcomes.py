@@ -1,6 +1,7 @@
 """Evaluate the result of a request, and apply it to the delivery and the endpoint's health.
 
-The rules are in `core.decide`, `core.breaker` and `core.health`, and depend on the endpoint's policy.
+The rules are in `core.decide`, `core.breaker` and `core.health`, and depend on the endpoint's policy. See
+`pipeline.work` for terms such as probe and generation.
 """
 
 from collections.abc import Sequence
@@ -28,7 +29,8 @@ from ...models import EndpointState
 from ..admission import EndpointSnapshot
 from ..work import ClaimedDelivery, HealthChange, Lease, SendResult, get_retention_deadline
 
-# A multi-tenant endpoint counts as accepting other events if its last success is more recent than this.
+# When a delivery to a multi-tenant endpoint fails, the receiver may be rejecting only some events. The
+# receiver is assumed to accept other events if its last success was within this period.
 RECENT_SUCCESS_PERIOD = timedelta(days=1)
 # The last second of the year 9999, the maximum of `datetime`.
 MAX_TIMESTAMP = 253_402_300_799.0

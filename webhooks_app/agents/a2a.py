@@ -159,7 +159,8 @@ ERROR_TYPE_PREFIX: Final = "type.googleapis.com/google.rpc"
 def answer(actor: Actor, request: Json, has_task: Callable[[str], bool]) -> dict[str, Any]:
     """Return the response to a JSON-RPC request for one of METHODS. Client errors become error responses.
 
-    `has_task` receives a task ID and returns whether that task exists and is visible to the actor.
+    `has_task` is your function. It receives a task ID, and returns whether that task exists and is visible to
+    the actor.
     """
     response = {"jsonrpc": "2.0", "id": request.get("id")}
     params = request.get("params")

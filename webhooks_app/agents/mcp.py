@@ -4,8 +4,9 @@ MCP is the Model Context Protocol. In your MCP server, pass requests for the `ev
 Subscribers receive emitted events in the same way as other endpoints.
 
 A subscription expires unless its client subscribes again, which is called a refresh. The client receives a
-cursor, with which it can resume an expired subscription. The cursor is stored in the endpoint's `source`
-field. A gap means that the client has missed events.
+cursor, with which it can resume an expired subscription. The cursor is a random string, which the app stores
+in the endpoint's `source` field. A `gap` notification is a message that tells the client that it has missed
+events.
 """
 
 import hmac
@@ -84,19 +85,20 @@ ARGUMENTS_SCHEMA: Final[dict[str, Any]] = {
     "properties": {"identityIds": {"type": "array", "items": {"type": "string"}}},
     "additionalProperties": False,
 }
-# The bounds of a subscription's time to live. The minimum exists because each refresh adds an audit entry.
+# The bounds of a subscription's time to live. The minimum keeps clients from refreshing very often, because
+# each refresh adds an entry to the audit log.
 MIN_TTL, MAX_TTL = timedelta(hours=1), timedelta(days=1)
 MILLISECOND: Final = timedelta(milliseconds=1)
-# How long an expired subscription can be resumed. It is deleted sooner if its client has reached the maximum
-# number of endpoints.
+# How long an expired subscription can be resumed. The subscription is deleted sooner if its client has
+# reached the maximum number of endpoints and needs room for a new subscription.
 RESUME_PERIOD: Final = timedelta(days=7)
 IS_EXPIRED: Final = Q(state__enabled=False, state__disabled_reason=EXPIRED)
 _Reason: Final = EndpointState.DisabledReason
 # A refresh re-enables a subscription that was disabled for one of these reasons. A subscription that was
 # disabled manually stays disabled.
 RESUMABLE_REASONS: Final = frozenset({EXPIRED, _Reason.FAILING, _Reason.GONE, _Reason.CONSUMER})
-# In MCP, the statuses 410 and 413 reject a single event. They are not retried, and 410 does not disable the
-# endpoint.
+# In MCP, the statuses 410 and 413 reject a single event. A delivery that gets either status is not retried,
+# and 410 does not disable the endpoint.
 RETRIED_STATUSES: Final = [status for status in range(300, 600) if status not in (410, 413)]
 POLICY_OVERRIDES: Final = {"retried": RETRIED_STATUSES, "gone_disables": False, "breaker": False}
 VERIFICATION_TIMEOUT_SECONDS: Final = 10.0
@@ -211,7 +213,8 @@ def _renew_subscription(actor: Actor, endpoint: Endpoint, changes: Json, start: 
     """Renew a subscription and recover the events that it missed. Return whether any were skipped."""
 
     def check_not_disabled(_: Endpoint, state: EndpointState) -> None:
-        # A changed generation means that the endpoint's state was reset after this request loaded it.
+        # `generation` is a counter that increases when the endpoint's health is reset. A different value
+        # means that the endpoint's state has changed since this request loaded the endpoint.
         if not state.enabled and state.generation != endpoint.state.generation:
             raise Refusal("the subscription was disabled during this request; subscribe again", SERVER_ERROR)
 
@@ -219,7 +222,9 @@ def _renew_subscription(actor: Actor, endpoint: Endpoint, changes: Json, start: 
         update_endpoint(actor, endpoint, changes, check=check_not_disabled)
         return False
     if endpoint.state.disabled_reason not in RESUMABLE_REASONS:
-        raise Refusal("the subscription was stopped", FORBIDDEN, reason="stopped")
+        raise Refusal(
+            "the subscription was stopped; ask the administrator to enable it", FORBIDDEN, reason="stopped"
+        )
     try:
         total, has_skipped = count_catch_up(actor, endpoint, since=start.since)
     except InvalidRequest:  # There are too many events to recover. MCP allows resuming from the present.

@@ -16,7 +16,8 @@ from ..models import Endpoint
 def filter_by_description(actor: Actor, prefix: str) -> QuerySet[Endpoint]:
     """Return the actor's own endpoints whose descriptions start with `prefix`, oldest first.
 
-    The description serves as the lookup key and also shows users what the endpoint is for.
+    The app finds a subscription's endpoint by its description, such as `tasks/1/pushNotificationConfigs/2`.
+    The description also shows users what the endpoint is for.
     """
     endpoints = visible_endpoints(actor).filter(**resolve_owner(actor, None, None))
     return endpoints.filter(description__startswith=prefix).select_related("state").order_by("pk")

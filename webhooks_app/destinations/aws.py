@@ -57,7 +57,7 @@ class NoResponseError(Exception):
 _ERRORS_BY_CODE: Final = tuple(
     (re.compile(pattern), error)
     for pattern, error in (
-        ("Skewed|Expired", "unavailable"),  # One of the clocks is wrong.
+        ("Skewed|Expired", "unavailable"),  # This server's clock differs from the service's.
         ("Thrott|SlowDown|Exceeded|TooMany", "throttled"),
         ("TooLong|TooLarge", "payload_too_large"),
         ("NonExistent|DoesNotExist|NotFound|NoSuch|Redirect|AuthorizationHeader", "target_missing"),
@@ -72,7 +72,8 @@ _ERRORS_BY_STATUS: Final = {
     413: "payload_too_large",
     429: "throttled",
 }
-# Several services report an oversized message only in the error text.
+# Several services have no error code for an oversized message, and report the size problem only in the error
+# text.
 _TOO_LARGE_MESSAGE: Final = re.compile(
     "too long|too large|shorter than|less than or equal|over the limit", re.I
 )
@@ -95,9 +96,9 @@ def classify_error(code: str, text: str = "", *, status: int = 0, default: str =
 def serialize_record(record: Record, *, requires_json: bool = False) -> bytes:
     """Return an event as UTF-8 text, because these services cannot carry binary data or all attributes.
 
-    The body is unchanged if it has no CloudEvents attributes and is JSON, or is text and JSON is not
-    required. Otherwise, the result is a JSON object that holds the attributes, and the body as `data` or
-    `data_base64`.
+    If the record has no CloudEvents attributes, a JSON body is returned unchanged. So is any other text body,
+    unless `requires_json` is true. In all other cases, the result is a JSON object that holds the attributes,
+    and the body as `data` or `data_base64`.
     """
     is_json_data = is_json(record.media_type)
     if not record.attributes and (is_json_data or (not requires_json and _is_text(record.body))):

@@ -26,7 +26,8 @@ from .lookups import TIMEOUT_SECONDS, CredentialCache, CredentialError
 
 logger = logging.getLogger("webhooks_app.destinations")
 
-# This is the shortest session that STS offers. Credentials are renewed five minutes before they expire.
+# 900 seconds is the shortest session that STS offers. Credentials are cached for 600 seconds, so they are
+# renewed five minutes before they expire.
 SESSION_SECONDS, CACHE_SECONDS = 900, 600
 # Customers see this session name in CloudTrail.
 SESSION_NAME: Final = "webhooks"
@@ -82,8 +83,8 @@ def _assume_protected_role(client: Any, role: _Role, principal: str) -> Credenti
     credentials = _try_assume(client, role, role.external_id)
     if credentials is None:
         raise CredentialError(ROLE_DENIED)
-    # Reject a role that also accepts a random external ID, because any tenant that knows the role's ARN could
-    # use it.
+    # The external ID tells AWS on whose behalf the app assumes the role. Reject a role that also accepts a
+    # random external ID, because any tenant that knows the role's ARN could use that role.
     if not role.is_emulated and _try_assume(client, role, str(uuid4())):
         raise CredentialError(ROLE_UNPROTECTED)
     return credentials

@@ -170,7 +170,8 @@ class EventBridge(AWS):
             return True
         except client.exceptions.ClientError as error:  # The credentials need not allow this check.
             message = (
-                "Could not check the EventBridge bus of endpoint %s (%s). It needs events:DescribeEventBus."
+                "Could not check the EventBridge bus of endpoint %s (%s). "
+                "The endpoint's AWS credentials need the permission events:DescribeEventBus."
             )
             logger.warning(message, place.webhook, sanitize_name(error.response["Error"].get("Code")))
         self._checked_endpoints.add(place.name)

@@ -15,7 +15,9 @@ T = TypeVar("T")
 class BlockingCall:
     """A blocking call that needs a thread.
 
-    The calls of one `owner`, which is usually the endpoint owner, can use only a share of the threads.
+    `owner` names the group that the call counts toward, usually the tenant or partner that owns the endpoint.
+    Each group can use only a share of the threads, so that one group's slow calls cannot block all other
+    calls.
     """
 
     owner: str

@@ -131,8 +131,8 @@ def _build_records(config: EndpointConfig, messages: Sequence[Message]) -> Steps
             for message in messages:
                 records.append(_build_record(config, message))
         except ExtensionError:
-            # The messages before the failing message are still sent. The failing message stays unsent, and
-            # its error is recorded later, when it is the first message of a batch.
+            # The messages before the failing message are still sent. The failing message gets no result now.
+            # Its error is recorded by a later call to `exchange()`, in which it is the first message.
             if not records:
                 raise
         return records

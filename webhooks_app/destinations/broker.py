@@ -1,6 +1,7 @@
 """The interface for destinations other than HTTP: brokers, queues and object storage.
 
-To add a destination, subclass `Broker` and add its dotted path to the DESTINATIONS setting.
+In this package, "broker" means any such destination, and not the Celery broker. To add a destination,
+subclass `Broker` and add its dotted path to the DESTINATIONS setting.
 """
 
 import json
@@ -25,7 +26,8 @@ from .config import Login
 
 # A broker's error code is truncated to this length when it is stored as an attempt's error detail.
 MAX_DETAIL_LENGTH: Final = 40
-# How many hosts ("seeds") a URL can list, for the built-in brokers that support clusters.
+# How many hosts a URL can list, for the built-in brokers that support clusters. These hosts are called seeds,
+# because a client connects to one of them first and can then discover the cluster's other nodes.
 MAX_SEED_HOSTS: Final = 10
 
 
@@ -109,8 +111,8 @@ class Broker:
     # The maximum number of events, and the maximum total size of their bodies, in one call to `send()`.
     most_events: ClassVar[int] = 200
     most_bytes: ClassVar[int] = 4_194_304
-    # How many seconds to buffer events before sending up to `most_events` of them together. The URL's `every`
-    # parameter overrides this. With 0, events are sent immediately.
+    # How many seconds to buffer events before sending up to `most_events` of them together. With 0, events
+    # are sent immediately. If the value is not 0, an endpoint can override it in its URL, as in `?every=30`.
     every: ClassVar[int] = 0
 
     def check(self, path: str, options: Mapping[str, str]) -> None:

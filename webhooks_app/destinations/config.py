@@ -69,8 +69,9 @@ class EndpointConfig:
     error_code: str = ""
     # The history of payload formats, newest first, each with the Unix time at which it took effect.
     format_history: tuple[tuple[float, FormatOptions], ...] = ()
-    # The endpoint owner, from `format_owner()`. Limits on shared resources, such as threads, apply per owner.
-    # A tenant's endpoint counts toward that tenant, even if a partner or an operator created it.
+    # The endpoint owner: `tenant:ID`, `partner:ID` or `platform`. Limits on shared resources, such as
+    # threads, apply per owner. A tenant's endpoint counts toward that tenant, even if a partner or an
+    # operator created it.
     owner: str = ""
     certificates: Certificates | None = None
     # The Unix time at which the client certificate expires.
@@ -282,7 +283,8 @@ def _build_info(endpoint: Any) -> EndpointInfo:
 def format_owner(tenant_id: str | None, partner_id: str | None) -> str:
     """Return an endpoint's owner as `tenant:ID`, `partner:ID` or `platform`.
 
-    Do not change this format, because stored external IDs depend on it.
+    Do not change this format. The external IDs of AWS IAM roles depend on it, and those IDs are already
+    stored.
     """
     if tenant_id is not None:
         return f"tenant:{tenant_id}"

@@ -78,15 +78,17 @@ class Cluster:
     def run(self, broker: Broker, budget: Budget, operation: Callable[[Node], T]) -> T:
         """Call `operation` with one node after another until it succeeds, and return its result.
 
-        If all nodes fail, one of their errors is raised. An `unavailable` or `throttled` error from a node
-        that responded is preferred, because it describes the state of the cluster. The next choice is the
-        error of a host in the URL, because the user can correct the URL.
+        If all nodes fail, this method raises the most useful of their errors. The first choice is an
+        `unavailable` or `throttled` error from a node that responded, because such an error describes the
+        state of the cluster. The second choice is the error of a host in the URL, because the user can
+        correct the URL.
         """
         failure_times = self._failed_at.copy()
         errors: dict[Node, tuple[Exception, str]] = {}
         responsive_nodes: list[Node] = []
         for node in sorted(failure_times, key=failure_times.__getitem__):
-            # The phase determines the error code, so reset the phase in which the previous node failed.
+            # `budget.phase` is the step that is in progress, such as DNS or TLS, and determines the error
+            # code of a failure. Reset it, because it still holds the step at which the previous node failed.
             budget.phase = WAIT
             try:
                 return operation(node)
@@ -171,8 +173,9 @@ def validate_node(place: Place, node: Node, budget: Budget) -> tuple[Target, lis
     The node's certificate must match the target's host name. If the node is given as an IP address, the list
     contains that validated address. If the node has a host name, the list is empty.
 
-    An IP address that belongs to a host in the URL is treated as that host. ALLOW_HOSTS does not apply to any
-    other address, because an allowed host could otherwise redirect the worker to the whole private network.
+    If a host in the URL resolves to the node's IP address, the node is treated as that host. The ALLOW_HOSTS
+    setting, which lets a host name resolve to private addresses, does not apply to any other IP address,
+    because an allowed host could otherwise redirect the worker to the whole private network.
 
     Raises:
         Refused: The node's name, address or port is not allowed.

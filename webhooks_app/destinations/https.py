@@ -32,8 +32,9 @@ from .network import get_net_options
 from .references import resolve_config
 
 T = TypeVar("T")
-# How long signing can wait for a free thread. A worker's lease on a delivery lasts longer than the request
-# timeout, and this wait must stay well below that extra time.
+# How long signing can wait for a free thread. A worker's lease on a delivery lasts for the request timeout
+# plus a margin. This wait must stay well below that margin, or the lease could expire and another worker
+# could send the delivery again.
 MAX_THREAD_WAIT_SECONDS = 5.0
 
 Headers = tuple[tuple[str, str], ...]
@@ -96,8 +97,9 @@ def sign_in_thread(config: EndpointConfig, sign: Callable[[], T]) -> Steps[T]:
             raise OutOfResources
         return sign()
 
-    # One owner can use only a share of the threads. All key service calls have the same owner, so that a
-    # stalled key service cannot occupy the threads that deliveries to brokers need.
+    # The calls with the same `BlockingCall.owner` can use only a share of the threads. All key service calls
+    # have the owner "key-service", so that a stalled key service cannot occupy the threads that deliveries to
+    # brokers need.
     result: T = yield BlockingCall("key-service", work)
     return result
 
@@ -163,7 +165,8 @@ def send_handshake(config: EndpointConfig) -> AttemptResult:
     return run_steps(_send_request(config, "OPTIONS", headers, b""), transport().post)
 
 
-# How many characters are stored of a `sha256=` signature, with which anyone could replay the request.
+# Only this many characters of a `sha256=` signature are stored. That signature covers no timestamp, so anyone
+# who could read all of it could replay the request.
 STORED_SIGNATURE_LENGTH = 23
 # These headers are stored in full, because they belong to built-in schemes that sign a timestamp.
 _STORED_HEADERS = frozenset(

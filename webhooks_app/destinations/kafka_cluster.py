@@ -41,7 +41,8 @@ FAILOVER_DELAY_SECONDS: Final = 0.75
 # The addresses that kafka-python can parse. The SSRF rules are applied later, when a connection is opened.
 _BOOTSTRAP_ADDRESS: Final = re.compile(r"(?:[A-Za-z0-9._-]{1,253}|\[[0-9A-Fa-f:]{2,39}\]):[0-9]{1,5}")
 
-# Advertised brokers have numbers, and bootstrap servers have names.
+# kafka-python identifies a broker from the cluster's metadata by a number, and a bootstrap server (a host
+# that the client contacts first) by a string.
 NodeId = int | str
 
 

@@ -23,7 +23,7 @@ CODECS: Final = {
     "snappy": codec.has_snappy,
     "zstd": codec.has_zstd,
 }
-# Brokers accept up to 1,048,588 bytes by default.
+# By default, Kafka brokers accept a batch of up to 1,048,588 bytes.
 MAX_BATCH_BYTES: Final = 1_000_000
 _UNLIMITED: Final = 2**31 - 1
 # After these errors, the partition may have a new leader.
@@ -108,7 +108,8 @@ class Producer:
                 max_in_flight_requests_per_connection=1,
                 batch_size=MAX_BATCH_BYTES,
                 compression_type=compression if compression and CODECS[compression]() else None,
-                # The library's limits are disabled. The broker limits the size, and the budget the time.
+                # The library's limits are disabled. The broker enforces its own size limit, and the batch's
+                # `Budget` enforces the time limit.
                 max_request_size=_UNLIMITED,
                 delivery_timeout_ms=_UNLIMITED,
                 max_block_ms=0,

@@ -56,7 +56,7 @@ class ServiceKey:
         try:
             return to_raw_es256(_load_service(path).sign(self._name, content))
         except Exception as error:  # The class belongs to the project, and can raise anything.
-            logger.warning("The key service failed to sign a request: %s", type(error).__name__)
+            logger.warning("The key service failed to sign a request: it raised %s.", type(error).__name__)
             close_broken_connections()
             raise SigningError("no_answer") from None
 

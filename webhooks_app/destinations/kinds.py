@@ -55,7 +55,9 @@ def instantiate_classes(names: Iterable[str], builtin: Mapping[str, str]) -> lis
         try:
             instances.append(import_string(builtin.get(name, name))())
         except ImportError:
-            logger.error("%s cannot be imported; see manage.py check", builtin.get(name, name))
+            logger.error(
+                "%s cannot be imported; run manage.py check to see the cause", builtin.get(name, name)
+            )
     return instances
 
 
@@ -86,8 +88,8 @@ def get_batch_limits(url: str) -> BatchLimits:
     if broker is None:
         return BatchLimits()
     if not broker.every:
-        # Use at least the default batch size. If the broker's own limit is smaller, the batch is split into
-        # consecutive calls to `send()`.
+        # Let the scheduler pass at least the default of 200 events at a time. If the broker's own limit is
+        # smaller, such as 10 for SQS, the events are sent in consecutive calls to `send()`.
         return BatchLimits(max(broker.most_events, Broker.most_events))
     every = dict(parse_qsl(url.partition("?")[2])).get("every", "")
     buffer_seconds = int(every) if every.isascii() and every.isdigit() else broker.every
@@ -104,7 +106,9 @@ def get_broker_options(broker: Broker, options: NetOptions) -> NetOptions:
         scheme for scheme in broker.ports if "http" in rules.schemes or scheme not in broker.plain
     )
     broker_ports = (*broker.ports.values(), *broker.more_ports)
-    # A range means that every port is allowed. Otherwise, the broker's ports replace the first port, 443.
+    # `rules.ports` is a range if every port is allowed. Otherwise, it starts with the HTTPS port 443, which
+    # is replaced here with the broker's ports. The remaining ports, such as those in EXTRA_PORTS, stay
+    # allowed.
     ports = rules.ports if isinstance(rules.ports, range) else (*broker_ports, *rules.ports[1:])
     default_ports = tuple(broker.ports.items())
     rules = replace(

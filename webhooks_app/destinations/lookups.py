@@ -19,12 +19,14 @@ logger = logging.getLogger("webhooks_app.destinations")
 K = TypeVar("K", bound=Hashable)
 V = TypeVar("V")
 
-# How long a delivery waits for a credential. A worker's lease on a delivery lasts longer than the request
-# timeout, and this wait must stay well below that extra time.
+# How long a delivery waits for a credential. A worker's lease on a delivery lasts for the request timeout
+# plus a margin. This wait must stay well below that margin, or the lease could expire and another worker
+# could send the delivery again.
 TIMEOUT_SECONDS: Final = 5.0
 # How long a failed lookup is cached, so that a backlog of deliveries does not flood the service with calls.
 FAILURE_CACHE_SECONDS: Final = 5.0
-# A call that has not returned after this time no longer prevents another call for the same key.
+# Only one lookup runs for each key. If a lookup has not returned after this time, the cache assumes that it
+# is stuck and allows a new lookup for that key.
 ABANDON_SECONDS: Final = 60.0
 MAX_THREADS: Final = 64
 MAX_ENTRIES: Final = 16_384

@@ -22,7 +22,7 @@ from .nats_publishing import Publication, Publisher
 # A subject token cannot contain whitespace, control characters, wildcards or dots.
 _RESERVED_CHARACTERS: Final = r"\s\x00-\x1f\x7f.*>"
 _RESERVED_CHARACTER: Final = re.compile(f"[{_RESERVED_CHARACTERS}]")
-# The limit is 900 characters, because the server disconnects if a command exceeds 4,096 bytes.
+# A subject is limited to 900 characters, because the server disconnects if a command exceeds 4,096 bytes.
 _is_valid_subject: Final = re.compile(
     rf"(?!.{{901}})[^{_RESERVED_CHARACTERS}]+(?:\.[^{_RESERVED_CHARACTERS}]+)*"
 ).fullmatch
@@ -43,7 +43,8 @@ def _build_headers(place: Place, record: Record) -> dict[str, str]:
     Streams deduplicate by `Nats-Msg-Id`. That ID includes the endpoint's ID, because endpoints can share a
     stream.
     """
-    # This header must come first, because the server finds it by searching the raw headers for its name.
+    # `Nats-Msg-Id` must be the first header. The server finds it by searching the raw headers for that name,
+    # and could otherwise match the same text inside an earlier header.
     message_id = {"Nats-Msg-Id": f"{place.name}/{record.unique}"}
     return {
         **message_id,

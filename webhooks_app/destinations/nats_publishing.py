@@ -25,7 +25,8 @@ from .nats_connection import PERMISSION_DENIED, Connection, has_no_responders
 # cannot be distinguished from a missing stream, and an election starts 4 to 9 seconds after the leader fails.
 ELECTION_SECONDS: Final = 10.0
 _RETRY_INTERVAL_SECONDS: Final = 0.5
-# If no leader appears during that wait, later batches do not wait for an election for this long.
+# If the stream is still missing after that wait, it probably does not exist. For this many seconds, later
+# batches then fail immediately instead of waiting for an election.
 _NO_RETRY_SECONDS: Final = 60.0
 # A message that was routed to a failing leader gets no reply, so it is published again after this time.
 _REPLY_TIMEOUT_SECONDS: Final = 2.0

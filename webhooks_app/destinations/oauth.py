@@ -85,7 +85,8 @@ class Token:
 _tokens: dict[Client, Token] = {}
 # The variant that last produced a token, which is tried first.
 _working_variants: dict[Client, _Variant] = {}
-# The retry time and result of failed token requests. The delay avoids flooding a third-party host.
+# For each client whose token request has failed: when to try again, and the result to report until then. The
+# delay avoids flooding the token server.
 _failures: dict[Client, tuple[float, AttemptResult]] = {}
 
 
@@ -103,7 +104,8 @@ def send_with_token(request: Request, client: Client) -> Steps[AttemptResult]:
         return token
     result: AttemptResult = yield _add_token(request, token, deadline)
     latest = _tokens.get(client)
-    # A retry can help unless the rejected token was issued during this attempt and is still the newest.
+    # Retrying is pointless if the receiver rejected a token that was issued during this attempt and is still
+    # the newest. In all other cases, the token may have been revoked, and a different token can succeed.
     should_retry = latest is None or latest.value != token or latest is cached
     if result.http_status == 401 and should_retry and deadline - monotonic() > _MIN_RETRY_SECONDS:
         if latest is not None and latest.value == token:

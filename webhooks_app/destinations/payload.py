@@ -75,8 +75,9 @@ def _convert_event(
         event = _get_filtered_event(event, rules, cache)
     else:
         # The rules for personal and redacted fields use the current field names, so they are applied before
-        # the conversion. The field selection of snapshot mode (`rules.only`) uses the names of the pinned
-        # version, so it is applied after the conversion.
+        # the conversion. `rules.only` lists the only fields to send if the endpoint's payload mode is
+        # `snapshot`. That list uses the field names of the endpoint's version, so it is applied after the
+        # conversion.
         event = _get_filtered_event(event, replace(rules, only=None), cache)
         close_broken_connections()
         # When a payload filter is evaluated, the converter runs inside the fan-out transaction. The savepoint
@@ -86,7 +87,7 @@ def _convert_event(
                 event.type, loads_exact(event.data), source_version, target_version
             )
             if data is None and event.data != b"null":
-                raise TypeError("The converter must return the data.")
+                raise TypeError("The converter must return the data, but it returned None.")
             event = event.with_data(encode(data))
         event = _filter_event(event, Rules(only=rules.only))
     if SCHEMA_VERSION in metadata:
@@ -143,7 +144,8 @@ def get_payload_rules(event_type: str, options: FormatOptions, settings: Setting
         has_general_rules or (definition and definition.personal)
     ):
         return NO_RULES
-    # The personal fields that the endpoint has opted in to receive.
+    # "Acknowledged" fields are the personal fields that the endpoint has opted in to receive. The payload
+    # mode `thin` omits all personal fields. The mode `snapshot` sends only the fields in `options.fields`.
     acknowledged = () if options.payload == "thin" else options.acknowledged
     return Rules(
         without=frozenset(path for path in definition.personal if f"{event_type}:{path}" not in acknowledged)

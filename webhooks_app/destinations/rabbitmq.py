@@ -29,7 +29,8 @@ MIN_FRAME_BYTES, MAX_FRAME_BYTES = 4_096, 131_072
 MAX_ROUTING_KEY_BYTES: Final = 255
 WRITE_BUFFER_BYTES: Final = 65_536
 READ_AHEAD_BYTES: Final = 16_384
-# The maximum size of the responses to one batch. Each read counts as at least MIN_CHARGE_BYTES.
+# The maximum size of the responses to one batch. Each read from the socket counts as at least
+# `net.sockets.MIN_CHARGE_BYTES`.
 MAX_RESPONSE_BYTES: Final = 1_000_000
 _NACK: Final = refused("throttled", "nack")
 _ERROR_CODES: Final[dict[type[AMQPError], str]] = {
@@ -248,7 +249,7 @@ class RabbitMQ(Broker):
                 send_individually = rejected_batch_count > 1
             except PreconditionFailed as error:
                 if "message size" not in str(error):
-                    raise  # The broker also uses this code for configuration errors, which are retried.
+                    raise  # This is a configuration error, not a size error. The deliveries are retried.
                 if len(pending) == 1:
                     results.update(dict.fromkeys(pending, refused("payload_too_large", error.code)))
                 send_individually, rejected_batch_count = True, rejected_batch_count + (len(pending) > 1)

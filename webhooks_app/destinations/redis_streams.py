@@ -52,9 +52,9 @@ from .redis_cluster import ANY_NODE, MAX_REDIRECTS, Route, get_router
 # The maximum size of the responses to one batch. Normal responses are short, and redis-py parses long,
 # fragmented lines slowly.
 MAX_RESPONSE_BYTES: Final = 262_144
-# Every Redis server accepts values of this size, so a "too large" error is trusted only for larger records.
-# Each such error makes the app resend the rest of the batch, which a malicious server could otherwise trigger
-# once for each event.
+# Every Redis server accepts values of this size, so the app believes a "too large" error only for larger
+# records. Each such error makes the app resend the rest of the batch. Without this minimum, a malicious
+# server could force one such resend for every event in the batch.
 MIN_BULK_LIMIT_BYTES: Final = 1_048_576
 # How long replicas have to acknowledge a batch.
 REPLICATION_TIMEOUT_MS: Final = 1_000
@@ -296,7 +296,9 @@ class _Batch:
             try:
                 is_open = self._add_entries(connection, pending, is_asking=route.is_asking)
             finally:
-                # Pooling only the known nodes limits how many connections a server can keep open.
+                # Pool connections only to the nodes that `Cluster` remembers, whose number is limited.
+                # Otherwise, a server could redirect to any number of nodes and leave a connection open to
+                # each.
                 if is_open and node in self._cluster:
                     self._connections.give_back(pool_key, connection)
                 else:

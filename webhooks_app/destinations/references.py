@@ -33,8 +33,9 @@ def resolve_config(config: EndpointConfig, now: float) -> Steps[EndpointConfig]:
         return _substitute(config, Resolver(config.secret_scope, config.url, None), now)
     except NotCachedError:
         resolver = Resolver(config.secret_scope, config.url, monotonic() + TIMEOUT_SECONDS)
-    # One owner can use only a share of the threads. All lookups have the same owner, so that a stalled secret
-    # store cannot occupy the threads that deliveries to brokers need.
+    # The calls with the same `BlockingCall.owner` can use only a share of the threads. All lookups have the
+    # owner "secret-resolver", so that a stalled secret store cannot occupy the threads that deliveries to
+    # brokers need.
     resolved: EndpointConfig = yield BlockingCall(
         "secret-resolver", partial(_substitute, config, resolver, now)
     )
@@ -78,8 +79,9 @@ def _substitute(config: EndpointConfig, resolver: Resolver, now: float) -> Endpo
 def _resolve_active_keys(config: EndpointConfig, resolver: Resolver, now: float) -> Iterator[Key]:
     """Resolve the signing keys that have not expired.
 
-    A key that a rotation has replaced is skipped if its secret is missing or invalid, so that rotating the
-    secret repairs the endpoint. An outage of the secret store is always raised.
+    After a rotation, the old key stays valid for a while. If the old key's secret is missing or invalid, that
+    key is skipped, so that rotating the secret repairs the endpoint. If the secret store is unavailable,
+    CredentialError is raised even for an old key.
     """
     for key in config.keys:
         if key.until <= now:

@@ -116,8 +116,9 @@ class _WebhookView:
     def _source_name(self, request: HttpRequest, args: tuple[Any, ...], kwargs: dict[str, Any]) -> SourceName:
         if self.source:
             return build_explicit_name(_resolve_option(self.source, request))
-        # If the keys depend on the request, the URL's arguments identify the sender. The path is used instead
-        # of the arguments, because a path converter can turn them into arbitrary objects.
+        # If the keys depend on the request, the URL's arguments identify the sender, as in
+        # `hooks/<account>/`. The path is used instead of the arguments, because a path converter can turn
+        # them into arbitrary objects.
         sender = (request.path_info if args or kwargs else "") if callable(self.keys) else None
         return build_default_name(self.named_after, request, sender)
 
@@ -176,6 +177,7 @@ def _record_event(alias: str, name: SourceName, event_id: str) -> bool:
             events.create(source=name.current, event_id=event_id)
     except IntegrityError:
         return False
-    # The previous name is checked after the insert, because SQLite cannot wait for a write lock in a
-    # transaction that has already read.
+    # Release 0.2.0 of this app may have recorded the event under another source name, `name.previous`. That
+    # name is checked after the insert, because SQLite cannot wait for a write lock in a transaction that has
+    # already read.
     return name.previous is None or not events.filter(source=name.previous, event_id=event_id).exists()

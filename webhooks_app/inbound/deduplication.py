@@ -62,8 +62,8 @@ def record_if_duplicate_request(
 ) -> bool:
     """Return whether the whole request is already stored as one event without a type.
 
-    If so, the event's count of duplicates (`repeats`) is increased. Release 0.2.0 of this app stored Twilio
-    batches, and every request with a missing field, in that way.
+    If so, the event's count of duplicates (`repeats`) is increased. Release 0.2.0 of this app stored a
+    request as one event without a type if the request was a Twilio batch or lacked an expected field.
     """
     header_ids = [request.headers[name] for name in provider.id_headers if name in request.headers]
     untyped_rows = rows.filter(event_id__in=[*header_ids, compute_digest_id(request.body)], type="")

@@ -15,7 +15,8 @@ from django.core.files.uploadedfile import SimpleUploadedFile
 from django.utils.http import parse_header_parameters
 
 URLENCODED, MULTIPART = "application/x-www-form-urlencoded", "multipart/form-data"
-# Mailgun's signature is a form field, so these limits apply to input that has not been verified yet.
+# Mailgun's signature is a form field, so a form must be parsed before it can be verified. These limits
+# restrict how much work a forged request can cause.
 MAX_FIELDS: Final = 2_000
 MAX_PART_HEADER_BYTES: Final = 4_096
 

@@ -62,7 +62,9 @@ def store_request(
         return
     alias, account = current().DATABASE, (provider_name, tenant or "")
     rows = InboundEvent.objects.using(alias).filter(provider=provider_name, tenant_id=tenant or "")
-    # An earlier copy of such a request may be stored as one event, instead of one row for each of its events.
+    # If the request is a batch or has a malformed event, release 0.2.0 of this app may have stored an earlier
+    # copy of the whole request as one row. That row must be recognized, so that the provider's retry is not
+    # stored again.
     may_be_stored_whole = any(event.problem or event.legacy == BATCH for event in events)
     if may_be_stored_whole and record_if_duplicate_request(rows, provider, request):
         return
@@ -71,7 +73,7 @@ def store_request(
     needs_transaction = len(events) > 1 or events[0].fingerprint
     while True:
         assigned = assign_ids(rows, provider, request, events)
-        # A fixed order prevents a deadlock between two requests that contain the same events.
+        # Insert the rows in ID order, so that two requests that contain the same events cannot deadlock.
         values = [
             (*account, storage_id, *_build_columns(assigned[storage_id], headers))
             for storage_id in sorted(assigned)

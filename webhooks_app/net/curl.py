@@ -49,7 +49,7 @@ _SUPPRESS_CONNECT_HEADERS: Final = 265
 MAX_SOCKET_EVENTS: Final = 1_024
 
 
-# The transfer that opened a socket, its serial number at that time, and the host.
+# The transfer that opened a socket, the value of `Transfer.serial` at that time, and the socket's host.
 SocketOrigin: TypeAlias = tuple[Transfer, int, HostState]
 # Before 7.49.1, pycurl cannot call the close-socket callback once the handle that opened the socket is idle
 # or closed, so the socket would leak. With those versions, the callback is not set and libcurl closes sockets
@@ -79,7 +79,9 @@ class Loop:
         self._socket_origins: dict[int, SocketOrigin] = {}
         # The number of events on each socket during its current request.
         self._event_counts: defaultdict[int, int] = defaultdict(int)
-        # The time until which each endpoint owner cannot open TLS connections, after an expensive handshake.
+        # If a TLS handshake uses too much CPU time, all endpoints of the same owner (a tenant, a partner or
+        # the platform) are blocked from opening TLS connections. This holds the time at which each owner's
+        # block ends.
         self._tls_blocked_until: dict[str, float] = {}
         # A heap of the deadlines for DNS lookups and response bodies.
         self._deadlines: list[tuple[float, int, int, Transfer]] = []

@@ -100,9 +100,10 @@ def _validate_addresses(host: str, resolved_addresses: Iterable[str], options: N
     rules = get_host_rules(host, options.rules)
     addresses = check_addresses(resolved_addresses, rules)
     for address in addresses:
-        # ALLOW_HOSTS permits private addresses, but this machine's addresses also need ALLOW_NETWORKS.
+        # A host in ALLOW_HOSTS can resolve to private addresses. However, an address of this machine is
+        # allowed only if it is in ALLOW_NETWORKS.
         if is_local_address(address) and not is_allowlisted(address, options.rules):
-            message = "the name resolves to one of our own addresses"
+            message = "the host name resolves to an address of the server that sends the webhooks"
             raise Refused("R12", message, setting="ALLOW_NETWORKS")
     return addresses
 

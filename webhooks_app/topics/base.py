@@ -1,6 +1,7 @@
 """The interface for reading events from broker topics.
 
-To support another broker, subclass `Source` and add its dotted path to the TOPIC_SOURCES setting.
+A broker here is a message broker such as Kafka, and not the Celery broker. A record is one message of a
+topic. To support another broker, subclass `Source` and add its dotted path to the TOPIC_SOURCES setting.
 """
 
 from collections.abc import Collection, Mapping
@@ -16,7 +17,8 @@ EARLIEST: Final = "earliest"
 LATEST: Final = "latest"
 # The subscription error that means that another consumer is reading the same queue or stream.
 IN_USE: Final = "in_use"
-# These subscription errors mean that records cannot be stored. All other errors concern the broker.
+# These values of `TopicSubscription.error` mean that the app cannot store the records that it reads. All
+# other values mean that the app cannot read from the broker.
 DATABASE_ERROR, INTERNAL_ERROR, OUTBOX_FULL = STORAGE_ERRORS = ("database", "internal_error", "outbox_full")
 MAX_BATCH_RECORDS: Final = 500
 # How long a reader waits for the first record of a batch.
@@ -50,8 +52,8 @@ class Record:
     partition: str = ""
     offset: str = ""
     fault: str = ""
-    # The different ID that django-webhooks-app 0.2.0 gave the record. It is set only if that release may
-    # already have stored the record, so that the record is not stored twice after an upgrade.
+    # Release 0.2.0 of this app computed record IDs differently. If that release may already have stored the
+    # record, this field holds the old ID, so that the record is not stored twice after an upgrade.
     previous_id: str = ""
 
 

@@ -24,8 +24,8 @@ from ..pipeline.emit import MAX_FUTURE_OFFSET, MAX_SUBJECT_LENGTH, Draft
 from ..tenancy import MIN_RETENTION, RetentionLookup, load_retention_days
 from .base import Record
 
-# An event's retention period normally starts at the record's own time. If that would leave less than this
-# much time for delivery, the period starts when the record is read.
+# An event's retention period normally starts at the record's own time. If the record is so old that less than
+# this much of the period would remain for delivery, the period starts when the record is read.
 MIN_DELIVERY_TIME: Final = timedelta(hours=12)
 _REQUIRED_ATTRIBUTES: Final = ("specversion", "id", "source", "type")
 
@@ -108,8 +108,9 @@ def _is_unlabeled_cloudevent(subscription: TopicSubscription, value: object) -> 
     """
     if not isinstance(value, dict) or "specversion" not in value:
         return False
-    # If the subscription has an `event_type`, its endpoints expect such records under that type. The
-    # exception is a subscription that reads the tenant from an attribute, which only a CloudEvent has.
+    # The record looks like a CloudEvent. If the subscription has an `event_type`, the record is still treated
+    # as plain data, because endpoints expect that event type. However, a subscription with a
+    # `tenant_attribute` always treats the record as a CloudEvent, because only a CloudEvent has attributes.
     return subscription.event_type is None or subscription.tenant_attribute is not None
 
 
@@ -157,8 +158,8 @@ def _convert_cloudevent(
 def _get_tenant(subscription: TopicSubscription, event: Mapping[str, Any]) -> Any:
     """Return the event's tenant.
 
-    If the subscription's tenant attribute is missing, the record is rejected. Otherwise, a tenant's event
-    would be emitted without a tenant.
+    If the subscription has a `tenant_attribute` and the record lacks that attribute, the record is rejected.
+    This prevents a tenant's event from being emitted without a tenant.
     """
     name = subscription.tenant_attribute
     if name is None:

@@ -43,7 +43,7 @@ class KafkaTopics(Source):
         """Check that the URL specifies exactly one topic. Raises InvalidValue."""
         self.broker.check(path, options)
         if "$" in path:
-            raise InvalidValue("url", "must name one topic, without $")
+            raise InvalidValue("url", "must name one topic, without placeholders such as $type")
 
     @suppress_library_logs()
     def open(self, place: Place, beginning: Beginning, budget: Budget) -> "_Reader":

@@ -1,8 +1,8 @@
 """Read a NATS JetStream subject, such as `nats+tls://host/orders` or, with a wildcard, `…/orders.%3E`.
 
-Each matching stream gets a durable consumer, which keeps the position. Messages that a dead worker had
-received are redelivered after a delay. A new reader waits for that delay before it reads, so that the
-messages stay in order.
+Each matching stream gets a durable consumer, which keeps the position. If a worker dies before it
+acknowledges its messages, the server redelivers them after a delay. The next reader waits for that delay
+before it reads, so that newer messages do not overtake the redelivered messages.
 """
 
 import json

@@ -128,8 +128,9 @@ class _Reader:
         self._stream.close()
 
     def read(self) -> list[Record]:
-        # A queue is consumed only from the first read. Otherwise, messages that were prefetched but never
-        # read would count toward the queue's delivery limit.
+        # Start consuming a queue at the first read, not when connecting. RabbitMQ sends messages to a
+        # consumer in advance, and each such send counts toward the queue's delivery limit, even if the app
+        # never reads the message.
         if not self._is_consuming:
             self._consume(exclusive=True)
         self._client.send_heartbeat()

@@ -74,7 +74,9 @@ def read_topic(
             stopping, sleep, is_time_up
         )
     except ClaimLostError:
-        logger.info("Subscription %s was changed or claimed by another worker.", subscription)
+        logger.info(
+            "Stopped reading subscription %s: a user changed it, or another worker took over.", subscription
+        )
         return
     except TopicError as exception:
         error = exception.code
@@ -156,12 +158,14 @@ class _Consumer:
             if self._error != DATABASE_ERROR:
                 # The database's message can contain the record's data.
                 logger.warning(
-                    "Could not store records of %s (%s).", self._subscription, type(error).__name__
+                    "Could not store records of subscription %s (%s).",
+                    self._subscription,
+                    type(error).__name__,
                 )
             self._error = DATABASE_ERROR
         except Exception:
             if self._error != INTERNAL_ERROR:
-                logger.exception("Could not store records of %s.", self._subscription)
+                logger.exception("Could not store records of subscription %s.", self._subscription)
                 self._next_check_at = 0.0
             self._error = INTERNAL_ERROR
         else:

@@ -46,7 +46,7 @@ class RedisStreams(Source):
         """Check that the URL specifies exactly one stream. Raises InvalidValue."""
         self.broker.check(path, options)
         if "$" in path:
-            raise InvalidValue("url", "must name one stream, without $")
+            raise InvalidValue("url", "must name one stream, without placeholders such as $type")
 
     def open(self, place: Place, beginning: Beginning, budget: Budget) -> "_Reader":
         """Connect to the node that serves the stream, and create the consumer group if it does not exist."""
@@ -133,8 +133,9 @@ class _Reader:
     def _read_pending(self) -> list[Record]:
         """Return the entries that an earlier reader received but did not acknowledge.
 
-        Entries that have been delivered more than once are read one at a time, so that only the entry that
-        causes the failure is rejected.
+        An entry is rejected once Redis has delivered it more than MAX_DELIVERY_COUNT times. Entries that have
+        been delivered more than once are therefore read one at a time, so that an entry that keeps failing
+        does not get the rest of its batch rejected.
         """
         reply = self._execute("XPENDING", self._stream, self._group, "-", "+", 1, CONSUMER_NAME)
         if not reply:

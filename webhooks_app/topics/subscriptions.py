@@ -254,5 +254,5 @@ def _require_permission(actor: Actor) -> None:
     require_django_permissions(actor, {"change_endpoint"})
     if actor.scope != "platform":
         raise PermissionDenied(
-            "only the platform may read topics", fix="Use an API key with the platform scope."
+            "only the platform can manage topic subscriptions", fix="Use an API key with the platform scope."
         )

@@ -16,8 +16,9 @@ MEBIBYTE: Final = 1_048_576
 # The maximum age of a signature from a provider that signs each attempt separately.
 TOLERANCE_SECONDS: Final = 300
 # The maximum age of a signature from a provider that reuses the signature for its retries. The limit is
-# longer than the providers' retry periods. It is shorter than the app's retention period, because a replayed
-# request is detected as a duplicate only while its event is stored.
+# longer than the providers' retry periods. The limit is also shorter than the app's retention period. If an
+# attacker resends a captured request, the app recognizes it as a duplicate only while the original event is
+# stored, so older signatures must be rejected.
 MAX_SIGNATURE_AGE_SECONDS: Final = 7 * 86_400
 
 

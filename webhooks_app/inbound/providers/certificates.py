@@ -28,7 +28,7 @@ CACHE_SECONDS: Final = 86_400.0
 MAX_CACHED_KEYS: Final = 32
 MAX_CERTIFICATE_BYTES: Final = 32_768
 MAX_CONCURRENT_DOWNLOADS: Final = 8
-# After a download has timed out, only one thread at a time can wait for a certificate for this long.
+# For this many seconds after a download has timed out, only one thread at a time can wait for a certificate.
 RESTRICTION_SECONDS: Final = 60.0
 
 

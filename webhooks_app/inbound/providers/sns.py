@@ -11,7 +11,7 @@ from typing import Any, Final
 from .base import InboundRequest, Provider, ProviderEvent, constant_time_equal
 
 # The URLs from which a certificate is accepted. `sns.` must be followed by a region, because a host such as
-# sns.s3.amazonaws.com is a customer's bucket.
+# sns.s3.amazonaws.com is an S3 bucket, which any AWS user could own.
 CERTIFICATE_URL: Final = re.compile(
     r"https://sns\.[a-z]{2}(-[a-z]{1,16}){1,3}-[0-9]{1,2}\.amazonaws\.com(\.cn)?"
     r"/SimpleNotificationService-[0-9a-f]{1,64}\.pem"

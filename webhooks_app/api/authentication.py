@@ -113,7 +113,8 @@ def _enforce_csrf(request: HttpRequest) -> None:
     """
     check = CSRFCheck(lambda _: None)
     check.process_request(request)
-    # Accept the token only in the header. To find a form field, Django would read a body of any size.
+    # Accept the CSRF token only in the X-CSRFToken header. To look for the token in a form field, Django
+    # would read a body of any size.
     without_body = copy(request)
     without_body._post = QueryDict()  # type: ignore[attr-defined]
     rejection = check.process_view(without_body, None, (), {})

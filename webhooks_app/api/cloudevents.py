@@ -92,7 +92,9 @@ class CloudEvent(StrictSerializer):
         help_text="A URI-reference. It is used to derive the event's ID, but it is not stored.",
     )
     type = Text(max_length=128, pattern=EVENT_TYPE.pattern, help_text="For example `order.paid`.")
-    subject = Attribute(max_length=256, allow_null=True, help_text="What the event is about.")
+    subject = Attribute(
+        max_length=256, allow_null=True, help_text="What the event is about, such as an order number."
+    )
     time = Timestamp(
         source="occurred_at",
         allow_null=True,

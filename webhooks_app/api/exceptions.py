@@ -51,7 +51,7 @@ class ApiError(drf.APIException):
 
 
 def exception_handler(error: Exception, context: Mapping[str, Any]) -> Response:
-    """Return the error response. Server errors are logged and send `got_request_exception`.
+    """Return the error response for an exception.
 
     For a server error, also log the exception and send Django's `got_request_exception` signal.
     """
@@ -176,7 +176,9 @@ _PROBLEMS_BY_EXCEPTION: Final[Mapping[type[Exception], Problem]] = {
     Http404: Problem("not_found"),
     OperationalError: _UNAVAILABLE,
     InterfaceError: _UNAVAILABLE,
-    UnreadablePostError: _build_validation_problem([("", "The body ended early.")]),
+    UnreadablePostError: _build_validation_problem(
+        [("", "The connection ended before the whole body was received.")]
+    ),
     RequestDataTooBig: Problem("payload_too_large", "The body exceeds this site's limit."),
     SuspiciousOperation: Problem("invalid_request", "The request cannot be read."),
     BadRequest: Problem("invalid_request", "The request cannot be read."),

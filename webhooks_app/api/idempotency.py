@@ -42,7 +42,8 @@ from .stored_responses import replay_response, serialize_response
 
 logger = logging.getLogger("webhooks_app.api")
 
-# The longest that a request can take to acquire locks, wait for a receiver and record the result.
+# After this time, a claim is treated as abandoned. The value is the longest that a request can take to
+# acquire locks, wait for a receiver and record the result.
 CLAIM_TIMEOUT: Final = timedelta(seconds=MAX_MANUAL_TIMEOUT_SECONDS + 30)
 _VALID_KEY: Final = re.compile(IDEMPOTENCY_KEY_PATTERN)
 _MAX_PATH_LENGTH: Final = 512

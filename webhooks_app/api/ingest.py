@@ -29,10 +29,10 @@ from ..pipeline.quotas import ROW_BYTES
 from ..tenancy import load_partner_id, load_partner_ids
 from .legacy_event_ids import find_legacy_ids
 
-# An event's labels are its type, identity, sequence owner, subject and channels. This many rows and indexes
-# store a copy of them, in addition to the event's body.
+# An event's labels are its type, identity, sequence owner, subject and channels. This is the number of rows
+# and indexes that store a copy of the labels, in addition to the copy in the event's body.
 LABEL_COPIES: Final = 5
-# The charge of ROW_BYTES per row already covers labels up to this size.
+# The storage quota is charged ROW_BYTES for each row. That charge already covers labels up to this size.
 INCLUDED_LABEL_BYTES: Final = 200
 # Maps the name of an `emit()` argument to the name that the request uses.
 FieldNames = Mapping[str, str]

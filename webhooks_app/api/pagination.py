@@ -1,7 +1,7 @@
 """Keyset pagination, newest first. It never skips or duplicates rows and does not count them.
 
-A *key* is a row's values for the ordering columns. A cursor contains the key after which the next page
-starts.
+A *key* is a row's values for the ordering columns, such as its `occurred_at` and its ID. A cursor contains
+the key after which the next page starts.
 
 DRF's CursorPagination lets callers modify cursors, and scans a whole table if a filter matches few rows.
 Here, a cursor is signed for one caller, list and set of filters, and is valid for a day. The query for a
@@ -99,7 +99,7 @@ class KeysetPagination(BasePagination):
         except SignatureExpired:
             raise ApiError("cursor_expired") from None
         except BadSignature:
-            message = "Must be a next_cursor of this list, with the same filters and the same key."
+            message = "Must be a next_cursor of this list, used with the same filters and the same API key."
             raise ValidationError({"cursor": [message]}) from None
         limit = view.query["limit"]
         if self.should_skip_empty_pages(last_key):

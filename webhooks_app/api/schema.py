@@ -291,7 +291,10 @@ _IDEMPOTENCY_HEADERS: Final = (
 )
 _STORAGE_HEADERS: Final = (
     _build_header(
-        "Storage-Limit", int, "Bytes that you can write within the retention period.", response=[202]
+        "Storage-Limit",
+        int,
+        "Your storage quota: the number of bytes that you can write within the retention period.",
+        response=[202],
     ),
     _build_header(
         "Storage-Remaining", int, "Bytes left in the quota, which refills gradually.", response=[202]
@@ -320,7 +323,7 @@ class Schema(AutoSchema):
             return []
         cookie_name, session_description = (
             settings.SESSION_COOKIE_NAME,
-            "A Django admin session; writing requires X-CSRFToken.",
+            "A Django admin session. Requests other than GET also require the X-CSRFToken header.",
         )
         schemes = {
             "apiKey": {"type": "http", "scheme": "bearer", "description": "An API key."},

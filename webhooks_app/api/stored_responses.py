@@ -3,8 +3,8 @@
 In this module, "replay" means returning a stored response. It is unrelated to replaying events.
 
 Endpoints and attempts are stored by reference: the record has the resource's API URL, and the resource is
-fetched again for each replay. An endpoint's URL or header, or a receiver's response, that has been erased
-therefore does not survive in an idempotency record.
+fetched again for each replay. The record therefore keeps no copy of data that may be erased later, such as an
+endpoint's URL and headers or a receiver's response.
 """
 
 import json
@@ -51,7 +51,8 @@ def serialize_response(response: Response, operation: Operation) -> dict[str, An
         route, serializer_class = _STORED_BY_REFERENCE[id_prefix]
         request = response.renderer_context["request"]
         headers["Content-Location"] = reverse_url(f"webhooks_app:{route}", [data["id"]], request=request)
-        # The ETag is a hash of the endpoint's fields and could be used to guess erased values.
+        # Do not store the ETag. It is a hash of the endpoint's fields, so it could be used to confirm a guess
+        # of an erased value.
         headers.pop("ETag", None)
         fields = serializer_class().fields
         data = {name: value for name, value in data.items() if name not in fields}

@@ -40,7 +40,8 @@ router.register("v1/aws-trust-policy", TrustPolicyView, "aws-trust-policy")
 
 
 @login_not_required
-# The view rejects POST anyway. The CSRF check would first read the body and write uploaded files to disk.
+# The view is exempt from the CSRF check, which would read a POST's body and write uploaded files to disk. The
+# exemption is safe, because the view rejects POST requests.
 @csrf_exempt
 @require_safe
 def redirect_to_docs(request: HttpRequest) -> HttpResponseRedirect:

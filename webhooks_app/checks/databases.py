@@ -35,7 +35,8 @@ def check_databases(settings: conf.Settings) -> Iterator[CheckMessage]:
                 '"webhooks_app.db.routers.DedicatedDatabaseRouter" to DATABASE_ROUTERS. Events are then '
                 "not committed in the same transaction as your data.",
             )
-        # The inline queue has no worker process that competes for the write lock.
+        # With QUEUE = "inline", no worker process competes for SQLite's write lock, so the checks below are
+        # not needed.
         elif vendor == "sqlite" and settings.QUEUE != "inline":
             yield from _check_sqlite_options(alias, django_settings.DATABASES[alias])
 

@@ -58,7 +58,7 @@ def check_extensions(settings: conf.Settings) -> Iterator[CheckMessage]:
             yield build_message(
                 "E012",
                 f'WEBHOOKS["{key}"] contains "{path}", which {error}.',
-                "Correct the class or its path.",
+                "Correct the class, or its dotted path in the setting.",
             )
 
 

@@ -34,7 +34,8 @@ def check_development_settings(settings: conf.Settings) -> Iterator[CheckMessage
         yield build_message(
             "E015",
             'WEBHOOKS["DEV_RECEIVERS"] is True, but DEBUG is False.',
-            'It allows requests to services on this machine. Write "DEV_RECEIVERS": DEBUG.',
+            "DEV_RECEIVERS allows requests to services on this machine. To enable it only in "
+            'development, write "DEV_RECEIVERS": DEBUG.',
         )
     # Test runners set DEBUG to False. The settings that are checked below then have no effect, and reporting
     # them as errors would prevent the project's tests from running.

@@ -56,7 +56,7 @@ def check_clamped_policies(settings: conf.Settings) -> Iterator[CheckMessage]:
             yield build_message(
                 "W012",
                 f'WEBHOOKS["POLICIES"]["{name}"]: {text}',
-                "Change the value, or set that bound in POLICY_BOUNDS.",
+                "Change the value in POLICIES, or set a bound in POLICY_BOUNDS that allows the value.",
             )
 
 

@@ -38,7 +38,8 @@ def check_threads(settings: conf.Settings) -> Iterator[CheckMessage]:
 def check_beat_schedule(settings: conf.Settings) -> Iterator[CheckMessage]:
     if settings.QUEUE != "celery" or is_eager():
         return
-    # The tasks that must be scheduled, and what happens without each. TICK runs the periodic sweep.
+    # The tasks that must be scheduled, and what happens without each. The TICK task runs the periodic sweep,
+    # which finds due deliveries that no worker has picked up.
     consequence_by_task = {TICK: "a worker with a solo or threads pool stays idle until the next event"}
     if settings.ALERT_EMAILS or settings.ALERT_SECRET_URL:
         consequence_by_task[ALERT] = "no alerts are sent"

@@ -1,7 +1,8 @@
 """Access to the WEBHOOKS setting: `conf.current()` returns it as one frozen object.
 
-The dict is parsed once, and again when a test overrides it. System checks report every problem.
-`current()` raises only for an unknown key or a value that cannot be parsed.
+The dict is parsed once, and again when a test overrides it. `current()` raises an error only for an unknown
+key or a value that cannot be parsed. Other mistakes, such as an unknown database alias, are reported by the
+system checks.
 """
 
 import difflib

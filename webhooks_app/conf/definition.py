@@ -131,19 +131,19 @@ class Settings:
     )
     CA_BUNDLE: str | None = field(default=None, metadata=_parsed_by(parse.optional(parse.file_path)))
     TRANSPORT: str = field(default="auto", metadata=_parsed_by(parse.choice("auto", "curl", "requests")))
-    # The URL may contain a password.
+    # The URL is left out of `repr()`, because it may contain a password.
     PROXY_URL: str | None = field(
         default=None,
         repr=False,
         metadata=_parsed_by(parse.optional(parse.proxy_url), 'Write "http://proxy.example.com:3128".'),
     )
     MAX_OPEN_REQUESTS: int = field(default=4_096, metadata=_parsed_by(parse.integer(1, 50_000)))
-    # Destination kinds other than HTTPS, as names or dotted class paths.
+    # The systems other than HTTPS servers that endpoints can point to, as names or dotted class paths.
     DESTINATIONS: tuple[str, ...] = field(
         default=(),
         metadata=_parsed_by(parse.list_of(parse.string), 'Write ["rabbitmq"], or ["shop.destinations.Fax"].'),
     )
-    # Topic source kinds, as names or dotted class paths.
+    # The message brokers that topic subscriptions can read from, as names or dotted class paths.
     TOPIC_SOURCES: tuple[str, ...] = field(
         default=(),
         metadata=_parsed_by(parse.list_of(parse.string), 'Write ["redis"], or ["shop.sources.Faxes"].'),

@@ -4,7 +4,8 @@ The modules of this package use these terms:
 
 - A *connected model* has been passed to `connect_model()`. Its rows are *connected rows*.
 - A *binding* holds the arguments of one `connect_model()` call.
-- A *watch* describes a related table. A change in that table counts as an update of a connected row.
+- A *watch* describes a related table. A change in that table counts as an update of a connected row. For
+  example, with `related=["lines"]`, saving an order line counts as an update of its order.
 - A *link* is a row in the through table of a many-to-many field.
 """
 

@@ -59,7 +59,8 @@ def get_bindings(model: type[Model]) -> list[Binding]:
     """Return the bindings that apply to an instance of `model`, with at most one for each database table.
 
     With multi-table inheritance, an instance has rows in several tables, and child tables are listed first.
-    If several connected classes share a table, the first one in the method resolution order applies.
+    If several connected classes share a table, such as a model and its proxy, only the binding of the class
+    that comes first in the method resolution order is returned.
     """
     by_table: dict[type[Model], Binding] = {}
     for cls in model.__mro__:

@@ -23,7 +23,8 @@ _wrapped_methods: set[tuple[type[Model], str]] = set()
 def listen(model: type[Model], signal: ModelSignal, function: Callable[..., None]) -> None:
     """Connect `function` to `signal` for `model` and its subclasses. Connecting it twice has no effect.
 
-    A receiver for all senders would be simpler, but it would disable fast deletes for every model.
+    A signal receiver without a sender would be simpler, but Django would then load the rows of every model
+    before it deletes them, instead of using its fast delete.
     """
     _listeners.append((model, signal, function))
     for sender in with_subclasses(model):

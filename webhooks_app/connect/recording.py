@@ -151,9 +151,9 @@ def record_related_change(binding: Binding, pk: Any, using: str, instance: Model
     """Update the row's last event in this transaction, or emit an "updated" event if there is none.
 
     Many-to-many fields are watched even if the project did not pass `related` to `connect_model()`. Such a
-    project does not expect its serializer to run between saves, for example halfway through `set()`. An error
-    from the serializer therefore does not make the change fail. The error is logged on commit, unless the row
-    was serialized successfully later in the transaction.
+    project does not expect its serializer to run between saves, for example halfway through `set()`. In that
+    case, an error from the serializer does not make the many-to-many change fail. The error is logged on
+    commit, unless the row was serialized successfully later in the transaction.
     """
     try:
         _amend_or_write(binding, pk, using, instance)

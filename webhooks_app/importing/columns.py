@@ -141,7 +141,7 @@ def build_record(location: str, cells: Iterable[tuple[str, object]]) -> Record:
             name, parsed = "existing_secrets", [parsed]
         # Several headings can name the same field, such as `enabled` and `active`.
         if record.fields.setdefault(name, parsed) != parsed:
-            record.errors.append(f"{heading}: contradicts another column")
+            record.errors.append(f"{heading}: contradicts another column for the same field")
     secrets = record.fields.get("existing_secrets", ())
     if any(map(contains_reference, secrets)):
         record.errors.append("secrets: cannot contain a reference; put it in the column secret")

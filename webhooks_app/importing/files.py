@@ -94,7 +94,10 @@ def _check_guessed_text(records: list[Record]) -> list[Record]:
         # `ascii()` and `repr()` differ only if the value contains non-ASCII text, at any depth.
         for name in (name for name, value in record.fields.items() if ascii(value) != repr(value)):
             if name == "description":
-                record.warnings.append("The description was read as Windows-1252. See --encoding.")
+                record.warnings.append(
+                    "The description was read as Windows-1252. If the file has another encoding, pass "
+                    "--encoding."
+                )
             else:
                 record.errors.append(f"{name}: is not UTF-8; pass the encoding, such as --encoding cp1252")
     return records

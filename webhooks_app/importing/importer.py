@@ -133,16 +133,19 @@ class Importer:
         owner_and_id = owner, fields["external_id"]
         if owner_and_id in self._seen_locations:
             first_location = self._seen_locations[owner_and_id]
-            reason = f"it duplicates {first_location}; to import both, give this one its own ID"
+            reason = f"it duplicates {first_location}; to import both, give this endpoint its own ID"
             return Outcome(Status.FAILED, [reason])
         self._seen_locations[owner_and_id] = record.location
         if owner_and_id in self._existing_pks:
             return self._compare_with_existing(record, self._existing_pks[owner_and_id])
         if owner_and_id in self._deleted_external_ids and not self._options.restore_deleted:
-            return Outcome(Status.EXISTING, ["it was deleted after its import; see --restore-deleted"])
+            return Outcome(
+                Status.EXISTING,
+                ["it was deleted after its import; to import it again, pass --restore-deleted"],
+            )
         if self._endpoint_counts[owner] >= (limit := conf.current().MAX_ENDPOINTS):
             return Outcome(
-                Status.FAILED, [f"its owner has reached the limit of {limit}; raise MAX_ENDPOINTS"]
+                Status.FAILED, [f"its owner has reached the limit of {limit}; increase MAX_ENDPOINTS"]
             )
         if record.load_details:
             record.load_details(record)
@@ -162,7 +165,10 @@ class Importer:
         if "events" not in fields:
             errors.add("event_types", "is required; use * for all types")
         if not (fields.get("tenant_id") or fields.get("partner_id") or self._options.platform):
-            errors.add("tenant", "is required, unless you pass --platform to send it every tenant's events")
+            errors.add(
+                "tenant",
+                "is required, unless you pass --platform to send every tenant's events to this endpoint",
+            )
         errors.raise_if_any()
 
     def _choose_signing(self, fields: Mapping[str, Any]) -> Sequence[str]:
@@ -235,7 +241,9 @@ class Importer:
         if paths and self._options.include_personal_fields:
             update_endpoint(_ACTOR, endpoint, {"payload_mode": "fat", "acknowledged_fields": paths})
         elif paths:
-            record.warnings.append("Personal fields are not sent. See --include-personal-fields.")
+            record.warnings.append(
+                "Personal fields are not sent. To send them, import with --include-personal-fields."
+            )
 
     def _compare_with_existing(self, record: Record, pk: int) -> Outcome:
         """Report how an endpoint that is already imported differs from its record.

@@ -31,8 +31,9 @@ from .filters import EventTypeFilter, WebhookIdFilter
 
 STATES = [state.value for state in State]
 _STATUS_HELP = (
-    "Selects deliveries by status, which is broader than their `state`. `dead`: finished without success "
-    "and never delivered. `failed`: the last attempt failed, and the delivery is still being retried."
+    "Selects deliveries by status, which is broader than their `state`. `dead`: finished "
+    "without success and never delivered. `failed`: not finished yet, because the last "
+    "attempt failed and the delivery is still being retried."
 )
 _SUCCEEDED_HELP = "`succeeded`: delivered at least once, even if it has been replayed since."
 
@@ -88,7 +89,10 @@ class AttemptQuery(TimeQuery):
     status = Choice(choices=AttemptRow.Status.values, help_text="Only attempts with this status.")
     error = Choice(choices=sorted(ERRORS), help_text="Only attempts with this error.")
     http_status = QueryInteger(min_value=100, max_value=999, help_text="Only attempts with this HTTP status.")
-    trigger = Choice(choices=AttemptRow.Trigger.values, help_text="Only attempts with this trigger.")
+    trigger = Choice(
+        choices=AttemptRow.Trigger.values,
+        help_text="Only attempts with this `trigger`, which is the reason why the attempt was made.",
+    )
     event_type = EventTypeFilter(max_length=128, help_text="Only attempts with events of this type.")
 
 
@@ -168,9 +172,9 @@ class Attempt(serializers.Serializer):
         allow_blank=True, help_text="The first 100 characters of the URL. HTTPS URLs omit the query string."
     )
     reply = serializers.SerializerMethodField(
-        help_text="The receiver's response. Null if you are not allowed to read the event. Unless the "
-        "operator keeps all responses, the response is empty for failed attempts between a delivery's third "
-        "attempt and its last."
+        help_text="The receiver's response. Null if you are not allowed to read the event. To save "
+        "space, the response is empty for the failed attempts between a delivery's third "
+        "attempt and its last, unless the operator has chosen to keep all responses."
     )
     request = serializers.SerializerMethodField(
         help_text="Details of the request. Null if you are not allowed to read the event."
@@ -255,8 +259,9 @@ class BulkRetry(StrictSerializer):
     webhook_id = Text(max_length=MAX_ID_LENGTH, help_text="Only deliveries to this webhook.")
     status = Choice(
         choices=list(RETRYABLE_STATUSES),
-        help_text=f"{_STATUS_HELP} You can also name one final state. "
-        "Default: all `dead` deliveries except those in the state `cancelled`.",
+        help_text=f"{_STATUS_HELP} Instead of a status, you can pass a final `state`, such as `exhausted`. "
+        "By default, the job retries all deliveries that finished without success and were never delivered, "
+        "except cancelled deliveries.",
     )
     error = Choice(choices=sorted(ERRORS), help_text="Only deliveries with this error.")
     event_type = Text(max_length=MAX_PATTERN_LENGTH, help_text="Only deliveries of events of this type.")
@@ -286,8 +291,10 @@ class Replay(StrictSerializer):
     )
     webhook_id = Choice(
         choices=[SAME, NEW],
-        help_text="The value of the `webhook-id` header. `same` sends the event with its original ID. `new` "
-        "sends a copy that has a new ID and a `replay` field. Default: set by the webhook's policy.",
+        help_text="Whether replayed events keep their ID, which is sent in the `webhook-id` header. "
+        "This field is not the ID of a webhook. `same` sends the event with its original ID. "
+        "`new` sends a copy that has a new ID and a `replay` field. Default: the `replay_id` "
+        "of the webhook's policy.",
     )
 
 
@@ -336,9 +343,14 @@ class Job(serializers.Serializer):
         allow_null=True,
         help_text="Null if the job is not for a single webhook.",
     )
-    total = serializers.IntegerField(allow_null=True, help_text="Items to process. Null while unknown.")
+    total = serializers.IntegerField(
+        allow_null=True,
+        help_text="The number of items to process, such as events or deliveries. Null while unknown.",
+    )
     done = serializers.IntegerField(help_text="Items processed.")
-    skipped = serializers.IntegerField(help_text="Items that no longer needed processing.")
+    skipped = serializers.IntegerField(
+        help_text="The number of items that no longer needed processing when the job reached them."
+    )
     created_at = Timestamp()
     started_at = Timestamp(allow_null=True)
     finished_at = Timestamp(allow_null=True)

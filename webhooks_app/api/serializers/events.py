@@ -45,7 +45,7 @@ class EventCreate(StrictSerializer):
         help_text="The object that the event belongs to, such as an order. The events of each object are "
         "numbered consecutively."
     )
-    subject = ExactText(max_length=256, help_text="What the event is about.")
+    subject = ExactText(max_length=256, help_text="What the event is about, such as an order number.")
     event_id = Text(
         max_length=64,
         help_text="An ID that you choose to prevent duplicates. If you send the same ID again, the existing "
@@ -95,7 +95,11 @@ class EventQuery(TimeQuery):
     tenant_id = ExactText(max_length=128, help_text="Only events of this tenant.")
     identity_id = ExactText(max_length=128, help_text="Only events for this user or account.")
     subject = ExactText(max_length=256, help_text="Only events with exactly this subject.")
-    owner_kind = ExactText(max_length=64, help_text="Only events whose `owner` is of this kind.")
+    owner_kind = ExactText(
+        max_length=64,
+        help_text="Only events whose `owner` (the object that the event belongs to) is of this kind, "
+        "such as `order`.",
+    )
     owner_id = ExactText(
         max_length=128, help_text="Only events whose `owner` has this ID. Requires `owner_kind`."
     )
@@ -123,7 +127,10 @@ class Event(serializers.Serializer):
     partner_id = serializers.CharField(allow_null=True)
     identity_id = serializers.CharField(allow_null=True)
     channels = serializers.SerializerMethodField(help_text="Labels that webhooks can subscribe to.")
-    owner = serializers.SerializerMethodField(help_text="The object that the event belongs to.")
+    owner = serializers.SerializerMethodField(
+        help_text="The object that the event belongs to, such as an order. It is not the tenant or the "
+        "owner of a webhook."
+    )
     sequence = serializers.IntegerField(allow_null=True)
     subject = serializers.CharField(allow_null=True)
     environment = serializers.ChoiceField(choices=ENVIRONMENTS)

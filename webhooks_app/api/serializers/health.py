@@ -60,7 +60,8 @@ class HealthFacts(serializers.Serializer):
         help_text="The number of warnings sent since the webhook started failing.",
     )
     health_warning = TextOrNull(
-        source="endpoint.state.health_warning", help_text="A problem such as `redirect`."
+        source="endpoint.state.health_warning",
+        help_text="The code of a problem to look into, such as `redirect`.",
     )
     last_success_at = Timestamp(source="endpoint.state.last_success_at", allow_null=True)
     last_failure_at = Timestamp(source="endpoint.state.last_failure_at", allow_null=True)
@@ -69,7 +70,11 @@ class HealthFacts(serializers.Serializer):
         allow_null=True,
         help_text="The moving average of response times.",
     )
-    window = serializers.IntegerField(help_text="The current limit on concurrent requests.")
+    window = serializers.IntegerField(
+        help_text="The current limit on concurrent requests. The limit rises and falls with the "
+        "receiver's responses, up to the webhook's `max_in_flight`. It is unrelated to a "
+        "policy's retry `window`."
+    )
     hold_until = Timestamp(
         allow_null=True,
         help_text="Deliveries are held until this time, because the receiver asked for a delay.",
@@ -122,7 +127,7 @@ class WebhookHealth(HealthFacts):
     limited_by = serializers.ChoiceField(
         choices=RATE_LIMIT_NAMES,
         allow_null=True,
-        help_text="The rate limit that delays due deliveries. Null if none.",
+        help_text="The rate limit that currently delays due deliveries. Null if no rate limit delays them.",
     )
     success_rate = serializers.FloatField(
         source="sample.success_rate",
@@ -149,7 +154,7 @@ class Lag(serializers.Serializer):
     """A webhook's pending deliveries, including those awaiting a retry."""
 
     deliveries = serializers.IntegerField(help_text="The number of pending deliveries, counted up to 1,000.")
-    more = serializers.BooleanField(help_text="Whether there are more than 1,000.")
+    more = serializers.BooleanField(help_text="Whether more than 1,000 deliveries are pending.")
     seconds = serializers.FloatField(help_text="How long the oldest due delivery has been waiting.")
 
 
@@ -172,10 +177,14 @@ class WebhookStatus(serializers.Serializer):
         source="endpoint.state.retried", help_text="Failed attempts that were retried or will be."
     )
     failed = serializers.IntegerField(
-        source="endpoint.state.failed", help_text="Failed attempts that were not retried."
+        source="endpoint.state.failed",
+        help_text="Failed attempts that were not retried. This field counts attempts, whereas "
+        "`dead_lettered` counts deliveries.",
     )
     dead_lettered = serializers.IntegerField(
-        source="endpoint.state.dead_lettered", help_text="Deliveries that finished without success."
+        source="endpoint.state.dead_lettered",
+        help_text="Deliveries that finished without success. Despite the name, this count does not mean "
+        "that their events were forwarded to another webhook.",
     )
     last_delivery_at = Timestamp(source="endpoint.state.last_success_at", allow_null=True)
     last_error = LastError(source="endpoint.state", allow_null=True)

@@ -29,7 +29,9 @@ class MatchRequest(StrictSerializer):
     def validate_type(self, value: str) -> str:
         """Validate the syntax of the event type."""
         if not EVENT_TYPE.fullmatch(value):
-            raise serializers.ValidationError("Must be words of A-Z a-z 0-9 _ separated by dots.")
+            raise serializers.ValidationError(
+                "Must be an event type such as order.paid: words of A-Z a-z 0-9 _ separated by . - / or :"
+            )
         return value
 
 

@@ -17,12 +17,15 @@ class AutoDisableOverrides(StrictSerializer):
     span = Number(help_text="The minimum duration of the failures, in seconds.")
     start_within = Number(
         allow_null=True,
-        help_text="The longest allowed gap between two failures during `start_span`, in seconds. A longer "
-        "gap restarts the failure period. If null, a gap never restarts the period.",
+        help_text="The longest allowed gap between two failures, in seconds, during the first "
+        "`start_span` seconds of a failure period (a series of consecutive failures). After a "
+        "longer gap, the failure period starts again. If null, a gap never restarts the "
+        "period.",
     )
     start_span = Number(
-        help_text="How long failures must continue before the failure period counts, in seconds. After that "
-        "time, `start_within` no longer applies."
+        help_text="How many seconds apart the first and the latest failure must be before the failures "
+        "count toward disabling the webhook. After that time, a gap longer than "
+        "`start_within` no longer restarts the failure period."
     )
     warnings = Array(
         child=Number(),
@@ -63,13 +66,18 @@ class PolicyOverrides(StrictSerializer):
     jitter = Number(help_text="The maximum random deviation from a retry delay, as a fraction of the delay.")
     jitter_kind = Choice(
         choices=["random", "delivery", "none"],
-        help_text="How jitter is chosen. With `delivery`, it is deterministic for each delivery.",
+        help_text="How jitter is chosen. `random` picks a random deviation. `delivery` computes the "
+        "deviation from the delivery's ID, so the result is reproducible. `none` turns jitter off.",
     )
     max_wait = Number(
-        help_text="The longest retry delay that jitter or Retry-After can cause. It does not shorten an "
-        "entry of `waits`."
+        help_text="The longest retry delay that jitter or Retry-After can cause. A delay in `waits` "
+        "that is longer than this value is not shortened."
     )
-    window = Number(allow_null=True, help_text="How long deliveries are retried. Null means no limit.")
+    window = Number(
+        allow_null=True,
+        help_text="How long a delivery can be retried, measured from the start of its retry schedule. "
+        "Null means no limit.",
+    )
     time_to_live = Number(
         allow_null=True,
         help_text="The time from the start of the retry schedule until the delivery expires. Null means no "
@@ -77,7 +85,7 @@ class PolicyOverrides(StrictSerializer):
     )
     connect_timeout = Number(help_text="The maximum time to connect.")
     total_timeout = Number(help_text="The maximum duration of a request, including the time to connect.")
-    reply_bytes = Integer(help_text="How much of a response is stored.")
+    reply_bytes = Integer(help_text="The maximum number of bytes that are stored of each response.")
     retried = Array(
         child=Integer(),
         max_length=MAX_STATUSES,
@@ -110,5 +118,9 @@ class PolicyOverrides(StrictSerializer):
     notify_tenant = Boolean(
         help_text="Whether the tenant's other webhooks receive events about this webhook's problems."
     )
-    replay_id = Choice(choices=["same", "new"], help_text="Whether a replay keeps the `webhook-id`.")
+    replay_id = Choice(
+        choices=["same", "new"],
+        help_text="Whether a replayed event keeps its ID in the `webhook-id` header (`same`), or is "
+        "sent as a copy with a new ID (`new`).",
+    )
     replay_while_open = Boolean(help_text="Whether replays are allowed while the breaker is open.")

@@ -63,7 +63,8 @@ class SubscriptionCreate(SubscriptionInput):
             required=False,
             source="start",
             help_text="Where to start reading. `latest`, the default, reads only new records. `earliest` "
-            "reads all retained records. Queues support only `earliest`.",
+            "reads all retained records. If the URL names a queue, such as a RabbitMQ queue, only "
+            "`earliest` is supported.",
         )
         return {**super().get_fields(), "from": start}
 
@@ -94,7 +95,10 @@ class Subscription(serializers.Serializer):
     fix = serializers.SerializerMethodField(
         help_text="How to resolve the error, and who can do so. Null if there is no advice."
     )
-    owner = TextOrNull(help_text="The worker that reads the topic, or was the last to do so.")
+    owner = TextOrNull(
+        help_text="The name of the worker that reads the topic, or that read it last. This field is "
+        "unrelated to an event's `owner`."
+    )
     lag = serializers.IntegerField(
         allow_null=True, help_text="The number of unread records in the topic, if known."
     )

@@ -88,7 +88,8 @@ class RateLimit(StrictSerializer):
     required_fields = ("per_second",)
     per_second = Number(help_text="The average number of requests per second; 0.1 is one every ten seconds.")
     burst = Number(
-        help_text="The maximum burst after an idle period. Default: one second's worth of requests."
+        help_text="The number of requests that can be sent without delay after an idle period. Default: "
+        "the number of requests that `per_second` allows in one second."
     )
 
 
@@ -127,7 +128,8 @@ class WebhookInput(StrictSerializer):
     external_id = Text(
         max_length=MAX_EXTERNAL_ID_LENGTH,
         allow_null=True,
-        help_text="The webhook's ID in another system. It is unique per owner and environment.",
+        help_text="The webhook's ID in another system. It must be unique among the webhooks that have "
+        "the same owner (a tenant, a partner or the platform) and the same environment.",
     )
     metadata = StringMap(
         allow_null=True, help_text="Key-value pairs for your own use. An update replaces all of them."
@@ -136,7 +138,9 @@ class WebhookInput(StrictSerializer):
         max_length=64,
         help_text="The retry policy: `standard`, `strict`, `exponential`, `quick`, or a custom one.",
     )
-    policy_overrides = PolicyOverrides(help_text="Values that replace those of the policy.")
+    policy_overrides = PolicyOverrides(
+        help_text="Values that replace the values of `policy` for this webhook only."
+    )
     method = Choice(choices=METHODS, help_text="The HTTP method. Default: POST.")
     headers = Array(
         child=HeaderInput(),
@@ -153,9 +157,10 @@ class WebhookInput(StrictSerializer):
     )
     ordering = Choice(
         choices=Endpoint.Ordering.values,
-        help_text="`fifo` sends all deliveries in order, with a `max_in_flight` of 1. `subject` keeps the "
-        "order among events with the same `owner` field, or with the same `subject` if they have no "
-        "`owner`. A change applies only to new events.",
+        help_text="`fifo` sends all deliveries in order, with a `max_in_flight` of 1. `subject` keeps "
+        "the order only among events that have the same `owner`, which is the object that an "
+        "event belongs to, such as an order. Events without an `owner` are grouped by their "
+        "`subject`. A change applies only to new events.",
     )
     rate_limit = RateLimit(allow_null=True, help_text="The maximum rate of requests. Null means no limit.")
     format = ConfiguredChoice(
@@ -193,8 +198,11 @@ class WebhookInput(StrictSerializer):
     )
     payload_mode = Choice(
         choices=PAYLOAD_MODES,
-        help_text="The data to send. `thin`, the default, omits personal fields. `snapshot` sends only the "
-        "fields listed in `fields`. `fat` sends all fields, and you can set it only in an update.",
+        help_text="The data to send. `thin`, the default, sends all fields except those that the event "
+        "type marks as personal. `snapshot` sends only the fields listed in `fields`. `fat` "
+        "sends what `thin` sends, plus the personal fields in `acknowledged_fields`, and you can "
+        "set it only in an update. These names do not mean the same as Stripe's thin and "
+        "snapshot events.",
     )
     fields = Array(
         child=Text(max_length=MAX_PATH_LENGTH),
@@ -218,8 +226,9 @@ class WebhookCreate(WebhookInput):
         child=ConfiguredChoice(get_schemes),
         max_length=_MAX_SCHEMES,
         example='["v1"]',
-        help_text="The signature schemes. `v1a` and the `rfc9421` schemes are verified with a public key, "
-        "and the others with a shared secret. Default: set by the policy.",
+        help_text="The signature schemes. `v1a` and the `rfc9421` schemes are verified with a public "
+        "key, and the others with a shared secret. The default depends on the webhook's "
+        "policy.",
     )
     environment = Choice(
         choices=ENVIRONMENTS,
@@ -245,10 +254,12 @@ class WebhookUpdate(WebhookInput):
         "tenant_id": _IMMUTABLE_HINT,
         "partner_id": _IMMUTABLE_HINT,
         "environment": _IMMUTABLE_HINT,
-        "from": "Use recover or replay.",
-        "secret": "Use rotate-secret.",
-        "signing": "Use rotate-secret.",
-        "paused": "Use pause and resume.",
+        "from": "Can be set only when the webhook is created. To send past events, use POST "
+        "v1/webhooks/{id}/recover or POST v1/webhooks/{id}/replay.",
+        "secret": "Cannot be changed in an update. Use POST v1/webhooks/{id}/rotate-secret.",
+        "signing": "Cannot be changed in an update. Use POST v1/webhooks/{id}/rotate-secret.",
+        "paused": "Cannot be changed in an update. Use POST v1/webhooks/{id}/pause or POST "
+        "v1/webhooks/{id}/resume.",
     }
     schema_keywords: ClassVar = {"additionalProperties": False, "minProperties": 1}
     acknowledged_fields = Array(
@@ -288,7 +299,10 @@ class RotateSecret(StrictSerializer):
 
     required_fields = ()
     overlap_hours = Integer(
-        min_value=0, max_value=168, default=24, help_text="How long the old secret stays valid."
+        min_value=0,
+        max_value=168,
+        default=24,
+        help_text="For how many hours requests are signed with the old secret as well as the new secret.",
     )
     secret = Text(max_length=TextSecret.MAX_LENGTH, pattern=_SECRET_PATTERN, help_text=_SIGNING_KEY_HELP)
     signing = Array(
@@ -366,7 +380,12 @@ class Webhook(serializers.Serializer):
     receipts = serializers.SerializerMethodField(
         help_text="Whether the receiver must send a signed receipt for each event."
     )
-    payload_mode = serializers.ChoiceField(choices=PAYLOAD_MODES, help_text="Which data is sent.")
+    payload_mode = serializers.ChoiceField(
+        choices=PAYLOAD_MODES,
+        help_text="Which fields of an event's data are sent. `thin`: all except personal fields. "
+        "`snapshot`: only those in `fields`. `fat`: the same as `thin`, plus the personal "
+        "fields in `acknowledged_fields`.",
+    )
     fields = serializers.ListField(
         child=serializers.CharField(),
         help_text="The fields that are sent if `payload_mode` is `snapshot`. Empty in other modes.",
@@ -451,7 +470,8 @@ class WebhookUpdated(Webhook):
     warnings = serializers.ListField(
         child=serializers.CharField(),
         required=False,
-        help_text="Possible mistakes, such as an unknown event type. The request took effect nevertheless.",
+        help_text="Possible mistakes, such as an unknown event type. These warnings did not prevent the "
+        "request from taking effect.",
     )
 
     def to_representation(self, endpoint: Endpoint) -> dict[str, Any]:

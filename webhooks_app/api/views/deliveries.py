@@ -49,8 +49,8 @@ from .base import ApiViewSet
 
 _ATTEMPT_PERMISSIONS: Final = ("view_attempt", "view_endpoint", "view_event")
 # A filter on `created_at` is converted to a range of attempt IDs, which is widened by this margin. The
-# timestamp in an ID comes from the worker's clock at the time when the worker claims the delivery. The row is
-# created later, after the response arrives.
+# timestamp in an ID comes from the worker's clock at the time when the worker claims the delivery. The margin
+# is needed because the attempt's row is created later, after the response arrives.
 _ATTEMPT_ID_MARGIN: Final = timedelta(hours=1)
 _MAX_UUID_MILLISECONDS: Final = (1 << 48) - 1
 
@@ -383,9 +383,10 @@ def _select_deliveries(actor: Actor, filters: Mapping[str, Any]) -> DeliverySele
 def _limit_scan(view: ApiViewSet, selection: DeliverySelection, *columns: str) -> None:
     """Limit the rows that each query scans.
 
-    For a search (`q`, `subject` or `owner_id`), the paginator keeps scanning past empty pages. The exception
-    is the first page of a partial text search, which covers only the newest rows. With other filters, an
-    empty page is returned to the caller.
+    If none of the scanned rows match, the caller normally gets an empty page and a cursor to continue from.
+    For a search (`q`, `subject` or `owner_id`), the paginator instead continues with the next rows. The first
+    page of a search for partial text is an exception: it covers only the newest rows, even if none of them
+    match.
     """
     view.paginator.scan_limiter = selection.limit_scan(*columns)
     if view.filters.keys() & {"q", "subject", "owner_id"}:

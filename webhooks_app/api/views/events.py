@@ -211,7 +211,8 @@ def plan_event_scan(actor: Actor, filters: dict[str, Any]) -> tuple[QuerySet[Eve
     """
     rows = Event.objects.using(conf.current().DATABASE)
     tenant_id = actor.scope_id if actor.scope == "tenant" else filters.get("tenant_id")
-    # The cursor reveals the last row scanned, so scan only rows in the caller's scope.
+    # A cursor contains the ordering values of the last row that was scanned. Scan only rows in the caller's
+    # scope, so that the cursor reveals nothing about another tenant's events.
     if actor.scope == "partner":
         scanned_rows = rows.filter(partner_id=actor.scope_id)
     elif tenant_id is not None:

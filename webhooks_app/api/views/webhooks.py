@@ -67,7 +67,7 @@ class WebhookViewSet(ApiViewSet):
         """Create a webhook.
 
         The secret is returned only in this response. The webhook receives events that are created from now
-        on. With `from: earliest`, it also receives past events.
+        on. With `from: earliest`, it also receives the past events that are still stored.
         """
         values = self.validated_data()
         includes_past_events = values.pop("from", None) == serializers.EARLIEST
@@ -108,8 +108,8 @@ class WebhookViewSet(ApiViewSet):
         again.
 
         Some changes can expose events to a new reader, such as changing the URL, headers or payload filter,
-        or adding event types, identities or channels. For these changes, your API key also needs the
-        `permission` of each affected event type that has one. A staff session needs Django's `view_event`
+        or adding event types, identities or channels. If such a change affects an event type that requires a
+        `permission`, your API key must have that permission. A staff session needs Django's `view_event`
         permission.
         """
         endpoint = get_endpoint(self.actor, id)

@@ -13,7 +13,7 @@ _LEVEL_LABELS = {Level.OK: "ok", Level.WARNING: "WARN", Level.FAILED: "FAIL", Le
 class Command(BaseCommand):
     """Exits with status 1 if any check fails. Warnings do not affect the status."""
 
-    help = "Check the settings, databases, broker, master keys, clocks, DNS and delivery pipeline."
+    help = "Check the settings, databases, Celery broker, master keys, clocks, DNS and delivery pipeline."
     # The command runs the system checks itself, and must still work if they fail.
     requires_system_checks = ()
 

@@ -72,17 +72,28 @@ class Command(DatabaseCommand):
             help="Import endpoints again even if you have deleted them.",
         )
         add = parser.add_argument_group("svix", "The API key is read from SVIX_AUTH_TOKEN.").add_argument
-        add("--svix-url", help="Default: SVIX_SERVER_URL, or else Svix's hosted service in the key's region.")
+        add(
+            "--svix-url",
+            help="The URL of Svix's API. Default: the SVIX_SERVER_URL environment variable, or else "
+            "Svix's hosted service in the key's region.",
+        )
         add(
             "--tenant-from",
             help="The Svix application field that holds the tenant ID: uid (default), id or metadata.KEY.",
         )
         add = parser.add_argument_group("django-webhook").add_argument
-        add("--database", help='The alias of the database that holds its tables. Default: "default".')
+        add(
+            "--database",
+            help='The alias of the database that holds django-webhook\'s tables. Default: "default".',
+        )
         add = parser.add_argument_group("csv and json").add_argument
         add("--signing", help="Comma-separated signature schemes for rows that have none.")
         add("--format", help="The body format for rows that have none. Default: raw.")
-        add("--platform", action="store_true", help="Send every tenant's events to rows without a tenant.")
+        add(
+            "--platform",
+            action="store_true",
+            help="Import rows without a tenant as platform endpoints, which receive every tenant's events.",
+        )
         add("--generate-secrets", action="store_true", help="Generate a secret for rows that have none.")
         add("--ignore-unknown", action="store_true", help="Skip unknown columns.")
         add("--encoding", help="The file's encoding, such as cp1250. UTF-8 and UTF-16 are detected.")
@@ -186,7 +197,8 @@ def _build_import_options(options: Mapping[str, Any]) -> ImportOptions:
     return ImportOptions(
         defaults=defaults,
         dry_run=options["dry_run"],
-        # django-webhook has no tenants, so its webhooks already receive all events.
+        # django-webhook has no tenants, so its webhooks are imported as platform endpoints, which receive the
+        # events of all tenants.
         platform=options["platform"] or options["source"] == "django-webhook",
         generate_secrets=options["generate_secrets"],
         include_personal_fields=options["include_personal_fields"],

@@ -22,7 +22,7 @@ from ...destinations.encryption import decrypt_secret
 from ...models import EndpointSecret
 from ..base import DatabaseCommand
 
-# Twice the largest value of MAX_BODY_BYTES.
+# Twice the largest value that the MAX_BODY_BYTES setting accepts.
 MAX_REQUEST_BYTES = 8_000_000
 # Takes a request's method, path, headers and body, and returns the response status.
 Receive = Callable[[str, str, Mapping[str, str], bytes], int]

@@ -26,7 +26,9 @@ class Command(DatabaseCommand):
         start_options = parser.add_mutually_exclusive_group(required=True)
         start_options.add_argument("--since", help=f"The start of the time range: {TIME_OPTION_HELP}.")
         start_options.add_argument(
-            "--earliest", action="store_true", help="Start from the oldest stored event."
+            "--earliest",
+            action="store_true",
+            help="Start from the oldest stored event, instead of from a time given with --since.",
         )
         parser.add_argument("--until", help="The end of the time range (exclusive).")
         parser.add_argument(

@@ -44,7 +44,8 @@ class Command(DatabaseCommand):
         parser.add_argument(
             "--webhook-id",
             type=trim,
-            help="Whether to keep the webhook-id header: same or new. The default depends on the policy.",
+            help="Whether replayed events keep their ID in the webhook-id header (same), or are sent "
+            "as copies with a new ID (new). The default depends on the webhook's policy.",
         )
 
     def handle(self, *args: Any, **options: Any) -> None:

@@ -19,7 +19,9 @@ class Command(DatabaseCommand):
     def add_arguments(self, parser: CommandParser) -> None:
         """Add the limit and batch size options."""
         parser.add_argument(
-            "--limit", type=int, help="Stop after this many values. The next run resumes from there."
+            "--limit",
+            type=int,
+            help="Stop after re-encrypting this many values. The next run resumes from there.",
         )
         parser.add_argument("--batch", type=int, default=500, help="Values per batch. Default: 500.")
 
@@ -37,6 +39,7 @@ class Command(DatabaseCommand):
             # Stop if the batch made no progress, if only undecryptable values remain, or at --limit.
             if not result.done or result.remaining == result.failed or reencrypted_count == limit:
                 break
+        # In the output, "do not open" counts the values that cannot be decrypted.
         self.stdout.write(
             f"resealed: {reencrypted_count}, remaining: {result.remaining}, do not open: {result.failed}"
         )

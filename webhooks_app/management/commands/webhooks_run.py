@@ -1,4 +1,4 @@
-"""`webhooks_run`: run the delivery pipeline in one process, without Celery or a broker."""
+"""`webhooks_run`: run the delivery pipeline in one process, without Celery or a Celery broker."""
 
 import logging
 import signal
@@ -31,7 +31,9 @@ PERIODIC_GRACE_SECONDS = 5.0
 class Command(DatabaseCommand):
     """Runs fan-out, delivery, the periodic sweep, jobs, pruning and alerts until SIGTERM or Ctrl-C."""
 
-    help = "Deliver webhooks in this process, without Celery or a broker. You can run several processes."
+    help = (
+        "Deliver webhooks in this process, without Celery or a Celery broker. You can run several processes."
+    )
 
     def add_arguments(self, parser: CommandParser) -> None:
         """Add the polling interval option."""

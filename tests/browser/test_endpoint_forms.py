@@ -46,7 +46,7 @@ def test_customer_fixes_a_401_with_a_header_and_recovers(
     page.get_by_label("Header value").last.fill("hush-hush")
     customer.presses("Save changes")
     expect(page.get_by_role("alert")).to_be_in_viewport()
-    expect(page.get_by_role("alert")).to_contain_text("Host is set by the sender")
+    expect(page.get_by_role("alert")).to_contain_text("Host is a reserved header name")
     assert "hush-hush" not in page.content()
     inspector.check("forms-rejected")
 

@@ -89,7 +89,10 @@ def test_accepted_headers_can_be_sent(headers: list[tuple[str, str]]) -> None:
 def test_names_of_the_sender_are_reserved(name: str) -> None:
     for spell in SPELLINGS:
         error = get_rejection(header(), header(spell(name)))
-        assert (error.path, error.message) == ("headers/1/name", f"{spell(name)} is set by the sender")
+        assert (error.path, error.message) == (
+            "headers/1/name",
+            f"{spell(name)} is a reserved header name; choose another name",
+        )
 
 
 @pytest.mark.parametrize("name", ["Host-Name", "X-Content-Type", "Tea", "Ceiling", "X-Webhook-Id", "Proxied"])
@@ -198,7 +201,7 @@ def test_credential_headers_are_secret_by_default(
 def test_missing_value_is_reported() -> None:
     error = get_rejection(header(), {"name": "X-B"})
     assert error.path == "headers/1/value"
-    assert error.message == "is required: no secret value is stored for this name"
+    assert error.message == "is required, because no secret header with this name is saved"
 
 
 @pytest.mark.parametrize("headers", [{"X-Team": "blue"}, "X-Team: blue", b"x", None, 7, {1}])

@@ -45,7 +45,7 @@ def test_recovered_endpoint_is_not_reported_for_the_failures_of_another(
     [message] = mail.outbox
     assert "answers 500" not in message.body
     assert fixed.public_id not in message.body
-    assert "3 events failed permanently" in message.body
+    assert "3 events no longer being retried" in message.body
     assert f"- {broken.public_id} is failing.\n{link(broken)}\n" in message.body
 
 
@@ -56,7 +56,7 @@ def test_fixed_endpoint_is_not_described_as_failing(receiver: Receiver, pass_by:
     waiting(endpoint)
     pass_by(20, step=5)
     [message] = mail.outbox
-    assert "Deliveries are succeeding again. Recover the missing events." in message.body
+    assert "Deliveries are succeeding again. Start a recovery to send the missed events." in message.body
     assert "must fix" not in message.body
 
 
@@ -87,7 +87,7 @@ def test_failures_after_an_alert_are_reported_when_the_endpoint_is_paused(
     run_pipeline()
     EndpointState.objects.update(paused_at=db_now("default"))
     pass_by(25, step=5)
-    assert mail.outbox[1].subject.startswith("acme: 1 event failed permanently")
+    assert mail.outbox[1].subject.startswith("acme: 1 event could not be delivered")
 
 
 def test_failing_subscription_is_reported_until_it_is_resolved(pass_by: Call) -> None:

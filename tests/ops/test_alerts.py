@@ -85,7 +85,7 @@ def test_endpoints_of_one_customer_share_an_alert(
     assert message.subject == "acme's server returned 500 Internal Server Error."
     assert message.to == ["ops@example.com"]
     assert "40 webhooks have failed since 20" in message.body
-    assert "40 events waiting, 0 events failed permanently. The receiver must fix this: " in message.body
+    assert "40 events waiting, 0 events no longer being retried. The receiver must fix this: " in message.body
     assert message.body.endswith("\n\nhttps://shop.example/admin/webhooks_app/")
 
 
@@ -117,7 +117,7 @@ def test_resolution_is_reported(receiver: Receiver, pass_by: Callable[..., None]
     pass_by(60, step=5)
     [_, message] = mail.outbox
     assert message.subject.startswith("acme: webhooks have been working again since 20")
-    assert "No events are missing." in message.body
+    assert "The webhooks missed no events." in message.body
     assert not Alert.objects.exists()
 
 
@@ -130,7 +130,7 @@ def test_resolution_includes_missed_events(receiver: Receiver, pass_by: Callable
     receiver.always(row, reply(200))
     waiting(row)
     pass_by(40, step=5)
-    assert "2 events missing. Recover them." in "".join(each.body for each in mail.outbox)
+    assert "The webhooks missed 2 events. Start a recovery" in "".join(each.body for each in mail.outbox)
 
 
 def test_failures_without_an_attempt_share_one_alert(
@@ -147,9 +147,9 @@ def test_failures_without_an_attempt_share_one_alert(
     pass_by(40, step=5)
     assert receiver.requests == []
     body = "".join(each.body for each in mail.outbox)
-    assert "acme: 7 events failed permanently since 20" in body
+    assert "acme: 7 events could not be delivered and will not be retried (since 20" in body
     assert "The webhook is disabled. You can fix this: Enable the webhook." in body
-    assert "umbrella: 5 events failed permanently since 20" in body
+    assert "umbrella: 5 events could not be delivered and will not be retried (since 20" in body
     assert "The events expired before they could be sent." in body
     assert len(mail.outbox) == 2
 
@@ -158,7 +158,9 @@ def test_gone_endpoint_is_reported_with_the_reason(receiver: Receiver, pass_by: 
     webhooks(1, receiver, reply(410))
     pass_by(20, step=4)
     [message] = mail.outbox
-    assert message.subject.startswith("acme: 1 event failed permanently since 20")
+    assert message.subject.startswith(
+        "acme: 1 event could not be delivered and will not be retried (since 20"
+    )
     assert "acme's server reported that this URL no longer exists (410 Gone)." in message.body
 
 
@@ -175,7 +177,7 @@ def test_ongoing_failures_are_reported_once_a_day(
     clock.advance(days=1)
     pass_by(2)
     assert len(mail.outbox) == 2
-    assert "4 events failed permanently" in mail.outbox[1].subject
+    assert "4 events could not be delivered" in mail.outbox[1].subject
 
 
 def test_internal_problems_are_reported(pass_by: Callable[..., None]) -> None:

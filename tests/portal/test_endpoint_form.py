@@ -144,7 +144,7 @@ def test_certificate_and_key_can_be_pasted_as_one_file(editor: Editor) -> None:
 
 def test_rejected_cookie_is_not_displayed(editor: Editor) -> None:
     response = editor.add(header_0_name="Cookie", header_0_value="id=hush")
-    assert "Cookie is set by the sender" in response.text
+    assert "Cookie is a reserved header name" in response.text
     assert "hush" not in response.text
 
 

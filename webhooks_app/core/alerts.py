@@ -16,17 +16,17 @@ from .causes import Cause, FixedBy
 from .states import EXPIRED, WINDOW_EXCEEDED
 from .untrusted import escape_unprintable
 
-# A cause is reported this long after its failures start, and counts as resolved this long after they stop. In
-# this time, a delivery under the `standard` policy has failed four times, so a brief outage that retries
-# resolve causes no alert.
+# An alert is sent only after failures have continued for this long, so that a brief outage causes no alert.
+# Under the `standard` policy, a delivery is attempted four times in this period. A cause counts as resolved
+# once its failures have stopped for the same length of time.
 ALERT_DELAY: Final = timedelta(minutes=15)
 # How often an alert is repeated while more deliveries finish without success for the same cause.
 ALERT_REPEAT_INTERVAL: Final = timedelta(days=1)
 # The maximum number of causes per message. The remaining causes are reported in the next message.
 MAX_CAUSES_PER_MESSAGE: Final = 10
 MAX_SUBJECT_LENGTH: Final = 150
-# The number of endpoints that a message lists. It is divided equally among the message's causes, but each
-# cause can list at least one endpoint.
+# The maximum number of endpoints that a message lists. The paragraphs share this number equally, so two
+# paragraphs list up to five endpoints each. Every paragraph can list at least one endpoint.
 MAX_LISTED_ENDPOINTS: Final = 10
 # Discord rejects messages of more than 2,000 characters.
 MAX_CHAT_LENGTH: Final = 2_000
@@ -56,6 +56,7 @@ class AlertAction(Enum):
 
     NONE = auto()
     REPORT_FAILURE = auto()
+    # Report that the endpoints work again. This is unrelated to a recovery job, which queues missed events.
     REPORT_RECOVERY = auto()
     DELETE = auto()
 
@@ -100,7 +101,7 @@ def decide_alert(alert: AlertState, now: datetime) -> AlertAction:
 
 @dataclass(frozen=True, slots=True)
 class AffectedObject:
-    """An endpoint or subscription that an alert names. `url` is its admin page, if that is known."""
+    """An endpoint or topic subscription that an alert names. `url` is its admin page, or empty."""
 
     text: str
     url: str = ""
@@ -140,12 +141,12 @@ def describe_failed_deliveries(
 
     `count_phrase` is a text such as "3 events". `is_fixed` means that the cause no longer applies.
     """
-    headline = f"{owner_name}: {count_phrase} failed permanently since {since}."
+    headline = f"{owner_name}: {count_phrase} could not be delivered and will not be retried (since {since})."
     can_recover = cause.fixed_by is not FixedBy.NOBODY
     if is_fixed and can_recover:
-        advice = "Deliveries are succeeding again. Recover the missing events."
-        return AlertSection(headline, f"{advice} The cause at the time: {cause.message}")
-    recovery_advice = " Then recover the missing events." if can_recover else ""
+        advice = "Deliveries are succeeding again. Start a recovery to send the missed events."
+        return AlertSection(headline, f"{advice} Cause of the earlier failures: {cause.message}")
+    recovery_advice = " Then start a recovery to send the missed events." if can_recover else ""
     return AlertSection(headline, f"{cause.message} {_describe_fix(cause)}{recovery_advice}")
 
 
@@ -154,7 +155,7 @@ def describe_disabled(owner_name: str, count: int) -> AlertSection:
     count_phrase = "1 webhook was" if count == 1 else f"{count:,} webhooks were"
     return AlertSection(
         f"{owner_name}: {count_phrase} disabled automatically.",
-        "Fix the receiver, then recover the missing events.",
+        "Fix the receiver and enable each webhook. Then start a recovery to send the missed events.",
     )
 
 
@@ -163,7 +164,9 @@ def describe_recovery(owner_name: str, since: str, count_phrase: str) -> AlertSe
 
     `count_phrase` counts the failed deliveries, as in "3 events". It is empty if there are none.
     """
-    details = f"{count_phrase} missing. Recover them." if count_phrase else "No events are missing."
+    details = "The webhooks missed no events."
+    if count_phrase:
+        details = f"The webhooks missed {count_phrase}. Start a recovery to send the missed events."
     return AlertSection(f"{owner_name}: webhooks have been working again since {since}.", details)
 
 

@@ -24,6 +24,7 @@ from .policies import Breaker
 
 CLOSED, OPEN, HALF_OPEN = "closed", "open", "half_open"
 
+# The requests that the breaker allows: all requests, one round of probes, or none.
 Admission = Literal["all", "probe", "none"]
 
 # These errors open the breaker immediately, because every event would fail until the configuration is fixed.
@@ -82,8 +83,9 @@ def begin_probe(breaker: Breaker, snapshot: BreakerSnapshot, now: datetime) -> B
 def get_probe_retry_time(breaker: Breaker, at: datetime) -> datetime:
     """Return the next due time of a delivery that failed as a probe at ``at``.
 
-    The delay lets other deliveries or pings close the breaker. Probes do not advance the retry schedule, so
-    an event that the receiver always rejects could otherwise remain the only probe forever.
+    The delivery skips the next few rounds, so that other deliveries or `webhook.ping` events are sent as
+    probes instead. Without this delay, an event that the receiver always rejects could be chosen for every
+    round, because probes do not use up its attempts. The breaker would then never close.
     """
     rounds = breaker.probes_to_half_open + 2
     return _add_seconds(at, rounds * max(breaker.open_seconds, breaker.probe_seconds))

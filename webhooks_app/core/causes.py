@@ -2,6 +2,9 @@
 
 The API, admin, portal and alerts share these messages. They never quote the receiver's response, because a
 user who can see a cause may not have permission to read responses.
+
+In the messages, `{possessive}` says whose server failed, such as "Your" or "Acme's". An attempt's detail is a
+short code that narrows down its error code. For example, the error `tls` can have the detail `expired`.
 """
 
 import re
@@ -18,7 +21,11 @@ from .texts import Text, say
 
 
 class FixedBy(StrEnum):
-    """The party that can fix a failure. `SENDER` is the operator of this app."""
+    """The party that can fix a failure.
+
+    `RECEIVER` is the endpoint's owner, and `SENDER` is the operator of this app. `NOBODY` means that there is
+    nothing to fix, for example because the event is no longer stored.
+    """
 
     RECEIVER = "receiver"
     SENDER = "sender"
@@ -132,7 +139,7 @@ def explain_failure(
     Args:
         possessive: The possessive that starts the message, such as `Your` or `Acme's`.
         host: The host name of the endpoint URL, if the message may include it.
-        url: The endpoint URL. Its scheme selects between advice for HTTP servers and advice for brokers.
+        url: The endpoint URL. Its scheme selects between advice for HTTP servers and for message brokers.
     """
     if result.ok:
         return None
@@ -391,7 +398,7 @@ _EXPLAINERS: Final[Mapping[str, Callable[..., Cause]]] = {
     "expired": _make_explainer(
         "expired",
         say("The events expired before they could be sent."),
-        say("Check why the deliveries were delayed."),
+        say("Check whether the webhook was paused or rate limited, and whether the workers were running."),
         FixedBy.SENDER,
     ),
     "window_exceeded": _make_explainer(

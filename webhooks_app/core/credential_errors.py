@@ -28,8 +28,9 @@ SENDER_ERRORS: Final[Mapping[str, tuple[Text, Text]]] = {
         say("We need to check our AWS credentials and our access to STS. No change to the role is required."),
     ),
 }
-# The details that mean that a service which the sender depends on is unavailable. Such a failure does not
-# advance the retry schedule. `no_answer` means that the key service, which signs requests, did not respond.
+# These details mean that the secret store, AWS STS or the key service is unavailable. Such a failure does not
+# use up an attempt of the delivery. `no_answer` means that the key service, which signs requests, did not
+# respond.
 OUTAGE_ERRORS: Final = frozenset({*SENDER_ERRORS, "no_answer"})
 
 # The message and the fix for each detail of the error `unauthorized`. The endpoint owner must fix these

@@ -31,8 +31,9 @@ Instructions in the receiver's ``webhook-delivery`` response header, which is ca
 
 Failures on the sender's side:
 
-- A delivery that cannot be attempted becomes ``dead_lettered``. It becomes ``expired`` instead if the event's
-  body was removed at the end of the retention period.
+- A delivery that cannot be attempted, for example because its endpoint was deleted, becomes
+  ``dead_lettered``. Despite its name, that state does not mean that the event was forwarded anywhere. The
+  delivery becomes ``expired`` instead if the event's body was removed at the end of the retention period.
 - The errors in ``INTERNAL_ERRORS`` do not affect the endpoint's health.
 - After an ``internal_error``, or an outage of the key service, the secret resolver or AWS STS, the delivery
   is retried with backoff until its deadline, and ``step`` does not advance. Other retryable internal errors,
@@ -74,15 +75,15 @@ from .states import (
 Trigger = Literal["schedule", "manual", "probe", "test"]
 AttemptStatus = Literal["succeeded", "awaiting_receipt", "failed", "dead"]
 
-# These statuses describe the whole receiver, so they can put all of the endpoint's deliveries on hold (429:
-# RFC 6585 §4, 503: RFC 9110 §15.6.4).
+# These statuses mean that the receiver is overloaded or unavailable, whichever event is sent. They can
+# therefore put all of the endpoint's deliveries on hold (429: RFC 6585 §4, 503: RFC 9110 §15.6.4).
 HOLD_STATUSES = frozenset({TOO_MANY_REQUESTS, 503})
 # These statuses reject the syntax, size, media type or content of a single message.
 MESSAGE_ERROR_STATUSES = frozenset({400, 413, 415, 422})
 # The shortest hold. This is also the length of the hold after a 429 response without Retry-After.
 MIN_HOLD_SECONDS = 1.0
-# The last attempt is due this long before the deadline. The margin is reduced to a tenth of the policy's
-# `window` or `time_to_live` if that is shorter.
+# The last attempt is due this long before the deadline. If the policy's `window` or `time_to_live` is under
+# ten minutes, the margin is a tenth of that period instead.
 DEADLINE_MARGIN_SECONDS = 60.0
 # The longest retry delay after a failure on the sender's side that does not advance the retry schedule.
 MAX_OUTAGE_DELAY_SECONDS = 3_600.0
@@ -110,8 +111,9 @@ class DeliveryContext:
         held: The seconds since ``recorded_at`` that do not count toward the retry window, for example because
             the endpoint was paused.
         state: The delivery's state. Empty for a ping, which has no delivery.
-        accepts_other_events: Whether the endpoint belongs to a partner or the platform, so that several
-            tenants share it, and its receiver recently accepted a request.
+        accepts_other_events: True if the endpoint belongs to a partner or the platform, and its receiver
+            recently accepted a request. Several tenants share such an endpoint, so a response that rejects
+            only one message, such as a 400, does not count against the endpoint's health.
         receipt_seconds: The seconds that the receiver has to confirm a success with a signed receipt. None if
             no receipt is required.
     """
@@ -135,7 +137,9 @@ class Outcome:
     ``state``, ``step`` and ``deferrals`` are the delivery's new values.
 
     Attributes:
-        attempt_status: ``dead`` if this failure finished the delivery.
+        attempt_status: The status to record for the attempt. ``dead`` is a failure after which the delivery
+            is no longer retried, and ``failed`` is any other failure. ``awaiting_receipt`` is a success that
+            the receiver must still confirm with a signed receipt.
         due_at: When the next attempt is due. None if the delivery is finished or its schedule is unchanged.
         hold_until: No requests are sent to the endpoint before this time.
         disable: The reason to disable the endpoint: ``gone`` (HTTP 410), ``consumer`` (requested by the

@@ -79,9 +79,10 @@ class CustomHeader:
 
 
 def is_secret(name: str, explicit: object = None) -> bool:
-    """Return whether a header's value is secret, based on the `explicit` flag or otherwise on its name.
+    """Return whether a header's value must be stored encrypted and never shown.
 
-    `Authorization` is always secret.
+    `explicit` is the `secret` flag that the user gave. If the flag is None, the value is secret if the name
+    contains a word such as "token". `Authorization` is secret regardless of the flag.
     """
     normalized = _normalize_name(name)
     if normalized == "authorization" or explicit is None:
@@ -96,8 +97,9 @@ def check_custom_headers(headers: object, stored: Collection[str] = ()) -> tuple
     reserved or duplicated, even if `_` is read as `-`. A value has 1 to 4096 visible ASCII characters and can
     contain inner spaces. An invalid header raises `InvalidValue` with a path such as `headers/2/name`.
 
-    `stored` holds the header names that the endpoint already has. Such a name only has to satisfy the less
-    strict rules of version 0.1.0 of this package.
+    `stored` holds the header names that the endpoint already has. Those names are checked against the rules
+    of version 0.1.0 of this package, which reserved fewer names. For example, an endpoint can keep an
+    existing `traceparent` header, but cannot add one.
     """
     if not isinstance(headers, Sequence) or isinstance(headers, str | bytes):
         raise InvalidValue("headers", 'must be a list such as [{"name": "X-Team", "value": "blue"}]')
@@ -144,9 +146,9 @@ def check_header(name: object, value: object, *, path: str, is_stored: bool = Fa
 
 def _parse_header(item: object, path: str, stored: Collection[str]) -> CustomHeader:
     if not isinstance(item, Mapping) or not {"name"} <= item.keys() <= _FIELDS:
-        raise InvalidValue(path, 'must be an object {"name", "value", "secret"}')
+        raise InvalidValue(path, 'must be an object with "name", "value" and optionally "secret"')
     if "value" not in item:
-        raise InvalidValue(f"{path}/value", "is required: no secret value is stored for this name")
+        raise InvalidValue(f"{path}/value", "is required, because no secret header with this name is saved")
     is_stored = isinstance(item["name"], str) and item["name"] in stored
     check_header(item["name"], item["value"], path=path, is_stored=is_stored)
     if not isinstance(item.get("secret", False), bool):
@@ -167,7 +169,7 @@ def _find_name_error(name: object, is_stored: bool) -> str | None:
         (name.lower(), _ALWAYS_RESERVED) if is_stored else (_normalize_name(name), _RESERVED)
     )
     is_reserved = compared_name in reserved_names or compared_name.startswith(_RESERVED_PREFIXES)
-    return say("{name} is set by the sender", name=name) if is_reserved else None
+    return say("{name} is a reserved header name; choose another name", name=name) if is_reserved else None
 
 
 def _normalize_name(name: str) -> str:

@@ -10,6 +10,7 @@ from .states import AttemptResult
 
 # How an attempt counts toward an endpoint's health. "none" means that the attempt is ignored.
 Health = Literal["success", "failure", "none"]
+# How the receiver coped with a request. `classify_responsiveness()` defines the four values.
 Responsiveness = Literal["quick", "slow", "busy", "silent"]
 
 # RFC 6585 §4
@@ -17,8 +18,8 @@ TOO_MANY_REQUESTS = 429
 INITIAL_CONCURRENCY = 4
 # An attempt that takes longer than this is slow.
 SLOW_MS = 1000
-# The concurrency limit of a slow endpoint settles at this value. An endpoint needs a higher limit to count as
-# fast, which allows it to use all of a worker process's request slots.
+# While an endpoint responds slowly, its concurrency limit moves toward this value. An endpoint counts as fast
+# only if its limit is above this value. Only fast endpoints can use all of a worker process's request slots.
 SLOW_CONCURRENCY = 7
 
 # A redirect triggers a new warning if the previous redirect was at least this long ago.
@@ -74,8 +75,9 @@ def get_disable_progress(rule: AutoDisable, streak: FailureStreak, now: datetime
     """Return the progress toward automatic disabling. The endpoint is disabled at 1 or more.
 
     The rule requires both a number of failures and a duration, so the result is the smaller of the two
-    fractions reached. The duration protects a busy endpoint during a brief outage, and the number of failures
-    protects an endpoint that is rarely used.
+    fractions reached. For example, 50 of 100 failures and 6 of 24 hours give 0.25. The required duration
+    keeps a brief outage from disabling a busy endpoint. The required number of failures keeps a few failures
+    from disabling an endpoint that is rarely used.
     """
     start = _get_failure_period_start(rule, streak)
     if start is None:

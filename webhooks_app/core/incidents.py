@@ -11,10 +11,11 @@ from typing import Final
 # The owner is emailed once an endpoint has been failing for this long. The delay also limits how often the
 # owner of an unstable endpoint is emailed.
 FAILING_DELAY: Final = timedelta(minutes=15)
-# The owner is warned halfway to automatic disabling.
+# The owner is emailed a warning halfway to automatic disabling. This email does not depend on the policy's
+# `auto_disable.warnings`.
 WARNING_PROGRESS: Final = 0.5
-# An event's first attempt normally happens within this time after the event occurred. Subtract it from the
-# time of the first failure to include the event that failed first.
+# An event's first attempt normally happens within this time after the event occurred. A search for the events
+# of an incident starts this long before the first failure, so that it also finds the event that failed first.
 ATTEMPT_DELAY: Final = timedelta(minutes=1)
 
 

@@ -16,8 +16,8 @@ SUBJECT_KIND: Final = ""
 def subject_owner(subject: str, environment: str) -> tuple[str, str]:
     """Return the (kind, ID) pair that stands in for the owner of an event that has only a subject.
 
-    The subject is hashed for two reasons. It can be longer than an owner ID, and the ID stays in the sequence
-    counter after the events have been deleted.
+    The ID is a hash of the subject, for two reasons. A subject can be longer than an owner ID may be. Also,
+    the sequence counter keeps the ID after the events are deleted, and the subject must not outlive them.
     """
     return SUBJECT_KIND, hashlib.sha256(f"{environment}:{subject}".encode()).hexdigest()[:32]
 

@@ -279,8 +279,8 @@ def _validate_and_apply(
         try:
             _apply_strictly(policy, overrides, replace(bounds, **wider_bounds), checks)
         except InvalidValue as error:
-            # If both errors concern the same field, report the range of the current bounds. A value in that
-            # range is used without being clamped.
+            # The wider bounds of version 0.1.0 also reject the overrides. If both errors concern the same
+            # field, report the current, narrower range, so that the user picks a value that is not clamped.
             raise (strict_error if strict_error.path == error.path else error) from None
     return _apply_clamped(policy, overrides, bounds, checks)
 

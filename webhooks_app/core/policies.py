@@ -14,7 +14,9 @@ class AutoDisable:
     """The rule for disabling an endpoint after sustained failure. Times are in seconds.
 
     The failure period normally starts at the first of the consecutive failures. ``start_within`` and
-    ``start_span`` keep isolated failures from starting it.
+    ``start_span`` keep isolated failures from starting it. For example, under the ``strict`` preset, the
+    period counts only once failures have continued for 12 hours (``start_span``). Until then, a gap of more
+    than a day between two failures (``start_within``) restarts the period.
 
     Attributes:
         failures: The minimum number of consecutive failures.
@@ -77,17 +79,20 @@ class Policy:
         reply_bytes: The maximum number of response bytes to read and store.
         retried: The HTTP statuses that are retried. Any other error status makes the delivery
             ``failed_permanent``.
-        retry_refused: Whether to retry after a blocked address or an invalid URL.
+        retry_refused: Whether to retry when the app itself refused to send the request, because the URL is
+            invalid or its address is blocked. This field does not concern a connection that the receiver
+            refuses, which is always retried.
         retry_after_on: The statuses for which Retry-After extends the delay (RFC 9110 §10.2.3).
         free_deferrals: How many times the receiver can delay a delivery with Retry-After without using up
             one of the delivery's attempts.
-        honours_control: Whether to obey the ``webhook-delivery`` response header.
+        honours_control: Whether to obey the ``webhook-delivery`` response header, with which a receiver can
+            stop the retries of one event or disable its endpoint.
         gone_disables: Whether a 410 response disables the endpoint, as Standard Webhooks 1.0.0 recommends.
         warns_redirect: Whether a redirect sets a health warning on the endpoint.
         auto_disable: When sustained failure disables the endpoint. None means never.
         breaker: The circuit breaker settings, or None for no breaker.
         notify_tenant: Whether the tenant's other endpoints receive operational events about this endpoint.
-        replay_id: Whether a replay keeps the ``webhook-id`` or gets a new one.
+        replay_id: Whether a replayed event keeps its ID (``same``) or is sent with a new ID (``new``).
         replay_while_open: Whether replays are accepted while the breaker is open.
     """
 
@@ -125,7 +130,11 @@ class Policy:
 
     @property
     def longest_wait(self) -> float:
-        """The longest delay in ``waits`` that ends within ``window``, or 0 if there are no retries."""
+        """The longest retry delay that a delivery can reach, or 0 if there are no retries.
+
+        A delay in ``waits`` counts only if it and all earlier delays add up to less than ``window``. Without
+        a ``window``, every delay counts.
+        """
         pairs = zip(self.waits, accumulate(self.waits), strict=True)
         return max(
             (wait for wait, total_wait in pairs if self.window is None or total_wait < self.window),

@@ -9,10 +9,16 @@ class State(StrEnum):
 
     PENDING = "pending"
     DELIVERED = "delivered"
+    # An attempt failed with an error that is not retried.
     FAILED_PERMANENT = "failed_permanent"
+    # The last attempt that the retry schedule or the retry window allows has failed.
     EXHAUSTED = "exhausted"
+    # The event's `expires_at`, the policy's `time_to_live` or the retention period left no time for a retry.
     EXPIRED = "expired"
+    # The retry window ended while the delivery was held, or Retry-After left no time for another attempt.
     WINDOW_EXCEEDED = "window_exceeded"
+    # The delivery cannot be attempted, for example because its endpoint was deleted. Despite the name, this
+    # state does not mean that the event was forwarded to a dead-letter endpoint.
     DEAD_LETTERED = "dead_lettered"
     CANCELLED = "cancelled"
 

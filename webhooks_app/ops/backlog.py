@@ -124,8 +124,8 @@ def _find_oldest_due_by_priority(
 # The results of `find_limiting_rate()`. `webhook` is the endpoint's own limit. The other limits are shared by
 # the endpoints of a tenant or partner, the endpoints of a host, and the unproven endpoints of a host.
 RATE_LIMIT_NAMES = ("webhook", "tenant", "host", "unproven")
-# A shared limit is not reported if its bucket holds at least this fraction of the tokens that a worker waits
-# for.
+# When a token bucket runs out, workers wait until it has refilled to a certain level. A shared limit is
+# reported as the cause of a delay only while its bucket holds less than this fraction of that level.
 MIN_TOKEN_FRACTION = 0.9
 
 

@@ -27,8 +27,8 @@ FAILED_STATES: Final = sorted(state.value for state in UNDELIVERED_STATES - {CAN
 UNRESOLVED_FAILURE: Final = Q(state__in=FAILED_STATES, first_delivered_at=None) & (
     Q(endpoint__state__ignored_at=None) | Q(finished_at__gt=F("endpoint__state__ignored_at"))
 )
-# `count_failures()` reads at most this many deliveries. If there are more, pages also use the `Statistic`
-# counters.
+# `count_failures()` reads at most this many deliveries. If there are more, its counts may be too low, so each
+# interval shows the higher of that count and the `Statistic` counter.
 MAX_ROWS: Final = 50_000
 
 # SQLite uses a partial index only if the query repeats its condition exactly.

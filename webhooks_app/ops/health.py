@@ -22,11 +22,11 @@ class EndpointStatus(StrEnum):
     """An endpoint's overall status, which combines its settings and recent results."""
 
     DELETED = "Deleted"
-    OFF = "Off"
+    OFF = "Off"  # The endpoint is disabled.
     PAUSED = "Paused"
     FAILING = "Failing"
     WORKING = "Working"
-    NEW = "New"
+    NEW = "New"  # The endpoint is not failing, but has had no successful delivery or test yet.
 
 
 def get_endpoint_status(endpoint: Endpoint) -> EndpointStatus:
@@ -102,7 +102,8 @@ class Health:
     def owner(self) -> str | None:
         """The name of the worker process that is sending to an ordered endpoint, or None.
 
-        The name is returned while the process's claim on the endpoint is valid or requests are in flight.
+        Despite its name, this property is unrelated to the tenant or partner that owns the endpoint. The name
+        is returned while the process's claim on the endpoint is valid or requests are in flight.
         """
         state = self.endpoint.state
         is_claimed = self.delivering or (state.owner_until is not None and state.owner_until > self._now)
@@ -112,7 +113,8 @@ class Health:
     def ever_matched(self) -> bool:
         """Whether any event has matched the endpoint. This runs at most one query.
 
-        This reveals an endpoint with a misspelled event type or tenant ID, which never has a failure.
+        An endpoint with a misspelled event type or tenant ID is sent nothing, so it never fails. This
+        property is how a user can notice such a mistake.
         """
         state = self.endpoint.state
         has_counts = any((state.delivered, state.retried, state.failed, state.dead_lettered))

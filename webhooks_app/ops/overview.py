@@ -78,7 +78,8 @@ class Overview:
     """Everything that the overview page shows."""
 
     now: datetime
-    # The number of endpoints. The next two fields count the reportable endpoints among them.
+    # The number of endpoints, followed by how many of them are failing and how many were disabled
+    # automatically. Those two counts leave out the endpoints whose problem an operator has chosen to ignore.
     webhooks: int
     failing: int
     auto_disabled: int

@@ -29,7 +29,9 @@ _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
 @dataclass(frozen=True, slots=True)
 class Period:
-    """A reporting period that ends now. `spans` is its number of intervals, and `length` is their duration.
+    """A reporting period that ends now, divided into equal intervals.
+
+    `spans` is the number of intervals, and `length` is the duration of one interval.
 
     `long_format` and `short_format` format an interval's start with Django's `date` filter.
     """

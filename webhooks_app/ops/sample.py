@@ -47,7 +47,7 @@ class Sample:
     excluded.
 
     Internal errors, such as a secret that cannot be decrypted, appear in `errors` but do not affect `latency`
-    or `success_rate`. `success_rate` is between 0 and 1, or None if there are no other attempts.
+    or `success_rate`. `success_rate` is between 0 and 1, or None if all attempts had internal errors.
     """
 
     attempts: int = 0

@@ -43,8 +43,8 @@ from .channels import admin_url
 
 # A single failed request is not enough to cause an alert.
 MIN_CONSECUTIVE_FAILURES: Final = 3
-# An endpoint whose last failure is older than this causes no alert. The period is longer than any retry
-# delay, so such an endpoint is idle and its health is unknown.
+# An endpoint whose last failure is older than this causes no alert. No request has been sent to such an
+# endpoint since that failure, so the app cannot tell whether the receiver is still failing.
 MAX_FAILURE_AGE: Final = 2 * DAY
 MAX_LISTED_ENDPOINTS: Final = 1_000
 # Deliveries that finished more recently than this are left for the next run, because their transactions may
@@ -129,7 +129,7 @@ def _find_internal_problems(alias: str, now: datetime) -> dict[str, AlertSection
                 _SWEEP_CAUSE if check is check_sweep else f"{_STORED_CHECK_NAMES[check]} {finding.subject}"
             )
             problems[cause] = AlertSection(f"{capfirst(finding.subject)}: {finding.message}.", finding.fix)
-    # One unavailable broker stops many subscriptions, so they share an alert.
+    # One unavailable message broker can stop many topic subscriptions, so all of them share one alert.
     if subscriptions := find_failing_subscriptions(alias, now):
         affected = [
             AffectedObject(
@@ -186,7 +186,7 @@ class _SectionBuilder:
             )
             counts = (
                 f"{_format_capped_count(pending_count)} waiting, {_format_capped_count(failed_count)} "
-                "failed permanently"
+                "no longer being retried"
             )
             explanation = _explain_failure_kind(self.alias, alert.cause, self.owner_name, endpoints[0])
             section = alerts.describe_failures(
@@ -222,9 +222,10 @@ class _SectionBuilder:
             self._add_section(alerts.describe_disabled(self.heading, len(endpoints)), endpoints)
 
     def add_failed_deliveries(self) -> None:
-        """Describe the deliveries that failed with this cause, unless they were reported or recovered."""
+        """Describe the failed deliveries with this cause that are neither reported nor recovered yet."""
         alert = self.alert
-        # `told_at` is when the alert was last sent. Continue from the end of the period that it covered.
+        # `told_at` is when the alert was last sent. That message counted the deliveries that had failed up to
+        # COMMIT_GRACE_PERIOD earlier, so this message starts counting there.
         since = alert.told_at - COMMIT_GRACE_PERIOD if alert.told_at else alert.since
         time_range = since.replace(microsecond=0), (self.now - COMMIT_GRACE_PERIOD).replace(microsecond=0)
         rows = Delivery.objects.using(self.alias).filter(

@@ -1,4 +1,4 @@
-"""Doctor checks for settings, master keys, the broker, the HTTP transport, DNS and SSRF protection."""
+"""Doctor checks for settings, master keys, the Celery broker, the HTTP transport, DNS and SSRF rules."""
 
 import platform
 import threading
@@ -119,7 +119,7 @@ def _can_decrypt(decrypt: Callable[..., str], *arguments: Any) -> bool:
 
 
 def check_broker() -> Iterator[Finding]:
-    """Connect to the broker in a thread, so that an unresponsive broker cannot block the check."""
+    """Connect to the Celery broker in a thread, so that an unresponsive broker cannot block the check."""
     if current().QUEUE != "celery":
         yield ok("broker", f'not used: QUEUE is "{current().QUEUE}"')
         return
@@ -131,12 +131,14 @@ def check_broker() -> Iterator[Finding]:
     threading.Thread(
         target=_ping_broker, args=(errors, finished), name="webhooks-doctor", daemon=True
     ).start()
-    fix = "Start the broker, or correct CELERY_BROKER_URL. Events are delayed but not lost."
+    fix = "Start the Celery broker, or correct CELERY_BROKER_URL. Events are delayed but not lost."
     if not finished.wait(BROKER_TIMEOUT_SECONDS + 0.5):
         yield failed("broker", f"did not respond within {BROKER_TIMEOUT_SECONDS:g} s", fix)
     elif errors and isinstance(errors[0], ImportError):
         package = errors[0].name
-        yield failed("broker", f"its transport needs the package {package}", f"Run: pip install {package}")
+        yield failed(
+            "broker", f"Celery needs the package {package} to connect", f"Run: pip install {package}"
+        )
     elif errors:
         yield failed("broker", f"cannot be reached ({type(errors[0]).__name__})", fix)
     else:
@@ -200,7 +202,7 @@ def _get_newest_host() -> str | None:
 def check_ssrf_protection() -> Iterator[Finding]:
     """Check that the SSRF rules block loopback and cloud metadata addresses. No request is sent."""
     rules = get_net_options().rules
-    fix = "Remove the network from ALLOW_NETWORKS."
+    fix = "Remove the network that contains this address from ALLOW_NETWORKS."
     if _is_allowed(lambda: check_url("https://127.0.0.1/", rules)):
         yield failed(
             "SSRF protection", "a URL with an IP address is allowed", "Report this as a security problem."

@@ -100,7 +100,7 @@ def check_overdue_deliveries() -> Iterator[Finding]:
     now = transactions.db_now(alias)
     oldest_due = find_oldest_due(alias, now)
     if oldest_due is None:
-        yield ok("deliveries", "none is overdue")
+        yield ok("deliveries", "no deliveries are overdue")
         return
     due_at, public_id = oldest_due
     message = f"a delivery to {public_id} has been due for {(now - due_at).total_seconds():.0f} s"
@@ -120,9 +120,9 @@ def check_overdue_deliveries() -> Iterator[Finding]:
 
 
 _RATE_LIMIT_HINTS = {
-    "webhook": "Raise the webhook's rate_limit if the receiver can handle more requests.",
-    "tenant": "Raise TENANT_RATE_LIMIT to allow more requests per tenant.",
-    "host": "Raise HOST_RATE_LIMIT if the receiving host can handle more requests.",
+    "webhook": "Increase the webhook's rate_limit if the receiver can handle more requests.",
+    "tenant": "Increase TENANT_RATE_LIMIT to allow more requests per tenant.",
+    "host": "Increase HOST_RATE_LIMIT if the receiving host can handle more requests.",
 }
 
 
@@ -151,14 +151,15 @@ def check_sweep(now: datetime | None = None) -> Iterator[Finding]:
 def check_jobs() -> Iterator[Finding]:
     """Check that jobs are making progress.
 
-    Workers run jobs round-robin, so activity on any job shows that all jobs are being processed.
+    Workers run a part of each job in turn. Recent activity on any job therefore shows that the other jobs
+    will get their turn.
     """
     settings = current()
     jobs = Job.objects.using(settings.DATABASE)
     unfinished = jobs.filter(state__in=[Job.State.QUEUED, Job.State.RUNNING])
     summary = unfinished.aggregate(count=Count("pk"), first=Min("created_at"), claimed=Max("claimed_until"))
     if not summary["count"]:
-        yield ok("jobs", "none is queued or running")
+        yield ok("jobs", "no jobs are queued or running")
         return
     activity_times = (summary["first"], summary["claimed"], jobs.aggregate(last=Max("finished_at"))["last"])
     idle_time = transactions.db_now(settings.DATABASE) - max(at for at in activity_times if at is not None)
@@ -180,7 +181,7 @@ def check_inbound() -> Iterator[Finding]:
     pending_events = events.filter(state=InboundEvent.State.PENDING)
     earliest_due_at = pending_events.aggregate(first=Min("next_at"))["first"]
     if earliest_due_at is None or now - earliest_due_at <= DELAY_WARNING_THRESHOLD:
-        yield ok("inbound webhooks", "none is overdue")
+        yield ok("inbound webhooks", "no events are overdue")
         return
     fix = _format_worker_hint(settings.BULK_QUEUE_NAME or settings.QUEUE_NAME)
     message = (
@@ -204,7 +205,7 @@ def check_topics() -> Iterator[Finding]:
         message = f"{broken} cannot be read: {escape_unprintable(broken.error)}"
         yield warning("topics", message, get_topic_fix(broken.error))
     else:
-        yield ok("topics", f"{subscriptions.count()} being read")
+        yield ok("topics", f"subscriptions being read: {subscriptions.count()}")
 
 
 def check_endpoints() -> Iterator[Finding]:

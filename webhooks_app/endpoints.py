@@ -2,9 +2,9 @@
 
 An endpoint is a URL that is registered to receive events. The REST API and the admin call it a webhook.
 
-The functions act with every permission, unless you pass an `actor` that has a narrower scope or fewer
-permissions. They raise subclasses of `webhooks_app.exceptions.ActionError`. Your transaction remains usable
-after such an exception.
+Each function takes an `actor`, which is the caller whose permissions are checked. The default,
+`SYSTEM_ACTOR`, has every permission for every tenant. The functions raise subclasses of
+`webhooks_app.exceptions.ActionError`. Your transaction remains usable after such an exception.
 """
 
 import logging
@@ -80,28 +80,41 @@ class EndpointWithSecret(NamedTuple):
 
 
 class _Options(TypedDict, total=False):
+    """The options that `create_endpoint()` and `update()` share. See docs/reference/python.md."""
+
     description: str | None
     enabled: bool
     external_id: str | int | UUID | None
     metadata: Mapping[str, str] | None
+    # Send only the events of these users or accounts, as passed to `emit(identity=...)`.
     identity_ids: Collection[Reference] | None
     channels: Collection[str | int | UUID] | None
+    # Conditions on an event's data. An event is sent only if it meets them.
     filter: Mapping[str, Any] | None
     policy: str
     policy_overrides: Mapping[str, Any] | None
     method: Literal["POST", "PUT", "PATCH"]
     headers: Mapping[str, str] | Sequence[Mapping[str, Any]]
     authentication: Mapping[str, Any] | None
+    # The maximum number of concurrent requests to the endpoint.
     max_in_flight: int
     ordering: Literal["none", "fifo", "subject"]
     rate_limit: Mapping[str, float] | None
     format: str
+    # "latest" keeps the endpoint on the current payload versions when you publish new versions.
     api_version: str | None
+    # The `source` attribute of the CloudEvents formats.
     source: str | None
+    # Which fields of an event's data are sent. "thin" sends all except personal fields. "fat" also sends the
+    # personal fields in `acknowledged_fields`. "snapshot" sends only `fields`. Stripe uses "thin" and
+    # "snapshot" with other meanings.
     payload_mode: Literal["thin", "snapshot", "fat"]
+    # The paths in an event's data that the "snapshot" mode sends, such as ["customer.name"].
     fields: Sequence[str]
+    # Count an event as delivered only after the receiver has confirmed it with a signed receipt.
     receipts: bool
     expires_at: datetime | None
+    # Another endpoint, to which an event is forwarded if its delivery finishes without success.
     dead_letter_to: EndpointRef | None
 
 
@@ -110,8 +123,11 @@ class CreateOptions(_Options, total=False):
 
     environment: Literal["live", "test"]
     secret: str | None
+    # The signature schemes, such as ["v1"].
     signing: Sequence[str]
+    # Instead of `secret`, the secrets that the endpoint had in another system, oldest first.
     existing_secrets: Sequence[str]
+    # Also queue all matching past events that are still stored. The REST API calls this `"from": "earliest"`.
     earliest: bool
 
 
@@ -120,7 +136,9 @@ class UpdateOptions(_Options, total=False):
 
     url: str
     event_types: Collection[str]
+    # The personal fields that the endpoint's owner opts in to receiving, such as ["order.paid:email"].
     acknowledged_fields: Sequence[str]
+    # Allow `url` to change while deliveries are pending, and send those deliveries to the new URL.
     retarget_pending: bool
 
 
@@ -145,6 +163,7 @@ def create_endpoint(
             `tenant` and `partner`, the endpoint receives the events of **every** tenant. Passing None
             raises InvalidRequest.
         partner: Instead of `tenant`, the partner whose tenants' events the endpoint receives.
+        **options: The keys of `CreateOptions`. See "Options" in docs/reference/python.md.
 
     Raises:
         InvalidRequest: An argument is invalid. `errors` lists each problem.
@@ -254,7 +273,11 @@ def update(
 
 
 def delete(endpoint: EndpointRef, *, actor: Actor = SYSTEM_ACTOR) -> None:
-    """Delete an endpoint and destroy its secrets. Its pending deliveries finish as `dead_lettered`."""
+    """Delete an endpoint and destroy its secrets.
+
+    Its pending deliveries are never sent. They finish in the state `dead_lettered`, which means that a
+    delivery can no longer be attempted.
+    """
     lifecycle.delete_endpoint(actor, get(endpoint, actor=actor))
 
 
@@ -341,10 +364,13 @@ def replay(
         since: Instead of IDs, the start of a period that contains up to 1,000 events.
         until: The exclusive end of the period.
         status: Replay only the events of the period whose delivery has this status. `dead` means that the
-            delivery finished without success or was canceled. `failed` means that it is still being retried.
+            delivery finished without success or was canceled. `failed`, despite its name, means that the
+            delivery is still pending and will be retried, because its last attempt failed. `succeeded` means
+            that the event was delivered at least once.
         to: Send the events to this endpoint instead of `endpoint`.
-        webhook_id: Whether the events keep their `webhook-id` header or get a new one. By default, the
-            endpoint's policy decides.
+        webhook_id: A mode, not an ID. With `same`, each event keeps its original ID in the `webhook-id`
+            header. With `new`, each event gets a new ID, so the receiver does not discard it as a duplicate.
+            By default, the endpoint's policy decides.
     """
     return replay_events(
         actor,

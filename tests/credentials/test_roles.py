@@ -178,7 +178,7 @@ def test_external_id_is_stable_and_belongs_to_one_owner(api, mine):
         (UNUSED_URL, {"role_arn": ROLE.replace("aws", "aws-cn")}, "partition"),
         (UNUSED_URL, {"external_id": "chosen"}, "cannot be chosen"),
         (UNUSED_URL, {"login": {"password": "x"}}, "cannot be combined"),
-        ("http://localhost:1/", {}, "only for SQS"),
+        ("http://localhost:1/", {}, "only be used with SQS"),
     ],
 )
 def test_invalid_role_is_rejected(mine, url, fields, message):

@@ -178,7 +178,7 @@ def require_django_permissions(actor: Actor, names: Collection[str]) -> None:
         raise PermissionDenied(
             f"this action requires the Django permission {' and '.join(missing)}",
             required=missing,
-            fix="Ask an administrator for it.",
+            fix="Ask an administrator to grant you the missing permission.",
         )
 
 

@@ -92,7 +92,7 @@ def create_link(
     errors.check(_check_permissions, actor, permissions)
     scope = next((name for name in ("tenant", "partner") if owner.get(f"{name}_id")), "")
     if owner and not scope:
-        errors.add("tenant_id", "is required: the portal is for customers")
+        errors.add("tenant_id", "is required, because a portal link must be for one tenant or partner")
     errors.raise_if_any()
     require_django_permissions(
         actor, {name for permission in permissions for name in get_django_permissions(permission)}
@@ -127,10 +127,11 @@ def _check_permissions(actor: Actor, permissions: object) -> None:
     if not isinstance(permissions, list | tuple) or not permissions:
         raise InvalidValue("permissions", 'must be a list such as ["webhooks:manage"]')
     for index, name in enumerate(permissions):
-        if not isinstance(name, str) or name == EVENTS_WRITE or not (actor.may(name) or actor.is_operator):
-            raise InvalidValue(
-                f"permissions/{index}", "must be a permission that you have, other than events:write"
-            )
+        path = f"permissions/{index}"
+        if name == EVENTS_WRITE:
+            raise InvalidValue(path, "must not be events:write, because a portal link cannot create events")
+        if not isinstance(name, str) or not (actor.may(name) or actor.is_operator):
+            raise InvalidValue(path, "must be a permission that you have yourself")
 
 
 def revoke_link(actor: Actor, public_id: str) -> None:

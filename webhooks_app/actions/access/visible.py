@@ -200,7 +200,7 @@ def require_event_type_permissions(actor: Actor, patterns: Collection[str]) -> N
     missing = sorted(get_required_permissions(patterns) - actor.permissions)
     if missing and not actor.is_operator:
         raise PermissionDenied(
-            f"events of these types need {', '.join(missing)}",
+            f"access to events of these types requires the permission {', '.join(missing)}",
             required=missing,
             fix=f"Use a key that has {', '.join(missing)}, or leave these event types out.",
         )

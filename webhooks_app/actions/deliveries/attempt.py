@@ -33,7 +33,8 @@ from ..endpoints.update import confirm_url, update_endpoint
 from .cancel import build_in_flight_error
 from .eligible import EligibleEvents, get_partner_id, is_payload_removed
 
-# A request reserves this much of its owner's wait budget (see `access/quotas.py`). If the request takes
+# Each tenant or partner has a wait budget, which limits how long its API requests can wait for receivers (see
+# `access/quotas.py`). A test or resend reserves this many seconds of that budget. If the request takes
 # longer, the extra time is charged when it ends.
 RESERVED_SECONDS = 10.0
 
@@ -93,19 +94,20 @@ def check_event_sendable(actor: Actor, row: Delivery) -> None:
     """Raise Conflict unless the delivery's event can be sent to its endpoint again."""
     if is_gap_notice(row):
         raise Conflict(
-            "a gap notice cannot be sent again",
+            "an MCP `gap` notification, which reports missed events, cannot be sent again",
             code="not_subscribed",
-            fix="Resend the event that failed instead.",
+            fix="Resend the missed event instead.",
         )
     alias, endpoint = conf.current().DATABASE, row.endpoint
     now, partner_id = transactions.db_now(alias), get_partner_id(actor)
     event, eligible = row.event, EligibleEvents(alias, endpoint, now, partner_id=partner_id)
     if not eligible.matches(event):
-        # After the endpoint unsubscribed, a user who may not read this event type could have changed its URL.
+        # Do not resend. Since the endpoint unsubscribed, a user without access to this event type may have
+        # changed the endpoint's URL. That user would then receive the payload.
         raise Conflict(
             "the webhook no longer subscribes to the event",
             code="not_subscribed",
-            fix="Change the webhook's events or filters to include it, then retry the request.",
+            fix="Change the webhook's events or filters to include this event, then retry the request.",
         )
     if is_payload_removed(event) or not eligible.is_available(event):
         raise Conflict(
@@ -127,8 +129,10 @@ def send_test(
     Test events can be sent to disabled and paused endpoints. They are never retried, fanned out or replayed,
     and do not affect failure counts, the retry schedule, the circuit breaker or the concurrency limit. After
     a successful test, the endpoint is shown as healthy until a delivery fails. If the endpoint was disabled
-    with the reason `url_changed` or `unverified`, a successful test enables it. The receiver must then also
-    pass the verification that URL_PROOF selects.
+    with the reason `url_changed` or `unverified`, a successful test enables it. If the URL_PROOF setting
+    selects a URL verification method, the test of such an endpoint succeeds only if the receiver passes that
+    verification. The receiver must either echo a random value (`challenge`) or allow the requests in its
+    response to OPTIONS (`handshake`).
 
     The call blocks for up to the policy's total timeout, at most a minute. Call it outside a transaction.
 
@@ -163,8 +167,8 @@ def send_test(
     attempt = Attempt(id=new_lease_token(), endpoint=current, number=1, trigger=trigger, created_at=now)
     is_default_test = registered_type is None and not forged
     # Only ordinary HTTP receivers are asked for a challenge or handshake. A broker URL is verified when the
-    # broker accepts the event with the owner's credentials. A chat service cannot respond to a challenge, but
-    # its URL is itself a credential.
+    # broker accepts the event with the owner's credentials. A chat service cannot respond to a challenge, so
+    # a successful test is enough: only a user with access to the chat channel can know the channel's URL.
     can_verify_url = is_default_test and config.is_http and not detect_chat_format(config.secret_url)
     challenge = (
         url_verification.new_challenge()
@@ -181,11 +185,13 @@ def send_test(
     config, message = _prepare_test(current, config, attempt, type_and_data)
     check_quota(actor)
     with limit_slow_operation(actor, RESERVED_SECONDS):
-        stored_bytes, config = config.policy.reply_bytes, config.with_max_timeout(MAX_MANUAL_TIMEOUT_SECONDS)
+        max_stored_bytes = config.policy.reply_bytes
+        config = config.with_max_timeout(MAX_MANUAL_TIMEOUT_SECONDS)
         config = url_verification.build_challenge_config(config) if challenge else config
         needs_handshake = can_verify_url and url_verification.needs_verification(current.state, "handshake")
         handshake = url_verification.perform_handshake(config) if needs_handshake else None
         is_handshake_rejected = handshake is not None and not handshake.result.ok
+        # Send the test event unless the handshake failed. `batches.send()` sends a single message.
         sent = (
             SentRequest(handshake.result)
             if handshake and is_handshake_rejected
@@ -195,7 +201,7 @@ def send_test(
         sent = replace(
             sent,
             result=url_verification.check_challenge_response(
-                sent.result, challenge, event_id=message.event_id, stored_bytes=stored_bytes
+                sent.result, challenge, event_id=message.event_id, stored_bytes=max_stored_bytes
             ),
         )
     _populate_attempt(attempt, config, message, sent)

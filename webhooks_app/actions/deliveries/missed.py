@@ -84,8 +84,8 @@ def filter_missed(
     # Use a subquery. With a join, a planner that expects one delivery compares every event with all
     # deliveries. An unsaved endpoint has no primary key and no deliveries.
     deliveries = Delivery.objects.using(rows.db).filter(endpoint=endpoint.pk or 0, event=OuterRef("pk"))
-    # An event with a delivery is missed if that delivery has failed. An event without a delivery is missed if
-    # it has been fanned out and is not a replay copy.
+    # An event with a delivery is missed if that delivery matches `has_failed`. An event without a delivery is
+    # missed if it has been fanned out and is not a replay copy.
     is_original = Q(replay_of__isnull=True, fanned_out_at__isnull=False)
     rows = rows.alias(
         is_missed=Coalesce(

@@ -65,7 +65,8 @@ def accept_receipt(receipt: Receipt, signature: str) -> str:
             code="receipt_late",
             fix="Send the receipt as soon as the event is stored. This delivery failed; replay the event.",
         )
-    # These two effects mean that the hash differs. With `ends`, the receipt has also failed the delivery.
+    # Both effects mean that the receipt's hash differs from the hash of the body that was sent. With "ends",
+    # the mismatch has also made the delivery finish without success.
     if effect in ("ends", "refused"):
         raise Conflict(
             "the receipt's hash does not match the body that was sent",

@@ -143,8 +143,8 @@ def replay(
         event_type: Restricts the range to events of this type.
         to: Send the events to this endpoint instead. It must be in the same environment. Its scope, filters
             and policy apply.
-        webhook_id: Selects the value of the `webhook-id` header. `same` keeps the event IDs. `new` sends
-            copies with new IDs and a `replay` field. By default, the policy decides.
+        webhook_id: A mode, not an ID. It selects the value of the `webhook-id` header. `same` keeps the event
+            IDs. `new` sends copies with new IDs and a `replay` field. By default, the policy decides.
 
     Raises:
         InvalidRequest: A value is invalid, too many events match, or the call has both or neither of

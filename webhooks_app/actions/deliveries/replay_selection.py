@@ -26,7 +26,9 @@ MAX_EVENTS = 1_000
 MAX_FILTERED_EVENTS = 20_000
 SAME, NEW = "same", "new"
 
-# Delivery filters for the `status` argument. An event without a delivery matches none of them.
+# Delivery filters for the `status` argument. Despite its name, "failed" selects pending deliveries whose last
+# attempt failed. "dead" selects deliveries that finished without ever succeeding. An event without a delivery
+# matches none of the filters.
 STATUSES = {
     "dead": Q(state__in=[str(state) for state in UNDELIVERED_STATES], first_delivered_at__isnull=True),
     "failed": Q(state=PENDING, attempts__gt=0) & ~Q(last_error=""),

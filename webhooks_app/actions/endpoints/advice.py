@@ -90,7 +90,7 @@ def get_tenant_warnings(alias: str, tenant_id: str | None) -> Iterator[str]:
 def get_secret_warnings(key: Key | None) -> Iterator[str]:
     """Yield a warning if the secret is missing or may be easy to guess."""
     if key is PLACEHOLDER_KEY:
-        yield "The webhook has no secret, so its receiver cannot verify requests. Rotate to add one."
+        yield "The webhook has no secret, so its receiver cannot verify requests. A rotation adds a secret."
     elif isinstance(key, TextSecret):
         if len(key.raw) < Secret.SIZES.start:
             yield "The secret is short, so it may be guessed. Rotate it when the receiver can be updated."

@@ -126,10 +126,11 @@ def check_token_url(actor: Actor, data: object) -> None:
 def check_login_supported(url: str, stored: StoredCredentials | None) -> None:
     """Raise InvalidValue if an HTTP endpoint has a broker login, or an endpoint outside AWS has a role."""
     if (stored or {}).get("role_arn") and not getattr(get_broker(url), "supports_roles", False):
-        raise InvalidValue(ROLE_PATH, "is only for SQS, SNS, EventBridge, Kinesis and S3")
+        raise InvalidValue(ROLE_PATH, "can only be used with SQS, SNS, EventBridge, Kinesis and S3")
     if (stored or {}).get("login") and get_broker(url) is None:
         raise InvalidValue(
-            f"{FIELD}/login", "is only for brokers; for HTTP, use a secret Authorization header"
+            f"{FIELD}/login",
+            "can only be used with a message broker; for HTTP, use a secret Authorization header",
         )
 
 
@@ -200,7 +201,7 @@ def _clean_client_certificate(public_id: str, data: object, existing: StoredCred
 def _decrypt_stored_key(public_id: str, path: str, existing: StoredCredentials) -> str:
     """Decrypt the stored private key, to check it against a renewed certificate."""
     if "sealed" not in existing:
-        raise InvalidValue(path, say("is required: none is stored"))
+        raise InvalidValue(path, say("is required, because no value has been saved yet"))
     try:
         return decrypt_credential(public_id, "key", existing["sealed"])
     except EncryptionError:
@@ -261,7 +262,7 @@ def _clean_oauth(public_id: str, data: object, existing: StoredCredentials) -> d
         secret = _clean_credential(f"{path}/client_secret", data["client_secret"])
         result["sealed"] = encrypt_credential(public_id, "client_secret", secret)
     elif "sealed" not in existing:
-        raise InvalidValue(f"{path}/client_secret", say("is required: none is stored"))
+        raise InvalidValue(f"{path}/client_secret", say("is required, because no value has been saved yet"))
     elif url != existing["token_url"]:
         # Compare the whole URL, because another path on the same host can belong to another customer.
         raise InvalidValue(
@@ -283,7 +284,7 @@ def _clean_login(public_id: str, data: object, existing: StoredCredentials) -> d
         password = _clean_credential(f"{path}/password", data["password"])
         result["sealed"] = encrypt_credential(public_id, "password", password)
     elif "sealed" not in existing:
-        raise InvalidValue(f"{path}/password", say("is required: none is stored"))
+        raise InvalidValue(f"{path}/password", say("is required, because no value has been saved yet"))
     else:
         result["sealed"] = existing["sealed"]
     return result

@@ -4,8 +4,8 @@
 applied when the delivery was created, so a change does not affect pending deliveries.
 
 The payload mode selects the fields. `thin` sends everything except personal fields, `fat` includes personal
-fields, and `snapshot` sends only the paths in `fields`. The endpoint's owner opts in to a personal field by
-listing it in `acknowledged_fields`.
+fields, and `snapshot` sends only the paths in `fields`. Stripe uses `thin` and `snapshot` with other
+meanings. The endpoint's owner opts in to a personal field by listing it in `acknowledged_fields`.
 
 A pinned endpoint has an `api_version`. It stays on its payload versions when new versions are published.
 """
@@ -137,7 +137,9 @@ def check_personal_fields(columns: Mapping[str, Any], endpoint: Endpoint, *, is_
         for name in ("payload_mode", "events", "fields", "acknowledged_fields")
     )
     if is_new and mode == FAT:
-        raise InvalidValue("payload_mode", "can be fat only once the webhook exists; create it as thin first")
+        raise InvalidValue(
+            "payload_mode", "cannot be fat for a new webhook; create it as thin, then update it"
+        )
     if unknown := set(columns.get("acknowledged_fields", ())) - {
         *list_personal_fields(),
         *endpoint.acknowledged_fields,
@@ -155,7 +157,7 @@ def check_personal_fields(columns: Mapping[str, Any], endpoint: Endpoint, *, is_
     if missing := [each for each in required_acknowledgments if each not in acknowledged]:
         if is_new:
             raise InvalidValue(
-                "fields", "has personal fields; create the webhook without them, then update it"
+                "fields", "must not include personal fields for a new webhook; add them in a later update"
             )
         suffix = f" and {len(missing) - MAX_LISTED_FIELDS} more" if len(missing) > MAX_LISTED_FIELDS else ""
         message = f"must also name these personal fields: {', '.join(missing[:MAX_LISTED_FIELDS])}{suffix}"

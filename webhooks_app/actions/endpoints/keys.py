@@ -69,7 +69,7 @@ def clean_signing(value: object) -> tuple[str, ...]:
     for index, name in enumerate(schemes):
         if name in _SCHEMES_NEEDING_LIBRARY and not is_installed():
             raise InvalidValue(
-                f"signing/{index}", f"{name} is not available here; ask the operator to install it"
+                f"signing/{index}", f"{name} needs an optional dependency; ask the operator to install it"
             )
     return schemes
 

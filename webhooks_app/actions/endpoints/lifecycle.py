@@ -35,8 +35,8 @@ ENABLED_STATE = {"enabled": True, "disabled_reason": None, "disabled_at": None}
 def enable(actor: Actor, endpoint: Endpoint) -> Endpoint:
     """Enable an endpoint.
 
-    Deliveries that became due while the endpoint was disabled end in the state `dead_lettered`. They are sent
-    only if they are replayed.
+    Deliveries that became due while the endpoint was disabled have finished without an attempt, in the state
+    `dead_lettered`. Enabling does not send them. To send them, replay or recover their events.
 
     Enabling an enabled endpoint does not reset its failure count, so repeated calls cannot prevent automatic
     disabling. If the tenant's former partner configured the endpoint, the actor takes the endpoint over.

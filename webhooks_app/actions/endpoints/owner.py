@@ -56,7 +56,9 @@ def would_block_earlier_events(actor: Actor, endpoint: Endpoint) -> bool:
     """Return whether a change by this partner would block some of the endpoint's pending deliveries.
 
     An endpoint that a partner configures receives only events from the time when the tenant belonged to that
-    partner. The query checks thousands of the oldest deliveries, so call this without holding locks.
+    partner. For example, if a tenant joins a partner on Tuesday and the partner then changes the endpoint's
+    URL, the pending deliveries of Monday's events can no longer be sent. The query checks thousands of the
+    oldest deliveries, so call this without holding locks.
     """
     partner_id = get_configuring_partner_id(actor, endpoint.tenant_id)
     if partner_id in (None, endpoint.chosen_by_partner):

@@ -118,16 +118,20 @@ def register_endpoint(
             given `secret`, a compatible scheme is chosen.
         format: The payload format. The default depends on the URL and the policy.
         source: The CloudEvents `source` attribute. Defaults to the project's event source.
-        payload_mode: `thin` sends everything except personal fields. `snapshot` sends only `fields`.
+        payload_mode: Which fields of an event's data are sent. `thin` sends all except personal fields, and
+            `snapshot` sends only `fields`. The third mode, `fat`, includes personal fields and can be
+            selected only by a later update. Stripe uses `thin` and `snapshot` with other meanings.
+        fields: The paths in an event's data that the `snapshot` mode sends, such as `customer.name`.
         expires_at: When the endpoint is disabled, or None for never.
         dead_letter_to: The ID of another endpoint of the same owner. If a delivery finishes without success,
             its event is forwarded to that endpoint.
         receipts: Whether an event counts as delivered only after the receiver sends a signed receipt.
-        earliest: Start a job that queues all retained matching events. By default, only new events are sent.
+        earliest: Whether to start a job that queues all matching past events that are still stored. By
+            default, only new events are sent.
         external_id: The endpoint's ID in another system. It is unique per owner and environment.
         metadata: Key-value pairs for the owner's own use.
-        api_version: `latest` pins the endpoint to the current payload versions. An endpoint with
-            `payload_mode="snapshot"` is always pinned.
+        api_version: `latest` pins the endpoint, so that it keeps the current payload versions when new
+            versions are published. An endpoint with `payload_mode="snapshot"` is always pinned.
         enabled: Whether the endpoint receives events immediately.
         existing_secrets: The secrets that the endpoint had in another system, oldest first. Use this instead
             of `secret`. An empty list creates an endpoint without a secret.
@@ -194,8 +198,9 @@ def register_endpoint(
     elif existing_secrets is not None and schemes:
         older_keys = errors.check(keys.parse_existing_secrets, existing_secrets, schemes) or []
         supplied_key = older_keys.pop() if older_keys else None
+    # PLACEHOLDER_KEY means that the endpoint has no secret. None means that a secret will be generated.
     if supplied_key is PLACEHOLDER_KEY and receipts:
-        errors.add("receipts", "requires a secret")
+        errors.add("receipts", "requires a secret for the receiver to sign receipts with")
     errors.check(partial(_validate_enabled, earliest=earliest), enabled)
     if columns["events"] is not None:
         errors.check(partial(check_personal_fields, is_new=True), columns, endpoint)
@@ -249,7 +254,7 @@ def _set_starting_point(actor: Actor, endpoint: Endpoint, *, earliest: bool) -> 
         endpoint.snapshots = read_transaction_snapshots()
         return None
     endpoint.snapshots = None  # Also receive events that are still waiting for fan-out.
-    with limit_query_time(actor, error_field="from"):  # Applies a statement timeout.
+    with limit_query_time(actor, error_field="from"):
         return count_from_earliest(endpoint)
 
 
@@ -258,7 +263,8 @@ def _validate_enabled(enabled: object, *, earliest: bool) -> None:
         raise InvalidValue("enabled", "must be true or false")
     if earliest and not enabled:
         raise InvalidValue(
-            "enabled", "must be true to receive past events; recover them after enabling instead"
+            "enabled",
+            "must be true to receive past events; otherwise, enable the webhook later and start a recovery",
         )
 
 
@@ -321,7 +327,7 @@ def _check_endpoint_limit(alias: str, actor: Actor, endpoint: Endpoint) -> None:
         )
         raise LimitReached(
             f"the {endpoint.scope} has reached its limit of {limit} webhooks",
-            fix=f"Delete one that is no longer needed, or {alternative}.",
+            fix=f"Delete a webhook that is no longer needed, or {alternative}.",
         )
 
 

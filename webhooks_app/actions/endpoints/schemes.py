@@ -27,13 +27,13 @@ def change_schemes(actor: Actor, endpoint: Endpoint, schemes: Sequence[str]) -> 
         )
         if {_get_key_type(row) for row in rows} != schemes_by_key_type.keys():
             raise InvalidRequest(
-                [("keep_secret", "is not possible, because these schemes use other key types")]
+                [("keep_secret", "cannot be used, because the new schemes need other key types")]
             )
         if (scheme_name := find_scheme_requiring_secret(schemes)) and any(
             is_placeholder(current, row) for row in rows
         ):
             raise InvalidRequest(
-                [("keep_secret", f"is not possible, because the webhook has no secret for {scheme_name}")]
+                [("keep_secret", f"cannot be used, because the webhook has no secret for {scheme_name}")]
             )
         for row in rows:
             rows.filter(pk=row.pk).update(scheme=" ".join(schemes_by_key_type[_get_key_type(row)]))

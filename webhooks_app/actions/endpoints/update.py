@@ -111,8 +111,9 @@ def _extract_host(url: str) -> str:
 
 
 POLICY_FIELDS = frozenset({"policy", "policy_overrides"})
-# The fields `headers` and `authentication`. On a host that several customers share, they can determine who
-# receives an event.
+# The fields `headers` and `authentication`. On a host that several customers share, a credential can select
+# the account that receives an event. Changing these fields therefore needs the same permissions as changing
+# the URL.
 RECIPIENT_FIELDS = frozenset(fields.SECRET_FIELD_VALIDATORS)
 COLUMNS = frozenset({*fields.FIELD_VALIDATORS, *POLICY_FIELDS, *RECIPIENT_FIELDS})
 # Changing these fields can allow waiting deliveries to be sent.
@@ -130,8 +131,8 @@ class UrlChange(NamedTuple):
 
 
 _READ_ONLY_MESSAGES = {
-    "secret": "is changed by rotating it",
-    "signing": "is changed by rotating the secret",
+    "secret": "cannot be changed by an update; rotate the secret instead",
+    "signing": "cannot be changed by an update; pass it when you rotate the secret",
     "tenant_id": "cannot be changed; register another webhook",
     "partner_id": "cannot be changed; register another webhook",
     "environment": "cannot be changed; register another webhook",
@@ -177,9 +178,10 @@ def update_endpoint(
     # The DNS lookup can take seconds, so it runs before the locks are taken.
     target = errors.check(validate_url, actor, changes["url"]) if "url" in changes else None
     errors.check(authentication.check_token_url, actor, changes.get(authentication.FIELD))
-    # Inspecting the pending deliveries is slow, so it also runs before the locks are taken. `event_types`
-    # includes the currently subscribed patterns. They cover any delivery that is created after the
-    # inspection, even if another request unsubscribes from its type.
+    # Inspecting the pending deliveries is slow, so it also runs before the locks are taken. A delivery can be
+    # created between this inspection and the lock, and another request can then unsubscribe from its type.
+    # `event_types` includes the patterns that are subscribed now, so that the permission check still covers
+    # such a delivery.
     changes_recipient = _changes_recipient(endpoint, changes)
     event_types, has_earlier_events = set[str](), False
     if changes_recipient:
@@ -265,7 +267,7 @@ def _check_consistency(
     if columns.get("receipts"):
         errors.check(partial(check_receipts, enabled=True), get_current_schemes(endpoint.secrets.all()))
         if any(is_placeholder(endpoint, key) for key in endpoint.secrets.filter(expires_at=None)):
-            errors.add("receipts", "requires a secret; rotate to add one")
+            errors.add("receipts", "requires a secret; rotate the webhook's secret to create one")
     if columns.get("external_id") != endpoint.external_id:
         errors.check(reserve_external_id, endpoint, columns.get("external_id"))
     errors.raise_if_any()

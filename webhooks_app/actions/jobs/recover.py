@@ -35,11 +35,12 @@ from . import job as jobs
 from .job import BATCH_SIZE, BatchResult, JobBatch, parse_time_param
 from .rows import lock_orderings, save_params, scan_key_ranges
 
-# Recovery ignores retries that are due within this time.
+# A recovery does not restart a pending delivery whose next retry is due within this time anyway.
 MIN_RETRY_DELAY = timedelta(minutes=1)
 # The final state of deliveries that become due while their endpoint is disabled.
 CATCH_UP_STATES = (DEAD_LETTERED,)
-# `fanned_out_at` records the start of a fan-out, so allow for its duration.
+# `fanned_out_at` records the start of a fan-out. A fan-out that started shortly before the endpoint was
+# disabled may still have skipped the endpoint, so a catch-up looks back by this much extra time.
 MAX_FAN_OUT_DURATION = timedelta(minutes=1)
 
 

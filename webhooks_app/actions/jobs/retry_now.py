@@ -27,8 +27,8 @@ MAX_INLINE_DELIVERIES = 500
 def make_retries_due(actor: Actor, endpoint: Endpoint) -> None:
     """Make a locked endpoint's pending deliveries due now. If there are more than 500, start a job.
 
-    Do nothing for a disabled endpoint, because its deliveries would end in the state `dead_lettered` as soon
-    as they were due.
+    Do nothing for a disabled endpoint, because its deliveries would finish without an attempt (in the state
+    `dead_lettered`) as soon as they were due.
     """
     alias = conf.current().DATABASE
     if not EndpointState.objects.using(alias).get(pk=endpoint.pk).enabled:

@@ -57,10 +57,11 @@ def erase(
     """Start a job that erases the payloads of events that match all the supplied criteria.
 
     The job removes the bodies of the events, including replay copies and events that await fan-out. It also
-    removes the receivers' responses to these events, and the bodies of rejected broker records that could
-    match. If `tenant_id` is the only criterion, it also erases the tenant's inbound events. Event metadata
-    and delivery outcomes are kept. Pending deliveries end in the state `dead_lettered` with the error
-    `event_unavailable`.
+    removes the receivers' responses to these events, and the bodies of rejected topic records (records from a
+    message broker that a topic subscription could not turn into events), unless they are known to belong to
+    another tenant. If `tenant_id` is the only criterion, it also erases the tenant's inbound events. Event
+    metadata and delivery outcomes are kept. Pending deliveries are never sent. They finish in the state
+    `dead_lettered` with the error `event_unavailable`.
 
     Events that are recorded or committed after the job is created are not covered. The job finishes when no
     request with an erased payload is in flight.
@@ -96,7 +97,7 @@ def count_erasable(actor: Actor, **arguments: str | None) -> int:
     criteria = _drop_unset(**arguments)
     errors = ErrorCollector()
     for name in criteria:
-        errors.check(_validate_label, name, criteria[name])
+        errors.check(_validate_criterion, name, criteria[name])
     if not criteria:
         errors.add("tenant_id", "give at least one of tenant_id, identity_id, subject and channel")
     errors.raise_if_any()
@@ -113,7 +114,7 @@ def _drop_unset(**criteria: str | None) -> dict[str, str]:
     return {name: value for name, value in criteria.items() if value is not None}
 
 
-def _validate_label(name: str, value: object) -> None:
+def _validate_criterion(name: str, value: object) -> None:
     clean_text(name, value, at_most=MAX_CRITERION_LENGTHS[name])
     if name == "channel" and clean_channel(name, value) != value:
         raise InvalidValue(name, "must not start or end with whitespace")
@@ -130,7 +131,8 @@ class _EventRow(NamedTuple):
 class _EraseBatch(JobBatch):
     """A batch of events with the job's progress.
 
-    `erased_without_event` counts the erased inbound events and outbox entries that have no Event row.
+    `erased_without_event` counts the erased inbound events, plus the erased outbox entries that had not been
+    fanned out. Neither kind has an Event row.
     """
 
     progress: ErasureProgress
@@ -176,9 +178,9 @@ class EraseSteps:
         )
         events = _limit_batch(alias, found.rows)
         cursor = events[-1].pk if len(events) < len(found.rows) else found.cursor
-        targets = _delete_outbox_entries(events, progress)
+        events_to_erase = _delete_outbox_entries(events, progress)
         return _EraseBatch(
-            targets,
+            events_to_erase,
             cursor,
             cursor >= progress.last_event_pk,
             progress=progress,
@@ -200,6 +202,7 @@ class EraseSteps:
             else ErasureResult(in_flight_ids=progress.in_flight_ids)
         )
         in_flight_ids = sorted({*erased.in_flight_ids, *revisited.in_flight_ids})
+        # The stored key "busy" holds the IDs of the deliveries that are still in flight.
         save_params(tx, job.pk, {**progress.to_params(), "busy": in_flight_ids})
         if batch.is_last:
             _erase_rejected_records(tx.alias, progress)
@@ -216,6 +219,7 @@ class EraseSteps:
 
 def _erase_rejected_records(alias: str, progress: ErasureProgress) -> None:
     """Clear the bodies of rejected topic records, unless they are known to belong to another tenant."""
+    # `RefusedRecord` is the model for rejected topic records.
     rows = RefusedRecord.objects.using(alias).filter(refused_at__lte=progress.before)
     if tenant_id := progress.criteria.get("tenant_id"):
         rows = rows.filter(Q(subscription__tenant_id=tenant_id) | Q(subscription__tenant_id=None))

@@ -42,14 +42,14 @@ class ErasureResult:
     in_flight_ids: list[int] = field(default_factory=list)
 
 
-def erase_events(tx: Tx, targets: Sequence[EventToErase], now: datetime) -> ErasureResult:
+def erase_events(tx: Tx, events: Sequence[EventToErase], now: datetime) -> ErasureResult:
     """Erase these events' bodies, responses and digests, and finish their pending deliveries.
 
-    The pending deliveries end in the state `dead_lettered`. A delivery in flight finishes when its request
-    completes or when it is next due.
+    The pending deliveries are never sent, and finish in the state `dead_lettered`. A delivery in flight
+    finishes when its request completes or when it is next due.
     """
-    event_ids = [target.id for target in targets]
-    payload_count = _erase_bodies(tx, [target.id for target in targets if not target.is_unreachable])
+    event_ids = [event.id for event in events]
+    payload_count = _erase_bodies(tx, [event.id for event in events if not event.is_unreachable])
     _end_fan_out(tx, event_ids, now)
     deliveries = Delivery.objects.using(tx.alias).filter(event_id__in=event_ids)
     erased = _erase_delivery_rows(tx, list(deliveries.values_list("pk", "endpoint_id")), now)

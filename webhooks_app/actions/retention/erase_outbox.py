@@ -1,8 +1,8 @@
 """Erase outbox entries in short transactions on their own databases, and release quarantined entries.
 
-The outbox is the table in which `emit()` stores events. Each database in OUTBOX_DATABASES has one. An entry
-is dispatched once it has been fanned out. An entry that could not be fanned out is quarantined, which sets
-its `set_aside_at` column.
+The outbox is the table in which `emit()` stores events. Each database in OUTBOX_DATABASES has one. An entry's
+`dispatched_at` column is set once the entry has been fanned out. An entry that could not be fanned out is
+quarantined, which sets its `set_aside_at` column.
 """
 
 from collections.abc import Callable, Collection, Mapping, Sequence
@@ -214,18 +214,18 @@ class OutboxUnreachable(Exception):
 
 
 def erase_from_outboxes(progress: ErasureProgress) -> int:
-    """Delete the next batch of matching entries, dispatched or not, from each unfinished outbox.
+    """Delete the next batch of matching entries, fanned out or not, from each unfinished outbox.
 
     Return how many of them had not been fanned out.
     """
-    undispatched_count = 0
+    awaiting_fan_out_count = 0
     for outbox_alias in list(progress.outboxes):
         try:
-            undispatched_count += _erase_outbox_batch(progress, outbox_alias)
+            awaiting_fan_out_count += _erase_outbox_batch(progress, outbox_alias)
         except OutboxUnreachable as error:
             progress.unreachable[outbox_alias] = error.reason
             del progress.outboxes[outbox_alias]
-    return undispatched_count
+    return awaiting_fan_out_count
 
 
 def _erase_outbox_batch(progress: ErasureProgress, outbox_alias: str) -> int:
@@ -266,7 +266,10 @@ def count_awaiting_fan_out(criteria: Mapping[str, str]) -> int:
 
 
 def read_latest_database_time() -> datetime:
-    """Return the latest current time of all databases, which no existing `recorded_at` exceeds."""
+    """Read the clock of each reachable database, and return the latest time.
+
+    The clocks can differ. No event that already exists in these databases has a later `recorded_at`.
+    """
     times = [transactions.db_now(conf.current().DATABASE)]
     for outbox_alias in conf.current().OUTBOX_DATABASES:
         with suppress(OutboxUnreachable):

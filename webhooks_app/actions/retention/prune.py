@@ -76,7 +76,8 @@ def prune_quarantined(run: PruneRun) -> None:
             after_pk, _, _ = rows[-1]
 
 
-# A bucket that is unused for this long has refilled, and a full bucket does not need a row.
+# A token bucket (`RateBucket`) that is unused for this long has refilled. Its row can be deleted, because a
+# missing row counts as a full bucket.
 MAX_IDLE_TIME = timedelta(days=1)
 
 
@@ -136,7 +137,7 @@ def prune_inbound(run: PruneRun) -> None:
 
 
 def prune_rejected_records(run: PruneRun) -> None:
-    """Delete the broker records that topic subscriptions rejected before the retention cutoff."""
+    """Delete the topic records that topic subscriptions rejected before the retention cutoff."""
     rows = RefusedRecord.objects.using(run.alias).filter(refused_at__lte=run.cutoff(None))
     _delete_in_batches(run, "refused_records", rows, order_by="refused_at")
 

@@ -307,7 +307,7 @@ def _build_deliveries_subquery(run: PruneRun) -> QuerySet[Delivery]:
 
 
 def _delete_outbox_entries(run: PruneRun, rows: list[_OldEvent]) -> list[int]:
-    """Delete these events' dispatched outbox entries, and return the IDs of events with no entry left.
+    """Delete these events' outbox entries if fanned out, and return the IDs of events with no entry left.
 
     An entry is deleted before its event. If the run is interrupted in between, the next run still finds the
     event. In the opposite order, nothing would refer to the remaining entry.

@@ -114,8 +114,13 @@ def _warned(health: dict[str, Any]) -> str:
     return ", ".join(times + [health["health_warning"]] * bool(health["health_warning"])) or "-"
 
 
-def _counts(status: dict[str, Any]) -> str:
-    return " / ".join(f"{status[name]:,}" for name in ("delivered", "retried", "failed", "dead_lettered"))
+def _counts(status: dict[str, Any]) -> list[str]:
+    return [
+        f"Successful attempts: {status['delivered']:,}",
+        f"Failed attempts that were retried: {status['retried']:,}",
+        f"Failed attempts that were not retried: {status['failed']:,}",
+        f"Deliveries that finished without success: {status['dead_lettered']:,}",
+    ]
 
 
 def _word(health: dict[str, Any]) -> str:
@@ -142,7 +147,7 @@ def check_page(fields: dict[str, str], health: dict[str, Any], status: dict[str,
     now = health["latency_ms"]
     assert fields["latency"] == ("-" if now is None else f"now {now:,} ms")
     assert fields["node"] == _node(status)
-    assert fields["counts"] == _counts(status)
+    assert _lines(fields["counts"]) == _counts(status)
     assert fields["lag"].split(",")[0] == str(status["lag"]["deliveries"])
     last = status["last_error"]
     assert fields["last_error"] == ("-" if last is None else f"{last['code']}, {_minute(last['at'])}")

@@ -38,7 +38,11 @@ FAILING_STATE = {
     "owner": "node-1-3f2a9c1b",
     "owner_until": timezone.now() + timedelta(days=1),
 }
-COUNTS = "1,204 / 3 / 2 / 5"
+COUNTS = (
+    "<div>Successful attempts: {}</div><div>Failed attempts that were retried: {}</div>"
+    "<div>Failed attempts that were not retried: {}</div>"
+    "<div>Deliveries that finished without success: {}</div>"
+)
 
 
 def failing_endpoint(**values: Any) -> Endpoint:
@@ -78,7 +82,7 @@ def test_page_shows_all_health_fields(boss: Client) -> None:
         "1× timeout, ",
         "node-1-3f2a9c1b",
         "1, due for 1",
-        COUNTS,
+        COUNTS.format("1,204", 3, 2, 5),
         "timeout, 2026-10-01 12:30",
     ):
         assert expected_text in page, expected_text
@@ -86,7 +90,7 @@ def test_page_shows_all_health_fields(boss: Client) -> None:
 
 def test_the_page_of_a_new_endpoint(boss: Client) -> None:
     page = text(boss, settings_url(rows.endpoint().pk))
-    for expected_text in ("closed", "0 / 0 / 0 / 0", "0%"):
+    for expected_text in ("closed", COUNTS.format(0, 0, 0, 0), "0%"):
         assert expected_text in page, expected_text
 
 

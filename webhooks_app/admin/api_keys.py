@@ -26,7 +26,9 @@ MAX_REVOKED_KEYS = 100
 class CreateForm(ActionForm):
     """Form for a new API key. It offers only the permissions that the user has."""
 
-    scope_id = forms.CharField(required=False, empty_value=None, help_text="The tenant or partner ID.")
+    scope_id = forms.CharField(
+        required=False, empty_value=None, help_text="If the scope is a tenant or partner, enter its ID."
+    )
     environment = forms.ChoiceField(choices=Endpoint.Environment.choices)
     permissions = forms.MultipleChoiceField(widget=forms.CheckboxSelectMultiple)
     expires_at = SplitTimestampField(required=False, widget=AdminSplitDateTime)

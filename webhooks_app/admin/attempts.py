@@ -17,6 +17,7 @@ from .base import make_recent_filter
 from .delivery_list import PeriodFilter
 from .exports import ExportAdmin
 
+# An attempt's status is "failed" or "dead" if the attempt did not succeed. "dead" marks the final attempt.
 STATUS_LABELS = {
     "succeeded": "Delivered",
     "awaiting_receipt": "Awaiting receipt",

@@ -50,7 +50,10 @@ MIN_PREFIX_LENGTH, MIN_EVENT_ID_PREFIX_LENGTH = 6, 14
 
 
 def staff_actor(request: HttpRequest) -> Actor:
-    """Return the user as an actor. The view must check Django's permissions first."""
+    """Return the staff user as an Actor, which the functions in `webhooks_app.actions` take as their caller.
+
+    The view must check the user's Django permissions before it calls one of those functions.
+    """
     return build_staff_actor(request.user, request_id=getattr(request, "request_id", ""))
 
 
@@ -180,7 +183,9 @@ def make_printable(row: Any) -> Any:
 class BoundedChangeList(ChangeList):
     """A changelist that runs the indexed search first, then applies RecentFilters to the newest results.
 
-    `scanned_rows` is the number of rows scanned if the limit was reached, and None otherwise.
+    A RecentFilter has no index, so it examines at most `scan_limit()` rows. If the search results reach that
+    limit, `scanned_rows` holds the limit, so that the page can say that older rows were not examined.
+    Otherwise, `scanned_rows` is None.
     """
 
     scanned_rows: int | None = None
@@ -232,7 +237,8 @@ class WebhooksAdmin(ModelAdmin):  # type: ignore[type-arg]
     list_select_related = ()
     # This attribute only makes Django show the search box. `search()` implements the search.
     search_fields = ("pk",)
-    # If this is true, a search with several words also returns the rows that match every word on its own.
+    # A search for "acme billing" returns the rows that match the whole phrase. If this attribute is true, it
+    # also returns the rows that match both "acme" and "billing" separately.
     combines_search_words = True
 
     # Rarely used models are linked from the overview but left out of the admin's menus.

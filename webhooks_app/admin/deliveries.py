@@ -47,11 +47,13 @@ from .replay import format_skipped
 MAX_SELECTED = 100
 # This limit is low because the view waits for the response to each resend.
 MAX_RESENT_DELIVERIES = 5
-# The API requires the same permissions, because resending reveals the response.
+# A resend shows the receiver's response to the user, so it also needs view permissions, as it does in the
+# API.
 RESEND_PERMISSIONS = ("change_endpoint", "view_attempt", "view_delivery", VIEW_EVENT)
 # Labels for the bulk retry's status filter. An empty status selects failed deliveries.
 STATUS_LABELS = {
-    # In the API, "dead" means finished without being delivered, and "failed" means still being retried.
+    # The keys are the API's `status` values. There, "dead" means finished without being delivered, and
+    # "failed" means still being retried.
     "dead": "Failed or canceled",
     "failed": "Retrying",
     "cancelled": "Canceled",
@@ -59,6 +61,8 @@ STATUS_LABELS = {
     "failed_permanent": "Failed: permanent error",
     "window_exceeded": "Failed: retry window exceeded",
     "expired": "Failed: event expired",
+    # Despite its name, this state does not mean that the event was forwarded. It means that the delivery
+    # could no longer be attempted, for example because its endpoint was deleted.
     "dead_lettered": "Failed: could not be sent",
 }
 
@@ -292,6 +296,7 @@ def _get_retry_initial(request: HttpRequest) -> dict[str, Any]:
         initial["webhook_id"] = query
     elif query:
         messages.warning(request, "Your search does not apply to a bulk retry. Set the filters below.")
+    # The form uses the API's `status` values, in which "failed" means still being retried.
     status_by_list_state = {"retrying": "failed", "cancelled": "cancelled"}
     if state in status_by_list_state:
         initial["status"] = status_by_list_state[state]
@@ -299,7 +304,9 @@ def _get_retry_initial(request: HttpRequest) -> dict[str, Any]:
         messages.warning(request, "Successful deliveries cannot be retried. Replay them from the list.")
     elif state in {"held", "waiting"}:
         messages.warning(
-            request, "Pending deliveries are sent automatically. Select deliveries that are not pending."
+            request,
+            "A bulk retry has no filter for held or waiting deliveries, which are sent automatically. "
+            "Choose a state below.",
         )
     if request.GET.get("period"):
         messages.warning(

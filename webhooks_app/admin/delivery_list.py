@@ -31,7 +31,8 @@ from .base import RecentFilter, get_visible_endpoint, may_read_events
 # The values of the state filter that select deliveries that finished without success. Those deliveries have
 # their own indexes, so they are fast to find among many successful ones.
 _UNSUCCESSFUL_FILTER_VALUES = {"failed", "cancelled"}
-# This limit is lower than MAX_SCANNED_ROWS, because failed deliveries are scattered across the table's pages.
+# This limit is lower than MAX_SCANNED_ROWS. Failed deliveries are scattered across the table, so scanning
+# them reads more database pages than scanning the same number of consecutive rows.
 _MAX_SCANNED_UNSUCCESSFUL_ROWS = 5_000
 
 
@@ -144,7 +145,11 @@ class DeliveryRow:
 
     @property
     def is_resendable(self) -> bool:
-        """Whether a list shows a resend button. Checks that would need a query for each row are omitted."""
+        """Whether a list shows a resend button for this delivery.
+
+        This property skips the checks that would need a query for each row, so the resend itself can still be
+        rejected. A gap notice, which tells an MCP client that it has missed events, can never be resent.
+        """
         endpoint, event = getattr(self.delivery, "endpoint", None), self.event
         if endpoint is None or event is None or is_gap_notice(self.delivery):
             return False

@@ -42,7 +42,7 @@ def build_delivery_context(context: RequestContext, delivery: Delivery) -> dict[
     unreadable_attempt_ids = find_unreadable_responses(actor, attempts)
     endpoint = get_visible_endpoint(request, delivery)
     attach_owner_names([endpoint] if endpoint else [])
-    # Failure messages start with this possessive, as in "Acme's server ...".
+    # Failure messages start by naming whose server failed, such as "Acme's" in "Acme's server ...".
     possessive = format_owner_possessive(endpoint) if endpoint else "The receiver's"
     request_display = None
     if may_read and hasattr(delivery, "endpoint"):

@@ -61,8 +61,9 @@ class RecoverForm(TrimMixin, forms.Form):
 def _build_recovery_presets(actor: Actor, endpoint: Endpoint) -> list[Preset]:
     """Return preset time ranges with their counts, or an empty list if recovery is not possible."""
     now, failing_since = transactions.db_now(conf.current().DATABASE), endpoint.state.first_failure_at
-    # An event normally occurs less than a minute before its first attempt. Start a minute earlier, so that
-    # the range includes the first event that failed.
+    # A recovery selects events by the time at which they occurred, which is normally less than a minute
+    # before their first attempt. Start a minute before the first failure, so that the range includes its
+    # event.
     failing_since = failing_since and failing_since - timedelta(minutes=1)
     missed = find_missed_while_disabled(actor, endpoint, now)
     start_times = {

@@ -130,7 +130,10 @@ class EndpointColumns:
 
     @admin.display(description="warnings")
     def warnings_display(self, endpoint: Endpoint) -> str:
-        """Return the number of warnings for the current outage, and the health warning's error code."""
+        """Return the number of warnings that were issued during the current series of failures.
+
+        If the endpoint also has a `health_warning`, such as "redirect", that error code is appended.
+        """
         state = endpoint.state
         warning_count_text = f"failure warnings: {state.warnings}" if state.warnings else ""
         return (
@@ -187,7 +190,7 @@ class EndpointColumns:
     @admin.display(description="concurrency limit")
     def concurrency_limit(self, endpoint: Any) -> int:
         """Return the endpoint's current concurrency limit."""
-        return int(endpoint.health.window)
+        return int(endpoint.health.window)  # The health API calls the concurrency limit `window`.
 
     @admin.display(description="rate limited by")
     def limited_by(self, endpoint: Any) -> str:
@@ -198,7 +201,10 @@ class EndpointColumns:
 
     @admin.display(description="sent by")
     def node(self, endpoint: Any) -> str:
-        """Return the name of the worker that is currently sending to an ordered endpoint."""
+        """Return the name of the worker that is currently sending to the endpoint.
+
+        The name (`health.owner`) is recorded only for an endpoint that receives its events in order.
+        """
         fallback = "several or unknown" if endpoint.health.delivering else texts.EMPTY_VALUE
         return endpoint.health.owner or fallback
 
@@ -209,13 +215,19 @@ class EndpointColumns:
         overdue_text = f", due for {lag.seconds:,.0f} s" if lag.seconds else ""
         return f"{lag.deliveries:,}{' or more' if lag.more else ''}{overdue_text}"
 
-    @admin.display(
-        description="successful attempts / retried attempts / final failed attempts / failed deliveries"
-    )
+    @admin.display(description="totals")
     def counts(self, endpoint: Endpoint) -> str:
-        """Return the endpoint's delivery and attempt counters."""
+        """Return the endpoint's attempt and delivery counters, each on its own line."""
         state = endpoint.state
-        return f"{state.delivered:,} / {state.retried:,} / {state.failed:,} / {state.dead_lettered:,}"
+        counts_by_label = {
+            "Successful attempts": state.delivered,
+            "Failed attempts that were retried": state.retried,
+            "Failed attempts that were not retried": state.failed,
+            # Despite its name, this counter is not limited to deliveries in the state `dead_lettered`.
+            "Deliveries that finished without success": state.dead_lettered,
+        }
+        lines = ((label, f"{count:,}") for label, count in counts_by_label.items())
+        return format_html_join("", "<div>{}: {}</div>", lines)
 
     @admin.display(description="last error")
     def last_error(self, endpoint: Endpoint) -> str:

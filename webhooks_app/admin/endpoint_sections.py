@@ -17,10 +17,12 @@ ORDERINGS: Final = {
     "fifo": "One at a time, in order (fifo)",
     "subject": "In order within each subject (subject)",
 }
+# The payload modes. A personal field is one that its event type marks as personal data. The names differ from
+# Stripe's, where a thin event is minimal and a snapshot is complete.
 PAYLOADS: Final = {
     "thin": "All fields except personal fields (thin)",
-    "fat": "All fields, including acknowledged personal fields (fat)",
-    "snapshot": "Only the fields listed below (snapshot)",
+    "fat": "All fields, including the personal fields that this webhook may receive (fat)",
+    "snapshot": "Only the fields listed in “Snapshot fields” (snapshot)",
 }
 _POLICY_DEFAULT: Final = {"": "The policy's default"}
 
@@ -34,7 +36,7 @@ class OwnerSection(Section):
             "tenant_id": TextField("Tenant", empty_value=None, widget=TenantInput),
             "partner_id": TextField(
                 "Partner",
-                "Enter a partner instead of a tenant to cover all of its tenants.",
+                "To include all tenants of a partner, enter the partner's ID and leave “Tenant” blank.",
                 empty_value=None,
             ),
             "environment": SelectField("Environment", dict(Endpoint.Environment.choices)),
@@ -62,7 +64,11 @@ class EndpointOwnerSection(OwnerSection):
         """Require either an owner or the "All tenants" checkbox, and reject the two together."""
         has_owner = bool(data.get("tenant_id") or data.get("partner_id"))
         if has_owner and data["all_tenants"]:
-            self.form.add_error("all_tenants", "Clear this option, or remove the tenant and the partner.")
+            self.form.add_error(
+                "all_tenants",
+                "“All tenants” cannot be combined with a tenant or partner. Clear this option, or remove "
+                "the tenant and the partner.",
+            )
         elif not has_owner and not data["all_tenants"]:
             self.form.add_error("tenant_id", "Enter a tenant or a partner, or select “All tenants”.")
 
@@ -95,7 +101,11 @@ class PayloadSection(Section):
         """Return the fields."""
         fields: Fields = {
             "payload_mode": SelectField("Data", PAYLOADS, initial="thin", help_text="Applies to new events."),
-            "fields": LinesField("Snapshot fields", "Enter one field per line, such as customer.name."),
+            "fields": LinesField(
+                "Snapshot fields",
+                "The fields to send if you select “snapshot” above. Enter one field per line, such as "
+                "customer.name.",
+            ),
             "acknowledged_fields": LinesField(
                 "Personal fields",
                 "The personal fields that this webhook may receive, one per line, prefixed with the event "
@@ -107,6 +117,8 @@ class PayloadSection(Section):
                 empty_value=None,
             ),
         }
+        # `acknowledged_fields` lists the personal fields that the endpoint has opted in to. Only the form for
+        # an existing endpoint offers it.
         if self.instance is None:
             del fields["acknowledged_fields"]
         return fields
@@ -124,7 +136,7 @@ class IdentitiesSection(Section):
                 "Identity IDs", "Enter one ID per line to send only those identities' events."
             ),
             "require_identity": forms.BooleanField(
-                label="Send no events if the list is empty", required=False
+                label="Send no events if “Identity IDs” is empty", required=False
             ),
         }
 
@@ -154,8 +166,8 @@ class MetadataSection(Section):
     def _stored_pairs(self) -> dict[str, tuple[str, str]]:
         """The saved (key, value) pairs, indexed by the line of text that displays each pair.
 
-        A line can lose whitespace and line breaks. Looking up an unchanged line here preserves its exact key
-        and value.
+        Displaying a pair as one line removes its line breaks and surrounding whitespace. If the user submits
+        the line unchanged, `_parse_pairs()` looks it up here and keeps the original key and value.
         """
         pairs = (self.instance.metadata or {}).items() if self.instance else ()
         return {trim(" ".join(f"{key}={value}".splitlines())): (key, value) for key, value in pairs}
@@ -197,7 +209,9 @@ class DeliverySection(Section):
                 ORDERINGS if self.instance else {**_POLICY_DEFAULT, **ORDERINGS},
                 help_text="Applies to new events.",
             ),
-            "max_in_flight": NumberField("Maximum concurrent requests", "It must be 1 with fifo ordering."),
+            "max_in_flight": NumberField(
+                "Maximum concurrent requests", "If the ordering is fifo, this number must be 1."
+            ),
             "receipts": forms.BooleanField(
                 label="Require receipts",
                 required=False,
@@ -205,7 +219,8 @@ class DeliverySection(Section):
             ),
             "dead_letter_to": TextField(
                 "Dead-letter webhook",
-                "The ID of another webhook with the same owner. It receives events that fail permanently.",
+                "The ID of another webhook with the same owner. Events that could not be delivered and will "
+                "not be retried are forwarded to that webhook.",
                 empty_value=None,
             ),
             "expires_at": TimestampField(
@@ -257,11 +272,23 @@ class PolicySection(OverridesSection):
             "Separate codes with commas, or enter “none”.",
         )
         return _key_by_field_name(
-            OverrideField("window", "Retry window", no_limit_help),
-            OverrideField("time_to_live", "Time to live", no_limit_help),
+            OverrideField(
+                "window",
+                "Retry window",
+                f"How long a delivery can be retried, not counting pauses and suspensions. {no_limit_help}",
+            ),
+            OverrideField(
+                "time_to_live",
+                "Time to live",
+                f"The time until a delivery expires, including pauses and suspensions. {no_limit_help}",
+            ),
             OverrideField("max_wait", "Longest retry delay"),
             OverrideField("connect_timeout", "Connection timeout"),
-            _build_number_field("jitter", "Jitter", "A fraction. 0.1 varies each delay by up to 10%."),
+            _build_number_field(
+                "jitter",
+                "Jitter",
+                "How much retry delays vary. For example, 0.1 varies each delay by up to 10%.",
+            ),
             _build_choice_field(
                 "jitter_kind",
                 "Jitter type",
@@ -301,23 +328,38 @@ class FailureSection(OverridesSection):
             **_key_by_field_name(
                 _build_number_field("auto_disable/failures", "Consecutive failures before disabling"),
                 OverrideField("auto_disable/span", "Failure duration before disabling"),
-                OverrideField("auto_disable/start_within", "Longest gap between the first failures"),
-                OverrideField("auto_disable/start_span", "Minimum duration of the first failures"),
+                OverrideField(
+                    "auto_disable/start_within",
+                    "Longest gap between the first failures",
+                    "After a longer gap, the failure duration starts again. This rule applies until the "
+                    "failures have lasted for the minimum duration below.",
+                ),
+                OverrideField(
+                    "auto_disable/start_span",
+                    "Minimum duration of the first failures",
+                    "How far apart the first and the latest failure must be before the failures count toward "
+                    "disabling.",
+                ),
                 _build_number_field(
                     "auto_disable/warnings",
                     "Warnings",
-                    "Fractions of the failure duration, such as “0.5, 0.9”.",
+                    "When to send a webhook.warning event. For example, “0.5, 0.9” warns at 50% and 90% of "
+                    "the progress toward automatic disabling.",
                     is_list=True,
                 ),
             ),
             "no_breaker": forms.BooleanField(label="Do not use a circuit breaker", required=False),
             **_key_by_field_name(
                 _build_number_field("breaker/failures", "Consecutive failures that open the breaker"),
-                OverrideField("breaker/open_seconds", "Delay before the first probe"),
+                OverrideField(
+                    "breaker/open_seconds",
+                    "Delay before the first probe",
+                    "A probe is a request that tests the receiver while the breaker holds other deliveries.",
+                ),
                 OverrideField("breaker/probe_seconds", "Interval between rounds of probes"),
                 _build_number_field("breaker/probes", "Probes per round"),
                 _build_number_field(
-                    "breaker/probes_to_half_open", "Successful probes before it is half-open"
+                    "breaker/probes_to_half_open", "Successful probes that make the breaker half-open"
                 ),
                 _build_number_field("breaker/successes_to_close", "Successes that close the breaker"),
             ),

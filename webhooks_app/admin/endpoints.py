@@ -88,7 +88,8 @@ class StatusFilter(ConditionFilter):
     def choices(self, changelist: Any) -> Iterator[Any]:
         """Yield the choices, each with its number of matching endpoints.
 
-        Deleted endpoints are counted separately, so that they cannot use up the count limit.
+        Counting stops at MAX_COUNTED_ROWS. Deleted endpoints are counted in a separate query, so that a large
+        number of them does not make the counts of the other statuses incomplete.
         """
         matches = changelist.get_queryset(self.request, exclude_parameters=self.expected_parameters())
         conditions = {"all": _NOT_DELETED, **self.conditions}
@@ -303,7 +304,8 @@ class EndpointAdmin(EndpointColumns, WebhooksAdmin):
             raise Http404("There is no such page.")
         if not self.has_change_permission(request, endpoint):
             raise PermissionDenied
-        # Only the recovery form can be prefilled. A link must not preset destructive options.
+        # Only the recovery form can be prefilled from the query string. Otherwise, a link could preselect a
+        # destructive option, such as revoking the current secret immediately.
         initial = request.GET.dict() if verb == "recover" else {}
         return handle_action_page(self, request, ACTIONS[verb], obj=endpoint, initial=initial)
 

@@ -23,8 +23,8 @@ from .base import MAX_SCANNED_ROWS, match_prefix
 MAX_MATCHED_TENANTS: Final = 10
 # The maximum number of events that each query of a search returns.
 MAX_MATCHES_PER_FIELD: Final = 250
-# The number of newest events that a scan reads first. Only a search for an event type goes on to scan
-# MAX_SCANNED_ROWS events, if the first scan finds too few matches.
+# The number of newest events that a search scans. If the search is for an event type and this scan finds
+# fewer than MAX_MATCHES_PER_FIELD matches, a second scan reads the newest MAX_SCANNED_ROWS events.
 FIRST_SCAN_ROWS: Final = 5_000
 
 
@@ -45,14 +45,15 @@ class FoundEvents(NamedTuple):
 def find_events(rows: QuerySet[Event], text: str) -> FoundEvents:
     """Return the events in which every word matches one of the fields.
 
-    Separate queries find the newest matches in different fields, and their results are combined. Customers
-    choose types and subjects, so many matches in one field must not crowd out the matches in another field.
+    Separate queries, each with its own limit, find the newest matches in different fields. With one shared
+    limit, many events with the subject "acme" could push the events of the tenant "acme" out of the results.
     """
     words = split_words(text)
     if not words:
         return FoundEvents([], rows.none())
     tenant_ids_by_name = {name: resolve_tenants(rows.db, name) for name in {text, *words}}
-    # In the names of these conditions, "all" and "any" refer to the words of the search.
+    # In the names of these conditions, "all" and "any" refer to the words of the search. For example,
+    # `all_match_any_field` selects the events in which every word matches at least one field.
     all_match_tenant_or_type, all_match_any_field, any_matches_id = Q(), Q(), Q()
     for word in words:
         matches_type = _match_types(word, match_group=len(words) > 1)

@@ -72,9 +72,9 @@ class EventAdmin(ReadOnlyAdmin):
         ]
         return changelist
 
-    @admin.display(description="owner")
+    @admin.display(description="sequence owner")
     def owner(self, event: Event) -> str:
-        """Return the kind and ID of the sequence owner."""
+        """Return the kind and ID of the object that was passed as `emit(owner=...)`, such as an order."""
         return f"{event.owner_kind}/{event.owner_id}" if event.owner_id is not None else texts.EMPTY_VALUE
 
     @admin.display(description="replay of")
@@ -111,7 +111,7 @@ class DatabaseFilter(admin.SimpleListFilter):
         return [(alias, alias) for alias in conf.current().OUTBOX_DATABASES]
 
     def queryset(self, request: HttpRequest, queryset: QuerySet[OutboxEntry]) -> QuerySet[OutboxEntry]:
-        """Return all rows: OutboxEntryAdmin.alias has already chosen the database."""
+        """Return all rows, because `OutboxEntryAdmin.alias()` has already chosen the database."""
         return queryset
 
 

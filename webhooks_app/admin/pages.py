@@ -34,7 +34,10 @@ CONFIRMATION_FIELD = "confirmed"
 
 @dataclass(frozen=True, slots=True)
 class Preset:
-    """Common form values that the user can submit with one click. `total` is the number of matches."""
+    """Form values that the user can submit with one click, such as the time range "The last hour".
+
+    `total` is the number of events that those values select.
+    """
 
     name: str
     values: dict[str, str]

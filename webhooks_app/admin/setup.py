@@ -17,7 +17,8 @@ class Setup:
     has_keys: bool
     has_event_types: bool
     has_emitted: bool
-    # The failed check of the periodic sweep, which shows that no worker is running. None if the check passed.
+    # Workers run a maintenance step, the periodic sweep, every few seconds. If the check of that sweep finds
+    # a problem, which suggests that no worker is running, this is the finding. Otherwise, it is None.
     worker_problem: Finding | None
     # Whether the missing worker is the only problem and no event is waiting for a worker.
     is_idle: bool
@@ -28,7 +29,7 @@ def get_setup(overview: Overview) -> Setup | None:
     settings = conf.current()
     if overview.hours or overview.issues:
         return None
-    # Statistics are also checked, because old events are pruned.
+    # Old events are pruned, so an installation that is in use can have statistics but no events.
     has_history = any(model.objects.using(settings.DATABASE).exists() for model in (Event, Statistic))
     if has_history and overview.webhooks:
         return None

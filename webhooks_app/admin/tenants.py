@@ -167,7 +167,10 @@ class TenantAdmin(OwnerAdmin):
         return readonly if may_read_events(request) else (*readonly, "partner")
 
     def _record_change(self, request: HttpRequest, rows: Collection[Any], action: str) -> None:
-        """Also disable endpoints whose URL was set by a tenant's former partner."""
+        """Record the change, and disable the endpoints whose URL was set by a tenant's former partner.
+
+        The former partner would otherwise keep receiving the tenant's events at that URL.
+        """
         super()._record_change(request, rows, action)
         if count := disable_former_partner_endpoints(staff_actor(request), [row.pk for row in rows]):
             messages.warning(

@@ -1,4 +1,4 @@
-"""Forms that create and update topic subscriptions, which turn a broker's records into events."""
+"""Forms that create and update topic subscriptions, which turn a message broker's records into events."""
 
 from typing import Any
 
@@ -26,26 +26,31 @@ class TopicSection(Section):
             "start": SelectField(
                 "Records to read",
                 {LATEST: "New records only (latest)", EARLIEST: "All retained records (earliest)"},
-                help_text="A queue supports only “All retained records”.",
+                help_text="If the URL names a queue, such as a RabbitMQ queue, select "
+                "“All retained records”.",
             ),
             "environment": SelectField("Environment", dict(Endpoint.Environment.choices)),
         }
 
     def apply(self, data: Data, values: Values) -> None:
-        """Set the values, and show the errors for `from`, the API's name for `start`, at that field."""
+        """Set the values.
+
+        The API's name for the `start` field is `from`, so errors for `from` are shown on the `start` field.
+        """
         super().apply(data, values)
         self.form.error_fields["from"] = "start"
 
 
 class RecordsSection(Section):
-    """How records become events."""
+    """The event type and tenant to give to the topic's records, and whether reading is enabled."""
 
     def get_fields(self) -> Fields:
         """Return the fields."""
         return {
             "event_type": TextField(
                 "Event type",
-                "The type for records that are not CloudEvents. If this is blank, they are rejected.",
+                "The event type to use for records that are not in the CloudEvents format. If you leave "
+                "this field blank, those records are rejected.",
                 empty_value=None,
             ),
             "tenant_id": TextField(
@@ -53,7 +58,8 @@ class RecordsSection(Section):
             ),
             "tenant_attribute": TextField(
                 "Tenant attribute",
-                "Instead of a tenant, enter the CloudEvents attribute that holds its ID, such as tenantid.",
+                "If the records belong to different tenants, leave “Tenant” blank and enter the name of "
+                "the CloudEvents attribute that holds each record's tenant ID, such as tenantid.",
                 empty_value=None,
             ),
             "enabled": forms.BooleanField(
@@ -63,7 +69,11 @@ class RecordsSection(Section):
 
 
 class TopicLoginSection(LoginSection):
-    """The broker credentials. Unlike on the endpoint form, they are offered even without DESTINATIONS."""
+    """The username and password for the message broker.
+
+    A subscription's form always shows these fields. The endpoint form shows them only if the DESTINATIONS
+    setting is set or the endpoint already has broker credentials.
+    """
 
     is_available = True
 

@@ -1,7 +1,7 @@
 """Admin for topic subscriptions and their rejected records.
 
-A topic subscription reads records from a broker and turns them into events. A record that cannot become an
-event is rejected and stored as a RefusedRecord.
+A topic subscription reads records from a message broker and turns them into events. A record that cannot
+become an event is rejected. The model that stores rejected records is named RefusedRecord.
 """
 
 from typing import Any
@@ -46,7 +46,10 @@ class TopicsAdmin(ReadOnlyAdmin):
 
 
 class TopicSubscriptionAdmin(TopicsAdmin):
-    """Adds and edits subscriptions, and shows their consumers and lag."""
+    """Adds and edits subscriptions, and shows their status.
+
+    A subscription's `owner` field names the worker that is reading the topic, not a tenant or partner.
+    """
 
     list_display = ("public_id", "url", "enabled", "error", "lag", "owner", "last_event_at", "rejected_link")
     search_help_text = "Search by subscription ID."

@@ -81,8 +81,8 @@ def build_webhook_context(context: RequestContext, endpoint: Endpoint) -> dict[s
     heading = build_heading_context(context, endpoint, "Overview")
     period = PERIODS.get(request.GET.get("period", ""), PERIODS["24h"])
     report = build_report(conf.current().DATABASE, endpoint, period)
-    # Events from a period when the endpoint was disabled have no deliveries, so the report's count of failed
-    # deliveries (`missing`) omits them. Show the count that includes them.
+    # `report.missing` counts failed deliveries. No deliveries are created while an endpoint is disabled, so
+    # replace that count with one that also includes the events from that time.
     if missed := find_missed_while_disabled(actor, endpoint, report.now):
         report = replace(report, missing=missed.total)
     deliveries_url = _get_changelist_url(site, actor, "delivery", endpoint)

@@ -82,8 +82,8 @@ def _process_endpoint(alias: str, endpoint: Endpoint, now: datetime) -> None:
     stored_incident: Incident | None = getattr(endpoint, "incident", None)
     started_at = state.first_failure_at or state.disabled_at or now
     incident = stored_incident or Incident(endpoint=endpoint, started_at=started_at)
-    # If no email has been sent for a stored incident, claim the incident even if no email is due now.
-    # `_claim_and_send()` then deletes it.
+    # A stored incident can be unreported, for example because its first email could not be sent. If no email
+    # is due any longer, the incident is obsolete. Continue, so that `_claim_and_send()` deletes it.
     is_unreported = stored_incident is not None and not stored_incident.notified_stage
     if not is_unreported and _find_due_stage(alias, incident, now) is None:
         return
@@ -112,7 +112,7 @@ def _claim_and_send(alias: str, endpoint_id: int) -> None:
         if contact.emails:
             _send(build_message(incident, stage, contact, failure), incident.endpoint)
         incident.notified_stage, incident.notified_at = stage, now
-    # Keep an incident only while the owner has been told of a failure but not of the recovery.
+    # Keep the incident only if the owner has received a failure email but not yet the "recovered" email.
     if incident.notified_stage in ("", Stage.RECOVERED):
         claimed_rows.delete()
     else:
@@ -136,7 +136,8 @@ def _send(message: EmailMessage, endpoint: Endpoint) -> None:
         if not all(reply.startswith(_BAD_RECIPIENT_STATUSES) for _, reply in error.recipients.values()):
             raise
         logger.warning(
-            "The mail server does not know any address of the owner of webhook %s. The email is not retried.",
+            "The mail server rejected every address of the owner of webhook %s as unknown or invalid. The "
+            'email is not retried. Check the addresses that the WEBHOOKS["OWNER_EMAILS"] function returns.',
             endpoint.public_id,
         )
 

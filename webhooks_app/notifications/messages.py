@@ -39,7 +39,8 @@ logger = logging.getLogger("webhooks_app.alerts")
 def _log_traceback(message: str) -> Iterator[None]:
     """Log an exception with its traceback, and re-raise it.
 
-    Use this around the project's own code and templates. `send_owner_emails()` logs only an exception's type.
+    `send_owner_emails()` logs only an exception's type, because a mail error can contain a password. That is
+    not enough to debug the project's own function or templates, so use this wrapper around them.
     """
     try:
         yield

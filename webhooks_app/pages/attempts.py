@@ -42,8 +42,9 @@ class AttemptDetails:
 def get_latest_cause(attempts: Sequence[AttemptDetails]) -> Cause | None:
     """Return the cause of the newest failure. `attempts` must be newest first.
 
-    An attempt that repeats a failure usually does not store its response, so its cause has no redirect URL.
-    If an earlier attempt has the same cause with a redirect URL, that cause is returned instead.
+    If the receiver redirects, the cause includes the redirect URL from the stored response. An attempt that
+    fails in the same way again usually does not store its response. In that case, the cause is taken from an
+    earlier attempt that has the redirect URL.
     """
     causes = [each.cause for each in attempts if each.cause]
     with_redirect_url = (cause for cause in causes if cause == causes[0] and cause.redirect_url)

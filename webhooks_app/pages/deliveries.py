@@ -76,13 +76,17 @@ def get_display_status(delivery: Delivery) -> str:
 
 
 def get_event_title(event: Event) -> str:
-    """Return an event's subject, or otherwise its sequence owner. Return "" if it has neither."""
+    """Return an event's subject, or otherwise its sequence owner. Return "" if it has neither.
+
+    The sequence owner is the object that was passed as `emit(owner=...)`, such as an order.
+    """
     return event.subject or (f"{event.owner_kind}/{event.owner_id}" if event.owner_id else "")
 
 
 def get_hold_reason(state: EndpointState) -> str:
     """Return why an endpoint's pending deliveries cannot be sent at the moment, or "" if they can."""
-    # A pause also sets `held_from`, but the first reason that applies is returned.
+    # `held_from` is set by a suspension of the tenant or partner, and also by a pause. The pause must come
+    # first, so that a paused endpoint is not reported as suspended.
     reasons = {
         _("The webhook is disabled."): not state.enabled,
         _("The webhook is paused."): state.paused_at,
@@ -96,8 +100,8 @@ def fetch_last_attempts(deliveries: Collection[Delivery]) -> Mapping[int | None,
     """Return the latest attempt by delivery ID, in one query that does not load response bodies."""
     last_number_by_delivery = {row.pk: row.attempts for row in deliveries if row.attempts}
     rows = Attempt.objects.using(conf.current().DATABASE)
-    # This query can also return an earlier attempt whose number is the last of another delivery. The
-    # comprehension below drops those attempts.
+    # This query can return extra attempts. For example, if delivery A has two attempts and delivery B has
+    # three, it also returns B's second attempt. The comprehension below drops the extra attempts.
     attempts = rows.filter(
         delivery__in=list(last_number_by_delivery), number__in=set(last_number_by_delivery.values())
     )

@@ -58,8 +58,8 @@ def find_missed_while_disabled(actor: Actor, endpoint: Endpoint, now: datetime) 
     if period is None:
         return None
     since, enabled_at = period
-    # Counting requires the replay permission. It is safe to add, because counting changes nothing and a
-    # read-only user can already list the same events.
+    # Counting requires the replay permission, which a read-only user lacks. Granting it here is safe, because
+    # counting changes nothing and a read-only user can already list the same events.
     actor = replace(actor, permissions=frozenset({*actor.permissions, WEBHOOKS_REPLAY}))
     try:
         with open_recovery_counter(actor, endpoint) as count_events:
@@ -74,7 +74,11 @@ def find_missed_while_disabled(actor: Actor, endpoint: Endpoint, now: datetime) 
 
 
 def _find_disabled_period(endpoint: Endpoint, now: datetime) -> tuple[datetime, datetime] | None:
-    """Return the time range that covers every disabled period that ended within REMINDER_PERIOD."""
+    """Return the time range in which the endpoint was recently disabled, or None.
+
+    Only periods that ended within REMINDER_PERIOD count. If there are several, the range extends from the
+    start of the first period to the end of the last.
+    """
     # Enabling an endpoint increases its `generation` counter, so an endpoint in its first generation has
     # never been enabled again.
     if not endpoint.state.enabled or endpoint.state.generation == FIRST_GENERATION:

@@ -7,8 +7,9 @@ from ..actions.access.visible import get_forbidden_types
 def may_read_responses(actor: Actor) -> bool:
     """Return whether the actor may read all responses from its endpoints.
 
-    A response can echo its event, so the actor must be allowed to read every event. A partner never
-    qualifies, because it may not read the events from a time when it did not own the tenant.
+    A receiver can echo the event's payload in its response, so the actor must be allowed to read every event.
+    The result is always False for a partner, because a partner may not read the events that a tenant had
+    while it did not belong to that partner.
     """
     return not (
         actor.scope == "partner"

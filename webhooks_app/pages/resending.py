@@ -16,7 +16,8 @@ from ..models import Delivery
 from ..tenancy import check_not_suspended
 from .deliveries import STATUS_LABELS
 
-# The names that the user interfaces give to the API's `status` values.
+# The labels that the admin and the portal show for the API's `status` values. In the API, "dead" means
+# finished without being delivered, and "failed" means still being retried.
 REPLAY_STATUS_LABELS: Final = {
     "dead": _("Failed or canceled"),
     "failed": STATUS_LABELS["retrying"],

@@ -117,7 +117,8 @@ class RequestDisplay:
                 "Most servers accept this signature for five minutes. Reload the page for a new one."
             )
             return replace(preview, command=command, command_note=note)
-        # A stored signature contains "…" if it was truncated or omitted for security.
+        # Otherwise, reuse the attempt's stored signature. That is not possible if the signature contains "…",
+        # which marks a part that was truncated or omitted for security.
         is_complete = attempt.signature and attempt.request_summary and "…" not in attempt.signature
         if not (is_complete and is_same_body and self._is_unedited_since(attempt)):
             return preview

@@ -25,8 +25,8 @@ ID_SUFFIX_LENGTH = 5
 def translated(text: str) -> str:
     """Translate a `Text` message into the active language. Other strings are returned unchanged.
 
-    A failure message whose possessive is not "Your", such as "Their server ...", stays in English, because
-    the translations always say "your server".
+    A failure message starts by naming whose server failed, as in "Your server ..." or "Their server ...". The
+    translations always say "your server", so only messages that start with "Your" are translated.
     """
     if not text or not isinstance(text, Text) or text.parts.get("possessive", "Your") != "Your":
         return text

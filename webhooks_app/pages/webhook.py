@@ -168,6 +168,7 @@ def summarize_configuration(endpoint: Endpoint, now: datetime) -> dict[str, str]
         attempts_text = gettext("Up to {count} within {span}").format(
             count=len(delays) + 1, span=retry_duration
         )
+    # The default payload mode, "thin" (all fields except personal fields), is not mentioned in the summary.
     payload_format = (
         endpoint.format if endpoint.payload_mode == "thin" else f"{endpoint.format}, {endpoint.payload_mode}"
     )

@@ -89,7 +89,10 @@ class DeliveryRow:
 
     @property
     def is_selectable(self) -> bool:
-        """Whether the delivery can be selected for a replay. A notice about missed events cannot."""
+        """Whether the delivery can be selected for a replay.
+
+        A gap notice, which tells an MCP client that it has missed events, cannot be replayed.
+        """
         return not is_gap_notice(self.delivery)
 
 
@@ -149,8 +152,8 @@ def index(request: HttpRequest, actor: Actor) -> HttpResponse:
         exports=EXPORT_LABELS,
         export_limit=conf.current().MAX_EXPORT_ROWS,
     )
-    # The first page of a text search may have scanned only the newest rows. If it found nothing, make the
-    # browser load the next page automatically.
+    # The first page of a text search scans only the newest deliveries. If none of them match, make the
+    # browser load the next page automatically, so that the search continues with older deliveries.
     if next_page_query and not deliveries and "q" in query and "before" not in request.GET:
         response["Refresh"] = f"0; url=?{next_page_query}"
     return response

@@ -30,7 +30,7 @@ _EXCLUDED_FIELDS: Final = {
     "method",
     "policy",
 }
-# Views that display and process a form at the same URL.
+# The URL names of the views that display and process a form at the same URL.
 _FORM_VIEWS: Final = {"add", "settings", "secret", "recover", "replay"}
 _RESTORABLE_VIEWS: Final = _FORM_VIEWS - {"secret"}
 

@@ -19,7 +19,8 @@ from ..actions.access.portal_links import find_session_link, get_session_actor
 from ..routing import reverse_url
 
 COOKIE: Final = "webhooks_portal"
-# This cookie is set when a link replaces the session of another account, so that pages can warn the user.
+# This cookie is set when a browser that has a link session opens a link for a different account. All of the
+# browser's tabs then use the new account, so the pages warn the user.
 SWITCH_COOKIE: Final = "webhooks_portal_switched"
 # The session cookie outlives the session, so that the portal can explain that the link has expired.
 COOKIE_MAX_AGE_SECONDS: Final = 7 * 24 * 3600

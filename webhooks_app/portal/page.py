@@ -244,7 +244,10 @@ def _get_login_url(request: HttpRequest) -> str:
 
 
 def _render_session_changed(request: HttpRequest, actor: Actor) -> HttpResponse:
-    """Reject a form from an earlier session, which may have belonged to another account."""
+    """Reject a form that was loaded in an earlier session.
+
+    That session may have belonged to another account, so saving the form could change the wrong account.
+    """
     request.portal_actor = actor  # type: ignore[attr-defined]
     return render(request, "session_changed", status=403, unsaved_input=get_unsaved_input(request))
 
@@ -304,9 +307,9 @@ def _get_language_context() -> dict[str, Any]:
 
 
 def is_delayed() -> bool:
-    """Return whether the periodic sweep, which finds unprocessed work, has stopped running.
+    """Return whether the workers seem to have stopped, judging by the maintenance sweep that they run.
 
-    The portal then shows a notice, so that customers do not suspect their own servers.
+    The portal then shows a notice, so that customers do not look for the cause of the delay on their servers.
     """
     return any(each.level is Level.FAILED for each in check_sweep(timezone.now()))
 

@@ -61,8 +61,8 @@ def recover_events(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
 def _get_failure_start(request: HttpRequest, endpoint: Endpoint) -> datetime | None:
     """Return the time of the first event that was affected by the endpoint's failures, or None.
 
-    The link in the email about a recovered endpoint passes this time in the `since` parameter. Without that
-    parameter, the time is estimated from the first failure.
+    When an endpoint works again, its owner gets an email whose link passes this time in the `since`
+    parameter. Without that parameter, the time is estimated from the first failure.
     """
     if (query_form := SinceForm(request.GET)).is_valid():
         since: datetime = query_form.cleaned_data["since"]

@@ -32,8 +32,9 @@ from .idempotency import submit_once
 from .page import customer_view, render
 
 _STATUS_CHOICES: Final = {"": _("All"), **REPLAY_STATUS_LABELS}
-# Maps the delivery list's `state` filter to the `status` argument of `replay()`. The held and waiting states
-# have no equivalent.
+# Maps the delivery list's `state` filter to the `status` argument of `replay()`. As a `status`, "dead" means
+# finished without being delivered, and "failed" means still being retried. The held and waiting states have
+# no equivalent.
 _STATUS_BY_STATE: Final = {
     "failed": "dead",
     "cancelled": "dead",

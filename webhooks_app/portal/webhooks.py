@@ -92,8 +92,8 @@ def detail(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
     endpoint = get_endpoint_with_downtime(actor, id)
     period = PERIODS.get(request.GET.get("period", ""), PERIODS["24h"])
     report = build_report(conf.current().DATABASE, endpoint, period, include_ignored=True)
-    # Events from a period when the endpoint was disabled have no deliveries, so the report's count of failed
-    # deliveries (`missing`) omits them. Show the count that includes them.
+    # `report.missing` counts failed deliveries. No deliveries are created while an endpoint is disabled, so
+    # replace that count with one that also includes the events from that time.
     if missed := find_missed_while_disabled(actor, endpoint, report.now):
         report = replace(report, missing=missed.total)
     return render(
@@ -151,7 +151,10 @@ def _check_revision(request: HttpRequest, endpoint: Endpoint) -> None:
 
 
 def get_revision(endpoint: Endpoint) -> str:
-    """Return the revision that the form submits to detect concurrent edits."""
+    """Return the endpoint's revision, a counter that increases whenever its configuration changes.
+
+    The settings form submits the revision, so that the view can detect a concurrent edit.
+    """
     return str(endpoint.revision)
 
 

@@ -120,8 +120,8 @@ class AuthenticationSection(CredentialsSection):
         fields = {
             "basic_username": self._username_field,
             "basic_password": SecretField(_("Password"), is_stored=has_basic, strip=False),
-            # An empty password needs this checkbox. A blank input could be unintentional, because a form with
-            # errors is displayed again without its password.
+            # The user must select this checkbox to save an empty password. A blank password input could be
+            # unintentional, because the input is cleared when a form with errors is displayed again.
             EMPTY_PASSWORD: forms.BooleanField(label=_("Use an empty password"), required=False),
             "bearer_token": SecretField(
                 _("Token"),

@@ -167,7 +167,8 @@ class RateLimitSection(Section):
 
     def validate(self, data: Data) -> None:
         """Reject a burst without a rate."""
-        # An invalid rate is missing from `data`. The default of 0 prevents a second error for that field.
+        # A blank rate is None. An invalid rate is missing from `data` and already has an error, so the
+        # default of 0 keeps it from being reported as blank too.
         if data.get("burst") is not None and data.get("rate_limit", 0) is None:
             self.form.add_error("rate_limit", _("Enter a rate, or clear the burst to remove the limit."))
 

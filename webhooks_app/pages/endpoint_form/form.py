@@ -109,8 +109,8 @@ class EndpointForm(SectionedForm):
     def values(self) -> Values:
         """Return the action's arguments.
 
-        If the URL is a new URL of a chat service such as Slack, that service's format is selected, unless the
-        user chose a format.
+        If the user enters a new URL that belongs to a chat service such as Slack, the endpoint gets that
+        service's payload format, unless the user also chose a format.
         """
         values, endpoint = super().values(), self.instance
         if chat_format := detect_chat_format(values["url"]):
@@ -135,10 +135,10 @@ class EndpointForm(SectionedForm):
         return data
 
     def _check_saved_secrets(self, changes: Values) -> None:
-        """Keep saved secrets from being sent to a new host, which the action does not allow.
+        """Handle the saved secrets of an endpoint whose URL is changing to a new host.
 
-        For each such secret, either add an error to the form, or remove the secret through `changes` if the
-        user has agreed to that.
+        `update_endpoint()` does not send saved secrets to a new host. For each secret that the user has not
+        entered again, add an error to the form, or remove the secret through `changes` if the user agreed.
         """
         values = self.values()
         headers = values.get("headers", redact_headers(self.instance.headers))

@@ -81,7 +81,8 @@ def remove_secrets(data: QueryDict) -> QueryDict:
         name = trim(data.get(f"{row}_name", ""))
         if column == "name":
             displayed = get_displayable_name(name, has_value=bool(data.get(f"{row}_value")))
-            # A blank name removes a saved header, so a name that cannot be displayed is omitted instead.
+            # If the name may be a secret, omit the input instead of blanking it. Submitting a restored draft
+            # with a blank name would remove the saved header.
             if displayed or not name:
                 result[key] = displayed
         elif column == "value" and (not name or is_secret_input(name) or data.get(f"{row}_hidden")):

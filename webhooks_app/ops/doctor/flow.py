@@ -123,6 +123,7 @@ _RATE_LIMIT_HINTS = {
     "webhook": "Increase the webhook's rate_limit if the receiver can handle more requests.",
     "tenant": "Increase TENANT_RATE_LIMIT to allow more requests per tenant.",
     "host": "Increase HOST_RATE_LIMIT if the receiving host can handle more requests.",
+    "unproven": "Fix the receiver. This limit applies until a delivery to the webhook succeeds.",
 }
 
 

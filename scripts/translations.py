@@ -20,7 +20,7 @@ from django.core.management.commands import makemessages
 from django.utils.translation import templatize
 
 APP = Path(__file__).resolve().parent.parent / "webhooks_app"
-KEYWORDS = {**DEFAULT_KEYWORDS, "gettext_lazy": None, "say": None}
+KEYWORDS = {**DEFAULT_KEYWORDS, "gettext_lazy": None, "translatable": None}
 PLACEHOLDER = re.compile(r"\{\w+\}|%\(\w+\)s")
 
 # The context, singular and plural of a message.
@@ -28,9 +28,9 @@ Message = tuple[str | None, str, str]
 
 
 class MakeMessages(makemessages.Command):
-    """Django's makemessages, extended to extract the arguments of `core.texts.say()`."""
+    """Django's makemessages, extended to extract the arguments of `core.texts.translatable()`."""
 
-    xgettext_options = [*makemessages.Command.xgettext_options, "--keyword=say"]
+    xgettext_options = [*makemessages.Command.xgettext_options, "--keyword=translatable"]
 
     def write_po_file(self, potfile: str, locale: str) -> None:
         """Adjust the extracted template, then merge it into a catalog."""
@@ -58,7 +58,7 @@ def extract_messages(root: Path) -> Iterator[Message]:
         source = path.read_text(encoding="utf-8")
         if path.suffix != ".py":
             source = "\n".join(line.strip() for line in templatize(source).splitlines())
-        # Babel mistakes f-strings in the keyword arguments of say() for messages and warns about them.
+        # Babel mistakes f-strings in keyword arguments of translatable() for messages and warns about them.
         with redirect_stderr(StringIO()):
             extracted = list(extract("python", BytesIO(source.encode()), KEYWORDS))
         for _, text, _, context in extracted:

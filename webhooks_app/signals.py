@@ -37,7 +37,7 @@ endpoint_recovered = Signal()
 # Arguments: endpoint_id, reason ("failing" or "redirect").
 endpoint_warned = Signal()
 
-# An outbox entry was quarantined because creating its deliveries (fan-out) failed three times. Workers skip
-# the entry until an operator retries it. The sender is OutboxEntry.
+# An outbox entry was quarantined because creating its deliveries (fan-out) failed three times, or because a
+# different event has its ID. Workers skip the entry until an operator releases it. The sender is OutboxEntry.
 # Arguments: event_id, outbox_alias.
 entry_set_aside = Signal()

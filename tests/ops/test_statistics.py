@@ -75,7 +75,7 @@ def test_event_types_above_the_limit_share_a_group(
 ) -> None:
     """An overview reads every row of the day."""
     monkeypatch.setattr(statistic_groups, "MAX_GROUPS_PER_ENDPOINT", 2)
-    monkeypatch.setattr(inline_state, "group_limiter", statistic_groups.GroupLimiter())
+    monkeypatch.setattr(inline_state, "statistic_group_limiter", statistic_groups.GroupLimiter())
     endpoint = EndpointFactory()
     for number in range(5):
         emit_for(endpoint, type=f"order.n{number}")
@@ -88,7 +88,7 @@ def test_group_limit_applies_across_an_owners_endpoints(
     receiver: Receiver, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(statistic_groups, "MAX_GROUPS_PER_OWNER", 2)
-    monkeypatch.setattr(inline_state, "group_limiter", statistic_groups.GroupLimiter())
+    monkeypatch.setattr(inline_state, "statistic_group_limiter", statistic_groups.GroupLimiter())
     for number in range(4):
         emit_for(EndpointFactory(tenant_id="acme", events=[f"order.n{number}"]), type=f"order.n{number}")
         inline.run()

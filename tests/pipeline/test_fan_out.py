@@ -197,7 +197,7 @@ def test_lower_primary_key_that_commits_later_is_not_missed():
 
 
 def test_batch_respects_event_limit(monkeypatch: pytest.MonkeyPatch):
-    monkeypatch.setattr(fan_out, "MAX_EVENTS", 4)
+    monkeypatch.setattr(fan_out, "FAN_OUT_BATCH_SIZE", 4)
     endpoint = EndpointFactory()
     emit_for(endpoint, 10)
     batches = [fan_out_batch(ALIAS, ALIAS) for _ in range(3)]
@@ -250,7 +250,7 @@ def test_split_event_continues_after_deleted_endpoint(monkeypatch: pytest.Monkey
 
 
 def test_the_limits_are_five_hundred_events_and_five_thousand_deliveries():
-    assert (fan_out.MAX_EVENTS, match.MAX_DELIVERIES) == (500, 5_000)
+    assert (fan_out.FAN_OUT_BATCH_SIZE, match.MAX_DELIVERIES) == (500, 5_000)
 
 
 @pytest.mark.parametrize("kind", ["webhook.test", "webhook.ping"])

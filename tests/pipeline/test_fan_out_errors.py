@@ -173,7 +173,7 @@ def test_a_tenant_whose_events_all_fail_does_not_hold_up_the_others(
         return None
 
     monkeypatch.setattr(UnavailableTenancy, "partner_of", partner_of)
-    monkeypatch.setattr(batch, "MAX_EVENTS", 4)
+    monkeypatch.setattr(batch, "FAN_OUT_BATCH_SIZE", 4)
     configure(TENANCY="tests.pipeline.test_fan_out_errors.UnavailableTenancy")
     mine = EndpointFactory(tenant_id="a")
     emit_for("z", 9)

@@ -30,7 +30,7 @@ def limit(monkeypatch: pytest.MonkeyPatch) -> Callable[..., None]:
     """Lower the maximum number of events, deliveries and tenants per batch."""
 
     def change(events: int, *, deliveries: int = 5_000, tenants: int = entries.MAX_TENANTS) -> None:
-        monkeypatch.setattr(fan_out, "MAX_EVENTS", events)
+        monkeypatch.setattr(fan_out, "FAN_OUT_BATCH_SIZE", events)
         monkeypatch.setattr(
             fan_out, "plan_batch", lambda items, found: match.plan_batch(items, found, deliveries)
         )

@@ -80,7 +80,7 @@ def test_fifo_is_the_order_of_the_outbox():
 
 
 def test_fifo_keeps_its_order_over_small_batches(monkeypatch: pytest.MonkeyPatch):
-    monkeypatch.setattr(batch, "MAX_EVENTS", 3)
+    monkeypatch.setattr(batch, "FAN_OUT_BATCH_SIZE", 3)
     endpoint = EndpointFactory(tenant_id="a", ordering="fifo")
     refs = []
     for _ in range(5):

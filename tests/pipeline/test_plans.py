@@ -65,7 +65,7 @@ def test_fan_out_uses_indexes(large_dataset: list[Endpoint]):
 
 
 def test_round_robin_fan_out_uses_indexes(large_dataset: list[Endpoint], monkeypatch: pytest.MonkeyPatch):
-    monkeypatch.setattr(batch, "MAX_EVENTS", 5)
+    monkeypatch.setattr(batch, "FAN_OUT_BATCH_SIZE", 5)
     for tenant in (*(endpoint.tenant_id for endpoint in large_dataset[:4]), None):
         emit_for(tenant, 4)
     with explained() as plans:
@@ -85,7 +85,7 @@ def test_stale_backlog_statistics_do_not_cause_scan(
         cursor.execute(f"UPDATE webhooks_app_outboxentry SET dispatched_at = NULL, tenant_id = {tenants}")
         cursor.execute("ANALYZE webhooks_app_outboxentry")
         cursor.execute("UPDATE webhooks_app_outboxentry SET dispatched_at = now()")
-    monkeypatch.setattr(batch, "MAX_EVENTS", 5)
+    monkeypatch.setattr(batch, "FAN_OUT_BATCH_SIZE", 5)
     for tenant in (large_dataset[0].tenant_id, "the only one", None):
         emit_for(tenant, 4)
     with explained() as plans:

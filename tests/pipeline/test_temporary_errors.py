@@ -105,7 +105,7 @@ def test_backlog_is_retried_with_growing_delays(
     outbox: str, hooks: Any, receiver: Receiver, clock: Clock, configure: Any, monkeypatch: Any
 ):
     configure(OUTBOX_DATABASES=["default", "second"])
-    monkeypatch.setattr(batch, "MAX_EVENTS", 4)
+    monkeypatch.setattr(batch, "FAN_OUT_BATCH_SIZE", 4)
     calls = []
     hooks["partner_of"] = lambda: (calls.append(1), refuse_connection())
     emit_for("flaky", 20, using=outbox)

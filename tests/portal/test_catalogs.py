@@ -23,7 +23,7 @@ from scripts.translations import APP, KEYWORDS, check_catalog, extract_messages
 def test_catalog_problems_are_reported(
     tmp_path: Path, changes: dict[str, object], recompile: bool, expected: list[str]
 ) -> None:
-    (tmp_path / "views.py").write_text('say("{n} left", n=5)\n')
+    (tmp_path / "views.py").write_text('translatable("{n} left", n=5)\n')
     (tmp_path / "page.html").write_text('<button>{% translate "Save" %}</button>\n')
     (tmp_path / "email.txt").write_text('{% translate "Hello" %}\n')
     catalog, entry = polib.POFile(), polib.POEntry(msgid="{n} left", msgstr="noch {n}")

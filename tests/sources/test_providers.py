@@ -16,7 +16,7 @@ from webhooks_app.actions.retention.prune import MIN_DEDUPLICATION_PERIOD
 from webhooks_app.core.inbound import Account
 from webhooks_app.inbound.accounts import verify_request
 from webhooks_app.inbound.providers import PROVIDERS, CertificateUnavailable, InboundRequest, certificates
-from webhooks_app.inbound.providers.base import MAX_SIGNATURE_AGE_SECONDS, hmac_base64
+from webhooks_app.inbound.providers.base import MAX_REUSED_SIGNATURE_AGE_SECONDS, hmac_base64
 from webhooks_app.inbound.store import parse_events
 
 ALL = pytest.mark.parametrize("request_", REQUESTS.values(), ids=REQUESTS)
@@ -94,8 +94,8 @@ def test_old_request_is_rejected_if_each_attempt_is_signed(request_: Genuine) ->
 
 @ALL
 def test_signature_expires_before_its_event_is_pruned(request_: Genuine) -> None:
-    assert timedelta(seconds=MAX_SIGNATURE_AGE_SECONDS) < MIN_DEDUPLICATION_PERIOD
-    assert is_accepted(request_, late=MAX_SIGNATURE_AGE_SECONDS + 1) is (request_.provider in UNDATED)
+    assert timedelta(seconds=MAX_REUSED_SIGNATURE_AGE_SECONDS) < MIN_DEDUPLICATION_PERIOD
+    assert is_accepted(request_, late=MAX_REUSED_SIGNATURE_AGE_SECONDS + 1) is (request_.provider in UNDATED)
 
 
 def test_signed_string_cannot_be_split_into_other_fields() -> None:

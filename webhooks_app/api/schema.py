@@ -395,7 +395,7 @@ _TAGS: Final = {
     "Deliveries": "Inspect deliveries and their attempts, and retry or cancel them.",
     "Portal": "Give your customers access to the portal from your application.",
     "Subscriptions": "Read events from topics of a message broker.",
-    "Jobs": "Monitor and cancel background jobs, such as recoveries.",
+    "Jobs": "Monitor and cancel background jobs, such as those that send missed events.",
     "Statistics": "Get attempt counts and response times.",
     "Audit": "See who changed what.",
     "Receivers": "Fetch the keys that verify signatures, and confirm deliveries with receipts.",

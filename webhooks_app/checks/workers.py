@@ -31,7 +31,7 @@ def check_threads(settings: conf.Settings) -> Iterator[CheckMessage]:
             "E010",
             f'WEBHOOKS["MAX_SENDER_THREADS"] ({settings.MAX_SENDER_THREADS}) is less than '
             f"SENDER_THREADS ({settings.SENDER_THREADS}).",
-            "A process starts with SENDER_THREADS threads and can grow to MAX_SENDER_THREADS.",
+            "Set MAX_SENDER_THREADS to at least SENDER_THREADS.",
         )
 
 

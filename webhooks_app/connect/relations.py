@@ -115,7 +115,7 @@ def build_watches(model: type[Model], related: Sequence[str]) -> list[Watch]:
     if isinstance(related, str) or not all(isinstance(path, str) for path in related):
         raise ConfigurationError('related must be a list of accessor names, such as ["lines"].')
     if related and not model._meta.apps.models_ready:
-        raise ConfigurationError("Call connect_model() in AppConfig.ready() when you pass related.")
+        raise ConfigurationError("To use the `related` argument, call connect_model() in AppConfig.ready().")
     watches: list[Watch] = []
     for path in related:
         current_model, prefix = model, ""

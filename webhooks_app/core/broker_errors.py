@@ -6,7 +6,7 @@ An attempt records an error code and a detail, which is a short code that narrow
 from collections.abc import Mapping
 from typing import Final
 
-from .texts import Text, say
+from .texts import Text, translatable
 
 # Values of an attempt's detail.
 NODE_ADDRESS: Final = "node_address"
@@ -18,33 +18,35 @@ WAIT_DENIED: Final = "wait_denied"
 # The message and the fix for each pair of error code and detail. The endpoint owner must fix these errors.
 BROKER_ERRORS: Final[Mapping[tuple[str, str], tuple[Text, Text]]] = {
     ("ssrf_blocked", NODE_ADDRESS): (
-        say("The broker advertises a node whose address is not public."),
-        say("Make every node advertise a public address, or ask us to allow its address."),
+        translatable("The broker advertises a node whose address is not public."),
+        translatable("Make every node advertise a public address, or ask us to allow its address."),
     ),
     ("ssrf_blocked", NODE_PORT): (
-        say("The broker advertises a node on a port that is not allowed."),
-        say("Make every node use a standard port, or ask us to allow its port."),
+        translatable("The broker advertises a node on a port that is not allowed."),
+        translatable("Make every node use a standard port, or ask us to allow its port."),
     ),
     ("reset", NO_LOGIN): (
-        say("The broker closed the connection. It probably requires a login."),
-        say("Add a username and password to the webhook."),
+        translatable("The broker closed the connection. It probably requires a login."),
+        translatable("Add a username and password to the webhook."),
     ),
     ("unauthorized", LOGIN_TOO_LONG): (
-        say("The webhook's credentials are longer than the broker allows."),
-        say("Increase max_control_line on the NATS server, or use shorter credentials."),
+        translatable("The webhook's credentials are longer than the broker allows."),
+        translatable("Increase max_control_line on the NATS server, or use shorter credentials."),
     ),
     ("unauthorized", WAIT_DENIED): (
-        say("The webhook's Redis user is not allowed to wait for replicas."),
-        say("Grant the user the +wait permission, or remove the replicas option from the webhook's URL."),
+        translatable("The webhook's Redis user is not allowed to wait for replicas."),
+        translatable(
+            "Grant the user the +wait permission, or remove the replicas option from the webhook's URL."
+        ),
     ),
 }
 
 # For a broker, these fixes replace the advice for HTTP servers. The keys are values of `Cause.code`.
 BROKER_FIXES: Final[Mapping[str, Text]] = {
-    "timeout": say(
+    "timeout": translatable(
         "Check that all broker nodes are reachable and not overloaded, or increase the webhook's timeout."
     ),
-    "invalid_response": say(
+    "invalid_response": translatable(
         "Check that the URL's scheme and port match the broker, and look for errors in the broker logs."
     ),
 }

@@ -17,7 +17,7 @@ from typing import Final
 from .broker_errors import BROKER_ERRORS, BROKER_FIXES
 from .credential_errors import OWNER_ERRORS, SENDER_ERRORS
 from .states import AttemptResult
-from .texts import Text, say
+from .texts import Text, translatable
 
 
 class FixedBy(StrEnum):
@@ -67,66 +67,74 @@ _FIREWALL_STATUSES: Final = frozenset({403, 406, 429, 503})
 # The message and the fix for each HTTP status.
 _STATUS_MESSAGES: Final[Mapping[int, tuple[Text, Text]]] = {
     400: (
-        say("{possessive} server rejected the request as invalid ({status})."),
-        say("Check the server logs, and update the webhook handler to accept the payload."),
+        translatable("{possessive} server rejected the request as invalid ({status})."),
+        translatable("Check the server logs, and update the webhook handler to accept the payload."),
     ),
     401: (
-        say("{possessive} server requires authentication ({status})."),
-        say("Exempt this URL from authentication, or add the required header to the webhook."),
+        translatable("{possessive} server requires authentication ({status})."),
+        translatable("Exempt this URL from authentication, or add the required header to the webhook."),
     ),
     403: (
-        say("{possessive} server denied access ({status})."),
-        say("Allow POST requests from us to this URL."),
+        translatable("{possessive} server denied access ({status})."),
+        translatable("Allow POST requests from us to this URL."),
     ),
-    404: (say("{possessive} server could not find this URL ({status})."), say("Correct the webhook's URL.")),
+    404: (
+        translatable("{possessive} server could not find this URL ({status})."),
+        translatable("Correct the webhook's URL."),
+    ),
     405: (
-        say("{possessive} server does not allow the HTTP method at this URL ({status})."),
-        say("Correct the webhook's URL or its method."),
+        translatable("{possessive} server does not allow the HTTP method at this URL ({status})."),
+        translatable("Correct the webhook's URL or its method."),
     ),
     407: (
-        say("{possessive} server is behind a proxy that requires authentication ({status})."),
-        say("Allow external requests to this URL."),
+        translatable("{possessive} server is behind a proxy that requires authentication ({status})."),
+        translatable("Allow external requests to this URL."),
     ),
     410: (
-        say("{possessive} server reported that this URL no longer exists ({status})."),
-        say("Update the URL, or delete the webhook."),
+        translatable("{possessive} server reported that this URL no longer exists ({status})."),
+        translatable("Update the URL, or delete the webhook."),
     ),
     413: (
-        say("{possessive} server rejected the request as too large ({status})."),
-        say("Increase the server's request size limit."),
+        translatable("{possessive} server rejected the request as too large ({status})."),
+        translatable("Increase the server's request size limit."),
     ),
     415: (
-        say("{possessive} server does not accept JSON ({status})."),
-        say("Accept the content type application/json."),
+        translatable("{possessive} server does not accept JSON ({status})."),
+        translatable("Accept the content type application/json."),
     ),
     429: (
-        say("{possessive} server is rate limiting requests ({status})."),
-        say("Increase the server's rate limit, or set a lower rate limit on the webhook."),
+        translatable("{possessive} server is rate limiting requests ({status})."),
+        translatable("Increase the server's rate limit, or set a lower rate limit on the webhook."),
     ),
 }
 _DEFAULT_STATUS_MESSAGE: Final = (
-    say("{possessive} server rejected the request ({status})."),
-    say("Check the server logs for the cause."),
+    translatable("{possessive} server rejected the request ({status})."),
+    translatable("Check the server logs for the cause."),
 )
 
 # The message and the fix for each attempt detail that describes a problem with the server's certificate.
 _CERTIFICATE_MESSAGES: Final[Mapping[str, tuple[Text, Text]]] = {
-    "expired": (say("{possessive} certificate has expired."), say("Renew the certificate.")),
+    "expired": (
+        translatable("{possessive} certificate has expired."),
+        translatable("Renew the certificate."),
+    ),
     "not_yet_valid": (
-        say("{possessive} certificate is not valid yet."),
-        say("Check the certificate's validity period and the server's clock."),
+        translatable("{possessive} certificate is not valid yet."),
+        translatable("Check the certificate's validity period and the server's clock."),
     ),
     "wrong_host": (
-        say("{possessive} certificate does not match the host name."),
-        say("Install a certificate for the host name in the webhook's URL."),
+        translatable("{possessive} certificate does not match the host name."),
+        translatable("Install a certificate for the host name in the webhook's URL."),
     ),
     "self_signed": (
-        say("{possessive} certificate is self-signed."),
-        say("Install a certificate from a public certificate authority."),
+        translatable("{possessive} certificate is self-signed."),
+        translatable("Install a certificate from a public certificate authority."),
     ),
     "unknown_ca": (
-        say("{possessive} certificate has an unknown issuer, or intermediate certificates are missing."),
-        say("Serve the full certificate chain from a public certificate authority."),
+        translatable(
+            "{possessive} certificate has an unknown issuer, or intermediate certificates are missing."
+        ),
+        translatable("Serve the full certificate chain from a public certificate authority."),
     ),
 }
 
@@ -157,16 +165,16 @@ def explain_failure(
 
 _CLIENT_CERTIFICATE_MESSAGES: Final[Mapping[str, tuple[Text, Text]]] = {
     "client_certificate_expired": (
-        say("{possessive} webhook's client certificate has expired."),
-        say("Get a new client certificate from the same issuer, and add it to the webhook."),
+        translatable("{possessive} webhook's client certificate has expired."),
+        translatable("Get a new client certificate from the same issuer, and add it to the webhook."),
     ),
     "client_certificate_required": (
-        say("{possessive} server requires a client certificate."),
-        say("Add a trusted client certificate to the webhook, or allow requests without one."),
+        translatable("{possessive} server requires a client certificate."),
+        translatable("Add a trusted client certificate to the webhook, or allow requests without one."),
     ),
     "client_certificate_refused": (
-        say("{possessive} server rejected the webhook's client certificate."),
-        say("Use a client certificate from a certificate authority that the server trusts."),
+        translatable("{possessive} server rejected the webhook's client certificate."),
+        translatable("Use a client certificate from a certificate authority that the server trusts."),
     ),
 }
 
@@ -181,26 +189,26 @@ def _explain_status(result: AttemptResult, possessive: str, host: str) -> Cause:
         return _explain_client_certificate(result, possessive)
     status = result.http_status
     if status is None:  # Only the error code is known.
-        message = say("{possessive} server returned an error.", possessive=possessive)
-        return Cause(result.error, message, say("See the latest attempt for details."))
+        message = translatable("{possessive} server returned an error.", possessive=possessive)
+        return Cause(result.error, message, translatable("See the latest attempt for details."))
     status_text = format_status(status)
     firewall = _detect_firewall(result) if status in _FIREWALL_STATUSES else None
     if firewall:
         return Cause(
             "blocked",
-            say(
+            translatable(
                 "{possessive} firewall ({guard}) blocked the request with {status}.",
                 possessive=possessive,
                 guard=firewall,
                 status=status_text,
             ),
-            say("Allow our IP addresses in the firewall, and disable bot protection for this URL."),
+            translatable("Allow our IP addresses in the firewall, and disable bot protection for this URL."),
         )
     if status >= 500:
         return Cause(
             f"status_{status}",
-            say("{possessive} server returned {status}.", possessive=possessive, status=status_text),
-            say("Check the server logs at the time of the attempt."),
+            translatable("{possessive} server returned {status}.", possessive=possessive, status=status_text),
+            translatable("Check the server logs at the time of the attempt."),
         )
     message, fix = _STATUS_MESSAGES.get(status, _DEFAULT_STATUS_MESSAGE)
     return Cause(f"status_{status}", message.with_params(possessive=possessive, status=status_text), fix)
@@ -229,16 +237,16 @@ def format_status(status: int) -> str:
 
 def _explain_redirect(result: AttemptResult, possessive: str, host: str) -> Cause:
     status = format_status(result.http_status) if result.http_status else "3xx"
-    message = say(
+    message = translatable(
         "{possessive} server returned a redirect ({status}). Redirects are not followed.",
         possessive=possessive,
         status=status,
     )
-    fix = say("Change the webhook's URL to the redirect target.")
+    fix = translatable("Change the webhook's URL to the redirect target.")
     # Only 301, 307 and 308 mean that the resource has moved. A receiver can return other redirects, such as
     # 302 or 303, after it has processed the POST request.
     if result.http_status not in (301, 307, 308):
-        fix = say(
+        fix = translatable(
             "The receiver may already have processed the event, so each retry can be a duplicate. "
             "It must respond with a 2xx status. If the receiver has moved, update the webhook's URL."
         )
@@ -250,30 +258,38 @@ def _explain_redirect(result: AttemptResult, possessive: str, host: str) -> Caus
 
 
 def _explain_timeout(result: AttemptResult, possessive: str, host: str) -> Cause:
-    message = say("{possessive} server did not respond in time.", possessive=possessive)
+    message = translatable("{possessive} server did not respond in time.", possessive=possessive)
     if seconds := round(result.duration_ms / 1000):
-        message = say(
+        message = translatable(
             "{possessive} server did not respond within {seconds} s.", possessive=possessive, seconds=seconds
         )
-    return Cause("timeout", message, say("Respond immediately, and process the event in the background."))
+    return Cause(
+        "timeout", message, translatable("Respond immediately, and process the event in the background.")
+    )
 
 
 def _explain_token(result: AttemptResult, possessive: str, host: str) -> Cause:
     if result.detail == "invalid_client":
-        message = say(
+        message = translatable(
             "{possessive} OAuth server rejected the webhook's client ID or secret.", possessive=possessive
         )
-        return Cause("token_client", message, say("Update the OAuth credentials."))
+        return Cause("token_client", message, translatable("Update the OAuth credentials."))
     if result.detail == "tls":
-        message = say("{possessive} OAuth server has a TLS or certificate error.", possessive=possessive)
-        fix = say("Check the server's certificate, and the webhook's CA certificates and client certificate.")
+        message = translatable(
+            "{possessive} OAuth server has a TLS or certificate error.", possessive=possessive
+        )
+        fix = translatable(
+            "Check the server's certificate, and the webhook's CA certificates and client certificate."
+        )
         return Cause("token", message, fix)
     if result.detail == "token_refused":
-        message = say("{possessive} server rejected the webhook's access token.", possessive=possessive)
-        fix = say("Check the webhook's scope and audience, and the server logs.")
+        message = translatable(
+            "{possessive} server rejected the webhook's access token.", possessive=possessive
+        )
+        fix = translatable("Check the webhook's scope and audience, and the server logs.")
         return Cause("token_refused", message, fix)
-    message = say("{possessive} OAuth server did not issue an access token.", possessive=possessive)
-    fix = say("Check the webhook's token URL, scope and audience, and the OAuth server logs.")
+    message = translatable("{possessive} OAuth server did not issue an access token.", possessive=possessive)
+    fix = translatable("Check the webhook's token URL, scope and audience, and the OAuth server logs.")
     return Cause("token", message, fix)
 
 
@@ -285,33 +301,39 @@ def _explain_tls(result: AttemptResult, possessive: str, host: str) -> Cause:
         return Cause(f"certificate_{result.detail}", message.with_params(possessive=possessive), fix)
     return Cause(
         "tls",
-        say("{possessive} server has a TLS or certificate error.", possessive=possessive),
-        say("Use TLS 1.2 or 1.3 with a certificate from a public certificate authority."),
+        translatable("{possessive} server has a TLS or certificate error.", possessive=possessive),
+        translatable("Use TLS 1.2 or 1.3 with a certificate from a public certificate authority."),
     )
 
 
 def _explain_dns(result: AttemptResult, possessive: str, host: str) -> Cause:
-    name = host or say("The host name")
+    name = host or translatable("The host name")
     if result.detail == "not_found":
-        fix = say("Correct the webhook's URL or the host's DNS records.")
-        return Cause("dns_not_found", say("{host} does not exist.", host=name), fix)
-    fix = say("Check the host's DNS records and DNS servers.")
-    return Cause("dns", say("{host} could not be resolved.", host=name), fix)
+        fix = translatable("Correct the webhook's URL or the host's DNS records.")
+        return Cause("dns_not_found", translatable("{host} does not exist.", host=name), fix)
+    fix = translatable("Check the host's DNS records and DNS servers.")
+    return Cause("dns", translatable("{host} could not be resolved.", host=name), fix)
 
 
 def _explain_connect(result: AttemptResult, possessive: str, host: str) -> Cause:
     if result.detail == "refused":
-        message = say("{possessive} server refused the connection.", possessive=possessive)
-        return Cause("connect_refused", message, say("Start the server, or correct the port in the URL."))
-    message = say("{possessive} server cannot be reached.", possessive=possessive)
-    return Cause("connect", message, say("Make sure that the server is reachable from the internet."))
+        message = translatable("{possessive} server refused the connection.", possessive=possessive)
+        return Cause(
+            "connect_refused", message, translatable("Start the server, or correct the port in the URL.")
+        )
+    message = translatable("{possessive} server cannot be reached.", possessive=possessive)
+    return Cause(
+        "connect", message, translatable("Make sure that the server is reachable from the internet.")
+    )
 
 
 def _explain_reset(result: AttemptResult, possessive: str, host: str) -> Cause:
     if result.detail in _CLIENT_CERTIFICATE_MESSAGES:
         return _explain_client_certificate(result, possessive)
-    message = say("{possessive} server closed the connection before responding.", possessive=possessive)
-    return Cause("reset", message, say("Check the server logs for the cause."))
+    message = translatable(
+        "{possessive} server closed the connection before responding.", possessive=possessive
+    )
+    return Cause("reset", message, translatable("Check the server logs for the cause."))
 
 
 # The attempt detail for an unexpected broker response or an error in the broker client.
@@ -319,10 +341,10 @@ UNEXPECTED_RESPONSE_DETAIL: Final = "not_understood"
 
 
 def _explain_invalid_response(result: AttemptResult, possessive: str, host: str) -> Cause:
-    message = say("{possessive} server returned an invalid response.", possessive=possessive)
+    message = translatable("{possessive} server returned an invalid response.", possessive=possessive)
     if result.detail == UNEXPECTED_RESPONSE_DETAIL:
-        message = say("{possessive} broker returned an unexpected response.", possessive=possessive)
-    return Cause("invalid_response", message, say("Check that the URL points to the right service."))
+        message = translatable("{possessive} broker returned an unexpected response.", possessive=possessive)
+    return Cause("invalid_response", message, translatable("Check that the URL points to the right service."))
 
 
 def _make_explainer(
@@ -335,7 +357,7 @@ def _make_explainer(
 
 
 _explain_unknown = _make_explainer(
-    "other", say("The request failed."), say("See the latest attempt for details.")
+    "other", translatable("The request failed."), translatable("See the latest attempt for details.")
 )
 
 # The function that explains each error code. It takes the attempt's result, the possessive and the host name.
@@ -353,81 +375,89 @@ _EXPLAINERS: Final[Mapping[str, Callable[..., Cause]]] = {
         ("ssrf_blocked", "invalid_url"),
         _make_explainer(
             "not_public",
-            say("The webhook's URL is not public."),
-            say("Use a URL on the public internet."),
+            translatable("The webhook's URL is not public."),
+            translatable("Use a URL on the public internet."),
         ),
     ),
     **dict.fromkeys(
         ("receipt_missing", "receipt_mismatch"),
         _make_explainer(
             "no_receipt",
-            say("{possessive} server did not send a valid receipt, which this webhook requires."),
-            say("Send a receipt for each event, or turn off receipts for the webhook."),
+            translatable("{possessive} server did not send a valid receipt, which this webhook requires."),
+            translatable("Send a receipt for each event, or turn off receipts for the webhook."),
         ),
     ),
     "unauthorized": _make_explainer(
         "unauthorized",
-        say("{possessive} broker rejected the webhook's credentials or denied write access."),
-        say("Correct the credentials, or grant write permission."),
+        translatable("{possessive} broker rejected the webhook's credentials or denied write access."),
+        translatable("Correct the credentials, or grant write permission."),
     ),
     "target_missing": _make_explainer(
         "target_missing",
-        say("{possessive} broker has no such queue, topic or stream."),
-        say("Create it, or correct the webhook's URL."),
+        translatable("{possessive} broker has no such queue, topic or stream."),
+        translatable("Create it, or correct the webhook's URL."),
     ),
     "throttled": _make_explainer(
         "throttled",
-        say("{possessive} broker is throttling events or is full."),
-        say("Increase the broker's limits, or free up space."),
+        translatable("{possessive} broker is throttling events or is full."),
+        translatable("Increase the broker's limits, or free up space."),
     ),
     "unavailable": _make_explainer(
         "unavailable",
-        say("{possessive} broker cannot store events at the moment."),
-        say("Check the broker logs for the cause."),
+        translatable("{possessive} broker cannot store events at the moment."),
+        translatable("Check the broker logs for the cause."),
     ),
     **dict.fromkeys(
         ("refused", "aborted_by_consumer"),
         _make_explainer(
             "refused",
-            say("{possessive} server permanently rejected this event."),
-            say("No action is required."),
+            translatable("{possessive} server permanently rejected this event."),
+            translatable("No action is required."),
             FixedBy.NOBODY,
         ),
     ),
     # These codes describe deliveries that finished without a request.
     "expired": _make_explainer(
         "expired",
-        say("The events expired before they could be sent."),
-        say("Check whether the webhook was paused or rate limited, and whether the workers were running."),
+        translatable("The events expired before they could be sent."),
+        translatable(
+            "Check whether the webhook was paused or rate limited, and whether the workers were running."
+        ),
         FixedBy.SENDER,
     ),
     "window_exceeded": _make_explainer(
         "window_exceeded",
-        say("The events were not sent within the webhook's retry window."),
-        say("Check for a rate limit, a backlog or an open circuit breaker."),
+        translatable("The events were not sent within the webhook's retry window."),
+        translatable("Check for a rate limit, a backlog or an open circuit breaker."),
         FixedBy.SENDER,
     ),
     "payload_too_large": _make_explainer(
-        "too_large", say("The event is too large."), say("Send smaller events."), FixedBy.SENDER
+        "too_large",
+        translatable("The event is too large."),
+        translatable("Send smaller events."),
+        FixedBy.SENDER,
     ),
     "event_unavailable": _make_explainer(
         "event_unavailable",
-        say("The event is no longer stored."),
-        say("No action is required."),
+        translatable("The event is no longer stored."),
+        translatable("No action is required."),
         FixedBy.NOBODY,
     ),
     **dict.fromkeys(
         ("endpoint_disabled", "endpoint_deleted"),
         _make_explainer(
-            "disabled", say("The webhook is disabled."), say("Enable the webhook."), FixedBy.SENDER
+            "disabled",
+            translatable("The webhook is disabled."),
+            translatable("Enable the webhook."),
+            FixedBy.SENDER,
         ),
     ),
     **dict.fromkeys(
         ("secret_unavailable", "worker_lost", "internal_error"),
         _make_explainer(
             "our_fault",
-            say("The delivery failed because of an internal error on our side."),
-            say("We need to fix this. No change to the receiver is required."),
+            translatable("The delivery failed because of an internal error on our side."),
+            translatable("We need to fix this. No change to the receiver is required."),
             FixedBy.SENDER,
         ),
     ),

@@ -7,7 +7,7 @@ from collections.abc import Sequence, Set
 from typing import Final
 
 from .ids import stringify_id
-from .texts import say
+from .texts import translatable
 from .trimming import trim
 from .validation import InvalidValue
 
@@ -24,7 +24,7 @@ def clean_channels(value: object) -> list[str] | None:
     if not isinstance(value, list | tuple | Set):
         raise InvalidValue("channels", 'must be a list such as ["project_7"]')
     if len(value) > MAX_CHANNELS:
-        raise InvalidValue("channels", say("must have at most {limit} channels", limit=MAX_CHANNELS))
+        raise InvalidValue("channels", translatable("must have at most {limit} channels", limit=MAX_CHANNELS))
     items = sorted(value, key=str) if isinstance(value, Set) else value
     names = [clean_channel(f"channels/{index}", item) for index, item in enumerate(items)]
     return list(dict.fromkeys(names)) or None
@@ -35,7 +35,9 @@ def clean_channel(path: str, value: object) -> str:
     text = stringify_id(value)
     name = trim(text) if isinstance(text, str) else ""
     if not 0 < len(name) <= MAX_CHANNEL_LENGTH or SEPARATOR in name or not name.isprintable():
-        message = say("must have 1 to {limit} printable characters and no comma", limit=MAX_CHANNEL_LENGTH)
+        message = translatable(
+            "must have 1 to {limit} printable characters and no comma", limit=MAX_CHANNEL_LENGTH
+        )
         raise InvalidValue(path, message)
     return name
 

@@ -6,7 +6,7 @@ Each explanation belongs to an attempt detail, which is a short code that narrow
 from collections.abc import Mapping
 from typing import Final
 
-from .texts import Text, say
+from .texts import Text, translatable
 
 RESOLVER_UNAVAILABLE: Final = "resolver_unavailable"
 STS_UNAVAILABLE: Final = "sts_unavailable"
@@ -20,12 +20,14 @@ ROLE_NOT_ALLOWED: Final = "role_not_allowed"
 # errors.
 SENDER_ERRORS: Final[Mapping[str, tuple[Text, Text]]] = {
     RESOLVER_UNAVAILABLE: (
-        say("Our secret store is unavailable, so the event has not been sent yet."),
-        say("We need to restore access to the secret store. No change to the receiver is required."),
+        translatable("Our secret store is unavailable, so the event has not been sent yet."),
+        translatable("We need to restore access to the secret store. No change to the receiver is required."),
     ),
     STS_UNAVAILABLE: (
-        say("We could not authenticate with AWS, so the event has not been sent yet."),
-        say("We need to check our AWS credentials and our access to STS. No change to the role is required."),
+        translatable("We could not authenticate with AWS, so the event has not been sent yet."),
+        translatable(
+            "We need to check our AWS credentials and our access to STS. No change to the role is required."
+        ),
     ),
 }
 # These details mean that the secret store, AWS STS or the key service is unavailable. Such a failure does not
@@ -37,23 +39,29 @@ OUTAGE_ERRORS: Final = frozenset({*SENDER_ERRORS, "no_answer"})
 # errors.
 OWNER_ERRORS: Final[Mapping[str, tuple[Text, Text]]] = {
     SECRET_NOT_FOUND: (
-        say("The webhook refers to a secret that does not exist."),
-        say("Correct the secret reference, or add the secret to the secret store."),
+        translatable("The webhook refers to a secret that does not exist."),
+        translatable("Correct the secret reference, or add the secret to the secret store."),
     ),
     SECRET_INVALID: (
-        say("The webhook refers to a secret whose value is not valid for its field."),
-        say("Correct the value in the secret store."),
+        translatable("The webhook refers to a secret whose value is not valid for its field."),
+        translatable("Correct the value in the secret store."),
     ),
     ROLE_DENIED: (
-        say("AWS denied access to the webhook's IAM role."),
-        say("Check the role ARN, and add our principal and the webhook's external ID to the trust policy."),
+        translatable("AWS denied access to the webhook's IAM role."),
+        translatable(
+            "Check the role ARN, and add our principal and the webhook's external ID to the trust policy."
+        ),
     ),
     ROLE_UNPROTECTED: (
-        say("The webhook's IAM role does not require the external ID, so other customers could use it."),
-        say("Add an sts:ExternalId condition with the webhook's external ID to the role's trust policy."),
+        translatable(
+            "The webhook's IAM role does not require the external ID, so other customers could use it."
+        ),
+        translatable(
+            "Add an sts:ExternalId condition with the webhook's external ID to the role's trust policy."
+        ),
     ),
     ROLE_NOT_ALLOWED: (
-        say("The webhook's IAM role belongs to our AWS account."),
-        say("Use a role in your own AWS account."),
+        translatable("The webhook's IAM role belongs to our AWS account."),
+        translatable("Use a role in your own AWS account."),
     ),
 }

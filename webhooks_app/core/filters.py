@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final
 
 from .filter_values import Values, to_key, to_number, to_timestamp
-from .texts import say
+from .texts import translatable
 from .trimming import trim
 from .validation import InvalidValue
 
@@ -34,7 +34,7 @@ def clean_filter(value: object) -> dict[str, Any] | None:
     compile_filter(value)
     text = json.dumps(value, ensure_ascii=False, separators=(",", ":"), default=dict)
     if len(text.encode()) > MAX_BYTES:
-        raise InvalidValue("filter", say("must have at most {limit} bytes", limit=MAX_BYTES))
+        raise InvalidValue("filter", translatable("must have at most {limit} bytes", limit=MAX_BYTES))
     return dict(json.loads(text))
 
 
@@ -59,13 +59,15 @@ class _Compiler:
 
     def compile_object(self, value: object, path: Path, location: str, depth: int) -> Predicate:
         if not isinstance(value, Mapping) or not value:
-            raise InvalidValue(location, say("must be an object with at least one condition"))
+            raise InvalidValue(location, translatable("must be an object with at least one condition"))
         if depth > MAX_DEPTH:
-            raise InvalidValue(location, say("must be nested at most {limit} levels deep", limit=MAX_DEPTH))
+            raise InvalidValue(
+                location, translatable("must be nested at most {limit} levels deep", limit=MAX_DEPTH)
+            )
         predicates = []
         for key, operand in value.items():
             if not isinstance(key, str) or not key.isprintable() or len(key) > MAX_BYTES:
-                raise InvalidValue(location, say("must have only printable field names"))
+                raise InvalidValue(location, translatable("must have only printable field names"))
             escaped_key = key.replace("~", "~0").replace("/", "~1")
             predicates.append(
                 self._compile_entry(key, operand, path, f"{location}/{escaped_key}", depth=depth + 1)
@@ -89,10 +91,14 @@ class _Compiler:
             key = "$eq"
         if key not in _FIELD_OPERATORS or not path:
             names = ", ".join((*(_FIELD_OPERATORS if path else ()), "$and", "$or", "$not"))
-            raise InvalidValue(location, say("must be a field or one of the operators {names}", names=names))
+            raise InvalidValue(
+                location, translatable("must be a field or one of the operators {names}", names=names)
+            )
         self._condition_count += 1
         if self._condition_count > MAX_CONDITIONS:
-            raise InvalidValue(location, say("exceeds the limit of {limit} conditions", limit=MAX_CONDITIONS))
+            raise InvalidValue(
+                location, translatable("exceeds the limit of {limit} conditions", limit=MAX_CONDITIONS)
+            )
         return _compile_condition(key, operand, path, location)
 
 
@@ -108,11 +114,11 @@ def _combine(predicates: Sequence[Predicate], *, is_any: bool) -> Predicate:
 def _compile_condition(operator_name: str, operand: Any, path: Path, location: str) -> Predicate:
     if operator_name == "$exists":
         if not isinstance(operand, bool):
-            raise InvalidValue(location, say("must be true or false"))
+            raise InvalidValue(location, translatable("must be true or false"))
         return lambda event: event.find(path).exists is operand
     if operator_name == "$startsWith":
         if not isinstance(operand, str):
-            raise InvalidValue(location, say("must be a string"))
+            raise InvalidValue(location, translatable("must be a string"))
         _check_scalar(operand, location)
         return lambda event: event.find(path).has_prefix(operand)
     if operator_name in _COMPARISONS:
@@ -128,7 +134,7 @@ def _compile_condition(operator_name: str, operand: Any, path: Path, location: s
 
 def _compile_comparison(operator_name: str, operand: object, path: Path, location: str) -> Predicate:
     if isinstance(operand, bool) or not isinstance(operand, str | int | float):
-        raise InvalidValue(location, say("must be a number or a string"))
+        raise InvalidValue(location, translatable("must be a number or a string"))
     number = to_number(_check_scalar(operand, location))
     timestamp = to_timestamp(operand)
     # The condition holds if any value at the path satisfies it. The values are sorted, so it is enough to
@@ -149,37 +155,51 @@ def _compile_comparison(operator_name: str, operand: object, path: Path, locatio
 
 def _check_path(path: Path, location: str) -> Path:
     if path[0] != "data" and path not in (("type",), ("tenant_id",)):
-        raise InvalidValue(location, say("must be type, tenant_id or a path in data, such as data.total"))
+        raise InvalidValue(
+            location, translatable("must be type, tenant_id or a path in data, such as data.total")
+        )
     if not all(name and name == trim(name) for name in path):
-        raise InvalidValue(location, say("must be field names separated by dots, without surrounding spaces"))
+        raise InvalidValue(
+            location, translatable("must be field names separated by dots, without surrounding spaces")
+        )
     if any(map(_ITEM_SELECTOR.search, path)):
-        message = say("must not contain an index or *; a path such as data.lines.sku tests every list item")
+        message = translatable(
+            "must not contain an index or *; a path such as data.lines.sku tests every list item"
+        )
         raise InvalidValue(location, message)
     if any(name in _FIELD_OPERATORS for name in path):
-        raise InvalidValue(location, say("must not contain an operator; put the operator in a nested object"))
+        raise InvalidValue(
+            location, translatable("must not contain an operator; put the operator in a nested object")
+        )
     if len(path) > MAX_PATH_SEGMENTS:
         raise InvalidValue(
-            location, say("must be nested at most {limit} levels deep", limit=MAX_PATH_SEGMENTS)
+            location, translatable("must be nested at most {limit} levels deep", limit=MAX_PATH_SEGMENTS)
         )
     return path
 
 
 def _check_list(value: object, location: str) -> Sequence[Any]:
     if not isinstance(value, list | tuple) or not 0 < len(value) <= MAX_LIST_LENGTH:
-        raise InvalidValue(location, say("must be a list of 1 to {limit} items", limit=MAX_LIST_LENGTH))
+        raise InvalidValue(
+            location, translatable("must be a list of 1 to {limit} items", limit=MAX_LIST_LENGTH)
+        )
     return value
 
 
 def _check_scalar(value: object, location: str) -> object:
     if isinstance(value, str):
         if "\x00" in value or value.encode(errors="replace").decode() != value:
-            raise InvalidValue(location, say("must not contain NUL characters or unpaired surrogates"))
+            raise InvalidValue(
+                location, translatable("must not contain NUL characters or unpaired surrogates")
+            )
     elif isinstance(value, int | float):
         if not -MAX_NUMBER < value < MAX_NUMBER:
-            raise InvalidValue(location, say("must be a finite number with at most 100 digits"))
+            raise InvalidValue(location, translatable("must be a finite number with at most 100 digits"))
         if not isinstance(value, bool):  # The repr() of a subclass, such as IntegerChoices, is not a number.
             return int(value) if isinstance(value, int) else float(value)
     elif value is not None:
-        message = say("must be a string, a number, true, false or null; use $in for a list of values")
+        message = translatable(
+            "must be a string, a number, true, false or null; use $in for a list of values"
+        )
         raise InvalidValue(location, message)
     return value

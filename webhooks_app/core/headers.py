@@ -5,7 +5,7 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
-from .texts import say
+from .texts import translatable
 from .validation import InvalidValue
 
 ID: Final = "webhook-id"
@@ -140,7 +140,7 @@ def check_header(name: object, value: object, *, path: str, is_stored: bool = Fa
     if not isinstance(value, str):
         raise InvalidValue(f"{path}/value", "must be a string")
     if not VALUE.fullmatch(value):
-        message = say("must be 1 to {limit} visible ASCII characters", limit=MAX_VALUE_LENGTH)
+        message = translatable("must be 1 to {limit} visible ASCII characters", limit=MAX_VALUE_LENGTH)
         raise InvalidValue(f"{path}/value", message)
 
 
@@ -160,7 +160,7 @@ def _find_name_error(name: object, is_stored: bool) -> str | None:
     if not isinstance(name, str):
         return "must be a string"
     if not NAME.fullmatch(name):
-        return say(
+        return translatable(
             "must be 1 to {limit} characters of letters, digits and {symbols}",
             limit=MAX_NAME_LENGTH,
             symbols="!#$%&'*+-.^_`|~",
@@ -169,7 +169,11 @@ def _find_name_error(name: object, is_stored: bool) -> str | None:
         (name.lower(), _ALWAYS_RESERVED) if is_stored else (_normalize_name(name), _RESERVED)
     )
     is_reserved = compared_name in reserved_names or compared_name.startswith(_RESERVED_PREFIXES)
-    return say("{name} is a reserved header name; choose another name", name=name) if is_reserved else None
+    return (
+        translatable("{name} is a reserved header name; choose another name", name=name)
+        if is_reserved
+        else None
+    )
 
 
 def _normalize_name(name: str) -> str:
@@ -181,11 +185,13 @@ def _check_unique(names: Sequence[str], stored: Collection[str]) -> None:
     for index, name in enumerate(names):
         for earlier_name in names[:index]:
             if earlier_name.lower() == name.lower():
-                raise InvalidValue(f"headers/{index}/name", say("is a duplicate"))
+                raise InvalidValue(f"headers/{index}/name", translatable("is a duplicate"))
             if _normalize_name(earlier_name) == _normalize_name(name) and not (
                 name in stored and earlier_name in stored
             ):
                 raise InvalidValue(
                     f"headers/{index}/name",
-                    say("is treated as a duplicate of {other} by many receivers", other=earlier_name),
+                    translatable(
+                        "is treated as a duplicate of {other} by many receivers", other=earlier_name
+                    ),
                 )

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Final, Literal
 
-from .texts import say
+from .texts import translatable
 from .validation import InvalidValue
 
 # Standard Webhooks recommends letters, digits and "_" between dots. CloudEvents producers and
@@ -37,7 +37,7 @@ def check_patterns(events: Sequence[str]) -> None:
     if not isinstance(events, list | tuple):
         raise InvalidValue("events", 'must be a list such as ["order.*"]')
     if len(events) > MAX_PATTERNS:
-        raise InvalidValue("events", say("must have at most {limit} entries", limit=MAX_PATTERNS))
+        raise InvalidValue("events", translatable("must have at most {limit} entries", limit=MAX_PATTERNS))
     seen: set[str] = set()
     for index, name in enumerate(events):
         problem = _find_pattern_error(name, is_only_entry=len(events) == 1, seen=seen)
@@ -51,13 +51,15 @@ def _find_pattern_error(name: object, *, is_only_entry: bool, seen: set[str]) ->
         return "must be a string"
     if name == ALL_EVENTS_PATTERN:
         return (
-            None if is_only_entry else say('"*" matches all events and cannot be combined with other entries')
+            None
+            if is_only_entry
+            else translatable('"*" matches all events and cannot be combined with other entries')
         )
     if len(name) > MAX_PATTERN_LENGTH:
-        return say("must have at most {limit} characters", limit=MAX_PATTERN_LENGTH)
+        return translatable("must have at most {limit} characters", limit=MAX_PATTERN_LENGTH)
     if not EVENT_PATTERN.fullmatch(name):
-        return say('must be "*", an event type such as order.created, or a prefix such as order.*')
-    return say("must not be repeated") if name in seen else None
+        return translatable('must be "*", an event type such as order.created, or a prefix such as order.*')
+    return translatable("must not be repeated") if name in seen else None
 
 
 def matches(pattern: str, event_type: str) -> bool:

@@ -12,7 +12,7 @@ from typing import Any
 
 from .matching import ORDERINGS
 from .policies import DAY, AutoDisable, Breaker, Policy
-from .texts import say
+from .texts import translatable
 from .validation import InvalidValue, check_choice, check_number
 
 
@@ -29,7 +29,7 @@ def check_list(path: str, value: object, max_length: int) -> list[object]:
     if not isinstance(value, list | tuple):
         raise InvalidValue(path, "must be a list such as [30, 300]")
     if len(value) > max_length:
-        message = say("must have at most {limit} entries", limit=max_length)
+        message = translatable("must have at most {limit} entries", limit=max_length)
         raise InvalidValue(path, message, nearest=list(value[:max_length]))
     return list(value)
 

@@ -185,7 +185,7 @@ class _Comparison:
                 for each in self._get_variants([branch], self.old)
             )
             # Unless one branch lists all of the variant's values, each value may match a different branch.
-            for variant in [new] if fits_one_branch else new.by_value:
+            for variant in [new] if fits_one_branch else new.single_value_variants:
                 union = _Check(branches=self._iter_branch_checks(branches, variant))
                 self._link(check, "", union)
                 self._propagate(union)

@@ -83,7 +83,7 @@ def resolve(reference: str, root: Schema) -> Any:
     return target
 
 
-def alternatives(schema: Any, root: Schema, keywords: tuple[str, ...] = CHOICES) -> Iterator[Schema]:
+def iter_subschemas(schema: Any, root: Schema, keywords: tuple[str, ...] = CHOICES) -> Iterator[Schema]:
     """Yield `schema` and each schema that it includes through `$ref` and `keywords`, without duplicates."""
     pending, seen = [schema], set()
     while pending:

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from functools import cached_property
 from typing import Any, Final
 
-from .schema_refs import UNIONS, Schema, alternatives, declared_types, resolve
+from .schema_refs import UNIONS, Schema, declared_types, iter_subschemas, resolve
 
 _NUMERIC: Final = ("minimum", "maximum", "exclusiveMinimum", "exclusiveMaximum", "multipleOf", "format")
 # The keywords that constrain each type. Here "number" stands for numbers with a fraction.
@@ -38,8 +38,8 @@ _TYPE_NAMES: Final = {
     list: "array",
     dict: "object",
 }
-# An `allOf` of n unions has exponentially many variants, so expansion stops at this total cost. Expanding one
-# union adds the number of unions that are still unexpanded at that point.
+# Each time a union is expanded, the cost increases by the number of unexpanded unions. Expansion stops at
+# this cost, because an `allOf` of n unions has exponentially many variants.
 _MAX_EXPANSION_COST: Final = 500
 
 
@@ -68,7 +68,7 @@ class Variant:
         return merged
 
     @cached_property
-    def by_value(self) -> list["Variant"]:
+    def single_value_variants(self) -> list["Variant"]:
         """One variant for each listed value, or just this variant if there is nothing to split."""
         if self.values is None or len(self.values) == 1:
             return [self]
@@ -78,10 +78,11 @@ class Variant:
 def split_variants(schemas: Sequence[Any], root: Schema) -> list[Variant]:
     """Return variants that together cover every value that satisfies all of `schemas`."""
     variants: list[Variant] = []
+    # Each item is (schemas to add, schemas so far by `id()`, unexpanded unions by `id()`).
     pending: list[tuple[Sequence[Any], dict[int, Schema], dict[int, Any]]] = [(schemas, {}, {})]
     seen, cost = set(), 0
-    for added, parts, unions in pending:
-        included = list(alternatives({"allOf": added}, root, ("allOf",)))
+    for new_schemas, parts, unions in pending:
+        included = list(iter_subschemas({"allOf": new_schemas}, root, ("allOf",)))
         if any(_includes_false(each, root) for each in included):
             continue
         parts = parts | {id(each): each for each in included if not CONSTRAINTS.isdisjoint(each)}

@@ -11,7 +11,7 @@ from typing import ClassVar, Final, NamedTuple, TypeGuard
 from urllib.parse import quote
 
 from .signing import SigningError
-from .texts import say
+from .texts import translatable
 from .validation import InvalidValue
 
 MARKER: Final = "\x00reference:"
@@ -102,7 +102,7 @@ def mark_reference(path: str, value: str, *, allow_prefix: bool = False) -> str:
     if len(value) > MAX_REFERENCE_LENGTH or not _REFERENCE.fullmatch(value, start):
         raise InvalidValue(
             path,
-            say(
+            translatable(
                 "must be a secret reference such as {example}, with at most "
                 "{limit} characters; each part of the name consists of letters, digits, "
                 "underscores, hyphens and dots, and cannot start with a dot or a hyphen",

@@ -23,7 +23,7 @@ from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_add
 from urllib.parse import quote
 
 from .ssrf_ranges import BLOCKED_V4, BLOCKED_V6, GLOBAL_V6, ISATAP, METADATA, PRIVATE, RESERVED_NAMES, Row
-from .texts import say
+from .texts import translatable
 
 Network = IPv4Network | IPv6Network
 Address = IPv4Address | IPv6Address
@@ -110,7 +110,7 @@ def _parse_network(text: str) -> Network:
 
 MAX_URL_LENGTH = 2048
 MAX_HOST_LENGTH = 253
-CREDENTIALS_IN_URL = say(
+CREDENTIALS_IN_URL = translatable(
     "the URL must not contain a username or password; for Basic authentication, add an Authorization header "
     'with the value "Basic", a space, and username:password encoded in Base64'
 )
@@ -183,12 +183,12 @@ def check_url(url: str, rules: Rules) -> Target:
 def parse_url(url: str, rules: Rules) -> Target:
     """Parse a URL without applying `check_name()`. Raise Refused if its syntax or port is not allowed."""
     if len(url) > MAX_URL_LENGTH:
-        raise Refused("R7", say("the URL is longer than {limit} characters", limit=MAX_URL_LENGTH))
+        raise Refused("R7", translatable("the URL is longer than {limit} characters", limit=MAX_URL_LENGTH))
     if invalid := _FORBIDDEN_CHARACTER.search(url):
         raise Refused("R2", _explain_character(url, invalid.start()))
     scheme, rest = _split_scheme(url, rules)
     if "#" in rest:
-        raise Refused("R3", say("the URL must not have a fragment; remove it, or write # as %23"))
+        raise Refused("R3", translatable("the URL must not have a fragment; remove it, or write # as %23"))
     authority = _END_OF_AUTHORITY.split(rest, maxsplit=1)[0]
     if "@" in authority:
         raise Refused("R3", _explain_credentials(scheme))
@@ -213,11 +213,12 @@ def _split_hosts(authority: str, scheme: str, rules: Rules) -> list[tuple[str, i
     """Return the distinct hosts and ports of a comma-separated list."""
     entries = authority.split(",")
     if len(entries) > rules.max_hosts:
-        raise Refused("R7", say("the URL lists more than {limit} hosts", limit=rules.max_hosts))
+        raise Refused("R7", translatable("the URL lists more than {limit} hosts", limit=rules.max_hosts))
     if not all(entries) or " " in authority or authority.endswith(":"):
         example = f"{scheme}://a.example.com,b.example.com"
-        message = say(
-            "write the scheme once, and separate the hosts with single commas and no spaces: {example}",
+        message = translatable(
+            "the list of hosts is invalid; write the scheme once, "
+            "and separate the hosts with single commas and no spaces, as in {example}",
             example=example,
         )
         raise Refused("R5", message)
@@ -227,7 +228,9 @@ def _split_hosts(authority: str, scheme: str, rules: Rules) -> list[tuple[str, i
 def _explain_credentials(scheme: str) -> str:
     if scheme in _DEFAULT_PORTS:
         return CREDENTIALS_IN_URL
-    return say("the URL must not contain a username or password; set them in the login field instead")
+    return translatable(
+        "the URL must not contain a username or password; set them in the login field instead"
+    )
 
 
 def _explain_character(url: str, index: int) -> str:
@@ -240,18 +243,18 @@ def _explain_character(url: str, index: int) -> str:
         return _explain_credentials(origin[1].lower())
     name = _describe_character(character)
     if origin is not None and character.isalnum():
-        return say(
+        return translatable(
             "the host name contains {character}; write it in its punycode form (xn--…)", character=name
         )
-    return say("the URL contains {character}; remove it", character=name)
+    return translatable("the URL contains {character}; remove it", character=name)
 
 
 def _explain_path_character(character: str) -> str:
     name = _describe_character(character)
     if not character.isprintable():
-        return say("the URL contains {character}; remove it", character=name)
+        return translatable("the URL contains {character}; remove it", character=name)
     encoded = quote(character, safe="")
-    return say(
+    return translatable(
         "the URL contains {character}; percent-encode it as {encoded}", character=name, encoded=encoded
     )
 
@@ -265,7 +268,7 @@ def _describe_character(character: str) -> str:
 def _split_scheme(url: str, rules: Rules) -> tuple[str, str]:
     match = _SCHEME.match(url)
     if match is None or match[1].lower() not in rules.schemes:
-        message = say(
+        message = translatable(
             "the URL must start with {schemes} and a host",
             schemes=" or ".join(f"{each}://" for each in rules.schemes),
         )
@@ -280,12 +283,12 @@ def _split_authority(authority: str, scheme: str, rules: Rules) -> tuple[str, in
     host, colon, port = authority.partition(":")
     _check_host(host)
     if colon and not _PORT.fullmatch(port):
-        raise Refused("R4", say("the port must be a number from 1 to 65535"))
+        raise Refused("R4", translatable("the port must be a number from 1 to 65535"))
     number = int(port) if colon else dict(rules.default_ports).get(scheme, 0)
     if number not in rules.ports:
         raise Refused(
             "R4",
-            say("port {number} is not allowed", number=str(number)),
+            translatable("port {number} is not allowed", number=str(number)),
             setting=_suggest_setting(host, "EXTRA_PORTS"),
         )
     return host, number
@@ -293,17 +296,22 @@ def _split_authority(authority: str, scheme: str, rules: Rules) -> tuple[str, in
 
 def _check_host(host: str) -> None:
     if len(host) > MAX_HOST_LENGTH:
-        raise Refused("R7", say("the host name is longer than {limit} characters", limit=MAX_HOST_LENGTH))
+        raise Refused(
+            "R7", translatable("the host name is longer than {limit} characters", limit=MAX_HOST_LENGTH)
+        )
     if _IP_LITERAL.fullmatch(host):
-        raise Refused("R5", say("the host must be a name, not an IP address"), code="ssrf_blocked")
+        raise Refused("R5", translatable("the host must be a name, not an IP address"), code="ssrf_blocked")
     if invalid := _NOT_IN_HOST.search(host):
         name = _describe_character(invalid[0])
         raise Refused(
-            "R5", say("the host must be a DNS name, which cannot contain {character}", character=name)
+            "R5",
+            translatable("the host must be a DNS name, which cannot contain {character}", character=name),
         )
     labels = host.split(".")
     if not all(map(_DNS_LABEL.fullmatch, labels)) or not labels[-1][0].isalpha():
-        raise Refused("R5", say("the host must be a DNS name: labels of letters, digits and inner hyphens"))
+        raise Refused(
+            "R5", translatable("the host must be a DNS name: labels of letters, digits and inner hyphens")
+        )
 
 
 def _validate_path(path: str) -> str:
@@ -311,7 +319,9 @@ def _validate_path(path: str) -> str:
     if invalid_rest := path[valid_prefix.end() if valid_prefix else 0 :]:
         raise Refused("R2", _explain_path_character(invalid_rest[0]))
     if control := _ENCODED_CONTROL.search(path):
-        message = say("the URL contains the encoded control character {code}; remove it", code=control[0])
+        message = translatable(
+            "the URL contains the encoded control character {code}; remove it", code=control[0]
+        )
         raise Refused("R2", message)
     return path if path.startswith("/") else "/" + path
 
@@ -323,7 +333,7 @@ def check_name(host: str, rules: Rules) -> None:
     labels = host.split(".")
     if (len(labels) < 2 or labels[-1] in RESERVED_NAMES) and not _is_listed(host, rules.allow_hosts):
         setting = _suggest_setting(host, "ALLOW_HOSTS")
-        raise Refused("R6", say("the host is a local or reserved name"), setting=setting)
+        raise Refused("R6", translatable("the host is a local or reserved name"), setting=setting)
 
 
 def get_host_rules(host: str, rules: Rules) -> Rules:

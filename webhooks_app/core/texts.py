@@ -22,6 +22,6 @@ class Text(str):
         return message
 
 
-def say(form: str, **parts: object) -> Text:
-    """Mark a message for translation and format it in English, as in `say("{n} left", n=5)`."""
+def translatable(form: str, **parts: object) -> Text:
+    """Mark a message for translation and format it in English, as in `translatable("{n} left", n=5)`."""
     return Text(form).with_params(**parts) if parts else Text(form)

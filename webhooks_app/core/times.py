@@ -5,7 +5,7 @@ from datetime import UTC, datetime, timedelta, timezone, tzinfo
 from typing import Final
 from zoneinfo import ZoneInfo
 
-from .texts import say
+from .texts import translatable
 from .trimming import trim
 from .validation import InvalidValue
 
@@ -79,11 +79,11 @@ def parse_time(text: str, *, now: datetime | None = None, default_zone: tzinfo |
     except InvalidValue:
         raise
     except (ValueError, OverflowError):
-        raise InvalidValue("", say("has a date, time or offset that is out of range")) from None
+        raise InvalidValue("", translatable("has a date, time or offset that is out of range")) from None
     if now is None:
-        raise InvalidValue("", say("must be a time such as 2026-10-01T12:00:00Z"))
+        raise InvalidValue("", translatable("must be a time such as 2026-10-01T12:00:00Z"))
     raise InvalidValue(
-        "", say("must be a time such as 2026-10-01T12:00:00Z, or an age such as 30m, 12h or 7d")
+        "", translatable("must be a time such as 2026-10-01T12:00:00Z, or an age such as 30m, 12h or 7d")
     )
 
 
@@ -101,7 +101,7 @@ def _parse_local_time(parts: dict[str, str]) -> datetime:
         date += f"-{parts['day']:0>2}"
     clock = "".join(part.zfill(2) for part in parts["clock"].split(":"))
     if parts["fraction"] and len(clock) < len("HHMMSS"):
-        raise InvalidValue("", say("must separate hours, minutes and seconds with colons"))
+        raise InvalidValue("", translatable("must separate hours, minutes and seconds with colons"))
     return datetime.fromisoformat(f"{date}T{clock:0<6}.{parts['fraction'] or 0}")
 
 
@@ -110,7 +110,7 @@ def _parse_zone(text: str | None, default: tzinfo | None) -> tzinfo | None:
     if not text:
         if default is None:
             raise InvalidValue(
-                "", say("has no time zone; add Z or an offset, as in 2026-10-01T12:00:00+01:00")
+                "", translatable("has no time zone; add Z or an offset, as in 2026-10-01T12:00:00+01:00")
             )
         return default
     if _UTC_SUFFIX.fullmatch(text):
@@ -127,11 +127,11 @@ def _parse_zone(text: str | None, default: tzinfo | None) -> tzinfo | None:
             return ZoneInfo(match[1])
         except (KeyError, OSError):
             raise InvalidValue(
-                "", say("has an unknown time zone; use Z or an offset such as +01:00")
+                "", translatable("has an unknown time zone; use Z or an offset such as +01:00")
             ) from None
     if _ABBREVIATION.fullmatch(text):
         raise InvalidValue(
-            "", say("has an ambiguous time zone abbreviation; use Z or an offset such as +01:00")
+            "", translatable("has an ambiguous time zone abbreviation; use Z or an offset such as +01:00")
         )
     return None
 
@@ -140,6 +140,6 @@ def _to_utc(local: datetime, zone: tzinfo) -> datetime:
     aware = local.replace(tzinfo=zone)
     if aware.utcoffset() != aware.replace(fold=1).utcoffset():
         raise InvalidValue(
-            "", say("is skipped or repeated by daylight saving time; use an offset such as +01:00")
+            "", translatable("is skipped or repeated by daylight saving time; use an offset such as +01:00")
         )
     return aware.astimezone(UTC)

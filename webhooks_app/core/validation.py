@@ -1,6 +1,6 @@
 """The validation error that core modules raise, and shared validators."""
 
-from .texts import say
+from .texts import translatable
 
 
 class InvalidValue(ValueError):
@@ -28,10 +28,10 @@ def check_number(path: str, value: object, low: float, high: float) -> float:
     The range check also rejects NaN. It precedes the conversion, which could overflow for a huge integer.
     """
     if isinstance(value, bool) or not isinstance(value, int | float):
-        raise InvalidValue(path, say("must be a number"))
+        raise InvalidValue(path, translatable("must be a number"))
     if not low <= value <= high:
         nearest = high if value > high else low
-        message = say("must be from {low} to {high}", low=f"{low:.12g}", high=f"{high:.12g}")
+        message = translatable("must be from {low} to {high}", low=f"{low:.12g}", high=f"{high:.12g}")
         raise InvalidValue(path, message, nearest=nearest)
     return float(value)
 

@@ -26,7 +26,7 @@ from ..core.formats.cloudevents import STRUCTURED
 from ..core.headers import TRANSPORT_HEADERS
 from ..core.relay import is_json
 from ..core.states import AttemptResult
-from ..core.texts import say
+from ..core.texts import translatable
 from ..core.validation import InvalidValue
 from ..net.request import Request
 from ..net.responses import Failure
@@ -136,9 +136,13 @@ class AWS(Broker):
     def check(self, path: str, options: Mapping[str, str]) -> None:
         """Validate the resource path and the region. Raises InvalidValue."""
         if not self.path.fullmatch(path):
-            raise InvalidValue("url", say("must have a path such as {example}", example=f"/{self.example}"))
+            raise InvalidValue(
+                "url", translatable("must have a path such as {example}", example=f"/{self.example}")
+            )
         if not re.fullmatch(r"[A-Za-z0-9-]{1,63}", options.get("region", _DEFAULT_REGION)):
-            raise InvalidValue("url", say("must name a region such as {example}", example="eu-west-1"))
+            raise InvalidValue(
+                "url", translatable("must name a region such as {example}", example="eu-west-1")
+            )
 
     def send(
         self, place: Place, records: Sequence[Record], results: dict[int, AttemptResult], budget: Budget

@@ -16,7 +16,7 @@ from weakref import WeakMethod
 
 from ..core.ssrf import Target
 from ..core.states import AttemptResult
-from ..core.texts import say
+from ..core.texts import translatable
 from ..core.untrusted import sanitize_name
 from ..core.validation import InvalidValue
 from ..net.request import Certificates, NetOptions
@@ -147,14 +147,14 @@ def parse_path_and_query(target: Target, valid_names: Collection[str]) -> tuple[
             names_text = ", ".join(sorted(valid_names)) or "none"
             raise InvalidValue(
                 "url",
-                say(
+                translatable(
                     "has the unknown option {name}; valid options: {known}",
                     name=sanitize_name(name),
                     known=names_text,
                 ),
             )
         if name in options:
-            raise InvalidValue("url", say("has the option {name} twice", name=name))
+            raise InvalidValue("url", translatable("has the option {name} twice", name=name))
         options[name] = value
     return unquote(path[1:]), options
 

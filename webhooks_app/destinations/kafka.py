@@ -10,7 +10,7 @@ from typing import Final
 from kafka.errors import KafkaError
 
 from ..core.states import AttemptResult
-from ..core.texts import say
+from ..core.texts import translatable
 from ..core.validation import InvalidValue
 from ..net.responses import Failure
 from ..net.sockets import Budget
@@ -40,16 +40,16 @@ class Kafka(Broker):
         """Validate the topic and the options. Raises InvalidValue."""
         # "a" stands in for the event type, which replaces `$type` when an event is sent.
         if not _TOPIC.fullmatch(path.replace("$type", "a")):
-            raise InvalidValue("url", say("must name a topic: …/orders"))
+            raise InvalidValue("url", translatable("must name a topic: …/orders"))
         if options.get("sasl_mechanism", MECHANISMS[0]) not in MECHANISMS:
             known = ", ".join(MECHANISMS)
             raise InvalidValue(
-                "url", say("has an unsupported sasl_mechanism; valid values: {known}", known=known)
+                "url", translatable("has an unsupported sasl_mechanism; valid values: {known}", known=known)
             )
         if "compression" in options and options["compression"] not in CODECS:
             known = ", ".join(CODECS)
             raise InvalidValue(
-                "url", say("has an unsupported compression; valid values: {known}", known=known)
+                "url", translatable("has an unsupported compression; valid values: {known}", known=known)
             )
 
     @suppress_library_logs()

@@ -10,7 +10,7 @@ from typing import Final
 
 from ..core.formats.cloudevents import encode_header_value
 from ..core.states import AttemptResult
-from ..core.texts import say
+from ..core.texts import translatable
 from ..core.validation import InvalidValue
 from ..net.responses import Failure
 from ..net.sockets import Budget
@@ -57,10 +57,10 @@ def _build_headers(place: Place, record: Record) -> dict[str, str]:
 def check_options(options: Mapping[str, str]) -> None:
     """Validate the query parameters of a NATS URL. Raises InvalidValue."""
     if options.get("tls_first", "true") not in ("true", "false"):
-        raise InvalidValue("url", say("has the option tls_first, which must be true or false"))
+        raise InvalidValue("url", translatable("has the option tls_first, which must be true or false"))
     if not _is_valid_subject(options.get("inbox_prefix", "_INBOX")):
         raise InvalidValue(
-            "url", say("has the option inbox_prefix, which must be a subject without wildcards")
+            "url", translatable("has the option inbox_prefix, which must be a subject without wildcards")
         )
 
 
@@ -79,7 +79,7 @@ class NATS(Broker):
     def check(self, path: str, options: Mapping[str, str]) -> None:
         """Validate the subject and the options. Raises InvalidValue."""
         if not _is_valid_subject(path):
-            raise InvalidValue("url", say("must name a subject without wildcards: …/orders.$type"))
+            raise InvalidValue("url", translatable("must name a subject without wildcards: …/orders.$type"))
         check_options(options)
 
     def send(

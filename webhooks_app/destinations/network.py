@@ -5,7 +5,7 @@ from urllib.parse import urlsplit
 
 from ..conf import Settings, current, deny_patterns
 from ..core.ssrf import Refused, Rules, Target
-from ..core.texts import say
+from ..core.texts import translatable
 from ..core.validation import InvalidValue
 from ..exceptions import InvalidRequest
 from ..net.guard import ResolutionError, check_registration, validate_url
@@ -19,13 +19,15 @@ _LOOPBACK = ("127.0.0.0/8", "::1/128")
 _LOCALHOST = dict.fromkeys(("localhost", "*.localhost"), ("127.0.0.1", "::1"))
 
 _DNS_ERROR_MESSAGES = {
-    "dns_timeout": say("the DNS lookup for the host name timed out; try again"),
-    "temporary": say("the host name cannot be resolved at the moment; try again"),
+    "dns_timeout": translatable("the DNS lookup for the host name timed out; try again"),
+    "temporary": translatable("the host name cannot be resolved at the moment; try again"),
 }
 
 # The messages of these SSRF rules would reveal details of the internal network to customers.
 _CONFIDENTIAL_RULES = frozenset({"R8", "R9", "R10", "R11", "R12"})
-_NOT_PUBLIC = say("the host name does not resolve to an allowed public address; check its DNS records")
+_NOT_PUBLIC = translatable(
+    "the host name does not resolve to an allowed public address; check its DNS records"
+)
 
 
 def get_net_options() -> NetOptions:
@@ -85,7 +87,7 @@ def check_endpoint_url(url: object, *, by_customer: bool = False) -> Target:
             logger.info("Rejected a customer's URL with the host %s: %s", host, reason)
         reason = customer_message
     if seed_host:
-        reason = say("{reason} ({host})", reason=reason, host=seed_host)
+        reason = translatable("{reason} ({host})", reason=reason, host=seed_host)
     raise InvalidRequest([("url", reason)])
 
 
@@ -100,12 +102,14 @@ def _format_setting_hint(setting: str) -> str:
 def _format_customer_message(error: Refused) -> str:
     """Return the message for a customer. It never names a setting, which a customer cannot change."""
     if error.setting == "DEV_RECEIVERS":
-        return say(
+        return translatable(
             "{reason}; enter a public HTTPS URL, or use a tunnel to reach your own computer",
             reason=error.message,
         )
     return (
-        say("{reason}; contact the administrator", reason=error.message) if error.setting else error.message
+        translatable("{reason}; contact the administrator", reason=error.message)
+        if error.setting
+        else error.message
     )
 
 

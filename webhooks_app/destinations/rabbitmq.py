@@ -14,7 +14,7 @@ from amqp.exceptions import AccessRefused, AMQPError, NotAllowed, NotFound, Prec
 from amqp.transport import TCPTransport
 
 from ..core.states import AttemptResult
-from ..core.texts import say
+from ..core.texts import translatable
 from ..core.validation import InvalidValue
 from ..net.responses import Failure
 from ..net.sockets import Budget, GuardedSocket
@@ -212,7 +212,7 @@ class RabbitMQ(Broker):
     def check(self, path: str, options: Mapping[str, str]) -> None:
         """Check that the URL specifies either a queue or an exchange. Raises InvalidValue."""
         if ("queue" in options) == ("exchange" in options):
-            raise InvalidValue("url", say("must name a queue or an exchange: …/vhost?queue=orders"))
+            raise InvalidValue("url", translatable("must name a queue or an exchange: …/vhost?queue=orders"))
 
     def send(
         self, place: Place, records: Sequence[Record], results: dict[int, AttemptResult], budget: Budget

@@ -32,7 +32,7 @@ from redis.retry import Retry
 from ..core.broker_errors import WAIT_DENIED
 from ..core.ssrf import Refused
 from ..core.states import AttemptResult
-from ..core.texts import say
+from ..core.texts import translatable
 from ..core.validation import InvalidValue
 from ..net.responses import Failure
 from ..net.sockets import Budget, GuardedSocket, TooMuchData
@@ -204,10 +204,12 @@ class RedisStreams(Broker):
     def check(self, path: str, options: Mapping[str, str]) -> None:
         """Check that the URL specifies a stream and that its options are numbers. Raises InvalidValue."""
         if not path:
-            raise InvalidValue("url", say("must name a stream: …/orders"))
+            raise InvalidValue("url", translatable("must name a stream: …/orders"))
         for name, value in options.items():
             if not _is_number(value):
-                raise InvalidValue("url", say("has the option {name}, which must be a number", name=name))
+                raise InvalidValue(
+                    "url", translatable("has the option {name}, which must be a number", name=name)
+                )
 
     def send(
         self, place: Place, records: Sequence[Record], results: dict[int, AttemptResult], budget: Budget

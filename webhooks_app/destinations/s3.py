@@ -11,7 +11,7 @@ from hashlib import md5, sha256
 from typing import Any, Final
 
 from ..core.states import AttemptResult
-from ..core.texts import say
+from ..core.texts import translatable
 from ..core.validation import InvalidValue
 from .aws import AWS, serialize_record
 from .broker import Place, Record, stored
@@ -49,7 +49,8 @@ class S3(AWS):
             and int(seconds) <= MAX_BUFFER_SECONDS
         ):
             raise InvalidValue(
-                "url", say("must set `every` to between 0 and {limit} seconds", limit=MAX_BUFFER_SECONDS)
+                "url",
+                translatable("must set `every` to between 0 and {limit} seconds", limit=MAX_BUFFER_SECONDS),
             )
 
     def put(self, client: Any, place: Place, records: Sequence[Record]) -> list[AttemptResult]:

@@ -45,7 +45,7 @@ def parse_fields(body: bytes, content_type: str, names: Collection[str] | None =
     }
 
 
-def parse_data(body: bytes, content_type: str) -> dict[str, Any]:
+def parse_form(body: bytes, content_type: str) -> dict[str, Any]:
     """Return a form's text fields.
 
     GitHub and Slack send a JSON object in a single field named `payload`. That object's fields are included.

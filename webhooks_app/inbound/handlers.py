@@ -13,7 +13,7 @@ from django.core.files.uploadedfile import SimpleUploadedFile
 from django.utils import timezone
 
 from ..exceptions import ConfigurationError
-from .forms import has_form_body, parse_data, parse_files
+from .forms import has_form_body, parse_files, parse_form
 from .legacy import BATCH
 from .proofs import Proof, get_proof
 
@@ -50,7 +50,7 @@ class InboundWebhook:
         """The parsed JSON payload, or a dict of form fields. Raises ValueError for any other body."""
         content_type = self.headers.get("content-type", "")
         if has_form_body(self.body, content_type):
-            return parse_data(self.body, content_type)
+            return parse_form(self.body, content_type)
         return json.loads(self.body)
 
     @property
@@ -114,21 +114,27 @@ def webhook_handler(provider: str, *types: str) -> Callable[[Handler], Handler]:
     return register
 
 
-def match_handlers(webhook: InboundWebhook, legacy: str = "") -> Iterator[tuple[Handler, InboundWebhook]]:
+def match_handlers(
+    webhook: InboundWebhook, legacy_marker: str = ""
+) -> Iterator[tuple[Handler, InboundWebhook]]:
     """Yield each matching handler with the copy of the event to pass to it.
 
-    `legacy` is set for an event to which release 0.2.0 of this app gave an empty type (see `inbound.legacy`).
+    `legacy_marker` is set if release 0.2.0 of this app would have stored the event with an empty type (see
+    `inbound.legacy`).
     A handler that matches the empty type still receives such an event, with the same kind of body as in that
     release.
     """
     for entry in _entries:
         argument = replace(webhook, headers=dict(webhook.headers), query=dict(webhook.query))
         matches_type = entry.matches(webhook.provider, webhook.type)
-        if legacy and entry.matches(webhook.provider, ""):
+        if legacy_marker and entry.matches(webhook.provider, ""):
             yield entry.handler, argument if matches_type else replace(argument, type="")
         elif matches_type:
             # A BATCH event is stored as an array of one item. The slice removes the brackets.
-            yield entry.handler, replace(argument, body=webhook.body[1:-1]) if legacy == BATCH else argument
+            yield (
+                entry.handler,
+                replace(argument, body=webhook.body[1:-1]) if legacy_marker == BATCH else argument,
+            )
 
 
 def get_handled_providers() -> frozenset[str]:

@@ -65,11 +65,11 @@ def store_request(
     # If the request is a batch or has a malformed event, release 0.2.0 of this app may have stored an earlier
     # copy of the whole request as one row. That row must be recognized, so that the provider's retry is not
     # stored again.
-    may_be_stored_whole = any(event.problem or event.legacy == BATCH for event in events)
+    may_be_stored_whole = any(event.problem or event.legacy_marker == BATCH for event in events)
     if may_be_stored_whole and record_if_duplicate_request(rows, provider, request):
         return
-    legacy_marker = {LEGACY_KEY: events[0].legacy} if events[0].legacy else {}
-    headers = json.dumps(select_headers(provider, request) | legacy_marker)
+    legacy_headers = {LEGACY_KEY: events[0].legacy_marker} if events[0].legacy_marker else {}
+    headers = json.dumps(select_headers(provider, request) | legacy_headers)
     needs_transaction = len(events) > 1 or events[0].fingerprint
     while True:
         assigned = assign_ids(rows, provider, request, events)

@@ -110,9 +110,9 @@ class Proxy:
         if monotonic() - self._probed_at > PROBE_INTERVAL_SECONDS:
             self._probed_at = monotonic()
             with suppress(RuntimeError):  # If no thread can be started, a later connection tries again.
-                Thread(target=self.probe, name="webhooks-proxy", daemon=True).start()
+                Thread(target=self.check_unresponsive, name="webhooks-proxy", daemon=True).start()
 
-    def probe(self) -> bool:
+    def check_unresponsive(self) -> bool:
         """Send a request that the proxy does not forward, and return True if the proxy is unresponsive.
 
         Any response, or a closed connection, shows that the proxy is running.

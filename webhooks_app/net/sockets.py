@@ -38,12 +38,16 @@ MAX_READ_BYTES = 65_536
 
 
 class Budget:
-    """The remaining time and bytes of one attempt, with its current phase and connection details.
+    """The state of one attempt: its remaining time and bytes, its request and its connection.
+
+    The budget is passed to every network call of the attempt. It therefore holds not only the limits, but
+    also the details that those calls need (`path`, `headers`) or report (`phase`, `peer`, `reused`).
 
     Attributes:
         deadline: The `time.monotonic()` time at which the attempt times out.
         bytes_left: How many more bytes can be received. To "charge" the budget is to reduce this number.
-        owner: The endpoint owner, whose TLS handshakes are blocked after an expensive handshake.
+        owner: Identifies the tenant, partner or platform that the endpoint belongs to. If a TLS handshake
+            uses too much CPU time, new handshakes for this owner are blocked for a while.
         path: The request's original path and query, which are sent instead of urllib3's re-encoded version.
         headers: The request's original headers. Headers that other libraries add are not sent.
         phase: The step that the attempt has reached, from DNS to BODY.

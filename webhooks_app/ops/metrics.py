@@ -230,7 +230,9 @@ def _collect_workers(alias: str, now: datetime) -> Iterator[Metric]:
             _get_age_seconds(datetime.fromtimestamp(last_sweep_timestamp, UTC), now),
         )
     jobs = Job.objects.using(alias).filter(state__in=[Job.State.QUEUED, Job.State.RUNNING])
-    yield GaugeMetricFamily("webhook_jobs_open", "Queued and running jobs, such as recoveries.", jobs.count())
+    yield GaugeMetricFamily(
+        "webhook_jobs_open", "Queued and running jobs, such as bulk retries.", jobs.count()
+    )
 
 
 def _count_capped(rows: QuerySet[Any]) -> int:

@@ -10,7 +10,7 @@ from django.utils.timezone import localtime
 
 from ..core.causes import Cause, explain_failure
 from ..core.states import PENDING
-from ..core.texts import say
+from ..core.texts import translatable
 from ..db import transactions
 from ..db.transactions import open_cursor
 from ..models import Delivery, Endpoint, Statistic
@@ -51,10 +51,10 @@ class Period:
 
 
 PERIODS: Final = {
-    "1h": Period(say("1 h"), 60, timedelta(minutes=1), "H:i", "H:i"),
-    "24h": Period(say("24 h"), 24, _HOUR, "H:i", "H:i"),
-    "7d": Period(say("7 days"), 28, 6 * _HOUR, "D H:i", "D"),
-    "30d": Period(say("30 days"), 30, DAY, "d M", "d M"),
+    "1h": Period(translatable("1 h"), 60, timedelta(minutes=1), "H:i", "H:i"),
+    "24h": Period(translatable("24 h"), 24, _HOUR, "H:i", "H:i"),
+    "7d": Period(translatable("7 days"), 28, 6 * _HOUR, "D H:i", "D"),
+    "30d": Period(translatable("30 days"), 30, DAY, "d M", "d M"),
 }
 
 

@@ -16,7 +16,7 @@ from .. import conf
 from ..actions.access.actor import Actor
 from ..actions.access.export_slots import ExportSlot
 from ..core.export_formats import CSV, MEDIA_TYPES, encode_header, encode_rows
-from ..core.texts import say
+from ..core.texts import translatable
 from ..db import transactions
 from ..db.chunks import ChunkPlan, plan_chunks
 from ..exceptions import InvalidRequest
@@ -69,7 +69,7 @@ def stream_export(
         TooManyRequests: Too many exports are in progress.
     """
     if file_format not in MEDIA_TYPES:
-        raise InvalidRequest([("format", say("The format must be csv or jsonl."))])
+        raise InvalidRequest([("format", translatable("The format must be csv or jsonl."))])
     table, slot = TABLES[rows.model], ExportSlot(actor)
     slot.acquire()
     try:
@@ -100,9 +100,11 @@ def _plan_export(rows: QuerySet[Any]) -> ChunkPlan:
         with transactions.statement_timeout(rows.db, COUNT_TIMEOUT_SECONDS):
             plan = plan_chunks(rows, limit + 1)
     except transactions.StatementTimeout:
-        message = say("Selecting the rows took too long. Export one webhook at a time.")
+        message = translatable("Selecting the rows took too long. Export one webhook at a time.")
         raise InvalidRequest([("", message)]) from None
     if plan.total > limit:
-        message = say("An export can have at most {limit} rows. Choose a shorter time range.", limit=limit)
+        message = translatable(
+            "An export can have at most {limit} rows. Choose a shorter time range.", limit=limit
+        )
         raise InvalidRequest([("", message)])
     return plan

@@ -8,7 +8,7 @@ from typing import Any, Final
 from django.utils.html import escape
 from django.utils.safestring import SafeString, mark_safe
 
-from ..core.schema_refs import CHOICES, UNIONS, Schema, alternatives, declared_types
+from ..core.schema_refs import CHOICES, UNIONS, Schema, declared_types, iter_subschemas
 from ..core.schema_variants import get_json_type, listed_values
 
 Row = dict[str, Any]
@@ -34,11 +34,11 @@ def field_rows(schema: Any, root: Schema) -> list[Row]:
     for current, path, position, ancestors in pending:
         if len(rows) >= _MAX_ROWS or len(position) >= _MAX_DEPTH:
             break
-        parts = list(alternatives(current, root))
+        parts = list(iter_subschemas(current, root))
         # For an array, list the fields of its items.
         if not any("properties" in part for part in parts) and (items := _collect_item_schemas(parts)):
             current, path = {"anyOf": items}, f"{path}[]"
-            parts = list(alternatives(current, root))
+            parts = list(iter_subschemas(current, root))
         objects = [part for part in parts if "properties" in part]
         fields = _collect_fields(objects)
         # Skip a nested object that is recursive or would make the table too long.
@@ -57,7 +57,7 @@ def field_rows(schema: Any, root: Schema) -> list[Row]:
 
 def field_row(name: str, schema: Any, root: Schema, *, required: bool, description: str = "") -> Row:
     """Return the row for one field or parameter."""
-    descriptions = (part["description"] for part in alternatives(schema, root) if "description" in part)
+    descriptions = (part["description"] for part in iter_subschemas(schema, root) if "description" in part)
     text = render_description(description or next(descriptions, ""))
     return {"name": name, "type": _format_type(schema, root), "required": required, "description": text}
 
@@ -80,15 +80,15 @@ def _find_required_names(schema: Any, root: Schema) -> set[str]:
     """Return the properties that are required directly or by every object in a union."""
 
     def find_directly_required(node: Any) -> set[str]:
-        return {name for part in alternatives(node, root, ("allOf",)) for name in part.get("required", ())}
+        return {name for part in iter_subschemas(node, root, ("allOf",)) for name in part.get("required", ())}
 
     names = find_directly_required(schema)
-    for part in alternatives(schema, root, ("allOf",)):
+    for part in iter_subschemas(schema, root, ("allOf",)):
         for branches in (part[keyword] for keyword in UNIONS if keyword in part):
             required_per_branch = [
                 find_directly_required(branch)
                 for branch in branches
-                if any(each.keys() & {"properties", "required"} for each in alternatives(branch, root))
+                if any(each.keys() & {"properties", "required"} for each in iter_subschemas(branch, root))
             ]
             names |= set.intersection(*required_per_branch) if required_per_branch else set()
     return names
@@ -96,7 +96,7 @@ def _find_required_names(schema: Any, root: Schema) -> set[str]:
 
 def _format_type(schema: Any, root: Schema, depth: int = 0) -> str:
     """Return a description of a schema's type, such as "array of string" or "string: paid, refunded"."""
-    parts = list(alternatives(schema, root))
+    parts = list(iter_subschemas(schema, root))
     labels: list[str] = []
     values: dict[str, Any] = {}
     for part in parts:

@@ -1,4 +1,4 @@
-"""Load the payloads of events from the delivery database and the outbox databases."""
+"""Load the payloads of events from the delivery database (the DATABASE setting) and the outbox databases."""
 
 from collections.abc import Collection, Mapping, Sequence
 from typing import Any, NamedTuple

@@ -35,11 +35,15 @@ class SchedulerState:
     The values only improve fairness or save queries, so it is safe to lose them in a restart.
 
     Attributes:
-        outbox_cursors: by outbox database, the tenant after which the next fan-out batch starts.
-        tenant_cursors: by endpoint ID and priority, the round-robin key (`Delivery.turn`) of the tenant that
-            was served last.
-        local_tokens: by bucket key, the local allowance of a shared rate limit and when it was updated.
-        secret_used_at: by public endpoint ID and revision, when the use of its secrets was last recorded.
+        outbox_cursors: Maps each outbox database to the tenant after which the next fan-out batch starts.
+        tenant_cursors: Maps (endpoint ID, priority) to the last tenant that was served. The tenant is
+            identified by the integer that `Delivery.turn` stores for it.
+        local_tokens: Maps the key of a rate limit that all workers share to the tokens that this worker can
+            still use without a database query, and the time when those tokens were counted.
+        secret_used_at: Maps (public endpoint ID, revision) to the time when the worker last recorded a use of
+            that endpoint's secrets.
+        backoffs: The tenants and endpoint owners whose work is postponed after an error.
+        statistic_group_limiter: Limits the number of distinct statistics rows that the worker writes.
     """
 
     outbox_cursors: dict[str, str | None] = field(default_factory=dict)
@@ -47,7 +51,7 @@ class SchedulerState:
     local_tokens: dict[str, tuple[float, datetime]] = field(default_factory=dict)
     secret_used_at: dict[tuple[str, int], datetime] = field(default_factory=dict)
     backoffs: Backoffs = field(default_factory=Backoffs)
-    group_limiter: GroupLimiter = field(default_factory=GroupLimiter)
+    statistic_group_limiter: GroupLimiter = field(default_factory=GroupLimiter)
 
     def activate(self) -> None:
         """Use this state for all pipeline steps that the calling thread runs."""

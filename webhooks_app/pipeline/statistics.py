@@ -60,7 +60,7 @@ def count_finished_without_request(tx: Tx, deliveries: Sequence[FailedDelivery])
     condition, ids = tx.dialect.in_condition("d.id", sorted(by_id))
     tx.execute(_DELIVERY_DETAILS.format(condition), ids)
     states: dict[Group, Counter[str]] = defaultdict(Counter)
-    limiter = get_scheduler_state().group_limiter
+    limiter = get_scheduler_state().statistic_group_limiter
     for delivery_id, event_type, tenant_id, partner_id in tx.fetchall():
         delivery = by_id[delivery_id]
         group = Group(delivery.endpoint_id, event_type or "", FAILED, delivery.error, 0, Statistic.NO_REQUEST)

@@ -17,7 +17,7 @@ from ..actions.access.visible import get_endpoint, get_forbidden_types, visible_
 from ..actions.deliveries.replay import SkippedEvent, check_replayable, preview_replay, replay
 from ..actions.deliveries.replay_selection import MAX_EVENTS, MAX_IDS
 from ..core.ids import parse_delivery_id
-from ..core.texts import say
+from ..core.texts import translatable
 from ..event_types import event_types
 from ..exceptions import ActionError, Conflict, InvalidRequest
 from ..pages import texts
@@ -32,13 +32,14 @@ from .idempotency import submit_once
 from .page import customer_view, render
 
 _STATUS_CHOICES: Final = {"": _("All"), **REPLAY_STATUS_LABELS}
-# Maps the delivery list's `state` filter to the `status` argument of `replay()`. As a `status`, "dead" means
-# finished without being delivered, and "failed" means still being retried. The held and waiting states have
-# no equivalent.
+# Values of the `status` argument of `replay()`.
+_STATUS_UNDELIVERED: Final = "dead"
+_STATUS_RETRYING: Final = "failed"
+# Maps the delivery list's `state` filter to a `status`. The held and waiting states have no equivalent.
 _STATUS_BY_STATE: Final = {
-    "failed": "dead",
-    "cancelled": "dead",
-    "retrying": "failed",
+    "failed": _STATUS_UNDELIVERED,
+    "cancelled": _STATUS_UNDELIVERED,
+    "retrying": _STATUS_RETRYING,
     "delivered": "succeeded",
 }
 
@@ -51,12 +52,12 @@ class ReplayForm(PeriodForm):
     type = build_type_field()
 
 
-def _get_list_filters(request: HttpRequest) -> dict[str, str]:
+def _get_initial_values(request: HttpRequest) -> dict[str, str]:
     """Return the form's initial values from the query string of the delivery list."""
     return {"status": _STATUS_BY_STATE.get(request.GET.get("state", ""), ""), **request.GET.dict()}
 
 
-def _list_ignored_filters(request: HttpRequest) -> list[tuple[object, object]]:
+def _get_ignored_filters(request: HttpRequest) -> list[tuple[object, object]]:
     """Return the label and value of each filter of the delivery list that a replay cannot apply."""
     state = request.GET.get("state", "")
     filters = [
@@ -72,7 +73,7 @@ def replay_period(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
     require(actor, WEBHOOKS_REPLAY)
     endpoint, confirmation = get_endpoint(actor, id), {}
     draft = pop_draft(request)
-    form = ReplayForm(request.POST or None, initial=draft.dict() if draft else _get_list_filters(request))
+    form = ReplayForm(request.POST or None, initial=draft.dict() if draft else _get_initial_values(request))
     if form.is_valid():
         since, status = form.cleaned_data["since"], form.cleaned_data["status"]
         # The confirmation form submits this end time, so that the replay excludes events that occur between
@@ -103,7 +104,7 @@ def replay_period(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
         form=form,
         limit=MAX_EVENTS,
         types=[each.name for each in event_types() if each.name not in forbidden_types],
-        ignored_filters=_list_ignored_filters(request),
+        ignored_filters=_get_ignored_filters(request),
         **confirmation,
     )
 
@@ -117,7 +118,7 @@ def replay_selected(request: HttpRequest, actor: Actor) -> HttpResponse:
     )
     selected = {row.pk: row for row in rows}
     if not selected:
-        raise InvalidRequest([("id", say("Select the deliveries to replay."))])
+        raise InvalidRequest([("id", translatable("Select the deliveries to replay."))])
     endpoints = {row.endpoint for row in selected.values()}
     for endpoint in endpoints:  # Check all endpoints before queuing anything.
         check_replayable(actor, endpoint)

@@ -243,9 +243,15 @@ def _validate_enabled(value: object) -> bool:
 def _validate_authentication(subscription: TopicSubscription, value: object) -> dict[str, Any] | None:
     authentication = clean_authentication(subscription.public_id, value, subscription.authentication)
     if authentication and "role_arn" in authentication:
-        raise InvalidValue("authentication/role_arn", "is not supported for topics; use login instead")
+        raise InvalidValue(
+            "authentication/role_arn",
+            "is not supported for topic subscriptions; use authentication.login instead",
+        )
     if authentication and "oauth" in authentication:
-        raise InvalidValue("authentication/oauth", "is not supported for brokers; use login instead")
+        raise InvalidValue(
+            "authentication/oauth",
+            "is not supported for topic subscriptions; use authentication.login instead",
+        )
     return authentication
 
 

@@ -12,7 +12,7 @@ from urllib.parse import SplitResult, parse_qsl, unquote, urlsplit
 
 from ... import conf
 from ...core.ssrf import split_seed_urls
-from ...core.texts import say
+from ...core.texts import translatable
 from ...core.validation import InvalidValue
 from ...destinations.kinds import HTTPS, get_broker
 from ...models import Endpoint, TopicSubscription
@@ -27,7 +27,9 @@ def check_topic_not_consumed(url: str) -> None:
         return
     topic_urls = TopicSubscription.objects.using(conf.current().DATABASE).values_list("url", flat=True)
     if any(is_same_topic(url, topic_url) for topic_url in topic_urls):
-        raise InvalidValue("url", say("is a topic that events are read from, which would create a loop"))
+        raise InvalidValue(
+            "url", translatable("is a topic that events are read from, which would create a loop")
+        )
 
 
 def check_topic_not_published(topic_url: str) -> None:

@@ -12,7 +12,7 @@ from django.db.models import Exists, OuterRef, Q, QuerySet
 from ...core.ids import EVENT_ID
 from ...core.matching import EVENT_TYPE
 from ...core.states import PENDING, UNDELIVERED_STATES
-from ...core.texts import say
+from ...core.texts import translatable
 from ...exceptions import InvalidRequest
 from ...ids import new_id
 from ...models import Delivery, Endpoint, Event
@@ -124,7 +124,7 @@ def select_events(
     if eligible.payload_filter is not None:
         event_pks = list(rows.values_list("pk", flat=True)[: MAX_FILTERED_EVENTS + 1])
         if len(event_pks) > MAX_FILTERED_EVENTS:
-            message = say(
+            message = translatable(
                 "selects more than {limit} events; choose a narrower window", limit=MAX_FILTERED_EVENTS
             )
             raise InvalidRequest([("since", message)])
@@ -138,7 +138,9 @@ def select_events(
                 [
                     (
                         "since",
-                        say("selects more than {limit} events; choose a narrower window", limit=MAX_EVENTS),
+                        translatable(
+                            "selects more than {limit} events; choose a narrower window", limit=MAX_EVENTS
+                        ),
                     )
                 ]
             )

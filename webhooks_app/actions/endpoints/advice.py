@@ -7,7 +7,7 @@ from ...core.matching import ALL_EVENTS_PATTERN, OPERATIONAL_TYPES, WILDCARDS
 from ...core.overrides import get_clamping_warnings
 from ...core.signing import Key
 from ...core.signing.keys import PLACEHOLDER_KEY, Secret, TextSecret
-from ...core.texts import say
+from ...core.texts import translatable
 from ...destinations.policy import get_endpoint_policy
 from ...event_types import event_types
 from ...models import Endpoint, Event, Tenant
@@ -45,9 +45,9 @@ def get_event_warnings(patterns: Sequence[str]) -> list[str]:
     """Return warnings about subscribing to no events, all events or unregistered event types."""
     warnings = []
     if not patterns:
-        warnings = [say("No event types are selected, so this webhook receives no events.")]
+        warnings = [translatable("No event types are selected, so this webhook receives no events.")]
     elif ALL_EVENTS_PATTERN in patterns:
-        warnings = [say("This webhook receives all event types, including any added later.")]
+        warnings = [translatable("This webhook receives all event types, including any added later.")]
     return [*warnings, *_find_unknown_types(patterns)]
 
 
@@ -67,9 +67,11 @@ def _find_unknown_types(patterns: Sequence[str]) -> list[str]:
             continue
         similar = get_close_matches(pattern[:-2] if is_prefix else pattern, registered, n=1)
         warnings.append(
-            say('Unknown event type "{pattern}". Did you mean "{near}"?', pattern=pattern, near=similar[0])
+            translatable(
+                'Unknown event type "{pattern}". Did you mean "{near}"?', pattern=pattern, near=similar[0]
+            )
             if similar
-            else say('Unknown event type "{pattern}".', pattern=pattern)
+            else translatable('Unknown event type "{pattern}".', pattern=pattern)
         )
     return warnings
 

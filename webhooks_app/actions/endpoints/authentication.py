@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 from ... import conf
 from ...core.encryption import EncryptionError
 from ...core.ssrf import CREDENTIALS_IN_URL
-from ...core.texts import say
+from ...core.texts import translatable
 from ...core.untrusted import sanitize_name
 from ...core.validation import InvalidValue, check_choice
 from ...db import transactions
@@ -165,7 +165,7 @@ def _clean_object(
         )
     for name in required:
         if name not in value:
-            raise InvalidValue(f"{path}/{name}", say("is required"))
+            raise InvalidValue(f"{path}/{name}", translatable("is required"))
     return value
 
 
@@ -183,13 +183,14 @@ def _clean_client_certificate(public_id: str, data: object, existing: StoredCred
     public_key = chain[0].public_key()
     if load_pem_private_key(key.encode(), None).public_key() != public_key:
         raise InvalidValue(
-            f"{path}/certificate", say("must start with the certificate that matches the private key")
+            f"{path}/certificate",
+            translatable("must start with the certificate that matches the private key"),
         )
     if isinstance(public_key, RSAPublicKey) and not MIN_RSA_BITS <= public_key.key_size <= MAX_RSA_BITS:
         raise InvalidValue(f"{path}/certificate", f"must have a key of {MIN_RSA_BITS} to {MAX_RSA_BITS} bits")
     expires_at = chain[0].not_valid_after_utc
     if expires_at <= transactions.db_now(conf.current().DATABASE):
-        raise InvalidValue(f"{path}/certificate", say("has expired"))
+        raise InvalidValue(f"{path}/certificate", translatable("has expired"))
     encrypted = encrypt_credential(public_id, "key", key) if "key" in data else existing["sealed"]
     return {
         "certificate": _serialize_certificates(chain),
@@ -201,7 +202,7 @@ def _clean_client_certificate(public_id: str, data: object, existing: StoredCred
 def _decrypt_stored_key(public_id: str, path: str, existing: StoredCredentials) -> str:
     """Decrypt the stored private key, to check it against a renewed certificate."""
     if "sealed" not in existing:
-        raise InvalidValue(path, say("is required, because no value has been saved yet"))
+        raise InvalidValue(path, translatable("is required, because no value has been saved yet"))
     try:
         return decrypt_credential(public_id, "key", existing["sealed"])
     except EncryptionError:
@@ -221,11 +222,11 @@ def _clean_private_key(path: str, data: object) -> str:
         key = load_pem_private_key(_encode_pem(path, data, max_length=MAX_KEY_LENGTH), None)
     except TypeError:
         raise InvalidValue(
-            path, say("must not be encrypted with a passphrase; it is encrypted at rest")
+            path, translatable("must not be encrypted with a passphrase; it is encrypted at rest")
         ) from None
     except (ValueError, UnsupportedAlgorithm):
         raise InvalidValue(
-            path, say("must be a private key as PEM text: -----BEGIN PRIVATE KEY-----")
+            path, translatable("must be a private key as PEM text: -----BEGIN PRIVATE KEY-----")
         ) from None
     return key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()).decode()
 
@@ -237,7 +238,7 @@ def _parse_certificates(path: str, data: object) -> list["Certificate"]:
         return load_pem_x509_certificates(_encode_pem(path, data))
     except ValueError:
         raise InvalidValue(
-            path, say("must be certificates as PEM text: -----BEGIN CERTIFICATE-----")
+            path, translatable("must be certificates as PEM text: -----BEGIN CERTIFICATE-----")
         ) from None
 
 
@@ -262,11 +263,14 @@ def _clean_oauth(public_id: str, data: object, existing: StoredCredentials) -> d
         secret = _clean_credential(f"{path}/client_secret", data["client_secret"])
         result["sealed"] = encrypt_credential(public_id, "client_secret", secret)
     elif "sealed" not in existing:
-        raise InvalidValue(f"{path}/client_secret", say("is required, because no value has been saved yet"))
+        raise InvalidValue(
+            f"{path}/client_secret", translatable("is required, because no value has been saved yet")
+        )
     elif url != existing["token_url"]:
         # Compare the whole URL, because another path on the same host can belong to another customer.
         raise InvalidValue(
-            f"{path}/client_secret", say("is required: the stored one is not sent to another token_url")
+            f"{path}/client_secret",
+            translatable("is required: the stored one is not sent to another token_url"),
         )
     else:
         result["sealed"] = existing["sealed"]
@@ -284,7 +288,9 @@ def _clean_login(public_id: str, data: object, existing: StoredCredentials) -> d
         password = _clean_credential(f"{path}/password", data["password"])
         result["sealed"] = encrypt_credential(public_id, "password", password)
     elif "sealed" not in existing:
-        raise InvalidValue(f"{path}/password", say("is required, because no value has been saved yet"))
+        raise InvalidValue(
+            f"{path}/password", translatable("is required, because no value has been saved yet")
+        )
     else:
         result["sealed"] = existing["sealed"]
     return result
@@ -296,7 +302,7 @@ def _clean_credential(path: str, value: object) -> str:
 
 def _clean_text(path: str, value: object, *, max_length: int = MAX_TEXT_LENGTH) -> str:
     if is_reference(value):
-        raise InvalidValue(path, say("cannot be a secret reference; enter the value itself"))
+        raise InvalidValue(path, translatable("cannot be a secret reference; enter the value itself"))
     return _clean_ascii(path, value, max_length)
 
 
@@ -304,7 +310,7 @@ def _clean_ascii(path: str, value: object, max_length: int) -> str:
     if not isinstance(value, str) or not 1 <= len(value) <= max_length:
         raise InvalidValue(path, f"must be text of 1 to {max_length} characters")
     if not (value.isascii() and value.isprintable()):
-        raise InvalidValue(path, say("must be printable ASCII text"))
+        raise InvalidValue(path, translatable("must be printable ASCII text"))
     return value
 
 

@@ -11,7 +11,7 @@ from typing import Any, Final
 from ... import conf
 from ...core.chat_urls import detect_chat_format, is_masked, is_secret_url, mask_url
 from ...core.formats.chat import CHAT_FORMATS
-from ...core.texts import say
+from ...core.texts import translatable
 from ...destinations.config import MAX_STORED_URL_LENGTH
 from ...destinations.encryption import encrypt_credential
 from ...destinations.extensions import get_formats
@@ -58,7 +58,9 @@ def build_url_columns(
     because API clients that use other formats expect to read their URL back.
     """
     if is_masked(url):
-        raise InvalidRequest([("url", say("is masked; paste the complete URL from your chat service"))])
+        raise InvalidRequest(
+            [("url", translatable("is masked; paste the complete URL from your chat service"))]
+        )
     body_format = get_formats().get(format_name)
     has_secret_url = body_format is not None and body_format.has_secret_url and url.lower().startswith("http")
     if has_secret_url or (was_secret and is_secret_url(url)):
@@ -86,7 +88,7 @@ def get_chat_warnings(url: str, format_name: str) -> Iterator[str]:
     """Yield a warning if a chat service would not understand the endpoint's format."""
     chat_format = detect_chat_format(url)
     if chat_format and format_name not in (chat_format, "raw"):
-        yield say(
+        yield translatable(
             'To post messages to {service}, set the format to "{name}".',
             service=CHAT_FORMATS[chat_format].label,
             name=chat_format,

@@ -29,7 +29,7 @@ from ...core.signing.keys import (
     parse_shared_secret,
 )
 from ...core.signing.rfc9421 import is_installed
-from ...core.texts import say
+from ...core.texts import translatable
 from ...core.validation import InvalidValue, check_choice
 from ...db import transactions
 from ...destinations.encryption import decrypt_secret, encrypt_secret
@@ -87,13 +87,17 @@ def parse_supplied_key(value: object, schemes: object = ()) -> Key | None:
         if conf.current().SECRET_RESOLVER is None:
             raise InvalidValue(
                 "secret",
-                say("cannot be a reference until the operator sets SECRET_RESOLVER; enter the secret itself"),
+                translatable(
+                    "cannot be a reference until the operator sets SECRET_RESOLVER; enter the secret itself"
+                ),
             )
         return ReferencedKey(clean_secret("secret", text))
     if isinstance(text, str) and text.startswith("${"):
         raise InvalidValue(
             "secret",
-            say("must be a secret reference such as {example}", example="${vault://billing/api-key}"),
+            translatable(
+                "must be a secret reference such as {example}", example="${vault://billing/api-key}"
+            ),
         )
     return _parse_key("secret", text, schemes, TextSecret.MIN_LENGTH)
 
@@ -146,7 +150,7 @@ def _parse_key(path: str, text: object, schemes: object, min_length: int) -> Key
     except SecretError as error:
         message = error.args[0]  # Unlike str(error), the argument can still be translated.
         if suggested_schemes:
-            message = say(
+            message = translatable(
                 "{reason}; plain text requires one of these schemes: {names}",
                 reason=message,
                 names=suggested_schemes,
@@ -158,7 +162,9 @@ def check_key_compatible(key: Key | None, schemes: Sequence[str]) -> None:
     """Raise InvalidValue if none of the schemes can use the supplied key."""
     if isinstance(key, ReferencedKey):
         if SECRET not in group_by_key_type(schemes):
-            raise InvalidValue("secret", say("can be a reference only for schemes that use a shared secret"))
+            raise InvalidValue(
+                "secret", translatable("can be a reference only for schemes that use a shared secret")
+            )
         return
     if isinstance(key, TextSecret):  # It was checked against the schemes when it was parsed.
         return
@@ -171,11 +177,12 @@ def check_key_compatible(key: Key | None, schemes: Sequence[str]) -> None:
     if key is not None and not key.text.startswith(tuple(prefixes)):
         names = ", ".join(schemes)
         if not prefixes:
-            raise InvalidValue("secret", say("cannot be given for the schemes {names}", names=names))
+            raise InvalidValue("secret", translatable("cannot be given for the schemes {names}", names=names))
         first, last = prefixes[0], prefixes[-1]
-        prefix = first if first == last else say("{first} or {second}", first=first, second=last)
+        prefix = first if first == last else translatable("{first} or {second}", first=first, second=last)
         raise InvalidValue(
-            "secret", say("must start with {prefix} for the schemes {names}", prefix=prefix, names=names)
+            "secret",
+            translatable("must start with {prefix} for the schemes {names}", prefix=prefix, names=names),
         )
 
 

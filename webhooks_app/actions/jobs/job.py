@@ -13,7 +13,7 @@ from django.db import transaction
 from django.db.models import Q, QuerySet
 
 from ... import conf
-from ...core.texts import say
+from ...core.texts import translatable
 from ...db import transactions
 from ...db.transactions import Tx
 from ...exceptions import Conflict, InvalidRequest
@@ -97,7 +97,14 @@ def count_rows(rows: QuerySet[Any], path: str) -> int:
     total = rows.order_by()[: MAX_TOTAL + 1].count()
     if total > MAX_TOTAL:
         raise InvalidRequest(
-            [(path, say("selects more than {limit} events; narrow the selection", limit=f"{MAX_TOTAL:,}"))]
+            [
+                (
+                    path,
+                    translatable(
+                        "selects more than {limit} events; narrow the selection", limit=f"{MAX_TOTAL:,}"
+                    ),
+                )
+            ]
         )
     return total
 

@@ -1,4 +1,4 @@
-"""Erase event bodies, responses and digests from the delivery database.
+"""Erase event bodies, responses and digests from the delivery database (the DATABASE setting).
 
 A digest is a hash of the payload. To prevent deadlocks, rows are locked in this order: events, endpoint state
 rows, deliveries, attempts.

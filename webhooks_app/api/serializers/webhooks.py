@@ -266,7 +266,8 @@ class WebhookUpdate(WebhookInput):
         child=Text(max_length=MAX_PATH_LENGTH),
         max_length=MAX_ACKNOWLEDGED,
         example='["order.paid:customer.email"]',
-        help_text="The personal fields that you agree to receive, as `type:path`. You must list every "
+        help_text="The fields with personal data that you agree to receive, each as "
+        "`event_type:field_path`, such as `order.paid:customer.email`. You must list every "
         "personal field that the webhook would send with its `payload_mode` and `fields`.",
     )
     enabled = Boolean(help_text="Enabling a webhook also resets its failure count.")

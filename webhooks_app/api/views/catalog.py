@@ -90,7 +90,7 @@ def _render_asyncapi(types: EventTypes) -> bytes:
         "info": {
             "title": "Webhooks",
             "version": __version__,
-            "description": "The events that webhooks receive.",
+            "description": "The events that can be sent to your webhook endpoints.",
         },
         "defaultContentType": "application/json",
         "channels": {

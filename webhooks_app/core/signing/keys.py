@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any, ClassVar, Final, Protocol, Self
 
-from ..texts import say
+from ..texts import translatable
 
 SECRET, ED25519, ES256 = "secret", "ed25519", "es256"
 # The number of random bytes from which a new key is generated. A P-256 key has only 32 bytes, but the extra
@@ -51,7 +51,9 @@ class Secret:
     def __init__(self, raw: bytes) -> None:
         if len(raw) not in self.SIZES:
             raise SecretError(
-                say("a secret must contain {low} to {high} bytes", low=self.SIZES[0], high=self.SIZES[-1])
+                translatable(
+                    "a secret must contain {low} to {high} bytes", low=self.SIZES[0], high=self.SIZES[-1]
+                )
             )
         self.raw, self.text = raw, self.PREFIX + _encode_base64(raw)
 
@@ -86,14 +88,14 @@ class TextSecret(Secret):
         """Validate a supplied secret. Raises SecretError."""
         if not min_length <= len(text) <= cls.MAX_LENGTH:
             raise SecretError(
-                say(
+                translatable(
                     "a plain-text secret must have {low} to {high} characters",
                     low=min_length,
                     high=cls.MAX_LENGTH,
                 )
             )
         if any(character == "\x00" or "\ud800" <= character <= "\udfff" for character in text):
-            raise SecretError(say("a secret must not contain NUL characters or unpaired surrogates"))
+            raise SecretError(translatable("a secret must not contain NUL characters or unpaired surrogates"))
         return cls(text)
 
 
@@ -139,7 +141,7 @@ class Ed25519:
         raw = _decode_key(text, cls.PREFIX, (32, 64))
         key = cls(raw[:32])
         if raw[32:] and key.public != PUBLIC_PREFIX + _encode_base64(raw[32:]):
-            raise SecretError(say("the embedded public key does not match the private key"))
+            raise SecretError(translatable("the embedded public key does not match the private key"))
         return key
 
     def sign(self, content: bytes) -> bytes:
@@ -200,7 +202,7 @@ def parse_key(text: object) -> Secret | Ed25519 | Es256:
         if key.startswith(key_class.PREFIX):
             return key_class.parse(key)
     raise SecretError(
-        say(
+        translatable(
             "a secret must start with {secret}, and a private key with {key}",
             secret=Secret.PREFIX,
             key=Ed25519.PREFIX,
@@ -214,7 +216,7 @@ def parse_shared_secret(text: str, min_length: int = TextSecret.MIN_LENGTH) -> S
         with suppress(SecretError):
             return Secret.parse(text)
     if text.startswith((PUBLIC_PREFIX, Ed25519.PREFIX)):
-        raise SecretError(say("a public or private key cannot be used as a shared secret"))
+        raise SecretError(translatable("a public or private key cannot be used as a shared secret"))
     return TextSecret.parse(text, min_length)
 
 
@@ -294,12 +296,14 @@ def _decode_key(text: str, prefix: str, sizes: range | tuple[int, ...]) -> bytes
     try:
         raw = base64.b64decode(encoded, validate=True) if len(encoded) <= max_encoded_length else b""
     except ValueError:
-        raise SecretError(say("a key must be standard base64 with padding")) from None
+        raise SecretError(translatable("a key must be standard base64 with padding")) from None
     if len(raw) not in sizes:
         raise SecretError(
-            say("a key of this type must contain {low} to {high} bytes", low=sizes[0], high=sizes[-1])
+            translatable(
+                "a key of this type must contain {low} to {high} bytes", low=sizes[0], high=sizes[-1]
+            )
         )
     # Encoding the bytes again detects every non-canonical encoding.
     if _encode_base64(raw) != encoded:
-        raise SecretError(say("a key must be standard base64 with padding"))
+        raise SecretError(translatable("a key must be standard base64 with padding"))
     return raw

@@ -30,7 +30,7 @@ SIGNED_FIELDS = (
 
 
 def _get_items(request: InboundRequest) -> list[dict[str, Any]]:
-    return [item["NotificationRequestItem"] for item in request.data["notificationItems"]]
+    return [item["NotificationRequestItem"] for item in request.json_body["notificationItems"]]
 
 
 def _decode_secret(secret: str) -> bytes:

@@ -10,16 +10,15 @@ from functools import cached_property
 from hashlib import sha256
 from typing import Any, Final
 
-from ..forms import has_form_body, parse_data
+from ..forms import has_form_body, parse_form
 
 MEBIBYTE: Final = 1_048_576
 # The maximum age of a signature from a provider that signs each attempt separately.
-TOLERANCE_SECONDS: Final = 300
-# The maximum age of a signature from a provider that reuses the signature for its retries. The limit is
-# longer than the providers' retry periods. The limit is also shorter than the app's retention period. If an
-# attacker resends a captured request, the app recognizes it as a duplicate only while the original event is
-# stored, so older signatures must be rejected.
-MAX_SIGNATURE_AGE_SECONDS: Final = 7 * 86_400
+MAX_SIGNATURE_AGE_SECONDS: Final = 300
+# The maximum age of a signature from a provider that reuses the signature for its retries. It must exceed the
+# providers' retry periods. It must be shorter than the app's retention period, because a request that an
+# attacker resends is recognized as a duplicate only while the original event is stored.
+MAX_REUSED_SIGNATURE_AGE_SECONDS: Final = 7 * 86_400
 
 
 class CertificateUnavailable(Exception):
@@ -41,24 +40,24 @@ class InboundRequest:
         self.content_type = headers.get("content-type", "")
 
     @cached_property
-    def data(self) -> Any:
+    def json_body(self) -> Any:
         """The body as JSON. Raises ValueError, or RecursionError for one that is nested too deeply."""
         return json.loads(self.body)
 
-    def parse_payload(self) -> Any:
+    def parse_form_or_json(self) -> Any:
         """Return the fields of a form, or the result of `parse_leniently()` for any other body."""
         if has_form_body(self.body, self.content_type):
-            return parse_data(self.body, self.content_type)
+            return parse_form(self.body, self.content_type)
         return parse_leniently(self.body)
 
     def is_fresh(self, timestamp: str) -> bool:
         """Return whether a Unix timestamp is within five minutes of the current time."""
-        return abs(self.now - int(timestamp)) <= TOLERANCE_SECONDS
+        return abs(self.now - int(timestamp)) <= MAX_SIGNATURE_AGE_SECONDS
 
-    def is_within_retention(self, timestamp: str) -> bool:
-        """Return whether an ISO 8601 or Unix timestamp is recent enough for duplicates to be detected."""
+    def is_fresh_for_reused_signature(self, timestamp: str) -> bool:
+        """Return whether an ISO 8601 or Unix timestamp is within seven days of the current time."""
         signed_at = int(timestamp) if timestamp.isdecimal() else datetime.fromisoformat(timestamp).timestamp()
-        return abs(self.now - signed_at) <= MAX_SIGNATURE_AGE_SECONDS
+        return abs(self.now - signed_at) <= MAX_REUSED_SIGNATURE_AGE_SECONDS
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,8 +73,9 @@ class ProviderEvent:
     fingerprint: str = ""
     # Describes what is wrong with the event, such as a missing ID. It is stored in `InboundEvent.error`.
     problem: str = ""
-    # UNTYPED or BATCH if release 0.2.0 of this app gave such an event an empty type. See `inbound.legacy`.
-    legacy: str = ""
+    # Set if release 0.2.0 of this app would have stored this event with an empty type, so that handlers for
+    # the empty type still receive it. `inbound.legacy` defines the possible values.
+    legacy_marker: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -99,7 +99,7 @@ class Provider:
     matches_stored: Callable[[InboundRequest, ProviderEvent, bytes, Mapping[str, str]], bool] = lambda *_: (
         True
     )
-    # Returns the response body, which is sent with `response_type` unless it is empty.
+    # Returns the response body. A non-empty body is sent with the Content-Type `response_type`.
     respond: Callable[[InboundRequest], str] = lambda request: ""
     response_type: str = "text/plain"
     # The default size limit of a request.

@@ -1,7 +1,7 @@
 """Mailgun signs a timestamp and a token with HMAC-SHA256, but does not sign the event.
 
 The token is therefore used as the event ID. While the event is stored, a request that reuses its signature
-with other data is skipped as a duplicate. A signature that is older than MAX_SIGNATURE_AGE_SECONDS is
+with other data is skipped as a duplicate. A signature that is older than MAX_REUSED_SIGNATURE_AGE_SECONDS is
 rejected, because its event may have been deleted.
 """
 
@@ -32,7 +32,11 @@ def _get_signature_fields(request: InboundRequest) -> Any:
         return parse_fields(request.body, request.content_type, ("timestamp", "token", *SIGNATURE_FIELDS))
     if len(request.body) > MAX_JSON_BYTES:
         raise ValueError("The body is too large for a Mailgun event.")
-    return request.data["signature"] if isinstance(request.data["signature"], dict) else request.data
+    return (
+        request.json_body["signature"]
+        if isinstance(request.json_body["signature"], dict)
+        else request.json_body
+    )
 
 
 def _verify_request(secret: str, request: InboundRequest) -> bool:
@@ -40,12 +44,14 @@ def _verify_request(secret: str, request: InboundRequest) -> bool:
     timestamp = str(fields["timestamp"])
     expected = hmac_hex(secret.encode(), (timestamp + fields["token"]).encode())
     is_signed = any(constant_time_equal(expected, get_string(fields, name)) for name in SIGNATURE_FIELDS)
-    return is_signed and request.is_within_retention(timestamp)
+    return is_signed and request.is_fresh_for_reused_signature(timestamp)
 
 
 def _parse_events(request: InboundRequest) -> list[ProviderEvent]:
     return [
-        make_event(_get_signature_fields(request)["token"], _get_type(request.parse_payload()), request.body)
+        make_event(
+            _get_signature_fields(request)["token"], _get_type(request.parse_form_or_json()), request.body
+        )
     ]
 
 

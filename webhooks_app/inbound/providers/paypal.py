@@ -23,7 +23,9 @@ def _verify_request(secret: str, request: InboundRequest) -> bool:
     from .certificates import verify_rsa
 
     url = request.headers[CERTIFICATE_URL_HEADER]
-    if not CERTIFICATE_URL.fullmatch(url) or not request.is_within_retention(request.headers[TIME_HEADER]):
+    if not CERTIFICATE_URL.fullmatch(url) or not request.is_fresh_for_reused_signature(
+        request.headers[TIME_HEADER]
+    ):
         return False
     checksum = str(zlib.crc32(request.body))
     content = "|".join((request.headers[ID_HEADER], request.headers[TIME_HEADER], secret, checksum))

@@ -42,7 +42,7 @@ def _verify_request(secret: str, request: InboundRequest) -> bool:
     signature = base64.b64decode(request.headers[SIGNATURE_HEADER], validate=True)
     content = request.headers[TIMESTAMP_HEADER].encode() + request.body
     _decode_public_key(secret).verify(signature, content, ec.ECDSA(SHA256()))  # Raises InvalidSignature.
-    return request.is_within_retention(request.headers[TIMESTAMP_HEADER])
+    return request.is_fresh_for_reused_signature(request.headers[TIMESTAMP_HEADER])
 
 
 def _parse_events(request: InboundRequest) -> list[ProviderEvent]:

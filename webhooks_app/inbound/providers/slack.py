@@ -22,7 +22,7 @@ def _verify_request(secret: str, request: InboundRequest) -> bool:
 
 
 def _parse_events(request: InboundRequest) -> list[ProviderEvent]:
-    data = request.parse_payload()
+    data = request.parse_form_or_json()
     outer_type = get_string(data, "type")
     if outer_type == CHALLENGE_TYPE or get_string(data, "ssl_check"):
         return []
@@ -30,12 +30,12 @@ def _parse_events(request: InboundRequest) -> list[ProviderEvent]:
     fallback_type = get_string(data, "command") or outer_type
     if fallback_type and fallback_type != "event_callback" and not event_type:
         # Commands, interactions and rate limit notices have no event ID, so their content identifies them.
-        return [ProviderEvent(event_id, fallback_type, request.body, legacy=UNTYPED)]
+        return [ProviderEvent(event_id, fallback_type, request.body, legacy_marker=UNTYPED)]
     return [make_event(event_id, event_type, request.body)]
 
 
 def _build_response(request: InboundRequest) -> str:
-    data = request.data
+    data = request.json_body
     return str(data["challenge"]) if data["type"] == CHALLENGE_TYPE else ""
 
 

@@ -47,11 +47,11 @@ def _verify_request(secret: str, request: InboundRequest) -> bool:
 
     from .certificates import verify_rsa
 
-    message: dict[str, Any] = request.data
+    message: dict[str, Any] = request.json_body
     url = message["SigningCertURL"]
     if not constant_time_equal(secret, message["TopicArn"]) or not CERTIFICATE_URL.fullmatch(url):
         return False
-    if not request.is_within_retention(message["Timestamp"]):
+    if not request.is_fresh_for_reused_signature(message["Timestamp"]):
         return False
     names = [
         name for name in SIGNED_FIELDS[message["Type"]] if name != "Subject" or message.get(name) is not None
@@ -63,7 +63,7 @@ def _verify_request(secret: str, request: InboundRequest) -> bool:
 
 
 def _parse_events(request: InboundRequest) -> list[ProviderEvent]:
-    message = request.data
+    message = request.json_body
     event_type = _get_ses_event_type(message["Message"]) if message["Type"] == "Notification" else ""
     return [ProviderEvent(message["MessageId"], event_type or message["Type"], request.body)]
 

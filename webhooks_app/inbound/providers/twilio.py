@@ -81,15 +81,20 @@ def _parse_events(request: InboundRequest) -> list[ProviderEvent]:
         # Event Streams sends an array of CloudEvents.
         return [
             replace(
-                make_event(get_string(item, "id"), get_string(item, "type"), b"[%b]" % body), legacy=BATCH
+                make_event(get_string(item, "id"), get_string(item, "type"), b"[%b]" % body),
+                legacy_marker=BATCH,
             )
             for item, body in zip(data, array_items(request.body), strict=True)
         ]
     types = (prefix + value for name, prefix in TYPE_PREFIXES.items() if (value := get_string(data, name)))
     idempotency_token = request.headers.get(IDEMPOTENCY_HEADER, "")
     fingerprint = "" if idempotency_token else compute_fingerprint(query)
-    legacy = UNTYPED if is_json or not any(get_string(data, name) for name in STATUS_FIELDS) else ""
-    return [ProviderEvent(idempotency_token, next(types, ""), request.body, fingerprint, legacy=legacy)]
+    legacy_marker = UNTYPED if is_json or not any(get_string(data, name) for name in STATUS_FIELDS) else ""
+    return [
+        ProviderEvent(
+            idempotency_token, next(types, ""), request.body, fingerprint, legacy_marker=legacy_marker
+        )
+    ]
 
 
 def _matches_stored(

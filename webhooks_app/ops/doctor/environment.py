@@ -61,13 +61,15 @@ def check_headers() -> Iterator[Finding]:
 
 
 def check_master_keys() -> Iterator[Finding]:
-    """Check that the newest secrets, header values and credentials can be decrypted."""
+    """Check that the newest secrets, header values and credentials can be decrypted.
+
+    Columns and JSON keys with "sealed" in their names hold encrypted values.
+    """
     undecryptable_ids, sample_count = [], 0
     alias = current().DATABASE
     secrets = (
         EndpointSecret.objects.using(alias).select_related("endpoint").order_by("-pk")[:MAX_SAMPLED_ROWS]
     )
-    # Columns and JSON keys with "sealed" in their names hold encrypted values.
     for secret in secrets:
         sample_count += 1
         public_id = secret.endpoint.public_id
@@ -87,13 +89,14 @@ def check_master_keys() -> Iterator[Finding]:
     )
     for endpoint in endpoints_with_credentials:
         credentials = {
-            name: (endpoint.authentication or {})[part]["sealed"]
-            for part, name in CREDENTIAL_FIELDS.items()
-            if part in (endpoint.authentication or {})
+            secret_field: (endpoint.authentication or {})[auth_method]["sealed"]
+            for auth_method, secret_field in CREDENTIAL_FIELDS.items()
+            if auth_method in (endpoint.authentication or {})
         }
         sample_count += len(credentials)
         if not all(
-            _can_decrypt(decrypt_credential, endpoint.public_id, *each) for each in credentials.items()
+            _can_decrypt(decrypt_credential, endpoint.public_id, secret_field, ciphertext)
+            for secret_field, ciphertext in credentials.items()
         ):
             undecryptable_ids.append(endpoint.public_id)
     for endpoint in Endpoint.objects.using(alias).exclude(sealed_url=None).order_by("-pk")[:MAX_SAMPLED_ROWS]:
@@ -164,7 +167,7 @@ def check_transport() -> Iterator[Finding]:
         yield ok("transport", "requests")
     if options.proxy is None:
         return
-    is_unresponsive = get_proxy(options.proxy).probe()
+    is_unresponsive = get_proxy(options.proxy).check_unresponsive()
     if is_unresponsive:
         fix = "Start the proxy, or correct PROXY_URL. Events are delayed but not lost."
         yield failed("proxy", "the proxy at PROXY_URL is not responding", fix)
@@ -212,7 +215,10 @@ def check_ssrf_protection() -> Iterator[Finding]:
     if not _is_allowed(lambda: check_addresses(["127.0.0.1"], rules)):
         yield ok("SSRF protection", "127.0.0.1 is blocked")
     elif current().allows_insecure_urls:
-        fix = "In production, set DEBUG = False and remove DEV_RECEIVERS, TESTING and loopback networks."
+        fix = (
+            "In production, set DEBUG = False, remove DEV_RECEIVERS and TESTING from WEBHOOKS, "
+            "and remove loopback networks from ALLOW_NETWORKS."
+        )
         yield warning("SSRF protection", "127.0.0.1 is allowed by development settings", fix)
     else:
         yield failed("SSRF protection", "127.0.0.1 is allowed", fix)

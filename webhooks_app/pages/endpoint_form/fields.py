@@ -15,7 +15,7 @@ from .secrets import remove_embedded_secrets
 
 STORED_SECRET_PLACEHOLDER: Final = _("Saved. Leave blank to keep it.")
 # Users enter this word to turn off a feature of the retry policy, such as a time limit or all retries.
-NONE: Final = "none"
+OFF_KEYWORD: Final = "none"
 _SECONDS_PER_UNIT: Final = {"d": 86_400, "h": 3_600, "m": 60, "s": 1}
 _DURATION: Final = re.compile(
     r"([0-9]{1,9}(?:\.[0-9]{1,20})?) ?(?:([dhms])|(?:(d)ay|(h)(?:ou)?r|(m)in(?:ute)?|(s)ec(?:ond)?)s?)?"
@@ -40,8 +40,8 @@ class TextField(forms.CharField):
 class SecretField(TextField):
     """A value that is never rendered.
 
-    The field's name must end with one of `secrets.SECRET_SUFFIXES`, so that its value is also left out of
-    drafts.
+    The field's name must end with one of the `SECRET_SUFFIXES` in this package's `secrets.py`. Otherwise
+    the portal would store the value with the user's unsaved input when a session expires.
     """
 
     # CSS masks the input. With the type "password", browsers would offer to save it as the site's login.

@@ -16,7 +16,7 @@ from ... import conf
 from ...core.policies import Policy
 from ...core.texts import Text
 from .base import Data, Fields, Section, Values
-from .fields import NONE, SelectField, TextField, format_duration, parse_duration
+from .fields import OFF_KEYWORD, SelectField, TextField, format_duration, parse_duration
 
 
 class OverrideField(TextField):
@@ -49,9 +49,9 @@ class OverrideField(TextField):
     def to_override(self, text: str) -> Any:
         """Convert text to the value to store."""
         if self.is_list:
-            items = [] if text.lower() == NONE else text.replace(";", ",").removesuffix(",").split(",")
+            items = [] if text.lower() == OFF_KEYWORD else text.replace(";", ",").removesuffix(",").split(",")
             return [self.parse(item) for item in items]
-        return None if text.lower() == NONE and self.parse is parse_duration else self.parse(text)
+        return None if text.lower() == OFF_KEYWORD and self.parse is parse_duration else self.parse(text)
 
     def adapt_error(self, message: str) -> str:
         """Format the minimum and maximum in an action's error as durations such as "5m", not as seconds."""
@@ -63,9 +63,9 @@ class OverrideField(TextField):
     def to_text(self, value: Any) -> str:
         """Convert a stored value to text."""
         if isinstance(value, list):
-            return ", ".join(map(self.to_text, value)) or NONE
+            return ", ".join(map(self.to_text, value)) or OFF_KEYWORD
         if value is None:
-            return NONE
+            return OFF_KEYWORD
         return format_duration(value) if self.parse is parse_duration else str(value)
 
 

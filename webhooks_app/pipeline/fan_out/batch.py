@@ -28,7 +28,7 @@ from ..scheduling import mark_endpoints_due
 from ..states import StateLock, request_states
 from ..work import Lease
 from .entries import (
-    MAX_EVENTS,
+    FAN_OUT_BATCH_SIZE,
     Entry,
     Selection,
     delete_duplicates,
@@ -153,11 +153,11 @@ def _fan_out_operational(tx: Tx, delivery_counts: Counter[int]) -> FanOutResult:
     # delivery can create a `webhook.attempt_exhausted` event, so events of that type go only to owners with
     # free quota. Health events, such as `webhook.disabled`, are rare, so they are fanned out first and are
     # not charged.
-    if health_events := read_operational_events(tx, MAX_EVENTS, exhausted=False):
+    if health_events := read_operational_events(tx, FAN_OUT_BATCH_SIZE, exhausted=False):
         _, batch = _match_and_write(tx, "", health_events, now)
         batch.has_more = True
         return batch
-    items = read_operational_events(tx, MAX_EVENTS, exhausted=True)
+    items = read_operational_events(tx, FAN_OUT_BATCH_SIZE, exhausted=True)
     if not items:
         return FanOutResult()
     plan, batch = _match_and_write(tx, "", items, now, check_quota=True)
@@ -170,7 +170,7 @@ def _fan_out_individually(alias: str, outbox_alias: str, error: Exception) -> Fa
     with open_cursor(outbox_alias) as outbox:
         selection = select_entries(
             outbox,
-            MAX_EVENTS,
+            FAN_OUT_BATCH_SIZE,
             get_scheduler_state().outbox_cursors.get(outbox_alias),
             skip=postponed_tenants(),
         )
@@ -306,7 +306,7 @@ def _select_entries(
 ) -> Selection:
     if only_entry_id is None:
         return select_entries(
-            outbox, MAX_EVENTS, after, same_database=same_database, skip=postponed_tenants()
+            outbox, FAN_OUT_BATCH_SIZE, after, same_database=same_database, skip=postponed_tenants()
         )
     entries = read_entry(outbox, only_entry_id, same_database=same_database)
     return Selection(entries, [entry.tenant_id for entry in entries])

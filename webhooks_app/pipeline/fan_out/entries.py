@@ -1,7 +1,8 @@
 """Read pending outbox entries fairly across tenants, and mark them as dispatched or quarantined.
 
-An entry is dispatched when all of its deliveries have been created. It is quarantined (the `set_aside_at`
-column) if it cannot be fanned out and needs an operator.
+An entry is dispatched when all of its deliveries have been created. It is quarantined if it cannot be fanned
+out and needs an operator. Stored and public names call a quarantined entry "set aside": the `set_aside_at`
+column, the `entry_set_aside` signal and the `set_aside` error in traces.
 """
 
 import logging
@@ -21,13 +22,15 @@ from .. import tracing
 
 logger = logging.getLogger("webhooks_app.pipeline")
 
-MAX_EVENTS = 500
+# The maximum number of entries that one fan-out transaction reads.
+FAN_OUT_BATCH_SIZE = 500
+# An entry is quarantined after this many failed fan-outs.
 MAX_FAILURES = 3
 
 _COLUMNS = """id, event_id, type, owner_kind, owner_id, sequence, tenant_id, identity_id, subject,
 environment, {occurred}, {recorded}, {expires}, {transaction}, traceparent, {partner}, {has_event},
 channels"""
-# The Tenant and Event tables have rows only in the delivery database.
+# The Tenant and Event tables have rows only in WEBHOOKS["DATABASE"], not in the other outbox databases.
 _PARTNER = "(SELECT t.partner_id FROM webhooks_app_tenant t WHERE t.id = webhooks_app_outboxentry.tenant_id)"
 _HAS_EVENT = """(SELECT 1 FROM webhooks_app_event e WHERE e.public_id = webhooks_app_outboxentry.event_id)
 IS NOT NULL"""
@@ -48,6 +51,7 @@ class Entry:
     id: int
     event_id: str
     type: str
+    # The sequence owner from `emit(owner=...)`, such as an order. It is unrelated to the endpoint's owner.
     owner_kind: str | None
     owner_id: str | None
     sequence: int | None
@@ -80,7 +84,7 @@ def get_columns_sql(dialect: Dialect, *, same_database: bool) -> str:
 
 
 def read_entry(tx: Tx, entry_id: int, *, same_database: bool = False) -> list[Entry]:
-    """Read one entry if it is still pending."""
+    """Return a list that contains the entry, or an empty list if the entry is no longer pending."""
     tx.execute(
         f"""SELECT {get_columns_sql(tx.dialect, same_database=same_database)}
 FROM webhooks_app_outboxentry
@@ -94,7 +98,7 @@ def has_pending_entries(alias: str, skip: Collection[str | None] = ()) -> bool:
     """Return whether any committed entry is pending, ignoring the tenants in `skip`."""
     with open_cursor(alias) as tx:
         if skip:
-            return bool(_count_by_tenant(tx, MAX_EVENTS, "", 1, skip=skip))
+            return bool(_count_by_tenant(tx, FAN_OUT_BATCH_SIZE, "", 1, skip=skip))
         tx.execute(f"SELECT {HAS_PENDING_SQL}")
         (has_pending,) = tx.fetchone()
         return bool(has_pending)
@@ -104,7 +108,8 @@ def mark_dispatched(tx: Tx, ids: Sequence[int], now: datetime) -> None:
     """Record that the deliveries of these entries have been created."""
     if ids:
         condition, values = tx.dialect.in_condition("id", sorted(ids))
-        # With a condition on `dispatched_at`, PostgreSQL could scan the index of all pending entries.
+        # Use COALESCE instead of `WHERE dispatched_at IS NULL`, which can make PostgreSQL scan the whole
+        # index of pending entries.
         tx.execute(
             f"""UPDATE webhooks_app_outboxentry SET dispatched_at = COALESCE(dispatched_at, %s)
             WHERE {condition}""",
@@ -113,7 +118,10 @@ def mark_dispatched(tx: Tx, ids: Sequence[int], now: datetime) -> None:
 
 
 def delete_duplicates(tx: Tx, ids: Sequence[int]) -> None:
-    """Delete duplicates of earlier events, so that erased or pruned payloads are not stored again."""
+    """Delete entries that duplicate an event whose payload was erased or pruned.
+
+    Keeping these entries would store that payload again.
+    """
     condition, values = tx.dialect.in_condition("id", sorted(ids))
     tx.execute(f"DELETE FROM webhooks_app_outboxentry WHERE {condition}", values)
     logger.info("Dropped %d duplicates of events whose payloads had been removed.", len(ids))
@@ -122,13 +130,15 @@ def delete_duplicates(tx: Tx, ids: Sequence[int]) -> None:
 def record_failure(outbox_alias: str, entry: Entry, error: Exception, now: datetime) -> None:
     """Count a failed fan-out. The third failure quarantines the entry, so that it cannot block others."""
     logger.error("Fan-out of event %s failed: %s", entry.event_id, type(error).__name__, exc_info=error)
-    if run_transaction(outbox_alias, lambda tx: _increment_failures(tx, entry.id, now, limit=MAX_FAILURES)):
+    if run_transaction(
+        outbox_alias, lambda tx: _increment_failures(tx, entry.id, now, quarantine_after=MAX_FAILURES)
+    ):
         _report_quarantine(outbox_alias, entry, f"after {MAX_FAILURES} failed fan-outs")
 
 
 def quarantine_entry(outbox_alias: str, entry: Entry, now: datetime) -> None:
-    """Quarantine an entry immediately, because its event ID belongs to another row or database."""
-    if run_transaction(outbox_alias, lambda tx: _increment_failures(tx, entry.id, now, limit=0)):
+    """Quarantine an entry immediately, because a different event already has its event ID."""
+    if run_transaction(outbox_alias, lambda tx: _increment_failures(tx, entry.id, now, quarantine_after=0)):
         _report_quarantine(outbox_alias, entry, "because another event has its ID")
 
 
@@ -139,12 +149,13 @@ def _report_quarantine(outbox_alias: str, entry: Entry, reason: str) -> None:
     entry_set_aside.send_robust(sender=OutboxEntry, event_id=entry.event_id, outbox_alias=outbox_alias)
 
 
-def _increment_failures(tx: Tx, entry_id: int, now: datetime, *, limit: int) -> bool:
+def _increment_failures(tx: Tx, entry_id: int, now: datetime, *, quarantine_after: int) -> bool:
+    """Count a failure, and return whether the entry was quarantined as a result."""
     tx.execute(
         """UPDATE webhooks_app_outboxentry SET failures = failures + 1,
         set_aside_at = CASE WHEN failures + 1 >= %s THEN %s ELSE set_aside_at END
         WHERE id = %s AND set_aside_at IS NULL RETURNING set_aside_at""",
-        [limit, tx.dialect.adapt_datetime(now), entry_id],
+        [quarantine_after, tx.dialect.adapt_datetime(now), entry_id],
     )
     return any(set_aside_at is not None for (set_aside_at,) in tx.fetchall())
 
@@ -154,37 +165,39 @@ MAX_TENANTS = 200
 # entries to fill a whole batch.
 MAX_COUNTED_ENTRIES = 50
 
-_ORDER = "ORDER BY tenant_id, id LIMIT"
+_ORDER_AND_LIMIT = "ORDER BY tenant_id, id LIMIT"
 _SELECT = f"SELECT {{columns}} FROM webhooks_app_outboxentry WHERE {PENDING_SQL}"
 _NO_TENANT = "AND tenant_id IS NULL"
 # BETWEEN is used instead of `=`. With `=`, PostgreSQL would simplify the ORDER BY to the primary key, and
 # could then choose another index.
 _FOR_TENANT = "AND tenant_id BETWEEN {tenant} AND {tenant}"
 
-_NEXT_TENANT = f"""(SELECT tenant_id FROM webhooks_app_outboxentry WHERE {PENDING_SQL} AND tenant_id {{after}}
-ORDER BY tenant_id LIMIT 1)"""
+_NEXT_TENANT = f"""(SELECT tenant_id FROM webhooks_app_outboxentry WHERE {PENDING_SQL}
+AND tenant_id {{comparison}} ORDER BY tenant_id LIMIT 1)"""
 _COUNT = f"""(SELECT count(*) FROM (SELECT 1 FROM webhooks_app_outboxentry WHERE {PENDING_SQL} {{condition}}
-{_ORDER} {{limit}}) AS counted)"""
-_LIMIT = "(SELECT number FROM count_limit)"
+{_ORDER_AND_LIMIT} {{limit}}) AS counted)"""
+_COUNT_LIMIT_SUBQUERY = "(SELECT number FROM count_limit)"
 # A loose index scan, which jumps from one tenant to the next without reading the entries in between.
-_TENANT_COUNTS = f"""WITH RECURSIVE found (tenant_id) AS (SELECT {_NEXT_TENANT.format(after="{after} %s")}
-UNION ALL SELECT {_NEXT_TENANT.format(after="> found.tenant_id")}
+_TENANT_COUNTS = f"""WITH RECURSIVE found (tenant_id) AS
+(SELECT {_NEXT_TENANT.format(comparison="{operator} %s")}
+UNION ALL SELECT {_NEXT_TENANT.format(comparison="> found.tenant_id")}
 FROM found WHERE found.tenant_id IS NOT NULL),
 tenants (tenant_id) AS
  (SELECT tenant_id FROM found WHERE tenant_id IS NOT NULL AND NOT ({{skipped}}) LIMIT %s),
 count_limit (number) AS (SELECT min(number) FROM
  (SELECT %s AS number UNION ALL SELECT %s / (1 + count(*)) FROM tenants) AS bound)
-SELECT tenant_id, {_COUNT.format(condition=_FOR_TENANT.format(tenant="tenants.tenant_id"), limit=_LIMIT)}
+SELECT tenant_id,
+{_COUNT.format(condition=_FOR_TENANT.format(tenant="tenants.tenant_id"), limit=_COUNT_LIMIT_SUBQUERY)}
 FROM tenants
-UNION ALL SELECT NULL, {_COUNT.format(condition=_NO_TENANT, limit=_LIMIT)}"""
+UNION ALL SELECT NULL, {_COUNT.format(condition=_NO_TENANT, limit=_COUNT_LIMIT_SUBQUERY)}"""
 _SELECT_TENANT_SHARES = f"""SELECT entry.* FROM {{values}} CROSS JOIN LATERAL
-({_SELECT} {_FOR_TENANT.format(tenant="v.tenant")} {_ORDER} v.share) AS entry"""
+({_SELECT} {_FOR_TENANT.format(tenant="v.tenant")} {_ORDER_AND_LIMIT} v.share) AS entry"""
 
-_FIRST_RECORDED_AT = (
-    f"""(SELECT recorded_at FROM webhooks_app_outboxentry WHERE {PENDING_SQL} {{condition}} {_ORDER} 1)"""
-)
-_OLDEST = f"""WITH RECURSIVE found (tenant_id) AS (SELECT {_NEXT_TENANT.format(after=">= ''")}
-UNION ALL SELECT {_NEXT_TENANT.format(after="> found.tenant_id")}
+_FIRST_RECORDED_AT = f"""(SELECT recorded_at FROM webhooks_app_outboxentry WHERE {PENDING_SQL} {{condition}}
+{_ORDER_AND_LIMIT} 1)"""
+_OLDEST_RECORDED_AT_SQL = f"""WITH RECURSIVE found (tenant_id) AS
+(SELECT {_NEXT_TENANT.format(comparison=">= ''")}
+UNION ALL SELECT {_NEXT_TENANT.format(comparison="> found.tenant_id")}
 FROM found WHERE found.tenant_id IS NOT NULL)
 SELECT min(first) FROM
 (SELECT {_FIRST_RECORDED_AT.format(condition=_FOR_TENANT.format(tenant="found.tenant_id"))} AS first
@@ -195,7 +208,7 @@ UNION ALL SELECT {_FIRST_RECORDED_AT.format(condition=_NO_TENANT)}) AS firsts"""
 def get_oldest_pending_time(alias: str) -> datetime | None:
     """Return when the oldest pending entry was recorded. The query reads one entry per tenant."""
     with open_cursor(alias) as tx:
-        tx.execute(_OLDEST)
+        tx.execute(_OLDEST_RECORDED_AT_SQL)
         (recorded_at,) = tx.fetchone()
         return tx.dialect.parse_datetime(recorded_at)
 
@@ -231,7 +244,7 @@ def select_entries(
     Args:
         after: the `after` value of the previous batch. With None, the function first tries to read all
             pending entries.
-        same_database: the outbox is in the delivery database, so partners and events can be looked up.
+        same_database: the outbox is in WEBHOOKS["DATABASE"], so partners and events can be looked up.
         skip: tenants to leave out. The index scan jumps over their entries, however many there are.
     """
     all_pending = _select_all(tx, limit, same_database=same_database) if after is None and not skip else None
@@ -241,7 +254,7 @@ def select_entries(
 def _select_all(tx: Tx, limit: int, *, same_database: bool) -> Selection | None:
     """Return all pending entries, or None if there are more than `limit`."""
     select = _SELECT.format(columns=get_columns_sql(tx.dialect, same_database=same_database))
-    tx.execute(f"{select} {_ORDER} %s", [limit + 1])
+    tx.execute(f"{select} {_ORDER_AND_LIMIT} %s", [limit + 1])
     rows = tx.fetchall()
     if len(rows) > limit:
         return None
@@ -250,39 +263,40 @@ def _select_all(tx: Tx, limit: int, *, same_database: bool) -> Selection | None:
 
 
 def _select_fairly(
-    tx: Tx, limit: int, after: str, *, same_database: bool, skip: Collection[str | None]
+    tx: Tx, batch_size: int, after_tenant: str, *, same_database: bool, skip: Collection[str | None]
 ) -> Selection:
-    max_tenants = max(1, min(MAX_TENANTS, limit - 1))
-    demand = _count_by_tenant(tx, limit, after, max_tenants, skip=skip)
-    if after and not demand:
-        after, demand = "", _count_by_tenant(tx, limit, "", max_tenants, skip=skip)
-    shares = divide_fairly(demand, limit)
+    max_tenants = max(1, min(MAX_TENANTS, batch_size - 1))
+    demand = _count_by_tenant(tx, batch_size, after_tenant, max_tenants, skip=skip)
+    if after_tenant and not demand:
+        after_tenant, demand = "", _count_by_tenant(tx, batch_size, "", max_tenants, skip=skip)
+    shares = divide_fairly(demand, batch_size)
     entries = _read_shares(tx, shares, same_database=same_database)
     tenants = [tenant for tenant in shares if tenant is not None]
     if len(tenants) == max_tenants:
         return _build_selection(entries, shares, has_more=True, after=tenants[-1])
-    is_incomplete = bool(after) or _has_more(entries, demand, shares, limit)
+    is_incomplete = bool(after_tenant) or _has_more(entries, demand, shares, batch_size)
     return _build_selection(entries, shares, has_more=is_incomplete, after="" if is_incomplete else None)
 
 
 def _count_by_tenant(
-    tx: Tx, limit: int, after: str, max_tenants: int, *, skip: Collection[str | None]
+    tx: Tx, batch_size: int, after_tenant: str, max_tenants: int, *, skip: Collection[str | None]
 ) -> TenantCounts:
     """Estimate the number of pending entries for each of at most `max_tenants` tenants.
 
-    The key None counts entries without a tenant. If counting stops early for a tenant, its estimate is
-    `limit`.
+    The key None counts entries without a tenant. The query counts at most two batches in total, divided
+    equally among the tenants and that key. If counting stops early for a tenant, its estimate is
+    `batch_size`.
     """
     skipped, tenant_ids = tx.dialect.in_condition(
         "tenant_id", [tenant for tenant in skip if tenant is not None]
     )
     tx.execute(
-        _TENANT_COUNTS.format(after=">" if after else ">=", skipped=skipped),
-        [after, *tenant_ids, max_tenants, MAX_COUNTED_ENTRIES, 2 * limit],
+        _TENANT_COUNTS.format(operator=">" if after_tenant else ">=", skipped=skipped),
+        [after_tenant, *tenant_ids, max_tenants, MAX_COUNTED_ENTRIES, 2 * batch_size],
     )
     counts = {tenant: number for tenant, number in tx.fetchall() if number and tenant not in skip}
-    count_limit = min(MAX_COUNTED_ENTRIES, 2 * limit // (1 + len(counts.keys() - {None})))
-    return {tenant: number if number < count_limit else limit for tenant, number in counts.items()}
+    count_limit = min(MAX_COUNTED_ENTRIES, 2 * batch_size // (1 + len(counts.keys() - {None})))
+    return {tenant: number if number < count_limit else batch_size for tenant, number in counts.items()}
 
 
 def divide_fairly(demand: TenantCounts, limit: int) -> TenantCounts:
@@ -316,13 +330,16 @@ def _read_shares(tx: Tx, shares: TenantCounts, *, same_database: bool) -> list[E
     then be fanned out before an earlier event of the same sequence owner (`emit(owner=...)`).
     """
     column_sql = get_columns_sql(tx.dialect, same_database=same_database)
-    read_separately = [None] if tx.dialect.supports_batch_queries else list(shares)
+    # None stands for the entries without a tenant, which the batched query cannot match.
+    tenants_with_own_query = [None] if tx.dialect.supports_batch_queries else list(shares)
     entries = [
-        entry for each in read_separately for entry in _read_share(tx, each, shares.get(each, 0), column_sql)
+        entry
+        for each in tenants_with_own_query
+        for entry in _read_share(tx, each, shares.get(each, 0), column_sql)
     ]
-    tenants = [(each, share) for each, share in shares.items() if each not in read_separately]
-    if tenants:
-        values, params = tx.dialect.values_table({"tenant": "text", "share": "bigint"}, tenants)
+    batched_shares = [(each, share) for each, share in shares.items() if each not in tenants_with_own_query]
+    if batched_shares:
+        values, params = tx.dialect.values_table({"tenant": "text", "share": "bigint"}, batched_shares)
         tx.execute(_SELECT_TENANT_SHARES.format(columns=column_sql, values=values), params)
         entries += [Entry(*row) for row in tx.fetchall()]
     return entries
@@ -334,5 +351,5 @@ def _read_share(tx: Tx, tenant: str | None, share: int, column_sql: str) -> list
     condition, values = (
         (_NO_TENANT, []) if tenant is None else (_FOR_TENANT.format(tenant="%s"), [tenant, tenant])
     )
-    tx.execute(f"{_SELECT.format(columns=column_sql)} {condition} {_ORDER} %s", [*values, share])
+    tx.execute(f"{_SELECT.format(columns=column_sql)} {condition} {_ORDER_AND_LIMIT} %s", [*values, share])
     return [Entry(*row) for row in tx.fetchall()]

@@ -27,12 +27,16 @@ def postponed_tenants() -> set[str | None]:
     return backoffs.fan_out.postponed() | backoffs.partner_lookups.postponed()
 
 
-class _ControlPassedError(Exception):
-    """Rolls back the transaction of a successful control event."""
+class _RollBackControlEvent(Exception):
+    """Raised after a control event succeeds, to roll back its transaction."""
 
 
-def collect_errors(entries: Sequence[Entry], attempt: Callable[[Entry], bool]) -> dict[Entry, Exception]:
-    """Attempt entries one by one until an attempt returns False, and return their exceptions.
+def collect_errors(
+    entries: Sequence[Entry], fan_out_entry: Callable[[Entry], bool]
+) -> dict[Entry, Exception]:
+    """Fan out the entries one by one, and return the exception of each entry that fails.
+
+    The loop stops if `fan_out_entry` returns False, which means that another worker holds the lock.
 
     Raises:
         DatabaseError: the database is unavailable.
@@ -40,7 +44,7 @@ def collect_errors(entries: Sequence[Entry], attempt: Callable[[Entry], bool]) -
     errors: dict[Entry, Exception] = {}
     for entry in entries:
         try:
-            if not attempt(entry):
+            if not fan_out_entry(entry):
                 break
         except _DATABASE_ERRORS:
             raise
@@ -50,23 +54,23 @@ def collect_errors(entries: Sequence[Entry], attempt: Callable[[Entry], bool]) -
 
 
 def record_errors(
-    outbox_alias: str, errors: dict[Entry, Exception], control: Callable[[Entry], bool]
+    outbox_alias: str, errors: dict[Entry, Exception], fan_out_control_event: Callable[[Entry], bool]
 ) -> None:
     """Postpone the tenants of failed entries, and count the failures that the entries themselves caused.
 
-    If a tenant's control event fails too, the error affects all of the tenant's events, so no entry is
-    quarantined.
+    `fan_out_control_event` returns whether a control event for the entry's tenant succeeds. If that event
+    fails too, the error affects all of the tenant's events, so no entry is quarantined.
     """
     control_passed: dict[str | None, bool] = {}
     for entry, error in errors.items():
         if entry.tenant_id not in control_passed:
-            control_passed[entry.tenant_id] = control(entry)
+            control_passed[entry.tenant_id] = fan_out_control_event(entry)
             get_scheduler_state().backoffs.fan_out.postpone(entry.tenant_id)
         if control_passed[entry.tenant_id]:
             record_failure(outbox_alias, entry, error, transactions.db_now(outbox_alias))
 
 
-def try_control_event(alias: str, entry: Entry, attempt: Callable[[Tx, Entry], None]) -> bool:
+def try_control_event(alias: str, entry: Entry, fan_out: Callable[[Tx, Entry], None]) -> bool:
     """Return whether a control event, a minimal event of the same tenant, can be fanned out.
 
     The transaction is always rolled back.
@@ -74,12 +78,12 @@ def try_control_event(alias: str, entry: Entry, attempt: Callable[[Tx, Entry], N
     now = transactions.db_now(alias)
 
     def work(tx: Tx) -> None:
-        attempt(tx, _build_control_entry(entry, str(tx.dialect.adapt_datetime(now))))
-        raise _ControlPassedError
+        fan_out(tx, _build_control_entry(entry, str(tx.dialect.adapt_datetime(now))))
+        raise _RollBackControlEvent
 
     try:
         run_transaction(alias, work)
-    except _ControlPassedError:
+    except _RollBackControlEvent:
         return True
     except Exception as error:  # The error does not depend on the entry's content.
         tenant = escape_unprintable(str(entry.tenant_id))

@@ -199,7 +199,9 @@ def count_attempts(
         if group.endpoint_id in over_quota:
             group = group.without_details()
         else:
-            group = get_scheduler_state().group_limiter.limit(group, attempt.endpoint.slot_owner, now)
+            group = get_scheduler_state().statistic_group_limiter.limit(
+                group, attempt.endpoint.slot_owner, now
+            )
         attempts[group] += 1
         if attempt.fails_permanently:
             states[group][attempt.outcome.state] += 1

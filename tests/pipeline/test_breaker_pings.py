@@ -99,7 +99,7 @@ def test_endpoint_is_polled_when_ping_is_due(policy: str, clock: Clock):
     assert due_endpoint_ids() == [endpoint.pk], "its worker has died"
 
 
-@pytest.mark.parametrize("capacity", [{"senders": 0}, {"senders": 100, "cautious": 0}])
+@pytest.mark.parametrize("capacity", [{"senders": 0}, {"senders": 100, "slow_slots": 0}])
 def test_ping_is_delayed_when_no_request_slot_is_free(capacity: dict[str, int], clock: Clock):
     """Polling again immediately would cause a busy loop."""
     endpoint = opened()

@@ -336,7 +336,7 @@ def test_partly_recorded_send_group_does_not_trigger_poll(receiver: Receiver, un
     sending = prepare_sending(ALIAS, lease, configs)
     sender = threading.Thread(target=lambda: send_group(sending, lease.groups[0], configs))
     sender.start()
-    until(lambda: sending._open == 1)
+    until(lambda: sending._unfinished_count == 1)
     recorded = sending.record(ALIAS)
     assert (len(recorded.attempts), recorded.has_more) == (2, False)
     proceed.set()

@@ -73,7 +73,7 @@ def https_hosts(run: Run) -> Iterator[Result]:
     """Send one event to each of 2,000 TLS endpoints on 500 hosts. Most requests open a new connection."""
     metrics = _measure_many_endpoints(run, run.size(2_000, 500), "host-{}.receiver", hosts=500, tls=True)
     url = run.servers.receiver.endpoint("baseline", tls=True)
-    baseline_us = baseline.measure_cpu(url, run.size(1_000, 300), new=True)
+    baseline_us = baseline.measure_cpu(url, run.size(1_000, 300), new_connections=True)
     yield Result("https_hosts", add_baseline(metrics, baseline_us), (at_most("cpu_ratio", 1.3),))
 
 

@@ -5,12 +5,24 @@ from typing import Any
 import pytest
 from django.db import OperationalError
 
+from webhooks_app.db.transactions import db_now
 from webhooks_app.models import Attempt, Delivery, Endpoint, EndpointState
 from webhooks_app.pipeline import in_flight
-from webhooks_app.pipeline.in_flight import InFlight, record_leases
+from webhooks_app.pipeline.admission import Capacity
+from webhooks_app.pipeline.in_flight import InFlight, prepare_sending, record_leases
+from webhooks_app.pipeline.lease.claim import claim_deliveries
+from webhooks_app.pipeline.send import ConfigCache
 from webhooks_app.worker import loop, polling
 
-from .driving import ALIAS, attempts_of, check_invariants, committed, send_without_recording, waiting
+from .driving import (
+    ALIAS,
+    attempts_of,
+    check_invariants,
+    committed,
+    send_group,
+    send_without_recording,
+    waiting,
+)
 from .factories import EndpointFactory, emit_for
 from .receiver import reply
 
@@ -88,6 +100,19 @@ def test_success_at_a_failing_endpoint_is_not_delayed():
     endpoint = create_endpoint()
     EndpointState.objects.update(consecutive_failures=1)
     assert not send_events(endpoint).can_delay_recording
+
+
+def test_throttled_recovery_is_not_delayed():
+    endpoint = create_endpoint()
+    waiting(endpoint, 5)
+    Delivery.objects.update(priority=Delivery.Priority.BULK)
+    lease = claim_deliveries(ALIAS, Capacity(100, 100, bulk_slots=2), db_now(ALIAS), [endpoint.pk])
+    configs = ConfigCache()
+    sending = prepare_sending(ALIAS, lease, configs)
+    for group in lease.groups:
+        send_group(sending, group, configs)
+    assert (len(lease.deliveries), lease.has_more, sending.is_sending) == (2, False, False)
+    assert not sending.can_delay_recording
 
 
 def test_worker_retries_the_delayed_leases_together(worker, receiver, until, monkeypatch):

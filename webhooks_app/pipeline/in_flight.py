@@ -6,6 +6,7 @@ import time
 from collections import Counter, deque
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
+from datetime import datetime
 from math import inf
 
 from django.db import DataError, IntegrityError, InterfaceError, OperationalError
@@ -313,18 +314,23 @@ def record_leases(alias: str, leases: Sequence[InFlight]) -> list[Recorded]:
 def _blocks_no_deliveries(lease: Lease) -> bool:
     """Return whether other deliveries can be claimed as usual while this lease is not recorded.
 
-    That is the case for a small lease of scheduled, unordered deliveries whose endpoints are not failing,
-    have at least half of their concurrency limit free and do not use receipts.
+    That is the case for a small lease of scheduled, unordered deliveries to endpoints with spare capacity.
     """
     if lease.has_more or lease.lost or len(lease.deliveries) > MAX_DELAYED_LEASE_SIZE:
         return False
     requests = Counter(group[0].endpoint_id for group in lease.groups)
     return all(each.lane is None and each.trigger == "schedule" for each in lease.deliveries) and all(
-        2 * (lease.endpoints[endpoint_id].in_flight + count) <= lease.endpoints[endpoint_id].concurrency_limit
-        and not lease.endpoints[endpoint_id].wants_receipts
-        and not lease.endpoints[endpoint_id].state.consecutive_failures
+        _can_wait_for_results(lease.endpoints[endpoint_id], count, lease.claimed_at)
         for endpoint_id, count in requests.items()
     )
+
+
+def _can_wait_for_results(endpoint: EndpointSnapshot, requests: int, now: datetime) -> bool:
+    """Return whether the endpoint is unaffected if the results of these requests are recorded late."""
+    state = endpoint.state
+    has_backlog = state.due_at is not None and state.due_at <= now
+    is_busy = 2 * (endpoint.in_flight + requests) > endpoint.concurrency_limit
+    return not (has_backlog or is_busy or endpoint.wants_receipts or state.consecutive_failures)
 
 
 def _is_plain_success(send_result: SendResult) -> bool:

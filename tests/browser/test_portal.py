@@ -292,7 +292,7 @@ def test_portal_can_be_embedded_in_another_site(
         page.wait_for_function(f"{height} > 500")
 
 
-@pytest.mark.skipif(not ESBUILD.exists(), reason="needs npm")
+@pytest.mark.skipif(not ESBUILD.exists(), reason="not run, optional: React (packages nodejs and npm)")
 def test_the_react_component_of_the_guide(
     scene: Scene, browser: Browser, live_server: Any, other_site: OtherSite
 ) -> None:

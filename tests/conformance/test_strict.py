@@ -267,7 +267,7 @@ def test_exhausted_schedule(simulation: Simulation, caplog: pytest.LogCaptureFix
     """The delivery becomes `exhausted`, a warning is logged, and other endpoints receive an event."""
     endpoint = simulation.subscribe("strict", {"waits": [5]})
     other = make_endpoint(url=simulation.consumer.url, events=["webhook.attempt_exhausted"])
-    make_endpoint(url=simulation.consumer.url, events=["webhook.attempt_exhausted"], tenant_id="stranger")
+    make_endpoint(url=simulation.consumer.url, events=["webhook.attempt_exhausted"], tenant_id="unrelated")
     simulation.consumer.answer(SERVER_ERROR, SERVER_ERROR)
     (delivery,) = simulation.emit()
     simulation.run_schedule(delivery)

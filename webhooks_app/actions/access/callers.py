@@ -108,7 +108,7 @@ class _RequestCounters:
             except ValueError:
                 # The counter does not exist yet. A concurrent request may create it first.
                 return weight if cache.add(key, weight, 2 * WINDOW_SECONDS) else int(cache.incr(key, weight))
-        except Exception:
+        except Exception:  # Each cache backend raises its own errors, and the API must stay available.
             cls.unavailable_until = time.monotonic() + CACHE_RETRY_SECONDS
             logger.warning(
                 "The cache is unavailable, so requests are not counted against the API rate limits.",

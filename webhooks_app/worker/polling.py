@@ -41,6 +41,8 @@ RECENT_WAKEUP_SECONDS = 1.0
 COMMIT_MARGIN = timedelta(seconds=1)
 # Work that has been due for this long indicates that the active processes are falling behind.
 OVERDUE_AFTER = timedelta(seconds=0.2)
+# A process on standby takes work that its polls have found for this long, even if it does not look overdue.
+MAX_DEFERRAL_SECONDS = 2.0
 
 
 @dataclass(slots=True)
@@ -97,7 +99,7 @@ def poll_database(alias: str, since: datetime = EPOCH) -> PollResult:
 
 
 def has_overdue_work(alias: str, result: PollResult) -> bool:
-    """Return whether any due endpoint or pending event has waited too long for the active processes."""
+    """Return whether any work in the delivery database has waited too long for the active processes."""
     with open_cursor(alias) as tx:
         since, now, overdue_before = (
             tx.dialect.adapt_datetime(each) for each in (result.since, result.now, result.now - OVERDUE_AFTER)
@@ -134,6 +136,8 @@ class Poller:
         # Whether the outbox probably has events, so that a query to find out would be wasted.
         self._expects_events = False
         self._skipped_polls = MAX_SKIPPED_POLLS
+        # Since when every poll has left work to the other processes, on the monotonic clock.
+        self._deferring_since: float | None = None
         # The database time and the monotonic time of the last poll.
         self._polled_at: tuple[datetime, float] = EPOCH, 0.0
 
@@ -186,12 +190,14 @@ class Poller:
         self._skipped_polls = 0
         self._polled_at, self.since = (result.now, now), result.since
         wait = self._idle if result.next_at is None else (result.next_at - result.now).total_seconds()
-        if (
-            (wait <= 0 or result.outboxes)
-            and self._is_standby(now)
-            and not has_overdue_work(self._alias, result)
-        ):
-            wait, result.outboxes = self._idle, []
+        # The test for overdue work does not read the separate outboxes, so they are never deferred.
+        separate_outboxes = [outbox for outbox in result.outboxes if outbox not in (self._alias, None)]
+        if (wait <= 0 or result.outboxes != separate_outboxes) and self._can_defer(result, now):
+            wait = self._idle
+            result.outboxes = separate_outboxes
+            self._deferring_since = self._deferring_since or now
+        else:
+            self._deferring_since = None
         result.has_due_endpoints = wait <= 0
         if result.has_due_endpoints:
             self._last_work_at = now
@@ -200,6 +206,14 @@ class Poller:
         max_interval = interval if self.is_active(now) else self._idle
         self.next_poll_at = now + (interval if is_full else min(max_interval, max(interval, wait)))
         return result
+
+    def _can_defer(self, result: PollResult, now: float) -> bool:
+        """Return whether this process may leave the work in the delivery database to the active processes."""
+        return (
+            self._is_standby(now)
+            and now - (self._deferring_since or now) < MAX_DEFERRAL_SECONDS
+            and not has_overdue_work(self._alias, result)
+        )
 
     def _can_skip_query(self, now: float) -> bool:
         """Return whether the worker may fan out first and look for other work afterward."""

@@ -3,10 +3,11 @@
 Each scenario has one endpoint. Its tenant and its URL path are named after the scenario.
 """
 
-import io
 import json
 import os
+import time
 from datetime import timedelta
+from importlib import import_module
 from typing import Any
 
 import django
@@ -16,7 +17,7 @@ from django.utils import timezone
 
 import webhooks_app
 
-from .client import Api
+from .client import Api, create_key, emit_order
 from .receiver import receiving
 
 
@@ -50,15 +51,27 @@ LATER_RELEASES = {
     "raw": {"format": "raw"},
     "message-signatures": {"signing": ["rfc9421"]},
 }
+SINCE_0_3 = {
+    "filter": {"filter": {"data.customer": {"$startsWith": "Zo"}}},
+    "channels": {"channels": ["eu"]},
+    "metadata": {"external_id": "old-7", "metadata": {"team": "blue"}},
+    "pinned": {"api_version": "latest"},
+}
+SCENARIOS = {"0.1.0": COMMON | FIRST_RELEASE, "0.2.0": COMMON | LATER_RELEASES}
+VERSION = os.environ["COMPAT_VERSION"]
+# Inbound events, topics and the options of SINCE_0_3 are in the dumps of the other releases.
+IS_COMPLETE = VERSION not in SCENARIOS
+
+
+def get_inline() -> Any:
+    return import_module("webhooks_app.worker.inline" if IS_COMPLETE else "webhooks_app.pipeline.inline")
 
 
 class Project:
-    def __init__(self, *, is_first_release: bool) -> None:
-        output = io.StringIO()
-        call_command("webhooks_apikey", "create", "--scope", "platform", stdout=output)
-        self.key = output.getvalue().strip()
+    def __init__(self) -> None:
+        self.key = create_key()
         self.api = Api(self.key)
-        scenarios = COMMON | (FIRST_RELEASE if is_first_release else LATER_RELEASES)
+        scenarios = SCENARIOS.get(VERSION, COMMON | LATER_RELEASES | SINCE_0_3)
         self.endpoints = {name: self.create(name, options) for name, options in scenarios.items()}
 
     def create(self, name: str, options: dict[str, Any]) -> dict[str, Any]:
@@ -80,26 +93,41 @@ class Project:
 
     def emit(self, *names: str, pending: bool = True, **options: Any) -> None:
         for name in names:
-            with transaction.atomic():
-                data = {"customer": "Zoë", "tenant": name}
-                event = webhooks_app.emit("order.paid", data, tenant=name, owner=("order", "1"), **options)
+            event = emit_order(name, **options)
             self.endpoints[name]["sequence"] = event.sequence
             if pending:
                 self.endpoints[name]["pending"].append(event.id)
 
     def deliver(self) -> None:
         from webhooks_app.models import Endpoint
-        from webhooks_app.pipeline import inline
 
-        inline.fan_out()
-        inline.deliver(list(Endpoint.objects.values_list("pk", flat=True)))
+        get_inline().fan_out()
+        get_inline().deliver(list(Endpoint.objects.values_list("pk", flat=True)))
+
+
+def fill_sources(api: Api) -> None:
+    """Store an inbound event in each of three states, and read the first three records of a topic."""
+    from webhooks_app.models import TopicSubscription
+    from webhooks_app.topics import claims, reading
+
+    from . import host
+
+    assert host.post_from_github("handled") == host.post_from_github("ignored", "ping") == 200
+    get_inline().run_jobs()
+    assert host.post_from_github("waiting") == 200
+    login = {"login": {"username": "app", "password": host.TOPIC_PASSWORD}}
+    fields = {"url": host.TOPIC_URL, "from": "earliest", "event_type": "number.read", "tenant_id": "topic"}
+    api("POST", "subscriptions", {**fields, "authentication": login})
+    os.environ["COMPAT_RECORDS"] = "3"
+    has_read = TopicSubscription.objects.filter(events=2).exists
+    reading.read_topic("default", claims.claim_subscription("default"), stopping=has_read, sleep=time.sleep)
+    assert has_read()
 
 
 def fill(receiver: Any) -> dict[str, Any]:
     from webhooks_app.models import Delivery
-    from webhooks_app.pipeline import inline
 
-    project = Project(is_first_release=os.environ["COMPAT_VERSION"] == "0.1.0")
+    project = Project()
     # These events are delivered, and must not arrive again.
     project.emit(*project.endpoints, pending=False)
     project.emit("standard", pending=False, event_id="order-1001")
@@ -109,6 +137,8 @@ def fill(receiver: Any) -> dict[str, Any]:
     project.deliver()
     assert set(Delivery.objects.values_list("state", flat=True)) == {"delivered"}
 
+    if IS_COMPLETE:
+        fill_sources(project.api)
     receiver.status = 500
     project.act("paused", "pause")
     project.emit("retrying", "recovering", "fifo", "paused")
@@ -118,8 +148,13 @@ def fill(receiver: Any) -> dict[str, Any]:
     project.endpoints["rotated"]["keys"].append(project.act("rotated", "rotate-secret")["secret"])
     # Each endpoint gets a delivery that was never attempted, and an event that is still in the outbox.
     project.emit(*project.endpoints)
-    inline.fan_out()
+    get_inline().fan_out()
     project.emit(*project.endpoints)
+    if IS_COMPLETE:
+        # The filter and the channel must exclude these events.
+        with transaction.atomic():
+            for tenant in ("filter", "channels"):
+                webhooks_app.emit("order.paid", {"customer": "Ann"}, tenant=tenant)
     return {
         "filled_at": timezone.now().isoformat(),
         "key": project.key,

@@ -11,7 +11,6 @@ import re
 from collections.abc import Iterator
 from importlib import import_module
 from importlib.util import find_spec
-from pathlib import Path
 from typing import Any
 
 import django
@@ -21,7 +20,8 @@ from django.dispatch import Signal
 from django.test import Client
 from django.urls import URLResolver, get_resolver
 
-Items = Iterator[tuple[str, list[str]]]
+from .traffic import Items, exports, filters, signals
+
 REQUIRES = "requires "
 
 # Public modules and their public names. None stands for `__all__`, or else for all that the module defines.
@@ -185,12 +185,12 @@ def _accepts(function: Any, count: int) -> bool:
     return True
 
 
-def signals() -> Items:
-    """Django does not declare the arguments of a signal, so they are read from the reference page."""
-    page = Path("docs/reference/signals.md").read_text("utf-8")
-    for name in public_names("webhooks_app.signals"):
-        row = re.search(rf"^\| `{name}` (.*)", page, re.MULTILINE)
-        yield name, re.findall(r"\w+", " ".join(re.findall("`(.*?)`", row[1])))
+def imports() -> Items:
+    """List the column headings that `webhooks_import` accepts."""
+    if find_spec("webhooks_app.importing"):
+        from webhooks_app.importing.columns import _FIELDS_BY_HEADING
+
+        yield from ((heading, [field]) for heading, field in _FIELDS_BY_HEADING.items())
 
 
 def urls(resolver: Any = None, namespace: str = "") -> Items:
@@ -252,13 +252,14 @@ def metrics() -> Items:
 
     from webhooks_app.ops.metrics import exposition
 
-    call_command("migrate", "webhooks_app", verbosity=0)
     for family in text_string_to_metric_families(exposition("")[0].decode()):
         labels = [f"{name}={value}" for sample in family.samples for name, value in sample.labels.items()]
         yield family.name, [family.type, *labels]
 
 
-KINDS = {kind.__name__: kind for kind in (python, settings, commands, tasks, signals, urls, openapi, metrics)}
+# `metrics` comes before the kinds that send events, because labels depend on the stored data.
+_DECLARED = (python, settings, commands, tasks, urls, openapi, metrics, imports)
+KINDS = {kind.__name__: kind for kind in (*_DECLARED, signals, exports, filters)}
 
 
 def _format(items: Items) -> str:
@@ -270,4 +271,5 @@ def _format(items: Items) -> str:
 
 if __name__ == "__main__":
     django.setup()
+    call_command("migrate", verbosity=0)
     print("{" + ",".join(f'\n"{name}": {{{_format(kind())}\n}}' for name, kind in KINDS.items()) + "\n}")

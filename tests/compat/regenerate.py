@@ -1,8 +1,8 @@
 """Record a release in `tests/compat/data`: `python -m tests.compat.regenerate [VERSION ...]`.
 
 The script runs the release's own code, so it needs the git history and PostgreSQL. The keys in the files
-belong to these test databases only. For a new release, add its commit to
-`releases.RELEASES` first. Never edit the recorded files.
+belong to these test databases only. For a new release, add its commit to `releases.RELEASES` first. Never
+edit the recorded files. Existing database dumps are kept.
 """
 
 import subprocess
@@ -17,12 +17,14 @@ from .releases import DATA, RELEASES, ROOT, run_module
 
 
 def record(version: str, source: Path) -> None:
-    command = ["git", "archive", RELEASES[version], "webhooks_app", "docs/reference"]
+    command = ["git", "archive", RELEASES[version], "webhooks_app"]
     subprocess.run(["tar", "-x"], cwd=source, input=subprocess.check_output(command, cwd=ROOT), check=True)
     target = DATA / version
     target.mkdir(parents=True, exist_ok=True)
     interface = run_module("tests.compat.interface", source=source, database_url="sqlite://:memory:")
     (target / "interface.json").write_text(interface)
+    if (target / "sqlite.sql.gz").exists():
+        return
     with Postgres(durable=False) as server:
         urls = {"sqlite": f"sqlite:///{source}/db.sqlite3", "postgresql": server.create_database("release")}
         for vendor, url in urls.items():

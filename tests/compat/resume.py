@@ -12,7 +12,7 @@ from django.test import Client
 
 import webhooks_app
 
-from .client import Api
+from .client import Api, emit_order
 
 
 def open_admin_pages() -> dict[str, int]:
@@ -30,7 +30,11 @@ def open_admin_pages() -> dict[str, int]:
 
 
 def resume(manifest: dict[str, Any]) -> dict[str, Any]:
-    api, emitted = Api(manifest["key"]), {}
+    from .host import post_from_github
+
+    api = Api(manifest["key"])
+    emitted = {}
+    assert post_from_github("handled") == 200
     pages = open_admin_pages()
     call_command("webhooks_prune", stdout=sys.stderr)
     for name, endpoint in manifest["endpoints"].items():
@@ -43,9 +47,7 @@ def resume(manifest: dict[str, Any]) -> dict[str, Any]:
         )
         if shown["paused"]:
             api("POST", f"{path}/resume", {})
-        with transaction.atomic():
-            data = {"customer": "Zoë", "tenant": name}
-            event = webhooks_app.emit("order.paid", data, tenant=name, owner=("order", "1"))
+        event = emit_order(name)
         emitted[name] = {"id": event.id, "sequence": event.sequence}
     with transaction.atomic():
         repeated = webhooks_app.emit("order.paid", {}, tenant="standard", event_id="order-1001")

@@ -3,6 +3,7 @@
 import base64
 import os
 import sys
+from importlib.util import find_spec
 
 import environ
 
@@ -33,6 +34,7 @@ INSTALLED_APPS = [
     "rest_framework",
     "drf_spectacular",
     "webhooks_app",
+    "tests.compat",
 ]
 MIDDLEWARE = [
     "django.contrib.sessions.middleware.SessionMiddleware",
@@ -62,3 +64,6 @@ WEBHOOKS = {
     "STATIC_HOSTS": {"hooks.customer.com": ["127.0.0.1"]},
     "EXTRA_PORTS": [int(os.environ.get("COMPAT_PORT", "443"))],
 }
+if find_spec("webhooks_app.sources"):
+    WEBHOOKS["INBOUND_SECRETS"] = {"github": "a secret for tests only"}
+    WEBHOOKS["TOPIC_SOURCES"] = ["tests.compat.host.Numbers"]

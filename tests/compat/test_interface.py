@@ -30,6 +30,7 @@ ACCEPTED = {
     },
     # The audit log is kept by default, as in 0.1.0.
     "0.2.0": {"AUDIT_DAYS lost: 400"},
+    "0.3.0": set(),
 }
 
 
@@ -53,6 +54,7 @@ def test_released_interface_is_intact(current, version, kind):
 @pytest.mark.parametrize("version", RELEASES)
 def test_released_settings_are_accepted_with_their_old_defaults(settings, version):
     values = {name: literal_eval(facts[0]) for name, facts in recorded(version)["settings"].items() if facts}
+    values.pop("EVENT_CLASSES", None)  # The record has the parsed value. A project writes a dict.
     settings.WEBHOOKS = {**values, "MASTER_KEYS": settings.WEBHOOKS["MASTER_KEYS"]}
     assert values["SENDER_THREADS"] == conf.current().SENDER_THREADS
 

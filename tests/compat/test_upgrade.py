@@ -71,6 +71,8 @@ def has_work(tables):
         any(row["dispatched_at"] is None for row in tables["outboxentry"])
         or any(row["finished_at"] is None for row in tables["job"])
         or any(row["state"] == "pending" for row in tables["delivery"])
+        or any(row["state"] == "pending" for row in tables["inboundevent"])
+        or any(row["events"] < 4 for row in tables["topicsubscription"])
     )
 
 
@@ -124,3 +126,22 @@ def test_old_event_ids_and_idempotency_keys_still_deduplicate(upgrade):
 
 def test_admin_opens_the_old_rows(upgrade):
     assert upgrade.pages == dict.fromkeys(upgrade.pages, 200)
+
+
+def test_inbound_events_are_handled_once(upgrade):
+    rows = {row["event_id"]: (row["state"], row["repeats"]) for row in upgrade.final["inboundevent"]}
+    if upgrade.before.get("inboundevent"):
+        assert rows == {"handled": ("processed", 1), "ignored": ("ignored", 0), "waiting": ("processed", 0)}
+    else:
+        assert rows == {"handled": ("processed", 0)}
+
+
+def test_topic_is_read_from_its_stored_position(upgrade):
+    if not upgrade.before.get("topicsubscription"):
+        assert not upgrade.final["topicsubscription"]
+        return
+    [subscription] = upgrade.final["topicsubscription"]
+    assert [subscription[count] for count in ("events", "refused", "repeats")] == [4, 1, 0]
+    bodies = [bytes(row["body"]) for row in upgrade.final["outboxentry"] if row["tenant_id"] == "topic"]
+    assert sorted(json.loads(body)["data"]["n"] for body in bodies) == [0, 2, 3, 4]
+    assert [bytes(row["body"]) for row in upgrade.final["refusedrecord"]] == [b"{"]

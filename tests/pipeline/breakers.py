@@ -11,7 +11,7 @@ from .factories import EndpointFactory
 
 # Counters and poll times change regardless of the endpoint's health.
 COUNTERS = ("delivered", "retried", "failed", "dead_lettered", "latency_ms", "last_success_at")
-HINTS = ("next_at", "due_at", "claims")
+HINTS = ("progress_at", "next_at", "due_at", "claims")
 PROBES = {"strict": 3, "exponential": 1}
 OPEN_SECONDS = {"strict": 30, "exponential": 60}
 

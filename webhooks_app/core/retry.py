@@ -21,9 +21,11 @@ BLOCKED_URL_ERRORS = frozenset({"ssrf_blocked", "invalid_url"})
 PERMANENT_ERRORS = frozenset(
     {"event_unavailable", "endpoint_disabled", "endpoint_deleted", "payload_too_large", "refused"}
 )
+# Faults on the sender's side, which prevent a request or lose its result.
+SENDER_FAULTS = frozenset({"secret_unavailable", "worker_lost", "internal_error"})
 # These errors do not count toward the endpoint's health, because they do not show that the receiver is
 # unhealthy.
-INTERNAL_ERRORS = PERMANENT_ERRORS | {"secret_unavailable", "worker_lost", "internal_error"}
+INTERNAL_ERRORS = PERMANENT_ERRORS | SENDER_FAULTS
 _ERROR_BY_STATUS_CLASS = {2: "", 3: "redirect", 4: "status_4xx", 5: "status_5xx"}
 
 

@@ -35,6 +35,8 @@ CANCELLED = State.CANCELLED
 FINAL_STATES: frozenset[State] = frozenset(State) - {PENDING}
 # The states of a delivery that finished without success.
 UNDELIVERED_STATES: frozenset[State] = FINAL_STATES - {DELIVERED}
+# A canceled delivery was stopped on purpose, so it is not a failure.
+FAILED_STATES: list[str] = sorted(state.value for state in UNDELIVERED_STATES - {CANCELLED})
 
 ERRORS: frozenset[str] = frozenset(
     {

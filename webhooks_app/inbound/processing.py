@@ -41,7 +41,7 @@ def claim_events(alias: str, limit: int) -> list[InboundEvent]:
         token = uuid4()
         # The update matches no row if another worker has claimed it and advanced `next_at`.
         updated = due.filter(pk=pk).update(
-            claim=token, next_at=now + CLAIM_DURATION, attempts=F("attempts") + 1
+            claim=token, next_at=now + CLAIM_DURATION, started_at=now, attempts=F("attempts") + 1
         )
         event = rows.filter(pk=pk, claim=token).first() if updated else None
         if event is not None:

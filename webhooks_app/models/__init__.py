@@ -3,7 +3,7 @@
 from .access import ApiKey, AuditEntry, IdempotencyRecord, Partner, Tenant
 from .aws import AwsExternalId
 from .delivery import Attempt, Delivery, Evidence, Receipt
-from .endpoint import Endpoint, EndpointSecret, EndpointState
+from .endpoint import Downtime, Endpoint, EndpointSecret, EndpointState
 from .event import Event, OutboxEntry, OwnerSequence, ReceivedEvent
 from .inbound import InboundEvent
 from .incident import Incident
@@ -18,6 +18,7 @@ __all__ = [
     "AuditEntry",
     "AwsExternalId",
     "Delivery",
+    "Downtime",
     "Endpoint",
     "EndpointSecret",
     "EndpointState",

@@ -8,7 +8,7 @@ from django.db.models import Q
 
 from ..core import stored_json
 from ..core.ids import delivery_id, format_id
-from ..core.states import UNDELIVERED_STATES, State
+from ..core.states import FAILED_STATES, UNDELIVERED_STATES, State
 from .endpoint import Endpoint
 from .event import Event
 from .tolerant_json import TolerantJsonModel
@@ -128,6 +128,12 @@ class Delivery(models.Model):
                 fields=["first_delivered_at"],
                 name="webhooks_delivery_recovered",
                 condition=Q(previously_failed_at__isnull=False),
+            ),
+            # The deliveries that count as missed, so that dismissed and recovered ones need not be read.
+            models.Index(
+                fields=["endpoint", "finished_at", "occurred_at"],
+                name="webhooks_delivery_missed",
+                condition=Q(state__in=FAILED_STATES, first_delivered_at__isnull=True),
             ),
             # Failed deliveries of all endpoints, by time.
             models.Index(

@@ -264,6 +264,15 @@ class EndpointState(models.Model):
     ignored_at = models.DateTimeField(
         null=True, help_text="Failures that started before this time are not reported."
     )
+    dismissed_at = models.DateTimeField(
+        null=True, help_text="Events that were missed before this time are no longer counted."
+    )
+    progress_at = models.DateTimeField(
+        null=True, help_text="When a request was last made, or a pause or suspension last held deliveries."
+    )
+    blocked_at = models.DateTimeField(
+        null=True, help_text="When an error on the sender's side first prevented a request since then."
+    )
     # A counter that increases when the endpoint's health is reset, such as after a URL change. The results of
     # requests that started in an earlier generation do not affect the endpoint's health.
     generation = models.PositiveIntegerField(default=1)
@@ -384,6 +393,26 @@ class EndpointState(models.Model):
     def is_unproven(self) -> bool:
         """Whether the endpoint has failed without ever succeeding. Matches the UNPROVEN filter."""
         return self.last_success_at is None and self.retried + self.failed > 0
+
+
+class Downtime(models.Model):
+    """A past period in which an endpoint was disabled.
+
+    The events of that period have no deliveries, so this row is the only record that the endpoint missed
+    them. It is deleted when none of them is still missed.
+    """
+
+    id = models.BigAutoField(primary_key=True)
+    # Earlier releases do not know this table, and must still be able to delete endpoints during an upgrade.
+    endpoint = models.ForeignKey(
+        Endpoint, on_delete=models.CASCADE, db_constraint=False, related_name="downtimes"
+    )
+    since = models.DateTimeField()
+    until = models.DateTimeField()
+    last_event_id = models.BigIntegerField(help_text="The newest event when the period ended.")
+
+    def __str__(self) -> str:
+        return f"downtime of endpoint {self.endpoint_id}"
 
 
 class EndpointSecret(models.Model):

@@ -36,6 +36,7 @@ class InboundEvent(models.Model):
     claim = models.UUIDField(null=True)
     error = models.CharField(max_length=200, default="")
     received_at = models.DateTimeField(db_default=Now())
+    started_at = models.DateTimeField(null=True, help_text="When the latest attempt started.")
     finished_at = models.DateTimeField(null=True)
 
     class Meta:

@@ -52,6 +52,7 @@ class Job(TolerantJsonModel):
     cancel_requested_at = models.DateTimeField(null=True)
     created_at = models.DateTimeField()
     started_at = models.DateTimeField(null=True)
+    progress_at = models.DateTimeField(null=True, help_text="When a batch was last completed.")
     finished_at = models.DateTimeField(null=True)
 
     class Meta:

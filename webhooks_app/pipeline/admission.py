@@ -49,7 +49,8 @@ class EndpointSnapshot:
         tenant_partner_id: the partner of the tenant that owns the endpoint.
         chosen_by_partner: the ID of the partner that configured the URL, if a partner configured it.
         partner_changed: the tenant has left the partner that configured the URL, so nothing may be sent.
-        suspended: the endpoint's tenant or partner is suspended.
+        suspended: the endpoint's tenant or partner is suspended, or could not be looked up.
+        lookup_failed: the TENANCY class raised an exception for the endpoint's owner.
         in_flight: the number of claimed requests. A send group counts as one request.
         has_expired_claim: a claim expired, usually because its worker died.
         wants_receipts: a delivery succeeds only when the receiver sends a signed receipt.
@@ -77,6 +78,7 @@ class EndpointSnapshot:
     retention_days: int
     in_flight: int
     has_expired_claim: bool
+    lookup_failed: bool = False
     wants_receipts: bool = False
     max_batch_size: int = 1
     buffer_seconds: int | None = None

@@ -100,7 +100,8 @@ def start_generation(
         with open_cursor(alias) as tx:
             resume_failed_probes(tx, {endpoint.pk: get_endpoint_policy(endpoint)}, now)
         transaction.on_commit(lambda: announce.report_health_changes([change]), using=alias, robust=True)
-    change_state(alias, state, columns, new_generation=True)
+    # The new generation ends a hold or a breaker period, during which waiting was not a stall.
+    change_state(alias, state, {**columns, "progress_at": now}, new_generation=True)
 
 
 def check_enabled(state: EndpointState) -> None:

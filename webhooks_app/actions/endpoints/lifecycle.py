@@ -9,6 +9,8 @@ from collections.abc import Collection, Mapping
 from contextlib import suppress
 from typing import Any
 
+from django.db.models import Max
+
 from ... import conf
 from ...core.health import INITIAL_CONCURRENCY
 from ...core.retry import add_hold_span
@@ -16,7 +18,7 @@ from ...core.states import DEAD_LETTERED
 from ...core.stored_json import read_spans
 from ...db import transactions
 from ...exceptions import InvalidRequest, NotFound
-from ...models import Endpoint, EndpointSecret, EndpointState
+from ...models import Downtime, Endpoint, EndpointSecret, EndpointState, Event
 from ...tenancy import load_partner_id
 from ..access import audit
 from ..access.actor import WEBHOOKS_MANAGE, Actor, require
@@ -101,6 +103,12 @@ def enable_locked(
     now = transactions.db_now(alias)
     details = {"disabled_reason": state.disabled_reason, **audit_details}
     audit.record(actor, "webhook.enabled", endpoint, details=details, now=now)
+    Downtime.objects.using(alias).create(
+        endpoint=endpoint,
+        since=state.disabled_at or endpoint.created_at,
+        until=now,
+        last_event_id=Event.objects.using(alias).aggregate(last=Max("pk"))["last"] or 0,
+    )
     start_generation(actor, endpoint, state, {**ENABLED_STATE, **INITIAL_HEALTH}, cause="enabled", now=now)
     change_endpoint(alias, endpoint, now, columns)
 
@@ -192,7 +200,7 @@ def resume(actor: Actor, endpoint: Endpoint) -> Endpoint:
         is_breaker_open = state.breaker != EndpointState.Breaker.CLOSED
         if is_paused_or_held or is_breaker_open:
             if is_paused_or_held:
-                updates: dict[str, Any] = {"paused_at": None, "hold_until": None}
+                updates: dict[str, Any] = {"paused_at": None, "hold_until": None, "progress_at": now}
                 if has_receiver_hold:
                     # Record the hold, so that its duration does not count toward the deliveries' retry
                     # window. Workers record a pause in the same way when they lease deliveries.

@@ -49,6 +49,7 @@ def save_progress(
         done=locked_job.done + done,
         skipped=locked_job.skipped + skipped,
         claimed_until=locked_job.now + delay,
+        progress_at=locked_job.now,
     )
 
 

@@ -1,6 +1,7 @@
 """The result type of doctor checks."""
 
 from dataclasses import dataclass
+from datetime import datetime
 from enum import StrEnum
 
 
@@ -15,12 +16,16 @@ class Level(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """One result of a check. `fix` describes how to resolve the problem."""
+    """One result of a check. `fix` describes how to resolve the problem.
+
+    `since` is when the work that the finding is about stopped making progress, if that is known.
+    """
 
     level: Level
     subject: str
     message: str
     fix: str = ""
+    since: datetime | None = None
 
 
 def ok(subject: str, message: str) -> Finding:
@@ -33,6 +38,6 @@ def warning(subject: str, message: str, fix: str) -> Finding:
     return Finding(Level.WARNING, subject, message, fix)
 
 
-def failed(subject: str, message: str, fix: str) -> Finding:
+def failed(subject: str, message: str, fix: str, *, since: datetime | None = None) -> Finding:
     """Return a finding for a problem that prevents delivery or makes it unsafe."""
-    return Finding(Level.FAILED, subject, message, fix)
+    return Finding(Level.FAILED, subject, message, fix, since)

@@ -153,6 +153,7 @@ def _build_snapshot(
         deleted=bool(row.deleted),
         partner_changed=state.enabled and row.id in tenancy.partner_changed,
         suspended=bool(row.suspended) or tenancy.suspended,
+        lookup_failed=tenancy is _UNAVAILABLE,
         ordering=row.ordering,
         max_in_flight=row.max_in_flight,
         revision=row.revision,
@@ -256,9 +257,15 @@ def _track_pause(endpoint: EndpointSnapshot, now: datetime) -> None:
     state = endpoint.state
     if endpoint.is_paused_or_suspended:
         state.held_from = state.held_from or now
+        if endpoint.lookup_failed:  # This holds the deliveries too, but it is a stall.
+            state.blocked_at = state.blocked_at or now
+        else:
+            state.progress_at = now
+            state.blocked_at = None
     elif state.held_from is not None:
         state.held_spans = add_hold_span(stored_json.read_spans(state.held_spans), state.held_from, now)
         state.held_from = None
+        state.blocked_at = None
 
 
 def _disable_partner_changed(

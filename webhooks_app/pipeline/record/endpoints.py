@@ -6,6 +6,7 @@ from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta
 
 from ...core.health import smooth_latency
+from ...core.retry import SENDER_FAULTS
 from ...db.transactions import Tx
 from ...models import EndpointState
 from ..admission import EndpointSnapshot
@@ -82,6 +83,7 @@ def _apply_results(states: States, recorded: Recorded) -> None:
     for endpoint_id, outcomes in _group_by_endpoint(attempts).items():
         state, endpoint = states.rows[endpoint_id], lease.endpoints[endpoint_id]
         _update_counters(state, outcomes, now)
+        _track_progress(state, outcomes, now)
         probing = state.probe_token == lease.token
         recorded.changes += apply_outcomes(state, endpoint, outcomes, probing=probing, now=now)
     _finish_probes(states, recorded, [delivery for delivery in deliveries if delivery.trigger == "probe"])
@@ -148,6 +150,16 @@ def _update_counters(state: EndpointState, outcomes: Sequence[EvaluatedAttempt],
             state.dead_lettered += 1
         elif each.delivery.trigger == "schedule" and each.outcome.error != "internal_error":
             state.retried += 1
+
+
+def _track_progress(state: EndpointState, outcomes: Sequence[EvaluatedAttempt], now: datetime) -> None:
+    """Record whether the endpoint's deliveries are moving. See `core.stalls`."""
+    errors = {attempt.outcome.error for attempt in outcomes}
+    if errors - SENDER_FAULTS:
+        state.progress_at = now
+        state.blocked_at = None
+    if errors & SENDER_FAULTS:
+        state.blocked_at = state.blocked_at or now
 
 
 def _finish_probes(states: States, recorded: Recorded, deliveries: Sequence[ClaimedDelivery]) -> None:

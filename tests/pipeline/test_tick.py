@@ -8,6 +8,8 @@ from django.db import transaction
 from django.utils import timezone
 
 from webhooks_app.models import Delivery, Endpoint, EndpointState, Event, PipelineLock
+from webhooks_app.pipeline import repair
+from webhooks_app.pipeline.totals import SWEEP_REPAIRS, read_totals
 from webhooks_app.worker import inline, polling, sweep
 
 from .conftest import Clock
@@ -61,6 +63,21 @@ def test_sweep_restores_missing_poll_time(receiver: Receiver):
     assert Delivery.objects.get().state == "delivered"
 
 
+def test_repairs_are_counted_and_logged(caplog: pytest.LogCaptureFixture):
+    for endpoint in EndpointFactory.create_batch(2):
+        waiting(endpoint, 3)
+    sweep.run_sweep(ALIAS)
+    assert read_totals(ALIAS)[SWEEP_REPAIRS, ""] == 0
+    assert not caplog.records
+    for expected in (2, 4):
+        clear_poll_times()
+        sweep.run_sweep(ALIAS)
+        sweep.run_sweep(ALIAS)
+        assert read_totals(ALIAS)[SWEEP_REPAIRS, ""] == expected
+    assert [record.levelname for record in caplog.records] == ["WARNING"] * 2
+    assert "overlooked deliveries at 2 endpoints" in caplog.text
+
+
 def test_delivery_older_than_endpoint_due_time_is_not_skipped(receiver: Receiver):
     """An older release does not set the due time, and the first new delivery sets it to the current time."""
     endpoint = EndpointFactory()
@@ -86,7 +103,7 @@ def test_sweep_resets_poll_time_of_obsolete_probe(receiver: Receiver):
 
 
 def test_sweep_covers_all_endpoints(monkeypatch: pytest.MonkeyPatch):
-    monkeypatch.setattr(sweep, "ENDPOINTS_PER_SWEEP", 3)
+    monkeypatch.setattr(repair, "ENDPOINTS_PER_SWEEP", 3)
     endpoints = EndpointFactory.create_batch(7)
     for endpoint in endpoints:
         waiting(endpoint)

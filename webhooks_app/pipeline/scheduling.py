@@ -20,6 +20,11 @@ from .admission import EndpointSnapshot
 SUSPENDED_POLL_INTERVAL = timedelta(seconds=5)
 # The delay until the next poll if deliveries are due but none could be claimed.
 BLOCKED_POLL_INTERVAL = timedelta(seconds=0.1)
+# The periodic sweep repairs a poll time that is further ahead than this if a delivery is already due.
+LATE_POLL_THRESHOLD = timedelta(minutes=1)
+# An endpoint that waits for a rate limit is polled at least this often, so that its poll time is never
+# mistaken for a late one, and a changed limit takes effect.
+MAX_LIMIT_WAIT = LATE_POLL_THRESHOLD / 2
 
 # By lease token: the expiry as a Unix timestamp, and the number of requests in flight.
 Claims = dict[str, tuple[float, int]]

@@ -25,6 +25,7 @@ from ..models.statistic import statistic_sums
 ATTEMPTS, DEAD, DURATIONS, DISABLES = "attempts", "dead", "durations", "disables"
 FINAL_STATES = "final_states"
 DEAD_BY_CLASS = "dead_by_class"
+SWEEP_REPAIRS = "sweep_repairs"
 # The latency totals by the result of the first attempt. Labels are `<class>:<bucket>` and `<class>:sum`.
 LATENCIES = {"succeeded": "latency_first", "failed": "latency_retried"}
 # Latency rows are kept this long after they were added to the totals, because a concurrent reader may still
@@ -59,11 +60,18 @@ def read_totals(alias: str) -> Totals:
     - DISABLES is labeled by the reason for disabling an endpoint.
     - DEAD counts the deliveries that finished without success, and has no label.
     - FINAL_STATES counts those deliveries by state, and DEAD_BY_CLASS counts them by event class.
+    - SWEEP_REPAIRS counts the state rows that the periodic sweep repaired, and has no label.
     """
     counts = _read_stored(alias)
     since = counts.pop(_UNTIL, 0)
     counts.update(_count_period(alias, since=_to_datetime(since)))
     return counts
+
+
+def add_to_total(tx: Tx, name: str, count: int) -> None:
+    """Increase a total that has no label and is not derived from the statistics."""
+    if count:
+        tx.insert("webhooks_app_total", _TYPES, [(name, "", count)], suffix=_ADD)
 
 
 def update_totals(alias: str) -> bool:

@@ -3,31 +3,29 @@
 The names of the Celery task and the metrics call the sweep `tick`.
 """
 
+import logging
 from dataclasses import replace
-from datetime import datetime, timedelta
+from datetime import datetime
 
 from ..core.health import count_due_warnings, get_next_warning_time
 from ..core.policies import Policy
 from ..db.locks import SWEEP_LOCK, set_lock_value, try_lock
 from ..db.transactions import Tx, run_transaction
-from ..models import Delivery, EndpointState
+from ..models import EndpointState
 from ..pipeline import announce
 from ..pipeline.lease.claim import read_endpoints
 from ..pipeline.operational_events import resolve_partners, write_changes
-from ..pipeline.states import EPOCH, lock_states
+from ..pipeline.repair import repair_poll_times
+from ..pipeline.states import lock_states
 from ..pipeline.totals import update_totals
 from ..pipeline.work import HealthChange
 
-# The name of the lock whose `value` is the last endpoint ID that was checked for overlooked deliveries, which
-# are deliveries that the endpoint's state row does not account for.
-REPAIR_LOCK_NAME = "sweep"
+logger = logging.getLogger("webhooks_app.pipeline")
+
 MAX_WARNINGS_PER_SWEEP = 100
 MAX_EXPIRED_PER_SWEEP = 100
 EXPIRED = EndpointState.DisabledReason.EXPIRED.value
-# The number of endpoints that one sweep checks for overlooked deliveries.
-ENDPOINTS_PER_SWEEP = 2_000
-# The sweep repairs a poll time that is further ahead than this if a delivery is already due.
-LATE_POLL_THRESHOLD = timedelta(minutes=1)
+MAX_LOGGED_REPAIRS = 10
 
 
 def run_sweep(alias: str) -> None:
@@ -36,18 +34,26 @@ def run_sweep(alias: str) -> None:
     It records a heartbeat for `webhooks_doctor`, repairs missing poll times, disables expired endpoints,
     issues due health warnings and updates the totals.
     """
-    announce.report_health_changes(run_transaction(alias, _sweep_endpoints, durable=False, batched=True))
+    repaired_ids, changes = run_transaction(alias, _sweep_endpoints, durable=False, batched=True)
+    if repaired_ids:
+        logger.warning(
+            "The periodic sweep found overlooked deliveries at %d endpoints (primary keys include %s) and "
+            "scheduled them. This is expected only after a manual change to the tables or during an upgrade.",
+            len(repaired_ids),
+            repaired_ids[:MAX_LOGGED_REPAIRS],
+        )
+    announce.report_health_changes(changes)
     resolve_partners(alias)
     update_totals(alias)
 
 
-def _sweep_endpoints(tx: Tx) -> list[HealthChange]:
+def _sweep_endpoints(tx: Tx) -> tuple[list[int], list[HealthChange]]:
+    """Return the IDs of the repaired endpoints, and the health changes."""
     now = try_lock(tx, SWEEP_LOCK)
     if now is None:
-        return []
+        return [], []
     set_lock_value(tx.cursor, SWEEP_LOCK, int(now.timestamp()))
-    _repair_poll_times(tx, now)
-    return [*_disable_expired(tx, now), *_issue_warnings(tx, now)]
+    return repair_poll_times(tx, now), [*_disable_expired(tx, now), *_issue_warnings(tx, now)]
 
 
 def _disable_expired(tx: Tx, now: datetime) -> list[HealthChange]:
@@ -78,56 +84,6 @@ def _disable_expired(tx: Tx, now: datetime) -> list[HealthChange]:
     write_changes(tx, changes, now)
     states.save()
     return changes
-
-
-# Find the endpoints with overlooked deliveries. A delivery is overlooked if it is unclaimed and due earlier
-# than its endpoint's state row says, or if it is due now but no poll is scheduled soon. That happens if the
-# delivery was written manually, by an older release, or while the state row was locked. Each priority is
-# queried in index order, because PostgreSQL may scan the whole table for a plain EXISTS.
-_FIRST = """(SELECT 1 FROM webhooks_app_delivery d
- WHERE d.endpoint_id = s.endpoint_id AND d.state = 'pending' AND d.priority = {} AND d.due_at < s.until
- AND (d.lease_until IS NULL OR d.lease_until < s.now) ORDER BY d.due_at, d.id LIMIT 1)"""
-_MISSED = f"""SELECT s.endpoint_id, COALESCE({", ".join(map(_FIRST.format, Delivery.Priority.values))})
-FROM (SELECT endpoint_id, CASE WHEN due_at IS NULL OR due_at > %s
- OR (paused_at IS NULL AND next_at IS NULL)
- OR (paused_at IS NULL AND next_at > %s AND breaker = 'closed' AND (hold_until IS NULL OR hold_until <= %s))
- THEN %s ELSE due_at END AS until, %s AS now
- FROM webhooks_app_endpointstate WHERE endpoint_id > %s ORDER BY endpoint_id LIMIT %s) AS s"""
-
-
-def _repair_poll_times(tx: Tx, now: datetime) -> None:
-    """Mark endpoints with overlooked deliveries as due.
-
-    Each call checks the next range of endpoint IDs. After the last endpoint, it starts again at the first.
-    """
-    if try_lock(tx, REPAIR_LOCK_NAME) is None:
-        return
-    tx.execute("SELECT value FROM webhooks_app_pipelinelock WHERE name = %s", [REPAIR_LOCK_NAME])
-    (last_id,) = tx.fetchone()
-    timestamp = tx.dialect.adapt_datetime(now)
-    tx.execute(
-        _MISSED,
-        [
-            timestamp,
-            tx.dialect.adapt_datetime(now + LATE_POLL_THRESHOLD),
-            timestamp,
-            timestamp,
-            timestamp,
-            last_id,
-            ENDPOINTS_PER_SWEEP,
-        ],
-    )
-    rows = tx.fetchall()
-    set_lock_value(
-        tx.cursor,
-        REPAIR_LOCK_NAME,
-        max((endpoint_id for endpoint_id, _ in rows), default=0) if len(rows) == ENDPOINTS_PER_SWEEP else 0,
-    )
-    if missed := [endpoint_id for endpoint_id, has_missed in rows if has_missed]:
-        states = lock_states(replace(tx, skip_locked=True), missed)
-        for state in states.rows.values():
-            state.due_at, state.next_at = EPOCH, now
-        states.save()
 
 
 def _issue_warnings(tx: Tx, now: datetime) -> list[HealthChange]:

@@ -29,7 +29,7 @@ from ..limits import Buckets, get_shared_limits, read_buckets, resolve_rate, sav
 from ..operational_events import write_audit
 from ..payloads import prefetch_payloads
 from ..scheduler_state import get_scheduler_state
-from ..scheduling import BLOCKED_POLL_INTERVAL, get_active_claims, get_next_poll_time
+from ..scheduling import BLOCKED_POLL_INTERVAL, MAX_LIMIT_WAIT, get_active_claims, get_next_poll_time
 from ..states import EPOCH, StateLock, States, request_due_states, request_states
 from ..work import ClaimedDelivery, HealthChange, Lease, SendGroup
 from .buffering import MAX_BUFFERS_PER_LEASE, assign_batch, find_excess_buffers, is_buffering
@@ -380,7 +380,7 @@ def _schedule_polls(
         state.next_at = get_next_poll_time(endpoint, now)
         if state.next_at is not None and state.next_at <= now:
             if endpoint_id in choice.waits:  # The endpoint is rate-limited, throttled or buffering.
-                state.next_at = now + timedelta(seconds=choice.waits[endpoint_id])
+                state.next_at = now + min(timedelta(seconds=choice.waits[endpoint_id]), MAX_LIMIT_WAIT)
             elif (
                 not group_counts[endpoint_id] and endpoint_id not in candidates.poll_again
             ):  # Avoid a busy loop.

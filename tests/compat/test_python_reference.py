@@ -38,7 +38,8 @@ def test_aliases_refer_to_the_same_objects():
     assert aliases
     for old, new in aliases:
         for name in public_names(old):
-            assert getattr(import_module(old), name) is getattr(import_module(new), name)
+            new_name = "InvalidValue" if name == "Fault" else name
+            assert getattr(import_module(old), name) is getattr(import_module(new), new_name)
 
 
 def test_documented_signatures_match_the_code():

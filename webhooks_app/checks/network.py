@@ -4,13 +4,12 @@ import os
 from collections.abc import Iterator
 from ipaddress import ip_network
 
-from django.conf import settings as django_settings
 from django.core.checks import CheckMessage
 
 from .. import conf
 from ..conf.development import is_development
 from ..core.extras import install_command
-from ..core.host_patterns import is_ip_address, parse_deny_pattern, split_entries
+from ..core.host_patterns import parse_deny_pattern, split_entries
 from ..core.ssrf_ranges import METADATA
 from ..net.transport import CURL, NO_EPOLL, NOT_INSTALLED, REQUESTS, get_curl_problem
 from .messages import build_message
@@ -80,11 +79,8 @@ def check_denied_hosts(settings: conf.Settings) -> Iterator[CheckMessage]:
         try:
             parse_deny_pattern(entry)
         except ValueError as error:
-            # Projects often copy ALLOWED_HOSTS into DENY_HOSTS. IP addresses and "*" are valid in
-            # ALLOWED_HOSTS, so such an entry causes only a warning.
-            is_harmless = is_ip_address(entry) or entry in django_settings.ALLOWED_HOSTS
             yield build_message(
-                "W011" if is_harmless else "E001",
+                "W011",
                 f'WEBHOOKS["DENY_HOSTS"] contains "{entry}", which has no effect because {error}.',
                 'Write "api.example.com" for one host, or ".example.com" for a domain and its subdomains.',
             )

@@ -73,7 +73,6 @@ def check_redaction(settings: conf.Settings) -> Iterator[CheckMessage]:
     if not settings.REDACT:
         return
     from ..event_types import event_types
-    from ..event_types.schemas import has_path
 
     hint = "Check the spelling. A field that no rule matches is sent unredacted."
     for pattern, paths in settings.REDACT.items():
@@ -82,12 +81,11 @@ def check_redaction(settings: conf.Settings) -> Iterator[CheckMessage]:
             yield build_message(
                 "W006", f'WEBHOOKS["REDACT"]: no registered event type matches "{pattern}".', hint
             )
-        schemas = [each.schema for each in matching_types if each.schema]
         # A path can be reported as unknown only if every matching event type has a schema.
-        if not matching_types or len(schemas) < len(matching_types):
+        if not matching_types or not all(definition.schema for definition in matching_types):
             continue
         for path in paths:
-            if not any(has_path(schema, path) for schema in schemas):
+            if not any(definition.declares(path) for definition in matching_types):
                 text = f'WEBHOOKS["REDACT"]: no event type that matches "{pattern}" has the field {path}.'
                 yield build_message("W006", text, hint)
 

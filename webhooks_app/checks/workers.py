@@ -1,7 +1,8 @@
 """Checks of the queue, the workers and the periodic tasks."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 
+from django.conf import settings as django_settings
 from django.core.checks import CheckMessage
 
 from .. import conf
@@ -22,6 +23,17 @@ def check_inline_queue(settings: conf.Settings) -> Iterator[CheckMessage]:
             "W013",
             'WEBHOOKS["QUEUE"] is "inline", so your requests wait for receivers and no worker runs retries.',
             'Use "celery" with a Celery worker, or "poll" with the webhooks_run command.',
+        )
+
+
+def check_eager_mode(settings: conf.Settings) -> Iterator[CheckMessage]:
+    raw = getattr(django_settings, "WEBHOOKS", {})
+    if isinstance(raw, Mapping) and "QUEUE" not in raw and is_eager():
+        yield build_message(
+            "W015",
+            "Celery is in eager mode, so the thread that emits an event sends real requests to the stored "
+            "endpoints and waits for them.",
+            'Set WEBHOOKS["QUEUE"] to "poll" to send nothing, or to "celery" to keep this behavior.',
         )
 
 
@@ -66,4 +78,4 @@ def check_worker_recycling(settings: conf.Settings) -> Iterator[CheckMessage]:
         )
 
 
-CHECKS = (check_worker_recycling, check_threads, check_beat_schedule)
+CHECKS = (check_eager_mode, check_worker_recycling, check_threads, check_beat_schedule)

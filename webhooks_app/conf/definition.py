@@ -72,6 +72,7 @@ class Settings:
     SUBJECT_SEQUENCES: bool = field(default=True, metadata=_parsed_by(parse.boolean))
     API_VERSION: str = field(default="2026-10-01", metadata=_parsed_by(parse.string))
     PAYLOAD_CONVERTER: str | None = field(default=None, metadata=_parsed_by(parse.optional(parse.string)))
+    PIN_SNAPSHOT_ENDPOINTS: bool = field(default=True, metadata=_parsed_by(parse.boolean))
     MAX_BODY_BYTES: int = field(default=262_144, metadata=_parsed_by(parse.integer(1_000, 4_000_000)))
     WARN_BODY_BYTES: int = field(default=20_000, metadata=_parsed_by(parse.integer(1_000, 4_000_000)))
     RETENTION_DAYS: int = field(default=30, metadata=_parsed_by(parse.integer(1, 3_650)))

@@ -1,7 +1,7 @@
 """Host name patterns in settings: `example.com` for one host, `.example.com` to include its subdomains."""
 
 import re
-from ipaddress import ip_address, ip_network
+from ipaddress import ip_network
 
 from .trimming import trim
 
@@ -13,15 +13,6 @@ _SEPARATOR = re.compile(r"[\s,;]+")
 def split_entries(text: str) -> list[str]:
     """Split a string that lists hosts, as an environment variable does."""
     return [entry for entry in map(trim, _SEPARATOR.split(text)) if entry]
-
-
-def is_ip_address(entry: str) -> bool:
-    """Return whether an entry is an IP address, with or without brackets."""
-    try:
-        ip_address(entry.strip("[]"))
-    except ValueError:
-        return False
-    return True
 
 
 def parse_deny_pattern(entry: str) -> str:

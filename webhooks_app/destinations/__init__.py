@@ -6,6 +6,8 @@ from typing import TYPE_CHECKING, Any
 from ..core.lazy_exports import build_getattr
 
 if TYPE_CHECKING:
+    from ..core.validation import InvalidValue
+    from ..net.responses import Failure
     from ..net.streams import connect, encrypt
     from . import memory
     from .broker import Broker, Connection, Connections, Place, Record, refused, stored
@@ -14,6 +16,8 @@ __all__ = [
     "Broker",
     "Connection",
     "Connections",
+    "Failure",
+    "InvalidValue",
     "Place",
     "Record",
     "connect",
@@ -28,6 +32,8 @@ _import_attribute = build_getattr(
         "Broker": ".broker",
         "Connection": ".broker",
         "Connections": ".broker",
+        "Failure": "..net.responses",
+        "InvalidValue": "..core.validation",
         "Place": ".broker",
         "Record": ".broker",
         "connect": "..net.streams",

@@ -116,7 +116,7 @@ class Broker:
     every: ClassVar[int] = 0
 
     def check(self, path: str, options: Mapping[str, str]) -> None:
-        """Validate the path and the query of a URL. Raises InvalidValue for the `url` field."""
+        """Validate the path and the query of a URL. Raises `InvalidValue("url", reason)`."""
 
     def send(
         self, place: Place, records: Sequence[Record], results: dict[int, AttemptResult], budget: Budget

@@ -7,6 +7,7 @@ from dataclasses import dataclass, field, replace
 from datetime import datetime
 from typing import Any, Final
 
+from .. import conf
 from ..core import stored_json
 from ..core.chat_urls import find_url_tokens, is_masked, request_confirmation
 from ..core.encryption import EncryptionError
@@ -270,7 +271,7 @@ def _parse_format_history(endpoint: Any) -> Iterator[tuple[float, FormatOptions]
             fields=frozenset(entry["fields"]),
             acknowledged=frozenset(history[0]["acknowledged_fields"]),
             endpoint=_build_info(endpoint) if body_format and body_format.uses_endpoint else NO_ENDPOINT,
-            pinned=read_pinned_versions(entry.get("api_version"), entry.get("schema_versions")),
+            pinned=read_pinned_versions(entry, pins_snapshots=conf.current().PIN_SNAPSHOT_ENDPOINTS),
             versioned_schema_url=entry.get("versioned_schema_url") is True,
         )
         yield entry["since"], options

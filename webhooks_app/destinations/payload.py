@@ -1,6 +1,7 @@
 """Build an endpoint's payload by applying field selection, personal data rules and redaction."""
 
 import json
+import logging
 from dataclasses import replace
 from functools import lru_cache
 
@@ -22,6 +23,8 @@ from ..event_types import get_event_type
 from ..routing import reverse_url
 from .encryption import get_fingerprints
 from .extensions import get_format, isolate_errors
+
+logger = logging.getLogger("webhooks_app.destinations")
 
 NO_RULES = Rules()
 
@@ -71,7 +74,10 @@ def _convert_event(
     source_version = PayloadVersion(event.api_version, metadata.get(SCHEMA_VERSION, target_version.schema))
     if source_version == target_version:
         return _get_filtered_event(event, rules, cache)
-    if converter is None or event.type.startswith(RESERVED_TYPE_PREFIX) or DATA_ENCODING in metadata:
+    if event.type.startswith(RESERVED_TYPE_PREFIX) or DATA_ENCODING in metadata:
+        event = _get_filtered_event(event, rules, cache)
+    elif converter is None:
+        _log_missing_converter(source_version, target_version)
         event = _get_filtered_event(event, rules, cache)
     else:
         # The rules for personal and redacted fields use the current field names, so they are applied before
@@ -93,6 +99,17 @@ def _convert_event(
     if SCHEMA_VERSION in metadata:
         event = replace(event, attributes=json.dumps({**metadata, SCHEMA_VERSION: target_version.schema}))
     return event.with_api_version(target_version.api)
+
+
+@lru_cache(maxsize=256)
+def _log_missing_converter(source: PayloadVersion, target: PayloadVersion) -> None:
+    """Log once for each pair of versions."""
+    logger.warning(
+        "A pinned webhook gets data of API version %s (schema %s) labeled as %s (schema %s), because "
+        "PAYLOAD_CONVERTER is not set. Run webhooks_doctor to list such webhooks.",
+        *source,
+        *target,
+    )
 
 
 def is_sent_as_stored(event_type: str) -> bool:

@@ -26,6 +26,7 @@ from .schemas import (
     compile_schema,
     find_first_error,
     has_path,
+    has_write_only_path,
 )
 
 logger = logging.getLogger("webhooks_app.pipeline")
@@ -47,11 +48,20 @@ class EventType:
     personal: tuple[str, ...] = ()
     validator: Validator | None = field(default=None, repr=False, compare=False)
     previous_schemas: Mapping[int, Schema] = field(default_factory=dict, hash=False)
+    # The `schema` argument of `event_type()`.
+    schema_source: Any = field(default=None, repr=False, compare=False)
 
     @cached_property
     def published_schema(self) -> Schema:
         """The schema as it is published, in which personal fields are optional. Empty without a schema."""
         return build_published_schema(self.schema, self.personal) if self.schema else {}
+
+    def declares(self, path: str) -> bool:
+        """Return whether the type declares a field.
+
+        A serializer's write-only field is not in the schema, but the project can still put it in an event.
+        """
+        return has_path(self.schema or {}, path) or has_write_only_path(self.schema_source, path)
 
     def find_schema_error(self, data: Any) -> SchemaViolation | None:
         """Return the first validation error in parsed JSON data, or None if the data is valid."""
@@ -112,6 +122,7 @@ def event_type(
         personal=tuple(personal),
         validator=validator,
         previous_schemas=_build_previous_schemas(name, version, previous_schemas or {}),
+        schema_source=schema,
     )
     _check_personal_paths(definition)
     if _types.setdefault(name, definition) != definition:
@@ -159,7 +170,7 @@ def _check_personal_paths(definition: EventType) -> None:
             _check_path_syntax(definition.name, path)
         return
     for path in definition.personal:
-        if not has_path(definition.schema, path):
+        if not definition.declares(path):
             raise ConfigurationError(
                 f"the personal fields of {definition.name} include {path}, which is not in its schema"
             )

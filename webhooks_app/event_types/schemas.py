@@ -168,6 +168,15 @@ def has_path(schema: Schema, path: str) -> bool:
     return contains_path(normalize(schema), path)
 
 
+def has_write_only_path(source: Any, path: str) -> bool:
+    """Return whether `source` is a DRF serializer that declares `path` if write-only fields count too."""
+    if not hasattr(source, "to_representation"):
+        return False
+    from .serializers import build_serializer_schema
+
+    return has_path(build_serializer_schema(source, include_write_only=True), path)
+
+
 def inline_definitions(schema: Schema) -> dict[str, Any]:
     """Return the normalized schema, in which each definition that is used only once replaces its `$ref`."""
     return inline_single_uses(normalize(schema))

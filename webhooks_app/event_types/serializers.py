@@ -36,12 +36,13 @@ _COMPONENTS_PREFIX: Final = "#/components/schemas/"
 _DECIMAL_SCHEMA: Final = {"type": "string", "format": "decimal"}
 
 
-def build_serializer_schema(source: Any) -> Schema:
+def build_serializer_schema(source: Any, *, include_write_only: bool = False) -> Schema:
     """Return the schema of `.data` for a serializer class or instance.
 
     The schema can contain OpenAPI's `nullable` keyword, which the caller must convert to JSON Schema.
     """
-    inspector, view = _OutputSchema(), APIView()
+    inspector = _OutputSchema(include_write_only=include_write_only)
+    view = APIView()
     view.request = view.format_kwarg = None
     inspector.view = view
     with isolated_settings({"OAS_VERSION": "3.0.3"}), GENERATOR_STATS.silence():
@@ -83,8 +84,9 @@ def _to_json_schema(schema: dict[str, Any]) -> dict[str, Any]:
 
 
 class _OutputSchema(AutoSchema):
-    def __init__(self) -> None:
+    def __init__(self, *, include_write_only: bool) -> None:
         super().__init__()
+        self.include_write_only = include_write_only
         self.registry, self.method, self.path = ComponentRegistry(), "GET", "/"
         self.names: dict[tuple[Any, ...], str] = {}
 
@@ -112,7 +114,7 @@ class _OutputSchema(AutoSchema):
         return schema
 
     def _map_serializer_field(self, field: Any, direction: Any, bypass_extensions: bool = False) -> Any:
-        if getattr(field, "write_only", False):
+        if getattr(field, "write_only", False) and not self.include_write_only:
             return None
         if is_field(field) and not _has_declared_schema(field):
             schema = _get_corrected_schema(field)

@@ -2,6 +2,7 @@
 
 import glob
 import json
+import re
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from datetime import datetime
@@ -19,6 +20,9 @@ from .proofs import Proof, get_proof
 
 # The key of the signed query string in `InboundEvent.headers`. The colon prevents a clash with a real header.
 QUERY_KEY = ":query"
+# A word in brackets, as in Stripe's `v2.core.account[identity].updated`. As a set of characters, it would
+# make a pattern such as `*[identity]*` match almost every type.
+_BRACKETED_NAME = re.compile(r"\[[a-z_.]{8,}\]")
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,8 +83,10 @@ class _Registration:
 
 
 def _matches(pattern: str, event_type: str) -> bool:
-    """Match a type against a pattern in which only `*` is special. Some Stripe types contain brackets."""
-    return fnmatchcase(event_type, "*".join(glob.escape(part) for part in pattern.split("*")))
+    """Return whether a type fits the pattern as a glob, or with only `*` as a wildcard."""
+    as_glob = _BRACKETED_NAME.sub(lambda name: glob.escape(name[0]), pattern)
+    as_text = "*".join(glob.escape(part) for part in pattern.split("*"))
+    return fnmatchcase(event_type, as_glob) or fnmatchcase(event_type, as_text)
 
 
 _entries: list[_Registration] = []

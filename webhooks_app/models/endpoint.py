@@ -3,9 +3,11 @@
 from django.db import models
 from django.db.models import Q
 
+from .. import conf
 from ..core import stored_json
 from ..core.breaker import BreakerSnapshot
 from ..core.health import FailureStreak
+from ..core.versions import PinnedVersions, read_pinned_versions
 from .tolerant_json import TolerantJsonModel
 
 
@@ -178,7 +180,14 @@ class Endpoint(TolerantJsonModel):
     @property
     def api_version(self) -> str | None:
         """The API version that the endpoint is pinned to, or None if it follows the current one."""
-        return self.formats[0].get("api_version") if self.formats else None
+        pinned = self.pinned_versions
+        return pinned.api if pinned else None
+
+    @property
+    def pinned_versions(self) -> PinnedVersions | None:
+        """The payload versions that the endpoint is pinned to, or None if it follows the current ones."""
+        entry = self.formats[0] if self.formats else {}
+        return read_pinned_versions(entry, pins_snapshots=conf.current().PIN_SNAPSHOT_ENDPOINTS)
 
     @property
     def payload_mode(self) -> str:

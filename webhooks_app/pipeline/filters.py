@@ -4,6 +4,7 @@ import json
 import logging
 from dataclasses import dataclass
 
+from .. import conf
 from ..core.filter_values import Values
 from ..core.filters import Predicate, compile_filter
 from ..core.formats import ENVELOPE, Event, FormatOptions
@@ -42,7 +43,7 @@ def load_filter(stored: object, formats: object) -> PayloadFilter | None:
         payload=current["payload_mode"],
         fields=frozenset(current["fields"]),
         acknowledged=frozenset(current["acknowledged_fields"]),
-        pinned=read_pinned_versions(current.get("api_version"), current.get("schema_versions")),
+        pinned=read_pinned_versions(current, pins_snapshots=conf.current().PIN_SNAPSHOT_ENDPOINTS),
     )
     return PayloadFilter(predicate, options)
 

@@ -3,11 +3,12 @@
 from typing import TYPE_CHECKING
 
 from ..core.lazy_exports import build_getattr
+from ..core.validation import InvalidValue
 
 if TYPE_CHECKING:
     from .base import Beginning, Reader, Record, Source, TopicError
 
-__all__ = ["Beginning", "Reader", "Record", "Source", "TopicError"]
+__all__ = ["Beginning", "InvalidValue", "Reader", "Record", "Source", "TopicError"]
 __getattr__ = build_getattr(
     __name__,
     {"Beginning": ".base", "Reader": ".base", "Record": ".base", "Source": ".base", "TopicError": ".base"},

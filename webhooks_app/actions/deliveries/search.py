@@ -11,6 +11,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final
 
+from django.apps import apps
 from django.db.models import F, Q, QuerySet, TextField, Value
 from django.db.models.functions import Concat
 from django.db.models.lookups import Exact, GreaterThanOrEqual, IContains, LessThan
@@ -92,13 +93,27 @@ def _match_type(word: str) -> Q:
 
 def find_exact_matches(events: QuerySet[Event], **values: str) -> EventMatches:
     """Find the events with exactly these column values."""
-    rows = events.filter(match_exactly(**values))
+    owner_kind = values.pop("owner_kind", None)
+    rows = events.filter(match_exactly(**values), match_owner_kind(owner_kind))
     if values.keys().isdisjoint({"public_id", *_INDEXED_COLUMNS}):
         return EventMatches(rows)
     ids = list(rows.values_list("pk", flat=True)[: MAX_INDEX_MATCHES + 1])
     return (
         EventMatches(rows, candidates=rows) if len(ids) > MAX_INDEX_MATCHES else _build_matches(events, ids)
     )
+
+
+def match_owner_kind(kind: str | None) -> Q:
+    """Return the condition for an `owner_kind` filter. None matches all events.
+
+    `emit()` stores an instance of a proxy model under the name of its concrete model, so the proxy's name
+    finds that kind too. That does not apply if a concrete model has the same name as the proxy.
+    """
+    if kind is None:
+        return Q()
+    models = [model._meta for model in apps.get_models() if model._meta.model_name == kind]
+    kinds = {(meta.concrete_model or meta.model)._meta.model_name for meta in models}
+    return Q(owner_kind=kind) if kind in kinds else Q(owner_kind__in={kind, *kinds})
 
 
 def match_word(word: str) -> Q:

@@ -388,7 +388,7 @@ def clean_fields(data: Mapping[str, Any], endpoint: Endpoint, errors: ErrorColle
     cleaned = {
         name: errors.check(rule, data[name]) for name, rule in FIELD_VALIDATORS.items() if name in data
     }
-    errors.check(formats.check_api_version, cleaned.get("api_version"), endpoint)
+    errors.check(formats.check_api_version, cleaned, endpoint)
     if data.keys() & {"policy", "policy_overrides"}:
         name = data.get("policy", endpoint.policy)
         policy_and_overrides = errors.check(

@@ -53,13 +53,17 @@ def _clean_api_version(value: object) -> str | None:
     return value
 
 
-def check_api_version(value: str | None, endpoint: Endpoint) -> None:
-    """Raise InvalidValue unless the value is None, `latest`, API_VERSION or the endpoint's own version.
+def check_api_version(columns: Mapping[str, Any], endpoint: Endpoint) -> None:
+    """Raise InvalidValue unless `api_version` is None, `latest`, API_VERSION or the endpoint's own version.
 
     An endpoint cannot be pinned to any other version, because the schema versions that belong to it are not
     known.
     """
+    value = columns.get("api_version")
     version = conf.current().API_VERSION
+    is_snapshot = columns.get("payload_mode", endpoint.payload_mode) == SNAPSHOT
+    if value is not None and is_snapshot and not conf.current().PIN_SNAPSHOT_ENDPOINTS:
+        raise InvalidValue("api_version", "must be null, because snapshot webhooks cannot be pinned here")
     if value not in (None, LATEST, version, endpoint.api_version):
         raise InvalidValue("api_version", f'must be "{LATEST}", "{version}" or null')
 
@@ -72,7 +76,7 @@ def _pin_versions(columns: Mapping[str, Any], endpoint: Endpoint) -> dict[str, A
     clears `api_version`.
     """
     becomes_snapshot = columns.get("payload_mode") == SNAPSHOT and endpoint.api_version is None
-    if columns.get("api_version") or becomes_snapshot:
+    if columns.get("api_version") or (becomes_snapshot and conf.current().PIN_SNAPSHOT_ENDPOINTS):
         return {"api_version": conf.current().API_VERSION, "schema_versions": get_schema_versions()}
     if endpoint.formats and endpoint.api_version and "api_version" not in columns:
         return {"schema_versions": endpoint.formats[0].get("schema_versions")}

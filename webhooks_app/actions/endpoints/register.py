@@ -131,7 +131,7 @@ def register_endpoint(
         external_id: The endpoint's ID in another system. It is unique per owner and environment.
         metadata: Key-value pairs for the owner's own use.
         api_version: `latest` pins the endpoint, so that it keeps the current payload versions when new
-            versions are published. An endpoint with `payload_mode="snapshot"` is always pinned.
+            versions are published. An endpoint with `payload_mode="snapshot"` is pinned by default.
         enabled: Whether the endpoint receives events immediately.
         existing_secrets: The secrets that the endpoint had in another system, oldest first. Use this instead
             of `secret`. An empty list creates an endpoint without a secret.

@@ -12,7 +12,7 @@ from ... import conf
 from ...actions.access.actor import EVENTS_WRITE, Actor
 from ...actions.access.visible import get_event, require_event_type_permissions, visible_events
 from ...actions.deliveries.evidence import export_evidence
-from ...actions.deliveries.search import find_exact_matches
+from ...actions.deliveries.search import find_exact_matches, match_owner_kind
 from ...core.envelope import max_input_bytes
 from ...core.ids import EVENT_ID
 from ...core.json_numbers import loads_exact
@@ -63,8 +63,10 @@ class EventViewSet(ApiViewSet):
         """
         scanned_rows, columns = plan_event_scan(self.actor, self.filters)
         self.paginator.scan_limiter = limit_scan(scanned_rows, *columns)
+        filters = dict(self.filters)
+        of_kind = match_owner_kind(filters.pop("owner_kind", None))
         # Exclude the copies that replays create.
-        rows = visible_events(self.actor).filter(replay_of__isnull=True, **self.filters).defer("body")
+        rows = visible_events(self.actor).filter(of_kind, replay_of__isnull=True, **filters).defer("body")
         if indexed_filters := {
             name: self.filters[name] for name in ("subject", "owner_id") if name in self.filters
         }:

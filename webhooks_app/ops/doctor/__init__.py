@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterator
 from django.db import DatabaseError
 
 from ...conf import load
-from . import database, environment, flow
+from . import database, environment, flow, versions
 from .finding import Finding, Level, failed
 
 __all__ = ["Finding", "Level", "run_diagnostics"]
@@ -22,6 +22,7 @@ CHECKS: tuple[tuple[str, Check], ...] = (
     ("DNS", environment.check_dns),
     ("SSRF protection", environment.check_ssrf_protection),
     ("headers", environment.check_headers),
+    ("payload versions", versions.check_pinned_versions),
     ("outbox", flow.check_outbox),
     ("outbox", flow.check_quarantine),
     (flow.SWEEP_SUBJECT, flow.check_sweep),

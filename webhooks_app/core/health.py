@@ -11,7 +11,7 @@ from .states import AttemptResult
 # How an attempt counts toward an endpoint's health. "none" means that the attempt is ignored.
 Health = Literal["success", "failure", "none"]
 # How the receiver coped with a request. `classify_responsiveness()` defines the four values.
-Responsiveness = Literal["quick", "slow", "busy", "silent"]
+Responsiveness = Literal["unknown", "quick", "slow", "busy", "silent"]
 
 # RFC 6585 §4
 TOO_MANY_REQUESTS = 429
@@ -25,7 +25,7 @@ SLOW_CONCURRENCY = 7
 # A redirect triggers a new warning if the previous redirect was at least this long ago.
 REDIRECT_RESET_INTERVAL = timedelta(hours=24)
 
-_BEST_TO_WORST: tuple[Responsiveness, ...] = ("quick", "slow", "busy", "silent")
+_BEST_TO_WORST: tuple[Responsiveness, ...] = ("unknown", "quick", "slow", "busy", "silent")
 
 _CONNECTION_ERRORS = frozenset({"dns", "tls", "connect"})
 
@@ -146,10 +146,12 @@ def classify_responsiveness(result: AttemptResult) -> Responsiveness:
     """Classify an attempt for adaptive concurrency.
 
     The result is `busy` for any 429 response, `silent` for a timeout in any phase, `slow` for an attempt that
-    took more than a second, and `quick` otherwise.
+    took more than a second, and `quick` otherwise. It is `unknown` if the sender stalled during the attempt.
     """
     if result.http_status == TOO_MANY_REQUESTS:
         return "busy"
+    if result.stalled_ms:
+        return "unknown"
     if result.error == "timeout" or (
         result.error in _CONNECTION_ERRORS and result.detail.endswith("timeout")
     ):
@@ -169,6 +171,8 @@ def adjust_concurrency(current_limit: int, responsiveness: Responsiveness, cap: 
     converges on `SLOW_CONCURRENCY` from either direction. It is always between 1 and ``cap``, the endpoint's
     current ``max_in_flight``.
     """
+    if responsiveness == "unknown":
+        return max(1, min(current_limit, cap))
     limit = current_limit // 2 if responsiveness in ("busy", "silent") else current_limit * 2
     if responsiveness == "slow":
         limit = (

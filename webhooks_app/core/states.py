@@ -82,9 +82,11 @@ class AttemptResult:
         error: One of ``ERRORS``. Empty after a 2xx response or a broker's durable acknowledgment.
         detail: A short code such as ``dns_timeout``. It is never a URL or an exception message, because those
             can contain secrets.
+        duration_ms: The duration of the request, without `stalled_ms`.
         headers: The response headers, already truncated to the size limit.
         body: The response body, already truncated to the size limit.
         body_complete: False if the body was truncated or interrupted.
+        stalled_ms: How long the sender was not listening. If it is not 0, the true response time is unknown.
     """
 
     error: str = ""
@@ -95,6 +97,7 @@ class AttemptResult:
     headers: tuple[tuple[str, str], ...] = ()
     body: bytes = b""
     body_complete: bool = True
+    stalled_ms: int = 0
 
     @property
     def ok(self) -> bool:

@@ -14,6 +14,7 @@ from ..core.causes import UNEXPECTED_RESPONSE_DETAIL
 from ..core.extensions import ExtensionError
 from ..core.signing import SigningError
 from ..core.ssrf import Refused
+from ..core.stalls import discount_stall
 from ..core.states import AttemptResult
 from ..core.validation import InvalidValue
 from ..exceptions import OutOfResources
@@ -108,7 +109,7 @@ def exchange(
             break  # The earlier results must be recorded, or those events would be sent again.
         results += batch_results
         # The batches share one request timeout, so that they finish before the lease expires.
-        elapsed_seconds = batch_results[0].duration_ms / 1000
+        elapsed_seconds = (batch_results[0].duration_ms + batch_results[0].stalled_ms) / 1000
         seconds_left, start_deadline = seconds_left - elapsed_seconds, start_deadline + elapsed_seconds
     sent: list[SentRequest | None] = [
         _build_sent_request(record, result) for record, result in zip(records, results, strict=False)
@@ -197,8 +198,15 @@ def _send_batch(
     except BaseException as error:  # This includes SystemExit, which would end the thread without a result.
         default_result = classify_broker_error(broker, error, budget)
     elapsed_ms = budget.duration_ms()
+    stalled_seconds = budget.stalled_seconds()
+    # A broker's protocol has several round trips, so any stall may have delayed the request.
     return [
-        replace(results.get(index, default_result), duration_ms=elapsed_ms, target_ip=budget.peer)
+        discount_stall(
+            replace(results.get(index, default_result), duration_ms=elapsed_ms, target_ip=budget.peer),
+            stalled_seconds,
+            was_delayed=True,
+            timeout=seconds,
+        )
         for index in range(len(records))
     ]
 

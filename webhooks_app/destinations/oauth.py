@@ -10,6 +10,7 @@ from time import monotonic
 from typing import Any, Final, NamedTuple, TypeVar
 from urllib.parse import quote_plus, urlencode
 
+from ..core.stalls import STALL_DETAIL
 from ..core.states import AttemptResult
 from ..core.strict_json import PayloadError, loads
 from ..net.request import USER_AGENT, Certificates, Request
@@ -80,6 +81,8 @@ class Token:
     value: str = field(repr=False)
     renew_at: float
     expires_at: float
+    # How long the worker stalled while it requested the token.
+    stalled_ms: int = 0
 
 
 _tokens: dict[Client, Token] = {}
@@ -136,6 +139,8 @@ def _get_token(request: Request, client: Client, deadline: float) -> Steps[str |
     outcome = yield from _request_token(request, client, now + (deadline - now) / 2)
     if isinstance(outcome, Token):
         _add_to_cache(_tokens, client, outcome)
+        if outcome.stalled_ms:  # The stall has used up time that the receiver is entitled to.
+            return AttemptResult(error="internal_error", detail=STALL_DETAIL, stalled_ms=outcome.stalled_ms)
         return outcome.value
     _add_to_cache(_failures, client, (monotonic() + _RETRY_DELAY_SECONDS, outcome))
     return cached.value if cached is not None and is_cached_token_valid else outcome
@@ -233,13 +238,15 @@ def _build_token_request(request: Request, client: Client, variant: _Variant, se
 
 def _parse_token(result: AttemptResult) -> Token | AttemptResult:
     """Return the token from a response, or a failed result if the response has no valid token."""
+    if result.detail == STALL_DETAIL:
+        return result
     data = _parse_json_object(result)
     value = data.get("access_token")
     is_bearer = str(data.get("token_type")).lower() not in _UNSUPPORTED_TOKEN_TYPES
     if result.ok and is_bearer and isinstance(value, str) and _TOKEN.fullmatch(value):
         lifetime, now = _parse_lifetime(data.get("expires_in")), monotonic()
         # Renew the token after 80% of its lifetime, and stop using it shortly before it expires.
-        return Token(value, now + lifetime * 0.8, now + lifetime * 0.95)
+        return Token(value, now + lifetime * 0.8, now + lifetime * 0.95, result.stalled_ms)
     oauth_error = data.get("error")
     if isinstance(oauth_error, str) and oauth_error in _OAUTH_ERRORS:
         detail = oauth_error

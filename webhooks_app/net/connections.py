@@ -148,7 +148,7 @@ class GuardedConnection(HTTPConnection):
         super().request(method, budget.path, *args, **kwargs)
         data, self._write_buffer = b"".join(self._write_buffer), None
         self.sock.sendall(data)
-        budget.phase = sockets.WAIT
+        budget.start_waiting()
 
     def putheader(self, header: str | bytes, *values: Any) -> None:
         """Write a header only if it belongs to the original request.

@@ -15,7 +15,7 @@ from collections.abc import Callable, Hashable
 from concurrent.futures import Future
 from contextlib import suppress
 from functools import lru_cache, partial
-from heapq import heappop, heappush
+from math import inf
 from time import monotonic, thread_time
 from typing import Any, Final, TypeAlias
 from weakref import finalize
@@ -26,10 +26,12 @@ from ..core.ssrf import Refused, Target
 from ..core.states import AttemptResult
 from ..exceptions import OutOfResources
 from . import guard, tls, watchdog
+from .expiry import Deadlines
 from .guard import LookupResult, ResolutionError
 from .proxy import choose_address, format_host, get_proxy
 from .request import BadRequestError, NetOptions, Request, prepare_headers
 from .responses import Failure
+from .stalls import MAX_UNOBSERVED_SECONDS, StallClock, measure_stall
 from .transfer import HostState, ResultCallback, Transfer
 
 logger = logging.getLogger("webhooks_app.net")
@@ -83,8 +85,11 @@ class Loop:
         # the platform) are blocked from opening TLS connections. This holds the time at which each owner's
         # block ends.
         self._tls_blocked_until: dict[str, float] = {}
-        # A heap of the deadlines for DNS lookups and response bodies.
-        self._deadlines: list[tuple[float, int, int, Transfer]] = []
+        self._deadlines = Deadlines()
+        # The loop listens only while it waits in `run()`. The offset is the clock after the last wait.
+        self._clock = StallClock()
+        self._clock.expect(0.0)
+        self._stall_offset = 0.0
         self._calls: deque[Callable[[], None]] = deque()
         self._poll = select.epoll()
         # The event masks, by socket, that libcurl has requested and that are registered with epoll. The
@@ -121,6 +126,7 @@ class Loop:
             self._multi, self._multi_created_at = self._new_multi(), monotonic()
         transfer = self._idle_transfers.pop() if self._idle_transfers else self._new_transfer()
         transfer.begin(request, on_result, self._options)
+        self._deadlines.add(transfer, transfer.deadline)
         self.open += 1
         try:
             transfer.target = self._get_target(request.url)
@@ -144,22 +150,43 @@ class Loop:
     def run(self, seconds: float) -> None:
         """Wait up to `seconds` for events and handle them."""
         now = monotonic()
-        until = min(now + seconds, self._timer_at or now + seconds, self._next_deadline() or now + seconds)
-        events = self._poll.poll(0 if self._calls else max(0.0, until - now))
-        if events:
+        if self.open:
+            seconds = min(seconds, MAX_UNOBSERVED_SECONDS)
+        until = min(now + seconds, self._timer_at or inf, self._deadlines.earliest())
+        if events := self._wait_for_events(0.0 if self._calls else max(0.0, until - now)):
             self._handle_events(events)
         while self._calls:
             self._calls.popleft()()
-        now = monotonic()
-        if self._timer_at is not None and self._timer_at <= now:
+        if self._timer_at is not None and self._timer_at <= monotonic():
             self._timer_at = None
             self._multi.socket_action(pycurl.SOCKET_TIMEOUT, 0)
-        self._expire_transfers(now)
         self._collect_finished()
+        # `now` precedes the wait, so everything that arrived before these deadlines has been read. For the
+        # same reason, libcurl is not given the total timeout: it checks that before it reads.
+        self._expire_transfers(now)
         while self._headers_received:
             transfer = self._headers_received.pop()
             if transfer.headers_complete and transfer.is_added:
-                self._set_deadline(transfer, self._options.body_timeout)
+                transfer.deadline = min(transfer.deadline, monotonic() + self._options.body_timeout)
+                self._deadlines.add(transfer, transfer.deadline)
+
+    def _wait_for_events(self, seconds: float) -> list[tuple[int, int]]:
+        self._clock.expect(seconds)
+        events = self._poll.poll(seconds, len(self._registered_masks) + 1)
+        self._clock.expect(0.0)
+        offset = self._stall_offset
+        self._stall_offset = self._clock.read()
+        if self._stall_offset > offset:
+            self._handle_stall()
+        return events
+
+    def _handle_stall(self) -> None:
+        """Mark the requests that a stall has delayed, and stop sending those that are past their deadline."""
+        for transfer in list(self._active_transfers):
+            if not transfer.is_fully_sent and measure_stall(self._clock, transfer.stall_offset):
+                transfer.was_delayed = True
+                if transfer.deadline <= monotonic():
+                    self._finish_transfer(transfer, pycurl.E_OPERATION_TIMEDOUT, "")
 
     def call(self, function: Callable[[], None]) -> None:
         """Wake the loop and make it call `function`. This method is thread-safe."""
@@ -198,7 +225,7 @@ class Loop:
     def _new_transfer(self) -> Transfer:
         options = self._options
         transfer = Transfer(
-            self._headers_received.append, get_proxy(options.proxy) if options.proxy else None
+            self._headers_received.append, get_proxy(options.proxy) if options.proxy else None, self._clock
         )
         self._transfers[transfer.handle] = transfer
         max_age_seconds, bundle = int(options.conn_max_age), tls.get_ca_bundle(options.ca_bundle)
@@ -240,11 +267,8 @@ class Loop:
 
     def _resolve_host(self, transfer: Transfer) -> None:
         """Start the DNS lookup. The request is sent once the addresses are validated."""
-        serial, timeout_seconds = (
-            transfer.serial,
-            min(self._options.dns_timeout, transfer.request.total_timeout),
-        )
-        self._set_deadline(transfer, timeout_seconds)
+        serial = transfer.serial
+        self._deadlines.add(transfer, monotonic() + self._options.dns_timeout)
 
         def on_resolved(lookup: Future[LookupResult]) -> None:
             self.call(partial(self._handle_dns_result, transfer, serial, lookup))
@@ -285,21 +309,18 @@ class Loop:
     def _configure_handle(self, transfer: Transfer) -> None:
         """Set the libcurl options for the request."""
         request, target, setopt = transfer.request, transfer.target, transfer.handle.setopt
-        seconds_left = request.total_timeout
         if transfer.addresses:
             addresses = ",".join(format_host(each) for each in transfer.addresses)
             setopt(pycurl.RESOLVE, [f"{target.host}:{target.port}:{addresses}"])
             if self._options.proxy:
                 self._get_host(transfer).tunnel_address = choose_address(transfer.addresses)
-            seconds_left = max(0.001, seconds_left - (monotonic() - transfer.started))
         # Setting options takes time, and consecutive requests usually have the same values.
-        settings = (request.url, request.method, seconds_left, request.connect_timeout, transfer.is_retry)
+        settings = (request.url, request.method, request.connect_timeout, transfer.is_retry)
         if transfer.applied_settings != settings:
             transfer.applied_settings = settings
             setopt(pycurl.URL, target.url)
             setopt(pycurl.CUSTOMREQUEST, request.method)
             setopt(pycurl.FRESH_CONNECT, int(transfer.is_retry))
-            setopt(pycurl.TIMEOUT_MS, int(seconds_left * 1000) or 1)
             setopt(pycurl.CONNECTTIMEOUT_MS, int(request.connect_timeout * 1000) or 1)
         if self._options.proxy:
             # Reused connections need this too, because libcurl matches them by tunnel address.
@@ -386,11 +407,14 @@ class Loop:
             and (transfer.needs_connection or transfer.was_connection_stale(code))
             and not transfer.addresses
         ):
-            self._remove_handle(transfer)
-            transfer.is_retry = transfer.was_sent
-            transfer.reset_for_retry()
-            self._resolve_host(transfer)
-            return
+            if monotonic() < transfer.deadline:
+                self._remove_handle(transfer)
+                transfer.is_retry = transfer.was_sent
+                transfer.reset_for_retry()
+                self._resolve_host(transfer)
+                return
+            transfer.was_delayed = True
+            transfer.failure = transfer.failure or Failure("connect", "connect_timeout")
         try:
             result = transfer.result(code, message)
         except Exception:  # An internal error must not stop the loop.
@@ -467,23 +491,11 @@ class Loop:
     def _set_timer(self, milliseconds: int) -> None:
         self._timer_at = None if milliseconds < 0 else monotonic() + milliseconds / 1000
 
-    def _set_deadline(self, transfer: Transfer, seconds: float) -> None:
-        heappush(self._deadlines, (monotonic() + seconds, transfer.serial, id(transfer), transfer))
-
-    def _next_deadline(self) -> float | None:
-        while self._deadlines:
-            deadline, serial, _, transfer = self._deadlines[0]
-            if serial == transfer.serial:
-                return deadline
-            heappop(self._deadlines)
-        return None
-
     def _expire_transfers(self, now: float) -> None:
-        while (deadline := self._next_deadline()) is not None and deadline <= now:
-            _, _, _, transfer = heappop(self._deadlines)
+        for transfer in self._deadlines.pop_due(now):
             if not transfer.is_added:
                 transfer.failure = Failure("dns", "dns_timeout")
-            elif not transfer.headers_complete:
+            elif now < transfer.deadline:
                 continue  # This deadline was for a DNS lookup that has completed.
             self._finish_transfer(transfer, pycurl.E_OPERATION_TIMEDOUT, "")
 

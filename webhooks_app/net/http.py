@@ -12,6 +12,7 @@ import urllib3
 
 from ..core.retry import get_status_error
 from ..core.ssrf import Target
+from ..core.stalls import discount_stall
 from ..core.states import AttemptResult
 from ..core.untrusted import get_secret_fragments
 from ..exceptions import OutOfResources
@@ -21,7 +22,7 @@ from .connections import GuardedAdapter
 from .prepared import GuardedRequest, prepare_request
 from .request import NetOptions, Request
 from .responses import classify_network_error, read_body, sanitize_headers
-from .sockets import Budget, current_budget
+from .sockets import BODY, WAIT, Budget, current_budget
 
 _URL_CACHE_SIZE = 4_096
 
@@ -48,18 +49,24 @@ class HttpTransport:
         token = current_budget.set(budget)
         try:
             with unrecorded():
-                return self._make_attempt(request, budget)
+                result = self._make_attempt(request, budget)
         except OutOfResources:
             # Closing the idle connections may free the missing resource.
             self.close()
             raise
         except Exception as error:
             error_code, detail = classify_network_error(error, budget)
-            return AttemptResult(
+            result = AttemptResult(
                 error=error_code, detail=detail, duration_ms=budget.duration_ms(), target_ip=budget.peer
             )
         finally:
             current_budget.reset(token)
+        return discount_stall(
+            result,
+            budget.stalled_seconds(),
+            was_delayed=budget.was_delayed or budget.phase not in (WAIT, BODY),
+            timeout=request.total_timeout,
+        )
 
     def close(self) -> None:
         """Close the idle connections. The transport stays usable."""

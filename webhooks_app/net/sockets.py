@@ -17,6 +17,7 @@ from typing import Any
 
 from ..exceptions import OutOfResources
 from .request import NetOptions, Request
+from .stalls import measure_stall, process_clock
 
 # The phases of an attempt, in order. In WAIT, the request has been sent and the response has not arrived. The
 # error code of a failure depends on the phase.
@@ -35,6 +36,8 @@ class TooMuchData(Exception):
 # CPU time that a response made of many tiny pieces can use.
 MIN_CHARGE_BYTES = 128
 MAX_READ_BYTES = 65_536
+# A timeout of 0 would make the socket non-blocking.
+_BUFFERED_READ_SECONDS = 0.001
 
 
 class Budget:
@@ -54,9 +57,11 @@ class Budget:
         peer: The IP address of the server, once a connection is open.
         reused: Whether the request was sent on a connection that an earlier attempt opened.
         outer_exception: The exception that the caller was handling when the attempt started, if any.
+        was_delayed: Whether the process stalled before the request had been sent.
     """
 
     __slots__ = (
+        "_stall_offset",
         "bytes_left",
         "bytes_received",
         "connect_timeout",
@@ -72,6 +77,7 @@ class Budget:
         "reused",
         "started",
         "total_timeout",
+        "was_delayed",
     )
 
     def __init__(self, request: Request, options: NetOptions) -> None:
@@ -91,6 +97,26 @@ class Budget:
         self.requires_new_connection = False
         # Python adds this exception to the `__context__` of the attempt's errors, but it is not their cause.
         self.outer_exception = sys.exc_info()[1]
+        self._stall_offset = process_clock.read()
+        self.was_delayed = False
+
+    def stalled_seconds(self) -> float:
+        """Return for how long the process has been stalled since the attempt started."""
+        return measure_stall(process_clock, self._stall_offset)
+
+    def start_waiting(self) -> None:
+        """Enter the phase in which the request has been sent and the response has not arrived."""
+        self.phase = WAIT
+        self.was_delayed = bool(self.stalled_seconds())
+
+    def read_timeout(self) -> float:
+        """Return the timeout for a read. Raises DeadlineExceeded.
+
+        After a stall, data that has already arrived can be read although the deadline has passed.
+        """
+        if self.deadline <= monotonic() and self.stalled_seconds():
+            return _BUFFERED_READ_SECONDS
+        return self.seconds_left()
 
     def seconds_left(self) -> float:
         """Return the remaining seconds, always more than 0. Raises DeadlineExceeded."""
@@ -156,7 +182,7 @@ class GuardedSocket(socket.socket):
         if self.budget is None:
             return super().recv_into(buffer, nbytes or len(buffer), flags)
         if self.gettimeout() != 0:  # A non-blocking socket must stay non-blocking.
-            self.settimeout(self.budget.seconds_left())
+            self.settimeout(self.budget.read_timeout())
         received = super().recv_into(buffer, nbytes or len(buffer), flags)
         self.budget.charge_bytes(received)
         return received

@@ -10,6 +10,7 @@ import pycurl
 
 from ..core.retry import get_status_error
 from ..core.ssrf import Target
+from ..core.stalls import discount_stall
 from ..core.states import AttemptResult
 from ..core.untrusted import MAX_SEARCH_BYTES, get_secret_fragments
 from ..exceptions import OutOfResources, ProxyUnavailable
@@ -24,6 +25,7 @@ from .responses import (
     sanitize_headers,
 )
 from .sockets import MIN_CHARGE_BYTES, RESOURCE_ERRNOS
+from .stalls import StallClock, measure_stall
 
 # Called with the attempt's result, or with OutOfResources if the request could not be sent.
 ResultCallback = Callable[[AttemptResult | OutOfResources], None]
@@ -86,6 +88,7 @@ class Transfer:
         is_added: The handle has been added to the multi handle, so libcurl is processing the request.
         on_result: Called with the result of the request.
         is_retry: The request is being sent for the second time, on a new connection.
+        was_delayed: The loop stalled before the request had been sent completely.
         was_sent: The request has been sent. While this is true, libcurl's automatic retries are aborted,
             because libcurl would otherwise resend the request on every idle connection.
     """
@@ -95,6 +98,8 @@ class Transfer:
         "applied_settings",
         "body",
         "bytes_left",
+        "clock",
+        "deadline",
         "failure",
         "handle",
         "header_lines",
@@ -111,21 +116,26 @@ class Transfer:
         "proxy",
         "request",
         "serial",
+        "stall_offset",
         "started",
         "status",
         "target",
+        "was_delayed",
         "was_sent",
     )
 
-    def __init__(self, on_headers: "Callable[[Transfer], None]", proxy: Proxy | None) -> None:
+    def __init__(
+        self, on_headers: "Callable[[Transfer], None]", proxy: Proxy | None, clock: StallClock
+    ) -> None:
         self.handle, self.serial, self.is_added = pycurl.Curl(), 0, False
         self.on_headers, self.proxy = on_headers, proxy
+        self.clock = clock
         self.request: Request
         self.on_result: ResultCallback
         self.target: Target
         self.host: HostState
         self.header_lines: list[str] = []
-        self.applied_settings: tuple[str, str, float, float, bool] | None = None
+        self.applied_settings: tuple[str, str, float, bool] | None = None
 
     def begin(self, request: Request, on_result: ResultCallback, options: NetOptions) -> None:
         """Initialize the state for a new request."""
@@ -134,6 +144,9 @@ class Transfer:
         self.bytes_left, self.max_body_bytes = options.max_response_bytes, request.reply_bytes
         if request.secrets and self.max_body_bytes:
             self.max_body_bytes = max(self.max_body_bytes, MAX_SEARCH_BYTES)
+        self.deadline = self.started + request.total_timeout
+        self.stall_offset = self.clock.read()
+        self.was_delayed = False
         self.is_retry = False
         self.reset_for_retry()
 
@@ -156,8 +169,12 @@ class Transfer:
             self.handle.setopt(pycurl.CAINFO_BLOB, certificates.trusted)
 
     def before_sending(self, *_: object) -> int:
-        """Allow libcurl to send the request once, and abort its automatic retries."""
+        """Allow libcurl to send the request once before its deadline, and abort its automatic retries."""
         if self.was_sent:
+            return pycurl.PREREQFUNC_ABORT
+        self.was_delayed = bool(measure_stall(self.clock, self.stall_offset))
+        if monotonic() >= self.deadline:  # The lease may have expired, so another worker may be sending.
+            self.failure = Failure("connect", "connect_timeout")
             return pycurl.PREREQFUNC_ABORT
         self.was_sent = True
         return pycurl.PREREQFUNC_OK
@@ -228,6 +245,21 @@ class Transfer:
 
     def result(self, code: int, message: str) -> AttemptResult | OutOfResources:
         """Return the attempt's result. `code` is libcurl's error code, or 0 on success."""
+        result = self._build_result(code, message)
+        stalled_seconds = measure_stall(self.clock, self.stall_offset)
+        if not stalled_seconds or isinstance(result, OutOfResources):
+            return result
+        was_delayed = self.was_delayed or not self.is_fully_sent
+        return discount_stall(
+            result, stalled_seconds, was_delayed=was_delayed, timeout=self.request.total_timeout
+        )
+
+    @property
+    def is_fully_sent(self) -> bool:
+        """Whether only the response is outstanding."""
+        return self.is_added and self._get_phase() == "wait"
+
+    def _build_result(self, code: int, message: str) -> AttemptResult | OutOfResources:
         if isinstance(self.failure, OutOfResources):
             return self.failure
         peer = self.handle.getinfo(pycurl.PRIMARY_IP) or None if self.is_added else None

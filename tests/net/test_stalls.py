@@ -1,0 +1,142 @@
+"""Time during which the sender is not listening is not charged to the receiver."""
+
+import ctypes
+import socket
+import time
+
+import pytest
+
+from tests.timeouts import TIMEOUT_SECONDS
+from webhooks_app.core.ssrf import Rules
+from webhooks_app.net import watchdog
+from webhooks_app.net.curl import Loop
+from webhooks_app.net.request import NetOptions
+
+from .sending import HOST, LOOPBACK, request_to
+from .servers import OK
+
+STALL_SECONDS = 1.6
+TIMEOUTS = {"connect_timeout": 1.0, "total_timeout": 1.0}
+
+
+def hold_interpreter_lock():
+    ctypes.PyDLL(None).usleep(int(STALL_SECONDS * 1e6))
+
+
+class Sending:
+    """Drives a libcurl loop, as the worker does between its transactions."""
+
+    def __init__(self, server, authority, **changes):
+        rules = Rules(schemes=("http", "https"), ports=(server.port,), allow_networks=LOOPBACK)
+        self.loop = Loop(NetOptions(rules=rules, ca_bundle=str(authority.bundle)))
+        self.results = []
+        self.loop.start(request_to(server, **TIMEOUTS | changes), self.results.append)
+
+    def run_until(self, condition):
+        deadline = time.monotonic() + TIMEOUT_SECONDS
+        while not condition():
+            assert time.monotonic() < deadline
+            self.loop.run(0.005)
+
+    def stall_and_finish(self):
+        time.sleep(STALL_SECONDS)
+        self.run_until(lambda: self.results)
+        self.loop.close()
+        return self.results[0]
+
+
+def responds_later(connection):
+    connection.read()
+    connection.pause(0.4)
+    connection.write(OK)
+    connection.until_closed()
+
+
+@pytest.mark.parametrize("is_encrypted", [False, True])
+def test_response_during_a_stall_of_the_loop_is_a_success(is_encrypted, serve, authority):
+    server = serve(responds_later, context=authority.context(HOST) if is_encrypted else None)
+    sending = Sending(server, authority)
+    sending.run_until(lambda: server.requests)
+    result = sending.stall_and_finish()
+    assert (result.error, result.detail, result.body) == ("", "", b"ok")
+    assert result.stalled_ms >= 1000 * STALL_SECONDS
+    assert len(server.requests) == 1
+
+
+def test_receiver_that_had_all_its_time_still_times_out(serve, authority):
+    server = serve(lambda connection: (connection.read(), connection.until_closed()))
+    sending = Sending(server, authority)
+    sending.run_until(lambda: server.requests)
+    result = sending.stall_and_finish()
+    assert (result.error, result.detail, result.duration_ms) == ("timeout", "wait", 1000)
+
+
+@pytest.mark.parametrize("phase", ["lookup", "handshake"])
+def test_request_is_not_sent_after_its_deadline(phase, serve, authority):
+    server = serve(responds_later, context=authority.context(HOST))
+    sending = Sending(server, authority)
+    if phase == "handshake":
+        sending.loop.run(0)
+    result = sending.stall_and_finish()
+    assert (result.error, result.detail) == ("internal_error", "worker_stalled")
+    assert not server.requests
+
+
+@pytest.mark.parametrize("patience", [0.5, TIMEOUT_SECONDS])
+def test_interrupted_upload_is_our_failure(patience, serve, authority):
+    has_started = []
+
+    def reads(connection):
+        connection.socket.recv(1, socket.MSG_PEEK)
+        has_started.append(True)
+        connection.pause(0.2)
+        connection.socket.settimeout(patience)
+        connection.read()
+
+    server = serve(reads, receive_buffer=65_536)
+    # An impatient receiver disconnects before the timeout.
+    sending = Sending(server, authority, body=bytes(20_000_000), total_timeout=1.0 if patience > 1 else 30.0)
+    sending.run_until(lambda: has_started)
+    result = sending.stall_and_finish()
+    assert (result.error, result.detail) == ("internal_error", "worker_stalled")
+
+
+@pytest.fixture
+def measured():
+    """Measure the stalls of this process, as a worker does."""
+
+    class Senders:
+        pass
+
+    senders = Senders()
+    watchdog.measure_stalls(senders)
+    time.sleep(2 * watchdog.CHECK_INTERVAL_SECONDS)
+    yield
+    del senders
+
+
+@pytest.mark.usefixtures("measured")
+def test_response_during_a_stall_of_the_process_is_a_success(serve, transport_to):
+    def responds(connection):
+        connection.read()
+        time.sleep(0.05)
+        # None of these calls releases the interpreter lock.
+        libc = ctypes.PyDLL(None)
+        for part in (OK[:20], OK[20:]):
+            libc.write(connection.socket.fileno(), part, len(part))
+        hold_interpreter_lock()
+        connection.until_closed()
+
+    server = serve(responds)
+    result = transport_to(server).post(request_to(server, **TIMEOUTS))
+    assert (result.error, result.body) == ("", b"ok")
+    assert result.stalled_ms >= 1000
+
+
+@pytest.mark.usefixtures("measured")
+def test_stall_of_the_process_before_sending_is_our_failure(serve, transport_to, authority):
+    context = authority.context(HOST)
+    server = serve(responds_later, context=context)
+    context.sni_callback = lambda *_: hold_interpreter_lock()
+    result = transport_to(server).post(request_to(server, **TIMEOUTS))
+    assert (result.error, result.detail) == ("internal_error", "worker_stalled")

@@ -1,6 +1,50 @@
-"""Recover the database connections that a project's callbacks use in long-lived threads."""
+"""Help long-lived threads recover from errors: close broken connections, and back off between attempts."""
+
+import time
 
 from django.db import connections
+
+from ..core.retry import backoff
+
+MAX_RETRY_SECONDS = 15.0
+# While an error recurs, its traceback is logged at this interval.
+TRACEBACK_INTERVAL_SECONDS = 300.0
+
+
+class Outage:
+    """Tracks the consecutive failures of one activity, to space out its retries and its tracebacks."""
+
+    def __init__(self, *, min_delay: float = 0.5, max_delay: float = MAX_RETRY_SECONDS) -> None:
+        self._min_delay = min_delay
+        self._max_delay = max_delay
+        self._since: float | None = None
+        self._retry_at = 0.0
+        self._next_traceback_at: dict[type[BaseException], float] = {}
+
+    @property
+    def seconds_left(self) -> float:
+        """The time until the next attempt, or 0 if it is due."""
+        return max(0.0, self._retry_at - time.monotonic())
+
+    def record_failure(self) -> float:
+        """Return the seconds to wait before the next attempt."""
+        now = time.monotonic()
+        self._since = self._since or now
+        delay = backoff(now - self._since, minimum=self._min_delay, maximum=self._max_delay)
+        self._retry_at = now + delay
+        return delay
+
+    def record_success(self) -> None:
+        """End the outage, so that the next failure has the shortest delay."""
+        self._since = None
+
+    def get_exc_info(self, error: BaseException) -> BaseException | None:
+        """Return the `exc_info` for logging an error: None if such a traceback was logged recently."""
+        now = time.monotonic()
+        if now < self._next_traceback_at.get(type(error), 0.0):
+            return None
+        self._next_traceback_at[type(error)] = now + TRACEBACK_INTERVAL_SECONDS
+        return error
 
 
 def close_broken_connections() -> None:
@@ -11,5 +55,7 @@ def close_broken_connections() -> None:
     """
     for connection in connections.all(initialized_only=True):
         is_suspect = connection.connection is not None and connection.errors_occurred
-        if is_suspect and not connection.in_atomic_block and not connection.is_usable():
-            connection.close()
+        if is_suspect and not connection.in_atomic_block:
+            connection.errors_occurred = False
+            if not connection.is_usable():
+                connection.close()

@@ -4,6 +4,7 @@ In this package, "broker" means any such destination, and not the Celery broker.
 subclass `Broker` and add its dotted path to the DESTINATIONS setting.
 """
 
+import atexit
 import json
 import os
 import threading
@@ -12,7 +13,7 @@ from dataclasses import dataclass, field
 from time import monotonic
 from typing import Any, ClassVar, Final, Generic, Protocol, TypeVar
 from urllib.parse import parse_qsl, unquote
-from weakref import WeakMethod
+from weakref import WeakMethod, WeakSet
 
 from ..core.ssrf import Target
 from ..core.states import AttemptResult
@@ -199,6 +200,7 @@ class Connections(Generic[C]):
         # A forked child must not use the parent's connections, and it may have inherited a held lock.
         weak_reset = WeakMethod(self._reset)
         os.register_at_fork(after_in_child=lambda: (reset := weak_reset()) and reset())
+        _pools.add(self)
 
     def _reset(self) -> None:
         self._lock = threading.Lock()
@@ -250,3 +252,13 @@ class Connections(Generic[C]):
             if not self._idle[key]:
                 del self._idle[key]
         return expired
+
+
+_pools: WeakSet[Connections[Any]] = WeakSet()
+
+
+@atexit.register
+def _close_pools() -> None:
+    """Close the idle connections while the modules that their libraries need still exist."""
+    for pool in list(_pools):
+        pool.close()

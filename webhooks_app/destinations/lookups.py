@@ -12,6 +12,7 @@ from django.db import connections
 
 from ..core.credential_errors import OUTAGE_ERRORS
 from ..core.states import AttemptResult
+from ..db.deadlines import supervise_connections
 from ..exceptions import ActionError
 
 logger = logging.getLogger("webhooks_app.destinations")
@@ -133,6 +134,7 @@ class CredentialCache(Generic[K, V]):
 
     def _run(self, key: K, lookup: _Lookup[V], slots: threading.Semaphore) -> None:
         try:
+            supervise_connections()
             lookup.value = self._fetch(key)
         except CredentialError as error:
             lookup.detail = error.detail

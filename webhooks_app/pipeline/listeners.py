@@ -19,7 +19,7 @@ from django.db import connections
 
 from ..core.matching import ALL_EVENTS_PATTERN, check_patterns, matches
 from ..core.validation import InvalidValue
-from ..db.drivers import bypass_pools
+from ..db.deadlines import supervise_connections
 from ..db.reconnect import close_broken_connections
 from ..exceptions import ConfigurationError
 from ..models import OutboxEntry
@@ -116,7 +116,7 @@ class ListenerThread:
         return False
 
     def _run(self) -> None:
-        bypass_pools()
+        supervise_connections()
         while not (self._stopping and _waiting.empty()):
             with suppress(queue.Empty):
                 # `stop()` queues None to wake this thread. If another thread takes that item first, the

@@ -18,6 +18,7 @@ from django.conf import settings as django_settings
 from django.db import transaction
 
 from ..conf import current
+from ..db.reconnect import Outage
 
 logger = logging.getLogger("webhooks_app.pipeline")
 
@@ -39,13 +40,16 @@ MAX_JOB_INTERVAL_SECONDS = 0.05
 # wake-up messages per second, and each message counts as a task.
 MIN_TASKS_PER_CHILD = 1_000
 EXIT_TIMEOUT_SECONDS = 0.5
-# After a failure, the publisher thread retries after RETRY_SECONDS. If no thread can run, callers stop
-# publishing for PAUSE_SECONDS instead.
+# After a failure, the publisher thread retries after RETRY_SECONDS, and then backs off. If no thread can run,
+# callers stop publishing for PAUSE_SECONDS instead.
 RETRY_SECONDS, PAUSE_SECONDS = 1.0, 5.0
 # A wake-up message expires after this time, because workers have polled in the meantime.
 MESSAGE_TTL_SECONDS = 60.0
 # Without these timeouts, an unresponsive Redis server would block the publisher indefinitely.
 _REDIS_TIMEOUTS = {"socket_connect_timeout": 0.3, "socket_timeout": 0.3, "retry_on_timeout": False}
+# The timeout for each read from and write to RabbitMQ.
+AMQP_TIMEOUT_SECONDS = 5.0
+_AMQP_TRANSPORTS = ("amqp", "amqps", "pyamqp")
 
 
 class Queue(Protocol):
@@ -75,9 +79,7 @@ class CeleryQueue:
         bulk_queue = settings.BULK_QUEUE_NAME if task == RUN_JOBS else None
         try:
             if self._producer is None:
-                self._producer = current_app.amqp.Producer(
-                    _create_connection(current_app), auto_declare=False
-                )
+                self._producer = current_app.amqp.Producer(_connect(current_app), auto_declare=False)
             current_app.send_task(
                 task,
                 queue=bulk_queue or settings.QUEUE_NAME,
@@ -105,7 +107,23 @@ def _create_connection(app: Any) -> Any:
     default_connection = app.connection_for_write()
     if default_connection.transport_cls in ("redis", "rediss"):
         options = {**options, **_REDIS_TIMEOUTS}
+    elif default_connection.transport_cls == "sentinel":
+        sentinel_options = {**_REDIS_TIMEOUTS, **(options.get("sentinel_kwargs") or {})}
+        options = {**options, **_REDIS_TIMEOUTS, "sentinel_kwargs": sentinel_options}
+    elif default_connection.transport_cls in _AMQP_TRANSPORTS:
+        # Without confirmations, messages would disappear into a silent connection without an error.
+        options = {**options, "confirm_publish": True}
     return app.connection_for_write(transport_options=options, connect_timeout=0.5, heartbeat=0)
+
+
+def _connect(app: Any) -> Any:
+    connection = _create_connection(app)
+    if connection.transport_cls in _AMQP_TRANSPORTS:
+        # py-amqp's `read_timeout` option has no effect on TLS connections, so the socket gets the timeout.
+        stream = getattr(connection.connect(), "sock", None)
+        if stream is not None:
+            stream.settimeout(AMQP_TIMEOUT_SECONDS)
+    return connection
 
 
 def is_eager() -> bool:
@@ -231,11 +249,14 @@ class Publisher:
         return self._thread is not None
 
     def _run(self) -> None:
+        outage = Outage(min_delay=RETRY_SECONDS)
         while True:
             self._wakeup.wait()
             self._wakeup.clear()
-            if not self._publish():
-                time.sleep(RETRY_SECONDS)
+            if self._publish():
+                outage.record_success()
+            else:
+                time.sleep(outage.record_failure())
                 self._wakeup.set()
             self._wait_for_interval()
 

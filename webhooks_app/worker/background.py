@@ -8,7 +8,8 @@ from typing import Any, ClassVar, Generic, Protocol, TypeVar
 
 from django.db import connections
 
-from ..db.drivers import bypass_pools
+from ..db.deadlines import supervise_connections
+from ..db.reconnect import Outage, close_broken_connections
 
 logger = logging.getLogger("webhooks_app.pipeline")
 
@@ -45,15 +46,21 @@ class BackgroundThread:
         return self._thread.is_alive()
 
     def _run(self) -> None:
-        bypass_pools()
+        supervise_connections()
+        outage = Outage()
         while not self._stopping.is_set() or self._is_busy():
             self._wakeup.wait(self._interval)
             self._wakeup.clear()
             try:
                 self._poll()
-            except Exception:  # The next poll retries.
-                logger.exception("The %s thread failed while polling for work.", self.name)
+            except Exception as error:  # The next poll retries.
+                message = "The %s thread failed while polling for work (%s). It will retry."
+                logger.error(message, self.name, type(error).__name__, exc_info=outage.get_exc_info(error))
                 connections.close_all()
+                self._stopping.wait(outage.record_failure())
+            else:
+                outage.record_success()
+                close_broken_connections()
         connections.close_all()
 
     def _poll(self) -> None:

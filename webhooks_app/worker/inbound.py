@@ -7,7 +7,7 @@ import time
 from django.db import connections
 
 from ..conf import current
-from ..db.drivers import bypass_pools
+from ..db.deadlines import supervise_connections
 from ..inbound.processing import CLAIM_DURATION, claim_events, extend_claims, process_event
 from ..models import InboundEvent
 from .background import BackgroundThread, PerProcess
@@ -67,7 +67,7 @@ class InboundThreads(BackgroundThread):
 
     def _run_handlers(self, event: InboundEvent) -> None:
         try:
-            bypass_pools()
+            supervise_connections()
             process_event(current().DATABASE, event)
         except BaseException:  # The claim will expire, and the event will be retried.
             logger.exception("Could not record the result of inbound event %s.", event.pk)

@@ -23,6 +23,7 @@ from django.db import (
 )
 
 from ..conf import current
+from ..db.reconnect import Outage, close_broken_connections
 from ..db.transactions import Tx, close_if_broken, run_transaction
 from ..destinations.network import get_net_options
 from ..net.transport import build_loop
@@ -51,6 +52,8 @@ RESULT_CHECK_SECONDS = 0.01
 SWEEP_INTERVAL_SECONDS = 5.0
 # Retry delays: after an error, for endpoints whose state rows were locked, and after a failed fan-out.
 RETRY_SECONDS, UNSCHEDULED_RETRY_SECONDS, FAN_OUT_RETRY_SECONDS = 0.5, 1.0, 5.0
+# While errors continue, the delay grows from RETRY_SECONDS to this maximum.
+MAX_RETRY_SECONDS = 5.0
 # Before it claims again, the worker waits up to this long for the requests of its previous lease. Without the
 # wait, two processes would each claim for a busy endpoint as soon as a few requests had finished. Their
 # leases would keep getting smaller, and each lease costs a transaction.
@@ -92,6 +95,7 @@ class Worker:
         self._unscheduled: set[int] = set()
         self._fan_out_retry_at: dict[str | None, float] = {}
         self._next_sweep_at = time.monotonic() + SWEEP_INTERVAL_SECONDS
+        self._outage = Outage(min_delay=RETRY_SECONDS, max_delay=MAX_RETRY_SECONDS)
         self._stopping = threading.Event()
         self._listeners = listeners.ListenerThread()
         self._thread = threading.Thread(target=self._run, name="webhooks-worker", daemon=True)
@@ -137,21 +141,25 @@ class Worker:
         try:
             self._wait(self._get_wait_seconds())
             self._record_ready_results()
-            if not self.is_stopping():
+            if not self.is_stopping() and not self._outage.seconds_left:
                 self._start_work()
             self.senders.grow()
             reset_queries()  # With DEBUG, Django keeps thousands of statements, including response bodies.
         except Exception as error:  # If the loop ended, this process would stop delivering.
             if isinstance(error, DatabaseError | InterfaceError):
                 close_if_broken(self.alias, error)
-            logger.exception("Unexpected error in the delivery worker. The worker continues.")
+            close_broken_connections()
+            message = "Unexpected error in the delivery worker (%s). The worker continues."
+            logger.error(message, type(error).__name__, exc_info=self._outage.get_exc_info(error))
             self._outboxes, self._has_due_endpoints = {}, False
-            self._poller.next_poll_at = time.monotonic() + RETRY_SECONDS
+            self._poller.next_poll_at = time.monotonic() + self._outage.record_failure()
 
     def _get_wait_seconds(self) -> float:
         """Return how many seconds to wait for a notification."""
         if self.is_stopping():
             return RESULT_CHECK_SECONDS  # A draining worker does not poll, so the poll time does not apply.
+        if self._outage.seconds_left:
+            return RESULT_CHECK_SECONDS if self._in_flight else self._outage.seconds_left
         if self._has_work():
             return 0.0
         now = time.monotonic()
@@ -214,6 +222,7 @@ class Worker:
 
     def _poll(self, now: float) -> None:
         work = self._poller.poll(is_full=self._is_last_lease_full and self._has_due_endpoints)
+        self._outage.record_success()
         self._has_due_endpoints = self._has_due_endpoints or work.has_due_endpoints
         for source in work.outboxes:
             if self._fan_out_retry_at.get(source, 0.0) <= now:

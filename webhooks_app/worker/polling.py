@@ -16,6 +16,7 @@ from django.db import DatabaseError, InterfaceError, connections
 from ..conf import current
 from ..db import transactions
 from ..db.dialect import get_dialect
+from ..db.reconnect import Outage
 from ..db.transactions import fetch_rows, open_cursor
 from ..pipeline.fan_out.entries import HAS_PENDING_SQL, PENDING_SAMPLE_SQL, has_pending_entries
 from ..pipeline.fan_out.errors import postponed_tenants
@@ -72,8 +73,14 @@ class PollResult:
         return min(self.next_at or self.now, self.now) - COMMIT_MARGIN
 
 
-def poll_database(alias: str, since: datetime = EPOCH) -> PollResult:
-    """Query the outbox databases for pending events, and find the earliest poll time at or after `since`."""
+def poll_database(
+    alias: str, since: datetime = EPOCH, outages: dict[str, Outage] | None = None
+) -> PollResult:
+    """Query the outbox databases for pending events, and find the earliest poll time at or after `since`.
+
+    `outages` tracks the unavailable outboxes between polls, so that reconnecting does not delay other work.
+    """
+    outages = {} if outages is None else outages
     outboxes = current().OUTBOX_DATABASES
     pending_sql = HAS_PENDING_SQL if alias in outboxes else "FALSE"
     dialect = get_dialect(connections[alias])
@@ -93,7 +100,7 @@ def poll_database(alias: str, since: datetime = EPOCH) -> PollResult:
     if has_pending and (postponed := postponed_tenants()):
         has_pending = has_pending_entries(alias, postponed)
     result.outboxes += [alias] if has_pending else []
-    result.outboxes += [outbox for outbox in outboxes if outbox != alias and _poll_outbox(outbox)]
+    result.outboxes += [outbox for outbox in outboxes if outbox != alias and _poll_outbox(outbox, outages)]
     result.outboxes += [None] if has_operational else []
     return result
 
@@ -136,6 +143,7 @@ class Poller:
         # Whether the outbox probably has events, so that a query to find out would be wasted.
         self._expects_events = False
         self._skipped_polls = MAX_SKIPPED_POLLS
+        self._outages: dict[str, Outage] = {}
         # Since when every poll has left work to the other processes, on the monotonic clock.
         self._deferring_since: float | None = None
         # The database time and the monotonic time of the last poll.
@@ -186,7 +194,7 @@ class Poller:
             self.next_poll_at = now + self._get_interval(is_full=False)
             self._skipped_polls += 1
             return PollResult(self.get_database_time(), outboxes=[self._alias])
-        result = poll_database(self._alias, self.since)
+        result = poll_database(self._alias, self.since, self._outages)
         self._skipped_polls = 0
         self._polled_at, self.since = (result.now, now), result.since
         wait = self._idle if result.next_at is None else (result.next_at - result.now).total_seconds()
@@ -247,10 +255,16 @@ class Poller:
         return self._pool_index is not None and now - needed_at > RECENT_WAKEUP_SECONDS
 
 
-def _poll_outbox(outbox_alias: str) -> bool:
+def _poll_outbox(outbox_alias: str, outages: dict[str, Outage]) -> bool:
+    outage = outages.pop(outbox_alias, None) or Outage()
+    if outage.seconds_left:
+        outages[outbox_alias] = outage
+        return False
     try:
         return has_pending_entries(outbox_alias, postponed_tenants())
     except (DatabaseError, InterfaceError) as error:
         logger.warning("Outbox database %s is unavailable: %s", outbox_alias, type(error).__name__)
         connections[outbox_alias].close()
+        outage.record_failure()
+        outages[outbox_alias] = outage
         return False

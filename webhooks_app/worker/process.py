@@ -13,7 +13,8 @@ from typing import Any
 from django.db import connections
 
 from ..db.batching import PREPARE_STATEMENTS
-from ..db.drivers import bypass_pools, execute_directly, is_psycopg3
+from ..db.deadlines import supervise_connections, watch_connection
+from ..db.drivers import execute_directly, is_psycopg3
 
 try:
     import resource
@@ -24,14 +25,8 @@ logger = logging.getLogger("webhooks_app.pipeline")
 
 # More than a process ever needs: 100 hosts with 256 connections each.
 MAX_OPEN_FILES = 65_536
-# An unresponsive server must not block the worker for minutes. The project's own options take precedence.
-_TIMEOUTS = {
-    "connect_timeout": 3,
-    "keepalives_idle": 10,
-    "keepalives_interval": 3,
-    "keepalives_count": 3,
-    "tcp_user_timeout": 15_000,
-}
+# No requests are sent while the worker connects. The project's own option takes precedence.
+CONNECT_TIMEOUT_SECONDS = 3
 
 
 def dedicate_connections(aliases: Iterable[str]) -> None:
@@ -39,7 +34,7 @@ def dedicate_connections(aliases: Iterable[str]) -> None:
 
     An unavailable database is logged and skipped. Django reconnects on the next use.
     """
-    bypass_pools()
+    supervise_connections()
     for alias in dict.fromkeys(aliases):
         try:
             dedicate_connection(alias)
@@ -48,21 +43,24 @@ def dedicate_connections(aliases: Iterable[str]) -> None:
 
 
 def dedicate_connection(alias: str) -> None:
-    """Give the calling thread a PostgreSQL connection with short timeouts and prepared statements.
+    """Give the calling thread a PostgreSQL connection with deadlines and prepared statements.
 
     Raises:
-        DatabaseError: the server is unavailable. The timeouts still apply when the thread reconnects.
+        DatabaseError: the server is unavailable. The deadlines still apply when the thread reconnects.
     """
     shared = connections[alias]
     if shared.vendor != "postgresql" or shared.in_atomic_block:
         return
     shared.close()
-    options = {**_TIMEOUTS, **shared.settings_dict["OPTIONS"]}
+    options = dict(shared.settings_dict["OPTIONS"])
+    if "connect_timeout" not in connections.settings[alias]["OPTIONS"]:
+        options["connect_timeout"] = CONNECT_TIMEOUT_SECONDS
     if is_psycopg3(shared):
         # Turn off psycopg's own prepared statements. If psycopg used any, it would deallocate the worker's
         # statements after each rollback.
         options["prepare_threshold"] = None
     dedicated = connections[alias] = type(shared)({**shared.settings_dict, "OPTIONS": options}, alias)
+    watch_connection(dedicated)
     dedicated.ensure_connection()
     dedicated.settings_dict[PREPARE_STATEMENTS] = is_psycopg3(dedicated) and _is_direct(dedicated)
 

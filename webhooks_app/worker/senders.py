@@ -13,7 +13,12 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar
 
+from django.db import connections
+
+from ..db.deadlines import supervise_connections
+from ..db.reconnect import close_broken_connections
 from ..destinations.base import BlockingCall, Steps, run_steps
+from ..net import watchdog
 from ..pipeline.send import post
 from .threads import FairThreads
 
@@ -139,6 +144,7 @@ class SenderPool(Generic[T]):
         self._lock = threading.Lock()
         self._busy_since: dict[int, float] = {}
         self._threads = 0
+        watchdog.measure_stalls(self)
 
     def submit(self, steps: Steps[None]) -> None:
         """Queue the steps for a sender thread."""
@@ -188,6 +194,7 @@ class SenderPool(Generic[T]):
     def _run(self) -> None:
         thread_id = threading.get_ident()
         try:
+            supervise_connections()  # The project's extensions may use the ORM.
             while True:
                 task = self._get_next_task()
                 if task is None:
@@ -195,10 +202,12 @@ class SenderPool(Generic[T]):
                 self._busy_since[thread_id] = time.monotonic()
                 run_steps(task, post)
                 del self._busy_since[thread_id]
+                close_broken_connections()
         finally:
             self._busy_since.pop(thread_id, None)
             with self._lock:
                 self._threads -= 1
+            connections.close_all()
 
     def _get_next_task(self) -> Steps[None] | None:
         """Wait for a task. Return None if this thread is no longer needed."""

@@ -5,6 +5,10 @@ import threading
 from collections import Counter, deque
 from collections.abc import Callable
 
+from django.db import connections
+
+from ..db.deadlines import supervise_connections
+from ..db.reconnect import close_broken_connections
 from ..exceptions import OutOfResources
 
 logger = logging.getLogger("webhooks_app.pipeline")
@@ -50,10 +54,12 @@ class FairThreads:
             self._changed.notify_all()
 
     def _run(self) -> None:
+        supervise_connections()  # The project's destinations and key service may use the ORM.
         while task := self._take():
             owner, work = task
             try:
                 work()
+                close_broken_connections()
             except BaseException:  # The thread must survive to run other work.
                 logger.exception("Internal error in a thread that sends events to a message broker.")
             finally:
@@ -62,6 +68,7 @@ class FairThreads:
                     if not self._running[owner]:
                         del self._running[owner]
                     self._changed.notify()  # The owner's queued work may be able to start now.
+        connections.close_all()
 
     def _take(self) -> tuple[str, Callable[[], None]] | None:
         """Wait for work that can start. Return None if this thread is no longer needed."""

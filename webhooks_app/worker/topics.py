@@ -7,7 +7,7 @@ import time
 from django.db import connections
 
 from ..conf import current
-from ..db.drivers import bypass_pools
+from ..db.deadlines import supervise_connections
 from ..models import TopicSubscription
 from ..topics.claims import claim_subscription, has_claimable_subscription
 from ..topics.reading import read_topic
@@ -61,7 +61,7 @@ class TopicThreads(BackgroundThread):
     def _read(self, subscription: TopicSubscription) -> None:
         until = time.monotonic() + TIME_SLICE_SECONDS
         try:
-            bypass_pools()
+            supervise_connections()
             read_topic(
                 current().DATABASE,
                 subscription,

@@ -102,6 +102,7 @@ class _CallCounter(DatabaseErrorWrapper):
 
     def __init__(self, connection: Any, *, can_extend: bool) -> None:
         super().__init__(connection)
+        self.wrapper: Any
         self.calls = 0
         self.thread = threading.current_thread()
         self._can_extend = can_extend

@@ -100,8 +100,8 @@ groups:
         for: 0m
         labels: {severity: page}
         annotations:
-          summary: A custom signature scheme, body format or payload converter is failing
-          description: Fix the error in the webhooks_app.pipeline log. The deliveries are retried automatically.
+          summary: A custom signature scheme, body format or payload converter is failing, or a worker stalled
+          description: Read the attempt's detail and the webhooks_app.pipeline log. The deliveries are retried automatically.
 
       - alert: WebhookSecretUnavailable
         expr: increase(webhook_attempts_total{result="secret_unavailable"}[15m]) > 0

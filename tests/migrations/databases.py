@@ -11,9 +11,11 @@ from django.core.management import call_command
 from django.db import connections
 from django.db.migrations.executor import MigrationExecutor
 from django.db.migrations.loader import MigrationLoader
+from django.db.migrations.recorder import MigrationRecorder
 
 APP = "webhooks_app"
 ALIAS = "migrating"
+SQUASHED = "initial_squashed_0038"
 
 
 class Database:
@@ -30,17 +32,27 @@ class Database:
 
     def migrate(self, target: str | None = None) -> None:
         """Migrate to a migration of the app (None: all, "zero": none)."""
+        if target not in (None, "zero", SQUASHED) and not self.list_applied():
+            # Django 5.2 finds a replaced migration only if the database has at least one of them.
+            self.walk(migrations()[0])
         call_command("migrate", APP, *([target] if target else []), database=ALIAS, verbosity=0)
 
+    def list_applied(self) -> set[str]:
+        """Return the names of the app's migrations that are recorded as applied."""
+        return {name for app, name in MigrationRecorder(self.connection).applied_migrations() if app == APP}
+
     def walk(self, target: str | None) -> dict[str, Any]:
-        """Migrate (None: back to nothing); return the schema as it was after each step, by migration."""
+        """Migrate step by step (None: back to nothing). Return the schema after each migration."""
         found = {}
 
         def look(event: str, migration: Any = None, fake: bool = False) -> None:
             if event.endswith("apply_success") and migration.app_label == APP:
                 found[migration.name] = self.schema()
 
-        MigrationExecutor(self.connection, look).migrate([(APP, target)])
+        executor = MigrationExecutor(self.connection, look)
+        executor.loader = MigrationLoader(self.connection, replace_migrations=False)
+        executor.loader.graph.remove_replacement_node((APP, SQUASHED), [])
+        executor.migrate([(APP, target)])
         return found
 
     def run(self, sql: str, params: Sequence[Any] | None = None) -> list[Any]:
@@ -81,8 +93,10 @@ def _plain(name: str, constraint: dict[str, Any]) -> tuple[str, str]:
 
 
 def migrations() -> list[str]:
-    """Return the names of the app's migrations in their order."""
-    return sorted(name for app, name in MigrationLoader(None).disk_migrations if app == APP)
+    """Return the names of the app's migrations in their order, without the squashed migration."""
+    return sorted(
+        name for app, name in MigrationLoader(None).disk_migrations if app == APP and name != SQUASHED
+    )
 
 
 @contextlib.contextmanager

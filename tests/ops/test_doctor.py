@@ -160,7 +160,7 @@ def test_missing_migrations(monkeypatch):
 
     monkeypatch.setattr(MigrationExecutor, "migration_plan", everything)
     finding = worst("database default")
-    assert "0001_initial" in finding.message
+    assert "0039_progress" in finding.message
     assert "migrate --database default" in finding.fix
 
 

@@ -1,7 +1,10 @@
 """The Django application configuration."""
 
+from typing import Any
+
 from django.apps import AppConfig
 from django.conf import settings
+from django.db.models.signals import pre_migrate
 
 
 class WebhooksAppConfig(AppConfig):
@@ -22,4 +25,12 @@ class WebhooksAppConfig(AppConfig):
 
         protect_error_reports()
         routers.install()
+        pre_migrate.connect(_check_rollback, sender=self)
         self.debug_at_startup = bool(settings.DEBUG)
+
+
+def _check_rollback(**arguments: Any) -> None:
+    """Import the check only when `migrate` runs."""
+    from .migrations._rollback import check_plan
+
+    check_plan(arguments.get("plan") or [], arguments.get("apps"), arguments["using"])

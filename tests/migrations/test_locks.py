@@ -9,7 +9,7 @@ from .statements import collected, harmful
 
 # Empty tables may be locked.
 FIRST = 1
-DROPPED = re.compile("DROP (COLUMN|TABLE|INDEX|CONSTRAINT)")
+DROPPED = re.compile("DROP (COLUMN|TABLE|INDEX|CONSTRAINT)|^LOCK TABLE")
 EVENT = 'ALTER TABLE "webhooks_app_event"'
 
 

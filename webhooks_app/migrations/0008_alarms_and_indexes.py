@@ -24,7 +24,7 @@ TESTS = models.Q(environment="test")
 OF_PARTNERS = models.Q(partner_id__isnull=False)
 
 
-class AddTransactionId(migrations.AddField):
+class AddTransactionId(AddField):
     """Add the column before setting its default, because PostgreSQL would otherwise rewrite the table under a
     lock.
     """

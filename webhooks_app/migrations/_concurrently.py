@@ -7,6 +7,8 @@ Every operation asks the database routers before it looks at the database. Under
 the database at all, so that the output is the same before and after migrating.
 """
 
+import itertools
+import logging
 import time
 from contextlib import nullcontext
 
@@ -14,7 +16,11 @@ from django.db import OperationalError, migrations, router, transaction
 
 from webhooks_app.db.drivers import sqlstate
 
+from ._rollback import check_column
+
 LOCK_NOT_AVAILABLE = "55P03"
+TRIES_PER_WARNING = 10
+logger = logging.getLogger("webhooks_app.migrations")
 
 
 def briefly(schema_editor, change):
@@ -26,7 +32,7 @@ def briefly(schema_editor, change):
     if connection.vendor != "postgresql" or connection.in_atomic_block or schema_editor.collect_sql:
         change()
         return
-    while True:
+    for tries in itertools.count(1):
         try:
             with transaction.atomic(using=connection.alias), connection.cursor() as cursor:
                 cursor.execute("SET LOCAL lock_timeout = '200ms'")
@@ -35,6 +41,8 @@ def briefly(schema_editor, change):
         except OperationalError as error:
             if sqlstate(error) != LOCK_NOT_AVAILABLE:
                 raise
+        if tries % TRIES_PER_WARNING == 0:
+            logger.warning("The migration is waiting for a long transaction to end. See pg_stat_activity.")
         time.sleep(1)
 
 
@@ -80,7 +88,7 @@ class RunDDL(migrations.RunPython):
 
 
 class CreateModel(migrations.CreateModel):
-    """Create a table unless an interrupted run has done so. Add its indexes afterwards with `AddIndex`."""
+    """Create or drop a table unless an interrupted run has done so. Add its indexes afterwards with `AddIndex`."""
 
     def database_forwards(self, app_label, schema_editor, from_state, to_state):
         model, connection = to_state.apps.get_model(app_label, self.name), schema_editor.connection
@@ -94,9 +102,17 @@ class CreateModel(migrations.CreateModel):
             while schema_editor.deferred_sql:
                 schema_editor.execute(schema_editor.deferred_sql.pop(0))
 
+    def database_backwards(self, app_label, schema_editor, from_state, to_state):
+        model = from_state.apps.get_model(app_label, self.name)
+        connection = schema_editor.connection
+        if not self.allow_migrate_model(connection.alias, model):
+            return
+        if schema_editor.collect_sql or model._meta.db_table in connection.introspection.table_names():
+            briefly(schema_editor, lambda: schema_editor.delete_model(model))
+
 
 class AddField(migrations.AddField):
-    """Add a column unless an interrupted run has done so."""
+    """Add or drop a column unless an interrupted run has done so."""
 
     def database_forwards(self, app_label, schema_editor, from_state, to_state):
         model = to_state.apps.get_model(app_label, self.model_name)
@@ -105,6 +121,25 @@ class AddField(migrations.AddField):
         if not has_column(schema_editor, model, model._meta.get_field(self.name).column):
             forwards = super().database_forwards
             briefly(schema_editor, lambda: forwards(app_label, schema_editor, from_state, to_state))
+
+    def database_backwards(self, app_label, schema_editor, from_state, to_state):
+        model = from_state.apps.get_model(app_label, self.model_name)
+        connection = schema_editor.connection
+        if not self.allow_migrate_model(connection.alias, model):
+            return
+        field = model._meta.get_field(self.name)
+
+        def drop():
+            # A running process may have started to use the column since the whole plan was checked.
+            if connection.vendor == "postgresql":
+                schema_editor.execute(f"LOCK TABLE {schema_editor.quote_name(model._meta.db_table)}")
+            check_column(from_state.apps, connection, self)
+            schema_editor.remove_field(model, field)
+
+        if schema_editor.collect_sql:
+            schema_editor.remove_field(model, field)
+        elif has_column(schema_editor, model, field.column):
+            briefly(schema_editor, drop)
 
 
 class AlterField(migrations.AlterField):

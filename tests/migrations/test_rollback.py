@@ -1,0 +1,178 @@
+"""A rollback stops before it loses configuration, and waits for locks without blocking other sessions."""
+
+import re
+import threading
+from datetime import UTC, datetime
+from typing import Any
+
+import psycopg
+import pytest
+from django.core.management import CommandError, call_command
+from django.db import connection, connections
+from django.db.migrations.executor import MigrationExecutor
+
+from tests.timeouts import TIMEOUT_SECONDS
+from webhooks_app import endpoints
+from webhooks_app.models import Endpoint, InboundEvent
+
+from .databases import ALIAS, APP, Database
+from .statements import collected
+from .test_reversibility import insert, wait_for
+
+URL = "https://hooks.customer.com/in"
+SNAPSHOT = {"payload_mode": "snapshot", "fields": ["id"]}
+QUEUE = "sqs://sqs.eu-west-1.amazonaws.com/123456789012/orders"
+# The options of an endpoint, by a phrase of the line that must report it.
+NEW_IN_0_3: dict[str, dict[str, Any]] = {
+    "`filter`": {"filter": {"data.total": 1}},
+    "`channels`": {"channels": ["eu"]},
+    "`external_id`": {"external_id": "7"},
+    "`metadata`": {"metadata": {"team": "a"}},
+    "chat URL": {"url": "https://hooks.slack.com/services/T01/B01/abcdefghijklmnop", "format": "slack"},
+    "a format that": {"format": "django-webhook", **SNAPSHOT},
+    "scheme that": {"signing": ["svix"]},
+    "`whsec_`": {"existing_secrets": ["a plain text secret of another sender"], "signing": ["sha256"]},
+    "secret reference": {"headers": {"Authorization": "${vault://token}"}},
+    "several hosts": {"url": "rediss://hooks.customer.com,hooks.slack.com/orders"},
+    "IAM role": {"url": QUEUE, "authentication": {"role_arn": "arn:aws:iam::123456789012:role/webhooks"}},
+}
+NEW_IN_0_2: dict[str, dict[str, Any]] = {
+    "`payload_mode`": SNAPSHOT,
+    "other than `v1`": {"signing": ["v1a"]},
+    "`receipts`": {"receipts": True},
+    "`expires_at`": {"expires_at": datetime(2999, 1, 1, tzinfo=UTC)},
+    "not HTTP": {"url": "rediss://hooks.customer.com/orders"},
+}
+
+
+def resolve(reference: object) -> str:
+    return "secret"
+
+
+@pytest.fixture
+def project(db: None, settings: Any) -> None:
+    hosts = ("hooks.customer.com", "hooks.slack.com", "sqs.eu-west-1.amazonaws.com")
+    settings.WEBHOOKS = {
+        **settings.WEBHOOKS,
+        "STATIC_HOSTS": dict.fromkeys(hosts, ("127.0.0.1",)),
+        "ALLOW_NETWORKS": ["127.0.0.0/8"],
+        "MAX_ENDPOINTS": 100,
+        "DESTINATIONS": ["redis", "sqs"],
+        "SECRET_RESOLVER": f"{__name__}.resolve",
+        "AWS_PRINCIPAL_ARN": "arn:aws:iam::210987654321:role/sender",
+    }
+
+
+def create(url: str = URL, **options: Any) -> str:
+    return endpoints.create(url, ["order.*"], "acme", **options).endpoint.public_id
+
+
+def read_refusal(target: str) -> str:
+    """Try to roll back the suite's database, and return the error. No statement may change anything."""
+    with collected(connection) as statements, pytest.raises(CommandError) as raised:
+        call_command("migrate", APP, target, verbosity=0)
+    assert not [sql for sql in statements if re.match("ALTER|CREATE|DELETE|DROP|LOCK|UPDATE", sql)]
+    return str(raised.value)
+
+
+def assert_reported(message: str, ids: dict[str, str]) -> None:
+    for phrase, public_id in ids.items():
+        assert any(phrase in line and public_id in line for line in message.splitlines()), phrase
+
+
+def test_rollback_names_everything_that_the_release_would_lose(project: None):
+    plain = create(metadata={}, receipts=False)
+    deleted = create(channels=["eu"])
+    endpoints.delete(deleted)
+    changed_back = create(format="django-webhook", channels=["eu"])
+    endpoints.update(changed_back, format="envelope", channels=None)
+    since_0_2 = {phrase: create(**options) for phrase, options in NEW_IN_0_2.items()}
+    since_0_3 = {phrase: create(**options) for phrase, options in NEW_IN_0_3.items()}
+    InboundEvent.objects.create(provider="stripe", event_id="evt_waiting", type="a", body=b"{}")
+
+    message = read_refusal("0024")
+    assert_reported(message, since_0_3)
+    assert set(re.findall(r"whk_\w+", message)) == set(since_0_3.values())
+
+    message = read_refusal("0007")
+    assert_reported(message, {**since_0_2, **since_0_3, "Inbound events": "evt_waiting"})
+    assert not {plain, deleted, changed_back} & set(re.findall(r"whk_\w+", message))
+
+
+def test_pinned_endpoint_stops_a_rollback_once_its_version_is_old(project: None, settings: Any):
+    pinned = create(**SNAPSHOT)
+    settings.WEBHOOKS = {**settings.WEBHOOKS, "API_VERSION": "2030-01-01"}
+    current = create(**SNAPSHOT)
+    message = read_refusal("0024")
+    assert_reported(message, {"pinned": pinned})
+    assert current not in message
+
+
+def test_removing_the_app_lists_a_limited_number_of_endpoints(project: None):
+    for _ in range(22):
+        create()
+    message = read_refusal("zero")
+    assert message.count("whk_") == 20
+    assert "and 2 more" in message
+    assert Endpoint.objects.count() == 22
+
+
+def test_columns_are_checked_again_and_can_be_discarded(sqlite: Database, monkeypatch: pytest.MonkeyPatch):
+    """The executor sends no `pre_migrate` signal, so this is like a change during the rollback."""
+    sqlite.migrate()
+    sqlite.run(insert("webhooks_app_endpoint", 1))
+    sqlite.run("""UPDATE webhooks_app_endpoint SET channels = '["eu"]'""")
+    with pytest.raises(CommandError, match="`channels`: whk_1"):
+        MigrationExecutor(sqlite.connection).migrate([(APP, "0034_latency_and_trace_ids")])
+    # The migration has dropped its unused `filter` column and is still recorded as applied.
+    with pytest.raises(CommandError, match="`channels`: whk_1"):
+        sqlite.migrate("0034")
+    monkeypatch.setenv("WEBHOOKS_DISCARD_ON_ROLLBACK", "1")
+    sqlite.migrate("0034")
+    sqlite.migrate()
+    assert sqlite.run("SELECT public_id, channels FROM webhooks_app_endpoint") == [("whk_1", None)]
+
+
+@pytest.mark.pg
+def test_every_exclusive_lock_of_a_rollback_has_a_timeout(postgres: Database):
+    postgres.migrate()
+    unlimited = []
+
+    def watch(execute: Any, sql: Any, *arguments: Any) -> Any:
+        if re.match("ALTER TABLE|DROP TABLE|LOCK|DROP INDEX (?!CONC)", str(sql)) and "STATISTICS" not in sql:
+            timeout = postgres.connection.connection.execute("SHOW lock_timeout").fetchone()
+            unlimited.extend([sql] if timeout == ("0",) else [])
+        return execute(sql, *arguments)
+
+    with postgres.connection.execute_wrapper(watch):
+        postgres.migrate("0007")
+    assert unlimited == []
+    assert len(postgres.schema()) == 16
+
+
+WAITS = """SELECT 1 FROM pg_stat_activity WHERE query ~ '^(ALTER|LOCK) TABLE' AND datname = current_database()
+AND wait_event_type = 'Lock'"""
+
+
+@pytest.mark.pg
+def test_events_are_written_while_a_rollback_waits_for_a_backup(postgres: Database):
+    postgres.migrate()
+    postgres.migrate("0035")
+
+    def roll_back() -> None:
+        try:
+            postgres.migrate("0034")
+        finally:
+            connections[ALIAS].close()
+
+    thread = threading.Thread(target=roll_back, daemon=True)
+    with psycopg.connect(postgres.url) as backup:
+        backup.execute("SELECT 1 FROM webhooks_app_outboxentry")
+        thread.start()
+        wait_for(lambda: postgres.run(WAITS))
+        with psycopg.connect(postgres.url, autocommit=True) as session:
+            session.execute("SET lock_timeout = '10s'")
+            session.execute(insert("webhooks_app_outboxentry", 8))
+        assert thread.is_alive()
+    thread.join(TIMEOUT_SECONDS)
+    assert "0035_channels_and_filters" not in postgres.list_applied()

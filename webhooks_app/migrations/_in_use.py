@@ -1,0 +1,245 @@
+"""Find the configuration and the unfinished work that reversing a migration would lose.
+
+Every column of the endpoint table is configuration unless `COLUMN_TESTS` says otherwise, so a migration that adds
+one needs no entry here. Other losses need an entry in `FINDERS`. That includes values in existing columns that the
+previous release cannot read, which belong to the first migration after that release.
+"""
+
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
+from typing import Any, Final, NamedTuple
+
+from django.db import router
+from django.db.migrations import AddField, Migration
+from django.db.models import Q
+from django.utils import timezone
+
+from .. import conf
+from ..core import stored_json
+from ..core.encryption import EncryptionError
+from ..core.secret_references import is_stored_reference
+from ..core.signing.keys import TextSecret
+from ..core.versions import PinnedVersions, read_pinned_versions
+from ..destinations.encryption import CREDENTIAL_FIELDS, decrypt_credential, decrypt_header, decrypt_secret
+from ..event_types import get_schema_versions
+
+APP_LABEL: Final = "webhooks_app"
+FORMATS_OF_0_2: Final = {"envelope", "cloudevents", "cloudevents-binary", "raw", "a2a", "mcp"}
+SCHEMES_OF_0_2: Final = {"v1", "v1a", "sha256", "rfc9421", "rfc9421-es256"}
+
+
+class Use(NamedTuple):
+    """A feature and the IDs of the objects that use it."""
+
+    description: str
+    ids: list[str]
+
+
+class Tables(NamedTuple):
+    """The app's tables in one database, as the applied migrations define them."""
+
+    apps: Any
+    connection: Any
+
+    def read(self, model_name: str, *fields: str, where: Q | None = None) -> list[tuple[Any, ...]]:
+        """Return the values of some fields, or no rows if the table or a column does not exist.
+
+        The rollback can start at any migration, and an interrupted rollback may have dropped a column.
+        """
+        try:
+            model = self.apps.get_model(APP_LABEL, model_name)
+        except LookupError:
+            return []
+        if not router.allow_migrate_model(self.connection.alias, model):
+            return []
+        present = self._read_columns(model._meta.db_table)
+        names = {field.name for field in model._meta.concrete_fields if field.column in present}
+        if not names.issuperset(field.partition("__")[0] for field in fields):
+            return []
+        return list(
+            model._base_manager.using(self.connection.alias).filter(where or Q()).values_list(*fields)
+        )
+
+    def read_ids(self, model_name: str, field: str, where: Q | None = None) -> list[str]:
+        """Return the values of one field."""
+        return [value for (value,) in self.read(model_name, field, where=where)]
+
+    def find_endpoints(self, field: str, is_used: Callable[[Any], object]) -> list[str]:
+        """Return the IDs of the endpoints in which a field has a value that passes a test."""
+        rows = self.read("endpoint", "public_id", field, where=Q(deleted_at=None))
+        return [public_id for public_id, value in rows if is_used(value)]
+
+    def read_keys(self) -> list[tuple[Any, ...]]:
+        """Return the endpoint ID, version, schemes and encrypted value of each signing key that is in use."""
+        where = Q(endpoint__deleted_at=None) & (Q(expires_at=None) | Q(expires_at__gt=timezone.now()))
+        return self.read("endpointsecret", "endpoint__public_id", "version", "scheme", "sealed", where=where)
+
+    def _read_columns(self, table: str) -> set[str]:
+        introspection = self.connection.introspection
+        with self.connection.cursor() as cursor:
+            if table not in introspection.table_names(cursor):
+                return set()
+            return {column.name for column in introspection.get_table_description(cursor, table)}
+
+
+def find_migration_uses(tables: Tables, migration: Migration) -> Iterator[Use]:
+    """Yield everything that reversing a migration would lose."""
+    for operation in migration.operations:
+        if isinstance(operation, AddField):
+            yield from find_column_uses(tables, operation)
+    for name in [name for _, name in migration.replaces] or [migration.name]:
+        if name in FINDERS:
+            yield from FINDERS[name](tables)
+
+
+def find_column_uses(tables: Tables, operation: AddField) -> Iterator[Use]:
+    """Yield the endpoints that have a value in the column that an operation added."""
+    if operation.model_name_lower != "endpoint":
+        return
+    default = operation.field.get_default() if operation.field.has_default() else operation.field.db_default
+
+    def is_set(value: Any) -> bool:
+        return value not in (None, "", {}, default) and (value is not False or default is True)
+
+    description, is_used = COLUMN_TESTS.get(operation.name, (f"`{operation.name}`", is_set))
+    yield Use(f"Endpoints with {description}", tables.find_endpoints(operation.name, is_used))
+
+
+def _read_current_format(formats: Any) -> Mapping[str, Any]:
+    history = stored_json.read_formats(formats)
+    return history[0] if history else {"format": "envelope", "payload_mode": "thin"}
+
+
+def _has_format_options(formats: Any) -> bool:
+    current = _read_current_format(formats)
+    return (current["format"], current["payload_mode"]) != ("envelope", "thin")
+
+
+def _is_pinned_to_old_versions(formats: Any) -> bool:
+    settings = conf.load()[0]
+    pinned = read_pinned_versions(
+        _read_current_format(formats), pins_snapshots=settings.PIN_SNAPSHOT_ENDPOINTS
+    )
+    return pinned not in (
+        None,
+        PinnedVersions(settings.API_VERSION, frozenset(get_schema_versions().items())),
+    )
+
+
+def _has_several_hosts(url: str) -> bool:
+    return "," in url.partition("://")[2].partition("/")[0].partition("?")[0]
+
+
+def _find_schemes_except(tables: Tables, known: set[str]) -> list[str]:
+    return [public_id for public_id, _, schemes, _ in tables.read_keys() if set(schemes.split()) - known]
+
+
+def _find_formats_except(tables: Tables, known: set[str]) -> list[str]:
+    """A pending delivery keeps the format that its endpoint had when the delivery was created."""
+    ids = tables.find_endpoints("formats", lambda value: _read_current_format(value)["format"] not in known)
+    earlier = set(
+        tables.find_endpoints(
+            "formats", lambda value: {entry["format"] for entry in stored_json.read_formats(value)} - known
+        )
+    )
+    for public_id in earlier.difference(ids):
+        where = Q(public_id=public_id, deliveries__state="pending")
+        ids += tables.read_ids("endpoint", "public_id", where)[:1]
+    return ids
+
+
+def _decrypt_secrets(tables: Tables) -> Iterator[tuple[str, str, bool]]:
+    """Yield the owner's ID, the value and whether it is a signing key, for each secret that can be decrypted."""
+    for public_id, version, _, sealed in tables.read_keys():
+        with suppress(EncryptionError):
+            yield public_id, decrypt_secret(public_id, version, sealed), True
+    for public_id, headers in tables.read("endpoint", "public_id", "headers", where=Q(deleted_at=None)):
+        for header in stored_json.read_headers(headers):
+            with suppress(EncryptionError, KeyError):
+                yield public_id, decrypt_header(public_id, header["name"], header["sealed"]), False
+    logins = tables.read("endpoint", "public_id", "authentication", where=Q(deleted_at=None))
+    for public_id, stored in logins + tables.read("topicsubscription", "public_id", "authentication"):
+        for section, field in CREDENTIAL_FIELDS.items():
+            with suppress(EncryptionError, KeyError, TypeError):
+                yield public_id, decrypt_credential(public_id, field, stored[section]["sealed"]), False
+
+
+def _find_everything(tables: Tables) -> Iterator[Use]:
+    yield Use("Endpoints", tables.read_ids("endpoint", "public_id", Q(deleted_at=None)))
+    yield Use("API keys", tables.read_ids("apikey", "public_id", Q(revoked_at=None)))
+    yield Use("Tenants that belong to a partner", tables.read_ids("tenant", "id", ~Q(partner=None)))
+
+
+def _find_unknown_to_0_1(tables: Tables) -> Iterator[Use]:
+    yield Use("Endpoints that are not HTTP", tables.find_endpoints("kind", lambda kind: kind != "https"))
+
+
+def _find_signature_schemes(tables: Tables) -> Iterator[Use]:
+    yield Use("Endpoints with a signature scheme other than `v1`", _find_schemes_except(tables, {"v1"}))
+
+
+def _find_inbound_events(tables: Tables) -> Iterator[Use]:
+    unhandled = Q(state__in=["pending", "failed"], body__isnull=False)
+    yield Use("Inbound events that are not handled", tables.read_ids("inboundevent", "event_id", unhandled))
+
+
+def _find_topics(tables: Tables) -> Iterator[Use]:
+    yield Use("Topic subscriptions", tables.read_ids("topicsubscription", "public_id"))
+
+
+def _find_unknown_to_0_2(tables: Tables) -> Iterator[Use]:
+    # Version 0.2.0 ignores such a format together with its payload mode, and so sends every field.
+    yield Use(
+        "Endpoints that use, or have pending deliveries in, a format that 0.2.0 does not have",
+        _find_formats_except(tables, FORMATS_OF_0_2),
+    )
+    yield Use(
+        "Endpoints with a signature scheme that 0.2.0 does not have",
+        _find_schemes_except(tables, SCHEMES_OF_0_2),
+    )
+    secrets = list(_decrypt_secrets(tables))
+    yield Use(
+        "Endpoints with a signing secret that is not a `whsec_` value",
+        [owner for owner, text, is_key in secrets if is_key and text.startswith(TextSecret.STORAGE_PREFIX)],
+    )
+    yield Use(
+        "Endpoints and topic subscriptions with a secret reference",
+        [owner for owner, text, _ in secrets if is_stored_reference(text)],
+    )
+    topics = tables.read("topicsubscription", "public_id", "url")
+    yield Use(
+        "Endpoints and topic subscriptions with several hosts in the URL",
+        tables.find_endpoints("url", _has_several_hosts)
+        + [public_id for public_id, url in topics if _has_several_hosts(url)],
+    )
+
+
+def _find_roles(tables: Tables) -> Iterator[Use]:
+    ids = tables.find_endpoints(
+        "authentication", lambda value: stored_json.read_object(value).get("role_arn")
+    )
+    yield Use("Endpoints with an IAM role", ids)
+
+
+def _find_pinned_versions(tables: Tables) -> Iterator[Use]:
+    ids = tables.find_endpoints("formats", _is_pinned_to_old_versions)
+    yield Use("Endpoints that are pinned to an earlier payload version", ids)
+
+
+COLUMN_TESTS: Final[Mapping[str, tuple[str, Callable[[Any], object]]]] = {
+    "formats": ("a `format` or `payload_mode` other than the default", _has_format_options),
+    "sealed_url": ("an encrypted chat URL", bool),
+    # The app derives these two.
+    "chosen_by_partner": ("", lambda value: False),
+    "snapshots": ("", lambda value: False),
+}
+FINDERS: Final[Mapping[str, Callable[[Tables], Iterator[Use]]]] = {
+    "0001_initial": _find_everything,
+    "0008_alarms_and_indexes": _find_unknown_to_0_1,
+    "0017_signatures_and_formats": _find_signature_schemes,
+    "0021_inbound_events": _find_inbound_events,
+    "0023_topics": _find_topics,
+    "0025_recovered_deliveries": _find_unknown_to_0_2,
+    "0030_aws_external_ids": _find_roles,
+    "0033_pin_snapshot_versions": _find_pinned_versions,
+}

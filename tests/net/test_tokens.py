@@ -6,6 +6,7 @@ import time
 
 import pytest
 
+from webhooks_app.core.states import AttemptResult
 from webhooks_app.destinations import oauth
 from webhooks_app.destinations.base import run_steps
 from webhooks_app.destinations.oauth import Client
@@ -156,3 +157,16 @@ def test_the_token_url_is_guarded(issuer, transport_to):
     transport = transport_to(issuer.server)
     result = run_steps(oauth.send_with_token(request_to(issuer.server), client), transport.post)
     assert (result.error, result.detail) == ("token_unavailable", "ssrf_blocked")
+
+
+@pytest.mark.parametrize(
+    "response",
+    [
+        AttemptResult(http_status=200, body=b'{"access_token": "abc"}', stalled_ms=18_000),
+        AttemptResult(error="internal_error", detail="worker_stalled", stalled_ms=18_000),
+    ],
+)
+def test_stall_during_the_token_request_is_our_failure(response):
+    client = Client(f"https://{HOST}/stalled-{response.error}", "id", "secret")
+    result = run_steps(oauth.send_with_token(request_to(443), client), lambda _: response)
+    assert (result.error, result.detail) == ("internal_error", "worker_stalled")

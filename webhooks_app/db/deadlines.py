@@ -55,9 +55,7 @@ def supervise_connections() -> None:
     """
     _thread_state.is_supervised = True
     for alias in list(connections):
-        with suppress(
-            ImproperlyConfigured
-        ):  # The driver of an unused database may be missing.
+        with suppress(ImproperlyConfigured):  # The driver of an unused database may be missing.
             connection = connections[alias]
             if connection.vendor == "postgresql" and not connection.in_atomic_block:
                 connection.close()

@@ -72,6 +72,7 @@ def reset_scheduler_state() -> Iterator[None]:
     """Reset the tenant round-robin position between tests."""
     yield
     inline_state.outbox_cursors.clear()
+    inline_state.locked_endpoint_ids.clear()
     clear_backoffs()
 
 

@@ -1,7 +1,7 @@
 """Named locks, which are rows of the `PipelineLock` table.
 
 The locks ensure that only one worker at a time runs fan-out or the periodic sweep. One row is also the
-counter for `Delivery.position`, which determines the order in which ordered deliveries are sent.
+counter for `Delivery.position`. See `pipeline.positions`.
 """
 
 from datetime import datetime
@@ -57,23 +57,25 @@ def acquire_lock(tx: Tx, *, name: str) -> None:
     tx.execute(f"SELECT 1 FROM webhooks_app_pipelinelock WHERE name = %s {tx.dialect.row_lock_sql}", [name])
 
 
-def reserve_positions(cursor: Any, count: int) -> int:
-    """Reserve `count` consecutive positions and return the first.
-
-    The counter stays locked until the transaction ends, so positions increase in commit order.
-    """
-    # The first pass creates the counter's row if it is missing, and the second pass then updates the row.
+def add_to_lock_value(cursor: Any, name: str, amount: int) -> int:
+    """Increase the value of a lock row and return the result. The row stays locked until the commit."""
+    # The first pass creates the row if it is missing, and the second pass then updates the row.
     for _ in range(2):
         cursor.execute(
             "UPDATE webhooks_app_pipelinelock SET value = value + %s WHERE name = %s RETURNING value",
-            [count, "position"],
+            [amount, name],
         )
-        row = cursor.fetchone()
-        if row:
-            (last_position,) = row
-            return int(last_position) - count + 1
-        _create_lock_row(cursor, "position")
-    raise RuntimeError("The position counter row could not be created.")
+        if row := cursor.fetchone():
+            return int(row[0])
+        _create_lock_row(cursor, name)
+    raise RuntimeError(f"The lock row {name!r} could not be created.")
+
+
+def read_lock_value(cursor: Any, name: str) -> int:
+    """Return the value of a lock row without locking it, or 0 if the row does not exist."""
+    cursor.execute("SELECT value FROM webhooks_app_pipelinelock WHERE name = %s", [name])
+    row = cursor.fetchone()
+    return int(row[0]) if row else 0
 
 
 def set_lock_value(cursor: Any, name: str, value: int) -> None:

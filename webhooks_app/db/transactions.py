@@ -252,6 +252,11 @@ def close_if_broken(alias: str, error: Exception) -> None:
         connection.close()
 
 
+def is_lock_timeout(error: Exception) -> bool:
+    """Return whether a statement gave up waiting for a lock on PostgreSQL."""
+    return sqlstate(error) == _LOCK_NOT_AVAILABLE
+
+
 def _is_lock_conflict(error: Exception) -> bool:
     return sqlstate(error) in _RETRYABLE_STATES or "database is locked" in str(error)
 

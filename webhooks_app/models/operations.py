@@ -83,6 +83,24 @@ class PipelineLock(models.Model):
         return self.name
 
 
+class DeferredPoll(models.Model):
+    """A note that an endpoint got deliveries while another transaction had locked its state row.
+
+    The note is written together with the deliveries, which are due at `due_at`. When the lock is released, a
+    worker copies that time to the state row and deletes the note.
+    """
+
+    id = models.BigAutoField(primary_key=True)
+    endpoint_id = models.BigIntegerField()
+    due_at = models.DateTimeField()
+
+    class Meta:
+        default_permissions = ()
+
+    def __str__(self) -> str:
+        return f"deferred poll of endpoint {self.endpoint_id}"
+
+
 class RateBucket(models.Model):
     """A token bucket that held `tokens` at `updated_at` and has been refilling since.
 

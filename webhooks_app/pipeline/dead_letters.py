@@ -45,8 +45,6 @@ def write_dead_letters(tx: Tx, failed: Sequence[FailedDelivery], now: datetime) 
 
     If an event failed at several endpoints with the same target, the target gets one dead letter per
     endpoint. The target gets no dead letter if it has an ordinary delivery of the event.
-
-    If another transaction has locked the target's state row, a later periodic sweep marks the target as due.
     """
     forwarded = [each for each in failed if each.error not in _EXCLUDED_ERRORS]
     if not forwarded:

@@ -253,6 +253,9 @@ def count_size_tokens(lease: Lease, sizes: Mapping[int, int]) -> Counter[int]:
     """
     tokens: Counter[int] = Counter()
     for group in lease.groups:
+        # A manual attempt takes no tokens. Its caller's transaction could keep the shared buckets locked.
+        if group[0].trigger == "manual":
+            continue
         endpoint_id, body_sizes = group[0].endpoint_id, [sizes.get(each.event_id, 0) for each in group]
         if (total := sum(body_sizes)) >= BYTES_PER_EXTRA_TOKEN:
             is_atomic = lease.endpoints[endpoint_id].atomic_batches

@@ -108,6 +108,8 @@ def _claim_delivery(tx: Tx, delivery_id: int) -> Lease:
     if delivery is None:
         raise InFlightError
     endpoint.state.claims = {**(endpoint.state.claims or {}), token.hex: (until.timestamp(), 1)}
+    # If this process dies, a worker must notice that the claim has expired.
+    endpoint.state.next_at = min(endpoint.state.next_at or until, until)
     states.save()
     return Lease(
         token=token,

@@ -42,6 +42,8 @@ _OTHER_LANES = """SELECT endpoint_id FROM webhooks_app_delivery WHERE endpoint_i
 AND {order} ORDER BY lane LIMIT 1"""
 _FIRST = """SELECT id, endpoint_id, due_at FROM webhooks_app_delivery WHERE endpoint_id = {endpoint}
 AND lane = {lane} AND {order} ORDER BY position LIMIT %s"""
+_LAST = """SELECT position FROM webhooks_app_delivery WHERE endpoint_id = {endpoint}
+AND lane = {lane} AND {order} ORDER BY position DESC LIMIT 1"""
 _LATERAL = "SELECT d.* FROM unnest({arrays}) AS q({names}) CROSS JOIN LATERAL ({query}) d"
 _NAMES = ("endpoint", "lane")
 _KINDS = ("bigint", "text")
@@ -74,6 +76,11 @@ def read_heads(
         each = OrderedRow((delivery_id, endpoint_id, *others), bool(is_due_later), bool(is_leased))
         heads.setdefault((endpoint_id, lane), []).append(each)
     return heads
+
+
+def read_last_position(tx: Tx, lanes: Collection[Lane]) -> int:
+    """Return the highest position of any pending row in these groups, or 0 if they are empty."""
+    return max((int(position) for (position,) in _query_each(tx, _LAST, sorted(lanes))), default=0)
 
 
 def deschedule_blocked(

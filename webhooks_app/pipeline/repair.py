@@ -9,7 +9,7 @@ from collections.abc import Collection
 from dataclasses import replace
 from datetime import datetime
 
-from ..db.locks import set_lock_value, try_lock
+from ..db.locks import read_lock_value, set_lock_value, try_lock
 from ..db.transactions import Tx
 from ..models import Delivery, EndpointState
 from .scheduling import LATE_POLL_THRESHOLD, get_active_claims
@@ -32,8 +32,10 @@ FROM (SELECT endpoint_id, CASE WHEN due_at IS NULL OR due_at > %s
  OR (paused_at IS NULL AND next_at > %s AND breaker = 'closed' AND (hold_until IS NULL OR hold_until <= %s))
  THEN %s ELSE due_at END AS until, %s AS now
  FROM webhooks_app_endpointstate WHERE endpoint_id > %s ORDER BY endpoint_id LIMIT %s) AS s"""
+# A deferred poll accounts for the deliveries that the state row does not know yet.
 _EARLIEST = f"""SELECT s.endpoint_id, {_FIRST_BY_PRIORITY}
-FROM (SELECT endpoint_id, %s AS until, %s AS now FROM webhooks_app_endpointstate WHERE {{}}) AS s"""
+FROM (SELECT endpoint_id, %s AS until, %s AS now FROM webhooks_app_endpointstate WHERE {{}}) AS s
+WHERE NOT EXISTS (SELECT 1 FROM webhooks_app_deferredpoll p WHERE p.endpoint_id = s.endpoint_id)"""
 
 
 def repair_poll_times(tx: Tx, now: datetime) -> list[int]:
@@ -62,8 +64,7 @@ def _find_suspects(tx: Tx, now: datetime) -> list[int]:
     """Return the endpoints of the next range that may have overlooked deliveries, without locking them."""
     if try_lock(tx, REPAIR_LOCK_NAME) is None:
         return []
-    tx.execute("SELECT value FROM webhooks_app_pipelinelock WHERE name = %s", [REPAIR_LOCK_NAME])
-    (last_id,) = tx.fetchone()
+    last_id = read_lock_value(tx.cursor, REPAIR_LOCK_NAME)
     timestamp = tx.dialect.adapt_datetime(now)
     late = tx.dialect.adapt_datetime(now + LATE_POLL_THRESHOLD)
     tx.execute(_SUSPECTS, [timestamp, late, timestamp, timestamp, timestamp, last_id, ENDPOINTS_PER_SWEEP])

@@ -13,11 +13,11 @@ from typing import Final
 from ..core.matching import get_ordering_group
 from ..core.ordering import ordering_owner
 from ..db.dialect import get_column_types
-from ..db.locks import reserve_positions
 from ..db.transactions import Tx
 from ..models import Delivery, Event
 from ..models.delivery import KEEP_FAILURE_TIME
 from .ordering import schedule_group_heads
+from .positions import take_gap_positions
 from .scheduling import mark_endpoints_due
 
 RETRY: Final = int(Delivery.Priority.RETRY)
@@ -70,33 +70,14 @@ def queue(
         return 0
     mark_endpoints_due(tx, [endpoint_id], now)
     # Only deliveries in an ordering group need a position.
-    lanes = {item.event_id: item.lane for item in items if item.lane is not None}
-    positions = {event_id: TEMPORARY_POSITION + index for index, event_id in enumerate(lanes)}
+    ordered_ids = [item.event_id for item in items if item.lane is not None]
+    lanes = {(endpoint_id, item.lane) for item in items if item.lane is not None}
+    first_position = take_gap_positions(tx, lanes, len(ordered_ids)) if lanes else 0
+    positions = {event_id: position for position, event_id in enumerate(ordered_ids, first_position)}
     queued = _reopen(tx, items, positions, priority=priority, now=now, include_delivered=include_delivered)
     queued += _create(tx, endpoint_id, items, positions, priority=priority, now=now)
-    schedule_group_heads(tx, {(endpoint_id, lane) for lane in lanes.values()}, now)
-    if lanes:
-        _assign_positions(tx, endpoint_id, list(lanes))
+    schedule_group_heads(tx, lanes, now)
     return queued
-
-
-# A temporary position that is higher than any allocated position.
-TEMPORARY_POSITION: Final = 1 << 62
-
-
-def _assign_positions(tx: Tx, endpoint_id: int, event_ids: Collection[int]) -> None:
-    """Replace the temporary positions with allocated positions, in the same order.
-
-    Call this last, because the position counter stays locked until the commit and blocks any fan-out that
-    needs it.
-    """
-    condition, ids = tx.dialect.in_condition("event_id", sorted(event_ids))
-    first = reserve_positions(tx.cursor, len(event_ids))
-    tx.execute(
-        f"""UPDATE webhooks_app_delivery SET position = position - %s
-        WHERE endpoint_id = %s AND {condition} AND position >= %s""",
-        [TEMPORARY_POSITION - first, endpoint_id, *ids, TEMPORARY_POSITION],
-    )
 
 
 _REOPEN_COLUMN_TYPES: Final = {

@@ -4,12 +4,14 @@ Each worker owns a `SchedulerState` and activates it in its thread. The pipeline
 `get_scheduler_state()`, in the same way as Django finds the thread's database connection.
 """
 
+from collections.abc import Collection, Iterable
 from contextvars import ContextVar
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import datetime
 
 from django.core.signals import setting_changed
 
+from ..db.transactions import Tx
 from .admission import EndpointOwner
 from .backoff import Backoff
 from .statistic_groups import GroupLimiter
@@ -42,6 +44,8 @@ class SchedulerState:
             still use without a database query, and the time when those tokens were counted.
         secret_used_at: Maps (public endpoint ID, revision) to the time when the worker last recorded a use of
             that endpoint's secrets.
+        locked_endpoint_ids: The endpoints whose state rows another transaction has kept locked beyond the
+            lock timeout. The worker does not wait for them again.
         backoffs: The tenants and endpoint owners whose work is postponed after an error.
         statistic_group_limiter: Limits the number of distinct statistics rows that the worker writes.
     """
@@ -50,12 +54,23 @@ class SchedulerState:
     tenant_cursors: dict[tuple[int, int], int] = field(default_factory=dict)
     local_tokens: dict[str, tuple[float, datetime]] = field(default_factory=dict)
     secret_used_at: dict[tuple[str, int], datetime] = field(default_factory=dict)
+    locked_endpoint_ids: set[int] = field(default_factory=set)
     backoffs: Backoffs = field(default_factory=Backoffs)
     statistic_group_limiter: GroupLimiter = field(default_factory=GroupLimiter)
 
     def activate(self) -> None:
         """Use this state for all pipeline steps that the calling thread runs."""
         _active.set(self)
+
+    def avoid_known_locks(self, tx: Tx, endpoint_ids: Collection[int]) -> Tx:
+        """Return `tx`, set to skip locked rows if one of these endpoints is probably still locked."""
+        return tx if self.locked_endpoint_ids.isdisjoint(endpoint_ids) else replace(tx, skip_locked=True)
+
+    def track_locks(self, tx: Tx, requested_ids: Iterable[int], skipped_ids: set[int]) -> None:
+        """Note which state rows were skipped. `tx` is the transaction before `avoid_known_locks()`."""
+        self.locked_endpoint_ids -= set(requested_ids) - skipped_ids
+        if tx.skip_locked:  # Without a lock timeout, a skipped row may have been locked only for a moment.
+            self.locked_endpoint_ids |= skipped_ids
 
 
 # The state for callers that have no worker, such as inline delivery, API requests and jobs.

@@ -75,29 +75,34 @@ _MARK_DUE_SQL = """WITH locked AS MATERIALIZED (SELECT endpoint_id, due_at IS NU
 FROM webhooks_app_endpointstate WHERE {ids} ORDER BY endpoint_id {lock}),
 marked AS (UPDATE webhooks_app_endpointstate s SET due_at = %s, next_at = %s FROM locked
 WHERE locked.idle AND s.endpoint_id = locked.endpoint_id) SELECT endpoint_id FROM locked"""
+_DEFERRED_POLL_TYPES = {"endpoint_id": "bigint", "due_at": "timestamptz"}
 
 
 def mark_endpoints_due(tx: Tx, endpoint_ids: Collection[int], now: datetime) -> set[int]:
     """Set `due_at` and `next_at` to `now` on endpoints that have no delivery due yet.
 
-    Call this in the transaction that makes deliveries due. The state rows stay locked until it commits, so a
-    concurrent lease cannot mark the endpoints as idle.
+    Call this in the transaction that makes deliveries due at `now`. The state rows stay locked until it
+    commits, so a concurrent lease cannot mark the endpoints as idle.
 
-    Return the IDs skipped because `tx.skip_locked` is set and their rows are locked. The caller should retry
-    them.
+    If `tx.skip_locked` is set, a `DeferredPoll` is stored for each endpoint whose row is locked. Return the
+    IDs of those endpoints.
     """
     if not endpoint_ids:
         return set()
     timestamp = tx.dialect.adapt_datetime(now)
     condition, ids = tx.dialect.in_condition("endpoint_id", sorted(endpoint_ids))
-    if tx.dialect.supports_batch_queries:
+    if not tx.dialect.supports_batch_queries:
         tx.execute(
-            _MARK_DUE_SQL.format(ids=condition, lock=tx.lock_clause), [timestamp, *ids, timestamp, timestamp]
+            f"""UPDATE webhooks_app_endpointstate SET due_at = %s, next_at = %s
+            WHERE {condition} AND (due_at IS NULL OR due_at > %s)""",
+            [timestamp, timestamp, *ids, timestamp],
         )
-        return set(endpoint_ids) - {key for (key,) in tx.fetchall()} if tx.skip_locked else set()
+        return set()
     tx.execute(
-        f"""UPDATE webhooks_app_endpointstate SET due_at = %s, next_at = %s
-        WHERE {condition} AND (due_at IS NULL OR due_at > %s)""",
-        [timestamp, timestamp, *ids, timestamp],
+        _MARK_DUE_SQL.format(ids=condition, lock=tx.lock_clause), [timestamp, *ids, timestamp, timestamp]
     )
-    return set()
+    skipped_ids = set(endpoint_ids) - {key for (key,) in tx.fetchall()} if tx.skip_locked else set()
+    if skipped_ids:
+        rows = [(endpoint_id, timestamp) for endpoint_id in sorted(skipped_ids)]
+        tx.insert("webhooks_app_deferredpoll", _DEFERRED_POLL_TYPES, rows)
+    return skipped_ids

@@ -24,7 +24,7 @@ from django.db import (
 
 from ..conf import current
 from ..db.reconnect import Outage, close_broken_connections
-from ..db.transactions import Tx, close_if_broken, run_transaction
+from ..db.transactions import close_if_broken
 from ..destinations.network import get_net_options
 from ..net.transport import build_loop
 from ..pipeline import announce, listeners
@@ -34,7 +34,6 @@ from ..pipeline.in_flight import InFlight, ResultsNotRecordedError, prepare_send
 from ..pipeline.lease.choice import BULK
 from ..pipeline.lease.claim import claim_deliveries, claim_due
 from ..pipeline.scheduler_state import SchedulerState
-from ..pipeline.scheduling import mark_endpoints_due
 from ..pipeline.send import ConfigCache
 from ..pipeline.states import EPOCH, StateLock
 from ..pipeline.work import Lease
@@ -50,8 +49,8 @@ logger = logging.getLogger("webhooks_app.pipeline")
 # While requests are in flight, the loop checks for results to record at this interval.
 RESULT_CHECK_SECONDS = 0.01
 SWEEP_INTERVAL_SECONDS = 5.0
-# Retry delays: after an error, for endpoints whose state rows were locked, and after a failed fan-out.
-RETRY_SECONDS, UNSCHEDULED_RETRY_SECONDS, FAN_OUT_RETRY_SECONDS = 0.5, 1.0, 5.0
+# Retry delays: after an error, and after a failed fan-out.
+RETRY_SECONDS, FAN_OUT_RETRY_SECONDS = 0.5, 5.0
 # While errors continue, the delay grows from RETRY_SECONDS to this maximum.
 MAX_RETRY_SECONDS = 5.0
 # Before it claims again, the worker waits up to this long for the requests of its previous lease. Without the
@@ -91,8 +90,6 @@ class Worker:
         self._has_due_endpoints = False
         # Whether the last lease was full, and how many endpoints the next lease covers.
         self._is_last_lease_full, self._max_endpoints = False, MAX_LEASE_SIZE
-        # Endpoints with new deliveries that fan-out could not mark as due, because their rows were locked.
-        self._unscheduled: set[int] = set()
         self._fan_out_retry_at: dict[str | None, float] = {}
         self._next_sweep_at = time.monotonic() + SWEEP_INTERVAL_SECONDS
         self._outage = Outage(min_delay=RETRY_SECONDS, max_delay=MAX_RETRY_SECONDS)
@@ -227,17 +224,9 @@ class Worker:
         for source in work.outboxes:
             if self._fan_out_retry_at.get(source, 0.0) <= now:
                 self._outboxes[source] = None
-        if self._unscheduled:
-            self._poller.next_poll_at = min(self._poller.next_poll_at, now + UNSCHEDULED_RETRY_SECONDS)
-            self._unscheduled = run_transaction(self.alias, self._mark_unscheduled_due, durable=False)
 
     def _poll_soon(self) -> None:
         self._poller.poll_soon(is_full=self._is_last_lease_full and self._has_due_endpoints)
-
-    def _mark_unscheduled_due(self, tx: Tx) -> set[int]:
-        return mark_endpoints_due(
-            replace(tx, skip_locked=True), self._unscheduled, self._poller.get_database_time()
-        )
 
     def _fan_out(self) -> None:
         """Fan out one batch.
@@ -258,7 +247,6 @@ class Worker:
             result = fan_out_batch(self.alias, source, self._claim_during_fan_out if can_claim else None)
         del self._fan_out_retry_at[source]
         self._poller.record_events(result.events)
-        self._unscheduled |= result.unscheduled
         if result.endpoint_ids:
             self.bulk_throttle.record_live_traffic()
         if result.lease is not None:

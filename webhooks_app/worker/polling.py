@@ -18,6 +18,7 @@ from ..db import transactions
 from ..db.dialect import get_dialect
 from ..db.reconnect import Outage
 from ..db.transactions import fetch_rows, open_cursor
+from ..pipeline.deferred_polls import HAS_DEFERRED_POLLS_SQL
 from ..pipeline.fan_out.entries import HAS_PENDING_SQL, PENDING_SAMPLE_SQL, has_pending_entries
 from ..pipeline.fan_out.errors import postponed_tenants
 from ..pipeline.fan_out.write import PENDING_OPERATIONAL_SQL
@@ -53,7 +54,8 @@ class PollResult:
     Attributes:
         query_seconds: how long the database needed for the query.
         has_due_endpoints: an endpoint is due, and this process should claim its deliveries.
-        outboxes: the outbox databases with pending events. None stands for operational events.
+        outboxes: the outbox databases with pending events. None stands for operational events and deferred
+            polls.
         next_at: the earliest poll time of any endpoint.
     """
 
@@ -87,7 +89,7 @@ def poll_database(
     [(has_pending, has_operational, next_at, database_time, query_seconds)] = fetch_rows(
         alias,
         f"""SELECT {pending_sql},
-        EXISTS (SELECT 1 FROM webhooks_app_event WHERE {PENDING_OPERATIONAL_SQL}),
+        EXISTS (SELECT 1 FROM webhooks_app_event WHERE {PENDING_OPERATIONAL_SQL}) OR {HAS_DEFERRED_POLLS_SQL},
         (SELECT min(next_at) FROM webhooks_app_endpointstate WHERE next_at >= %s),
         {dialect.now_sql}, {dialect.elapsed_sql}""",
         [dialect.adapt_datetime(since)],
@@ -116,7 +118,7 @@ def has_overdue_work(alias: str, result: PollResult) -> bool:
             WHERE next_at >= %s AND next_at <= %s AND (next_at < %s OR due_at < %s))
             OR EXISTS (SELECT 1 FROM ({PENDING_SAMPLE_SQL}) AS w WHERE recorded_at < %s)
             OR EXISTS (SELECT 1 FROM webhooks_app_event WHERE {PENDING_OPERATIONAL_SQL}
-            AND recorded_at < %s)""",
+            AND recorded_at < %s) OR {HAS_DEFERRED_POLLS_SQL}""",
             [since, now, overdue_before, overdue_before, overdue_before, overdue_before],
         )
         (is_overdue,) = tx.fetchone()

@@ -229,8 +229,6 @@ def _queue_replay(
         audit.record(actor, "webhook.replayed", target, details=details)
         publisher.wake_on_commit(alias)
         charge(actor, ROW_BYTES * plan.count)
-        # Queue the deliveries last. Assigning positions to ordered deliveries takes a global lock, which is
-        # held until the transaction ends.
         plan.queue(alias, target)
     return Replayed(plan.count, skipped)
 

@@ -22,6 +22,7 @@ from ...db.transactions import Tx, close_if_broken, open_cursor, run_transaction
 from .. import listeners, tracing
 from ..backoff import look_up_partners
 from ..deduplication import rename_collisions
+from ..deferred_polls import apply_deferred_polls
 from ..quotas import ROW_BYTES, charge_deliveries, get_quota_key, read_remaining
 from ..scheduler_state import get_scheduler_state
 from ..scheduling import mark_endpoints_due
@@ -85,8 +86,6 @@ class FanOutResult:
         duplicate_ids: the IDs of entries that duplicate an event whose payload has been removed.
         quarantined: entries whose event ID belongs to another event.
         lease: the deliveries claimed in the same transaction.
-        unscheduled: endpoints that got deliveries but could not be marked as due, because their state rows
-            were locked.
         planned: the events with their endpoints.
     """
 
@@ -101,7 +100,6 @@ class FanOutResult:
     quarantined: list[Entry] = field(default_factory=list)
     now: datetime | None = None
     lease: Lease | None = None
-    unscheduled: set[int] = field(default_factory=set)
     planned: Sequence[PlannedEvent] = ()
 
     def add(self, other: "FanOutResult") -> None:
@@ -109,7 +107,6 @@ class FanOutResult:
         self.events += other.events
         self.endpoint_ids |= other.endpoint_ids
         self.postponed |= other.postponed
-        self.unscheduled |= other.unscheduled
         self.has_lock = self.has_lock and other.has_lock
         self.now = other.now or self.now
 
@@ -132,7 +129,10 @@ def fan_out_batch(alias: str, outbox_alias: str, claim: Claim | None = None) -> 
 
 
 def fan_out_operational(alias: str) -> FanOutResult:
-    """Fan out the next batch of operational events, and charge the storage to the receiving owners."""
+    """Fan out the next batch of operational events, and charge the storage to the receiving owners.
+
+    This also applies the deferred polls, which a poll reports together with operational events.
+    """
     counts: Counter[int] = Counter()
     batch = run_transaction(
         alias, lambda tx: _fan_out_operational(tx, counts), batched=True, durable=False, skip_locked=True
@@ -141,6 +141,7 @@ def fan_out_operational(alias: str) -> FanOutResult:
         # This is a separate transaction, so that no state rows stay locked while it waits for a quota row.
         now = batch.now
         run_transaction(alias, lambda tx: charge_deliveries(tx, counts, now), durable=False, skip_locked=True)
+    batch.endpoint_ids |= apply_deferred_polls(alias)
     return batch
 
 
@@ -377,18 +378,22 @@ def _match_and_write(
     partner_changed = subscribers.find_partner_changed(item.attributes for item in items)
     result.endpoint_ids = {*chain.from_iterable(each.endpoint_ids for each in events), *partner_changed}
     write = partial(write_deliveries, tx, events, subscribers, now=now)
-    if claim and not tx.skip_locked and not partner_changed and 0 < plan.deliveries <= MAX_IMMEDIATE_CLAIMS:
+    scheduler = get_scheduler_state()
+    locking_tx = scheduler.avoid_known_locks(tx, result.endpoint_ids)
+    is_small = 0 < plan.deliveries <= MAX_IMMEDIATE_CLAIMS
+    if claim and is_small and not locking_tx.skip_locked and not partner_changed:
         lock = request_states(tx, result.endpoint_ids)
         write()
         result.lease = claim(lock, now)
     else:
         # Lock the state rows as late as possible, because every worker that sends to these endpoints needs
-        # them. Writing ordered deliveries locks the position counter. To avoid a deadlock with a replay, the
-        # state rows must be locked before that counter.
+        # them. Writing ordered deliveries locks the position counter. The state rows are locked first, so
+        # that a replay either sees the new positions or commits before they are reserved.
         is_ordered = not subscribers.orderings.keys().isdisjoint(result.endpoint_ids)
         if plan.deliveries and not is_ordered:
             write()
-        result.unscheduled = mark_endpoints_due(tx, result.endpoint_ids, now)
+        skipped_ids = mark_endpoints_due(locking_tx, result.endpoint_ids, now)
+        scheduler.track_locks(tx, result.endpoint_ids, skipped_ids)
         if plan.deliveries and is_ordered:
             write()
     return plan, result

@@ -11,7 +11,7 @@ from django.db import InterfaceError, InternalError, OperationalError, Programmi
 
 from ...core.untrusted import escape_unprintable
 from ...db import transactions
-from ...db.transactions import Tx, logger, run_transaction
+from ...db.transactions import Tx, is_lock_timeout, logger, run_transaction
 from ...ids import new_id
 from ..scheduler_state import get_scheduler_state
 from .entries import Entry, record_failure
@@ -38,16 +38,28 @@ def collect_errors(
 
     The loop stops if `fan_out_entry` returns False, which means that another worker holds the lock.
 
+    If an entry needs a row that another transaction keeps locked, its tenant is postponed. That is not an
+    error of the entry, and the tenant's later entries must not overtake it.
+
     Raises:
         DatabaseError: the database is unavailable.
     """
     errors: dict[Entry, Exception] = {}
+    waiting_tenants: set[str | None] = set()
     for entry in entries:
         try:
-            if not fan_out_entry(entry):
+            if entry.tenant_id not in waiting_tenants and not fan_out_entry(entry):
                 break
-        except _DATABASE_ERRORS:
-            raise
+        except _DATABASE_ERRORS as error:
+            if not is_lock_timeout(error):
+                raise
+            waiting_tenants.add(entry.tenant_id)
+            delay = get_scheduler_state().backoffs.fan_out.postpone(entry.tenant_id)
+            logger.warning(
+                "The fan-out for tenant %s waits for another transaction. The worker retries in %.0f s.",
+                escape_unprintable(str(entry.tenant_id)),
+                delay,
+            )
         except Exception as error:  # An error in one entry must not block the others.
             errors[entry] = error
     return errors

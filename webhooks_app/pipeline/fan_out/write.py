@@ -10,10 +10,10 @@ from zlib import crc32
 from ...core.matching import ATTEMPT_EXHAUSTED, EventAttributes, get_ordering_group
 from ...core.ordering import ordering_owner
 from ...db.dialect import Dialect, get_column_types
-from ...db.locks import reserve_positions
 from ...db.transactions import Tx
 from ...models import Delivery, Event
 from ..operational_events import PARTNER_UNKNOWN
+from ..positions import reserve_positions
 from .match import Item, PlannedEvent, Subscribers
 
 # SQLite accepts 32,766 parameters per statement.
@@ -65,7 +65,7 @@ def write_deliveries(
     """Write the deliveries. The order of `events` determines their positions in ordering groups.
 
     A delivery's retry schedule starts when its event was recorded. For ordered endpoints, the caller must
-    have locked the state rows.
+    have called `mark_endpoints_due()` or locked the state rows.
     """
     multi_tenant_ids, adapt_datetime = subscribers.multi_tenant_ids, tx.dialect.adapt_datetime
     rows: list[Any] = []
@@ -89,7 +89,7 @@ def write_deliveries(
                 ]
             )
     if ordered := [row for row in rows if row[_LANE_INDEX] is not None]:
-        for position, row in enumerate(ordered, reserve_positions(tx.cursor, len(ordered))):
+        for position, row in enumerate(ordered, reserve_positions(tx, len(ordered))):
             row[_POSITION_INDEX] = position
     rows.sort(key=itemgetter(0))  # The order by endpoint must also hold across statements.
     join = _LATERAL_JOIN if tx.dialect.supports_batch_queries else _JOIN

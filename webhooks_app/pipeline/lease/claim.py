@@ -366,6 +366,9 @@ def _schedule_polls(
     group_counts = Counter(group[0].endpoint_id for group in choice.groups)
     for endpoint_id, endpoint in lease.endpoints.items():
         state = endpoint.state
+        if endpoint_id not in read_limits and endpoint_id in candidates.bounds:
+            # This lease has created a dead letter for the endpoint, but has not read its deliveries.
+            state.due_at = min(state.due_at or now, now)
         if endpoint_id in read_limits:
             state.due_at = candidates.next_due(endpoint_id, claimed_ids)
             active_claims = get_active_claims(state, now)

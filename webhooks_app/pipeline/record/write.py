@@ -18,6 +18,7 @@ from ...db.dialect import Dialect
 from ...db.transactions import Tx, run_transaction
 from ...models.delivery import KEEP_FAILURE_TIME
 from ..limits import refund_tokens
+from ..scheduler_state import get_scheduler_state
 from ..states import States, request_states
 from ..work import Lease, SendResult
 from .attempts import count_attempts, insert_attempts
@@ -73,13 +74,15 @@ def _evaluate_results(lease: Lease, results: Sequence[SendResult]) -> _LeaseResu
 
 
 def _record(tx: Tx, leases: Sequence[_LeaseResults], endpoint_ids: set[int]) -> list[Recorded]:
-    lock = request_states(tx, endpoint_ids)
-    if tx.skip_locked:
+    scheduler = get_scheduler_state()
+    lock = request_states(scheduler.avoid_known_locks(tx, endpoint_ids), endpoint_ids)
+    if lock.tx.skip_locked:
         states = lock.wait()
         updates = [_update_deliveries(tx, each, states.rows.keys()) for each in leases]
     else:  # All rows will be locked, so the updates can follow in the same round trip.
         updates = [_update_deliveries(tx, each, endpoint_ids) for each in leases]
         states = lock.wait()
+    scheduler.track_locks(tx, endpoint_ids, endpoint_ids - states.rows.keys())
     reports = [
         _build_report(states, each, {key for (key,) in rows})
         for each, rows in zip(leases, updates, strict=True)

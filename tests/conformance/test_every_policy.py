@@ -233,7 +233,7 @@ def test_expired_event_is_not_sent(simulation: Simulation, policy: str, caplog: 
     simulation.clock.advance(seconds=51)
     simulation.act(lambda: resume(OPERATOR, simulation.endpoint))
     late.refresh_from_db()
-    assert (late.state, late.last_error, simulation.requests) == ("expired", "event_unavailable", 0)
+    assert (late.state, late.last_error, simulation.requests) == ("expired", "", 0)
     (line,) = get_failure_log_lines(caplog.records)
     assert "ended as expired after 0 attempts" in line
 

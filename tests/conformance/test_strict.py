@@ -312,7 +312,7 @@ def test_permanent_failures_emit_events(simulation: Simulation):
         ("failed_permanent", "status_4xx"),
         ("window_exceeded", "status_5xx"),
         ("expired", "status_5xx"),
-        ("expired", "event_unavailable"),
+        ("expired", ""),
         ("dead_lettered", "endpoint_disabled"),
         ("dead_lettered", "endpoint_deleted"),
     ]

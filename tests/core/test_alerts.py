@@ -70,6 +70,8 @@ def test_outage_errors_are_grouped_as_one_cause() -> None:
     [
         ("", "expired", "expired before"),
         ("event_unavailable", "expired", "expired before"),
+        ("endpoint_disabled", "expired", "expired before"),
+        ("ssrf_blocked", "expired", "not public"),
         ("", "window_exceeded", "retry window"),
         ("endpoint_disabled", "dead_lettered", "disabled"),
         ("ssrf_blocked", "failed_permanent", "not public"),

@@ -360,7 +360,8 @@ ABORT = reply(400, webhook_delivery="abort-message")
 def test_failed_unscheduled_attempt_keeps_schedule(trigger: str, state: str, result: AttemptResult) -> None:
     outcome = after(result, trigger=trigger, state=state, step=5, deferrals=2)
     assert (outcome.state, outcome.due_at, outcome.step, outcome.deferrals) == (state, None, 5, 2)
-    assert (outcome.attempt_status, outcome.health) == ("failed", "none" if result is ABORT else "failure")
+    health = "none" if result is ABORT or trigger == "manual" else "failure"
+    assert (outcome.attempt_status, outcome.health) == ("failed", health)
 
 
 @pytest.mark.parametrize(("trigger", "result"), [("probe", reply(410)), ("probe", ABORT), ("manual", ABORT)])
@@ -404,7 +405,8 @@ def test_pruned_body_expires_delivery_but_erased_body_does_not(
     assert after(AttemptResult(error=error), trigger=trigger, replay_until=until).state == state
 
 
-def test_manual_attempt_affects_endpoint_health() -> None:
+def test_manual_attempt_follows_instructions_but_is_no_failure() -> None:
+    assert after(reply(500), trigger="manual").health == "none"
     assert after(reply(410), trigger="manual").disable == "gone"
     assert after(reply(429, retry_after="60"), trigger="manual").hold_until == NOW + timedelta(seconds=60)
 

@@ -1,17 +1,21 @@
 """Permanently failed deliveries are forwarded to a dead-letter endpoint."""
 
 import json
+from datetime import timedelta
 from typing import Any
 
 import pytest
+from django.utils import timezone
 
 from tests.actions.builders import OPERATOR, tenant
+from webhooks_app import endpoints
 from webhooks_app.actions.deliveries.replay import replay
 from webhooks_app.actions.endpoints.update import update_endpoint
 from webhooks_app.exceptions import InvalidRequest
 from webhooks_app.models import Delivery, Endpoint
 
-from .driving import attempt, committed, run_pipeline, waiting
+from .conftest import Clock
+from .driving import attempt, committed, run_pipeline, tick, waiting
 from .factories import EndpointFactory, emit_for
 from .receiver import Receiver, headers_of, reply
 
@@ -39,6 +43,47 @@ def test_permanently_failed_event_goes_to_dead_letter_endpoint(receiver: Receive
     assert headers["x-webhookid"] == endpoint.public_id
     assert (headers["x-webhookerror"], headers["x-webhookattempts"]) == ("aborted_by_consumer", "1")
     assert Delivery.objects.filter(endpoint=letters, state="delivered").count() == 3
+
+
+@pytest.mark.parametrize("ordering", ["none", "fifo"])
+def test_event_that_expires_behind_a_rate_limit_is_forwarded(ordering: str, receiver: Receiver, clock: Clock):
+    endpoint, letters = pair()
+    Endpoint.objects.filter(pk=endpoint.pk).update(
+        ordering=ordering, rate_limit={"per_second": 0.001, "burst": 1}
+    )
+    events = emit_for(endpoint, 3, expires_at=timezone.now() + timedelta(minutes=10))
+    tick()
+    assert len(receiver.requests) == 1
+    clock.advance(minutes=11)
+    tick()
+    assert receiver.ids(endpoint) + receiver.ids(letters) == [event.id for event in events]
+    assert {headers_of(request)["x-webhookerror"] for request in receiver.to(letters)} == {"expired"}
+
+
+@pytest.mark.parametrize(("earlier_error", "kept"), [("timeout", "timeout"), ("event_unavailable", "")])
+def test_delivery_that_expires_during_a_pause_keeps_its_error(
+    earlier_error: str, kept: str, receiver: Receiver, clock: Clock
+):
+    endpoint, letters = pair()
+    Endpoint.objects.filter(pk=endpoint.pk).update(policy_overrides={"time_to_live": 600})
+    (delivery,) = waiting(endpoint)
+    Delivery.objects.update(last_error=earlier_error)
+    endpoints.pause(endpoint)
+    tick()
+    clock.advance(minutes=11)
+    endpoints.resume(endpoint)
+    tick()
+    delivery.refresh_from_db()
+    assert (delivery.state, delivery.last_error) == ("expired", kept)
+    assert receiver.ids() == receiver.ids(letters) == [delivery.event.public_id]
+
+
+def test_event_past_its_retention_period_is_not_forwarded(receiver: Receiver, clock: Clock):
+    endpoint, _ = pair()
+    waiting(endpoint)
+    clock.advance(days=31)
+    tick()
+    assert Delivery.objects.values_list("state", "last_error").get() == ("expired", "event_unavailable")
 
 
 def test_cloudevents_attributes_mark_dead_letter(receiver: Receiver):

@@ -224,7 +224,7 @@ def test_expired_events_end_without_a_request(receiver: Receiver, clock: Clock):
     run_pipeline()
     assert len(receiver.requests) == 1
     rows = Delivery.objects.filter(state="expired").values_list("last_error", "attempts")
-    assert list(rows) == [("event_unavailable", 0)] * 2
+    assert list(rows) == [("", 0)] * 2
     check_invariants()
 
 

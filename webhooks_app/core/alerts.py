@@ -41,7 +41,7 @@ def get_failure_kind(error: str, state: str = "") -> str:
     The key is usually the error code. All errors that indicate an outage share the key `down`. A delivery
     that finished without a request is grouped by its state.
     """
-    if state in (EXPIRED, WINDOW_EXCEEDED) and error in ("", "event_unavailable"):
+    if state in (EXPIRED, WINDOW_EXCEEDED) and error in ("", "event_unavailable", "endpoint_disabled"):
         return state
     return "down" if error in _OUTAGE_ERRORS else error or state
 

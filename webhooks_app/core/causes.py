@@ -16,6 +16,7 @@ from typing import Final
 
 from .broker_errors import BROKER_ERRORS, BROKER_FIXES
 from .credential_errors import OWNER_ERRORS, SENDER_ERRORS
+from .extensions import RENDER_ERRORS
 from .states import AttemptResult
 from .texts import Text, translatable
 
@@ -43,6 +44,8 @@ class Cause:
     # The target of a redirect. It comes from the response, so show it only to users who may read responses.
     redirect_url: str = field(default="", repr=False, compare=False)
 
+
+_SENDER_FIX: Final = translatable("We need to fix this. No change to the receiver is required.")
 
 MAX_REDIRECT_URL_LENGTH: Final = 200
 # The credentials, query string and fragment of a URL.
@@ -155,6 +158,8 @@ def explain_failure(
         return Cause(result.detail, *OWNER_ERRORS[result.detail])
     if result.error == "secret_unavailable" and result.detail in SENDER_ERRORS:
         return Cause(result.detail, *SENDER_ERRORS[result.detail], FixedBy.SENDER)
+    if result.error == "internal_error" and result.detail in RENDER_ERRORS:
+        return Cause(result.detail, RENDER_ERRORS[result.detail], _SENDER_FIX, FixedBy.SENDER)
     if explanation := BROKER_ERRORS.get((result.error, result.detail)):
         return Cause(result.detail, *explanation)
     explain = _EXPLAINERS.get(result.error, _explain_unknown)
@@ -457,7 +462,7 @@ _EXPLAINERS: Final[Mapping[str, Callable[..., Cause]]] = {
         _make_explainer(
             "our_fault",
             translatable("The delivery failed because of an internal error on our side."),
-            translatable("We need to fix this. No change to the receiver is required."),
+            _SENDER_FIX,
             FixedBy.SENDER,
         ),
     ),

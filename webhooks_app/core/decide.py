@@ -11,6 +11,7 @@ Triggers:
   succeeds, the delivery becomes ``delivered``.
 - A non-retryable response to a probe makes the delivery ``failed_permanent``. A response to a manual attempt
   does so only if it contains ``webhook-delivery: abort-message``.
+- A failed ``manual`` attempt does not affect health, so it cannot open the circuit breaker.
 - A ``test`` is attempted once. It does not affect health, and never holds or disables the endpoint.
 
 Deadlines:
@@ -38,6 +39,7 @@ Failures on the sender's side:
 - After an ``internal_error``, or an outage of the key service, the secret resolver or AWS STS, the delivery
   is retried with backoff until its deadline, and ``step`` does not advance. Other retryable internal errors,
   such as ``worker_lost``, advance ``step`` as usual.
+- An event that cannot be rendered, although other events of the endpoint can, becomes ``dead_lettered``.
 """
 
 from dataclasses import dataclass, replace
@@ -46,6 +48,7 @@ from functools import lru_cache
 from typing import Literal
 
 from .credential_errors import OUTAGE_ERRORS
+from .extensions import RENDER_ERRORS
 from .health import TOO_MANY_REQUESTS, Health
 from .policies import Policy
 from .retry import (
@@ -87,6 +90,10 @@ MIN_HOLD_SECONDS = 1.0
 DEADLINE_MARGIN_SECONDS = 60.0
 # The longest retry delay after a failure on the sender's side that does not advance the retry schedule.
 MAX_OUTAGE_DELAY_SECONDS = 3_600.0
+# An event that cannot be rendered waits at least this long for a fix before its delivery can finish.
+RENDER_GRACE_SECONDS = 900.0
+# With this longest retry delay, such a delivery holds later events for less than an hour.
+MAX_RENDER_DELAY_SECONDS = 1_800.0
 NEVER = datetime.max.replace(tzinfo=UTC)
 
 _FINAL_STATE_BY_ERROR: dict[str, State] = {
@@ -94,6 +101,7 @@ _FINAL_STATE_BY_ERROR: dict[str, State] = {
     "endpoint_disabled": DEAD_LETTERED,
     "endpoint_deleted": DEAD_LETTERED,
     "payload_too_large": DEAD_LETTERED,
+    "internal_error": DEAD_LETTERED,
 }
 
 
@@ -116,6 +124,7 @@ class DeliveryContext:
             only one message, such as a 400, does not count against the endpoint's health.
         receipt_seconds: The seconds that the receiver has to confirm a success with a signed receipt. None if
             no receipt is required.
+        is_unrenderable: True if the event could not be rendered, although another event of the endpoint can.
     """
 
     trigger: Trigger
@@ -128,6 +137,7 @@ class DeliveryContext:
     state: str = PENDING
     accepts_other_events: bool = False
     receipt_seconds: float | None = None
+    is_unrenderable: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -191,6 +201,11 @@ def get_success_outcome(step: int, deferrals: int) -> Outcome:
     )
 
 
+def is_render_error(result: AttemptResult) -> bool:
+    """Return whether a body format, payload converter or signature scheme failed to build the request."""
+    return result.error == "internal_error" and result.detail in RENDER_ERRORS
+
+
 def check_deadlines(
     policy: Policy,
     *,
@@ -241,7 +256,8 @@ def _decide_delivery(
         return _keep_schedule(delivery, DELIVERED, "succeeded")
     if delivery.trigger == "test":
         return _keep_schedule(delivery, EXHAUSTED, "failed")
-    is_final = verdict is Verdict.PERMANENT and (delivery.trigger != "manual" or control == ABORT)
+    is_permanent = verdict is Verdict.PERMANENT or delivery.is_unrenderable
+    is_final = is_permanent and (delivery.trigger != "manual" or control == ABORT)
     if is_final and delivery.state == PENDING:
         return _keep_schedule(delivery, _get_final_state(delivery, result, now), "dead")
     if delivery.trigger != "schedule":
@@ -254,7 +270,7 @@ def _decide_delivery(
         wait = backoff(
             elapsed_seconds,
             minimum=min(policy.waits, default=MIN_WAIT_SECONDS),
-            maximum=MAX_OUTAGE_DELAY_SECONDS,
+            maximum=MAX_RENDER_DELAY_SECONDS if is_render_error(result) else MAX_OUTAGE_DELAY_SECONDS,
         )
         return replace(
             _schedule_retry(policy, delivery, now=now, wait=wait, retry_after=None), step=delivery.step
@@ -395,6 +411,8 @@ def _get_disable_reason(policy: Policy, result: AttemptResult, control: str | No
 def _classify_health(delivery: DeliveryContext, result: AttemptResult, control: str | None) -> Health:
     if result.ok:
         return "success"
+    if delivery.trigger == "manual":
+        return "none"
     # A status such as 400 or 413 rejects only one message. If it counted as a failure, one tenant's rejected
     # messages could block a shared receiver for all tenants.
     is_message_error = delivery.accepts_other_events and result.http_status in MESSAGE_ERROR_STATUSES

@@ -6,6 +6,16 @@ from typing import Final
 from uuid import NAMESPACE_URL, UUID, uuid5
 
 from .states import AttemptResult
+from .texts import Text, translatable
+
+# The explanation for each code of an `ExtensionError`.
+RENDER_ERRORS: Final[Mapping[str, Text]] = {
+    "body_format": translatable("The webhook's body format failed on our side, so the event was not sent."),
+    "payload_converter": translatable("The payload converter failed on our side, so the event was not sent."),
+    "signature_scheme": translatable(
+        "The webhook's signature scheme failed on our side, so the event was not sent."
+    ),
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,7 +39,7 @@ NO_ENDPOINT: Final = EndpointInfo()
 
 
 class ExtensionError(ValueError):
-    """A custom signature scheme or body format raised an error or is no longer configured.
+    """A signature scheme, body format or payload converter raised an error or is no longer configured.
 
     `code` names the extension point, and is recorded as the attempt's detail.
     """

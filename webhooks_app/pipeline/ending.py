@@ -16,7 +16,10 @@ from .scheduling import mark_endpoints_due
 from .statistics import count_finished_without_request
 from .work import FailedDelivery
 
-_FINISH = """UPDATE webhooks_app_delivery SET state = %s, last_error = COALESCE(NULLIF(%s, ''), last_error),
+# A pending delivery can have the error `event_unavailable` only from before it was replayed. That error is
+# not kept, because it would prevent a dead letter.
+_FINISH = """UPDATE webhooks_app_delivery SET state = %s,
+last_error = COALESCE(NULLIF(%s, ''), NULLIF(last_error, 'event_unavailable'), ''),
 finished_at = %s, due_at = NULL, lease_token = NULL, lease_until = NULL
 WHERE {ids} AND state = 'pending' AND (lease_until IS NULL OR lease_until < %s)
 RETURNING id, endpoint_id, event_id, state, last_error, attempts, {occurred}, {created}, lane"""

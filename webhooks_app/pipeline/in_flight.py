@@ -24,6 +24,7 @@ from .payloads import build_payloads, read_payloads
 from .record.endpoints import Recorded
 from .record.write import record_results, release_lease
 from .send import ConfigCache, build_lost_result, send_batch, send_delivery
+from .unrenderable import mark_unrenderable
 from .work import MAX_BATCH_BYTES, MAX_GROUP_SECONDS, ClaimedDelivery, Lease, Payload, SendGroup, SendResult
 
 logger = logging.getLogger("webhooks_app.pipeline")
@@ -50,6 +51,7 @@ class InFlight:
         sent_at: when sending started, on the monotonic clock.
         retry_at: when to try again after recording failed, on the monotonic clock. It is 0 if recording has
             not failed.
+        configs: the configurations that the deliveries are sent with, by endpoint ID.
     """
 
     def __init__(
@@ -60,6 +62,7 @@ class InFlight:
         self.retry_at = 0.0
         self._payloads = payloads
         self._notify = notify
+        self.configs: dict[int, EndpointConfig] = {}
         self._lock = threading.Lock()
         self._unfinished_count = len(lease.deliveries)
         self._payload_references = Counter(delivery.event_id for delivery in lease.deliveries)
@@ -82,6 +85,8 @@ class InFlight:
         """Yield one generator of send steps for each send group."""
         for group in self.lease.groups:
             config = configs.get(group[0].endpoint_id)
+            if config is not None:
+                self.configs[group[0].endpoint_id] = config
             if config is None or config.is_http:
                 yield self.send(group, config, stopping)
             else:
@@ -296,6 +301,8 @@ def record_leases(alias: str, leases: Sequence[InFlight]) -> list[Recorded]:
     """Record the available results of several leases in one transaction. See `InFlight.record()`."""
     results = {each.lease: each.take_results() for each in leases}
     try:
+        for in_flight in leases:
+            mark_unrenderable(alias, in_flight.lease, results[in_flight.lease], in_flight.configs)
         reports = record_results(alias, results)
     except Exception:
         for each in leases:

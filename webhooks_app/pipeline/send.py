@@ -1,5 +1,6 @@
 """Pipeline step 3: send the claimed deliveries, outside any transaction."""
 
+import logging
 import time
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
@@ -8,16 +9,21 @@ from json import loads
 
 from ..conf import current
 from ..core.extensions import ExtensionError
-from ..core.formats import add_attributes
+from ..core.formats import Content, FormatOptions, add_attributes
 from ..core.formats.traits import get_traits
 from ..core.ids import format_id
+from ..core.signing import SigningError
 from ..core.states import AttemptResult
 from ..destinations import batches, https
-from ..destinations.base import Message, SentRequest, Steps
+from ..destinations.base import Message, SentRequest, Steps, run_steps
 from ..destinations.config import EndpointConfig
+from ..destinations.lookups import CredentialError
+from ..destinations.references import resolve_config
 from ..net.request import Request
 from . import tracing
 from .work import ClaimedDelivery, Lease, Payload, SendResult, get_retention_deadline
+
+logger = logging.getLogger("webhooks_app.pipeline")
 
 # A request starts only if the lease has this much time left in addition to the request's timeout.
 SPARE_SECONDS = 2.0
@@ -150,15 +156,10 @@ def _prepare_message(
         return SentRequest(AttemptResult(error="event_unavailable"))
     if config is None:
         return SentRequest(AttemptResult(error="endpoint_deleted"))
-    try:
-        options = config.format_options_at(now if delivery.is_ping else delivery.created)
-        content = payload.content(options)
-    except ExtensionError as error:
-        return SentRequest(error.result)
-    except ValueError:  # Only a manual edit of the row can produce an invalid body.
-        return SentRequest(AttemptResult(error="event_unavailable"))
-    if delivery.dead_letter is not None:
-        content = add_attributes(content, loads(delivery.dead_letter))
+    options = config.format_options_at(now if delivery.is_ping else delivery.created)
+    content = _render_content(delivery, payload, options)
+    if isinstance(content, AttemptResult):
+        return SentRequest(content)
     traits = get_traits(options.format)
     message = Message(
         event_id=traits.get_message_id(payload.event_id, payload.type, config.public_id, delivery.id),
@@ -175,6 +176,40 @@ def _prepare_message(
     elif delivery.started > delivery.created:
         message.unique = f"{message.event_id}/{delivery.started:.3f}"
     return _PreparedMessage(config, message, payload.traceparent)
+
+
+def _render_content(
+    delivery: ClaimedDelivery, payload: Payload, options: FormatOptions
+) -> Content | AttemptResult:
+    """Return the event in the endpoint's format, or the result to record if that fails."""
+    try:
+        content = payload.content(options)
+        if delivery.dead_letter is None:
+            return content
+        return add_attributes(content, loads(delivery.dead_letter))
+    except ExtensionError as error:
+        return error.result
+    except ValueError:  # Only a manual edit of the row can produce an invalid body.
+        return AttemptResult(error="event_unavailable")
+    except Exception as error:  # A built-in format failed. The message could contain the event's data.
+        logger.error("Internal error while rendering an event: %s", type(error).__name__)
+        return ExtensionError("body_format").result
+
+
+def can_render(
+    lease: Lease, delivery: ClaimedDelivery, config: EndpointConfig, payload: Payload | None, *, sign: bool
+) -> bool:
+    """Return whether the delivery's body can be built, and with `sign` its signature. Nothing is sent."""
+    prepared = _prepare_message(lease, delivery, config, payload, started=time.monotonic())
+    if isinstance(prepared, SentRequest):
+        return False
+    if sign:
+        try:
+            resolved = run_steps(resolve_config(config, prepared.message.timestamp), post)
+            https.sign_message(resolved, prepared.message)
+        except (CredentialError, ExtensionError, SigningError):
+            return False
+    return True
 
 
 def _get_ordering_key(delivery: ClaimedDelivery, config: EndpointConfig, payload: Payload) -> str:

@@ -286,7 +286,7 @@ class SendResult:
     """The result of a claimed delivery. `sent` is None if it was released without a request.
 
     `url` is the URL to show in the attempt. It is kept here because the endpoint can change during the
-    request.
+    request. `is_unrenderable` means that the event's own data caused an error. See `unrenderable`.
     """
 
     delivery: ClaimedDelivery
@@ -294,6 +294,7 @@ class SendResult:
     sent: SentRequest | None
     finished_at: datetime
     url: str = ""
+    is_unrenderable: bool = False
 
     @property
     def is_operational(self) -> bool:

@@ -18,7 +18,7 @@ from typing import Any, NamedTuple
 from uuid import UUID
 
 from ...core.decide import check_deadlines
-from ...core.states import DEAD_LETTERED, EXHAUSTED, EXPIRED
+from ...core.states import DEAD_LETTERED, EXHAUSTED
 from ...db.dialect import Dialect, format_array_literal
 from ...db.transactions import Tx
 from ..admission import EndpointSnapshot
@@ -215,16 +215,17 @@ def _get_final_state(
         return DEAD_LETTERED, "endpoint_deleted" if endpoint.deleted else "endpoint_disabled"
     if endpoint.wants_receipts and delivery.step > len(endpoint.policy.waits):
         return EXHAUSTED, ""  # No receipt arrived for the last attempt.
+    retention_end = delivery.occurred + endpoint.retention_days * SECONDS_PER_DAY
     state = check_deadlines(
         endpoint.policy,
         started=delivery.started,
         held=delivery.held,
         expires=delivery.expires,
-        replay_until=delivery.occurred + endpoint.retention_days * SECONDS_PER_DAY,
+        replay_until=retention_end,
         now=now,
     )
     # With an empty error, the delivery keeps its last error.
-    return None if state is None else (state, "event_unavailable" if state == EXPIRED else "")
+    return None if state is None else (state, "event_unavailable" if now >= retention_end else "")
 
 
 def _add_ordered_groups(

@@ -145,7 +145,8 @@ def _update_counters(state: EndpointState, outcomes: Sequence[EvaluatedAttempt],
             if not is_stale:
                 state.last_success_at = now
         elif each.fails_permanently:
-            state.failed += 1
+            # An event that cannot be rendered must not make the endpoint count as unproven.
+            state.failed += not each.send_result.is_unrenderable
             # Despite its name, this counter includes every delivery that finishes without success.
             state.dead_lettered += 1
         elif each.delivery.trigger == "schedule" and each.outcome.error != "internal_error":
@@ -154,7 +155,8 @@ def _update_counters(state: EndpointState, outcomes: Sequence[EvaluatedAttempt],
 
 def _track_progress(state: EndpointState, outcomes: Sequence[EvaluatedAttempt], now: datetime) -> None:
     """Record whether the endpoint's deliveries are moving. See `core.stalls`."""
-    errors = {attempt.outcome.error for attempt in outcomes}
+    # Finishing an event that cannot be rendered is progress, because it no longer holds anything up.
+    errors = {"" if attempt.send_result.is_unrenderable else attempt.outcome.error for attempt in outcomes}
     if errors - SENDER_FAULTS:
         state.progress_at = now
         state.blocked_at = None

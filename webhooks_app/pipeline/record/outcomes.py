@@ -108,6 +108,7 @@ def evaluate_result(lease: Lease, send_result: SendResult, *, random_value: floa
         state=delivery.state,
         accepts_other_events=_accepts_other_events(endpoint, send_result.finished_at),
         receipt_seconds=receipt_seconds,
+        is_unrenderable=send_result.is_unrenderable,
     )
     jitter = random_value
     if policy.jitter_kind == "delivery" and not (delivery.is_ping or endpoint.atomic_batches):
@@ -194,12 +195,13 @@ class _HealthUpdater:
             is_success = attempt.outcome.health == "success" and attempt.outcome.hold_until is None
             if is_success and is_healthy:
                 continue  # Another success would change nothing.
+            is_manual = attempt.delivery.trigger == "manual"
             is_healthy = is_success and state.breaker == CLOSED
             # If an earlier outcome in this loop started a new generation, the remaining outcomes no longer
             # affect the endpoint's health.
             if state.generation == generation:
                 self._update_health(attempt)
-                if not self._is_repeated_429(attempt):
+                if not (is_manual or self._is_repeated_429(attempt)):
                     self._update_breaker(attempt)
                 # Only a failure of the receiver can disable the endpoint. An internal error cannot, even if
                 # the receiver failed earlier.

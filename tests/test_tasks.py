@@ -8,7 +8,7 @@ from django.conf import settings as django_settings
 
 from webhooks_app import tasks
 from webhooks_app.tasks import check_worker_at_startup
-from webhooks_app.worker import loop, topics
+from webhooks_app.worker import loop, pruning, topics
 from webhooks_app.worker.background import PerProcess
 
 
@@ -63,6 +63,7 @@ def test_pool_process_starts_polling_immediately(monkeypatch: pytest.MonkeyPatch
     """It cannot wait for a message, because under low load all messages go to the same process."""
     started: list[bool] = []
     monkeypatch.setattr(loop, "worker", lambda place: started.append(True))
+    monkeypatch.setattr(pruning.thread, "get", lambda: None)
     monkeypatch.setattr(tasks, "current_app", worker(queue=queue).app)
     tasks.start_pool_process()
     assert bool(started) is begins

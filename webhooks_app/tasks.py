@@ -41,14 +41,27 @@ def tick() -> None:
     Celery beat runs this task every few seconds.
     """
     _wake(FAN_OUT)
+    if not (tick.request.called_directly or tick.request.is_eager):
+        from .worker import pruning
+
+        pruning.thread.get().notice_beat()
 
 
 @shared_task(name=PRUNE, ignore_result=True, acks_late=False)
 def prune() -> None:
-    """Delete data older than the retention period, for at most a minute. The next run resumes from there."""
-    from .actions.retention.prune import prune as prune_expired_data
+    """Delete data older than the retention period. A Celery worker does this in a separate thread.
 
-    prune_expired_data(max_seconds=MAX_PRUNE_SECONDS)
+    A direct or eager call prunes for at most a minute, and leaves the rest to the workers.
+    """
+    from .worker import pruning
+
+    next_run_in = publisher.get_time_to_next_run(PRUNE)
+    if prune.request.called_directly or prune.request.is_eager:
+        limits = current_app.conf.task_time_limit, current_app.conf.task_soft_time_limit
+        max_seconds = min([MAX_PRUNE_SECONDS, *(float(limit) / 2 for limit in limits if limit)])
+        pruning.prune_in_caller(next_run_in, max_seconds=max_seconds)
+    else:
+        pruning.thread.get().request_run(next_run_in)
 
 
 @shared_task(name=ALERT, ignore_result=True, acks_late=False)
@@ -121,11 +134,13 @@ def start_topic_threads() -> None:
 def start_pool_process(**_: Any) -> None:
     """Start the worker in a new pool process, because the process may never receive a wake-up message."""
     if conf.current().QUEUE_NAME in current_app.amqp.queues.consume_from:
+        from .worker import pruning
         from .worker.loop import worker
 
         gc.freeze()  # Otherwise requests wait while each full collection traverses all loaded code.
         _avoid_inline_delivery()
         worker(getattr(current_process(), "index", None))
+        pruning.thread.get()
         start_topic_threads()
 
 
@@ -136,9 +151,10 @@ def drain(**_: Any) -> None:
     if "webhooks_app.worker.background" not in sys.modules:
         return  # This process serves other queues.
     from .notifications.thread import thread as notifications
-    from .worker import inbound, jobs, loop, shutdown, topics
+    from .worker import inbound, jobs, loop, pruning, shutdown, topics
 
     threads = jobs.thread.present, inbound.threads.present, topics.threads.present, notifications.present
+    threads += (pruning.thread.present,)
     shutdown.drain(loop.running.present, [thread for thread in threads if thread is not None])
 
 
@@ -176,4 +192,4 @@ def check_worker_at_startup(sender: Any, **_: Any) -> None:
     _avoid_inline_delivery()
     # Import these before the pool forks. Celery kills a child that needs more than four seconds to start.
     from .net import http  # noqa: F401
-    from .worker import inbound, jobs, shutdown, topics  # noqa: F401
+    from .worker import inbound, jobs, pruning, shutdown, topics  # noqa: F401

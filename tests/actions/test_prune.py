@@ -1,11 +1,13 @@
 """Pruning rules, per-tenant retention, and resuming after an interruption."""
 
+import time
 from datetime import timedelta
 from itertools import count
 
 import pytest
 from django.db import transaction
 from django.utils import timezone
+from django.utils.connection import ConnectionDoesNotExist
 
 from tests.actions.builders import (
     OPERATOR,
@@ -17,7 +19,7 @@ from tests.actions.builders import (
     together,
 )
 from webhooks_app.actions.endpoints.lifecycle import delete_endpoint
-from webhooks_app.actions.retention import prune_rows as sweeping
+from webhooks_app.actions.retention import prune_rows
 from webhooks_app.actions.retention.prune import PruneResult, prune
 from webhooks_app.core.states import DELIVERED, EXHAUSTED, EXPIRED, PENDING
 from webhooks_app.models import (
@@ -27,6 +29,7 @@ from webhooks_app.models import (
     Endpoint,
     EndpointState,
     Event,
+    IdempotencyRecord,
     OutboxEntry,
     Tenant,
 )
@@ -216,8 +219,8 @@ def test_pruning_stops_at_its_deadline_and_resumes(monkeypatch):
     for _ in range(5):
         ended(row, event_age=40, end_age=39)
     seconds = count()
-    monkeypatch.setattr(sweeping.time, "monotonic", lambda: next(seconds))
-    first = prune(batch=1, max_seconds=12)
+    monkeypatch.setattr(time, "monotonic", lambda: next(seconds))
+    first = prune(batch=1, max_seconds=3)
     assert not first.finished
     assert 0 < first.deliveries < 5
     second = prune(batch=1)
@@ -277,7 +280,7 @@ def test_scan_stops_at_recent_rows(django_assert_max_num_queries):
     for _ in range(30):
         make_delivery(row, state=DELIVERED)
     update_totals("default")
-    with django_assert_max_num_queries(67):
+    with django_assert_max_num_queries(68):
         prune(batch=5)
 
 
@@ -289,9 +292,9 @@ def test_events_without_a_payload_are_not_rescanned(monkeypatch: pytest.MonkeyPa
     prune()
     assert Event.objects.count() == 5
     seen: list[int] = []
-    real = sweeping._delete_outbox_entries
+    real = prune_rows._delete_outbox_entries
     monkeypatch.setattr(
-        sweeping, "_delete_outbox_entries", lambda *args: seen.append(len(args[1])) or real(*args)
+        prune_rows, "_delete_outbox_entries", lambda *args: seen.append(len(args[1])) or real(*args)
     )
     prune()
     assert sum(seen) == 0
@@ -310,9 +313,38 @@ def test_retained_rows_do_not_starve_other_pruning(monkeypatch: pytest.MonkeyPat
     while Delivery.objects.filter(pk=old.pk).exists():
         runs += 1
         seconds = count()
-        monkeypatch.setattr(sweeping.time, "monotonic", lambda seconds=seconds: next(seconds))
-        assert not prune(batch=1, max_seconds=30).finished
+        monkeypatch.setattr(time, "monotonic", lambda seconds=seconds: next(seconds))
+        assert not prune(batch=1, max_seconds=15).finished
         assert not Event.objects.filter(pk=payload.pk).exists(), "in the first run"
         assert runs < 5
     assert runs > 1
     assert Delivery.objects.count() == 20
+
+
+def make_expired_key():
+    return IdempotencyRecord.objects.create(
+        caller="key_1", key="a", started_at=timezone.now(), expires_at=timezone.now() - DAY
+    )
+
+
+def test_backlog_of_deliveries_does_not_delay_other_data():
+    endpoint = make_endpoint()
+    payload = make_event(age=90 * DAY)
+    for _ in range(30):
+        ended(endpoint, event_age=60, end_age=60)
+    make_expired_key()
+    result = prune(batch=1, should_continue=lambda: Delivery.objects.count() > 25)
+    assert (result.finished, result.deliveries, result.idempotency) == (False, 5, 1)
+    assert not Event.objects.filter(pk=payload.pk).exists()
+    assert prune(batch=1).finished
+    assert not Event.objects.exists()
+
+
+def test_failing_step_does_not_keep_other_data():
+    ended(make_endpoint(), event_age=60, end_age=60)
+    make_expired_key()
+    Event.objects.update(outbox_alias="removed")
+    with pytest.raises(ConnectionDoesNotExist):
+        prune()
+    assert not IdempotencyRecord.objects.exists()
+    assert AuditEntry.objects.latest("pk").details["idempotency"] == 1

@@ -4,10 +4,8 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from webhooks_app.actions.retention.prune import prune_idempotency
-from webhooks_app.actions.retention.prune_rows import PruneRun
+from webhooks_app.actions.retention.prune import PruneResult, prune
 from webhooks_app.models import IdempotencyRecord
-from webhooks_app.tenancy import Retention
 
 pytestmark = pytest.mark.django_db
 NOW = datetime(2026, 10, 1, 12, tzinfo=UTC)
@@ -20,23 +18,15 @@ def keys(count: int, expires_at: datetime) -> None:
     )
 
 
-def sweep(*, batch: int = 3, deadline: float | None = None) -> PruneRun:
-    return PruneRun("default", NOW, batch, Retention(lambda _: 30, 30), deadline)
-
-
 @pytest.mark.parametrize("count", [0, 2, 3, 7])
 def test_only_expired_keys_are_deleted(count: int) -> None:
     keys(count, NOW)
     keys(2, NOW + timedelta(microseconds=1))
-    run = sweep()
-    prune_idempotency(run)
-    assert (run.counts["idempotency"], IdempotencyRecord.objects.count()) == (count, 2)
-    assert not run.timed_out
+    assert prune(now=NOW, batch=3) == PruneResult(idempotency=count)
+    assert IdempotencyRecord.objects.count() == 2
 
 
 def test_pruning_stops_at_its_deadline() -> None:
     keys(7, NOW)
-    run = sweep(deadline=0)
-    prune_idempotency(run)
-    assert run.timed_out
-    assert IdempotencyRecord.objects.count() == 7
+    assert prune(now=NOW, batch=3, max_seconds=0) == PruneResult(idempotency=3, finished=False)
+    assert IdempotencyRecord.objects.count() == 4

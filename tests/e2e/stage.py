@@ -126,7 +126,10 @@ class Stage:
 
     def send(self, task: str, *args: Any) -> None:
         """Publish one wake-up message."""
-        self._app.send_task(task, args, queue=self.broker.queue, ignore_result=True, expires=60)
+        # A pooled connection would still point at the broker of an earlier test.
+        with self._app.connection_for_write(self.broker.url) as connection:
+            options = {"queue": self.broker.queue, "ignore_result": True, "expires": 60}
+            self._app.send_task(task, args, connection=connection, **options)
 
     def pause_until(self, timestamp: float) -> None:
         """Sleep until the monotonic clock reaches this time."""

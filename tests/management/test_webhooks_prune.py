@@ -8,7 +8,6 @@ from django.utils import timezone
 
 from tests.actions.builders import make_attempt, make_delivery, make_endpoint, make_event
 from tests.management.calling import run
-from webhooks_app.actions.retention import prune_rows
 from webhooks_app.core.states import EXHAUSTED
 from webhooks_app.management.commands import webhooks_prune
 from webhooks_app.models import Delivery
@@ -44,8 +43,8 @@ def test_reports_progress(old_deliveries, monkeypatch):
 
 def test_reports_reaching_the_time_limit(old_deliveries, monkeypatch):
     seconds = count()
-    monkeypatch.setattr(prune_rows.time, "monotonic", lambda: next(seconds))
-    result = run("webhooks_prune", "--batch", "1", "--max-seconds", "12")
+    monkeypatch.setattr(webhooks_prune.time, "monotonic", lambda: next(seconds))
+    result = run("webhooks_prune", "--batch", "1", "--max-seconds", "1")
     assert result.code == 3
     assert "Run the command again" in result.fault
     assert 0 < Delivery.objects.count() < 3

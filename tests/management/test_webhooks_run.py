@@ -30,7 +30,6 @@ def test_alert_task_repeats(monkeypatch: pytest.MonkeyPatch) -> None:
 
     monkeypatch.setattr(webhooks_run, "ALERT_INTERVAL_SECONDS", 0.01)
     monkeypatch.setattr("webhooks_app.notifications.thread.send_alerts", send_alerts)
-    monkeypatch.setattr(webhooks_run, "prune", lambda **_: None)
     monkeypatch.setattr(standalone, "run", run)
     monkeypatch.setattr(signal, "signal", lambda *_: None)
     call_command("webhooks_run")

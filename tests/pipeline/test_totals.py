@@ -9,7 +9,7 @@ from tests.actions.builders import OPERATOR
 from tests.pipeline.driving import committed, in_threads
 from tests.pipeline.factories import EndpointFactory
 from webhooks_app.actions.endpoints.lifecycle import disable, enable
-from webhooks_app.actions.retention import prune_rows, statistics
+from webhooks_app.actions.retention import statistics
 from webhooks_app.actions.retention.prune import prune
 from webhooks_app.db import transactions
 from webhooks_app.db.transactions import db_now
@@ -122,7 +122,7 @@ def test_concurrent_aggregation_does_not_count_twice() -> None:
 
 
 def test_minutes_are_not_merged_before_aggregation(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Each pruning step has its own time budget, but merging must stop where aggregation stopped."""
+    """If the time runs out during aggregation, merging must not get ahead of it."""
     for hours in range(4):
         count(NOON + hours * HOUR + 30 * MINUTE, 1)
     clock = [0.0]
@@ -132,8 +132,8 @@ def test_minutes_are_not_merged_before_aggregation(monkeypatch: pytest.MonkeyPat
         return update_totals(alias)
 
     monkeypatch.setattr(statistics, "update_totals", add_slowly)
-    monkeypatch.setattr(prune_rows.time, "monotonic", lambda: clock[0])
-    assert not prune(now=NOON + 10 * HOUR, max_seconds=100).finished
+    monkeypatch.setattr("time.monotonic", lambda: clock[0])
+    assert not prune(now=NOON + 10 * HOUR, max_seconds=50).finished
     monkeypatch.undo()
     everything_added()
     assert Total.objects.get(name=ATTEMPTS).count == 4

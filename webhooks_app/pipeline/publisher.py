@@ -12,6 +12,7 @@ import sys
 import threading
 import time
 from collections.abc import Callable
+from datetime import timedelta
 from typing import Any, Protocol
 
 from django.conf import settings as django_settings
@@ -137,6 +138,12 @@ def is_eager() -> bool:
     return bool(current_app.conf.task_always_eager)
 
 
+def sends_inline() -> bool:
+    """Return whether the emitting process sends events itself, which makes a worker optional."""
+    queue = current().QUEUE
+    return queue == "inline" or (queue == "celery" and is_eager())
+
+
 def get_max_tasks_per_child() -> int | None:
     """Return the number of tasks after which the project's Celery app replaces a pool process."""
     from celery import current_app
@@ -164,6 +171,19 @@ def get_scheduled_tasks() -> frozenset[str] | None:
     if "DatabaseScheduler" in str(conf.beat_scheduler):
         return None
     return frozenset(str(entry.get("task")) for entry in (conf.beat_schedule or {}).values())
+
+
+def get_time_to_next_run(task: str) -> timedelta | None:
+    """Return when beat next runs a task that it has just run, or None if Celery's settings do not say."""
+    from celery import current_app
+    from celery.schedules import BaseSchedule, maybe_schedule
+
+    entries = [
+        entry for entry in (current_app.conf.beat_schedule or {}).values() if entry.get("task") == task
+    ]
+    schedules = [maybe_schedule(entry.get("schedule"), app=current_app) for entry in entries]
+    known = [schedule for schedule in schedules if isinstance(schedule, BaseSchedule)]
+    return min((schedule.remaining_estimate(current_app.now()) for schedule in known), default=None)
 
 
 class PollQueue:

@@ -3,13 +3,16 @@
 import gc
 import threading
 from collections.abc import Sequence
+from datetime import timedelta
 
+from ..beat import PRUNE_INTERVAL_SECONDS
 from ..conf import current
 from ..pipeline import publisher
 from .background import BackgroundThread
 from .inbound import InboundThreads
 from .jobs import JobThread
 from .loop import Worker
+from .pruning import PruningThread
 from .shutdown import drain
 from .topics import TopicThreads
 
@@ -33,7 +36,7 @@ class LocalQueue:
 
 
 def run(stop: threading.Event, *, interval: float) -> bool:
-    """Deliver events and run jobs until `stop` is set.
+    """Deliver events, run jobs and prune until `stop` is set.
 
     Return whether all work finished during the shutdown.
 
@@ -47,5 +50,6 @@ def run(stop: threading.Event, *, interval: float) -> bool:
     if settings.TOPIC_SOURCES:
         background.append(TopicThreads())
     publisher.install(LocalQueue(worker, background))
+    pruning = PruningThread(schedule=timedelta(seconds=PRUNE_INTERVAL_SECONDS))
     stop.wait()
-    return drain(worker, background)
+    return drain(worker, [*background, pruning])

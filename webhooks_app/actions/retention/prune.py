@@ -13,36 +13,36 @@ Pruning also removes expired idempotency keys and signing secrets, old jobs, ful
 entries.
 """
 
+import logging
 import time
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from datetime import datetime, timedelta
+from datetime import datetime
+from typing import TypeAlias
 
-from django.db import transaction
-from django.db.models import Model, QuerySet
+from django.db import Error
 
 from ... import conf
-from ...db import transactions
-from ...models import (
-    ApiKey,
-    AuditEntry,
-    EndpointSecret,
-    Evidence,
-    IdempotencyRecord,
-    InboundEvent,
-    Job,
-    OutboxEntry,
-    RateBucket,
-    Receipt,
-    ReceivedEvent,
-    RefusedRecord,
-)
-from ...models.access import HEALTH_ENTRIES
-from ...pipeline.quotas import PREFIX
+from ...db import pruning_state, transactions
 from ...tenancy import load_retention
 from ..access import audit
 from ..access.actor import operator
+from .prune_records import (
+    prune_buckets,
+    prune_counted_rows,
+    prune_evidence,
+    prune_idempotency,
+    prune_inbound,
+    prune_jobs,
+    prune_links,
+    prune_quarantined,
+    prune_receipts,
+    prune_received,
+    prune_rejected_records,
+    prune_secrets,
+)
 from .prune_rows import (
+    Batches,
     PruneRun,
     expire_held_deliveries,
     finish_orphaned_deliveries,
@@ -51,148 +51,15 @@ from .prune_rows import (
     prune_events,
     prune_test_attempts,
 )
-from .statistics import add_to_totals, merge_minutes, prune_statistics
 
+logger = logging.getLogger("webhooks_app.pipeline")
 
-def prune_idempotency(run: PruneRun) -> None:
-    """Delete expired idempotency keys, oldest first."""
-    expired = IdempotencyRecord.objects.using(run.alias).filter(expires_at__lte=run.now)
-    _delete_in_batches(run, "idempotency", expired, order_by="expires_at")
+Step: TypeAlias = Callable[[PruneRun], Batches]
 
-
-def prune_quarantined(run: PruneRun) -> None:
-    """Delete quarantined outbox entries that are past their retention period and can no longer be sent."""
-    for outbox_alias in conf.current().OUTBOX_DATABASES:
-        entries, after_pk = OutboxEntry.objects.using(outbox_alias), 0
-        quarantined = entries.filter(set_aside_at__isnull=False).order_by("pk")
-        while run.should_continue():
-            rows = list(
-                quarantined.filter(pk__gt=after_pk).values_list("pk", "tenant_id", "occurred_at")[: run.batch]
-            )
-            old_pks = [pk for pk, tenant_id, occurred_at in rows if occurred_at <= run.cutoff(tenant_id)]
-            run.counts["outbox"] += quarantined.filter(pk__in=old_pks).delete()[0]
-            if len(rows) < run.batch:
-                break
-            after_pk, _, _ = rows[-1]
-
-
-# A token bucket (`RateBucket`) that is unused for this long has refilled. Its row can be deleted, because a
-# missing row counts as a full bucket.
-MAX_IDLE_TIME = timedelta(days=1)
-
-
-def prune_jobs(run: PruneRun) -> None:
-    """Delete jobs that finished before the retention cutoff."""
-    rows = Job.objects.using(run.alias).filter(finished_at__lte=run.cutoff(None))
-    _delete_in_batches(run, "jobs", rows)
-
-
-def prune_secrets(run: PruneRun) -> None:
-    """Delete signing secrets that have expired after a rotation."""
-    _delete_in_batches(
-        run, "secrets", EndpointSecret.objects.using(run.alias).filter(expires_at__lte=run.now)
-    )
-
-
-def prune_evidence(run: PruneRun) -> None:
-    """Delete evidence that is older than AUDIT_DAYS."""
-    days = conf.current().AUDIT_DAYS
-    if days is not None:
-        rows = Evidence.objects.using(run.alias).filter(created_at__lte=run.now - timedelta(days=days))
-        _delete_in_batches(run, "evidence", rows, order_by="created_at")
-
-
-def prune_receipts(run: PruneRun) -> None:
-    """Delete old receipts that were never matched to a successful attempt."""
-    rows = Receipt.objects.using(run.alias).filter(received_at__lte=run.cutoff(None))
-    _delete_in_batches(run, "receipts", rows, order_by="received_at")
-
-
-def prune_links(run: PruneRun) -> None:
-    """Delete portal links that expired at least a day ago. API keys are kept."""
-    rows = ApiKey.objects.using(run.alias).filter(public_id__startswith="ptl_")
-    _delete_in_batches(run, "portal_links", rows.filter(expires_at__lte=run.now - MAX_IDLE_TIME))
-
-
-# Keep deduplication records for longer than any built-in retry schedule lasts.
-MIN_DEDUPLICATION_PERIOD = timedelta(days=8)
-
-
-def prune_received(run: PruneRun) -> None:
-    """Delete the deduplication records of incoming webhooks once no more retries are expected."""
-    rows = ReceivedEvent.objects.using(run.alias)
-    _delete_in_batches(
-        run,
-        "received",
-        rows.filter(received_at__lte=min(run.cutoff(None), run.now - MIN_DEDUPLICATION_PERIOD)),
-        order_by="received_at",
-    )
-
-
-def prune_inbound(run: PruneRun) -> None:
-    """Delete inbound events that are not pending, once the provider is no longer expected to retry them."""
-    rows = InboundEvent.objects.using(run.alias).exclude(state=InboundEvent.State.PENDING)
-    old = rows.filter(received_at__lte=min(run.cutoff(None), run.now - MIN_DEDUPLICATION_PERIOD))
-    _delete_in_batches(run, "inbound", old, order_by="received_at")
-
-
-def prune_rejected_records(run: PruneRun) -> None:
-    """Delete the topic records that topic subscriptions rejected before the retention cutoff."""
-    rows = RefusedRecord.objects.using(run.alias).filter(refused_at__lte=run.cutoff(None))
-    _delete_in_batches(run, "refused_records", rows, order_by="refused_at")
-
-
-def prune_buckets(run: PruneRun) -> None:
-    """Delete token buckets that have not been used for a day.
-
-    Storage quota buckets are kept for the retention period, because they take that long to refill.
-    """
-    rows = RateBucket.objects.using(run.alias).filter(updated_at__lte=run.now - MAX_IDLE_TIME)
-    _delete_in_batches(run, "buckets", rows.exclude(key__startswith=PREFIX, updated_at__gt=run.cutoff(None)))
-
-
-def prune_audit(run: PruneRun) -> None:
-    """Delete old audit entries. If AUDIT_DAYS is not set, all entries are kept.
-
-    Entries are deleted after AUDIT_DAYS. The entries that the app itself writes about endpoint health are
-    already deleted after RETENTION_DAYS.
-    """
-    days = conf.current().AUDIT_DAYS
-    if days is None:
-        return
-    entries = AuditEntry.objects.using(run.alias)
-    _delete_in_batches(
-        run, "audit", entries.filter(HEALTH_ENTRIES, created_at__lte=run.cutoff(None)), order_by="created_at"
-    )
-    # Primary key order is oldest first, so the scan stops soon after the last expired entry.
-    while run.should_continue():
-        oldest = entries.order_by("pk").values_list("pk", "created_at")[: run.batch]
-        old_pks = [pk for pk, created_at in oldest if created_at <= run.now - timedelta(days=days)]
-        run.counts["audit"] += entries.filter(pk__in=old_pks).delete()[0]
-        if len(old_pks) < run.batch:
-            return
-
-
-def _delete_in_batches(
-    run: PruneRun, counter_name: str, rows: QuerySet[Model], *, order_by: str = "pk"
-) -> None:
-    while run.should_continue():
-        with transaction.atomic(using=run.alias):
-            chunk = rows.select_for_update(skip_locked=True).order_by(order_by)
-            keys = list(chunk.values_list("pk", flat=True)[: run.batch])
-            run.counts[counter_name] += rows.filter(pk__in=keys).delete()[0]
-        if len(keys) < run.batch:
-            return
-
-
-def prune_counted_rows(run: PruneRun) -> None:
-    """Update the running totals, then prune and merge the audit entries and statistics that they count.
-
-    These tasks share one deadline. If updating the totals uses up the time, the later tasks do nothing, so no
-    row is merged or deleted before it has been counted.
-    """
-    for work in (add_to_totals, prune_audit, prune_statistics, merge_minutes):
-        work(run)
+# While a step has a backlog, each later step runs one batch for this many of its batches. An equal share
+# would be wasteful, because an event whose deliveries still exist has to be cleared first and deleted later.
+BATCHES_PER_TURN = 10
+PROGRESS_INTERVAL_SECONDS = 5.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -219,7 +86,7 @@ class PruneResult:
     finished: bool = True
 
 
-_STEPS: tuple[Callable[[PruneRun], None], ...] = (
+_STEPS: tuple[Step, ...] = (
     finish_orphaned_deliveries,
     expire_held_deliveries,
     prune_deliveries,
@@ -247,6 +114,8 @@ def prune(
     batch: int = 1000,
     max_seconds: float | None = None,
     on_progress: Callable[[Mapping[str, int]], None] | None = None,
+    should_continue: Callable[[], bool] = lambda: True,
+    is_continuation: bool = False,
 ) -> PruneResult:
     """Delete data older than RETENTION_DAYS or the tenant's own retention period.
 
@@ -257,23 +126,73 @@ def prune(
         batch: The number of rows per transaction.
         max_seconds: Stop after the batch that exceeds this time. None runs to completion.
         on_progress: A progress callback that receives the counts between batches.
+        should_continue: A function that is called between batches, and ends the run by returning False.
+        is_continuation: Skip the deliveries that an interrupted run has already scanned.
+
+    Raises:
+        Exception: The first error of any step. The other steps have still run.
     """
     alias = conf.current().DATABASE
-    run = PruneRun(
-        alias,
-        now or transactions.db_now(alias),
-        batch,
-        load_retention(alias, keep_on_error=True),
-        _compute_deadline(max_seconds),
-        on_progress,
-    )
-    for step in _STEPS:
-        run.begin_step()
-        step(run)
+    request_number = pruning_state.load_state(alias).request_number
+    retention = load_retention(alias, keep_on_error=True)
+    run = PruneRun(alias, now or transactions.db_now(alias), batch, retention, is_continuation)
+    errors: list[Exception] = []
+    started_at = recorded_at = time.monotonic()
+    finished = True
+    for _ in _run_steps(run, errors):
+        if on_progress is not None:
+            on_progress(run.counts)
+        checked_at = time.monotonic()
+        if checked_at - recorded_at >= PROGRESS_INTERVAL_SECONDS:
+            pruning_state.record_progress(alias)
+            recorded_at = checked_at
+        if (max_seconds is not None and checked_at - started_at > max_seconds) or not should_continue():
+            finished = False
+            break
     if run.counts.total():
         audit.record(operator("system", "prune"), "retention.pruned", details=dict(run.counts))
-    return PruneResult(**run.counts, finished=not run.timed_out)
+    if errors:
+        raise errors[0]
+    if finished:
+        pruning_state.record_finish(alias, request_number)
+    else:
+        pruning_state.record_progress(alias)
+    return PruneResult(**run.counts, finished=finished)
 
 
-def _compute_deadline(max_seconds: float | None) -> float | None:
-    return None if max_seconds is None else time.monotonic() + max_seconds
+def _run_steps(run: PruneRun, errors: list[Exception]) -> Batches:
+    """Run the steps in order, and give the later ones regular turns so that a backlog cannot starve them.
+
+    Each step starts again when the steps before it have finished, because they can release more of its rows.
+    """
+    later_steps = {step: _run_step(step, run, errors) for step in _STEPS}
+    for step in _STEPS:
+        later_steps.pop(step, None)
+        for batch_number, _ in enumerate(_run_step(step, run, errors)):
+            yield
+            if batch_number % BATCHES_PER_TURN == 0:
+                yield from _take_turns(later_steps)
+
+
+def _take_turns(steps: dict[Step, Batches]) -> Batches:
+    """Run one batch of each step, and remove the steps that have finished."""
+    for step, batches in list(steps.items()):
+        try:
+            next(batches)
+        except StopIteration:
+            del steps[step]
+        else:
+            yield
+
+
+def _run_step(step: Step, run: PruneRun, errors: list[Exception]) -> Batches:
+    """Run a step and collect its error, so that an unavailable outbox does not keep all other data."""
+    try:
+        yield from step(run)
+    except Exception as error:
+        try:
+            pruning_state.record_failure(run.alias)
+        except Error:  # No step can succeed without this database.
+            raise error from error.__cause__
+        logger.warning("Pruning continues after %s in %s().", type(error).__name__, step.__name__)
+        errors.append(error)

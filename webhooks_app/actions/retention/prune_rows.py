@@ -3,14 +3,12 @@
 A tenant's cutoff is the time before which its data is past the retention period. `prune.py` lists the rules.
 """
 
-import time
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
-from itertools import takewhile
 from random import randint
-from typing import NamedTuple
+from typing import NamedTuple, TypeAlias
 from uuid import UUID
 
 from django.db import transaction
@@ -18,6 +16,7 @@ from django.db.models import Exists, Max, Min, OuterRef, Q, QuerySet
 
 from ...core.states import EXPIRED, PENDING
 from ...db.keyset import build_after_filter
+from ...db.pruning_state import CHECKPOINT_LOCK
 from ...models import (
     Attempt,
     Delivery,
@@ -34,38 +33,22 @@ from ..deliveries.cancel import BATCH_SIZE, FinalState, build_unleased_filter, f
 from ..deliveries.eligible import has_payload
 from ..endpoints.lifecycle import DELETED
 
+# A step of pruning is a generator that yields between batches, outside any transaction. It does not yield
+# after its last batch, and it may be abandoned at any yield.
+Batches: TypeAlias = Iterator[None]
+
 
 @dataclass(slots=True)
 class PruneRun:
-    """The settings, deadline and deletion counts of one pruning run."""
+    """The settings and deletion counts of one pruning run."""
 
     alias: str
     now: datetime
     batch: int  # The number of rows per transaction.
     retention: Retention
-    deadline: float | None
-    on_progress: Callable[[Mapping[str, int]], None] | None = None
+    # Whether the run continues an interrupted one, and so need not return to the deliveries that it scanned.
+    is_continuation: bool = False
     counts: Counter[str] = field(default_factory=Counter)
-    timed_out: bool = False
-    # The current step's deadline, and whether it has passed.
-    step_deadline: float | None = None
-    step_timed_out: bool = False
-
-    def begin_step(self) -> None:
-        """Give the next step half of the remaining time, so that one step cannot starve the later ones."""
-        self.step_timed_out = False
-        if self.deadline is not None:
-            now = time.monotonic()
-            self.step_deadline = now + (self.deadline - now) / 2
-
-    def should_continue(self) -> bool:
-        """Report progress and return whether there is time for another batch. Call this before each batch."""
-        if self.on_progress is not None:
-            self.on_progress(self.counts)
-        end = self.deadline if self.step_deadline is None else self.step_deadline
-        if end is not None and time.monotonic() > end:
-            self.timed_out = self.step_timed_out = True
-        return not self.step_timed_out
 
     def cutoff(self, tenant_id: str | None) -> datetime:
         """Return the tenant's retention cutoff."""
@@ -77,12 +60,12 @@ class PruneRun:
         return self.now - timedelta(days=self.retention.shortest)
 
 
-# The name of the `PipelineLock` row whose `value` is the delivery ID at which an interrupted scan resumes.
-CHECKPOINT_LOCK = "prune"
 PAST_RETENTION = FinalState(EXPIRED, "event_unavailable")
 # A deleted endpoint's row is kept for this long, because a fan-out that read the endpoint just before the
 # deletion may still add deliveries.
 DELETION_GRACE_PERIOD = timedelta(days=1)
+# A batch of events ends after this many tenants, however few of their events are old.
+TENANTS_PER_BATCH = 25
 
 
 class _OldDelivery(NamedTuple):
@@ -95,26 +78,47 @@ class _OldDelivery(NamedTuple):
     finished_at: datetime | None
 
 
-def finish_orphaned_deliveries(run: PruneRun) -> None:
+def finish_orphaned_deliveries(run: PruneRun) -> Batches:
     """Finish the pending deliveries of deleted endpoints with the state `dead_lettered`."""
     pending = Delivery.objects.using(run.alias).filter(endpoint_id=OuterRef("pk"), state=PENDING)
     deleted = Endpoint.objects.using(run.alias).filter(Exists(pending), deleted_at__isnull=False)
     for endpoint_id in deleted.order_by("pk").values_list("pk", flat=True):
-        while run.should_continue() and finish_pending_batch(run.alias, endpoint_id, DELETED) == BATCH_SIZE:
-            pass
+        while finish_pending_batch(run.alias, endpoint_id, DELETED) == BATCH_SIZE:
+            yield
+        yield
 
 
-def prune_deliveries(run: PruneRun) -> None:
-    """Delete deliveries that finished before the cutoff, and expire pending ones whose event is too old."""
-    for rows in _scan_old_deliveries(run):
-        cutoffs = _load_cutoffs(run, rows)
-        _delete_deliveries(
-            run,
-            [row.pk for row in rows if row.finished_at is not None and row.finished_at <= cutoffs[row.pk]],
-        )
-        _expire_deliveries(
-            run, [row for row in rows if row.state == PENDING and row.occurred_at <= cutoffs[row.pk]]
-        )
+def prune_deliveries(run: PruneRun) -> Batches:
+    """Delete deliveries that finished before the cutoff, and expire pending ones whose event is too old.
+
+    The scan follows the primary key until a batch reaches past every cutoff. An interrupted scan resumes in
+    the next run. Otherwise rows with a long retention period could use up the time of every run.
+    """
+    locks = PipelineLock.objects.using(run.alias)
+    last_pk = locks.get_or_create(name=CHECKPOINT_LOCK)[0].value
+    must_wrap_around = last_pk > 0 and not run.is_continuation
+    while True:
+        found = Delivery.objects.using(run.alias).filter(pk__gt=last_pk).order_by("pk")
+        rows = [_OldDelivery(*row) for row in found.values_list(*_OldDelivery._fields)[: run.batch]]
+        _prune_delivery_batch(run, rows)
+        is_at_end = len(rows) < run.batch or rows[-1].created_at > run.latest_cutoff
+        last_pk = 0 if is_at_end else rows[-1].pk
+        locks.filter(name=CHECKPOINT_LOCK).update(value=last_pk)
+        if is_at_end:
+            if not must_wrap_around:
+                return
+            must_wrap_around = False
+        yield
+
+
+def _prune_delivery_batch(run: PruneRun, rows: list[_OldDelivery]) -> None:
+    cutoffs = _load_cutoffs(run, rows)
+    _delete_deliveries(
+        run, [row.pk for row in rows if row.finished_at is not None and row.finished_at <= cutoffs[row.pk]]
+    )
+    _expire_deliveries(
+        run, [row for row in rows if row.state == PENDING and row.occurred_at <= cutoffs[row.pk]]
+    )
 
 
 def _load_cutoffs(run: PruneRun, rows: list[_OldDelivery]) -> dict[int, datetime]:
@@ -124,7 +128,7 @@ def _load_cutoffs(run: PruneRun, rows: list[_OldDelivery]) -> dict[int, datetime
     return {row.pk: run.cutoff(tenants.get(row.event_id)) for row in rows}
 
 
-def expire_held_deliveries(run: PruneRun) -> None:
+def expire_held_deliveries(run: PruneRun) -> Batches:
     """Expire deliveries that have passed their retention period during a pause or a tenant's suspension.
 
     At all other endpoints, workers expire such deliveries when they become due.
@@ -133,7 +137,7 @@ def expire_held_deliveries(run: PruneRun) -> None:
     for endpoint_id, tenant_id in held.order_by("pk").values_list("pk", "endpoint__tenant_id"):
         # A tenant's endpoint has only that tenant's events, so other tenants' cutoffs are irrelevant.
         after_event_pk, latest_cutoff = 0, run.latest_cutoff if tenant_id is None else run.cutoff(tenant_id)
-        while run.should_continue():
+        while True:
             # Scan all of the endpoint's pending deliveries. The scan in `prune_deliveries()` can miss a
             # delivery that a recovery created, because it has a recent primary key but an old event.
             old = Delivery.objects.using(run.alias).filter(
@@ -144,32 +148,12 @@ def expire_held_deliveries(run: PruneRun) -> None:
             )
             found = old.order_by("event_id").values_list(*_OldDelivery._fields)
             rows = [_OldDelivery(*row) for row in found[: run.batch]]
-            if not rows:
-                break
-            after_event_pk, cutoffs = rows[-1].event_id, _load_cutoffs(run, rows)
+            cutoffs = _load_cutoffs(run, rows)
             _expire_deliveries(run, [row for row in rows if row.occurred_at <= cutoffs[row.pk]])
-
-
-def _scan_old_deliveries(run: PruneRun) -> Iterator[list[_OldDelivery]]:
-    """Yield batches of deliveries in primary key order, until a batch reaches past every cutoff.
-
-    An interrupted scan resumes in the next run. Otherwise rows with a long retention period could use up the
-    time of every run.
-    """
-    checkpoint = PipelineLock.objects.using(run.alias).get_or_create(name=CHECKPOINT_LOCK)[0]
-    resumed_at_pk = last_pk = checkpoint.value
-    while run.should_continue():
-        rows = Delivery.objects.using(run.alias).filter(pk__gt=last_pk).order_by("pk")
-        chunk = [_OldDelivery(*row) for row in rows.values_list(*_OldDelivery._fields)[: run.batch]]
-        if chunk:
-            yield chunk
-            last_pk = chunk[-1].pk
-        if len(chunk) < run.batch or chunk[-1].created_at > run.latest_cutoff:
-            if not resumed_at_pk:
-                last_pk = 0
+            yield
+            if len(rows) < run.batch:
                 break
-            resumed_at_pk = last_pk = 0  # Wrap around to the rows before the point where this scan resumed.
-    PipelineLock.objects.using(run.alias).filter(name=CHECKPOINT_LOCK).update(value=last_pk)
+            after_event_pk = rows[-1].event_id
 
 
 def _delete_deliveries(run: PruneRun, delivery_ids: list[int]) -> None:
@@ -197,30 +181,31 @@ def _expire_deliveries(run: PruneRun, rows: list[_OldDelivery]) -> None:
             pass
 
 
-def prune_test_attempts(run: PruneRun) -> None:
+def prune_test_attempts(run: PruneRun) -> Batches:
     """Delete old test attempts, which have no delivery.
 
     An attempt's primary key starts with its timestamp, so the scan can stop at the cutoff.
     """
     # The top 48 of the key's 128 bits are the Unix time in milliseconds.
     last_pk, cutoff_pk = UUID(int=0), UUID(int=int(run.latest_cutoff.timestamp() * 1000) << 80)
-    while run.should_continue():
+    while True:
         rows = Attempt.objects.using(run.alias).filter(
             delivery__isnull=True, pk__gt=last_pk, pk__lt=cutoff_pk
         )
         columns = rows.order_by("pk").values_list("pk", "created_at", "endpoint__tenant_id")
         chunk = list(columns[: run.batch])
-        if not chunk:
-            return
-        last_pk, _, _ = chunk[-1]
         keys = [pk for pk, created_at, tenant_id in chunk if created_at <= run.cutoff(tenant_id)]
         run.counts["attempts"] += Attempt.objects.using(run.alias).filter(pk__in=keys).delete()[0]
+        if len(chunk) < run.batch:
+            return
+        last_pk, _, _ = chunk[-1]
+        yield
 
 
-def prune_endpoints(run: PruneRun) -> None:
+def prune_endpoints(run: PruneRun) -> Batches:
     """Remove soft-deleted endpoints that have no deliveries or attempts left."""
     of_endpoint, last_pk = {"endpoint_id": OuterRef("pk")}, 0
-    while run.should_continue():
+    while True:
         with transaction.atomic(using=run.alias):
             rows = Endpoint.objects.using(run.alias).filter(
                 ~Exists(Delivery.objects.using(run.alias).filter(**of_endpoint)),
@@ -236,6 +221,7 @@ def prune_endpoints(run: PruneRun) -> None:
         if len(endpoint_ids) < run.batch:
             return
         last_pk = endpoint_ids[-1]
+        yield
 
 
 class _OldEvent(NamedTuple):
@@ -245,15 +231,20 @@ class _OldEvent(NamedTuple):
     outbox_id: int | None
 
 
-def prune_events(run: PruneRun) -> None:
+def prune_events(run: PruneRun) -> Batches:
     """Delete each tenant's events from before its cutoff, unless they have pending deliveries."""
     rows: list[_OldEvent] = []
-    for tenant_id in takewhile(lambda _: not run.step_timed_out, _iterate_tenants(run)):
+    for tenant_number, tenant_id in enumerate(_iterate_tenants(run), 1):
         for chunk in _scan_old_events(run, tenant_id):
             rows += chunk
             if len(rows) >= run.batch:
                 _delete_events(run, _delete_outbox_entries(run, rows))
                 rows = []
+                yield
+        if tenant_number % TENANTS_PER_BATCH == 0:
+            _delete_events(run, _delete_outbox_entries(run, rows))
+            rows = []
+            yield
     _delete_events(run, _delete_outbox_entries(run, rows))
 
 
@@ -292,7 +283,7 @@ def _scan_old_events(run: PruneRun, tenant_id: str | None) -> Iterator[list[_Old
         fanned_out_at__isnull=False,
     )
     after = Q()
-    while run.should_continue():
+    while True:
         found = rows.filter(after).order_by("occurred_at", "pk").values_list(*_OldEvent._fields)[: run.batch]
         chunk = [_OldEvent(*row) for row in found]
         if chunk:

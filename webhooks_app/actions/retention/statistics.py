@@ -11,7 +11,7 @@ from ...db.transactions import Tx, run_transaction
 from ...models import Endpoint, PipelineLock, Statistic
 from ...pipeline.statistics import ADD_ON_CONFLICT
 from ...pipeline.totals import update_totals
-from .prune_rows import PruneRun
+from .prune_rows import Batches, PruneRun
 
 MINUTE = timedelta(minutes=1)
 # Statistics keep their per-minute rows for at least this long.
@@ -24,26 +24,27 @@ _MERGE_SQL = f"""INSERT INTO webhooks_app_statistic (endpoint_id, at, {_COLUMNS}
 SELECT endpoint_id, %s, {_COLUMNS} FROM webhooks_app_statistic WHERE at = %s {ADD_ON_CONFLICT}"""
 
 
-def add_to_totals(run: PruneRun) -> None:
+def add_to_totals(run: PruneRun) -> Batches:
     """Update the running totals before statistics are merged or deleted.
 
     The periodic sweep normally updates the totals, but it may be behind.
     """
-    while run.should_continue() and update_totals(run.alias):
-        pass
+    while update_totals(run.alias):
+        yield
 
 
-def merge_minutes(run: PruneRun) -> None:
+def merge_minutes(run: PruneRun) -> Batches:
     """Merge each minute that is old enough into the row for the start of its hour."""
     rows, locks = Statistic.objects.using(run.alias), PipelineLock.objects.using(run.alias)
     merge_before = _truncate_to_hour(run.now - MINUTE_RESOLUTION_PERIOD)
     locks.get_or_create(name=MERGE_LOCK)
-    while run.should_continue():
+    while True:
         merged_until = datetime.fromtimestamp(locks.get(name=MERGE_LOCK).value, UTC)
         oldest = rows.filter(at__gte=merged_until).aggregate(at=Min("at"))["at"]
         if oldest is None or oldest >= merge_before:
             return
         run_transaction(run.alias, partial(_merge_minute, minute=oldest))
+        yield
 
 
 def _merge_minute(tx: Tx, minute: datetime) -> None:
@@ -60,12 +61,13 @@ def _merge_minute(tx: Tx, minute: datetime) -> None:
     PipelineLock.objects.using(tx.alias).filter(name=MERGE_LOCK, value__lt=until).update(value=until)
 
 
-def prune_statistics(run: PruneRun) -> None:
+def prune_statistics(run: PruneRun) -> Batches:
     """Delete statistics past the default retention period, then those of tenants with a shorter period."""
     rows, default_cutoff = Statistic.objects.using(run.alias), run.cutoff(None)
     old = rows.filter(at__lte=default_cutoff)
-    while run.should_continue() and (oldest_at := old.aggregate(at=Min("at"))["at"]) is not None:
+    while (oldest_at := old.aggregate(at=Min("at"))["at"]) is not None:
         run.counts["statistics"] += old.filter(at=oldest_at).delete()[0]
+        yield
     if run.latest_cutoff <= default_cutoff:
         return
     ids_by_cutoff: dict[datetime, list[int]] = defaultdict(list)
@@ -76,9 +78,9 @@ def prune_statistics(run: PruneRun) -> None:
         if cutoff <= default_cutoff:  # The default period has already covered these endpoints.
             continue
         for start in range(0, len(endpoint_ids), run.batch):
-            if run.should_continue():
-                expired = rows.filter(endpoint_id__in=endpoint_ids[start : start + run.batch], at__lte=cutoff)
-                run.counts["statistics"] += expired.delete()[0]
+            expired = rows.filter(endpoint_id__in=endpoint_ids[start : start + run.batch], at__lte=cutoff)
+            run.counts["statistics"] += expired.delete()[0]
+            yield
 
 
 def _truncate_to_hour(value: datetime) -> datetime:

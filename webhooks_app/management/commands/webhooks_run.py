@@ -9,7 +9,6 @@ from typing import Any
 from django.core.management.base import CommandError, CommandParser
 from django.db import connections
 
-from ...actions.retention.prune import prune
 from ...conf import current
 from ...models import Endpoint
 from ...notifications.thread import send_notifications
@@ -18,13 +17,11 @@ from ..base import DatabaseCommand
 
 logger = logging.getLogger("webhooks_app.pipeline")
 
-PRUNE_INTERVAL_SECONDS = 3600.0
-MAX_PRUNE_SECONDS = 60.0
 ALERT_INTERVAL_SECONDS = 60.0
 # The first check for alerts is delayed until the worker has run its first periodic sweep. An earlier check
 # would report that no worker is running.
 FIRST_ALERT_DELAY_SECONDS = 10.0
-# How long shutdown waits for each periodic task. If pruning is interrupted, its next run continues the work.
+# How long shutdown waits for each periodic task.
 PERIODIC_GRACE_SECONDS = 5.0
 
 
@@ -54,12 +51,6 @@ class Command(DatabaseCommand):
         for signal_number in (signal.SIGTERM, signal.SIGINT):
             signal.signal(signal_number, lambda *_: stop.set())
         periodic_threads = [
-            _start_periodic_task(
-                stop,
-                lambda: prune(max_seconds=MAX_PRUNE_SECONDS),
-                initial_delay=0.0,
-                interval=PRUNE_INTERVAL_SECONDS,
-            ),
             _start_periodic_task(
                 stop,
                 lambda: send_notifications(stop.is_set),

@@ -1,0 +1,74 @@
+"""Only one worker prunes at a time, and no request is lost."""
+
+import threading
+import time
+from datetime import timedelta
+
+import pytest
+
+from tests.actions.builders import make_event
+from tests.timeouts import TIMEOUT_SECONDS
+from webhooks_app import tasks
+from webhooks_app.actions.retention.prune import prune
+from webhooks_app.db import pruning_state
+from webhooks_app.models import Event
+from webhooks_app.worker import pruning
+
+
+@pytest.mark.pg
+@pytest.mark.django_db(transaction=True)
+def test_one_worker_prunes_and_a_request_during_the_run_causes_another(monkeypatch):
+    runs = []
+    may_finish = threading.Event()
+
+    def prune_slowly(**options):
+        runs.append(threading.current_thread())
+        request_number = pruning_state.load_state("default").request_number
+        may_finish.wait(TIMEOUT_SECONDS)
+        pruning_state.record_finish("default", request_number)
+
+    def wait_until(condition):
+        deadline = time.monotonic() + TIMEOUT_SECONDS
+        while not condition(pruning_state.load_state("default")):
+            assert time.monotonic() < deadline
+            time.sleep(0.01)
+
+    monkeypatch.setattr(pruning, "prune", prune_slowly)
+    threads = [pruning.PruningThread() for _ in range(3)]
+    try:
+        threads[0].request_run(None)
+        wait_until(lambda _: runs)
+        idle = [thread for thread in threads if thread._thread not in runs]
+        for thread in idle:
+            thread.request_run(None)
+        wait_until(lambda state: state.request_number == 3)
+        time.sleep(0.2)
+        assert len(runs) == 1
+        may_finish.set()
+        wait_until(lambda state: state.pending_since is None)
+        assert len(runs) == 2
+    finally:
+        may_finish.set()
+        for thread in threads:
+            thread.stop()
+            thread.join(TIMEOUT_SECONDS)
+
+
+@pytest.mark.django_db
+@pytest.mark.parametrize("call", [tasks.prune, tasks.prune.apply])
+def test_direct_and_eager_calls_prune_synchronously(call):
+    make_event(age=timedelta(days=40))
+    call()
+    assert not Event.objects.exists()
+    assert pruning_state.load_state("default").pending_since is None
+
+
+@pytest.mark.django_db
+def test_direct_call_leaves_the_rest_to_workers_within_the_time_limit(monkeypatch, settings):
+    for _ in range(3):
+        make_event(age=timedelta(days=40))
+    settings.CELERY_TASK_TIME_LIMIT = 0.0001
+    monkeypatch.setattr(pruning, "prune", lambda **options: prune(batch=1, **options))
+    tasks.prune()
+    assert Event.objects.count() == 2
+    assert pruning_state.load_state("default").pending_since is not None

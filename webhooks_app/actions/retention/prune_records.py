@@ -1,0 +1,171 @@
+"""Prune everything except deliveries, attempts, events and endpoints."""
+
+from datetime import timedelta
+
+from django.db import transaction
+from django.db.models import Model, QuerySet
+
+from ... import conf
+from ...models import (
+    ApiKey,
+    AuditEntry,
+    EndpointSecret,
+    Evidence,
+    IdempotencyRecord,
+    InboundEvent,
+    Job,
+    OutboxEntry,
+    RateBucket,
+    Receipt,
+    ReceivedEvent,
+    RefusedRecord,
+)
+from ...models.access import HEALTH_ENTRIES
+from ...pipeline.quotas import PREFIX
+from .prune_rows import Batches, PruneRun
+from .statistics import add_to_totals, merge_minutes, prune_statistics
+
+
+def prune_idempotency(run: PruneRun) -> Batches:
+    """Delete expired idempotency keys, oldest first."""
+    expired = IdempotencyRecord.objects.using(run.alias).filter(expires_at__lte=run.now)
+    yield from _delete_in_batches(run, "idempotency", expired, order_by="expires_at")
+
+
+def prune_quarantined(run: PruneRun) -> Batches:
+    """Delete quarantined outbox entries that are past their retention period and can no longer be sent."""
+    for outbox_alias in conf.current().OUTBOX_DATABASES:
+        entries, after_pk = OutboxEntry.objects.using(outbox_alias), 0
+        quarantined = entries.filter(set_aside_at__isnull=False).order_by("pk")
+        while True:
+            rows = list(
+                quarantined.filter(pk__gt=after_pk).values_list("pk", "tenant_id", "occurred_at")[: run.batch]
+            )
+            old_pks = [pk for pk, tenant_id, occurred_at in rows if occurred_at <= run.cutoff(tenant_id)]
+            run.counts["outbox"] += quarantined.filter(pk__in=old_pks).delete()[0]
+            if len(rows) < run.batch:
+                break
+            after_pk, _, _ = rows[-1]
+            yield
+
+
+# A token bucket (`RateBucket`) that is unused for this long has refilled. Its row can be deleted, because a
+# missing row counts as a full bucket.
+MAX_IDLE_TIME = timedelta(days=1)
+
+
+def prune_jobs(run: PruneRun) -> Batches:
+    """Delete jobs that finished before the retention cutoff."""
+    rows = Job.objects.using(run.alias).filter(finished_at__lte=run.cutoff(None))
+    yield from _delete_in_batches(run, "jobs", rows)
+
+
+def prune_secrets(run: PruneRun) -> Batches:
+    """Delete signing secrets that have expired after a rotation."""
+    yield from _delete_in_batches(
+        run, "secrets", EndpointSecret.objects.using(run.alias).filter(expires_at__lte=run.now)
+    )
+
+
+def prune_evidence(run: PruneRun) -> Batches:
+    """Delete evidence that is older than AUDIT_DAYS."""
+    days = conf.current().AUDIT_DAYS
+    if days is not None:
+        rows = Evidence.objects.using(run.alias).filter(created_at__lte=run.now - timedelta(days=days))
+        yield from _delete_in_batches(run, "evidence", rows, order_by="created_at")
+
+
+def prune_receipts(run: PruneRun) -> Batches:
+    """Delete old receipts that were never matched to a successful attempt."""
+    rows = Receipt.objects.using(run.alias).filter(received_at__lte=run.cutoff(None))
+    yield from _delete_in_batches(run, "receipts", rows, order_by="received_at")
+
+
+def prune_links(run: PruneRun) -> Batches:
+    """Delete portal links that expired at least a day ago. API keys are kept."""
+    rows = ApiKey.objects.using(run.alias).filter(public_id__startswith="ptl_")
+    yield from _delete_in_batches(run, "portal_links", rows.filter(expires_at__lte=run.now - MAX_IDLE_TIME))
+
+
+# Keep deduplication records for longer than any built-in retry schedule lasts.
+MIN_DEDUPLICATION_PERIOD = timedelta(days=8)
+
+
+def prune_received(run: PruneRun) -> Batches:
+    """Delete the deduplication records of incoming webhooks once no more retries are expected."""
+    rows = ReceivedEvent.objects.using(run.alias)
+    yield from _delete_in_batches(
+        run,
+        "received",
+        rows.filter(received_at__lte=min(run.cutoff(None), run.now - MIN_DEDUPLICATION_PERIOD)),
+        order_by="received_at",
+    )
+
+
+def prune_inbound(run: PruneRun) -> Batches:
+    """Delete inbound events that are not pending, once the provider is no longer expected to retry them."""
+    rows = InboundEvent.objects.using(run.alias).exclude(state=InboundEvent.State.PENDING)
+    old = rows.filter(received_at__lte=min(run.cutoff(None), run.now - MIN_DEDUPLICATION_PERIOD))
+    yield from _delete_in_batches(run, "inbound", old, order_by="received_at")
+
+
+def prune_rejected_records(run: PruneRun) -> Batches:
+    """Delete the topic records that topic subscriptions rejected before the retention cutoff."""
+    rows = RefusedRecord.objects.using(run.alias).filter(refused_at__lte=run.cutoff(None))
+    yield from _delete_in_batches(run, "refused_records", rows, order_by="refused_at")
+
+
+def prune_buckets(run: PruneRun) -> Batches:
+    """Delete token buckets that have not been used for a day.
+
+    Storage quota buckets are kept for the retention period, because they take that long to refill.
+    """
+    rows = RateBucket.objects.using(run.alias).filter(updated_at__lte=run.now - MAX_IDLE_TIME)
+    yield from _delete_in_batches(
+        run, "buckets", rows.exclude(key__startswith=PREFIX, updated_at__gt=run.cutoff(None))
+    )
+
+
+def prune_audit(run: PruneRun) -> Batches:
+    """Delete old audit entries. If AUDIT_DAYS is not set, all entries are kept.
+
+    Entries are deleted after AUDIT_DAYS. The entries that the app itself writes about endpoint health are
+    already deleted after RETENTION_DAYS.
+    """
+    days = conf.current().AUDIT_DAYS
+    if days is None:
+        return
+    entries = AuditEntry.objects.using(run.alias)
+    yield from _delete_in_batches(
+        run, "audit", entries.filter(HEALTH_ENTRIES, created_at__lte=run.cutoff(None)), order_by="created_at"
+    )
+    # Primary key order is oldest first, so the scan stops soon after the last expired entry.
+    while True:
+        oldest = entries.order_by("pk").values_list("pk", "created_at")[: run.batch]
+        old_pks = [pk for pk, created_at in oldest if created_at <= run.now - timedelta(days=days)]
+        run.counts["audit"] += entries.filter(pk__in=old_pks).delete()[0]
+        if len(old_pks) < run.batch:
+            return
+        yield
+
+
+def _delete_in_batches(
+    run: PruneRun, counter_name: str, rows: QuerySet[Model], *, order_by: str = "pk"
+) -> Batches:
+    while True:
+        with transaction.atomic(using=run.alias):
+            chunk = rows.select_for_update(skip_locked=True).order_by(order_by)
+            keys = list(chunk.values_list("pk", flat=True)[: run.batch])
+            run.counts[counter_name] += rows.filter(pk__in=keys).delete()[0]
+        if len(keys) < run.batch:
+            return
+        yield
+
+
+def prune_counted_rows(run: PruneRun) -> Batches:
+    """Update the running totals, then prune and merge the audit entries and statistics that they count.
+
+    These tasks form one step, so that no row is merged or deleted before it has been counted.
+    """
+    for work in (add_to_totals, prune_audit, prune_statistics, merge_minutes):
+        yield from work(run)

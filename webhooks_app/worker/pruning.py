@@ -1,0 +1,149 @@
+"""The thread that prunes, in a Celery worker or in `webhooks_run`.
+
+A Celery task only requests a run. Pruning can take much longer than the project's task time limit, and Celery
+would then kill a process that also sends deliveries. The request is stored in the database, so that any
+worker continues the run if its process exits. No worker starts a run that was not requested.
+"""
+
+import time
+from collections import deque
+from datetime import datetime, timedelta
+from typing import Final
+
+from django.db import connections
+
+from .. import conf
+from ..actions.retention.prune import prune
+from ..db import pruning_state, transactions
+from .background import BackgroundThread, PerProcess
+
+# How often an idle thread looks for a run that another process left unfinished.
+POLL_INTERVAL_SECONDS: Final = 30.0
+# If a batch takes longer than this, a second worker may take over. That only wastes work.
+CLAIM_DURATION: Final = timedelta(seconds=30)
+RENEWAL_INTERVAL_SECONDS: Final = 5.0
+RETRY_DELAY: Final = timedelta(minutes=1)
+# After each batch, the thread pauses for this share of the batch's duration, which leaves the interpreter and
+# the database to deliveries.
+PAUSE_RATIO: Final = 0.5
+MAX_PAUSE_SECONDS: Final = 1.0
+
+
+class _Claim:
+    """A worker's exclusive right to prune, which expires unless it is renewed."""
+
+    def __init__(self, alias: str, until: datetime | None) -> None:
+        self._alias = alias
+        self._until = until
+        self._extended_at = time.monotonic()
+
+    def extend(self, duration: timedelta) -> bool:
+        """Make the claim expire after `duration`. Return False if another worker has taken it."""
+        until = transactions.db_now(self._alias) + duration
+        if not pruning_state.replace_claim(self._alias, self._until, until):
+            return False
+        self._until = until
+        self._extended_at = time.monotonic()
+        return True
+
+    def renew(self) -> bool:
+        """Extend the claim if that is due, and return whether this worker still has it."""
+        return time.monotonic() - self._extended_at < RENEWAL_INTERVAL_SECONDS or self.extend(CLAIM_DURATION)
+
+    def release(self) -> None:
+        """Let any worker take the claim immediately."""
+        pruning_state.replace_claim(self._alias, self._until, None)
+
+
+class PruningThread(BackgroundThread):
+    """Prunes while a requested run is unfinished and no other worker is working on it.
+
+    With `schedule`, the thread also requests a run itself, at startup and then at that interval.
+    """
+
+    name = "pruning"
+
+    def __init__(self, *, schedule: timedelta | None = None) -> None:
+        self._schedule = schedule
+        self._next_request_at = time.monotonic()
+        # The `next_run_in` of the latest request that is not in the database yet.
+        self._requests: deque[timedelta | None] = deque(maxlen=1)
+        self._has_seen_beat = False
+        self._batch_started_at = 0.0
+        super().__init__(interval=POLL_INTERVAL_SECONDS)
+        self.wake()  # This process may replace one that was pruning.
+
+    def request_run(self, next_run_in: timedelta | None) -> None:
+        """Request a run without waiting for the database. `next_run_in` is None if it is unknown."""
+        self._requests.append(next_run_in)
+        self.wake()
+
+    def notice_beat(self) -> None:
+        """Note that Celery beat is running, so that the doctor allows for a restart of its timers."""
+        self._has_seen_beat = True
+
+    def _is_busy(self) -> bool:
+        # Celery may replace the process right after the task that requested the run.
+        return bool(self._requests)
+
+    def _poll(self) -> None:
+        alias = conf.current().DATABASE
+        self._store_request(alias)
+        while not self._stopping.is_set() and (claim := self._claim_run(alias)):
+            self._prune(alias, claim)
+        connections.close_all()
+
+    def _store_request(self, alias: str) -> None:
+        if self._schedule is not None and time.monotonic() >= self._next_request_at:
+            self._next_request_at = time.monotonic() + self._schedule.total_seconds()
+            self._requests.append(self._schedule)
+        if not self._requests:
+            return
+        next_run_in = self._requests.pop()
+        try:
+            pruning_state.request_run(alias)
+            pruning_state.record_schedule(alias, next_run_in)
+        except Exception:
+            if not self._stopping.is_set():
+                self._requests.append(next_run_in)
+            raise
+
+    def _claim_run(self, alias: str) -> _Claim | None:
+        state = pruning_state.load_state(alias)
+        now = transactions.db_now(alias)
+        if self._has_seen_beat and state.due_at is not None and state.due_at < now:
+            pruning_state.record_beat(alias)
+        self._has_seen_beat = False
+        if state.pending_since is None or (state.claimed_until is not None and state.claimed_until > now):
+            return None
+        claim = _Claim(alias, state.claimed_until)
+        return claim if claim.extend(CLAIM_DURATION) else None
+
+    def _prune(self, alias: str, claim: _Claim) -> None:
+        self._batch_started_at = time.monotonic()
+        try:
+            prune(should_continue=lambda: self._pause(alias, claim), is_continuation=True)
+        except Exception:
+            claim.extend(RETRY_DELAY)
+            raise
+        claim.release()
+
+    def _pause(self, alias: str, claim: _Claim) -> bool:
+        """Pause between two batches, and return whether to continue."""
+        seconds = min(MAX_PAUSE_SECONDS, (time.monotonic() - self._batch_started_at) * PAUSE_RATIO)
+        if self._stopping.wait(seconds):
+            return False
+        self._store_request(alias)
+        self._batch_started_at = time.monotonic()
+        return claim.renew()
+
+
+thread = PerProcess(PruningThread)
+
+
+def prune_in_caller(next_run_in: timedelta | None, *, max_seconds: float) -> None:
+    """Prune in the calling thread, and ask the workers to finish what takes longer than `max_seconds`."""
+    alias = conf.current().DATABASE
+    pruning_state.record_schedule(alias, next_run_in)
+    if not prune(max_seconds=max_seconds).finished:
+        pruning_state.request_run(alias)

@@ -17,7 +17,7 @@ def test_webhook_receives_only_matching_events(mine):
     inline.fan_out()
     assert mine.get(f"/events/{wanted}").json()["channels"] == ["us", "eu"]
     assert Delivery.objects.get().event.public_id == wanted
-    for channel, reason in [("eu", None), ("us", "channel")]:
+    for channel, reason in [("eu", None), ("us", "channel"), ("eu,us", "channel")]:
         [match] = mine.post("/webhooks/match", {"type": "a.b", "channels": [channel]}).json()["data"]
         assert match["reason"] == reason
     cleared = mine.patch(f"/webhooks/{webhook['id']}", {"channels": [], "filter": None}).json()

@@ -21,7 +21,9 @@ class MatchRequest(StrictSerializer):
     identity_id = Text(
         max_length=MAX_ID_LENGTH, trim_whitespace=False, help_text="A user or account of the tenant."
     )
-    channels = build_channels_field("The event's channels.")
+    channels = build_channels_field(
+        "The event's channels. An invalid name is accepted, but equals no webhook's channel.", pattern=""
+    )
     environment = Choice(
         choices=ENVIRONMENTS, help_text="The event's environment. Default: the API key's environment."
     )

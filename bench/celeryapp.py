@@ -2,9 +2,9 @@
 
 import hmac
 import os
-from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import requests
 from celery import Celery, signals
@@ -32,13 +32,15 @@ def simple(url: str, key: int) -> None:
     order.save()
 
 
-@app.task(name="bench.prune", ignore_result=True)  # type: ignore[untyped-decorator]
-def prune_older_than(seconds: float) -> None:
-    """Prune with a retention period in seconds. RETENTION_DAYS takes whole days, so this advances `now`."""
-    from webhooks_app import conf
-    from webhooks_app.actions.retention.prune import prune
+@signals.worker_init.connect  # type: ignore[untyped-decorator]
+def shorten_retention(**_: Any) -> None:
+    """Prune by BENCH_RETENTION_SECONDS if it is set, because RETENTION_DAYS takes only whole days."""
+    if seconds := os.environ.get("BENCH_RETENTION_SECONDS"):
+        from webhooks_app.tenancy import Retention
 
-    prune(now=datetime.now(UTC) + timedelta(days=conf.current().RETENTION_DAYS, seconds=-seconds))
+        days: Any = float(seconds) / 86_400
+        retention = Retention(lambda _: days, days)
+        mock.patch("webhooks_app.actions.retention.prune.load_retention", return_value=retention).start()
 
 
 @signals.worker_ready.connect  # type: ignore[untyped-decorator]

@@ -13,6 +13,7 @@ from bench import filling, profile
 from bench.processes import Relay, Worker
 from bench.servers import TEMPLATE, Servers
 from bench.usage import Meter
+from webhooks_app import beat_schedule
 from webhooks_app.models import Delivery, OutboxEntry
 from webhooks_app.pipeline import publisher
 
@@ -190,6 +191,14 @@ def send_tick() -> None:
     from celery import current_app
 
     current_app.send_task(publisher.TICK, queue="webhooks")
+
+
+def send_prune() -> None:
+    """Publish the pruning entry of the shipped beat schedule."""
+    from celery import current_app
+
+    entry = beat_schedule()["webhooks-prune"]
+    current_app.send_task(entry["task"], **entry["options"])
 
 
 def per_delivery(meter: Meter, deliveries: int, seconds: float) -> dict[str, Any]:

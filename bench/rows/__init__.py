@@ -84,6 +84,7 @@ ROWS = {
     "search": Row("searching", "search_and_export", in_quick=False),
     "import": Row("importing", "import_scaling", in_quick=False),
     "prune": Row("pruning", "prune_during_traffic", in_quick=False),
+    "prune_schedule": Row("pruning", "prune_on_schedule", in_quick=False),
     "old_snapshot": Row("volume", "open_transaction_overhead"),
     "old_rows": Row("volume", "large_table_overhead", in_quick=False),
     "endurance": Row("volume", "endurance", in_quick=False),

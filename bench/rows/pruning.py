@@ -13,13 +13,14 @@ from django.db import connection
 from bench import filling, old_rows
 from bench.processes import ROOT
 from bench.receiver import percentile
-from bench.results import Result, at_most
+from bench.results import Result, at_least, at_most
 from bench.rows import Run
 from bench.rows.latency import TENANT, emit_now
-from bench.stage import Stage
-from webhooks_app.models import Attempt, Delivery, Event, OutboxEntry
+from bench.stage import BenchError, Stage, send_prune
+from webhooks_app.models import Attempt, AuditEntry, Delivery, Event, OutboxEntry
 
 PER_SECOND = 100
+MAX_RUN_SECONDS = 600
 SAMPLE_INTERVAL_SECONDS = 0.01
 _TABLES = (Delivery, Attempt, Event, OutboxEntry)
 _WAITS = """SELECT COALESCE(max(EXTRACT(EPOCH FROM clock_timestamp() - waitstart)), 0)
@@ -51,6 +52,53 @@ def prune_during_traffic(run: Run) -> Iterator[Result]:
         metrics |= {f"{name}_{key}": value for key, value in scenario.items()}
     targets = (at_most("loaded_slowest_emit_ms", 100), at_most("loaded_longest_lock_wait_ms", 100))
     yield Result("prune", metrics, targets)
+
+
+def prune_on_schedule(run: Run) -> Iterator[Result]:
+    """Measure how many expired events a worker removes per second after one message from beat.
+
+    The time includes the worker's pauses. Each event has an outbox entry, a delivery and an attempt. A run
+    continues until it has finished, so the shipped schedule keeps up with any lower rate of new events.
+    """
+    events = run.size(250_000, 10_000)
+    duration = run.size(10, 3)
+    with run.stage() as stage:
+        filling.add_endpoints([(TENANT, stage.receiver.endpoint("fast"))])
+        old = filling.add_endpoints([("old", stage.receiver.endpoint("old"))])
+        old_rows.fill("old", old, events, days=(32, 31))
+        stage.start_worker()
+        _emit_while(stage, duration, lambda: False)
+        baseline = stage.receiver.stats("fast")
+        watch = _RunWatch()
+        send_prune()
+        _emit_while(stage, 0.0, watch.is_running)
+        loaded = stage.receiver.stats("fast")
+        events_left = Event.objects.filter(tenant_id="old").count()
+    metrics = {
+        "expired_events": events,
+        "events_left": events_left,
+        "prune_s": round(watch.seconds, 1),
+        "events_per_s": round((events - events_left) / watch.seconds),
+        "baseline_p50_ms": baseline["p50_ms"],
+        "baseline_p95_ms": baseline["p95_ms"],
+        "loaded_p50_ms": loaded["p50_ms"],
+        "loaded_p95_ms": loaded["p95_ms"],
+    }
+    yield Result("prune_schedule", metrics, (at_least("events_per_s", 1_000), at_most("events_left", 0)))
+
+
+class _RunWatch:
+    """Times a worker's pruning run, which writes an audit entry when it ends."""
+
+    def __init__(self) -> None:
+        self.seconds = 0.0
+        self._started = time.monotonic()
+
+    def is_running(self) -> bool:
+        self.seconds = time.monotonic() - self._started
+        if self.seconds > MAX_RUN_SECONDS:
+            raise BenchError(f"Pruning did not finish within {MAX_RUN_SECONDS} s.")
+        return not AuditEntry.objects.filter(action="retention.pruned").exists()
 
 
 def _emit_while(stage: Stage, seconds: float, should_continue: Callable[[], bool]) -> dict[str, Any]:

@@ -1,17 +1,18 @@
 """A long run with a short retention period, which shows whether table size, memory and latency level off."""
 
+import os
 import sys
 from collections.abc import Iterator
 from statistics import mean
 from typing import Any
+from unittest import mock
 
 from bench import filling, usage
-from bench.celeryapp import prune_older_than
 from bench.results import Result, at_most
 from bench.rows import Run
 from bench.rows.cost import read_table_sizes
 from bench.rows.latency import TENANT, emit_now
-from bench.stage import Stage, send_tick
+from bench.stage import Stage, send_prune, send_tick
 from bench.traffic import paced
 from webhooks_app.beat import SWEEP_INTERVAL_SECONDS
 from webhooks_app.models import Delivery
@@ -25,15 +26,19 @@ MAX_RATIOS = {"deliveries_stored": 1.1, "tables_mb": 1.1, "rss_mb": 1.05, "p50_m
 def soak(run: Run) -> Iterator[Result]:
     """Emit 50 events per second while the worker prunes the rows that are older than a tenth of the run.
 
+    Each sample stands for one hour of the shipped schedule, and starts with its pruning task. In a run of 20
+    hours, the intervals are the real ones.
+
     Autovacuum keeps its default interval of one minute, so the tables do not level off in a short run.
     """
     retention_seconds, events_per_sample = run.soak_seconds / 10, PER_SECOND * run.soak_seconds // SAMPLES
     samples = []
     with run.stage() as stage:
         filling.add_endpoints([(TENANT, stage.receiver.endpoint("fast"))])
-        stage.start_worker()
+        with mock.patch.dict(os.environ, BENCH_RETENTION_SECONDS=str(retention_seconds)):
+            stage.start_worker()
         for number in range(1, SAMPLES + 1):
-            prune_older_than.apply_async((retention_seconds,), queue="webhooks")
+            send_prune()
             samples.append(_emit_and_sample(stage, events_per_sample))
             print(f"soak {number}/{SAMPLES}: {samples[-1]}", file=sys.stderr)
     metrics: dict[str, Any] = {"events": SAMPLES * events_per_sample, "retention_s": retention_seconds}

@@ -348,3 +348,17 @@ def test_failing_step_does_not_keep_other_data():
         prune()
     assert not IdempotencyRecord.objects.exists()
     assert AuditEntry.objects.latest("pk").details["idempotency"] == 1
+
+
+def test_short_period_of_one_tenant_does_not_scan_the_deliveries_of_others():
+    Tenant.objects.create(id="short", retention_days=1)
+    endpoint = make_endpoint()
+    for _ in range(60):
+        ended(endpoint, event_age=5, end_age=5)
+    ended(make_endpoint(tenant_id="short"), event_age=2, end_age=2)
+    update_totals("default")
+    batches = []
+    assert prune(batch=2, on_progress=batches.append) == PruneResult(
+        events=1, deliveries=1, attempts=2, outbox=1
+    )
+    assert len(batches) < 10

@@ -33,8 +33,8 @@ from ..deliveries.cancel import BATCH_SIZE, FinalState, build_unleased_filter, f
 from ..deliveries.eligible import has_payload
 from ..endpoints.lifecycle import DELETED
 
-# A step of pruning is a generator that yields between batches, outside any transaction. It does not yield
-# after its last batch, and it may be abandoned at any yield.
+# A step of pruning is a generator that yields between batches, outside any transaction. It may be
+# abandoned at any yield.
 Batches: TypeAlias = Iterator[None]
 
 
@@ -91,7 +91,7 @@ def finish_orphaned_deliveries(run: PruneRun) -> Batches:
 def prune_deliveries(run: PruneRun) -> Batches:
     """Delete deliveries that finished before the cutoff, and expire pending ones whose event is too old.
 
-    The scan follows the primary key until a batch reaches past every cutoff. An interrupted scan resumes in
+    The scan follows the primary key until it reaches the default cutoff. An interrupted scan resumes in
     the next run. Otherwise rows with a long retention period could use up the time of every run.
     """
     locks = PipelineLock.objects.using(run.alias)
@@ -101,13 +101,39 @@ def prune_deliveries(run: PruneRun) -> Batches:
         found = Delivery.objects.using(run.alias).filter(pk__gt=last_pk).order_by("pk")
         rows = [_OldDelivery(*row) for row in found.values_list(*_OldDelivery._fields)[: run.batch]]
         _prune_delivery_batch(run, rows)
-        is_at_end = len(rows) < run.batch or rows[-1].created_at > run.latest_cutoff
+        is_at_end = len(rows) < run.batch or rows[-1].created_at > run.cutoff(None)
         last_pk = 0 if is_at_end else rows[-1].pk
         locks.filter(name=CHECKPOINT_LOCK).update(value=last_pk)
         if is_at_end:
             if not must_wrap_around:
                 return
             must_wrap_around = False
+        yield
+
+
+def prune_deliveries_of_short_periods(run: PruneRun) -> Batches:
+    """Prune the deliveries of tenants whose retention period is shorter than the default.
+
+    These are found through their events. A scan would have to read all other tenants' newer deliveries too.
+    """
+    default_cutoff = run.cutoff(None)
+    if run.latest_cutoff <= default_cutoff:
+        return
+    for tenant_number, tenant_id in enumerate(_iterate_tenants(run), 1):
+        if run.cutoff(tenant_id) > default_cutoff:
+            events = Event.objects.using(run.alias).filter(Exists(_build_deliveries_subquery(run)))
+            for chunk in _scan_old_events(run, events, tenant_id):
+                yield from _prune_deliveries_of_events(run, [event.pk for event in chunk])
+        if tenant_number % TENANTS_PER_BATCH == 0:
+            yield
+
+
+def _prune_deliveries_of_events(run: PruneRun, event_pks: list[int]) -> Batches:
+    deliveries = Delivery.objects.using(run.alias)
+    delivery_pks = sorted(deliveries.filter(event_id__in=event_pks).values_list("pk", flat=True))
+    for start in range(0, len(delivery_pks), run.batch):
+        found = deliveries.filter(pk__in=delivery_pks[start : start + run.batch])
+        _prune_delivery_batch(run, [_OldDelivery(*row) for row in found.values_list(*_OldDelivery._fields)])
         yield
 
 
@@ -233,9 +259,16 @@ class _OldEvent(NamedTuple):
 
 def prune_events(run: PruneRun) -> Batches:
     """Delete each tenant's events from before its cutoff, unless they have pending deliveries."""
+    events = Event.objects.using(run.alias).filter(
+        # A finished delivery can be leased for a manual resend.
+        ~Exists(_build_deliveries_subquery(run).filter(Q(state=PENDING) | Q(lease_until__gte=run.now))),
+        # Skip events whose payload is already gone and whose row a delivery still needs.
+        has_payload() | ~Exists(_build_deliveries_subquery(run)),
+        fanned_out_at__isnull=False,
+    )
     rows: list[_OldEvent] = []
     for tenant_number, tenant_id in enumerate(_iterate_tenants(run), 1):
-        for chunk in _scan_old_events(run, tenant_id):
+        for chunk in _scan_old_events(run, events, tenant_id):
             rows += chunk
             if len(rows) >= run.batch:
                 _delete_events(run, _delete_outbox_entries(run, rows))
@@ -271,17 +304,11 @@ def _pick_random_tenant(run: PruneRun) -> str:
     return (found and found.tenant_id) or ""
 
 
-def _scan_old_events(run: PruneRun, tenant_id: str | None) -> Iterator[list[_OldEvent]]:
+def _scan_old_events(
+    run: PruneRun, events: QuerySet[Event], tenant_id: str | None
+) -> Iterator[list[_OldEvent]]:
     """Yield batches of a tenant's old events in the order of the (tenant_id, occurred_at) index."""
-    rows = Event.objects.using(run.alias).filter(
-        # A finished delivery can be leased for a manual resend.
-        ~Exists(_build_deliveries_subquery(run).filter(Q(state=PENDING) | Q(lease_until__gte=run.now))),
-        # Skip events whose payload is already gone and whose row a delivery still needs.
-        has_payload() | ~Exists(_build_deliveries_subquery(run)),
-        tenant_id=tenant_id,
-        occurred_at__lte=run.cutoff(tenant_id),
-        fanned_out_at__isnull=False,
-    )
+    rows = events.filter(tenant_id=tenant_id, occurred_at__lte=run.cutoff(tenant_id))
     after = Q()
     while True:
         found = rows.filter(after).order_by("occurred_at", "pk").values_list(*_OldEvent._fields)[: run.batch]

@@ -50,6 +50,7 @@ __all__ = [
     "create",
     "create_endpoint",
     "delete",
+    "dismiss_missed",
     "get",
     "list",
     "pause",
@@ -289,6 +290,11 @@ def pause(endpoint: EndpointRef, *, actor: Actor = SYSTEM_ACTOR) -> Endpoint:
 def resume(endpoint: EndpointRef, *, actor: Actor = SYSTEM_ACTOR) -> Endpoint:
     """Send to a paused endpoint again, and close its circuit breaker."""
     return get(lifecycle.resume(actor, get(endpoint, actor=actor)), actor=actor)
+
+
+def dismiss_missed(endpoint: EndpointRef, *, actor: Actor = SYSTEM_ACTOR) -> Endpoint:
+    """Stop counting the events that an endpoint has missed so far. They can still be recovered."""
+    return get(lifecycle.dismiss_missed(actor, get(endpoint, actor=actor)), actor=actor)
 
 
 @sensitive_variables()

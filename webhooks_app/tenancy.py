@@ -23,11 +23,12 @@ from functools import lru_cache
 from itertools import islice
 from typing import Any
 
-from django.db.models import Q
+from django.db.models import Exists, OuterRef, Q
 from django.utils.module_loading import import_string
 
 from .conf import current
 from .core.ids import stringify_id
+from .db.callbacks import savepoint_if_atomic
 from .db.transactions import Tx, open_cursor
 from .exceptions import Conflict
 from .models import Endpoint, Partner, Tenant
@@ -93,19 +94,23 @@ def is_suspended(tenant_id: str | None, partner_id: str | None) -> bool:
     )
 
 
+def build_suspension_filter(alias: str) -> Q:
+    """Return a filter for the endpoints whose owner the Tenant or Partner model marks as suspended."""
+    tenants = Tenant.objects.using(alias).filter(
+        Q(suspended_at__isnull=False) | Q(partner__suspended_at__isnull=False), pk=OuterRef("tenant_id")
+    )
+    partners = Partner.objects.using(alias).filter(pk=OuterRef("partner_id"), suspended_at__isnull=False)
+    return Q(Exists(tenants)) | Q(Exists(partners))
+
+
 def check_not_suspended(alias: str, endpoint: Endpoint) -> None:
     """Raise Conflict (`tenant_suspended`) if the endpoint's tenant or partner is suspended.
 
     As in the delivery pipeline, both the models and the TENANCY class can suspend an owner.
     """
-    tenants = Tenant.objects.using(alias).filter(
-        Q(suspended_at__isnull=False) | Q(partner__suspended_at__isnull=False), pk=endpoint.tenant_id
-    )
-    partners = Partner.objects.using(alias).filter(pk=endpoint.partner_id, suspended_at__isnull=False)
     if (
         is_suspended(endpoint.tenant_id, endpoint.partner_id)
-        or (endpoint.tenant_id is not None and tenants.exists())
-        or (endpoint.partner_id is not None and partners.exists())
+        or Endpoint.objects.using(alias).filter(build_suspension_filter(alias), pk=endpoint.pk).exists()
     ):
         raise Conflict("the webhook's tenant or partner is suspended", code="tenant_suspended")
 
@@ -162,9 +167,20 @@ def load_tenant_ids(alias: str, partner_id: str) -> Iterable[str | None]:
 
 
 def load_tenant_names(tenant_ids: Collection[str]) -> Mapping[str, str]:
-    """Return the tenants' display names, if the TENANCY class provides them."""
+    """Return the tenants' display names, if the TENANCY class provides them.
+
+    An exception is only logged, because the alerts and pages that report a failing TENANCY class need names.
+    """
     method = getattr(get_tenancy_backend(), "names_of", None)
-    return method(tenant_ids) if method is not None and tenant_ids else {}
+    if method is None or not tenant_ids:
+        return {}
+    try:
+        with savepoint_if_atomic(current().DATABASE):
+            names: Mapping[str, str] = method(tenant_ids)
+    except Exception:
+        logger.exception("Could not look up the names of tenants. Their IDs are shown instead.")
+        return {}
+    return names
 
 
 def attach_owner_names(endpoints: Iterable[Endpoint]) -> None:

@@ -33,6 +33,7 @@ _ROUTES_BY_NAME = {
     "webhook-list-health": "v1/webhooks/health",
     "webhook-match": "v1/webhooks/match",
     "webhook-detail": "v1/webhooks/<str:id>",
+    "webhook-dismiss": "v1/webhooks/<str:id>/dismiss",
     "webhook-health": "v1/webhooks/<str:id>/health",
     "webhook-pause": "v1/webhooks/<str:id>/pause",
     "webhook-replay": "v1/webhooks/<str:id>/replay",

@@ -7,8 +7,9 @@ from django.utils import timezone
 
 from tests.actions.builders import make_delivery, make_endpoint, make_event
 from webhooks_app.models import Delivery, Endpoint
-from webhooks_app.ops import backlog as asked
-from webhooks_app.ops.backlog import Backlog, get_backlog_seconds, measure_backlog
+from webhooks_app.ops import health
+from webhooks_app.ops.health import Health, Lag
+from webhooks_app.ops.undelivered.backlog import get_backlog_seconds
 
 pytestmark = pytest.mark.django_db
 
@@ -29,7 +30,7 @@ def test_empty_backlog(endpoint):
     make_delivery(endpoint, state="delivered")
     make_delivery(endpoint, state="exhausted")
     make_delivery(make_endpoint(tenant_id="other"))
-    assert measure_backlog(ALIAS, endpoint.pk, NOW) == Backlog(0, more=False, seconds=0.0)
+    assert Health(ALIAS, endpoint, NOW).lag == Lag(0, more=False, seconds=0.0)
 
 
 def test_backlog_counts_pending_deliveries_and_reports_the_oldest(endpoint):
@@ -37,7 +38,7 @@ def test_backlog_counts_pending_deliveries_and_reports_the_oldest(endpoint):
     make_delivery(endpoint, due_at=ago(seconds=90), priority=Delivery.Priority.RETRY)
     make_delivery(endpoint, due_at=NOW + timedelta(hours=1), priority=Delivery.Priority.RETRY)
     make_delivery(endpoint, due_at=None, priority=Delivery.Priority.ORDERED, lane="a")
-    assert measure_backlog(ALIAS, endpoint.pk, NOW) == Backlog(4, more=False, seconds=90.0)
+    assert Health(ALIAS, endpoint, NOW).lag == Lag(4, more=False, seconds=90.0)
 
 
 @pytest.mark.parametrize("priority", Delivery.Priority.values)
@@ -54,10 +55,10 @@ def test_future_deliveries_do_not_affect_the_age(endpoint):
 
 @pytest.mark.parametrize(("rows", "expected"), [(2, (2, False)), (3, (3, False)), (4, (3, True))])
 def test_count_is_capped(endpoint, monkeypatch, rows, expected):
-    monkeypatch.setattr(asked, "MAX_COUNTED", 3)
+    monkeypatch.setattr(health, "MAX_LAG", 3)
     event = make_event()
     for _ in range(rows):
         make_delivery(endpoint, event)
         event = make_event()
-    found = measure_backlog(ALIAS, endpoint.pk, NOW)
+    found = Health(ALIAS, endpoint, NOW).lag
     assert (found.deliveries, found.more) == expected

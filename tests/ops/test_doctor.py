@@ -68,6 +68,7 @@ def test_unreachable_proxy(network):
 
 
 def test_a_healthy_installation():
+    make_endpoint()
     findings = list(run_diagnostics())
     assert {finding.level for finding in findings} == {Level.OK}
     subjects = ["settings", "database default", "broker", "master keys", "clock"]
@@ -83,6 +84,7 @@ def test_a_python_that_is_slow_with_headers(monkeypatch):
 
 
 def test_command_prints_findings_and_exits_with_zero():
+    make_endpoint()
     ran = run("webhooks_doctor")
     assert ran.code == 0
     assert all(line.startswith("ok    ") for line in ran.out.splitlines())
@@ -289,12 +291,21 @@ def test_dns_timeout(monkeypatch):
     def fail(host: str, timeout: float) -> None:
         raise guard.ResolutionError("dns_timeout")
 
+    make_endpoint()
     monkeypatch.setattr(guard, "look_up", fail)
     finding = worst("DNS")
     assert (finding.level, finding.message) == (
         Level.WARNING,
-        "example.com cannot be resolved (dns_timeout)",
+        "hooks.customer.com cannot be resolved (dns_timeout)",
     )
+
+
+def test_nothing_is_looked_up_without_an_endpoint(monkeypatch):
+    hosts = []
+    monkeypatch.setattr(guard, "look_up", lambda host, timeout: hosts.append(host))
+    assert [finding.level for finding in findings_for("DNS")] == [Level.SKIPPED]
+    assert run("webhooks_doctor").code == 0
+    assert hosts == []
 
 
 def test_dns_check_uses_the_newest_endpoint(monkeypatch):
@@ -334,7 +345,7 @@ def test_a_delivery_that_is_overdue(age, level):
     now = timezone.now()
     for endpoint, ago in ((row, 0), (row, age), (resting, 9_000)):
         make_delivery(endpoint, due_at=now - timedelta(seconds=ago))
-    make_delivery(row, due_at=now - timedelta(seconds=8_000), **leased())
+    make_delivery(row, due_at=now - timedelta(seconds=800), **leased())
     make_delivery(row, due_at=now + timedelta(hours=1))
     (finding,) = findings_for("deliveries")
     assert finding.level is level
@@ -356,7 +367,7 @@ def test_unproven_endpoint_does_not_hide_overdue_deliveries():
     never, row = make_endpoint(), make_endpoint()
     EndpointState.objects.filter(pk=never.pk).update(retried=3)
     now = timezone.now()
-    make_delivery(never, due_at=now - timedelta(hours=1))
+    make_delivery(never, due_at=now - timedelta(minutes=10))
     assert [finding.level for finding in findings_for("deliveries")] == [Level.OK]
     assert never.public_id in findings_for("webhooks")[-1].message
     make_delivery(row, due_at=now - timedelta(minutes=1))
@@ -383,7 +394,7 @@ def make_job(*, age: float, **values: Any) -> Job:
     [
         ({"age": 1}, Level.OK),
         ({"age": 4}, Level.FAILED),
-        ({"age": 60, "state": "running", "claimed": 1}, Level.OK),
+        ({"age": 10, "state": "running", "claimed": 1}, Level.OK),
         ({"age": 60, "state": "running", "claimed": 4}, Level.FAILED),
         ({"age": 60, "state": "succeeded"}, Level.OK),
     ],
@@ -399,12 +410,22 @@ def test_stalled_job(ages, level, network):
     assert ("webhooks.bulk" in finding.fix) == (level is Level.FAILED)
 
 
-@pytest.mark.parametrize("sign", [{"state": "succeeded"}, {"state": "running"}])
-def test_progress_on_any_job_counts_as_activity(sign):
+@pytest.mark.parametrize(
+    ("state", "columns"), [("succeeded", ["finished_at"]), ("running", ["claimed_until", "progress_at"])]
+)
+def test_progress_on_another_job_of_the_owner_counts(state, columns):
     make_job(age=60)
-    column = "finished_at" if sign["state"] == "succeeded" else "claimed_until"
-    make_job(age=50, **sign, **{column: timezone.now()})
+    make_job(age=50, state=state, **dict.fromkeys(columns, timezone.now()))
     assert [finding.level for finding in findings_for("jobs")] == [Level.OK]
+
+
+def test_job_that_is_claimed_again_and_again_without_progress():
+    now = timezone.now()
+    make_job(age=60, state="running", claimed_until=now, progress_at=now, tenant_id="other")
+    stuck = make_job(age=16, state="running", claimed_until=now, tenant_id="acme")
+    finding = worst("jobs")
+    assert (finding.level, finding.since) == (Level.FAILED, stuck.created_at)
+    assert stuck.public_id in finding.message
 
 
 @pytest.mark.parametrize(("age", "level"), [(1, Level.OK), (60, Level.WARNING)])

@@ -110,7 +110,7 @@ def test_cause_uses_the_response_of_an_earlier_matching_failure(
     django_assert_num_queries,
 ):
     """Only the first few consecutive failures store their response."""
-    row = known(consecutive_failures=3, last_error="status_4xx")
+    row = known(consecutive_failures=3, last_error="status_4xx", progress_at=timezone.now())
     values = {"status": "failed", "error": "status_4xx", "http_status": 403}
     attempt(row, **values, reply_headers=[["CF-Mitigated", "challenge"]])
     attempt(row, **values)
@@ -128,7 +128,7 @@ def test_cause_falls_back_to_the_last_error():
 
 
 def test_healthy_endpoint_has_no_cause(django_assert_num_queries):
-    row = known(last_error="timeout")
+    row = known(last_error="timeout", progress_at=timezone.now())
     with django_assert_num_queries(0):
         assert seen(row).cause is None
 

@@ -13,6 +13,9 @@ from tests.plans import explained
 from webhooks_app.models import Endpoint
 from webhooks_app.ops.alerts.detection import detect_alerts
 from webhooks_app.ops.health import Health
+from webhooks_app.ops.undelivered import counts
+from webhooks_app.ops.undelivered.account import load_account
+from webhooks_app.ops.undelivered.stalls import find_stalls
 
 pytestmark = [pytest.mark.django_db, pytest.mark.pg, pytest.mark.usefixtures("truncated_tables")]
 
@@ -58,7 +61,6 @@ def plans(requested: tuple[str, ...], endpoint: Endpoint) -> list[str]:
 @pytest.mark.parametrize(
     ("requested", "indexes"),
     [
-        (("lag",), ["webhooks_delivery_due", "webhooks_delivery_due"]),
         (
             ("sample", "limited_by", "ever_matched"),
             ["webhooks_attempt_endpoint", "webhooks_delivery_due", "webhooks_delivery_once"],
@@ -80,6 +82,28 @@ def test_every_query_uses_its_index(
         assert "Sort" not in plan, plan
         assert "rows=5000" not in plan, plan
         assert "Rows Removed by Filter" not in plan, plan
+
+
+def test_account_and_stalls_read_a_bounded_number_of_deliveries(endpoint: Endpoint, monkeypatch: Any) -> None:
+    monkeypatch.setattr(counts, "MAX_COUNTED", 10)
+    fail = (
+        "UPDATE webhooks_app_delivery SET state = 'exhausted', finished_at = now() WHERE state = 'delivered'"
+    )
+    with connection.cursor() as cursor:
+        cursor.execute(fail)
+        cursor.execute("ANALYZE webhooks_app_delivery")
+    later = timezone.now() + timedelta(hours=1)
+    with explained(analyze=True) as plans:
+        account = load_account("default", endpoint, later)
+        assert (account.pending, account.missed, account.is_capped) == (20, 10, True)
+        assert account.stall
+        assert len(find_stalls("default", later)) == 2
+        assert (
+            Endpoint.objects.filter(counts.build_missed_filter("default", later - timedelta(days=1))).count()
+            == 1
+        )
+    assert {"webhooks_delivery_due", "webhooks_delivery_missed"} <= set(plans.indexes())
+    assert plans.most_read("webhooks_app_delivery") < 100
 
 
 def test_alerts_read_only_recent_failed_deliveries(endpoint: Endpoint) -> None:

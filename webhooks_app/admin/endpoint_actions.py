@@ -16,16 +16,16 @@ from ..actions.access.actor import Actor
 from ..actions.deliveries.attempt import send_test
 from ..actions.deliveries.cancel import cancel_pending
 from ..actions.deliveries.missed import MissedPage, list_missed_events
-from ..actions.endpoints.lifecycle import disable, enable, ignore, pause, resume
+from ..actions.endpoints.lifecycle import disable, dismiss_missed, enable, ignore, pause, resume
 from ..actions.endpoints.secrets import rotate_secret
 from ..actions.jobs.recover import count_recoverable, recover
 from ..core.untrusted import escape_unprintable
 from ..db import transactions
 from ..exceptions import ActionError
 from ..models import Endpoint
+from ..ops.undelivered.account import load_account
 from ..pages import texts
 from ..pages.deliveries import ERROR_LABELS, STATUS_LABELS, get_display_status
-from ..pages.downtime import find_missed_while_disabled
 from ..pages.endpoint_form.delivery import SigningField, build_keep_secret_field, build_secret_field
 from ..pages.forms import TimestampField, TrimMixin, add_action_errors
 from . import display
@@ -65,10 +65,10 @@ def _build_recovery_presets(actor: Actor, endpoint: Endpoint) -> list[Preset]:
     # before their first attempt. Start a minute before the first failure, so that the range includes its
     # event.
     failing_since = failing_since and failing_since - timedelta(minutes=1)
-    missed = find_missed_while_disabled(actor, endpoint, now)
+    missed_since = load_account(conf.current().DATABASE, endpoint, now).missed_since
     start_times = {
         "Since the first failure": failing_since,
-        "Since the first missed event": missed.since if missed else None,
+        "Since the first missed event": missed_since,
         "The last hour": now - timedelta(hours=1),
         "The last 24 hours": now - timedelta(days=1),
     }
@@ -77,9 +77,9 @@ def _build_recovery_presets(actor: Actor, endpoint: Endpoint) -> list[Preset]:
     names_by_start: dict[datetime, str] = {}
     for name, since in start_times.items():
         if since is not None:
-            starts_at_creation = since < endpoint.created_at and since != failing_since
+            starts_at_creation = since < endpoint.created_at and since not in (failing_since, missed_since)
             names_by_start.setdefault(
-                max(since, endpoint.created_at),
+                since if since == missed_since else max(since, endpoint.created_at),
                 "Since the webhook was created" if starts_at_creation else name,
             )
     presets = []
@@ -128,6 +128,11 @@ def _stop_ignoring(actor: Actor, endpoint: Endpoint, values: dict[str, Any]) -> 
 def _ignore(actor: Actor, endpoint: Endpoint, values: dict[str, Any]) -> str:
     ignore(actor, endpoint)
     return f"{texts.get_display_name(endpoint)} is ignored until it succeeds and then fails again."
+
+
+def _dismiss(actor: Actor, endpoint: Endpoint, values: dict[str, Any]) -> str:
+    dismiss_missed(actor, endpoint)
+    return "The missed events are dismissed. You can still recover them."
 
 
 ACTIONS = {
@@ -183,6 +188,15 @@ ACTIONS = {
         text="Shows this webhook on the overview again while it is failing.",
         button="Stop ignoring",
         run=_stop_ignoring,
+    ),
+    "dismiss": Action(
+        title="Dismiss missed events",
+        text=(
+            "Stops counting the events that this webhook has missed so far, also in the customer portal. You "
+            "can still recover them."
+        ),
+        button="Dismiss",
+        run=_dismiss,
     ),
     "rotate-secret": Action(
         title="Rotate secret",

@@ -63,6 +63,8 @@ class EndpointColumns:
             parts.append(f"disabled ({state.disabled_reason}){since}")
         if state.paused_at:
             parts.append(f"paused {texts.format_timestamp(state.paused_at)}")
+        if stall := endpoint.health.account.stall:
+            parts.append(f"stalled since {texts.format_timestamp(stall.since)}")
         if endpoint.health.hold_until:
             parts.append(
                 "on hold at the receiver's request until "

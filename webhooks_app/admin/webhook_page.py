@@ -3,7 +3,6 @@
 The tabs are links to the settings form and to the filtered delivery and audit changelists.
 """
 
-from dataclasses import replace
 from typing import Any
 
 from django.contrib.admin import AdminSite
@@ -15,11 +14,12 @@ from .. import conf
 from ..actions.access.actor import Actor, find_missing_permissions
 from ..core.causes import FixedBy
 from ..core.untrusted import escape_unprintable
+from ..db.transactions import db_now
 from ..models import Endpoint
 from ..ops.health import get_endpoint_status
 from ..ops.report import PERIODS, Report, build_report
+from ..ops.undelivered.account import Account, load_account
 from ..pages import texts
-from ..pages.downtime import find_missed_while_disabled
 from ..pages.permissions import may_read_responses
 from ..pages.webhook import (
     DISABLED_REASONS,
@@ -37,13 +37,19 @@ from .delivery_list import build_delivery_rows
 
 def build_heading_context(context: RequestContext, endpoint: Endpoint, tab: str) -> dict[str, Any]:
     """Return the context for the heading on every tab: the owner, the status and the tab links."""
+    alias = conf.current().DATABASE
     attach_owner_names([endpoint])
+    return _describe_heading(context, load_account(alias, endpoint, db_now(alias)), tab)
+
+
+def _describe_heading(context: RequestContext, account: Account, tab: str) -> dict[str, Any]:
+    endpoint = account.endpoint
     owner, name = texts.get_endpoint_names(endpoint)
     return {
         "endpoint": endpoint,
         "owner": owner,
         "name": name,
-        "endpoint_status": get_endpoint_status(endpoint).value,
+        "endpoint_status": get_endpoint_status(endpoint, is_stalled=account.stall is not None).value,
         "tabs": _build_tabs(
             display.current_site(context["request"]), staff_actor(context["request"]), endpoint
         ),
@@ -77,17 +83,12 @@ def build_webhook_context(context: RequestContext, endpoint: Endpoint) -> dict[s
     """Return the context for an endpoint's overview tab."""
     request, time_zone = context["request"], get_current_timezone_name()
     actor, site = staff_actor(request), display.current_site(request)
-    # Build the heading first. It loads the owner's name, which failure messages include.
-    heading = build_heading_context(context, endpoint, "Overview")
+    attach_owner_names([endpoint])
     period = PERIODS.get(request.GET.get("period", ""), PERIODS["24h"])
     report = build_report(conf.current().DATABASE, endpoint, period)
-    # `report.missing` counts failed deliveries. No deliveries are created while an endpoint is disabled, so
-    # replace that count with one that also includes the events from that time.
-    if missed := find_missed_while_disabled(actor, endpoint, report.now):
-        report = replace(report, missing=missed.total)
     deliveries_url = _get_changelist_url(site, actor, "delivery", endpoint)
     return {
-        **heading,
+        **_describe_heading(context, report.account, "Overview"),
         **build_metrics_context(report, period),
         "report": report,
         "now": report.now,
@@ -102,8 +103,8 @@ def build_webhook_context(context: RequestContext, endpoint: Endpoint) -> dict[s
         "secret": endpoint.secrets.defer("sealed").order_by("-version").first(),
         "deliveries": deliveries_url,
         "undelivered": build_delivery_rows(request, report.undelivered) if deliveries_url else [],
-        "recover": display.recover_url(site, endpoint, report.now, missed.since if missed else None),
-        "was_disabled": missed is not None,
+        "recover": display.recover_url(site, endpoint, report.now, report.account.missed_since),
+        "was_disabled": report.account.unqueued.total > 0,
         "may_read_responses": may_read_responses(actor),
         "may_change": request.user.has_perm("webhooks_app.change_endpoint"),
         "may_resend": not find_missing_permissions(actor, RESEND_PERMISSIONS),
@@ -122,7 +123,7 @@ def _draft_owner_message(endpoint: Endpoint, report: Report, time_zone: str) -> 
     if failing_since is None or cause is None or cause.fixed_by is not FixedBy.RECEIVER:
         return ""
     local_since, host = localtime(failing_since), escape_unprintable(texts.host(endpoint.url))
-    status = f"Failed deliveries so far: {report.missing:,}." if report.missing else "We are still retrying."
+    status = f"Missed events so far: {report.missing:,}." if report.missing else "We are still retrying."
     return (
         f"Our webhooks to {host} have been failing "
         f"since {local_since.day} {local_since:%b %H:%M} ({time_zone}). "

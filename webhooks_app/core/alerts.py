@@ -83,11 +83,11 @@ def decide_alert(alert: AlertState, now: datetime) -> AlertAction:
     is_resolved = last_failing_at is not None and last_failing_at <= now - ALERT_DELAY
     if is_resolved and last_sent_at is not None:
         return AlertAction.REPORT_RECOVERY
-    # An endpoint is failing now, and no message has been sent since the failures started.
+    # An endpoint is failing now, and no message has been sent since the failures became old enough to report.
     is_new_failure = (
         last_failing_at is not None
         and last_failing_at >= now
-        and (last_sent_at is None or last_sent_at < alert.since)
+        and (last_sent_at is None or last_sent_at < alert.since + ALERT_DELAY)
     )
     can_send_again = last_sent_at is None or last_sent_at <= now - ALERT_REPEAT_INTERVAL
     if is_new_failure or (alert.lost and can_send_again):

@@ -13,6 +13,8 @@ from .transactions import Deferred, Tx
 # The lock for the periodic sweep. The row's `value` is the Unix time of the last sweep. "tick" is the stored
 # name.
 SWEEP_LOCK = "tick"
+# The row whose `value` is the Unix time at which a worker last started to handle an inbound event.
+INBOUND_PROGRESS = "inbound"
 
 
 def get_fan_out_lock_name(outbox_alias: str) -> str:

@@ -17,8 +17,9 @@ from django.db.models import F, QuerySet
 from ..conf import current
 from ..core.policies import STANDARD
 from ..core.retry import get_retry_delay
+from ..db.locks import INBOUND_PROGRESS
 from ..db.transactions import db_now
-from ..models import InboundEvent
+from ..models import InboundEvent, PipelineLock
 from .handlers import QUERY_KEY, InboundWebhook, get_handler_name, match_handlers
 from .legacy import LEGACY_KEY
 
@@ -46,6 +47,11 @@ def claim_events(alias: str, limit: int) -> list[InboundEvent]:
         event = rows.filter(pk=pk, claim=token).first() if updated else None
         if event is not None:
             claimed.append(event)
+    if claimed:
+        progress = PipelineLock(name=INBOUND_PROGRESS, value=int(now.timestamp()))
+        PipelineLock.objects.using(alias).bulk_create(
+            [progress], update_conflicts=True, unique_fields=["name"], update_fields=["value"]
+        )
     return claimed
 
 

@@ -362,6 +362,14 @@ class EndpointState(models.Model):
         return self.paused_at is not None
 
     @property
+    def is_suspended(self) -> bool:
+        """Whether workers hold the deliveries because the endpoint's owner is suspended.
+
+        A pause and a failed lookup of the owner set `held_from` too.
+        """
+        return self.held_from is not None and self.blocked_at is None and not self.paused
+
+    @property
     def is_failing(self) -> bool:
         """Whether the latest attempt failed and no test has succeeded since. Matches the FAILING filter."""
         tested_at, failed_at = self.tested_at, self.last_failure_at

@@ -18,15 +18,14 @@ from django.urls import NoReverseMatch
 from django.utils import translation
 from django.utils.module_loading import import_string
 
-from ..actions.deliveries.missed import list_missed_events
-from ..actions.python_caller import SYSTEM_ACTOR
 from ..conf import current
 from ..core.causes import explain_failure
-from ..core.incidents import ATTEMPT_DELAY, Stage
+from ..core.incidents import Stage
 from ..core.states import AttemptResult
 from ..core.trimming import trim
+from ..db.transactions import db_now
 from ..models import Endpoint, Incident
-from ..ops.overview import MAX_COUNTED_DELIVERIES, count_undelivered
+from ..ops.undelivered.account import load_account
 from ..pages.texts import get_endpoint_names, translated
 from ..pages.webhook import DISABLED_REASONS
 from ..routing import reverse_url
@@ -67,10 +66,9 @@ def build_message(
     if failure is None and incident.failure:
         failure = AttemptResult(**incident.failure)
     cause = explain_failure(failure, possessive="Your", url=endpoint.url) if failure else None
-    # The first affected event occurred shortly before the failed attempt that started the incident.
-    since = max(incident.started_at - ATTEMPT_DELAY, endpoint.created_at)
-    counts = _count_events(endpoint, since)
-    recover_since = since if stage is Stage.RECOVERED and counts["missed_count"] else None
+    alias = current().DATABASE
+    account = load_account(alias, endpoint, db_now(alias))
+    recover_since = account.missed_since if stage is Stage.RECOVERED else None
     with translation.override(contact.language or settings.LANGUAGE_CODE):
         context = {
             "endpoint": endpoint,
@@ -81,7 +79,10 @@ def build_message(
             "fix": translated(cause.fix) if cause else "",
             "disabled_reason": DISABLED_REASONS.get(endpoint.state.disabled_reason or "", ""),
             "portal_url": contact.portal_url or _build_portal_url(endpoint, recover_since),
-            **counts,
+            "missed_count": account.missed,
+            "has_more_missed": account.has_more_missed,
+            "pending_count": account.pending,
+            "has_more_pending": account.has_more_pending,
         }
         message = EmailMultiAlternatives(
             subject=" ".join(_render_text("subject", context).split()),
@@ -93,22 +94,6 @@ def build_message(
             html = render_to_string(f"webhooks_app/email/{stage}.html", context)
             message.attach_alternative(html, "text/html")
     return message
-
-
-def _count_events(endpoint: Endpoint, since: datetime) -> dict[str, int]:
-    # Use the larger of two counts, because neither is complete. Only `missed` includes events that were never
-    # queued because the endpoint was disabled. Only `deliveries.missing`, the number of failed deliveries,
-    # includes events that were already pending when the incident began.
-    missed = list_missed_events(SYSTEM_ACTOR, endpoint, since=since, limit=MAX_COUNTED_DELIVERIES)
-    counts_by_endpoint = count_undelivered(current().DATABASE, [endpoint.pk], since, include_ignored=True)
-    deliveries = counts_by_endpoint[endpoint.pk]
-    missed_count = max(len(missed.rows), deliveries.missing)
-    return {
-        "missed_count": missed_count,
-        "has_more_missed": missed.cursor is not None or missed_count >= MAX_COUNTED_DELIVERIES,
-        "pending_count": deliveries.waiting,
-        "has_more_pending": deliveries.waiting >= MAX_COUNTED_DELIVERIES,
-    }
 
 
 def _build_portal_url(endpoint: Endpoint, recover_since: datetime | None) -> str:

@@ -10,7 +10,9 @@ from typing import Final
 
 from django.db import connections
 
+from ..conf import current
 from ..ops.alerts.sending import send_alerts
+from ..ops.undelivered.downtime import delete_settled_downtimes
 from ..worker.background import BackgroundThread, PerProcess
 from .incidents import send_owner_emails
 
@@ -28,6 +30,7 @@ def send_notifications(should_stop: Callable[[], bool] = lambda: False) -> None:
     finally:
         deadline = time.monotonic() + MAX_EMAIL_SECONDS
         send_owner_emails(lambda: should_stop() or time.monotonic() > deadline)
+    delete_settled_downtimes(current().DATABASE)
 
 
 class NotificationThread(BackgroundThread):

@@ -13,20 +13,12 @@ from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from typing import Final
 
-from django.db.models import F, Q
-
 from ..conf import current
 from ..core.states import CANCELLED, UNDELIVERED_STATES
 from ..db.transactions import open_cursor
 from ..models import Delivery, Statistic
 from .statistics import Metrics
 
-# A canceled delivery was stopped on purpose, so it is not a failure.
-FAILED_STATES: Final = sorted(state.value for state in UNDELIVERED_STATES - {CANCELLED})
-# A filter for failed deliveries that have never succeeded and that no operator has dismissed with "Ignore".
-UNRESOLVED_FAILURE: Final = Q(state__in=FAILED_STATES, first_delivered_at=None) & (
-    Q(endpoint__state__ignored_at=None) | Q(finished_at__gt=F("endpoint__state__ignored_at"))
-)
 # `count_failures()` reads at most this many deliveries. If there are more, its counts may be too low, so each
 # interval shows the higher of that count and the `Statistic` counter.
 MAX_ROWS: Final = 50_000

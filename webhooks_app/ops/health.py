@@ -3,19 +3,27 @@
 from datetime import datetime
 from enum import StrEnum
 from functools import cached_property
-from urllib.parse import urlsplit
+from typing import NamedTuple
 
-from ..core.causes import Cause, explain_failure
+from ..core.causes import Cause
 from ..core.health import get_disable_progress
 from ..core.untrusted import escape_unprintable
 from ..destinations.policy import get_endpoint_policy
 from ..models import Delivery, Endpoint
 from ..pipeline.scheduling import get_active_claims
-from .backlog import Backlog, find_limiting_rate, get_backlog_seconds, measure_backlog
-from .sample import Sample, get_latest_failure, sample_attempts
+from .sample import Sample, sample_attempts
+from .undelivered.account import load_account
 
-# A delay shorter than this is normal scheduling latency.
-NORMAL_DELAY_SECONDS = 1.0
+# The API's `lag` reports at most this many deliveries.
+MAX_LAG = 1_000
+
+
+class Lag(NamedTuple):
+    """The number of pending deliveries, whether there are more, and how long the oldest has been due."""
+
+    deliveries: int
+    more: bool
+    seconds: float
 
 
 class EndpointStatus(StrEnum):
@@ -24,18 +32,20 @@ class EndpointStatus(StrEnum):
     DELETED = "Deleted"
     OFF = "Off"  # The endpoint is disabled.
     PAUSED = "Paused"
+    STALLED = "Stalled"  # Due deliveries make no progress, because of a problem on the sender's side.
     FAILING = "Failing"
     WORKING = "Working"
     NEW = "New"  # The endpoint is not failing, but has had no successful delivery or test yet.
 
 
-def get_endpoint_status(endpoint: Endpoint) -> EndpointStatus:
+def get_endpoint_status(endpoint: Endpoint, *, is_stalled: bool = False) -> EndpointStatus:
     """Return an endpoint's status. States that stop delivery take precedence over recent results."""
     state = endpoint.state
     conditions = {
         EndpointStatus.DELETED: endpoint.deleted_at is not None,
         EndpointStatus.OFF: not state.enabled,
         EndpointStatus.PAUSED: state.paused_at is not None,
+        EndpointStatus.STALLED: is_stalled,
         EndpointStatus.FAILING: state.is_failing,
         EndpointStatus.WORKING: (state.last_success_at or state.tested_at) is not None,
     }
@@ -52,25 +62,19 @@ def format_owner_possessive(endpoint: Endpoint) -> str:
     return f"{escape_unprintable(endpoint.owner_name)}'s" if endpoint.owner_name else "The receiver's"
 
 
-def get_failure_cause(alias: str, endpoint: Endpoint, possessive: str = "The receiver's") -> Cause | None:
-    """Return why an endpoint is failing, or None. This runs one query for a failing endpoint."""
-    if not endpoint.state.is_failing:
-        return None
-    host = urlsplit(endpoint.url).hostname or ""
-    return explain_failure(
-        get_latest_failure(alias, endpoint), possessive=possessive, host=host, url=endpoint.url
-    )
-
-
 class Health:
     """Computed health data for an endpoint. Load the endpoint with `select_related("state")`.
 
-    Only the cached properties query the database. Each query reads a bounded part of an index.
+    The database is queried only for the properties that are read. `account` has the undelivered events.
     """
 
-    def __init__(self, alias: str, endpoint: Endpoint, now: datetime) -> None:
+    def __init__(
+        self, alias: str, endpoint: Endpoint, now: datetime, *, partner_id: str | None = None
+    ) -> None:
         self.endpoint = endpoint
-        self._alias, self._now = alias, now
+        self.account = load_account(alias, endpoint, now, partner_id=partner_id)
+        self._alias = alias
+        self._now = now
 
     @property
     def disable_progress(self) -> float | None:
@@ -90,8 +94,7 @@ class Health:
     @property
     def hold_until(self) -> datetime | None:
         """The end of a delay that the receiver requested, or None if there is no such delay."""
-        until = self.endpoint.state.hold_until
-        return until if until and until > self._now else None
+        return self.account.hold_until
 
     @property
     def delivering(self) -> bool:
@@ -120,28 +123,28 @@ class Health:
         has_counts = any((state.delivered, state.retried, state.failed, state.dead_lettered))
         return has_counts or Delivery.objects.using(self._alias).filter(endpoint=self.endpoint).exists()
 
-    @cached_property
+    @property
     def cause(self) -> Cause | None:
-        """The cause of the current failure and who can fix it, or None if the endpoint is not failing."""
-        return get_failure_cause(self._alias, self.endpoint)
+        """Why the endpoint is stalled or failing and who can fix it, or None if it is neither."""
+        return self.account.explain()
 
     @cached_property
     def sample(self) -> Sample:
         """A summary of recent attempts. This runs one query."""
         return sample_attempts(self._alias, self.endpoint.pk, self._now)
 
-    @cached_property
+    @property
     def backlog_seconds(self) -> float:
-        """How long the oldest due delivery has been due. This runs one query."""
-        return get_backlog_seconds(self._alias, self.endpoint.pk, self._now)
+        """How long the oldest due delivery has been due."""
+        return self.account.backlog_seconds
 
-    @cached_property
+    @property
     def limited_by(self) -> str | None:
-        """The rate limit that is delaying deliveries, if any. None during a receiver-requested delay."""
-        is_delayed = self.backlog_seconds > NORMAL_DELAY_SECONDS and self.hold_until is None
-        return find_limiting_rate(self._alias, self.endpoint, self._now) if is_delayed else None
+        """The rate limit that is delaying deliveries, if any."""
+        return self.account.limited_by
 
-    @cached_property
-    def lag(self) -> Backlog:
-        """The number of pending deliveries and how overdue the oldest one is. This runs two queries."""
-        return measure_backlog(self._alias, self.endpoint.pk, self._now)
+    @property
+    def lag(self) -> Lag:
+        """The number of pending deliveries and how overdue the oldest one is."""
+        pending = self.account.pending
+        return Lag(min(pending, MAX_LAG), pending > MAX_LAG, self.backlog_seconds)

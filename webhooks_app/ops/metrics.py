@@ -6,7 +6,7 @@ In metric names, `dead` means finished without success, `set_aside` means quaran
 periodic sweep.
 """
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from datetime import UTC, datetime, timedelta
 from itertools import accumulate
 from typing import Any
@@ -21,10 +21,10 @@ from prometheus_client.registry import Collector
 from ..conf import current
 from ..core.histogram import get_upper_bound_ms
 from ..core.service_level import DEFAULT_CLASS, LATENCY_BOUNDS
-from ..core.states import DELIVERED, ERRORS, PENDING
+from ..core.states import DELIVERED, ERRORS
 from ..db.locks import SWEEP_LOCK
 from ..db.transactions import db_now
-from ..models import Delivery, Endpoint, EndpointState, Job, OutboxEntry, PipelineLock, Statistic
+from ..models import Endpoint, EndpointState, Job, OutboxEntry, PipelineLock, Statistic
 from ..pipeline.fan_out.entries import get_oldest_pending_time
 from ..pipeline.totals import (
     ATTEMPTS,
@@ -34,13 +34,20 @@ from ..pipeline.totals import (
     DURATIONS,
     FINAL_STATES,
     LATENCIES,
+    REJECTED_RECORDS,
+    SWEEP_REPAIRS,
     Totals,
     read_totals,
 )
-from .backlog import find_oldest_due
+from .doctor import run_check
+from .doctor.finding import Level
+from .doctor.pruning import get_pruning_age
+from .problems import PROGRESS_CHECKS
+from .subscriptions import find_failing_subscriptions
+from .undelivered.backlog import find_oldest_due
+from .undelivered.stalls import Stall, find_stalls
+from .undelivered.totals import MAX_COUNTED, count_undelivered
 
-# Backlog gauges stop counting here. For larger backlogs, the age gauges are more useful.
-MAX_COUNTED = 10_000
 # Maximum number of endpoints that are checked for overdue deliveries.
 MAX_CHECKED_ENDPOINTS = 100
 # An endpoint counts as failing after this many consecutive failures.
@@ -59,7 +66,7 @@ def exposition(accept: str) -> tuple[bytes, str]:
 
 
 class DatabaseCollector(Collector):
-    """Collects all metrics with about a dozen bounded queries."""
+    """Collects all metrics with bounded queries."""
 
     def collect(self) -> Iterator[Metric]:
         """Yield every metric."""
@@ -70,7 +77,9 @@ class DatabaseCollector(Collector):
         yield from _collect_by_event_class(totals)
         yield from _collect_deliveries(alias, now)
         yield from _collect_outboxes()
-        yield _collect_endpoints(alias)
+        stalls = find_stalls(alias, now)
+        yield _collect_endpoints(alias, stalls)
+        yield _collect_stalls(alias, now, stalls)
         yield from _collect_workers(alias, now)
 
 
@@ -98,6 +107,16 @@ def _collect_counters(counters: Totals) -> Iterator[Metric]:
     for reason in _get_label_values(counters, DISABLES, EndpointState.DisabledReason.values):
         disabled.add_metric([reason], counters[DISABLES, reason])
     yield disabled
+    yield CounterMetricFamily(
+        "webhook_sweep_repairs",
+        "Webhooks whose poll time the periodic sweep had to repair.",
+        counters[SWEEP_REPAIRS, ""],
+    )
+    yield CounterMetricFamily(
+        "webhook_topic_records_rejected",
+        "Topic records that could not become events.",
+        counters[REJECTED_RECORDS, ""],
+    )
     count_by_step = {
         int(label): counters[DURATIONS, label] for label in _get_label_values(counters, DURATIONS)
     }
@@ -152,11 +171,17 @@ def _get_label_values(counters: Totals, name: str, known: Iterable[str] = ()) ->
 
 
 def _collect_deliveries(alias: str, now: datetime) -> Iterator[Metric]:
-    pending = Delivery.objects.using(alias).filter(state=PENDING)
+    totals = count_undelivered(alias, now)
+    undelivered = GaugeMetricFamily(
+        "webhook_undelivered", f"Undelivered events, by state. Capped at {MAX_COUNTED}.", labels=["state"]
+    )
+    for state, count in totals._asdict().items():
+        undelivered.add_metric([state], count)
+    yield undelivered
     yield GaugeMetricFamily(
         "webhook_deliveries_open",
         f"Pending deliveries, including scheduled retries. Capped at {MAX_COUNTED}.",
-        _count_capped(pending.order_by("endpoint_id", "priority", "due_at", "id")),
+        totals.waiting + totals.retrying,
     )
     due_at, _ = find_oldest_due(alias, now, max_endpoints=MAX_CHECKED_ENDPOINTS) or (None, "")
     yield GaugeMetricFamily(
@@ -199,11 +224,12 @@ def _collect_outboxes() -> Iterator[Metric]:
     yield from (waiting, age, quarantined)
 
 
-def _collect_endpoints(alias: str) -> Metric:
+def _collect_endpoints(alias: str, stalls: Sequence[Stall]) -> Metric:
     """Return the number of endpoints by state. Each is counted under the first state that matches."""
     state = Case(
         When(state__enabled=False, then=Value("off")),
         When(state__paused_at__isnull=False, then=Value("paused")),
+        When(pk__in=[stall.endpoint.pk for stall in stalls], then=Value("stalled")),
         When(state__consecutive_failures__gte=MIN_CONSECUTIVE_FAILURES, then=Value("failing")),
         default=Value("working"),
     )
@@ -214,8 +240,21 @@ def _collect_endpoints(alias: str) -> Metric:
         f"Webhooks by state. Failing means at least {MIN_CONSECUTIVE_FAILURES} consecutive failures.",
         labels=["state"],
     )
-    for name in ("working", "failing", "paused", "off"):
+    for name in ("working", "failing", "stalled", "paused", "off"):
         gauge.add_metric([name], counts.get(name, 0))
+    return gauge
+
+
+def _collect_stalls(alias: str, now: datetime, stalls: Sequence[Stall]) -> Metric:
+    gauge = GaugeMetricFamily(
+        "webhook_stalled", "1 if this kind of work is not making progress, and otherwise 0.", labels=["work"]
+    )
+    is_stalled = {"deliveries": bool(stalls), "topics": bool(find_failing_subscriptions(alias, now))}
+    for work, check in PROGRESS_CHECKS.items():
+        if work not in is_stalled:
+            is_stalled[work] = any(finding.level is Level.FAILED for finding in run_check(work, check))
+    for work, value in sorted(is_stalled.items()):
+        gauge.add_metric([work], int(value))
     return gauge
 
 
@@ -228,6 +267,12 @@ def _collect_workers(alias: str, now: datetime) -> Iterator[Metric]:
             "webhook_tick_age_seconds",
             "Time since the last periodic sweep, which normally runs every 5 seconds.",
             _get_age_seconds(datetime.fromtimestamp(last_sweep_timestamp, UTC), now),
+        )
+    if (pruning_age := get_pruning_age(alias, now)) is not None:
+        yield GaugeMetricFamily(
+            "webhook_pruning_age_seconds",
+            "Time since pruning last made progress.",
+            pruning_age.total_seconds(),
         )
     jobs = Job.objects.using(alias).filter(state__in=[Job.State.QUEUED, Job.State.RUNNING])
     yield GaugeMetricFamily(

@@ -3,21 +3,23 @@
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
+from functools import reduce
 from itertools import zip_longest
-from typing import Final, NamedTuple
-from urllib.parse import urlsplit
+from operator import or_
+from typing import Final
 
 from django.db.models import Count, F, Min, OrderBy, Q, QuerySet, Window
 from django.db.models.functions import RowNumber
 
-from ..core.causes import Cause, explain_failure
-from ..core.states import CANCELLED, PENDING, UNDELIVERED_STATES
+from ..conf import current
+from ..core.causes import Cause
 from ..db import transactions
-from ..db.transactions import open_cursor
-from ..models import Delivery, Endpoint, EndpointState, Job, Statistic
+from ..models import Endpoint, EndpointState, Job, Statistic
 from ..models.endpoint import FAILING, IGNORED
 from ..pipeline.totals import get_combined_statistics
 from ..tenancy import attach_owner_names
+from .doctor import run_check
+from .doctor.deliveries import describe_stalls
 from .doctor.finding import Finding, Level, ok, warning
 from .doctor.flow import (
     DELAY_WARNING_THRESHOLD,
@@ -27,18 +29,19 @@ from .doctor.flow import (
     check_quarantine,
     check_sweep,
 )
-from .failures import UNRESOLVED_FAILURE, count_failures, count_recovered
-from .health import EndpointStatus, format_owner_possessive, get_endpoint_status, get_failure_cause
-from .sample import get_latest_failures
+from .doctor.pruning import SUBJECT as PRUNING_SUBJECT
+from .doctor.pruning import check_pruning
+from .failures import count_failures, count_recovered
+from .health import EndpointStatus, format_owner_possessive, get_endpoint_status
 from .statistics import Metrics, aggregate_statistics, sum_metrics
 from .subscriptions import FailingSubscription, find_failing_subscriptions
+from .undelivered.account import Account, load_accounts
+from .undelivered.counts import build_missed_filter
+from .undelivered.stalls import Stall, find_stalls
 
 DAY: Final = timedelta(days=1)
 MAX_LISTED_ISSUES: Final = 5
 MAX_LISTED_JOBS: Final = 3
-# Counts of failed and pending deliveries stop at this number. The recovery page shows the exact number before
-# it starts a job.
-MAX_COUNTED_DELIVERIES: Final = 2_000
 
 _REASON: Final = EndpointState.DisabledReason
 _ENABLED: Final = Q(state__enabled=True)
@@ -56,21 +59,23 @@ REPORTABLE_DISABLED: Final = (
 
 @dataclass(frozen=True, slots=True)
 class Issue:
-    """An endpoint that is failing, was disabled automatically or has failed deliveries."""
+    """An endpoint that is stalled, is failing, was disabled automatically or has missed events."""
 
-    endpoint: Endpoint
-    # When the endpoint was disabled, was paused or started to fail. Otherwise, the time of its last failure.
+    account: Account
+    # When the endpoint stalled, was disabled, was paused or started to fail. Otherwise, its last failure.
     since: datetime | None
     cause: Cause | None
-    # The number of deliveries that failed in the last 24 hours and have not been recovered.
-    missing: int
-    # The number of pending deliveries.
-    waiting: int
+
+    @property
+    def endpoint(self) -> Endpoint:
+        """The endpoint."""
+        return self.account.endpoint
 
     @property
     def has_recovered(self) -> bool:
         """Whether the endpoint is receiving events again."""
-        return get_endpoint_status(self.endpoint) in (EndpointStatus.WORKING, EndpointStatus.NEW)
+        status = get_endpoint_status(self.endpoint, is_stalled=self.account.stall is not None)
+        return status in (EndpointStatus.WORKING, EndpointStatus.NEW)
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,6 +88,7 @@ class Overview:
     webhooks: int
     failing: int
     auto_disabled: int
+    stalled: int
     # The numbers of ignored, paused and disabled endpoints.
     others: Mapping[str, int]
     # The first few of the `issue_count` endpoints that need attention.
@@ -98,6 +104,12 @@ class Overview:
     findings: Sequence[Finding]
     # The topic subscriptions that are not being read.
     subscriptions: Sequence[FailingSubscription]
+
+    @property
+    def delays_deliveries(self) -> bool:
+        """Whether the installation has a problem other than pruning."""
+        subjects = {finding.subject for finding in self.findings if finding.level is not Level.OK}
+        return bool(self.subscriptions or subjects - {PRUNING_SUBJECT})
 
     @property
     def is_healthy(self) -> bool:
@@ -122,13 +134,15 @@ def build_overview(alias: str) -> Overview:
     hours = count_failures(alias, since, now).apply(
         aggregate_statistics(get_combined_statistics(alias, since), span="hour")
     )
-    issues, issue_count = _find_issues(endpoints.select_related("state"), since)
+    stalls = find_stalls(alias, now)
+    issues, issue_count = _find_issues(endpoints.select_related("state"), stalls, now)
     jobs = _get_active_jobs(alias)
     return Overview(
         now=now,
         webhooks=counts["all"],
         failing=counts["failing"],
         auto_disabled=counts["auto_disabled"],
+        stalled=len(stalls),
         others={name: counts[name] for name in ("ignored", "paused", "off") if counts[name]},
         issues=issues,
         issue_count=issue_count,
@@ -139,10 +153,12 @@ def build_overview(alias: str) -> Overview:
         findings=[
             *check_sweep(now),
             *check_outbox(),
-            *check_quarantine(),
+            *run_check("outbox", check_quarantine),
             *check_inbound(),
+            # A warning that pruning has not run yet is no reason to call the installation unhealthy.
+            *(finding for finding in check_pruning() if finding.level is Level.FAILED),
             *(check_jobs() if jobs else ()),
-            _check_polling(counts["next_poll_at"], now),
+            describe_stalls(stalls, now) if stalls else _check_polling(counts["next_poll_at"], now),
         ],
         subscriptions=find_failing_subscriptions(alias, now),
     )
@@ -155,41 +171,51 @@ def is_auto_disabled(endpoint: Endpoint) -> bool:
 
 def needs_attention(alias: str) -> Q:
     """Return the condition for all endpoints that the overview reports."""
-    since = transactions.db_now(alias) - DAY
-    return REPORTABLE_FAILING | REPORTABLE_DISABLED | _build_failed_deliveries_filter(alias, since)
-
-
-def _build_failed_deliveries_filter(alias: str, since: datetime) -> Q:
-    failed = Delivery.objects.using(alias).filter(UNRESOLVED_FAILURE, finished_at__gte=since)
-    return Q(pk__in=failed.values("endpoint_id").distinct()) & ~IGNORED
-
-
-def _find_issues(endpoints: QuerySet[Endpoint], since: datetime) -> tuple[list[Issue], int]:
-    """Return the first few endpoints that need attention, and their total number."""
-    has_only_failed_deliveries = (
-        _build_failed_deliveries_filter(endpoints.db, since) & ~REPORTABLE_FAILING & ~REPORTABLE_DISABLED
+    now = transactions.db_now(alias)
+    return reduce(
+        or_, (condition for condition, _ in _list_issue_groups(alias, find_stalls(alias, now), now))
     )
+
+
+def _list_issue_groups(alias: str, stalls: Sequence[Stall], now: datetime) -> list[tuple[Q, OrderBy]]:
+    """Return the filter and the order of each kind of issue. An endpoint matches at most one filter."""
+    stalled = Q(pk__in=[stall.endpoint.pk for stall in stalls])
+    has_missed = build_missed_filter(alias, now - timedelta(days=current().RETENTION_DAYS)) & ~IGNORED
+    return [
+        (stalled, F("state__progress_at").asc()),
+        (REPORTABLE_FAILING & ~stalled, F("state__first_failure_at").asc()),
+        (REPORTABLE_DISABLED & ~stalled, F("state__disabled_at").desc()),
+        (
+            ~REPORTABLE_FAILING & ~REPORTABLE_DISABLED & ~stalled & has_missed,
+            F("state__last_failure_at").desc(),
+        ),
+    ]
+
+
+def _find_issues(
+    endpoints: QuerySet[Endpoint], stalls: Sequence[Stall], now: datetime
+) -> tuple[list[Issue], int]:
+    """Return the first few endpoints that need attention, and their total number."""
     groups = [
         list(
             _order_round_robin(endpoints.filter(condition), order).annotate(total=Window(Count("pk")))[
                 :MAX_LISTED_ISSUES
             ]
         )
-        for condition, order in (
-            (REPORTABLE_FAILING, F("state__first_failure_at").asc()),
-            (REPORTABLE_DISABLED, F("state__disabled_at").desc()),
-            (has_only_failed_deliveries, F("state__last_failure_at").desc()),
-        )
+        for condition, order in _list_issue_groups(endpoints.db, stalls, now)
     ]
-    # Take endpoints from the three groups round-robin, so that one kind of problem cannot fill the list. Then
-    # list the chosen endpoints group by group.
+    # Take endpoints from the groups round-robin, so that one kind of problem cannot fill the list. Then list
+    # the chosen endpoints group by group.
     chosen = [row for rows in zip_longest(*groups) for row in rows if row][:MAX_LISTED_ISSUES]
     shown = [row for group in groups for row in group if row in chosen]
-    counts = count_undelivered(endpoints.db, [row.pk for row in shown], since)
     attach_owner_names(shown)
-    issues = [_build_issue(endpoints.db, row, counts[row.pk]) for row in shown]
+    accounts = load_accounts(endpoints.db, shown, now)
+    # The filter for missed events is approximate, so the account has the last word.
+    issues = [
+        _build_issue(account) for account in accounts if account.endpoint not in groups[-1] or account.missed
+    ]
     # Each row's `total` is the size of its whole group, before the slice.
-    return issues, sum(group[0].total for group in groups if group)
+    return issues, sum(group[0].total for group in groups if group) - len(shown) + len(issues)
 
 
 def _order_round_robin(rows: QuerySet[Endpoint], order_by: OrderBy) -> QuerySet[Endpoint]:
@@ -199,26 +225,33 @@ def _order_round_robin(rows: QuerySet[Endpoint], order_by: OrderBy) -> QuerySet[
     return rows.annotate(rank_within_owner=rank_within_owner).order_by("rank_within_owner", order_by, "pk")
 
 
-def _build_issue(alias: str, endpoint: Endpoint, counts: "Undelivered") -> Issue:
-    state = endpoint.state
+def _build_issue(account: Account) -> Issue:
+    state = account.endpoint.state
     since = state.first_failure_at if state.is_failing else state.last_failure_at
     since = (state.paused_at or since) if state.enabled else state.disabled_at
-    return Issue(
-        endpoint, since, get_failure_cause(alias, endpoint, format_owner_possessive(endpoint)), *counts
-    )
+    cause = account.explain(format_owner_possessive(account.endpoint))
+    return Issue(account, account.stall.since if account.stall else since, cause)
 
 
 @dataclass(frozen=True, slots=True)
 class EndpointSummary:
-    """An endpoint's status, metrics and failed deliveries in the last 24 hours, for use in lists."""
+    """An endpoint's status, its undelivered events and its metrics of the last 24 hours, for use in lists."""
 
-    endpoint: Endpoint
+    account: Account
     endpoint_status: EndpointStatus
     cause: Cause | None
     day: Metrics
     hours: Sequence[Metrics]
-    # The number of failed deliveries that have not been recovered.
-    missing: int
+
+    @property
+    def endpoint(self) -> Endpoint:
+        """The endpoint."""
+        return self.account.endpoint
+
+    @property
+    def missing(self) -> int:
+        """The number of missed events."""
+        return self.account.missed
 
 
 def summarize_endpoints(
@@ -227,11 +260,11 @@ def summarize_endpoints(
     now: datetime,
     *,
     possessive: str = "Their",
-    include_ignored: bool = False,
+    partner_id: str | None = None,
 ) -> list[EndpointSummary]:
     """Summarize a page of endpoints in a fixed number of queries.
 
-    `possessive` starts the description of a failure's cause. See `count_undelivered()` for `include_ignored`.
+    `possessive` starts the description of a failure's cause. See `Ledger` for `partner_id`.
     """
     endpoint_ids = [endpoint.pk for endpoint in endpoints]
     statistics = Statistic.objects.using(alias).filter(endpoint_id__in=endpoint_ids, at__gte=now - DAY)
@@ -239,69 +272,19 @@ def summarize_endpoints(
     for each in aggregate_statistics(statistics, span="hour", by=["webhook"]) if endpoint_ids else []:
         hours_by_public_id.setdefault(each.webhook_id, []).append(each)
     failures = count_failures(alias, now - DAY, now, endpoint_ids=endpoint_ids)
-    counts = count_undelivered(alias, endpoint_ids, now - DAY, include_ignored=include_ignored)
     attach_owner_names(endpoints)
-    failing = [each for each in endpoints if get_endpoint_status(each) is EndpointStatus.FAILING]
-    latest_failures = get_latest_failures(alias, failing)
     summaries = []
-    for endpoint in endpoints:
+    for account in load_accounts(alias, endpoints, now, partner_id=partner_id):
+        endpoint = account.endpoint
         hourly = failures.apply(hours_by_public_id.get(endpoint.public_id, []), endpoint.pk)
-        endpoint_status = get_endpoint_status(endpoint)
-        failure, host = latest_failures.get(endpoint.pk), urlsplit(endpoint.url).hostname or ""
+        status = get_endpoint_status(endpoint, is_stalled=account.stall is not None)
         cause = (
-            explain_failure(failure, possessive=possessive, host=host, url=endpoint.url) if failure else None
+            account.explain(possessive)
+            if status in (EndpointStatus.STALLED, EndpointStatus.FAILING)
+            else None
         )
-        summaries.append(
-            EndpointSummary(
-                endpoint, endpoint_status, cause, sum_metrics(hourly), hourly, counts[endpoint.pk].missing
-            )
-        )
+        summaries.append(EndpointSummary(account, status, cause, sum_metrics(hourly), hourly))
     return summaries
-
-
-class Undelivered(NamedTuple):
-    """The numbers of an endpoint's deliveries that have not succeeded.
-
-    Attributes:
-        missing: The number of failed deliveries that have not been recovered.
-        waiting: The number of pending deliveries.
-    """
-
-    missing: int
-    waiting: int
-
-
-# The limits apply per endpoint, so that one large backlog cannot hide the others.
-_UNDELIVERED_SQL: Final = f"""SELECT s.endpoint_id, (SELECT count(*) FROM (
- SELECT state, first_delivered_at, finished_at FROM webhooks_app_delivery d
- WHERE d.endpoint_id = s.endpoint_id
- AND d.state IN ({", ".join(f"'{state}'" for state in sorted(UNDELIVERED_STATES))})
- ORDER BY d.event_id DESC LIMIT {MAX_COUNTED_DELIVERIES}) AS newest
- WHERE state <> '{CANCELLED}' AND first_delivered_at IS NULL AND finished_at >= %s
- AND (%s OR s.ignored_at IS NULL OR finished_at > s.ignored_at)),
-(SELECT count(*) FROM (SELECT priority FROM webhooks_app_delivery d
- WHERE d.endpoint_id = s.endpoint_id AND d.state = '{PENDING}'
- ORDER BY priority, due_at, id LIMIT {MAX_COUNTED_DELIVERIES}) AS open)
-FROM webhooks_app_endpointstate s WHERE {{ids}}"""
-
-
-def count_undelivered(
-    alias: str, endpoint_ids: Sequence[int], since: datetime, *, include_ignored: bool = False
-) -> dict[int, Undelivered]:
-    """Count each endpoint's pending deliveries and its unrecovered failures after `since`.
-
-    Each count stops at MAX_COUNTED_DELIVERIES.
-
-    `include_ignored` also counts the failed deliveries that an operator has dismissed with "Ignore". The
-    portal sets it, because the customer must still see those failures.
-    """
-    with open_cursor(alias) as tx:
-        condition, condition_params = tx.dialect.in_condition("s.endpoint_id", endpoint_ids)
-        tx.execute(
-            _UNDELIVERED_SQL.format(ids=condition),
-            [tx.dialect.adapt_datetime(since), include_ignored, *condition_params],
-        )
-        return {endpoint_id: Undelivered(*counts) for endpoint_id, *counts in tx.fetchall()}
 
 
 def _get_active_jobs(alias: str) -> list[Job]:

@@ -4,21 +4,20 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from typing import Final
-from urllib.parse import urlsplit
 
 from django.utils.timezone import localtime
 
-from ..core.causes import Cause, explain_failure
-from ..core.states import PENDING
+from ..core.causes import Cause
+from ..core.states import FAILED_STATES, PENDING
 from ..core.texts import translatable
 from ..db import transactions
 from ..db.transactions import open_cursor
 from ..models import Delivery, Endpoint, Statistic
-from .failures import FAILED_STATES, count_failures, count_recovered
+from .failures import count_failures, count_recovered
 from .health import format_owner_possessive
-from .overview import DAY, count_undelivered
-from .sample import get_latest_failure
+from .overview import DAY
 from .statistics import Metrics
+from .undelivered.account import Account, load_account
 
 MAX_LISTED_DELIVERIES: Final = 7
 MAX_LISTED_RESPONSES: Final = 5
@@ -63,9 +62,10 @@ class Report:
     """An endpoint's status and metrics.
 
     Attributes:
-        cause: Why the endpoint is failing, worded for an operator. None if it is not failing.
+        account: The endpoint's undelivered events.
+        cause: Why the endpoint is stalled or failing, worded for an operator. None if it is neither.
         owner_cause: The same cause, worded for the endpoint's owner.
-        missing: The number of deliveries that failed in the last 24 hours and have not been recovered.
+        missing: The number of missed events.
         waiting: The number of pending deliveries.
         recovered: The number of deliveries that succeeded in the period after they had failed.
         undelivered: The newest deliveries that failed or are being retried.
@@ -74,6 +74,7 @@ class Report:
     """
 
     now: datetime
+    account: Account
     cause: Cause | None
     owner_cause: Cause | None
     missing: int
@@ -84,27 +85,21 @@ class Report:
     responses: Sequence[Metrics]
 
 
-def build_report(alias: str, endpoint: Endpoint, period: Period, *, include_ignored: bool = False) -> Report:
+def build_report(alias: str, endpoint: Endpoint, period: Period, *, partner_id: str | None = None) -> Report:
     """Collect the report for an endpoint. Call `attach_owner_names()` on the endpoint first."""
     now = transactions.db_now(alias)
-    cause = owner_cause = None
-    if endpoint.state.is_failing:
-        failure, host = get_latest_failure(alias, endpoint), urlsplit(endpoint.url).hostname or ""
-        cause = explain_failure(
-            failure, possessive=format_owner_possessive(endpoint), host=host, url=endpoint.url
-        )
-        owner_cause = explain_failure(failure, possessive="Your", host=host, url=endpoint.url)
-    counts = count_undelivered(alias, [endpoint.pk], now - DAY, include_ignored=include_ignored)[endpoint.pk]
+    account = load_account(alias, endpoint, now, partner_id=partner_id)
     spans, responses = _read_statistics(alias, endpoint.pk, period, now)
     since = period.get_interval_starts(now)[0]
     failures = count_failures(alias, since, now, interval=period.length, endpoint_ids=[endpoint.pk])
     return Report(
         now=now,
-        cause=cause,
-        owner_cause=owner_cause,
-        missing=counts.missing,
-        waiting=counts.waiting,
-        undelivered=_get_recent_undelivered(alias, endpoint, now - DAY),
+        account=account,
+        cause=account.explain(format_owner_possessive(endpoint)),
+        owner_cause=account.explain("Your"),
+        missing=account.missed,
+        waiting=account.pending,
+        undelivered=_get_recent_undelivered(alias, account),
         recovered=count_recovered(alias, since, endpoint.pk),
         spans=failures.apply(spans, endpoint.pk),
         responses=responses,
@@ -148,8 +143,10 @@ def _read_statistics(
     return spans, responses
 
 
-def _get_recent_undelivered(alias: str, endpoint: Endpoint, since: datetime) -> list[Delivery]:
+def _get_recent_undelivered(alias: str, account: Account) -> list[Delivery]:
     """Return the newest retrying and failed deliveries. The union lets each part use its own index."""
+    endpoint = account.endpoint
+    dismissed_at = endpoint.state.dismissed_at or _EPOCH
     deliveries = endpoint.deliveries.using(alias)
     rows = Delivery.objects.using(alias).select_related("event").defer("event__body")
     failed = deliveries.filter(state__in=FAILED_STATES, first_delivered_at__isnull=True).order_by("-event_id")
@@ -161,7 +158,7 @@ def _get_recent_undelivered(alias: str, endpoint: Endpoint, since: datetime) -> 
     recent = [
         row
         for row in failed_or_retrying
-        if row.state == PENDING or (row.finished_at and row.finished_at >= since)
+        if row.state == PENDING or (account.missed and row.finished_at and row.finished_at > dismissed_at)
     ]
     for row in recent:
         row.endpoint = endpoint

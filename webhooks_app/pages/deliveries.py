@@ -85,12 +85,10 @@ def get_event_title(event: Event) -> str:
 
 def get_hold_reason(state: EndpointState) -> str:
     """Return why an endpoint's pending deliveries cannot be sent at the moment, or "" if they can."""
-    # `held_from` is set by a suspension of the tenant or partner, and also by a pause. The pause must come
-    # first, so that a paused endpoint is not reported as suspended.
     reasons = {
         _("The webhook is disabled."): not state.enabled,
         _("The webhook is paused."): state.paused_at,
-        _("The customer is suspended."): state.held_from,
+        _("The customer is suspended."): state.is_suspended,
         _("Deliveries are on hold after repeated failures."): state.breaker != EndpointState.Breaker.CLOSED,
     }
     return next((str(reason) for reason, applies in reasons.items() if applies), "")

@@ -22,7 +22,6 @@ from ..core.untrusted import escape_unprintable
 from ..destinations.policy import get_endpoint_policy
 from ..models import Endpoint, EndpointState
 from ..models.statistic import Statistic
-from ..ops.health import Health
 from ..ops.overview import DAY, EndpointSummary, Overview, summarize_endpoints
 from ..ops.report import Period, Report
 from ..ops.statistics import Metrics, sum_metrics
@@ -57,21 +56,21 @@ _RATE_LIMIT_MESSAGES: Final = {
 def get_waiting_reason(endpoint: Endpoint, report: Report) -> str:
     """Return why an endpoint's pending deliveries are held or delayed, or "" if they are not.
 
-    Also return "" for a disabled or paused endpoint, because a banner on the page already explains that.
+    Also return "" for a stalled, disabled or paused endpoint, because another banner explains that.
     """
-    if not report.waiting or not endpoint.state.enabled or endpoint.state.paused:
+    account = report.account
+    if not account.pending or account.stall or not endpoint.state.enabled or endpoint.state.paused:
         return ""
     if hold_reason := get_hold_reason(endpoint.state):
         return hold_reason
-    health = Health(conf.current().DATABASE, endpoint, report.now)
-    if health.hold_until:
-        until = texts.format_timestamp(health.hold_until, seconds=True)
+    if account.hold_until:
+        until = texts.format_timestamp(account.hold_until, seconds=True)
         return gettext("The receiving server asked for a pause until {time}.").format(
             time=isolate_bidi(until)
         )
-    if health.limited_by:
+    if account.limited_by:
         explanation = gettext("The events are sent automatically as the limit allows.")
-        return f"{_RATE_LIMIT_MESSAGES[health.limited_by]} {explanation}"
+        return f"{_RATE_LIMIT_MESSAGES[account.limited_by]} {explanation}"
     return ""
 
 
@@ -237,11 +236,11 @@ class EndpointRow:
 
 
 def build_endpoint_rows(
-    endpoints: Sequence[Endpoint], now: datetime, *, possessive: str = "Their", include_ignored: bool = False
+    endpoints: Sequence[Endpoint], now: datetime, *, possessive: str = "Their", partner_id: str | None = None
 ) -> list[EndpointRow]:
     """Build the rows of the endpoint list. `possessive` starts a failure message, such as "Your"."""
     summaries = summarize_endpoints(
-        conf.current().DATABASE, endpoints, now, possessive=possessive, include_ignored=include_ignored
+        conf.current().DATABASE, endpoints, now, possessive=possessive, partner_id=partner_id
     )
     hour_starts = _list_hours(now)
     return [

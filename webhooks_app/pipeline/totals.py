@@ -26,6 +26,7 @@ ATTEMPTS, DEAD, DURATIONS, DISABLES = "attempts", "dead", "durations", "disables
 FINAL_STATES = "final_states"
 DEAD_BY_CLASS = "dead_by_class"
 SWEEP_REPAIRS = "sweep_repairs"
+REJECTED_RECORDS = "rejected_records"
 # The latency totals by the result of the first attempt. Labels are `<class>:<bucket>` and `<class>:sum`.
 LATENCIES = {"succeeded": "latency_first", "failed": "latency_retried"}
 # Latency rows are kept this long after they were added to the totals, because a concurrent reader may still
@@ -61,6 +62,7 @@ def read_totals(alias: str) -> Totals:
     - DEAD counts the deliveries that finished without success, and has no label.
     - FINAL_STATES counts those deliveries by state, and DEAD_BY_CLASS counts them by event class.
     - SWEEP_REPAIRS counts the state rows that the periodic sweep repaired, and has no label.
+    - REJECTED_RECORDS counts the topic records that could not become events, and has no label.
     """
     counts = _read_stored(alias)
     since = counts.pop(_UNTIL, 0)

@@ -65,6 +65,7 @@ RESULT_MESSAGES: Final = {
     "resumed": _("Webhook resumed. Held events are being sent."),
     "off": _("Webhook disabled. No events are sent until you enable it."),
     "on": _("Webhook enabled. You can now recover missed events."),
+    "dismissed": _("The missed events were dismissed. You can still recover them."),
     "saved": _("Saved."),
     "deleted": _("The webhook was deleted."),
     "resent": _("Resent successfully."),

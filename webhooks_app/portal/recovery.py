@@ -13,6 +13,7 @@ from django.utils.translation import gettext
 from .. import conf
 from ..actions.access.actor import WEBHOOKS_REPLAY, Actor, require
 from ..actions.access.visible import get_endpoint, get_job
+from ..actions.deliveries.eligible import get_partner_id
 from ..actions.deliveries.missed import list_missed_events
 from ..actions.deliveries.search import get_readable_event_ids
 from ..actions.jobs.job import cancel_job
@@ -21,9 +22,9 @@ from ..core.incidents import ATTEMPT_DELAY
 from ..exceptions import ActionError
 from ..models import Endpoint
 from ..ops.recovered import count_recovery_outcomes
+from ..ops.undelivered.account import load_account
 from ..pages import texts
 from ..pages.deliveries import fetch_last_attempts, summarize_response
-from ..pages.downtime import find_missed_while_disabled, get_endpoint_with_downtime
 from ..pages.forms import add_action_errors
 from ..routing import reverse_url
 from .drafts import pop_draft
@@ -37,7 +38,8 @@ from .page import customer_view, render
 def recover_events(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
     """Let the user choose a time range, show its event count, and start the recovery once confirmed."""
     require(actor, WEBHOOKS_REPLAY)
-    endpoint, total = get_endpoint_with_downtime(actor, id), None
+    endpoint = get_endpoint(actor, id)
+    total = None
     form = SinceForm(request.POST or None, initial=(pop_draft(request) or QueryDict()).dict())
     if form.is_valid():
         since = form.cleaned_data["since"]
@@ -77,19 +79,20 @@ def _list_presets(
 ) -> list[tuple[str, datetime, int]]:
     """Return the label, start time and event count of each available preset time range."""
     now = timezone.now()
-    missed = find_missed_while_disabled(actor, endpoint, now)
+    account = load_account(conf.current().DATABASE, endpoint, now, partner_id=get_partner_id(actor))
     start_times = {
         gettext("Since the first failure"): failure_start,
-        gettext("Since the first missed event"): missed.since if missed else None,
+        gettext("Since the first missed event"): account.missed_since,
         gettext("Last hour"): now - timedelta(hours=1),
         gettext("Last 24 hours"): now - timedelta(days=1),
     }
-    # A preset starts no earlier than the endpoint's creation. If several presets start at the same time, only
-    # the first is offered.
+    # A preset starts no earlier than the endpoint's creation, unless an older event was queued and missed. If
+    # several presets start at the same time, only the first is offered.
     labels_by_start: dict[datetime, str] = {}
     for label, since in start_times.items():
         if since is not None:
-            labels_by_start.setdefault(max(since, endpoint.created_at).replace(microsecond=0), label)
+            start = since if since == account.missed_since else max(since, endpoint.created_at)
+            labels_by_start.setdefault(start.replace(microsecond=0), label)
     try:
         counts = count_recoverable_since(actor, endpoint, labels_by_start)
     except ActionError:  # The error is shown if the user submits the form.

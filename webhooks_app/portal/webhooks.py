@@ -1,7 +1,6 @@
 """Views for listing, inspecting and changing a customer's endpoints."""
 
 from collections.abc import Callable, Mapping
-from dataclasses import replace
 from typing import Any, Final
 
 from django.db.models import Case, When
@@ -13,18 +12,19 @@ from .. import conf
 from ..actions.access.actor import Actor
 from ..actions.access.visible import get_endpoint, visible_endpoints
 from ..actions.deliveries.attempt import send_test
+from ..actions.deliveries.eligible import get_partner_id
 from ..actions.endpoints.advice import get_event_warnings
-from ..actions.endpoints.lifecycle import delete_endpoint, disable, enable, pause, resume
+from ..actions.endpoints.lifecycle import delete_endpoint, disable, dismiss_missed, enable, pause, resume
 from ..actions.endpoints.update import update_endpoint
 from ..actions.endpoints.url_verification import is_unverified
 from ..exceptions import ActionError, Conflict, NotFound
 from ..models import Endpoint
 from ..models.endpoint import FAILING
-from ..ops.health import get_endpoint_status
+from ..ops.health import EndpointStatus, get_endpoint_status
 from ..ops.overview import AUTO_DISABLED, is_auto_disabled
 from ..ops.report import PERIODS, build_report
+from ..ops.undelivered.account import Account, load_account
 from ..pages import texts
-from ..pages.downtime import find_missed_while_disabled, get_endpoint_with_downtime
 from ..pages.webhook import (
     DISABLED_REASONS,
     build_endpoint_rows,
@@ -52,8 +52,12 @@ def index(request: HttpRequest, actor: Actor) -> HttpResponse:
     # Load one extra row to find out whether there is a next page.
     endpoints = list(rows[(page_number - 1) * PAGE_SIZE : page_number * PAGE_SIZE + 1])
     now = timezone.now()
-    page_rows = build_endpoint_rows(endpoints[:PAGE_SIZE], now, possessive="Your", include_ignored=True)
-    first_failing = next((row.summary for row in page_rows if row.summary.cause), None)
+    page_rows = build_endpoint_rows(
+        endpoints[:PAGE_SIZE], now, possessive="Your", partner_id=get_partner_id(actor)
+    )
+    first_failing = next(
+        (row.summary for row in page_rows if row.summary.endpoint_status is EndpointStatus.FAILING), None
+    )
     return render(
         request,
         "webhooks",
@@ -73,15 +77,16 @@ def _parse_page_number(text: str | None) -> int:
     return max(1, int(number)) if number.isascii() and number.isdigit() else 1
 
 
-def get_header_context(endpoint: Endpoint, tab: str) -> dict[str, Any]:
-    """Return the template context for the header of an endpoint's pages."""
+def get_header_context(endpoint: Endpoint, tab: str, account: Account | None = None) -> dict[str, Any]:
+    """Return the template context for the header of an endpoint's pages. Pass `account` if it is loaded."""
+    account = account or load_account(conf.current().DATABASE, endpoint, timezone.now())
     attach_owner_names([endpoint])
     owner, name = texts.get_endpoint_names(endpoint)
     return {
         "endpoint": endpoint,
         "name": name,
         "owner": owner,
-        "endpoint_status": get_endpoint_status(endpoint).value,
+        "endpoint_status": get_endpoint_status(endpoint, is_stalled=account.stall is not None).value,
         "tab": tab,
     }
 
@@ -89,20 +94,16 @@ def get_header_context(endpoint: Endpoint, tab: str) -> dict[str, Any]:
 @customer_view
 def detail(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
     """Show an endpoint's health and metrics."""
-    endpoint = get_endpoint_with_downtime(actor, id)
+    endpoint = get_endpoint(actor, id)
     period = PERIODS.get(request.GET.get("period", ""), PERIODS["24h"])
-    report = build_report(conf.current().DATABASE, endpoint, period, include_ignored=True)
-    # `report.missing` counts failed deliveries. No deliveries are created while an endpoint is disabled, so
-    # replace that count with one that also includes the events from that time.
-    if missed := find_missed_while_disabled(actor, endpoint, report.now):
-        report = replace(report, missing=missed.total)
+    report = build_report(conf.current().DATABASE, endpoint, period, partner_id=get_partner_id(actor))
     return render(
         request,
         "webhook",
-        **get_header_context(endpoint, "Overview"),
+        **get_header_context(endpoint, "Overview", report.account),
         **build_metrics_context(report, period),
         report=report,
-        was_disabled=missed is not None,
+        was_disabled=report.account.unqueued.total > 0,
         now=report.now,
         state=endpoint.state,
         needs_test=is_unverified(endpoint.state),
@@ -168,6 +169,7 @@ _ACTIONS: Final[Mapping[str, tuple[Callable[[Actor, Endpoint], object], str]]] =
     "resume": (resume, "resumed"),
     "turn-off": (disable, "off"),
     "turn-on": (enable, "on"),
+    "dismiss": (dismiss_missed, "dismissed"),
     "delete": (_delete, "deleted"),
 }
 

@@ -81,10 +81,10 @@ def count(number: int) -> str:
 
 @register.filter
 def capped_count(number: int) -> str:
-    """Format a number of failed or pending deliveries, with "+" if counting stopped at the limit."""
-    from ..ops.overview import MAX_COUNTED_DELIVERIES
+    """Format a number of undelivered events, with "+" if counting stopped at the limit."""
+    from ..ops.undelivered.counts import MAX_COUNTED
 
-    return f"{count(number)}+" if number >= MAX_COUNTED_DELIVERIES else count(number)
+    return f"{count(number)}+" if number >= MAX_COUNTED else count(number)
 
 
 @register.filter
@@ -162,11 +162,13 @@ def portal_url(context: template.Context, name: str, *args: Any) -> str:
 
 
 @register.simple_tag(takes_context=True)
-def recover_url(context: RequestContext, endpoint: Endpoint, now: datetime) -> str:
-    """Return the URL of an endpoint's recovery page, prefilled with the last 24 hours."""
+def recover_url(
+    context: RequestContext, endpoint: Endpoint, now: datetime, since: datetime | None = None
+) -> str:
+    """Return the URL of an endpoint's recovery page, prefilled with `since` or else the last 24 hours."""
     from ..admin.display import current_site, recover_url
 
-    return recover_url(current_site(context.request), endpoint, now)
+    return recover_url(current_site(context.request), endpoint, now, since)
 
 
 @register.filter

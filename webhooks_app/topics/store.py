@@ -7,6 +7,7 @@ import hashlib
 import logging
 from collections.abc import Collection, Mapping, Sequence
 from datetime import datetime
+from functools import partial
 from typing import Final
 
 from django.db import DatabaseError, DataError, IntegrityError, transaction
@@ -20,6 +21,7 @@ from ..db.transactions import db_now, open_cursor
 from ..events import record_drafts
 from ..exceptions import InvalidEvent
 from ..models import OutboxEntry, RefusedRecord, TopicSubscription
+from ..pipeline.totals import REJECTED_RECORDS, add_to_total
 from .base import STORAGE_ERRORS, Record
 from .claims import CLAIM_DURATION, ClaimLostError, filter_claimed
 from .events import TopicEvent, build_drafts, convert_record
@@ -198,6 +200,10 @@ def _store_rejected(
         for record, reason in rejected
     ]
     rows.bulk_create(new_rows, ignore_conflicts=True)
+    with open_cursor(alias) as tx:
+        add_to_total(tx, REJECTED_RECORDS, len(rejected))
+    message = "Subscription %s rejected %d records. The admin shows the reasons."
+    transaction.on_commit(partial(logger.warning, message, row, len(rejected)), using=alias)
     ids_newest_first = rows.filter(subscription=row).order_by("-pk").values_list("pk", flat=True)
     if first_excess_id := list(ids_newest_first[MAX_REJECTED_RECORDS : MAX_REJECTED_RECORDS + 1]):
         rows.filter(subscription=row, pk__lte=first_excess_id[0]).delete()

@@ -69,6 +69,30 @@ groups:
           summary: Events have waited more than two minutes for fan-out
           description: Run webhooks_doctor to find the cause.
 
+      - alert: WebhookWorkStalled
+        expr: webhook_stalled{work=~"deliveries|jobs|inbound|topics"} > 0
+        for: 5m
+        labels: {severity: page}
+        annotations:
+          summary: Due work is making no progress
+          description: Run webhooks_doctor to find the cause.
+
+      - alert: WebhookPruningStalled
+        expr: webhook_stalled{work="pruning"} > 0
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: Data past its retention period is not being deleted
+          description: Check that Celery beat is running. Run webhooks_doctor for details.
+
+      - alert: WebhookRecordsRejected
+        expr: increase(webhook_topic_records_rejected_total[15m]) > 0
+        for: 0m
+        labels: {severity: ticket}
+        annotations:
+          summary: Topic records were rejected
+          description: Open the topic subscription in the admin to see the records and the reasons.
+
       - alert: WebhookDeliveriesWait
         expr: webhook_deliveries_due_age_seconds > 120
         for: 5m

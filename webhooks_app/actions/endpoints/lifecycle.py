@@ -233,6 +233,21 @@ def ignore(actor: Actor, endpoint: Endpoint, *, on: bool = True) -> None:
         audit.record(actor, "webhook.ignored" if on else "webhook.shown", current, now=now)
 
 
+def dismiss_missed(actor: Actor, endpoint: Endpoint) -> Endpoint:
+    """Stop counting the events that the endpoint has missed so far. They can still be listed and recovered.
+
+    Raises:
+        NotFound: The endpoint is deleted or outside the actor's scope.
+        PermissionDenied: The actor lacks `webhooks:manage`.
+    """
+    require(actor, WEBHOOKS_MANAGE)
+    with locked_endpoint(actor, endpoint) as (current, state):
+        state.dismissed_at = transactions.db_now(conf.current().DATABASE)
+        state.save(update_fields=["dismissed_at"])
+        audit.record(actor, "webhook.missed_dismissed", current, now=state.dismissed_at)
+    return current
+
+
 DELETED = FinalState(DEAD_LETTERED, "endpoint_deleted")
 
 

@@ -5,8 +5,9 @@ from typing import Any
 from rest_framework import serializers
 
 from ...core.causes import FixedBy
+from ...core.progress import Reason
 from ...models import Endpoint, EndpointState
-from ...ops.backlog import RATE_LIMIT_NAMES
+from ...ops.undelivered.rate_limits import RATE_LIMIT_NAMES
 from .fields import TextOrNull, Timestamp
 
 
@@ -105,12 +106,39 @@ class Sample(serializers.Serializer):
 
 
 class Cause(serializers.Serializer):
-    """Why the latest attempts failed."""
+    """Why the latest attempts failed, or why deliveries are stalled."""
 
     code = serializers.CharField(help_text="Groups failures of the same kind, such as `certificate_expired`.")
     message = serializers.CharField(help_text="A description of the failure.")
     fix = serializers.CharField(help_text="How to resolve the failure.")
     fixed_by = serializers.ChoiceField(choices=[each.value for each in FixedBy], help_text="Who can fix it.")
+
+
+class Undelivered(serializers.Serializer):
+    """The events that the webhook has not received."""
+
+    waiting = serializers.IntegerField(help_text="Pending deliveries that have never failed.")
+    retrying = serializers.IntegerField(help_text="Pending deliveries whose last attempt failed.")
+    missed = serializers.IntegerField(
+        help_text="Events that failed permanently, or were not queued because the webhook was disabled. They "
+        "count until they are recovered, are dismissed or pass their retention period."
+    )
+    is_capped = serializers.BooleanField(help_text="Whether counting stopped early, at about 2,000 events.")
+    oldest_at = Timestamp(allow_null=True, help_text="When the oldest of the counted events occurred.")
+    stalled_since = Timestamp(
+        source="stall.since",
+        allow_null=True,
+        help_text="Since when a problem on the sender's side has kept due deliveries from being sent. Null "
+        "unless that has lasted for 15 minutes.",
+    )
+    reason = serializers.ChoiceField(
+        choices=[reason.value for reason in Reason],
+        allow_null=True,
+        help_text="Why the events are undelivered. Null if there are none.",
+    )
+    fixed_by = serializers.ChoiceField(
+        choices=[party.value for party in FixedBy], allow_null=True, help_text="Who must act."
+    )
 
 
 class WebhookHealth(HealthFacts):
@@ -121,7 +149,8 @@ class WebhookHealth(HealthFacts):
     events that an open circuit breaker sends.
     """
 
-    cause = Cause(allow_null=True, help_text="Why the webhook is failing. Null if it is healthy.")
+    cause = Cause(allow_null=True, help_text="Why the webhook is stalled or failing. Null if it is neither.")
+    undelivered = Undelivered(source="account")
     ever_matched = serializers.BooleanField(help_text="Whether any event has ever matched the webhook.")
     backlog_seconds = serializers.FloatField(help_text="How long the oldest due delivery has been waiting.")
     limited_by = serializers.ChoiceField(
@@ -189,3 +218,4 @@ class WebhookStatus(serializers.Serializer):
     last_delivery_at = Timestamp(source="endpoint.state.last_success_at", allow_null=True)
     last_error = LastError(source="endpoint.state", allow_null=True)
     lag = Lag()
+    undelivered = Undelivered(source="account")

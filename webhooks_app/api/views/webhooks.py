@@ -10,15 +10,15 @@ from rest_framework.request import Request
 from rest_framework.response import Response
 
 from ... import conf
-from ...actions.access.actor import WEBHOOKS_READ, WEBHOOKS_REPLAY, WEBHOOKS_SECRETS
+from ...actions.access.actor import WEBHOOKS_READ, WEBHOOKS_REPLAY, WEBHOOKS_SECRETS, Actor
 from ...actions.access.audit import Check
 from ...actions.access.visible import find_unreadable_responses, get_endpoint, visible_endpoints
 from ...actions.deliveries.attempt import send_test
-from ...actions.deliveries.eligible import match_event
+from ...actions.deliveries.eligible import get_partner_id, match_event
 from ...actions.deliveries.replay import replay
 from ...actions.endpoints.advice import get_event_warnings, get_id_warnings, get_policy_warnings
 from ...actions.endpoints.keys import NewKeys, load_active_keys
-from ...actions.endpoints.lifecycle import delete_endpoint, pause, resume
+from ...actions.endpoints.lifecycle import delete_endpoint, dismiss_missed, pause, resume
 from ...actions.endpoints.register import register_endpoint
 from ...actions.endpoints.secrets import rotate_secret
 from ...actions.endpoints.update import update_endpoint
@@ -200,6 +200,19 @@ class WebhookViewSet(ApiViewSet):
         resume(self.actor, endpoint)
         return self.respond(get_endpoint(self.actor, id))
 
+    @Operation("dismissMissedEvents", response=serializers.Webhook, errors=("webhook_not_found",))
+    @action(detail=True, methods=["post"])
+    def dismiss(self, request: Request, id: str) -> Response:
+        """Dismiss a webhook's missed events.
+
+        The events that the webhook has missed so far are no longer counted in `undelivered.missed`. You can
+        still list and recover them.
+        """
+        endpoint = get_endpoint(self.actor, id)
+        self.validate_empty_body()
+        dismiss_missed(self.actor, endpoint)
+        return self.respond(get_endpoint(self.actor, id))
+
     @Operation(
         "testWebhook",
         permission=WEBHOOKS_REPLAY,
@@ -248,8 +261,7 @@ class WebhookViewSet(ApiViewSet):
         Returns the webhook's delivery counters, its last error and its pending deliveries. For the circuit
         breaker, response times and the cause of failures, get the webhook's health instead.
         """
-        endpoint, alias = get_endpoint(self.actor, id), conf.current().DATABASE
-        return self.respond(Health(alias, endpoint, transactions.db_now(alias)))
+        return self.respond(_load_health(self.actor, id))
 
     @Operation("getWebhookHealth", response=WebhookHealth, errors=("webhook_not_found",))
     @action(detail=True)
@@ -259,8 +271,7 @@ class WebhookViewSet(ApiViewSet):
         Returns the state of the circuit breaker, the cause of current failures and statistics of the latest
         attempts.
         """
-        endpoint, alias = get_endpoint(self.actor, id), conf.current().DATABASE
-        return self.respond(Health(alias, endpoint, transactions.db_now(alias)))
+        return self.respond(_load_health(self.actor, id))
 
     @Operation("listWebhookHealth", query=serializers.WebhookQuery, response=HealthFacts)
     @action(detail=False, url_path="health")
@@ -302,6 +313,13 @@ class WebhookViewSet(ApiViewSet):
             environment=resolve_environment(self.actor, values.get("environment")),
         )
         return self.respond({"data": match_event(self.actor, event)})
+
+
+def _load_health(actor: Actor, public_id: str) -> Health:
+    alias = conf.current().DATABASE
+    return Health(
+        alias, get_endpoint(actor, public_id), transactions.db_now(alias), partner_id=get_partner_id(actor)
+    )
 
 
 def _serialize_new_keys(keys: NewKeys) -> dict[str, Any]:

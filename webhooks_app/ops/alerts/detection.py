@@ -12,7 +12,6 @@ from datetime import datetime, timedelta
 from typing import Any, Final
 
 from django.db.models import Count, Max, Min, Q, QuerySet
-from django.utils.text import capfirst
 from django.utils.timezone import localtime
 
 from ...core import alerts
@@ -23,22 +22,13 @@ from ...core.untrusted import sanitize_name
 from ...models import Alert, Delivery, Endpoint
 from ...models.endpoint import FAILING, IGNORED
 from ...tenancy import load_tenant_names
-from ..doctor.environment import check_master_keys
-from ..doctor.finding import Level
-from ..doctor.flow import SWEEP_SUBJECT, check_outbox, check_quarantine, check_sweep
-from ..failures import UNRESOLVED_FAILURE
 from ..health import EndpointStatus, get_endpoint_status
-from ..overview import (
-    DAY,
-    MAX_COUNTED_DELIVERIES,
-    REPORTABLE_DISABLED,
-    REPORTABLE_FAILING,
-    Undelivered,
-    count_undelivered,
-    is_auto_disabled,
-)
+from ..overview import DAY, REPORTABLE_DISABLED, REPORTABLE_FAILING, is_auto_disabled
+from ..problems import describe_resolved, find_problems
+from ..rejections import REJECTION_FIX, find_rejections
 from ..sample import get_latest_failure
-from ..subscriptions import find_failing_subscriptions
+from ..undelivered.account import Account, load_accounts
+from ..undelivered.counts import REPORTED_DELIVERY
 from .channels import admin_url
 
 # A single failed request is not enough to cause an alert.
@@ -51,16 +41,8 @@ MAX_LISTED_ENDPOINTS: Final = 1_000
 # not have committed yet.
 COMMIT_GRACE_PERIOD: Final = timedelta(minutes=1)
 
-# The `Alert.cause` for a periodic sweep that has stopped. Keep this value, because earlier releases stored
-# it.
-_SWEEP_CAUSE: Final = "check_tick tick"
-# The other doctor checks that cause alerts. `Alert.cause` stores the name given here and the subject of the
-# check's finding, so neither must change.
-_STORED_CHECK_NAMES: Final = {
-    check_outbox: "check_outbox",
-    check_quarantine: "check_set_aside",
-    check_master_keys: "check_master_keys",
-}
+# Like failed deliveries, rejected records are counted in `Alert.lost` until they are reported.
+_REJECTIONS_CAUSE: Final = "check_rejections rejected records"
 # Alerts by (tenant ID, partner ID, cause). The cause is a kind of failure, or a doctor check and its subject.
 DetectedAlerts = dict[tuple[str | None, str | None, str], Alert]
 
@@ -87,8 +69,11 @@ def detect_alerts(
         alias, failed_after, failed_until
     ):
         get_or_add_alert(tenant_id, partner_id, alerts.get_failure_kind(error, state), since).lost += count
-    for cause in _find_internal_problems(alias, now):
-        get_or_add_alert(None, None, cause, now).failing_at = now
+    for cause, problem in find_problems(alias, now).items():
+        get_or_add_alert(None, None, cause, problem.since or now).failing_at = now
+    # There is no upper bound, because a subscription keeps only its newest rejected records.
+    for rejection in find_rejections(alias, failed_after):
+        get_or_add_alert(None, None, _REJECTIONS_CAUSE, rejection.since).lost += 1
     return detected
 
 
@@ -111,44 +96,32 @@ def _count_failed_deliveries(
     alias: str, failed_after: datetime, failed_until: datetime
 ) -> QuerySet[Delivery, tuple[Any, ...]]:
     rows = Delivery.objects.using(alias).filter(
-        UNRESOLVED_FAILURE, endpoint__in=_get_monitored_endpoints(alias)
+        REPORTED_DELIVERY, endpoint__in=_get_monitored_endpoints(alias)
     )
     rows = rows.filter(finished_at__gt=failed_after, finished_at__lte=failed_until)
     groups = rows.values_list("endpoint__tenant_id", "endpoint__partner_id", "last_error", "state")
     return groups.annotate(Min("finished_at"), Count("pk"))
 
 
-def _find_internal_problems(alias: str, now: datetime) -> dict[str, AlertSection]:
-    """Return the problems of this installation that a running worker can detect, by `Alert.cause`."""
-    problems = {}
-    for check in (check_sweep, *_STORED_CHECK_NAMES):
-        for finding in check():
-            if finding.level is not Level.FAILED:
-                continue
-            cause = (
-                _SWEEP_CAUSE if check is check_sweep else f"{_STORED_CHECK_NAMES[check]} {finding.subject}"
-            )
-            problems[cause] = AlertSection(f"{capfirst(finding.subject)}: {finding.message}.", finding.fix)
-    # One unavailable message broker can stop many topic subscriptions, so all of them share one alert.
-    if subscriptions := find_failing_subscriptions(alias, now):
-        affected = [
-            AffectedObject(
-                f"{each.public_id}: {each.message}",
-                admin_url("webhooks_app_topicsubscription_change", each.pk),
-            )
-            for each in subscriptions
-        ]
-        headline = f"Topic subscriptions: {len(affected):,} failing."
-        problems["check_topics topic subscriptions"] = AlertSection(headline, subscriptions[0].fix, affected)
-    return problems
+def _describe_rejections(alias: str, alert: Alert) -> list[AlertSection]:
+    since = alert.told_at or alert.since - timedelta.resolution
+    affected = [
+        AffectedObject(
+            f"{row.public_id}: {row.message}.", admin_url("webhooks_app_topicsubscription_change", row.pk)
+        )
+        for row in find_rejections(alias, since)
+    ]
+    headline = f"Topic records were rejected and did not become events (since {_format_time(since)})."
+    return [AlertSection(headline, REJECTION_FIX, affected)] if affected else []
 
 
 def describe_alert(alias: str, alert: Alert, action: AlertAction, now: datetime) -> list[AlertSection]:
     """Return the paragraphs to send for an alert. The list is empty if nothing applies any more."""
+    if alert.cause == _REJECTIONS_CAUSE:
+        return _describe_rejections(alias, alert)
     if alert.cause.startswith("check_"):
-        subject = SWEEP_SUBJECT if alert.cause == _SWEEP_CAUSE else alert.cause.partition(" ")[2]
-        resolved = AlertSection(f"{capfirst(subject)}: resolved.")
-        return [_find_internal_problems(alias, now).get(alert.cause, resolved)]
+        problem = find_problems(alias, now).get(alert.cause)
+        return [problem.section if problem else describe_resolved(alert.cause)]
     builder = _SectionBuilder(alias, alert, now)
     if action is AlertAction.REPORT_RECOVERY:
         builder.add_recovered_endpoints()
@@ -181,13 +154,12 @@ class _SectionBuilder:
         if endpoints := self._select_endpoints(
             REPORTABLE_FAILING, state__last_error__in=alerts.get_error_codes(alert.cause)
         ):
-            failed_count, pending_count = _sum_undelivered(
-                self.alias, [each.pk for each in endpoints], alert.since
+            accounts = load_accounts(self.alias, endpoints, self.now)
+            pending = _format_capped_count(
+                sum(account.pending for account in accounts),
+                is_capped=any(account.has_more_pending for account in accounts),
             )
-            counts = (
-                f"{_format_capped_count(pending_count)} waiting, {_format_capped_count(failed_count)} "
-                "no longer being retried"
-            )
+            counts = f"{pending} waiting, {_format_missed(accounts)} no longer being retried"
             explanation = _explain_failure_kind(self.alias, alert.cause, self.owner_name, endpoints[0])
             section = alerts.describe_failures(
                 self.heading, explanation, _format_time(alert.since), webhooks=len(endpoints), counts=counts
@@ -200,12 +172,9 @@ class _SectionBuilder:
         if endpoints := self._select_endpoints(
             ~FAILING, state__enabled=True, state__last_failure_at__gte=alert.since
         ):
-            failed_count, _ = _sum_undelivered(self.alias, [each.pk for each in endpoints], alert.since)
-            section = alerts.describe_recovery(
-                self.heading,
-                _format_time(alert.failing_at),
-                _format_capped_count(failed_count) if failed_count else "",
-            )
+            accounts = load_accounts(self.alias, endpoints, self.now)
+            missed = _format_missed(accounts) if any(account.missed for account in accounts) else ""
+            section = alerts.describe_recovery(self.heading, _format_time(alert.failing_at), missed)
             if failing_count := self.unlisted_endpoints.filter(REPORTABLE_FAILING).count():
                 section = replace(
                     section,
@@ -229,7 +198,7 @@ class _SectionBuilder:
         since = alert.told_at - COMMIT_GRACE_PERIOD if alert.told_at else alert.since
         time_range = since.replace(microsecond=0), (self.now - COMMIT_GRACE_PERIOD).replace(microsecond=0)
         rows = Delivery.objects.using(self.alias).filter(
-            UNRESOLVED_FAILURE, endpoint__in=self.unlisted_endpoints, finished_at__range=time_range
+            REPORTED_DELIVERY, endpoint__in=self.unlisted_endpoints, finished_at__range=time_range
         )
         groups = rows.values_list("endpoint_id", "last_error", "state").annotate(
             Count("pk"), Max("finished_at")
@@ -285,12 +254,6 @@ def _describe_endpoint(endpoint: Endpoint) -> AffectedObject:
     )
 
 
-def _sum_undelivered(alias: str, endpoint_ids: Sequence[int], since: datetime) -> Undelivered:
-    """Return the numbers of failed and of pending deliveries, each summed over several endpoints."""
-    counts = count_undelivered(alias, endpoint_ids, since).values()
-    return Undelivered(sum(each.missing for each in counts), sum(each.waiting for each in counts))
-
-
 def _explain_failure_kind(alias: str, kind: str, owner_name: str, endpoint: Endpoint) -> Cause:
     """Return the explanation and the fix for a kind of failure.
 
@@ -315,10 +278,12 @@ def _format_event_count(count: int) -> str:
     return "1 event" if count == 1 else f"{count:,} events"
 
 
-def _format_capped_count(count: int) -> str:
-    """Format a result of `count_undelivered()`, which stops counting at a limit."""
-    return (
-        f"at least {_format_event_count(count)}"
-        if count >= MAX_COUNTED_DELIVERIES
-        else _format_event_count(count)
+def _format_capped_count(count: int, *, is_capped: bool) -> str:
+    return f"at least {_format_event_count(count)}" if is_capped else _format_event_count(count)
+
+
+def _format_missed(accounts: Sequence[Account]) -> str:
+    return _format_capped_count(
+        sum(account.missed for account in accounts),
+        is_capped=any(account.has_more_missed for account in accounts),
     )

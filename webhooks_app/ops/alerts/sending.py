@@ -25,6 +25,7 @@ from ...core.alerts import MAX_CAUSES_PER_MESSAGE, AlertAction
 from ...db import transactions
 from ...models import Alert, PipelineLock
 from ..overview import DAY
+from ..problems import STALLS_CAUSE
 from .channels import get_channels
 from .detection import COMMIT_GRACE_PERIOD, DetectedAlerts, describe_alert, detect_alerts
 
@@ -111,6 +112,8 @@ def _store_alerts(
             # now.
             if detected_alert.failing_at and not alert.failing_at:
                 alert.since = detected_alert.since
+            elif alert.cause == STALLS_CAUSE:  # The alert is sent again when another endpoint stalls.
+                alert.since = max(alert.since, detected_alert.since)
             alert.failing_at = detected_alert.failing_at or alert.failing_at
             alert.lost += detected_alert.lost
     due: list[tuple[Alert, AlertAction]] = []

@@ -1,16 +1,14 @@
 """Diagnostic checks for a running installation. Each reported problem includes a suggested fix."""
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 
 from django.db import DatabaseError
 
 from ...conf import load
-from . import database, environment, flow, versions
-from .finding import Finding, Level, failed
+from . import database, deliveries, environment, flow, pruning, versions
+from .finding import Check, Finding, Level, failed
 
-__all__ = ["Finding", "Level", "run_diagnostics"]
-
-Check = Callable[[], Iterator[Finding]]
+__all__ = ["Finding", "Level", "run_check", "run_diagnostics"]
 
 # Root causes come first, because an early failure often explains later ones.
 CHECKS: tuple[tuple[str, Check], ...] = (
@@ -26,10 +24,12 @@ CHECKS: tuple[tuple[str, Check], ...] = (
     ("outbox", flow.check_outbox),
     ("outbox", flow.check_quarantine),
     (flow.SWEEP_SUBJECT, flow.check_sweep),
-    ("deliveries", flow.check_overdue_deliveries),
+    ("deliveries", deliveries.check_deliveries),
     ("jobs", flow.check_jobs),
     ("inbound webhooks", flow.check_inbound),
     ("topics", flow.check_topics),
+    ("topics", flow.check_rejected_records),
+    (pruning.SUBJECT, pruning.check_pruning),
     ("webhooks", flow.check_endpoints),
 )
 
@@ -42,10 +42,11 @@ def run_diagnostics() -> Iterator[Finding]:
         yield Finding(Level.SKIPPED, "everything else", "not checked: fix the settings first")
         return
     for subject, check in CHECKS:
-        yield from _run_check(subject, check)
+        yield from run_check(subject, check)
 
 
-def _run_check(subject: str, check: Check) -> Iterator[Finding]:
+def run_check(subject: str, check: Check) -> Iterator[Finding]:
+    """Yield the findings of a check, and report an exception as another finding."""
     try:
         yield from check()
     except DatabaseError as error:

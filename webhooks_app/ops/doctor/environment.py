@@ -21,14 +21,12 @@ from ...net.guard import ResolutionError, get_static_addresses, resolve, validat
 from ...net.proxy import get_proxy
 from ...net.transport import NOT_INSTALLED, get_curl_problem, uses_curl
 from ...pipeline import publisher
-from .finding import Finding, failed, ok, warning
+from .finding import Finding, Level, failed, ok, warning
 
 # The number of rows that `check_master_keys()` reads for each kind of encrypted value.
 MAX_SAMPLED_ROWS = 200
 BROKER_TIMEOUT_SECONDS = 2.0
 DNS_TIMEOUT_SECONDS = 2.0
-# RFC 2606, section 3, reserves this name, so it always resolves.
-FALLBACK_HOST = "example.com"
 
 
 def check_settings() -> Iterator[Finding]:
@@ -176,8 +174,11 @@ def check_transport() -> Iterator[Finding]:
 
 
 def check_dns() -> Iterator[Finding]:
-    """Resolve the newest endpoint's host name, or FALLBACK_HOST if there is none."""
-    host = _get_newest_host() or FALLBACK_HOST
+    """Resolve the newest endpoint's host name."""
+    host = _get_newest_host()
+    if host is None:
+        yield Finding(Level.SKIPPED, "DNS", "not checked: no webhook has a host name to look up")
+        return
     try:
         addresses = resolve(host, timeout=DNS_TIMEOUT_SECONDS)
     except ResolutionError as error:

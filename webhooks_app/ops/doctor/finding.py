@@ -1,8 +1,10 @@
 """The result type of doctor checks."""
 
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from enum import StrEnum
+from typing import NamedTuple
 
 
 class Level(StrEnum):
@@ -12,6 +14,13 @@ class Level(StrEnum):
     WARNING = "warning"
     FAILED = "failed"
     SKIPPED = "skipped"
+
+
+class AffectedEndpoint(NamedTuple):
+    """An endpoint's primary key, and a line that says how a problem affects it."""
+
+    pk: int
+    text: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,6 +35,10 @@ class Finding:
     message: str
     fix: str = ""
     since: datetime | None = None
+    endpoints: Sequence[AffectedEndpoint] = ()
+
+
+Check = Callable[[], Iterator[Finding]]
 
 
 def ok(subject: str, message: str) -> Finding:

@@ -1,4 +1,4 @@
-"""Doctor checks that events, deliveries, jobs and inbound messages are being processed.
+"""Doctor checks that events, jobs and inbound messages are being processed.
 
 Fan-out is the step that creates the deliveries for an event in the outbox. The periodic sweep is a task that
 runs every few seconds to find work that no worker has picked up.
@@ -7,16 +7,19 @@ runs every few seconds to find work that no worker has picked up.
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
 
+from django.db import Error
 from django.db.models import Count, Max, Min
 
 from ...conf import current
+from ...core.progress import STALL_PERIOD, get_stall_start
 from ...core.topic_errors import get_topic_fix
 from ...core.untrusted import escape_unprintable
 from ...db import transactions
-from ...db.locks import SWEEP_LOCK
+from ...db.locks import INBOUND_PROGRESS, SWEEP_LOCK
 from ...models import (
     Endpoint,
     EndpointState,
+    Event,
     InboundEvent,
     Job,
     OutboxEntry,
@@ -26,7 +29,7 @@ from ...models import (
 from ...models.endpoint import UNPROVEN
 from ...pipeline import publisher
 from ...pipeline.fan_out.entries import get_oldest_pending_time
-from ..backlog import find_limiting_rate, find_oldest_due
+from ..rejections import REJECTION_FIX, find_rejections
 from .database import get_aliases
 from .finding import Finding, failed, ok, warning
 
@@ -36,7 +39,8 @@ DELAY_FAILURE_THRESHOLD = timedelta(minutes=5)
 MAX_SWEEP_AGE = timedelta(seconds=60)
 # If a worker dies, its job stalls for a minute before another worker takes over.
 MAX_JOB_IDLE_TIME = timedelta(minutes=3)
-
+# No claim on an inbound event lasts longer than this. The limit keeps scheduled retries from being read.
+MAX_INBOUND_CLAIM = timedelta(minutes=2)
 
 SWEEP_SUBJECT = "periodic sweep"
 
@@ -47,7 +51,7 @@ def _sends_inline() -> bool:
     return queue == "inline" or (queue == "celery" and publisher.is_eager())
 
 
-def _format_worker_hint(queue: str) -> str:
+def format_worker_hint(queue: str) -> str:
     """Return instructions for starting a worker on the queue."""
     if current().QUEUE != "celery" or publisher.is_eager():
         return "Run 'manage.py webhooks_run'."
@@ -58,24 +62,34 @@ def _format_worker_hint(queue: str) -> str:
 
 
 def _format_delivery_worker_hint() -> str:
-    return _format_worker_hint(current().QUEUE_NAME)
+    return format_worker_hint(current().QUEUE_NAME)
 
 
 def check_outbox() -> Iterator[Finding]:
-    """Check how long the oldest outbox entry has been waiting for fan-out."""
+    """Check how long the oldest event of each outbox, and the oldest operational event, have waited."""
     for alias in current().OUTBOX_DATABASES:
         subject = f"outbox {alias}"
-        oldest = get_oldest_pending_time(alias)
-        age = timedelta(0) if oldest is None else transactions.db_now(alias) - oldest
-        message = f"the oldest waiting event was recorded {age.total_seconds():.0f} s ago"
-        if oldest is None:
-            yield ok(subject, "no events are waiting")
-        elif age > DELAY_FAILURE_THRESHOLD:
-            yield failed(subject, message, _format_delivery_worker_hint())
-        elif age > DELAY_WARNING_THRESHOLD:
-            yield warning(subject, message, _format_delivery_worker_hint())
-        else:
-            yield ok(subject, message)
+        try:
+            finding = _check_event_age(subject, alias, get_oldest_pending_time(alias))
+        except Error as error:  # One unavailable database must not hide the state of the others.
+            fix = f'Start the database, or correct DATABASES["{alias}"]. Its events are delayed but not lost.'
+            finding = failed(subject, f"cannot be read ({type(error).__name__})", fix)
+        yield finding
+    alias = current().DATABASE
+    operational = Event.objects.using(alias).filter(fanned_out_at=None, outbox_id=None).order_by("pk")
+    if oldest := operational.values_list("recorded_at", flat=True).first():
+        yield _check_event_age("operational events", alias, oldest)
+
+
+def _check_event_age(subject: str, alias: str, oldest: datetime | None) -> Finding:
+    if oldest is None:
+        return ok(subject, "no events are waiting")
+    age = transactions.db_now(alias) - oldest
+    message = f"the oldest waiting event was recorded {age.total_seconds():.0f} s ago"
+    fix = f"{_format_delivery_worker_hint()} If workers are already running, search their log for errors."
+    if age > DELAY_FAILURE_THRESHOLD:
+        return failed(subject, message, fix, since=oldest)
+    return warning(subject, message, fix) if age > DELAY_WARNING_THRESHOLD else ok(subject, message)
 
 
 def check_quarantine() -> Iterator[Finding]:
@@ -94,51 +108,16 @@ def check_quarantine() -> Iterator[Finding]:
             yield ok(f"outbox {alias}", "no events are quarantined")
 
 
-def check_overdue_deliveries() -> Iterator[Finding]:
-    """Check the most overdue delivery, and report what is delaying it."""
-    alias = current().DATABASE
-    now = transactions.db_now(alias)
-    oldest_due = find_oldest_due(alias, now)
-    if oldest_due is None:
-        yield ok("deliveries", "no deliveries are overdue")
-        return
-    due_at, public_id = oldest_due
-    message = f"a delivery to {public_id} has been due for {(now - due_at).total_seconds():.0f} s"
-    endpoint = Endpoint.objects.using(alias).select_related("state").get(public_id=public_id)
-    if now - due_at <= DELAY_WARNING_THRESHOLD:
-        yield ok("deliveries", message)
-    elif limit_name := find_limiting_rate(alias, endpoint, now):
-        yield warning(
-            "deliveries", f"{message} because of the {limit_name} rate limit", _RATE_LIMIT_HINTS[limit_name]
-        )
-    else:
-        yield warning(
-            "deliveries",
-            message,
-            f"{_format_delivery_worker_hint()} If workers are already running, the receiver cannot keep up.",
-        )
-
-
-_RATE_LIMIT_HINTS = {
-    "webhook": "Increase the webhook's rate_limit if the receiver can handle more requests.",
-    "tenant": "Increase TENANT_RATE_LIMIT to allow more requests per tenant.",
-    "host": "Increase HOST_RATE_LIMIT if the receiving host can handle more requests.",
-    "unproven": "Fix the receiver. This limit applies until a delivery to the webhook succeeds.",
-}
-
-
 def check_sweep(now: datetime | None = None) -> Iterator[Finding]:
     """Check when the periodic sweep last ran. The sweep's Celery task is named `tick`.
 
     Pass `now` to avoid a query for the database time.
     """
     alias = current().DATABASE
-    last_run_timestamp = (
-        PipelineLock.objects.using(alias).filter(name=SWEEP_LOCK).values_list("value", flat=True).first()
-    )
+    last_run_at = _read_timestamp(alias, SWEEP_LOCK)
     message = "no worker has run it yet"
-    if last_run_timestamp:
-        age = (now or transactions.db_now(alias)) - datetime.fromtimestamp(last_run_timestamp, UTC)
+    if last_run_at:
+        age = (now or transactions.db_now(alias)) - last_run_at
         message = f"a worker last ran it {max(0.0, age.total_seconds()):.0f} s ago"
         if age <= MAX_SWEEP_AGE:
             yield ok(SWEEP_SUBJECT, message)
@@ -152,45 +131,86 @@ def check_sweep(now: datetime | None = None) -> Iterator[Finding]:
 def check_jobs() -> Iterator[Finding]:
     """Check that jobs are making progress.
 
-    Workers run a part of each job in turn. Recent activity on any job therefore shows that the other jobs
-    will get their turn.
+    Workers run a batch for each owner in turn, so a job is stalled if none of its owner's jobs has completed
+    a batch for a while. If no job is even being claimed, no worker is running jobs. That is reported sooner.
     """
     settings = current()
     jobs = Job.objects.using(settings.DATABASE)
     unfinished = jobs.filter(state__in=[Job.State.QUEUED, Job.State.RUNNING])
-    summary = unfinished.aggregate(count=Count("pk"), first=Min("created_at"), claimed=Max("claimed_until"))
-    if not summary["count"]:
+    owners = unfinished.order_by().values("tenant_id", "partner_id")
+    rows = list(
+        owners.annotate(
+            count=Count("pk"),
+            first_id=Min("public_id"),
+            created=Min("created_at"),
+            progress=Max("progress_at"),
+            claimed=Max("claimed_until"),
+        )
+    )
+    if not rows:
         yield ok("jobs", "no jobs are queued or running")
         return
-    activity_times = (summary["first"], summary["claimed"], jobs.aggregate(last=Max("finished_at"))["last"])
-    idle_time = transactions.db_now(settings.DATABASE) - max(at for at in activity_times if at is not None)
-    idle_seconds = max(0.0, idle_time.total_seconds())
-    message = f"{summary['count']} queued or running, with no progress for {idle_seconds:.0f} s"
-    fix = _format_worker_hint(settings.BULK_QUEUE_NAME or settings.QUEUE_NAME)
-    yield failed("jobs", message, fix) if idle_time > MAX_JOB_IDLE_TIME else ok("jobs", message)
+    now = transactions.db_now(settings.DATABASE)
+    recent = jobs.filter(finished_at__gt=now - STALL_PERIOD).order_by().values_list("tenant_id", "partner_id")
+    finished = {(tenant, partner): at for tenant, partner, at in recent.annotate(Max("finished_at"))}
+    claims = [row["claimed"] for row in rows if row["claimed"]]
+    active_at = max([min(row["created"] for row in rows), *claims, *finished.values()])
+    idle_seconds = max(0.0, (now - active_at).total_seconds())
+    message = (
+        f"{sum(row['count'] for row in rows)} queued or running, with no progress for {idle_seconds:.0f} s"
+    )
+    if now - active_at > MAX_JOB_IDLE_TIME:
+        hint = format_worker_hint(settings.BULK_QUEUE_NAME or settings.QUEUE_NAME)
+        yield failed("jobs", message, hint, since=active_at)
+        return
+    for row in sorted(rows, key=lambda row: row["created"]):
+        progress = (row["progress"], finished.get((row["tenant_id"], row["partner_id"])))
+        if since := get_stall_start(row["created"], progress, now):
+            message = f"{row['first_id']} has made no progress for {(now - since).total_seconds():.0f} s"
+            yield failed("jobs", message, "Search the workers' log for the job's ID.", since=since)
+            return
+    yield ok("jobs", message)
 
 
 def check_inbound() -> Iterator[Finding]:
-    """Check for failed and overdue inbound events, if INBOUND_SECRETS is set."""
+    """Check for failed, overdue and stalled inbound events, if INBOUND_SECRETS is set."""
     settings = current()
     if not settings.INBOUND_SECRETS:
         return
-    now, events = transactions.db_now(settings.DATABASE), InboundEvent.objects.using(settings.DATABASE)
+    subject = "inbound webhooks"
+    now = transactions.db_now(settings.DATABASE)
+    events = InboundEvent.objects.using(settings.DATABASE)
     if count := events.filter(state=InboundEvent.State.FAILED).count():
         fix = 'Fix the handler errors shown in the log, then choose "Process again" in the admin.'
-        yield warning("inbound webhooks", f"{count} failed permanently because of handler errors", fix)
-    pending_events = events.filter(state=InboundEvent.State.PENDING)
-    earliest_due_at = pending_events.aggregate(first=Min("next_at"))["first"]
-    if earliest_due_at is None or now - earliest_due_at <= DELAY_WARNING_THRESHOLD:
-        yield ok("inbound webhooks", "no events are overdue")
+        yield warning(subject, f"{count} failed permanently because of handler errors", fix)
+    pending = events.filter(state=InboundEvent.State.PENDING)
+    # A worker keeps extending the claim of a running handler, so its event never becomes overdue.
+    running = pending.filter(claim__isnull=False, next_at__range=(now, now + MAX_INBOUND_CLAIM))
+    if hung := running.filter(started_at__lte=now - STALL_PERIOD).order_by("started_at").first():
+        minutes = (now - (hung.started_at or now)).total_seconds() // 60
+        message = f"the handler of event {hung.pk} has been running for {minutes:.0f} min"
+        yield failed(
+            subject, message, "Add timeouts to the handler, and restart its worker.", since=hung.started_at
+        )
         return
-    fix = _format_worker_hint(settings.BULK_QUEUE_NAME or settings.QUEUE_NAME)
-    message = (
-        f"the oldest due event has waited {(now - earliest_due_at).total_seconds():.0f} s for its handler"
-    )
-    yield warning(
-        "inbound webhooks", message, f"{fix} If workers are already running, your handlers cannot keep up."
-    )
+    due_at = pending.aggregate(first=Min("next_at"))["first"]
+    if due_at is None or now - due_at <= DELAY_WARNING_THRESHOLD:
+        yield ok(subject, "no events are overdue")
+        return
+    message = f"the oldest due event has waited {(now - due_at).total_seconds():.0f} s for its handler"
+    hint = format_worker_hint(settings.BULK_QUEUE_NAME or settings.QUEUE_NAME)
+    if since := get_stall_start(due_at, [_read_timestamp(settings.DATABASE, INBOUND_PROGRESS)], now):
+        yield failed(subject, f"{message}, and no handler is being started", hint, since=since)
+    else:
+        yield warning(
+            subject, message, f"{hint} If workers are already running, your handlers cannot keep up."
+        )
+
+
+def _read_timestamp(alias: str, name: str) -> datetime | None:
+    """Return the time that is stored in a `PipelineLock` row, or None if there is none."""
+    value = PipelineLock.objects.using(alias).filter(name=name).values_list("value", flat=True).first()
+    return datetime.fromtimestamp(value, UTC) if value else None
 
 
 def check_topics() -> Iterator[Finding]:
@@ -201,12 +221,22 @@ def check_topics() -> Iterator[Finding]:
     subscriptions = TopicSubscription.objects.using(settings.DATABASE).filter(enabled=True).order_by("pk")
     overdue_before = transactions.db_now(settings.DATABASE) - DELAY_WARNING_THRESHOLD
     if unclaimed := subscriptions.filter(next_at__lte=overdue_before).first():
-        yield failed("topics", f"no worker is reading {unclaimed}", _format_worker_hint(settings.QUEUE_NAME))
+        yield failed("topics", f"no worker is reading {unclaimed}", format_worker_hint(settings.QUEUE_NAME))
     elif broken := subscriptions.exclude(error="").first():
         message = f"{broken} cannot be read: {escape_unprintable(broken.error)}"
         yield warning("topics", message, get_topic_fix(broken.error))
     else:
         yield ok("topics", f"subscriptions being read: {subscriptions.count()}")
+
+
+def check_rejected_records() -> Iterator[Finding]:
+    """Warn about topic records that were rejected in the last day, if TOPIC_SOURCES is set."""
+    settings = current()
+    if not settings.TOPIC_SOURCES:
+        return
+    since = transactions.db_now(settings.DATABASE) - timedelta(days=1)
+    for rejection in find_rejections(settings.DATABASE, since):
+        yield warning("topics", f"{rejection.public_id}: {rejection.message}", REJECTION_FIX)
 
 
 def check_endpoints() -> Iterator[Finding]:

@@ -154,7 +154,7 @@ def _update_counters(state: EndpointState, outcomes: Sequence[EvaluatedAttempt],
 
 
 def _track_progress(state: EndpointState, outcomes: Sequence[EvaluatedAttempt], now: datetime) -> None:
-    """Record whether the endpoint's deliveries are moving. See `core.stalls`."""
+    """Record whether the endpoint's deliveries are moving. See `core.progress`."""
     # Finishing an event that cannot be rendered is progress, because it no longer holds anything up.
     errors = {"" if attempt.send_result.is_unrenderable else attempt.outcome.error for attempt in outcomes}
     if errors - SENDER_FAULTS:

@@ -1,0 +1,91 @@
+"""Doctor checks for stalled and overdue deliveries."""
+
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from datetime import datetime
+from typing import Final
+
+from django.utils.timezone import localtime
+
+from ...conf import current
+from ...db import transactions
+from ...models import Endpoint
+from ..undelivered.backlog import find_oldest_due
+from ..undelivered.rate_limits import find_limiting_rate
+from ..undelivered.stalls import MAX_STALLS, Stall, find_stalls
+from .finding import AffectedEndpoint, Finding, Level, ok, warning
+from .flow import DELAY_WARNING_THRESHOLD, format_worker_hint
+
+SUBJECT: Final = "deliveries"
+MAX_LISTED_CAUSES: Final = 3
+
+_RATE_LIMIT_HINTS: Final = {
+    "webhook": "Increase the webhook's rate_limit if the receiver can handle more requests.",
+    "tenant": "Increase TENANT_RATE_LIMIT to allow more requests per tenant.",
+    "host": "Increase HOST_RATE_LIMIT if the receiving host can handle more requests.",
+    "unproven": "Fix the receiver. This limit applies until a delivery to the webhook succeeds.",
+}
+
+
+def check_deliveries() -> Iterator[Finding]:
+    """Fail if deliveries are stalled. Otherwise, report the most overdue delivery and what is delaying it."""
+    yield next(check_stalls(), None) or _check_overdue()
+
+
+def check_stalls() -> Iterator[Finding]:
+    """Yield a finding if any endpoint is stalled."""
+    alias = current().DATABASE
+    now = transactions.db_now(alias)
+    if stalls := find_stalls(alias, now):
+        yield describe_stalls(stalls, now)
+
+
+def describe_stalls(stalls: Sequence[Stall], now: datetime) -> Finding:
+    """Return the finding for some stalls, which must be ordered longest first."""
+    first = stalls[0]
+    more = "at least " if len(stalls) >= MAX_STALLS else ""
+    names = first.endpoint.public_id + (f" and {more}{len(stalls) - 1:,} more" if stalls[1:] else "")
+    causes = [cause for cause, _ in Counter(map(_format_cause, stalls)).most_common(MAX_LISTED_CAUSES)]
+    minutes = (now - first.since).total_seconds() // 60
+    message = f"no progress for {minutes:.0f} min at {names}, because {'; '.join(causes)}"
+    fixes = ["Search the workers' log for the error. The receivers do not need to change anything."]
+    if not all(stall.error for stall in stalls):
+        fixes.append(
+            f"Restart a worker that is stuck. If none is running: {format_worker_hint(current().QUEUE_NAME)}"
+        )
+    # The newest stalls come first, because an earlier alert has already listed the others.
+    endpoints = [_describe_endpoint(stall) for stall in reversed(stalls)]
+    # The finding dates from the newest stall, so that alerts can tell whether they have reported it.
+    return Finding(Level.FAILED, SUBJECT, message, " ".join(fixes), stalls[-1].since, endpoints)
+
+
+def _describe_endpoint(stall: Stall) -> AffectedEndpoint:
+    since = f"{localtime(stall.since):%Y-%m-%d %H:%M %Z}"
+    return AffectedEndpoint(
+        stall.endpoint.pk, f"{stall.endpoint.public_id} since {since}: {_format_cause(stall)}."
+    )
+
+
+def _format_cause(stall: Stall) -> str:
+    return stall.error or "no worker attempts the deliveries, for an unknown reason"
+
+
+def _check_overdue() -> Finding:
+    alias = current().DATABASE
+    now = transactions.db_now(alias)
+    oldest_due = find_oldest_due(alias, now)
+    if oldest_due is None:
+        return ok(SUBJECT, "no deliveries are overdue")
+    due_at, public_id = oldest_due
+    message = f"a delivery to {public_id} has been due for {(now - due_at).total_seconds():.0f} s"
+    if now - due_at <= DELAY_WARNING_THRESHOLD:
+        return ok(SUBJECT, message)
+    endpoint = Endpoint.objects.using(alias).select_related("state").get(public_id=public_id)
+    if limit_name := find_limiting_rate(alias, endpoint, now):
+        return warning(
+            SUBJECT, f"{message} because of the {limit_name} rate limit", _RATE_LIMIT_HINTS[limit_name]
+        )
+    hint = format_worker_hint(current().QUEUE_NAME)
+    return warning(
+        SUBJECT, message, f"{hint} If workers are already running, check their log and the receiver's speed."
+    )

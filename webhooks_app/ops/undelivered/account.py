@@ -1,0 +1,226 @@
+"""State what each endpoint has not received, since when, why, and who must act."""
+
+from collections.abc import Sequence
+from datetime import datetime
+from functools import cached_property
+from typing import Final
+from urllib.parse import urlsplit
+
+from ...actions.deliveries.eligible import EligibleEvents
+from ...core.causes import Cause, FixedBy, explain_failure
+from ...core.progress import FIXED_BY, STALL_PERIOD, Reason
+from ...core.states import AttemptResult
+from ...models import Downtime, Endpoint
+from ...pipeline.states import EPOCH
+from ...tenancy import Retention, load_retention
+from ..sample import get_latest_failures
+from . import counts
+from .backlog import get_backlog_seconds
+from .downtime import MAX_PERIODS, Unqueued, count_unqueued
+from .rate_limits import find_limiting_rate
+from .stalls import Stall, find_stalls
+
+# A delay shorter than this is normal scheduling latency.
+NORMAL_DELAY_SECONDS: Final = 1.0
+
+
+class Ledger:
+    """The accounts of several endpoints at one time, which share their queries.
+
+    Each query runs when its result is first needed. Load the endpoints with `select_related("state")`.
+
+    Args:
+        partner_id: The partner that will see the accounts, if any. Events that were never queued are counted
+            only from the time when the tenant joined that partner.
+    """
+
+    def __init__(
+        self, alias: str, endpoints: Sequence[Endpoint], now: datetime, *, partner_id: str | None = None
+    ) -> None:
+        self.alias = alias
+        self.now = now
+        self.partner_id = partner_id
+        self._endpoints = endpoints
+
+    @cached_property
+    def retention(self) -> Retention:
+        """The retention periods. A failing TENANCY class must not hide the accounts."""
+        return load_retention(self.alias, keep_on_error=True)
+
+    @cached_property
+    def counts(self) -> dict[int, counts.DeliveryCounts]:
+        """The counts of deliveries, by endpoint ID."""
+        cutoffs = {row.pk: self.retention.cutoff(self.now, row.tenant_id) for row in self._endpoints}
+        return counts.count_deliveries(self.alias, self._endpoints, cutoffs)
+
+    @cached_property
+    def latest_failures(self) -> dict[int, AttemptResult]:
+        """The result of the latest failed attempt of each failing endpoint, by endpoint ID."""
+        return get_latest_failures(self.alias, [row for row in self._endpoints if row.state.is_failing])
+
+    @cached_property
+    def stalls(self) -> dict[int, Stall]:
+        """The stalls, by endpoint ID."""
+        idle_ids = [
+            row.pk
+            for row in self._endpoints
+            if (row.state.progress_at or EPOCH) <= self.now - STALL_PERIOD and self.counts[row.pk].pending
+        ]
+        stalls = find_stalls(self.alias, self.now, idle_ids) if idle_ids else []
+        return {stall.endpoint.pk: stall for stall in stalls}
+
+
+class Account:
+    """An endpoint's undelivered events. See the package's docstring for the terms.
+
+    Counts stop at about `counts.MAX_COUNTED`.
+    """
+
+    def __init__(self, ledger: Ledger, endpoint: Endpoint) -> None:
+        self.endpoint = endpoint
+        self._ledger = ledger
+
+    @property
+    def _counts(self) -> counts.DeliveryCounts:
+        return self._ledger.counts[self.endpoint.pk]
+
+    @property
+    def pending(self) -> int:
+        """The number of waiting and retrying events."""
+        return self._counts.pending
+
+    @property
+    def waiting(self) -> int:
+        """The number of pending deliveries that have never failed."""
+        return self._counts.pending - self._counts.retrying
+
+    @property
+    def retrying(self) -> int:
+        """The number of pending deliveries whose last attempt failed."""
+        return self._counts.retrying
+
+    @cached_property
+    def unqueued(self) -> Unqueued:
+        """The missed events that have no delivery, because the endpoint was disabled."""
+        ledger = self._ledger
+        if self.endpoint.deleted_at or (self.endpoint.state.enabled and not self._counts.has_downtimes):
+            return Unqueued()
+        rows = Downtime.objects.using(ledger.alias).filter(endpoint=self.endpoint).order_by("-until")
+        eligible = EligibleEvents(
+            ledger.alias, self.endpoint, ledger.now, partner_id=ledger.partner_id, retention=ledger.retention
+        )
+        return count_unqueued(
+            eligible, self.endpoint, rows[: MAX_PERIODS + 1] if self._counts.has_downtimes else ()
+        )
+
+    @property
+    def missed(self) -> int:
+        """The number of events that are sent only if they are recovered."""
+        return self._counts.failed + self.unqueued.total
+
+    @property
+    def has_more_missed(self) -> bool:
+        """Whether counting the missed events stopped early."""
+        return self._counts.failed >= counts.MAX_COUNTED or self.unqueued.is_capped
+
+    @property
+    def has_more_pending(self) -> bool:
+        """Whether counting the pending deliveries may have stopped early."""
+        return self.pending >= counts.MAX_COUNTED
+
+    @property
+    def is_capped(self) -> bool:
+        """Whether any count may be too low."""
+        return self.has_more_pending or self.has_more_missed
+
+    @property
+    def missed_since(self) -> datetime | None:
+        """The start of a recovery that includes every missed event, or None if there is none."""
+        oldest_at = _get_earliest(self._counts.oldest_failed_at, self.unqueued.oldest_at)
+        if not self.has_more_missed:
+            return oldest_at
+        cutoff = self._ledger.retention.cutoff(self._ledger.now, self.endpoint.tenant_id)
+        return _get_earliest(oldest_at, max(cutoff, self.endpoint.created_at))
+
+    @property
+    def oldest_at(self) -> datetime | None:
+        """When the oldest of the counted events occurred, or None if there is none."""
+        return _get_earliest(
+            self._counts.oldest_pending_at, self._counts.oldest_failed_at, self.unqueued.oldest_at
+        )
+
+    @property
+    def stall(self) -> Stall | None:
+        """The stall, if the endpoint's due deliveries make no progress."""
+        return self._ledger.stalls.get(self.endpoint.pk)
+
+    @cached_property
+    def backlog_seconds(self) -> float:
+        """How long the oldest due delivery has been due."""
+        return get_backlog_seconds(self._ledger.alias, self.endpoint.pk, self._ledger.now)
+
+    @property
+    def hold_until(self) -> datetime | None:
+        """The end of a delay that the receiver requested, or None if there is no such delay."""
+        until = self.endpoint.state.hold_until
+        return until if until and until > self._ledger.now else None
+
+    @cached_property
+    def limited_by(self) -> str | None:
+        """The rate limit that is delaying deliveries, if any. None during a receiver-requested delay."""
+        is_delayed = self.backlog_seconds > NORMAL_DELAY_SECONDS and self.hold_until is None
+        return find_limiting_rate(self._ledger.alias, self.endpoint, self._ledger.now) if is_delayed else None
+
+    def explain(self, possessive: str = "The receiver's") -> Cause | None:
+        """Return why the endpoint is stalled or failing, or None if it is neither."""
+        if self.stall:
+            return self.stall.cause
+        if not self.endpoint.state.is_failing:
+            return None
+        url = self.endpoint.url
+        failure = self._ledger.latest_failures[self.endpoint.pk]
+        return explain_failure(failure, possessive=possessive, host=urlsplit(url).hostname or "", url=url)
+
+    @property
+    def reason(self) -> Reason | None:
+        """Why the events are undelivered, or None if there are none."""
+        if not self.pending and not self.missed:
+            return None
+        state = self.endpoint.state
+        applies = {
+            Reason.STALLED: self.stall,
+            Reason.DISABLED: not state.enabled,
+            Reason.PAUSED: state.paused,
+            Reason.SUSPENDED: self.pending and state.is_suspended,
+            Reason.HELD: self.pending and self.hold_until,
+            Reason.FAILING: state.is_failing,
+            Reason.RATE_LIMITED: self.pending and self.limited_by,
+            Reason.MISSED: self.missed,
+        }
+        return next((reason for reason in Reason if applies.get(reason)), Reason.QUEUED)
+
+    @property
+    def fixed_by(self) -> FixedBy | None:
+        """Who must act, or None if there are no undelivered events."""
+        reason = self.reason
+        if reason is None:
+            return None
+        cause = self.explain() if reason is Reason.FAILING else None
+        return cause.fixed_by if cause else FIXED_BY[reason]
+
+
+def load_accounts(
+    alias: str, endpoints: Sequence[Endpoint], now: datetime, *, partner_id: str | None = None
+) -> list[Account]:
+    """Return the account of each endpoint. See `Ledger` for the arguments."""
+    ledger = Ledger(alias, endpoints, now, partner_id=partner_id)
+    return [Account(ledger, endpoint) for endpoint in endpoints]
+
+
+def load_account(alias: str, endpoint: Endpoint, now: datetime, *, partner_id: str | None = None) -> Account:
+    """Return the account of one endpoint."""
+    return load_accounts(alias, [endpoint], now, partner_id=partner_id)[0]
+
+
+def _get_earliest(*timestamps: datetime | None) -> datetime | None:
+    return min(filter(None, timestamps), default=None)

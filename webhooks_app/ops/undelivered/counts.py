@@ -1,0 +1,103 @@
+"""Count the pending and the failed deliveries of endpoints. Each count reads a bounded part of an index."""
+
+from collections.abc import Mapping, Sequence
+from datetime import datetime
+from typing import Any, Final, NamedTuple
+
+from django.db import connections
+from django.db.models import F, Q, Value
+from django.db.models.expressions import RawSQL
+from django.db.models.functions import Coalesce
+
+from ...core.states import FAILED_STATES, PENDING
+from ...db.dialect import get_dialect
+from ...db.transactions import open_cursor
+from ...models import Delivery, Endpoint
+from ...pipeline.states import EPOCH
+
+# An endpoint's counts stop at this number.
+MAX_COUNTED: Final = 2_000
+
+# A filter for the failed deliveries that count as missed, apart from their retention period.
+MISSED_DELIVERY: Final = Q(
+    state__in=FAILED_STATES,
+    first_delivered_at=None,
+    finished_at__gt=Coalesce(F("endpoint__state__dismissed_at"), Value(EPOCH)),
+)
+# A filter for the missed deliveries that are reported to operators, who can choose to ignore an endpoint.
+REPORTED_DELIVERY: Final = MISSED_DELIVERY & Q(
+    finished_at__gt=Coalesce(F("endpoint__state__ignored_at"), Value(EPOCH))
+)
+
+
+class DeliveryCounts(NamedTuple):
+    """An endpoint's undelivered deliveries. The times are those at which the oldest events occurred."""
+
+    pending: int
+    retrying: int
+    oldest_pending_at: datetime | None
+    failed: int
+    oldest_failed_at: datetime | None
+    has_downtimes: bool
+
+
+# The limit applies to each priority, so that a backlog of new events cannot hide the retries.
+_PENDING_SQL: Final = " UNION ALL ".join(
+    f"""SELECT * FROM (SELECT last_error, occurred_at FROM webhooks_app_delivery d
+    WHERE d.endpoint_id = v.id AND d.state = '{PENDING}' AND d.priority = {priority}
+    ORDER BY d.due_at, d.id LIMIT {{limit}}) AS priority_{priority}"""
+    for priority in Delivery.Priority.values
+)
+# SQLite uses a partial index only if the query repeats its condition exactly. The pair of columns keeps
+# PostgreSQL from using the index on `finished_at`, in which it would read the failures of all endpoints.
+_FAILED_SQL: Final = f"""SELECT occurred_at FROM webhooks_app_delivery d
+WHERE d.first_delivered_at IS NULL AND d.state IN ({", ".join(f"'{state}'" for state in FAILED_STATES)})
+AND (d.endpoint_id, d.finished_at) > (v.id, v.dismissed_at) AND d.endpoint_id <= v.id
+AND d.occurred_at > v.cutoff ORDER BY d.endpoint_id, d.finished_at LIMIT {{limit}}"""
+_COUNTS_SQL: Final = f"""SELECT v.id,
+(SELECT count(*) FROM ({_PENDING_SQL}) AS pending),
+(SELECT count(*) FROM ({_PENDING_SQL}) AS pending WHERE last_error <> ''),
+(SELECT min(occurred_at) FROM ({_PENDING_SQL}) AS pending),
+(SELECT count(*) FROM ({_FAILED_SQL}) AS failed),
+(SELECT min(occurred_at) FROM ({_FAILED_SQL}) AS failed),
+EXISTS (SELECT 1 FROM webhooks_app_downtime t WHERE t.endpoint_id = v.id)
+FROM {{endpoints}}"""
+_COLUMN_TYPES: Final = {"id": "bigint", "dismissed_at": "timestamptz", "cutoff": "timestamptz"}
+
+
+def count_deliveries(
+    alias: str, endpoints: Sequence[Endpoint], cutoffs: Mapping[int, datetime]
+) -> dict[int, DeliveryCounts]:
+    """Return the counts by endpoint ID, in one query. `cutoffs` has the start of each retention period."""
+    with open_cursor(alias) as tx:
+        adapt = tx.dialect.adapt_datetime
+        parse = tx.dialect.parse_datetime
+        rows: list[tuple[Any, ...]] = [
+            (endpoint.pk, adapt(endpoint.state.dismissed_at or EPOCH), adapt(cutoffs[endpoint.pk]))
+            for endpoint in endpoints
+        ]
+        table, params = tx.dialect.values_table(_COLUMN_TYPES, rows)
+        tx.execute(_COUNTS_SQL.format(endpoints=table, limit=MAX_COUNTED), params)
+        return {
+            key: DeliveryCounts(
+                pending, retrying, parse(pending_at), failed, parse(failed_at), bool(downtimes)
+            )
+            for key, pending, retrying, pending_at, failed, failed_at, downtimes in tx.fetchall()
+        }
+
+
+# The endpoints that have a failed delivery or a downtime which is neither dismissed nor ignored.
+_REPORTED_ENDPOINTS_SQL: Final = f"""SELECT v.id FROM (SELECT endpoint_id AS id, %s AS cutoff,
+ CASE WHEN dismissed_at > ignored_at THEN dismissed_at ELSE COALESCE(ignored_at, dismissed_at, %s) END
+ AS dismissed_at FROM webhooks_app_endpointstate) AS v
+WHERE ({_FAILED_SQL.format(limit=1)}) IS NOT NULL OR EXISTS (SELECT 1 FROM webhooks_app_downtime t
+ WHERE t.endpoint_id = v.id AND t.until > v.dismissed_at AND t.until > v.cutoff)"""
+
+
+def build_missed_filter(alias: str, cutoff: datetime) -> Q:
+    """Return a filter for the endpoints that probably have missed events to report to operators.
+
+    It uses one `cutoff` for all tenants, and does not read the events of a downtime.
+    """
+    adapt = get_dialect(connections[alias]).adapt_datetime
+    return Q(pk__in=RawSQL(_REPORTED_ENDPOINTS_SQL, [adapt(cutoff), adapt(EPOCH)]))  # noqa: S611

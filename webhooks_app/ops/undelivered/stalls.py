@@ -1,0 +1,158 @@
+"""Find the endpoints whose due deliveries make no progress. See `core.progress` for the rule.
+
+The search starts from the deliveries instead of the poll times in the state rows, because a wrong poll time
+is one way to stall.
+"""
+
+from collections.abc import Collection
+from dataclasses import dataclass
+from datetime import datetime, timedelta
+from typing import Any, Final
+
+from django.db.models import Case, Exists, OuterRef, Q, QuerySet, Subquery, When
+from django.db.models.expressions import RawSQL
+
+from ...core.causes import Cause, explain_failure
+from ...core.progress import STALL_PERIOD, TENANCY_STALL, UNKNOWN_STALL, get_stall_start
+from ...core.retry import SENDER_FAULTS
+from ...core.states import PENDING, AttemptResult
+from ...db.callbacks import savepoint_if_atomic
+from ...destinations.kinds import get_batch_limits
+from ...models import Attempt, Delivery, Endpoint
+from ...tenancy import (
+    build_suspension_filter,
+    get_tenancy_backend,
+    has_left_partner,
+    is_suspended,
+    is_tenancy_backend_error,
+    resolve_retention_days,
+)
+from .backlog import FIRST_DUE_TIMES, build_first_due_queries
+from .rate_limits import load_limit_ends
+
+# A search of all endpoints stops at this many stalls.
+MAX_STALLS: Final = 1_000
+_CHUNK_SIZE: Final = 250
+
+# The endpoints that have pending deliveries. The query reads one index entry for each of them.
+_PENDING_ENDPOINTS_SQL: Final = f"""WITH RECURSIVE found (id) AS (
+SELECT min(endpoint_id) FROM webhooks_app_delivery WHERE state = '{PENDING}'
+UNION ALL SELECT (SELECT min(endpoint_id) FROM webhooks_app_delivery
+ WHERE state = '{PENDING}' AND endpoint_id > found.id) FROM found WHERE found.id IS NOT NULL
+) SELECT id FROM found"""
+
+
+@dataclass(frozen=True, slots=True)
+class Stall:
+    """An endpoint that has made no progress since `since`.
+
+    `error` names the error of an attempt or the exception of the TENANCY class, for operators. It is empty if
+    the cause is unknown.
+    """
+
+    endpoint: Endpoint
+    since: datetime
+    cause: Cause = UNKNOWN_STALL
+    error: str = ""
+
+
+def find_stalls(alias: str, now: datetime, endpoint_ids: Collection[int] | None = None) -> list[Stall]:
+    """Return the stalls of these endpoints, or up to MAX_STALLS of all endpoints, longest first."""
+    rows = _select_candidates(alias, now)
+    rows = rows.filter(pk__in=RawSQL(_PENDING_ENDPOINTS_SQL, []) if endpoint_ids is None else endpoint_ids)  # noqa: S611
+    stalls: list[Stall] = []
+    last_id = 0
+    while len(stalls) < MAX_STALLS:
+        candidates = list(rows.filter(pk__gt=last_id).order_by("pk")[:_CHUNK_SIZE])
+        stalls += _check_candidates(alias, candidates, now)
+        if len(candidates) < _CHUNK_SIZE:
+            break
+        last_id = candidates[-1].pk
+    return sorted(stalls[:MAX_STALLS], key=lambda stall: stall.since)
+
+
+def _select_candidates(alias: str, now: datetime) -> QuerySet[Endpoint]:
+    """Return the endpoints that could be stalled.
+
+    Each is annotated with its due times, and with a pending delivery that a fault of ours has blocked.
+    """
+    cutoff = now - STALL_PERIOD
+    pending = Delivery.objects.filter(endpoint=OuterRef("pk"), state=PENDING)
+    blocked = pending.filter(last_error__in=SENDER_FAULTS)
+    rows = Endpoint.objects.using(alias).filter(
+        Q(state__progress_at=None) | Q(state__progress_at__lte=cutoff), deleted_at=None, state__paused_at=None
+    )
+    rows = rows.annotate(
+        **build_first_due_queries(),
+        blocked_id=Case(
+            When(state__blocked_at__lte=cutoff, then=Subquery(blocked.order_by().values("pk")[:1]))
+        ),
+    )
+    is_overdue = Q(*((f"{name}__lte", cutoff) for name in FIRST_DUE_TIMES), _connector=Q.OR)
+    is_unscheduled = Q(Exists(pending), **dict.fromkeys(FIRST_DUE_TIMES))
+    rows = rows.filter(is_overdue | is_unscheduled | Q(blocked_id__isnull=False))
+    return (
+        rows.exclude(build_suspension_filter(alias))
+        .select_related("state")
+        .defer("events", "identity_ids", "headers")
+    )
+
+
+def _check_candidates(alias: str, candidates: list[Any], now: datetime) -> list[Stall]:
+    limit_ends = load_limit_ends(alias, candidates)
+    idle = [
+        (endpoint, since)
+        for endpoint in candidates
+        if (since := _get_stall_start(endpoint, limit_ends[endpoint.pk].values(), now))
+    ]
+    faults = _load_faults(alias, [endpoint.blocked_id for endpoint, _ in idle if endpoint.blocked_id])
+    stalls = (_explain(alias, endpoint, since, faults.get(endpoint.blocked_id)) for endpoint, since in idle)
+    return [stall for stall in stalls if stall]
+
+
+def _get_stall_start(endpoint: Any, limit_ends: Collection[datetime], now: datetime) -> datetime | None:
+    state = endpoint.state
+    # Workers of releases before 0.4.0 record only the last success and failure.
+    progress = [state.progress_at, state.last_success_at, state.last_failure_at]
+    if endpoint.blocked_id:
+        # Each blocked attempt takes a token and schedules a retry, so neither explains the wait.
+        return get_stall_start(state.blocked_at, progress, now)
+    due_times = [getattr(endpoint, name) for name in FIRST_DUE_TIMES]
+    # An ordered delivery has no due time while it waits for an earlier one. If no delivery has a due time,
+    # nothing will ever be sent.
+    due_at = min(filter(None, due_times), default=endpoint.created_at)
+    buffered_until = due_at + timedelta(seconds=get_batch_limits(endpoint.url).buffer_seconds or 0)
+    holds = [state.hold_until, state.probe_at, state.disabled_at, buffered_until, *limit_ends]
+    return get_stall_start(due_at, [*progress, *holds], now)
+
+
+def _load_faults(alias: str, delivery_ids: list[int]) -> dict[int, AttemptResult]:
+    """Return the result of each delivery's latest attempt."""
+    if not delivery_ids:
+        return {}
+    attempts = Attempt.objects.filter(delivery=OuterRef("pk")).order_by("-number")
+    rows = Delivery.objects.using(alias).filter(pk__in=delivery_ids)
+    return {
+        pk: AttemptResult(error=error, detail=detail or "")
+        for pk, error, detail in rows.values_list("pk", "last_error", Subquery(attempts.values("detail")[:1]))
+    }
+
+
+def _explain(alias: str, endpoint: Endpoint, since: datetime, fault: AttemptResult | None) -> Stall | None:
+    """Return the stall with its cause, or None if the TENANCY class has suspended the endpoint's owner."""
+    if get_tenancy_backend() is not None:
+        try:
+            # Workers make the same calls before they send.
+            with savepoint_if_atomic(alias):
+                if is_suspended(endpoint.tenant_id, endpoint.partner_id):
+                    return None
+                resolve_retention_days(endpoint.tenant_id)
+                has_left_partner(endpoint.tenant_id, endpoint.chosen_by_partner, None)
+        except Exception as error:
+            if not is_tenancy_backend_error(error):
+                raise
+            return Stall(endpoint, since, TENANCY_STALL, f"the TENANCY class raised {type(error).__name__}")
+    if fault is None or fault.error not in SENDER_FAULTS:
+        return Stall(endpoint, since)
+    code = f"{fault.error}: {fault.detail}" if fault.detail else fault.error
+    return Stall(endpoint, since, explain_failure(fault) or UNKNOWN_STALL, f"attempts fail with {code}")

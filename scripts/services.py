@@ -20,6 +20,7 @@ from scripts import (
 )
 from scripts.kafka_server import Kafka, Tansu
 from scripts.mariadb_server import MariaDB
+from scripts.mysql_server import MySQL
 from scripts.nats_server import Nats
 from scripts.pgbouncer_server import PgBouncer
 from scripts.postgres_server import Postgres
@@ -31,6 +32,7 @@ __all__ = [
     "PACKAGES",
     "Kafka",
     "MariaDB",
+    "MySQL",
     "Nats",
     "PgBouncer",
     "Postgres",

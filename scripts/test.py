@@ -41,6 +41,7 @@ SQLITE_TESTS = (
     "tests/api/test_lists.py",
     "tests/api/test_pages.py",
     "tests/management",
+    "tests/mysql/test_delivery.py",
     "tests/ops",
     "tests/pipeline",
     "tests/test_emit*.py",

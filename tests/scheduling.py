@@ -17,6 +17,7 @@ TOGETHER = (
     "tests/project/test_demo.py",
     "tests/compat/",
     "tests/hosts/",
+    "tests/mysql/",
     "tests/destinations/",
     "tests/sources/topics/",
 )

@@ -21,11 +21,13 @@ class WebhooksAppConfig(AppConfig):
         """Import the modules that register checks and tasks, and install the database router."""
         from . import checks, tasks  # noqa: F401
         from .db import routers
+        from .db.mysql.schema import create_tables
         from .scrubbing import protect_error_reports
 
         protect_error_reports()
         routers.install()
         pre_migrate.connect(_check_rollback, sender=self)
+        pre_migrate.connect(create_tables, sender=self)
         self.debug_at_startup = bool(settings.DEBUG)
 
 

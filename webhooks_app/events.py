@@ -69,7 +69,7 @@ def emit(
         environment: `live` or `test`.
         channels: Up to 10 labels. An endpoint that has channels receives the event only if it subscribes to
             at least one of these labels.
-        using: The alias of the outbox database. Defaults to `WEBHOOKS["DATABASE"]`.
+        using: The alias of the outbox database. Defaults to the setting EMIT_DATABASE, or else DATABASE.
 
     Raises:
         OutboxError: The call is outside `transaction.atomic()` and `REQUIRE_ATOMIC` is enabled.
@@ -190,7 +190,7 @@ def _build_retention_lookup(using: str | None) -> RetentionLookup:
         try:
             return load_retention_days(settings.DATABASE, tenant_id)
         except (DatabaseError, InterfaceError):
-            if (using or settings.DATABASE) == settings.DATABASE:
+            if (using or settings.EMIT_DATABASE or settings.DATABASE) == settings.DATABASE:
                 raise
             return settings.RETENTION_DAYS
 
@@ -209,7 +209,7 @@ def _validate_draft(draft: Draft) -> Draft:
 
 def _get_outbox_alias(using: str | None) -> str:
     settings = current()
-    alias = using or settings.DATABASE
+    alias = using or settings.EMIT_DATABASE or settings.DATABASE
     if alias not in settings.OUTBOX_DATABASES:
         raise OutboxError(f'database "{alias}" is not in WEBHOOKS["OUTBOX_DATABASES"]')
     return alias

@@ -26,19 +26,42 @@ def check_databases(settings: conf.Settings) -> Iterator[CheckMessage]:
             )
             continue
         vendor = connections[alias].vendor
-        if vendor not in SUPPORTED_DATABASES:
+        if vendor == "mysql" and alias != settings.DATABASE:
+            yield from _check_mysql_options(alias, django_settings.DATABASES[alias])
+        elif vendor not in SUPPORTED_DATABASES:
             yield build_message(
                 "E004",
                 f'WEBHOOKS["{setting_name}"] refers to the {vendor} database "{alias}". '
-                "Only PostgreSQL and SQLite are supported.",
+                "Only PostgreSQL and SQLite are supported, and MySQL and MariaDB for an outbox.",
                 "Add a PostgreSQL database, name it in both DATABASE and OUTBOX_DATABASES, and add "
-                '"webhooks_app.db.routers.DedicatedDatabaseRouter" to DATABASE_ROUTERS. Events are then '
-                "not committed in the same transaction as your data.",
+                '"webhooks_app.db.routers.DedicatedDatabaseRouter" to DATABASE_ROUTERS. To commit events '
+                "together with data in MySQL, also name that database in OUTBOX_DATABASES and EMIT_DATABASE.",
             )
         # With QUEUE = "inline", no worker process competes for SQLite's write lock, so the checks below are
         # not needed.
         elif vendor == "sqlite" and settings.QUEUE != "inline":
             yield from _check_sqlite_options(alias, django_settings.DATABASES[alias])
+
+
+def check_emit_database(settings: conf.Settings) -> Iterator[CheckMessage]:
+    if settings.EMIT_DATABASE is not None and settings.EMIT_DATABASE not in settings.OUTBOX_DATABASES:
+        yield build_message(
+            "E003",
+            f'WEBHOOKS["EMIT_DATABASE"] refers to the database "{settings.EMIT_DATABASE}", '
+            "which is not in OUTBOX_DATABASES.",
+            "Add it to OUTBOX_DATABASES, and run migrate for it.",
+        )
+
+
+def _check_mysql_options(alias: str, database: Mapping[str, Any]) -> Iterator[CheckMessage]:
+    charset = (database.get("OPTIONS") or {}).get("charset", "utf8mb4")
+    if charset.lower() != "utf8mb4":
+        yield build_message(
+            "E004",
+            f'The connection to the outbox database "{alias}" uses the character set {charset}, '
+            "which cannot represent every ID.",
+            'Set "charset" to "utf8mb4" in the OPTIONS of the database. Your tables need no change.',
+        )
 
 
 def _check_sqlite_options(alias: str, database: Mapping[str, Any]) -> Iterator[CheckMessage]:
@@ -92,4 +115,4 @@ def _list_tenant_apps() -> list[str]:
     ]
 
 
-CHECKS = (check_databases, check_time_zones, check_tenant_schemas)
+CHECKS = (check_databases, check_emit_database, check_time_zones, check_tenant_schemas)

@@ -63,6 +63,7 @@ class Settings:
     OUTBOX_DATABASES: tuple[str, ...] = field(
         default=("default",), metadata=_parsed_by(parse.list_of(parse.string))
     )
+    EMIT_DATABASE: str | None = field(default=None, metadata=_parsed_by(parse.optional(parse.string)))
     QUEUE: str = field(default="celery", metadata=_parsed_by(parse.choice(*QUEUES)))
     QUEUE_NAME: str = field(default="webhooks", metadata=_parsed_by(parse.string))
     BULK_QUEUE_NAME: str | None = field(default=None, metadata=_parsed_by(parse.optional(parse.string)))

@@ -3,8 +3,8 @@
 Django has no hook before a commit. An event is therefore written when its row is saved, and its data is
 replaced whenever a relation changes later in the same transaction. Workers see only the final version.
 
-If the model is in a database that cannot hold the outbox, such as MySQL, the event is instead written to the
-app's database after the commit.
+If the model's database has no outbox and is neither PostgreSQL nor SQLite, the event is instead written to
+the app's database after the commit.
 """
 
 import functools
@@ -19,6 +19,7 @@ from django.utils.functional import cached_property
 
 from ..conf import current
 from ..core.json_numbers import loads_exact
+from ..db.routers import SUPPORTED_VENDORS
 from ..events import prepare, record_drafts
 from ..ids import new_id
 from ..pipeline.emit import Draft, replace_data, serialize
@@ -29,8 +30,6 @@ from .relations import get_concrete_model
 
 logger = logging.getLogger("webhooks_app.pipeline")
 
-# The databases that can hold the outbox table.
-OUTBOX_VENDORS: Final = ("postgresql", "sqlite")
 _PREFETCH_CACHE: Final = "_prefetched_objects_cache"
 # The arguments of `emit()` that are omitted when only a relation has changed. Projects derive them from
 # columns such as a version number or a modification time, and a relation change does not update those
@@ -199,10 +198,14 @@ def _belongs_to_binding(entry: _RowEvent | _Deletion, binding: Binding) -> bool:
     )
 
 
+def _writes_after_commit(using: str) -> bool:
+    return connections[using].vendor not in SUPPORTED_VENDORS and using not in current().OUTBOX_DATABASES
+
+
 def _write_event(event: _RowEvent, instance: Model, using: str) -> None:
     draft = event.build_draft(instance, using)
     _resolve_failures(event, using)
-    if connections[using].vendor in OUTBOX_VENDORS:
+    if not _writes_after_commit(using):
         (ref,) = record_drafts([draft], using)
         # If `created` is false, the event ID was already in use. That earlier event must not be changed.
         event.event_id = ref.id if ref.created else None
@@ -231,7 +234,7 @@ def _write_after_commit(event: _RowEvent, draft: Draft, using: str) -> None:
 
 def _amend_event(event: _RowEvent, using: str) -> bool:
     """Make the event show the row's current state. Return False if a new event is needed instead."""
-    if connections[using].vendor not in OUTBOX_VENDORS:
+    if _writes_after_commit(using):
         event.is_stale = True
         return True
     if event.event_id is None or (loaded := event.load(using)) is None:

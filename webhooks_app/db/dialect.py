@@ -1,6 +1,7 @@
 """SQL differences between PostgreSQL and SQLite for the delivery pipeline's raw queries.
 
 Callers write the part of a statement that is the same for both databases, and get the rest from a `Dialect`.
+The dialect in `db.mysql` is used only for queries on the outbox.
 
 SQLite stores datetimes and UUIDs as text. Pass such parameters through `adapt_datetime()` and `adapt_uuid()`,
 and read datetimes with `parse_datetime()`.
@@ -13,6 +14,8 @@ from typing import Any, Protocol
 from uuid import UUID
 
 from django.db.models import Model
+
+from .mysql.dialect import MySQL
 
 
 def format_array_literal(column_type: str, values: Iterable[Any]) -> str:
@@ -73,6 +76,11 @@ class Dialect(Hashable, Protocol):
     # Locks the selected rows, and skips those that are already locked.
     try_lock_sql: str
     supports_batch_queries: bool  # Whether a single statement can select, update and return many rows.
+    has_delivery_tables: bool  # False if the database can contain only the outbox.
+    supports_returning: bool  # Whether INSERT accepts ON CONFLICT and RETURNING.
+    supports_recursive_scans: bool  # Whether a recursive query can jump from one index key to the next.
+    outbox_by_id_sql: str  # The outbox table, for a statement that locks entries by their `id`.
+    pending_outbox_sql: str  # The outbox table, for a query that reads the index of pending entries.
     # The outbox column that identifies the transaction which wrote an entry.
     transaction_id_column: str
     # A query for a snapshot, which records the transactions that have finished. Fan-out compares an entry's
@@ -109,6 +117,26 @@ class Dialect(Hashable, Protocol):
         `types` maps column names to PostgreSQL types. `suffix` is appended to the statement.
         """
 
+    def try_insert(
+        self, cursor: Any, table: str, types: dict[str, str], rows: Sequence[Row], *, key: str
+    ) -> bool:
+        """Insert rows in order. Return False if a value of the unique column `key` already exists.
+
+        Some of the other rows may then have been inserted, so the caller must roll back.
+        """
+
+    def update_outbox_sql(self, assignments: str, source: str, condition: str) -> str:
+        """Return a statement that updates entries by their `id`, with values from a `values_table()`.
+
+        Only one of `assignments` and `source` may have parameters, because their order varies.
+        """
+
+    def delete_from_outbox(self, ids: Collection[int]) -> tuple[str, list[Any]]:
+        """Return a statement that deletes entries and ends with its WHERE clause, and its parameters."""
+
+    def concat_sql(self, first: str, second: str) -> str:
+        """Return the expression that joins two expressions as text."""
+
     def values_table(self, types: dict[str, str], rows: Sequence[Row]) -> tuple[str, list[Any]]:
         """Return a FROM item `v` with the columns of `types`, and its parameters."""
 
@@ -139,7 +167,33 @@ class Dialect(Hashable, Protocol):
 MAX_INDIVIDUAL_LOOKUPS = 8
 
 
-class PostgreSQL:
+class _CommonSQL:
+    """The members that are the same for PostgreSQL and SQLite."""
+
+    has_delivery_tables = True
+    supports_returning = True
+    supports_recursive_scans = True
+    outbox_by_id_sql = "webhooks_app_outboxentry"
+    pending_outbox_sql = "webhooks_app_outboxentry"
+
+    def try_insert(
+        self: Dialect, cursor: Any, table: str, types: dict[str, str], rows: Sequence[Row], *, key: str
+    ) -> bool:
+        self.insert(cursor, table, types, rows, suffix=f"ON CONFLICT ({key}) DO NOTHING")
+        return bool(cursor.rowcount == len(rows))
+
+    def update_outbox_sql(self, assignments: str, source: str, condition: str) -> str:
+        return f"UPDATE webhooks_app_outboxentry SET {assignments} FROM {source} WHERE {condition}"
+
+    def delete_from_outbox(self: Dialect, ids: Collection[int]) -> tuple[str, list[Any]]:
+        condition, params = self.in_condition("id", ids)
+        return f"DELETE FROM webhooks_app_outboxentry WHERE {condition}", params
+
+    def concat_sql(self, first: str, second: str) -> str:
+        return f"{first} || {second}"
+
+
+class PostgreSQL(_CommonSQL):
     """The PostgreSQL dialect. It passes rows as arrays, so the SQL is the same for any number of rows."""
 
     now_sql = "clock_timestamp()"
@@ -243,7 +297,7 @@ def get_transaction_settings(*, durable: bool, short_lock_timeout: bool) -> dict
     }
 
 
-class SQLite:
+class SQLite(_CommonSQL):
     """The SQLite dialect. It needs no row locks, because BEGIN IMMEDIATE allows one writer at a time."""
 
     now_sql = "NULL"
@@ -271,6 +325,9 @@ class SQLite:
         return f"CASE WHEN json_type({column}) = 'array' THEN ({query}) ELSE {column} END", parameters
 
     def adapt_datetime(self, timestamp: datetime | str | None) -> Any:
+        if isinstance(timestamp, str) and timestamp[19:].strip(".0123456789"):
+            # The text has a UTC offset, so it comes from an outbox in another type of database.
+            timestamp = datetime.fromisoformat(timestamp)
         if timestamp is None or isinstance(timestamp, str):
             return timestamp
         return str(timestamp.astimezone(UTC).replace(tzinfo=None))
@@ -343,7 +400,7 @@ def get_column_types(model: type[Model], columns: str) -> dict[str, str]:
     }
 
 
-_DIALECTS: dict[str, Dialect] = {"postgresql": PostgreSQL(), "sqlite": SQLite()}
+_DIALECTS: dict[str, Dialect] = {"postgresql": PostgreSQL(), "sqlite": SQLite(), "mysql": MySQL()}
 
 
 def get_dialect(connection: Any) -> Dialect:

@@ -2,6 +2,8 @@
 
 from typing import Any
 
+from .mysql.errors import STATE_BY_NUMBER, get_error_number
+
 
 def is_psycopg3(connection: Any) -> bool:
     """Return whether a Django connection uses psycopg 3."""
@@ -11,8 +13,11 @@ def is_psycopg3(connection: Any) -> bool:
 def sqlstate(error: BaseException) -> str | None:
     """Return the SQLSTATE code behind one of Django's database errors.
 
-    The result is None if PostgreSQL sent no code, and "" if the error did not come from PostgreSQL.
+    The result is None if PostgreSQL sent no code, and "" if the error did not come from PostgreSQL. A
+    MySQL error that the app handles gets the code of the equivalent PostgreSQL error.
     """
+    if (number := get_error_number(error)) is not None:
+        return STATE_BY_NUMBER.get(number, "")
     cause = error.__cause__
     return getattr(cause, "sqlstate", getattr(cause, "pgcode", ""))
 

@@ -12,6 +12,7 @@ from django.db.models import Model
 from django.db.models.signals import pre_migrate
 
 from .. import conf
+from .mysql import schema as mysql_schema
 
 APP_LABEL = "webhooks_app"
 SUPPORTED_VENDORS = ("postgresql", "sqlite")
@@ -52,9 +53,13 @@ class AppRouter:
         )
 
     def allow_migrate(self, db: str, app_label: str, **hints: Any) -> bool | None:
-        """Keep the app's tables out of databases that cannot hold them, such as MySQL."""
+        """Keep the app's tables out of databases that cannot hold them, such as MySQL.
+
+        The two tables of a MySQL outbox are allowed, so that `flush`, `dumpdata` and test cases include them.
+        Migrations still skip them, because they pass historical models.
+        """
         if app_label == APP_LABEL and connections[db].vendor not in SUPPORTED_VENDORS:
-            return False
+            return hints.get("model") in mysql_schema.MODELS and mysql_schema.is_outbox(db)
         return None
 
 

@@ -3,7 +3,7 @@
 import logging
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from datetime import datetime
 from functools import partial
@@ -15,6 +15,7 @@ from django.utils import timezone
 from .batching import BatchCursor, Result, supports_batching
 from .dialect import Dialect, Row, get_dialect, get_transaction_settings
 from .drivers import execute_directly, sqlstate
+from .mysql.session import copy_with_timeouts, short_transaction
 
 logger = logging.getLogger("webhooks_app.pipeline")
 
@@ -118,6 +119,22 @@ def open_cursor(alias: str, *, skip_locked: bool = False) -> Iterator[Tx]:
         yield Tx(alias, cursor, get_dialect(connection), skip_locked)
 
 
+@contextmanager
+def open_committed_cursor(alias: str) -> Iterator[Tx]:
+    """Yield a `Tx` for a read that must see exactly the rows that are committed now.
+
+    Inside a MySQL transaction, this takes a second connection. Under REPEATABLE READ, the transaction could
+    see newer rows only by locking them and the gaps between them.
+    """
+    connection = connections[alias]
+    if connection.vendor == "mysql" and not connection.get_autocommit():
+        with closing(copy_with_timeouts(connection)) as other, other.cursor() as cursor:
+            yield Tx(alias, cursor, get_dialect(other))
+    else:
+        with open_cursor(alias) as tx:
+            yield tx
+
+
 def fetch_rows(alias: str, statement: str, params: Sequence[Any] = ()) -> list[Any]:
     """Return the rows of a frequent query. On the worker's connection, the query is prepared."""
     connection = connections[alias]
@@ -175,6 +192,9 @@ def _run_once(
 ) -> T:
     connection = connections[alias]
     dialect, is_outermost = get_dialect(connection), connection.get_autocommit()
+    if connection.vendor == "mysql" and is_outermost:
+        with short_transaction(connection), open_cursor(alias, skip_locked=skip_locked) as tx:
+            return work(tx)
     if batched and is_outermost and supports_batching(connection):
         # `atomic()` sends nothing here, because the cursor sends BEGIN and COMMIT with other statements.
         with transaction.atomic(using=alias):
@@ -299,4 +319,4 @@ def db_now(alias: str) -> datetime:
     with connection.cursor() as cursor:
         cursor.execute(f"SELECT {get_dialect(connection).now_sql}")
         (now,) = cursor.fetchone()
-        return parse_db_time(now)
+        return parse_db_time(get_dialect(connection).parse_datetime(now))

@@ -7,12 +7,13 @@ the events and deliveries.
 
 from typing import Any, Final
 
-from django.db import models
+from django.db import connections, models
 from django.db.models import Func, Q, Value
 from django.db.models.functions import Coalesce, Now
 from django.db.models.lookups import IsNull
 
 from .search_key import NumberSuffix, SearchKey
+from .utc_datetime import UTCDateTimeField
 
 # The `outbox_alias` of a replay copy, which is a replayed event that has a new ID. The copy's body is built
 # from the original event's body. A worker that runs django-webhooks-app 0.1.0 treats this alias as an
@@ -186,15 +187,15 @@ class OutboxEntry(models.Model):
     channels = models.TextField(null=True, help_text="Separated by commas.")
     environment = models.CharField(max_length=8)
     body = models.BinaryField()
-    occurred_at = models.DateTimeField()
-    recorded_at = models.DateTimeField(db_default=Now())
-    expires_at = models.DateTimeField(null=True)
+    occurred_at = UTCDateTimeField()
+    recorded_at = UTCDateTimeField(db_default=Now())
+    expires_at = UTCDateTimeField(null=True)
     # When fan-out processed the entry.
-    dispatched_at = models.DateTimeField(null=True)
+    dispatched_at = UTCDateTimeField(null=True)
     # The number of times that fan-out has failed for this entry.
     failures = models.SmallIntegerField(default=0)
     # When the entry was quarantined because of those failures. Workers skip it until an operator retries it.
-    set_aside_at = models.DateTimeField(null=True)
+    set_aside_at = UTCDateTimeField(null=True)
     transaction_id = models.BigIntegerField(null=True, editable=False, db_default=TransactionId())
     traceparent = models.CharField(
         max_length=64,
@@ -230,3 +231,9 @@ class OutboxEntry(models.Model):
 
     def __str__(self) -> str:
         return f"{self.event_id} ({self.type})"
+
+    @classmethod
+    def check(cls, **kwargs: Any) -> list[Any]:
+        """Skip Django's checks of the indexes on MySQL, where `db.mysql.schema` defines other indexes."""
+        aliases = [alias for alias in kwargs.get("databases") or () if connections[alias].vendor != "mysql"]
+        return super().check(**{**kwargs, "databases": aliases})

@@ -11,16 +11,17 @@ from typing import Final, NamedTuple
 
 from ..core.envelope import replace_id
 from ..core.ids import alternate_event_id
-from ..db.transactions import Tx, open_cursor
+from ..db.transactions import Tx, open_committed_cursor, open_cursor
 from ..models import OutboxEntry
 
 logger = logging.getLogger("webhooks_app.pipeline")
 
 # Each ID is passed twice, and SQLite accepts 32,766 parameters per statement.
 _IDS_PER_STATEMENT: Final = 16_000
+_FIND_ENTRIES: Final = """SELECT event_id, tenant_id, environment, type, sequence
+FROM webhooks_app_outboxentry WHERE {}"""
 # An Event row can outlive its outbox entry after pruning or erasure, or come from another outbox.
-_FIND: Final = """SELECT event_id, tenant_id, environment, type, sequence FROM webhooks_app_outboxentry
-WHERE {} UNION ALL
+_FIND_EVENTS: Final = """ UNION ALL
 SELECT public_id, tenant_id, environment, type, sequence FROM webhooks_app_event WHERE {}"""
 
 
@@ -43,8 +44,13 @@ class StoredEvent(NamedTuple):
     sequence: int | None
 
 
-def resolve_ids(tx: Tx, keys: Iterable[EventKey]) -> dict[EventKey, tuple[str, StoredEvent | None]]:
-    """Return the public ID for each key, and the existing event if the key is a duplicate."""
+def resolve_ids(
+    tx: Tx, keys: Iterable[EventKey], *, read_committed: bool = False
+) -> dict[EventKey, tuple[str, StoredEvent | None]]:
+    """Return the public ID for each key, and the existing event if the key is a duplicate.
+
+    With `read_committed`, also look for events that were committed after the snapshot of `tx`.
+    """
     resolved: dict[EventKey, tuple[str, StoredEvent | None]] = {}
     taken_ids: set[str] = set()
     pending = {key: key for key in keys}
@@ -52,7 +58,11 @@ def resolve_ids(tx: Tx, keys: Iterable[EventKey]) -> dict[EventKey, tuple[str, S
         # Always look up the alternate ID too. The key's event may be stored under the alternate ID even
         # though the event that held the original ID has been pruned.
         candidates = {key: (preferred, preferred.alternate()) for key, preferred in pending.items()}
-        stored = _find_stored_events(tx, [each.event_id for pair in candidates.values() for each in pair])
+        ids = [candidate.event_id for pair in candidates.values() for candidate in pair]
+        stored = _find_stored_events(tx, ids)
+        if read_committed:
+            with open_committed_cursor(tx.alias) as committed:
+                stored |= _find_stored_events(committed, ids)
         taken_ids.update(each.event_id for each in stored)
         pending = {}
         for key, (preferred, alternate_key) in candidates.items():
@@ -72,9 +82,13 @@ def _find_stored_events(tx: Tx, ids: list[str]) -> dict[EventKey, StoredEvent]:
     found = {}
     for start in range(0, len(ids), _IDS_PER_STATEMENT):
         chunk = ids[start : start + _IDS_PER_STATEMENT]
-        in_outbox, outbox_params = tx.dialect.in_condition("event_id", chunk)
-        in_events, event_params = tx.dialect.in_condition("public_id", chunk)
-        tx.execute(_FIND.format(in_outbox, in_events), [*outbox_params, *event_params])
+        in_outbox, params = tx.dialect.in_condition("event_id", chunk)
+        query = _FIND_ENTRIES.format(in_outbox)
+        if tx.dialect.has_delivery_tables:
+            in_events, event_params = tx.dialect.in_condition("public_id", chunk)
+            query += _FIND_EVENTS.format(in_events)
+            params += event_params
+        tx.execute(query, params)
         for event_id, tenant_id, environment, event_type, sequence in tx.fetchall():
             found[EventKey(event_id, tenant_id, environment)] = StoredEvent(event_type, sequence)
     return found

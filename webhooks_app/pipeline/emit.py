@@ -7,13 +7,14 @@ this module, "owner" means the sequence owner (`emit(owner=...)`), whose events 
 import json
 import logging
 from collections.abc import Mapping, Sequence
+from contextlib import nullcontext
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from decimal import Decimal
 from typing import Any
 
 from django.core.serializers.json import DjangoJSONEncoder
-from django.db import transaction
+from django.db import connections, transaction
 from django.db.models import Model
 
 from ..conf import Settings
@@ -27,6 +28,7 @@ from ..core.trimming import trim
 from ..core.untrusted import sanitize_name
 from ..core.validation import InvalidValue
 from ..db.dialect import Dialect, get_column_types
+from ..db.mysql.session import roll_back_on_error
 from ..db.transactions import Tx, open_cursor
 from ..event_types import add_schema_version, get_event_type
 from ..exceptions import EventTooLarge, InvalidEvent
@@ -275,6 +277,12 @@ def append_to_outbox(alias: str, drafts: Sequence[Draft], settings: Settings) ->
         InvalidEvent: `data` contains an invalid value. The caller's transaction remains usable.
         EventTooLarge: an envelope exceeds MAX_BODY_BYTES.
     """
+    connection = connections[alias]
+    with roll_back_on_error(connection) if connection.vendor == "mysql" else nullcontext():
+        return _append_until_stored(alias, drafts, settings)
+
+
+def _append_until_stored(alias: str, drafts: Sequence[Draft], settings: Settings) -> list[EventRef]:
     if all(draft.event_id is None for draft in drafts):
         with open_cursor(alias) as tx:
             owner = drafts[0].sequence_owner()
@@ -286,12 +294,14 @@ def append_to_outbox(alias: str, drafts: Sequence[Draft], settings: Settings) ->
             ):
                 return [_append_one(tx, drafts[0], owner.key, settings)]
             return _append(tx, drafts, settings)
+    lost_races = 0
     while True:
         try:
             with transaction.atomic(using=alias), open_cursor(alias) as tx:
-                return _append(tx, drafts, settings)
+                # Under MySQL's REPEATABLE READ, a retry still does not see the other transaction's event.
+                return _append(tx, drafts, settings, read_committed=lost_races > 1)
         except _LostRaceError:
-            continue
+            lost_races += 1
 
 
 def replace_data(alias: str, event_id: str, draft: Draft, settings: Settings) -> bool:
@@ -340,9 +350,11 @@ def _append_one(tx: Tx, draft: Draft, counter: CounterKey, settings: Settings) -
     return EventRef(event_id, sequence, True)
 
 
-def _append(tx: Tx, drafts: Sequence[Draft], settings: Settings) -> list[EventRef]:
+def _append(
+    tx: Tx, drafts: Sequence[Draft], settings: Settings, *, read_committed: bool = False
+) -> list[EventRef]:
     keys = [draft.key for draft in drafts]
-    resolved = resolve_ids(tx, filter(None, keys))
+    resolved = resolve_ids(tx, filter(None, keys), read_committed=read_committed)
     ids = [resolved[key][0] if key else new_id("evt") for key in keys]
     stored = {event_id: event for event_id, event in resolved.values() if event is not None}
     # The index of the first draft with each new ID.
@@ -476,8 +488,7 @@ def _build_row(
 
 
 def _insert(tx: Tx, rows: list[tuple[Any, ...]]) -> None:
-    if not rows:
-        return
-    tx.insert("webhooks_app_outboxentry", _TYPES, rows, suffix="ON CONFLICT (event_id) DO NOTHING")
-    if tx.cursor.rowcount != len(rows):
+    if rows and not tx.dialect.try_insert(
+        tx.cursor, "webhooks_app_outboxentry", _TYPES, rows, key="event_id"
+    ):
         raise _LostRaceError

@@ -24,6 +24,12 @@ ON CONFLICT (tenant_id, kind, owner_id) DO UPDATE SET last = o.last + excluded.l
 RETURNING tenant_id, kind, owner_id, last"""
 _READ: Final = """SELECT tenant_id, kind, owner_id, o.last
 FROM {} JOIN webhooks_app_ownersequence o USING (tenant_id, kind, owner_id)"""
+# The statements for MySQL, which has no RETURNING.
+_KEYS_PER_CONDITION: Final = 500
+_UPSERT: Final = """INSERT INTO webhooks_app_ownersequence (tenant_id, kind, owner_id, last) VALUES {}
+ON DUPLICATE KEY UPDATE last = last + VALUES(last)"""
+_SELECT: Final = "SELECT tenant_id, kind, owner_id, last FROM webhooks_app_ownersequence WHERE {}"
+_HAS_KEY: Final = "(tenant_id = %s AND kind = %s AND owner_id = %s)"
 
 
 class SequenceOwner(NamedTuple):
@@ -90,8 +96,16 @@ def allocate(tx: Tx, owners: Sequence[SequenceOwner | None]) -> list[int | None]
     return numbers
 
 
+def raise_counters(tx: Tx, minimums: Mapping[CounterKey, int]) -> None:
+    """Raise each counter to its minimum. A counter that is already higher keeps its value."""
+    stored = _increment(tx, dict.fromkeys(minimums, 0))
+    _increment(tx, {key: minimums[key] - number for key, number in stored.items() if number < minimums[key]})
+
+
 def _increment(tx: Tx, amounts: Mapping[CounterKey, int]) -> dict[CounterKey, int]:
     """Add to the counters and return their new values. Locking them in key order prevents deadlocks."""
+    if not tx.dialect.supports_returning:
+        return _increment_and_read(tx, amounts)
     values: dict[CounterKey, int] = {}
     for keys in _sorted_chunks(amounts):
         placeholders = ", ".join(["(%s, %s, %s, %s)"] * len(keys))
@@ -100,7 +114,28 @@ def _increment(tx: Tx, amounts: Mapping[CounterKey, int]) -> dict[CounterKey, in
     return values
 
 
+def _increment_and_read(tx: Tx, amounts: Mapping[CounterKey, int]) -> dict[CounterKey, int]:
+    values: dict[CounterKey, int] = {}
+    for keys in _sorted_chunks(amounts, _KEYS_PER_CONDITION):
+        placeholders = ", ".join(["(%s, %s, %s, %s)"] * len(keys))
+        tx.execute(_UPSERT.format(placeholders), [part for key in keys for part in (*key, amounts[key])])
+        tx.execute(
+            _SELECT.format(" OR ".join([_HAS_KEY] * len(keys))), [part for key in keys for part in key]
+        )
+        values |= _fetch(tx)
+    # Under REPEATABLE READ, a plain read returns the current value only for rows that this transaction has
+    # changed. The others are read individually, because a locking read of several rows can scan the table.
+    for key, amount in amounts.items():
+        if not amount:
+            tx.execute(f"{_SELECT.format(_HAS_KEY)} {tx.dialect.row_lock_sql}", key)
+            values |= _fetch(tx)
+    return values
+
+
 def _read(tx: Tx, wanted: Collection[CounterKey]) -> dict[CounterKey, int]:
+    if not tx.dialect.supports_returning:
+        # Create the missing counters. A locking read of a missing row would lock a gap, and cause deadlocks.
+        return _increment_and_read(tx, dict.fromkeys(wanted, 0))
     values: dict[CounterKey, int] = {}
     for keys in _sorted_chunks(wanted):
         source, params = tx.dialect.values_table(_KEY_TYPES, keys)
@@ -113,7 +148,9 @@ def _fetch(tx: Tx) -> dict[CounterKey, int]:
     return {(tenant_id, kind, owner_id): last for tenant_id, kind, owner_id, last in tx.fetchall()}
 
 
-def _sorted_chunks(keys: Collection[CounterKey]) -> Iterator[list[CounterKey]]:
+def _sorted_chunks(
+    keys: Collection[CounterKey], size: int = _ROWS_PER_STATEMENT
+) -> Iterator[list[CounterKey]]:
     ordered = sorted(keys)
-    for start in range(0, len(ordered), _ROWS_PER_STATEMENT):
-        yield ordered[start : start + _ROWS_PER_STATEMENT]
+    for start in range(0, len(ordered), size):
+        yield ordered[start : start + size]

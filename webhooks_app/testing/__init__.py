@@ -8,7 +8,7 @@ from datetime import datetime
 from typing import Any, overload
 from unittest import mock
 
-from django.db.models.functions import Now
+from django.utils import timezone
 
 from .. import events
 from ..conf import Settings
@@ -58,7 +58,7 @@ class CapturedEvents(Sequence[CapturedEvent]):
         """Freeze the list and mark its events as dispatched, so that they are never sent."""
         self._frozen_events = self._load_events()
         for alias, ids in self._event_ids_by_alias.items():
-            OutboxEntry.objects.using(alias).filter(event_id__in=ids).update(dispatched_at=Now())
+            OutboxEntry.objects.using(alias).filter(event_id__in=ids).update(dispatched_at=timezone.now())
 
     def _load_events(self) -> list[CapturedEvent]:
         entries: dict[str, OutboxEntry] = {}

@@ -20,6 +20,7 @@ from ... import conf
 from ...db import transactions
 from ...db.channels import has_any_channel
 from ...db.locks import acquire_lock, get_fan_out_lock_name
+from ...db.outbox import delete_by_id
 from ...db.transactions import Tx, run_transaction
 from ...models import Event, Job, OutboxEntry
 from ...pipeline import publisher
@@ -184,14 +185,7 @@ def read_max_pk(tx: Tx) -> int:
 
 def delete_entries(tx: Tx, ids: Collection[int], event_ids: Collection[str]) -> None:
     """Delete entries by both primary key and event ID, because a restored outbox can reuse primary keys."""
-    if ids:
-        # `QuerySet.delete()` would pass the payloads to any `pre_delete` receiver, such as an audit log.
-        id_condition, id_params = tx.dialect.in_condition("id", sorted(ids))
-        event_condition, event_params = tx.dialect.in_condition("event_id", sorted(event_ids))
-        tx.execute(
-            f"DELETE FROM webhooks_app_outboxentry WHERE {id_condition} AND {event_condition}",
-            [*id_params, *event_params],
-        )
+    delete_by_id(tx, ids, *tx.dialect.in_condition("event_id", sorted(event_ids)))
 
 
 T = TypeVar("T")

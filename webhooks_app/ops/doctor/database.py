@@ -12,6 +12,7 @@ from django.utils import timezone
 from ...conf import current
 from ...db import transactions
 from .finding import Finding, failed, ok, warning
+from .mysql import inspect_mysql
 
 APP_LABEL = "webhooks_app"
 MIN_POSTGRESQL_VERSION = (14, 0)
@@ -38,6 +39,9 @@ def check_databases() -> Iterator[Finding]:
         except Exception as error:  # Exception types differ between drivers.
             message = f"cannot be reached ({type(error).__name__})"
             yield failed(subject, message, f'Start the database, or correct DATABASES["{alias}"].')
+            continue
+        if connection.vendor == "mysql" and alias != current().DATABASE:
+            yield from inspect_mysql(subject, connection)
             continue
         yield from _INSPECTOR_BY_VENDOR.get(connection.vendor, _report_unsupported)(subject, connection)
         yield _check_migrations(subject, connection)

@@ -11,14 +11,17 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from functools import cache
+from itertools import islice
 from operator import attrgetter
 
 from ...conf import current
 from ...db.dialect import Dialect
+from ...db.outbox import delete_by_id
 from ...db.transactions import Tx, open_cursor, run_transaction
 from ...models import OutboxEntry
 from ...signals import entry_set_aside
 from .. import tracing
+from .tenant_scan import read_tenant_rows, scan_tenants
 
 logger = logging.getLogger("webhooks_app.pipeline")
 
@@ -37,8 +40,10 @@ IS NOT NULL"""
 PENDING_SQL = "dispatched_at IS NULL AND set_aside_at IS NULL"
 # Avoid EXISTS, which discards ORDER BY. The ORDER BY makes PostgreSQL use the index of pending entries
 # regardless of its statistics. The scan runs backward, because dead index entries collect at the start.
-HAS_PENDING_SQL = f"""(SELECT 1 FROM webhooks_app_outboxentry WHERE {PENDING_SQL}
-ORDER BY tenant_id DESC, id DESC LIMIT 1) IS NOT NULL"""
+_HAS_PENDING = (
+    f"(SELECT 1 FROM {{}} WHERE {PENDING_SQL} ORDER BY tenant_id DESC, id DESC LIMIT 1) IS NOT NULL"
+)
+HAS_PENDING_SQL = _HAS_PENDING.format("webhooks_app_outboxentry")
 # The `recorded_at` values of a sample of pending entries.
 PENDING_SAMPLE_SQL = f"""SELECT recorded_at FROM webhooks_app_outboxentry WHERE {PENDING_SQL}
 ORDER BY tenant_id, id LIMIT 100"""
@@ -99,7 +104,7 @@ def has_pending_entries(alias: str, skip: Collection[str | None] = ()) -> bool:
     with open_cursor(alias) as tx:
         if skip:
             return bool(_count_by_tenant(tx, FAN_OUT_BATCH_SIZE, "", 1, skip=skip))
-        tx.execute(f"SELECT {HAS_PENDING_SQL}")
+        tx.execute(f"SELECT {_HAS_PENDING.format(tx.dialect.pending_outbox_sql)}")
         (has_pending,) = tx.fetchone()
         return bool(has_pending)
 
@@ -111,7 +116,7 @@ def mark_dispatched(tx: Tx, ids: Sequence[int], now: datetime) -> None:
         # Use COALESCE instead of `WHERE dispatched_at IS NULL`, which can make PostgreSQL scan the whole
         # index of pending entries.
         tx.execute(
-            f"""UPDATE webhooks_app_outboxentry SET dispatched_at = COALESCE(dispatched_at, %s)
+            f"""UPDATE {tx.dialect.outbox_by_id_sql} SET dispatched_at = COALESCE(dispatched_at, %s)
             WHERE {condition}""",
             [tx.dialect.adapt_datetime(now), *values],
         )
@@ -122,8 +127,7 @@ def delete_duplicates(tx: Tx, ids: Sequence[int]) -> None:
 
     Keeping these entries would store that payload again.
     """
-    condition, values = tx.dialect.in_condition("id", sorted(ids))
-    tx.execute(f"DELETE FROM webhooks_app_outboxentry WHERE {condition}", values)
+    delete_by_id(tx, ids)
     logger.info("Dropped %d duplicates of events whose payloads had been removed.", len(ids))
 
 
@@ -152,12 +156,15 @@ def _report_quarantine(outbox_alias: str, entry: Entry, reason: str) -> None:
 def _increment_failures(tx: Tx, entry_id: int, now: datetime, *, quarantine_after: int) -> bool:
     """Count a failure, and return whether the entry was quarantined as a result."""
     tx.execute(
-        """UPDATE webhooks_app_outboxentry SET failures = failures + 1,
-        set_aside_at = CASE WHEN failures + 1 >= %s THEN %s ELSE set_aside_at END
-        WHERE id = %s AND set_aside_at IS NULL RETURNING set_aside_at""",
-        [quarantine_after, tx.dialect.adapt_datetime(now), entry_id],
+        "UPDATE webhooks_app_outboxentry SET failures = failures + 1 WHERE id = %s AND set_aside_at IS NULL",
+        [entry_id],
     )
-    return any(set_aside_at is not None for (set_aside_at,) in tx.fetchall())
+    tx.execute(
+        """UPDATE webhooks_app_outboxentry SET set_aside_at = %s
+        WHERE id = %s AND set_aside_at IS NULL AND failures >= %s""",
+        [tx.dialect.adapt_datetime(now), entry_id, quarantine_after],
+    )
+    return bool(tx.cursor.rowcount)
 
 
 MAX_TENANTS = 200
@@ -203,12 +210,19 @@ SELECT min(first) FROM
 (SELECT {_FIRST_RECORDED_AT.format(condition=_FOR_TENANT.format(tenant="found.tenant_id"))} AS first
 FROM found WHERE tenant_id IS NOT NULL
 UNION ALL SELECT {_FIRST_RECORDED_AT.format(condition=_NO_TENANT)}) AS firsts"""
+_FIRST_ENTRY_RECORDED_AT_SQL = f"""SELECT min(recorded_at) FROM webhooks_app_outboxentry
+WHERE id = (SELECT min(id) FROM webhooks_app_outboxentry WHERE {PENDING_SQL})"""
 
 
 def get_oldest_pending_time(alias: str) -> datetime | None:
-    """Return when the oldest pending entry was recorded. The query reads one entry per tenant."""
+    """Return when the oldest pending entry was recorded.
+
+    The query reads one entry per tenant. On MySQL, it scans the index of pending entries.
+    """
     with open_cursor(alias) as tx:
-        tx.execute(_OLDEST_RECORDED_AT_SQL)
+        tx.execute(
+            _OLDEST_RECORDED_AT_SQL if tx.dialect.supports_recursive_scans else _FIRST_ENTRY_RECORDED_AT_SQL
+        )
         (recorded_at,) = tx.fetchone()
         return tx.dialect.parse_datetime(recorded_at)
 
@@ -253,7 +267,8 @@ def select_entries(
 
 def _select_all(tx: Tx, limit: int, *, same_database: bool) -> Selection | None:
     """Return all pending entries, or None if there are more than `limit`."""
-    select = _SELECT.format(columns=get_columns_sql(tx.dialect, same_database=same_database))
+    columns = get_columns_sql(tx.dialect, same_database=same_database)
+    select = f"SELECT {columns} FROM {tx.dialect.pending_outbox_sql} WHERE {PENDING_SQL}"
     tx.execute(f"{select} {_ORDER_AND_LIMIT} %s", [limit + 1])
     rows = tx.fetchall()
     if len(rows) > limit:
@@ -287,14 +302,20 @@ def _count_by_tenant(
     equally among the tenants and that key. If counting stops early for a tenant, its estimate is
     `batch_size`.
     """
-    skipped, tenant_ids = tx.dialect.in_condition(
-        "tenant_id", [tenant for tenant in skip if tenant is not None]
-    )
-    tx.execute(
-        _TENANT_COUNTS.format(operator=">" if after_tenant else ">=", skipped=skipped),
-        [after_tenant, *tenant_ids, max_tenants, MAX_COUNTED_ENTRIES, 2 * batch_size],
-    )
-    counts = {tenant: number for tenant, number in tx.fetchall() if number and tenant not in skip}
+    if tx.dialect.supports_recursive_scans:
+        skipped, tenant_ids = tx.dialect.in_condition(
+            "tenant_id", [tenant for tenant in skip if tenant is not None]
+        )
+        tx.execute(
+            _TENANT_COUNTS.format(operator=">" if after_tenant else ">=", skipped=skipped),
+            [after_tenant, *tenant_ids, max_tenants, MAX_COUNTED_ENTRIES, 2 * batch_size],
+        )
+        rows = tx.fetchall()
+    else:
+        found = (row for row in scan_tenants(tx, after_tenant, MAX_COUNTED_ENTRIES) if row[0] not in skip)
+        without_tenant = read_tenant_rows(tx, None, MAX_COUNTED_ENTRIES, "id")
+        rows = [*islice(found, max_tenants), (None, len(without_tenant))]
+    counts = {tenant: number for tenant, number in rows if number and tenant not in skip}
     count_limit = min(MAX_COUNTED_ENTRIES, 2 * batch_size // (1 + len(counts.keys() - {None})))
     return {tenant: number if number < count_limit else batch_size for tenant, number in counts.items()}
 
@@ -348,6 +369,8 @@ def _read_shares(tx: Tx, shares: TenantCounts, *, same_database: bool) -> list[E
 def _read_share(tx: Tx, tenant: str | None, share: int, column_sql: str) -> list[Entry]:
     if not share:
         return []
+    if not tx.dialect.supports_recursive_scans:
+        return [Entry(*row) for row in read_tenant_rows(tx, tenant, share, column_sql)]
     condition, values = (
         (_NO_TENANT, []) if tenant is None else (_FOR_TENANT.format(tenant="%s"), [tenant, tenant])
     )

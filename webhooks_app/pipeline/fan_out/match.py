@@ -15,7 +15,7 @@ from ...conf import current
 from ...core.channels import split_channels
 from ...core.matching import NONE, EventAttributes, Subscription, is_subscribed
 from ...core.stored_json import read_object, read_optional_strings, read_strings
-from ...db.transactions import Tx, logger, open_cursor
+from ...db.transactions import Tx, logger, open_committed_cursor
 from ..filters import PayloadFilter, load_filter
 from .entries import Entry
 
@@ -70,10 +70,13 @@ class Item:
 def is_finished_in(snapshot: str, transaction: int | None) -> bool:
     """Return whether a transaction had finished in a PostgreSQL snapshot (`xmin:xmax:xip_list`).
 
-    `transaction` is None for entries from before transaction IDs were stored.
+    `transaction` is None for entries from before transaction IDs were stored. A MySQL snapshot is a JSON
+    array of the finished ranges.
     """
     if transaction is None:
         return True
+    if snapshot.startswith("["):
+        return any(first <= transaction <= last for first, last in loads(snapshot))
     _, xmax, in_progress = snapshot.split(":")
     return transaction < int(xmax) and str(transaction) not in in_progress.split(",")
 
@@ -106,7 +109,7 @@ def read_transaction_snapshots() -> dict[str, str]:
     result = {}
     for alias in current().OUTBOX_DATABASES:
         try:
-            with open_cursor(alias) as tx:
+            with open_committed_cursor(alias) as tx:
                 tx.execute(tx.dialect.snapshot_sql)
                 (result[alias],) = tx.fetchone()
         except (DatabaseError, InterfaceError) as error:

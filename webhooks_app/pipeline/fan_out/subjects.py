@@ -16,10 +16,8 @@ from .entries import Entry
 from .match import PlannedEvent
 
 _NUMBER_TYPES: Final = {"entry_id": "bigint", "number": "bigint"}
-_LOCK: Final = "SELECT id, sequence FROM webhooks_app_outboxentry WHERE {} ORDER BY id {}"
-# The condition repeats the IDs, so that PostgreSQL uses the primary key even with outdated statistics.
-_UPDATE: Final = """UPDATE webhooks_app_outboxentry SET owner_kind = NULL, sequence = v.number, body = {}
-FROM {} WHERE id = v.entry_id AND {}"""
+_LOCK: Final = "SELECT id, sequence FROM {} WHERE {} ORDER BY id {}"
+_ASSIGNMENTS: Final = "owner_kind = NULL, sequence = v.number, body = {}"
 
 
 def number_subjects(tx: Tx, outbox_alias: str, events: list[PlannedEvent]) -> list[PlannedEvent]:
@@ -49,7 +47,7 @@ def number_subjects(tx: Tx, outbox_alias: str, events: list[PlannedEvent]) -> li
 def _store_numbers(tx: Tx, entries: Sequence[Entry]) -> dict[int, int | None]:
     condition, ids = tx.dialect.in_condition("id", [entry.id for entry in entries])
     # A retry after a lost connection can find that the previous attempt was committed.
-    tx.execute(_LOCK.format(condition, tx.dialect.row_lock_sql), ids)
+    tx.execute(_LOCK.format(tx.dialect.outbox_by_id_sql, condition, tx.dialect.row_lock_sql), ids)
     stored: dict[int, int | None] = dict(tx.fetchall())
     owners = {
         entry.id: SequenceOwner((entry.tenant_id or "", *subject_owner(entry.subject, entry.environment)))
@@ -61,6 +59,9 @@ def _store_numbers(tx: Tx, entries: Sequence[Entry]) -> dict[int, int | None]:
         source, params = tx.dialect.values_table(_NUMBER_TYPES, list(numbers.items()))
         # The first occurrence of `"sequence":null` is the envelope's field. Earlier string values cannot
         # contain that text, because their quotes are escaped.
-        body = tx.dialect.replace_first_sql("body", """'"sequence":null'""", """'"sequence":' || v.number""")
-        tx.execute(_UPDATE.format(body, source, condition), [*params, *ids])
+        field = tx.dialect.concat_sql("""'"sequence":'""", "v.number")
+        body = tx.dialect.replace_first_sql("body", """'"sequence":null'""", field)
+        # The join repeats the IDs, so that PostgreSQL uses the primary key even with outdated statistics.
+        join = f"id = v.entry_id AND {condition}"
+        tx.execute(tx.dialect.update_outbox_sql(_ASSIGNMENTS.format(body), source, join), [*params, *ids])
     return stored | numbers

@@ -1,0 +1,238 @@
+"""Emitting in a MySQL transaction: rollbacks, crashes and concurrent commits."""
+
+import threading
+from contextlib import suppress
+from datetime import UTC, datetime, timedelta
+from functools import partial
+from io import StringIO
+
+import pytest
+from django.core.management import CommandError, call_command
+from django.db import DatabaseError, OperationalError, connections
+from django.utils import timezone
+
+from tests.emitting.models import Gift, Order, Tag
+from tests.pipeline.driving import in_threads, run_pipeline
+from tests.pipeline.factories import EndpointFactory, emit_for
+from tests.timeouts import TIMEOUT_SECONDS
+from webhooks_app import connect_model, emit, emit_many
+from webhooks_app.exceptions import InvalidEvent
+from webhooks_app.models import OutboxEntry
+from webhooks_app.testing import captured_events
+
+from .shop import SHOP, SIMILAR, atomic, committed, entries, execute, other_transaction, sent
+
+pytestmark = committed
+orders = Order.objects.using(SHOP)
+OWNER = ("order", "1")
+
+
+def pay(name, **arguments):
+    orders.create(name=name)
+    return emit("order.paid", {"name": name}, **{"tenant": "acme", "owner": OWNER, **arguments})
+
+
+@pytest.fixture(autouse=True)
+def no_orders():
+    orders.all().delete()
+
+
+def test_rollback_removes_the_event_and_leaves_no_gap(receiver):
+    endpoint = EndpointFactory(tenant_id="acme")
+    with suppress(KeyError), atomic():
+        pay("declined", event_id="payment")
+        raise KeyError
+    with atomic():
+        pay("first", event_id="payment")
+        with suppress(KeyError), atomic():
+            pay("nested")
+            raise KeyError
+        with pytest.raises(InvalidEvent):
+            emit("order.paid", {"total": float("nan")}, tenant="acme", owner=OWNER)
+        pay("second")
+    run_pipeline()
+    assert {event["data"]["name"]: event["sequence"] for event in sent(receiver, endpoint)} == {
+        "first": 1,
+        "second": 2,
+    }
+
+
+def test_server_crash_keeps_exactly_the_committed_events(server, receiver):
+    endpoint = EndpointFactory(tenant_id="acme")
+    with atomic():
+        pay("committed")
+    with pytest.raises(OperationalError), atomic():  # noqa: PT012
+        pay("interrupted")
+        server.kill()
+    server.start()
+    execute("SET GLOBAL time_zone = '+09:00'")
+    with atomic():
+        pay("later")
+    run_pipeline()
+    assert sorted(orders.values_list("name", flat=True)) == ["committed", "later"]
+    delivered = sorted((event["sequence"], event["data"]["name"]) for event in sent(receiver, endpoint))
+    assert delivered == [(1, "committed"), (2, "later")]
+
+
+def test_concurrent_commits_are_numbered_without_gaps_and_delivered_once(receiver):
+    endpoint = EndpointFactory(tenant_id="acme")
+
+    def pay_repeatedly(thread):
+        for number in range(15):
+            with suppress(KeyError), atomic():
+                orders.count()  # REPEATABLE READ takes its snapshot here.
+                pay(f"{thread}-{number}", event_id=f"{thread}-{number}" if number % 2 else None)
+                if number % 5 == 4:
+                    raise KeyError
+
+    def deliver_repeatedly():
+        for _ in range(5):
+            run_pipeline()
+
+    in_threads(deliver_repeatedly, *(partial(pay_repeatedly, thread) for thread in range(4)))
+    run_pipeline()
+    events = sent(receiver, endpoint)
+    assert sorted(event["sequence"] for event in events) == list(range(1, 49))
+    assert sorted(event["data"]["name"] for event in events) == sorted(orders.values_list("name", flat=True))
+    assert list(entries.order_by("pk").values_list("sequence", flat=True)) == list(range(1, 49))
+
+
+@pytest.mark.parametrize("tenants", [["acme"] * 4, ["a", "b", "c", "d"]], ids=["one tenant", "four tenants"])
+def test_concurrent_transactions_emit_the_same_id(tenants):
+    together = threading.Barrier(len(tenants))
+
+    def race(tenant):
+        refs = []
+        for number in range(8):
+            with atomic():
+                orders.count()
+                together.wait(TIMEOUT_SECONDS)
+                refs.append(pay("raced", tenant=tenant, event_id=f"report-{number}"))
+        return refs
+
+    results = in_threads(*(partial(race, tenant) for tenant in tenants))
+    for number, refs in enumerate(zip(*results, strict=True), 1):
+        assert sum(ref.created for ref in refs) == len({ref.id for ref in refs}) == len(set(tenants))
+        assert {ref.sequence for ref in refs} == {number}
+    assert entries.count() == 8 * len(set(tenants))
+
+
+def test_batch_sees_duplicates_that_were_committed_after_its_snapshot():
+    items = [{"type": "order.paid", "data": {}, "owner": OWNER, "event_id": f"id-{n}"} for n in range(4)]
+    with atomic():
+        orders.count()
+        with other_transaction() as call:
+            call(emit_many, items[1:3])
+        refs = emit_many(items)
+    assert [(ref.created, ref.sequence) for ref in refs] == [(True, 3), (False, 1), (False, 2), (True, 4)]
+
+
+def test_owner_has_one_sequence_for_all_of_its_classes():
+    gift = Gift.objects.using(SHOP).create()
+    order = orders.get()
+    numbers = []
+    for earlier, later in ((order, gift), (gift, order), (gift, gift)):
+        with atomic():
+            orders.count()
+            with other_transaction() as call:
+                numbers.append(call(emit, "order.paid", {}, owner=earlier).sequence)
+            numbers.append(emit("order.paid", {}, owner=later).sequence)
+    assert numbers == [1, 2, 3, 4, 5, 6]
+
+
+def test_open_transaction_does_not_block_other_owners():
+    gifts = [Gift.objects.using(SHOP).create() for _ in range(4)]
+    with other_transaction() as call, atomic():
+        execute("SET SESSION innodb_lock_wait_timeout = 1")
+        for first, second in (gifts[:2], gifts[2:]):
+            assert call(emit, "order.paid", {}, owner=first, event_id=f"id-{first.pk}").sequence == 1
+            assert emit("order.paid", {}, owner=second, event_id=f"id-{second.pk}").sequence == 1
+
+
+def test_deadlock_is_reported_and_commits_nothing_even_if_it_is_caught():
+    together = threading.Barrier(2)
+
+    def lock_both(first, second):
+        with atomic():
+            pay(first, owner=("order", first))
+            together.wait(TIMEOUT_SECONDS)
+            try:
+                emit("order.paid", {}, tenant="acme", owner=("order", second), event_id=first)
+            except DatabaseError as error:
+                assert connections[SHOP].needs_rollback
+                return error.args[0]
+        return 0
+
+    assert sorted(in_threads(partial(lock_both, "a", "b"), partial(lock_both, "b", "a"))) == [0, 1213]
+    assert (orders.count(), entries.count()) == (1, 2)
+
+
+def test_similar_ids_are_different():
+    with atomic():
+        refs = [emit("a.b", {}, event_id=event_id) for event_id in ("id", "ID", "id")]
+        assert [ref.created for ref in refs] == [True, True, False]
+        for expected in (1, 2):
+            for name in SIMILAR:
+                assert emit("a.b", {}, tenant=name, owner=OWNER).sequence == expected
+                assert emit("a.b", {}, owner=("order", name)).sequence == expected
+                assert emit("a.b", {}, owner=(name, "1")).sequence == expected
+
+
+def test_large_batch():
+    items = [
+        {"type": "a.b", "data": "x" * 1000, "owner": ("order", n % 1100), "event_id": n} for n in range(2200)
+    ]
+    with atomic():
+        assert [ref.sequence for ref in emit_many(items)] == [1] * 1100 + [2] * 1100
+        assert not any(ref.created for ref in emit_many(items))
+
+
+def test_connected_model_emits_in_its_transaction(receiver):
+    endpoint = EndpointFactory(tenant_id="acme")
+    connect_model(
+        Order,
+        events={"created": "order.created"},
+        serializer=lambda order: {"name": order.name, "tags": [tag.name for tag in order.tags.all()]},
+        tenant=lambda order: "acme",
+    )
+    with suppress(KeyError), atomic():
+        orders.create(name="declined")
+        raise KeyError
+    with atomic():
+        orders.create(name="tagged").tags.add(Tag.objects.using(SHOP).create(name="gift"))
+        assert entries.count() == 1
+    orders.create(name="plain")
+    run_pipeline()
+    events = sent(receiver, endpoint)
+    assert {event["data"]["name"]: event["data"]["tags"] for event in events} == {
+        "tagged": ["gift"],
+        "plain": [],
+    }
+    for event in events:
+        assert abs(datetime.fromisoformat(event["occurred_at"]) - timezone.now()) < timedelta(minutes=10)
+    assert not OutboxEntry.objects.using("default").exists()
+
+
+def test_captured_events_are_not_sent(receiver):
+    EndpointFactory(tenant_id="acme")
+    end = datetime.max.replace(tzinfo=UTC)
+    with captured_events() as events, atomic():
+        pay("captured", expires_at=end)
+    run_pipeline()
+    assert [(event.data, event.expires_at) for event in events] == [({"name": "captured"}, end)]
+    assert receiver.requests == []
+
+
+def test_copied_sequences_continue(monkeypatch):
+    monkeypatch.setattr("webhooks_app.management.commands.webhooks_copy_sequences.BATCH_SIZE", 2)
+    for count, name in enumerate(SIMILAR, 1):
+        emit_for("acme", count, using="default", owner=("order", name))
+    emit_for("acme", 10, using=SHOP, owner=("order", SIMILAR[0]))
+    for raised_count in (5, 0):
+        output = StringIO()
+        call_command("webhooks_copy_sequences", "default", SHOP, stdout=output)
+        assert output.getvalue() == f"Counters raised in shop: {raised_count}\n"
+    numbers = [emit_for("acme", using=SHOP, owner=("order", name))[0].sequence for name in SIMILAR]
+    assert numbers == [11, 3, 4, 5, 6, 7]
+    with pytest.raises(CommandError, match='"second" is not in'):
+        call_command("webhooks_copy_sequences", "second", SHOP)

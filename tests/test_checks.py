@@ -208,7 +208,7 @@ def test_all_problems_are_reported_together() -> None:
 
 
 def test_an_unsupported_database_is_an_error(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(type(checks.databases.connections["second"]), "vendor", "mysql")
+    monkeypatch.setattr(type(checks.databases.connections["second"]), "vendor", "oracle")
     assert ids({"OUTBOX_DATABASES": ["second"]}).count("E004") == 2
 
 

@@ -3,7 +3,7 @@
 from collections.abc import Collection, Sequence
 from typing import Any
 
-from .transactions import Tx
+from .transactions import Tx, run_transaction
 
 _IDS_PER_STATEMENT = 1_000
 
@@ -21,3 +21,8 @@ def delete_by_id(tx: Tx, ids: Collection[int], condition: str = "TRUE", params: 
         tx.execute(f"{statement} AND {condition}", [*id_params, *params])
         count += tx.cursor.rowcount
     return count
+
+
+def delete_entries_if(alias: str, ids: Collection[int], condition: str) -> int:
+    """Run `delete_by_id()` in a short transaction of its own."""
+    return run_transaction(alias, lambda tx: delete_by_id(tx, ids, condition)) if ids else 0

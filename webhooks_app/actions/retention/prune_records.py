@@ -6,6 +6,7 @@ from django.db import transaction
 from django.db.models import Model, QuerySet
 
 from ... import conf
+from ...db.outbox import delete_entries_if
 from ...models import (
     ApiKey,
     AuditEntry,
@@ -42,7 +43,7 @@ def prune_quarantined(run: PruneRun) -> Batches:
                 quarantined.filter(pk__gt=after_pk).values_list("pk", "tenant_id", "occurred_at")[: run.batch]
             )
             old_pks = [pk for pk, tenant_id, occurred_at in rows if occurred_at <= run.cutoff(tenant_id)]
-            run.counts["outbox"] += quarantined.filter(pk__in=old_pks).delete()[0]
+            run.counts["outbox"] += delete_entries_if(outbox_alias, old_pks, "set_aside_at IS NOT NULL")
             if len(rows) < run.batch:
                 break
             after_pk, _, _ = rows[-1]

@@ -16,6 +16,7 @@ from django.db.models import Exists, Max, Min, OuterRef, Q, QuerySet
 
 from ...core.states import EXPIRED, PENDING
 from ...db.keyset import build_after_filter
+from ...db.outbox import delete_entries_if
 from ...db.pruning_state import CHECKPOINT_LOCK
 from ...models import (
     Attempt,
@@ -337,7 +338,7 @@ def _delete_outbox_entries(run: PruneRun, rows: list[_OldEvent]) -> list[int]:
     event_ids = [row.pk for row in rows if row.outbox_id is None]
     for outbox_alias, entries in by_alias.items():
         outbox = OutboxEntry.objects.using(outbox_alias).filter(pk__in=list(entries))
-        run.counts["outbox"] += outbox.filter(dispatched_at__isnull=False).delete()[0]
+        run.counts["outbox"] += delete_entries_if(outbox_alias, entries, "dispatched_at IS NOT NULL")
         remaining = set(outbox.values_list("pk", flat=True))
         event_ids += [pk for outbox_id, pk in entries.items() if outbox_id not in remaining]
     return event_ids

@@ -4,7 +4,6 @@ from collections import Counter
 from datetime import timedelta
 
 import pytest
-from django.db import connections
 from django.utils import timezone
 
 from tests.actions.builders import OPERATOR
@@ -14,6 +13,7 @@ from webhooks_app import emit, emit_many
 from webhooks_app.actions.retention.erase import erase
 from webhooks_app.actions.retention.erase_outbox import release_entries
 from webhooks_app.actions.retention.prune import prune
+from webhooks_app.db.mysql import session
 from webhooks_app.endpoints import create_endpoint
 from webhooks_app.management.base import run_job
 from webhooks_app.models import Delivery, Endpoint, Event
@@ -182,9 +182,11 @@ def test_session_settings_of_the_project_are_restored(isolation):
         assert entries.count() == (2 if isolation == "read committed" else 1)
 
 
-def test_worker_continues_after_the_server_stops_responding(server, worker, receiver, until, caplog):
+def test_worker_continues_after_the_server_stops_responding(
+    server, worker, receiver, until, caplog, monkeypatch
+):
     endpoint = EndpointFactory()
-    connections.settings[SHOP]["OPTIONS"]["read_timeout"] = 1
+    monkeypatch.setitem(session.TIMEOUTS, "read_timeout", 1)
     worker().wake()
     emit_for(endpoint, using=SHOP)
     until(lambda: len(receiver.requests) == 1)

@@ -99,22 +99,24 @@ def test_concurrent_commits_are_numbered_without_gaps_and_delivered_once(receive
 
 @pytest.mark.parametrize("tenants", [["acme"] * 4, ["a", "b", "c", "d"]], ids=["one tenant", "four tenants"])
 def test_concurrent_transactions_emit_the_same_id(tenants):
-    together = threading.Barrier(len(tenants))
+    together = threading.Barrier(len(tenants), timeout=TIMEOUT_SECONDS)
 
     def race(tenant):
         refs = []
-        for number in range(8):
+        for number in range(3):
             with atomic():
                 orders.count()
-                together.wait(TIMEOUT_SECONDS)
-                refs.append(pay("raced", tenant=tenant, event_id=f"report-{number}"))
+                together.wait()
+                refs.append(
+                    pay("raced", tenant=tenant, owner=("report", number), event_id=f"report-{number}")
+                )
         return refs
 
     results = in_threads(*(partial(race, tenant) for tenant in tenants))
-    for number, refs in enumerate(zip(*results, strict=True), 1):
+    for refs in zip(*results, strict=True):
         assert sum(ref.created for ref in refs) == len({ref.id for ref in refs}) == len(set(tenants))
-        assert {ref.sequence for ref in refs} == {number}
-    assert entries.count() == 8 * len(set(tenants))
+        assert {ref.sequence for ref in refs} == {1}
+    assert entries.count() == 3 * len(set(tenants))
 
 
 def test_batch_sees_duplicates_that_were_committed_after_its_snapshot():

@@ -25,6 +25,8 @@ from django.db.backends.signals import connection_created
 from django.db.utils import DatabaseErrorWrapper
 
 from .activity import is_server_working
+from .mysql import schema as mysql_schema
+from .mysql.session import add_timeouts
 
 logger = logging.getLogger("webhooks_app.pipeline")
 
@@ -52,6 +54,8 @@ def supervise_connections() -> None:
     The thread also connects without psycopg's pool. Celery's prefork workers close the pools before and after
     every task, but the app's threads keep running and need their connections. A long-lived thread would also
     occupy a pooled connection permanently.
+
+    A MySQL outbox gets the driver's own timeouts instead of the watchdog.
     """
     _thread_state.is_supervised = True
     for alias in list(connections):
@@ -61,6 +65,9 @@ def supervise_connections() -> None:
                 connection.close()
                 _apply_options(connection)
                 watch_connection(connection)
+            elif mysql_schema.is_outbox(alias) and not connection.in_atomic_block:
+                connection.close()
+                connection.settings_dict = add_timeouts(connection.settings_dict)
 
 
 def _apply_options(connection: Any) -> None:

@@ -36,7 +36,7 @@ from ..ids import new_id
 from ..models import OutboxEntry
 from ..tenancy import MIN_RETENTION, RetentionLookup
 from .deduplication import EventKey, StoredEvent, resolve_ids
-from .sequences import CounterKey, SequenceOwner, allocate, equivalent_kinds
+from .sequences import CounterKey, SequenceOwner, allocate, create_counters, equivalent_kinds
 
 logger = logging.getLogger("webhooks_app.pipeline")
 
@@ -294,6 +294,8 @@ def _append_until_stored(alias: str, drafts: Sequence[Draft], settings: Settings
             ):
                 return [_append_one(tx, drafts[0], owner.key, settings)]
             return _append(tx, drafts, settings)
+    with open_cursor(alias) as tx:
+        create_counters(tx, [draft.sequence_owner() for draft in drafts])
     lost_races = 0
     while True:
         try:

@@ -96,6 +96,21 @@ def allocate(tx: Tx, owners: Sequence[SequenceOwner | None]) -> list[int | None]
     return numbers
 
 
+def create_counters(tx: Tx, owners: Sequence[SequenceOwner | None]) -> None:
+    """Create and lock the counters on MySQL, before a savepoint in which `allocate()` is called.
+
+    If a rollback to that savepoint removed a new counter, MySQL would lock the gap around it. Transactions
+    with unrelated owners could then deadlock.
+    """
+    if tx.dialect.supports_returning:
+        return
+    key_groups = [owner.equivalent_keys() for owner in owners if owner and owner.kinds]
+    # The order of the locks is the same as in `allocate()`.
+    first = {owner.key for owner in owners if owner} | {base for base, *_ in key_groups}
+    for keys in (first, {key for key_group in key_groups for key in key_group} - first):
+        _upsert(tx, dict.fromkeys(keys, 0))
+
+
 def raise_counters(tx: Tx, minimums: Mapping[CounterKey, int]) -> None:
     """Raise each counter to its minimum. A counter that is already higher keeps its value."""
     stored = _increment(tx, dict.fromkeys(minimums, 0))
@@ -114,11 +129,16 @@ def _increment(tx: Tx, amounts: Mapping[CounterKey, int]) -> dict[CounterKey, in
     return values
 
 
-def _increment_and_read(tx: Tx, amounts: Mapping[CounterKey, int]) -> dict[CounterKey, int]:
-    values: dict[CounterKey, int] = {}
-    for keys in _sorted_chunks(amounts, _KEYS_PER_CONDITION):
+def _upsert(tx: Tx, amounts: Mapping[CounterKey, int]) -> None:
+    for keys in _sorted_chunks(amounts):
         placeholders = ", ".join(["(%s, %s, %s, %s)"] * len(keys))
         tx.execute(_UPSERT.format(placeholders), [part for key in keys for part in (*key, amounts[key])])
+
+
+def _increment_and_read(tx: Tx, amounts: Mapping[CounterKey, int]) -> dict[CounterKey, int]:
+    _upsert(tx, amounts)
+    values: dict[CounterKey, int] = {}
+    for keys in _sorted_chunks(amounts, _KEYS_PER_CONDITION):
         tx.execute(
             _SELECT.format(" OR ".join([_HAS_KEY] * len(keys))), [part for key in keys for part in key]
         )

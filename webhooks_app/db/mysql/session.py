@@ -1,5 +1,6 @@
 """Timeouts, isolation and error handling for MySQL connections, which the app shares with the project."""
 
+from collections import ChainMap
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from typing import Any
@@ -20,10 +21,14 @@ _RESTORE_TIMEOUTS_SQL = """SET SESSION innodb_lock_wait_timeout = @webhooks_lock
 SESSION wait_timeout = @webhooks_wait_timeout"""
 
 
+def add_timeouts(settings: Any) -> Any:
+    """Return a connection's settings with `TIMEOUTS`. Later changes, such as a new password, still apply."""
+    return ChainMap({"OPTIONS": {**TIMEOUTS, **settings["OPTIONS"]}}, settings)
+
+
 def copy_with_timeouts(connection: Any) -> Any:
     """Return a new connection to the same database, on which no call waits indefinitely."""
-    options = {**TIMEOUTS, **connection.settings_dict["OPTIONS"]}
-    return type(connection)({**connection.settings_dict, "OPTIONS": options}, connection.alias)
+    return type(connection)(add_timeouts(connection.settings_dict), connection.alias)
 
 
 @contextmanager

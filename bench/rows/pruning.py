@@ -60,7 +60,7 @@ def prune_on_schedule(run: Run) -> Iterator[Result]:
     The time includes the worker's pauses. Each event has an outbox entry, a delivery and an attempt. A run
     continues until it has finished, so the shipped schedule keeps up with any lower rate of new events.
     """
-    events = run.size(250_000, 10_000)
+    events = run.size(200_000, 10_000)
     duration = run.size(10, 3)
     with run.stage() as stage:
         filling.add_endpoints([(TENANT, stage.receiver.endpoint("fast"))])

@@ -22,6 +22,7 @@ __all__ = [
     "endpoints",
     "event_type",
     "on_event",
+    "remove_tenant",
     "revoke_portal_link",
 ]
 
@@ -37,6 +38,7 @@ if TYPE_CHECKING:
     from .events import EventRef, aemit, aemit_many, emit, emit_many
     from .pipeline.listeners import FannedOut, on_event
     from .portal_links import create_portal_link, revoke_portal_link
+    from .tenants import remove_tenant
 
 _MODULE_BY_NAME = {
     "Actor": "actions.access.actor",
@@ -54,6 +56,7 @@ _MODULE_BY_NAME = {
     "emit_many": "events",
     "event_type": "event_types",
     "on_event": "pipeline.listeners",
+    "remove_tenant": "tenants",
     "revoke_portal_link": "portal_links",
 }
 

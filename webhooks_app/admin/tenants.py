@@ -3,14 +3,18 @@
 from collections.abc import Collection
 from datetime import datetime
 from typing import Any
+from urllib.parse import urlencode
 
 from django import forms
 from django.contrib import admin, messages
 from django.contrib.admin.widgets import ForeignKeyRawIdWidget
+from django.core.exceptions import PermissionDenied
 from django.db import transaction
 from django.db.models import Q, QuerySet
-from django.http import HttpRequest
+from django.http import HttpRequest, HttpResponse
+from django.shortcuts import redirect
 from django.template.defaultfilters import filesizeformat
+from django.urls import URLPattern, path
 
 from .. import conf
 from ..actions.access import audit
@@ -21,6 +25,8 @@ from ..pages import texts
 from ..pages.forms import SplitTimestampField, TrimMixin
 from . import display
 from .base import WebhooksAdmin, may_read_events, staff_actor
+from .pages import handle_action_page
+from .tenant_removal import REMOVAL_PERMISSIONS, REMOVE
 
 # Maximum number of objects of each model that are listed as preventing a deletion.
 MAX_LISTED_DEPENDENTS = 20
@@ -153,6 +159,38 @@ class TenantAdmin(OwnerAdmin):
     fields = ("id", "partner", "retention_days", "suspended_at")
     raw_id_fields = ("partner",)
     search_help_text = "Search by ID or ID prefix, or by partner ID."
+    actions = ("remove_selected",)
+    change_list_template = "admin/webhooks_app/tenant_change_list.html"
+
+    def get_urls(self) -> list[URLPattern]:
+        """Add the removal page."""
+        view = self.admin_site.admin_view(self.remove_view)
+        return [path("remove/", view, name="webhooks_app_tenant_remove"), *super().get_urls()]
+
+    def has_remove_permission(self, request: HttpRequest) -> bool:
+        """Return whether the user can remove a tenant's access, endpoints and payloads."""
+        return request.user.has_perms(REMOVAL_PERMISSIONS)
+
+    def changelist_view(self, request: HttpRequest, extra_context: Any = None) -> HttpResponse:
+        """Show the list, with a link to the removal page."""
+        context = {"may_remove": self.has_remove_permission(request), **(extra_context or {})}
+        return super().changelist_view(request, context)
+
+    def remove_view(self, request: HttpRequest) -> HttpResponse:
+        """Ask for confirmation, then remove the tenant's data."""
+        if not self.has_remove_permission(request):
+            raise PermissionDenied
+        return handle_action_page(self, request, REMOVE, initial={"tenant": request.GET.get("tenant")})
+
+    @admin.action(description="Remove keys, webhooks and payloads", permissions=["remove"])
+    def remove_selected(self, request: HttpRequest, queryset: QuerySet[Any]) -> HttpResponse | None:
+        """Open the removal page for the selected tenant."""
+        tenant_ids = list(queryset.values_list("pk", flat=True)[:2])
+        if len(tenant_ids) != 1:
+            messages.error(request, "Select one tenant.")
+            return None
+        url = display.admin_url(self.admin_site, "tenant_remove")
+        return redirect(f"{url}?{urlencode({'tenant': tenant_ids[0]})}")
 
     def search(self, queryset: QuerySet[Tenant], term: str) -> QuerySet[Tenant]:
         """Search by tenant ID prefix or partner ID."""

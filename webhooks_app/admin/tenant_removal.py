@@ -1,0 +1,45 @@
+"""The admin page that removes a tenant's access, endpoints and payloads."""
+
+from typing import Any
+
+from django import forms
+
+from ..actions.access.actor import Actor
+from ..models import Job
+from ..tenants import remove_tenant
+from .forms import TenantInput
+from .pages import Action
+
+# A removal does what each of these permissions allows.
+REMOVAL_PERMISSIONS = tuple(
+    f"webhooks_app.{name}"
+    for name in ("delete_tenant", "delete_apikey", "change_endpoint", "delete_endpoint", "delete_event")
+)
+
+
+class RemovalForm(forms.Form):
+    """Asks for an ID, because a tenant does not need a `Tenant` row."""
+
+    tenant = forms.CharField(label="Tenant ID", strip=False, widget=TenantInput)
+    repeated = forms.CharField(label="Tenant ID again", strip=False, help_text="Type the ID to confirm.")
+
+    def clean_repeated(self) -> str:
+        """Reject an ID that differs from the first one."""
+        repeated: str = self.cleaned_data["repeated"]
+        if repeated != self.cleaned_data.get("tenant"):
+            raise forms.ValidationError("The two IDs are different.")
+        return repeated
+
+
+def _remove(actor: Actor, _: None, values: dict[str, Any]) -> Job:
+    return remove_tenant(values["tenant"], actor=actor).job
+
+
+REMOVE = Action(
+    title="Remove a tenant's data",
+    text="This revokes the tenant's API keys and portal links, pauses its topic subscriptions, deletes its "
+    "webhooks and erases its payloads. You cannot undo this.",
+    button="Remove",
+    run=_remove,
+    form=RemovalForm,
+)

@@ -1,0 +1,35 @@
+"""`webhooks_remove_tenant`: remove the access, endpoints and payloads of a customer that has left."""
+
+from typing import Any
+
+from django.core.management.base import CommandParser
+
+from ...actions.access.actor import operator
+from ...tenants import preview_removal, remove_tenant
+from ..base import DatabaseCommand, run_job
+
+ACTOR = operator("command", "webhooks_remove_tenant")
+
+
+class Command(DatabaseCommand):
+    """Prints what it removed, and waits for the erasure. Without --yes, it only counts."""
+
+    help = "Revoke a tenant's API keys and portal links, delete its webhooks and erase its payloads."
+
+    def add_arguments(self, parser: CommandParser) -> None:
+        """Add the tenant and the confirmation option."""
+        parser.add_argument("tenant", help="The tenant's ID.")
+        parser.add_argument("--yes", action="store_true", help="Remove the tenant. The default is a dry run.")
+
+    def handle(self, *args: Any, tenant: str, yes: bool, **options: Any) -> None:
+        """Count the tenant's objects, or remove them and wait for the erasure to finish."""
+        if not yes:
+            counts = preview_removal(tenant, actor=ACTOR)
+            found = ", ".join(f"{count} {name}" for name, count in counts.items())
+            self.stdout.write(f"found: {found}; run again with --yes to remove them")
+            return
+        removal = remove_tenant(tenant, actor=ACTOR)
+        self.stdout.write(f"{removal.api_keys} API keys and {removal.portal_links} portal links revoked")
+        self.stdout.write(f"{removal.topic_subscriptions} topic subscriptions paused")
+        self.stdout.write(f"{removal.endpoints} webhooks deleted")
+        self.stdout.write(f"{run_job(removal.job).done} payloads removed")

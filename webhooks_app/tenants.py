@@ -1,0 +1,126 @@
+"""Remove a tenant's access, endpoints and payloads when the customer leaves."""
+
+from contextlib import suppress
+from dataclasses import dataclass
+
+from django.db.models import QuerySet
+
+from . import conf
+from .actions.access import audit
+from .actions.access.actor import MAX_ID_LENGTH, WEBHOOKS_MANAGE, Actor, require, require_operator
+from .actions.access.api_keys import LINK_PREFIX, revoke_api_key
+from .actions.access.portal_links import revoke_link
+from .actions.endpoints.fields import ErrorCollector, clean_text
+from .actions.endpoints.lifecycle import delete_endpoint
+from .actions.python_caller import SYSTEM_ACTOR, Reference, resolve_id_argument
+from .actions.retention.erase import count_erasable, erase
+from .exceptions import InvalidRequest, NotFound, PermissionDenied
+from .models import ApiKey, Endpoint, Job, TopicSubscription
+from .topics import subscriptions
+
+__all__ = ["TenantRemoval", "remove_tenant"]
+
+
+@dataclass(frozen=True, slots=True)
+class TenantRemoval:
+    """How many objects of each kind a removal affected, and the job that erases the payloads."""
+
+    api_keys: int
+    portal_links: int
+    topic_subscriptions: int
+    endpoints: int
+    payloads: int
+    job: Job
+
+
+def remove_tenant(tenant: Reference, *, actor: Actor = SYSTEM_ACTOR) -> TenantRemoval:
+    """Revoke a tenant's API keys and portal links, delete its endpoints and start to erase its payloads.
+
+    Topic subscriptions that belong to the tenant are paused, because they would store new payloads. A worker
+    runs the erasure, which covers the events that exist now. The `Tenant` row, if there is one, is kept.
+
+    It is safe to call this function again, which completes an interrupted removal.
+
+    Raises:
+        InvalidRequest: `tenant` is None, an unsaved model instance or an invalid ID.
+        PermissionDenied: The actor is not an unrestricted operator.
+    """
+    tenant_id = _check_request(actor, tenant)
+    # Access goes first, so that the tenant cannot create endpoints or events behind the later steps.
+    link_ids = list(_select_links(tenant_id).values_list("public_id", flat=True))
+    for link_id in link_ids:
+        with suppress(NotFound):  # Pruning may have deleted an expired link.
+            revoke_link(actor, link_id)
+    key_ids = list(_select_keys(tenant_id).values_list("public_id", flat=True))
+    for key_id in key_ids:
+        revoke_api_key(actor, key_id)
+    active_subscriptions = list(_select_subscriptions(tenant_id))
+    for subscription in active_subscriptions:
+        with suppress(NotFound):
+            subscriptions.pause(actor, subscription)
+    endpoints = list(_select_endpoints(tenant_id))
+    for endpoint in endpoints:
+        with suppress(NotFound):  # A concurrent request has deleted it.
+            delete_endpoint(actor, endpoint)
+    job = erase(actor, tenant_id=tenant_id)
+    counts = {
+        "api_keys": len(key_ids),
+        "portal_links": len(link_ids),
+        "topic_subscriptions": len(active_subscriptions),
+        "endpoints": len(endpoints),
+        "payloads": job.total or 0,
+    }
+    audit.record(actor, "tenant.removed", tenant_id, details={**counts, "job": job.public_id})
+    return TenantRemoval(**counts, job=job)
+
+
+def preview_removal(tenant: Reference, *, actor: Actor) -> dict[str, int]:
+    """Return the counts that `remove_tenant()` would report. It raises the same exceptions."""
+    tenant_id = _check_request(actor, tenant)
+    return {
+        "api_keys": _select_keys(tenant_id).count(),
+        "portal_links": _select_links(tenant_id).count(),
+        "topic_subscriptions": _select_subscriptions(tenant_id).count(),
+        "endpoints": _select_endpoints(tenant_id).count(),
+        "payloads": count_erasable(actor, tenant_id=tenant_id),
+    }
+
+
+def _check_request(actor: Actor, tenant: object) -> str:
+    """Return the tenant's ID, or raise an exception before anything has changed."""
+    require_operator(actor)
+    require(actor, WEBHOOKS_MANAGE)
+    if actor.environment is not None:
+        raise PermissionDenied(
+            "removing a tenant affects both environments", fix="Use an actor without an environment."
+        )
+    tenant_id = resolve_id_argument("tenant", tenant)
+    if tenant_id is None:
+        raise InvalidRequest([("tenant", "must not be None")])
+    errors = ErrorCollector()
+    errors.check(lambda: clean_text("tenant", tenant_id, at_most=MAX_ID_LENGTH))
+    errors.raise_if_any()
+    return tenant_id
+
+
+def _select_credentials(tenant_id: str) -> QuerySet[ApiKey]:
+    rows = ApiKey.objects.using(conf.current().DATABASE).order_by("pk")
+    return rows.filter(scope="tenant", scope_id=tenant_id, revoked_at=None)
+
+
+def _select_keys(tenant_id: str) -> QuerySet[ApiKey]:
+    return _select_credentials(tenant_id).exclude(public_id__startswith=f"{LINK_PREFIX}_")
+
+
+def _select_links(tenant_id: str) -> QuerySet[ApiKey]:
+    return _select_credentials(tenant_id).filter(public_id__startswith=f"{LINK_PREFIX}_")
+
+
+def _select_subscriptions(tenant_id: str) -> QuerySet[TopicSubscription]:
+    rows = TopicSubscription.objects.using(conf.current().DATABASE).order_by("pk")
+    return rows.filter(tenant_id=tenant_id, enabled=True)
+
+
+def _select_endpoints(tenant_id: str) -> QuerySet[Endpoint]:
+    rows = Endpoint.objects.using(conf.current().DATABASE).order_by("pk")
+    return rows.filter(tenant_id=tenant_id, deleted_at=None)

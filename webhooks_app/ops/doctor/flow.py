@@ -45,12 +45,6 @@ MAX_INBOUND_CLAIM = timedelta(minutes=2)
 SWEEP_SUBJECT = "periodic sweep"
 
 
-def _sends_inline() -> bool:
-    """Return whether the emitting process sends events itself, which makes a worker optional."""
-    queue = current().QUEUE
-    return queue == "inline" or (queue == "celery" and publisher.is_eager())
-
-
 def format_worker_hint(queue: str) -> str:
     """Return instructions for starting a worker on the queue."""
     if current().QUEUE != "celery" or publisher.is_eager():
@@ -122,7 +116,7 @@ def check_sweep(now: datetime | None = None) -> Iterator[Finding]:
         if age <= MAX_SWEEP_AGE:
             yield ok(SWEEP_SUBJECT, message)
             return
-    if _sends_inline():
+    if publisher.sends_inline():
         yield ok(SWEEP_SUBJECT, "events are sent on commit; run 'manage.py webhooks_run' for retries")
     else:
         yield failed(SWEEP_SUBJECT, message, _format_delivery_worker_hint())

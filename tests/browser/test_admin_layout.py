@@ -62,3 +62,17 @@ def test_attempt_columns_fit_on_a_laptop_screen(scene, page, inspector):
     page.goto(list_url("attempt"))
     inspector.check("attempts")
     assert page.locator(".results").evaluate("list => list.scrollWidth - list.clientWidth") == 0
+
+
+def test_tenant_is_removed_after_confirmation(scene, page, inspector):
+    endpoint = scene.webhook("acme", "Order sync")
+    page.goto(list_url("tenant"))
+    inspector.check("tenants")
+    page.get_by_role("link", name="Remove a tenant's data").click()
+    page.get_by_label("Tenant ID:", exact=True).fill("acme")
+    page.get_by_label("Tenant ID again").fill("acme")
+    inspector.check("tenant-removal")
+    page.get_by_role("button", name="Remove", exact=True).click()
+    expect(page.locator("body")).to_contain_text("The job has started")
+    endpoint.refresh_from_db()
+    assert endpoint.deleted_at is not None

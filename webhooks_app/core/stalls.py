@@ -24,7 +24,7 @@ def discount_stall(
         return result
     stalled_ms = round(stalled_seconds * 1000)
     duration_ms = max(0, result.duration_ms - stalled_ms)
-    if was_delayed and _may_follow_from_delay(result):
+    if was_delayed and may_follow_from_delay(result):
         return AttemptResult(
             error="internal_error",
             detail=STALL_DETAIL,
@@ -37,7 +37,7 @@ def discount_stall(
     return replace(result, duration_ms=duration_ms, stalled_ms=stalled_ms)
 
 
-def _may_follow_from_delay(result: AttemptResult) -> bool:
+def may_follow_from_delay(result: AttemptResult) -> bool:
     """Return whether the request timed out, or the receiver may have given up waiting for it."""
     if result.ok or result.http_status is not None:
         return result.http_status == _REQUEST_TIMEOUT

@@ -17,6 +17,7 @@ from django.db import DatabaseError, InterfaceError
 
 from ..core.encryption import EncryptionError
 from ..core.ssrf import Refused
+from ..core.stalls import may_follow_from_delay
 from ..core.validation import InvalidValue
 from ..db.transactions import close_if_broken
 from ..destinations.batches import classify_broker_error
@@ -211,4 +212,7 @@ class _Consumer:
             raise
         except Exception as error:  # Client libraries can raise any exception.
             result = classify_broker_error(self._source.broker, error, budget)
+            if budget.stalled_seconds() and may_follow_from_delay(result):
+                logger.warning("The worker stalled while reading subscription %s.", self._subscription)
+                raise TopicError("") from None  # The broker is not at fault, so no error is stored.
             raise TopicError(f"{result.error} {result.detail}".strip()) from None

@@ -3,6 +3,7 @@
 import json
 import threading
 from collections.abc import Sequence
+from datetime import timedelta
 from typing import Any
 
 import pytest
@@ -10,10 +11,12 @@ import redis
 from django.db import OperationalError, ProgrammingError
 
 from scripts.services import Redis, Server
+from tests.relay import Relay
 from tests.timeouts import TIMEOUT_SECONDS
 from webhooks_app.models import OutboxEntry, RefusedRecord, TopicSubscription
+from webhooks_app.net.sockets import Budget
 from webhooks_app.pipeline import publisher
-from webhooks_app.topics import reading, store
+from webhooks_app.topics import claims, reading, store
 from webhooks_app.worker import standalone, topics
 
 from .reading import STRUCTURED, Topics, event, until, worker, written
@@ -44,6 +47,24 @@ class TestRedisStreams(Topics):
             for record in records:
                 pipeline.xadd(name, {"content-type": media_type, "data": record})
             pipeline.execute()
+
+    @pytest.mark.parametrize("is_stalled", [False, True])
+    def test_silent_broker_is_abandoned(self, is_stalled, server, monkeypatch, caplog):
+        """If the worker itself stalled, the subscription shows no error."""
+        name = f"silent-{is_stalled}"
+        monkeypatch.setattr(reading, "OPERATION_TIMEOUT_SECONDS", 2.0)
+        monkeypatch.setattr(Budget, "stalled_seconds", lambda _: float(is_stalled))
+        monkeypatch.setattr(claims, "RETRY_DELAY", timedelta())
+        with Relay(server.port) as relay:
+            self.subscribe(relay.url(self.make(server, name)))
+            with worker():
+                self.add(server, name, [event(1)])
+                until(lambda: written() == [1])
+                relay.silence()
+                self.add(server, name, [event(2)])
+                until(lambda: written() == [1, 2])
+        assert ("Could not read subscription" in caplog.text) != is_stalled
+        assert ("The worker stalled" in caplog.text) == is_stalled
 
     def test_fields_of_an_entry_are_data(self, server: Server) -> None:
         """The exception is an entry that has a `data` field and headers."""

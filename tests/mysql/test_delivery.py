@@ -14,7 +14,7 @@ from webhooks_app.actions.retention.erase import erase
 from webhooks_app.actions.retention.erase_outbox import release_entries
 from webhooks_app.actions.retention.prune import prune
 from webhooks_app.db.mysql import session
-from webhooks_app.endpoints import create_endpoint
+from webhooks_app.endpoints import create_endpoint, update
 from webhooks_app.management.base import run_job
 from webhooks_app.models import Delivery, Endpoint, Event
 from webhooks_app.pipeline.fan_out import batch
@@ -45,6 +45,16 @@ def test_payloads_tenants_and_times_arrive_unchanged(receiver):
         times = {"occurred_at": occurred_at, "expires_at": expires_at}
         assert rows.filter(recorded_at__range=(started_at, timezone.now()), **times).count() == 12
     assert entries.filter(dispatched_at__range=(started_at, timezone.now())).count() == 12
+
+
+def test_seq_increases_within_a_subject_that_several_sequences_share(receiver):
+    endpoint = EndpointFactory()
+    update(endpoint, format="cloudevents")
+    order = {"owner": ("order", "é")}
+    for options in (order, order, {"subject": "order/é"}, order):
+        emit_for(endpoint, using=SHOP, **options)
+        run_pipeline()
+    assert [event["seq"] for event in sent(receiver, endpoint)] == ["1", "2", "3", "4"]
 
 
 def test_payload_filter_reads_the_body(receiver):

@@ -71,6 +71,7 @@ class Settings:
     REQUIRE_ATOMIC: bool = field(default=True, metadata=_parsed_by(parse.boolean))
     REQUIRE_TENANT: bool = field(default=False, metadata=_parsed_by(parse.boolean))
     SUBJECT_SEQUENCES: bool = field(default=True, metadata=_parsed_by(parse.boolean))
+    SUBJECTS_AS_OWNERS: bool = field(default=True, metadata=_parsed_by(parse.boolean))
     API_VERSION: str = field(default="2026-10-01", metadata=_parsed_by(parse.string))
     PAYLOAD_CONVERTER: str | None = field(default=None, metadata=_parsed_by(parse.optional(parse.string)))
     PIN_SNAPSHOT_ENDPOINTS: bool = field(default=True, metadata=_parsed_by(parse.boolean))
@@ -249,6 +250,11 @@ class Settings:
     def event_source(self) -> str:
         """The CloudEvents `source` attribute for endpoints that do not set their own."""
         return self.CE_SOURCE or self.SITE_URL or "/webhooks"
+
+    @property
+    def numbers_subjects(self) -> bool:
+        """Whether each subject has a sequence counter."""
+        return self.SUBJECT_SEQUENCES and self.SUBJECTS_AS_OWNERS
 
     @property
     def allows_insecure_urls(self) -> bool:

@@ -22,10 +22,19 @@ def subject_owner(subject: str, environment: str) -> tuple[str, str]:
     return SUBJECT_KIND, hashlib.sha256(f"{environment}:{subject}".encode()).hexdigest()[:32]
 
 
+def list_named_owners(subject: str) -> list[tuple[str, str]]:
+    """Return each (kind, ID) pair whose events have this subject by default. Both parts can contain `/`."""
+    slashes = [index for index in range(1, len(subject) - 1) if subject[index] == "/"]
+    return [(subject[:index], subject[index + 1 :]) for index in slashes]
+
+
 def ordering_owner(
-    owner_kind: str | None, owner_id: str | None, subject: str | None, environment: str
+    owner_kind: str | None, owner_id: str | None, subject: str | None, environment: str, *, by_subject: bool
 ) -> tuple[str | None, str | None]:
-    """Return the (kind, ID) pair by which an event is ordered: its owner, or otherwise its subject."""
-    if owner_id is None and subject is not None:
+    """Return the (kind, ID) pair by which an event is ordered: its owner, or otherwise its subject.
+
+    `by_subject` is the SUBJECTS_AS_OWNERS setting. Without it, an event that has no owner is unordered.
+    """
+    if owner_id is None and subject is not None and by_subject:
         return subject_owner(subject, environment)
     return owner_kind, owner_id

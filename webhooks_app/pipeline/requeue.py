@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Final
 
+from ..conf import current
 from ..core.matching import get_ordering_group
 from ..core.ordering import ordering_owner
 from ..db.dialect import get_column_types
@@ -38,7 +39,13 @@ class QueueItem:
     @classmethod
     def from_event(cls, event: Event, ordering: str, delivery_id: int | None) -> "QueueItem":
         """Build the item for an event at an endpoint with this ordering mode."""
-        kind, owner_id = ordering_owner(event.owner_kind, event.owner_id, event.subject, event.environment)
+        kind, owner_id = ordering_owner(
+            event.owner_kind,
+            event.owner_id,
+            event.subject,
+            event.environment,
+            by_subject=current().SUBJECTS_AS_OWNERS,
+        )
         lane = get_ordering_group(ordering, tenant_id=event.tenant_id, owner_kind=kind, owner_id=owner_id)
         return cls(event.pk, delivery_id, lane, event.occurred_at, event.expires_at)
 

@@ -35,11 +35,13 @@ _HAS_KEY: Final = "(tenant_id = %s AND kind = %s AND owner_id = %s)"
 class SequenceOwner(NamedTuple):
     """The counter that numbers an event.
 
-    If the owner is a model instance, `kinds` is the result of `equivalent_kinds()` for its model.
+    If the owner is a model instance, `kinds` is the result of `equivalent_kinds()` for its model. The event's
+    number is at least `minimum`.
     """
 
     key: CounterKey
     kinds: tuple[str, ...] = ()
+    minimum: int = 1
 
     def equivalent_keys(self) -> list[CounterKey]:
         """Return the counter key for each model class of the owner, starting with the base model."""
@@ -89,9 +91,10 @@ def allocate(tx: Tx, owners: Sequence[SequenceOwner | None]) -> list[int | None]
     numbers: list[int | None] = []
     for owner in owners:
         if owner:
-            last[owner.key] = 1 + max(last.get(key, 0) for key in (owner.key, *owner.equivalent_keys()))
+            highest = max(last.get(key, 0) for key in (owner.key, *owner.equivalent_keys()))
+            last[owner.key] = max(highest + 1, owner.minimum)
         numbers.append(last[owner.key] if owner else None)
-    # Raise the counters whose numbers skipped ahead because another class of the owner had a higher counter.
+    # Raise the counters whose numbers skipped ahead to a minimum or to another class's counter.
     _increment(tx, {key: last[key] - number for key, number in stored.items() if last[key] > number})
     return numbers
 
@@ -137,12 +140,7 @@ def _upsert(tx: Tx, amounts: Mapping[CounterKey, int]) -> None:
 
 def _increment_and_read(tx: Tx, amounts: Mapping[CounterKey, int]) -> dict[CounterKey, int]:
     _upsert(tx, amounts)
-    values: dict[CounterKey, int] = {}
-    for keys in _sorted_chunks(amounts, _KEYS_PER_CONDITION):
-        tx.execute(
-            _SELECT.format(" OR ".join([_HAS_KEY] * len(keys))), [part for key in keys for part in key]
-        )
-        values |= _fetch(tx)
+    values = read_counters(tx, amounts)
     # Under REPEATABLE READ, a plain read returns the current value only for rows that this transaction has
     # changed. The others are read individually, because a locking read of several rows can scan the table.
     for key, amount in amounts.items():
@@ -156,7 +154,18 @@ def _read(tx: Tx, wanted: Collection[CounterKey]) -> dict[CounterKey, int]:
     if not tx.dialect.supports_returning:
         # Create the missing counters. A locking read of a missing row would lock a gap, and cause deadlocks.
         return _increment_and_read(tx, dict.fromkeys(wanted, 0))
+    return read_counters(tx, wanted)
+
+
+def read_counters(tx: Tx, wanted: Collection[CounterKey]) -> dict[CounterKey, int]:
+    """Return the values of the counters that exist, without waiting for the transactions that hold them."""
     values: dict[CounterKey, int] = {}
+    if not tx.dialect.supports_returning:
+        for keys in _sorted_chunks(wanted, _KEYS_PER_CONDITION):
+            condition = " OR ".join([_HAS_KEY] * len(keys))
+            tx.execute(_SELECT.format(condition), [part for key in keys for part in key])
+            values |= _fetch(tx)
+        return values
     for keys in _sorted_chunks(wanted):
         source, params = tx.dialect.values_table(_KEY_TYPES, keys)
         tx.execute(_READ.format(source), params)

@@ -7,6 +7,7 @@ from operator import itemgetter
 from typing import Any, NamedTuple
 from zlib import crc32
 
+from ...conf import current
 from ...core.matching import ATTEMPT_EXHAUSTED, EventAttributes, get_ordering_group
 from ...core.ordering import ordering_owner
 from ...db.dialect import Dialect, get_column_types
@@ -111,7 +112,13 @@ def _get_lane(ordering: str, item: Item) -> str | None:
     # Operational events have no sequence owner.
     entry = item.entry
     kind, owner_id = (
-        ordering_owner(entry.owner_kind, entry.owner_id, entry.subject, entry.environment)
+        ordering_owner(
+            entry.owner_kind,
+            entry.owner_id,
+            entry.subject,
+            entry.environment,
+            by_subject=current().SUBJECTS_AS_OWNERS,
+        )
         if entry
         else (None, None)
     )

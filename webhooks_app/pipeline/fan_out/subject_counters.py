@@ -1,0 +1,90 @@
+"""Keep the CloudEvents attribute `seq` increasing for each `subject` that receivers see.
+
+Receivers do not see an event's sequence owner. They see its subject, or `kind/ID` if it has only an owner, so
+events from different sequences can share a subject. Every event with a subject therefore advances that
+subject's counter. If the counter has already reached an event's own sequence number, the event gets the
+counter's next value as its `seq`. The sequence number in its envelope does not change.
+
+An event that has only an owner uses the counter only if some event has had `kind/ID` as its subject.
+"""
+
+import json
+from collections.abc import Collection, Mapping, Sequence
+from typing import Final
+
+from ...core.ordering import SUBJECT_KIND, list_named_owners, subject_owner
+from ...db.transactions import Tx
+from ..sequences import CounterKey, SequenceOwner, allocate, read_counters
+from .entries import Entry
+
+_SEQ: Final = "seq"
+
+
+def find_counters(tx: Tx, entries: Sequence[Entry]) -> dict[int, SequenceOwner]:
+    """Return the subject counter of each entry that uses one, by entry ID. This locks nothing."""
+    keys = {entry.id: _get_subject_key(entry) for entry in entries}
+    named_owners = {entry.id: _get_named_owner_keys(entry) for entry in entries if entry.subject is not None}
+    used = {keys[entry_id] for entry_id in named_owners}
+    stored = read_counters(tx, (set(keys.values()) - used).union(*named_owners.values()))
+    used |= stored.keys()
+    # An owner's counter includes the numbers of this batch, which receivers have not seen yet.
+    for entry in entries:
+        owner_key = (entry.tenant_id or "", entry.owner_kind or "", entry.owner_id or "")
+        if entry.sequence is not None and owner_key in stored:
+            stored[owner_key] = min(stored[owner_key], entry.sequence - 1)
+    counters = {}
+    for entry in entries:
+        if keys[entry.id] in used:
+            minimums = [stored.get(key, 0) + 1 for key in named_owners.get(entry.id, ())]
+            counters[entry.id] = SequenceOwner(keys[entry.id], minimum=max([entry.sequence or 1, *minimums]))
+    return counters
+
+
+def _get_subject_key(entry: Entry) -> CounterKey:
+    subject = f"{entry.owner_kind}/{entry.owner_id}" if entry.subject is None else entry.subject
+    return entry.tenant_id or "", *subject_owner(subject, entry.environment)
+
+
+def _get_named_owner_keys(entry: Entry) -> list[CounterKey]:
+    return [(entry.tenant_id or "", *owner) for owner in list_named_owners(entry.subject or "")]
+
+
+def advance_counters(
+    tx: Tx, entries: Sequence[Entry], counters: Mapping[int, SequenceOwner], *, is_separate: bool
+) -> dict[int, int | None]:
+    """Advance the counters in the order of `entries`, and return the numbers of the entries without an owner.
+
+    `is_separate` means that `tx` commits even if the fan-out is then rolled back. Every `seq` is stored in
+    that case, so that a retry recognizes the entries that have been counted.
+    """
+    attributes = _read_attributes(tx, [entry.id for entry in entries if entry.owner_kind != SUBJECT_KIND])
+    entries = [entry for entry in entries if _SEQ not in attributes.get(entry.id, ())]
+    numbers = {}
+    changed = {}
+    for entry, number in zip(entries, allocate(tx, [counters[entry.id] for entry in entries]), strict=True):
+        if entry.owner_kind == SUBJECT_KIND:
+            numbers[entry.id] = number
+        elif is_separate or number != entry.sequence:
+            # Stored attributes replace the generated ones. A relayed event keeps its producer's `sequence`.
+            values = {"sequence": str(number).zfill(20), **attributes.get(entry.id, {}), _SEQ: str(number)}
+            changed[entry.id] = json.dumps(values)
+    _write_attributes(tx, changed)
+    return numbers
+
+
+def _read_attributes(tx: Tx, entry_ids: Collection[int]) -> dict[int, dict[str, object]]:
+    if not entry_ids:
+        return {}
+    condition, ids = tx.dialect.in_condition("id", sorted(entry_ids))
+    tx.execute(f"SELECT id, attributes FROM {tx.dialect.outbox_by_id_sql} WHERE {condition}", ids)
+    return {entry_id: json.loads(text) for entry_id, text in tx.fetchall() if text}
+
+
+def _write_attributes(tx: Tx, texts: Mapping[int, str]) -> None:
+    if texts:
+        condition, ids = tx.dialect.in_condition("id", sorted(texts))
+        cases = " ".join(["WHEN %s THEN %s"] * len(texts))
+        tx.execute(
+            f"UPDATE {tx.dialect.outbox_by_id_sql} SET attributes = CASE id {cases} END WHERE {condition}",
+            [*(value for pair in texts.items() for value in pair), *ids],
+        )

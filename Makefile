@@ -10,11 +10,12 @@ PYTHON ?= $(shell for each in python3 python3.14 python3.13 python3.12 python3.1
 	$$each -c '$(VERSION_CHECK)' 2>/dev/null && { echo $$each; break; }; done)
 RUN := .venv/bin/python
 STAMP := .venv/webhooks-setup
+DEMO_STAMP := .venv/webhooks-demo-setup
 
 help: ## List the targets
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  make \1\t\2/p' Makefile | expand -t 18
 
-demo: $(STAMP) ## Run an example shop with a worker and receivers (ONCE=1 exits at the end)
+demo: $(DEMO_STAMP) ## Run an example shop with a worker and receivers (ONCE=1 exits at the end)
 	@$(RUN) manage.py webhooks_demo $(if $(ONCE),--once)
 
 test: $(STAMP) ## Run the test suite with temporary servers (ARGS="tests/core -k retry" selects tests)
@@ -50,6 +51,6 @@ clean: ## Remove environments, caches and build output
 
 setup: $(STAMP) ## Create or update .venv and .tools
 
-$(STAMP): pyproject.toml requirements.txt constraints.txt tests/node/package-lock.json scripts/setup.py
+$(DEMO_STAMP) $(STAMP): pyproject.toml requirements.txt constraints.txt tests/node/package-lock.json scripts/setup.py
 	@test -n "$(PYTHON)" || { echo "Python 3.11 or newer is needed: apt-get install python3"; exit 1; }
-	@$(PYTHON) -m scripts.setup
+	@$(PYTHON) -m scripts.setup $(if $(filter $(DEMO_STAMP),$@),--demo)

@@ -1,4 +1,6 @@
-"""Creates or updates `.venv` and `.tools`: `python3 -m scripts.setup`.
+"""Creates or updates `.venv` and `.tools`: `python3 -m scripts.setup [--demo]`.
+
+With `--demo`, it installs only what the demo uses. A later run without that option adds the rest.
 
 The Makefile runs this script before any dependency is installed, so it uses only the standard library.
 """
@@ -89,21 +91,29 @@ def digest() -> str:
     return hashlib.sha256(b"\0".join([sys.version.encode(), *parts])).hexdigest()
 
 
-def main() -> None:
+def is_current(stamp: Path) -> bool:
+    """Return whether the setup that writes a stamp file has run with the current inputs."""
+    return stamp.exists() and stamp.read_text() == digest()
+
+
+def main(arguments: Sequence[str]) -> None:
     """Update the environment if it is out of date."""
-    stamp = VENV / "webhooks-setup"
-    if stamp.exists() and stamp.read_text() == digest():
-        stamp.touch()
-        return
-    started = time.monotonic()
-    print(f"setting up .venv with Python {sys.version.split()[0]} (a minute the first time)", flush=True)
-    interpreter = make_venv(VENV)
-    install_project(interpreter, "-r", "requirements.txt", groups=("test", "lint"))
-    fetch_wheels(interpreter)
-    install_verifiers()
+    is_demo = "--demo" in arguments
+    full_stamp = VENV / "webhooks-setup"
+    stamp = VENV / "webhooks-demo-setup" if is_demo else full_stamp
+    if not (is_current(stamp) or is_current(full_stamp)):
+        started = time.monotonic()
+        print(f"setting up .venv with Python {sys.version.split()[0]} (a minute the first time)", flush=True)
+        interpreter = make_venv(VENV)
+        if is_demo:
+            install_project(interpreter, "-e", ".", *CONSTRAINTS, groups=("demo",))
+        else:
+            install_project(interpreter, "-r", "requirements.txt", groups=("test", "lint"))
+            fetch_wheels(interpreter)
+            install_verifiers()
+        print(f"set up in {time.monotonic() - started:.0f} s", flush=True)
     stamp.write_text(digest())
-    print(f"set up in {time.monotonic() - started:.0f} s", flush=True)
 
 
 if __name__ == "__main__":
-    main()
+    main(sys.argv[1:])

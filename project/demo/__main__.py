@@ -15,10 +15,9 @@ import django
 from project.demo.environment import Run
 from project.demo.processes import ProcessDied, Processes
 from project.demo.screen import Screen
-from project.demo.waiting import DemoTimeout
+from project.demo.waiting import STEP_TIMEOUT_SECONDS, DemoTimeout
 
 EXIT_INTERRUPTED = 130
-ONCE_TIMEOUT_SECONDS = 70
 LOG_LINES = 15
 
 
@@ -29,7 +28,7 @@ def main() -> int:
         signal.signal(number, _raise_interrupt)
     if once:
         signal.signal(signal.SIGALRM, _raise_timeout)
-        signal.alarm(ONCE_TIMEOUT_SECONDS)
+        signal.alarm(STEP_TIMEOUT_SECONDS)
     screen = Screen()
     try:
         django.setup()
@@ -66,7 +65,7 @@ def _read_tail(log: Path) -> str:
 
 
 def _raise_timeout(number: int, frame: Any) -> NoReturn:
-    raise DemoTimeout(f"it did not finish within {ONCE_TIMEOUT_SECONDS} seconds")
+    raise DemoTimeout(f"a step did not finish within {STEP_TIMEOUT_SECONDS} seconds")
 
 
 def _raise_interrupt(number: int, frame: Any) -> NoReturn:

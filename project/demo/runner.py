@@ -1,6 +1,7 @@
 """Start the services, register the endpoints, run the scenarios and print the results."""
 
 import itertools
+import signal
 import time
 import urllib.error
 import urllib.request
@@ -18,7 +19,7 @@ from project.demo.queue import Queue
 from project.demo.receiver import ReceivedRequest, Receiver
 from project.demo.scenarios import DemoContext
 from project.demo.screen import Screen
-from project.demo.waiting import POLL_SECONDS, wait_for
+from project.demo.waiting import POLL_SECONDS, STEP_TIMEOUT_SECONDS, wait_for
 from project.demo.workload import PRODUCTS, Workload
 from project.shop.visitors import build_login_link
 
@@ -45,8 +46,10 @@ def run_demo(run: Run, processes: Processes, screen: Screen, *, once: bool) -> b
             scenarios.show_circuit_breaker,
             scenarios.show_recovery,
         ):
+            _restart_alarm(once=once)
             scenario(demo)
         passed = _print_checks(demo)
+        _restart_alarm(once=once)
         scenarios.leave_failures(demo)
         if not once:
             _print_links(run, login, screen)
@@ -55,6 +58,11 @@ def run_demo(run: Run, processes: Processes, screen: Screen, *, once: bool) -> b
     finally:
         queue.stop()
         receiver.stop()
+
+
+def _restart_alarm(*, once: bool) -> None:
+    if once:
+        signal.alarm(STEP_TIMEOUT_SECONDS)
 
 
 def _start_services(run: Run, processes: Processes, screen: Screen) -> Login:

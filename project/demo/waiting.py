@@ -4,6 +4,8 @@ import time
 from collections.abc import Callable
 
 POLL_SECONDS = 0.1
+# With --once, an alarm limits the startup and each scenario to this time.
+STEP_TIMEOUT_SECONDS = 70
 
 
 class DemoTimeout(RuntimeError):

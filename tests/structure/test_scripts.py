@@ -82,8 +82,8 @@ def test_every_test_selection_matches_a_path():
 
 
 def test_makefile_and_setup_list_the_same_input_files():
-    rule = next(line for line in (ROOT / "Makefile").read_text().splitlines() if line.startswith("$(STAMP):"))
-    assert tuple(rule.split()[1:]) == setup.SOURCES
+    rule = next(line for line in (ROOT / "Makefile").read_text().splitlines() if "$(STAMP):" in line)
+    assert tuple(rule.partition(":")[2].split()) == setup.SOURCES
 
 
 def test_a_fingerprint_changes_with_the_files(monkeypatch: pytest.MonkeyPatch, tmp_path: Path):
@@ -93,6 +93,24 @@ def test_a_fingerprint_changes_with_the_files(monkeypatch: pytest.MonkeyPatch, t
         (tmp_path / name).write_text("changed")
     monkeypatch.setattr(setup, "ROOT", tmp_path)
     assert setup.digest() != before
+
+
+@pytest.mark.parametrize(
+    ("runs", "groups"),
+    [
+        ([["--demo"], ["--demo"], [], [], ["--demo"]], [("demo",), ("test", "lint")]),
+        ([[], ["--demo"]], [("test", "lint")]),
+    ],
+)
+def test_demo_installs_only_its_own_dependencies(runs, groups, monkeypatch, tmp_path):
+    installed = []
+    monkeypatch.setattr(setup, "VENV", tmp_path)
+    monkeypatch.setattr(setup, "install_project", lambda *_, groups: installed.append(groups))
+    for step in ("make_venv", "fetch_wheels", "install_verifiers"):
+        monkeypatch.setattr(setup, step, lambda *_: None)
+    for arguments in runs:
+        setup.main(arguments)
+    assert installed == groups
 
 
 def test_documented_make_targets_exist():

@@ -81,12 +81,6 @@ class _KafkaProducer(KafkaProducer):  # type: ignore[misc]
         # Headers need record format 2, even if the library underestimates a compatible service's version.
         return 2
 
-    def _estimate_size_in_bytes(self, *record: object) -> int:
-        return 0  # The estimate is slow, and only the broker knows the topic's size limit.
-
-    def _partition(self, topic: str, partition: int, *record: object) -> int:
-        return partition  # The library would list all partitions again for each record.
-
     def abort(self) -> None:
         self._sender.force_close()
 

@@ -40,41 +40,54 @@ _ERROR_CODES: Final[dict[type[AMQPError], str]] = {
 }
 
 
-class _GuardedTransport(TCPTransport):
-    """A py-amqp transport that uses a guarded socket."""
+class _BufferedSocket:
+    """Save system calls. py-amqp reads each frame in three parts, and writes each message separately."""
 
-    def __init__(self, stream: GuardedSocket, host: str) -> None:
+    def __init__(self, stream: GuardedSocket) -> None:
         self._stream = stream
-        self._write_buffer: bytearray | None = None
-        super().__init__(host)
+        self._unread = bytearray()
+        self._unsent: bytearray | None = None
 
-    def _setup_transport(self) -> None:
-        super()._setup_transport()
-        self._write = self._send
-        # py-amqp reads each frame in three parts and buffers any excess, so reading ahead saves system calls.
-        self._quick_recv = lambda size: self._stream.recv(max(size, READ_AHEAD_BYTES))
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._stream, name)
 
     @property
     def has_more(self) -> bool:
         """Whether the read buffer contains data."""
-        return bool(self._read_buffer)
+        return bool(self._unread)
 
-    def _send(self, data: bytes | memoryview) -> None:
-        if self._write_buffer is None:
+    def recv(self, size: int) -> bytes:
+        if not self._unread:
+            self._unread += self._stream.recv(max(size, READ_AHEAD_BYTES))
+        data = bytes(self._unread[:size])
+        del self._unread[:size]
+        return data
+
+    def sendall(self, data: bytes | memoryview) -> None:
+        if self._unsent is None:
             self._stream.sendall(data)
             return
-        self._write_buffer += data
-        if len(self._write_buffer) >= WRITE_BUFFER_BYTES:
-            self._stream.sendall(self._write_buffer)
-            self._write_buffer = bytearray()
+        self._unsent += data
+        if len(self._unsent) >= WRITE_BUFFER_BYTES:
+            self._stream.sendall(self._unsent)
+            self._unsent = bytearray()
 
     @contextmanager
     def buffer_writes(self) -> Iterator[None]:
-        """Combine the writes in this block, because hundreds of small writes would dominate the cost."""
-        self._write_buffer = bytearray()
+        """Combine the writes in this block."""
+        self._unsent = bytearray()
         yield
-        buffered, self._write_buffer = self._write_buffer, None
+        buffered = self._unsent
+        self._unsent = None
         self._stream.sendall(buffered)
+
+
+class _GuardedTransport(TCPTransport):
+    """A py-amqp transport that uses a guarded socket."""
+
+    def __init__(self, stream: _BufferedSocket, host: str) -> None:
+        self._stream = stream
+        super().__init__(host)
 
     def _connect(self, host: str, port: int, timeout: float | None) -> None:
         self.sock = self._stream
@@ -91,7 +104,7 @@ class Client(amqp.Connection):
     negotiate_capabilities = {**amqp.Connection.negotiate_capabilities, "connection.blocked": False}
 
     def __init__(self, stream: GuardedSocket, place: Place, *, heartbeat: float = 0, **options: Any) -> None:
-        self._stream = stream
+        self.buffers = _BufferedSocket(stream)
         super().__init__(
             place.target.host,
             userid=place.login.username,
@@ -109,7 +122,7 @@ class Client(amqp.Connection):
 
     def Transport(self, host: str, *_: object, **__: object) -> _GuardedTransport:
         """Return the transport."""
-        return _GuardedTransport(self._stream, host)
+        return _GuardedTransport(self.buffers, host)
 
 
 class _Connection:
@@ -137,7 +150,7 @@ class _Connection:
 
     def is_quiet(self) -> bool:
         """Return whether the connection is still open and has no unread data."""
-        return not self._client.transport.has_more and is_quiet(self.stream)
+        return not self._client.buffers.has_more and is_quiet(self.stream)
 
     def close(self) -> None:
         """Close the socket directly, because py-amqp's `close()` waits for the server."""
@@ -147,7 +160,7 @@ class _Connection:
     def publish(self, place: Place, records: Mapping[int, Record], results: dict[int, AttemptResult]) -> None:
         """Publish records, and wait until the broker has confirmed or rejected each one."""
         self._results = results
-        with self._client.transport.buffer_writes():
+        with self._client.buffers.buffer_writes():
             for index, record in records.items():
                 exchange, routing_key = _get_route(place, record)
                 if len(routing_key.encode()) > MAX_ROUTING_KEY_BYTES:

@@ -292,23 +292,6 @@ class GuardedPools(PoolManager):
                 self.pools.pop(key, None)  # type: ignore[call-overload]
 
 
-class MinimalResponse(requests.Response):
-    """A response that skips the cookie jar and encoding detection, both of which are slow."""
-
-    def __init__(self, request: requests.PreparedRequest, raw: Any) -> None:
-        self._content = False  # type: ignore[assignment]  # "not read yet"
-        self._content_consumed = False
-        self._next = None
-        self.request = request
-        self.raw = raw
-        self.status_code = raw.status
-        self.headers = raw.headers
-        self.reason = raw.reason
-        self.url = request.url or ""
-        self.history = []
-        self.encoding = None
-
-
 class GuardedAdapter(HTTPAdapter):
     """An adapter that sends prepared requests over guarded connections."""
 
@@ -343,4 +326,11 @@ class GuardedAdapter(HTTPAdapter):
 
     def build_response(self, req: requests.PreparedRequest, resp: Any) -> requests.Response:
         """Wrap urllib3's response without parsing cookies."""
-        return MinimalResponse(req, resp)
+        response = requests.Response()
+        response.request = req
+        response.url = req.url or ""
+        response.raw = resp
+        response.status_code = resp.status
+        response.reason = resp.reason
+        response.headers = resp.headers
+        return response

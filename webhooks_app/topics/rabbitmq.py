@@ -137,7 +137,7 @@ class _Reader:
         size = 0
         while len(self._received) < MAX_BATCH_RECORDS and size < TARGET_BATCH_BYTES:
             if not (
-                self._client.transport.has_more
+                self._client.buffers.has_more
                 or wait_for(self._stream, 0 if self._received else READ_WAIT_SECONDS)
             ):
                 break

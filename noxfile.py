@@ -23,3 +23,13 @@ def tests(session: nox.Session, django: str) -> None:
     requirements = nox.project.dependency_groups(nox.project.load_toml("pyproject.toml"), "test")
     session.install("-e", ".[postgres]", f"Django~={django}.0", *requirements, "-c", str(constraints))
     session.run("python", "-m", "scripts.test", *(session.posargs or PYTEST_ARGUMENTS))
+
+
+@nox.session(default=False)
+def newest(session: nox.Session) -> None:
+    """Run the tests with the newest dependencies instead of the pinned ones."""
+    requirements = nox.project.dependency_groups(nox.project.load_toml("pyproject.toml"), "test")
+    session.install("-e", ".[postgres]", *requirements)
+    # Go beyond the bound of the `kafka` extra, to show whether it can be raised.
+    session.install("--upgrade", "kafka-python")
+    session.run("python", "-m", "scripts.test", *(session.posargs or PYTEST_ARGUMENTS))

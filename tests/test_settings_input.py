@@ -117,6 +117,27 @@ def test_missing_aws_client_names_the_aws_extra(settings, monkeypatch, kind):
     assert 'pip install "botocore' in message.hint
 
 
+@pytest.mark.parametrize("setting", ["DESTINATIONS", "TOPIC_SOURCES"])
+@pytest.mark.parametrize(
+    ("kind", "version", "is_tested"),
+    [
+        ("nats", "2.14.0", False),
+        ("nats", "2.15.0", True),
+        ("nats", "2.17.9", True),
+        ("nats", "2.18.0", False),
+        ("kafka", "3.1.0", False),
+        ("kafka", "3.0.12", True),
+    ],
+)
+def test_untested_client_version_is_a_warning(settings, monkeypatch, setting, kind, version, is_tested):
+    monkeypatch.setattr("importlib.metadata.version", lambda name: version)
+    assert run_checks(tags=["webhooks"]) == []
+    settings.WEBHOOKS = {**settings.WEBHOOKS, setting: [kind]}
+    messages = run_checks(tags=["webhooks"])
+    assert [message.id for message in messages] == ([] if is_tested else ["webhooks_app.W016"])
+    assert all(version in message.msg and REQUIREMENTS[kind] in message.hint for message in messages)
+
+
 @pytest.mark.parametrize("existing", [{}, {"CELERY_BEAT_SCHEDULE": {"own": {"task": "own", "schedule": 60}}}])
 def test_documented_beat_line_schedules_expiring_tasks(existing):
     [line] = re.findall(r"^app\.conf\..*", (ROOT / "docs/howto/integrate.md").read_text(), re.M)

@@ -108,7 +108,11 @@ class TestNATS(Conformance):
         found = {name: self._by_tls(name) for name in ("localhost", "other.example.com")}
         assert found == {"localhost": ["", "tls", "tls"], "other.example.com": ["tls", "tls", "tls"]}
 
-    def _by_tls(self, name: str) -> list[str]:
+    @requires("nats-server")
+    def test_tls_is_used_if_the_server_only_offers_it(self):
+        assert self._by_tls("localhost", "\nallow_non_tls: true") == ["", "tls", ""]
+
+    def _by_tls(self, name: str, options: str = "") -> list[str]:
         """Return the results with the correct CA, with other CAs, and without TLS."""
         authority, server = trustme.CA(), Nats(USERS)
         certificate = authority.issue_cert(name)
@@ -117,7 +121,7 @@ class TestNATS(Conformance):
         trust = Certificates(trusted=authority.cert_pem.bytes().decode())
         with server:
             plain = self.make(server, "tls")
-            server.configuration += "tls { cert_file: cert.pem, key_file: key.pem }"
+            server.configuration += "tls { cert_file: cert.pem, key_file: key.pem }" + options
             server.restart()
             url = plain.replace("nats:", "nats+tls:")
             sent = send(self.config(url, certificates=trust), [event(1)])

@@ -136,6 +136,17 @@ def test_sending_from_a_thread_that_runs_an_event_loop(url: str):
     assert asyncio.run(main()) == [""]
 
 
+def test_nodes_that_are_advertised_before_tls_are_ignored():
+    with socket.create_server(("127.0.0.1", 0)) as forged:
+        info = {"connect_urls": [f"127.0.0.1:{forged.getsockname()[1]}"]}
+        with dripping(f"INFO {json.dumps(info)}\r\n".encode()) as port:
+            config = endpoint(f"nats+tls://localhost:{port}/orders", login=ADMIN)
+            assert errors(send(config, [event(1)]) + send(config, [event(1)])) == ["tls", "tls"]
+        forged.setblocking(False)
+        with pytest.raises(BlockingIOError):
+            forged.accept()
+
+
 def test_denied_advertised_node_is_skipped(server: Server, settings: Any):
     settings.WEBHOOKS = {**settings.WEBHOOKS, "DENY_NETWORKS": ["127.0.0.2/32"]}
     with socket.create_server(("127.0.0.2", 0)) as denied:

@@ -1,13 +1,15 @@
 """Checks of dotted paths, optional dependencies and inbound providers."""
 
 from collections.abc import Iterator, Mapping, Sequence
+from importlib import metadata
 from importlib.util import find_spec
 
 from django.core.checks import CheckMessage
 from django.utils.module_loading import import_string
+from packaging.requirements import Requirement
 
 from .. import conf
-from ..core.extras import EXTRA_BY_KIND, install_command
+from ..core.extras import EXTRA_BY_KIND, REQUIREMENTS, install_command
 from .messages import build_message
 
 # The methods that the object named by each setting must have.
@@ -46,6 +48,24 @@ def check_topic_sources(settings: conf.Settings) -> Iterator[CheckMessage]:
         from ..topics.kinds import KINDS
 
         yield from _check_kind("TOPIC_SOURCES", name, KINDS, ("open", "check"))
+
+
+def check_client_versions(settings: conf.Settings) -> Iterator[CheckMessage]:
+    """pip enforces the bounds of an extra only if the project installs the app with that extra."""
+    kinds = {*settings.DESTINATIONS, *settings.TOPIC_SOURCES}
+    for extra in sorted({EXTRA_BY_KIND[kind] for kind in kinds if kind in EXTRA_BY_KIND}):
+        tested = Requirement(REQUIREMENTS[extra])
+        try:
+            version = metadata.version(tested.name)
+        except metadata.PackageNotFoundError:
+            continue  # E012 reports a missing client.
+        if not tested.specifier.contains(version, prereleases=True):
+            yield build_message(
+                "W016",
+                f"The app is not tested with {tested.name} {version}, so its connections may fail or may not "
+                "enforce their size limits.",
+                f"Run: {install_command(extra)}",
+            )
 
 
 def check_extensions(settings: conf.Settings) -> Iterator[CheckMessage]:
@@ -127,6 +147,7 @@ def check_inbound_providers(settings: conf.Settings) -> Iterator[CheckMessage]:
 CHECKS = (
     check_dotted_paths,
     check_destinations,
+    check_client_versions,
     check_extensions,
     check_topic_sources,
     check_tracing,

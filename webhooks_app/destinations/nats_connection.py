@@ -138,10 +138,13 @@ def _open_loop(place: Place, node: Node, budget: Budget, *, is_encrypted: bool) 
 
     stream = connect(target, budget, is_encrypted=False, addresses=addresses)
     try:
-        return GuardedLoop(stream, start_tls)
+        loop = GuardedLoop(stream, start_tls)
     except OSError as error:  # The loop needs two file descriptors of its own.
         stream.close()
         raise OutOfResources from error
+    if is_encrypted:  # nats-py 2.15 logs in without TLS if the server does not ask for it.
+        loop.plaintext_error = errors.SecureConnWantedError()
+    return loop
 
 
 async def _log_in(client: LimitedClient, loop: GuardedLoop, options: Mapping[str, Any]) -> Inbox:

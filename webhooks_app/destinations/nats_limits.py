@@ -37,11 +37,16 @@ class LimitedClient(Client):
         """Set the NKey that belongs to `signature_cb`. `connect()` has no argument for this key."""
         self._public_nkey, self._auth_configured = public_key, True
 
-    async def _process_info(self, info: dict[str, Any], *args: Any, **kwargs: Any) -> None:
+    async def _process_info(self, info: dict[str, Any], initial_connection: bool = False) -> None:
         """Record a limited number of the cluster nodes that the server advertises.
 
         nats-py's method is not called, because its list has no size limit and takes quadratic time to update.
         """
+        if initial_connection and "tls" in self.options and not self.options["tls_handshake_first"]:
+            # This message is not encrypted yet, so its nodes could be forged. nats-py 2.15 keeps them, and
+            # does not start TLS if the server only offers it.
+            info.pop("connect_urls", None)
+            info["tls_required"] = info.get("tls_required") or info.get("tls_available")
         self.is_clustered = bool(info.get("cluster"))
         urls = (info.get("connect_urls") or [])[:MAX_DISCOVERED_NODES]
         addresses = (url.rpartition(":") for url in urls)

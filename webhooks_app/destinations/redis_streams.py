@@ -6,7 +6,7 @@ installed for Celery, running on a guarded socket. That socket enforces the batc
 """
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Final
@@ -19,6 +19,7 @@ from redis.exceptions import (
     ClusterDownError,
     ConnectionError,
     InvalidResponse,
+    MasterDownError,
     MovedError,
     NoPermissionError,
     OutOfMemoryError,
@@ -69,6 +70,14 @@ _FAILURES_BY_CLASS: Final[Mapping[type[RedisError], Failure]] = {
     ClusterDownError: Failure("unavailable", "CLUSTERDOWN"),
     ReadOnlyError: Failure("unavailable", "READONLY"),
     InvalidResponse: Failure("invalid_response", "protocol"),
+}
+# Before version 6, redis-py's ordinary connection raises a plain ResponseError for these codes.
+_CLUSTER_ERRORS: Final[Mapping[str, Callable[[str], ResponseError]]] = {
+    "ASK": AskError,
+    "CLUSTERDOWN": ClusterDownError,
+    "MASTERDOWN": MasterDownError,
+    "MOVED": MovedError,
+    "TRYAGAIN": TryAgainError,
 }
 _ERROR_CODES: Final = {"WRONGTYPE": "target_missing", "MISCONF": "unavailable", "NOREPLICAS": "unavailable"}
 _WAIT_DENIED: Final = Failure("unauthorized", WAIT_DENIED)
@@ -147,6 +156,9 @@ class RedisConnection(Connection):
         try:
             return self.read_response()
         except ResponseError as error:
+            code, _, message = str(error).partition(" ")
+            if type(error) is ResponseError and code in _CLUSTER_ERRORS:
+                return _CLUSTER_ERRORS[code](message)
             return error
 
 

@@ -29,6 +29,7 @@ class GuardedLoop(asyncio.SelectorEventLoop):
 
     Attributes:
         error: The first error that occurred on the connection. Once this is set, the connection is unusable.
+        plaintext_error: If set, the connection fails with this error instead of writing unencrypted data.
     """
 
     def __init__(self, stream: GuardedSocket, encrypt: Callable[[GuardedSocket], GuardedSocket]) -> None:
@@ -36,6 +37,7 @@ class GuardedLoop(asyncio.SelectorEventLoop):
         super().__init__(selectors.PollSelector())
         self.stream, self._encrypt = stream, encrypt
         self.error: BaseException | None = None
+        self.plaintext_error: Exception | None = None
         self._transport: _Transport | None = None
         self.set_exception_handler(lambda _, context: self.abort(context.get("exception") or OSError()))
 
@@ -130,6 +132,9 @@ class _Transport(asyncio.Transport):
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
         if self._is_closed:
+            return
+        if self._loop.plaintext_error and not isinstance(self._loop.stream, GuardedTLSSocket):
+            self._loop.abort(self._loop.plaintext_error)
             return
         try:
             # Ignore a disconnection here, because the server may have sent an error message first. The next

@@ -81,6 +81,7 @@ ROWS = {
     "recovery": Row("recovering", "recovery_during_traffic", in_quick=False),
     "listing": Row("listing", "list_deliveries", in_quick=False),
     "pages": Row("pages", "page_latency", in_quick=False),
+    "overview": Row("pages", "overview_with_failures", in_quick=False),
     "search": Row("searching", "search_and_export", in_quick=False),
     "import": Row("importing", "import_scaling", in_quick=False),
     "prune": Row("pruning", "prune_during_traffic", in_quick=False),

@@ -54,6 +54,18 @@ def page_latency(run: Run) -> Iterator[Result]:
     yield Result("pages", metrics, tuple(at_most(name, 150 if "ms" in name else 17) for name in names))
 
 
+def overview_with_failures(run: Run) -> Iterator[Result]:
+    """Measure the admin overview when every endpoint has failed deliveries from the whole month."""
+    failed = run.size(1_000_000, 50_000)
+    endpoints = run.size(10_000, 500)
+    with run.stage() as stage:
+        url = stage.receiver.endpoint("fast")
+        ids = filling.add_endpoints([(TENANT, url)] * endpoints)
+        old_rows.fill(TENANT, ids, failed, days=(29, 0), state="exhausted", attempts=False)
+        metrics = _measure(reverse("admin:app_list", args=["webhooks_app"]), run.size(50, 10))
+    yield Result("overview", {"failed": failed, "webhooks": endpoints, **metrics}, ())
+
+
 def _pages(failing: int) -> dict[str, str]:
     last = Delivery.objects.filter(endpoint_id=failing).order_by("-pk")[0]
     webhook = reverse("admin:webhooks_app_endpoint_change", args=[failing])
@@ -92,4 +104,5 @@ def _measure(page: str, times: int) -> dict[str, float]:
         started = time.perf_counter()
         client.get(page)
         durations.append(time.perf_counter() - started)
-    return {"p95_ms": round(percentile(sorted(durations), 95) * 1000, 1), "queries": len(queries)}
+    times_ms = {f"p{rank}_ms": round(percentile(sorted(durations), rank) * 1000, 1) for rank in (50, 95)}
+    return {**times_ms, "queries": len(queries)}

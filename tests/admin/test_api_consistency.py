@@ -102,7 +102,8 @@ def _situation(health: dict[str, Any]) -> list[str]:
     silent = ["on hold at the receiver's request until"] if health["hold_until"] else []
     healthy_status = "working" if health["last_success_at"] else "new"
     present = "failing since" if health["consecutive_failures"] else healthy_status
-    return disabled + ["paused"] * health["paused"] + silent or [present]
+    stalled = ["stalled since"] if health["undelivered"]["stalled_since"] else []
+    return disabled + ["paused"] * health["paused"] + stalled + silent or [present]
 
 
 def _node(status: dict[str, Any]) -> str:
@@ -128,6 +129,8 @@ def _word(health: dict[str, Any]) -> str:
         return "Disabled"
     if health["paused"]:
         return "Paused"
+    if health["undelivered"]["stalled_since"]:
+        return "Delayed"
     return "Failing" if health["consecutive_failures"] else "Working" if health["last_success_at"] else "New"
 
 

@@ -69,7 +69,7 @@ def test_deliveries_that_fail_without_a_request_are_counted(boss: Client, settin
     settings.TIME_ZONE = zone
     endpoint, finished_at = rows.endpoint(), timezone.now() - timedelta(minutes=5)
     for final_state in ("window_exceeded", "expired", "cancelled"):
-        rows.delivery(endpoint, state=final_state, finished_at=finished_at)
+        rows.delivery(endpoint, state=final_state, occurred_at=finished_at, finished_at=finished_at)
     rows.delivery(rows.endpoint(tenant_id="birch"), state="expired", finished_at=finished_at)
     assert "Failed in 24 h 3" in text(boss)
     assert "Recover 2" in text(boss)
@@ -111,7 +111,7 @@ def test_overview_links_to_all_endpoints_that_need_attention(boss: Client) -> No
     page = text(boss)
     assert "6 of 9 webhooks are failing 1 more was disabled automatically." in page
     assert "Disabled after days of failures." in page
-    assert "Paused The failed deliveries of this webhook have not been recovered." in page
+    assert "Paused The missed events of this webhook have not been recovered." in page
     [value] = re.findall(r'\?state=(\w+)">Show all 8 ', boss.get(PAGE).content.decode())
     found = listed(boss, "endpoint", state=value)
     assert len(found) == 8
@@ -128,13 +128,13 @@ def test_endpoint_disabled_by_410_is_shown_with_the_reason(
     run_pipeline()
     page = text(boss)
     assert "1 webhook was disabled automatically" in page
-    assert "returned 410 Gone. New events are not sent. 3 failed" in page
+    assert "returned 410 Gone. New events are not sent. 3 missed" in page
     assert "webhooks are working" not in page
     boss.post(verb_url(endpoint.pk, "ignore"))
     assert "Orders" not in text(boss)
     page = text_of(customer.get("/portal/"))
     assert "Orders was disabled automatically" in page
-    assert "returned 410 Gone. 3 events failed." in page
+    assert "returned 410 Gone. 3 events were missed." in page
 
 
 def test_overview_shows_each_failing_subscription(boss: Client) -> None:

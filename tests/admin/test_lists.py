@@ -32,9 +32,10 @@ MODELS = [
 ]
 # Every list queries the session, the user, the capped count and the page. Deliveries add the time, events,
 # endpoints, states and last attempts. Events add the time, and attempts add endpoints. Endpoints add the
-# time, statistics, failures and status counts. Tenants and partners add the time and storage quotas.
+# time, statistics, failures, status counts, retention periods and stalls. Tenants and partners add the time
+# and storage quotas.
 QUERIES = dict.fromkeys(MODELS, 4) | {
-    "endpoint": 10,
+    "endpoint": 13,
     "event": 5,
     "delivery": 9,
     "attempt": 5,
@@ -91,7 +92,7 @@ def test_no_unbounded_count_distinct_or_join(
     boss: Client, model: str, django_assert_max_num_queries: Any
 ) -> None:
     fill(2)
-    with django_assert_max_num_queries(10) as captured:
+    with django_assert_max_num_queries(QUERIES["endpoint"]) as captured:
         boss.get(list_url(model))
     for sql in (each["sql"] for each in captured.captured_queries):
         assert "DISTINCT" not in sql

@@ -17,7 +17,7 @@ from webhooks_app.actions.access.actor import operator
 from webhooks_app.actions.endpoints.lifecycle import ignore
 from webhooks_app.core.states import EXHAUSTED
 from webhooks_app.models import Delivery, Endpoint, EndpointState, PipelineLock, Statistic
-from webhooks_app.ops import overview
+from webhooks_app.ops.undelivered import counts
 
 pytestmark = pytest.mark.django_db
 
@@ -38,7 +38,7 @@ def state(endpoint: Endpoint, **values: object) -> None:
 def lose(endpoint: Endpoint, count: int) -> None:
     """Create deliveries that have failed permanently."""
     for _ in range(count):
-        job = rows.delivery(endpoint)
+        job = rows.delivery(endpoint, occurred_at=NOW - HOUR)
         Delivery.objects.filter(pk=job.pk).update(
             state=EXHAUSTED, finished_at=NOW - HOUR, last_error="timeout"
         )
@@ -67,7 +67,7 @@ def test_failing_endpoint_is_shown_first(boss: Client, failing: Endpoint) -> Non
     page_text = text(boss)
     assert "1 of 1 webhooks is failing" in page_text
     assert "acme · Order sync acme's server returned 500 Internal Server Error." in page_text
-    assert "2 failed since" in page_text
+    assert "2 missed since" in page_text
     assert "Send test event" in page_text
     assert "Recover 2" in page_text
 
@@ -78,9 +78,7 @@ def test_failure_count_limit_applies_per_endpoint(
     state(failing, consecutive_failures=0, last_success_at=NOW, last_failure_at=NOW - HOUR)
     other = rows.endpoint(description="Flood")
     lose(other, 5)
-    monkeypatch.setattr(
-        overview, "_UNDELIVERED_SQL", overview._UNDELIVERED_SQL.replace("LIMIT 2000", "LIMIT 3")
-    )
+    monkeypatch.setattr(counts, "MAX_COUNTED", 3)
     page_text = text(boss)
     assert "Recover 2" in page_text
     assert "Recover 3" in page_text
@@ -176,7 +174,7 @@ def test_query_count(boss: Client, django_assert_max_num_queries: Callable[..., 
     for number in range(8):
         row = rows.endpoint(description=str(number))
         state(row, consecutive_failures=number + 1, first_failure_at=NOW - number * HOUR, last_error="dns")
-    with django_assert_max_num_queries(22):  # This includes Django's session and user queries.
+    with django_assert_max_num_queries(24):  # This includes Django's session and user queries.
         assert "8 of 8 webhooks are failing" in text(boss)
 
 

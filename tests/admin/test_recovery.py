@@ -125,7 +125,8 @@ def test_recovery_presets(boss: Client) -> None:
     url = verb_url(row.endpoint_id, "recover")
     page = boss.get(url).content.decode()
     assert "The last delivery to this webhook failed" not in page
-    assert page.count("Recover 1<") == 1, "it occurred an hour ago: the last hour has none"
+    assert "Recover 1<" in page[page.index("Since the first missed event") : page.index("The last hour")]
+    assert page.count("Recover 1<") == 2, "it occurred an hour ago: the last hour has none"
     chosen_day = page[page.index("The last 24 hours") :]
     response = boss.post(url, fields_of(chosen_day[: chosen_day.index("</form>")]), follow=True)
     assert response.redirect_chain[-1][0] == page_url("job", Job.objects.get().pk)

@@ -39,7 +39,7 @@ def delivered(endpoint: Endpoint, number: int, ago: timedelta) -> None:
 def test_heading_shows_owner_and_failure_cause(boss: Client, failing: Endpoint) -> None:
     page_text = text(boss, page_url("endpoint", failing.pk))
     assert f"acme Order sync Failing {rows.URL} Failing since" in page_text
-    assert "acme's server returned 500 Internal Server Error. 2 failed." in page_text
+    assert "acme's server returned 500 Internal Server Error. 2 missed." in page_text
     assert "Last response Actions order.paid order 4711 Failed" in page_text
     assert "order.paid, order.sent, user.new and 1 more" in page_text
 

@@ -41,6 +41,11 @@ INITIAL_HEALTH = {
 }
 METRICS = {
     "cause": None,
+    "undelivered": {
+        **dict.fromkeys(("waiting", "retrying", "missed"), 0),
+        **dict.fromkeys(("oldest_at", "stalled_since", "reason", "fixed_by")),
+        "is_capped": False,
+    },
     "ever_matched": False,
     "backlog_seconds": 0.0,
     "limited_by": None,
@@ -140,6 +145,7 @@ def test_the_status(mine: Api) -> None:
     rows.delivery(row, due_at=SOON)
     body = mine.get(f"/webhooks/{row.public_id}/status").json()
     assert 600 <= body["lag"].pop("seconds") < 86_400
+    assert body.pop("undelivered")["waiting"] == 2
     assert body == {
         "id": row.public_id,
         "name": "books",

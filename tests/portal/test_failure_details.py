@@ -9,7 +9,7 @@ from django.utils import timezone
 from tests.admin.pages import list_url, page_url, verb_url
 from tests.api import rows
 from webhooks_app.actions.endpoints.lifecycle import disable
-from webhooks_app.models import AuditEntry, Delivery, Endpoint, EndpointState
+from webhooks_app.models import Delivery, Endpoint, EndpointState
 from webhooks_app.worker import inline
 
 
@@ -75,7 +75,7 @@ def test_enabled_endpoint_offers_the_events_that_it_missed(visitor, admin_client
     endpoint, start = rows.endpoint("acme", events=["order.*"]), timezone.now() - timedelta(days=days)
     disable(rows.OPERATOR, endpoint)
     Endpoint.objects.update(created_at=start - timedelta(days=1))
-    AuditEntry.objects.update(created_at=start)
+    EndpointState.objects.update(disabled_at=start)
     times = dict.fromkeys(("occurred_at", "recorded_at", "fanned_out_at"), start)
     for tenant, name in [
         ("acme", "order.paid"),

@@ -3,9 +3,10 @@
 These events have no deliveries, so they are found by reading the events of each period of downtime.
 """
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Sequence
 from datetime import datetime, timedelta
-from typing import Final, NamedTuple
+from itertools import zip_longest
+from typing import Any, Final, NamedTuple
 
 from django.db.models import Count, Exists, Min, OuterRef, QuerySet
 
@@ -14,6 +15,7 @@ from ...actions.jobs.recover import MAX_FAN_OUT_DURATION
 from ...db import transactions
 from ...models import Delivery, Downtime, Endpoint, Event
 from ...pipeline.emit import MAX_FUTURE_OFFSET
+from ...pipeline.states import EPOCH
 from ...tenancy import load_retention
 from . import counts
 
@@ -58,50 +60,59 @@ def count_unqueued(eligible: EligibleEvents, endpoint: Endpoint, downtimes: Iter
 
 
 def _count_periods(eligible: EligibleEvents, endpoint: Endpoint, periods: list[Downtime]) -> Unqueued:
-    results = [Unqueued(is_capped=len(periods) > MAX_PERIODS)]
-    for index, period in enumerate(periods[:MAX_PERIODS]):
-        # A fan-out that started shortly before the endpoint was disabled may have skipped the endpoint. The
-        # other times keep an event from being counted twice, or from before the endpoint existed.
-        after = max(
-            period.since - MAX_FAN_OUT_DURATION,
-            endpoint.created_at - timedelta.resolution,
-            endpoint.state.dismissed_at or endpoint.created_at - timedelta.resolution,
-            *(earlier.until for earlier in periods[index + 1 : index + 2]),
-        )
-        if max(after, eligible.retention_cutoff - MAX_FUTURE_OFFSET) < period.until:
-            results += _count_period(eligible, endpoint, period, after)
-    total = sum(result.total for result in results)
-    return Unqueued(
-        total,
-        min((result.oldest_at for result in results if result.oldest_at), default=None),
-        total >= counts.MAX_COUNTED or any(result.is_capped for result in results),
-    )
+    # Events from before the endpoint existed are not missed, and dismissed events no longer are.
+    counted_after = endpoint.state.dismissed_at or endpoint.created_at - timedelta.resolution
+    counted_after = max(counted_after, eligible.retention_cutoff - MAX_FUTURE_OFFSET)
+    queries = []
+    for period, previous in zip_longest(periods[:MAX_PERIODS], periods[1 : MAX_PERIODS + 1]):
+        # A fan-out that started shortly before the endpoint was disabled may have skipped the endpoint.
+        after = max(period.since - MAX_FAN_OUT_DURATION, counted_after, previous.until if previous else EPOCH)
+        if after < period.until:
+            queries.append(_build_queries(eligible, endpoint, period, after))
+    if not queries:
+        return Unqueued()
+    group_queries, unread_queries = zip(*queries, strict=True)
+    # SQL only prefilters the events. All events of a group match, or none.
+    groups = [
+        group
+        for group in _combine(group_queries)
+        if eligible.matches(Event(pk=group["first"], **{name: group[name] for name in _MATCHED_COLUMNS}))
+    ]
+    total = sum(group["total"] for group in groups)
+    is_capped = total >= counts.MAX_COUNTED or len(periods) > MAX_PERIODS or bool(_combine(unread_queries))
+    return Unqueued(total, min((group["oldest_at"] for group in groups), default=None), is_capped)
 
 
-def _count_period(
+def _combine(queries: Sequence[QuerySet[Event, Any]]) -> list[Any]:
+    first, *others = queries
+    return list(first.union(*others, all=True) if others else first)
+
+
+def _build_queries(
     eligible: EligibleEvents, endpoint: Endpoint, period: Downtime, after: datetime
-) -> Iterator[Unqueued]:
-    """Yield the counts of the events that were fanned out between `after` and the end of the period."""
-    scanned = _select_newest_first(eligible, endpoint, period)
+) -> tuple[QuerySet[Event, Any], QuerySet[Event, Any]]:
+    """Return two queries about the events that were fanned out between `after` and the end of the period.
+
+    The first counts those without a delivery, in groups. The second has a row if the first skips any.
+    """
+    scanned = _select_newest_first(eligible, endpoint, period).values("pk")
     deliveries = Delivery.objects.filter(endpoint=endpoint.pk, event=OuterRef("pk"))
     rows = eligible.select_matching().filter(
         ~Exists(deliveries),
-        pk__in=scanned.values("pk")[:MAX_SCANNED_EVENTS],
+        pk__in=scanned[:MAX_SCANNED_EVENTS],
         fanned_out_at__gt=after,
         fanned_out_at__lte=period.until,
         occurred_at__gt=eligible.retention_cutoff,
         replay_of=None,
     )
     counted = eligible.exclude_filtered(rows).order_by("occurred_at").values("pk")[: counts.MAX_COUNTED]
-    groups = Event.objects.using(rows.db).filter(pk__in=counted).values(*_MATCHED_COLUMNS)
-    for group in groups.annotate(first=Min("pk"), total=Count("pk"), oldest_at=Min("occurred_at")):
-        # SQL only prefilters the events. All events of a group match, or none.
-        if eligible.matches(Event(pk=group["first"], **{name: group[name] for name in _MATCHED_COLUMNS})):
-            yield Unqueued(group["total"], group["oldest_at"])
-    first_unread = scanned.values_list("fanned_out_at", flat=True)[
-        MAX_SCANNED_EVENTS : MAX_SCANNED_EVENTS + 1
-    ]
-    yield Unqueued(is_capped=any(at is None or at > after for at in first_unread))
+    events = Event.objects.using(rows.db)
+    groups = events.filter(pk__in=counted).values(*_MATCHED_COLUMNS)
+    first_unread = events.filter(pk__in=scanned[MAX_SCANNED_EVENTS : MAX_SCANNED_EVENTS + 1])
+    return (
+        groups.annotate(first=Min("pk"), total=Count("pk"), oldest_at=Min("occurred_at")),
+        first_unread.filter(fanned_out_at__gt=after).values("pk"),
+    )
 
 
 def _select_newest_first(eligible: EligibleEvents, endpoint: Endpoint, period: Downtime) -> QuerySet[Event]:

@@ -5,6 +5,7 @@ collation ignores case, accents and trailing spaces.
 """
 
 from collections.abc import Iterator
+from importlib.util import find_spec
 
 import environ
 import pymysql
@@ -24,7 +25,8 @@ from .shop import SHOP, execute
 
 __all__ = ["clock", "configure", "receiver", "reset_scheduler_state", "until", "wakes", "worker"]
 
-pymysql.install_as_MySQLdb()
+if find_spec("MySQLdb") is None:  # mysqlclient needs a compiler, so it is tested only if it is installed.
+    pymysql.install_as_MySQLdb()
 
 
 @pytest.fixture(scope="session", params=[MariaDB, MySQL], ids=["mariadb", "mysql"])

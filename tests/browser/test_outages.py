@@ -12,7 +12,7 @@ from tests.browser.scene import BROKEN, HEALTHY, OPERATOR, Scene
 from tests.browser.test_portal import Customer
 from tests.e2e.receiver import Reply
 from webhooks_app.actions.jobs.recover import recover
-from webhooks_app.models import EndpointState, TopicSubscription
+from webhooks_app.models import Delivery, EndpointState, TopicSubscription
 
 
 def test_overview_shows_every_kind_of_outage(scene: Scene, inspector: Inspector, operator: Operator) -> None:
@@ -40,7 +40,7 @@ def test_portal_shows_disabled_recovered_and_waiting(
     scene.set_response("acme", Reply(410))
     scene.orders("acme", 1, 2, 3)
     inspector.page.goto("/portal/")
-    customer.reads("Orders was disabled automatically", "3 events failed.")
+    customer.reads("Orders was disabled automatically", "3 events were missed.")
     inspector.check("outage-portal")
     customer.presses("View webhook")
     customer.reads("No events are being sent.")
@@ -54,3 +54,38 @@ def test_portal_shows_disabled_recovered_and_waiting(
     inspector.page.reload()
     customer.reads("including 3 recovered", "2 events are waiting")
     inspector.check("outage-recovered")
+
+
+def test_stall_and_dismissal(
+    scene: Scene, inspector: Inspector, operator: Operator, live_server: Any, settings: Any
+) -> None:
+    settings.WEBHOOKS = {**settings.WEBHOOKS, "ACTOR_RESOLVER": "tests.portal.conftest.actor_of"}
+    endpoint = scene.webhook("acme", "Orders")
+    scene.set_response("acme", BROKEN)
+    scene.orders("acme", 1)
+    scene.set_response("acme", HEALTHY)
+    scene.orders("acme", 2)
+    EndpointState.objects.update(hold_until=timezone.now() + timedelta(hours=1))
+    scene.orders("acme", 3, 4)
+    earlier = timezone.now() - timedelta(minutes=40)
+    Delivery.objects.filter(state="pending").update(due_at=earlier)
+    times = dict.fromkeys(("progress_at", "last_success_at", "last_failure_at", "due_at", "next_at"), earlier)
+    EndpointState.objects.update(hold_until=None, **times)
+    operator.opens_the_overview()
+    operator.logs_in()
+    operator.reads("Deliveries are delayed", f"no progress for 40 min at {endpoint.public_id}")
+    inspector.check("stall-overview")
+    operator.opens("Orders")
+    operator.reads("Delayed since", "2 waiting, 1 missed")
+    inspector.check("stall-endpoint")
+    customer = Customer(inspector.page, live_server.url)
+    inspector.page.goto(f"/portal/{endpoint.public_id}/")
+    customer.reads("2 events are waiting", "A problem on our side is delaying the events.")
+    inspector.check("stall-portal")
+    scene.work()
+    inspector.page.reload()
+    customer.reads("1 event is missing")
+    inspector.check("stall-ended")
+    customer.presses("Dismiss")
+    customer.reads("The missed events were dismissed.")
+    assert "is missing" not in inspector.page.content()

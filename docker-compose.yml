@@ -1,7 +1,8 @@
 # Development: `docker compose up` needs no .env. Production adds docker-compose.production.yml.
+# See docs/howto/production.md for both.
 x-app: &app
+  # Each service gets its own tag, because parallel builds of one tag can fail. The images share their layers.
   build: .
-  image: django-webhooks-app
   init: true
   restart: unless-stopped
   # Lets a worker finish its open requests. Raise it if your policies use longer timeouts than the presets.
@@ -16,6 +17,7 @@ x-app: &app
     DEBUG: ${DEBUG:-true}
     DJANGO_SECRET_KEY: ${DJANGO_SECRET_KEY:-for-development-only}
     WEBHOOKS_MASTER_KEYS: ${WEBHOOKS_MASTER_KEYS:-}
+    WEBHOOKS_LIVENESS_DIR: /tmp/webhooks-liveness
     # Compose passes these variables on if they are set in .env or in the shell.
     DJANGO_BEHIND_TLS_PROXY:
     STRIPE_WEBHOOK_SECRET:
@@ -56,7 +58,8 @@ services:
     # Do not log failed statements, because their parameters contain event payloads.
     command: ["postgres", "-c", "log_min_error_statement=panic"]
     healthcheck:
-      test: ["CMD", "pg_isready", "-q", "-U", "webhooks", "-d", "webhooks"]
+      # Use TCP. During the first start, a temporary server accepts connections on the Unix socket.
+      test: ["CMD", "pg_isready", "-q", "-h", "127.0.0.1", "-U", "webhooks", "-d", "webhooks"]
       interval: 5s
       timeout: 3s
       retries: 12
@@ -106,11 +109,11 @@ services:
     depends_on: *after-migrate
     command: ["celery", "-A", "project", "worker", "-Q", "webhooks", "-c", "2"]
     healthcheck:
-      test: ["CMD-SHELL", "celery -A project inspect ping -d celery@$$HOSTNAME"]
-      interval: 60s
-      timeout: 20s
+      test: ["CMD", "python", "-m", "webhooks_app.liveness"]
+      interval: 10s
+      timeout: 5s
       retries: 3
-      start_period: 20s
+      start_period: 60s
 
   beat:
     <<: *app

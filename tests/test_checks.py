@@ -191,14 +191,11 @@ def test_beat_schedule_must_include_the_tick_task(
     assert ids({"QUEUE": "poll"}) == []
 
 
-def test_enabled_alerts_must_be_scheduled(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_alerts_need_no_schedule(monkeypatch: pytest.MonkeyPatch) -> None:
     app = Celery("host", set_as_current=False)
     monkeypatch.setattr("celery.current_app", app)
     app.conf.beat_schedule = {"tick": {"task": "webhooks_app.tick", "schedule": 5.0}}
     assert ids({}) == []
-    [message] = run({"ALERT_EMAILS": ["ops@example.com"]})
-    assert "does not run webhooks_app.alert" in message.msg
-    app.conf.beat_schedule = beat_schedule()
     assert ids({"ALERT_EMAILS": ["ops@example.com"]}) == []
 
 

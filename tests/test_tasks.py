@@ -8,7 +8,7 @@ from django.conf import settings as django_settings
 
 from webhooks_app import tasks
 from webhooks_app.tasks import check_worker_at_startup
-from webhooks_app.worker import loop, pruning, topics
+from webhooks_app.worker import loop, topics
 from webhooks_app.worker.background import PerProcess
 
 
@@ -56,17 +56,6 @@ def test_worker_for_other_queues_is_ignored(settings: Any):
 def test_green_threads_are_rejected(pool: str):
     with pytest.raises(SystemExit, match="prefork, threads or solo"):
         check_worker_at_startup(worker(pool=pool))
-
-
-@pytest.mark.parametrize(("queue", "begins"), [("webhooks", True), ("mail", False)])
-def test_pool_process_starts_polling_immediately(monkeypatch: pytest.MonkeyPatch, queue: str, begins: bool):
-    """It cannot wait for a message, because under low load all messages go to the same process."""
-    started: list[bool] = []
-    monkeypatch.setattr(loop, "worker", lambda place: started.append(True))
-    monkeypatch.setattr(pruning.thread, "get", lambda: None)
-    monkeypatch.setattr(tasks, "current_app", worker(queue=queue).app)
-    tasks.start_pool_process()
-    assert bool(started) is begins
 
 
 def test_delivery_workers_also_consume_topics(monkeypatch: pytest.MonkeyPatch, settings: Any):

@@ -20,7 +20,7 @@ def beat_schedule(*, queue: str = "webhooks", bulk_queue: str | None = None) -> 
         bulk_queue: The queue for recovery jobs. It must match BULK_QUEUE_NAME, and defaults to `queue`.
 
     A missed, late or duplicate run is harmless. Each Celery message expires when the task's next run is due.
-    The `webhooks-tick` entry runs the periodic sweep, which finds work that no worker has picked up.
+    Only pruning depends on this schedule. Workers also do the other work on their own timers.
     """
     return {
         "webhooks-tick": _build_entry(TICK, SWEEP_INTERVAL_SECONDS, queue),

@@ -6,20 +6,28 @@ Celery imports this module in every process, so the worker modules are imported 
 import gc
 import logging
 import sys
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-from billiard import current_process  # type: ignore[import-untyped]
+from billiard import current_process, get_start_method  # type: ignore[import-untyped]
 from celery import current_app, current_task, shared_task, signals
+from celery.concurrency import prefork
 from django.core.checks import run_checks
 
 from . import conf
 from .pipeline import publisher
 from .pipeline.publisher import ALERT, DELIVER, FAN_OUT, MIN_TASKS_PER_CHILD, PRUNE, RUN_JOBS, TICK
+from .worker.pool import PoolState, create_private_state, create_shared_state, open_shared_state
+
+if TYPE_CHECKING:
+    from .worker.services import Service
 
 logger = logging.getLogger("webhooks_app.pipeline")
 
 MAX_PRUNE_SECONDS = 60.0
 GREEN_POOLS = ("gevent", "eventlet")
+
+# The state that the processes of this Celery worker share. Forked pool processes inherit it.
+_pool: PoolState | None = None
 
 
 @shared_task(name=FAN_OUT, ignore_result=True, acks_late=False)
@@ -71,8 +79,8 @@ def alert() -> None:
 
     if alert.request.called_directly or alert.request.is_eager:
         send_notifications()
-    else:
-        thread.get().wake()
+    elif _prepare_for_thread():
+        thread.get().request_run()
 
 
 @shared_task(name=RUN_JOBS, ignore_result=True, acks_late=False)
@@ -93,15 +101,18 @@ class _WorkerThreads:
     """A queue that passes wake-ups to this process's threads, and starts them if necessary."""
 
     def publish(self, task: str) -> None:
-        from .worker import inbound, jobs, loop
+        from .worker import inbound, jobs, loop, topics
 
+        if not _prepare_for_thread():
+            return
         if task == RUN_JOBS:
             jobs.thread.get().wake()
             if conf.current().INBOUND_SECRETS:
                 inbound.threads.get().wake()
         else:
             loop.worker().wake()
-            start_topic_threads()
+            if conf.current().TOPIC_SOURCES:
+                topics.threads.get()
 
 
 def _create_inline_queue() -> publisher.Queue:
@@ -122,40 +133,105 @@ def _avoid_inline_delivery() -> None:
         publisher.install(_WorkerThreads())
 
 
-def start_topic_threads() -> None:
-    """Start the threads that read topics, if any topic source is enabled."""
-    if conf.current().TOPIC_SOURCES:
-        from .worker import topics
+def _list_services(*, delivers: bool = False, runs_jobs: bool = False) -> "list[Service]":
+    from .notifications.thread import build_notification_service
+    from .worker.services import build_pruning_service, list_delivery_services, list_job_services
 
-        topics.threads.get()
+    return [
+        *list_delivery_services(is_enabled=delivers, pool_index=getattr(current_process(), "index", None)),
+        *list_job_services(is_enabled=runs_jobs),
+        build_pruning_service(is_enabled=delivers),
+        build_notification_service(is_enabled=delivers),
+    ]
+
+
+def _get_roles(app: Any) -> tuple[bool, bool]:
+    """Return whether the worker consumes the queue for deliveries, and whether it consumes that for jobs."""
+    settings = conf.load()[0]
+    queues = app.amqp.queues.consume_from
+    return settings.QUEUE_NAME in queues, (settings.BULK_QUEUE_NAME or settings.QUEUE_NAME) in queues
+
+
+def _start_threads(*, delivers: bool, runs_jobs: bool) -> None:
+    """Start the supervisor, which starts the other threads."""
+    global _pool
+    if not (delivers or runs_jobs):
+        return
+    from .worker.supervisor import supervisor
+
+    _pool = _pool or create_private_state()
+    gc.freeze()  # Otherwise requests wait while each full collection traverses all loaded code.
+    _avoid_inline_delivery()
+    supervisor.get(services=_list_services(delivers=delivers, runs_jobs=runs_jobs), pool=_pool)
+
+
+def _prepare_for_thread() -> bool:
+    """Return whether a task may start a thread, which it must not do during a shutdown."""
+    if _pool is None:
+        return True
+    from .worker.supervisor import supervisor
+
+    # There is no supervisor yet if the queue was added to a running worker.
+    return not (supervisor.present or supervisor.get(services=_list_services(), pool=_pool)).is_stopping
+
+
+@signals.celeryd_after_setup.connect(dispatch_uid="webhooks_app.set_up")
+def start_main_process(instance: Any, **_: Any) -> None:
+    """Prepare for a prefork pool, or start the threads if this process also runs the tasks.
+
+    Celery sends this signal before it starts the pool or connects to the broker.
+    """
+    global _pool
+    delivers, runs_jobs = _get_roles(instance.app)
+    if not issubclass(instance.pool_cls, prefork.TaskPool):
+        _pool = _pool or create_private_state()
+        _start_threads(delivers=delivers, runs_jobs=runs_jobs)
+        return
+    is_spawned = getattr(instance, "pool_start_method", None) == "spawn" or get_start_method() != "fork"
+    _pool = create_shared_state(for_spawned_processes=is_spawned)
+    _pool.delivers = delivers
+    _pool.runs_jobs = runs_jobs
 
 
 @signals.worker_process_init.connect(dispatch_uid="webhooks_app.begin")
 def start_pool_process(**_: Any) -> None:
-    """Start the worker in a new pool process, because the process may never receive a wake-up message."""
-    if conf.current().QUEUE_NAME in current_app.amqp.queues.consume_from:
-        from .worker import pruning
-        from .worker.loop import worker
+    """Start the threads in a new pool process, because the process may never receive a wake-up message."""
+    global _pool
+    if spawned_pool := open_shared_state():  # A spawned process does not know the worker's -Q option.
+        _pool = spawned_pool
+        _start_threads(delivers=_pool.delivers, runs_jobs=_pool.runs_jobs)
+    else:
+        delivers, runs_jobs = _get_roles(current_app)
+        _start_threads(delivers=delivers, runs_jobs=runs_jobs)
 
-        gc.freeze()  # Otherwise requests wait while each full collection traverses all loaded code.
-        _avoid_inline_delivery()
-        worker(getattr(current_process(), "index", None))
-        pruning.thread.get()
-        start_topic_threads()
+
+@signals.worker_shutting_down.connect(dispatch_uid="webhooks_app.stop")
+def stop_claiming(**_: Any) -> None:
+    """Make all processes of the worker stop claiming, without waiting for the project's tasks.
+
+    This runs in a signal handler of the main process, so it must not block or acquire a lock.
+    """
+    if _pool is not None:
+        _pool.is_stopping = True
 
 
 @signals.worker_process_shutdown.connect(dispatch_uid="webhooks_app.drain")
 @signals.worker_shutdown.connect(dispatch_uid="webhooks_app.drain")
 def drain(**_: Any) -> None:
     """Finish the work that this process has started, during a warm shutdown."""
+    global _pool
     if "webhooks_app.worker.background" not in sys.modules:
         return  # This process serves other queues.
-    from .notifications.thread import thread as notifications
-    from .worker import inbound, jobs, loop, pruning, shutdown, topics
+    from .worker import shutdown
+    from .worker.supervisor import supervisor
 
-    threads = jobs.thread.present, inbound.threads.present, topics.threads.present, notifications.present
-    threads += (pruning.thread.present,)
-    shutdown.drain(loop.running.present, [thread for thread in threads if thread is not None])
+    if supervisor.present is None:
+        shutdown.drain(_list_services())
+    else:
+        supervisor.present.drain()
+        # A test suite can start another worker in this process.
+        supervisor.present = None
+        _pool = None
 
 
 @signals.worker_init.connect(dispatch_uid="webhooks_app.start")
@@ -192,4 +268,5 @@ def check_worker_at_startup(sender: Any, **_: Any) -> None:
     _avoid_inline_delivery()
     # Import these before the pool forks. Celery kills a child that needs more than four seconds to start.
     from .net import http  # noqa: F401
-    from .worker import inbound, jobs, pruning, shutdown, topics  # noqa: F401
+    from .notifications import thread  # noqa: F401
+    from .worker import supervisor  # noqa: F401

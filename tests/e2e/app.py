@@ -10,7 +10,7 @@ from celery import Celery, signals
 from celery.concurrency.asynpool import AsynPool
 
 from project import file_broker
-from tests.e2e import tuning
+from tests.e2e import host_tasks, tuning  # noqa: F401
 from tests.e2e.choice import choice
 
 if choice().broker.startswith("filesystem"):

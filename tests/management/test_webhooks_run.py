@@ -1,36 +1,102 @@
-"""`webhooks_run` runs the periodic tasks without Celery beat, and continues after errors."""
+"""The options of `webhooks_run`, and its single run."""
 
 import signal
-import threading
-from typing import Any
+from datetime import timedelta
 
 import pytest
-from django.core.management import call_command
+from django.core.management import CommandError, call_command
+from django.db import OperationalError, connections
 
-from tests.timeouts import TIMEOUT_SECONDS
-from webhooks_app.management.commands import webhooks_run
-from webhooks_app.worker import standalone
+from tests.pipeline.conftest import clock, configure, receiver
+from tests.pipeline.driving import committed_in_both
+from tests.pipeline.factories import EndpointFactory, emit_for
+from tests.pipeline.receiver import reply
+from webhooks_app.actions.access.actor import operator
+from webhooks_app.actions.jobs.bulk_retry import bulk_retry
+from webhooks_app.models import Delivery, Event
+from webhooks_app.pipeline import publisher
+from webhooks_app.worker import loop
 
-pytestmark = pytest.mark.django_db
+__all__ = ["clock", "configure", "receiver"]
+
+pytestmark = committed_in_both
 
 
-def test_alert_task_repeats(monkeypatch: pytest.MonkeyPatch) -> None:
-    polls, seen_thrice = [], threading.Event()
-
-    def send_alerts() -> None:
-        polls.append(1)
-        if len(polls) == 3:
-            seen_thrice.set()
-        raise OSError("the database is away")
-
-    def run(stop: threading.Event, **_: Any) -> bool:
-        in_time = seen_thrice.wait(TIMEOUT_SECONDS)
-        stop.set()
-        return in_time
-
-    monkeypatch.setattr(webhooks_run, "ALERT_INTERVAL_SECONDS", 0.01)
-    monkeypatch.setattr("webhooks_app.notifications.thread.send_alerts", send_alerts)
-    monkeypatch.setattr(standalone, "run", run)
+@pytest.fixture(autouse=True)
+def _isolate(monkeypatch):
     monkeypatch.setattr(signal, "signal", lambda *_: None)
-    call_command("webhooks_run")
-    assert len(polls) >= 3
+    publisher.install(publisher.PollQueue())
+    yield
+    publisher.reset()
+
+
+def run_once(*arguments):
+    call_command("webhooks_run", "--once", "--interval", "0.01", *arguments)
+
+
+@pytest.mark.parametrize(
+    ("arguments", "message"),
+    [
+        (["--max-seconds", "5"], "requires --once"),
+        (["--once", "--max-seconds", "0"], "must be between"),
+        (["--once", "--max-seconds", "nan"], "must be between"),
+    ],
+)
+def test_invalid_options_are_rejected(arguments, message):
+    with pytest.raises(CommandError, match=message):
+        call_command("webhooks_run", *arguments)
+
+
+def test_single_run_sends_everything_that_is_due(receiver, configure):
+    configure(OUTBOX_DATABASES=["default", "second"])
+    options = [{"ordering": "fifo"}, {"rate_limit": {"per_second": 10}}, {}]
+    endpoints = [EndpointFactory(tenant_id="acme", **values) for values in options]
+    emit_for("acme", 15)
+    emit_for("acme", 10, using="second")
+    job = bulk_retry(operator("command", "test"))
+    run_once()
+    assert [len(receiver.to(endpoint)) for endpoint in endpoints] == [25, 25, 25]
+    assert set(Delivery.objects.values_list("state", "lease_token")) == {("delivered", None)}
+    job.refresh_from_db()
+    assert job.state == "succeeded"
+    assert loop.running.present is None
+
+
+def test_later_runs_retry_and_prune(receiver, clock):
+    endpoint = EndpointFactory(policy_overrides={"waits": [600], "jitter": 0})
+    receiver.script(endpoint, reply(500))
+    emit_for(endpoint)
+    for minutes, requests in [(0, 1), (5, 1), (6, 2)]:
+        clock.advance(minutes=minutes)
+        run_once()
+        assert len(receiver.requests) == requests
+    clock.ahead += timedelta(days=40)
+    run_once()
+    assert not Event.objects.exists()
+
+
+def test_single_run_fails_at_its_time_limit(receiver):
+    endpoint = EndpointFactory(rate_limit={"per_second": 1})
+    emit_for(endpoint, 100)
+    with pytest.raises(CommandError, match="limit of 1 s before all due work was done"):
+        run_once("--max-seconds", "1")
+    assert Delivery.objects.filter(state="delivered").count() == len(receiver.requests)
+    assert not Delivery.objects.filter(lease_token__isnull=False).exists()
+
+
+def test_single_run_reports_an_unavailable_outbox(receiver, configure, monkeypatch):
+    configure(OUTBOX_DATABASES=["default", "second"])
+    emit_for(EndpointFactory())
+    wrapper = type(connections["second"])
+    ensure_connection = wrapper.ensure_connection
+
+    def connect(self):
+        if self.alias == "second":
+            raise OperationalError("connection refused")
+        ensure_connection(self)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(wrapper, "ensure_connection", connect)
+        with pytest.raises(CommandError, match="outbox database second is unavailable"):
+            run_once()
+    assert len(receiver.requests) == 1

@@ -1,18 +1,16 @@
 """A graceful shutdown finishes queued work without a busy loop."""
 
-import signal
 import threading
 import time
 from typing import Any
 
 import pytest
-from django.core.management import call_command
 
 from tests.timeouts import TIMEOUT_SECONDS
 from webhooks_app import on_event, tasks
 from webhooks_app.models import Delivery, Event
 from webhooks_app.pipeline import listeners
-from webhooks_app.worker import inline, loop, standalone
+from webhooks_app.worker import loop
 
 from .driving import committed
 from .factories import EndpointFactory, emit_for
@@ -77,19 +75,3 @@ def test_shutdown_outlasts_the_longest_allowed_request(worker: Any, configure: A
     worker()
     tasks.drain()
     assert allowed == [315]
-
-
-def test_run_command_prunes_at_startup(clock: Any, until: Any, monkeypatch: Any):
-    emit_for("acme")
-    inline.run()
-    clock.advance(days=40)
-
-    def run(stop: threading.Event, **_: Any) -> bool:
-        until(lambda: not Event.objects.exists())
-        stop.set()
-        return True
-
-    monkeypatch.setattr(standalone, "run", run)
-    monkeypatch.setattr(signal, "signal", lambda *_: None)
-    call_command("webhooks_run")
-    assert not Event.objects.exists()

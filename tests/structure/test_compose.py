@@ -137,3 +137,13 @@ def test_image_runs_unprivileged():
     lines = (ROOT / "Dockerfile").read_text().splitlines()
     assert "USER app" in lines
     assert lines.index("USER app") < next(n for n, line in enumerate(lines) if line.startswith("CMD"))
+
+
+def test_no_two_builds_share_a_tag(services: dict[str, Any]):
+    tags = [service.get("image", name) for name, service in services.items() if "build" in service]
+    assert len(set(tags)) == len(APP_SERVICES)
+
+
+def test_database_is_healthy_only_when_it_accepts_tcp_connections(services: dict[str, Any]):
+    command = services["postgres"]["healthcheck"]["test"]
+    assert command[command.index("-h") + 1] == "127.0.0.1"

@@ -7,8 +7,8 @@ from django.core.checks import CheckMessage
 
 from .. import conf
 from ..pipeline.publisher import (
-    ALERT,
     MIN_TASKS_PER_CHILD,
+    PRUNE,
     TICK,
     get_max_tasks_per_child,
     get_scheduled_tasks,
@@ -50,18 +50,14 @@ def check_threads(settings: conf.Settings) -> Iterator[CheckMessage]:
 def check_beat_schedule(settings: conf.Settings) -> Iterator[CheckMessage]:
     if settings.QUEUE != "celery" or is_eager():
         return
-    # The tasks that must be scheduled, and what happens without each. The TICK task runs the periodic sweep,
-    # which finds due deliveries that no worker has picked up.
-    consequence_by_task = {TICK: "a worker with a solo or threads pool stays idle until the next event"}
-    if settings.ALERT_EMAILS or settings.ALERT_SECRET_URL:
-        consequence_by_task[ALERT] = "no alerts are sent"
     scheduled_tasks = get_scheduled_tasks()
-    for task in [] if scheduled_tasks is None else sorted(consequence_by_task.keys() - scheduled_tasks):
+    # A schedule that has TICK but not PRUNE has left out pruning deliberately.
+    if scheduled_tasks is not None and scheduled_tasks.isdisjoint({PRUNE, TICK}):
         yield build_message(
             "W004",
-            f"Celery's beat schedule does not run {task}, so {consequence_by_task[task]}.",
+            f"Celery's beat schedule does not run {PRUNE}, so expired data is not deleted.",
             "Call app.conf.beat_schedule.update(webhooks_app.beat_schedule()) in celery.py, and import "
-            "the Celery app in the project's __init__.py. The schedule also deletes expired data. "
+            "the Celery app in the project's __init__.py. "
             'If you do not use Celery, set QUEUE to "poll".',
         )
 

@@ -1,7 +1,8 @@
-"""The thread that sends alerts to operators and emails to endpoint owners in a Celery worker.
+"""The thread that sends alerts to operators and emails to endpoint owners, once a minute.
 
-A Celery task does not send them itself. While the task waited for a mail server, its process could not
-receive the wake-up messages that announce new deliveries.
+Every worker has this thread, and the workers take turns. A Celery task does not send the messages itself.
+While the task waited for a mail server, its process could not receive the wake-up messages that announce new
+deliveries.
 """
 
 import time
@@ -9,18 +10,26 @@ from collections.abc import Callable
 from typing import Final
 
 from django.db import connections
+from django.db.models import Q
 
 from ..conf import current
+from ..db import transactions
+from ..models import PipelineLock
 from ..ops.alerts.sending import send_alerts
 from ..ops.undelivered.downtime import delete_settled_downtimes
 from ..worker.background import BackgroundThread, PerProcess
+from ..worker.services import Service, Start
 from .incidents import send_owner_emails
 
-# Celery beat wakes this thread in one of the workers every minute, so the thread rarely needs to poll.
-POLL_INTERVAL_SECONDS: Final = 3600.0
+INTERVAL_SECONDS: Final = 60.0
+# The first run waits for the worker's first periodic sweep. An earlier run would report that no worker is
+# running.
+FIRST_RUN_DELAY_SECONDS: Final = 10.0
 # After this long, the remaining owner emails wait for the next run, so that a slow mail server does not delay
 # chat alerts.
 MAX_EMAIL_SECONDS: Final = 45.0
+# The name of the `PipelineLock` row whose `value` is the Unix time at which the last run started.
+LAST_RUN_LOCK: Final = "notifications"
 
 
 def send_notifications(should_stop: Callable[[], bool] = lambda: False) -> None:
@@ -33,15 +42,45 @@ def send_notifications(should_stop: Callable[[], bool] = lambda: False) -> None:
     delete_settled_downtimes(current().DATABASE)
 
 
+def _claim_turn(min_seconds: float) -> bool:
+    """Record a run and return True, unless any worker started one within the last `min_seconds`."""
+    alias = current().DATABASE
+    now = int(transactions.db_now(alias).timestamp())
+    locks = PipelineLock.objects.using(alias)
+    locks.get_or_create(name=LAST_RUN_LOCK)
+    # A time in the future means that the database's clock was set back.
+    is_due = Q(value__lte=now - int(min_seconds)) | Q(value__gt=now + INTERVAL_SECONDS)
+    return bool(locks.filter(is_due, name=LAST_RUN_LOCK).update(value=now))
+
+
 class NotificationThread(BackgroundThread):
-    """Sends the alerts and owner emails that are due each time it is woken."""
+    """Sends the alerts and owner emails that are due, unless another worker has just done so."""
 
     name = "notifications"
 
+    def __init__(self) -> None:
+        self._is_run_requested = False
+        super().__init__(interval=INTERVAL_SECONDS)
+
+    def request_run(self) -> None:
+        """Run immediately, however recent the last run was."""
+        self._is_run_requested = True
+        self.wake()
+
     def _poll(self) -> None:
-        if not self._stopping.is_set():
+        if self._stopping.is_set():
+            return
+        is_requested = self._is_run_requested
+        self._is_run_requested = False
+        if _claim_turn(0 if is_requested else INTERVAL_SECONDS - 1):
             send_notifications(self._stopping.is_set)
-            connections.close_all()
+        connections.close_all()
 
 
-thread = PerProcess(lambda: NotificationThread(interval=POLL_INTERVAL_SECONDS))
+thread = PerProcess(NotificationThread)
+
+
+def build_notification_service(*, is_enabled: bool) -> Service:
+    """Return the description of this thread for the supervisor."""
+    start = Start.POOL_LEADER if is_enabled else Start.NO_PROCESS
+    return Service(thread, start, delay_seconds=FIRST_RUN_DELAY_SECONDS)

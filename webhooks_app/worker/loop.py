@@ -65,7 +65,14 @@ RESERVED_SLOT_DIVISOR = 16
 
 
 class Worker:
-    """The delivery loop of a process. Other threads may call only `wake()`, `drain()` and `is_stopping()`."""
+    """The delivery loop of a process.
+
+    Other threads may call only `wake()`, `stop()`, `drain()` and `is_stopping()`.
+
+    Attributes:
+        active_at: when the loop last finished an iteration, on the monotonic clock.
+        idle_at: when the last poll started that found nothing to do and nothing due soon.
+    """
 
     def __init__(self, *, idle: float = IDLE_POLL_SECONDS, pool_index: int | None = None) -> None:
         settings = current()
@@ -93,6 +100,8 @@ class Worker:
         self._fan_out_retry_at: dict[str | None, float] = {}
         self._next_sweep_at = time.monotonic() + SWEEP_INTERVAL_SECONDS
         self._outage = Outage(min_delay=RETRY_SECONDS, max_delay=MAX_RETRY_SECONDS)
+        self.active_at = 0.0
+        self.idle_at = 0.0
         self._stopping = threading.Event()
         self._listeners = listeners.ListenerThread()
         self._thread = threading.Thread(target=self._run, name="webhooks-worker", daemon=True)
@@ -106,14 +115,18 @@ class Worker:
         """Return whether the worker is shutting down and must not start requests."""
         return self._stopping.is_set()
 
+    def stop(self) -> None:
+        """Stop claiming. The thread exits when its open requests are recorded."""
+        self._stopping.set()
+        self.senders.put(None)
+
     def drain(self, seconds: float) -> bool:
         """Stop claiming, release unsent deliveries, and finish open requests and queued `on_event` calls.
 
         Return whether everything finished within `seconds`.
         """
         deadline = time.monotonic() + seconds
-        self._stopping.set()
-        self.senders.put(None)
+        self.stop()
         self._thread.join(seconds)
         return self._listeners.join(max(0.0, deadline - time.monotonic())) and not self._thread.is_alive()
 
@@ -129,6 +142,7 @@ class Worker:
             dedicate_connections((self.alias, *current().OUTBOX_DATABASES))
             while not (self._stopping.is_set() and not self._in_flight):
                 self._run_once()
+                self.active_at = time.monotonic()
         finally:
             self._listeners.stop()
             self.senders.close()
@@ -221,6 +235,8 @@ class Worker:
         work = self._poller.poll(is_full=self._is_last_lease_full and self._has_due_endpoints)
         self._outage.record_success()
         self._has_due_endpoints = self._has_due_endpoints or work.has_due_endpoints
+        if work.is_idle and not self._in_flight:
+            self.idle_at = now
         for source in work.outboxes:
             if self._fan_out_retry_at.get(source, 0.0) <= now:
                 self._outboxes[source] = None

@@ -43,6 +43,8 @@ RECENT_WAKEUP_SECONDS = 1.0
 COMMIT_MARGIN = timedelta(seconds=1)
 # Work that has been due for this long indicates that the active processes are falling behind.
 OVERDUE_AFTER = timedelta(seconds=0.2)
+# An endpoint that is due within this time is not idle. It may only be waiting for its rate limit.
+DUE_SOON = timedelta(seconds=2)
 # A process on standby takes work that its polls have found for this long, even if it does not look overdue.
 MAX_DEFERRAL_SECONDS = 2.0
 
@@ -64,6 +66,11 @@ class PollResult:
     has_due_endpoints: bool = False
     outboxes: list[str | None] = field(default_factory=list)
     next_at: datetime | None = None
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether no event is pending and no endpoint is due soon."""
+        return not self.outboxes and (self.next_at is None or self.next_at > self.now + DUE_SOON)
 
     @property
     def since(self) -> datetime:
@@ -204,7 +211,7 @@ class Poller:
         separate_outboxes = [outbox for outbox in result.outboxes if outbox not in (self._alias, None)]
         if (wait <= 0 or result.outboxes != separate_outboxes) and self._can_defer(result, now):
             wait = self._idle
-            result.outboxes = separate_outboxes
+            result.outboxes = [*separate_outboxes]
             self._deferring_since = self._deferring_since or now
         else:
             self._deferring_since = None

@@ -8,6 +8,7 @@ from .. import conf
 from ..pipeline.lease.claim import LEASE_MARGIN
 from .background import BackgroundThread
 from .loop import Worker
+from .services import Service, list_started_threads
 
 logger = logging.getLogger("webhooks_app.pipeline")
 
@@ -22,10 +23,13 @@ def get_drain_seconds() -> float:
     return max(MIN_DRAIN_SECONDS, longest + LEASE_MARGIN.total_seconds())
 
 
-def drain(worker: Worker | None, background: Sequence[BackgroundThread]) -> bool:
+def drain(services: Sequence[Service]) -> bool:
     """Stop the threads, wait for the work that they have started, and return whether all of it finished."""
-    if worker is None and not background:
+    threads = list_started_threads(services)
+    if not threads:
         return True
+    worker = next((thread for thread in threads if isinstance(thread, Worker)), None)
+    background = [thread for thread in threads if isinstance(thread, BackgroundThread)]
     seconds = get_drain_seconds()
     deadline = time.monotonic() + seconds
     for thread in background:

@@ -2,54 +2,102 @@
 
 import gc
 import threading
-from collections.abc import Sequence
+import time
+from collections.abc import Callable, Sequence
 from datetime import timedelta
+
+from django.db.models import Q
 
 from ..beat import PRUNE_INTERVAL_SECONDS
 from ..conf import current
+from ..db.transactions import db_now
+from ..models import InboundEvent
 from ..pipeline import publisher
-from .background import BackgroundThread
-from .inbound import InboundThreads
-from .jobs import JobThread
-from .loop import Worker
-from .pruning import PruningThread
-from .shutdown import drain
-from .topics import TopicThreads
+from . import inbound, jobs, loop
+from .pool import create_private_state
+from .services import Service, Start, build_pruning_service, list_delivery_services, list_job_services
+from .supervisor import Supervisor
+from .sweep import run_sweep
 
 POLL_SECONDS = 1.0
+IDLE_CHECK_SECONDS = 0.1
 
 
 class LocalQueue:
     """Passes wake-ups to the threads of this process."""
 
-    def __init__(self, worker: Worker, background: Sequence[BackgroundThread]) -> None:
-        self._worker = worker
-        self._background = background
-
     def publish(self, task: str) -> None:
         """Wake the threads that handle `task`."""
-        if task == publisher.RUN_JOBS:
-            for thread in self._background:
+        job_threads = (jobs.thread.present, inbound.threads.present)
+        for thread in job_threads if task == publisher.RUN_JOBS else (loop.running.present,):
+            if thread is not None:
                 thread.wake()
-        else:
-            self._worker.wake()
 
 
-def run(stop: threading.Event, *, interval: float) -> bool:
+def run(stop: threading.Event, *, interval: float, extra_services: Sequence[Service] = ()) -> bool:
     """Deliver events, run jobs and prune until `stop` is set.
 
     Return whether all work finished during the shutdown.
 
     `interval` is the number of seconds between polls. Other processes cannot wake this one.
     """
-    gc.freeze()  # Otherwise requests wait while each full collection traverses all loaded code.
-    settings, worker = current(), Worker(idle=interval)
-    background: list[BackgroundThread] = [JobThread(interval=POLL_SECONDS)]
-    if settings.INBOUND_SECRETS:
-        background.append(InboundThreads(interval=POLL_SECONDS))
-    if settings.TOPIC_SOURCES:
-        background.append(TopicThreads())
-    publisher.install(LocalQueue(worker, background))
-    pruning = PruningThread(schedule=timedelta(seconds=PRUNE_INTERVAL_SECONDS))
+    supervisor = _start(
+        *list_delivery_services(is_enabled=True, idle=interval),
+        *list_job_services(is_enabled=True, interval=POLL_SECONDS),
+        build_pruning_service(is_enabled=True, schedule=timedelta(seconds=PRUNE_INTERVAL_SECONDS)),
+        *extra_services,
+    )
     stop.wait()
-    return drain(worker, [*background, pruning])
+    return supervisor.drain()
+
+
+def run_until_idle(should_stop: Callable[[], bool], *, interval: float) -> tuple[bool, bool]:
+    """Run jobs, handle inbound events and deliver until nothing is due or `should_stop()` is true.
+
+    Topics are not read, because a topic has no end. Return whether nothing was due any longer, and whether
+    all work finished during the shutdown.
+    """
+    settings = current()
+    run_sweep(settings.DATABASE)  # The loop may exit before its first sweep.
+    supervisor = _start(
+        Service(loop.running, Start.EVERY_PROCESS, {"idle": interval}),
+        Service(inbound.threads, Start.EVERY_PROCESS if settings.INBOUND_SECRETS else Start.NO_PROCESS),
+    )
+    try:
+        jobs.run_jobs(stopping=should_stop, sleep=time.sleep)
+        is_idle = _wait_until(_are_handlers_idle, should_stop) and _wait_for_idle_loop(should_stop)
+    finally:
+        has_finished = supervisor.drain()
+    return is_idle, has_finished
+
+
+def _start(*services: Service) -> Supervisor:
+    gc.freeze()  # Otherwise requests wait while each full collection traverses all loaded code.
+    publisher.install(LocalQueue())
+    return Supervisor(services=services, pool=create_private_state())
+
+
+def _are_handlers_idle() -> bool:
+    if inbound.threads.present is None:
+        return True
+    alias = current().DATABASE
+    pending = InboundEvent.objects.using(alias).filter(state=InboundEvent.State.PENDING)
+    now = db_now(alias)
+    # The handler of a claimed event is running, and can still emit events.
+    return not pending.filter(Q(next_at__lte=now) | Q(claim__isnull=False)).exists()
+
+
+def _wait_for_idle_loop(should_stop: Callable[[], bool]) -> bool:
+    since = time.monotonic()
+    LocalQueue().publish(publisher.FAN_OUT)
+    return _wait_until(
+        lambda: bool(loop.running.present and loop.running.present.idle_at > since), should_stop
+    )
+
+
+def _wait_until(condition: Callable[[], bool], should_stop: Callable[[], bool]) -> bool:
+    while not should_stop():
+        if condition():
+            return True
+        time.sleep(IDLE_CHECK_SECONDS)
+    return False

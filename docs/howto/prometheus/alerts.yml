@@ -51,7 +51,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: The periodic webhook sweep has stopped
-          description: Check that the workers and Celery beat are running. Run webhooks_doctor for details.
+          description: Check that the workers are running. Run webhooks_doctor for details.
 
       - alert: WebhookMetricsMissing
         expr: absent(webhook_tick_age_seconds)

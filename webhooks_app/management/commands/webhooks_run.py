@@ -1,28 +1,24 @@
 """`webhooks_run`: run the delivery pipeline in one process, without Celery or a Celery broker."""
 
-import logging
 import signal
 import threading
-from collections.abc import Callable
+import time
 from typing import Any
 
 from django.core.management.base import CommandError, CommandParser
-from django.db import connections
+from django.db import DatabaseError, InterfaceError
 
 from ...conf import current
 from ...models import Endpoint
-from ...notifications.thread import send_notifications
-from ...worker import standalone
+from ...notifications.thread import build_notification_service, send_notifications
+from ...pipeline.fan_out.entries import has_pending_entries
+from ...worker import pruning, standalone
 from ..base import DatabaseCommand
 
-logger = logging.getLogger("webhooks_app.pipeline")
-
-ALERT_INTERVAL_SECONDS = 60.0
-# The first check for alerts is delayed until the worker has run its first periodic sweep. An earlier check
-# would report that no worker is running.
-FIRST_ALERT_DELAY_SECONDS = 10.0
-# How long shutdown waits for each periodic task.
-PERIODIC_GRACE_SECONDS = 5.0
+DEFAULT_MAX_SECONDS = 300.0
+# With --once, pruning gets the remaining time, but at least this much. The next run continues the work.
+MIN_PRUNE_SECONDS = 5.0
+UNFINISHED_MESSAGE = "Some work did not finish before the shutdown deadline. See the log for details."
 
 
 class Command(DatabaseCommand):
@@ -33,62 +29,76 @@ class Command(DatabaseCommand):
     )
 
     def add_arguments(self, parser: CommandParser) -> None:
-        """Add the polling interval option."""
+        """Add the options for the polling interval and for a single run."""
         parser.add_argument(
             "--interval",
             type=float,
             default=0.2,
             help="Seconds between polls of the outbox. Default: 0.2.",
         )
+        parser.add_argument("--once", action="store_true", help="Do the work that is due, then exit.")
+        parser.add_argument(
+            "--max-seconds",
+            type=float,
+            help=f"With --once, start no new work after this time. Default: {DEFAULT_MAX_SECONDS:.0f}.",
+        )
 
-    def handle(self, *args: Any, interval: float, **options: Any) -> None:
+    def handle(
+        self,
+        *args: Any,
+        interval: float,
+        once: bool = False,
+        max_seconds: float | None = None,
+        **options: Any,
+    ) -> None:
         """Run until a signal arrives, then wait for in-flight requests to be recorded."""
         if not 0.01 <= interval <= 60:
             raise CommandError("--interval must be between 0.01 and 60 seconds")
+        if max_seconds is not None and not once:
+            raise CommandError("--max-seconds requires --once")
+        if max_seconds is not None and not 1 <= max_seconds <= 86_400:
+            raise CommandError("--max-seconds must be between 1 and 86400")
         # Report missing migrations now, instead of logging an error on every poll.
         Endpoint.objects.using(current().DATABASE).select_related("state").first()
         stop = threading.Event()
         for signal_number in (signal.SIGTERM, signal.SIGINT):
             signal.signal(signal_number, lambda *_: stop.set())
-        periodic_threads = [
-            _start_periodic_task(
-                stop,
-                lambda: send_notifications(stop.is_set),
-                initial_delay=min(FIRST_ALERT_DELAY_SECONDS, ALERT_INTERVAL_SECONDS),
-                interval=ALERT_INTERVAL_SECONDS,
-            ),
-        ]
+        if once:
+            _run_once(stop, interval, max_seconds or DEFAULT_MAX_SECONDS)
+            return
         self.stderr.write("Delivering webhooks; stop with Ctrl-C or SIGTERM.")
-        has_finished = standalone.run(stop, interval=interval)
-        for thread in periodic_threads:
-            thread.join(PERIODIC_GRACE_SECONDS)
-        if not has_finished:
-            raise CommandError(
-                "Some work did not finish before the shutdown deadline. See the log for details."
-            )
+        notifications = build_notification_service(is_enabled=True)
+        if not standalone.run(stop, interval=interval, extra_services=[notifications]):
+            raise CommandError(UNFINISHED_MESSAGE)
 
 
-def _start_periodic_task(
-    stop: threading.Event, work: Callable[[], object], *, initial_delay: float, interval: float
-) -> threading.Thread:
-    thread = threading.Thread(
-        target=_run_periodically,
-        args=(stop, work, initial_delay, interval),
-        name="webhooks-beat",
-        daemon=True,
+def _run_once(stop: threading.Event, interval: float, max_seconds: float) -> None:
+    deadline = time.monotonic() + max_seconds
+    is_idle, has_finished = standalone.run_until_idle(
+        lambda: stop.is_set() or time.monotonic() > deadline, interval=interval
     )
-    thread.start()
-    return thread
-
-
-def _run_periodically(
-    stop: threading.Event, work: Callable[[], object], delay: float, interval: float
-) -> None:
-    while not stop.wait(delay):
-        delay = interval
+    if not stop.is_set():
         try:
-            work()
-        except Exception:  # A failure must not stop the thread. The task runs again at the next interval.
-            logger.exception("A periodic task failed.")
+            send_notifications(stop.is_set)
         finally:
-            connections.close_all()
+            _check_outboxes()
+            pruning.prune_in_caller(None, max_seconds=max(MIN_PRUNE_SECONDS, deadline - time.monotonic()))
+    if not has_finished:
+        raise CommandError(UNFINISHED_MESSAGE)
+    if not is_idle:
+        cause = (
+            "A signal stopped the run" if stop.is_set() else f"The run reached its limit of {max_seconds:g} s"
+        )
+        raise CommandError(f"{cause} before all due work was done. The next run continues the work.")
+
+
+def _check_outboxes() -> None:
+    """Raise CommandError if an outbox is unavailable. The delivery loop only logs that, and looks idle."""
+    for outbox_alias in current().OUTBOX_DATABASES:
+        try:
+            has_pending_entries(outbox_alias)
+        except (DatabaseError, InterfaceError) as error:
+            raise CommandError(
+                f"The outbox database {outbox_alias} is unavailable ({type(error).__name__}), so its events "
+                "were not sent."
+            ) from None

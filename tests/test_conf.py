@@ -75,6 +75,7 @@ def test_custom_policies_respect_bounds_in_any_setting_order() -> None:
         ("ALERT_EMAILS", "ops@example.com", "must be a list", "ops@example.com"),
         ("ALERT_EMAILS", ["ops@example.com\nBcc: a@b.com"], "must contain email", "ops@example.com"),
         ("ALERT_SECRET_URL", "http://chat.example/S3CRET", "must start with https://", "your chat"),
+        ("HEARTBEAT_SECRET_URL", "http://monitor.example/S3CRET", "must start with https://", "monitoring"),
         ("ALERT_SECRET_URL", "", "must be a non-empty string", "your chat"),
         ("SITE_URL", "www.example.com", "must start with https:// or http://", "https://www.example.com"),
     ],

@@ -168,6 +168,12 @@ class Settings:
             parse.optional(parse.url("https")), "Copy the incoming webhook's URL from your chat service."
         ),
     )
+    # Anyone who knows this URL can hide an outage from the monitor.
+    HEARTBEAT_SECRET_URL: str | None = field(
+        default=None,
+        repr=False,
+        metadata=_parsed_by(parse.optional(parse.url("https")), "Copy the URL from your monitoring service."),
+    )
     OWNER_EMAILS: str | None = field(
         default=None,
         metadata=_parsed_by(parse.optional(parse.string), "Write the dotted path of a function."),

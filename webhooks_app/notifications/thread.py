@@ -16,6 +16,7 @@ from ..conf import current
 from ..db import transactions
 from ..models import PipelineLock
 from ..ops.alerts.sending import send_alerts
+from ..ops.heartbeat import send_heartbeat
 from ..ops.undelivered.downtime import delete_settled_downtimes
 from ..worker.background import BackgroundThread, PerProcess
 from ..worker.services import Service, Start
@@ -33,7 +34,8 @@ LAST_RUN_LOCK: Final = "notifications"
 
 
 def send_notifications(should_stop: Callable[[], bool] = lambda: False) -> None:
-    """Send the alerts and owner emails that are due."""
+    """Send the heartbeat, and the alerts and owner emails that are due."""
+    send_heartbeat()
     try:
         send_alerts()
     finally:

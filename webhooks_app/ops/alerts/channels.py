@@ -12,6 +12,7 @@ from django.urls import NoReverseMatch, get_resolver, reverse
 
 from ...conf import current
 from ...core.alerts import escape_for_chat, split_for_chat
+from ...core.states import AttemptResult
 from ...destinations.network import get_net_options
 from ...net.request import Request
 from ...net.transport import build_transport
@@ -76,20 +77,25 @@ def _send_chat(subject: str, text: str, links: Collection[str] = ()) -> None:
 
 
 def _post_to_chat(text: str) -> None:
-    url = current().ALERT_SECRET_URL or ""
+    result = call_operator_url(current().ALERT_SECRET_URL or "", json_body=dumps({"text": text}).encode())
+    if not result.ok:
+        raise ChatDeliveryError(f"{result.error} {result.http_status or ''}".strip())
+
+
+def call_operator_url(url: str, *, method: str = "POST", json_body: bytes = b"") -> AttemptResult:
+    """Send a request to a URL from the settings."""
     request = Request(
         url=url,
-        headers=(("Content-Type", "application/json"),),
-        body=dumps({"text": text}).encode(),
+        method=method,
+        headers=(("Content-Type", "application/json"),) if json_body else (),
+        body=json_body,
         connect_timeout=TIMEOUT_SECONDS / 2,
         total_timeout=TIMEOUT_SECONDS,
         reply_bytes=0,
     )
     options = get_net_options()
-    # The chat server may have a private address. Allow it for this request only, not for endpoints.
+    # The server may have a private address. Allow it for this request only, not for endpoints.
     host = urlsplit(url).hostname or ""
     rules = replace(options.rules, ports=range(1, 65_536), allow_hosts=(host,), deny_hosts=())
     with closing(build_transport(replace(options, rules=rules))) as transport:
-        result = transport.post(request)
-    if not result.ok:
-        raise ChatDeliveryError(f"{result.error} {result.http_status or ''}".strip())
+        return transport.post(request)

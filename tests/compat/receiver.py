@@ -23,7 +23,7 @@ class Handler(BaseHTTPRequestHandler):
     def do_POST(self) -> None:
         headers = {name.lower(): value for name, value in self.headers.items()}
         self.server.requests[self.path[1:]].append((headers, self.rfile.read(int(headers["content-length"]))))
-        self.send_response(self.server.status)
+        self.send_response_only(self.server.status)
         self.end_headers()
 
     def log_message(self, *args: object) -> None:

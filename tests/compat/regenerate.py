@@ -5,6 +5,7 @@ belong to these test databases only. For a new release, add its commit to `relea
 edit the recorded files. Existing database dumps are kept.
 """
 
+import json
 import subprocess
 import sys
 import tempfile
@@ -13,7 +14,8 @@ from pathlib import Path
 from scripts.postgres_server import Postgres
 
 from .dumps import dump
-from .releases import DATA, RELEASES, ROOT, run_module
+from .releases import DATA, RELEASES, ROOT, run_module, run_steps
+from .scenario.registry import list_steps
 
 
 def record(version: str, source: Path) -> None:
@@ -23,6 +25,9 @@ def record(version: str, source: Path) -> None:
     target.mkdir(parents=True, exist_ok=True)
     interface = run_module("tests.compat.interface", source=source, database_url="sqlite://:memory:")
     (target / "interface.json").write_text(interface)
+    steps = list_steps(version)
+    observed = dict(zip(steps, run_steps([(name, {}) for name in steps], source), strict=True))
+    (target / "behavior.json").write_text(json.dumps(observed, indent=1) + "\n")
     if (target / "sqlite.sql.gz").exists():
         return
     with Postgres(durable=False) as server:

@@ -1,5 +1,6 @@
 """The released versions, and a way to run the test project on one of them."""
 
+import json
 import os
 import subprocess
 import sys
@@ -23,3 +24,9 @@ def run_module(*arguments: str, source: Path = ROOT, **variables: object) -> str
     done = subprocess.run(command, cwd=source, env=environment(**variables), capture_output=True, text=True)
     assert done.returncode == 0, done.stderr
     return done.stdout
+
+
+def run_steps(runs: list[tuple[str, dict[str, object]]], source: Path = ROOT) -> list[object]:
+    """Run steps of the scenario, each with its own additional settings, and return what they observed."""
+    arguments = "tests.compat.scenario", json.dumps(runs)
+    return json.loads(run_module(*arguments, source=source, database_url="sqlite://:memory:"))

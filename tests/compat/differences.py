@@ -1,0 +1,123 @@
+"""The ways in which the scenario's results may differ from those of a release."""
+
+from dataclasses import dataclass, field
+
+
+@dataclass(frozen=True)
+class Difference:
+    """A difference from the records of some releases. It has one of three kinds of reason.
+
+    Attributes:
+        path: The step, followed by the keys and indexes that lead to the value, separated by slashes.
+        corrects: The wrong result that those releases gave.
+        now: With `corrects`, the value that replaces the wrong result.
+        restored_by: The settings with which the whole step gives the recorded results again.
+        unresolved: What breaks, if the difference is not accepted. Its test is expected to fail.
+    """
+
+    path: str
+    releases: tuple[str, ...]
+    corrects: str = ""
+    restored_by: dict[str, object] = field(default_factory=dict)
+    unresolved: str = ""
+    now: object = None
+
+    @property
+    def step(self) -> str:
+        return self.path.partition("/")[0]
+
+    def covers(self, path: str) -> bool:
+        return f"{path}/".startswith(f"{self.path}/")
+
+
+BEFORE_0_3 = ("0.1.0", "0.2.0")
+NO_SUBJECT_OWNERS = {"SUBJECTS_AS_OWNERS": False}
+
+DIFFERENCES = [
+    Difference("ordering_without_an_owner", BEFORE_0_3, restored_by=NO_SUBJECT_OWNERS),
+    Difference("broker_keys_without_an_owner/subject", ("0.2.0",), restored_by=NO_SUBJECT_OWNERS),
+    Difference("numbers_of_a_shared_subject", ("0.2.0",), restored_by=NO_SUBJECT_OWNERS),
+    Difference("eager_celery", BEFORE_0_3, restored_by={"QUEUE": "poll"}),
+    Difference("snapshot_after_a_new_api_version", ("0.2.0",), restored_by={"PIN_SNAPSHOT_ENDPOINTS": False}),
+    Difference(
+        "event_id_of_two_tenants/second",
+        BEFORE_0_3,
+        corrects="One tenant's event was dropped as a duplicate of another tenant's event.",
+        now=True,
+    ),
+    Difference(
+        "proxy_model_as_owner/stored/kind",
+        BEFORE_0_3,
+        corrects="One row had a separate sequence for each proxy model, so its events were not ordered.",
+        now="group",
+    ),
+    Difference(
+        "rest_api_errors/wildcard filter/status",
+        BEFORE_0_3,
+        corrects="A filter with a wildcard returned an empty list, although matching events existed.",
+        now=400,
+    ),
+    Difference(
+        "inbound_handlers/calls/*[requirements].*",
+        ("0.2.0",),
+        corrects="The handler missed the type that its pattern names, and got unrelated types instead.",
+        now=["v2.account[requirements].updated"],
+    ),
+    Difference(
+        "inbound_handlers/calls/customer.subscription.[cu]*",
+        ("0.3.0",),
+        corrects="Events that matched a set of characters were acknowledged and ignored.",
+        now=["customer.subscription.created", "customer.subscription.updated"],
+    ),
+    Difference(
+        "inbound_handlers/calls/invoice.pai?",
+        ("0.3.0",),
+        corrects="Events that matched a question mark were acknowledged and ignored.",
+        now=["invoice.paid"],
+    ),
+    Difference(
+        "numbers_of_a_shared_subject/numbers",
+        ("0.3.0",),
+        corrects="The attribute seq repeated within a subject, so receivers discarded new events.",
+        now=["order/7 1", "order/7 2", "order/7 3", "order/7 4", "billing 1", "billing 2"],
+    ),
+    Difference(
+        "proxy_model_as_owner/found",
+        ("0.3.0",),
+        corrects="An event was not found by the model that it was emitted with.",
+        now=1,
+    ),
+    Difference(
+        "denied_hosts/ineffective",
+        ("0.3.0",),
+        corrects="An entry that earlier releases accepted stopped every management command.",
+        now=[0, 0, 0],
+    ),
+    Difference(
+        "custom_destination/imports",
+        ("0.3.0",),
+        corrects="A destination that was written for 0.2.0 could not be imported.",
+        now="accepted",
+    ),
+    Difference(
+        "write_only_personal_field",
+        ("0.3.0",),
+        corrects="A personal field that the serializer declares stopped the project at startup.",
+        now={"registered": "accepted", "fields": ["name"]},
+    ),
+    Difference(
+        "preset_protocols/strict",
+        ("0.1.0",),
+        unresolved="New endpoints get CloudEvents and no secret. No setting restores the preset.",
+    ),
+    Difference(
+        "preset_protocols/quick",
+        ("0.1.0",),
+        unresolved="New endpoints get CloudEvents and another signature. No setting restores the preset.",
+    ),
+    Difference(
+        "model_events_through_a_proxy",
+        ("0.2.0",),
+        unresolved="A save through a proxy model emits an event. No argument or setting prevents that.",
+    ),
+]

@@ -1,0 +1,21 @@
+"""The steps of the scenario, and the first release that can run each."""
+
+import inspect
+
+from . import steps_0_1, steps_0_2, steps_0_3
+
+MODULES = {(0, 1, 0): steps_0_1, (0, 2, 0): steps_0_2, (0, 3, 0): steps_0_3}
+
+
+def list_steps(version=None):
+    """Return the steps that a release can run, by name. Without a version, return all steps."""
+    return {
+        name: function
+        for since, module in MODULES.items()
+        if version is None or since <= tuple(map(int, version.split(".")))
+        for name, function in inspect.getmembers(module, inspect.isfunction)
+        if function.__module__ == module.__name__ and name[0] != "_"
+    }
+
+
+STEPS = list_steps()

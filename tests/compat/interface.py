@@ -54,6 +54,7 @@ PUBLIC = {
     "webhooks_app.sources": None,
     "webhooks_app.sources.topics.base": "Beginning Reader Record Source TopicError",
     "webhooks_app.sources.urls": "app_name urlpatterns",
+    "webhooks_app.tenants": None,
     "webhooks_app.testing": None,
     "webhooks_app.testing.fixtures": "webhook_events",
     "webhooks_app.topics": None,

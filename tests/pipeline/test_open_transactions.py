@@ -191,6 +191,24 @@ def test_tenant_that_needs_a_locked_row_does_not_stop_fan_out(receiver: Receiver
     assert receiver.ids(blocked) == blocked_ids
 
 
+def test_job_of_a_locked_endpoint_does_not_stop_other_jobs(receiver: Receiver, clock):
+    locked, other = EndpointFactory(**FIFO), EndpointFactory(**FIFO)
+    for endpoint in (locked, other):
+        receiver.script(endpoint, reply(500, webhook_delivery="abort-message"))
+        emit_ids(endpoint)
+        inline.run()
+        endpoints.recover(endpoint, timezone.now() - timedelta(hours=1))
+    with transaction.atomic():
+        endpoints.update(locked, description="new")
+        elsewhere(inline.run_jobs)
+        work()
+        assert (len(receiver.to(locked)), len(receiver.to(other))) == (1, 2)
+    clock.advance(minutes=2)
+    inline.run_jobs()
+    inline.run()
+    assert len(receiver.to(locked)) == 2
+
+
 def test_event_for_locked_endpoint_is_found_by_polling(receiver: Receiver):
     """No process needs to remember the endpoint, so the worker that fanned the event out may crash."""
     endpoint = EndpointFactory()

@@ -85,6 +85,9 @@ def lock_orderings(tx: Tx, endpoint_ids: Collection[int]) -> dict[int, str | Non
 
     The result has None instead of a mode for a disabled endpoint. Deleted endpoints are omitted.
     """
+    # All jobs share one thread, so a job must not wait long for a transaction that has locked its endpoint.
+    if timeouts_sql := tx.dialect.timeouts_sql(durable=False, short_lock_timeout=True):
+        tx.execute(timeouts_sql)
     enabled = {key: state.enabled for key, state in lock_states(tx, endpoint_ids).rows.items()}
     # A separate query sees changes that were committed while this transaction waited for the locks.
     endpoints = Endpoint.objects.using(tx.alias).filter(pk__in=sorted(enabled), deleted_at__isnull=True)

@@ -87,6 +87,10 @@ def wait(clock: Clock, *, minutes: int, step: int = 5) -> None:
         tick()
 
 
+def in_order(ids: list[str], ordering: str) -> list[str]:
+    return sorted(ids) if ordering == "none" else ids
+
+
 def get_states(endpoint: Endpoint) -> list[str]:
     return list(endpoint.deliveries.order_by("event_id").values_list("state", flat=True))
 
@@ -102,7 +106,7 @@ def test_bad_events_finish_and_later_ones_are_sent(
     wait(clock, minutes=10)
     assert receiver.ids(letters) == []
     wait(clock, minutes=45)
-    assert receiver.ids(endpoint) == [ids[2], ids[4]]
+    assert in_order(receiver.ids(endpoint), ordering) == in_order([ids[2], ids[4]], ordering)
     assert sorted(receiver.ids(letters)) == sorted([ids[0], ids[1], ids[3]])
     assert get_states(endpoint) == [
         "dead_lettered",
@@ -135,7 +139,7 @@ def test_events_wait_if_none_can_be_rendered(ordering, create, receiver: Receive
     assert get_states(endpoint)[1:] == ["pending"] * 3
     monkeypatch.setitem(globals(), "read_name", lambda data: "fixed")
     wait(clock, minutes=35)
-    assert receiver.ids() == earlier + ids
+    assert in_order(receiver.ids(), ordering) == in_order(earlier + ids, ordering)
 
 
 def test_event_that_arrives_days_later_waits_less_than_an_hour(create, receiver: Receiver, clock: Clock):

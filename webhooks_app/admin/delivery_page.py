@@ -10,7 +10,7 @@ from django.utils import timezone
 from .. import conf
 from ..actions.access.actor import find_missing_permissions
 from ..actions.access.visible import find_unreadable_responses
-from ..core.causes import explain_failure
+from ..core.causes import explain_failure, get_explained_error
 from ..core.states import DELIVERED, PENDING, AttemptResult
 from ..models import Attempt, Delivery, Event
 from ..ops.health import format_owner_possessive
@@ -63,7 +63,7 @@ def build_delivery_context(context: RequestContext, delivery: Delivery) -> dict[
     resend_error = unsendable_reason or explain_unavailable_endpoint(delivery)
     may_resend = not find_missing_permissions(actor, RESEND_PERMISSIONS)
     may_replay = request.user.has_perm("webhooks_app.change_endpoint")
-    last_result = AttemptResult(error=delivery.last_error)
+    last_result = AttemptResult(error=get_explained_error(delivery.last_error, delivery.state))
     event = row.event
     return {
         "row": row,

@@ -17,7 +17,7 @@ from typing import Final
 from .broker_errors import BROKER_ERRORS, BROKER_FIXES
 from .credential_errors import OWNER_ERRORS, SENDER_ERRORS
 from .extensions import RENDER_ERRORS
-from .states import AttemptResult
+from .states import EXPIRED, AttemptResult
 from .texts import Text, translatable
 
 
@@ -140,6 +140,11 @@ _CERTIFICATE_MESSAGES: Final[Mapping[str, tuple[Text, Text]]] = {
         translatable("Serve the full certificate chain from a public certificate authority."),
     ),
 }
+
+
+def get_explained_error(last_error: str, state: str) -> str:
+    """Return the code that explains a delivery: its last error, or `expired` if it expired without one."""
+    return last_error or (state if state == EXPIRED else "")
 
 
 def explain_failure(

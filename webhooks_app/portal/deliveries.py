@@ -26,7 +26,7 @@ from ..actions.access.visible import (
 from ..actions.deliveries.attempt import is_gap_notice, resend
 from ..actions.deliveries.listing import DeliverySelection
 from ..actions.deliveries.search import get_readable_event_ids
-from ..core.causes import explain_failure
+from ..core.causes import explain_failure, get_explained_error
 from ..core.states import DELIVERED, PENDING, AttemptResult
 from ..db.keyset import Key, build_range_filter, skip_empty_pages
 from ..event_types import event_types
@@ -222,7 +222,8 @@ def detail(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
         )
         for each in attempts
     ]
-    fallback_cause = explain_failure(AttemptResult(error=delivery.last_error), possessive="Your", url=url)
+    last_result = AttemptResult(error=get_explained_error(delivery.last_error, delivery.state))
+    fallback_cause = explain_failure(last_result, possessive="Your", url=url)
     (row,) = build_delivery_rows(actor, [delivery])
     unsendable_reason = explain_unsendable_event(actor, delivery)
     may_sign = not unsendable_reason and actor.may(WEBHOOKS_REPLAY) and actor.may(WEBHOOKS_SECRETS)

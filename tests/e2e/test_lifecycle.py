@@ -104,6 +104,7 @@ def test_each_worker_does_only_the_work_of_its_queue(stage):
     assert not has_succeeded(second_job)
 
 
+@pytest.mark.long
 def test_pool_has_one_job_thread_and_replaces_it(stage):
     worker = stage.worker(concurrency=4)
     query = (
@@ -162,6 +163,7 @@ def test_liveness_fails_while_one_process_of_a_pool_is_stuck(stage, tmp_path):
     stage.until(lambda: "No running worker" in probe(directory, 3).stderr, "the check fails without a worker")
 
 
+@pytest.mark.chaos
 def test_liveness_passes_while_the_database_is_down(make_stage, redis_url, own_postgres, tmp_path):
     stage = make_stage(redis_broker(redis_url), postgres=own_postgres.url)
     directory = tmp_path / "liveness"

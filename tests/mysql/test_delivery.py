@@ -1,5 +1,6 @@
 """Delivering, pruning and erasing the events of a MySQL outbox."""
 
+import json
 from collections import Counter
 from datetime import timedelta
 
@@ -62,6 +63,13 @@ def test_payload_filter_reads_the_body(receiver):
     emit_for(endpoint, 3, using=SHOP)
     run_pipeline()
     assert [event["data"] for event in sent(receiver, endpoint)] == [{"n": 1}]
+
+
+def test_subject_that_several_owners_share_has_one_increasing_seq():
+    for owner in ("1", "2", "1"):
+        emit_for("acme", using=SHOP, owner=("order", owner), subject="cart")
+    inline.fan_out()
+    assert [json.loads(entry.attributes)["seq"] for entry in entries.order_by("pk")] == ["1", "2", "3"]
 
 
 def test_backlog_is_shared_fairly_among_tenants():
@@ -171,10 +179,12 @@ def test_open_transaction_blocks_neither_fan_out_nor_pruning_nor_erasure(receive
         emit_for("acme", 40, using=SHOP, subject="order", occurred_at=now - timedelta(days=2))
         emit_for("erased", 40, using=SHOP)
         (kept,) = emit_for("acme", using=SHOP)
+        (quarantined,) = emit_for("acme", using=SHOP, occurred_at=now - timedelta(days=2))
+        entries.filter(event_id=quarantined.id).update(set_aside_at=now)
         run_pipeline()
         assert len(receiver.requests) == 41
         run_job(erase(OPERATOR, tenant_id="erased"))
-        assert prune(now=now + timedelta(days=29)).outbox == 40
+        assert prune(now=now + timedelta(days=29)).outbox == 41
         assert entries.get().event_id == kept.id
     run_pipeline()
     assert sent(receiver, endpoint)[-1]["data"] == "late"

@@ -169,6 +169,24 @@ def test_deadlock_is_reported_and_commits_nothing_even_if_it_is_caught():
     assert (orders.count(), entries.count()) == (1, 2)
 
 
+def test_snapshot_isolation_of_mariadb_fails_the_transaction_instead_of_reusing_a_number(server, isolation):
+    if (server.name, isolation) != ("mariadb", "repeatable read"):
+        pytest.skip("applies only to MariaDB with REPEATABLE READ")
+    if not execute("SHOW VARIABLES LIKE 'innodb_snapshot_isolation'"):
+        pytest.skip("needs MariaDB 10.11.8")
+    emit_for("acme", using=SHOP, owner=OWNER)
+    execute("SET SESSION innodb_snapshot_isolation = ON")
+    with atomic():
+        orders.count()
+        with other_transaction() as call:
+            call(pay, "other")
+        with pytest.raises(OperationalError, match="1020"):
+            pay("stale")
+    with atomic():
+        assert pay("retried").sequence == 3
+    assert sorted(orders.values_list("name", flat=True)) == ["other", "retried"]
+
+
 def test_similar_ids_are_different():
     with atomic():
         refs = [emit("a.b", {}, event_id=event_id) for event_id in ("id", "ID", "id")]

@@ -31,7 +31,12 @@ if find_spec("MySQLdb") is None:  # mysqlclient needs a compiler, so it is teste
 
 @pytest.fixture(scope="session", params=[MariaDB, MySQL], ids=["mariadb", "mysql"])
 def server(request: pytest.FixtureRequest) -> Iterator[Server]:
-    yield from private(request.param)
+    for started in private(request.param):
+        if isinstance(started, MariaDB):
+            # A new data directory can recover from a crash only after one clean shutdown.
+            started.stop_seconds = started.start_seconds = 120
+            started.restart()
+        yield started
 
 
 @pytest.fixture(scope="module", autouse=True)

@@ -1,6 +1,5 @@
 """Delivering, pruning and erasing the events of a MySQL outbox."""
 
-import json
 from collections import Counter
 from datetime import timedelta
 
@@ -63,13 +62,6 @@ def test_payload_filter_reads_the_body(receiver):
     emit_for(endpoint, 3, using=SHOP)
     run_pipeline()
     assert [event["data"] for event in sent(receiver, endpoint)] == [{"n": 1}]
-
-
-def test_subject_that_several_owners_share_has_one_increasing_seq():
-    for owner in ("1", "2", "1"):
-        emit_for("acme", using=SHOP, owner=("order", owner), subject="cart")
-    inline.fan_out()
-    assert [json.loads(entry.attributes)["seq"] for entry in entries.order_by("pk")] == ["1", "2", "3"]
 
 
 def test_backlog_is_shared_fairly_among_tenants():

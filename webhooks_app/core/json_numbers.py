@@ -7,10 +7,11 @@ subclass of `float` that remembers the original text, and `ExactEncoder` writes 
 import json
 import re
 from decimal import Decimal, InvalidOperation
+from hashlib import sha256
 from typing import Any, Final
-from uuid import uuid4
 
 _NEGATIVE_ZERO: Final = re.compile(r"-0\s*(?:[,\]}]|\Z)")
+_MARKER: Final = "<exact number>"
 
 
 class ExactNumber:
@@ -75,22 +76,28 @@ class ExactEncoder(json.JSONEncoder):
 
     def encode(self, o: Any) -> str:
         """Return `o` as JSON."""
-        # The json module has no hook for writing numbers. They pass through it as strings between random
-        # markers, which the data cannot predict, and are unquoted afterwards.
-        marker = uuid4().hex
-        text = super().encode(self._mark_numbers(o, marker))
-        return text.replace(f'"{marker}', "").replace(f'{marker}"', "")
+        # The json module has no hook for writing numbers. They pass through it as strings between two
+        # markers, and are unquoted afterwards.
+        marker = _MARKER
+        while True:
+            marked: list[ExactNumber] = []
+            text = super().encode(self._mark_numbers(o, marker, marked))
+            if text.count(marker) <= 2 * len(marked):
+                return text.replace(f'"{marker}', "").replace(f'{marker}"', "")
+            # The data contains the marker, but it cannot contain its own hash.
+            marker = sha256(text.encode(errors="surrogatepass")).hexdigest()
 
     def keeps_text(self, number: ExactNumber) -> bool:
         """Return whether `number` is written as its original text."""
         return True
 
-    def _mark_numbers(self, value: Any, marker: str) -> Any:
+    def _mark_numbers(self, value: Any, marker: str, marked: list[ExactNumber]) -> Any:
         if isinstance(value, dict):
-            return {key: self._mark_numbers(item, marker) for key, item in value.items()}
+            return {key: self._mark_numbers(item, marker, marked) for key, item in value.items()}
         if isinstance(value, list | tuple):
-            return [self._mark_numbers(item, marker) for item in value]
+            return [self._mark_numbers(item, marker, marked) for item in value]
         if isinstance(value, ExactNumber) and self.keeps_text(value):
+            marked.append(value)
             return f"{marker}{value.text}{marker}"
         return value
 

@@ -265,11 +265,10 @@ def update(
     """
     _check_keywords("update", changes, UpdateOptions.__optional_keys__)
     with use_argument_names():
-        updated = update_endpoint(actor, get(endpoint, actor=actor), _build_action_fields(actor, changes))
-    if "event_types" in changes:
-        _log_warnings(updated, advice.get_event_warnings(updated.events))
-    if changes.keys() & {"policy", "policy_overrides"}:
-        _log_warnings(updated, advice.get_policy_warnings(updated))
+        current = get(endpoint, actor=actor)
+        values = _build_action_fields(actor, changes)
+        updated = update_endpoint(actor, current, values)
+    _log_warnings(updated, advice.collect_update_warnings(updated, values))
     return get(updated, actor=actor)
 
 

@@ -62,6 +62,25 @@ def test_padded_id_is_kept_with_a_warning(
     assert any(each.startswith(warning) for each in created["warnings"])
 
 
+@pytest.mark.parametrize(
+    ("changes", "warning"),
+    [
+        ({"identity_ids": ["43 "]}, "The identity ID '43 '"),
+        ({"url": "https://hooks.slack.com/services/T0/B0/x"}, "To post messages to Slack"),
+    ],
+)
+def test_update_warns_in_the_api_and_in_python(
+    mine: Api, caplog: Any, settings: Any, changes: dict[str, Any], warning: str
+) -> None:
+    hosts = {"*.hooks.test": ["127.0.0.1"], "hooks.slack.com": ["127.0.0.1"]}
+    settings.WEBHOOKS = {**settings.WEBHOOKS, "STATIC_HOSTS": hosts}
+    webhook_id = mine.post("/webhooks", WEBHOOK).json()["id"]
+    [message] = mine.patch(f"/webhooks/{webhook_id}", changes).json()["warnings"]
+    assert message.startswith(warning)
+    endpoints.update(webhook_id, **changes)
+    assert warning in caplog.text
+
+
 def test_padded_tenant_of_a_key_or_link_is_logged(api: Callable[..., Api], caplog: Any) -> None:
     api("tenant:a ")
     api("platform").post("/portal-links", {"tenant_id": "b "})

@@ -14,7 +14,7 @@ from django.urls.resolvers import URLPattern
 from .. import conf
 from ..actions.access.actor import Actor
 from ..actions.deliveries.attempt import send_test
-from ..actions.endpoints.advice import get_event_warnings
+from ..actions.endpoints.advice import collect_update_warnings
 from ..actions.endpoints.lifecycle import delete_endpoint, disable, enable, pause, resume
 from ..actions.endpoints.register import register_endpoint
 from ..actions.endpoints.update import update_endpoint
@@ -219,8 +219,8 @@ class EndpointAdmin(EndpointColumns, WebhooksAdmin):
             changes = form.changes
             try:
                 if changes:
-                    update_endpoint(staff_actor(request), endpoint, changes)
-                    for warning in get_event_warnings(changes["events"]) if "events" in changes else ():
+                    updated = update_endpoint(staff_actor(request), endpoint, changes)
+                    for warning in collect_update_warnings(updated, changes):
                         messages.warning(request, warning)
                     self.log_change(request, endpoint, [{"changed": {"fields": sorted(changes)}}])
             except ActionError as error:

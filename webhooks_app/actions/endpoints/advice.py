@@ -1,6 +1,6 @@
 """Warnings about endpoint settings that are valid but probably a mistake."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from difflib import get_close_matches
 
 from ...core.matching import ALL_EVENTS_PATTERN, OPERATIONAL_TYPES, WILDCARDS
@@ -12,6 +12,7 @@ from ...destinations.policy import get_endpoint_policy
 from ...event_types import event_types
 from ...models import Endpoint, Event, Tenant
 from ...tenancy import get_tenancy_backend
+from .chat import get_chat_warnings
 from .trimming import get_padded_id_warning
 
 # Limit the warnings of each kind, because searching for similar event type names is slow.
@@ -29,6 +30,20 @@ def collect_warnings(alias: str, endpoint: Endpoint, key: Key | None) -> tuple[s
         *get_secret_warnings(key),
         *get_policy_warnings(endpoint),
     )
+
+
+def collect_update_warnings(endpoint: Endpoint, changed: Collection[str]) -> list[str]:
+    """Return the warnings about the `changed` fields of an updated endpoint."""
+    warnings = []
+    if "events" in changed:
+        warnings += get_event_warnings(endpoint.events)
+    if "identity_ids" in changed:
+        warnings += get_id_warnings("identity", endpoint.identity_ids)
+    if "policy" in changed or "policy_overrides" in changed:
+        warnings += get_policy_warnings(endpoint)
+    if "url" in changed or "format" in changed:
+        warnings += get_chat_warnings(endpoint.url, endpoint.format)
+    return warnings
 
 
 def get_policy_warnings(endpoint: Endpoint) -> list[str]:

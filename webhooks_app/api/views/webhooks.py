@@ -16,7 +16,7 @@ from ...actions.access.visible import find_unreadable_responses, get_endpoint, v
 from ...actions.deliveries.attempt import send_test
 from ...actions.deliveries.eligible import get_partner_id, match_event
 from ...actions.deliveries.replay import replay
-from ...actions.endpoints.advice import get_event_warnings, get_id_warnings, get_policy_warnings
+from ...actions.endpoints.advice import collect_update_warnings
 from ...actions.endpoints.keys import NewKeys, load_active_keys
 from ...actions.endpoints.lifecycle import delete_endpoint, dismiss_missed, pause, resume
 from ...actions.endpoints.register import register_endpoint
@@ -117,11 +117,7 @@ class WebhookViewSet(ApiViewSet):
         update_endpoint(self.actor, endpoint, changes, check=build_if_match_check(request._request))
         endpoint = get_endpoint(self.actor, id)
         self.headers["ETag"] = compute_etag(endpoint)
-        warnings = get_event_warnings(endpoint.events) if "events" in changes else []
-        warnings += get_id_warnings("identity", changes.get("identity_ids"))
-        if changes.keys() & {"policy", "policy_overrides"}:
-            warnings += get_policy_warnings(endpoint)
-        return self.respond(endpoint, warnings=warnings)
+        return self.respond(endpoint, warnings=collect_update_warnings(endpoint, changes))
 
     @Operation(
         "deleteWebhook",

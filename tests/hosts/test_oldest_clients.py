@@ -35,6 +35,7 @@ SLOW = (
     "reauthenticates",
     "reused_message_id",
     "work_queue",
+    "((SNS or EventBridge or Kinesis) and not a_batch_arrives)",
 )
 EXPECTED_VARIABLE = "TEST_CLIENT_DIRECTORY"
 
@@ -53,7 +54,8 @@ def test_lowest_clients(tmp_path: Path):
     options = [
         "-q",
         "--no-migrations",
-        "--durations=25",
+        "-p",
+        "no:randomly",
         "-p",
         "no:cacheprovider",
         "-o",
@@ -64,7 +66,7 @@ def test_lowest_clients(tmp_path: Path):
         f"not ({' or '.join(SLOW)})",
         f"{__file__}::test_clients_are_imported_from_the_overlay",
     ]
-    print(run(sys.executable, "-m", "pytest", *options, *selection, *TESTS, cwd=ROOT, env=environment))
+    run(sys.executable, "-m", "pytest", *options, *selection, *TESTS, cwd=ROOT, env=environment)
 
 
 if EXPECTED_VARIABLE in os.environ:

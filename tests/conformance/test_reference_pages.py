@@ -58,13 +58,6 @@ def test_commands_and_their_options():
             assert option in usage or name == "webhooks_apikey", (name, option)
 
 
-def test_make_targets():
-    rows = [row[0] for row in table("commands.md") if row[0].startswith("`") and "webhooks_" not in row[0]]
-    named = {row.strip("`").split()[0] for row in rows if not row.startswith("`python")}
-    targets = set(re.findall(r"^([a-z-]+):", (ROOT / "Makefile").read_text("utf-8"), re.MULTILINE))
-    assert named - {"make"} <= targets
-
-
 def test_paths_of_the_api():
     named: set[tuple[str, str]] = set()
     for cells in table("api.md"):

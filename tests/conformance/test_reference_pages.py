@@ -48,11 +48,11 @@ def test_schemes_and_formats(page: str, known: Collection[str]):
 def test_commands_and_their_options():
     text = (REFERENCE / "commands.md").read_text("utf-8")
     ours = {name for name, app in get_commands().items() if app == "webhooks_app"}
-    named = set(re.findall(r"\bwebhooks_[a-z]+\b", text)) - {"webhooks_demo"}
+    named = set(re.findall(r"\bwebhooks_[a-z_]+\b", text)) - {"webhooks_demo", "webhooks_app"}
     assert named == ours
     lines = [line.replace("\\|", "|") for line in text.splitlines() if line.startswith("| `webhooks_")]
     for line in lines:
-        name = re.findall("webhooks_[a-z]+", line)[0]
+        name = re.findall("webhooks_[a-z_]+", line)[0]
         usage = load_command_class("webhooks_app", name).create_parser("manage.py", name).format_help()
         for option in re.findall(r"(--[a-z-]+)", line.split("|")[1]):
             assert option in usage or name == "webhooks_apikey", (name, option)

@@ -62,6 +62,7 @@ CASES: list[tuple[str, dict[str, Any], dict[str, Any]]] = [
     ("W001", {"MASTER_KEYS": None}, {"DEBUG": True}),
     ("E002", {"MASTER_KEYS": [None]}, {}),
     ("W010", {"PIN_TO_CORE": False}, {}),
+    ("W017", {"NODE_NAME": " "}, {}),
     ("W010", {"SLOW_QUEUE_NAME": "webhooks.slow"}, {}),
     ("W011", {"DENY_HOSTS": ["api-*.example.com"]}, {}),
     ("W011", {"DENY_HOSTS": ["https://example.com/admin"]}, {}),

@@ -5,21 +5,19 @@ from dataclasses import dataclass, field
 
 @dataclass(frozen=True)
 class Difference:
-    """A difference from the records of some releases. It has one of three kinds of reason.
+    """A difference from the records of some releases. It has one of two kinds of reason.
 
     Attributes:
         path: The step, followed by the keys and indexes that lead to the value, separated by slashes.
         corrects: The wrong result that those releases gave.
         now: With `corrects`, the value that replaces the wrong result.
         restored_by: The settings with which the whole step gives the recorded results again.
-        unresolved: What breaks, if the difference is not accepted. Its test is expected to fail.
     """
 
     path: str
     releases: tuple[str, ...]
     corrects: str = ""
     restored_by: dict[str, object] = field(default_factory=dict)
-    unresolved: str = ""
     now: object = None
 
     @property
@@ -37,6 +35,9 @@ DIFFERENCES = [
     Difference("ordering_without_an_owner", BEFORE_0_3, restored_by=NO_SUBJECT_OWNERS),
     Difference("broker_keys_without_an_owner/subject", ("0.2.0",), restored_by=NO_SUBJECT_OWNERS),
     Difference("numbers_of_a_shared_subject", ("0.2.0",), restored_by=NO_SUBJECT_OWNERS),
+    Difference("preset_protocols/strict", ("0.1.0",), restored_by={"POLICY_PROTOCOLS": False}),
+    Difference("preset_protocols/quick", ("0.1.0",), restored_by={"POLICY_PROTOCOLS": False}),
+    Difference("model_events_through_a_proxy", ("0.2.0",), restored_by={"IMPLICIT_MODEL_EVENTS": False}),
     Difference("eager_celery", BEFORE_0_3, restored_by={"QUEUE": "poll"}),
     Difference("snapshot_after_a_new_api_version", ("0.2.0",), restored_by={"PIN_SNAPSHOT_ENDPOINTS": False}),
     Difference(
@@ -104,20 +105,5 @@ DIFFERENCES = [
         ("0.3.0",),
         corrects="A personal field that the serializer declares stopped the project at startup.",
         now={"registered": "accepted", "fields": ["name"]},
-    ),
-    Difference(
-        "preset_protocols/strict",
-        ("0.1.0",),
-        unresolved="New endpoints get CloudEvents and no secret. No setting restores the preset.",
-    ),
-    Difference(
-        "preset_protocols/quick",
-        ("0.1.0",),
-        unresolved="New endpoints get CloudEvents and another signature. No setting restores the preset.",
-    ),
-    Difference(
-        "model_events_through_a_proxy",
-        ("0.2.0",),
-        unresolved="A save through a proxy model emits an event. No argument or setting prevents that.",
     ),
 ]

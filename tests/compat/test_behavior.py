@@ -61,10 +61,8 @@ def test_step_gives_the_recorded_results(results, version, step):
 @pytest.mark.parametrize(("version", "difference"), for_each_release(DIFFERENCES))
 def test_listed_difference_exists_and_has_its_reason(results, version, difference):
     assert any(map(difference.covers, find_changes(results, version, difference.step)))
-    assert sum(map(bool, (difference.corrects, difference.restored_by, difference.unresolved))) == 1
-    if difference.unresolved:
-        pytest.xfail(difference.unresolved)
-    elif difference.corrects:
+    assert bool(difference.corrects) != bool(difference.restored_by)
+    if difference.corrects:
         assert reduce(dict.get, difference.path.split("/"), results[0]) == difference.now
     else:
         assert not dict(compare(RECORDS[version][difference.step], results[1][difference.path], ""))

@@ -8,7 +8,7 @@ from django.db import transaction
 from rest_framework import serializers
 
 from tests.emitting.models import RushOrder, registry
-from webhooks_app import create_endpoint, emit, endpoints, event_type, event_types
+from webhooks_app import conf, create_endpoint, emit, endpoints, event_type, event_types
 from webhooks_app.destinations import Broker, Failure, InvalidValue, memory
 from webhooks_app.exceptions import ConfigurationError, InvalidRequest
 from webhooks_app.inbound import InboundWebhook, handlers, webhook_handler
@@ -47,6 +47,14 @@ def deliver(event_type, data):
     [
         ("customer.subscription.[cu]*", "customer.subscription.created", "customer.subscription.deleted"),
         ("customer.subscription.[!d]*", "customer.subscription.updated", "customer.subscription.deleted"),
+        ("invoice.[abcdefgh]*", "invoice.created", "invoice.paid"),
+        ("[abcdefghijklmnopqrstuvwxyz_]*.paid", "invoice.paid", "Invoice.paid"),
+        ("invoice.[cudpfsvm]*", "invoice.paid", "invoice.overdue"),
+        ("*[address]*", "account[address].updated", "invoice.paid"),
+        ("*[lineItems]*", "order[lineItems].updated", "invoice.paid"),
+        ("*[line-items]*", "order[line-items].updated", "invoice.paid"),
+        ("*[v2_settings]*", "account[v2_settings].updated", "invoice.paid"),
+        ("*[[]id]*", "account[id].updated", "invoice.paid"),
         ("v[0-9].ping", "v2.ping", "va.ping"),
         ("invoice.pai?", "invoice.paid", "invoice.paid.late"),
         ("items[0].*", "items[0].added", "items[1].added"),
@@ -68,6 +76,29 @@ def test_handler_pattern_matches_literally_or_as_a_glob(pattern, matching, other
         if any(handlers.match_handlers(InboundWebhook("stripe", name, b"")))
     ]
     assert called == [matching]
+
+
+@pytest.mark.parametrize("name", ["API_VERSION", "NODE_NAME", "QUEUE_NAME", "BULK_QUEUE_NAME"])
+@pytest.mark.parametrize("value", [" ", "\n", "\u200b"])
+def test_blank_name_is_kept_and_causes_a_warning(configure, name, value):
+    configure(**{name: value})
+    [message] = [message for message in run_checks(tags=["webhooks"]) if f'"{name}"' in message.msg]
+    assert message.id == "webhooks_app.W017"
+    assert getattr(conf.current(), name) == value
+    create_endpoint(QUEUE_URL, ["*"], format="envelope")
+    assert deliver("order.paid", {})["api_version"] == (value if name == "API_VERSION" else "2026-10-01")
+
+
+@pytest.mark.parametrize("policy", ["strict", "quick", "derived", "explicit"])
+def test_setting_gives_every_policy_the_protocol_of_0_1(configure, policy):
+    policies = {"derived": {"base": "strict"}, "explicit": {"base": "standard", "default_format": "raw"}}
+    configure(POLICY_PROTOCOLS=False, POLICIES=policies, DEFAULT_POLICY=policy)
+    url = "http://localhost:8000/"
+    endpoint, secret = create_endpoint(url, ["*"])
+    shown = Api(create_key())("GET", f"webhooks/{endpoint.public_id}")
+    assert (shown["policy"], shown["format"], shown["signing"]) == (policy, "envelope", ["v1"])
+    assert secret.startswith("whsec_")
+    assert create_endpoint(f"{url}raw", ["*"], format="raw").endpoint.format == "raw"
 
 
 class Card(serializers.Serializer):

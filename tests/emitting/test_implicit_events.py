@@ -5,10 +5,11 @@ from datetime import timedelta
 from typing import Any
 
 import pytest
-from django.db import transaction
+from django.db import connection, transaction
+from django.db.models.signals import post_save
 from django.utils import timezone
 
-from tests.emitting.models import Order, Price, Tag
+from tests.emitting.models import Gift, Order, Price, RushOrder, Tag
 from tests.emitting.test_model_events import connect, events, names, tags, updates
 from tests.pipeline.driving import in_threads
 from tests.timeouts import TIMEOUT_SECONDS
@@ -92,3 +93,46 @@ def test_generated_fields_are_current(tables: None):
     price.euros = 2
     price.save()
     assert events() == [("created", 100), ("updated", 200)]
+
+
+@pytest.fixture
+def explicit_only(settings: Any) -> None:
+    settings.WEBHOOKS = {**settings.WEBHOOKS, "IMPLICIT_MODEL_EVENTS": False}
+
+
+def test_setting_limits_events_to_the_connected_class(tags: list[Tag], explicit_only: None):
+    connect(lambda order: order.name)
+    order = Order.objects.create(name="plain")
+    order.tags.add(*tags)
+    tags[0].delete()
+    rush = RushOrder.objects.create(name="rush")
+    rush.save()
+    rush.delete()
+    gift = Gift.objects.create(name="gift")
+    gift.save()
+    assert events() == [("created", "plain")]
+    # Django deletes the parent's row as an instance of the parent model.
+    gift.delete()
+    assert events() == [("created", "plain"), ("deleted", "gift")]
+
+
+def test_setting_keeps_the_listed_relations(tags: list[Tag], explicit_only: None):
+    order = Order.objects.create()
+    connect(names("tags"), related=["tags"])
+    order.tags.add(tags[0])
+    tags[1].orders.add(order)
+    assert updates() == ["a", "ab"]
+
+
+def test_excluded_save_gets_no_transaction(tags: list[Tag], explicit_only: None):
+    def observe(**_: Any) -> None:
+        observed.append(connection.in_atomic_block)
+
+    observed: list[bool] = []
+    connect(lambda order: order.name)
+    post_save.connect(observe, sender=RushOrder)
+    try:
+        RushOrder.objects.create()
+    finally:
+        post_save.disconnect(observe, sender=RushOrder)
+    assert observed == [False]

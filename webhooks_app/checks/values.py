@@ -7,6 +7,7 @@ from django.core.checks import CheckMessage
 
 from .. import conf
 from ..conf.development import is_development
+from ..conf.parsers import is_blank
 from ..core.matching import matches
 from ..core.overrides import get_clamping_warnings
 from ..core.policies import PRESETS
@@ -36,6 +37,16 @@ def check_retired_settings(settings: conf.Settings) -> Iterator[CheckMessage]:
     for key, hint in conf.RETIRED_SETTINGS.items():
         if isinstance(raw, Mapping) and key in raw:
             yield build_message("W010", f'WEBHOOKS["{key}"] is no longer used and has no effect.', hint)
+
+
+def check_blank_names(settings: conf.Settings) -> Iterator[CheckMessage]:
+    for key in ("API_VERSION", "NODE_NAME", "QUEUE_NAME", "BULK_QUEUE_NAME"):
+        if is_blank(getattr(settings, key)):
+            yield build_message(
+                "W017",
+                f'WEBHOOKS["{key}"] contains only whitespace, which is used as the value.',
+                "Set a visible value, or remove the setting to use its default.",
+            )
 
 
 def check_default_policy(settings: conf.Settings) -> Iterator[CheckMessage]:
@@ -92,6 +103,7 @@ def check_redaction(settings: conf.Settings) -> Iterator[CheckMessage]:
 
 CHECKS = (
     check_retired_settings,
+    check_blank_names,
     check_default_policy,
     check_clamped_policies,
     check_url_proof,

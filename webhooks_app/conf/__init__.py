@@ -19,7 +19,7 @@ from django.core.signals import setting_changed
 
 from ..core.host_patterns import parse_deny_pattern, split_entries
 from ..core.overrides import Bounds, build_custom_policy
-from ..core.policies import PRESETS, QUICK, Policy
+from ..core.policies import PRESETS, QUICK, STANDARD, Policy
 from ..core.validation import InvalidValue
 from ..exceptions import ConfigurationError
 from ..scrubbing import protect_error_reports
@@ -92,7 +92,15 @@ def current() -> Settings:
 @lru_cache(maxsize=1)
 def policies() -> Mapping[str, Policy]:
     """Return the presets and the project's custom policies by name."""
-    return MappingProxyType({**PRESETS, **current().POLICIES})
+    found = {**PRESETS, **current().POLICIES}
+    if not current().POLICY_PROTOCOLS:
+        found = {
+            name: replace(
+                policy, default_signing=STANDARD.default_signing, default_format=STANDARD.default_format
+            )
+            for name, policy in found.items()
+        }
+    return MappingProxyType(found)
 
 
 def node_name() -> str:

@@ -65,14 +65,15 @@ class Settings:
     )
     EMIT_DATABASE: str | None = field(default=None, metadata=_parsed_by(parse.optional(parse.string)))
     QUEUE: str = field(default="celery", metadata=_parsed_by(parse.choice(*QUEUES)))
-    QUEUE_NAME: str = field(default="webhooks", metadata=_parsed_by(parse.string))
-    BULK_QUEUE_NAME: str | None = field(default=None, metadata=_parsed_by(parse.optional(parse.string)))
+    QUEUE_NAME: str = field(default="webhooks", metadata=_parsed_by(parse.label))
+    BULK_QUEUE_NAME: str | None = field(default=None, metadata=_parsed_by(parse.optional(parse.label)))
     NODE_NAME: str | None = field(default=None, metadata=_parsed_by(parse.optional(parse.node_name)))
     REQUIRE_ATOMIC: bool = field(default=True, metadata=_parsed_by(parse.boolean))
     REQUIRE_TENANT: bool = field(default=False, metadata=_parsed_by(parse.boolean))
+    IMPLICIT_MODEL_EVENTS: bool = field(default=True, metadata=_parsed_by(parse.boolean))
     SUBJECT_SEQUENCES: bool = field(default=True, metadata=_parsed_by(parse.boolean))
     SUBJECTS_AS_OWNERS: bool = field(default=True, metadata=_parsed_by(parse.boolean))
-    API_VERSION: str = field(default="2026-10-01", metadata=_parsed_by(parse.string))
+    API_VERSION: str = field(default="2026-10-01", metadata=_parsed_by(parse.label))
     PAYLOAD_CONVERTER: str | None = field(default=None, metadata=_parsed_by(parse.optional(parse.string)))
     PIN_SNAPSHOT_ENDPOINTS: bool = field(default=True, metadata=_parsed_by(parse.boolean))
     MAX_BODY_BYTES: int = field(default=262_144, metadata=_parsed_by(parse.integer(1_000, 4_000_000)))
@@ -89,6 +90,7 @@ class Settings:
     POLICIES: Mapping[str, Policy] = field(
         default_factory=dict, metadata=_parsed_by(parse.dictionary, POLICIES_HINT)
     )
+    POLICY_PROTOCOLS: bool = field(default=True, metadata=_parsed_by(parse.boolean))
     POLICY_BOUNDS: Bounds = field(
         default_factory=Bounds,
         metadata=_parsed_by(

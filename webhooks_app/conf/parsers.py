@@ -37,11 +37,16 @@ def string(value: Any) -> str:
     return trim(value)
 
 
+def label(value: Any) -> str:
+    """Parse a string, but keep one that has only whitespace. A system check warns about that."""
+    return str(value) if value and is_blank(value) else string(value)
+
+
 def file_path(value: Any) -> str:
     return string(str(value) if isinstance(value, PurePath) else value)
 
 
-def _is_blank(value: Any) -> bool:
+def is_blank(value: Any) -> bool:
     return isinstance(value, str) and not trim(value)
 
 
@@ -79,7 +84,7 @@ def list_of(parser: Callable[[Any], Any]) -> Callable[[Any], tuple[Any, ...]]:
     def parse(value: Any) -> tuple[Any, ...]:
         if isinstance(value, str | bytes) or not isinstance(value, list | tuple | set | frozenset):
             raise TypeError("must be a list")
-        return tuple(parser(item) for item in value if not _is_blank(item))
+        return tuple(parser(item) for item in value if not is_blank(item))
 
     return parse
 
@@ -111,7 +116,7 @@ def event_source(value: Any) -> str:
 def master_keys(value: Any) -> tuple[bytes, ...]:
     """Parse the keys. Empty entries come from unset environment variables and are skipped."""
     keys = list_of(lambda key: _master_key(key) if key else None)(() if value is None else value)
-    if any(keys) and (not (first := next(iter(value))) or _is_blank(first)):
+    if any(keys) and (not (first := next(iter(value))) or is_blank(first)):
         # The first key encrypts new secrets. If it were skipped, an older key would take its place.
         raise ValueError("has an empty first key: check that its environment variable is set")
     return tuple(filter(None, keys))
@@ -154,9 +159,9 @@ def api_rate_limits(value: Any) -> dict[str, int]:
 
 
 def node_name(value: Any) -> str:
-    if len(string(value)) > MAX_NODE_NAME_LENGTH:
+    if len(label(value)) > MAX_NODE_NAME_LENGTH:
         raise ValueError(f"must have at most {MAX_NODE_NAME_LENGTH} characters")
-    return string(value)
+    return label(value)
 
 
 def email(value: Any) -> str:

@@ -17,6 +17,7 @@ from typing import Any
 
 from django.db.models import Model
 
+from .. import conf
 from ..core.matching import EVENT_TYPE, EVENT_TYPE_RULE, RESERVED_TYPE_PREFIX
 from ..events import emit
 from ..exceptions import ConfigurationError
@@ -42,8 +43,9 @@ def connect_model(
     """Emit an event whenever a row of `model` is created, updated or deleted.
 
     The event is stored in the transaction of the change. A save outside `transaction.atomic()` gets its own
-    transaction. Proxies, child models and many-to-many fields are included. `QuerySet.update()`,
-    `bulk_create()`, `bulk_update()` and raw SQL emit nothing.
+    transaction. Proxies, child models and many-to-many fields are included, unless the setting
+    IMPLICIT_MODEL_EVENTS is False. `QuerySet.update()`, `bulk_create()`, `bulk_update()` and raw SQL emit
+    nothing.
 
     Args:
         events: The event type for each of "created", "updated" and "deleted" that should emit one.
@@ -86,12 +88,21 @@ def bind_model(
             )
         return
     getters = {name: attrgetter(value) if isinstance(value, str) else value for name, value in values.items()}
-    binding = Binding(model, dict(events), _to_serializer_function(serializer), getters, frozenset(related))
+    # `current()` would raise an error at startup, before the system checks can list the invalid settings.
+    settings, _ = conf.load()
+    binding = Binding(
+        model,
+        dict(events),
+        _to_serializer_function(serializer),
+        getters,
+        frozenset(related),
+        includes_subclasses=settings.IMPLICIT_MODEL_EVENTS,
+    )
     _connected[model] = binding
     receivers.watch_model(binding)
     if binding.has_save_events:
         receivers.watch_relations(binding, watches)
-        if many_to_many:
+        if many_to_many and settings.IMPLICIT_MODEL_EVENTS:
             relations.watch_many_to_many(
                 model, lambda field_watches: receivers.watch_relations(binding, field_watches)
             )

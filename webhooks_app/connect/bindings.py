@@ -25,6 +25,8 @@ class Binding:
     # For each further argument of `emit()`, such as `tenant`, the function that reads it from an instance.
     getters: Mapping[str, Callable[[Any], Any]]
     related: frozenset[str]
+    # Whether the binding also applies to instances of proxies and child models.
+    includes_subclasses: bool
     watches: list[Watch] = field(default_factory=list)
 
     @property
@@ -64,7 +66,7 @@ def get_bindings(model: type[Model]) -> list[Binding]:
     """
     by_table: dict[type[Model], Binding] = {}
     for cls in model.__mro__:
-        if cls in registry:
+        if cls in registry and (cls is model or registry[cls].includes_subclasses):
             by_table.setdefault(get_concrete_model(cls), registry[cls])
     return list(by_table.values())
 

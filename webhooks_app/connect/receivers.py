@@ -90,7 +90,8 @@ def _track_write(model: type[Model], instance: Model, using: str) -> Iterator[No
     write can move `instance` from one connected row to another.
     """
     watches = [(binding, watch) for binding, watch in get_watches(model) if watch.includes_saves]
-    needs_transaction = (watches or model in registry) and not connections[using].in_atomic_block
+    is_connected = model in registry and bool(get_bindings(type(instance)))
+    needs_transaction = (watches or is_connected) and not connections[using].in_atomic_block
     with transaction.atomic(using=using) if needs_transaction else nullcontext():
         rows_before = _lock_affected_rows(watches, instance, using)
         save = _Save(instance, using)

@@ -20,9 +20,7 @@ from .proofs import Proof, get_proof
 
 # The key of the signed query string in `InboundEvent.headers`. The colon prevents a clash with a real header.
 QUERY_KEY = ":query"
-# A word in brackets, as in Stripe's `v2.core.account[identity].updated`. As a set of characters, it would
-# make a pattern such as `*[identity]*` match almost every type.
-_BRACKETED_NAME = re.compile(r"\[[a-z_.]{8,}\]")
+_BRACKETS = re.compile(r"\[([\w.-]+)\]")
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,9 +80,19 @@ class _Registration:
         return self.provider == provider and type_matches
 
 
+def _is_name(text: str) -> bool:
+    """Return whether the text in brackets is a name, as in Stripe's `v2.core.account[identity].updated`.
+
+    As a set of characters, a name would make `*[identity]*` match almost every type. A set has no reason to
+    repeat a character. `defaults` is a name of Stripe's that repeats none.
+    """
+    characters = text.replace("-", "")
+    return len(set(characters)) < len(characters) or text == "defaults"
+
+
 def _matches(pattern: str, event_type: str) -> bool:
     """Return whether a type fits the pattern as a glob, or with only `*` as a wildcard."""
-    as_glob = _BRACKETED_NAME.sub(lambda name: glob.escape(name[0]), pattern)
+    as_glob = _BRACKETS.sub(lambda part: glob.escape(part[0]) if _is_name(part[1]) else part[0], pattern)
     as_text = "*".join(glob.escape(part) for part in pattern.split("*"))
     return fnmatchcase(event_type, as_glob) or fnmatchcase(event_type, as_text)
 

@@ -103,6 +103,37 @@ def test_any_mix_increases_even_if_fan_outs_are_retried(configure, monkeypatch, 
     assert all(in_envelopes[ref.id] == ref.sequence for ref in refs if ref.sequence)
 
 
+@committed_in_both
+@pytest.mark.parametrize("alias", ["default", "second"])
+@pytest.mark.parametrize(
+    ("other", "expected"),
+    [
+        # The receiver must be able to tell that the late event is older than the one that it has.
+        (("order", 7), [("second", "2"), ("first", "1")]),
+        (("order", 8), [("second", "1"), ("first", "2")]),
+    ],
+)
+def test_event_whose_fan_out_failed_stays_older_than_its_owners_later_events(
+    configure, monkeypatch, alias, other, expected
+):
+    def fail_for_first(tx, outbox_alias, events):
+        if any(event.item.entry.type == "order.first" for event in events):
+            raise RuntimeError
+        return number_subjects(tx, outbox_alias, events)
+
+    configure(OUTBOX_DATABASES=["default", "second"])
+    subscribe()
+    number_subjects = batch.number_subjects
+    monkeypatch.setattr(batch, "number_subjects", fail_for_first)
+    first = {"type": "order.first", "subject": "billing", **ORDER}
+    send([first, {"type": "order.second", "subject": "billing", "owner": other}], alias)
+    assert len(received()) == 1
+    monkeypatch.setattr(batch, "number_subjects", number_subjects)
+    monkeypatch.setattr(batch, "postponed_tenants", set)
+    inline.run()
+    assert [(body["type"].removeprefix("order."), body["seq"]) for body in received()] == expected
+
+
 def test_replay_repeats_the_number(db):
     endpoint = subscribe()
     _, ref = send([NAMED, ORDER])

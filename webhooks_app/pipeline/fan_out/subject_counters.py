@@ -6,6 +6,9 @@ subject's counter. If the counter has already reached an event's own sequence nu
 counter's next value as its `seq`. The sequence number in its envelope does not change.
 
 An event that has only an owner uses the counter only if some event has had `kind/ID` as its subject.
+
+An event whose fan-out failed can be overtaken by a later event of its owner. It then keeps its own number,
+because a higher one would make receivers replace the newer state with the older one.
 """
 
 import json
@@ -18,6 +21,9 @@ from ..sequences import CounterKey, SequenceOwner, allocate, read_counters
 from .entries import Entry
 
 _SEQ: Final = "seq"
+_LATER_EVENT: Final = """SELECT 1 FROM {} WHERE id > %s AND dispatched_at IS NOT NULL
+AND owner_kind = %s AND owner_id = %s AND environment = %s
+AND COALESCE(tenant_id, '') = %s AND COALESCE(subject, '') = %s ORDER BY id LIMIT 1"""
 
 
 def find_counters(tx: Tx, entries: Sequence[Entry]) -> dict[int, SequenceOwner]:
@@ -57,8 +63,15 @@ def advance_counters(
     `is_separate` means that `tx` commits even if the fan-out is then rolled back. Every `seq` is stored in
     that case, so that a retry recognizes the entries that have been counted.
     """
-    attributes = _read_attributes(tx, [entry.id for entry in entries if entry.owner_kind != SUBJECT_KIND])
-    entries = [entry for entry in entries if _SEQ not in attributes.get(entry.id, ())]
+    attributes, failed_ids = _read_state(
+        tx, [entry.id for entry in entries if entry.owner_kind != SUBJECT_KIND]
+    )
+    entries = [
+        entry
+        for entry in entries
+        if _SEQ not in attributes.get(entry.id, ())
+        and not (entry.id in failed_ids and _is_overtaken(tx, entry))
+    ]
     numbers = {}
     changed = {}
     for entry, number in zip(entries, allocate(tx, [counters[entry.id] for entry in entries]), strict=True):
@@ -72,12 +85,31 @@ def advance_counters(
     return numbers
 
 
-def _read_attributes(tx: Tx, entry_ids: Collection[int]) -> dict[int, dict[str, object]]:
+def _read_state(tx: Tx, entry_ids: Collection[int]) -> tuple[dict[int, dict[str, object]], set[int]]:
+    """Return the stored attributes by entry ID, and the IDs of the entries whose fan-out has failed."""
     if not entry_ids:
-        return {}
+        return {}, set()
     condition, ids = tx.dialect.in_condition("id", sorted(entry_ids))
-    tx.execute(f"SELECT id, attributes FROM {tx.dialect.outbox_by_id_sql} WHERE {condition}", ids)
-    return {entry_id: json.loads(text) for entry_id, text in tx.fetchall() if text}
+    tx.execute(f"SELECT id, attributes, failures FROM {tx.dialect.outbox_by_id_sql} WHERE {condition}", ids)
+    rows = tx.fetchall()
+    attributes = {entry_id: json.loads(text) for entry_id, text, _ in rows if text}
+    return attributes, {entry_id for entry_id, _, failures in rows if failures}
+
+
+def _is_overtaken(tx: Tx, entry: Entry) -> bool:
+    """Return whether a later event with the same owner and subject has been fanned out."""
+    tx.execute(
+        _LATER_EVENT.format(tx.dialect.outbox_by_id_sql),
+        [
+            entry.id,
+            entry.owner_kind,
+            entry.owner_id,
+            entry.environment,
+            entry.tenant_id or "",
+            entry.subject or "",
+        ],
+    )
+    return bool(tx.fetchall())
 
 
 def _write_attributes(tx: Tx, texts: Mapping[int, str]) -> None:

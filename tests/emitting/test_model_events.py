@@ -296,7 +296,7 @@ def test_last_of_two_concurrent_events_has_both_changes(tables: None):
 
 
 def test_database_without_outbox_support_emits_after_commit(tags: list[Tag], monkeypatch: pytest.MonkeyPatch):
-    monkeypatch.setattr(recording, "OUTBOX_VENDORS", ())
+    monkeypatch.setattr(recording, "_writes_after_commit", lambda using: True)
     connect(names("tags"), owner=lambda order: order)
     with transaction.atomic():
         Order.objects.create()

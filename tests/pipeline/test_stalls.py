@@ -59,6 +59,26 @@ def test_stall_does_not_excuse_other_failures(result):
     assert discount_stall(result, 17.5, was_delayed=True, timeout=15).error == result.error
 
 
+@pytest.mark.parametrize(
+    "result",
+    [
+        AttemptResult(error="connect", detail="connect_timeout", duration_ms=5_000),
+        AttemptResult(error="tls", detail="tls_timeout", duration_ms=5_000),
+        AttemptResult(error="timeout", detail="wait", duration_ms=15_000),
+        AttemptResult(error="reset", detail="closed", duration_ms=10_000),
+    ],
+)
+def test_brief_stall_does_not_excuse_a_hanging_receiver(result, receiver, monkeypatch):
+    """A busy worker can stall briefly during every long request."""
+    monkeypatch.setattr(receiver, "post", lambda _: discount_stall(result, 0.8, was_delayed=True, timeout=15))
+    endpoint = create_endpoint()
+    (delivery,) = waiting(endpoint)
+    attempt(endpoint)
+    delivery.refresh_from_db()
+    assert (delivery.last_error, delivery.step) == (result.error, 1)
+    assert read_health(endpoint)["consecutive_failures"] == 1
+
+
 @pytest.mark.usefixtures("receiver")
 def test_stalled_broker_batch_changes_no_health(configure, monkeypatch):
     def time_out(*args):

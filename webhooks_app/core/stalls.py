@@ -8,6 +8,9 @@ from .states import AttemptResult
 # The detail of an `internal_error` for a request that a stall of the sender broke.
 STALL_DETAIL: Final = "worker_stalled"
 _REQUEST_TIMEOUT: Final = 408
+# A stall explains a failure only if it took this share of the attempt. A busy worker can stall briefly during
+# every long request, and a receiver that hangs would then never count as failing.
+MIN_STALL_SHARE: Final = 0.25
 
 
 def discount_stall(
@@ -24,7 +27,7 @@ def discount_stall(
         return result
     stalled_ms = round(stalled_seconds * 1000)
     duration_ms = max(0, result.duration_ms - stalled_ms)
-    if was_delayed and may_follow_from_delay(result):
+    if was_delayed and stalled_ms >= MIN_STALL_SHARE * result.duration_ms and may_follow_from_delay(result):
         return AttemptResult(
             error="internal_error",
             detail=STALL_DETAIL,

@@ -9,6 +9,7 @@ from urllib.parse import urlsplit
 import pytest
 from django.db import OperationalError, connections, transaction
 
+from scripts.processes import wait_until
 from scripts.services import PgBouncer
 from tests.relay import Relay
 from tests.servers import requires
@@ -317,3 +318,27 @@ def test_unavailable_outbox_is_not_asked_at_every_poll(monkeypatch, configure):
     while len(calls) < 2:
         poller.poll(is_full=False)
     assert calls[1] - calls[0] >= 0.5
+
+
+def test_polls_do_not_wait_for_an_unavailable_outbox_again(monkeypatch, configure):
+    callers = []
+    is_back = threading.Event()
+
+    def connect(alias, skipped):
+        callers.append(threading.current_thread())
+        if len(callers) <= 2:
+            raise OperationalError
+        if callers[-1] is not threading.main_thread():
+            is_back.wait(TIMEOUT_SECONDS)
+        return True
+
+    configure(OUTBOX_DATABASES=["second"])
+    monkeypatch.setattr(polling, "has_pending_entries", connect)
+    poller = polling.Poller(ALIAS, idle=0.01, pool_index=None)
+    assert wait_until(
+        lambda: poller.poll(is_full=False).outboxes or len(callers) == 3, seconds=TIMEOUT_SECONDS
+    )
+    assert not poller.poll(is_full=False).outboxes
+    assert callers.count(threading.main_thread()) == 1
+    is_back.set()
+    assert wait_until(lambda: poller.poll(is_full=False).outboxes == ["second"], seconds=TIMEOUT_SECONDS)

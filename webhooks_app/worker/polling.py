@@ -16,7 +16,7 @@ from django.db import DatabaseError, InterfaceError, connections
 from ..conf import current
 from ..db import transactions
 from ..db.dialect import get_dialect
-from ..db.reconnect import Outage
+from ..db.recovery import Recovery
 from ..db.transactions import fetch_rows, open_cursor
 from ..pipeline.deferred_polls import HAS_DEFERRED_POLLS_SQL
 from ..pipeline.fan_out.entries import HAS_PENDING_SQL, PENDING_SAMPLE_SQL, has_pending_entries
@@ -83,7 +83,7 @@ class PollResult:
 
 
 def poll_database(
-    alias: str, since: datetime = EPOCH, outages: dict[str, Outage] | None = None
+    alias: str, since: datetime = EPOCH, outages: dict[str, Recovery] | None = None
 ) -> PollResult:
     """Query the outbox databases for pending events, and find the earliest poll time at or after `since`.
 
@@ -152,7 +152,7 @@ class Poller:
         # Whether the outbox probably has events, so that a query to find out would be wasted.
         self._expects_events = False
         self._skipped_polls = MAX_SKIPPED_POLLS
-        self._outages: dict[str, Outage] = {}
+        self._outages: dict[str, Recovery] = {}
         # Since when every poll has left work to the other processes, on the monotonic clock.
         self._deferring_since: float | None = None
         # The database time and the monotonic time of the last poll.
@@ -264,16 +264,14 @@ class Poller:
         return self._pool_index is not None and now - needed_at > RECENT_WAKEUP_SECONDS
 
 
-def _poll_outbox(outbox_alias: str, outages: dict[str, Outage]) -> bool:
-    outage = outages.pop(outbox_alias, None) or Outage()
-    if outage.seconds_left:
-        outages[outbox_alias] = outage
+def _poll_outbox(outbox_alias: str, outages: dict[str, Recovery]) -> bool:
+    if outbox_alias in outages and not outages[outbox_alias].check():
         return False
+    outages.pop(outbox_alias, None)
     try:
         return has_pending_entries(outbox_alias, postponed_tenants())
     except (DatabaseError, InterfaceError) as error:
         logger.warning("Outbox database %s is unavailable: %s", outbox_alias, type(error).__name__)
         connections[outbox_alias].close()
-        outage.record_failure()
-        outages[outbox_alias] = outage
+        outages[outbox_alias] = Recovery(outbox_alias, lambda: has_pending_entries(outbox_alias, ()))
         return False

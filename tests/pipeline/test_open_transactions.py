@@ -13,8 +13,10 @@ from tests.actions.builders import OPERATOR
 from webhooks_app import endpoints
 from webhooks_app.actions.deliveries.attempt import resend
 from webhooks_app.actions.deliveries.cancel import cancel
+from webhooks_app.actions.jobs.job import cancel_job
+from webhooks_app.actions.retention.prune import prune
 from webhooks_app.db.locks import add_to_lock_value
-from webhooks_app.models import DeferredPoll, Delivery, Endpoint, EndpointState, OutboxEntry, Tenant
+from webhooks_app.models import DeferredPoll, Delivery, Endpoint, EndpointState, Job, OutboxEntry, Tenant
 from webhooks_app.pipeline import positions
 from webhooks_app.pipeline.fan_out import write
 from webhooks_app.pipeline.in_flight import ResultsNotRecordedError
@@ -207,6 +209,42 @@ def test_job_of_a_locked_endpoint_does_not_stop_other_jobs(receiver: Receiver, c
     inline.run_jobs()
     inline.run()
     assert len(receiver.to(locked)) == 2
+
+
+def test_open_cancellation_of_a_job_does_not_stop_other_jobs(receiver: Receiver):
+    locked = EndpointFactory()
+    other = EndpointFactory()
+    for endpoint in (locked, other):
+        receiver.script(endpoint, reply(500, webhook_delivery="abort-message"))
+        emit_ids(endpoint)
+        inline.run()
+        endpoints.recover(endpoint, timezone.now() - timedelta(hours=1))
+    with transaction.atomic():
+        cancel_job(OPERATOR, Job.objects.earliest("pk"))
+        elsewhere(inline.run_jobs)
+        work()
+        assert (len(receiver.to(locked)), len(receiver.to(other))) == (1, 2)
+        transaction.set_rollback(True)
+    inline.run_jobs()
+    inline.run()
+    assert len(receiver.to(locked)) == 2
+
+
+def test_locked_endpoint_does_not_stop_pruning(receiver: Receiver, clock):
+    locked = EndpointFactory()
+    other = EndpointFactory()
+    for endpoint in (locked, other):
+        endpoints.pause(endpoint)
+        emit_ids(endpoint)
+    inline.run()
+    clock.advance(days=400)
+    pending_ids = Delivery.objects.filter(state="pending").values_list("endpoint_id", flat=True)
+    with transaction.atomic():
+        endpoints.update(locked, description="new")
+        elsewhere(prune)
+        assert list(pending_ids.all()) == [locked.pk]
+    prune()
+    assert not pending_ids.all()
 
 
 def test_event_for_locked_endpoint_is_found_by_polling(receiver: Receiver):

@@ -5,7 +5,7 @@ import time
 from collections.abc import Callable, Mapping
 from datetime import timedelta
 
-from django.db import InterfaceError, InternalError, OperationalError
+from django.db import InterfaceError, InternalError, OperationalError, transaction
 from django.db.models import F, Min, Q, QuerySet
 from django.db.models.functions import Coalesce
 
@@ -64,12 +64,16 @@ def run_jobs(
     """
     alias, has_run = current().DATABASE, False
     while job_ids := _get_next_jobs(alias):
+        has_claimed = False
         for job_id in job_ids:
             if stopping():
                 return has_run
             started = time.monotonic()
-            has_run = run_batch(alias, job_id) or has_run
+            if run_batch(alias, job_id):
+                has_run = has_claimed = True
             sleep(get_job_delay(time.monotonic() - started))
+        if not has_claimed:  # A locked job stays in the list.
+            break
     return has_run
 
 
@@ -89,7 +93,7 @@ def _get_unclaimed_jobs(alias: str) -> QuerySet[Job]:
 
 
 def run_batch(alias: str, job_id: int) -> bool:
-    """Claim a job and run one batch. Return False if the job is finished or already claimed."""
+    """Claim a job and run one batch. Return False if the job is finished, locked or already claimed."""
     job = _claim_job(alias, job_id)
     if job is None:
         return False
@@ -128,11 +132,21 @@ def _claim_job(alias: str, job_id: int) -> Job | None:
         return None
     until = now + timedelta(seconds=CLAIM_SECONDS)
     # If another worker has run a batch meanwhile, `claimed_until` has changed.
-    claimed = rows.filter(claimed_until=job.claimed_until).update(
-        state=Job.State.RUNNING, claimed_until=until, started_at=Coalesce(F("started_at"), now)
+    claimed = _update_unless_locked(
+        rows.filter(claimed_until=job.claimed_until),
+        state=Job.State.RUNNING,
+        claimed_until=until,
+        started_at=Coalesce(F("started_at"), now),
     )
     job.claimed_until = until
     return job if claimed else None
+
+
+def _update_unless_locked(rows: QuerySet[Job], **values: object) -> bool:
+    """Update a job without waiting, because a project's transaction that cancels it can stay open."""
+    unlocked = rows.select_for_update(skip_locked=True, no_key=True).values("pk")
+    with transaction.atomic(using=rows.db):
+        return bool(Job.objects.using(rows.db).filter(pk__in=unlocked).update(**values))
 
 
 def _process_batch(tx: Tx, steps: JobSteps, job: Job, batch: JobBatch) -> BatchResult:
@@ -173,7 +187,7 @@ def _postpone_job(alias: str, job: Job, error: Exception) -> bool:
     claimed = Job.objects.using(alias).filter(
         pk=job.pk, claimed_until=job.claimed_until, state__in=ACTIVE_STATES
     )
-    claimed.update(claimed_until=now + timedelta(seconds=delay))
+    _update_unless_locked(claimed, claimed_until=now + timedelta(seconds=delay))
     return True
 
 
@@ -208,8 +222,8 @@ class JobThread(BackgroundThread):
 
     def _poll(self) -> None:
         if _get_unclaimed_jobs(current().DATABASE).exists():
-            run_jobs(stopping=lambda: not self._renew_lock(), sleep=self._stopping.wait)
-            if self._lock_for(0):
+            has_run = run_jobs(stopping=lambda: not self._renew_lock(), sleep=self._stopping.wait)
+            if self._lock_for(0) and has_run:
                 self._wakeup.set()  # A job may have been created while this thread held the lock.
 
     def _renew_lock(self) -> bool:

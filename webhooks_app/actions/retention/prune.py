@@ -153,6 +153,7 @@ def prune(
             break
     if run.counts.total():
         audit.record(operator("system", "prune"), "retention.pruned", details=dict(run.counts))
+    errors += run.outbox_errors.values()
     if errors:
         raise errors[0]
     if finished:
@@ -188,7 +189,7 @@ def _take_turns(steps: dict[Step, Batches]) -> Batches:
 
 
 def _run_step(step: Step, run: PruneRun, errors: list[Exception]) -> Batches:
-    """Run a step and collect its error, so that an unavailable outbox does not keep all other data."""
+    """Run a step and collect its error, so that the other kinds of data are still pruned."""
     try:
         yield from step(run)
     except Exception as error:

@@ -36,18 +36,23 @@ def prune_idempotency(run: PruneRun) -> Batches:
 def prune_quarantined(run: PruneRun) -> Batches:
     """Delete quarantined outbox entries that are past their retention period and can no longer be sent."""
     for outbox_alias in conf.current().OUTBOX_DATABASES:
-        entries, after_pk = OutboxEntry.objects.using(outbox_alias), 0
-        quarantined = entries.filter(set_aside_at__isnull=False).order_by("pk")
-        while True:
-            rows = list(
-                quarantined.filter(pk__gt=after_pk).values_list("pk", "tenant_id", "occurred_at")[: run.batch]
-            )
-            old_pks = [pk for pk, tenant_id, occurred_at in rows if occurred_at <= run.cutoff(tenant_id)]
-            run.counts["outbox"] += delete_entries_if(outbox_alias, old_pks, "set_aside_at IS NOT NULL")
-            if len(rows) < run.batch:
-                break
-            after_pk, _, _ = rows[-1]
-            yield
+        if outbox_alias not in run.outbox_errors:
+            with run.collect_outbox_error(outbox_alias):
+                yield from _prune_quarantined_in(run, outbox_alias)
+
+
+def _prune_quarantined_in(run: PruneRun, outbox_alias: str) -> Batches:
+    quarantined = OutboxEntry.objects.using(outbox_alias).filter(set_aside_at__isnull=False).order_by("pk")
+    after_pk = 0
+    while True:
+        found = quarantined.filter(pk__gt=after_pk).values_list("pk", "tenant_id", "occurred_at")
+        rows = list(found[: run.batch])
+        old_pks = [pk for pk, tenant_id, occurred_at in rows if occurred_at <= run.cutoff(tenant_id)]
+        run.counts["outbox"] += delete_entries_if(outbox_alias, old_pks, "set_aside_at IS NOT NULL")
+        if len(rows) < run.batch:
+            return
+        after_pk, _, _ = rows[-1]
+        yield
 
 
 # A token bucket (`RateBucket`) that is unused for this long has refilled. Its row can be deleted, because a

@@ -3,21 +3,24 @@
 A tenant's cutoff is the time before which its data is past the retention period. `prune.py` lists the rules.
 """
 
+import logging
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from random import randint
 from typing import NamedTuple, TypeAlias
 from uuid import UUID
 
-from django.db import transaction
+from django.db import Error, transaction
 from django.db.models import Exists, Max, Min, OuterRef, Q, QuerySet
+from django.utils.connection import ConnectionDoesNotExist
 
 from ...core.states import EXPIRED, PENDING
 from ...db.keyset import build_after_filter
 from ...db.outbox import delete_entries_if
-from ...db.pruning_state import CHECKPOINT_LOCK
+from ...db.pruning_state import CHECKPOINT_LOCK, record_failure
 from ...models import (
     Attempt,
     Delivery,
@@ -33,6 +36,8 @@ from ...tenancy import Retention
 from ..deliveries.cancel import BATCH_SIZE, FinalState, build_unleased_filter, finish_pending_batch
 from ..deliveries.eligible import has_payload
 from ..endpoints.lifecycle import DELETED
+
+logger = logging.getLogger("webhooks_app.pipeline")
 
 # A step of pruning is a generator that yields between batches, outside any transaction. It may be
 # abandoned at any yield.
@@ -50,6 +55,20 @@ class PruneRun:
     # Whether the run continues an interrupted one, and so need not return to the deliveries that it scanned.
     is_continuation: bool = False
     counts: Counter[str] = field(default_factory=Counter)
+    # The error of each outbox database that has failed. The rest of the run skips these databases.
+    outbox_errors: dict[str, Exception] = field(default_factory=dict)
+
+    @contextmanager
+    def collect_outbox_error(self, outbox_alias: str) -> Iterator[None]:
+        """Leave the block if a separate outbox fails, and keep the error for the end of the run."""
+        try:
+            yield
+        except (Error, ConnectionDoesNotExist) as error:
+            if outbox_alias == self.alias:
+                raise
+            record_failure(self.alias)
+            logger.warning("Pruning skips outbox database %s after %s.", outbox_alias, type(error).__name__)
+            self.outbox_errors[outbox_alias] = error
 
     def cutoff(self, tenant_id: str | None) -> datetime:
         """Return the tenant's retention cutoff."""
@@ -84,7 +103,7 @@ def finish_orphaned_deliveries(run: PruneRun) -> Batches:
     pending = Delivery.objects.using(run.alias).filter(endpoint_id=OuterRef("pk"), state=PENDING)
     deleted = Endpoint.objects.using(run.alias).filter(Exists(pending), deleted_at__isnull=False)
     for endpoint_id in deleted.order_by("pk").values_list("pk", flat=True):
-        while finish_pending_batch(run.alias, endpoint_id, DELETED) == BATCH_SIZE:
+        while _finish_unless_locked(run, endpoint_id, DELETED) == BATCH_SIZE:
             yield
         yield
 
@@ -201,11 +220,19 @@ def _expire_deliveries(run: PruneRun, rows: list[_OldDelivery]) -> None:
     for row in rows:
         by_endpoint.setdefault(row.endpoint_id, []).append(row.pk)
     for endpoint_id in sorted(by_endpoint):
-        while (
-            finish_pending_batch(run.alias, endpoint_id, PAST_RETENTION, only=by_endpoint[endpoint_id])
-            == BATCH_SIZE
-        ):
+        while _finish_unless_locked(run, endpoint_id, PAST_RETENTION, by_endpoint[endpoint_id]) == BATCH_SIZE:
             pass
+
+
+def _finish_unless_locked(
+    run: PruneRun, endpoint_id: int, final_state: FinalState, only: Collection[int] | None = None
+) -> int:
+    """Finish a batch of deliveries. An endpoint that another transaction has locked waits for a later run."""
+    state = EndpointState.objects.using(run.alias).filter(pk=endpoint_id)
+    with transaction.atomic(using=run.alias):
+        if not state.select_for_update(skip_locked=True, no_key=True).values_list("pk"):
+            return 0
+        return finish_pending_batch(run.alias, endpoint_id, final_state, only=only)
 
 
 def prune_test_attempts(run: PruneRun) -> Batches:
@@ -337,10 +364,13 @@ def _delete_outbox_entries(run: PruneRun, rows: list[_OldEvent]) -> list[int]:
             by_alias.setdefault(row.outbox_alias, {})[row.outbox_id] = row.pk
     event_ids = [row.pk for row in rows if row.outbox_id is None]
     for outbox_alias, entries in by_alias.items():
-        outbox = OutboxEntry.objects.using(outbox_alias).filter(pk__in=list(entries))
-        run.counts["outbox"] += delete_entries_if(outbox_alias, entries, "dispatched_at IS NOT NULL")
-        remaining = set(outbox.values_list("pk", flat=True))
-        event_ids += [pk for outbox_id, pk in entries.items() if outbox_id not in remaining]
+        if outbox_alias in run.outbox_errors:
+            continue
+        with run.collect_outbox_error(outbox_alias):
+            outbox = OutboxEntry.objects.using(outbox_alias).filter(pk__in=list(entries))
+            run.counts["outbox"] += delete_entries_if(outbox_alias, entries, "dispatched_at IS NOT NULL")
+            remaining = set(outbox.values_list("pk", flat=True))
+            event_ids += [pk for outbox_id, pk in entries.items() if outbox_id not in remaining]
     return event_ids
 
 

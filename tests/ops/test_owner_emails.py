@@ -1,6 +1,7 @@
 """An endpoint's owner gets one email for each stage of an incident."""
 
 import threading
+import time
 from datetime import timedelta
 from smtplib import SMTPRecipientsRefused
 from unittest.mock import patch
@@ -21,9 +22,9 @@ from webhooks_app import emit, tasks
 from webhooks_app.actions.endpoints.lifecycle import delete_endpoint, disable, enable, pause
 from webhooks_app.actions.python_caller import SYSTEM_ACTOR
 from webhooks_app.models import Delivery, Incident
-from webhooks_app.notifications import OwnerContact
+from webhooks_app.notifications import OwnerContact, incidents
 from webhooks_app.notifications.incidents import send_owner_emails
-from webhooks_app.notifications.thread import thread
+from webhooks_app.notifications.thread import send_notifications, thread
 
 __all__ = ["clock", "receiver"]
 
@@ -137,6 +138,20 @@ def test_emails_are_opt_in_and_skip_old_failures(endpoint, send, subjects_after,
     assert subjects_after(hours=1) == []
     network(OWNER_EMAILS=f"{__name__}.get_contact")
     assert subjects_after(days=3) == []
+
+
+def test_incidents_with_nothing_due_do_not_use_up_the_time(endpoint, send, subjects_after, monkeypatch):
+    send(endpoint, 500)
+    assert len(subjects_after(minutes=16)) == 1
+    monkeypatch.setitem(CONTACTS, "late", ["it@late.example"])
+    send(EndpointFactory(tenant_id="late"), 410)
+    get_due_stage = incidents.get_due_stage
+    monkeypatch.setattr(
+        incidents, "get_due_stage", lambda *args, **kwargs: time.sleep(0.2) or get_due_stage(*args, **kwargs)
+    )
+    monkeypatch.setattr("webhooks_app.notifications.thread.MAX_EMAIL_SECONDS", 0.1)
+    send_notifications()
+    assert mail.outbox[-1].to == ["it@late.example"]
 
 
 def test_concurrent_workers_send_one_email(endpoint, send):

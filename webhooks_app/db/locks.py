@@ -15,6 +15,9 @@ from .transactions import Deferred, Tx
 SWEEP_LOCK = "tick"
 # The row whose `value` is the Unix time at which a worker last started to handle an inbound event.
 INBOUND_PROGRESS = "inbound"
+# The row whose `value` is the Unix time at which a worker last finished sending alerts and owner emails.
+# Until then, it is the start of the first run.
+NOTIFICATIONS_COMPLETED = "notifications:completed"
 
 
 def get_fan_out_lock_name(outbox_alias: str) -> str:

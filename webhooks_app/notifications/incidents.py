@@ -9,6 +9,8 @@ the email is retried.
 """
 
 import logging
+import math
+import time
 from collections.abc import Callable
 from datetime import datetime
 from smtplib import SMTPRecipientsRefused
@@ -39,24 +41,34 @@ _FAILURE_FIELDS: Final = ("error", "http_status", "detail", "duration_ms")
 _BAD_RECIPIENT_STATUSES: Final = (b"5.1.1 ", b"5.1.2 ", b"5.1.3 ")
 
 
-def send_owner_emails(should_stop: Callable[[], bool] = lambda: False) -> None:
-    """Send each email that is due, until `should_stop()` is true. Workers can call this concurrently."""
+def send_owner_emails(
+    should_stop: Callable[[], bool] = lambda: False, *, max_seconds: float = math.inf
+) -> None:
+    """Send each email that is due, until `should_stop()` is true. Workers can call this concurrently.
+
+    `max_seconds` limits the time for sending. The search does not count, or incidents with nothing due could
+    use up every run.
+    """
     if not current().OWNER_EMAILS:
         return
     alias = current().DATABASE
     now = transactions.db_now(alias)
     Incident.objects.using(alias).filter(endpoint__deleted_at__isnull=False).delete()
+    sending_seconds = 0.0
     for endpoint in _select_candidates(alias, now):
-        if should_stop():
+        if should_stop() or sending_seconds > max_seconds:
             return
+        started_at = time.monotonic()
         try:
-            _process_endpoint(alias, endpoint, now)
+            if not _process_endpoint(alias, endpoint, now):
+                continue
         except Exception as error:  # Log only the type. An email backend's error can contain a password.
             logger.warning(
                 "Could not email the owner of webhook %s (%s). The email will be retried.",
                 endpoint.public_id,
                 type(error).__name__,
             )
+        sending_seconds += time.monotonic() - started_at
 
 
 def _select_candidates(alias: str, now: datetime) -> QuerySet[Endpoint]:
@@ -76,8 +88,8 @@ def _select_candidates(alias: str, now: datetime) -> QuerySet[Endpoint]:
     return rows.select_related("state", "incident").order_by(unclaimed_first, "pk")
 
 
-def _process_endpoint(alias: str, endpoint: Endpoint, now: datetime) -> None:
-    """If an email is due for an endpoint, store its incident and send the email."""
+def _process_endpoint(alias: str, endpoint: Endpoint, now: datetime) -> bool:
+    """If an email is due for an endpoint, store its incident and send the email. Otherwise return False."""
     state = endpoint.state
     stored_incident: Incident | None = getattr(endpoint, "incident", None)
     started_at = state.first_failure_at or state.disabled_at or now
@@ -86,10 +98,11 @@ def _process_endpoint(alias: str, endpoint: Endpoint, now: datetime) -> None:
     # is due any longer, the incident is obsolete. Continue, so that `_claim_and_send()` deletes it.
     is_unreported = stored_incident is not None and not stored_incident.notified_stage
     if not is_unreported and _find_due_stage(alias, incident, now) is None:
-        return
+        return False
     if stored_incident is None:
         Incident.objects.using(alias).bulk_create([incident], ignore_conflicts=True)
     _claim_and_send(alias, endpoint.pk)
+    return True
 
 
 def _claim_and_send(alias: str, endpoint_id: int) -> None:

@@ -5,7 +5,6 @@ While the task waited for a mail server, its process could not receive the wake-
 deliveries.
 """
 
-import time
 from collections.abc import Callable
 from typing import Final
 
@@ -14,6 +13,7 @@ from django.db.models import Q
 
 from ..conf import current
 from ..db import transactions
+from ..db.locks import NOTIFICATIONS_COMPLETED
 from ..models import PipelineLock
 from ..ops.alerts.sending import send_alerts
 from ..ops.heartbeat import send_heartbeat
@@ -35,19 +35,27 @@ LAST_RUN_LOCK: Final = "notifications"
 
 def send_notifications(should_stop: Callable[[], bool] = lambda: False) -> None:
     """Send the heartbeat, and the alerts and owner emails that are due."""
+    alias = current().DATABASE
+    locks = PipelineLock.objects.using(alias)
+    # The row is created first, so that the doctor also notices if no run ever completes.
+    locks.get_or_create(name=NOTIFICATIONS_COMPLETED, defaults={"value": _read_unix_time(alias)})
     send_heartbeat()
     try:
         send_alerts()
     finally:
-        deadline = time.monotonic() + MAX_EMAIL_SECONDS
-        send_owner_emails(lambda: should_stop() or time.monotonic() > deadline)
-    delete_settled_downtimes(current().DATABASE)
+        send_owner_emails(should_stop, max_seconds=MAX_EMAIL_SECONDS)
+    locks.filter(name=NOTIFICATIONS_COMPLETED).update(value=_read_unix_time(alias))
+    delete_settled_downtimes(alias)
+
+
+def _read_unix_time(alias: str) -> int:
+    return int(transactions.db_now(alias).timestamp())
 
 
 def _claim_turn(min_seconds: float) -> bool:
     """Record a run and return True, unless any worker started one within the last `min_seconds`."""
     alias = current().DATABASE
-    now = int(transactions.db_now(alias).timestamp())
+    now = _read_unix_time(alias)
     locks = PipelineLock.objects.using(alias)
     locks.get_or_create(name=LAST_RUN_LOCK)
     # A time in the future means that the database's clock was set back.

@@ -41,6 +41,7 @@ from ..pipeline.totals import (
 )
 from .doctor import run_check
 from .doctor.finding import Level
+from .doctor.notifications import get_notifications_age
 from .doctor.pruning import get_pruning_age
 from .problems import PROGRESS_CHECKS
 from .subscriptions import find_failing_subscriptions
@@ -273,6 +274,12 @@ def _collect_workers(alias: str, now: datetime) -> Iterator[Metric]:
             "webhook_pruning_age_seconds",
             "Time since pruning last made progress.",
             pruning_age.total_seconds(),
+        )
+    if (notifications_age := get_notifications_age(alias, now)) is not None:
+        yield GaugeMetricFamily(
+            "webhook_notifications_age_seconds",
+            "Time since a worker last finished sending the alerts and owner emails that were due.",
+            notifications_age.total_seconds(),
         )
     jobs = Job.objects.using(alias).filter(state__in=[Job.State.QUEUED, Job.State.RUNNING])
     yield GaugeMetricFamily(

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from django.db import DatabaseError
 
 from ...conf import load
-from . import database, deliveries, environment, flow, pruning, versions
+from . import database, deliveries, environment, flow, notifications, pruning, versions
 from .finding import Check, Finding, Level, failed
 
 __all__ = ["Finding", "Level", "run_check", "run_diagnostics"]
@@ -30,6 +30,7 @@ CHECKS: tuple[tuple[str, Check], ...] = (
     ("topics", flow.check_topics),
     ("topics", flow.check_rejected_records),
     (pruning.SUBJECT, pruning.check_pruning),
+    (notifications.SUBJECT, notifications.check_notifications),
     ("webhooks", flow.check_endpoints),
 )
 

@@ -14,6 +14,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from tests.actions.builders import make_delivery, make_endpoint
 from tests.structure.sources import ROOT
 from webhooks_app.models import EndpointState, Job, OutboxEntry, Statistic
+from webhooks_app.notifications.thread import send_notifications
 from webhooks_app.ops import metrics
 from webhooks_app.ops.metrics import exposition
 from webhooks_app.worker.sweep import run_sweep
@@ -116,8 +117,10 @@ def expressions() -> Iterator[str]:
         yield from (target["expr"] for target in panel["targets"])
 
 
-def test_dashboard_and_alert_rules_use_existing_metrics() -> None:
+def test_dashboard_and_alert_rules_use_existing_metrics(settings) -> None:
     run_sweep("default")
+    send_notifications()
+    settings.WEBHOOKS = {**settings.WEBHOOKS, "ALERT_EMAILS": ["ops@shop.example"]}
     found = {name.partition("{")[0] for name in scrape()}
     queried = {name for each in expressions() for name in re.findall(r"\bwebhook_\w+", each)}
     assert queried <= found

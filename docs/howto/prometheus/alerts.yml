@@ -61,6 +61,14 @@ groups:
           summary: Webhook metrics are missing
           description: Check the scrape target in Prometheus. On a new installation, start a worker.
 
+      - alert: WebhookNotificationsStopped
+        expr: webhook_notifications_age_seconds > 900
+        for: 5m
+        labels: {severity: page}
+        annotations:
+          summary: Webhook alerts and owner emails have stopped
+          description: Run webhooks_doctor, and search the workers' logs for "notifications".
+
       - alert: WebhookEventsWait
         expr: webhook_outbox_undispatched_age_seconds > 120
         for: 5m

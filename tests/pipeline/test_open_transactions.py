@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Callable
+from contextlib import nullcontext
 from datetime import timedelta
 from pathlib import Path
 
@@ -138,6 +139,20 @@ def test_replayed_events_keep_their_place(ordering: str, receiver: Receiver):
     after = emit(2)
     inline.run()
     assert receiver.ids() == [*old, *before, *old[2:], *during, *old[:2], *later, *inside, *after]
+
+
+@pytest.mark.parametrize("in_one_transaction", [False, True])
+def test_order_holds_if_replays_exceed_the_gap(in_one_transaction, receiver: Receiver, monkeypatch):
+    monkeypatch.setattr(positions, "GAP", 4)
+    endpoint = EndpointFactory(**FIFO)
+    old = emit_ids(endpoint, 30)
+    inline.run()
+    with transaction.atomic() if in_one_transaction else nullcontext():
+        for start in (20, 0, 10):
+            endpoints.replay(endpoint, old[start : start + 10])
+    after = emit_ids(endpoint, 3)
+    inline.run()
+    assert receiver.ids() == [*old, *old[20:], *old[:20], *after]
 
 
 def test_order_holds_with_workers_that_leave_no_gap(receiver: Receiver, monkeypatch: pytest.MonkeyPatch):

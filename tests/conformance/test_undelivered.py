@@ -179,3 +179,30 @@ def test_owner_email_counts_the_events_of_a_disabled_endpoint(simulation, monito
     send_owner_emails()
     assert [re.search(r"Missed events: (\d+)", message.body)[1] for message in mail.outbox] == ["5", "5"]
     assert monitor.counts(endpoint) == (0, 0, 5)
+
+
+def test_a_delivery_whose_only_attempt_was_a_failed_probe_is_retrying(simulation, monitor):
+    endpoint = simulation.subscribe("exponential", {"breaker": {"failures": 1}, "waits": [3600]})
+    simulation.consumer.always = SERVER_ERROR
+    simulation.emit()
+    simulation.emit()
+    assert monitor.counts(endpoint) == monitor.totals() == (1, 1, 0)
+
+    simulation.wait(minutes=2)
+
+    assert simulation.requests == 2
+    assert monitor.counts(endpoint) == monitor.totals() == (0, 2, 0)
+
+
+def test_a_recovered_delivery_that_was_never_attempted_is_waiting(simulation, monitor):
+    endpoint = simulation.subscribe("standard")
+    start = now()
+    simulation.act(lambda: endpoints.pause(endpoint))
+    simulation.emit()
+    switch(simulation, enabled=False)
+    switch(simulation, enabled=True)
+    assert monitor.counts(endpoint) == (0, 0, 1)
+
+    simulation.act(lambda: endpoints.recover(endpoint, start))
+
+    assert monitor.counts(endpoint) == monitor.totals() == (1, 0, 0)

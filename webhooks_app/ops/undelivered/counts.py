@@ -18,6 +18,10 @@ from ...pipeline.states import EPOCH
 # An endpoint's counts stop at this number.
 MAX_COUNTED: Final = 2_000
 
+# A filter for the pending deliveries whose last attempt failed, and the same condition as SQL. `last_error`
+# alone does not show that: a failed probe leaves it empty, and a delivery can get one without an attempt.
+RETRYING_DELIVERY: Final = Q(attempts__gt=0) & (Q(first_delivered_at=None) | ~Q(last_error=""))
+_IS_RETRYING_SQL: Final = "(attempts > 0 AND (first_delivered_at IS NULL OR last_error <> ''))"
 # A filter for the failed deliveries that count as missed, apart from their retention period.
 MISSED_DELIVERY: Final = Q(
     state__in=FAILED_STATES,
@@ -43,7 +47,7 @@ class DeliveryCounts(NamedTuple):
 
 # The limit applies to each priority, so that a backlog of new events cannot hide the retries.
 _PENDING_SQL: Final = " UNION ALL ".join(
-    f"""SELECT * FROM (SELECT last_error, occurred_at FROM webhooks_app_delivery d
+    f"""SELECT * FROM (SELECT {_IS_RETRYING_SQL} AS is_retrying, occurred_at FROM webhooks_app_delivery d
     WHERE d.endpoint_id = v.id AND d.state = '{PENDING}' AND d.priority = {priority}
     ORDER BY d.due_at, d.id LIMIT {{limit}}) AS priority_{priority}"""
     for priority in Delivery.Priority.values
@@ -56,7 +60,7 @@ AND (d.endpoint_id, d.finished_at) > (v.id, v.dismissed_at) AND d.endpoint_id <=
 AND d.occurred_at > v.cutoff ORDER BY d.endpoint_id, d.finished_at LIMIT {{limit}}"""
 _COUNTS_SQL: Final = f"""SELECT v.id,
 (SELECT count(*) FROM ({_PENDING_SQL}) AS pending),
-(SELECT count(*) FROM ({_PENDING_SQL}) AS pending WHERE last_error <> ''),
+(SELECT count(*) FROM ({_PENDING_SQL}) AS pending WHERE is_retrying),
 (SELECT min(occurred_at) FROM ({_PENDING_SQL}) AS pending),
 (SELECT count(*) FROM ({_FAILED_SQL}) AS failed),
 (SELECT min(occurred_at) FROM ({_FAILED_SQL}) AS failed),

@@ -9,7 +9,7 @@ from ...core.states import PENDING
 from ...models import Delivery, Downtime, Endpoint
 from ...tenancy import load_retention
 from .account import load_accounts
-from .counts import MISSED_DELIVERY
+from .counts import MISSED_DELIVERY, RETRYING_DELIVERY
 
 # The number of pending deliveries stops here, and so does the number of missed events.
 MAX_COUNTED: Final = 10_000
@@ -32,10 +32,10 @@ def count_undelivered(alias: str, now: datetime) -> UndeliveredTotals:
         .filter(state=PENDING)
         .order_by("endpoint_id", "priority", "due_at", "id")
     )
-    counts = pending[:MAX_COUNTED].aggregate(all=Count("pk"), waiting=Count("pk", filter=Q(last_error="")))
+    counts = pending[:MAX_COUNTED].aggregate(all=Count("pk"), retrying=Count("pk", filter=RETRYING_DELIVERY))
     missed = _count_failed(alias, now)
     missed += _count_unqueued(alias, now, MAX_COUNTED - missed)
-    return UndeliveredTotals(counts["waiting"], counts["all"] - counts["waiting"], min(missed, MAX_COUNTED))
+    return UndeliveredTotals(counts["all"] - counts["retrying"], counts["retrying"], min(missed, MAX_COUNTED))
 
 
 def _count_failed(alias: str, now: datetime) -> int:

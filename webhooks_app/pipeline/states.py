@@ -6,7 +6,7 @@ rows. Rate-limit and quota buckets are locked afterward, in key order.
 
 import time
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from datetime import UTC, datetime
 from json import dumps, loads
 from typing import Any
@@ -38,7 +38,7 @@ class States:
     now: datetime
     rows: Mapping[int, EndpointState]
     _original: Mapping[int, Mapping[str, Any]]
-    monotonic: float = field(default_factory=time.monotonic)  # The local clock at `now`.
+    monotonic: float  # The local clock at `now`.
 
     def save(self) -> None:
         """Write the columns that have changed in any of the rows."""
@@ -125,9 +125,8 @@ def _build_states(tx: Tx, raw_rows: Sequence[Any]) -> States:
         keys = [endpoint_id for endpoint_id, *_ in raw_rows]
         rows = list(EndpointState.objects.using(tx.alias).filter(pk__in=keys))
         rows.sort(key=lambda row: keys.index(row.endpoint_id))
-    return States(
-        tx, now, {row.endpoint_id: row for row in rows}, {row.endpoint_id: dict(row.__dict__) for row in rows}
-    )
+    original = {row.endpoint_id: dict(row.__dict__) for row in rows}
+    return States(tx, now, {row.endpoint_id: row for row in rows}, original, time.monotonic())
 
 
 def _decode_json(row: Sequence[Any]) -> Sequence[Any]:

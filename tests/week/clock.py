@@ -1,0 +1,58 @@
+"""One simulated time for the database clock, Django's clock and the workers' monotonic clock."""
+
+import sys
+import time
+from datetime import timedelta
+
+from django.utils import timezone
+
+from tests.conformance.conftest import Still
+from webhooks_app.db import transactions
+
+# The modules whose timers and caches follow the simulated time.
+TIMED_MODULES = (
+    "webhooks_app.destinations.lookups",
+    "webhooks_app.destinations.references",
+    "webhooks_app.pipeline.",
+    "webhooks_app.worker.loop",
+    "webhooks_app.worker.polling",
+    "webhooks_app.worker.throttle",
+)
+# These modules keep a time for the life of the process, so a simulated time would affect later tests.
+UNTIMED_MODULES = ("webhooks_app.pipeline.announce", "webhooks_app.pipeline.tracing")
+
+
+class WeekClock(Still):
+    """Starts at the next midnight, and moves only when it is advanced."""
+
+    def __init__(self):
+        super().__init__()
+        self.start = timezone.now().replace(hour=0, minute=0, second=0, microsecond=0) + timedelta(days=1)
+        self(self.start)
+
+    def now(self):
+        return self.start + self.ahead
+
+    def monotonic(self):
+        return 1_000.0 + self.ahead.total_seconds()
+
+    def install(self, monkeypatch):
+        """Make the app read this clock. Call this after the worker's modules have been imported."""
+        monkeypatch.setattr(transactions, "translate", self)
+        monkeypatch.setattr(timezone, "now", self.now)
+        for name, module in list(sys.modules.items()):
+            if name.startswith(TIMED_MODULES) and name not in UNTIMED_MODULES:
+                if getattr(module, "time", None) is time:
+                    monkeypatch.setattr(module, "time", _TimeModule(self))
+                if getattr(module, "monotonic", None) is time.monotonic:
+                    monkeypatch.setattr(module, "monotonic", self.monotonic)
+
+
+class _TimeModule:
+    """The `time` module with a simulated `monotonic()`."""
+
+    def __init__(self, clock):
+        self.monotonic = clock.monotonic
+
+    def __getattr__(self, name):
+        return getattr(time, name)

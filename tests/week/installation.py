@@ -1,0 +1,146 @@
+"""Operate the app as a project does: emit events, manage endpoints, and run the workers and beat."""
+
+from datetime import timedelta
+
+from django.db import transaction
+
+from tests.api.client import Api
+from tests.week import host
+from tests.week.clock import WeekClock
+from tests.week.customers import HOOKS, OUTBOXES
+from tests.week.pool import Pool
+from tests.week.receiver import Receiver
+from tests.week.schedule import Kind, Trouble
+from webhooks_app import emit, endpoints, tasks
+from webhooks_app.actions.access.actor import PERMISSIONS, operator
+from webhooks_app.actions.access.api_keys import create_api_key
+from webhooks_app.destinations import https, secret_resolver
+from webhooks_app.models import OutboxEntry
+from webhooks_app.notifications.thread import send_notifications
+from webhooks_app.ops import doctor
+from webhooks_app.pipeline import publisher
+from webhooks_app.worker.jobs import run_jobs
+
+SETTINGS = {
+    **host.SETTINGS,
+    "OUTBOX_DATABASES": list(OUTBOXES),
+    "ALERT_EMAILS": ["ops@example.com"],
+    "STATIC_HOSTS": {"*.customer.com": ["127.0.0.1"]},
+    "ALLOW_NETWORKS": ["127.0.0.0/8"],
+    "UNPROVEN_RATE_LIMIT": None,
+}
+# The doctor's checks of the settings, the machine and its servers are slow, and never change.
+SKIPPED_CHECKS = ("databases", "broker", "transport", "DNS", "SSRF protection", "headers")
+PRUNE_INTERVAL = timedelta(hours=1)
+
+
+class Installation:
+    """`ids` maps the name of each endpoint to its public ID."""
+
+    is_synchronous = True  # The installation is also the Celery broker. See `publish()`.
+
+    def __init__(self, settings, monkeypatch):
+        settings.WEBHOOKS = {**settings.WEBHOOKS, **SETTINGS}
+        self.troubles = host.troubles
+        self.unrenderable_ids = host.unrenderable_ids
+        self.clock = WeekClock()
+        self.clock.install(monkeypatch)
+        self.receiver = Receiver(self.clock, self.troubles)
+        monkeypatch.setattr(https, "transport", lambda: self.receiver)
+        checks = tuple(check for check in doctor.CHECKS if check[0] not in SKIPPED_CHECKS)
+        monkeypatch.setattr(doctor, "CHECKS", checks)
+        monkeypatch.setattr(doctor.environment, "check_settings", tuple)
+        self.pool = Pool(self.clock, self.receiver, monkeypatch)
+        self.ids = {}
+        self.api = None
+        self.pruned_at = self.clock.now() - PRUNE_INTERVAL
+
+    def __enter__(self):
+        publisher.install(self)
+        key = create_api_key(operator("command", "tests"), scope="platform", permissions=PERMISSIONS)
+        self.api = Api(key.key)
+        for hook in HOOKS.values():
+            self.ids[hook.name] = self._create_endpoint(hook)
+        return self
+
+    def __exit__(self, *_):
+        self.pool.stop()
+        self.troubles.clear()
+        self.unrenderable_ids.clear()
+        secret_resolver.cache.clear()
+        publisher.reset()
+
+    def _create_endpoint(self, hook):
+        options = {"dead_letter_to": self.ids[hook.dead_letter_to]} if hook.dead_letter_to else {}
+        created = endpoints.create(
+            hook.url,
+            ["order.*"] if hook.is_subscribed else [],
+            tenant=hook.tenant,
+            external_id=hook.name,
+            policy=hook.policy,
+            policy_overrides=hook.overrides,
+            ordering=hook.ordering,
+            **options,
+            **hook.options,
+        )
+        return created.endpoint.public_id
+
+    @property
+    def has_workers(self):
+        return Trouble(Kind.STOPPED_WORKERS) not in self.troubles
+
+    @property
+    def has_beat(self):
+        """Whether beat's tasks reach a worker."""
+        obstacles = {Trouble(Kind.MISSING_BEAT), Trouble(Kind.LOST_MESSAGES)}
+        return self.has_workers and not obstacles & self.troubles
+
+    def publish(self, task):
+        if task == publisher.FAN_OUT and Trouble(Kind.LOST_MESSAGES) not in self.troubles:
+            self.pool.wake()
+
+    def set_troubles(self, troubles):
+        for kind, target in sorted(troubles ^ self.troubles):
+            if kind is Kind.PAUSE:
+                action = endpoints.pause if (kind, target) in troubles else endpoints.resume
+                action(self.ids[target])
+        self.troubles.clear()
+        self.troubles.update(troubles)
+        if self.has_workers:
+            self.pool.start()
+        else:
+            self.pool.stop()
+
+    def emit(self, tenant, outbox, subject):
+        """Commit an event, and return its ID."""
+        with transaction.atomic(using=outbox):
+            event_id = emit("order.paid", {"total": 1}, tenant=tenant, subject=subject, using=outbox).id
+            # The database fills in these columns from its own clock.
+            now = self.clock.now()
+            OutboxEntry.objects.using(outbox).filter(event_id=event_id).update(
+                recorded_at=now, occurred_at=now
+            )
+        return event_id
+
+    def enable(self, name):
+        endpoints.update(self.ids[name], enabled=True)
+
+    def recover(self, name):
+        endpoints.recover(self.ids[name], self.clock.start)
+
+    def dismiss(self, name):
+        assert self.api.post(f"/webhooks/{self.ids[name]}/dismiss").status_code < 300
+
+    def deliver(self):
+        """Run the jobs and the delivery loops until they have nothing more to do."""
+        if self.has_beat:
+            self.publish(publisher.FAN_OUT)
+        run_jobs()
+        self.pool.run_until_quiet()
+
+    def run_periodic_work(self):
+        """Prune if beat schedules it, and send the notifications, for which workers have their own timer."""
+        if self.has_beat and self.clock.now() - self.pruned_at >= PRUNE_INTERVAL:
+            self.pruned_at = self.clock.now()
+            tasks.prune()
+        send_notifications()

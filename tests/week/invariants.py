@@ -1,0 +1,97 @@
+"""What must be true after every step. The ledger itself checks the order and the absence of duplicates."""
+
+from collections import Counter
+
+from tests.week.alerts import AlertChecker
+from tests.week.book import MISSED, RETRYING, STATES, WAITING
+from tests.week.customers import OUTBOXES
+from tests.week.stalls import StallTracker
+
+DOCTOR_SUBJECTS = {"periodic sweep": "sweep"}
+
+
+class Invariants:
+    """`comparisons` counts how often the ledger had one value (`exact`), and how often a range (`range`)."""
+
+    def __init__(self, installation, ledger):
+        self.comparisons = Counter()
+        self.alerts = AlertChecker(installation, ledger)
+        self._installation = installation
+        self._ledger = ledger
+        self._stall_tracker = StallTracker(installation, ledger)
+
+    def check(self, readings, started_at):
+        """Check the readings at the end of a step that began at `started_at`."""
+        now = self._installation.clock.now()
+        stalls = self._stall_tracker.find(now)
+        if self._installation.has_workers:
+            self._check_nothing_is_delayed(started_at)
+        self._check_api_counts(readings.health)
+        self._check_metric_counts(readings.metrics, readings.health)
+        stalled_names = self._check_api_stalls(readings.health, stalls)
+        self._check_doctor(readings.doctor_failures, stalls, stalled_names)
+        self._check_metric_stalls(readings.metrics, readings.doctor_failures, stalled_names)
+        self.alerts.check(readings.alerts, stalls, now)
+        assert readings.metrics["webhook_sweep_repairs_total",] == 0, "The sweep had to repair a poll time."
+
+    def _check_nothing_is_delayed(self, started_at):
+        """Whatever happens elsewhere, an endpoint that can be served has got every request that was due."""
+        for name, book in self._ledger.books.items():
+            if book.is_served and not book.may_have_open_breaker:
+                due = [entry for entry in book.get_heads() if entry.due_by <= started_at]
+                late = [entry.event for entry in due if MISSED not in entry.states]
+                assert not late, f"Events were delayed at {name}: {late}"
+
+    def _check_api_counts(self, health):
+        for name, response in health.items():
+            book = self._ledger.books[name]
+            account = response["undelivered"]
+            for states in (STATES, (WAITING, RETRYING), *((state,) for state in STATES)):
+                count = sum(account[state] for state in states)
+                lowest, highest = book.count(*states)
+                assert lowest <= count <= highest, (
+                    f"The API counts {count} {states} at {name}, but the ledger has {lowest} to {highest}."
+                )
+                self.comparisons["exact" if lowest == highest else "range"] += 1
+            assert not account["is_capped"]
+            oldest_at = min((entry.event.at for entry in book.get_undelivered()), default=None)
+            reported_at = account["oldest_at"] and account["oldest_at"][:19]
+            assert reported_at == (oldest_at and oldest_at.isoformat()[:19]), f"Wrong oldest_at at {name}."
+            assert response["enabled"] == book.is_enabled, f"Wrong status at {name}."
+
+    def _check_metric_counts(self, metrics, health):
+        """The API's counts have been compared with the ledger, and they settle the ledger's ranges."""
+        for state in STATES:
+            total = sum(response["undelivered"][state] for response in health.values())
+            assert metrics["webhook_undelivered", state] == total, f"Wrong metric of {state} events."
+        for outbox in OUTBOXES:
+            total = sum(event.outbox == outbox for event in self._ledger.outbox)
+            assert metrics["webhook_outbox_undispatched", outbox] == total, (
+                f"Wrong metric of outbox {outbox}."
+            )
+        disabled_count = sum(not book.is_enabled for book in self._ledger.books.values())
+        assert metrics["webhook_endpoints", "off"] == disabled_count, "Wrong metric of disabled endpoints."
+
+    def _check_api_stalls(self, health, stalls):
+        names = {name for name, response in health.items() if response["undelivered"]["stalled_since"]}
+        _check_reports("the API", names, set(stalls.certain) & set(health), stalls.possible)
+        for name in names:
+            assert health[name]["cause"]["fixed_by"] == "sender", f"The stall of {name} is blamed on others."
+        return names
+
+    def _check_doctor(self, failures, stalls, stalled_names):
+        assert ("deliveries" in failures) == bool(stalled_names), f"The doctor and the API differ: {failures}"
+        subjects = {DOCTOR_SUBJECTS.get(subject, subject) for subject in failures} - {"deliveries"}
+        _check_reports("the doctor", subjects, set(stalls.certain) - set(self._ledger.books), stalls.possible)
+
+    def _check_metric_stalls(self, metrics, failures, stalled_names):
+        expected = {DOCTOR_SUBJECTS.get(subject, subject).split()[0] for subject in failures}
+        works = {series[1] for series, value in metrics.items() if series[0] == "webhook_stalled" and value}
+        assert works == expected, f"The metrics report stalls of {works}, unlike the doctor: {failures}"
+        count = sum(self._ledger.books[name].is_enabled for name in stalled_names)
+        assert metrics["webhook_endpoints", "stalled"] == count, "Wrong metric of stalled endpoints."
+
+
+def _check_reports(reporter, reported, certain, possible):
+    assert certain <= reported, f"A stall was not reported by {reporter}: {sorted(certain - reported)}"
+    assert reported <= possible, f"A false report by {reporter}: {sorted(reported - possible)}"

@@ -1,0 +1,101 @@
+"""A Celery pool of real delivery workers that run one at a time, in simulated time.
+
+A worker waits for results and wake-up messages in `Senders.take()`. The senders here send each request
+immediately, and turn that wait into a handover to the test's thread.
+"""
+
+import threading
+
+from tests.timeouts import TIMEOUT_SECONDS
+from webhooks_app.destinations.base import run_steps
+from webhooks_app.pipeline.send import post
+from webhooks_app.worker import loop
+
+POOL_SIZE = 2
+# The workers are quiet once these waits, in seconds, have passed without a request. The short waits let a
+# process on standby notice overdue work. The long one covers a sweep and the retries of the `quick` policy.
+QUIET_WAITS = (0.3, 0.3, 0.3, 8.0)
+MAX_TURNS = 2_000
+
+
+class SteppedSenders:
+    max_requests = 256
+
+    def __init__(self):
+        self._notifications = []
+        self._may_run = threading.Semaphore(0)
+        self._is_waiting = threading.Semaphore(0)
+        self._is_released = False
+        self._has_started = False
+
+    def submit(self, steps):
+        run_steps(steps, post)
+
+    def put(self, item):
+        self._notifications.append(item)
+
+    def take(self, seconds):
+        has_work = self._has_started and (self._notifications or not seconds)
+        if not has_work and not self._is_released:
+            self._has_started = True
+            self._is_waiting.release()
+            self._may_run.acquire()
+        return [self._notifications.pop(0) for _ in range(len(self._notifications))]
+
+    def grow(self):
+        """Implement the senders' interface."""
+
+    def close(self):
+        """Implement the senders' interface."""
+
+    def wait_for_worker(self):
+        assert self._is_waiting.acquire(timeout=TIMEOUT_SECONDS), "The worker's loop never waits."
+
+    def give_turn(self):
+        """Let the worker run until it has nothing to do."""
+        self._may_run.release()
+        self.wait_for_worker()
+
+    def release(self):
+        """Let the worker run freely, so that it can shut down."""
+        self._is_released = True
+        self._may_run.release()
+
+
+class Pool:
+    """As under a light load, only the first process gets the wake-up messages."""
+
+    def __init__(self, clock, receiver, monkeypatch):
+        self._clock = clock
+        self._receiver = receiver
+        self._workers = []
+        monkeypatch.setattr(loop, "build_senders", SteppedSenders)
+
+    def start(self):
+        while len(self._workers) < POOL_SIZE:
+            self._workers.append(loop.Worker(pool_index=len(self._workers)))
+            self._workers[-1].senders.wait_for_worker()
+
+    def stop(self):
+        while self._workers:
+            worker = self._workers.pop()
+            worker.drain(0)
+            worker.senders.release()
+            assert worker.drain(TIMEOUT_SECONDS), "A worker did not shut down."
+
+    def wake(self):
+        if self._workers:
+            self._workers[0].wake()
+
+    def run_until_quiet(self):
+        waits = list(QUIET_WAITS)
+        for _ in range(MAX_TURNS):
+            request_count = len(self._receiver.requests)
+            for worker in self._workers:
+                worker.senders.give_turn()
+            if len(self._receiver.requests) > request_count:
+                waits = list(QUIET_WAITS)
+            if not waits:
+                return
+            self._clock.advance(seconds=waits.pop(0))
+        raise AssertionError("The workers never stop sending.")

@@ -1,0 +1,66 @@
+"""Read what the app tells its operator: the API, the metrics, the doctor and the alerts."""
+
+import io
+from contextlib import suppress
+from dataclasses import dataclass
+
+from django.core import mail
+from django.core.management import CommandError, call_command
+from prometheus_client.parser import text_string_to_metric_families
+
+from tests.api.client import ROOT
+
+
+@dataclass(frozen=True)
+class Readings:
+    """What the app reports after a step.
+
+    Attributes:
+        health: The API's health response by endpoint name.
+        metrics: The value of each series, by a tuple of its name and its label values.
+        doctor_failures: The message of each failed check, by its subject.
+        alerts: The paragraphs of the alerts that were sent since the previous reading.
+    """
+
+    health: dict[str, dict]
+    metrics: dict[tuple[str, ...], float]
+    doctor_failures: dict[str, str]
+    alerts: list[str]
+
+
+def take_readings(installation, names):
+    """`names` lists the endpoints whose health is requested."""
+    api = installation.api
+    health = {name: _get(api, f"/webhooks/{installation.ids[name]}/health").json() for name in names}
+    return Readings(health, _read_metrics(api), _run_doctor(), _take_alerts())
+
+
+def _get(api, path):
+    response = api.client.get(ROOT + path, **api.headers)
+    assert response.status_code == 200, f"GET {path} returned {response.status_code}."
+    return response
+
+
+def _read_metrics(api):
+    families = text_string_to_metric_families(_get(api, "/metrics").content.decode())
+    return {
+        (sample.name, *sample.labels.values()): sample.value
+        for family in families
+        for sample in family.samples
+    }
+
+
+def _run_doctor():
+    output = io.StringIO()
+    with suppress(CommandError):
+        call_command("webhooks_doctor", stdout=output)
+    lines = [
+        line.removeprefix("FAIL").strip() for line in output.getvalue().splitlines() if line[:4] == "FAIL"
+    ]
+    return dict(line.split(": ", 1) for line in lines)
+
+
+def _take_alerts():
+    paragraphs = [paragraph for message in mail.outbox for paragraph in message.body.split("\n\n")]
+    mail.outbox.clear()
+    return paragraphs

@@ -137,6 +137,19 @@ def test_fault_on_our_side(simulation, monitor, product, inject, cause, ordering
     assert (simulation.requests, simulation.state.consecutive_failures) == (0, 0)
 
 
+def test_a_stall_outlasts_one_of_its_two_causes(simulation, monitor, product):
+    endpoint = simulation.subscribe("standard")
+    break_secret_store(simulation, product)
+    simulation.emit()
+    break_suspension_lookup(simulation, product)
+    simulation.wait(hours=1)
+    broken.difference_update({"is_suspended", "names_of"})
+
+    simulation.wait(minutes=1)
+
+    assert_reported(monitor, endpoint, "resolver_unavailable")
+
+
 def test_end_of_a_stall_is_reported(simulation, monitor, product):
     endpoint = simulation.subscribe("standard")
     break_secret_store(simulation, product)

@@ -264,8 +264,10 @@ def _track_pause(endpoint: EndpointSnapshot, now: datetime) -> None:
             state.blocked_at = None
     elif state.held_from is not None:
         state.held_spans = add_hold_span(stored_json.read_spans(state.held_spans), state.held_from, now)
+        # A fault that began before the lookups failed, such as an outage of the secret store, may continue.
+        if state.blocked_at and state.blocked_at >= state.held_from:
+            state.blocked_at = None
         state.held_from = None
-        state.blocked_at = None
 
 
 def _disable_partner_changed(

@@ -132,10 +132,15 @@ class Book:
     def receive(self, request):
         """Apply a request that the receiver saw."""
         assert not self.is_held, f"{self.hook.name} got a request while it was paused or suspended."
-        self.progress_at = request.at
+        self._record_progress(request.at)
         if not request.is_ping:
             self._apply_response(self._find_entry(request), request)
         self._track_health(request)
+
+    def _record_progress(self, now):
+        self.progress_at = now
+        for entry in self.entries.values():
+            entry.blocked_at = None
 
     def _find_entry(self, request):
         entry = self.entries.get(request.event_id)
@@ -171,7 +176,6 @@ class Book:
             return
         entry.failures += 1
         entry.has_failed = True
-        entry.blocked_at = None
         is_exhausted = entry.failures > len(rules.waits)
         if request.status == 410 or (is_exhausted and rules.failures_to_open is None):
             self._fail(entry, request.at)
@@ -206,7 +210,7 @@ class Book:
             and entry in self.get_heads()
         ):
             entry.has_failed = True
-            self.progress_at = now
+            self._record_progress(now)
         entry.states = {MISSED}
         self.failed_at = now
         if self.letter_book and entry.event.id not in self._forwarded_ids:

@@ -1,8 +1,9 @@
-"""The week that CI runs must fail if one of the faults of version 0.3.0 comes back."""
+"""The week must fail if one of the faults of version 0.3.0 comes back."""
 
 import pytest
 
 from tests.week.customers import OUTBOXES
+from tests.week.schedule import Kind
 from tests.week.week import COARSE, SEED, Week
 from webhooks_app.ops.undelivered import stalls
 from webhooks_app.worker import polling
@@ -10,11 +11,13 @@ from webhooks_app.worker import polling
 pytestmark = [pytest.mark.chaos, pytest.mark.django_db(transaction=True, databases=OUTBOXES)]
 
 
-def run_until_failure(installation, match):
-    """Return the note that lists the troubles of the step that failed."""
-    with pytest.raises(AssertionError, match=match) as failure:
-        Week(installation, SEED, **COARSE).run()
-    return failure.value.__notes__[0]
+def assert_week_fails(installation, kind, match):
+    """Run the first step, and then only the steps of the first episode of this kind."""
+    week = Week(installation, SEED, **COARSE)
+    episode = next(episode for episode in week.schedule.episodes if episode.trouble.kind is kind)
+    week.schedule.steps[1:] = [at for at in week.schedule.steps if episode.start <= at < episode.end]
+    with pytest.raises(AssertionError, match=match):
+        week.run()
 
 
 def hide_stalls(monkeypatch, *codes):
@@ -39,16 +42,16 @@ def test_a_process_on_standby_that_ignores_the_second_outbox(installation, monke
 
     monkeypatch.setattr(polling.Poller, "poll", poll_for_overdue_work_only)
 
-    assert "lost_messages" in run_until_failure(installation, "Events were delayed .*outbox='second'")
+    assert_week_fails(installation, Kind.LOST_MESSAGES, "Events were delayed .*outbox='second'")
 
 
 def test_a_failing_tenancy_class_that_counts_as_a_suspension(installation, monkeypatch):
     hide_stalls(monkeypatch, "tenancy_error")
 
-    assert "suspension_lookup_error" in run_until_failure(installation, "A stall was not reported")
+    assert_week_fails(installation, Kind.SUSPENSION_LOOKUP_ERROR, "A stall was not reported.*acme-")
 
 
 def test_a_failing_secret_resolver_whose_attempts_count_as_progress(installation, monkeypatch):
-    hide_stalls(monkeypatch, "secret_unavailable")
+    hide_stalls(monkeypatch, "resolver_unavailable")
 
-    assert "resolver_error" in run_until_failure(installation, "A stall was not reported.*cargo-vault")
+    assert_week_fails(installation, Kind.RESOLVER_ERROR, "A stall was not reported.*cargo-vault")

@@ -255,7 +255,7 @@ class Book:
     def drop_old_events(self, now):
         cutoff = now - timedelta(days=TENANTS[self.hook.tenant].retention_days)
         for entry in list(self.entries.values()):
-            if entry.event.at < cutoff and not entry.is_pending:
+            if entry.event.at <= cutoff and not entry.is_pending:
                 del self.entries[entry.event.id]
 
     def enable(self):

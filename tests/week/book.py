@@ -75,6 +75,7 @@ class Book:
         self._forwarded_ids = set()
         self._failure_times = []
         self._successes_needed = 0
+        self._served_since = LONG_AGO
 
     def has(self, *kinds):
         """Return whether the endpoint or its tenant has one of these kinds of trouble."""
@@ -232,6 +233,7 @@ class Book:
 
     def settle(self, started_at, now):
         """Apply what the workers did between these times without making a request."""
+        self._served_since = (self._served_since or started_at) if self.is_served else None
         if not self.is_enabled:
             for entry in self.get_pending():
                 if entry.due_by <= started_at and entry in self.get_heads():
@@ -250,6 +252,8 @@ class Book:
     def _check_not_holding_others(self, entry, now):
         held = [later for later in self.get_pending() if later.due_by < now and not self.cannot_send(later)]
         is_overdue = entry.due_by <= now and self._may_have_failed(entry, now)
+        if now - self._served_since < RENDER_GRACE_PERIOD:  # A pause extends the period.
+            return
         assert not (held and is_overdue), f"{entry.event} cannot be rendered, and holds later events."
 
     def drop_old_events(self, now):

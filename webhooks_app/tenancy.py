@@ -171,10 +171,12 @@ def load_tenant_names(tenant_ids: Collection[str]) -> Mapping[str, str]:
 
     An exception is only logged, because the alerts and pages that report a failing TENANCY class need names.
     """
-    method = getattr(get_tenancy_backend(), "names_of", None)
-    if method is None or not tenant_ids:
+    if not tenant_ids:
         return {}
     try:
+        method = getattr(get_tenancy_backend(), "names_of", None)
+        if method is None:
+            return {}
         with savepoint_if_atomic(current().DATABASE):
             names: Mapping[str, str] = method(tenant_ids)
     except Exception:
@@ -230,7 +232,7 @@ def load_retention(alias: str, *, keep_on_error: bool = False) -> Retention:
     affected tenant keeps all of its data.
     """
     default = current().RETENTION_DAYS
-    if get_tenancy_backend() is not None:
+    if current().TENANCY is not None:
         return Retention(
             lru_cache(maxsize=None)(_resolve_days_or_keep_data if keep_on_error else resolve_retention_days),
             0,

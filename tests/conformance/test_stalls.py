@@ -1,6 +1,7 @@
 """Due work that makes no progress is reported everywhere after 15 minutes. A deliberate wait never is."""
 
 from datetime import timedelta
+from unittest.mock import Mock
 
 import pytest
 from django.db import OperationalError
@@ -14,8 +15,9 @@ from webhooks_app.destinations import secret_resolver
 from webhooks_app.extensions import BodyFormat
 from webhooks_app.ids import new_id
 from webhooks_app.inbound.processing import claim_events, extend_claims
-from webhooks_app.models import Delivery, EndpointState, InboundEvent, Job, Tenant, TopicSubscription
-from webhooks_app.ops.doctor import flow
+from webhooks_app.models import Delivery, EndpointState, Event, InboundEvent, Job, Tenant, TopicSubscription
+from webhooks_app.ops.alerts import detection
+from webhooks_app.ops.doctor import deliveries, flow
 from webhooks_app.topics.base import Record
 from webhooks_app.topics.claims import claim_subscription
 from webhooks_app.topics.store import store_records
@@ -44,6 +46,11 @@ class Tenancy:
     def names_of(self, tenant_ids):
         fail_if_broken("names_of")
         return {}
+
+
+class UnconfiguredTenancy(Tenancy):
+    def __init__(self):
+        raise OSError("confidential")
 
 
 class Fragile(BodyFormat):
@@ -95,6 +102,21 @@ def break_retention_lookup(simulation, product):
     return True
 
 
+def break_tenancy_constructor(simulation, product):
+    simulation.limit(seconds=1)
+    simulation.emit()
+    product(TENANCY=f"{__name__}.UnconfiguredTenancy")
+    return True
+
+
+def remove_outbox(simulation, product):
+    simulation.limit(seconds=1)
+    simulation.emit()
+    Event.objects.update(body=None, outbox_alias="removed")
+    simulation.wait(seconds=2)
+    return True
+
+
 def assert_not_reported(monitor, endpoint):
     assert monitor.health(endpoint)["undelivered"]["stalled_since"] is None
     assert monitor.failures("deliveries") == []
@@ -123,6 +145,9 @@ def assert_reported(monitor, endpoint, cause):
         (break_format, "internal_error", "none"),
         (break_suspension_lookup, "TENANCY class raised OSError", "none"),
         (break_retention_lookup, "TENANCY class raised OSError", "fifo"),
+        (break_tenancy_constructor, "TENANCY class raised OSError", "none"),
+        (remove_outbox, "cannot read the payloads", "none"),
+        (remove_outbox, "cannot read the payloads", "fifo"),
     ],
 )
 def test_fault_on_our_side(simulation, monitor, product, inject, cause, ordering):
@@ -148,6 +173,31 @@ def test_a_stall_outlasts_one_of_its_two_causes(simulation, monitor, product):
     simulation.wait(minutes=1)
 
     assert_reported(monitor, endpoint, "resolver_unavailable")
+
+
+def test_fault_on_our_side_that_blocks_the_breakers_probes(simulation, monitor, product):
+    endpoint = simulation.subscribe("strict")
+    simulation.consumer.always = SERVER_ERROR
+    simulation.emit(12)
+    simulation.wait(minutes=5)
+    assert simulation.breaker != "closed"
+    break_secret_store(simulation, product)
+    for _ in range(12):
+        simulation.wait(minutes=2)
+    (message,) = monitor.failures("deliveries")
+    assert "resolver_unavailable" in message
+    assert monitor.health(endpoint)["undelivered"]["fixed_by"] == "sender"
+
+
+def test_stall_does_not_outlast_its_deliveries(simulation, monitor, product):
+    endpoint = simulation.subscribe("standard")
+    remove_outbox(simulation, product)
+    Delivery.objects.update(expires_at=now())
+    simulation.wait(minutes=1)
+    simulation.wait(hours=1)
+    simulation.limit(seconds=1)
+    simulation.emit()
+    assert_not_reported(monitor, endpoint)
 
 
 def test_end_of_a_stall_is_reported(simulation, monitor, product):
@@ -285,6 +335,16 @@ def test_job_without_progress(monitor, clock):
     )
 
 
+def test_second_stalled_job_is_reported_while_the_first_continues(monitor, clock):
+    for tenant_id in ("acme", "other"):
+        job = Job.objects.create(
+            public_id=new_id("job"), kind=Job.Kind.RECOVER, tenant_id=tenant_id, created_at=now()
+        )
+        clock.advance(minutes=16)
+        Job.objects.update(claimed_until=now())
+        assert job.public_id in "".join(monitor.alerts())
+
+
 @pytest.mark.parametrize("is_hung", [False, True])
 def test_inbound_event_without_progress(monitor, product, clock, is_hung):
     product(INBOUND_SECRETS={"stripe": "whsec_x"})
@@ -316,6 +376,29 @@ def test_unreadable_outbox_does_not_silence_the_alerts(simulation, monitor, monk
     (alert,) = monitor.alerts()
     assert "Outbox default: cannot be read" in alert
     assert endpoint.public_id in alert
+
+
+@pytest.mark.parametrize("error", [OperationalError, KeyError])
+def test_search_for_stalls_that_keeps_failing_is_reported(monitor, clock, monkeypatch, error):
+    monkeypatch.setattr(deliveries, "find_stalls", Mock(side_effect=error))
+    alerts = []
+    for _ in range(4):
+        alerts += monitor.alerts()
+        clock.advance(minutes=8)
+    assert [text for text in alerts if "Deliveries:" in text and error.__name__ in text]
+
+
+def test_alert_that_cannot_be_described_does_not_silence_the_others(simulation, monitor, monkeypatch):
+    simulation.subscribe("standard")
+    simulation.consumer.always = SERVER_ERROR
+    stalled = simulation.subscribe("standard", format="fragile")
+    simulation.emit(3)
+    simulation.wait(minutes=16)
+    with monkeypatch.context() as patch:
+        patch.setattr(detection, "load_accounts", Mock(side_effect=OperationalError))
+        assert stalled.public_id in "".join(monitor.alerts())
+    simulation.wait(minutes=16)
+    assert "1 webhook has failed" in "".join(monitor.alerts())
 
 
 def test_rejected_topic_records(monitor, product, clock, caplog, django_capture_on_commit_callbacks):

@@ -14,7 +14,8 @@ from tests.conformance.simulation import OK, SERVER_ERROR
 from tests.net.servers import reply
 from webhooks_app import endpoints
 from webhooks_app.actions.access.actor import PERMISSIONS, Actor
-from webhooks_app.models import Downtime, Tenant
+from webhooks_app.actions.deliveries import eligible
+from webhooks_app.models import Downtime, Event, Tenant
 from webhooks_app.notifications.incidents import send_owner_emails
 from webhooks_app.ops.undelivered import counts, downtime
 from webhooks_app.ops.undelivered.account import load_account
@@ -142,6 +143,35 @@ def test_only_matching_events_are_missed_while_disabled(simulation, monitor, ten
     switch(simulation, enabled=True)
     simulation.emit(2)
     assert monitor.totals() == (0, 0, 3)
+
+
+def test_filter_whose_payloads_cannot_be_read(simulation, monitor, assert_missed):
+    endpoint = simulation.subscribe("standard", filter={"data.n": 1})
+    switch(simulation, enabled=False)
+    simulation.emit(2)
+    switch(simulation, enabled=True)
+    Event.objects.update(outbox_alias="unavailable")
+    downtime.delete_settled_downtimes("default")
+    assert_missed(endpoint, 0)
+    assert monitor.health(endpoint)["undelivered"]["is_capped"]
+    assert monitor.api.get(f"/webhooks/{endpoint.public_id}/status").status_code == 200
+    Event.objects.update(outbox_alias="default")
+    assert_missed(endpoint, 2)
+
+
+@pytest.mark.parametrize("first", [1, 2])
+def test_filter_with_more_events_than_are_read(simulation, monitor, monkeypatch, first):
+    monkeypatch.setattr(eligible, "MAX_COUNTED_PAYLOADS", 3)
+    monkeypatch.setattr(counts, "MAX_COUNTED", 3)
+    endpoint = simulation.subscribe("standard", filter={"data.n": 1})
+    switch(simulation, enabled=False)
+    for number in (first, 2, 2, 1, 2, 1):
+        simulation.emit(data={"n": number})
+        simulation.wait(seconds=1)
+    switch(simulation, enabled=True)
+    downtime.delete_settled_downtimes("default")
+    undelivered = monitor.health(endpoint)["undelivered"]
+    assert (undelivered["missed"], undelivered["is_capped"]) == (2, True)
 
 
 def test_waiting_and_retrying(simulation, monitor):

@@ -34,7 +34,8 @@ _STORED_NAMES: Final[Mapping[Check, str]] = {
 }
 # The cause for a periodic sweep that has stopped, as earlier releases stored it.
 _SWEEP_CAUSE: Final = "check_tick tick"
-STALLS_CAUSE: Final = "check_deliveries deliveries"
+# These problems date from their newest stall, so that the alert is sent again for another endpoint or job.
+STALL_CAUSES: Final = frozenset({"check_deliveries deliveries", "check_jobs jobs"})
 _TOPICS_CAUSE: Final = "check_topics topic subscriptions"
 _MAX_CAUSE_LENGTH: Final = 80
 

@@ -12,7 +12,7 @@ Each channel has two `PipelineLock` rows, whose values are Unix times:
 
 import logging
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime, timedelta
 from typing import Final
 
@@ -21,11 +21,11 @@ from django.db.models import F
 
 from ...conf import current
 from ...core import alerts
-from ...core.alerts import MAX_CAUSES_PER_MESSAGE, AlertAction
+from ...core.alerts import ALERT_DELAY, MAX_CAUSES_PER_MESSAGE, AlertAction, AlertSection
 from ...db import transactions
 from ...models import Alert, PipelineLock
 from ..overview import DAY
-from ..problems import STALLS_CAUSE
+from ..problems import STALL_CAUSES
 from .channels import get_channels
 from .detection import COMMIT_GRACE_PERIOD, DetectedAlerts, describe_alert, detect_alerts
 
@@ -48,7 +48,7 @@ def send_alerts() -> None:
         now = transactions.db_now(alias)
         # Alerts that do not fit in this message are sent after their claims expire.
         claimed = order_alerts(_claim_due_alerts(alias, channel, now))[:MAX_CAUSES_PER_MESSAGE]
-        due = [(alert, action, describe_alert(alias, alert, action, now)) for alert, action in claimed]
+        due = list(_describe_alerts(alias, claimed, now))
         if sections := [section for _, _, paragraphs in due for section in paragraphs]:
             links = {each.url for section in sections for each in section.affected}
             try:
@@ -64,6 +64,17 @@ def send_alerts() -> None:
             )
         for alert, action, paragraphs in due:
             _release_claim(alias, alert, action, now, was_sent=bool(paragraphs))
+
+
+def _describe_alerts(
+    alias: str, claimed: Sequence[tuple[Alert, AlertAction]], now: datetime
+) -> Iterator[tuple[Alert, AlertAction, list[AlertSection]]]:
+    """Yield each alert with its paragraphs. After an error, the alert is retried when its claim expires."""
+    for alert, action in claimed:
+        try:
+            yield alert, action, describe_alert(alias, alert, action, now)
+        except Exception:  # One alert must not silence the others.
+            logger.exception("Could not describe the alert %r. It will be retried.", alert.cause)
 
 
 def order_alerts(due: Sequence[tuple[Alert, AlertAction]]) -> list[tuple[Alert, AlertAction]]:
@@ -112,7 +123,8 @@ def _store_alerts(
             # now.
             if detected_alert.failing_at and not alert.failing_at:
                 alert.since = detected_alert.since
-            elif alert.cause == STALLS_CAUSE:  # The alert is sent again when another endpoint stalls.
+            # A check that fails has no start time. It must not keep postponing its own alert.
+            elif alert.cause in STALL_CAUSES and detected_alert.since <= now - ALERT_DELAY:
                 alert.since = max(alert.since, detected_alert.since)
             alert.failing_at = detected_alert.failing_at or alert.failing_at
             alert.lost += detected_alert.lost

@@ -157,13 +157,20 @@ def check_jobs() -> Iterator[Finding]:
         hint = format_worker_hint(settings.BULK_QUEUE_NAME or settings.QUEUE_NAME)
         yield failed("jobs", message, hint, since=active_at)
         return
-    for row in sorted(rows, key=lambda row: row["created"]):
+    stalls = []
+    for row in rows:
         progress = (row["progress"], finished.get((row["tenant_id"], row["partner_id"])))
         if since := get_stall_start(row["created"], progress, now):
-            message = f"{row['first_id']} has made no progress for {(now - since).total_seconds():.0f} s"
-            yield failed("jobs", message, "Search the workers' log for the job's ID.", since=since)
-            return
-    yield ok("jobs", message)
+            stalls.append((since, row["first_id"]))
+    if not stalls:
+        yield ok("jobs", message)
+        return
+    # The finding dates from the newest stall, so that alerts can tell whether they have reported it.
+    since, public_id = max(stalls)
+    message = f"{public_id} has made no progress for {(now - since).total_seconds():.0f} s"
+    if stalls[1:]:
+        message += f" (other owners with stalled jobs: {len(stalls) - 1:,})"
+    yield failed("jobs", message, "Search the workers' log for the job's ID.", since=since)
 
 
 def check_inbound() -> Iterator[Finding]:

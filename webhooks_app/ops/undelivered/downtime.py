@@ -11,6 +11,7 @@ from typing import Any, Final, NamedTuple
 from django.db.models import Count, Exists, Min, OuterRef, QuerySet
 
 from ...actions.deliveries.eligible import EligibleEvents
+from ...actions.deliveries.filtering import PayloadsUnavailable
 from ...actions.jobs.recover import MAX_FAN_OUT_DURATION
 from ...db import transactions
 from ...models import Delivery, Downtime, Endpoint, Event
@@ -64,23 +65,43 @@ def _count_periods(eligible: EligibleEvents, endpoint: Endpoint, periods: list[D
     counted_after = endpoint.state.dismissed_at or endpoint.created_at - timedelta.resolution
     counted_after = max(counted_after, eligible.retention_cutoff - MAX_FUTURE_OFFSET)
     queries = []
+    is_capped = len(periods) > MAX_PERIODS
     for period, previous in zip_longest(periods[:MAX_PERIODS], periods[1 : MAX_PERIODS + 1]):
         # A fan-out that started shortly before the endpoint was disabled may have skipped the endpoint.
         after = max(period.since - MAX_FAN_OUT_DURATION, counted_after, previous.until if previous else EPOCH)
-        if after < period.until:
-            queries.append(_build_queries(eligible, endpoint, period, after))
+        if after >= period.until:
+            continue
+        candidates, unread = _build_queries(eligible, endpoint, period, after)
+        counted, has_unchecked = _select_counted(eligible, candidates)
+        is_capped = is_capped or has_unchecked
+        groups = Event.objects.using(candidates.db).filter(pk__in=counted).values(*_MATCHED_COLUMNS)
+        queries.append(
+            (groups.annotate(first=Min("pk"), total=Count("pk"), oldest_at=Min("occurred_at")), unread)
+        )
     if not queries:
         return Unqueued()
     group_queries, unread_queries = zip(*queries, strict=True)
     # SQL only prefilters the events. All events of a group match, or none.
-    groups = [
+    matching = [
         group
         for group in _combine(group_queries)
         if eligible.matches(Event(pk=group["first"], **{name: group[name] for name in _MATCHED_COLUMNS}))
     ]
-    total = sum(group["total"] for group in groups)
-    is_capped = total >= counts.MAX_COUNTED or len(periods) > MAX_PERIODS or bool(_combine(unread_queries))
-    return Unqueued(total, min((group["oldest_at"] for group in groups), default=None), is_capped)
+    total = sum(group["total"] for group in matching)
+    is_capped = is_capped or total >= counts.MAX_COUNTED or bool(_combine(unread_queries))
+    return Unqueued(total, min((group["oldest_at"] for group in matching), default=None), is_capped)
+
+
+def _select_counted(eligible: EligibleEvents, candidates: QuerySet[Event]) -> tuple[Iterable[Any], bool]:
+    """Return the keys of the events to count, and whether the payload filter could not check all of them."""
+    if eligible.payload_filter is None:
+        return candidates.order_by("occurred_at").values("pk")[: counts.MAX_COUNTED], False
+    newest = list(candidates.order_by("-occurred_at").values_list("pk", flat=True)[: counts.MAX_COUNTED])
+    try:
+        eligible.prefetch(newest)
+    except PayloadsUnavailable:  # The account is needed most during an outage.
+        return [], True
+    return [pk for pk in newest if not eligible.is_filtered_out(pk)], len(newest) >= counts.MAX_COUNTED
 
 
 def _combine(queries: Sequence[QuerySet[Event, Any]]) -> list[Any]:
@@ -90,10 +111,10 @@ def _combine(queries: Sequence[QuerySet[Event, Any]]) -> list[Any]:
 
 def _build_queries(
     eligible: EligibleEvents, endpoint: Endpoint, period: Downtime, after: datetime
-) -> tuple[QuerySet[Event, Any], QuerySet[Event, Any]]:
+) -> tuple[QuerySet[Event], QuerySet[Event, Any]]:
     """Return two queries about the events that were fanned out between `after` and the end of the period.
 
-    The first counts those without a delivery, in groups. The second has a row if the first skips any.
+    The first has those without a delivery. The second has a row if the first skips any.
     """
     scanned = _select_newest_first(eligible, endpoint, period).values("pk")
     deliveries = Delivery.objects.filter(endpoint=endpoint.pk, event=OuterRef("pk"))
@@ -105,14 +126,8 @@ def _build_queries(
         occurred_at__gt=eligible.retention_cutoff,
         replay_of=None,
     )
-    counted = eligible.exclude_filtered(rows).order_by("occurred_at").values("pk")[: counts.MAX_COUNTED]
-    events = Event.objects.using(rows.db)
-    groups = events.filter(pk__in=counted).values(*_MATCHED_COLUMNS)
-    first_unread = events.filter(pk__in=scanned[MAX_SCANNED_EVENTS : MAX_SCANNED_EVENTS + 1])
-    return (
-        groups.annotate(first=Min("pk"), total=Count("pk"), oldest_at=Min("occurred_at")),
-        first_unread.filter(fanned_out_at__gt=after).values("pk"),
-    )
+    unread = Event.objects.using(rows.db).filter(pk__in=scanned[MAX_SCANNED_EVENTS : MAX_SCANNED_EVENTS + 1])
+    return rows, unread.filter(fanned_out_at__gt=after).values("pk")
 
 
 def _select_newest_first(eligible: EligibleEvents, endpoint: Endpoint, period: Downtime) -> QuerySet[Event]:

@@ -12,21 +12,23 @@ from typing import Any, Final
 from django.db.models import Case, Exists, OuterRef, Q, QuerySet, Subquery, When
 from django.db.models.expressions import RawSQL
 
+from ...conf import current
 from ...core.causes import Cause, explain_failure
 from ...core.progress import STALL_PERIOD, TENANCY_STALL, UNKNOWN_STALL, get_stall_start
 from ...core.retry import SENDER_FAULTS
 from ...core.states import PENDING, AttemptResult
 from ...db.callbacks import savepoint_if_atomic
 from ...destinations.kinds import get_batch_limits
-from ...models import Attempt, Delivery, Endpoint
+from ...models import Attempt, Delivery, Endpoint, EndpointState
+from ...pipeline.record.write import UNAVAILABLE_BODY_DELAY
 from ...tenancy import (
     build_suspension_filter,
-    get_tenancy_backend,
     has_left_partner,
     is_suspended,
     is_tenancy_backend_error,
     resolve_retention_days,
 )
+from ..sample import get_latest_failures
 from .backlog import FIRST_DUE_TIMES, build_first_due_queries
 from .rate_limits import load_limit_ends
 
@@ -46,8 +48,7 @@ UNION ALL SELECT (SELECT min(endpoint_id) FROM webhooks_app_delivery
 class Stall:
     """An endpoint that has made no progress since `since`.
 
-    `error` names the error of an attempt or the exception of the TENANCY class, for operators. It is empty if
-    the cause is unknown.
+    `error` describes the fault for operators. It is empty if the cause is unknown.
     """
 
     endpoint: Endpoint
@@ -90,7 +91,7 @@ def _select_candidates(alias: str, now: datetime) -> QuerySet[Endpoint]:
     )
     is_overdue = Q(*((f"{name}__lte", cutoff) for name in FIRST_DUE_TIMES), _connector=Q.OR)
     is_unscheduled = Q(Exists(pending), **dict.fromkeys(FIRST_DUE_TIMES))
-    rows = rows.filter(is_overdue | is_unscheduled | Q(blocked_id__isnull=False))
+    rows = rows.filter(is_overdue | is_unscheduled | Q(state__blocked_at__lte=cutoff))
     return (
         rows.exclude(build_suspension_filter(alias))
         .select_related("state")
@@ -105,42 +106,50 @@ def _check_candidates(alias: str, candidates: list[Any], now: datetime) -> list[
         for endpoint in candidates
         if (since := _get_stall_start(endpoint, limit_ends[endpoint.pk].values(), now))
     ]
-    faults = _load_faults(alias, [endpoint.blocked_id for endpoint, _ in idle if endpoint.blocked_id])
-    stalls = (_explain(alias, endpoint, since, faults.get(endpoint.blocked_id)) for endpoint, since in idle)
+    faults = _load_faults(alias, [endpoint for endpoint, _ in idle])
+    stalls = (_explain(alias, endpoint, since, faults.get(endpoint.pk)) for endpoint, since in idle)
     return [stall for stall in stalls if stall]
+
+
+def _has_blocked_probes(state: EndpointState) -> bool:
+    """Return whether a fault of ours blocks the circuit breaker's probes, which mark no delivery."""
+    return state.blocked_at is not None and state.breaker != EndpointState.Breaker.CLOSED
 
 
 def _get_stall_start(endpoint: Any, limit_ends: Collection[datetime], now: datetime) -> datetime | None:
     state = endpoint.state
     # Workers of releases before 0.4.0 record only the last success and failure.
     progress = [state.progress_at, state.last_success_at, state.last_failure_at]
-    if endpoint.blocked_id:
-        # Each blocked attempt takes a token and schedules a retry, so neither explains the wait.
+    if endpoint.blocked_id or _has_blocked_probes(state):
+        # Each blocked attempt takes a token and schedules a retry or a probe, so these explain no wait.
         return get_stall_start(state.blocked_at, progress, now)
     due_times = [getattr(endpoint, name) for name in FIRST_DUE_TIMES]
     # An ordered delivery has no due time while it waits for an earlier one. If no delivery has a due time,
     # nothing will ever be sent.
     due_at = min(filter(None, due_times), default=endpoint.created_at)
+    if state.blocked_at and state.held_from is None and due_at <= now + UNAVAILABLE_BODY_DELAY:
+        due_at = min(due_at, state.blocked_at)  # A delivery without its payload keeps being postponed.
     buffered_until = due_at + timedelta(seconds=get_batch_limits(endpoint.url).buffer_seconds or 0)
     holds = [state.hold_until, state.probe_at, state.disabled_at, buffered_until, *limit_ends]
     return get_stall_start(due_at, [*progress, *holds], now)
 
 
-def _load_faults(alias: str, delivery_ids: list[int]) -> dict[int, AttemptResult]:
-    """Return the result of each delivery's latest attempt."""
-    if not delivery_ids:
-        return {}
-    attempts = Attempt.objects.filter(delivery=OuterRef("pk")).order_by("-number")
-    rows = Delivery.objects.using(alias).filter(pk__in=delivery_ids)
-    return {
-        pk: AttemptResult(error=error, detail=detail or "")
-        for pk, error, detail in rows.values_list("pk", "last_error", Subquery(attempts.values("detail")[:1]))
-    }
+def _load_faults(alias: str, endpoints: list[Any]) -> dict[int, AttemptResult]:
+    """Return the result of the latest attempt of each blocked delivery or probe, by endpoint ID."""
+    probing = [row for row in endpoints if _has_blocked_probes(row.state) and not row.blocked_id]
+    faults = get_latest_failures(alias, probing)
+    details = Attempt.objects.filter(delivery=OuterRef("pk")).order_by("-number").values("detail")
+    rows = Delivery.objects.using(alias).filter(
+        pk__in=[row.blocked_id for row in endpoints if row.blocked_id]
+    )
+    for endpoint_id, error, detail in rows.values_list("endpoint_id", "last_error", Subquery(details[:1])):
+        faults[endpoint_id] = AttemptResult(error=error, detail=detail or "")
+    return faults
 
 
 def _explain(alias: str, endpoint: Endpoint, since: datetime, fault: AttemptResult | None) -> Stall | None:
     """Return the stall with its cause, or None if the TENANCY class has suspended the endpoint's owner."""
-    if get_tenancy_backend() is not None:
+    if current().TENANCY is not None:
         try:
             # Workers make the same calls before they send.
             with savepoint_if_atomic(alias):
@@ -153,6 +162,7 @@ def _explain(alias: str, endpoint: Endpoint, since: datetime, fault: AttemptResu
                 raise
             return Stall(endpoint, since, TENANCY_STALL, f"the TENANCY class raised {type(error).__name__}")
     if fault is None or fault.error not in SENDER_FAULTS:
-        return Stall(endpoint, since)
+        error_text = "workers cannot read the payloads or look up the tenant"
+        return Stall(endpoint, since, error=error_text if endpoint.state.blocked_at else "")
     code = f"{fault.error}: {fault.detail}" if fault.detail else fault.error
     return Stall(endpoint, since, explain_failure(fault) or UNKNOWN_STALL, f"attempts fail with {code}")

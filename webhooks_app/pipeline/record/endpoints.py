@@ -115,7 +115,11 @@ def _apply_results(states: States, recorded: Recorded) -> None:
                 states.rows[each.delivery.endpoint_id], each.due_at or _to_datetime(each.delivery.due)
             )
     for send_result in recorded.unsent:
-        _lower_due_time(states.rows[send_result.delivery.endpoint_id], _to_datetime(send_result.delivery.due))
+        state = states.rows[send_result.delivery.endpoint_id]
+        _lower_due_time(state, _to_datetime(send_result.delivery.due))
+        # Without its payload, a delivery is postponed again and again, so it never becomes overdue.
+        if send_result.payload is None and send_result.delivery.trigger != "manual":
+            state.blocked_at = state.blocked_at or now
 
 
 def _group_by_endpoint(evaluated: Sequence[EvaluatedAttempt]) -> dict[int, list[EvaluatedAttempt]]:
@@ -160,7 +164,7 @@ def _track_progress(state: EndpointState, outcomes: Sequence[EvaluatedAttempt], 
     if errors - SENDER_FAULTS:
         state.progress_at = now
         state.blocked_at = None
-    if errors & SENDER_FAULTS:
+    if errors & SENDER_FAULTS and any(attempt.delivery.trigger != "manual" for attempt in outcomes):
         state.blocked_at = state.blocked_at or now
 
 

@@ -4,6 +4,7 @@ from datetime import timedelta
 
 import pytest
 from django.db import connection
+from django.db.models.signals import post_delete, pre_delete
 from django.utils import timezone
 
 from tests.actions.builders import OPERATOR, leased, make_delivery, make_endpoint, make_event
@@ -100,6 +101,28 @@ def test_quarantined_entries_are_deleted_after_retention():
         OutboxEntry.objects.filter(pk=event.outbox_id).update(dispatched_at=None, set_aside_at=timezone.now())
         event.delete()
     assert prune(batch=1) == PruneResult(outbox=2)
+
+
+@pytest.mark.parametrize("signal", [pre_delete, post_delete])
+def test_project_can_archive_payloads_when_they_are_pruned(signal):
+    sent = make_event(age=31 * DAY)
+    quarantined = make_event(age=31 * DAY)
+    make_event(age=29 * DAY)
+    OutboxEntry.objects.filter(pk=quarantined.outbox_id).update(
+        dispatched_at=None, set_aside_at=timezone.now()
+    )
+    quarantined.delete()
+    archived = {}
+
+    def archive(instance, **_):
+        archived[instance.event_id] = bytes(instance.body)
+
+    signal.connect(archive, sender=OutboxEntry)
+    try:
+        assert prune().outbox == 2
+    finally:
+        signal.disconnect(archive, sender=OutboxEntry)
+    assert archived == {sent.public_id: b"{}", quarantined.public_id: b"{}"}
 
 
 def test_audit_entries_are_deleted_only_if_audit_days_is_set(settings):

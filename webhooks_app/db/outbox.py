@@ -3,6 +3,9 @@
 from collections.abc import Collection, Sequence
 from typing import Any
 
+from django.db import connections
+
+from ..models import OutboxEntry
 from .transactions import Tx, run_transaction
 
 _IDS_PER_STATEMENT = 1_000
@@ -23,6 +26,14 @@ def delete_by_id(tx: Tx, ids: Collection[int], condition: str = "TRUE", params: 
     return count
 
 
-def delete_entries_if(alias: str, ids: Collection[int], condition: str) -> int:
-    """Run `delete_by_id()` in a short transaction of its own."""
-    return run_transaction(alias, lambda tx: delete_by_id(tx, ids, condition)) if ids else 0
+def prune_entries(alias: str, ids: Collection[int], *, with_value_in: str) -> int:
+    """Delete those of the entries in which a column is not NULL, and return their number.
+
+    Except on MySQL, this sends Django's deletion signals, with which a project can archive the payloads.
+    """
+    if not ids:
+        return 0
+    if connections[alias].vendor == "mysql":
+        return run_transaction(alias, lambda tx: delete_by_id(tx, ids, f"{with_value_in} IS NOT NULL"))
+    entries = OutboxEntry.objects.using(alias).filter(pk__in=list(ids), **{f"{with_value_in}__isnull": False})
+    return entries.delete()[0]

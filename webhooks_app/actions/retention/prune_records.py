@@ -6,7 +6,7 @@ from django.db import transaction
 from django.db.models import Model, QuerySet
 
 from ... import conf
-from ...db.outbox import delete_entries_if
+from ...db.outbox import prune_entries
 from ...models import (
     ApiKey,
     AuditEntry,
@@ -48,7 +48,7 @@ def _prune_quarantined_in(run: PruneRun, outbox_alias: str) -> Batches:
         found = quarantined.filter(pk__gt=after_pk).values_list("pk", "tenant_id", "occurred_at")
         rows = list(found[: run.batch])
         old_pks = [pk for pk, tenant_id, occurred_at in rows if occurred_at <= run.cutoff(tenant_id)]
-        run.counts["outbox"] += delete_entries_if(outbox_alias, old_pks, "set_aside_at IS NOT NULL")
+        run.counts["outbox"] += prune_entries(outbox_alias, old_pks, with_value_in="set_aside_at")
         if len(rows) < run.batch:
             return
         after_pk, _, _ = rows[-1]

@@ -19,7 +19,7 @@ from django.utils.connection import ConnectionDoesNotExist
 
 from ...core.states import EXPIRED, PENDING
 from ...db.keyset import build_after_filter
-from ...db.outbox import delete_entries_if
+from ...db.outbox import prune_entries
 from ...db.pruning_state import CHECKPOINT_LOCK, record_failure
 from ...models import (
     Attempt,
@@ -368,7 +368,7 @@ def _delete_outbox_entries(run: PruneRun, rows: list[_OldEvent]) -> list[int]:
             continue
         with run.collect_outbox_error(outbox_alias):
             outbox = OutboxEntry.objects.using(outbox_alias).filter(pk__in=list(entries))
-            run.counts["outbox"] += delete_entries_if(outbox_alias, entries, "dispatched_at IS NOT NULL")
+            run.counts["outbox"] += prune_entries(outbox_alias, entries, with_value_in="dispatched_at")
             remaining = set(outbox.values_list("pk", flat=True))
             event_ids += [pk for outbox_id, pk in entries.items() if outbox_id not in remaining]
     return event_ids

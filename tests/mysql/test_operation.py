@@ -4,18 +4,22 @@ from datetime import timedelta
 
 import pytest
 from django.core.checks import run_checks
+from django.core.management import CommandError
 from django.core.management.sql import emit_pre_migrate_signal
 from django.db import connections
+from django.db.migrations.executor import MigrationExecutor
 from django.utils import timezone
 
 from tests.ops.test_metrics import scrape
-from tests.pipeline.factories import emit_for
+from tests.pipeline.driving import run_pipeline
+from tests.pipeline.factories import EndpointFactory, emit_for
 from webhooks_app.exceptions import OutboxError
 from webhooks_app.ops.doctor.database import check_databases
 from webhooks_app.ops.doctor.finding import Level
 from webhooks_app.ops.doctor.flow import check_outbox, check_quarantine
 from webhooks_app.pipeline.fan_out.batch import fan_out_batch
 from webhooks_app.pipeline.fan_out.entries import has_pending_entries
+from webhooks_app.worker import inline
 
 from .shop import SHOP, committed, entries, execute
 
@@ -97,6 +101,28 @@ def test_admin_shows_and_releases_entries(admin_client):
     )
     admin_client.post(f"{page}?database=shop", {"action": "release_selected", "_selected_action": [key]})
     assert entries.get(set_aside_at=None).pk == key
+
+
+@committed
+def test_rollback_stops_until_the_events_in_mysql_are_sent(receiver):
+    executor = MigrationExecutor(connections["default"])
+    apps = executor.loader.project_state().apps
+    plan = [(executor.loader.get_migration("webhooks_app", "0039_progress"), True)]
+
+    def check():
+        emit_pre_migrate_signal(0, False, "default", apps=apps, plan=plan)
+
+    endpoint = EndpointFactory()
+    (local,) = emit_for(endpoint, using="default")
+    (event,) = emit_for(endpoint, using=SHOP)
+    with pytest.raises(CommandError, match=f"wait for fan-out in the MySQL database 'shop': {event.id}\n"):
+        check()
+    inline.fan_out()
+    with pytest.raises(CommandError, match=f"pending deliveries .* 'shop': {event.id}\n") as raised:
+        check()
+    assert local.id not in str(raised.value)
+    run_pipeline()
+    check()
 
 
 @committed

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
-from django.db import router
+from django.db import connections, router
 from django.db.migrations import AddField, Migration
 from django.db.models import Q
 from django.utils import timezone
@@ -20,6 +20,7 @@ from ..core.encryption import EncryptionError
 from ..core.secret_references import is_stored_reference
 from ..core.signing.keys import TextSecret
 from ..core.versions import PinnedVersions, read_pinned_versions
+from ..db.mysql.schema import is_outbox
 from ..destinations.encryption import CREDENTIAL_FIELDS, decrypt_credential, decrypt_header, decrypt_secret
 from ..event_types import get_schema_versions
 
@@ -226,6 +227,31 @@ def _find_pinned_versions(tables: Tables) -> Iterator[Use]:
     yield Use("Endpoints that are pinned to an earlier payload version", ids)
 
 
+def _find_events_in_mysql(tables: Tables) -> Iterator[Use]:
+    """Version 0.3.0 cannot read a MySQL outbox, which also holds the payloads of fanned-out events."""
+    settings = conf.load()[0]
+    if tables.connection.alias != settings.DATABASE:
+        return
+    for alias in filter(is_outbox, settings.OUTBOX_DATABASES):
+        place = f"in the MySQL database {alias!r}"
+        yield Use(f"Events that are quarantined or wait for fan-out {place}", _read_waiting_events(alias))
+        pending = Q(state="pending", event__outbox_alias=alias)
+        yield Use(
+            f"Events with pending deliveries whose payload is {place}",
+            tables.read_ids("delivery", "event__public_id", pending),
+        )
+
+
+def _read_waiting_events(alias: str) -> list[str]:
+    """The routers keep historical models out of MySQL, so `Tables` cannot read this table."""
+    connection = connections[alias]
+    with connection.cursor() as cursor:
+        if "webhooks_app_outboxentry" not in connection.introspection.table_names(cursor):
+            return []
+        cursor.execute("SELECT event_id FROM webhooks_app_outboxentry WHERE dispatched_at IS NULL")
+        return [event_id for (event_id,) in cursor.fetchall()]
+
+
 COLUMN_TESTS: Final[Mapping[str, tuple[str, Callable[[Any], object]]]] = {
     "formats": ("a `format` or `payload_mode` other than the default", _has_format_options),
     "sealed_url": ("an encrypted chat URL", bool),
@@ -242,4 +268,5 @@ FINDERS: Final[Mapping[str, Callable[[Tables], Iterator[Use]]]] = {
     "0025_recovered_deliveries": _find_unknown_to_0_2,
     "0030_aws_external_ids": _find_roles,
     "0033_pin_snapshot_versions": _find_pinned_versions,
+    "0039_progress": _find_events_in_mysql,
 }

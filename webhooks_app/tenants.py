@@ -7,7 +7,14 @@ from django.db.models import QuerySet
 
 from . import conf
 from .actions.access import audit
-from .actions.access.actor import MAX_ID_LENGTH, WEBHOOKS_MANAGE, Actor, require, require_operator
+from .actions.access.actor import (
+    MAX_ID_LENGTH,
+    WEBHOOKS_MANAGE,
+    Actor,
+    require,
+    require_django_permissions,
+    require_operator,
+)
 from .actions.access.api_keys import LINK_PREFIX, revoke_api_key
 from .actions.access.portal_links import revoke_link
 from .actions.endpoints.fields import ErrorCollector, clean_text
@@ -43,7 +50,8 @@ def remove_tenant(tenant: Reference, *, actor: Actor = SYSTEM_ACTOR) -> TenantRe
 
     Raises:
         InvalidRequest: `tenant` is None, an unsaved model instance or an invalid ID.
-        PermissionDenied: The actor is not an unrestricted operator.
+        PermissionDenied: The actor is not an unrestricted operator, or is a staff user who cannot change and
+            delete endpoints.
     """
     tenant_id = _check_request(actor, tenant)
     # Access goes first, so that the tenant cannot create endpoints or events behind the later steps.
@@ -90,6 +98,7 @@ def _check_request(actor: Actor, tenant: object) -> str:
     """Return the tenant's ID, or raise an exception before anything has changed."""
     require_operator(actor)
     require(actor, WEBHOOKS_MANAGE)
+    require_django_permissions(actor, {"change_endpoint", "delete_endpoint"})
     if actor.environment is not None:
         raise PermissionDenied(
             "removing a tenant affects both environments", fix="Use an actor without an environment."

@@ -122,7 +122,9 @@ def test_invalid_tenant_changes_nothing(value):
     assert Endpoint.objects.get(deleted_at=None) == endpoint
 
 
-@pytest.mark.parametrize("actor", [tenant(), replace(OPERATOR, environment="test")])
+@pytest.mark.parametrize(
+    "actor", [tenant(), replace(OPERATOR, environment="test"), replace(OPERATOR, kind="staff")]
+)
 def test_restricted_actor_changes_nothing(actor):
     populate("acme")
     with pytest.raises(PermissionDenied):

@@ -9,7 +9,7 @@ from django.utils import timezone
 from tests.actions.builders import OPERATOR
 from tests.pipeline.driving import run_pipeline
 from tests.pipeline.factories import EndpointFactory, emit_for
-from webhooks_app import emit, emit_many
+from webhooks_app import emit, emit_many, remove_tenant
 from webhooks_app.actions.retention.erase import erase
 from webhooks_app.actions.retention.erase_outbox import release_entries
 from webhooks_app.actions.retention.prune import prune
@@ -161,6 +161,22 @@ def test_erasure_removes_only_exact_matches(argument, criterion, values):
     pending = emit_all()
     run_job(erase(OPERATOR, **{"tenant_id": "t", criterion: "acme"}))
     assert set(entries.values_list("event_id", flat=True)) == {*dispatched[1:], *pending[1:]}
+
+
+@pytest.mark.parametrize("removed", ["ACME", "acme "])
+def test_removing_a_tenant_leaves_similar_tenants_alone(receiver, removed):
+    endpoints = {tenant_id: EndpointFactory(tenant_id=tenant_id) for tenant_id in SIMILAR}
+    for endpoint in endpoints.values():
+        emit_for(endpoint, using=SHOP)
+    inline.fan_out()
+    for endpoint in endpoints.values():
+        emit_for(endpoint, using=SHOP)
+    removal = remove_tenant(removed)
+    assert (removal.endpoints, removal.payloads, run_job(removal.job).done) == (1, 2, 2)
+    run_pipeline()
+    kept = Counter({tenant_id: 2 for tenant_id in SIMILAR if tenant_id != removed})
+    assert Counter(entries.values_list("tenant_id", flat=True)) == kept
+    assert Counter({name: len(receiver.to(endpoint)) for name, endpoint in endpoints.items()}) == kept
 
 
 def test_open_transaction_blocks_neither_fan_out_nor_pruning_nor_erasure(receiver):

@@ -3,7 +3,7 @@
 from collections.abc import Collection, Sequence
 from typing import Any
 
-from django.db import connections
+from django.db import connections, transaction
 
 from ..models import OutboxEntry
 from .transactions import Tx, run_transaction
@@ -36,4 +36,5 @@ def prune_entries(alias: str, ids: Collection[int], *, with_value_in: str) -> in
     if connections[alias].vendor == "mysql":
         return run_transaction(alias, lambda tx: delete_by_id(tx, ids, f"{with_value_in} IS NOT NULL"))
     entries = OutboxEntry.objects.using(alias).filter(pk__in=list(ids), **{f"{with_value_in}__isnull": False})
-    return entries.delete()[0]
+    with transaction.atomic(using=alias):  # An error must not break a transaction of the caller.
+        return entries.delete()[0]

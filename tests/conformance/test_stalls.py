@@ -228,6 +228,8 @@ def test_second_stall_is_reported_while_the_first_continues(simulation, monitor,
     assert second.public_id in "".join(monitor.alerts())
     simulation.wait(hours=1)
     assert monitor.alerts() == []
+    simulation.wait(days=1)
+    assert second.public_id in "".join(monitor.alerts())
 
 
 @pytest.mark.parametrize("damage", ["no worker", "no due time", "no poll time"])

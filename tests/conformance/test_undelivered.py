@@ -39,9 +39,10 @@ def monitor(db, product, client, clock):
 
 
 @pytest.fixture
-def assert_missed(monitor, client, monkeypatch):
+def assert_missed(monitor, client, clock, monkeypatch):
     """Check the number of missed events in the API, the metrics, the admin and the portal."""
-    monkeypatch.setattr("django.utils.timezone.now", lambda: now())
+    now()  # This starts the clock, which then ignores the time that it is given.
+    monkeypatch.setattr("django.utils.timezone.now", lambda: clock(None))
 
     def check(endpoint, expected):
         assert monitor.counts(endpoint)[2] == monitor.totals()[2] == expected

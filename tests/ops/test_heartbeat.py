@@ -69,3 +69,13 @@ def test_failed_health_check_sends_no_heartbeat_and_does_not_prevent_alerts(moni
     monkeypatch.setattr(thread, "send_alerts", lambda: alert_runs.append(1))
     send_notifications()
     assert (monitor.requests, alert_runs) == ([], [1])
+
+
+def test_no_heartbeat_while_alerts_cannot_be_checked(monitor, monkeypatch):
+    def fail():
+        raise OperationalError
+
+    monkeypatch.setattr(thread, "send_alerts", fail)
+    with pytest.raises(OperationalError):
+        send_notifications()
+    assert monitor.requests == []

@@ -34,14 +34,14 @@ LAST_RUN_LOCK: Final = "notifications"
 
 
 def send_notifications(should_stop: Callable[[], bool] = lambda: False) -> None:
-    """Send the heartbeat, and the alerts and owner emails that are due."""
+    """Send the alerts that are due, the heartbeat and the owner emails that are due."""
     alias = current().DATABASE
     locks = PipelineLock.objects.using(alias)
     # The row is created first, so that the doctor also notices if no run ever completes.
     locks.get_or_create(name=NOTIFICATIONS_COMPLETED, defaults={"value": _read_unix_time(alias)})
-    send_heartbeat()
     try:
         send_alerts()
+        send_heartbeat()  # An installation that cannot check for alerts is not healthy.
     finally:
         send_owner_emails(should_stop, max_seconds=MAX_EMAIL_SECONDS)
     locks.filter(name=NOTIFICATIONS_COMPLETED).update(value=_read_unix_time(alias))

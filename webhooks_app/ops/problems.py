@@ -54,7 +54,7 @@ def find_problems(alias: str, now: datetime) -> dict[str, Problem]:
     """
     problems = {}
     for check, name in _STORED_NAMES.items():
-        for finding in run_check(name.removeprefix("check_"), check):
+        for finding in run_check(name.removeprefix("check_").replace("set_aside", "quarantine"), check):
             if finding.level in (Level.FAILED, Level.SKIPPED):
                 cause = _SWEEP_CAUSE if check is flow.check_sweep else f"{name} {finding.subject}"
                 problems[cause[:_MAX_CAUSE_LENGTH]] = Problem(_describe(finding), finding.since)

@@ -51,7 +51,7 @@ def describe_stalls(stalls: Sequence[Stall], now: datetime) -> Finding:
     fixes = ["Search the workers' log for the error. The receivers do not need to change anything."]
     if not all(stall.error for stall in stalls):
         fixes.append(
-            f"Restart a worker that is stuck. If none is running: {format_worker_hint(current().QUEUE_NAME)}"
+            f"Restart a worker that is stuck, or start one. {format_worker_hint(current().QUEUE_NAME)}"
         )
     # The newest stalls come first, because an earlier alert has already listed the others.
     endpoints = [_describe_endpoint(stall) for stall in reversed(stalls)]

@@ -69,6 +69,13 @@ class Api:
         return response
 
 
+class UncheckedApi(Api):
+    """A client for tests with custom formats, which the cached OpenAPI document must not depend on."""
+
+    def checked(self, method: str, path: str, response: HttpResponse) -> HttpResponse:
+        return response
+
+
 def check_problem(response: HttpResponse) -> None:
     """Assert that the response contains complete problem details (RFC 9457)."""
     body = response.json()

@@ -56,6 +56,7 @@ NEEDS = {
     "replayWebhook": {"change_endpoint"},
     "recoverWebhook": {"change_endpoint"},
     "listMissedEvents": {"view_endpoint"},
+    "dismissMissedEvents": {"change_endpoint"},
     "pauseWebhook": {"change_endpoint"},
     "resumeWebhook": {"change_endpoint"},
     "listWebhookDeliveries": {"view_delivery"},

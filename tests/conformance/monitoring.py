@@ -2,7 +2,7 @@
 
 from django.core import mail
 
-from tests.api.client import Api
+from tests.api.client import UncheckedApi
 from tests.ops.test_metrics import scrape
 from webhooks_app.actions.access.actor import PERMISSIONS, operator
 from webhooks_app.actions.access.api_keys import create_api_key
@@ -19,7 +19,7 @@ class Monitor:
         key = create_api_key(
             operator("command", "tests"), scope="platform", permissions=PERMISSIONS, name="on call"
         )
-        self.api = Api(key.key)
+        self.api = UncheckedApi(key.key)
 
     def health(self, endpoint):
         response = self.api.get(f"/webhooks/{endpoint.public_id}/health")

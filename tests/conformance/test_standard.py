@@ -310,7 +310,7 @@ def test_delivery_held_past_replay_window_fails(simulation: Simulation):
 
 
 def test_expiry_on_hold_preserves_attempt_errors(simulation: Simulation):
-    """The delivery is `expired` with `event_unavailable`, and its attempts keep their own errors."""
+    """The delivery is `expired`, and it and its attempts keep their errors."""
     simulation.subscribe("standard", {"waits": [60]})
     simulation.consumer.always = SERVER_ERROR
     (held,) = simulation.emit(expires_at=now() + timedelta(hours=1))
@@ -321,7 +321,7 @@ def test_expiry_on_hold_preserves_attempt_errors(simulation: Simulation):
     simulation.act(lambda: resume(OPERATOR, simulation.endpoint))
     simulation.wait(seconds=31)
     held.refresh_from_db()
-    assert (held.state, held.last_error, held.attempts) == ("expired", "event_unavailable", 1)
+    assert (held.state, held.last_error, held.attempts) == ("expired", "status_5xx", 1)
     assert [(each.error, each.http_status) for each in attempts_of(held)] == [("status_5xx", 500)]
 
 

@@ -22,7 +22,11 @@ def add_delivery(endpoint: Endpoint, state: str = "exhausted", **event_fields: A
     now = timezone.now()
     event = rows.event("acme", occurred_at=now, **event_fields)
     return rows.delivery(
-        endpoint, event, state=state, first_delivered_at=now if state == "delivered" else None
+        endpoint,
+        event,
+        state=state,
+        occurred_at=now,
+        first_delivered_at=now if state == "delivered" else None,
     )
 
 

@@ -4,7 +4,7 @@ from datetime import timedelta
 
 from django.db import transaction
 
-from tests.api.client import Api
+from tests.api.client import UncheckedApi
 from tests.week import host
 from tests.week.clock import WeekClock
 from tests.week.customers import HOOKS, OUTBOXES
@@ -58,7 +58,7 @@ class Installation:
     def __enter__(self):
         publisher.install(self)
         key = create_api_key(operator("command", "tests"), scope="platform", permissions=PERMISSIONS)
-        self.api = Api(key.key)
+        self.api = UncheckedApi(key.key)
         for hook in HOOKS.values():
             self.ids[hook.name] = self._create_endpoint(hook)
         return self

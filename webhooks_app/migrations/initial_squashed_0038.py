@@ -500,7 +500,6 @@ class Migration(migrations.Migration):
                         fields=["endpoint", "lane", "position"],
                         name="webhooks_delivery_lane",
                     ),
-                    models.Index(fields=["event"], name="webhooks_delivery_event"),
                     models.Index(
                         condition=models.Q(
                             (
@@ -551,10 +550,12 @@ class Migration(migrations.Migration):
                         name="webhooks_delivery_recovered",
                     ),
                 ],
-                "constraints": [
-                    models.UniqueConstraint(fields=("endpoint", "event"), name="webhooks_delivery_once")
-                ],
             },
+        ),
+        # PostgreSQL prefers the newer of two indexes with equal costs, so these keep their original order.
+        migrations.AddIndex("delivery", models.Index(fields=["event"], name="webhooks_delivery_event")),
+        migrations.AddConstraint(
+            "delivery", models.UniqueConstraint(fields=("endpoint", "event"), name="webhooks_delivery_once")
         ),
         migrations.CreateModel(
             name="EndpointSecret",

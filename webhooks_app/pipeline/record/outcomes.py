@@ -195,7 +195,8 @@ class _HealthUpdater:
             is_success = attempt.outcome.health == "success" and attempt.outcome.hold_until is None
             if is_success and is_healthy:
                 continue  # Another success would change nothing.
-            is_manual = attempt.delivery.trigger == "manual"
+            # A breaker that an earlier policy left open is closed by any attempt.
+            is_manual = attempt.delivery.trigger == "manual" and attempt.endpoint.policy.breaker is not None
             is_healthy = is_success and state.breaker == CLOSED
             # If an earlier outcome in this loop started a new generation, the remaining outcomes no longer
             # affect the endpoint's health.

@@ -15,3 +15,32 @@ class Order(models.Model):
 
     def __str__(self) -> str:
         return self.name
+
+
+class Invoice(models.Model):
+    """A row that is passed to `connect_model()`."""
+
+    name = models.CharField(max_length=100)
+    number = models.IntegerField(default=0)
+    total = models.DecimalField(max_digits=10, decimal_places=2)
+    placed_at = models.DateTimeField()
+
+    def __str__(self) -> str:
+        return self.name
+
+
+class Cart(models.Model):
+    """A connected row whose data includes its lines."""
+
+    def __str__(self) -> str:
+        return f"Cart {self.pk}"
+
+
+class Line(models.Model):
+    """A child row of a cart."""
+
+    cart = models.ForeignKey(Cart, models.CASCADE, related_name="lines")
+    number = models.IntegerField()
+
+    def __str__(self) -> str:
+        return f"Line {self.number}"

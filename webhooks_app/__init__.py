@@ -17,10 +17,13 @@ __all__ = [
     "connect_model",
     "create_endpoint",
     "create_portal_link",
+    "defer_model_events",
     "emit",
     "emit_many",
+    "emit_model_events",
     "endpoints",
     "event_type",
+    "has_subscribers",
     "on_event",
     "remove_tenant",
     "revoke_portal_link",
@@ -31,6 +34,8 @@ if TYPE_CHECKING:
     from .actions.access.actor import Actor
     from .beat import beat_schedule
     from .connect import connect_model
+    from .connect.bulk import emit_model_events
+    from .connect.changes import defer_model_events
     from .connect.django_webhook import connect_django_webhook_models
     from .core.secret_references import SecretReference
     from .endpoints import create_endpoint
@@ -38,6 +43,7 @@ if TYPE_CHECKING:
     from .events import EventRef, aemit, aemit_many, emit, emit_many
     from .pipeline.listeners import FannedOut, on_event
     from .portal_links import create_portal_link, revoke_portal_link
+    from .subscribers import has_subscribers
     from .tenants import remove_tenant
 
 _MODULE_BY_NAME = {
@@ -52,9 +58,12 @@ _MODULE_BY_NAME = {
     "connect_model": "connect",
     "create_endpoint": "endpoints",
     "create_portal_link": "portal_links",
+    "defer_model_events": "connect.changes",
     "emit": "events",
     "emit_many": "events",
+    "emit_model_events": "connect.bulk",
     "event_type": "event_types",
+    "has_subscribers": "subscribers",
     "on_event": "pipeline.listeners",
     "remove_tenant": "tenants",
     "revoke_portal_link": "portal_links",

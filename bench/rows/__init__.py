@@ -61,6 +61,7 @@ ROWS = {
     "many_endpoints": Row("throughput", "many_endpoints"),
     "signing": Row("signing", "signing_overhead"),
     "emit": Row("emitting", "emit_overhead"),
+    "model_events": Row("model_events", "connected_saves", in_quick=False),
     "receiving": Row("receiving", "receiving_overhead"),
     "latency": Row("latency", "emit_to_received"),
     "round_trips": Row("remote_database", "round_trips", in_quick=False),

@@ -19,6 +19,23 @@ def _reset_process_state(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
 
 
 @pytest.fixture
+def listen() -> Iterator[Any]:
+    """Return a function that connects a signal receiver. The app's receivers run after it, unless `last`."""
+    connected = []
+
+    def connect(signal, sender, function, *, last=False):
+        signal.connect(function, sender=sender, weak=False)
+        if not last:
+            # The app's receivers stay connected from earlier tests.
+            signal.receivers.insert(0, signal.receivers.pop())
+        connected.append((signal, sender, function))
+
+    yield connect
+    for signal, sender, function in connected:
+        signal.disconnect(function, sender=sender)
+
+
+@pytest.fixture
 def tables(transactional_db: Any) -> Iterator[None]:
     """Create the tables of `tests.emitting.models`."""
     models = [model for model in registry.get_models() if not model._meta.proxy]

@@ -1,5 +1,7 @@
 """Models with every kind of relation and inheritance, in a registry that other tests do not see."""
 
+from decimal import Decimal
+
 from django.apps.registry import Apps
 from django.db import models
 
@@ -19,7 +21,12 @@ class Tag(Base):
     pass
 
 
+class Coupon(Base):
+    pass
+
+
 class Order(Base):
+    coupon = models.ForeignKey(Coupon, models.SET_NULL, null=True)
     total = models.IntegerField(default=0)
     tags = models.ManyToManyField(Tag, related_name="orders")
     labels = models.ManyToManyField(Tag, through="Label", related_name="+")
@@ -51,6 +58,13 @@ class Gift(Order):
 class RushOrder(Order):
     class Meta(Base.Meta):
         proxy = True
+
+
+class Payment(Base):
+    amount = models.DecimalField(max_digits=8, decimal_places=2, default=Decimal("1.00"))
+    count = models.IntegerField(default=1)
+    paid_at = models.DateTimeField(null=True)
+    details = models.JSONField(default=dict)
 
 
 class Price(Base):

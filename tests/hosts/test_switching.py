@@ -1,8 +1,11 @@
 """A project switches from the real django-webhook package and back, and its receivers do not change."""
 
 import hmac
+import json
 from contextlib import ExitStack
+from datetime import datetime
 from pathlib import Path
+from uuid import UUID
 
 import pytest
 
@@ -67,3 +70,44 @@ def test_cutover_and_rollback(wheel: Path, postgres_url: str, stack: ExitStack):
     host.environment["SENDER"] = "django_webhook"
     host.shell(CHANGE_CONTRACT)
     assert take_verified_requests(receiver) == original
+
+
+def take_fork_bodies(receiver: Receiver) -> list[str]:
+    """Return the bodies with the values that differ between two runs replaced."""
+    bodies = [json.loads(body) for _, body, *_ in take_verified_requests(receiver)]
+    assert len({UUID(body["event_id"]) for body in bodies}) == len(bodies) == 4
+    for body in bodies:
+        body["event_id"] = None
+        body["occurred_at"] = str(datetime.fromisoformat(body["occurred_at"]).tzinfo)
+        if "modified_at" in body["object"]:
+            body["object"]["modified_at"] = None
+        if body["topic"].endswith("/delete") and "related" in body["object"]:
+            body["object"]["related"] = None  # The fork reads the links after they were deleted.
+    return sorted(map(json.dumps, bodies))
+
+
+def test_cutover_from_the_fork(wheel: Path, postgres_url: str, stack: ExitStack):
+    receiver = stack.enter_context(receiving())
+    host = Host(
+        "switching", stack, SENDER="django_webhook", DATABASE_URL=stack.enter_context(made(postgres_url))
+    )
+    host.install(wheel, "django-webhook2==0.11.0", extras=["postgres"], pins=locked_versions())
+    host.manage("migrate", "--run-syncdb")
+    host.shell(CREATE_WEBHOOKS.format(tokens=TOKENS, url=receiver.url))
+
+    def change_with_each_serializer() -> list[list[str]]:
+        results = []
+        for serializer in ("", "crm.models.public"):
+            host.environment["SERIALIZER"] = serializer
+            host.shell(CHANGE_CONTRACT)
+            results.append(take_fork_bodies(receiver))
+        return results
+
+    complete, limited = change_with_each_serializer()
+    assert all("modified_at" in body for body in complete)
+    assert not any("reference" in body for body in limited)
+
+    host.environment["SENDER"] = "webhooks_app"
+    host.manage("migrate")
+    assert "Imported: 3." in host.manage("webhooks_import", "django-webhook")
+    assert change_with_each_serializer() == [complete, limited]

@@ -10,11 +10,18 @@ from django.apps import AppConfig
 from django.core.checks import CheckMessage, register
 
 from .. import conf
-from . import databases, integrations, network, values, workers
+from . import connected_models, databases, integrations, network, values, workers
 from .messages import build_message
 
 TAG = "webhooks"
-_CHECKS = (*values.CHECKS, *databases.CHECKS, *network.CHECKS, *workers.CHECKS, *integrations.CHECKS)
+_CHECKS = (
+    *values.CHECKS,
+    *databases.CHECKS,
+    *network.CHECKS,
+    *workers.CHECKS,
+    *integrations.CHECKS,
+    *connected_models.CHECKS,
+)
 
 
 @register(TAG)

@@ -11,8 +11,8 @@ The modules of this package use these terms:
 
 import warnings
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from inspect import signature
-from operator import attrgetter
 from typing import Any
 
 from django.db.models import Model
@@ -22,8 +22,9 @@ from ..core.matching import EVENT_TYPE, EVENT_TYPE_RULE, RESERVED_TYPE_PREFIX
 from ..events import emit
 from ..exceptions import ConfigurationError
 from . import receivers, relations
-from .bindings import ACTIONS, Binding
+from .bindings import ACTIONS, CREATED, UPDATED, Binding
 from .bindings import registry as _connected
+from .serializers import SerializerContext, is_drf_serializer, read_path, serialize_row
 
 __all__ = ["connect_model"]
 
@@ -38,46 +39,52 @@ def connect_model(
     events: Mapping[str, str],
     serializer: Callable[[Any], Any],
     related: Sequence[str] = (),
+    context: SerializerContext | None = None,
+    condition: Callable[[Any], Any] | None = None,
+    only_if_changed: bool | Sequence[str] = False,
+    include_previous: bool = False,
+    skip_unsubscribed: bool = False,
+    include_proxies: bool | None = None,
+    include_children: bool | None = None,
+    include_many_to_many: bool | None = None,
+    include_set_null: bool | None = None,
     **values: Value,
 ) -> None:
     """Emit an event whenever a row of `model` is created, updated or deleted.
 
     The event is stored in the transaction of the change. A save outside `transaction.atomic()` gets its own
-    transaction. Proxies, child models and many-to-many fields are included, unless the setting
-    IMPLICIT_MODEL_EVENTS is False. `QuerySet.update()`, `bulk_create()`, `bulk_update()` and raw SQL emit
-    nothing.
+    transaction if it can emit an event. After `QuerySet.update()`, `bulk_create()`, `bulk_update()` and raw
+    SQL, call `emit_model_events()`.
 
     Args:
         events: The event type for each of "created", "updated" and "deleted" that should emit one.
         serializer: A DRF serializer class, or a function that takes the instance and returns the data.
         related: Accessor names of relations whose rows are part of the data, such as "lines" or
             "lines__options". A change to such a row counts as an update.
+        context: The context of a DRF serializer, or a function that takes the instance and returns it. The
+            default has a request that builds URLs from SITE_URL.
+        condition: A function that takes the instance and returns whether receivers may see it. A row that
+            starts to meet the condition emits "created", and one that stops emits "deleted".
+        only_if_changed: True to emit "updated" only if the data changed, or the paths in the data to compare.
+        include_previous: Whether "updated" has the previous values of the changed fields in `_previous`.
+        skip_unsubscribed: Whether to skip events for which `has_subscribers()` is false.
+        include_proxies: Whether writes through proxies emit events. This and the next three arguments default
+            to the setting IMPLICIT_MODEL_EVENTS.
+        include_children: Whether saves of child models emit events.
+        include_many_to_many: Whether a change to a many-to-many field counts as an update.
+        include_set_null: Whether a foreign key that `on_delete` changes counts as an update.
         values: Further arguments of `emit()`, such as `tenant` and `owner`. Each is an attribute path
             ("customer.organization_id") or a function that takes the instance.
 
     Raises:
         ConfigurationError: An argument is invalid, or the model is already connected to different events.
     """
-    bind_model(model, events, serializer, values, related=related)
-
-
-def bind_model(
-    model: type[Model],
-    events: Mapping[str, str],
-    serializer: Callable[[Any], Any],
-    values: Mapping[str, Value],
-    *,
-    related: Sequence[str] = (),
-    many_to_many: bool = True,
-) -> None:
-    """Connect a model. See `connect_model()` for the arguments.
-
-    If `many_to_many` is true, a change to one of the model's many-to-many fields counts as an update.
-    """
     _validate(model, events, values)
+    _validate_functions(model, serializer, values, context=context, condition=condition)
+    compared = _clean_only_if_changed(only_if_changed, include_previous=include_previous)
     if model._meta.abstract:
         warnings.warn(
-            f"{model.__name__} is abstract and emits nothing. Connect its subclasses.", stacklevel=3
+            f"{model.__name__} is abstract and emits nothing. Connect its subclasses.", stacklevel=2
         )
         return
     watches = relations.build_watches(model, related)
@@ -87,25 +94,38 @@ def bind_model(
                 f"{model.__name__} is already connected. List all its events and relations in one call."
             )
         return
-    getters = {name: attrgetter(value) if isinstance(value, str) else value for name, value in values.items()}
     # `current()` would raise an error at startup, before the system checks can list the invalid settings.
     settings, _ = conf.load()
+
+    def is_included(option: bool | None) -> bool:
+        return settings.IMPLICIT_MODEL_EVENTS if option is None else option
+
     binding = Binding(
         model,
         dict(events),
-        _to_serializer_function(serializer),
-        getters,
+        partial(serialize_row, serializer, context),
+        {
+            name: partial(read_path, value) if isinstance(value, str) else value
+            for name, value in values.items()
+        },
         frozenset(related),
-        includes_subclasses=settings.IMPLICIT_MODEL_EVENTS,
+        include_proxies=is_included(include_proxies),
+        include_children=is_included(include_children),
+        condition=condition,
+        only_if_changed=compared,
+        include_previous=include_previous,
+        skip_unsubscribed=skip_unsubscribed,
+        declared={"serializer": serializer, "context": context, **values},
     )
     _connected[model] = binding
     receivers.watch_model(binding)
-    if binding.has_save_events:
-        receivers.watch_relations(binding, watches)
-        if many_to_many and settings.IMPLICIT_MODEL_EVENTS:
-            relations.watch_many_to_many(
-                model, lambda field_watches: receivers.watch_relations(binding, field_watches)
-            )
+    if binding.reacts_to(CREATED) or binding.reacts_to(UPDATED):
+        register = partial(receivers.watch_relations, binding)
+        register(watches)
+        if is_included(include_many_to_many):
+            relations.watch_many_to_many(model, register)
+        if is_included(include_set_null):
+            relations.watch_set_null(model, register)
 
 
 def _validate(model: type[Model], events: Mapping[str, str], values: Mapping[str, Value]) -> None:
@@ -125,7 +145,36 @@ def _validate(model: type[Model], events: Mapping[str, str], values: Mapping[str
         )
 
 
-def _to_serializer_function(serializer: Callable[[Any], Any]) -> Callable[[Any], Any]:
-    if hasattr(serializer, "to_representation"):
-        return lambda instance: serializer(instance).data
-    return serializer
+def _validate_functions(
+    model: type[Model], serializer: object, values: Mapping[str, Value], *, context: object, condition: object
+) -> None:
+    name = model.__name__
+    if not callable(serializer):
+        raise ConfigurationError(f"The serializer of {name} must be a DRF serializer class or a function.")
+    if context is not None and not is_drf_serializer(serializer):
+        raise ConfigurationError(
+            f"The context of {name} has no effect, because its serializer is a function."
+        )
+    if not (context is None or callable(context) or isinstance(context, Mapping)):
+        raise ConfigurationError(f"The context of {name} must be a dictionary or a function.")
+    if not (condition is None or callable(condition)):
+        raise ConfigurationError(f"The condition of {name} must be a function that takes the instance.")
+    for argument, value in values.items():
+        if not (callable(value) or isinstance(value, str)):
+            raise ConfigurationError(
+                f"The {argument} of {name} must be an attribute path or a function that takes the instance."
+            )
+
+
+def _clean_only_if_changed(value: object, *, include_previous: bool) -> bool | tuple[str, ...]:
+    if include_previous and not value:
+        raise ConfigurationError("include_previous requires only_if_changed.")
+    if isinstance(value, bool):
+        return value
+    if (
+        isinstance(value, list | tuple | set | frozenset)
+        and value
+        and all(isinstance(path, str) for path in value)
+    ):
+        return tuple(value)
+    raise ConfigurationError('only_if_changed must be True, False or a list of fields, such as ["status"].')

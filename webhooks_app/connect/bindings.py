@@ -1,6 +1,6 @@
 """The registry of connected models."""
 
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final
 
@@ -25,17 +25,32 @@ class Binding:
     # For each further argument of `emit()`, such as `tenant`, the function that reads it from an instance.
     getters: Mapping[str, Callable[[Any], Any]]
     related: frozenset[str]
-    # Whether the binding also applies to instances of proxies and child models.
-    includes_subclasses: bool
+    include_proxies: bool
+    include_children: bool
+    condition: Callable[[Any], Any] | None = None
+    # True compares all data. A tuple holds the paths to compare.
+    only_if_changed: bool | tuple[str, ...] = False
+    include_previous: bool = False
+    skip_unsubscribed: bool = False
+    # The `serializer` and `context` arguments and the attribute paths as they were passed, for system checks.
+    declared: Mapping[str, Any] = field(default_factory=dict)
     watches: list[Watch] = field(default_factory=list)
 
     @property
-    def has_save_events(self) -> bool:
-        """Whether the binding emits a "created" or an "updated" event.
+    def compares_states(self) -> bool:
+        """Whether the event for a write depends on the row's state before that write."""
+        return self.condition is not None or bool(self.only_if_changed)
 
-        These events describe a row that still exists, so changes to the row's relations affect them.
-        """
-        return CREATED in self.events or UPDATED in self.events
+    def reacts_to(self, action: str) -> bool:
+        """Return whether a write can emit an event. An update can make a row meet or fail the condition."""
+        return action in self.events or (action == UPDATED and self.condition is not None)
+
+    def applies_to(self, model: type[Model]) -> bool:
+        """Return whether the binding covers `model`, which is the connected model or a subclass."""
+        if model is self.model:
+            return True
+        is_proxy = get_concrete_model(model) is get_concrete_model(self.model)
+        return self.include_proxies if is_proxy else self.include_children
 
     def get_pk(self, instance: Model) -> Any:
         """Return the primary key that `instance` has in the connected model's table.
@@ -45,13 +60,6 @@ class Binding:
         """
         pk = self.model._meta.pk
         return pk.to_python(getattr(instance, pk.attname))
-
-    def build_emit_arguments(
-        self, event_type: str, instance: Model, *, omit: Collection[str]
-    ) -> dict[str, Any]:
-        """Serialize `instance` and return the arguments for `emit()`, except those in `omit`."""
-        values = {name: getter(instance) for name, getter in self.getters.items() if name not in omit}
-        return {"type": event_type, "data": self.serializer(instance), **values}
 
 
 registry: dict[type[Model], Binding] = {}
@@ -66,9 +74,18 @@ def get_bindings(model: type[Model]) -> list[Binding]:
     """
     by_table: dict[type[Model], Binding] = {}
     for cls in model.__mro__:
-        if cls in registry and (cls is model or registry[cls].includes_subclasses):
+        if cls in registry and registry[cls].applies_to(model):
             by_table.setdefault(get_concrete_model(cls), registry[cls])
     return list(by_table.values())
+
+
+def select_bindings(writes: Iterable[tuple[Binding, str]]) -> list[tuple[Binding, str]]:
+    """Return the pairs of a binding and an action that can emit, with one pair for each event type."""
+    selected: dict[object, tuple[Binding, str]] = {}
+    for binding, action in writes:
+        if binding.reacts_to(action):
+            selected.setdefault(binding.events.get(action, binding), (binding, action))
+    return list(selected.values())
 
 
 def get_watches(model: type[Model]) -> list[tuple[Binding, Watch]]:

@@ -5,6 +5,7 @@ Each value is therefore paired with a callback. The value is valid while the cal
 """
 
 from collections.abc import Callable, Hashable, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from typing import Any, Generic, TypeVar
 from weakref import WeakKeyDictionary
@@ -12,6 +13,8 @@ from weakref import WeakKeyDictionary
 from django.db import connections
 
 T = TypeVar("T")
+# The connections that are inside `simulate_transaction()`, each with a value that identifies the call.
+_simulated: WeakKeyDictionary[Any, object] = WeakKeyDictionary()
 
 
 @dataclass(frozen=True)
@@ -65,6 +68,22 @@ class TransactionHistory(Generic[T]):
         return self._states[connection]
 
 
+def is_in_transaction(using: str) -> bool:
+    """Return whether a history would keep a value that is added now."""
+    return _identify_outermost_block(connections[using]) is not None
+
+
+@contextmanager
+def simulate_transaction(using: str) -> Iterator[None]:
+    """Keep values for the duration of a block that, in a `TestCase`, has no transaction of its own."""
+    connection = connections[using]
+    _simulated[connection] = object()
+    try:
+        yield
+    finally:
+        del _simulated[connection]
+
+
 def _identify_outermost_block(connection: Any) -> object:
     """Return a value that identifies the outermost atomic block, or None outside an atomic block.
 
@@ -73,6 +92,8 @@ def _identify_outermost_block(connection: Any) -> object:
     All calls of a function that is decorated with `atomic` use the same `Atomic` instance. The value includes
     the savepoint IDs to tell those calls apart.
     """
+    if connection in _simulated:
+        return _simulated[connection]
     for depth, block in enumerate(connection.atomic_blocks):
         if not getattr(block, "_from_testcase", False):
             return block, connection.savepoint_ids[:depth]

@@ -1,20 +1,14 @@
 """Attach code to a model and all its subclasses, including those that are defined later."""
 
 from collections.abc import Callable
-from contextlib import AbstractContextManager
 from functools import wraps
 from typing import Any
 
-from django.db import router
 from django.db.models import Model
 from django.db.models.signals import ModelSignal, class_prepared
 from django.dispatch import receiver
 
 from ..pipeline.sequences import with_subclasses
-
-# Returns the context manager that a wrapped method runs in. The arguments are the model whose method is
-# wrapped, the instance and the database alias.
-Context = Callable[[type[Model], Model, str], AbstractContextManager[None]]
 
 _listeners: list[tuple[type[Model], ModelSignal, Callable[..., None]]] = []
 _wrapped_methods: set[tuple[type[Model], str]] = set()
@@ -38,8 +32,8 @@ def _connect_subclass(sender: type[Model], **_: Any) -> None:
             signal.connect(function, sender=sender)
 
 
-def wrap(model: type[Model], name: str, context: Context) -> None:
-    """Run the method `name` of `model` inside `context`, except for raw saves.
+def wrap(model: type[Model], name: str, around: Callable[..., Any]) -> None:
+    """Replace the method `name` of `model` with `around(model, instance, method, *args, **kwargs)`.
 
     Signals cannot be used to run a save in a transaction. Django sends no signal when a save fails, so the
     transaction would never be closed.
@@ -53,9 +47,12 @@ def wrap(model: type[Model], name: str, context: Context) -> None:
     def wrapper(self: Any, *args: Any, **kwargs: Any) -> Any:
         # An inherited method is looked up on each call, because the parent can be wrapped later.
         method = own_method.__get__(self) if own_method else getattr(super(model, self), name)
-        if kwargs.get("raw"):
-            return method(*args, **kwargs)
-        with context(model, self, kwargs.get("using") or router.db_for_write(type(self), instance=self)):
-            return method(*args, **kwargs)
+        return around(model, self, method, *args, **kwargs)
 
     setattr(model, name, wrapper)
+
+
+def list_receivers(signal: ModelSignal, sender: type[Model]) -> list[Callable[..., Any]]:
+    """Return the receivers of a signal in the order in which Django calls them."""
+    synchronous, asynchronous = signal._live_receivers(sender)
+    return [*synchronous, *asynchronous]

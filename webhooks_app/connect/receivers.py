@@ -3,20 +3,29 @@
 The package docstring defines connected rows, bindings, watches and links.
 """
 
-from collections.abc import Collection, Iterable, Iterator
-from contextlib import contextmanager, nullcontext
-from contextvars import ContextVar
-from dataclasses import dataclass, field
-from typing import Any, NamedTuple
+from collections.abc import Callable, Collection, Iterable, Iterator
+from contextlib import AbstractContextManager, contextmanager, nullcontext
+from typing import Any
 
-from django.db import connections, transaction
+from django.db import connections, router, transaction
 from django.db.models import Model, Q
-from django.db.models.signals import m2m_changed, post_delete, post_save, pre_delete
+from django.db.models.signals import m2m_changed, post_delete, post_save, pre_delete, pre_save
 
-from . import hooks
-from .bindings import CREATED, UPDATED, Binding, get_bindings, get_watches, registry
-from .recording import record_deletion, record_related_change, record_save
+from . import changes, hooks
+from .bindings import CREATED, UPDATED, Binding, get_bindings, get_watches
+from .history import is_in_transaction, simulate_transaction
+from .instances import lock_row
+from .recording import Change, finish_deletions, prepare_change, start_deletion
 from .relations import LinkWatch, RowWatch, Watch, get_concrete_model
+from .saves import (
+    around_table_write,
+    can_emit,
+    finally_unless_rolled_back,
+    get_own_bindings,
+    on_post_save,
+    postpone,
+    track_save,
+)
 
 # Attributes that are stored on `instance._state` to pass information from one signal to the next.
 _IS_FIXTURE = "webhooks_is_fixture"
@@ -24,43 +33,14 @@ _AFFECTED_BY_DELETE = "webhooks_affected_by_delete"
 _AFFECTED_BY_UNLINK = "webhooks_affected_by_unlink"
 
 
-class _Row(NamedTuple):
-    """A connected row whose relations change.
-
-    `instance` is the model instance through which the project made the change, if that is known.
-    """
-
-    model: type[Model]
-    pk: Any
-    instance: Model | None = None
-
-
-@dataclass(frozen=True)
-class _Save:
-    """A save in progress.
-
-    `postponed` lists the relation changes of the row that is being saved. They are recorded after the save
-    has emitted its own event.
-    """
-
-    instance: Model
-    using: str
-    postponed: list[_Row] = field(default_factory=list)
-
-    def is_saving(self, row: _Row, using: str) -> bool:
-        is_same_table = using == self.using and isinstance(self.instance, get_concrete_model(row.model))
-        return is_same_table and registry[row.model].get_pk(self.instance) == row.pk
-
-
-_saves_in_progress: ContextVar[tuple[_Save, ...]] = ContextVar("webhooks_saves", default=())
-
-
 def watch_model(binding: Binding) -> None:
     """Start detecting saves and deletions of the connected model."""
     hooks.listen(get_concrete_model(binding.model), pre_delete, _on_pre_delete)
-    if binding.has_save_events:
-        hooks.wrap(binding.model, "save_base", _track_write)
-        hooks.listen(binding.model, post_save, _on_post_save)
+    hooks.listen(get_concrete_model(binding.model), post_delete, _on_post_delete)
+    if binding.reacts_to(CREATED) or binding.reacts_to(UPDATED):
+        hooks.wrap(binding.model, "save_base", _around_write)
+        hooks.wrap(binding.model, "_save_table", around_table_write)
+        hooks.listen(binding.model, post_save, on_post_save)
 
 
 def watch_relations(binding: Binding, watches: Iterable[Watch]) -> None:
@@ -71,48 +51,95 @@ def watch_relations(binding: Binding, watches: Iterable[Watch]) -> None:
         binding.watches.append(watch)
         if isinstance(watch, LinkWatch):
             m2m_changed.connect(_on_m2m_changed, sender=watch.model)
-            hooks.listen(watch.field.model, post_save, _mark_fixture)
+            hooks.listen(watch.field.model, pre_save, _mark_fixture)
         if watch.includes_saves:
-            hooks.wrap(watch.model, "save_base", _track_write)
+            hooks.wrap(watch.model, "save_base", _around_write)
         if watch.model._meta.auto_created:
             # Admin inlines delete these links directly, and Django sends no signals for them.
-            hooks.wrap(watch.model, "delete", _track_write)
+            hooks.wrap(watch.model, "delete", _around_write)
         else:
             hooks.listen(watch.model, pre_delete, _on_related_pre_delete)
             hooks.listen(watch.model, post_delete, _on_related_post_delete)
 
 
-@contextmanager
-def _track_write(model: type[Model], instance: Model, using: str) -> Iterator[None]:
-    """Run a save or a deletion of `instance` in a transaction, and update the events of related rows.
-
-    The connected rows that are related to `instance` are looked up before and after the write, because the
-    write can move `instance` from one connected row to another.
-    """
+def _around_write(
+    model: type[Model], instance: Model, write: Callable[..., Any], *args: Any, **kwargs: Any
+) -> Any:
+    """Run a save, or the deletion of a link, in a transaction if it can emit an event."""
+    if kwargs.get("raw"):
+        return write(*args, **kwargs)
+    using = kwargs.get("using") or router.db_for_write(type(instance), instance=instance)
+    bindings = get_own_bindings(model, instance)
     watches = [(binding, watch) for binding, watch in get_watches(model) if watch.includes_saves]
-    is_connected = model in registry and bool(get_bindings(type(instance)))
-    needs_transaction = (watches or is_connected) and not connections[using].in_atomic_block
-    with transaction.atomic(using=using) if needs_transaction else nullcontext():
-        rows_before = _lock_affected_rows(watches, instance, using)
-        save = _Save(instance, using)
-        token = _saves_in_progress.set((*_saves_in_progress.get(), save))
-        try:
-            yield
-        finally:
-            _saves_in_progress.reset(token)
-        _record_changes(
-            [*rows_before, *_lock_affected_rows(watches, instance, using), *save.postponed], using
-        )
+    if not connections[using].in_atomic_block and not can_emit(bindings, instance, using, kwargs):
+        # There is no earlier event to update, so a relation change matters only if it emits its own.
+        watches = [(binding, watch) for binding, watch in watches if binding.reacts_to(UPDATED)]
+        if not any(_can_be_related(watch, instance) for _, watch in watches):
+            with track_save(bindings, instance, using):
+                return write(*args, **kwargs)
+    with _ensure_transaction(using), _track_relations(watches, instance, using):
+        for binding in bindings:
+            if binding.compares_states and (pk := binding.get_pk(instance)) is not None:
+                prepare_change(binding, pk, using, instance)
+        with track_save(bindings, instance, using):
+            return write(*args, **kwargs)
 
 
-def _on_post_save(instance: Model, using: str, *, created: bool, raw: bool = False, **details: Any) -> None:
-    if not raw:
-        is_partial = details.get("update_fields") is not None
-        record_save(instance, CREATED if created else UPDATED, using, is_partial=is_partial)
+def _ensure_transaction(using: str) -> AbstractContextManager[Any]:
+    if is_in_transaction(using):
+        return nullcontext()
+    return (
+        simulate_transaction(using) if connections[using].in_atomic_block else transaction.atomic(using=using)
+    )
 
 
-def _on_pre_delete(instance: Model, using: str, **_: Any) -> None:
-    record_deletion(instance, using)
+def _can_be_related(watch: Watch, instance: Model) -> bool:
+    """Return False for a new row that nothing can refer to yet, and that refers to no connected row."""
+    if instance.pk is not None or not isinstance(watch, RowWatch):
+        return True
+    if watch.foreign_key is not None:
+        return watch.build_destination_filter(instance) is not None
+    return bool(instance._meta.private_fields)  # A generic foreign key.
+
+
+@contextmanager
+def _track_relations(watches: list[tuple[Binding, Watch]], instance: Model, using: str) -> Iterator[None]:
+    """Record a write of `instance` as a change of the connected rows that it is related to.
+
+    Those rows are looked up before and after the write, because the write can move `instance` from one
+    connected row to another.
+    """
+    if not watches:
+        yield
+        return
+    before = _lock_and_find_affected(watches, instance, using)
+    destinations: list[Change] = []
+    for binding, watch in watches:
+        if binding.compares_states and (destination := watch.build_destination_filter(instance)):
+            destinations += _find_changes(binding, watch, destination, using)
+    _prepare_changes([*before, *destinations], using)
+    with finally_unless_rolled_back(
+        using, lambda: _record_changes([*before, *_find_affected(watches, instance, using)], using)
+    ):
+        yield
+
+
+def _get_deletion_binding(instance: Model) -> Binding | None:
+    """Django sends the deletion signals once for each table of an instance."""
+    table = get_concrete_model(type(instance))
+    bindings = get_bindings(type(instance))
+    return next((binding for binding in bindings if get_concrete_model(binding.model) is table), None)
+
+
+def _on_pre_delete(sender: type[Model], instance: Model, using: str, origin: Any = None, **_: Any) -> None:
+    if binding := _get_deletion_binding(instance):
+        changes.flush_before_deletion(binding, binding.get_pk(instance), using)
+        start_deletion(binding, instance, using, batch=(sender, id(origin)))
+
+
+def _on_post_delete(sender: type[Model], instance: Model, using: str, origin: Any = None, **_: Any) -> None:
+    if binding := _get_deletion_binding(instance):
+        finish_deletions(binding, binding.get_pk(instance), using, batch=(sender, id(origin)))
 
 
 def _mark_fixture(instance: Model, *, raw: bool = False, **_: Any) -> None:
@@ -129,64 +156,70 @@ def _on_related_pre_delete(instance: Model, using: str, **_: Any) -> None:
         for binding, watch in get_watches(get_concrete_model(type(instance)))
         if isinstance(watch, RowWatch) or watch.is_django_field
     ]
-    vars(instance._state)[_AFFECTED_BY_DELETE] = _lock_affected_rows(watches, instance, using)
+    affected = _lock_and_find_affected(watches, instance, using)
+    _prepare_changes(affected, using)
+    vars(instance._state)[_AFFECTED_BY_DELETE] = affected
 
 
 def _on_related_post_delete(instance: Model, using: str, **_: Any) -> None:
-    _record_changes(vars(instance._state).pop(_AFFECTED_BY_DELETE, ()), using)
+    with _ensure_transaction(using):
+        _record_changes(vars(instance._state).pop(_AFFECTED_BY_DELETE, ()), using)
 
 
 def _on_m2m_changed(sender: type[Model], instance: Model, action: str, using: str, **details: Any) -> None:
     state, other_pks = vars(instance._state), details["pk_set"]
     # `pk_set` is None for clear(). It is empty if the call changes no links.
-    if action == "pre_add" or state.get(_IS_FIXTURE) or (other_pks is not None and not other_pks):
+    if state.get(_IS_FIXTURE) or (other_pks is not None and not other_pks):
         return
     # Django's managers send this signal inside a transaction, but third-party managers may not.
-    with nullcontext() if connections[using].in_atomic_block else transaction.atomic(using=using):
+    with _ensure_transaction(using):
         state_key = f"{_AFFECTED_BY_UNLINK}:{sender._meta.label}"
         if action in ("post_remove", "post_clear"):
             _record_changes(state.pop(state_key, ()), using)
             return
-        is_add = action == "post_add"
-        rows = _lock_linked_rows(
-            sender, instance, other_pks, using, reverse=details["reverse"], is_add=is_add
-        )
-        if is_add:
-            _record_changes(rows, using)
-        else:
+        linked = _find_linked(sender, instance, other_pks, using, reverse=details["reverse"], action=action)
+        if action == "post_add":
+            _record_changes(linked, using)
+            return
+        _prepare_changes(linked, using)
+        if action != "pre_add":
             # The links are about to be removed. Keep the affected rows for the "post_" signal.
-            state[state_key] = rows
+            state[state_key] = linked
 
 
-def _lock_linked_rows(
-    through: type[Model], instance: Model, other_pks: Any, using: str, *, reverse: bool, is_add: bool
-) -> list[_Row]:
-    """Lock and return the connected rows that the links between `instance` and `other_pks` affect.
+def _find_linked(
+    through: type[Model], instance: Model, other_pks: Any, using: str, *, reverse: bool, action: str
+) -> list[Change]:
+    """Return a change for each connected row that the links between `instance` and `other_pks` affect.
 
     `other_pks` holds the primary keys at the other end of the links. None selects all links of `instance`.
     """
-    rows: list[_Row] = []
+    found: list[Change] = []
     for binding, watch in get_watches(through):
-        if not isinstance(watch, LinkWatch):
+        if not isinstance(watch, LinkWatch) or (action == "pre_add" and not binding.compares_states):
             continue
         # Whether `instance` is at the source end of the relation, as `LinkWatch` defines it.
         is_source = reverse == watch.reverse
         # Several models can share a third-party through model, so the instance may belong to another field.
         if is_source and (watch.is_django_field or isinstance(instance, watch.field.model)):
-            rows += _lock_source_rows(binding, watch, instance, using)
+            found += _find_source_changes(binding, watch, instance, using)
         if watch.is_django_field and (not is_source or watch.field.remote_field.symmetrical):
-            if is_source and is_add and through._meta.auto_created:
+            if is_source and action == "post_add" and through._meta.auto_created:
                 _add_mirror_links(watch, instance, other_pks, using)
-            rows += _lock_rows(binding, watch.build_linked_filter(instance, other_pks), using)
-    return rows
+            if action == "pre_add":
+                condition = Q(**{f"{watch.prefix}pk__in": other_pks})
+            else:
+                condition = watch.build_linked_filter(instance, other_pks)
+            found += _find_changes(binding, watch, condition, using)
+    return found
 
 
-def _lock_source_rows(binding: Binding, watch: LinkWatch, instance: Model, using: str) -> list[_Row]:
+def _find_source_changes(binding: Binding, watch: LinkWatch, instance: Model, using: str) -> list[Change]:
     if watch.prefix:
-        return _lock_rows(binding, Q(**{f"{watch.prefix}pk": instance.pk}), using)
+        return _find_changes(binding, watch, Q(**{f"{watch.prefix}pk": instance.pk}), using)
     if binding not in get_bindings(instance._meta.model):
         return []
-    return _lock_rows(binding, Q(pk=binding.get_pk(instance)), using, instance)
+    return [_build_change(binding, watch, binding.get_pk(instance), instance)]
 
 
 def _add_mirror_links(watch: LinkWatch, instance: Model, other_pks: Collection[Any], using: str) -> None:
@@ -196,34 +229,62 @@ def _add_mirror_links(watch: LinkWatch, instance: Model, other_pks: Collection[A
     watch.model._base_manager.using(using).bulk_create(links, ignore_conflicts=True)
 
 
-def _lock_affected_rows(watches: Iterable[tuple[Binding, Watch]], instance: Model, using: str) -> list[_Row]:
-    rows: list[_Row] = []
+def _lock_and_find_affected(
+    watches: list[tuple[Binding, Watch]], instance: Model, using: str
+) -> list[Change]:
+    """Return a change for each connected row that `instance` is related to before it is written.
+
+    `instance` is locked first, so that no other transaction can move it. Connected rows are locked after it,
+    which is also the order in a transaction that starts with `select_for_update()` on `instance`.
+    """
+    for model in {
+        watch.model for binding, watch in watches if watch.includes_saves and binding.reacts_to(UPDATED)
+    }:
+        if (pk := getattr(instance, model._meta.pk.attname)) is not None:
+            lock_row(model, pk, using)
+    return _find_affected(watches, instance, using)
+
+
+def _prepare_changes(found: Iterable[Change], using: str) -> None:
+    for change in _sort_for_locking(found):
+        prepare_change(change.binding, change.pk, using, change.instance)
+
+
+def _find_affected(watches: Iterable[tuple[Binding, Watch]], instance: Model, using: str) -> list[Change]:
+    found: list[Change] = []
     for binding, watch in watches:
         if (pk := getattr(instance, watch.model._meta.pk.attname)) is not None:
-            rows += _lock_rows(binding, watch.build_affected_filter(pk), using)
-    return rows
+            found += _find_changes(binding, watch, watch.build_affected_filter(pk), using)
+    return found
 
 
-def _lock_rows(binding: Binding, condition: Q, using: str, instance: Model | None = None) -> list[_Row]:
-    """Lock and return the connected rows that match `condition`.
-
-    If two transactions change the relations of the same row, the lock makes the second transaction wait. The
-    event of the second transaction then includes both changes.
-    """
+def _find_changes(binding: Binding, watch: Watch, condition: Q, using: str) -> list[Change]:
+    """Return a change for each connected row that matches `condition`."""
     model = binding.model
     # Without an instance, only the default manager determines which rows belong to a proxy.
-    manager = model._default_manager if model._meta.proxy and instance is None else model._base_manager
-    rows = model._base_manager.using(using).filter(pk__in=manager.filter(condition).values("pk"))
-    if UPDATED in binding.events and connections[using].features.has_select_for_no_key_update:
-        rows = rows.select_for_update(no_key=True)
-    return [_Row(model, pk, instance) for pk in rows.order_by("pk").values_list("pk", flat=True)]
+    manager = model._default_manager if model._meta.proxy else model._base_manager
+    pks = manager.using(using).filter(condition).order_by("pk").values_list("pk", flat=True)
+    return [_build_change(binding, watch, pk) for pk in dict.fromkeys(pks)]
 
 
-def _record_changes(rows: Iterable[_Row], using: str) -> None:
-    for row in {(row.model, row.pk): row for row in rows}.values():
-        # A `post_save` receiver in the project can change a relation before the row's "created" event has
-        # been written. Such a change is recorded when the save has finished.
-        if save := next((save for save in _saves_in_progress.get() if save.is_saving(row, using)), None):
-            save.postponed.append(row)
-        else:
-            record_related_change(registry[row.model], row.pk, using, row.instance)
+def _build_change(binding: Binding, watch: Watch, pk: Any, instance: Model | None = None) -> Change:
+    tolerated_as = None if binding.related else "many-to-many change"
+    if isinstance(watch, RowWatch) and watch.is_set_null:
+        tolerated_as = "foreign key change"
+    return Change(binding, pk, instance=instance, is_indirect=True, tolerated_as=tolerated_as)
+
+
+def _sort_for_locking(found: Iterable[Change]) -> list[Change]:
+    """Return one change for each binding and row. A fixed order keeps two single writes from deadlocking."""
+    by_binding: dict[Binding, dict[Any, Change]] = {}
+    for change in found:
+        by_binding.setdefault(change.binding, {})[change.pk] = change
+    return [by_pk[pk] for by_pk in by_binding.values() for pk in sorted(by_pk)]
+
+
+def _record_changes(found: Iterable[Change], using: str) -> None:
+    for change in _sort_for_locking(found):
+        changes.enqueue(change, using)
+        # A signal receiver in the project can change a relation while the row is being saved.
+        if not postpone(change, using):
+            changes.flush(change.binding, change.pk, using)

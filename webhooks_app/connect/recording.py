@@ -3,269 +3,311 @@
 Django has no hook before a commit. An event is therefore written when its row is saved, and its data is
 replaced whenever a relation changes later in the same transaction. Workers see only the final version.
 
+An event is written only while its row is locked, so concurrent transactions write a row's events in the order
+of their commits.
+
 If the model's database has no outbox and is neither PostgreSQL nor SQLite, the event is instead written to
 the app's database after the commit.
 """
 
-import functools
 import logging
 from collections.abc import Hashable
 from dataclasses import dataclass, field, replace
-from typing import Any, Final
+from typing import Any
 
 from django.db import DatabaseError, InterfaceError, connections, transaction
 from django.db.models import Model
-from django.utils.functional import cached_property
+from django.utils import timezone
 
 from ..conf import current
 from ..core.json_numbers import loads_exact
 from ..db.routers import SUPPORTED_VENDORS
-from ..events import prepare, record_drafts
+from ..events import record_drafts
 from ..ids import new_id
 from ..pipeline.emit import Draft, replace_data, serialize
 from ..pipeline.sequences import base_model
-from .bindings import DELETED, UPDATED, Binding, get_bindings
-from .history import TransactionHistory
+from .bindings import CREATED, DELETED, UPDATED, Binding
+from .history import TransactionHistory, is_in_transaction
+from .instances import get_custom_attributes, load_row
 from .relations import get_concrete_model
+from .snapshots import EXCLUDED, Snapshot, is_unchanged, take_snapshot, with_previous_values
 
 logger = logging.getLogger("webhooks_app.pipeline")
 
-_PREFETCH_CACHE: Final = "_prefetched_objects_cache"
-# The arguments of `emit()` that are omitted when only a relation has changed. Projects derive them from
-# columns such as a version number or a modification time, and a relation change does not update those
-# columns.
-_SAVE_ARGUMENTS: Final = ("event_id", "occurred_at")
 
+@dataclass(slots=True)
+class Change:
+    """A write that affects a connected row.
 
-@dataclass
-class _RowEvent:
-    """An event about a row that changed in the current transaction."""
+    Attributes:
+        instance: The instance through which the project made the change, if that is known.
+        is_indirect: Whether the change updates the row's last event in this transaction, if there is one.
+        is_recheck: Whether it is unknown if anything changed, because signal receivers ran after the event.
+        is_explicit: Whether the project asked for the event with `emit_model_events()`.
+        tolerated_as: A description of the change, if an error from the serializer must not make it fail.
+    """
 
     binding: Binding
-    type: str
     pk: Any
+    action: str = UPDATED
+    instance: Model | None = None
+    is_indirect: bool = False
+    is_recheck: bool = False
+    is_explicit: bool = False
+    tolerated_as: str | None = None
+
+
+@dataclass(slots=True)
+class _Entry:
+    """The state of a row as receivers know it, and the event that reports this state, if any."""
+
+    binding: Binding
+    pk: Any
+    snapshot: Snapshot
+    type: str | None = None
     # Attributes that the project set on the instance, which the serializer can depend on.
     attributes: dict[str, Any] = field(default_factory=dict)
+    # The row before an "updated" event, if that is known.
+    before: Draft | None = None
     # The ID of the outbox entry whose data can still be replaced, or None if there is no such entry.
     event_id: str | None = None
     # Whether a relation changed after the data was serialized. This applies only to an event that is written
     # after the commit, which then serializes the row again.
     is_stale: bool = False
-    omitted_arguments: tuple[str, ...] = ()
+    is_save: bool = False
+    # Whether Django is deleting the row. The snapshot is then that of the event that is still to be written.
+    is_deleting: bool = False
 
-    def load(self, using: str) -> Model | None:
-        """Read the row from the database. Return None if it no longer exists."""
-        instance = self.binding.model._base_manager.using(using).filter(pk=self.pk).first()
-        if instance is not None:
-            vars(instance).update(self.attributes)
-        return instance
-
-    def build_draft(self, instance: Model, using: str) -> Draft:
-        return prepare(
-            self.binding.build_emit_arguments(self.type, instance, omit=self.omitted_arguments), using
-        )
-
-
-@dataclass(frozen=True)
-class _Deletion:
-    """A row that is deleted from `table`, and the type of the event about it, if any."""
-
-    table: type[Model]
-    type: str | None
+    def take_new_snapshot(self, using: str) -> Snapshot:
+        row = load_row(self.binding.model, self.pk, using, self.attributes)
+        if row is None or self.type is None:
+            return EXCLUDED
+        return take_snapshot(self.binding, row, using, [self.type], is_save=self.is_save)
 
 
 @dataclass
 class _Failure:
-    """A many-to-many change after which the row could not be serialized.
+    """A tolerated change after which the row could not be serialized.
 
     The failure is resolved, and is not logged, if the row is serialized later in the same transaction.
     """
 
-    binding: Binding
-    pk: Any
+    change: Change
     error: Exception
     is_resolved: bool = False
 
     def report(self) -> None:
         if not self.is_resolved:
             logger.error(
-                "No event includes the many-to-many change of %s %s, because it could not be serialized.",
-                *(self.binding.model._meta.label, self.pk),
+                "No event includes the %s of %s %s, because it could not be serialized.",
+                *(self.change.tolerated_as, self.change.binding.model._meta.label, self.change.pk),
                 exc_info=self.error,
             )
 
 
-_history: TransactionHistory[_RowEvent | _Deletion] = TransactionHistory()
+_history: TransactionHistory[_Entry] = TransactionHistory()
 _failures: TransactionHistory[_Failure] = TransactionHistory()
+# The rows of one model that one `delete()` call removes.
+_deletion_batches: TransactionHistory[_Entry] = TransactionHistory()
 
 
-def _build_row_key(model: type[Model], pk: Any) -> Hashable:
+def _build_row_key(binding: Binding, pk: Any) -> Hashable:
     """Return a key that identifies a row regardless of the class through which it was loaded."""
-    return base_model(model), model._meta.pk.to_python(pk)
+    return base_model(binding.model), pk
 
 
-def record_save(instance: Model, action: str, using: str, *, is_partial: bool) -> None:
-    """Emit the events of a saved instance. `is_partial` means that only some fields were written."""
-    binding_by_event_type: dict[str, Binding] = {}
-    for binding in get_bindings(type(instance)):
-        if action in binding.events:
-            binding_by_event_type.setdefault(binding.events[action], binding)
-    for event_type, binding in binding_by_event_type.items():
-        event = _RowEvent(binding, event_type, binding.get_pk(instance), _get_custom_attributes(instance))
-        needs_reload = (
-            is_partial
-            or binding.related
-            or type(instance) is not binding.model
-            or _may_have_stale_values(instance)
-        )
-        loaded = event.load(using) if needs_reload else None
-        _write_event(event, instance if loaded is None else loaded, using)
-        if binding.watches:
-            _history.add(using, _build_row_key(binding.model, event.pk), event)
+def _remember(entry: _Entry, using: str) -> None:
+    _history.add(using, _build_row_key(entry.binding, entry.pk), entry)
 
 
-def record_deletion(instance: Model, using: str) -> None:
-    """Emit the event of an instance that is about to be deleted.
+def _find_last_entry(binding: Binding, pk: Any, using: str, *, any_table: bool = False) -> _Entry | None:
+    """With `any_table`, include the events that a parent or child model emitted in place of `binding`."""
+    table = get_concrete_model(binding.model)
+    for entry in _history.newest_first(using, _build_row_key(binding, pk)):
+        if get_concrete_model(entry.binding.model) is table:
+            return entry
+        if any_table and entry.type in binding.events.values():
+            return entry
+    return None
 
-    With multi-table inheritance, this function is called once for each of the instance's tables.
-    """
-    table = get_concrete_model(type(instance))
-    binding = next(
-        (each for each in get_bindings(type(instance)) if get_concrete_model(each.model) is table), None
-    )
-    event_type = binding.events.get(DELETED) if binding else None
-    key = _build_row_key(table, instance.pk)
-    previous = next(_history.newest_first(using, key), None)
-    if isinstance(previous, _Deletion) and previous.table is not table and previous.type == event_type:
-        event_type = None  # A child model and its parent are connected to the same event type.
-    _history.add(using, key, _Deletion(table, event_type))
-    if binding is None or event_type is None:
+
+def prepare_change(binding: Binding, pk: Any, using: str, instance: Model | None = None) -> None:
+    """Lock a row and remember its state before a write, if the binding compares states."""
+    if not binding.compares_states or _find_last_entry(binding, pk, using):
         return
-    event = _RowEvent(binding, event_type, instance.pk, _get_custom_attributes(instance))
-    loaded = None if type(instance) is binding.model else event.load(using)
-    _write_event(event, instance if loaded is None else loaded, using)
+    row = load_row(binding.model, pk, using, get_custom_attributes(instance), lock=True)
+    if row is None:
+        return
+    try:
+        snapshot = take_snapshot(binding, row, using, binding.events.values(), is_save=False)
+    except (DatabaseError, InterfaceError):
+        raise
+    except Exception:  # The write may be the one that repairs the row. It then counts as a change.
+        return
+    _remember(_Entry(binding, pk, snapshot), using)
 
 
-def record_related_change(binding: Binding, pk: Any, using: str, instance: Model | None = None) -> None:
-    """Update the row's last event in this transaction, or emit an "updated" event if there is none.
+def record_change(change: Change, using: str, row: Model | None = None) -> None:
+    """Emit or update the event for a change. `row` is the stored row, if the caller has it.
 
-    Many-to-many fields are watched even if the project did not pass `related` to `connect_model()`. Such a
-    project does not expect its serializer to run between saves, for example halfway through `set()`. In that
-    case, an error from the serializer does not make the many-to-many change fail. The error is logged on
-    commit, unless the row was serialized successfully later in the transaction.
+    A project does not expect its serializer to run for a change that it did not list in `related`, for
+    example halfway through `set()`. An error from the serializer does not make such a change fail. The error
+    is logged on commit, unless the row was serialized successfully later in the transaction.
     """
     try:
-        _amend_or_write(binding, pk, using, instance)
+        _record_change(change, using, row)
     except Exception as error:
-        if binding.related or isinstance(error, DatabaseError | InterfaceError):
+        if change.tolerated_as is None or isinstance(error, DatabaseError | InterfaceError):
             raise
-        failure = _Failure(binding, pk, error)
-        _failures.add(using, (binding, pk), failure)
+        failure = _Failure(change, error)
+        _failures.add(using, (change.binding, change.pk), failure)
         transaction.on_commit(failure.report, using=using)
 
 
-def _resolve_failures(event: _RowEvent, using: str) -> None:
-    for failure in _failures.newest_first(using, (event.binding, event.pk)):
-        failure.is_resolved = True
-
-
-def _amend_or_write(binding: Binding, pk: Any, using: str, instance: Model | None) -> None:
-    key = _build_row_key(binding.model, pk)
-    last_entry = next(
-        (each for each in _history.newest_first(using, key) if _belongs_to_binding(each, binding)), None
-    )
-    # No new event is written if the row was deleted, if its last event could be updated, or if the binding
-    # has no "updated" event.
-    if (
-        isinstance(last_entry, _Deletion)
-        or (last_entry and _amend_event(last_entry, using))
-        or UPDATED not in binding.events
-    ):
+def _record_change(change: Change, using: str, row: Model | None) -> None:
+    binding = change.binding
+    last = _find_last_entry(binding, change.pk, using, any_table=change.is_indirect)
+    if last and last.is_deleting:
+        if change.action != CREATED:
+            return
+        _finish_deletion(last, using)  # A `post_delete` receiver has inserted the row again.
+    if change.is_indirect and last and last.type and _amend_event(last, using):
         return
-    attributes = {} if instance is None else _get_custom_attributes(instance)
-    event = _RowEvent(binding, binding.events[UPDATED], pk, attributes, omitted_arguments=_SAVE_ARGUMENTS)
-    if (loaded := event.load(using)) is not None:
-        _write_event(event, loaded, using)
-        _history.add(using, key, event)
+    if change.is_recheck and not _needs_recheck(binding, last):
+        return
+    if not binding.reacts_to(change.action):
+        return
+    attributes = get_custom_attributes(change.instance)
+    if row is None:
+        row = load_row(binding.model, change.pk, using, attributes, lock=change.is_indirect)
+    if row is not None:
+        known = last.snapshot if last and binding.compares_states else None
+        before = EXCLUDED if change.action == CREATED else known
+        _write_transition(change, row, before, using, attributes=attributes)
 
 
-def _belongs_to_binding(entry: _RowEvent | _Deletion, binding: Binding) -> bool:
-    if isinstance(entry, _Deletion):
-        return entry.table is get_concrete_model(binding.model)
-    return (
-        get_concrete_model(entry.binding.model) is get_concrete_model(binding.model)
-        or entry.type in binding.events.values()
-    )
+def _needs_recheck(binding: Binding, last: _Entry | None) -> bool:
+    """Return False if the save emitted nothing for a reason that later writes cannot alter."""
+    return last is not None and (binding.compares_states if last.type is None else last.event_id is not None)
+
+
+def _write_transition(
+    change: Change, row: Model, before: Snapshot | None, using: str, *, attributes: dict[str, Any]
+) -> None:
+    """Write the event that takes receivers from `before`, which is None if unknown, to the stored row."""
+    binding = change.binding
+    is_new = before is not None and not before.is_included
+    action = CREATED if is_new and CREATED in binding.events else change.action
+    event_type = binding.events.get(action)
+    is_save = not change.is_indirect
+    snapshot = take_snapshot(binding, row, using, [event_type] if event_type else [], is_save=is_save)
+    old_draft = before.draft if before else None
+    entry = _Entry(binding, change.pk, snapshot, None, attributes, old_draft, is_save=is_save)
+    if snapshot.draft is not None:
+        if not change.is_explicit and is_unchanged(binding, old_draft, snapshot.draft):
+            return
+        entry.type = event_type
+        _write_event(entry, with_previous_values(binding, old_draft, snapshot.draft), using)
+    elif snapshot.is_included and old_draft is not None:
+        return  # No event was due, so receivers still have the earlier state.
+    elif old_draft is not None and DELETED in binding.events:
+        # The row no longer meets the condition, so the event has the last data that did.
+        draft = replace(old_draft, type=binding.events[DELETED], event_id=None, occurred_at=timezone.now())
+        _write_event(_Entry(binding, change.pk, EXCLUDED), draft, using)
+    _remember(entry, using)
+
+
+def start_deletion(binding: Binding, instance: Model, using: str, batch: Hashable) -> None:
+    """Serialize a row that is about to be deleted, while its relations still exist.
+
+    With multi-table inheritance, this function is called once for each of the instance's connected tables.
+    """
+    pk = binding.get_pk(instance)
+    last = _find_last_entry(binding, pk, using)
+    if last and last.is_deleting:
+        return
+    entry = _Entry(binding, pk, EXCLUDED, binding.events.get(DELETED), is_deleting=True)
+    newest = next(_history.newest_first(using, _build_row_key(binding, pk)), None)
+    # A child model and its parent can be connected to the same event type.
+    if entry.type and not (newest and newest.is_deleting and newest.type == entry.type):
+        attributes = get_custom_attributes(instance)
+        row = load_row(binding.model, pk, using, attributes, lock=binding.condition is not None)
+        if row is not None:
+            entry.snapshot = take_snapshot(binding, row, using, [entry.type], is_save=True)
+    _remember(entry, using)
+    _deletion_batches.add(using, batch, entry)
+    if not is_in_transaction(using):  # A third-party package sent the signal.
+        _finish_deletion(entry, using)
+
+
+def finish_deletions(binding: Binding, pk: Any, using: str, batch: Hashable) -> None:
+    """Write the events of a batch of deleted rows, in the order in which their deletion started."""
+    last = _find_last_entry(binding, pk, using)
+    if last is None or not last.is_deleting:
+        return
+    for entry in [*reversed(list(_deletion_batches.newest_first(using, batch))), last]:
+        if _find_last_entry(entry.binding, entry.pk, using) is entry:
+            _finish_deletion(entry, using)
+
+
+def _finish_deletion(entry: _Entry, using: str) -> None:
+    if entry.snapshot.draft is not None:
+        _write_event(entry, entry.snapshot.draft, using)
+    _remember(_Entry(entry.binding, entry.pk, EXCLUDED), using)
+
+
+def _resolve_failures(entry: _Entry, using: str) -> None:
+    for failure in _failures.newest_first(using, (entry.binding, entry.pk)):
+        failure.is_resolved = True
 
 
 def _writes_after_commit(using: str) -> bool:
     return connections[using].vendor not in SUPPORTED_VENDORS and using not in current().OUTBOX_DATABASES
 
 
-def _write_event(event: _RowEvent, instance: Model, using: str) -> None:
-    draft = event.build_draft(instance, using)
-    _resolve_failures(event, using)
+def _write_event(entry: _Entry, draft: Draft, using: str) -> None:
+    _resolve_failures(entry, using)
     if not _writes_after_commit(using):
         (ref,) = record_drafts([draft], using)
         # If `created` is false, the event ID was already in use. That earlier event must not be changed.
-        event.event_id = ref.id if ref.created else None
+        entry.event_id = ref.id if ref.created else None
         return
     # The event can be written only after the commit, but it is serialized now. Invalid data then makes the
     # save fail, and later changes to the instance do not affect the event. `serialize()` returns the body in
     # two parts, and "null" stands in for the sequence number between them.
     body = b"null".join(serialize(draft.event_id or new_id("evt"), draft, current()))
     frozen_draft = replace(draft, data=loads_exact(body)["data"])
-    transaction.on_commit(lambda: _write_after_commit(event, frozen_draft, using), using=using)
+    transaction.on_commit(lambda: _write_after_commit(entry, frozen_draft, using), using=using)
 
 
-def _write_after_commit(event: _RowEvent, draft: Draft, using: str) -> None:
+def _write_after_commit(entry: _Entry, draft: Draft, using: str) -> None:
     alias = current().DATABASE
     try:
-        if event.is_stale and (loaded := event.load(using)) is not None:
-            draft = event.build_draft(loaded, using)
+        if entry.is_stale:
+            draft = entry.take_new_snapshot(using).draft or draft
         with transaction.atomic(using=alias):
             record_drafts([draft], alias)
     except Exception:  # Raising would skip the remaining callbacks, and the change is already committed.
         logger.exception(
             "The %s event for %s %s is lost. The change was committed, but writing to database %r failed.",
-            *(event.type, event.binding.model._meta.label, event.pk, alias),
+            *(draft.type, entry.binding.model._meta.label, entry.pk, alias),
         )
 
 
-def _amend_event(event: _RowEvent, using: str) -> bool:
+def _amend_event(entry: _Entry, using: str) -> bool:
     """Make the event show the row's current state. Return False if a new event is needed instead."""
     if _writes_after_commit(using):
-        event.is_stale = True
-        return True
-    if event.event_id is None or (loaded := event.load(using)) is None:
+        entry.is_stale = not entry.binding.compares_states
+        return entry.is_stale
+    if entry.event_id is None:
         return False
-    draft = event.build_draft(loaded, using)
-    _resolve_failures(event, using)
-    return replace_data(using, event.event_id, draft, current())
-
-
-def _may_have_stale_values(instance: Model) -> bool:
-    """Return whether the instance holds prefetched rows, cached properties or database-computed values."""
-    if any(each.generated for each in instance._meta.concrete_fields):
-        return True
-    return any(
-        name == _PREFETCH_CACHE
-        or hasattr(type(value), "resolve_expression")
-        or isinstance(_get_class_attribute(instance, name), cached_property | functools.cached_property)
-        for name, value in vars(instance).items()
-    )
-
-
-def _get_custom_attributes(instance: Model) -> dict[str, Any]:
-    """Return the instance attributes that are neither fields nor caches."""
-    return {
-        name: value
-        for name, value in vars(instance).items()
-        if name not in ("_state", _PREFETCH_CACHE)
-        and not hasattr(_get_class_attribute(instance, name), "__get__")
-    }
-
-
-def _get_class_attribute(instance: Model, name: str) -> object:
-    """Look up `name` on the instance's class without invoking descriptors."""
-    return next((vars(cls)[name] for cls in type(instance).__mro__ if name in vars(cls)), None)
+    snapshot = entry.take_new_snapshot(using)
+    if snapshot.draft is None:
+        return False
+    _resolve_failures(entry, using)
+    draft = with_previous_values(entry.binding, entry.before, snapshot.draft)
+    if not replace_data(using, entry.event_id, draft, current()):
+        return False
+    if entry.binding.compares_states:
+        _remember(replace(entry, snapshot=snapshot), using)
+    return True

@@ -4,7 +4,8 @@ from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from django.db.models import ForeignObjectRel, ManyToManyField, Model, Q
+from django.db import models
+from django.db.models import ForeignKey, ForeignObjectRel, ManyToManyField, ManyToOneRel, Model, Q
 from django.db.models.fields.related import lazy_related_operation
 
 from ..exceptions import ConfigurationError
@@ -18,11 +19,22 @@ class RowWatch:
         model: The related model.
         prefix: The lookup that leads from the connected model to the related model, such as "lines__".
         includes_saves: Whether saving a related row counts as a change. Deleting one always counts.
+        foreign_key: The related model's foreign key that leads back towards the connected model, if any.
+        is_set_null: Whether the watch exists because deleting a related row updates a foreign key.
     """
 
     model: type[Model]
     prefix: str
     includes_saves: bool = True
+    foreign_key: Any = None
+    is_set_null: bool = False
+
+    def build_destination_filter(self, instance: Model) -> Q | None:
+        """Return the filter for the connected rows that `instance` is about to be attached to, if known."""
+        if self.foreign_key is None:
+            return None
+        parent_prefix = self.prefix.removesuffix(f"{self.foreign_key.related_query_name()}__")
+        return _build_parent_filter(parent_prefix, self.foreign_key, instance)
 
     def build_affected_filter(self, pk: Any) -> Q:
         """Return the filter for the connected rows that are currently related to the row `pk`."""
@@ -72,6 +84,12 @@ class LinkWatch:
         """Return the filter for the connected rows that the link `pk` currently belongs to."""
         return self._build_source_filter(Q(pk=pk))
 
+    def build_destination_filter(self, instance: Model) -> Q | None:
+        """Return the filter for the connected rows that the link `instance` is about to belong to."""
+        return _build_parent_filter(
+            self.prefix, self.model._meta.get_field(self.foreign_key_names[0]), instance
+        )
+
     def build_linked_filter(self, instance: Model, source_keys: Collection[Any] | None) -> Q:
         """Return the filter for the connected rows whose source is linked to the target `instance`.
 
@@ -87,6 +105,13 @@ class LinkWatch:
 
 
 Watch = RowWatch | LinkWatch
+
+
+def _build_parent_filter(prefix: str, foreign_key: Any, instance: Model) -> Q | None:
+    value = getattr(instance, foreign_key.attname)
+    if value is None or hasattr(value, "resolve_expression"):
+        return None
+    return Q(**{f"{prefix}{foreign_key.target_field.name}": value})
 
 
 def get_concrete_model(model: type[Model]) -> type[Model]:
@@ -110,6 +135,19 @@ def watch_many_to_many(model: type[Model], register: Callable[[list[Watch]], Non
             )
 
 
+def watch_set_null(model: type[Model], register: Callable[[list[Watch]], None]) -> None:
+    """Call `register` with a watch for each foreign key of `model` that Django updates on a deletion."""
+
+    def register_field(_: type[Model], target: type[Model], field: Any) -> None:
+        target = get_concrete_model(target)
+        register([RowWatch(target, f"{field.name}__", includes_saves=False, is_set_null=True)])
+
+    without_update = (models.CASCADE, models.PROTECT, models.RESTRICT, models.DO_NOTHING)
+    for field in model._meta.fields:
+        if isinstance(field, ForeignKey) and field.remote_field.on_delete not in without_update:
+            lazy_related_operation(register_field, field.model, field.remote_field.model, field=field)
+
+
 def build_watches(model: type[Model], related: Sequence[str]) -> list[Watch]:
     """Return the watches for the `related` argument. Raise ConfigurationError if it is invalid."""
     if isinstance(related, str) or not all(isinstance(path, str) for path in related):
@@ -126,7 +164,8 @@ def build_watches(model: type[Model], related: Sequence[str]) -> list[Watch]:
                 field = relation.field if is_reverse else relation
                 watches.append(LinkWatch(field.remote_field.through, prefix, field, is_reverse))
             current_model, prefix = relation.related_model, f"{prefix}{relation.name}__"
-            watches.append(RowWatch(get_concrete_model(current_model), prefix))
+            foreign_key = relation.field if isinstance(relation, ManyToOneRel) else None
+            watches.append(RowWatch(get_concrete_model(current_model), prefix, foreign_key=foreign_key))
     return watches
 
 

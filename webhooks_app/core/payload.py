@@ -8,10 +8,11 @@ The path `a.b` matches both the nested field and a key that is literally named "
 """
 
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import lru_cache
 from typing import Any, Final
 
+from .changed_fields import PREVIOUS
 from .json_numbers import ExactEncoder, HashingEncoder, NumberParser
 from .strict_json import encode_unchecked
 
@@ -47,6 +48,8 @@ def apply_rules(data: bytes, rules: Rules, compute_hash: Callable[[bytes], str])
         return data
     parser = NumberParser()
     value = parser.parse(data)
+    if isinstance(value, dict) and PREVIOUS in value:
+        rules = _extend_to_previous_values(rules)
 
     def hash_value(item: Any) -> str:
         return compute_hash(
@@ -64,6 +67,20 @@ def apply_rules(data: bytes, rules: Rules, compute_hash: Callable[[bytes], str])
     if rules.max_text is not None:
         value = _truncate_strings(value, rules.max_text)
     return encode_unchecked(value, ExactEncoder) if parser.found_exact else encode_unchecked(value)
+
+
+def _extend_to_previous_values(rules: Rules) -> Rules:
+    """Make each rule for a field also apply to the field's previous value."""
+
+    def extend(paths: frozenset[str]) -> frozenset[str]:
+        return paths | {f"{PREVIOUS}.{path}" for path in paths}
+
+    return replace(
+        rules,
+        without=extend(rules.without),
+        only=None if rules.only is None else extend(rules.only),
+        redact=(*rules.redact, *((f"{PREVIOUS}.{path}", action) for path, action in rules.redact)),
+    )
 
 
 def _may_change(data: bytes, rules: Rules) -> bool:

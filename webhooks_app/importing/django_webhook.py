@@ -1,4 +1,4 @@
-"""Read the tables of django-webhook. The package itself does not have to be installed."""
+"""Read the tables of django-webhook or django-webhook2. The package itself does not have to be installed."""
 
 from collections import defaultdict
 from typing import Any, Final
@@ -10,6 +10,7 @@ from ..core.matching import MAX_PATTERNS
 from .records import Record, SourceError
 
 _TABLE: Final = "django_webhook_webhook"
+_EVENT_TABLE: Final = "django_webhook_webhookevent"
 _WEBHOOKS_SQL: Final = f"SELECT id, uuid, url, active FROM {_TABLE} ORDER BY id"
 _SECRETS_SQL: Final = "SELECT webhook_id, token FROM django_webhook_webhooksecret ORDER BY id"
 _TOPICS_SQL: Final = """SELECT link.webhook_id, topic.name FROM django_webhook_webhook_topics link
@@ -26,6 +27,7 @@ def read_django_webhook(alias: str) -> list[Record]:
         cursor.execute(_WEBHOOKS_SQL)
         webhooks = cursor.fetchall()
         secrets, topics = _group_by_webhook(cursor, _SECRETS_SQL), _group_by_webhook(cursor, _TOPICS_SQL)
+        body_format = "django-webhook2" if _has_fork_columns(alias, cursor) else "django-webhook"
     return [
         Record(
             f"webhook {pk}",
@@ -36,11 +38,20 @@ def read_django_webhook(alias: str) -> list[Record]:
                 "events": _build_event_patterns(topics[pk]),
                 "existing_secrets": secrets[pk],
                 "signing": ["django-webhook"],
-                "format": "django-webhook",
+                "format": body_format,
             },
         )
         for pk, uuid, url, active in webhooks
     ]
+
+
+def _has_fork_columns(alias: str, cursor: Any) -> bool:
+    introspection = connections[alias].introspection
+    if _EVENT_TABLE not in introspection.table_names(cursor):
+        return False
+    return any(
+        column.name == "event_id" for column in introspection.get_table_description(cursor, _EVENT_TABLE)
+    )
 
 
 def _group_by_webhook(cursor: Any, query: str) -> defaultdict[int, list[str]]:

@@ -26,6 +26,7 @@ from ..event_types import get_schema_versions
 
 APP_LABEL: Final = "webhooks_app"
 FORMATS_OF_0_2: Final = {"envelope", "cloudevents", "cloudevents-binary", "raw", "a2a", "mcp"}
+FORMATS_NEW_IN_0_4: Final = {"django-webhook2"}
 SCHEMES_OF_0_2: Final = {"v1", "v1a", "sha256", "rfc9421", "rfc9421-es256"}
 
 
@@ -135,12 +136,13 @@ def _find_schemes_except(tables: Tables, known: set[str]) -> list[str]:
     return [public_id for public_id, _, schemes, _ in tables.read_keys() if set(schemes.split()) - known]
 
 
-def _find_formats_except(tables: Tables, known: set[str]) -> list[str]:
+def _find_formats(tables: Tables, is_unknown: Callable[[str], bool]) -> list[str]:
     """A pending delivery keeps the format that its endpoint had when the delivery was created."""
-    ids = tables.find_endpoints("formats", lambda value: _read_current_format(value)["format"] not in known)
+    ids = tables.find_endpoints("formats", lambda value: is_unknown(_read_current_format(value)["format"]))
     earlier = set(
         tables.find_endpoints(
-            "formats", lambda value: {entry["format"] for entry in stored_json.read_formats(value)} - known
+            "formats",
+            lambda value: any(is_unknown(entry["format"]) for entry in stored_json.read_formats(value)),
         )
     )
     for public_id in earlier.difference(ids):
@@ -192,7 +194,7 @@ def _find_unknown_to_0_2(tables: Tables) -> Iterator[Use]:
     # Version 0.2.0 ignores such a format together with its payload mode, and so sends every field.
     yield Use(
         "Endpoints that use, or have pending deliveries in, a format that 0.2.0 does not have",
-        _find_formats_except(tables, FORMATS_OF_0_2),
+        _find_formats(tables, lambda name: name not in FORMATS_OF_0_2),
     )
     yield Use(
         "Endpoints with a signature scheme that 0.2.0 does not have",
@@ -225,6 +227,12 @@ def _find_roles(tables: Tables) -> Iterator[Use]:
 def _find_pinned_versions(tables: Tables) -> Iterator[Use]:
     ids = tables.find_endpoints("formats", _is_pinned_to_old_versions)
     yield Use("Endpoints that are pinned to an earlier payload version", ids)
+
+
+def _find_unknown_to_0_3(tables: Tables) -> Iterator[Use]:
+    ids = _find_formats(tables, lambda name: name in FORMATS_NEW_IN_0_4)
+    yield Use("Endpoints that use, or have pending deliveries in, a format that 0.3.0 does not have", ids)
+    yield from _find_events_in_mysql(tables)
 
 
 def _find_events_in_mysql(tables: Tables) -> Iterator[Use]:
@@ -268,5 +276,5 @@ FINDERS: Final[Mapping[str, Callable[[Tables], Iterator[Use]]]] = {
     "0025_recovered_deliveries": _find_unknown_to_0_2,
     "0030_aws_external_ids": _find_roles,
     "0033_pin_snapshot_versions": _find_pinned_versions,
-    "0039_progress": _find_events_in_mysql,
+    "0039_progress": _find_unknown_to_0_3,
 }

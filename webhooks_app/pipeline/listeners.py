@@ -85,6 +85,11 @@ def on_event(*patterns: str) -> Callable[[L], L]:
     return register
 
 
+def has_listener(event_type: str) -> bool:
+    """Return whether an `on_event()` function is registered for an event type."""
+    return any(matches(pattern, event_type) for patterns, _ in _listeners for pattern in patterns)
+
+
 # The queued calls. An item of None only wakes the thread.
 _waiting: queue.Queue[tuple[Listener, FannedOut] | None] = queue.Queue(MAX_QUEUED_CALLS)
 

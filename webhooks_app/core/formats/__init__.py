@@ -27,6 +27,7 @@ FORMATS: Final[Mapping[str, BodyFormat]] = {
         FunctionFormat("a2a", "A2A", function=a2a.render_notification),
         FunctionFormat(MCP, "MCP", function=mcp.render_occurrence),
         django_webhook.DjangoWebhookFormat(),
+        django_webhook.DjangoWebhook2Format(),
         *chat.CHAT_FORMATS.values(),
     )
 }

@@ -1,7 +1,9 @@
-"""The request body of the django-webhook package, version 0.0.15."""
+"""The request bodies of django-webhook 0.0.15 and its fork, django-webhook2 0.11."""
 
 import re
+from datetime import datetime
 from typing import Final
+from uuid import uuid5
 
 from ..json_numbers import ExactEncoder, loads_exact
 from .base import BodyFormat, Content, Event, FormatOptions
@@ -22,9 +24,25 @@ class DjangoWebhookFormat(BodyFormat):
         match = _MODEL_EVENT.fullmatch(event.type)
         topic = "/".join(match.groups()) if match else event.type
         body = {
+            **self._identify(event, options),
             "object": loads_exact(event.data),
             "topic": topic,
             "object_type": topic.partition("/")[0],
             "webhook_uuid": str(options.endpoint.uuid),
         }
         return Content(ExactEncoder().encode(body).encode())
+
+    def _identify(self, event: Event, options: FormatOptions) -> dict[str, str]:
+        return {}
+
+
+class DjangoWebhook2Format(DjangoWebhookFormat):
+    """Adds the fork's `event_id`, which is a UUID that differs for each endpoint, and `occurred_at`."""
+
+    name = label = "django-webhook2"
+
+    def _identify(self, event: Event, options: FormatOptions) -> dict[str, str]:
+        return {
+            "event_id": str(uuid5(options.endpoint.uuid, event.id)),
+            "occurred_at": datetime.fromisoformat(event.occurred_at).isoformat(timespec="microseconds"),
+        }

@@ -13,4 +13,6 @@ INSTALLED_APPS = ["django.contrib.auth", "django.contrib.contenttypes", "crm", *
 CELERY_BROKER_URL = "memory://"
 CELERY_TASK_ALWAYS_EAGER = SENDER == "django_webhook"
 DJANGO_WEBHOOK = {"MODELS": ["crm.Contract"]}
+if serializer := os.environ.get("SERIALIZER"):
+    DJANGO_WEBHOOK["MODEL_SERIALIZERS"] = {"crm.Contract": serializer}
 WEBHOOKS = {"MASTER_KEYS": [os.environ["MASTER_KEY"]], "DEV_RECEIVERS": True, "QUEUE": "inline"}

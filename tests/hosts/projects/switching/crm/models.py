@@ -18,3 +18,7 @@ class Contract(models.Model):
 
     def __str__(self):
         return self.title
+
+
+def public(contract):
+    return {"title": contract.title, "price": contract.price}

@@ -1,0 +1,107 @@
+"""Checks of the arguments of `connect_model()` that need the URLconf and all models."""
+
+from collections.abc import Iterator
+from typing import Any
+
+from django.core.checks import CheckMessage
+from django.core.exceptions import FieldDoesNotExist, ImproperlyConfigured
+from django.db import connections, router
+from django.urls import get_resolver
+
+from .. import conf
+from ..connect.bindings import Binding, registry
+from ..connect.serializers import build_default_context, is_drf_serializer
+from ..db.routers import SUPPORTED_VENDORS
+from .messages import build_message
+
+# The problem and the hint.
+_Problem = tuple[str, str]
+
+
+def check_connected_models(settings: conf.Settings) -> Iterator[CheckMessage]:
+    for binding in registry.values():
+        for find_problems in (_check_database, _check_paths, _check_serializer):
+            for problem, hint in find_problems(binding, settings):
+                yield build_message("W018", f"connect_model({binding.model._meta.label}): {problem}", hint)
+
+
+def _check_database(binding: Binding, settings: conf.Settings) -> Iterator[_Problem]:
+    try:
+        alias = router.db_for_write(binding.model)
+    except Exception:  # A router can depend on the current request or tenant.
+        return
+    is_supported = alias in connections and connections[alias].vendor in SUPPORTED_VENDORS
+    if is_supported and alias not in settings.OUTBOX_DATABASES:
+        yield (
+            f'saves in the database "{alias}" will fail, because it has no outbox.',
+            'Add it to WEBHOOKS["OUTBOX_DATABASES"].',
+        )
+
+
+def _check_paths(binding: Binding, settings: conf.Settings) -> Iterator[_Problem]:
+    if settings.REQUIRE_TENANT and "tenant" not in binding.getters:
+        yield "saves will fail, because REQUIRE_TENANT is enabled.", "Pass the tenant argument."
+    for argument in binding.getters:
+        if isinstance(path := binding.declared[argument], str):
+            is_required = argument == "environment" or (argument == "tenant" and settings.REQUIRE_TENANT)
+            yield from _check_path(binding.model, f'{argument}="{path}"', path, is_required=is_required)
+
+
+def _check_path(model: Any, argument: str, path: str, *, is_required: bool) -> Iterator[_Problem]:
+    for name in path.split("."):
+        if not hasattr(model, name):
+            yield (
+                f'{argument} is an attribute path, but {model.__name__} has no attribute "{name}".',
+                "Correct the path. For a constant, or an attribute that your code sets, pass a function.",
+            )
+            return
+        try:
+            field = model._meta.get_field(name)
+        except FieldDoesNotExist:
+            return
+        if is_required and field.null:
+            yield (
+                f"{argument} is required, so a save fails if {model.__name__}.{name} is empty.",
+                "Pass a function that always returns a value, or a condition that excludes such rows.",
+            )
+            return
+        if (model := field.related_model) is None:
+            return
+
+
+def _check_serializer(binding: Binding, settings: conf.Settings) -> Iterator[_Problem]:
+    serializer = binding.declared["serializer"]
+    context = binding.declared["context"]
+    if not is_drf_serializer(serializer) or callable(context):
+        return
+    try:
+        fields = list(
+            _walk_fields(serializer(context=build_default_context() if context is None else context))
+        )
+    except (ImproperlyConfigured, AssertionError) as error:  # DRF raises these for an invalid declaration.
+        yield f"the serializer cannot be built: {error}", "Correct the serializer, or its context."
+        return
+    except Exception:  # The serializer's fields depend on the instance or on the database.
+        return
+    view_names = {field.view_name for field in fields if getattr(field, "view_name", None)}
+    if view_names and context is None and settings.SITE_URL is None:
+        yield "the serializer's hyperlinks will be relative.", 'Set WEBHOOKS["SITE_URL"].'
+    if view_names and context is not None and "request" not in context:
+        yield "saves will fail, because hyperlinks need a request.", 'Add "request" to the context.'
+    for name in sorted(view_names):
+        if context is None and ":" not in name and name not in get_resolver().reverse_dict:
+            yield (
+                f'the serializer links to the view "{name}", which is not in the URLconf.',
+                "Correct the field's view_name, including its namespace.",
+            )
+
+
+def _walk_fields(field: Any) -> Iterator[Any]:
+    yield field
+    nested = [getattr(field, name, None) for name in ("child", "child_relation")]
+    for child in (*nested, *getattr(field, "fields", {}).values()):
+        if child is not None and not child.write_only:
+            yield from _walk_fields(child)
+
+
+CHECKS = (check_connected_models,)

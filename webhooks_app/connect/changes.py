@@ -1,0 +1,117 @@
+"""Queue the changes of each connected row until they can be recorded.
+
+A write is queued as soon as the database has executed it, before the project's signal receivers run. A row's
+changes are therefore recorded in the order of its writes, even if a receiver saves or deletes the row again.
+A rollback to a savepoint also restores the queue.
+"""
+
+from collections.abc import Hashable, Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from dataclasses import replace
+from itertools import takewhile
+from typing import Any
+
+from django.db import DEFAULT_DB_ALIAS, connections, transaction
+from django.db.models import Model
+
+from .bindings import CREATED, Binding
+from .history import TransactionHistory
+from .recording import Change, record_change
+from .relations import get_concrete_model
+
+# None marks the point up to which a row's changes have been recorded.
+_queues: TransactionHistory[Change | None] = TransactionHistory()
+# For each connection in a `defer_model_events()` block, the changed rows in the order of their first change.
+_deferred: ContextVar[dict[Any, dict[tuple[Binding, Any], None]] | None] = ContextVar(
+    "webhooks_deferred", default=None
+)
+
+
+@contextmanager
+def defer_model_events(using: str | None = None) -> Iterator[None]:
+    """Run a block in a transaction, and serialize each changed row once, when the block ends.
+
+    All saves and relation changes of a row then emit one event. This function is also a decorator.
+
+    Args:
+        using: The alias of the connected models' database.
+    """
+    alias = using or DEFAULT_DB_ALIAS
+    with transaction.atomic(using=alias):
+        if _get_deferred_rows(alias) is not None:
+            yield
+            return
+        rows: dict[tuple[Binding, Any], None] = {}
+        token = _deferred.set({**(_deferred.get() or {}), connections[alias]: rows})
+        try:
+            yield
+        finally:
+            _deferred.reset(token)
+        if not transaction.get_rollback(alias):
+            for binding, pk in rows:
+                _record_all(_merge_saves(_take(binding, pk, alias)), alias)
+
+
+def _get_deferred_rows(using: str) -> dict[tuple[Binding, Any], None] | None:
+    deferred = _deferred.get()
+    return deferred.get(connections[using]) if deferred else None
+
+
+def enqueue(change: Change, using: str) -> None:
+    """Queue a change. The caller must call `flush()` for its row in the same transaction."""
+    _queues.add(using, _build_key(change.binding, change.pk), change)
+    if (rows := _get_deferred_rows(using)) is not None:
+        rows[change.binding, change.pk] = None
+
+
+def flush(binding: Binding, pk: Any, using: str, current: Model | None = None) -> None:
+    """Record the queued changes of a row, unless they are deferred.
+
+    `current` is an instance that is known to show the stored row.
+    """
+    if _get_deferred_rows(using) is None:
+        _record_all(_take(binding, pk, using), using, current)
+
+
+def flush_before_deletion(binding: Binding, pk: Any, using: str) -> None:
+    """Record the queued changes of a row that is about to be deleted, even if they are deferred."""
+    changes = _take(binding, pk, using)
+    _record_all(changes if _get_deferred_rows(using) is None else _merge_saves(changes), using)
+
+
+def _build_key(binding: Binding, pk: Any) -> Hashable:
+    return get_concrete_model(binding.model), pk
+
+
+def _take(binding: Binding, pk: Any, using: str) -> list[Change]:
+    key = _build_key(binding, pk)
+    changes = [change for change in takewhile(bool, _queues.newest_first(using, key)) if change]
+    if changes:
+        _queues.add(using, key, None)
+    return changes[::-1]
+
+
+def _merge_saves(changes: list[Change]) -> list[Change]:
+    """Replace each binding's saves with its last one, which counts as a creation if any of them was."""
+    saves: dict[Binding, Change] = {}
+    for change in changes:
+        if not change.is_indirect:
+            earlier = saves.get(change.binding, change)
+            action = CREATED if earlier.action == CREATED else change.action
+            saves[change.binding] = replace(
+                change, action=action, is_explicit=earlier.is_explicit or change.is_explicit
+            )
+    return [*saves.values(), *(change for change in changes if change.is_indirect)]
+
+
+def _record_all(changes: list[Change], using: str, current: Model | None = None) -> None:
+    """Record the saves in order, and then the indirect changes, which all need the same single update."""
+    indirect: dict[Binding, Change] = {}
+    for change in changes:
+        if not change.is_indirect:
+            record_change(change, using, current if len(changes) == 1 else None)
+        elif change.binding not in indirect or not change.is_recheck:
+            indirect[change.binding] = change
+    for change in indirect.values():
+        record_change(change, using)

@@ -1,0 +1,34 @@
+"""Compare two versions of an event's data."""
+
+from collections.abc import Collection
+from typing import Any, Final
+
+# The key in an event's data that holds the previous values of the changed fields.
+PREVIOUS: Final = "_previous"
+
+
+def has_changed(before: Any, after: Any, paths: Collection[str]) -> bool:
+    """Return whether the JSON values differ at one of the dotted paths, or anywhere if there are no paths.
+
+    A path that neither value has counts as changed, so that a misspelled name does not suppress events.
+    """
+    if not paths:
+        return bool(before != after)
+    pairs = [(_select(before, path.split(".")), _select(after, path.split("."))) for path in paths]
+    return any(old != new or (new is ... and before != after) for old, new in pairs)
+
+
+def _select(value: Any, names: list[str]) -> Any:
+    if not names or value is None:
+        return value
+    if isinstance(value, list):
+        return [_select(item, names) for item in value]
+    return _select(value[names[0]], names[1:]) if isinstance(value, dict) and names[0] in value else ...
+
+
+def add_previous_values(before: Any, after: Any) -> Any:
+    """Return `after` with the previous values of its changed top-level fields. A new field's is None."""
+    if not isinstance(before, dict) or not isinstance(after, dict):
+        return after
+    previous = {name: before.get(name) for name in before | after if before.get(name) != after.get(name)}
+    return {**after, PREVIOUS: previous}

@@ -12,17 +12,18 @@ from django.db import connection, transaction
 from django.db.models import F
 from django.db.models.signals import post_delete, post_save
 from django.urls import path
+from factory.django import mute_signals
 from rest_framework import serializers
 
 from tests.emitting.models import Coupon, Gift, Line, Order, Payment, RushOrder, Tag
 from tests.emitting.test_model_events import connect, events, tags, updates
+from tests.pipeline.factories import EndpointFactory
 from webhooks_app import defer_model_events, emit_model_events, has_subscribers
 from webhooks_app.checks import check_settings
 from webhooks_app.core.payload import HASH, Rules, apply_rules
 from webhooks_app.exceptions import ConfigurationError, InvalidEvent
 from webhooks_app.models import OutboxEntry
 from webhooks_app.pipeline import listeners
-from webhooks_app.testing.factories import EndpointFactory
 
 __all__ = ["tags"]
 
@@ -75,6 +76,13 @@ def test_write_that_survives_a_failing_receiver_emits(tables, listen):
     assert events() == [("created", "kept")]
 
 
+def test_muted_signal_emits_nothing(tables):
+    connect(lambda order: order.name)
+    with mute_signals(post_save):
+        Order.objects.create()
+    assert events() == []
+
+
 def test_rows_are_deleted_once_and_in_order(tables):
     stale, _ = (Order.objects.create(name=name) for name in "ab")
     connect(lambda order: order.name)
@@ -97,7 +105,7 @@ def test_child_of_an_existing_row_does_not_create_it_again(tables):
         ("count", "3", 3),
         ("count", True, 1),
         ("name", 5, "5"),
-        ("paid_at", datetime(2020, 1, 1), "2020-01-01T00:00:00Z"),  # noqa: DTZ001
+        ("paid_at", datetime(2020, 1, 1), "2020-01-01T00:00:00Z"),
         ("paid_at", datetime(2020, 1, 1, 2, tzinfo=timezone(timedelta(hours=2))), "2020-01-01T00:00:00Z"),
         ("paid_at", datetime(2020, 1, 1, tzinfo=UTC), "2020-01-01T00:00:00Z"),
         ("details", {1: (2,)}, {"1": [2]}),
@@ -148,7 +156,7 @@ def test_unexpected_insert_emits(tables):
 
 
 def test_whatever_drf_renders_is_sent(tags):
-    naive = datetime(2020, 1, 1)  # noqa: DTZ001
+    naive = datetime(2020, 1, 1)
     connect(
         lambda _: [Tag.objects.order_by("name").values_list("name", flat=True), {1}, iter("a"), b"b", naive]
     )
@@ -179,11 +187,11 @@ def test_context(tables, context, expected):
     class Serializer(serializers.Serializer):
         def to_representation(self, instance):
             request = self.context.get("request")
-            return request.session["who"] if request else self.context.get("who")
+            return {"who": request.session["who"] if request else self.context.get("who")}
 
     connect(Serializer, context=context)
     Order.objects.create(name="b")
-    assert events() == [("created", expected)]
+    assert events() == [("created", {"who": expected})]
 
 
 @pytest.mark.parametrize("tenant", ["coupon.name", "invoice.name"])
@@ -197,7 +205,7 @@ def test_path_through_an_empty_relation(tables, tenant):
 @pytest.mark.parametrize(
     ("options", "message"),
     [
-        ({"tenant": "coupon.nmae"}, 'Coupon has no attribute "nmae"'),
+        ({"subject": "coupon.nmae"}, 'Coupon has no attribute "nmae"'),
         ({"tenant": "coupon.name"}, "Order.coupon is empty"),
         ({}, "REQUIRE_TENANT"),
         ({"serializer": LinkSerializer}, '"order-detail", which is not in the URLconf'),

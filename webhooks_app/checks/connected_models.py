@@ -64,7 +64,6 @@ def _check_path(model: Any, argument: str, path: str, *, is_required: bool) -> I
                 f"{argument} is required, so a save fails if {model.__name__}.{name} is empty.",
                 "Pass a function that always returns a value, or a condition that excludes such rows.",
             )
-            return
         if (model := field.related_model) is None:
             return
 

@@ -13,7 +13,6 @@ from itertools import takewhile
 from typing import Any
 
 from django.db import DEFAULT_DB_ALIAS, connections, transaction
-from django.db.models import Model
 
 from .bindings import CREATED, Binding
 from .history import TransactionHistory
@@ -39,7 +38,7 @@ def defer_model_events(using: str | None = None) -> Iterator[None]:
     """
     alias = using or DEFAULT_DB_ALIAS
     with transaction.atomic(using=alias):
-        if _get_deferred_rows(alias) is not None:
+        if is_deferring(alias):
             yield
             return
         rows: dict[tuple[Binding, Any], None] = {}
@@ -65,19 +64,21 @@ def enqueue(change: Change, using: str) -> None:
         rows[change.binding, change.pk] = None
 
 
-def flush(binding: Binding, pk: Any, using: str, current: Model | None = None) -> None:
-    """Record the queued changes of a row, unless they are deferred.
+def is_deferring(using: str) -> bool:
+    """Return whether the caller is inside `defer_model_events()`."""
+    return _get_deferred_rows(using) is not None
 
-    `current` is an instance that is known to show the stored row.
-    """
-    if _get_deferred_rows(using) is None:
-        _record_all(_take(binding, pk, using), using, current)
+
+def flush(binding: Binding, pk: Any, using: str) -> None:
+    """Record the queued changes of a row, unless they are deferred."""
+    if not is_deferring(using):
+        _record_all(_take(binding, pk, using), using)
 
 
 def flush_before_deletion(binding: Binding, pk: Any, using: str) -> None:
     """Record the queued changes of a row that is about to be deleted, even if they are deferred."""
     changes = _take(binding, pk, using)
-    _record_all(changes if _get_deferred_rows(using) is None else _merge_saves(changes), using)
+    _record_all(_merge_saves(changes) if is_deferring(using) else changes, using)
 
 
 def _build_key(binding: Binding, pk: Any) -> Hashable:
@@ -105,12 +106,12 @@ def _merge_saves(changes: list[Change]) -> list[Change]:
     return [*saves.values(), *(change for change in changes if change.is_indirect)]
 
 
-def _record_all(changes: list[Change], using: str, current: Model | None = None) -> None:
+def _record_all(changes: list[Change], using: str) -> None:
     """Record the saves in order, and then the indirect changes, which all need the same single update."""
     indirect: dict[Binding, Change] = {}
     for change in changes:
         if not change.is_indirect:
-            record_change(change, using, current if len(changes) == 1 else None)
+            record_change(change, using)
         elif change.binding not in indirect or not change.is_recheck:
             indirect[change.binding] = change
     for change in indirect.values():

@@ -44,6 +44,7 @@ class Change:
         is_indirect: Whether the change updates the row's last event in this transaction, if there is one.
         is_recheck: Whether it is unknown if anything changed, because signal receivers ran after the event.
         is_explicit: Whether the project asked for the event with `emit_model_events()`.
+        is_final: Whether no signal receiver runs after the event is written.
         tolerated_as: A description of the change, if an error from the serializer must not make it fail.
     """
 
@@ -54,6 +55,7 @@ class Change:
     is_indirect: bool = False
     is_recheck: bool = False
     is_explicit: bool = False
+    is_final: bool = False
     tolerated_as: str | None = None
 
 
@@ -214,7 +216,10 @@ def _write_transition(
         # The row no longer meets the condition, so the event has the last data that did.
         draft = replace(old_draft, type=binding.events[DELETED], event_id=None, occurred_at=timezone.now())
         _write_event(_Entry(binding, change.pk, EXCLUDED), draft, using)
-    _remember(entry, using)
+    if not binding.compares_states:
+        entry.snapshot = Snapshot(is_included=True)  # A long transaction must not accumulate all its data.
+    if binding.compares_states or binding.watches or not change.is_final:
+        _remember(entry, using)
 
 
 def start_deletion(binding: Binding, instance: Model, using: str, batch: Hashable) -> None:

@@ -14,7 +14,7 @@ from . import changes, hooks
 from .bindings import CREATED, UPDATED, Binding, get_bindings, select_bindings
 from .history import is_in_transaction
 from .instances import shows_stored_row
-from .recording import Change
+from .recording import Change, record_change
 from .relations import get_concrete_model
 
 
@@ -25,6 +25,7 @@ class _Save:
     Attributes:
         actions: Whether the row was created or updated, for each table that has been written.
         queued: The changes that the save has queued.
+        unqueued: The changes that the save records without the queue.
         postponed: The row's relation changes during the save. They are recorded with the save, or after it.
     """
 
@@ -32,6 +33,7 @@ class _Save:
     using: str
     actions: dict[type[Model], str] = field(default_factory=dict)
     queued: list[Change] = field(default_factory=list)
+    unqueued: list[Change] = field(default_factory=list)
     postponed: list[Change] = field(default_factory=list)
 
     def is_saving(self, change: Change, using: str) -> bool:
@@ -108,21 +110,39 @@ def around_table_write(
     is_raw = args[0] if args else kwargs.get("raw")
     if save is None or is_raw or not (bindings := get_own_bindings(model, instance)):
         return was_updated
+    if on_post_save not in hooks.list_receivers(post_save, type(instance)):
+        return was_updated  # The project has muted the signal, as test factories do.
     table = kwargs.get("cls") or args[1]
     save.actions[table] = UPDATED if was_updated else CREATED
     if table is not get_concrete_model(type(instance)):
         return was_updated
     writes = [(binding, save.actions[get_concrete_model(binding.model)]) for binding in bindings]
+    is_undisturbed = _is_undisturbed(save)
     for binding, action in select_bindings(writes):
-        change = Change(binding, binding.get_pk(instance), action, instance)
-        if is_in_transaction(save.using):
+        change = Change(binding, binding.get_pk(instance), action, instance, is_final=is_undisturbed)
+        if not is_in_transaction(save.using):
+            # The prediction was wrong, for example because another process had deleted the row.
+            with transaction.atomic(using=save.using):
+                record_change(change, save.using)
+        elif is_undisturbed:
+            save.unqueued.append(change)
+        else:
             save.queued.append(change)
             changes.enqueue(change, save.using)
-        else:  # The prediction was wrong, for example because another process had deleted the row.
-            with transaction.atomic(using=save.using):
-                changes.enqueue(change, save.using)
-                changes.flush(binding, change.pk, save.using)
     return was_updated
+
+
+def _is_undisturbed(save: _Save) -> bool:
+    """Return whether no other code can write the row before the save ends, and nothing is queued for it.
+
+    Such a save bypasses the queue, which holds on to each instance until the transaction ends.
+    """
+    return (
+        hooks.list_receivers(post_save, type(save.instance)) == [on_post_save]
+        and len(_saves_in_progress.get()) == 1
+        and not save.postponed
+        and not changes.is_deferring(save.using)
+    )
 
 
 def _find_save(instance: Model) -> _Save | None:
@@ -132,17 +152,18 @@ def _find_save(instance: Model) -> _Save | None:
 def on_post_save(sender: type[Model], instance: Model, using: str, **details: Any) -> None:
     """Record a save. The instance is used as it is only if no other receiver can have changed anything."""
     save = _find_save(instance)
-    if save is None or not save.queued:
+    if save is None:
         return
-    is_current = (
-        details.get("update_fields") is None
-        and hooks.list_receivers(post_save, sender)[0] is on_post_save
-        and shows_stored_row(instance, using)
-    )
     for change in save.queued:
-        binding = change.binding
-        can_use_instance = is_current and sender is binding.model and not binding.related
-        changes.flush(binding, change.pk, using, instance if can_use_instance else None)
+        changes.flush(change.binding, change.pk, using)
+    for change in save.unqueued:
+        is_current = (
+            sender is change.binding.model
+            and not change.binding.related
+            and details.get("update_fields") is None
+            and shows_stored_row(instance, using)
+        )
+        record_change(change, using, instance if is_current else None)
 
 
 def _finish_save(save: _Save) -> None:

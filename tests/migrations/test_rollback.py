@@ -99,6 +99,14 @@ def test_rollback_names_everything_that_the_release_would_lose(project: None):
     assert not {plain, deleted, changed_back} & set(re.findall(r"whk_\w+", message))
 
 
+def test_format_that_0_3_lacks_stops_a_rollback(project: None):
+    known = create(format="django-webhook")
+    new = create(format="django-webhook2")
+    message = read_refusal("0038")
+    assert_reported(message, {"a format that 0.3.0": new})
+    assert known not in message
+
+
 def test_pinned_endpoint_stops_a_rollback_once_its_version_is_old(project: None, settings: Any):
     pinned = create(**SNAPSHOT)
     settings.WEBHOOKS = {**settings.WEBHOOKS, "API_VERSION": "2030-01-01"}

@@ -59,7 +59,9 @@ class Binding:
         used.
         """
         pk = self.model._meta.pk
-        return pk.to_python(getattr(instance, pk.attname))
+        value = getattr(instance, pk.attname)
+        # A key with a `db_default` is an expression until the row is inserted.
+        return None if hasattr(value, "resolve_expression") else pk.to_python(value)
 
 
 registry: dict[type[Model], Binding] = {}

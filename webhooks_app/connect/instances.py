@@ -53,7 +53,7 @@ def load_row(
 def lock_row(model: type[Model], pk: Any, using: str) -> None:
     """On PostgreSQL, take the lock that an update of the row takes. It does not block foreign key checks."""
     if connections[using].features.has_select_for_no_key_update:
-        rows = QuerySet(model, using=using).filter(pk=pk).order_by()
+        rows: QuerySet[Model] = QuerySet(model, using=using).filter(pk=pk).order_by()
         list(rows.select_for_update(no_key=True).values_list("pk"))
 
 
@@ -82,7 +82,7 @@ def _is_stored_unchanged(field: Any, value: Any, using: str) -> bool:
     if type(value) is not _STORED_TYPES.get(type(field)):
         return False
     if isinstance(value, Decimal):
-        return value.as_tuple().exponent == -field.decimal_places
+        return bool(value.as_tuple().exponent == -field.decimal_places)
     if isinstance(value, datetime):
         return bool(value.tzinfo == connections[using].timezone)
     return True

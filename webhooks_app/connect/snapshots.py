@@ -75,7 +75,7 @@ def is_unchanged(binding: Binding, before: Draft | None, after: Draft) -> bool:
     """Return whether `only_if_changed` suppresses an update. It never does if the recipients change."""
     if not binding.only_if_changed or before is None or _get_audience(before) != _get_audience(after):
         return False
-    paths = () if binding.only_if_changed is True else binding.only_if_changed
+    paths = () if isinstance(binding.only_if_changed, bool) else binding.only_if_changed
     return not has_changed(before.data, after.data, paths)
 
 

@@ -24,8 +24,9 @@ for path, tokens in {tokens!r}.items():
     for token in tokens:
         webhook.secrets.create(token=token)
 """
+# The JSON keys are in the order in which PostgreSQL stores them, because a deletion sends the stored row.
 CHANGE_CONTRACT = """
-contract = Contract.objects.create(pk=1, details={"z": [1e-7, 2**60], "a": None})
+contract = Contract.objects.create(pk=1, details={"z": [1e-7, 2**60], "aa": None})
 contract.related.add(contract)
 contract.parent = contract
 contract.save()

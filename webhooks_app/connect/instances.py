@@ -93,7 +93,7 @@ def _is_plain_json(value: Any) -> bool:
         return all(type(key) is str and _is_plain_json(item) for key, item in value.items())
     if type(value) is list:
         return all(map(_is_plain_json, value))
-    return value is None or type(value) in (str, int, bool)
+    return value is None or type(value) in (str, int, float, bool)
 
 
 def get_custom_attributes(instance: Model | None) -> dict[str, Any]:

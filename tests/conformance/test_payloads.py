@@ -53,6 +53,14 @@ def test_personal_fields_require_acknowledgment(db: None, consumer: Consumer, em
     assert last(consumer) == DATA
 
 
+@pytest.mark.parametrize("format", [*DATA_FORMATS, "django-webhook", "django-webhook2"])
+def test_previous_values_omit_personal_fields(db: None, consumer: Consumer, emit: Emit, format: str):
+    make_endpoint(url=consumer.url, events=["order.*"], format=format)
+    emit({"order_id": 7, "_previous": DATA})
+    assert b"Ann" in consumer.requests[-1].body
+    assert CANARY not in (consumer.requests[-1].head + consumer.requests[-1].body).decode()
+
+
 def test_new_event_types_require_acknowledgment(db: None):
     endpoint = make_endpoint(events=["order.paid"])
     update_endpoint(OPERATOR, endpoint, {"payload_mode": "fat", "acknowledged_fields": [EMAIL]})

@@ -56,7 +56,7 @@ def build_mirror():
 
 
 def connect_orders(**options):
-    connect(describe, related=["lines"], owner=lambda order: order, **options)
+    connect(describe, related=["lines"], owner=lambda order: order, include_set_null=True, **options)
 
 
 def read_database(condition=None):

@@ -5,15 +5,19 @@ import warnings
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta, timezone
 from decimal import Decimal
+from enum import IntFlag
+from ipaddress import ip_address, ip_interface, ip_network
+from types import SimpleNamespace
 
 import pytest
 from django.contrib.auth.models import Group
 from django.db import connection, transaction
 from django.db.models import F
-from django.db.models.signals import post_delete, post_save
+from django.db.models.signals import m2m_changed, post_delete, post_save
 from django.urls import path
 from factory.django import mute_signals
 from rest_framework import serializers
+from rest_framework.renderers import JSONRenderer
 
 from tests.emitting.models import Coupon, Gift, Line, Order, Payment, RushOrder, Tag
 from tests.emitting.test_model_events import connect, events, tags, updates
@@ -66,6 +70,25 @@ def test_update_in_a_receiver_is_included_inside_a_test_case(db, listen, last):
     connect(lambda group: group.name, Group)
     Group.objects.create(name="assigned")
     assert events() == [("created", "stored")]
+
+
+@pytest.mark.parametrize("last", [False, True])
+@pytest.mark.parametrize("write", ["save line", "delete line", "add tag", "remove tag", "delete tag"])
+def test_total_that_a_relation_receiver_updates_is_included(tags, listen, write, last):
+    order = Order.objects.create()
+    line = order.lines.create()
+    order.tags.add(tags[0])
+    connect(lambda order: order.total, related=["lines"])
+    signal, sender, run = {
+        "save line": (post_save, Line, line.save),
+        "delete line": (post_delete, Line, line.delete),
+        "add tag": (m2m_changed, Order.tags.through, lambda: order.tags.add(tags[1])),
+        "remove tag": (m2m_changed, Order.tags.through, lambda: order.tags.remove(tags[0])),
+        "delete tag": (post_delete, Tag, tags[0].delete),
+    }[write]
+    listen(signal, sender, lambda **_: Order.objects.update(total=F("total") + 1), last=last)
+    run()
+    assert updates() == [Order.objects.get().total] != [0]
 
 
 def test_write_that_survives_a_failing_receiver_emits(tables, listen):
@@ -164,6 +187,43 @@ def test_whatever_drf_renders_is_sent(tags):
     assert events() == [("created", [["a", "b"], [1], ["a"], "b", "2020-01-01T00:00:00"])]
 
 
+class Permission(IntFlag):
+    READ = 1
+    WRITE = 2
+
+
+class Record:
+    """A mapping that is not a `Mapping`, like `sqlite3.Row`."""
+
+    def keys(self):
+        return ["a"]
+
+    def __getitem__(self, key):
+        return 1
+
+    def __iter__(self):
+        return iter(self.keys())
+
+
+@pytest.mark.parametrize(
+    "value",
+    [
+        [Permission.READ | Permission.WRITE, {1}],
+        Permission(0),
+        ip_network("192.0.2.0/30"),
+        ip_address("2001:db8::1"),
+        ip_interface("192.0.2.1/24"),
+        Record(),
+        {1: "a", None: "b", 1.5: "c", False: "d"},
+    ],
+    ids=lambda value: type(value).__name__,
+)
+def test_value_is_sent_as_drf_renders_it(tables, value):
+    connect(lambda _: value)
+    Order.objects.create()
+    assert events() == [("created", json.loads(JSONRenderer().render(value)))]
+
+
 def test_unrenderable_value_is_reported_with_its_path(tables):
     connect(lambda order: {"order": order}, only_if_changed=True)
     with pytest.raises(InvalidEvent, match="/data/order"):
@@ -178,6 +238,22 @@ def test_hyperlinks(tables, settings, site):
     order = Order.objects.create()
     assert events() == [("created", {"url": f"{site or ''}/orders/{order.pk}/"})]
     assert len(warnings_at_startup()) == (site is None)
+
+
+@pytest.mark.parametrize(
+    ("options", "site"), [({}, ""), ({"absolute_urls": True}, "https://shop.example.com")]
+)
+def test_file_urls_are_absolute_only_on_request(tables, settings, options, site):
+    class Serializer(serializers.Serializer):
+        def to_representation(self, instance):
+            field = serializers.FileField()
+            field.bind("scan", self)
+            return {"scan": field.to_representation(SimpleNamespace(url="/media/a.pdf"))}
+
+    settings.WEBHOOKS = {**settings.WEBHOOKS, "SITE_URL": "https://shop.example.com"}
+    connect(Serializer, **options)
+    Order.objects.create()
+    assert events() == [("created", {"scan": f"{site}/media/a.pdf"})]
 
 
 @pytest.mark.parametrize(
@@ -226,6 +302,8 @@ def test_problems_are_reported_at_startup(settings, options, message):
         {"tenant": 5},
         {"condition": "is_public"},
         {"context": {}},
+        {"absolute_urls": True},
+        {"absolute_urls": True, "serializer": LinkSerializer, "context": {}},
         {"only_if_changed": "status"},
         {"only_if_changed": []},
         {"include_previous": True},
@@ -278,18 +356,32 @@ def test_payload_rules_apply_to_previous_values(rules, expected):
 
 
 @pytest.mark.parametrize("default", [False, True])
-@pytest.mark.parametrize("option", ["proxies", "children", "many_to_many", "set_null"])
+@pytest.mark.parametrize("option", ["proxies", "children", "many_to_many"])
 def test_each_option_overrides_the_setting(tags, settings, option, default):
     settings.WEBHOOKS = {**settings.WEBHOOKS, "IMPLICIT_MODEL_EVENTS": default}
     linked = Order.objects.create(name="many_to_many")
-    discounted = Order.objects.create(name="set_null", coupon=Coupon.objects.create())
     connect(lambda order: order.name, **{f"include_{option}": not default})
     RushOrder.objects.create(name="proxies")
     Gift.objects.create(name="children")
     linked.tags.add(tags[0])
-    discounted.coupon.delete()
-    others = {"proxies", "children", "many_to_many", "set_null"} - {option}
+    others = {"proxies", "children", "many_to_many"} - {option}
     assert {name for _, name in events()} == (others if default else {option})
+
+
+@pytest.mark.parametrize("options", [{}, {"include_set_null": True}, {"related": ["coupon"]}])
+def test_set_null_emits_only_on_request(tables, options):
+    order = Order.objects.create(coupon=Coupon.objects.create())
+    connect(lambda order: order.coupon_id, **options)
+    order.coupon.delete()
+    assert events() == ([("updated", None)] if options else [])
+
+
+@pytest.mark.parametrize("compared", [True, ["flag"]])
+@pytest.mark.parametrize(("old", "new"), [(1, True), (False, 0), ([{"a": 0}], [{"a": False}])])
+def test_boolean_differs_from_a_number(tables, compared, old, new):
+    connect(lambda payment: payment.details, Payment, only_if_changed=compared, include_previous=True)
+    save(Payment.objects.create(details={"flag": old}), details={"flag": new})
+    assert json.dumps(updates()) == json.dumps([{"flag": new, "_previous": {"flag": old}}])
 
 
 def test_events_for_a_queryset(tables):

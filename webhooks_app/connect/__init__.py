@@ -24,7 +24,7 @@ from ..exceptions import ConfigurationError
 from . import receivers, relations
 from .bindings import ACTIONS, CREATED, UPDATED, Binding
 from .bindings import registry as _connected
-from .serializers import SerializerContext, is_drf_serializer, read_path, serialize_row
+from .serializers import SerializerContext, build_default_context, is_drf_serializer, read_path, serialize_row
 
 __all__ = ["connect_model"]
 
@@ -40,6 +40,7 @@ def connect_model(
     serializer: Callable[[Any], Any],
     related: Sequence[str] = (),
     context: SerializerContext | None = None,
+    absolute_urls: bool = False,
     condition: Callable[[Any], Any] | None = None,
     only_if_changed: bool | Sequence[str] = False,
     include_previous: bool = False,
@@ -47,7 +48,7 @@ def connect_model(
     include_proxies: bool | None = None,
     include_children: bool | None = None,
     include_many_to_many: bool | None = None,
-    include_set_null: bool | None = None,
+    include_set_null: bool = False,
     **values: Value,
 ) -> None:
     """Emit an event whenever a row of `model` is created, updated or deleted.
@@ -61,14 +62,15 @@ def connect_model(
         serializer: A DRF serializer class, or a function that takes the instance and returns the data.
         related: Accessor names of relations whose rows are part of the data, such as "lines" or
             "lines__options". A change to such a row counts as an update.
-        context: The context of a DRF serializer, or a function that takes the instance and returns it. The
-            default has a request that builds URLs from SITE_URL.
+        context: The context of a DRF serializer, or a function that takes the instance and returns it. By
+            default, a serializer that fails without a context gets a request for SITE_URL.
+        absolute_urls: Whether a DRF serializer always gets that request, so that file URLs are absolute.
         condition: A function that takes the instance and returns whether receivers may see it. A row that
             starts to meet the condition emits "created", and one that stops emits "deleted".
         only_if_changed: True to emit "updated" only if the data changed, or the paths in the data to compare.
         include_previous: Whether "updated" has the previous values of the changed fields in `_previous`.
         skip_unsubscribed: Whether to skip events for which `has_subscribers()` is false.
-        include_proxies: Whether writes through proxies emit events. This and the next three arguments default
+        include_proxies: Whether writes through proxies emit events. This and the next two arguments default
             to the setting IMPLICIT_MODEL_EVENTS.
         include_children: Whether saves of child models emit events.
         include_many_to_many: Whether a change to a many-to-many field counts as an update.
@@ -81,6 +83,8 @@ def connect_model(
     """
     _validate(model, events, values)
     _validate_functions(model, serializer, values, context=context, condition=condition)
+    if absolute_urls and (context is not None or not is_drf_serializer(serializer)):
+        raise ConfigurationError("absolute_urls requires a DRF serializer without the context argument.")
     compared = _clean_only_if_changed(only_if_changed, include_previous=include_previous)
     if model._meta.abstract:
         warnings.warn(
@@ -103,7 +107,7 @@ def connect_model(
     binding = Binding(
         model,
         dict(events),
-        partial(serialize_row, serializer, context),
+        partial(serialize_row, serializer, (lambda _: build_default_context()) if absolute_urls else context),
         {
             name: partial(read_path, value) if isinstance(value, str) else value
             for name, value in values.items()
@@ -124,7 +128,7 @@ def connect_model(
         register(watches)
         if is_included(include_many_to_many):
             relations.watch_many_to_many(model, register)
-        if is_included(include_set_null):
+        if include_set_null:
             relations.watch_set_null(model, register)
 
 

@@ -75,7 +75,7 @@ def connect_django_webhook_models(
     encoder_class = encoder or old_settings.get("PAYLOAD_ENCODER_CLASS", _Encoder)
     encoder_class = import_string(encoder_class) if isinstance(encoder_class, str) else encoder_class
     is_fork = _is_fork_in_use(old_settings) if fork is None else fork
-    options: dict[str, Any] = {"include_many_to_many": False, "include_set_null": False}
+    options: dict[str, Any] = {"include_many_to_many": False}
     if is_fork:
         # A proxy or child model can have a serializer that hides more fields than the parent's.
         options |= {"include_proxies": False, "include_children": False}

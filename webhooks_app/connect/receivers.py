@@ -150,7 +150,8 @@ def _mark_fixture(instance: Model, *, raw: bool = False, **_: Any) -> None:
     vars(instance._state)[_IS_FIXTURE] = raw
 
 
-def _on_related_pre_delete(instance: Model, using: str, **_: Any) -> None:
+def _on_related_pre_delete(sender: type[Model], instance: Model, using: str, **_: Any) -> None:
+    hooks.run_last(post_delete, sender, _on_related_post_delete)
     watches = [
         (binding, watch)
         for binding, watch in get_watches(get_concrete_model(type(instance)))
@@ -167,6 +168,7 @@ def _on_related_post_delete(instance: Model, using: str, **_: Any) -> None:
 
 
 def _on_m2m_changed(sender: type[Model], instance: Model, action: str, using: str, **details: Any) -> None:
+    hooks.run_last(m2m_changed, sender, _on_m2m_changed)
     state, other_pks = vars(instance._state), details["pk_set"]
     # `pk_set` is None for clear(). It is empty if the call changes no links.
     if state.get(_IS_FIXTURE) or (other_pks is not None and not other_pks):

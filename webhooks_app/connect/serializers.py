@@ -1,9 +1,11 @@
 """Turn the `serializer`, `context` and attribute path arguments of `connect_model()` into functions."""
 
+import json
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from datetime import datetime
 from io import IOBase
+from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
 from typing import Any, Final
 from urllib.parse import urljoin, urlsplit
 
@@ -67,23 +69,26 @@ def serialize_row(serializer: Callable[..., Any], context: SerializerContext | N
 
 
 def _serialize_with_default_context(serializer: Callable[..., Any], instance: Any) -> Any:
+    """Pass a request only to a serializer that needs one, because a request changes the URLs of files."""
     try:
-        return serializer(instance, context=build_default_context()).data
+        return serializer(instance).data
     except (DatabaseError, InterfaceError):
         raise
     except Exception:
-        # Some serializers work without a request, but expect any request to have a user or a session.
-        with suppress(Exception):
-            return serializer(instance).data
-        raise
+        return serializer(instance, context=build_default_context()).data
 
 
 def _to_emittable(value: Any) -> Any:
     """Convert the values that DRF's JSON renderer accepts and `emit()` does not."""
     if type(value) in _SCALARS or isinstance(value, str | Promise) or is_structure(value):
         return value
-    if isinstance(value, Mapping):
-        return {key: _to_emittable(item) for key, item in value.items()}
+    if hasattr(value, "keys") and hasattr(value, "__getitem__"):
+        return {
+            json.dumps(key) if isinstance(key, float) else key: _to_emittable(item)
+            for key, item in (value if isinstance(value, Mapping) else dict(value)).items()
+        }
+    if isinstance(value, IPv4Address | IPv4Network | IPv6Address | IPv6Network):
+        return str(value)
     if isinstance(value, datetime):
         return value.isoformat() if value.utcoffset() is None else value
     if isinstance(value, bytes | memoryview):

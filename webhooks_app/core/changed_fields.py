@@ -13,9 +13,20 @@ def has_changed(before: Any, after: Any, paths: Collection[str]) -> bool:
     A path that neither value has counts as changed, so that a misspelled name does not suppress events.
     """
     if not paths:
-        return bool(before != after)
+        return _differ(before, after)
     pairs = [(_select(before, path.split(".")), _select(after, path.split("."))) for path in paths]
-    return any(old != new or (new is ... and before != after) for old, new in pairs)
+    return any(_differ(old, new) or (new is ... and _differ(before, after)) for old, new in pairs)
+
+
+def _differ(old: Any, new: Any) -> bool:
+    """Compare JSON values. Python's own comparison treats `true` and `1` as equal."""
+    if old != new:
+        return True
+    if isinstance(old, dict):
+        return any(_differ(item, new[name]) for name, item in old.items())
+    if isinstance(old, list):
+        return any(map(_differ, old, new))
+    return isinstance(old, bool) != isinstance(new, bool)
 
 
 def _select(value: Any, names: list[str]) -> Any:
@@ -30,5 +41,7 @@ def add_previous_values(before: Any, after: Any) -> Any:
     """Return `after` with the previous values of its changed top-level fields. A new field's is None."""
     if not isinstance(before, dict) or not isinstance(after, dict):
         return after
-    previous = {name: before.get(name) for name in before | after if before.get(name) != after.get(name)}
+    previous = {
+        name: before.get(name) for name in before | after if _differ(before.get(name), after.get(name))
+    }
     return {**after, PREVIOUS: previous}

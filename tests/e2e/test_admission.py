@@ -34,7 +34,7 @@ def test_breaker_holds_deliveries_during_outage(stage, good_probes):
     stage.endpoint(policy_overrides={**QUICK, "breaker": breaker})
     stage.crew("one", "two")
     stage.tick(0.1)
-    before = stage.emit(8)
+    before = stage.emit(24)  # These supply the probes, even if a slow machine needs more rounds.
     stage.until(lambda: breaker_of(stage) != "closed", "the breaker opened")
     held = stage.emit(20)
     stage.until(lambda: len(probes(stage)) >= 3, "probes failed in two rounds")

@@ -82,10 +82,13 @@ class Invariants:
     def _check_doctor(self, failures, stalls, stalled_names):
         assert ("deliveries" in failures) == bool(stalled_names), f"The doctor and the API differ: {failures}"
         subjects = {DOCTOR_SUBJECTS.get(subject, subject) for subject in failures} - {"deliveries"}
+        if "sweep" in stalls.possible:  # Stopped workers do not check for alerts either.
+            subjects.discard("notifications")
         _check_reports("the doctor", subjects, set(stalls.certain) - set(self._ledger.books), stalls.possible)
 
     def _check_metric_stalls(self, metrics, failures, stalled_names):
         expected = {DOCTOR_SUBJECTS.get(subject, subject).split()[0] for subject in failures}
+        expected.discard("notifications")  # This has a metric of its own.
         works = {series[1] for series, value in metrics.items() if series[0] == "webhook_stalled" and value}
         assert works == expected, f"The metrics report stalls of {works}, unlike the doctor: {failures}"
         count = sum(self._ledger.books[name].is_enabled for name in stalled_names)

@@ -15,7 +15,15 @@ from webhooks_app.destinations import secret_resolver
 from webhooks_app.extensions import BodyFormat
 from webhooks_app.ids import new_id
 from webhooks_app.inbound.processing import claim_events, extend_claims
-from webhooks_app.models import Delivery, EndpointState, Event, InboundEvent, Job, Tenant, TopicSubscription
+from webhooks_app.models import (
+    Delivery,
+    EndpointState,
+    Event,
+    InboundEvent,
+    Job,
+    Tenant,
+    TopicSubscription,
+)
 from webhooks_app.ops.alerts import detection
 from webhooks_app.ops.doctor import deliveries, flow
 from webhooks_app.topics.base import Record
@@ -425,3 +433,12 @@ def test_rejected_topic_records(monitor, product, clock, caplog, django_capture_
     assert not [text for text in monitor.alerts() if "rejected" in text]
     subscription.delete()
     assert scrape()["webhook_topic_records_rejected_total"] == 2
+
+
+def test_alert_of_an_earlier_release_is_sent_once(monitor, product, clock):
+    product(QUEUE="poll")
+    alerts = []
+    for minutes in (0, 16, 25 * 60, 25 * 60):  # No worker runs the periodic sweep.
+        clock.advance(minutes=minutes)
+        alerts += [text for text in monitor.alerts() if "Periodic sweep" in text]
+    assert len(alerts) == 1

@@ -20,7 +20,7 @@ from .untrusted import escape_unprintable
 # Under the `standard` policy, a delivery is attempted four times in this period. A cause counts as resolved
 # once its failures have stopped for the same length of time.
 ALERT_DELAY: Final = timedelta(minutes=15)
-# How often an alert is repeated while more deliveries fail for its cause, or an internal problem lasts.
+# How often an alert is repeated while more deliveries fail for its cause, or a stall lasts.
 ALERT_REPEAT_INTERVAL: Final = timedelta(days=1)
 # The maximum number of causes per message. The remaining causes are reported in the next message.
 MAX_CAUSES_PER_MESSAGE: Final = 10
@@ -77,11 +77,10 @@ class AlertState(Protocol):
     lost: int
 
 
-def decide_alert(alert: AlertState, now: datetime, *, is_internal: bool = False) -> AlertAction:
+def decide_alert(alert: AlertState, now: datetime, *, is_stall: bool = False) -> AlertAction:
     """Return the action to take for a cause at `now`.
 
-    A problem of the installation, which `is_internal` marks, is reported again for as long as it lasts. It
-    could otherwise hide a later problem of the same kind.
+    With `is_stall`, the alert is repeated for as long as the cause lasts.
     """
     last_failing_at, last_sent_at = alert.failing_at, alert.told_at
     is_resolved = last_failing_at is not None and last_failing_at <= now - ALERT_DELAY
@@ -91,7 +90,7 @@ def decide_alert(alert: AlertState, now: datetime, *, is_internal: bool = False)
     # No message has been sent since the failures became old enough to report.
     is_new_failure = is_failing and (last_sent_at is None or last_sent_at < alert.since + ALERT_DELAY)
     can_send_again = last_sent_at is None or last_sent_at <= now - ALERT_REPEAT_INTERVAL
-    if is_new_failure or (can_send_again and (alert.lost or (is_internal and is_failing))):
+    if is_new_failure or (can_send_again and (alert.lost or (is_stall and is_failing))):
         return AlertAction.REPORT_FAILURE if alert.since <= now - ALERT_DELAY else AlertAction.NONE
     return (
         AlertAction.DELETE

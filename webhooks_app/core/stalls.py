@@ -41,7 +41,7 @@ def discount_stall(
 
 
 def may_follow_from_delay(result: AttemptResult) -> bool:
-    """Return whether the request timed out, or the receiver may have given up waiting for it."""
+    """Return whether the request timed out, or the receiver may have stopped waiting for it."""
     if result.ok or result.http_status is not None:
         return result.http_status == _REQUEST_TIMEOUT
     return (

@@ -130,7 +130,7 @@ def _store_alerts(
             alert.lost += detected_alert.lost
     due: list[tuple[Alert, AlertAction]] = []
     for alert in stored.values():
-        action = alerts.decide_alert(alert, now, is_internal=alert.cause.startswith("check_"))
+        action = alerts.decide_alert(alert, now, is_stall=alert.cause in STALL_CAUSES)
         if action is AlertAction.DELETE:
             alert.delete()
             continue

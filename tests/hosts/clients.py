@@ -32,7 +32,7 @@ class Client(requests.Session):
 
     def submit(self, page: str, data: dict[str, str], *, to: str = "") -> requests.Response:
         """Load a page and post its hidden fields together with `data`."""
-        hidden = re.findall(r'type="hidden" name="(\w+)" value="([^"]*)"', self.get(page).text)
+        hidden = re.findall(r'type="hidden"\s+name="(\w+)"\s+value="([^"]*)"', self.get(page).text)
         return self.post(to or page, data=dict(hidden) | data)
 
 

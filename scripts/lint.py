@@ -36,6 +36,7 @@ class Step:
 STEPS = (
     Step("ruff check", ["ruff", "check", "."]),
     Step("ruff format", ["ruff", "format", "--check", "."]),
+    Step("template format", ["djangofmt", "--check", "webhooks_app/templates", "project"]),
     Step("mypy", ["mypy"]),
     Step("import contracts", ["lint-imports"]),
     Step("translations complete", ["python", "-m", "scripts.translations", "--check"]),

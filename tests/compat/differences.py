@@ -106,4 +106,55 @@ DIFFERENCES = [
         corrects="A personal field that the serializer declares stopped the project at startup.",
         now={"registered": "accepted", "fields": ["name"]},
     ),
+    Difference(
+        "deletion_with_an_unsaved_value/events",
+        ("0.2.0", "0.3.0"),
+        corrects="The event of a deletion had a value that was never stored.",
+        now=[["order.deleted", {"status": "open"}]],
+    ),
+    Difference(
+        "model_events_for_signals_that_the_project_sends/events",
+        ("0.4.0",),
+        corrects="A post_save signal that the project sent after a bulk write emitted nothing.",
+        now=[["order.created", {"status": "open"}], ["order.updated", {"status": "paid"}]],
+    ),
+    Difference(
+        "model_events_with_a_field_tracker/events",
+        ("0.4.0",),
+        corrects="A receiver that did nothing made the serializer read a tracker that had been reset.",
+        now=[
+            ["order.created", {"status": "open", "before": None}],
+            ["order.updated", {"status": "paid", "before": "open"}],
+        ],
+    ),
+    Difference(
+        "model_events_with_a_list_that_a_receiver_clears/events",
+        ("0.4.0",),
+        corrects="The event lost data that a later receiver removed from the instance.",
+        now=[["order.created", {"changed": ["status"]}]],
+    ),
+    Difference(
+        "model_events_with_attributes_of_a_related_instance/events",
+        ("0.4.0",),
+        corrects="The value of an unrelated field decided whether a related instance kept its attributes.",
+        now=[["order.created", {"by": "ann"}]] * 2,
+    ),
+    Difference(
+        "deletion_after_the_file",
+        ("0.4.0",),
+        corrects="A row could not be deleted after its file.",
+        now={"outcome": "accepted", "rows": 0, "events": [["order.deleted", {"size": None}]]},
+    ),
+    Difference(
+        "deletion_after_the_tenant_relation/events",
+        ("0.4.0",),
+        corrects="The event of a deletion had no tenant, so the tenant did not get it.",
+        now=[["order.deleted", {"status": "open"}]],
+    ),
+    Difference(
+        "deletion_after_a_generic_relation",
+        ("0.4.0",),
+        corrects="A row could not be deleted after the target of its generic foreign key.",
+        now={"outcome": "accepted", "rows": 0, "events": [["order.deleted", {"source": "acme"}]]},
+    ),
 ]

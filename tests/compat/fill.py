@@ -18,6 +18,7 @@ from django.utils import timezone
 import webhooks_app
 from tests.receiver import Receiver
 
+from . import waiting_work
 from .client import Api, create_key, emit_order
 
 
@@ -61,6 +62,7 @@ SCENARIOS = {"0.1.0": COMMON | FIRST_RELEASE, "0.2.0": COMMON | LATER_RELEASES}
 VERSION = os.environ["COMPAT_VERSION"]
 # Inbound events, topics and the options of SINCE_0_3 are in the dumps of the other releases.
 IS_COMPLETE = VERSION not in SCENARIOS
+HAS_WAITING_WORK = IS_COMPLETE and VERSION != "0.3.0"
 
 
 def get_inline() -> Any:
@@ -139,6 +141,8 @@ def fill(receiver: Any) -> dict[str, Any]:
 
     if IS_COMPLETE:
         fill_sources(project.api)
+    if HAS_WAITING_WORK:
+        waiting = waiting_work.fill_database(project)
     receiver.status = 500
     project.act("paused", "pause")
     project.emit("retrying", "recovering", "fifo", "paused")
@@ -155,11 +159,14 @@ def fill(receiver: Any) -> dict[str, Any]:
         with transaction.atomic():
             for tenant in ("filter", "channels"):
                 webhooks_app.emit("order.paid", {"customer": "Ann"}, tenant=tenant)
+    if HAS_WAITING_WORK:
+        waiting_work.fill_outbox()
     return {
         "filled_at": timezone.now().isoformat(),
         "key": project.key,
         "posted": posted,
         "endpoints": project.endpoints,
+        **({"waiting": waiting} if HAS_WAITING_WORK else {}),
     }
 
 

@@ -9,7 +9,7 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[2]
 DATA = Path(__file__).with_name("data")
 # Only `regenerate` needs the commits. The tests read the files in DATA.
-RELEASES = {"0.1.0": "41460cc", "0.2.0": "e010ad8", "0.3.0": "13414478"}
+RELEASES = {"0.1.0": "41460cc", "0.2.0": "e010ad8", "0.3.0": "13414478", "0.4.0": "fec54967"}
 
 
 def environment(**variables: object) -> dict[str, str]:

@@ -12,6 +12,7 @@ from django.test import Client
 
 import webhooks_app
 
+from . import waiting_work
 from .client import Api, emit_order
 
 
@@ -54,6 +55,7 @@ def resume(manifest: dict[str, Any]) -> dict[str, Any]:
     reposted = [[post, api("POST", "events", **post)["id"]] for post, _ in manifest["posted"]]
     return {
         "pages": pages,
+        "resumed": waiting_work.resume(api, manifest["waiting"]) if "waiting" in manifest else None,
         "emitted": emitted,
         "repeated": [repeated.id, repeated.created],
         "reposted": reposted,

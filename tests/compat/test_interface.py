@@ -31,6 +31,7 @@ ACCEPTED = {
     # The audit log is kept by default, as in 0.1.0.
     "0.2.0": {"AUDIT_DAYS lost: 400"},
     "0.3.0": set(),
+    "0.4.0": set(),
 }
 
 

@@ -22,6 +22,7 @@ from .releases import DATA, RELEASES, ROOT, environment, run_module
 DOWNTIME = timedelta(minutes=10)
 WORKER_TIMEOUT = 120
 CASES = [f"{version}/{vendor}" for version in RELEASES for vendor in ("sqlite", "postgresql")]
+since_0_4 = pytest.mark.parametrize("upgrade", CASES[CASES.index("0.4.0/sqlite") :], indirect=True)
 
 
 @pytest.fixture(scope="module", params=CASES)
@@ -42,6 +43,9 @@ def upgrade(request, tmp_path_factory):
         after = read_tables(url)
         results = json.loads(run_module("tests.compat.resume", str(manifest_path), **project))
         run_worker(project)
+        if "waiting" in manifest:
+            arguments = "tests.compat.waiting_work", json.dumps(manifest["waiting"]["pull"])
+            results["pulled"] = json.loads(run_module(*arguments, **project))
         return SimpleNamespace(
             before=before,
             after=after,
@@ -67,10 +71,11 @@ def run_worker(project):
 
 
 def has_work(tables):
+    pull_ids = {row["id"] for row in tables["endpoint"] if row["pull_token_sha256"]}
     return (
         any(row["dispatched_at"] is None for row in tables["outboxentry"])
         or any(row["finished_at"] is None for row in tables["job"])
-        or any(row["state"] == "pending" for row in tables["delivery"])
+        or any(row["state"] == "pending" and row["endpoint_id"] not in pull_ids for row in tables["delivery"])
         or any(row["state"] == "pending" for row in tables["inboundevent"])
         or any(row["events"] < 4 for row in tables["topicsubscription"])
     )
@@ -88,7 +93,8 @@ def test_pending_events_arrive_exactly_once_and_in_order_where_required(upgrade)
         arrange = list if name in ("fifo", "subject") else sorted
         received = arrange(headers["webhook-id"] for headers, _ in upgrade.requests[name])
         assert received == arrange([*endpoint["pending"], upgrade.emitted[name]["id"]]), name
-    assert {row["state"] for row in upgrade.final["delivery"]} == {"delivered"}
+    ids = {row["id"] for row in upgrade.final["endpoint"] if row["tenant_id"] in upgrade.endpoints}
+    assert {row["state"] for row in upgrade.final["delivery"] if row["endpoint_id"] in ids} == {"delivered"}
     assert {row["state"] for row in upgrade.final["job"]} == {"succeeded"}
 
 
@@ -145,3 +151,45 @@ def test_topic_is_read_from_its_stored_position(upgrade):
     bodies = [bytes(row["body"]) for row in upgrade.final["outboxentry"] if row["tenant_id"] == "topic"]
     assert sorted(json.loads(body)["data"]["n"] for body in bodies) == [0, 2, 3, 4]
     assert [bytes(row["body"]) for row in upgrade.final["refusedrecord"]] == [b"{"]
+
+
+def list_names(upgrade, endpoint_name):
+    return sorted(json.loads(body)["data"]["name"] for _, body in upgrade.requests[endpoint_name])
+
+
+@since_0_4
+def test_delayed_events_are_sent_unless_they_are_canceled(upgrade):
+    assert upgrade.resumed["canceled"] == [True, True]
+    assert list_names(upgrade, "delayed") == ["due-outbox", "due-stored"]
+
+
+@since_0_4
+def test_debouncing_continues(upgrade):
+    assert list_names(upgrade, "debounced") == ["newer", "only"]
+
+
+@since_0_4
+def test_broadcasts_reach_each_tenant_once(upgrade):
+    assert upgrade.resumed["broadcasts created"] == [False, False]
+    assert list_names(upgrade, "first-listener") == list_names(upgrade, "second-listener") == ["queued"]
+
+
+@since_0_4
+def test_old_token_pulls_every_event_that_was_not_acknowledged(upgrade):
+    assert upgrade.resumed["acknowledged"] == 1
+    assert sorted(upgrade.pulled) == ["abandoned", "outbox", "stored"]
+
+
+@since_0_4
+def test_removal_of_a_tenant_finishes(upgrade):
+    def has_payload(tables):
+        return any(row["body"] for row in tables["outboxentry"] if row["tenant_id"] == "removed")
+
+    assert has_payload(upgrade.before)
+    assert not has_payload(upgrade.final)
+    assert not upgrade.requests["removed"]
+
+
+@since_0_4
+def test_missed_events_are_counted_unless_they_were_dismissed(upgrade):
+    assert upgrade.resumed["missed"] == {"missed": 1, "dismissed": 0}

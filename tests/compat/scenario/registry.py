@@ -2,9 +2,9 @@
 
 import inspect
 
-from . import steps_0_1, steps_0_2, steps_0_3
+from . import steps_0_1, steps_0_2, steps_0_3, steps_0_4
 
-MODULES = {(0, 1, 0): steps_0_1, (0, 2, 0): steps_0_2, (0, 3, 0): steps_0_3}
+MODULES = {(0, 1, 0): steps_0_1, (0, 2, 0): steps_0_2, (0, 3, 0): steps_0_3, (0, 4, 0): steps_0_4}
 
 
 def list_steps(version=None):

@@ -3,9 +3,12 @@
 import hmac
 import json
 import time
+from decimal import Decimal
 from importlib import import_module
 
+from django.core.files.base import ContentFile
 from django.db import transaction
+from django.db.models.signals import post_save
 from django.http import HttpResponse
 from django.test import Client, RequestFactory
 
@@ -196,3 +199,103 @@ def model_events_through_a_proxy(project):
     with transaction.atomic():
         Team.objects.create(name="blue")
     return {"events": len(project.bodies("acme"))}
+
+
+def model_events_for_signals_that_the_project_sends(project):
+    from .shop import Order, connect_orders, list_events
+
+    connect_orders(project)
+    with transaction.atomic():
+        [order] = Order.objects.bulk_create([Order()])
+        post_save.send(Order, instance=order, created=True, using="default")
+    with transaction.atomic():
+        Order.objects.update(status="paid")
+        post_save.send(Order, instance=Order.objects.get(), created=False, using="default")
+    return {"events": list_events(project)}
+
+
+def model_events_with_a_field_tracker(project):
+    from .shop import Order, connect_orders, list_events
+
+    connect_orders(project, lambda order: {"status": order.status, "before": order.saved_status})
+    post_save.connect(lambda **arguments: None, Order, weak=False)
+    order = Order()
+    for order.status in ("open", "paid"):
+        with transaction.atomic():
+            order.save()
+    return {"events": list_events(project)}
+
+
+def model_events_with_a_list_that_a_receiver_clears(project):
+    from .shop import Order, connect_orders, list_events
+
+    connect_orders(project, lambda order: {"changed": list(order.changed)})
+    post_save.connect(lambda instance, **arguments: instance.changed.clear(), Order, weak=False)
+    order = Order()
+    order.changed = ["status"]
+    with transaction.atomic():
+        order.save()
+    return {"events": list_events(project)}
+
+
+def model_events_with_attributes_of_a_related_instance(project):
+    from .shop import Customer, Order, connect_orders, list_events
+
+    connect_orders(project, lambda order: {"by": getattr(order.customer, "acting_user", "unknown")})
+    customer = Customer.objects.create()
+    customer.acting_user = "ann"
+    for total in (None, Decimal(5)):
+        with transaction.atomic():
+            Order.objects.create(customer=customer, total=total)
+    return {"events": list_events(project)}
+
+
+def _delete_order(project, order):
+    """Delete an order, and return the outcome, the number of remaining orders and the deletion's events."""
+    from .shop import Order, list_events
+
+    earlier = len(list_events(project))
+    result = outcome(transaction.atomic(order.delete))
+    return {"outcome": result, "rows": Order.objects.count(), "events": list_events(project)[earlier:]}
+
+
+def deletion_after_the_file(project):
+    from .shop import Order, connect_orders
+
+    connect_orders(project, lambda order: {"size": order.invoice.size if order.invoice else None})
+    with transaction.atomic():
+        order = Order.objects.create(invoice=ContentFile(b"text", "invoice.txt"))
+    order.invoice.delete(save=False)
+    return _delete_order(project, order)
+
+
+def deletion_after_the_tenant_relation(project):
+    from .shop import Customer, Order, connect_orders
+
+    connect_orders(project, tenant="customer.organization")
+    with transaction.atomic():
+        order = Order.objects.create(customer=Customer.objects.create())
+    with transaction.atomic():
+        Customer.objects.all().delete()
+    return _delete_order(project, order)
+
+
+def deletion_after_a_generic_relation(project):
+    from .shop import Customer, Order, connect_orders
+
+    connect_orders(project, lambda order: {"source": order.source.organization})
+    with transaction.atomic():
+        order = Order.objects.create(source=Customer.objects.create())
+    with transaction.atomic():
+        Customer.objects.all().delete()
+    return _delete_order(project, order)
+
+
+def deletion_with_an_unsaved_value(project):
+    from .shop import Order, connect_orders
+
+    connect_orders(project)
+    with transaction.atomic():
+        order = Order.objects.create()
+    order.status = "cancelled"
+    return _delete_order(project, order)

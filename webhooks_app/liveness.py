@@ -1,8 +1,8 @@
 """The liveness check: `python -m webhooks_app.liveness`. It uses neither Django nor the database.
 
 Each worker process keeps a file in WEBHOOKS_LIVENESS_DIR. The file's modification time is when the process's
-delivery loop last finished an iteration. The process holds a lock on the file, so the check can recognize the
-files of killed processes even after their process IDs have been reused.
+delivery loop was last active. The process holds a lock on the file, so the check can recognize the files of
+killed processes even after their process IDs have been reused.
 """
 
 import argparse
@@ -19,12 +19,15 @@ DIRECTORY_VARIABLE: Final = "WEBHOOKS_LIVENESS_DIR"
 # One iteration of the loop can wait for the deadlines of several database connections.
 DEFAULT_MAX_AGE_SECONDS: Final = 180.0
 _SUFFIX: Final = ".webhooks-liveness"
+# The age of such a file is ignored, because its process has no delivery loop.
+_NO_LOOP_SUFFIX: Final = f".no-loop{_SUFFIX}"
 
 
 class LivenessFile:
     """The file of this process. It does nothing unless WEBHOOKS_LIVENESS_DIR is set."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, has_loop: bool = True) -> None:
+        self._suffix = _SUFFIX if has_loop else _NO_LOOP_SUFFIX
         self._directory = os.environ.get(DIRECTORY_VARIABLE)
         self._descriptor: int | None = None
         self._path = ""
@@ -59,7 +62,7 @@ class LivenessFile:
             with suppress(OSError):
                 if not _is_locked(path):
                     path.unlink()
-        self._descriptor, self._path = tempfile.mkstemp(_SUFFIX, f"{os.getpid()}-", directory)
+        self._descriptor, self._path = tempfile.mkstemp(self._suffix, f"{os.getpid()}-", directory)
         os.lockf(self._descriptor, os.F_LOCK, 0)  # Forked processes do not inherit this kind of lock.
         os.fchmod(self._descriptor, 0o644)  # The check may run as another user.
 
@@ -79,11 +82,12 @@ def _find_problems(directory: Path, max_age_seconds: float) -> list[str]:
     for path in directory.glob(f"*{_SUFFIX}"):
         with suppress(FileNotFoundError):  # The process has just exited.
             if _is_locked(path):
-                ages[path.name.partition("-")[0]] = time.time() - path.stat().st_mtime
+                has_loop = not path.name.endswith(_NO_LOOP_SUFFIX)
+                ages[path.name.partition("-")[0]] = time.time() - path.stat().st_mtime if has_loop else 0.0
     if not ages:
         return [f"No running worker has a file in {directory}. Check that the worker can write there."]
     return [
-        f"The delivery loop of process {pid} has been stuck for {age:.0f} s."
+        f"The delivery loop of process {pid} has been stuck for {age:.0f} s. See the worker's log."
         for pid, age in sorted(ages.items())
         if age > max_age_seconds
     ]

@@ -15,6 +15,7 @@ from celery.concurrency import prefork
 from django.core.checks import run_checks
 
 from . import conf
+from .liveness import LivenessFile
 from .pipeline import publisher
 from .pipeline.publisher import ALERT, DELIVER, FAN_OUT, MIN_TASKS_PER_CHILD, PRUNE, RUN_JOBS, TICK
 from .scrubbing import protect_error_reports
@@ -28,6 +29,7 @@ logger = logging.getLogger("webhooks_app.pipeline")
 
 MAX_PRUNE_SECONDS = 60.0
 GREEN_POOLS = ("gevent", "eventlet")
+_POOL_PROCESS_UID = "webhooks_app.begin"
 
 
 @dataclass
@@ -209,9 +211,23 @@ def start_main_process(instance: Any, **_: Any) -> None:
     _worker.pool = create_shared_state(for_spawned_processes=is_spawned)
     _worker.pool.delivers = delivers
     _worker.pool.runs_jobs = runs_jobs
+    if (delivers or runs_jobs) and getattr(instance, "autoscale", None):
+        _report_main_process_alive()
+    # In a forked process, Celery closes each inherited database descriptor twice, and a new thread could get
+    # the same number in between. Celery has connected that receiver by now, so this moves ours behind it.
+    signals.worker_process_init.disconnect(dispatch_uid=_POOL_PROCESS_UID)
+    signals.worker_process_init.connect(start_pool_process, dispatch_uid=_POOL_PROCESS_UID)
 
 
-@signals.worker_process_init.connect(dispatch_uid="webhooks_app.begin")
+def _report_main_process_alive() -> None:
+    """Let the liveness check pass while an autoscaling pool has no process, until this process exits."""
+    try:
+        LivenessFile(has_loop=False).update(inactive_seconds=0)
+    except OSError:
+        logger.exception("Could not write the liveness file.")
+
+
+@signals.worker_process_init.connect(dispatch_uid=_POOL_PROCESS_UID)
 def start_pool_process(**_: Any) -> None:
     """Start the threads in a new pool process, because the process may never receive a wake-up message."""
     if spawned_pool := open_shared_state():  # A spawned process does not know the worker's -Q option.

@@ -7,7 +7,7 @@ import signal
 import subprocess
 import sys
 import threading
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Self
@@ -176,10 +176,12 @@ class Worker(Process):
         pool: str = "prefork",
         concurrency: int = 2,
         queue: str = "",
+        arguments: Sequence[str] = (),
         environment: Mapping[str, str] | None = None,
     ) -> None:
         super().__init__(folder, choice, environment=environment)
         self._pool, self._concurrency = pool, concurrency
+        self._arguments = arguments
         self._queue = queue or choice.webhooks.get("QUEUE_NAME", "webhooks")
 
     def command(self) -> list[str]:
@@ -188,6 +190,7 @@ class Worker(Process):
             *("-P", self._pool, "-c", str(self._concurrency), "-Q", self._queue),
             *("-n", f"{self.log.stem}-{os.getpid()}@%h", "-l", "INFO"),
             *("--without-gossip", "--without-mingle"),
+            *self._arguments,
         ]
 
 

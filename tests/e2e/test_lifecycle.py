@@ -6,7 +6,9 @@ import subprocess
 import sys
 import time
 from dataclasses import replace
+from pathlib import Path
 
+import psycopg
 import pytest
 
 from scripts.processes import wait_until
@@ -16,7 +18,7 @@ from tests.e2e.invariants import check
 from tests.e2e.processes import ROOT, Worker
 from tests.e2e.settings import ALIAS
 from tests.e2e.stage import QUICK
-from tests.e2e.test_run_command import run_command
+from tests.e2e.test_run_command import RunCommand, run_command
 from tests.receiver import Reply
 from webhooks_app.actions.jobs.bulk_retry import bulk_retry
 from webhooks_app.models import InboundEvent, Job, PipelineLock
@@ -178,3 +180,91 @@ def test_liveness_passes_while_the_database_is_down(make_stage, redis_url, own_p
         assert probe(directory, 60).returncode == 0
     finally:
         own_postgres.start()
+
+
+def start_command(stage, directory, **changes):
+    environment = {"WEBHOOKS_LIVENESS_DIR": str(directory)}
+    command = RunCommand(stage.folder, replace(stage.choice, **changes), environment=environment)
+    stage.keep(command)
+    stage.workers.append(command)
+    return command.start()
+
+
+def wait_for_activity(stage, directory, seconds):
+    """Wait until the worker reports activity that is at least `seconds` later than now."""
+    until = time.time() + seconds
+    stage.until(
+        lambda: any(path.stat().st_mtime > until for path in directory.glob("*")),
+        "the worker counts as active",
+    )
+
+
+@pytest.mark.parametrize("table", ["event", "endpointstate"])
+def test_liveness_passes_while_maintenance_locks_a_table(stage, tmp_path, table):
+    stage.choice.constants["webhooks_app.db.deadlines:SILENCE_SECONDS"] = 5.0
+    stage.endpoint()
+    [event] = stage.emit()
+    directory = tmp_path / "liveness"
+    with psycopg.connect(stage.choice.database) as maintenance:
+        maintenance.execute(f"LOCK TABLE webhooks_app_{table}")
+        start_command(stage, directory)
+        wait_for_activity(stage, directory, 4)
+        assert not stage.seen(event)
+    stage.until(lambda: stage.seen(event), "the event is delivered")
+
+
+def test_command_waits_for_a_database_that_is_not_up_yet(make_stage, redis_url, own_postgres, tmp_path):
+    stage = make_stage(redis_broker(redis_url), postgres=own_postgres.url)
+    stage.endpoint()
+    [event] = stage.emit()
+    own_postgres.kill()
+    try:
+        start_command(stage, tmp_path / "liveness")
+        wait_for_activity(stage, tmp_path / "liveness", 2)
+        once = [sys.executable, "-m", "tests.e2e.manage", "webhooks_run", "--once"]
+        result = subprocess.run(
+            once, cwd=ROOT, env=stage.choice.environment(), capture_output=True, text=True
+        )
+    finally:
+        own_postgres.start()
+    assert result.returncode == 1
+    assert "CommandError: The database e2e is unavailable" in result.stderr
+    stage.until(lambda: stage.seen(event), "the event is delivered")
+
+
+def test_liveness_fails_while_the_database_rejects_the_login(stage, tmp_path):
+    """A new process would read the credentials again."""
+    role = stage.value("SELECT current_database()")
+    directory = tmp_path / "liveness"
+    with psycopg.connect(stage.choice.database, autocommit=True) as admin:
+        admin.execute(f"CREATE ROLE {role} SUPERUSER NOLOGIN")
+        url = f"postgresql://{role}@{stage.choice.database.partition('@')[2]}"
+        command = start_command(stage, directory, database=url)
+        stage.until(lambda: "has been stuck" in probe(directory, 8).stderr, "the check fails")
+        admin.execute(f"ALTER ROLE {role} LOGIN")
+        stage.until(lambda: probe(directory, 8).returncode == 0, "the check passes")
+        command.kill()
+        admin.execute(f"DROP ROLE {role}")
+
+
+def test_liveness_passes_while_an_autoscaling_pool_has_no_process(stage, tmp_path):
+    directory = tmp_path / "liveness"
+    worker = stage.worker(
+        arguments=["--autoscale=3,0"], environment={"WEBHOOKS_LIVENESS_DIR": str(directory)}
+    )
+    assert worker.children == []
+    assert probe(directory, 0.001).returncode == 0
+    worker.kill()
+    assert "No running worker" in probe(directory, 60).stderr
+
+
+def test_pool_process_starts_no_thread_before_celery_has_closed_the_inherited_connections(stage):
+    """Celery closes each inherited descriptor twice. In between, a thread could get the same number."""
+    at = "celery.fixups.django:DjangoWorkerFixup.on_worker_process_init"
+    fault = {"at": at, "when": "after", "do": "sleep 2"}
+    stage.worker(concurrency=1, faults=[fault], wait=False)
+    stage.until(lambda: stage.struck(fault), "Celery has closed the connections")
+    assert len(list(Path(f"/proc/{stage.struck(fault)}/task").iterdir())) == 1
+    stage.endpoint()
+    [event] = stage.emit()
+    stage.until(lambda: stage.seen(event), "the event is delivered")

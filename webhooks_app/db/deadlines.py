@@ -13,7 +13,7 @@ import os
 import socket
 import threading
 import time
-from collections import ChainMap
+from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Final
@@ -27,7 +27,8 @@ from django.db.utils import DatabaseErrorWrapper
 from ..runtime.process import PerProcess
 from .activity import is_server_working
 from .mysql import schema as mysql_schema
-from .mysql.session import add_timeouts
+from .mysql.session import TIMEOUTS as MYSQL_TIMEOUTS
+from .options import override_options
 
 logger = logging.getLogger("webhooks_app.pipeline")
 
@@ -64,20 +65,23 @@ def supervise_connections() -> None:
             connection = connections[alias]
             if connection.vendor == "postgresql" and not connection.in_atomic_block:
                 connection.close()
-                _apply_options(connection)
-                watch_connection(connection)
+                supervise_connection(connection)
             elif mysql_schema.is_outbox(alias) and not connection.in_atomic_block:
                 connection.close()
-                connection.settings_dict = add_timeouts(connection.settings_dict)
+                connection.settings_dict = override_options(connection, defaults=MYSQL_TIMEOUTS)
 
 
-def _apply_options(connection: Any) -> None:
-    """Override options for one thread. Later changes of the settings, such as a new password, still apply."""
-    options = connection.settings_dict["OPTIONS"]
-    overrides = {"pool": None} if options.get("pool") else {}
-    connection.settings_dict = ChainMap(
-        {"OPTIONS": ChainMap(overrides, options, _DEFAULT_OPTIONS)}, connection.settings_dict
+def supervise_connection(
+    connection: Any, *, defaults: Mapping[str, Any] = {}, overrides: Mapping[str, Any] = {}
+) -> None:
+    """Give deadlines and additional options to one closed PostgreSQL connection, and bypass the pool."""
+    has_pool = connection.settings_dict["OPTIONS"].get("pool")
+    connection.settings_dict = override_options(
+        connection,
+        defaults={**_DEFAULT_OPTIONS, **defaults},
+        overrides={**overrides, "pool": None} if has_pool else overrides,
     )
+    watch_connection(connection)
 
 
 def watch_connection(connection: Any, *, can_extend: bool = True) -> None:
@@ -85,6 +89,12 @@ def watch_connection(connection: Any, *, can_extend: bool = True) -> None:
     if not isinstance(connection.wrap_database_errors, _CallCounter):
         counter = connection.wrap_database_errors = _CallCounter(connection, can_extend=can_extend)
         _watchdog.get().add(counter)
+
+
+def get_confirmed_wait_time(thread: threading.Thread) -> float:
+    """Return the monotonic time at which a server last confirmed that it was running a call of `thread`."""
+    counters = _watchdog.get().list_counters()
+    return max((counter.confirmed_at for counter in counters if counter.thread is thread), default=0.0)
 
 
 def _watch_new_connection(*, connection: Any, **_: object) -> None:
@@ -110,6 +120,7 @@ class _CallCounter(DatabaseErrorWrapper):
         super().__init__(connection)
         self.wrapper: Any
         self.calls = 0
+        self.confirmed_at = 0.0
         self.thread = threading.current_thread()
         self._can_extend = can_extend
         self._wait = _Wait(-1, 0.0)
@@ -144,7 +155,8 @@ class _CallCounter(DatabaseErrorWrapper):
         if not is_server_working(probe, backend_pid, since=wait.noticed_at):
             return
         wait.silent_checks = 0
-        seconds = time.monotonic() - wait.noticed_at
+        self.confirmed_at = time.monotonic()
+        seconds = self.confirmed_at - wait.noticed_at
         if seconds > SILENCE_SECONDS and not wait.is_reported:
             wait.is_reported = True
             message = "Thread %s has waited %.0f s for a statement that database %s is still running."
@@ -184,6 +196,10 @@ class _Watchdog:
                 with suppress(RuntimeError):  # The thread limit is reached. The next call retries.
                     threading.Thread(target=self._run, name="webhooks-deadlines", daemon=True).start()
                     self._is_running = True
+
+    def list_counters(self) -> list[_CallCounter]:
+        with self._lock:
+            return list(self._counters)
 
     def _run(self) -> None:
         while self._check_all():

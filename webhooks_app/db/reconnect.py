@@ -2,7 +2,7 @@
 
 import time
 
-from django.db import connections
+from django.db import OperationalError, connections
 
 from ..core.retry import backoff
 from ..runtime.logs import LogLimiter
@@ -10,6 +10,9 @@ from ..runtime.logs import LogLimiter
 MAX_RETRY_SECONDS = 15.0
 # While an error recurs, its traceback is logged at this interval.
 TRACEBACK_INTERVAL_SECONDS = 300.0
+# Neither driver reports a code for a failed connection. With these words, the server is up, but has rejected
+# the credentials, or the process has no file descriptor left.
+_PROCESS_FAULT_WORDS = ("authentication failed", "not permitted to log in", "Too many open files")
 
 
 class Outage:
@@ -42,6 +45,11 @@ class Outage:
     def get_exc_info(self, error: BaseException) -> BaseException | None:
         """Return the `exc_info` for logging an error: None if such a traceback was logged recently."""
         return error if self._traceback_limiter.allow(str(type(error))) else None
+
+
+def needs_new_process(error: Exception) -> bool:
+    """Return whether a connection failed for a reason that a restart, which rereads the settings, can fix."""
+    return isinstance(error, OperationalError) and any(words in str(error) for words in _PROCESS_FAULT_WORDS)
 
 
 def close_broken_connections() -> None:

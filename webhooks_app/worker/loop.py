@@ -16,7 +16,8 @@ from datetime import datetime, timedelta
 from django.db import DatabaseError, InterfaceError, connections, reset_queries
 
 from ..conf import current
-from ..db.reconnect import Outage, close_broken_connections
+from ..db.deadlines import get_confirmed_wait_time
+from ..db.reconnect import Outage, close_broken_connections, needs_new_process
 from ..db.recovery import Recovery
 from ..db.transactions import close_if_broken
 from ..destinations.network import get_net_options
@@ -69,15 +70,15 @@ class _PassResult:
 class Worker:
     """The delivery loop of a process.
 
-    Other threads may call only `wake()`, `stop()`, `drain()` and `is_stopping()`.
+    Other threads may call only `wake()`, `stop()`, `drain()`, `is_stopping()` and `get_active_time()`.
 
     Args:
         poll_seconds: overrides the setting POLL_INTERVAL_SECONDS.
         shared_times: the schedule of the process's Celery pool.
 
     Attributes:
-        active_at: when the loop last finished an iteration, on the monotonic clock.
-        idle_at: when the last poll started that found nothing to do and nothing due soon.
+        idle_at: when the last poll started that found nothing to do and nothing due soon, on the monotonic
+            clock.
     """
 
     def __init__(self, *, poll_seconds: float | None = None, shared_times: SharedTimes | None = None) -> None:
@@ -85,8 +86,9 @@ class Worker:
         self.senders = build_senders()
         self.configs = ConfigCache()
         self.bulk_throttle = BulkThrottle()
-        self.active_at = 0.0
         self.idle_at = 0.0
+        self._active_at = 0.0
+        self._needs_new_process = False
         self._poll_seconds = min(poll_seconds or _get_poll_seconds(), SWEEP_INTERVAL_SECONDS)
         self._schedule = Schedule(shared_times or SharedTimes())
         self._scheduler = SchedulerState()
@@ -140,6 +142,14 @@ class Worker:
         """Whether the worker's thread is running."""
         return self._thread.is_alive()
 
+    def get_active_time(self) -> float:
+        """Return when the loop last showed that a restart would not help, on the monotonic clock.
+
+        It shows this by finishing an iteration, even if the database is down, or by waiting for a statement
+        that the database is still running.
+        """
+        return max(self._active_at, get_confirmed_wait_time(self._thread))
+
     def _run(self) -> None:
         try:
             self._scheduler.activate()
@@ -147,7 +157,8 @@ class Worker:
             dedicate_connections((self.alias, *current().OUTBOX_DATABASES))
             while not (self._stopping.is_set() and self._recorder.is_empty):
                 self._run_once()
-                self.active_at = time.monotonic()
+                if not self._needs_new_process:
+                    self._active_at = time.monotonic()
         finally:
             self._listeners.stop()
             self.senders.close()
@@ -167,6 +178,9 @@ class Worker:
             reset_queries()  # With DEBUG, Django keeps thousands of statements, including response bodies.
         except Exception as error:  # If the loop ended, this process would stop delivering.
             self._handle_error(error, self._outage)
+            self._needs_new_process = needs_new_process(error)
+            # Only a pass of this process can show that its problem has ended.
+            self._schedule.request_pass(skip_pause=self._needs_new_process)
 
     def _refresh(self) -> None:
         """Discard outdated values at an interval, even while another process makes the passes."""
@@ -230,6 +244,7 @@ class Worker:
         poll = polling.poll_database(self.alias, self._since, self._outbox_outages)
         self._since = poll.since
         self._outage.record_success()
+        self._needs_new_process = False
         return poll
 
     def _fan_out(self, source: str | None, work: _PassResult) -> None:

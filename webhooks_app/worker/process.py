@@ -8,11 +8,13 @@ a transaction pooler, the next server session may not know them.
 import logging
 from collections.abc import Iterable
 from contextlib import suppress
+from typing import Any
 
 from django.db import connections
+from django.db.backends.signals import connection_created
 
 from ..db.batching import PREPARE_STATEMENTS
-from ..db.deadlines import supervise_connections, watch_connection
+from ..db.deadlines import supervise_connection, supervise_connections
 from ..db.drivers import is_direct, is_psycopg3
 
 try:
@@ -51,17 +53,24 @@ def dedicate_connection(alias: str) -> None:
     if shared.vendor != "postgresql" or shared.in_atomic_block:
         return
     shared.close()
-    options = dict(shared.settings_dict["OPTIONS"])
-    if "connect_timeout" not in connections.settings[alias]["OPTIONS"]:
-        options["connect_timeout"] = CONNECT_TIMEOUT_SECONDS
-    if is_psycopg3(shared):
-        # Turn off psycopg's own prepared statements. If psycopg used any, it would deallocate the worker's
-        # statements after each rollback.
-        options["prepare_threshold"] = None
-    dedicated = connections[alias] = type(shared)({**shared.settings_dict, "OPTIONS": options}, alias)
-    watch_connection(dedicated)
+    dedicated = connections[alias] = connections.create_connection(alias)
+    # Turn off psycopg's own prepared statements. If psycopg used any, it would deallocate the worker's
+    # statements after each rollback.
+    overrides = {"prepare_threshold": None} if is_psycopg3(dedicated) else {}
+    supervise_connection(
+        dedicated, defaults={"connect_timeout": CONNECT_TIMEOUT_SECONDS}, overrides=overrides
+    )
+    dedicated.settings_dict[PREPARE_STATEMENTS] = False
     dedicated.ensure_connection()
-    dedicated.settings_dict[PREPARE_STATEMENTS] = is_psycopg3(dedicated) and is_direct(dedicated)
+
+
+def _choose_preparation(*, connection: Any, **_: object) -> None:
+    """Decide for each new session of a dedicated connection, because the settings may now name a pooler."""
+    if PREPARE_STATEMENTS in connection.settings_dict:
+        connection.settings_dict[PREPARE_STATEMENTS] = is_psycopg3(connection) and is_direct(connection)
+
+
+connection_created.connect(_choose_preparation, dispatch_uid="webhooks_app.worker.process")
 
 
 def raise_file_limit() -> None:

@@ -105,7 +105,7 @@ class Supervisor:
             self._loop_active_at = time.monotonic()
         else:
             # A loop that dies before it finishes an iteration does not count, however often it is restarted.
-            self._loop_active_at = max(self._loop_active_at, worker.active_at)
+            self._loop_active_at = max(self._loop_active_at, worker.get_active_time())
         self._liveness.update(inactive_seconds=time.monotonic() - self._loop_active_at)
 
 

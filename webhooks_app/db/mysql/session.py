@@ -1,12 +1,12 @@
 """Timeouts, isolation and error handling for MySQL connections, which the app shares with the project."""
 
-from collections import ChainMap
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from typing import Any
 
 from django.db import DatabaseError, Error, transaction
 
+from ..options import override_options
 from .errors import NO_SUCH_SAVEPOINT, get_error_number
 
 # The options, in seconds, of the connections that the app opens itself. The project's own options take
@@ -21,14 +21,9 @@ _RESTORE_TIMEOUTS_SQL = """SET SESSION innodb_lock_wait_timeout = @webhooks_lock
 SESSION wait_timeout = @webhooks_wait_timeout"""
 
 
-def add_timeouts(settings: Any) -> Any:
-    """Return a connection's settings with `TIMEOUTS`. Later changes, such as a new password, still apply."""
-    return ChainMap({"OPTIONS": {**TIMEOUTS, **settings["OPTIONS"]}}, settings)
-
-
 def copy_with_timeouts(connection: Any) -> Any:
     """Return a new connection to the same database, on which no call waits indefinitely."""
-    return type(connection)(add_timeouts(connection.settings_dict), connection.alias)
+    return type(connection)(override_options(connection, defaults=TIMEOUTS), connection.alias)
 
 
 @contextmanager

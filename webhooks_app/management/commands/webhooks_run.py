@@ -6,19 +6,23 @@ import time
 from typing import Any
 
 from django.core.management.base import CommandError, CommandParser
-from django.db import DatabaseError, InterfaceError
+from django.db import DatabaseError, InterfaceError, connections
 
 from ...conf import current
+from ...db.transactions import StatementTimeout, is_missing_schema_error, statement_timeout
 from ...models import Endpoint
 from ...notifications.thread import build_notification_service, send_notifications
 from ...pipeline.fan_out.entries import has_pending_entries
 from ...worker import pruning, standalone
+from ...worker.process import dedicate_connection
 from ..base import DatabaseCommand
 
 DEFAULT_INTERVAL_SECONDS = 0.2
 DEFAULT_MAX_SECONDS = 300.0
 # With --once, pruning gets the remaining time, but at least this much. The next run continues the work.
 MIN_PRUNE_SECONDS = 5.0
+# How long the check for missing migrations waits for a locked table.
+SCHEMA_CHECK_SECONDS = 2.0
 UNFINISHED_MESSAGE = "Some work did not finish before the shutdown deadline. See the log for details."
 
 
@@ -60,8 +64,7 @@ class Command(DatabaseCommand):
             raise CommandError("--max-seconds requires --once")
         if max_seconds is not None and not 1 <= max_seconds <= 86_400:
             raise CommandError("--max-seconds must be between 1 and 86400")
-        # Report missing migrations now, instead of logging an error on every poll.
-        Endpoint.objects.select_related("state").first()
+        self._check_schema(once=once)
         stop = threading.Event()
         for signal_number in (signal.SIGTERM, signal.SIGINT):
             signal.signal(signal_number, lambda *_: stop.set())
@@ -72,6 +75,29 @@ class Command(DatabaseCommand):
         notifications = build_notification_service(is_enabled=True)
         if not standalone.run(stop, interval=interval, extra_services=[notifications]):
             raise CommandError(UNFINISHED_MESSAGE)
+
+    def _check_schema(self, *, once: bool) -> None:
+        """Report missing migrations now, instead of logging an error on every poll.
+
+        A permanent worker starts without the result if the database is down or locked, and waits for it.
+        """
+        alias = current().DATABASE
+        endpoints = Endpoint.objects.select_related("state")
+        try:
+            if once:
+                endpoints.first()
+                return
+            dedicate_connection(alias)
+            with statement_timeout(alias, SCHEMA_CHECK_SECONDS):
+                endpoints.first()
+        except (DatabaseError, InterfaceError, StatementTimeout) as error:
+            if is_missing_schema_error(error):
+                raise
+            message = f"The database {alias} is unavailable: {error.__cause__ or error}"
+            if once:
+                raise CommandError(message) from error
+            self.stderr.write(f"{message}\nWaiting for the database.")
+        connections[alias].close()
 
 
 def _run_once(stop: threading.Event, interval: float, max_seconds: float) -> None:

@@ -13,7 +13,7 @@ from webhooks_app.actions.endpoints import debounce
 from webhooks_app.actions.endpoints.lifecycle import disable, enable, pause, resume
 from webhooks_app.actions.endpoints.update import update_endpoint
 from webhooks_app.actions.jobs.recover import recover
-from webhooks_app.models import Delivery, EndpointState, Event
+from webhooks_app.models import Delivery, EndpointState, Event, OutboxEntry
 from webhooks_app.pipeline import release
 from webhooks_app.pipeline.totals import DEAD, read_totals
 from webhooks_app.worker import inline
@@ -85,6 +85,43 @@ def test_event_that_would_expire_does_not_wait(receiver, wait):
     assert receiver.ids() == [event_id]
 
 
+def test_quiet_period_starts_at_emission(receiver, wait):
+    make_endpoint()
+    expected = []
+    for _ in range(3):
+        expected += [ref.id for ref in emit_for("a", subject="order/1")]
+        wait(seconds=45)
+        assert receiver.ids() == expected
+
+
+def test_late_fan_out_leaves_the_rest_of_the_quiet_period(receiver, wait):
+    make_endpoint()
+    (ref,) = emit_for("a", subject="order/1")
+    wait(seconds=20)
+    assert receiver.ids() == []
+    wait(seconds=11)
+    assert receiver.ids() == [ref.id]
+
+
+def test_longest_wait_starts_at_emission(receiver, wait, clock):
+    make_endpoint()
+    for _ in range(6):
+        clock.advance(seconds=21)
+        (newest,) = emit_for("a", subject="order/1")
+    wait(seconds=0)
+    assert receiver.ids() == [newest.id]
+
+
+@pytest.mark.parametrize("unknown", [0, 1], ids=["older", "newer"])
+def test_event_of_an_earlier_release_is_sent(receiver, wait, unknown):
+    """Such an event does not say whether it is about a row, or about which."""
+    make_endpoint()
+    event_ids = [ref.id for ref in emit_for("a", 2, owner=("order", "1"))]
+    OutboxEntry.objects.filter(event_id=event_ids[unknown]).update(row_key=None)
+    wait(seconds=31)
+    assert receiver.ids() == event_ids
+
+
 def test_sequence_numbers_outrank_clocks(receiver, wait):
     make_endpoint()
     publish(owner=("order", "1"))
@@ -139,7 +176,8 @@ def test_older_event_is_not_sent_after_a_newer_one(receiver, wait, ordering, cau
     if cause == "replayed":
         replay(OPERATOR, endpoint, event_ids=[updated], webhook_id="same")
     wait(seconds=31)
-    assert (receiver.ids()[-1], outcomes(updated), account_of(endpoint).missed) == (deleted, SUPERSEDED, 0)
+    assert (receiver.ids()[-1], account_of(endpoint).missed) == (deleted, 0)
+    assert outcomes(updated) == ([("delivered", "")] if cause == "replayed" else SUPERSEDED)
 
 
 def miss(endpoint, action="updated", **values):
@@ -166,7 +204,20 @@ def miss(endpoint, action="updated", **values):
         ("order.updated", "order.deleted_by_admin", False),
         ("order.updated", "order.deleted.expired", False),
         ("order.updated", "order.purged", False),
-        ("order.deleted.v2", "order.restored.v2", False),
+        ("order.deleted.v2", "order.created.v2", False),
+        ("OrderRemoved", "OrderCreated", False),
+        ("delete.order", "create.order", False),
+        ("order.deleted", "order.deleted", False),
+        ("order.deleted.v2", "order.restored.v2", True),
+        ("customer.deleted", "customer.refund_issued", True),
+        ("customer.deleted", "customer.updated", True),
+        ("customer.deleted", "customer.subscription.created", True),
+        ("customer.deleted", "customer.created_invoice", True),
+        ("customer.deleted", "customer.creation_failed", True),
+        ("customer.deleted", "customer.purged", True),
+        ("customer.subscription.deleted", "customer.created", True),
+        ("customer.subscription.deleted", "customer.deleted", True),
+        ("order.updated", "order.cancelled", True),
         ("updated", "deleted", False),
         ("customer.updated", "customer.subscription.deleted", True),
         ("order.paid", "delete.order.item", True),
@@ -342,7 +393,7 @@ class Emitted(NamedTuple):
 
 
 def is_obsolete(event, newer):
-    return event.action == newer.action or "deleted" in (event.action, newer.action)
+    return event.action == newer.action or newer.action == "deleted"
 
 
 @orderings

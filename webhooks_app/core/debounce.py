@@ -2,6 +2,9 @@
 
 The deliveries of an endpoint that have the same debounce key are called members. A member first waits, and is
 then queued in an ordering group, so that the receiver gets the events of a subject from oldest to newest.
+
+The model events of several rows can share a subject or a sequence owner. They are then sent in order, but an
+event supersedes only those about its own row.
 """
 
 import hashlib
@@ -21,7 +24,9 @@ DEFAULT_MAX_FACTOR: Final = 10
 EXPIRY_MARGIN: Final = timedelta(seconds=5)
 _WORD: Final = re.compile("[A-Z]?[a-z0-9]+|[A-Z0-9]+(?![a-z])")
 _DELETION: Final = re.compile("(?:delet|remov|purg|eras)(?:e|ed|ion)|removal|erasure|destroy(?:ed)?")
-# Words in the type of a deletion that do not name the deleted object.
+_NOUN_ENDINGS: Final = ("ion", "al", "ure")
+_CREATION: Final = re.compile("creat(?:e|ed|ion)")
+# Words in the type of a deletion or a creation that do not name its object.
 _QUALIFIER: Final = re.compile("hard|soft|permanently|was|completed|succeeded|v?[0-9]+")
 
 
@@ -68,13 +73,24 @@ def get_debounce_key(
     if subject is None and owner_id is None:
         return None
     # Receivers see "kind/id" as the subject of an event that has only an owner.
-    parts = [tenant_id, subject or f"{owner_kind}/{owner_id}"]
+    return _hash([tenant_id, subject or f"{owner_kind}/{owner_id}"])
+
+
+def get_row_key(database: str, table: str, pk: object) -> str:
+    """Return the key that identifies the row of a model event. It is never sent to receivers."""
+    return _hash([database, table, str(pk)])
+
+
+def _hash(parts: Sequence[str | None]) -> str:
     return hashlib.sha256(json.dumps(parts).encode()).hexdigest()[:32]
 
 
-def get_quiet_end(quiet_seconds: int, expires_at: datetime | None, now: datetime) -> datetime:
-    """Return when a new delivery is due if no newer event follows."""
-    end = now + timedelta(seconds=quiet_seconds)
+def get_quiet_end(
+    quiet_seconds: int, recorded_at: datetime, expires_at: datetime | None, now: datetime
+) -> datetime:
+    """Return when a new delivery is due if no newer event follows. The wait starts at the emission."""
+    # The clock of another outbox database can be ahead.
+    end = max(now, min(recorded_at, now) + timedelta(seconds=quiet_seconds))
     return now if expires_at is not None and expires_at <= end + EXPIRY_MARGIN else end
 
 
@@ -83,6 +99,7 @@ class Member:
     """A delivery with a debounce key that is pending or has succeeded.
 
     Attributes:
+        row_key: The row of a model event, "" for an explicit event, or None if it is unknown which it is.
         owner: The event's sequence owner, or None.
         event_number: The position of the event in the order of fan-out.
         started_at: For a waiting member, when the first of the events that it replaces began to wait.
@@ -91,12 +108,13 @@ class Member:
         is_queued: The member is pending and in an ordering group.
         was_delivered: A request has succeeded, even if the member has been replayed since.
         is_in_backlog: The member has not been tried yet, and its successor would have to queue behind the
-            events of other subjects.
+            events of other subjects or rows.
         is_in_batch: The member belongs to a batch that must be retried unchanged.
     """
 
     id: int
     type: str
+    row_key: str | None
     owner: tuple[str, str] | None
     sequence: int | None
     occurred_at: datetime
@@ -108,6 +126,11 @@ class Member:
     was_delivered: bool
     is_in_backlog: bool
     is_in_batch: bool
+
+    @property
+    def object_key(self) -> str | int:
+        """A value that two members share only if their events are certain to be about the same object."""
+        return self.id if self.row_key is None else self.row_key
 
 
 @dataclass(slots=True)
@@ -126,64 +149,92 @@ class Decision:
 
 
 def decide_members(members: Sequence[Member], max_seconds: int, now: datetime) -> Decision:
-    """Keep the newest waiting member of each type, and release those whose wait has ended.
+    """Keep the newest waiting member of each object and type, and release those whose wait has ended.
 
     An older event is released early together with a newer one, so that it does not follow it. If the newer
     event has already been queued or delivered, the older one follows it unless it is obsolete.
 
     A superseded member always has a successor that is delivered, or else is reported as missed.
     """
-    age_key = _get_age_key(members)
-    ordered = sorted(members, key=age_key)
-    newest_sent = {
-        member.type: age_key(member) for member in ordered if member.is_queued or member.was_delivered
-    }
-    decision = Decision()
-    by_type: dict[str, list[Member]] = {}
-    for member in (member for member in ordered if member.is_waiting):
-        newer_types = [name for name, age in newest_sent.items() if age > age_key(member)]
-        if any(_is_obsolete(member.type, newer_type) for newer_type in newer_types):
-            decision.superseded.append(member.id)
-        else:
-            by_type[member.type] = [*by_type.pop(member.type, ()), member]  # Sorted by their newest member.
-    is_released = False
-    for *older, newest in reversed(by_type.values()):
+    ordered = sorted(members, key=_get_age_key(members))
+    decision = Decision(superseded=_select_obsolete(members))
+    obsolete_ids = set(decision.superseded)
+    waiting: dict[tuple[str | int, str], list[Member]] = {}
+    queued: dict[tuple[str | int, str], list[Member]] = {}
+    for member in ordered:
+        kind = (member.object_key, member.type)
+        if member.is_queued:
+            queued.setdefault(kind, []).append(member)
+        elif member.is_waiting and member.id not in obsolete_ids:
+            waiting[kind] = [*waiting.pop(kind, ()), member]  # Sorted by their newest member.
+    for kind, (*older, newest) in reversed(waiting.items()):
         decision.superseded += [member.id for member in older]
         started_at = min(member.started_at for member in (*older, newest))
         due_at = min(newest.due_at or now, started_at + timedelta(seconds=max_seconds))
-        is_released = is_released or due_at <= now
-        if not is_released:
+        if due_at > now and not decision.released:
             decision.waiting[newest.id] = (started_at, due_at)
             continue
-        replaced = _select_replaced(ordered, newest.type)
+        replaced = _select_replaced(queued.get(kind, ()))
         decision.superseded += [member.id for member in replaced]
         # The member takes over the place of those that it replaces, or a backlog could starve a busy subject.
-        due_at = min([now, *(member.due_at for member in (newest, *replaced) if member.due_at)])
-        decision.released = {newest.id: due_at, **decision.released}
+        due_times = [member.due_at for member in (newest, *replaced) if member.due_at]
+        decision.released[newest.id] = min([now, *due_times])
+    decision.released = dict(reversed(decision.released.items()))
     return decision
 
 
+def _select_obsolete(members: Sequence[Member]) -> list[int]:
+    """Return the IDs of the waiting members that must not follow a queued or delivered member."""
+    age_key = _get_age_key(members)
+    newest_sent: dict[str | int, dict[str, Member]] = {}
+    for member in sorted(members, key=age_key):
+        if member.is_queued or member.was_delivered:
+            newest_sent.setdefault(member.object_key, {})[member.type] = member
+    return [
+        member.id
+        for member in members
+        if member.is_waiting
+        and any(
+            age_key(sent) > age_key(member) and _is_obsolete(member.type, sent.type)
+            for sent in newest_sent.get(member.object_key, {}).values()
+        )
+    ]
+
+
 def _is_obsolete(older_type: str, newer_type: str) -> bool:
-    """Return whether an event must not follow a newer event of its subject."""
-    return older_type == newer_type or _deletes(newer_type, older_type) or _deletes(older_type, newer_type)
+    """Return whether an event must not follow a newer event about its object."""
+    if older_type == newer_type:
+        return True
+    if (deleted_name := _get_deleted_name(older_type)) is not None:
+        return deleted_name == _get_created_name(newer_type)
+    deleted_name = _get_deleted_name(newer_type)
+    return deleted_name is not None and deleted_name <= set(_split_words(older_type))
 
 
-def _deletes(event_type: str, other_type: str) -> bool:
-    """Return whether an event deletes an object that the other type names.
+def _get_deleted_name(event_type: str) -> set[str] | None:
+    """Return the words that name the object of a deletion, or None if the type is not a deletion.
 
     In `order.deleted_by_admin`, only the words before the verb name the object. In other forms, the later
-    words count too, because `order.remove_item`, `order.deletion_requested` and `order.removed_from_list`
-    leave the order in place.
+    words count too, because `order.remove_item` and `order.removed_from_list` leave the order in place.
+    `order.deletion_requested` deletes nothing.
     """
     words = _split_words(event_type)
     for index, word in enumerate(words):
         if _DELETION.fullmatch(word):
             before = set(words[:index])
             after = set(words[index + 1 :])
+            if before and after and word.endswith(_NOUN_ENDINGS):
+                return None
             is_named_before = before and word.endswith("ed") and "from" not in after
-            name = before if is_named_before else before | (after - {"from"})
-            return name <= set(_split_words(other_type))
-    return False
+            return before if is_named_before else before | (after - {"from"})
+    return None
+
+
+def _get_created_name(event_type: str) -> set[str] | None:
+    """Return all other words of a type that contains a form of "create", or None for any other type."""
+    words = set(_split_words(event_type))
+    name = {word for word in words if not _CREATION.fullmatch(word)}
+    return None if name == words else name
 
 
 def _split_words(event_type: str) -> list[str]:
@@ -191,12 +242,11 @@ def _split_words(event_type: str) -> list[str]:
     return [word for word in words if not _QUALIFIER.fullmatch(word)]
 
 
-def _select_replaced(ordered: Sequence[Member], event_type: str) -> list[Member]:
-    """Return the queued members that a newer event of this type supersedes.
+def _select_replaced(queued: Sequence[Member]) -> list[Member]:
+    """Return those of the queued members that a newer event of their object and type supersedes.
 
     The first one in a backlog stays, or a busy subject would move to the end of the backlog again and again.
     """
-    queued = [member for member in ordered if member.is_queued and member.type == event_type]
     kept = next((member for member in queued if member.is_in_backlog), None)
     return [member for member in queued if member is not kept and not member.is_in_batch]
 

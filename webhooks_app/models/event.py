@@ -41,6 +41,9 @@ class Event(models.Model):
     owner_id = models.CharField(max_length=128, null=True)
     sequence = models.BigIntegerField(null=True)
     subject = models.CharField(max_length=256, null=True)
+    # Identifies the row of a model event, and is empty for other events from `emit()`. None means that this
+    # is unknown, because an earlier release stored the event. See `core.debounce`.
+    row_key = models.CharField(max_length=32, null=True)
     channels = models.TextField(null=True, help_text="Separated by commas.")
     environment = models.CharField(max_length=8)
     occurred_at = models.DateTimeField()
@@ -48,6 +51,8 @@ class Event(models.Model):
     expires_at = models.DateTimeField(null=True)
     deliver_at = models.DateTimeField(null=True)
     cancelled_at = models.DateTimeField("canceled at", null=True)
+    # An erasure sets this before it removes the payload, so that workers do not report the payload as lost.
+    erased_at = models.DateTimeField(null=True)
     outbox_alias = models.CharField(max_length=64, null=True)
     outbox_id = models.BigIntegerField(null=True)
     body = models.BinaryField(null=True)
@@ -98,6 +103,9 @@ class Event(models.Model):
             ),
             models.Index(
                 fields=["replay_of"], name="webhooks_event_copies", condition=Q(replay_of__isnull=False)
+            ),
+            models.Index(
+                fields=["deliver_at"], name="webhooks_event_delayed", condition=Q(deliver_at__isnull=False)
             ),
             # Partial indexes for API keys that are restricted to the test environment.
             models.Index(
@@ -186,6 +194,7 @@ class OutboxEntry(models.Model):
     tenant_id = models.CharField(max_length=128, null=True)
     identity_id = models.CharField(max_length=128, null=True)
     subject = models.CharField(max_length=256, null=True)
+    row_key = models.CharField(max_length=32, null=True)
     channels = models.TextField(null=True, help_text="Separated by commas.")
     environment = models.CharField(max_length=8)
     body = models.BinaryField()

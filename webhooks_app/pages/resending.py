@@ -11,7 +11,7 @@ from ..actions.access.actor import Actor
 from ..actions.access.visible import get_forbidden_types
 from ..actions.deliveries.attempt import check_event_sendable, is_gap_notice
 from ..actions.deliveries.replay import SkippedEvent
-from ..core.states import EVENT_CANCELLED
+from ..core.states import EVENT_CANCELLED, SUPERSEDED
 from ..exceptions import Conflict
 from ..models import Delivery
 from ..tenancy import check_not_suspended
@@ -30,6 +30,7 @@ SKIP_REASON_LABELS: Final = {
     "event_unavailable": _("The event has expired or is no longer stored."),
     "is_copy": _("This event is a copy from an earlier replay. Replay the original instead."),
     "delivery_in_flight": _("This delivery is in progress."),
+    SUPERSEDED: WITHDRAWAL_LABELS[SUPERSEDED],
 }
 
 

@@ -44,7 +44,7 @@ logger = logging.getLogger("webhooks_app.pipeline")
 _TYPES = get_column_types(
     OutboxEntry,
     """event_id, type, owner_kind, owner_id, sequence, tenant_id, identity_id, subject, environment, body,
-    occurred_at, expires_at, failures, traceparent, attributes, channels, deliver_at""",
+    occurred_at, expires_at, failures, traceparent, attributes, channels, deliver_at, row_key""",
 )
 _COLUMNS = [name.strip('"') for name in _TYPES]
 # Each process logs each warning once.
@@ -85,6 +85,8 @@ class Draft:
     environment: str
     channels: str | None = None
     deliver_at: datetime | None = None
+    # For a model event, the result of `core.debounce.get_row_key()`.
+    row_key: str = ""
     traceparent: str | None = None
     # A JSON object with the attributes that are not in the envelope.
     attributes: str | None = None
@@ -503,4 +505,5 @@ def _build_row(
         add_schema_version(draft.type, draft.attributes),
         draft.channels,
         draft.deliver_at,
+        draft.row_key,
     )

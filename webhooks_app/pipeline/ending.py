@@ -8,7 +8,7 @@ from collections import Counter
 from collections.abc import Collection
 from datetime import datetime
 
-from ..core.states import CANCELLED
+from ..core.states import CANCELLED, FAILED_STATES
 from ..db.transactions import Tx
 from .operational_events import write_failure_events
 from .ordering import schedule_group_heads
@@ -23,6 +23,14 @@ last_error = COALESCE(NULLIF(%(error)s, ''), NULLIF(last_error, 'event_unavailab
 finished_at = %(now)s, due_at = NULL, lease_token = NULL, lease_until = NULL
 WHERE id IN %(ids)s AND state = 'pending' AND (lease_until IS NULL OR lease_until < %(now)s)
 RETURNING id, endpoint_id, event_id, state, last_error, attempts, {occurred}, {created}, lane"""
+# A delivery that is pending only because it was replayed remains a success.
+_WITHDRAW = """UPDATE webhooks_app_delivery
+SET state = CASE WHEN first_delivered_at IS NULL THEN 'cancelled' ELSE 'delivered' END,
+last_error = CASE WHEN first_delivered_at IS NULL THEN %(reason)s ELSE '' END,
+finished_at = COALESCE(first_delivered_at, %(now)s), due_at = NULL, lease_token = NULL, lease_until = NULL
+WHERE id IN %(ids)s AND (state = 'pending' OR (state IN %(failed_states)s AND first_delivered_at IS NULL))
+AND (lease_until IS NULL OR lease_until < %(now)s)
+RETURNING id, endpoint_id, event_id, state, '', attempts, NULL, NULL, lane"""
 
 
 def stop_awaiting_receipts(tx: Tx, delivery_ids: Collection[int], *, status: str) -> None:
@@ -82,17 +90,15 @@ def finish_without_request(
 
 
 def withdraw(tx: Tx, delivery_ids: Collection[int], now: datetime, *, reason: str) -> None:
-    """Cancel the deliveries that are not in flight, without counting or reporting them as failures.
+    """Cancel the pending and the missed deliveries that are not in flight, without reporting a failure.
 
     `reason` is one of WITHDRAWAL_REASONS. The caller holds the state row locks.
     """
     if not delivery_ids:
         return
-    tx.execute(
-        _FINISH.format(occurred="NULL", created="NULL"),
-        {"state": str(CANCELLED), "error": reason, "now": now, "ids": delivery_ids},
-    )
+    tx.execute(_WITHDRAW, {"reason": reason, "now": now, "ids": delivery_ids, "failed_states": FAILED_STATES})
     rows = [(FailedDelivery(*columns), lane) for *columns, lane in tx.fetchall()]
+    count_finished_without_request(tx, [row for row, _ in rows if row.state == CANCELLED])
     stop_awaiting_receipts(tx, [row.delivery_id for row, _ in rows if row.attempts], status="failed")
     lanes = {(row.endpoint_id, lane) for row, lane in rows if lane is not None}
     mark_endpoints_due(tx, schedule_group_heads(tx, lanes, now), now)

@@ -20,6 +20,7 @@ _COPIED_FIELDS = (
     "owner_id",
     "sequence",
     "subject",
+    "row_key",
     "environment",
     "occurred_at",
     "expires_at",

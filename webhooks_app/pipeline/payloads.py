@@ -22,7 +22,8 @@ Bodies = dict[int, StoredBody]
 _PAYLOADS_SQL = """SELECT e.id, e.public_id, e.type, COALESCE(e.body, o.body), e.outbox_alias, e.outbox_id,
 e.tenant_id, (SELECT t.retention_days FROM webhooks_app_tenant t WHERE t.id = e.tenant_id),
 e.replay_of, e.replay, e.partner_id, o.traceparent, o.attributes,
-COALESCE(e.subject, e.owner_kind || '/' || e.owner_id), e.environment, o.cancelled_at IS NOT NULL
+COALESCE(e.subject, e.owner_kind || '/' || e.owner_id), e.environment,
+o.cancelled_at IS NOT NULL OR e.erased_at IS NOT NULL
 FROM webhooks_app_event e LEFT JOIN webhooks_app_outboxentry o ON o.id = e.outbox_id
 AND e.outbox_alias = %(alias)s AND o.event_id = e.public_id WHERE e.id IN %(ids)s"""
 
@@ -61,7 +62,7 @@ def read_payloads(
 
     An event and its replay copies are omitted, and therefore retried later, if their outbox database is
     unavailable or no longer configured, or if their tenant's retention period cannot be looked up. Canceled
-    events are omitted too unless `with_cancelled` is set, so they stay unsent until fan-out cancels them.
+    and erased events are omitted too unless `with_cancelled` is set, so they stay unsent until withdrawn.
     """
     rows = fetch_rows(alias, _PAYLOADS_SQL, {"alias": alias, "ids": event_ids})
     return build_payloads(alias, event_ids, rows, with_cancelled=with_cancelled)
@@ -152,5 +153,5 @@ def _build_payload(row: _PayloadRow, stored: StoredBody, days: Mapping[str | Non
         subject=row.subject,
         environment=row.environment,
         replay=row.replay,
-        is_cancelled=bool(is_cancelled),
+        is_cancelled=bool(is_cancelled or row.is_cancelled),
     )

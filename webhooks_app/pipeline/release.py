@@ -10,7 +10,7 @@ from datetime import datetime, timedelta
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from ..conf import current
-from ..core.debounce import Decision, Member, decide_members
+from ..core.debounce import Decision, Member, decide_members, get_debounce_key
 from ..core.matching import get_ordering_group
 from ..core.ordering import ordering_owner
 from ..core.states import EVENT_CANCELLED, FINAL_STATES, PENDING, SUPERSEDED
@@ -20,6 +20,7 @@ from .delays import DELAYED, IS_CANCELLED_SQL, DelaySettings, read_delay_setting
 from .ending import withdraw
 from .ordering import FIFO_LANE
 from .positions import reserve_positions
+from .requeue import QueueItem, ensure_deliveries
 
 # One call examines about this many due deliveries, and ten times as many with the same debounce keys.
 MAX_RELEASED: Final = 500
@@ -32,11 +33,18 @@ IN_FLIGHT_DELAY: Final = timedelta(seconds=1)
 # The members of a key that would be unordered get an ordering group of their own.
 _OWN_LANE_PREFIX: Final = "debounce:"
 
+_EVENT_COLUMNS: Final = f"""e.id, e.occurred_at, e.recorded_at, e.type, e.tenant_id, e.owner_kind, e.owner_id,
+e.sequence, e.subject, e.row_key, e.environment, COALESCE(e.replay_of, e.id), {IS_CANCELLED_SQL}"""
 _COLUMNS: Final = f"""d.id, d.endpoint_id, d.debounce_key, d.state, d.priority, d.lane,
 d.attempts = 0 AND d.lease_token IS NULL, d.batch IS NOT NULL, d.first_delivered_at IS NOT NULL,
 COALESCE(d.lease_until >= %(now)s, FALSE), COALESCE(d.started_at, d.created_at), d.due_at, d.delayed_until,
-e.occurred_at, e.recorded_at, e.type, e.tenant_id, e.owner_kind, e.owner_id, e.sequence, e.subject,
-e.environment, COALESCE(e.replay_of, e.id), {IS_CANCELLED_SQL}"""
+{_EVENT_COLUMNS}"""
+# The rows that events would have if they were queued now, without their keys. Their IDs are negative.
+_REQUESTED: Final = f"""SELECT -e.id, %(endpoint)s, NULL, 'pending', {DELAYED}, NULL,
+TRUE, FALSE, FALSE, FALSE, %(now)s, %(now)s, NULL, {_EVENT_COLUMNS}
+FROM webhooks_app_event e LEFT JOIN webhooks_app_delivery d
+ON d.endpoint_id = %(endpoint)s AND d.event_id = e.id
+WHERE e.id IN %(ids)s AND e.deliver_at IS NULL AND d.dead_letter IS NULL"""
 _SOURCE: Final = """(SELECT * FROM webhooks_app_delivery WHERE endpoint_id = %(endpoint)s AND {selection}
 LIMIT %(limit)s) d JOIN webhooks_app_event e ON e.id = d.event_id"""
 _ROWS: Final = f"SELECT {_COLUMNS} FROM {_SOURCE}"
@@ -50,9 +58,9 @@ _HISTORY: Final = _SOURCE.format(
     selection=f"""{_HAS_KEY} AND state = %(state)s AND finished_at >= %(since)s
     ORDER BY finished_at DESC, id DESC"""
 )
-# The newest delivered event of each type and sequence owner. A replay may have changed its delivery's state.
+# The newest delivered event of each type, sequence owner and row. A replay may have changed its state.
 _DELIVERED_MEMBERS: Final = f"""SELECT * FROM (SELECT {_COLUMNS}, ROW_NUMBER() OVER (
- PARTITION BY e.type, e.owner_kind, e.owner_id
+ PARTITION BY e.type, e.owner_kind, e.owner_id, e.row_key
  ORDER BY CASE WHEN e.owner_id IS NOT NULL THEN e.sequence END DESC, e.occurred_at DESC,
  COALESCE(e.replay_of, e.id) DESC) AS recency
 FROM {_HISTORY} WHERE d.first_delivered_at IS NOT NULL) AS delivered WHERE recency = 1"""
@@ -90,6 +98,7 @@ class _Row(NamedTuple):
     started_at: datetime
     due_at: datetime | None
     delayed_until: datetime | None
+    event_id: int
     occurred_at: datetime
     recorded_at: datetime
     type: str
@@ -98,6 +107,7 @@ class _Row(NamedTuple):
     owner_id: str | None
     sequence: int | None
     subject: str | None
+    row_key: str | None
     environment: str
     event_number: int
     is_cancelled: bool
@@ -118,11 +128,17 @@ class _Row(NamedTuple):
             return self.lane == FIFO_LANE
         return self.owner_id is not None and self.subject not in (None, f"{self.owner_kind}/{self.owner_id}")
 
-    def to_member(self) -> Member:
+    def was_requeued_since(self, time: datetime) -> bool:
+        """Return whether a replay or a job has started the retry schedule at or after `time`."""
+        is_requeued = self.delayed_until is None or self.started_at > self.delayed_until
+        return is_requeued and self.recorded_at < time <= self.started_at
+
+    def to_member(self, *, has_other_rows: bool) -> Member:
         is_queued = self.state == PENDING and self.lane is not None
         return Member(
             id=self.id,
             type=self.type,
+            row_key=self.row_key,
             owner=None if self.owner_id is None else (self.owner_kind or "", self.owner_id),
             sequence=self.sequence,
             occurred_at=self.occurred_at,
@@ -132,7 +148,7 @@ class _Row(NamedTuple):
             is_waiting=self.state == PENDING and not is_queued,
             is_queued=is_queued,
             was_delivered=self.was_delivered,
-            is_in_backlog=self.is_untried and self.shares_lane(),
+            is_in_backlog=self.is_untried and (has_other_rows or self.shares_lane()),
             is_in_batch=self.is_in_batch,
         )
 
@@ -190,6 +206,55 @@ def release_due(tx: Tx, endpoint_ids: Collection[int], now: datetime) -> int:
     return len(due)
 
 
+class Superseded(NamedTuple):
+    """What debouncing discards if some events are queued again.
+
+    Attributes:
+        event_ids: The primary keys of those of the events that would not be sent.
+        replaced_ids: The IDs of the deliveries that the same job queued earlier, and that the events replace.
+    """
+
+    event_ids: set[int]
+    replaced_ids: list[int]
+
+
+def find_superseded(
+    tx: Tx, endpoint_id: int, event_ids: Collection[int], now: datetime, *, job_start: datetime | None = None
+) -> Superseded:
+    """Return what `release_due()` would discard if these events were queued now. Nothing is changed."""
+    superseded = Superseded(set(), [])
+    max_seconds = read_delay_settings(tx, [endpoint_id])[endpoint_id].max_seconds
+    if not max_seconds:
+        return superseded
+    requested = []
+    found = tx.query(_REQUESTED, {"endpoint": endpoint_id, "ids": event_ids, "now": now})
+    for row in _parse_rows(tx, list(found)):
+        if key := get_debounce_key(row.tenant_id, row.subject, row.owner_kind, row.owner_id):
+            requested.append(row._replace(key=key))
+    requested_ids = {row.event_id for row in requested}
+    members, _ = _read_members(tx, requested, now)
+    for rows in members.values():
+        superseded_ids = set(_decide(rows, max_seconds, now).superseded)
+        for row in rows:
+            if row.id not in superseded_ids or row.is_leased:
+                continue
+            if row.event_id in requested_ids:
+                superseded.event_ids.add(row.event_id)
+            elif job_start is not None and row.was_requeued_since(job_start):
+                superseded.replaced_ids.append(row.id)
+    return superseded
+
+
+def withdraw_superseded(tx: Tx, endpoint_id: int, items: Sequence[QueueItem], now: datetime) -> None:
+    """Record that debouncing has discarded these events, so that they are no longer pending or missed."""
+    withdraw(tx, ensure_deliveries(tx, endpoint_id, items, now), now, reason=SUPERSEDED)
+
+
+def _decide(rows: Sequence[_Row], max_seconds: int, now: datetime) -> Decision:
+    has_other_rows = len({row.row_key for row in rows if row.state == PENDING}) > 1
+    return decide_members([row.to_member(has_other_rows=has_other_rows) for row in rows], max_seconds, now)
+
+
 def _parse_rows(tx: Tx, raw_rows: Sequence[Any]) -> list[_Row]:
     rows = []
     for values in map(list, raw_rows):
@@ -208,10 +273,10 @@ def _read_members(tx: Tx, due: Sequence[_Row], now: datetime) -> tuple[_Members,
     for row in _parse_rows(tx, pending):
         members.setdefault((row.endpoint_id, row.key), []).append(row)
     # A key can have more pending members than the limit, which must not hide the due ones.
-    known_ids = {row.id for rows in members.values() for row in rows}
+    known = {(row.endpoint_id, row.event_id) for rows in members.values() for row in rows}
     for row in due:
-        if row.key is not None and row.id not in known_ids:
-            members[row.endpoint_id, row.key].append(row)
+        if row.key is not None and (row.endpoint_id, row.event_id) not in known:
+            members.setdefault((row.endpoint_id, row.key), []).append(row)
     for row in _read_delivered(tx, members, now):
         members[row.endpoint_id, row.key].append(row)
     return members, limit
@@ -231,7 +296,7 @@ def _read_delivered(tx: Tx, pending: _Members, now: datetime) -> list[_Row]:
 def _plan_key(plan: _Plan, rows: Sequence[_Row], settings: DelaySettings, *, is_complete: bool) -> None:
     """Add the decision for one debounce key to the plan. `is_complete` is False if more members exist."""
     by_id = {row.id: row for row in rows}
-    decision = decide_members([row.to_member() for row in rows], settings.max_seconds, plan.now)
+    decision = _decide(rows, settings.max_seconds, plan.now)
     if any(by_id[key].is_leased for key in (*decision.superseded, *decision.released, *decision.waiting)):
         for row in rows:
             if row.priority == DELAYED and row.due_at and row.due_at <= plan.now and not row.is_leased:
@@ -245,7 +310,8 @@ def _plan_key(plan: _Plan, rows: Sequence[_Row], settings: DelaySettings, *, is_
     for key, (started_at, due_at) in decision.waiting.items():
         plan.keep_waiting(by_id[key], started_at, due_at)
     # All members share one ordering group, even if the endpoint is unordered.
-    lanes = [row.lane for row in rows if row.state == PENDING and row.id not in decision.superseded]
+    superseded_ids = set(decision.superseded)
+    lanes = [row.lane for row in rows if row.state == PENDING and row.id not in superseded_ids]
     lanes += [by_id[key].get_lane(settings.ordering) for key in decision.released]
     lane = next((lane for lane in lanes if lane is not None), f"{_OWN_LANE_PREFIX}{rows[0].key}")
     for key, due_at in decision.released.items():

@@ -91,6 +91,12 @@ def queue(
     return len(queued)
 
 
+def ensure_deliveries(tx: Tx, endpoint_id: int, items: Sequence[QueueItem], now: datetime) -> list[int]:
+    """Create the missing deliveries and return the IDs of all. The caller must finish the new ones."""
+    existing_ids = [item.delivery_id for item in items if item.delivery_id is not None]
+    return existing_ids + _create(tx, endpoint_id, items, {}, priority=BULK, now=now)
+
+
 _REOPEN_COLUMN_TYPES: Final = {
     "delivery_id": "bigint",
     "new_position": "bigint",

@@ -242,7 +242,7 @@ class Payload:
         traceparent: the span that emitted the event or its original.
         replay: set for a replay copy. See `core.formats`.
         attributes: a JSON object with the attributes that are not in the envelope.
-        is_cancelled: the event was canceled in its outbox, and must not be sent.
+        is_cancelled: the event was canceled in its outbox or erased, and must not be sent.
     """
 
     event_id: str

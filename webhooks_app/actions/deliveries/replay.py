@@ -14,7 +14,7 @@ from django.db import transaction
 
 from ... import conf
 from ...core.ids import EVENT_ID
-from ...core.states import PENDING
+from ...core.states import PENDING, SUPERSEDED
 from ...db import transactions
 from ...db.transactions import open_cursor
 from ...destinations.policy import get_endpoint_policy
@@ -22,6 +22,7 @@ from ...exceptions import Conflict, InvalidRequest
 from ...models import Delivery, Endpoint, EndpointState, Event
 from ...pipeline import publisher, requeue
 from ...pipeline.quotas import ROW_BYTES
+from ...pipeline.release import find_superseded, withdraw_superseded
 from ...pipeline.requeue import PendingDelivery, QueueItem
 from ..access import audit
 from ..access.actor import WEBHOOKS_REPLAY, Actor, require
@@ -44,7 +45,14 @@ from .replay_selection import (
 )
 
 # The reasons for skipping an event, as listed in the OpenAPI schema.
-SKIP_REASONS = ("event_not_found", "not_subscribed", "event_unavailable", "is_copy", "delivery_in_flight")
+SKIP_REASONS = (
+    "event_not_found",
+    "not_subscribed",
+    "event_unavailable",
+    "is_copy",
+    "delivery_in_flight",
+    SUPERSEDED,
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,19 +69,19 @@ def explain_skipped(
     requested: Sequence[str],
     *,
     found: Mapping[int, str],
-    in_flight: Collection[int],
+    reasons: Mapping[int, str],
 ) -> Sequence[SkippedEvent]:
     """Return the reason for each requested event that was not queued, in request order.
 
     Args:
         found: The public IDs of the selected events, by primary key.
-        in_flight: The primary keys of the events that are in flight.
+        reasons: Why some of the selected events were not queued, by primary key.
     """
-    in_flight_ids = {found[pk] for pk in in_flight if pk in found}
-    queued_ids = set(found.values()) - in_flight_ids
+    known_reasons = {found[pk]: reason for pk, reason in reasons.items() if pk in found}
+    queued_ids = set(found.values()) - known_reasons.keys()
     skipped_ids = [
         public_id
-        for public_id in dict.fromkeys([*requested, *sorted(in_flight_ids)])
+        for public_id in dict.fromkeys([*requested, *sorted(known_reasons)])
         if public_id not in queued_ids
     ]
     if not skipped_ids:
@@ -88,9 +96,7 @@ def explain_skipped(
     return [
         SkippedEvent(
             public_id,
-            "delivery_in_flight"
-            if public_id in in_flight_ids
-            else _find_skip_reason(events.get(public_id), eligible),
+            known_reasons.get(public_id) or _find_skip_reason(events.get(public_id), eligible),
         )
         for public_id in skipped_ids
     ]
@@ -133,7 +139,7 @@ def replay(
 
     Existing deliveries restart their retry schedule, whether they are pending or finished. A delivery is
     created for each event that has none. Events that are in flight or outside the endpoint's scope, filters
-    or retention period are skipped.
+    or retention period are skipped, and so are those that the endpoint's debouncing discards.
 
     Args:
         event_ids: Up to 100 event IDs.
@@ -189,9 +195,11 @@ def preview_replay(
     with limit_query_time(actor, "since"):
         found = _find_events(actor, endpoint, None, request)
     public_ids = {event.pk: event.public_id for event in found.events}
-    return Replayed(
-        len(public_ids), explain_skipped(actor, endpoint, found.requested_ids, found=public_ids, in_flight=())
-    )
+    alias = conf.current().DATABASE
+    superseded_pks = _find_superseded_pks(alias, endpoint, found.events, transactions.db_now(alias))
+    reasons = dict.fromkeys(superseded_pks, SUPERSEDED)
+    skipped = explain_skipped(actor, endpoint, found.requested_ids, found=public_ids, reasons=reasons)
+    return Replayed(len(public_ids) - len(reasons), skipped)
 
 
 def check_replayable(actor: Actor, endpoint: Endpoint) -> None:
@@ -223,7 +231,7 @@ def _queue_replay(
         _check_replay_allowed(target, lock_state(alias, target.pk))
         plan = _plan_replay(alias, target, events, request, source_id=endpoint.pk)
         skipped = explain_skipped(
-            actor, target, found.requested_ids, found=events.public_ids, in_flight=plan.in_flight
+            actor, target, found.requested_ids, found=events.public_ids, reasons=plan.skip_reasons
         )
         details = _build_audit_details(request, plan.count, endpoint if to else None)
         audit.record(actor, "webhook.replayed", target, details=details)
@@ -298,12 +306,13 @@ def _prepare_events(
 
 @dataclass(frozen=True, slots=True)
 class _ReplayPlan:
-    """The deliveries to restart and to queue, and the primary keys of the events that are in flight."""
+    """The deliveries to restart, queue and withdraw, and why events are skipped, by primary key."""
 
     now: datetime
     to_restart: Sequence[PendingDelivery]
     to_queue: Sequence[QueueItem]
-    in_flight: set[int]
+    to_withdraw: Sequence[QueueItem]
+    skip_reasons: Mapping[int, str]
 
     @property
     def count(self) -> int:
@@ -314,6 +323,7 @@ class _ReplayPlan:
         """Make the deliveries due now."""
         priority = requeue.RETRY if self.count <= MAX_RETRY_PRIORITY_EVENTS else requeue.BULK
         with open_cursor(alias) as tx:
+            withdraw_superseded(tx, target.pk, self.to_withdraw, self.now)
             requeue.restart(tx, target.pk, self.to_restart, self.now)
             requeue.queue(
                 tx, target.pk, self.to_queue, priority=priority, now=self.now, include_delivered=True
@@ -334,15 +344,29 @@ def _plan_replay(
     available = [event for event in events if event.pk not in in_flight]
     if events and not available and request.event_ids is not None and len(request.event_ids) == 1:
         raise build_in_flight_error()
+    superseded_pks = _find_superseded_pks(alias, target, available, now)
     to_queue: list[QueueItem] = []
     to_restart: list[PendingDelivery] = []
+    to_withdraw: list[QueueItem] = []
     for event in available:
         row = deliveries_by_event.get(event.pk)
-        if row is not None and row.state == PENDING:
+        item = QueueItem.from_event(event, target.ordering, row.pk if row else None)
+        if event.pk in superseded_pks:
+            if row is not None or not selected.are_copies:  # A copy without a delivery is never missed.
+                to_withdraw.append(item)
+        elif row is not None and row.state == PENDING:
             to_restart.append(PendingDelivery(row.pk, row.lane))  # `lane` is the ordering group.
         elif row is None or not selected.are_copies:
-            to_queue.append(QueueItem.from_event(event, target.ordering, row.pk if row else None))
-    return _ReplayPlan(now, to_restart, to_queue, in_flight)
+            to_queue.append(item)
+    skip_reasons = dict.fromkeys(in_flight, "delivery_in_flight") | dict.fromkeys(superseded_pks, SUPERSEDED)
+    return _ReplayPlan(now, to_restart, to_queue, to_withdraw, skip_reasons)
+
+
+def _find_superseded_pks(alias: str, endpoint: Endpoint, events: Sequence[Event], now: datetime) -> set[int]:
+    if endpoint.debounce is None:
+        return set()
+    with open_cursor(alias) as tx:
+        return find_superseded(tx, endpoint.pk, [event.pk for event in events], now).event_ids
 
 
 def _load_deliveries(alias: str, endpoint: Endpoint, events: Sequence[Event]) -> dict[int, Delivery]:

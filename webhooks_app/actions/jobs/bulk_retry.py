@@ -1,7 +1,7 @@
 """Retry the deliveries that match a set of filters, in a background job."""
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime
 from typing import Any
 
@@ -12,8 +12,7 @@ from ...core.states import ERRORS, PENDING, UNDELIVERED_STATES
 from ...db import transactions
 from ...db.transactions import Tx
 from ...models import Delivery, Endpoint, Job
-from ...pipeline import requeue
-from ...pipeline.requeue import PendingDelivery, QueueItem
+from ...pipeline.requeue import QueueItem
 from ...tenancy import load_retention
 from ..access.actor import WEBHOOKS_REPLAY, Actor, require
 from ..access.quotas import limit_query_time
@@ -31,6 +30,7 @@ from ..endpoints.change import check_enabled
 from ..endpoints.fields import ErrorCollector
 from . import job as jobs
 from .job import BATCH_SIZE, BatchResult, JobBatch, parse_time_param
+from .queue_batch import queue_batch
 from .rows import lock_orderings, scan_key_ranges
 
 _DEFAULT_STATUS_FILTER = Q(
@@ -212,7 +212,8 @@ class RetrySteps:
             return BatchResult(error="webhook_disabled")
         for endpoint_id, ordering in sorted(orderings.items()):
             if ordering is not None:
-                done = _queue_deliveries(tx, endpoint_id, ordering, by_endpoint[endpoint_id], now=now)
+                items = [_build_item(row, ordering) for row in by_endpoint[endpoint_id]]
+                done = queue_batch(tx, job, endpoint_id, items, now=now)
                 result.done += done
                 result.skipped -= done
         return result
@@ -248,8 +249,6 @@ def _filter_eligible(alias: str, rows: Sequence[Delivery]) -> list[Delivery]:
     ]
 
 
-def _queue_deliveries(tx: Tx, endpoint_id: int, ordering: str, rows: list[Delivery], *, now: datetime) -> int:
-    to_restart = [PendingDelivery(row.pk, row.lane) for row in rows if row.state == PENDING]
-    to_queue = [QueueItem.from_event(row.event, ordering, row.pk) for row in rows if row.state != PENDING]
-    restarted = requeue.restart(tx, endpoint_id, to_restart, now, priority=requeue.BULK)
-    return restarted + requeue.queue(tx, endpoint_id, to_queue, priority=requeue.BULK, now=now)
+def _build_item(row: Delivery, ordering: str) -> QueueItem:
+    item = QueueItem.from_event(row.event, ordering, row.pk)
+    return replace(item, lane=row.lane) if row.state == PENDING else item

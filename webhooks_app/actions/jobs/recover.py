@@ -19,8 +19,7 @@ from ...core.states import DEAD_LETTERED
 from ...db import transactions
 from ...db.transactions import Tx
 from ...models import Delivery, Endpoint, Event, Job
-from ...pipeline import requeue
-from ...pipeline.requeue import PendingDelivery, QueueItem
+from ...pipeline.requeue import QueueItem
 from ..access.actor import WEBHOOKS_REPLAY, Actor, require
 from ..access.quotas import limit_query_time
 from ..access.visible import get_endpoint, not_found, require_event_type_permissions, visible_endpoints
@@ -39,6 +38,7 @@ from ..endpoints.fields import ErrorCollector
 from ..retention.erase_outbox import wait_for_fan_outs
 from . import job as jobs
 from .job import BATCH_SIZE, BatchResult, JobBatch, parse_time_param
+from .queue_batch import queue_batch
 from .rows import lock_orderings, save_params, scan_key_ranges
 
 # A recovery does not restart a pending delivery whose next retry is due within this time anyway.
@@ -355,11 +355,7 @@ class RecoverSteps:
         if ordering is None:
             return BatchResult(error="webhook_disabled")
         items = [QueueItem.from_event(event, ordering, get_delivery_pk(event)) for event in batch.rows]
-        existing = [
-            PendingDelivery(each.delivery_id, each.lane) for each in items if each.delivery_id is not None
-        ]
-        queued = requeue.restart(tx, endpoint_id, existing, now, priority=requeue.BULK)
-        queued += requeue.queue(tx, endpoint_id, items, priority=requeue.BULK, now=now)
+        queued = queue_batch(tx, job, endpoint_id, items, now=now)
         if queued and not job.done:
             # Record the first event, so that the outcome of the job's deliveries can be looked up.
             save_params(tx, job.pk, {**job.params, "first": items[0].event_id})

@@ -311,7 +311,8 @@ class Skipped(serializers.Serializer):
         help_text="`event_not_found`: you have no event with this ID. `not_subscribed`: the webhook does "
         "not subscribe to the event. `event_unavailable`: the event is expired, erased or past its "
         "retention period. `is_copy`: an earlier replay created the event, so replay the original instead. "
-        "`delivery_in_flight`: the event is being sent right now.",
+        "`delivery_in_flight`: the event is being sent right now. `superseded`: the webhook debounces, and a "
+        "newer event has made this one obsolete.",
     )
 
 
@@ -351,6 +352,9 @@ class Job(serializers.Serializer):
     done = serializers.IntegerField(help_text="Items processed.")
     skipped = serializers.IntegerField(
         help_text="The number of items that no longer needed processing when the job reached them."
+    )
+    superseded = serializers.IntegerField(
+        help_text="How many of the skipped events were discarded by debouncing."
     )
     created_at = Timestamp()
     started_at = Timestamp(allow_null=True)

@@ -52,8 +52,8 @@ _INSERT_DELAYED = f"""INSERT INTO webhooks_app_delivery (endpoint_id, event_id, 
 occurred_at, expires_at, started_at, state, due_at, attempts, step, deferrals, lapses, last_error, created_at,
 delayed_until, debounce_key)
 SELECT v.endpoint, e.id, 0, {Delivery.Priority.DELAYED}, v.turn,
-e.occurred_at, e.expires_at, COALESCE(e.deliver_at, %(now)s), 'pending', v.due, 0, 0, 0, 0, '', %(now)s,
-COALESCE(e.deliver_at, v.due), v.new_key
+e.occurred_at, e.expires_at, COALESCE(e.deliver_at, e.recorded_at), 'pending', v.due, 0, 0, 0, 0, '',
+%(now)s, COALESCE(e.deliver_at, v.due), v.new_key
 FROM %(rows)s {{join}} ORDER BY v.endpoint, e.id
 ON CONFLICT (endpoint_id, event_id) DO NOTHING"""
 
@@ -137,8 +137,9 @@ def _get_waits(
         return {}
     key = get_debounce_key(entry.tenant_id, entry.subject, entry.owner_kind, entry.owner_id)
     expires_at = parse_entry_time(entry.expires_at) if entry.expires_at else None
+    recorded_at = parse_entry_time(entry.recorded_at)
     return {
-        endpoint_id: (get_quiet_end(quiet_seconds[endpoint_id], expires_at, now), key)
+        endpoint_id: (get_quiet_end(quiet_seconds[endpoint_id], recorded_at, expires_at, now), key)
         for endpoint_id in event.endpoint_ids
         if key is not None and endpoint_id in quiet_seconds
     }
@@ -267,7 +268,7 @@ _TYPES = get_column_types(
     Event,
     """public_id, type, tenant_id, partner_id, identity_id, owner_kind, owner_id, sequence, subject,
     environment, occurred_at, recorded_at, expires_at, outbox_alias, outbox_id, fanned_out_at,
-    fan_out_cursor, channels, deliver_at, cancelled_at""",
+    fan_out_cursor, channels, deliver_at, cancelled_at, row_key""",
 )
 
 
@@ -296,4 +297,5 @@ def _build_event_row(alias: str, event: PlannedEvent, fanned_out_at: datetime | 
         entry.channels,
         entry.deliver_at,
         entry.cancelled_at,
+        entry.row_key,
     )

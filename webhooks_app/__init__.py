@@ -75,6 +75,8 @@ _MODULE_BY_NAME = {
     "remove_tenant": "tenants",
     "revoke_portal_link": "portal_links",
 }
+# The functions that a project calls in `AppConfig.ready()`, and whose modules import the models.
+_CALLED_IN_READY = ("connect_django_webhook_models", "connect_model", "on_event")
 
 
 def __getattr__(name: str) -> Any:
@@ -83,4 +85,10 @@ def __getattr__(name: str) -> Any:
         return import_module(".endpoints", __name__)
     if name not in _MODULE_BY_NAME:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+    if name in _CALLED_IN_READY and not import_module("django.apps").apps.apps_ready:
+        return lambda *args, **kwargs: _import(name)(*args, **kwargs)
+    return _import(name)
+
+
+def _import(name: str) -> Any:
     return getattr(import_module(f".{_MODULE_BY_NAME[name]}", __name__), name)

@@ -72,3 +72,53 @@ class Price(Base):
     cents = models.GeneratedField(
         expression=models.F("euros") * 100, output_field=models.IntegerField(), db_persist=True
     )
+
+
+class Scan(Base):
+    file = models.FileField()
+
+
+class Tracker:
+    """A field tracker that, like those of packages, refers to its instance and is reset in place."""
+
+    def __init__(self, instance):
+        self.instance = instance
+        self.saved = {}
+        self.reset()
+
+    def reset(self):
+        self.saved.update(name=self.instance.name)
+
+    def list_changes(self):
+        return {name: value for name, value in self.saved.items() if getattr(self.instance, name) != value}
+
+
+class Page(Base):
+    """Like translated and clustered models, it keeps its sections in memory and stores them after its row."""
+
+    is_live = models.BooleanField(default=True)
+
+    def __init__(self, *args, **kwargs):
+        self._relations = {}
+        super().__init__(*args, **kwargs)
+
+    def save(self, *args, update_fields=None, **kwargs):
+        if self.name == "with defaults":
+            self.texts = ["default"]
+        super().save(*args, update_fields=update_fields, **kwargs)
+        if update_fields is None and "sections" in self._relations:
+            self.sections.all().delete()
+            for section in self._relations["sections"]:
+                self.sections.create(name=section.name)
+
+    @property
+    def texts(self):
+        return sorted(section.name for section in self._relations.get("sections", self.sections.all()))
+
+    @texts.setter
+    def texts(self, names):
+        self._relations["sections"] = [Section(name=name) for name in names]
+
+
+class Section(Base):
+    page = models.ForeignKey(Page, models.CASCADE, related_name="sections")

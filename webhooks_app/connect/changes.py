@@ -13,9 +13,10 @@ from itertools import takewhile
 from typing import Any
 
 from django.db import DEFAULT_DB_ALIAS, connections, transaction
+from django.db.models import Model
 
 from .bindings import CREATED, Binding
-from .history import TransactionHistory
+from .history import TransactionHistory, finally_unless_rolled_back
 from .recording import Change, record_change
 from .relations import get_concrete_model
 
@@ -37,19 +38,33 @@ def defer_model_events(using: str | None = None) -> Iterator[None]:
         using: The alias of the connected models' database.
     """
     alias = using or DEFAULT_DB_ALIAS
-    with transaction.atomic(using=alias):
-        if is_deferring(alias):
+    with transaction.atomic(using=alias), defer(alias):
+        try:
             yield
-            return
-        rows: dict[tuple[Binding, Any], None] = {}
-        token = _deferred.set({**(_deferred.get() or {}), connections[alias]: rows})
+        except Exception:
+            transaction.set_rollback(True, using=alias)  # There is then nothing to serialize.
+            raise
+
+
+@contextmanager
+def defer(using: str) -> Iterator[None]:
+    """Record the changes of a block when it ends. The caller must be in a transaction."""
+    if is_deferring(using):
+        yield
+        return
+    rows: dict[tuple[Binding, Any], None] = {}
+
+    def record_rows() -> None:
+        if not transaction.get_rollback(using):
+            for binding, pk in rows:
+                _record_all(_merge_saves(_take(binding, pk, using)), using)
+
+    token = _deferred.set({**(_deferred.get() or {}), connections[using]: rows})
+    with finally_unless_rolled_back(using, record_rows):
         try:
             yield
         finally:
             _deferred.reset(token)
-        if not transaction.get_rollback(alias):
-            for binding, pk in rows:
-                _record_all(_merge_saves(_take(binding, pk, alias)), alias)
 
 
 def _get_deferred_rows(using: str) -> dict[tuple[Binding, Any], None] | None:
@@ -69,10 +84,17 @@ def is_deferring(using: str) -> bool:
     return _get_deferred_rows(using) is not None
 
 
-def flush(binding: Binding, pk: Any, using: str) -> None:
-    """Record the queued changes of a row, unless they are deferred."""
-    if not is_deferring(using):
-        _record_all(_take(binding, pk, using), using)
+def flush(binding: Binding, pk: Any, using: str, row: Model | None = None) -> bool:
+    """Record the queued changes of a row, unless they are deferred. Return whether any were recorded.
+
+    `row` is a new instance of the stored row, if the caller has one.
+    """
+    changes = [] if is_deferring(using) else _take(binding, pk, using)
+    if len(changes) == 1:
+        record_change(changes[0], using, row)
+    else:
+        _record_all(changes, using)
+    return bool(changes)
 
 
 def flush_before_deletion(binding: Binding, pk: Any, using: str) -> None:

@@ -5,15 +5,15 @@ Each value is therefore paired with a callback. The value is valid while the cal
 """
 
 from collections.abc import Callable, Hashable, Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from dataclasses import dataclass, field
 from typing import Any, Generic, TypeVar
 from weakref import WeakKeyDictionary
 
-from django.db import connections
+from django.db import connections, transaction
 
 T = TypeVar("T")
-# The connections that are inside `simulate_transaction()`, each with a value that identifies the call.
+# The connections that are inside `_simulate_transaction()`, each with a value that identifies the call.
 _simulated: WeakKeyDictionary[Any, object] = WeakKeyDictionary()
 
 
@@ -73,8 +73,30 @@ def is_in_transaction(using: str) -> bool:
     return _identify_outermost_block(connections[using]) is not None
 
 
+def ensure_transaction(using: str) -> AbstractContextManager[Any]:
+    """Return a context manager inside which there is a transaction. It creates no savepoint."""
+    if is_in_transaction(using):
+        return nullcontext()
+    if connections[using].in_atomic_block:
+        return _simulate_transaction(using)
+    return transaction.atomic(using=using)
+
+
 @contextmanager
-def simulate_transaction(using: str) -> Iterator[None]:
+def finally_unless_rolled_back(using: str, record: Callable[[], None]) -> Iterator[None]:
+    """Call `record` after a write, even if a signal receiver raised, because the project can still commit."""
+    try:
+        yield
+    except Exception:
+        if connections[using].in_atomic_block and not transaction.get_rollback(using):
+            with suppress(Exception):  # The project must see the first error.
+                record()
+        raise
+    record()
+
+
+@contextmanager
+def _simulate_transaction(using: str) -> Iterator[None]:
     """Keep values for the duration of a block that, in a `TestCase`, has no transaction of its own."""
     connection = connections[using]
     _simulated[connection] = object()

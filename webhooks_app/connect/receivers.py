@@ -4,33 +4,33 @@ The package docstring defines connected rows, bindings, watches and links.
 """
 
 from collections.abc import Callable, Collection, Iterable, Iterator
-from contextlib import AbstractContextManager, contextmanager, nullcontext
-from typing import Any
+from contextlib import contextmanager
+from typing import Any, Final
+from weakref import WeakKeyDictionary
 
-from django.db import connections, router, transaction
+from django.db import connections, router
 from django.db.models import Model, Q
 from django.db.models.signals import m2m_changed, post_delete, post_save, pre_delete, pre_save
 
 from . import changes, hooks
-from .bindings import CREATED, UPDATED, Binding, get_bindings, get_watches
-from .history import is_in_transaction, simulate_transaction
+from .attributes import has_related_rows_in_memory
+from .bindings import CREATED, DELETED, UPDATED, Binding, get_bindings, get_watches
+from .deletions import take_deletion_snapshot
+from .history import ensure_transaction, finally_unless_rolled_back, is_in_transaction
 from .instances import lock_row
-from .recording import Change, finish_deletions, prepare_change, start_deletion
+from .overrides import defer_until_save_returns, track_override
+from .recording import Change, finish_deletions, prepare_change, record_deletion, start_deletion
 from .relations import LinkWatch, RowWatch, Watch, get_concrete_model
-from .saves import (
-    around_table_write,
-    can_emit,
-    finally_unless_rolled_back,
-    get_own_bindings,
-    on_post_save,
-    postpone,
-    track_save,
-)
+from .saves import around_table_write, can_emit, get_own_bindings, on_post_save, postpone, track_save
+from .snapshots import Snapshot
 
 # Attributes that are stored on `instance._state` to pass information from one signal to the next.
-_IS_FIXTURE = "webhooks_is_fixture"
-_AFFECTED_BY_DELETE = "webhooks_affected_by_delete"
-_AFFECTED_BY_UNLINK = "webhooks_affected_by_unlink"
+_IS_FIXTURE: Final = "webhooks_is_fixture"
+_AFFECTED_BY_UNLINK: Final = "webhooks_affected_by_unlink"
+# What `pre_delete` found for each `instance._state`. A package can send that signal without `post_delete`,
+# so these values are not stored on the instance, which could then no longer be pickled.
+_affected_by_deletion: WeakKeyDictionary[Any, list[Change]] = WeakKeyDictionary()
+_announced_deletions: WeakKeyDictionary[Any, Snapshot] = WeakKeyDictionary()
 
 
 def watch_model(binding: Binding) -> None:
@@ -38,7 +38,7 @@ def watch_model(binding: Binding) -> None:
     hooks.listen(get_concrete_model(binding.model), pre_delete, _on_pre_delete)
     hooks.listen(get_concrete_model(binding.model), post_delete, _on_post_delete)
     if binding.reacts_to(CREATED) or binding.reacts_to(UPDATED):
-        hooks.wrap(binding.model, "save_base", _around_write)
+        _wrap_saves(binding.model)
         hooks.wrap(binding.model, "_save_table", around_table_write)
         hooks.listen(binding.model, post_save, on_post_save)
 
@@ -53,7 +53,7 @@ def watch_relations(binding: Binding, watches: Iterable[Watch]) -> None:
             m2m_changed.connect(_on_m2m_changed, sender=watch.model)
             hooks.listen(watch.field.model, pre_save, _mark_fixture)
         if watch.includes_saves:
-            hooks.wrap(watch.model, "save_base", _around_write)
+            _wrap_saves(watch.model)
         if watch.model._meta.auto_created:
             # Admin inlines delete these links directly, and Django sends no signals for them.
             hooks.wrap(watch.model, "delete", _around_write)
@@ -62,22 +62,44 @@ def watch_relations(binding: Binding, watches: Iterable[Watch]) -> None:
             hooks.listen(watch.model, post_delete, _on_related_post_delete)
 
 
+def _wrap_saves(model: type[Model]) -> None:
+    hooks.wrap(model, "save_base", _around_write)
+    if model.save is not Model.save:
+        hooks.wrap(model, "save", _around_overridden_save)
+
+
+def _get_database(instance: Model, arguments: dict[str, Any]) -> str:
+    """Return the database of a write or a signal. A project that sends a signal itself may omit it."""
+    return arguments.get("using") or router.db_for_write(type(instance), instance=instance)
+
+
+def _around_overridden_save(
+    model: type[Model], instance: Model, save: Callable[..., Any], *args: Any, **kwargs: Any
+) -> Any:
+    with track_override(instance):
+        # `save()` may open its own transaction, after which it is too late to defer the events.
+        if has_related_rows_in_memory(instance):
+            using = _get_database(instance, kwargs)
+            if _may_emit(model, instance, using, kwargs):
+                defer_until_save_returns(instance, using)
+        return save(*args, **kwargs)
+
+
 def _around_write(
     model: type[Model], instance: Model, write: Callable[..., Any], *args: Any, **kwargs: Any
 ) -> Any:
     """Run a save, or the deletion of a link, in a transaction if it can emit an event."""
     if kwargs.get("raw"):
         return write(*args, **kwargs)
-    using = kwargs.get("using") or router.db_for_write(type(instance), instance=instance)
+    using = _get_database(instance, kwargs)
     bindings = get_own_bindings(model, instance)
+    _announced_deletions.pop(instance._state, None)  # The deletion turned out to be a soft one.
+    if not _may_emit(model, instance, using, kwargs):
+        with track_save(bindings, instance, using):
+            return write(*args, **kwargs)
+    defer_until_save_returns(instance, using)
     watches = [(binding, watch) for binding, watch in get_watches(model) if watch.includes_saves]
-    if not connections[using].in_atomic_block and not can_emit(bindings, instance, using, kwargs):
-        # There is no earlier event to update, so a relation change matters only if it emits its own.
-        watches = [(binding, watch) for binding, watch in watches if binding.reacts_to(UPDATED)]
-        if not any(_can_be_related(watch, instance) for _, watch in watches):
-            with track_save(bindings, instance, using):
-                return write(*args, **kwargs)
-    with _ensure_transaction(using), _track_relations(watches, instance, using):
+    with ensure_transaction(using), _track_relations(watches, instance, using):
         for binding in bindings:
             if binding.compares_states and (pk := binding.get_pk(instance)) is not None:
                 prepare_change(binding, pk, using, instance)
@@ -85,11 +107,16 @@ def _around_write(
             return write(*args, **kwargs)
 
 
-def _ensure_transaction(using: str) -> AbstractContextManager[Any]:
-    if is_in_transaction(using):
-        return nullcontext()
-    return (
-        simulate_transaction(using) if connections[using].in_atomic_block else transaction.atomic(using=using)
+def _may_emit(model: type[Model], instance: Model, using: str, options: dict[str, Any]) -> bool:
+    """Return False for a write outside a transaction that emits nothing, and therefore needs none."""
+    if connections[using].in_atomic_block or can_emit(
+        get_own_bindings(model, instance), instance, using, options
+    ):
+        return True
+    # There is no earlier event to update, so a relation change matters only if it emits its own.
+    return any(
+        watch.includes_saves and binding.reacts_to(UPDATED) and _can_be_related(watch, instance)
+        for binding, watch in get_watches(model)
     )
 
 
@@ -131,15 +158,32 @@ def _get_deletion_binding(instance: Model) -> Binding | None:
     return next((binding for binding in bindings if get_concrete_model(binding.model) is table), None)
 
 
-def _on_pre_delete(sender: type[Model], instance: Model, using: str, origin: Any = None, **_: Any) -> None:
-    if binding := _get_deletion_binding(instance):
+def _on_pre_delete(sender: type[Model], instance: Model, **details: Any) -> None:
+    binding = _get_deletion_binding(instance)
+    if binding is None:
+        return
+    using = _get_database(instance, details)
+    _announced_deletions.pop(instance._state, None)
+    if "origin" in details and is_in_transaction(using):
         changes.flush_before_deletion(binding, binding.get_pk(instance), using)
-        start_deletion(binding, instance, using, batch=(sender, id(origin)))
+        start_deletion(binding, instance, using, batch=(sender, id(details["origin"])))
+    elif DELETED in binding.events:
+        # The signal is not Django's. It counts only if `post_delete` follows without a save in between.
+        with ensure_transaction(using):
+            changes.flush_before_deletion(binding, binding.get_pk(instance), using)
+            _announced_deletions[instance._state] = take_deletion_snapshot(binding, instance, using)
 
 
-def _on_post_delete(sender: type[Model], instance: Model, using: str, origin: Any = None, **_: Any) -> None:
-    if binding := _get_deletion_binding(instance):
-        finish_deletions(binding, binding.get_pk(instance), using, batch=(sender, id(origin)))
+def _on_post_delete(sender: type[Model], instance: Model, origin: Any = None, **details: Any) -> None:
+    binding = _get_deletion_binding(instance)
+    if binding is None:
+        return
+    using = _get_database(instance, details)
+    announced = _announced_deletions.pop(instance._state, None)
+    finish_deletions(binding, binding.get_pk(instance), using, batch=(sender, id(origin)))
+    if announced is not None:
+        with ensure_transaction(using):
+            record_deletion(binding, binding.get_pk(instance), announced, using)
 
 
 def _mark_fixture(instance: Model, *, raw: bool = False, **_: Any) -> None:
@@ -150,31 +194,36 @@ def _mark_fixture(instance: Model, *, raw: bool = False, **_: Any) -> None:
     vars(instance._state)[_IS_FIXTURE] = raw
 
 
-def _on_related_pre_delete(sender: type[Model], instance: Model, using: str, **_: Any) -> None:
+def _on_related_pre_delete(sender: type[Model], instance: Model, **details: Any) -> None:
     hooks.run_last(post_delete, sender, _on_related_post_delete)
+    using = _get_database(instance, details)
     watches = [
         (binding, watch)
         for binding, watch in get_watches(get_concrete_model(type(instance)))
         if isinstance(watch, RowWatch) or watch.is_django_field
     ]
-    affected = _lock_and_find_affected(watches, instance, using)
-    _prepare_changes(affected, using)
-    vars(instance._state)[_AFFECTED_BY_DELETE] = affected
+    with ensure_transaction(using):
+        affected = _lock_and_find_affected(watches, instance, using)
+        _prepare_changes(affected, using)
+    _affected_by_deletion[instance._state] = affected
 
 
-def _on_related_post_delete(instance: Model, using: str, **_: Any) -> None:
-    with _ensure_transaction(using):
-        _record_changes(vars(instance._state).pop(_AFFECTED_BY_DELETE, ()), using)
+def _on_related_post_delete(instance: Model, **details: Any) -> None:
+    using = _get_database(instance, details)
+    with ensure_transaction(using):
+        _record_changes(_affected_by_deletion.pop(instance._state, ()), using)
 
 
-def _on_m2m_changed(sender: type[Model], instance: Model, action: str, using: str, **details: Any) -> None:
+def _on_m2m_changed(sender: type[Model], instance: Model, action: str, **details: Any) -> None:
     hooks.run_last(m2m_changed, sender, _on_m2m_changed)
-    state, other_pks = vars(instance._state), details["pk_set"]
+    using = _get_database(instance, details)
+    state = vars(instance._state)
+    other_pks = details["pk_set"]
     # `pk_set` is None for clear(). It is empty if the call changes no links.
     if state.get(_IS_FIXTURE) or (other_pks is not None and not other_pks):
         return
     # Django's managers send this signal inside a transaction, but third-party managers may not.
-    with _ensure_transaction(using):
+    with ensure_transaction(using):
         state_key = f"{_AFFECTED_BY_UNLINK}:{sender._meta.label}"
         if action in ("post_remove", "post_clear"):
             _record_changes(state.pop(state_key, ()), using)

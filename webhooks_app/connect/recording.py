@@ -12,7 +12,7 @@ the app's database after the commit.
 
 import logging
 from collections.abc import Hashable
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
 from typing import Any
 
 from django.db import DatabaseError, InterfaceError, connections, transaction
@@ -26,11 +26,20 @@ from ..events import record_drafts
 from ..ids import new_id
 from ..pipeline.emit import Draft, replace_data, serialize
 from ..pipeline.sequences import base_model
+from .attributes import NO_ATTRIBUTES, Attributes, capture_attributes
 from .bindings import CREATED, DELETED, UPDATED, Binding
-from .history import TransactionHistory, is_in_transaction
-from .instances import get_custom_attributes, load_row
+from .deletions import take_deletion_snapshot
+from .history import TransactionHistory
+from .instances import load_row
 from .relations import get_concrete_model
-from .snapshots import EXCLUDED, Snapshot, is_unchanged, take_snapshot, with_previous_values
+from .snapshots import (
+    EXCLUDED,
+    Snapshot,
+    is_unchanged,
+    suppress_serializer_errors,
+    take_snapshot,
+    with_previous_values,
+)
 
 logger = logging.getLogger("webhooks_app.pipeline")
 
@@ -40,7 +49,7 @@ class Change:
     """A write that affects a connected row.
 
     Attributes:
-        instance: The instance through which the project made the change, if that is known.
+        instance: The instance through which the project made the change, until its attributes are captured.
         is_indirect: Whether the change updates the row's last event in this transaction, if there is one.
         is_recheck: Whether it is unknown if anything changed, because signal receivers ran after the event.
         is_explicit: Whether the project asked for the event with `emit_model_events()`.
@@ -57,6 +66,14 @@ class Change:
     is_explicit: bool = False
     is_final: bool = False
     tolerated_as: str | None = None
+    attributes: Attributes = NO_ATTRIBUTES
+
+    def capture_attributes(self) -> Attributes:
+        """Return the attributes that the instance had when this method was first called."""
+        if self.instance is not None:
+            self.attributes = capture_attributes(self.instance)
+            self.instance = None
+        return self.attributes
 
 
 @dataclass(slots=True)
@@ -67,10 +84,9 @@ class _Entry:
     pk: Any
     snapshot: Snapshot
     type: str | None = None
-    # Attributes that the project set on the instance, which the serializer can depend on.
-    attributes: dict[str, Any] = field(default_factory=dict)
+    attributes: Attributes = NO_ATTRIBUTES
     # The row before an "updated" event, if that is known.
-    before: Draft | None = None
+    before: Snapshot | None = None
     # The ID of the outbox entry whose data can still be replaced, or None if there is no such entry.
     event_id: str | None = None
     # Whether a relation changed after the data was serialized. This applies only to an event that is written
@@ -81,10 +97,12 @@ class _Entry:
     is_deleting: bool = False
 
     def take_new_snapshot(self, using: str) -> Snapshot:
-        row = load_row(self.binding.model, self.pk, using, self.attributes)
+        row = load_row(self.binding.model, self.pk, using)
         if row is None or self.type is None:
             return EXCLUDED
-        return take_snapshot(self.binding, row, using, [self.type], is_save=self.is_save)
+        return take_snapshot(
+            self.binding, row, using, [self.type], attributes=self.attributes, is_save=self.is_save
+        )
 
 
 @dataclass
@@ -137,20 +155,19 @@ def prepare_change(binding: Binding, pk: Any, using: str, instance: Model | None
     """Lock a row and remember its state before a write, if the binding compares states."""
     if not binding.compares_states or _find_last_entry(binding, pk, using):
         return
-    row = load_row(binding.model, pk, using, get_custom_attributes(instance), lock=True)
+    row = load_row(binding.model, pk, using, lock=True)
     if row is None:
         return
-    try:
-        snapshot = take_snapshot(binding, row, using, binding.events.values(), is_save=False)
-    except (DatabaseError, InterfaceError):
-        raise
-    except Exception:  # The write may be the one that repairs the row. It then counts as a change.
-        return
-    _remember(_Entry(binding, pk, snapshot), using)
+    attributes = capture_attributes(instance)
+    # The write may be the one that repairs the row. It then counts as a change.
+    with suppress_serializer_errors():
+        event_types = binding.events.values()
+        snapshot = take_snapshot(binding, row, using, event_types, attributes=attributes, is_save=False)
+        _remember(_Entry(binding, pk, snapshot), using)
 
 
 def record_change(change: Change, using: str, row: Model | None = None) -> None:
-    """Emit or update the event for a change. `row` is the stored row, if the caller has it.
+    """Emit or update the event for a change. `row` is a new instance of the stored row, if available.
 
     A project does not expect its serializer to run for a change that it did not list in `related`, for
     example halfway through `set()`. An error from the serializer does not make such a change fail. The error
@@ -179,13 +196,12 @@ def _record_change(change: Change, using: str, row: Model | None) -> None:
         return
     if not binding.reacts_to(change.action):
         return
-    attributes = get_custom_attributes(change.instance)
     if row is None:
-        row = load_row(binding.model, change.pk, using, attributes, lock=change.is_indirect)
+        row = load_row(binding.model, change.pk, using, lock=change.is_indirect)
     if row is not None:
         known = last.snapshot if last and binding.compares_states else None
         before = EXCLUDED if change.action == CREATED else known
-        _write_transition(change, row, before, using, attributes=attributes)
+        _write_transition(change, row, before, using)
 
 
 def _needs_recheck(binding: Binding, last: _Entry | None) -> bool:
@@ -193,23 +209,23 @@ def _needs_recheck(binding: Binding, last: _Entry | None) -> bool:
     return last is not None and (binding.compares_states if last.type is None else last.event_id is not None)
 
 
-def _write_transition(
-    change: Change, row: Model, before: Snapshot | None, using: str, *, attributes: dict[str, Any]
-) -> None:
+def _write_transition(change: Change, row: Model, before: Snapshot | None, using: str) -> None:
     """Write the event that takes receivers from `before`, which is None if unknown, to the stored row."""
     binding = change.binding
     is_new = before is not None and not before.is_included
     action = CREATED if is_new and CREATED in binding.events else change.action
     event_type = binding.events.get(action)
     is_save = not change.is_indirect
-    snapshot = take_snapshot(binding, row, using, [event_type] if event_type else [], is_save=is_save)
+    attributes = change.capture_attributes()
+    event_types = [event_type] if event_type else []
+    snapshot = take_snapshot(binding, row, using, event_types, attributes=attributes, is_save=is_save)
     old_draft = before.draft if before else None
-    entry = _Entry(binding, change.pk, snapshot, None, attributes, old_draft, is_save=is_save)
+    entry = _Entry(binding, change.pk, snapshot, None, attributes, before, is_save=is_save)
     if snapshot.draft is not None:
-        if not change.is_explicit and is_unchanged(binding, old_draft, snapshot.draft):
+        if not change.is_explicit and is_unchanged(binding, before, snapshot):
             return
         entry.type = event_type
-        _write_event(entry, with_previous_values(binding, old_draft, snapshot.draft), using)
+        _write_event(entry, with_previous_values(binding, snapshot.draft, before, snapshot), using)
     elif snapshot.is_included and old_draft is not None:
         return  # No event was due, so receivers still have the earlier state.
     elif old_draft is not None and DELETED in binding.events:
@@ -235,14 +251,9 @@ def start_deletion(binding: Binding, instance: Model, using: str, batch: Hashabl
     newest = next(_history.newest_first(using, _build_row_key(binding, pk)), None)
     # A child model and its parent can be connected to the same event type.
     if entry.type and not (newest and newest.is_deleting and newest.type == entry.type):
-        attributes = get_custom_attributes(instance)
-        row = load_row(binding.model, pk, using, attributes, lock=binding.condition is not None)
-        if row is not None:
-            entry.snapshot = take_snapshot(binding, row, using, [entry.type], is_save=True)
+        entry.snapshot = take_deletion_snapshot(binding, instance, using)
     _remember(entry, using)
     _deletion_batches.add(using, batch, entry)
-    if not is_in_transaction(using):  # A third-party package sent the signal.
-        _finish_deletion(entry, using)
 
 
 def finish_deletions(binding: Binding, pk: Any, using: str, batch: Hashable) -> None:
@@ -253,6 +264,11 @@ def finish_deletions(binding: Binding, pk: Any, using: str, batch: Hashable) -> 
     for entry in [*reversed(list(_deletion_batches.newest_first(using, batch))), last]:
         if _find_last_entry(entry.binding, entry.pk, using) is entry:
             _finish_deletion(entry, using)
+
+
+def record_deletion(binding: Binding, pk: Any, snapshot: Snapshot, using: str) -> None:
+    """Write the event of a row that was deleted without Django's `delete()`."""
+    _finish_deletion(_Entry(binding, pk, snapshot, binding.events.get(DELETED)), using)
 
 
 def _finish_deletion(entry: _Entry, using: str) -> None:
@@ -310,7 +326,7 @@ def _amend_event(entry: _Entry, using: str) -> bool:
     if snapshot.draft is None:
         return False
     _resolve_failures(entry, using)
-    draft = with_previous_values(entry.binding, entry.before, snapshot.draft)
+    draft = with_previous_values(entry.binding, snapshot.draft, entry.before, snapshot)
     if not replace_data(using, entry.event_id, draft, current()):
         return False
     if entry.binding.compares_states:

@@ -1,24 +1,27 @@
 """Follow a save of a connected row from its first signal receiver to its last."""
 
+import logging
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from contextvars import ContextVar
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any
 
-from django.db import connections, transaction
+from django.db import connections, router, transaction
 from django.db.models import Model, QuerySet
 from django.db.models.signals import post_save
 
 from . import changes, hooks
 from .bindings import CREATED, UPDATED, Binding, get_bindings, select_bindings
-from .history import is_in_transaction
-from .instances import shows_stored_row
+from .history import ensure_transaction, finally_unless_rolled_back, is_in_transaction
+from .instances import build_row, lock_row
 from .recording import Change, record_change
 from .relations import get_concrete_model
 
+logger = logging.getLogger("webhooks_app.pipeline")
 
-@dataclass(frozen=True, slots=True)
+
+@dataclass(slots=True)
 class _Save:
     """A save of a connected row that is in progress.
 
@@ -27,6 +30,9 @@ class _Save:
         queued: The changes that the save has queued.
         unqueued: The changes that the save records without the queue.
         postponed: The row's relation changes during the save. They are recorded with the save, or after it.
+        written: The values that the save wrote, from that write until the next query.
+        awaits_signal: Whether the row has been written, and Django's `post_save` signal has yet to arrive.
+        is_recorded: Whether the events have been written, and no query has run since.
     """
 
     instance: Model
@@ -35,11 +41,20 @@ class _Save:
     queued: list[Change] = field(default_factory=list)
     unqueued: list[Change] = field(default_factory=list)
     postponed: list[Change] = field(default_factory=list)
+    written: dict[str, Any] = field(default_factory=dict)
+    awaits_signal: bool = False
+    is_recorded: bool = False
 
     def is_saving(self, change: Change, using: str) -> bool:
         binding = change.binding
         is_same_table = using == self.using and isinstance(self.instance, get_concrete_model(binding.model))
         return is_same_table and binding.get_pk(self.instance) == change.pk
+
+    def notice_query(self, execute: Callable[..., Any], *args: Any) -> Any:
+        """Run a query, which may change the row or its relations."""
+        self.written = {}
+        self.is_recorded = False
+        return execute(*args)
 
 
 _saves_in_progress: ContextVar[tuple[_Save, ...]] = ContextVar("webhooks_saves", default=())
@@ -74,19 +89,6 @@ def can_emit(bindings: list[Binding], instance: Model, using: str, options: dict
 
 
 @contextmanager
-def finally_unless_rolled_back(using: str, record: Callable[[], None]) -> Iterator[None]:
-    """Call `record` after a write, even if a signal receiver raised, because the project can still commit."""
-    try:
-        yield
-    except Exception:
-        if connections[using].in_atomic_block and not transaction.get_rollback(using):
-            with suppress(Exception):  # The project must see the first error.
-                record()
-        raise
-    record()
-
-
-@contextmanager
 def track_save(bindings: list[Binding], instance: Model, using: str) -> Iterator[None]:
     """Mark a save as in progress, and record whatever is still queued for its row when it ends."""
     if not bindings:
@@ -96,7 +98,8 @@ def track_save(bindings: list[Binding], instance: Model, using: str) -> Iterator
     token = _saves_in_progress.set((*_saves_in_progress.get(), save))
     with finally_unless_rolled_back(using, lambda: _finish_save(save)):
         try:
-            yield
+            with connections[using].execute_wrapper(save.notice_query):
+                yield
         finally:
             _saves_in_progress.reset(token)
 
@@ -116,6 +119,8 @@ def around_table_write(
     save.actions[table] = UPDATED if was_updated else CREATED
     if table is not get_concrete_model(type(instance)):
         return was_updated
+    save.written = dict(vars(instance))
+    save.awaits_signal = True
     writes = [(binding, save.actions[get_concrete_model(binding.model)]) for binding in bindings]
     is_undisturbed = _is_undisturbed(save)
     for binding, action in select_bindings(writes):
@@ -149,31 +154,51 @@ def _find_save(instance: Model) -> _Save | None:
     return next((save for save in reversed(_saves_in_progress.get()) if save.instance is instance), None)
 
 
-def on_post_save(sender: type[Model], instance: Model, using: str, **details: Any) -> None:
-    """Record a save. The instance is used as it is only if no other receiver can have changed anything."""
+def on_post_save(instance: Model, using: str | None = None, **details: Any) -> None:
+    """Record a save, with the attributes that the instance has now."""
     save = _find_save(instance)
-    if save is None:
+    if save is None or not save.awaits_signal:
+        if not details.get("raw"):
+            alias = using or router.db_for_write(type(instance), instance=instance)
+            _record_announced_save(instance, CREATED if details.get("created") else UPDATED, alias)
         return
-    for change in save.queued:
-        changes.flush(change.binding, change.pk, using)
+    save.awaits_signal = False
+    if details["update_fields"] is not None:
+        save.written = {}
     for change in save.unqueued:
-        is_current = (
-            sender is change.binding.model
-            and not change.binding.related
-            and details.get("update_fields") is None
-            and shows_stored_row(instance, using)
-        )
-        record_change(change, using, instance if is_current else None)
+        record_change(change, save.using, build_row(change.binding.model, save.written, save.using))
+    is_recorded = True
+    for change in save.queued:
+        change.capture_attributes()
+        row = build_row(change.binding.model, save.written, save.using)
+        is_recorded &= changes.flush(change.binding, change.pk, save.using, row)
+    save.is_recorded = is_recorded
+
+
+def _record_announced_save(instance: Model, action: str, using: str) -> None:
+    """Record a write for which the project sent `post_save` itself, for example after `bulk_create()`."""
+    for binding, _ in select_bindings((binding, action) for binding in get_bindings(type(instance))):
+        change = Change(binding, binding.get_pk(instance), action, instance)
+        if change.pk is None:
+            logger.warning(
+                "A post_save signal emits nothing, because its %s has no primary key.",
+                binding.model._meta.label,
+            )
+            continue
+        change.capture_attributes()
+        with ensure_transaction(using):
+            lock_row(binding.model, change.pk, using)
+            changes.enqueue(change, using)
+            changes.flush(binding, change.pk, using)
 
 
 def _finish_save(save: _Save) -> None:
-    if save.queued and hooks.list_receivers(post_save, type(save.instance))[-1:] != [on_post_save]:
-        # The receivers that ran after the event was written may have called `update()`.
+    if not save.is_recorded and not changes.is_deferring(save.using):
+        # A receiver that ran after the event was written may have called `update()`.
         for change in save.queued:
-            recheck = Change(
-                change.binding,
-                change.pk,
-                instance=save.instance,
+            recheck = replace(
+                change,
+                action=UPDATED,
                 is_indirect=True,
                 is_recheck=True,
                 tolerated_as="changes by signal receivers",

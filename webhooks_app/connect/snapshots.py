@@ -1,6 +1,7 @@
 """Serialize a connected row, and compare the result with an earlier one."""
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
@@ -9,13 +10,16 @@ from django.db.models import Model
 
 from ..conf import current
 from ..core import strict_json
-from ..core.changed_fields import add_previous_values, has_changed
+from ..core.changed_fields import PREVIOUS, find_previous_values, has_changed
 from ..core.json_numbers import loads_exact
+from ..db.routers import read_from
 from ..events import prepare
 from ..exceptions import InvalidEvent
 from ..pipeline.emit import Draft, to_json_value
 from ..subscribers import is_draft_subscribed
+from .attributes import Attributes
 from .bindings import Binding
+from .instances import load_row
 
 # The arguments of `emit()` that apply only to saves and deletions. Projects derive them from columns such as
 # a version number or a modification time, and a relation change does not update those columns.
@@ -24,19 +28,60 @@ _SAVE_ARGUMENTS: Final = ("event_id", "occurred_at")
 
 @dataclass(frozen=True, slots=True)
 class Snapshot:
-    """A row at one moment. `draft` is None if the row fails the condition or has no subscribers."""
+    """A row at one moment.
+
+    Attributes:
+        draft: The event. It is None if the row fails the condition or has no subscribers.
+        stored_data: With `only_if_changed`, the data without the project's attributes. An attribute can
+            have its new value before the write, and would then hide the change.
+    """
 
     is_included: bool
     draft: Draft | None = None
+    stored_data: Any = None
 
 
 EXCLUDED: Final = Snapshot(is_included=False)
 
 
 def take_snapshot(
+    binding: Binding,
+    row: Model,
+    using: str,
+    event_types: Collection[str],
+    *,
+    attributes: Attributes,
+    is_save: bool,
+) -> Snapshot:
+    """Copy `attributes` to a stored row, and serialize it for an event that has one of `event_types`."""
+    with read_from(using):
+        attributes.copy_to(row)
+        snapshot = _serialize(binding, row, using, event_types, is_save=is_save)
+        if snapshot.draft is None or not binding.only_if_changed:
+            return snapshot
+        snapshot.draft.data = stored_data = _to_json(snapshot.draft.data)
+        if attributes:
+            with suppress_serializer_errors():  # The serializer may require an attribute.
+                stored_data = _to_json(
+                    binding.serializer(load_row(binding.model, binding.get_pk(row), using))
+                )
+        return replace(snapshot, stored_data=stored_data)
+
+
+@contextmanager
+def suppress_serializer_errors() -> Iterator[None]:
+    """Ignore an error from the project's code. A database error has ended the transaction, and is raised."""
+    try:
+        yield
+    except (DatabaseError, InterfaceError):
+        raise
+    except Exception:
+        return
+
+
+def _serialize(
     binding: Binding, row: Model, using: str, event_types: Collection[str], *, is_save: bool
 ) -> Snapshot:
-    """Serialize a row for an event that will have one of `event_types`."""
     if binding.condition is not None and not binding.condition(row):
         return EXCLUDED
     if not event_types:
@@ -50,8 +95,6 @@ def take_snapshot(
     if binding.skip_unsubscribed and not _may_be_subscribed(draft, event_types, using):
         return Snapshot(is_included=True)
     draft.data = binding.serializer(row)
-    if binding.only_if_changed:
-        draft.data = _to_json(draft.data)
     return Snapshot(True, draft)
 
 
@@ -71,19 +114,31 @@ def _to_json(data: Any) -> Any:
         raise InvalidEvent(f"/data{error.path}", error.message) from None
 
 
-def is_unchanged(binding: Binding, before: Draft | None, after: Draft) -> bool:
+def is_unchanged(binding: Binding, before: Snapshot | None, after: Snapshot) -> bool:
     """Return whether `only_if_changed` suppresses an update. It never does if the recipients change."""
-    if not binding.only_if_changed or before is None or _get_audience(before) != _get_audience(after):
-        return False
+    versions = _pair_versions(before, after) if binding.only_if_changed else []
     paths = () if isinstance(binding.only_if_changed, bool) else binding.only_if_changed
-    return not has_changed(before.data, after.data, paths)
+    return bool(versions) and not any(has_changed(old, new, paths) for old, new in versions)
 
 
-def with_previous_values(binding: Binding, before: Draft | None, after: Draft) -> Draft:
-    """Add the previous values if the binding asks for them, unless they belong to other recipients."""
-    if not binding.include_previous or before is None or _get_audience(before) != _get_audience(after):
-        return after
-    return replace(after, data=add_previous_values(before.data, after.data))
+def with_previous_values(binding: Binding, draft: Draft, before: Snapshot | None, after: Snapshot) -> Draft:
+    """Add the previous values to `draft`, the event of `after`, if the binding asks for them."""
+    versions = _pair_versions(before, after) if binding.include_previous else []
+    if not versions or not all(isinstance(data, dict) for pair in versions for data in pair):
+        return draft
+    previous: dict[str, Any] = {}
+    for old, new in versions:
+        previous |= find_previous_values(old, new)
+    return replace(draft, data={**draft.data, PREVIOUS: previous})
+
+
+def _pair_versions(before: Snapshot | None, after: Snapshot) -> list[tuple[Any, Any]]:
+    """Return the old and the new data, without and with attributes. Other recipients' data is not used."""
+    if before is None or before.draft is None or after.draft is None:
+        return []
+    if _get_audience(before.draft) != _get_audience(after.draft):
+        return []
+    return [(before.stored_data, after.stored_data), (before.draft.data, after.draft.data)]
 
 
 def _get_audience(draft: Draft) -> tuple[str | None, ...]:

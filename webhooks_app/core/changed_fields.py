@@ -1,6 +1,6 @@
 """Compare two versions of an event's data."""
 
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from typing import Any, Final
 
 # The key in an event's data that holds the previous values of the changed fields.
@@ -37,11 +37,8 @@ def _select(value: Any, names: list[str]) -> Any:
     return _select(value[names[0]], names[1:]) if isinstance(value, dict) and names[0] in value else ...
 
 
-def add_previous_values(before: Any, after: Any) -> Any:
-    """Return `after` with the previous values of its changed top-level fields. A new field's is None."""
-    if not isinstance(before, dict) or not isinstance(after, dict):
-        return after
-    previous = {
-        name: before.get(name) for name in before | after if _differ(before.get(name), after.get(name))
+def find_previous_values(before: Mapping[str, Any], after: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the previous values of the changed top-level fields. A new field's is None."""
+    return {
+        name: before.get(name) for name in {**before, **after} if _differ(before.get(name), after.get(name))
     }
-    return {**after, PREVIOUS: previous}

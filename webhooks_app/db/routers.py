@@ -4,6 +4,10 @@
 gives the app a database of its own.
 """
 
+from collections.abc import Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from functools import cache
 from typing import Any
 
 from django.core.signals import setting_changed
@@ -17,6 +21,8 @@ from .mysql import schema as mysql_schema
 APP_LABEL = "webhooks_app"
 SUPPORTED_VENDORS = ("postgresql", "sqlite")
 
+_read_alias: ContextVar[str | None] = ContextVar("webhooks_read_alias", default=None)
+
 
 class AppRouter:
     """Route the app's models to WEBHOOKS["DATABASE"], whatever the project's routers return.
@@ -26,6 +32,13 @@ class AppRouter:
     """
 
     def db_for_read(self, model: type[Model], **hints: Any) -> str | None:
+        """Return the alias for one of the app's models, or the one that `read_from()` has selected."""
+        if _belongs_to_app(model):
+            return self.db_for_write(model, **hints)
+        alias = _read_alias.get()
+        return alias if alias is not None and _is_written_to(alias, model, hints) else None
+
+    def db_for_write(self, model: type[Model], **hints: Any) -> str | None:
         """Return the alias for one of the app's models, or None to let the project's routers decide."""
         if not _belongs_to_app(model):
             return None
@@ -38,8 +51,6 @@ class AppRouter:
         # An unknown alias is reported by one of the app's system checks. Django's own checks ask the routers
         # first, so returning the unknown alias would make them fail before that report.
         return alias if alias in connections.settings else None
-
-    db_for_write = db_for_read
 
     def allow_relation(self, first: Model, second: Model, **hints: Any) -> bool | None:
         """Allow a project's object that was read from a replica to refer to one of the app's objects."""
@@ -76,6 +87,32 @@ class DedicatedDatabaseRouter:
         if db == conf.load()[0].DATABASE and db != DEFAULT_DB_ALIAS:
             return False
         return None
+
+
+@contextmanager
+def read_from(alias: str) -> Iterator[None]:
+    """Read the models that are written to `alias` from there, because a replica lacks uncommitted rows."""
+    token = _read_alias.set(alias)
+    try:
+        yield
+    finally:
+        _read_alias.reset(token)
+
+
+def _is_written_to(alias: str, model: type[Model], hints: dict[str, Any]) -> bool:
+    try:
+        if router.db_for_write(model, **hints) != alias:
+            return False
+    except Exception:  # A router can reject writes to a read-only model.
+        return False
+    # Django also returns the default database for a read-only model that no router expects to be written.
+    is_migrated = model._meta.managed and router.allow_migrate_model(alias, model)
+    return is_migrated or _has_table(alias, model._meta.db_table)
+
+
+@cache
+def _has_table(alias: str, table: str) -> bool:
+    return table in connections[alias].introspection.table_names(include_views=True)
 
 
 def install(**_: Any) -> None:

@@ -1,0 +1,60 @@
+"""Wait for an overridden `save()` that stores related rows after the instance's own row.
+
+django-parler stores translations in this way, and django-modelcluster the inline rows of a Wagtail page.
+Other overrides are not waited for, because they may expect their row to be committed when `super().save()`
+returns.
+"""
+
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from contextvars import ContextVar
+from typing import NamedTuple
+
+from django.db import connections
+from django.db.models import Model
+
+from . import changes
+from .attributes import has_related_rows_in_memory
+from .history import ensure_transaction
+
+
+class _Call(NamedTuple):
+    """A call of `save()`.
+
+    Attributes:
+        depths: The number of open atomic blocks for each database alias when the call began.
+        stack: The contexts that end with the call.
+    """
+
+    instance: Model
+    depths: dict[str, int]
+    stack: ExitStack
+
+
+_calls: ContextVar[tuple[_Call, ...]] = ContextVar("webhooks_save_calls", default=())
+
+
+@contextmanager
+def track_override(instance: Model) -> Iterator[None]:
+    """Mark an overridden `save()` as in progress."""
+    depths = {
+        connection.alias: len(connection.atomic_blocks)
+        for connection in connections.all(initialized_only=True)
+    }
+    with ExitStack() as stack:
+        token = _calls.set((*_calls.get(), _Call(instance, depths, stack)))
+        try:
+            yield
+        finally:
+            _calls.reset(token)
+
+
+def defer_until_save_returns(instance: Model, using: str) -> None:
+    """If `instance` has related rows in memory, run the rest of its `save()` like `defer_model_events()`."""
+    for call in _calls.get():
+        # A block that `save()` has opened itself would end before ours.
+        is_same_block = call.depths.get(using, 0) == len(connections[using].atomic_blocks)
+        if call.instance is instance and is_same_block and has_related_rows_in_memory(instance):
+            call.stack.enter_context(ensure_transaction(using))
+            call.stack.enter_context(changes.defer(using))
+            return

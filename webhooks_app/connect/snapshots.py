@@ -11,6 +11,7 @@ from django.db.models import Model
 from ..conf import current
 from ..core import strict_json
 from ..core.changed_fields import PREVIOUS, find_previous_values, has_changed
+from ..core.debounce import get_row_key
 from ..core.json_numbers import loads_exact
 from ..db.routers import read_from
 from ..events import prepare
@@ -20,6 +21,7 @@ from ..subscribers import is_draft_subscribed
 from .attributes import Attributes
 from .bindings import Binding
 from .instances import load_row
+from .relations import get_concrete_model
 
 # The arguments of `emit()` that apply only to saves and deletions. Projects derive them from columns such as
 # a version number or a modification time, and a relation change does not update those columns.
@@ -92,6 +94,9 @@ def _serialize(
         if is_save or name not in _SAVE_ARGUMENTS
     }
     draft = prepare({"type": next(iter(event_types)), "data": None, **values}, using)
+    draft.row_key = get_row_key(
+        using, get_concrete_model(binding.model)._meta.label_lower, binding.get_pk(row)
+    )
     if binding.skip_unsubscribed and not _may_be_subscribed(draft, event_types, using):
         return Snapshot(is_included=True)
     draft.data = binding.serializer(row)

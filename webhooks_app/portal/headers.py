@@ -1,13 +1,19 @@
 """The security headers of the portal's responses."""
 
+import re
+from typing import Final
 from urllib.parse import urlsplit
 
+from django.conf import settings as django_settings
 from django.http import HttpRequest, HttpResponse
 from django.templatetags.static import static
+from django.utils.html import format_html
 
 from .. import conf
 from ..core.content_policy import build_policy
 from .embedding import is_framed
+
+_HEAD_TAG: Final = re.compile(rb"<head(?:\s[^>]*)?>", re.IGNORECASE)
 
 
 def add_security_headers(request: HttpRequest, response: HttpResponse) -> HttpResponse:
@@ -25,7 +31,20 @@ def add_security_headers(request: HttpRequest, response: HttpResponse) -> HttpRe
     )
     # frame-ancestors replaces X-Frame-Options, which cannot list several origins.
     response.xframe_options_exempt = True
+    if django_settings.DEBUG:
+        _add_policy_hint(response)
     return response
+
+
+def _add_policy_hint(response: HttpResponse) -> None:
+    """Add the script that lists what the policy blocks.
+
+    It must precede the styles of the project's layout, so no template of the app can load it.
+    """
+    if response.streaming or not response.get("Content-Type", "").startswith("text/html"):
+        return
+    script = format_html('<script src="{}"></script>', static("webhooks_app/policy_hint.js")).encode()
+    response.content = _HEAD_TAG.sub(lambda match: match[0] + script, response.content, count=1)
 
 
 def _get_static_origin() -> str:

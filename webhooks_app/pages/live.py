@@ -112,10 +112,7 @@ def live_view(view: Callable[..., HttpResponse]) -> Callable[..., HttpResponse]:
     def wrapper(request: HttpRequest, *args: Any, **kwargs: Any) -> HttpResponse:
         if request.method != "GET" or not request.META.keys() & {POLL_HEADER, REFRESH_HEADER}:
             return view(request, *args, **kwargs)
-        if (session := getattr(request, "session", None)) is not None:
-            # Saving would postpone the session's expiry, with SESSION_SAVE_EVERY_REQUEST or with a middleware
-            # that records the last activity.
-            session.save = lambda *_args, **_kwargs: None
+        keep_session_expiry(request)
         if POLL_HEADER not in request.META:
             request.is_live_refresh = True  # type: ignore[attr-defined]
             return view(request, *args, **kwargs)
@@ -125,6 +122,14 @@ def live_view(view: Callable[..., HttpResponse]) -> Callable[..., HttpResponse]:
         return response
 
     return wrapper
+
+
+def keep_session_expiry(request: HttpRequest) -> None:
+    """Prevent a script's request from extending the Django session."""
+    if (session := getattr(request, "session", None)) is not None:
+        # Saving would postpone the session's expiry, with SESSION_SAVE_EVERY_REQUEST or with a middleware
+        # that records the last activity.
+        session.save = lambda *_args, **_kwargs: None
 
 
 def is_refresh(request: HttpRequest) -> bool:

@@ -1,7 +1,7 @@
 """Link sessions, which let another site embed the portal without a Django login.
 
-Opening a single-use portal link starts a link session. The session's cookie holds a secret, optionally
-followed by a dot and a language code.
+Opening a single-use portal link starts a link session. The session's cookie has three parts, separated by
+dots: the session's secret, a language code, which can be empty, and a digest of the link.
 """
 
 import hashlib
@@ -16,6 +16,7 @@ from django.utils.translation import get_supported_language_variant, override
 
 from ..actions.access.actor import Actor
 from ..actions.access.portal_links import SESSION_COOKIE, find_session_link, get_session_actor
+from ..pages.live import REFRESH_HEADER
 from ..routing import reverse_url
 
 COOKIE: Final = SESSION_COOKIE
@@ -37,9 +38,34 @@ class Account(NamedTuple):
     environment: str | None
 
 
+class _SessionCookie(NamedTuple):
+    secret: str = ""
+    language: str = ""
+    link_digest: str = ""
+
+
+def _read_cookie(request: HttpRequest) -> _SessionCookie:
+    return _SessionCookie(*request.COOKIES.get(COOKIE, "").split(".", 2))
+
+
+def _digest_link(token: str) -> str:
+    return hashlib.sha256(f"opened:{token}".encode()).hexdigest()[:16]
+
+
+def store_session(request: HttpRequest, response: HttpResponse, *, secret: str, token: str) -> None:
+    """Give the browser the session that a link has started, in the language that the link requests."""
+    cookie = _SessionCookie(secret, match_language(request.GET.get("lang", "")), _digest_link(token))
+    set_cookie(request, response, COOKIE, ".".join(cookie), max_age=COOKIE_MAX_AGE_SECONDS)
+
+
 def get_session_secret(request: HttpRequest) -> str:
     """Return the secret in the link session's cookie, or "" if there is no cookie."""
-    return request.COOKIES.get(COOKIE, "").partition(".")[0][:100]
+    return _read_cookie(request).secret[:100]
+
+
+def has_opened_link(request: HttpRequest, token: str) -> bool:
+    """Return whether the browser's session came from this link. Only the session's secret grants access."""
+    return _read_cookie(request).link_digest == _digest_link(token)
 
 
 def find_account(secret: str) -> Account | None:
@@ -96,7 +122,7 @@ def has_valid_csrf_token(request: HttpRequest) -> bool:
 
 def override_language(request: HttpRequest) -> AbstractContextManager[None]:
     """Return a context manager that activates the language requested by the embedding page, if any."""
-    code = request.COOKIES.get(COOKIE, "").partition(".")[2]
+    code = _read_cookie(request).language
     return override(code) if code in dict(settings.LANGUAGES) else nullcontext()
 
 
@@ -109,5 +135,13 @@ def match_language(code: str) -> str:
 
 
 def is_framed(request: HttpRequest) -> bool:
-    """Return whether the Fetch Metadata headers show that the page is loading in an iframe."""
-    return request.META.get("HTTP_SEC_FETCH_DEST") == "iframe"
+    """Return whether the page is loading in an iframe.
+
+    Browsers send Fetch Metadata only to HTTPS sites and localhost, so `portal.js` also marks its link.
+    """
+    return request.META.get("HTTP_SEC_FETCH_DEST") == "iframe" or "framed" in request.GET
+
+
+def is_session_check(request: HttpRequest) -> bool:
+    """Return whether `framed.js` is asking if the session of its page has ended."""
+    return request.method == "GET" and request.META.get(REFRESH_HEADER) == "session"

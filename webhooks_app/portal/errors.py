@@ -25,10 +25,6 @@ ERROR_MESSAGES: Final[Mapping[str, tuple[str | Promise, str | Promise]]] = {
     "event_delayed": (_("This event is scheduled for a later time."), _("It will be sent at that time.")),
     "event_unavailable": (_("The event is no longer stored."), _("It cannot be sent again.")),
     "job_ended": (_("This job has already finished."), ""),
-    "link_used": (
-        _("This link has expired or has already been used."),
-        _("Reload the page or request a new link."),
-    ),
     "no_customer": (
         _("This account does not have access to the webhook portal."),
         _("Log in as a customer."),

@@ -1,9 +1,18 @@
-"""The view that exchanges a single-use portal link for a session."""
+"""The view that exchanges a single-use portal link for a session.
+
+A used link only leads back to its session, in the browser that holds that session.
+
+In a frame, a link first redirects to itself, to test whether the browser has kept the cookie. Otherwise, a
+rejected cookie would look like an ended session, and the embedding site would request links endlessly.
+"""
+
+from typing import Final
 
 from django.db import transaction
 from django.http import HttpRequest, HttpResponse
 from django.shortcuts import redirect
 from django.utils.encoding import escape_uri_path
+from django.utils.translation import override
 from django.views.decorators.cache import never_cache
 from django.views.decorators.http import require_GET
 
@@ -12,11 +21,13 @@ from ..actions.access.callers import resolve_actor
 from ..actions.access.portal_links import MAX_LIFETIME_SECONDS, redeem_link
 from ..actions.access.portal_pages import resolve_page
 from ..core.validation import InvalidValue
-from ..exceptions import PermissionDenied
 from ..routing import reverse_url
 from . import embedding, link_drafts
 from .headers import add_security_headers
-from .page import portal_view, render_error
+from .page import portal_view, render_cookie_missing, render_session_expired
+
+# The query parameter of the cookie test. `portal.js` uses it to repeat a failed test.
+_COOKIE_TEST: Final = "cookie_test"
 
 
 @portal_view
@@ -25,23 +36,42 @@ from .page import portal_view, render_error
 def use_link(request: HttpRequest, token: str) -> HttpResponse:
     """Exchange a link for a session. If an exception occurs, the link stays unused and can be retried."""
     with transaction.atomic(using=conf.current().DATABASE):
-        return add_security_headers(request, _start_session(request, token))
+        return add_security_headers(request, _open_link(request, token[:100]))
 
 
-def _start_session(request: HttpRequest, token: str) -> HttpResponse:
-    secret = redeem_link(token[:100])
-    account = embedding.find_account(secret or "")
-    if secret is None or account is None:
-        return render_error(request, PermissionDenied("the link was used", code="link_used"))
-    if language := embedding.match_language(request.GET.get("lang", "")):
-        secret += f".{language}"
-    response = redirect(_get_start_url(request, account))
-    embedding.set_cookie(
-        request, response, embedding.COOKIE, secret, max_age=embedding.COOKIE_MAX_AGE_SECONDS
-    )
+def _open_link(request: HttpRequest, token: str) -> HttpResponse:
+    if secret := redeem_link(token):
+        return _start_session(request, secret, token)
+    is_cookie_test = _COOKIE_TEST in request.GET
+    # During a cookie test, another frame's link may have replaced the cookie. That also passes the test.
+    if is_cookie_test or embedding.has_opened_link(request, token):
+        actor = embedding.get_link_actor(request)
+        if actor is not None:
+            account = embedding.Account(actor.scope, actor.scope_id, actor.environment)
+            return redirect(_get_start_url(request, account))
+    language = embedding.match_language(request.GET.get("lang", ""))
+    with override(language) if language else embedding.override_language(request):
+        return render_cookie_missing(request) if is_cookie_test else render_session_expired(request)
+
+
+def _start_session(request: HttpRequest, secret: str, token: str) -> HttpResponse:
+    account = embedding.find_account(secret)
+    if account is None:
+        return render_session_expired(request)
+    if embedding.is_framed(request) and resolve_actor(request) is None:
+        response = redirect(_get_cookie_test_url(request))
+    else:
+        response = redirect(_get_start_url(request, account))
+    embedding.store_session(request, response, secret=secret, token=token)
     if embedding.find_account(embedding.get_session_secret(request)) not in (None, account):
         embedding.set_cookie(request, response, embedding.SWITCH_COOKIE, "1", max_age=MAX_LIFETIME_SECONDS)
     return response
+
+
+def _get_cookie_test_url(request: HttpRequest) -> str:
+    query = request.GET.copy()
+    query[_COOKIE_TEST] = "1"
+    return f"{escape_uri_path(request.path)}?{query.urlencode()}"
 
 
 def _get_start_url(request: HttpRequest, account: embedding.Account) -> str:

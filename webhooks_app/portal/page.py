@@ -3,6 +3,7 @@
 import logging
 from collections.abc import Callable
 from functools import wraps
+from http import HTTPStatus
 from secrets import token_urlsafe
 from typing import Any, Final
 
@@ -34,9 +35,10 @@ from ..core.readable import make_readable
 from ..exceptions import ActionError, Conflict, InvalidRequest, NotFound, PermissionDenied, TooManyRequests
 from ..ops.doctor.finding import Level
 from ..ops.doctor.flow import check_sweep
-from ..pages.live import is_refresh
+from ..pages.live import is_refresh, keep_session_expiry
 from ..pages.permissions import may_read_responses
 from ..pages.texts import isolate_bidi
+from ..routing import reverse_url
 from ..tenancy import load_tenant_names
 from . import embedding, link_drafts
 from .drafts import get_unsaved_input, require_login, sign_link_draft
@@ -121,18 +123,16 @@ def customer_view(view: View) -> View:
     def authenticate(request: HttpRequest, *args: Any, **kwargs: Any) -> HttpResponse:
         # A login takes precedence, so that an attacker's link cannot switch a user to another account.
         actor = resolve_actor(request)
-        if actor is None and (link_actor := embedding.get_link_actor(request)):
+        link_actor = embedding.get_link_actor(request) if actor is None else None
+        is_signed_out = actor is None and link_actor is None and _needs_new_session(request)
+        if embedding.is_session_check(request):
+            keep_session_expiry(request)
+            return HttpResponse(status=HTTPStatus.RESET_CONTENT if is_signed_out else HTTPStatus.NO_CONTENT)
+        if is_signed_out:
+            return _reject_signed_out(request)
+        if link_actor is not None:
             with embedding.override_language(request):
                 return _call_with_link(call_view, request, link_actor, *args, **kwargs)
-        user = getattr(request, "user", None)
-        is_anonymous = not (user and user.is_authenticated)
-        if actor is None and (
-            embedding.has_used_link(request) or (is_anonymous and embedding.is_framed(request))
-        ):
-            with embedding.override_language(request):
-                return render_session_expired(request)
-        if actor is None and is_anonymous:
-            return require_login(request)
         if actor is not None and embedding.is_link_form(request):
             return _render_session_changed(request, actor)
         return csrf_protect(call_view)(request, actor, *args, **kwargs)
@@ -145,6 +145,23 @@ def customer_view(view: View) -> View:
         return add_security_headers(request, authenticate(request, *args, **kwargs))
 
     return portal_view(wrapper)
+
+
+def _needs_new_session(request: HttpRequest) -> bool:
+    """Return whether a visitor without an actor needs a link or a login, rather than another account."""
+    user = getattr(request, "user", None)
+    return embedding.has_used_link(request) or not (user and user.is_authenticated)
+
+
+def _reject_signed_out(request: HttpRequest) -> HttpResponse:
+    """Respond to a visitor who has no session. A frame cannot show the login page."""
+    is_framed = embedding.is_framed(request)
+    if is_framed and embedding.COOKIE not in request.COOKIES:
+        return render_cookie_missing(request)
+    if is_framed or embedding.has_used_link(request):
+        with embedding.override_language(request):
+            return render_session_expired(request)
+    return require_login(request)
 
 
 def _call_with_link(
@@ -204,25 +221,47 @@ def render_error(request: HttpRequest, error: ActionError) -> HttpResponse:
 def render_session_expired(request: HttpRequest) -> HttpResponse:
     """Explain that the link has expired, and keep the unsaved input for the next link."""
     draft = sign_link_draft(request)
+    is_link = request.resolver_match is not None and request.resolver_match.url_name == "enter"
+    # After a login, a used link would show this page again.
+    next_url = (
+        reverse_url("webhooks_portal:webhooks", request=request) if is_link else request.get_full_path()
+    )
     response = render(
         request,
         "link_expired",
         status=403,
         unsaved_input=get_unsaved_input(request),
         has_draft=bool(draft),
-        login_url=_get_login_url(request),
+        is_link=is_link,
+        login_url=_get_login_url(request, next_url),
     )
     if draft:
         link_drafts.store_draft(request, response, draft)
     return response
 
 
-def _get_login_url(request: HttpRequest) -> str:
+def render_cookie_missing(request: HttpRequest) -> HttpResponse:
+    """Explain why the browser does not send the session's cookie in a frame."""
+    if not request.is_secure():
+        logger.warning(
+            "An embedded portal has no session cookie. On another site, the cookie requires HTTPS, but "
+            "Django received this request over HTTP. If a proxy terminates TLS, set SECURE_PROXY_SSL_HEADER."
+        )
+    return render(
+        request,
+        "cookie_missing",
+        status=403,
+        is_secure=request.is_secure(),
+        unsaved_input=get_unsaved_input(request),
+    )
+
+
+def _get_login_url(request: HttpRequest, next_url: str) -> str:
     """Return the URL of the project's login page, or "" if the visitor cannot continue by logging in."""
     if request.method != "GET" or embedding.is_framed(request) or conf.current().ACTOR_RESOLVER is None:
         return ""
     try:
-        return redirect_to_login(request.get_full_path()).url
+        return redirect_to_login(next_url).url
     except NoReverseMatch:
         return ""
 

@@ -62,6 +62,8 @@
     if (!state || state.viewer !== notice.dataset.viewer) { // The session has ended, or belongs to another account.
       token = "";
       notice.hidden = false;
+      notice.closest(".wh-content > .wh-stack, main.wh-stack")?.prepend(notice);
+      document.dispatchEvent(new Event("wh-stopped"));
       return;
     }
     if (getRegions().some(isInUse)) return;

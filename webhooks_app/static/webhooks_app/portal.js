@@ -1,6 +1,7 @@
 // <webhook-portal src="…"> embeds the portal in an iframe that resizes to fit its content.
-// Attributes: label, lang, page, theme (light or dark), accent, on-accent, bg, fg, link, radius, font.
-// The element fires "ended" when the session expires. Set src to a new portal link to continue.
+// Attributes: label, lang, page, theme (light, dark or auto), accent, on-accent, bg, fg, link, radius, font.
+// The element fires "ended" once when the session ends. Set src to a new portal link to continue.
+// docs/howto/portal.md describes the frame's states.
 const NAMES = ["theme", "accent", "on-accent", "bg", "fg", "link", "radius", "font"];
 // The space to show above and below the place that the portal asks to reveal, in pixels.
 const SPACE_ABOVE = 48;
@@ -18,48 +19,115 @@ function reveal(frame, top) {
   marker.remove();
 }
 
-customElements.define("webhook-portal", class extends HTMLElement {
-  static observedAttributes = ["src"];
+// Returns the color scheme of the page around the element: "light", "dark", or "auto" if it supports both.
+function getPageTheme(element) {
+  const own = getComputedStyle(element).colorScheme;
+  const schemes = own === "normal" ? document.querySelector("meta[name=color-scheme]")?.content ?? "" : own;
+  if (!schemes.includes("dark")) return "light";
+  return schemes.includes("light") ? "auto" : "dark";
+}
 
-  // A link works only once, so only a new link replaces the frame. If the script loads after the element, this
-  // method runs before connectedCallback().
-  attributeChangedCallback(name, oldLink, link) {
-    if (this.isStarted && link !== oldLink) this.connectedCallback();
+// The frame's own color-scheme also reaches a copy of base.html that loads framed.js after the first paint.
+function getColorScheme({ theme, pageTheme }) {
+  const scheme = theme || pageTheme;
+  return ["light", "dark"].includes(scheme) ? scheme : "light dark";
+}
+
+customElements.define("webhook-portal", class extends HTMLElement {
+  static observedAttributes = ["src", ...NAMES];
+
+  // "starting", "active", "ended" or "no-cookie". The state belongs to the link, so it survives detaching.
+  #state = "starting";
+  #frame = null;
+  #isFirstPage = true;
+
+  attributeChangedCallback(name, oldValue, value) {
+    if (value === oldValue) return;
+    if (name !== "src") {
+      this.#sendAppearance();
+      return;
+    }
+    this.#state = "starting";
+    this.#close();
+    this.#openSoon();
   }
 
   connectedCallback() {
-    this.disconnectedCallback();
-    this.isStarted = true;
-    if (!this.getAttribute("src")) return;
-    const frame = document.createElement("iframe");
-    const url = new URL(this.getAttribute("src"), location.href);
-    if (this.lang) url.searchParams.set("lang", this.lang);
-    if (this.getAttribute("page")) url.searchParams.set("next", this.getAttribute("page"));
-    frame.src = url;
-    frame.allow = "clipboard-write";
-    frame.title = this.getAttribute("label") ?? "Webhooks";
-    Object.assign(frame.style, { display: "block", width: "100%", minHeight: "20rem", border: "0" });
-    const portal = new URL(frame.src, location.href).origin;
-    let isFirstPage = true;
-    this.handleMessage = ({ source, origin, data }) => {
-      if (source !== frame.contentWindow || origin !== portal) return;
-      if (data?.webhookPortalEnded) this.dispatchEvent(new Event("ended"));
-      if (!(data?.webhookPortal > 0)) return;
-      frame.style.height = `${Math.ceil(data.webhookPortal)}px`;
-      if (data.webhookPortalTop >= 0) {
-        // The first page loads without an action of the user, so it moves the page only to an anchor.
-        if (!isFirstPage || data.webhookPortalTop > 0) reveal(frame, data.webhookPortalTop);
-        isFirstPage = false;
-      }
-      const appearance = Object.fromEntries(NAMES.map((name) => [name, this.getAttribute(name)]));
-      frame.contentWindow.postMessage({ webhookPortalLook: appearance }, portal);
-    };
-    addEventListener("message", this.handleMessage);
-    this.replaceChildren(frame);
+    addEventListener("message", this.#handleMessage);
+    this.#openSoon();
   }
 
   disconnectedCallback() {
-    this.isStarted = false;
-    removeEventListener("message", this.handleMessage);
+    removeEventListener("message", this.#handleMessage);
+    this.#close();
   }
+
+  // A link is lost if its frame is removed before the cookie arrives. Wait until the running script has
+  // finished, because it may still move the element.
+  #openSoon() {
+    queueMicrotask(() => {
+      if (this.isConnected && !this.#frame && this.getAttribute("src")) this.#open();
+    });
+  }
+
+  #open() {
+    const url = new URL(this.getAttribute("src"), location.href);
+    url.searchParams.set("framed", "1");
+    if (this.lang) url.searchParams.set("lang", this.lang);
+    if (this.getAttribute("page")) url.searchParams.set("next", this.getAttribute("page"));
+    if (this.#state === "no-cookie") url.searchParams.set("cookie_test", "1");
+    const frame = document.createElement("iframe");
+    const appearance = this.#getAppearance();
+    frame.src = url;
+    // Every page can read the frame's name before it is painted. A message would arrive too late.
+    frame.name = JSON.stringify({ webhookPortalLook: appearance });
+    frame.allow = "clipboard-write";
+    frame.title = this.getAttribute("label") ?? "Webhooks";
+    Object.assign(frame.style, { display: "block", width: "100%", minHeight: "20rem", border: "0" });
+    frame.style.colorScheme = getColorScheme(appearance);
+    this.#frame = frame;
+    this.#isFirstPage = true;
+    this.replaceChildren(frame);
+  }
+
+  #close() {
+    this.#frame?.remove();
+    this.#frame = null;
+  }
+
+  #getAppearance() {
+    const attributes = Object.fromEntries(NAMES.map((name) => [name, this.getAttribute(name)]));
+    return { ...attributes, pageTheme: getPageTheme(this) };
+  }
+
+  #sendAppearance() {
+    if (!this.#frame) return;
+    const appearance = this.#getAppearance();
+    this.#frame.style.colorScheme = getColorScheme(appearance);
+    // The values are not secret, and a frame that is still loading does not have the portal's origin yet.
+    this.#frame.contentWindow?.postMessage({ webhookPortalLook: appearance }, "*");
+  }
+
+  #setState(reported) {
+    // A new link can replace a cookie that was deleted, but not one that the browser rejects.
+    const wasDeleted = reported === "no-cookie" && ["active", "ended"].includes(this.#state);
+    const previous = this.#state;
+    this.#state = wasDeleted ? "ended" : reported;
+    if (this.#state === "ended" && previous !== "ended") this.dispatchEvent(new Event("ended"));
+  }
+
+  #handleMessage = ({ source, origin, data }) => {
+    const frame = this.#frame;
+    if (!frame || source !== frame.contentWindow || origin !== new URL(frame.src).origin) return;
+    if (data?.webhookPortalEnded) this.#setState("ended");
+    if (data?.webhookPortalState) this.#setState(data.webhookPortalState);
+    if (!(data?.webhookPortal > 0)) return;
+    frame.style.height = `${Math.ceil(data.webhookPortal)}px`;
+    if (data.webhookPortalTop >= 0) {
+      // The first page loads without an action of the user, so it moves the page only to an anchor.
+      if (!this.#isFirstPage || data.webhookPortalTop > 0) reveal(frame, data.webhookPortalTop);
+      this.#isFirstPage = false;
+    }
+    this.#sendAppearance();
+  };
 });

@@ -1,0 +1,1 @@
+"""The Django project that runs the cases of one package."""

@@ -1,0 +1,85 @@
+"""Run a case in each variant, and collect the faults."""
+
+from collections import defaultdict
+from dataclasses import replace
+from functools import partial
+from itertools import chain
+
+from . import statements
+from .recording import MODES, record_case
+from .variants import DETAILS, OPTIONS, REPLICA, record_variant
+
+
+class Report:
+    """The faults of one case, grouped by step and statement."""
+
+    def __init__(self, case):
+        self.case = case
+        self.faults = defaultdict(dict)
+        self.step_count = 0
+
+    def add(self, variant, faults):
+        for scenario, step, message in faults:
+            statement = message.partition(":")[0]
+            self.faults[scenario, step, statement].setdefault(variant, message)
+
+    def print(self, package):
+        label = f"{package} {self.case.model.__name__}"
+        for (scenario, step, _), messages in self.faults.items():
+            print(f"FAILED {label}, {scenario}, {step!r}\n  in: {'; '.join(messages)}")
+            print(f"  {next(iter(messages.values()))}\n")
+        print(f"{label}: {self.step_count} operations, {len(self.faults)} faults")
+
+
+def find_faults(case, variants):
+    """Check a case with each of `variants`, which are pairs of a key in OPTIONS and a mode."""
+    report = Report(case)
+    # These runs also fill Django's caches, which the processes of the other runs inherit.
+    unconnected = {mode: record_case(case, mode, records_versions=True) for mode in MODES}
+    report.step_count = sum(map(len, unconnected["atomic"].values()))
+    for mode in MODES:
+        report.add(f"not connected, {mode}", _check_each(statements.check_no_errors, unconnected[mode]))
+        with_replica = record_variant(case, None, mode, [REPLICA])
+        faults = _check_each(statements.compare_outcomes, unconnected[mode], with_replica)
+        report.add(f"not connected, {mode}, {REPLICA}", faults)
+    if report.faults:  # The case is broken, so it proves nothing about the app.
+        return report
+    for name, mode in variants:
+        _check_variant(report, name, mode, unconnected[mode])
+    return report
+
+
+def _check_variant(report, name, mode, unconnected):
+    case = report.case
+    options = OPTIONS[name]
+    if not case.related or case.tenant != "org":  # There is no relation to leave out, or the tenant needs it.
+        options = replace(options, columns_only=False)
+    plain = record_variant(case, options, mode)
+    faults = chain(
+        _check_each(statements.compare_outcomes, unconnected, plain),
+        _check_each(partial(statements.check_mirror, options), plain),
+        _check_each(partial(statements.check_data_was_stored, options), unconnected, plain),
+        _check_each(partial(statements.check_unchanged_rows, options), unconnected, plain),
+        _check_each(statements.check_notes, plain),
+    )
+    report.add(f"{name}, {mode}", faults)
+
+    def compare(details):
+        records = record_variant(case, options, mode, details)
+        return [
+            *_check_each(statements.compare_outcomes, plain, records),
+            *_check_each(statements.compare_events, plain, records),
+        ]
+
+    # One run has all the details. Only if it differs does each detail run alone, to name the cause.
+    if together := compare(DETAILS):
+        alone = {detail: compare([detail]) for detail in DETAILS}
+        for detail, faults in alone.items() if any(alone.values()) else [("all details", together)]:
+            report.add(f"{name}, {mode}, {detail}", faults)
+
+
+def _check_each(check, *runs):
+    """Apply a check to the steps that each scenario has in these runs."""
+    for scenario in runs[0]:
+        for step, message in check(*(run[scenario] for run in runs)):
+            yield scenario, step, message

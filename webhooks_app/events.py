@@ -169,6 +169,7 @@ def cancel_event(
     tenant: Reference | None = None,
     environment: str = "live",
     using: str | None = None,
+    missing_ok: bool = False,
 ) -> bool:
     """Cancel a delayed event. The cancellation commits or rolls back with the surrounding transaction.
 
@@ -177,13 +178,15 @@ def cancel_event(
 
     Args:
         event_id: The ID that `emit()` returned, or the `event_id` that you passed to it.
+        missing_ok: Return False if the event does not exist, as after pruning or an erasure.
 
     Returns:
         True if the event is canceled, now or by an earlier call. False if it has no `deliver_at`, or if that
         time has passed.
 
     Raises:
-        NotFound: The tenant has no such event in this environment (`event_not_found`).
+        NotFound: The tenant has no such event in this environment (`event_not_found`), and `missing_ok` is
+            False.
         InvalidEvent: An argument is invalid.
     """
     alias = get_outbox_alias(using)
@@ -191,10 +194,13 @@ def cancel_event(
     with open_cursor(alias) as tx:
         public_id, stored = resolve_ids(tx, [key])[key]
     if stored is None or not OutboxEntry.objects.using(alias).filter(event_id=public_id).exists():
+        if missing_ok:
+            return False
         raise NotFound(
             "there is no such event",
             code="event_not_found",
-            fix="Pass the same tenant, environment and database as to emit().",
+            fix="Pass missing_ok=True if the event may have been pruned or erased. Otherwise, pass the same "
+            "tenant, environment and database as to emit().",
         )
     return request_cancellation(alias, public_id) is not None
 

@@ -1,0 +1,72 @@
+"""The guide's examples of a delayed event and its cancellation, as the page shows them."""
+
+import re
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+from webhooks_app import cancel_event
+from webhooks_app.actions.retention.erase import erase
+from webhooks_app.actions.retention.prune import prune
+from webhooks_app.exceptions import NotFound
+from webhooks_app.models import OutboxEntry, Tenant
+from webhooks_app.worker.jobs import run_jobs
+
+from .delays import OPERATOR, later
+from .driving import committed_in_both
+from .factories import EndpointFactory
+
+pytestmark = [committed_in_both, pytest.mark.usefixtures("wait")]
+PAGE = (Path(__file__).parents[2] / "docs/howto/delay-and-debounce.md").read_text("utf-8")
+REMIND, CONVERT = re.findall(r"(?s)```python\n(.*?)```", PAGE)[:2]
+
+
+@pytest.fixture
+def trial(wait):
+    """A trial that ends in two weeks and has a reminder. Its conversion stores a row."""
+    EndpointFactory(tenant_id="acme", events=["*"])
+    trial = SimpleNamespace(pk=7, ends_at=later(days=14), convert=lambda: Tenant.objects.create(id="paying"))
+    run(REMIND, trial)
+    wait(seconds=0)
+    return trial
+
+
+def run(example, trial):
+    exec(example, {"trial": trial, "account": "acme"})
+
+
+def test_conversion_cancels_the_reminder(trial, receiver, wait):
+    run(CONVERT, trial)
+    wait(seconds=0)
+    wait(days=12)
+    assert receiver.ids() == []
+
+
+@pytest.mark.parametrize("cause", ["pruning", "erasure"])
+def test_conversion_is_stored_after_the_reminder_has_gone(trial, wait, cause):
+    event_id = OutboxEntry.objects.get().event_id
+    wait(days=12)
+    if cause == "pruning":
+        wait(days=40)
+        prune()
+    else:
+        erase(OPERATOR, tenant_id="acme")
+        while run_jobs():
+            pass
+    with pytest.raises(NotFound):
+        cancel_event(event_id, tenant="acme")
+    assert cancel_event(event_id, tenant="acme", missing_ok=True) is False
+    run(CONVERT, trial)
+    assert Tenant.objects.filter(id="paying").exists()
+
+
+def test_extended_trial_gets_another_reminder(trial, receiver, wait):
+    cancel_event(OutboxEntry.objects.get().event_id, tenant="acme")
+    trial.ends_at = later(days=21)
+    run(REMIND, trial)
+    wait(seconds=0)
+    wait(days=17)
+    assert receiver.ids() == []
+    wait(days=2)
+    assert len(receiver.ids()) == 1

@@ -154,6 +154,18 @@ def test_columns_are_checked_again_and_can_be_discarded(sqlite: Database, monkey
     assert sqlite.run("SELECT public_id, channels FROM webhooks_app_endpoint") == [("whk_1", None)]
 
 
+def test_canceled_events_expire_so_that_0_3_does_not_recover_them(sqlite: Database):
+    sqlite.migrate()
+    for table in ("webhooks_app_event", "webhooks_app_outboxentry"):
+        for number in (1, 2):
+            sqlite.run(insert(table, number))
+        sqlite.run(f"UPDATE {table} SET cancelled_at = '2026-01-02 00:00:00' WHERE id = 1")
+    sqlite.migrate("0044")
+    for table in ("webhooks_app_event", "webhooks_app_outboxentry"):
+        rows = sqlite.run(f"SELECT date(expires_at) FROM {table} ORDER BY id")
+        assert rows == [("2026-01-02",), (None,)]
+
+
 @pytest.mark.pg
 def test_every_exclusive_lock_of_a_rollback_has_a_timeout(postgres: Database):
     postgres.migrate()

@@ -1,8 +1,19 @@
 """Add nullable columns for delayed events and debouncing, and an index of the debounced deliveries."""
 
-from django.db import migrations, models
+from django.db import migrations, models, router
 
-from ._concurrently import AddField, AddIndex, AlterField
+from ._concurrently import AddField, AddIndex, AlterField, has_column
+
+
+def expire_cancelled_events(apps, schema_editor):
+    """Without `cancelled_at`, a canceled event would look missed, and a recovery would send it."""
+    alias = schema_editor.connection.alias
+    for name in ("OutboxEntry", "Event"):
+        model = apps.get_model("webhooks_app", name)
+        # An interrupted rollback may already have dropped the column.
+        if router.allow_migrate_model(alias, model) and has_column(schema_editor, model, "cancelled_at"):
+            cancelled = model.objects.using(alias).filter(cancelled_at__isnull=False)
+            cancelled.update(expires_at=models.F("cancelled_at"))
 
 
 class Migration(migrations.Migration):
@@ -43,5 +54,8 @@ class Migration(migrations.Migration):
                 fields=["endpoint", "debounce_key", "state", "finished_at", "id"],
                 name="webhooks_delivery_debounce",
             ),
+        ),
+        migrations.RunPython(
+            migrations.RunPython.noop, expire_cancelled_events, hints={"model_name": "outboxentry"}
         ),
     ]

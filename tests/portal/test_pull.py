@@ -124,7 +124,7 @@ def test_curl_sample(samples, tmp_path):
 @pytest.mark.django_db(transaction=True)
 @pytest.mark.parametrize(("count", "kills"), [(300, 2), pytest.param(10_000, 20, marks=pytest.mark.chaos)])
 def test_consumer_that_is_killed_repeatedly_verifies_every_event(samples, count, kills):
-    """The sample prints an event only after the standardwebhooks library has verified it."""
+    """The sample prints an event only after it has verified the signature."""
     script, _, environment = samples
     emitted = send(count)
     received = set()

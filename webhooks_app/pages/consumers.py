@@ -25,6 +25,7 @@ def build_consumer_context(request: HttpRequest, endpoint: Endpoint) -> dict[str
     context = {
         "url": urljoin(settings.SITE_URL, path) if settings.SITE_URL else request.build_absolute_uri(path),
         "has_v1": "v1" in get_current_schemes(endpoint.secrets.all()),
+        "ack_seconds": settings.PULL_ACK_SECONDS,
     }
     samples = {
         language: render_to_string(f"webhooks_app/consumers/consumer.{extension}.txt", context).strip()

@@ -33,6 +33,11 @@ class PulledMessage(serializers.Serializer):
         choices=["utf-8", "base64"],
         help_text="How `body` encodes the signed bytes: `base64` if they are not valid UTF-8.",
     )
+    ordering_group = serializers.IntegerField(
+        allow_null=True,
+        help_text="Process the messages of this response that have the same number in order. Null if the "
+        "message is unordered.",
+    )
 
 
 def serialize_message(message: offer.PulledMessage) -> dict[str, Any]:
@@ -43,7 +48,13 @@ def serialize_message(message: offer.PulledMessage) -> dict[str, Any]:
     except UnicodeDecodeError:
         body = b64encode(message.body).decode()
         encoding = "base64"
-    return {"id": message.id, "headers": message.headers, "body": body, "encoding": encoding}
+    return {
+        "id": message.id,
+        "headers": message.headers,
+        "body": body,
+        "encoding": encoding,
+        "ordering_group": message.ordering_group,
+    }
 
 
 class PulledMessages(serializers.Serializer):

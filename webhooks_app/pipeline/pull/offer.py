@@ -2,7 +2,7 @@
 
 import time
 from collections.abc import Iterator
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from ...conf import current
 from ...core.pull import MAX_RESPONSE_BYTES
@@ -29,11 +29,16 @@ _NOT_READ = Payload("", "", b"", is_deferred=True)
 
 @dataclass(frozen=True, slots=True)
 class PulledMessage:
-    """A delivery's ID, with the headers and the body that a request to a URL would have had."""
+    """A delivery's ID, with the headers and the body that a request to a URL would have had.
+
+    The messages of one pull that have the same `ordering_group` must be processed in order. It is None for an
+    unordered delivery, and has no meaning in another pull.
+    """
 
     id: str
     headers: dict[str, str] = field(repr=False)
     body: bytes = field(repr=False)
+    ordering_group: int | None = None
 
 
 def build_messages(alias: str, lease: Lease) -> list[PulledMessage]:
@@ -61,6 +66,8 @@ def _sign_deliveries(
     messages: list[PulledMessage] = []
     results: list[SendResult] = []
     blocked_lanes: set[str | None] = set()
+    # The name of an ordering group contains values that the endpoint's format may leave out.
+    group_numbers: dict[str, int] = {}
     payloads = _iter_payloads(alias, lease)
     size = 0
     for delivery in lease.deliveries:
@@ -71,6 +78,9 @@ def _sign_deliveries(
         if isinstance(outcome, PulledMessage):
             size += len(outcome.body)
             if size <= MAX_RESPONSE_BYTES or not messages:
+                if delivery.lane is not None:
+                    number = group_numbers.setdefault(delivery.lane, len(group_numbers) + 1)
+                    outcome = replace(outcome, ordering_group=number)
                 messages.append(outcome)
                 continue
             outcome = None

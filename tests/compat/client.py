@@ -27,8 +27,8 @@ def create_key(scope: str = "platform") -> str:
 
 
 class Api:
-    def __init__(self, key: str) -> None:
-        self._client = Client(headers={"Authorization": f"Bearer {key}"})
+    def __init__(self, key: str, **options: Any) -> None:
+        self._client = Client(headers={"Authorization": f"Bearer {key}"}, **options)
 
     def request(self, method: str, path: str, body: object = None, **options: Any) -> Any:
         data = "" if body is None else json.dumps(body)

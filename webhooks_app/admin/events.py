@@ -6,21 +6,24 @@ it. The field `set_aside_at` holds the time at which it was quarantined.
 """
 
 from typing import Any
-from urllib.parse import parse_qs
+from urllib.parse import parse_qs, urlencode
 
 from django.contrib import admin, messages
 from django.db.models import Q, QuerySet
-from django.http import HttpRequest
+from django.http import HttpRequest, HttpResponse, HttpResponseRedirect
+from django.urls import reverse
 
 from .. import conf
 from ..actions.deliveries.cancel_event import cancel_delayed_event
+from ..actions.deliveries.event_body import load_body
+from ..actions.deliveries.filtering import PayloadsUnavailable
 from ..actions.retention.erase_outbox import release_entries
 from ..core.readable import make_readable
 from ..core.trimming import trim
 from ..db import transactions
+from ..db.outbox import is_outbox_available
 from ..models import Delivery, Event, OutboxEntry
 from ..pages import texts
-from ..pipeline.payloads import read_payloads
 from ..tenancy import load_tenant_names
 from . import display, event_search
 from .base import ConditionFilter, ReadOnlyAdmin, get_selected_rows, match_prefix, run_for_each, staff_actor
@@ -133,8 +136,10 @@ class EventAdmin(ReadOnlyAdmin):
     @admin.display(description="body")
     def body_display(self, event: Event) -> str:
         """Return the body if it is still stored."""
-        payload = read_payloads(conf.current().DATABASE, [event.pk], with_cancelled=True).get(event.pk)
-        return display.render_exact_body(payload.body if payload else None)
+        try:
+            return display.render_exact_body(load_body(event))
+        except PayloadsUnavailable:
+            return "The body is temporarily unavailable. Try again later."
 
 
 class DatabaseFilter(admin.SimpleListFilter):
@@ -217,6 +222,27 @@ class OutboxEntryAdmin(ReadOnlyAdmin):
         requested = request.GET.get("database", preserved)
         aliases = conf.current().OUTBOX_DATABASES
         return requested if requested in aliases else aliases[0]
+
+    def changelist_view(self, request: HttpRequest, extra_context: Any = None) -> HttpResponse:
+        """Show the list, unless its database is unavailable."""
+        return self._leave_unavailable_outbox(request) or super().changelist_view(request, extra_context)
+
+    def changeform_view(self, request: HttpRequest, *arguments: Any, **options: Any) -> HttpResponse:
+        """Show an entry, unless its database is unavailable."""
+        redirect = self._leave_unavailable_outbox(request)
+        return redirect or super().changeform_view(request, *arguments, **options)
+
+    def _leave_unavailable_outbox(self, request: HttpRequest) -> HttpResponse | None:
+        """If the selected database is unavailable, report that and redirect to another outbox."""
+        alias = self.alias(request)
+        if not self.has_view_permission(request) or is_outbox_available(alias):
+            return None
+        messages.error(request, f"The outbox database {alias} is temporarily unavailable.")
+        other = next(filter(is_outbox_available, conf.current().OUTBOX_DATABASES), None)
+        if other is None:
+            return HttpResponseRedirect(reverse("admin:index", current_app=self.admin_site.name))
+        url = reverse("admin:webhooks_app_outboxentry_changelist", current_app=self.admin_site.name)
+        return HttpResponseRedirect(f"{url}?{urlencode({'database': other})}")
 
     def get_queryset(self, request: HttpRequest) -> QuerySet[OutboxEntry]:
         """Defer the body, which only the detail page needs."""

@@ -1,12 +1,14 @@
-"""Delete outbox entries without waiting for the transactions that are emitting other events."""
+"""Use an outbox database without waiting for emitting transactions, or failing with an unavailable one."""
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
+from contextlib import contextmanager
 from typing import Any
 
-from django.db import connections, transaction
+from django.db import InterfaceError, OperationalError, connections, transaction
 
+from ..conf import current
 from ..models import OutboxEntry
-from .transactions import Tx, run_transaction
+from .transactions import Tx, close_if_broken, logger, run_transaction
 
 _IDS_PER_STATEMENT = 1_000
 
@@ -38,3 +40,26 @@ def prune_entries(alias: str, ids: Collection[int], *, with_value_in: str) -> in
     entries = OutboxEntry.objects.using(alias).filter(pk__in=list(ids), **{f"{with_value_in}__isnull": False})
     with transaction.atomic(using=alias):  # An error must not break a transaction of the caller.
         return entries.delete()[0]
+
+
+@contextmanager
+def skip_if_unavailable(alias: str) -> Iterator[None]:
+    """End the block if its outbox database is unavailable, so that the caller can continue with the others.
+
+    Errors of the delivery database are raised, because nothing works without it.
+    """
+    try:
+        yield
+    except (OperationalError, InterfaceError) as error:
+        if alias == current().DATABASE:
+            raise
+        logger.warning("Outbox database %s is unavailable: %s", alias, type(error).__name__)
+        close_if_broken(alias, error)
+
+
+def is_outbox_available(alias: str) -> bool:
+    """Return whether an outbox database responds to a query."""
+    with skip_if_unavailable(alias):
+        OutboxEntry.objects.using(alias).exists()
+        return True
+    return False

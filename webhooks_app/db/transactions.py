@@ -313,7 +313,8 @@ def _is_lock_conflict(error: Exception) -> bool:
 
 
 def _is_broken(connection: Any, error: Exception) -> bool:
-    return sqlstate(error) == _READ_ONLY or not connection.is_usable()
+    # After a failed attempt to connect, there is no connection, which MySQL's `is_usable()` does not expect.
+    return sqlstate(error) == _READ_ONLY or connection.connection is None or not connection.is_usable()
 
 
 def is_missing_schema_error(error: Exception) -> bool:

@@ -22,6 +22,7 @@ from ..conf import current
 from ..core.headers import TRACEPARENT
 from ..core.ssrf import split_seed_urls
 from ..core.states import CANCELLED
+from ..db.outbox import skip_if_unavailable
 from ..destinations import batches, https
 from ..destinations.base import Message, SentRequest, Steps
 from ..destinations.config import EndpointConfig
@@ -168,7 +169,8 @@ def _read_origins(event_keys: Collection[int]) -> dict[int, tuple[str, str | Non
     traceparents: dict[str, str | None] = {}
     for alias in current().OUTBOX_DATABASES:
         entries = OutboxEntry.objects.using(alias).filter(event_id__in={event_id for _, _, event_id in rows})
-        traceparents.update(entries.values_list("event_id", "traceparent"))
+        with skip_if_unavailable(alias):
+            traceparents.update(entries.values_list("event_id", "traceparent"))
     return {key: (event_type, traceparents.get(event_id)) for key, event_type, event_id in rows}
 
 

@@ -4,6 +4,7 @@ import threading
 from collections.abc import Collection
 
 from ..conf import current
+from ..db.outbox import skip_if_unavailable
 from ..db.transactions import db_now
 from ..destinations.base import run_steps
 from ..inbound.processing import process_due
@@ -65,11 +66,12 @@ def fan_out() -> int:
     if current().TENANCY is not None:
         resolve_partners(alias)
     for source in (*current().OUTBOX_DATABASES, None):
-        while True:
-            result = fan_out_operational(alias) if source is None else fan_out_batch(alias, source)
-            events += result.events
-            if not result.has_more:
-                break
+        with skip_if_unavailable(source or alias):
+            while True:
+                result = fan_out_operational(alias) if source is None else fan_out_batch(alias, source)
+                events += result.events
+                if not result.has_more:
+                    break
     listeners.run_queued_calls()
     return events
 

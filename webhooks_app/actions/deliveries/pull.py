@@ -2,6 +2,7 @@
 
 from collections.abc import Collection, Sequence
 from datetime import datetime
+from typing import Final
 
 from django.db import connections, transaction
 
@@ -18,11 +19,15 @@ from ...pipeline.pull.claim import claim_oldest
 from ...pipeline.pull.offer import PulledMessage, build_messages
 from ...pipeline.pull.record import record_acknowledgments
 from ...pipeline.record.endpoints import Recorded
+from ...pipeline.work import Lease
 from ...tenancy import load_partner_id
 from ..access.actor import Actor
 from ..access.audit import lock_state
 from ..access.visible import not_found
 from ..endpoints.pull import require_consumer
+
+# A pull continues past this many batches that it cannot offer, such as those of an unavailable outbox.
+MAX_CLAIMS: Final = 10
 
 
 def pull_messages(actor: Actor, endpoint: Endpoint, *, limit: int = DEFAULT_LIMIT) -> list[PulledMessage]:
@@ -41,6 +46,15 @@ def pull_messages(actor: Actor, endpoint: Endpoint, *, limit: int = DEFAULT_LIMI
         raise InvalidRequest([("limit", f"must be a whole number from 1 to {MAX_LIMIT}")])
     alias = conf.current().DATABASE
     enable_prepared_statements(connections[alias])
+    for _ in range(MAX_CLAIMS):
+        lease = _claim_deliveries(alias, endpoint, limit)
+        messages = build_messages(alias, lease)
+        if messages or not lease.groups:
+            break
+    return messages
+
+
+def _claim_deliveries(alias: str, endpoint: Endpoint, limit: int) -> Lease:
     claim = run_transaction(
         alias, lambda tx: claim_oldest(tx, endpoint.pk, limit), durable=False, batched=True
     )
@@ -49,7 +63,7 @@ def pull_messages(actor: Actor, endpoint: Endpoint, *, limit: int = DEFAULT_LIMI
     if claim.lease.failed or claim.lease.changes:
         publisher.wake_on_commit(alias)
     _check_available(claim.endpoint)
-    return build_messages(alias, claim.lease)
+    return claim.lease
 
 
 def _check_available(endpoint: EndpointSnapshot | None) -> None:

@@ -21,6 +21,7 @@ from ...core.formats.django_webhook import DjangoWebhook2Format, get_event_uuid
 from ...core.ids import message_id
 from ...core.search import has_digit, parse_trace_id, parse_uuid
 from ...db.keyset import InArray, Key, build_range_filter, skip_empty_pages
+from ...db.outbox import skip_if_unavailable
 from ...models import Attempt, Delivery, Endpoint, OutboxEntry, TopicSubscription
 from .newest import limit_delivery_scan
 
@@ -117,6 +118,8 @@ def _match_producer_id(text: str, deliveries: QuerySet[Delivery]) -> Iterator[in
             outboxes[alias][entry_id].append(pk)
     for alias, ids_by_entry in outboxes.items():
         entries = OutboxEntry.objects.using(alias).filter(InArray(F("pk"), list(ids_by_entry)))
-        for entry_id, attributes in entries.filter(attributes__isnull=False).values_list("pk", "attributes"):
-            if json.loads(attributes or "{}").get("id") == text:
-                yield from ids_by_entry[entry_id]
+        rows = entries.filter(attributes__isnull=False).values_list("pk", "attributes")
+        with skip_if_unavailable(alias):
+            for entry_id, attributes in rows:
+                if json.loads(attributes or "{}").get("id") == text:
+                    yield from ids_by_entry[entry_id]

@@ -12,17 +12,19 @@ from ... import conf
 from ...actions.access.actor import EVENTS_WRITE, Actor
 from ...actions.access.visible import get_event, require_event_type_permissions, visible_events
 from ...actions.deliveries.cancel_event import cancel_delayed_event
+from ...actions.deliveries.event_body import load_body
 from ...actions.deliveries.evidence import export_evidence
+from ...actions.deliveries.filtering import PayloadsUnavailable
 from ...actions.deliveries.search import find_exact_matches, match_owner_kind
 from ...core.envelope import max_input_bytes
 from ...core.ids import EVENT_ID
 from ...core.json_numbers import loads_exact
 from ...db.keyset import limit_scan
+from ...db.outbox import skip_if_unavailable
 from ...event_types import event_types
 from ...exceptions import NotFound
 from ...models import Event, OutboxEntry
 from ...pipeline.broadcasts import BROADCAST_TYPE
-from ...pipeline.payloads import read_payloads
 from ...tenancy import load_partner_id
 from .. import cloudevents
 from ..ingest import IngestResult, ingest, ingest_many
@@ -175,7 +177,8 @@ class EventViewSet(ApiViewSet):
     )
     def retrieve(self, request: Request, id: str) -> Response:
         """Get an event."""
-        event, body = find_event(self.actor, id)
+        event = find_event(self.actor, id)
+        body = load_body(event)
         # A large event counts as several requests toward the rate limit.
         if extra_requests := len(body or b"") // BYTES_PER_REQUEST:
             CallerThrottle().count(self.request, self, extra_requests)
@@ -194,7 +197,7 @@ class EventViewSet(ApiViewSet):
         Cancels an event whose `deliver_at` is still in the future, so that no webhook receives it. Canceling
         it again has no effect.
         """
-        event, _ = find_event(self.actor, id)
+        event = find_event(self.actor, id)
         self.validate_empty_body()
         event.cancelled_at = cancel_delayed_event(self.actor, event)
         return self.respond(event)
@@ -212,7 +215,7 @@ class EventViewSet(ApiViewSet):
         Returns a hash chain of all attempts to send the event to your webhooks. Verify the chain with the
         `webhooks_verify` command. The chain is empty if the operator has not enabled evidence.
         """
-        event, _ = find_event(self.actor, id)
+        event = find_event(self.actor, id)
         return self.respond(export_evidence(self.actor, event))
 
 
@@ -252,8 +255,8 @@ def plan_event_scan(actor: Actor, filters: dict[str, Any]) -> tuple[QuerySet[Eve
     return scanned_rows.filter(**time_filters), ("occurred_at", "pk")
 
 
-def find_event(actor: Actor, public_id: str) -> tuple[Event, bytes | None]:
-    """Return an event and its body, even if the event is still in the outbox.
+def find_event(actor: Actor, public_id: str) -> Event:
+    """Return an event, even if it is still in the outbox.
 
     `emit()` stores an event in the outbox. The Event row exists only after fan-out, which is the step that
     creates the event's deliveries.
@@ -261,6 +264,7 @@ def find_event(actor: Actor, public_id: str) -> tuple[Event, bytes | None]:
     Raises:
         NotFound: The event does not exist or is outside the caller's scope (`event_not_found`).
         PermissionDenied: The caller lacks the permission that the event type requires.
+        PayloadsUnavailable: The event may be in an outbox database that is unavailable.
     """
     try:
         event = get_event(actor, public_id)
@@ -270,27 +274,32 @@ def find_event(actor: Actor, public_id: str) -> tuple[Event, bytes | None]:
             raise
         if not Event.objects.filter(public_id=public_id).exists():
             require_event_type_permissions(actor, [outbox_event.type])
-            return outbox_event, bytes(outbox_event.body or b"")
+            return outbox_event
         # The Event row exists, although the first lookup did not find it. Either fan-out has just created the
         # row, or the event is outside the caller's scope because its tenant has changed partners. A second
         # lookup distinguishes these cases.
         event = get_event(actor, public_id)
     require_event_type_permissions(actor, [event.type])
-    payload = read_payloads(conf.current().DATABASE, [event.pk], with_cancelled=True).get(event.pk)
-    return event, payload.body if payload else None
+    return event
 
 
 def _find_outbox_event(public_id: str) -> Event | None:
     """Return an unsaved Event built from its outbox entry, or None if there is no entry."""
     if not EVENT_ID.fullmatch(public_id):
         return None
+    unread_aliases = set(conf.current().OUTBOX_DATABASES)
     for alias in conf.current().OUTBOX_DATABASES:
-        entry = OutboxEntry.objects.using(alias).filter(event_id=public_id).first()
+        entry = None
+        with skip_if_unavailable(alias):
+            entry = OutboxEntry.objects.using(alias).filter(event_id=public_id).first()
+            unread_aliases.remove(alias)
         if entry is not None and entry.type != BROADCAST_TYPE:
             tenant_id = entry.tenant_id
             partner_id = None if tenant_id is None else load_partner_id(conf.current().DATABASE, tenant_id)
             values = {name: getattr(entry, name) for name in _SHARED_COLUMNS}
             return Event(public_id=entry.event_id, partner_id=partner_id, outbox_alias=alias, **values)
+    if unread_aliases:
+        raise PayloadsUnavailable("a database that may have this event is temporarily unavailable")
     return None
 
 

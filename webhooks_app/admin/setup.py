@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 
 from .. import conf
-from ..event_types import event_types
+from ..event_types.connected import list_offered_types
 from ..models import Event, OutboxEntry, Statistic
 from ..ops.doctor.finding import Finding, Level
 from ..ops.doctor.flow import SWEEP_SUBJECT
@@ -43,7 +43,7 @@ def get_setup(overview: Overview) -> Setup | None:
     )
     return Setup(
         has_keys=bool(settings.encryption_keys),
-        has_event_types=bool(event_types()),
+        has_event_types=bool(list_offered_types(is_platform=True)),
         has_emitted=has_history or has_outbox_entries,
         worker_problem=worker_problem,
         is_idle=worker_problem is not None and not (has_other_problems or has_outbox_entries),

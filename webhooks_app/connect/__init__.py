@@ -19,6 +19,7 @@ from django.db.models import Model
 
 from .. import conf
 from ..core.matching import EVENT_TYPE, EVENT_TYPE_RULE, RESERVED_TYPE_PREFIX
+from ..event_types.connected import register_connected_type
 from ..events import emit
 from ..exceptions import ConfigurationError
 from . import receivers, relations
@@ -49,6 +50,7 @@ def connect_model(
     include_children: bool | None = None,
     include_many_to_many: bool | None = None,
     include_set_null: bool = False,
+    register_types: bool = False,
     **values: Value,
 ) -> None:
     """Emit an event whenever a row of `model` is created, updated or deleted.
@@ -75,6 +77,8 @@ def connect_model(
         include_children: Whether saves of child models emit events.
         include_many_to_many: Whether a change to a many-to-many field counts as an update.
         include_set_null: Whether a foreign key that `on_delete` changes counts as an update.
+        register_types: Whether to register the event types, with the schema and an example of a DRF
+            serializer. `event_type()` takes precedence.
         values: Further arguments of `emit()`, such as `tenant` and `owner`. Each is an attribute path
             ("customer.organization_id") or a function that takes the instance.
 
@@ -121,6 +125,8 @@ def connect_model(
         skip_unsubscribed=skip_unsubscribed,
         declared={"serializer": serializer, "context": context, **values},
     )
+    if register_types:
+        _register_types(binding)
     _connected[model] = binding
     receivers.watch_model(binding)
     if binding.reacts_to(CREATED) or binding.reacts_to(UPDATED):
@@ -130,6 +136,19 @@ def connect_model(
             relations.watch_many_to_many(model, register)
         if include_set_null:
             relations.watch_set_null(model, register)
+
+
+def _register_types(binding: Binding) -> None:
+    serializer_class = binding.declared["serializer"]
+    context = binding.declared["context"]
+    serializer = None
+    if is_drf_serializer(serializer_class):
+        serializer = serializer_class(
+            context=dict(context) if isinstance(context, Mapping) else build_default_context()
+        )
+    for name in dict.fromkeys(binding.events.values()):
+        has_previous = binding.include_previous and name == binding.events.get(UPDATED)
+        register_connected_type(name, serializer, has_previous=has_previous)
 
 
 def _validate(model: type[Model], events: Mapping[str, str], values: Mapping[str, Value]) -> None:

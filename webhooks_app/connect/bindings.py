@@ -2,10 +2,11 @@
 
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from django.db.models import Model
 
+from ..event_types.connected import connections
 from .relations import Watch, get_concrete_model
 
 CREATED: Final = "created"
@@ -37,6 +38,11 @@ class Binding:
     watches: list[Watch] = field(default_factory=list)
 
     @property
+    def has_tenant(self) -> bool:
+        """Whether the events can have a tenant."""
+        return "tenant" in self.getters
+
+    @property
     def compares_states(self) -> bool:
         """Whether the event for a write depends on the row's state before that write."""
         return self.condition is not None or bool(self.only_if_changed)
@@ -64,7 +70,7 @@ class Binding:
         return None if hasattr(value, "resolve_expression") else pk.to_python(value)
 
 
-registry: dict[type[Model], Binding] = {}
+registry = cast("dict[type[Model], Binding]", connections)
 
 
 def get_bindings(model: type[Model]) -> list[Binding]:

@@ -51,6 +51,10 @@ class EventType:
     previous_schemas: Mapping[int, Schema] = field(default_factory=dict, hash=False)
     # The `schema` argument of `event_type()`.
     schema_source: Any = field(default=None, repr=False, compare=False)
+    # False for a connected model's type that is only offered to customers, without a description.
+    is_registered: bool = field(default=True, repr=False)
+    # Whether `connect_model()` registered the type, so that `event_type()` can replace it.
+    is_generated: bool = field(default=False, repr=False)
 
     @cached_property
     def published_schema(self) -> Schema:
@@ -131,9 +135,17 @@ def event_type(
         schema_source=schema,
     )
     _check_personal_paths(definition)
-    if _types.setdefault(name, definition) != definition:
+    existing = _types.get(name)
+    if existing is None or existing.is_generated:
+        _types[name] = definition
+    elif existing != definition:
         raise ConfigurationError(f"the event type {name} is registered twice, with different arguments")
     return definition
+
+
+def register_generated_type(definition: EventType) -> None:
+    """Register a type that `connect_model()` has described."""
+    _types[definition.name] = definition
 
 
 def _build_previous_schemas(name: str, version: int, schemas: Mapping[int, Any]) -> dict[int, Schema]:

@@ -1,6 +1,6 @@
 """Build the entries of the event catalog, which the API documentation and the portal both show."""
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from functools import cache
 from itertools import accumulate
 from json import dumps
@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from ..core.trimming import trim
 from ..core.type_names import group_title, url_name
-from ..event_types import EventType, event_types
+from ..event_types import EventType
 from .event_schemas import data_schema, envelope_example
 from .schema_tables import field_rows, render_description
 
@@ -16,12 +16,11 @@ from .schema_tables import field_rows, render_description
 _MAX_LINES: Final = 3_000
 
 
-def search_event_types(term: str, selected_name: str, *, hidden: Collection[str]) -> list[EventType]:
+def search_event_types(types: Sequence[EventType], term: str, selected_name: str) -> list[EventType]:
     """Return the type named `selected_name`, or otherwise the types that contain `term`.
 
-    The search covers names, titles and descriptions. Types whose name is in `hidden` are never returned.
+    The search covers names, titles and descriptions.
     """
-    types = [each for each in event_types() if each.name not in hidden]
     if selected_name:
         return [each for each in types if each.name == selected_name]
     term = trim(term).lower()
@@ -57,6 +56,8 @@ def _build_summary(event_type: EventType) -> dict[str, Any]:
 
 @cache
 def _build_details(event_type: EventType) -> dict[str, Any]:
+    if not event_type.is_registered:
+        return {"rows": [], "example": ""}
     schema = data_schema(event_type)
     example = dumps(envelope_example(event_type), indent=2, ensure_ascii=False)
     return {"rows": field_rows(schema, schema), "example": example}

@@ -9,10 +9,10 @@ from django.shortcuts import redirect
 
 from .. import conf
 from ..actions.access.actor import Actor
-from ..actions.access.visible import get_endpoint, get_forbidden_types, visible_endpoints
+from ..actions.access.visible import get_endpoint, get_offered_types, visible_endpoints
 from ..actions.deliveries.attempt import send_test
+from ..core.matching import find_uncovered_patterns
 from ..core.trimming import trim
-from ..event_types import event_types, match_event_types
 from ..models.endpoint import mark_namesakes
 from ..pages import texts
 from ..pages.endpoint_form.events import MIN_TYPES_FOR_SEARCH
@@ -29,9 +29,9 @@ def events(request: HttpRequest, actor: Actor) -> HttpResponse:
     """List the event types with their fields, an example and the subscribed endpoints."""
     term = trim(request.GET.get("q", "")).lower()
     selected_type = request.GET.get("type", "")
-    forbidden_types = get_forbidden_types(actor)
-    types = tuple(each for each in event_types() if each.name not in forbidden_types)
-    matches = search_event_types(term, selected_type, hidden=forbidden_types)
+    types = get_offered_types(actor)
+    matches = search_event_types(types, term, selected_type)
+    names = [event_type.name for event_type in types]
     newest = visible_endpoints(actor).only(*texts.ENDPOINT_NAME_FIELDS, "events").order_by("-pk")
     rows = list(newest[:MAX_ENDPOINTS_LISTED])
     mark_namesakes(rows)
@@ -40,7 +40,7 @@ def events(request: HttpRequest, actor: Actor) -> HttpResponse:
         (
             row.public_id,
             texts.get_endpoint_names(row).label,
-            {each.name for each in match_event_types(row.events)},
+            set(names).difference(find_uncovered_patterns(row.events, names)),
         )
         for row in rows
     ]

@@ -11,12 +11,11 @@ from django.shortcuts import redirect
 from django.utils.translation import gettext_lazy as _
 
 from ..actions.access.actor import WEBHOOKS_REPLAY, Actor, require
-from ..actions.access.visible import get_endpoint, get_forbidden_types, visible_deliveries
+from ..actions.access.visible import get_endpoint, get_offered_types, visible_deliveries
 from ..actions.deliveries.replay import SkippedEvent, check_replayable, preview_replay, replay
 from ..actions.deliveries.replay_selection import MAX_EVENTS, MAX_IDS
 from ..core.ids import parse_delivery_id
 from ..core.texts import translatable
-from ..event_types import event_types
 from ..exceptions import ActionError, Conflict, InvalidRequest
 from ..models import Endpoint
 from ..pages import texts
@@ -82,7 +81,6 @@ def replay_period(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
             }
         except ActionError as error:
             add_action_errors(form, error, summary=" ".join(describe_error(error)))
-    forbidden_types = get_forbidden_types(actor)
     return render(
         request,
         "replay",
@@ -90,7 +88,7 @@ def replay_period(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
         name=texts.get_endpoint_names(endpoint).label,
         form=form,
         limit=MAX_EVENTS,
-        types=[each.name for each in event_types() if each.name not in forbidden_types],
+        types=[event_type.name for event_type in get_offered_types(actor, endpoint)],
         ignored_filters=_get_ignored_filters(request),
         **confirmation,
     )

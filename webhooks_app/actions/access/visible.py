@@ -14,7 +14,8 @@ from django.db.models import Exists, OuterRef, Q, QuerySet
 from ... import conf
 from ...core.ids import EVENT_ID, parse_delivery_id, parse_id
 from ...core.states import PENDING
-from ...event_types import event_types, get_required_permissions
+from ...event_types import EventType, event_types, get_required_permissions
+from ...event_types.connected import list_offered_types
 from ...exceptions import NotFound, PermissionDenied
 from ...models import ApiKey, Attempt, AuditEntry, Delivery, Endpoint, Event, Job
 from ...tenancy import load_tenant_ids
@@ -234,6 +235,14 @@ def get_forbidden_types(actor: Actor) -> list[str]:
     return [
         each.name for each in event_types() if each.permission and each.permission not in actor.permissions
     ]
+
+
+def get_offered_types(actor: Actor, endpoint: Endpoint | None = None) -> list[EventType]:
+    """Return the event types to list for the actor, or for one of its endpoints, sorted by name."""
+    is_customers = endpoint is not None and (endpoint.tenant_id, endpoint.partner_id) != (None, None)
+    offered = list_offered_types(is_platform=actor.scope == "platform" and not is_customers)
+    forbidden_types = get_forbidden_types(actor)
+    return [event_type for event_type in offered if event_type.name not in forbidden_types]
 
 
 def find_unreadable_responses(actor: Actor, attempts: Collection[Attempt]) -> set[UUID]:

@@ -16,6 +16,7 @@ from ...core.validation import InvalidValue
 from ...destinations.encryption import decrypt_credential
 from ...destinations.policy import get_endpoint_policy
 from ...event_types import event_types
+from ...event_types.connected import list_offered_types
 from ...models import Endpoint, Event, Tenant
 from ...tenancy import get_tenancy_backend
 from .chat import get_chat_warnings
@@ -98,7 +99,7 @@ def _find_unknown_types(patterns: Sequence[str]) -> list[str]:
     registered = [each.name for each in event_types()]
     if not registered:
         return []
-    known = [*registered, *OPERATIONAL_TYPES]
+    known = [*(offered.name for offered in list_offered_types(is_platform=True)), *OPERATIONAL_TYPES]
     warnings: list[str] = []
     for pattern in patterns:
         if len(warnings) == MAX_WARNINGS:

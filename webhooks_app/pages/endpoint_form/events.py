@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 from django import forms
 from django.utils.translation import gettext as _
 
+from ...actions.access.visible import get_offered_types
 from ...core.matching import ALL_EVENTS_PATTERN, find_uncovered_patterns
 from ...core.trimming import trim
 from ...core.type_names import group_title
@@ -87,9 +88,14 @@ class EventsSection(Section):
         )
 
     @cached_property
+    def offered_types(self) -> list[EventType]:
+        """The event types that the user can select."""
+        return get_offered_types(self.form.actor, self.instance)
+
+    @cached_property
     def groups(self) -> list[Group]:
         """The checkboxes, with the selected ones first."""
-        return group_event_choices(self.form.chosen, self.form.hidden)
+        return group_event_choices(self.offered_types, self.form.chosen, self.form.hidden)
 
     @property
     def counts(self) -> dict[str, int]:
@@ -100,15 +106,16 @@ class EventsSection(Section):
     @property
     def has_search(self) -> bool:
         """Whether there are enough event types to show a search field."""
-        return len(event_types()) >= MIN_TYPES_FOR_SEARCH
+        return len(self.offered_types) >= MIN_TYPES_FOR_SEARCH
 
 
-def group_event_choices(chosen: Sequence[str], forbidden_types: Collection[str]) -> list[Group]:
+def group_event_choices(
+    offered_types: Sequence[EventType], chosen: Sequence[str], forbidden_types: Collection[str]
+) -> list[Group]:
     """Group the event types. Chosen patterns that fit no checkbox get a group of their own."""
     types_by_title: dict[str, list[EventType]] = {}
-    for event_type in event_types():
-        if event_type.name not in forbidden_types:
-            types_by_title.setdefault(group_title(event_type.name), []).append(event_type)
+    for event_type in offered_types:
+        types_by_title.setdefault(group_title(event_type.name), []).append(event_type)
     groups = [_build_group(title, types, chosen, forbidden_types) for title, types in types_by_title.items()]
     listed = {choice.name for group in groups for choice in (group.whole, *group.choices) if choice}
     if others := [Choice(name) for name in chosen if name not in listed and name != ALL_EVENTS_PATTERN]:

@@ -1,0 +1,74 @@
+"""The event types of the models that were passed to `connect_model()`."""
+
+from collections.abc import Mapping
+from dataclasses import replace
+from typing import Any, Protocol
+
+from ..core.changed_fields import PREVIOUS
+from ..core.schema_examples import build_example
+from ..core.schema_refs import normalize
+from ..exceptions import ConfigurationError
+from . import EventType, event_types, get_event_type, register_generated_type
+from .schemas import build_schema, compile_schema
+
+
+class Connection(Protocol):
+    """The arguments of one `connect_model()` call."""
+
+    @property
+    def events(self) -> Mapping[str, str]:
+        """The event type for each kind of change."""
+
+    @property
+    def has_tenant(self) -> bool:
+        """Whether the events can have a tenant. Otherwise, only platform endpoints receive them."""
+
+
+# The connection of each model. The `connect` package fills it.
+connections: dict[Any, Connection] = {}
+
+
+def list_offered_types(*, is_platform: bool) -> list[EventType]:
+    """Return the registered types and those of the connections that can reach a scope, sorted by name."""
+    offered = {
+        name: EventType(name, is_registered=False)
+        for connection in connections.values()
+        if is_platform or connection.has_tenant
+        for name in connection.events.values()
+    }
+    offered |= {event_type.name: event_type for event_type in event_types()}
+    return [offered[name] for name in sorted(offered)]
+
+
+def register_connected_type(name: str, serializer: Any, *, has_previous: bool) -> None:
+    """Register a type with the schema of a DRF serializer instance, or without a schema if that is None.
+
+    A type that has events with different schemas gets none.
+    """
+    existing = get_event_type(name)
+    if existing is not None and not existing.is_generated:
+        return
+    definition = EventType(name, is_generated=True)
+    if serializer is not None:
+        definition = _add_schema(definition, serializer, has_previous=has_previous)
+    if existing is not None and existing.schema != definition.schema:
+        definition = EventType(name, is_generated=True)
+    register_generated_type(definition)
+
+
+def _add_schema(definition: EventType, serializer: Any, *, has_previous: bool) -> EventType:
+    try:
+        schema = dict(build_schema(definition.name, serializer) or {})
+    except ConfigurationError:
+        raise
+    except Exception as error:
+        raise ConfigurationError(
+            f"The schema of {definition.name} cannot be built from its serializer: {error!r}. "
+            "Register the type with event_type() before you call connect_model()."
+        ) from error
+    example = build_example(normalize(schema))
+    if has_previous:
+        previous = {"type": "object", "description": "The previous values of the changed fields."}
+        schema["properties"] = {**schema.get("properties", {}), PREVIOUS: previous}
+    validator = compile_schema(definition.name, schema)
+    return replace(definition, schema=schema, example=example, validator=validator, schema_source=serializer)

@@ -20,7 +20,8 @@ def beat_schedule(*, queue: str = "webhooks", bulk_queue: str | None = None) -> 
         bulk_queue: The queue for recovery jobs. It must match BULK_QUEUE_NAME, and defaults to `queue`.
 
     A missed, late or duplicate run is harmless. Each Celery message expires when the task's next run is due.
-    Only pruning depends on this schedule. Workers also do the other work on their own timers.
+    Only pruning depends on this schedule, and workers make up for a run that beat misses when it restarts.
+    They also do the other work on their own timers.
     """
     return {
         "webhooks-tick": _build_entry(TICK, SWEEP_INTERVAL_SECONDS, queue),

@@ -6,14 +6,14 @@ import pytest
 from celery.schedules import crontab
 from django.core.management import call_command
 
-from tests.actions.builders import OPERATOR, make_event
+from tests.actions.builders import OPERATOR, make_delivery, make_endpoint, make_event
 from tests.celeryapp import app
 from tests.pipeline.conftest import Clock
 from webhooks_app import tasks
 from webhooks_app.actions.access import audit
 from webhooks_app.actions.retention.prune import prune
 from webhooks_app.db import pruning_state, transactions
-from webhooks_app.models import Event, PipelineLock, Tenant
+from webhooks_app.models import Delivery, Event, PipelineLock, Tenant
 from webhooks_app.ops.doctor.pruning import check_pruning, get_pruning_age
 
 pytestmark = pytest.mark.django_db
@@ -97,14 +97,6 @@ def test_manual_run_does_not_hide_a_missing_beat(clock):
     assert level() == "failed"
 
 
-@pytest.mark.parametrize(("minutes", "expected"), [(125, "ok"), (136, "failed")])
-def test_restarted_beat_gets_one_more_interval(clock, minutes, expected):
-    tasks.prune()
-    clock.advance(minutes=minutes)
-    pruning_state.record_beat("default")
-    assert level() == expected
-
-
 @pytest.mark.parametrize("kind", ["seconds", "timedelta", "crontab"])
 def test_longer_beat_schedule_is_followed(clock, monkeypatch, kind):
     earlier = app.now() - timedelta(minutes=1)
@@ -146,6 +138,25 @@ def test_upgrade_causes_no_alarm(clock, release):
     assert level() is None
     clock.advance(days=8)
     assert level() == "failed"
+
+
+@pytest.mark.parametrize("reason", ["finished delivery", "pending delivery", "backdated"])
+def test_old_event_that_the_last_run_had_to_keep_causes_no_alarm_after_an_upgrade(reason):
+    event = make_event(age=42 * DAY)
+    if reason == "backdated":
+        prune(now=now() - 20 * DAY)
+        Event.objects.update(recorded_at=now())
+    else:
+        # A recovery created this delivery long after its event.
+        make_delivery(make_endpoint(), event, state="delivered", finished_at=now() - 28 * DAY)
+        if reason == "pending delivery":
+            Delivery.objects.update(state="pending", finished_at=None, created_at=now())
+            PipelineLock.objects.create(name="prune")
+        else:
+            prune()
+    PipelineLock.objects.filter(name__startswith="prune:").delete()  # Releases before 0.4.0 have none.
+    assert Event.objects.exists()
+    assert level() is None
 
 
 def test_new_requests_do_not_hide_a_stalled_run(clock):

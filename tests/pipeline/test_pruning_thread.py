@@ -7,13 +7,18 @@ from datetime import timedelta
 import pytest
 
 from tests.actions.builders import make_event
+from tests.celeryapp import app
+from tests.pipeline.conftest import clock
 from tests.timeouts import TIMEOUT_SECONDS
 from tests.waiting import wait_for
 from webhooks_app import tasks
 from webhooks_app.actions.retention.prune import prune
 from webhooks_app.db import pruning_state
 from webhooks_app.models import Event
+from webhooks_app.ops.doctor.pruning import check_pruning
 from webhooks_app.worker import pruning
+
+__all__ = ["clock"]
 
 
 @pytest.mark.pg
@@ -67,3 +72,59 @@ def test_direct_call_leaves_the_rest_to_workers_within_the_time_limit(monkeypatc
     tasks.prune()
     assert Event.objects.count() == 2
     assert pruning_state.load_state("default").pending_since is not None
+
+
+def deploy(*, has_beat=True):
+    """Start a worker, and a beat that does not live long enough to send anything but its first messages."""
+    thread = pruning.PruningThread()
+    polled = threading.Event()
+    poll = thread._poll
+
+    def poll_and_report():
+        poll()
+        polled.set()
+
+    if has_beat:
+        thread.notice_beat()
+    thread._poll = poll_and_report
+    thread.wake()
+    try:
+        assert polled.wait(TIMEOUT_SECONDS)
+    finally:
+        thread.stop()
+        thread.join(TIMEOUT_SECONDS)
+
+
+@pytest.mark.django_db(transaction=True)
+@pytest.mark.parametrize("has_run", [False, True])
+@pytest.mark.parametrize("hours", [1, 3])
+def test_pruning_keeps_its_schedule_while_beat_restarts_without_its_file(clock, monkeypatch, hours, has_run):
+    monkeypatch.setitem(app.conf.beat_schedule["webhooks-prune"], "schedule", hours * 3600)
+    if has_run:
+        tasks.prune()
+    deploy()
+    for _ in range(2):
+        make_event(age=timedelta(days=30) - timedelta(hours=hours) - clock.ahead)
+        for _ in range(6 * hours):
+            clock.advance(minutes=10)
+            deploy()
+            assert Event.objects.exists()
+            assert "failed" not in [finding.level for finding in check_pruning()]
+        clock.advance(minutes=10)
+        deploy()
+        assert not Event.objects.exists()
+
+
+@pytest.mark.django_db(transaction=True)
+@pytest.mark.parametrize("obstacle", ["stopped beat", "removed entry", "database scheduler"])
+def test_workers_do_not_prune_against_the_will_of_the_project(clock, monkeypatch, settings, obstacle):
+    tasks.prune()
+    make_event(age=timedelta(days=40))
+    if obstacle == "removed entry":
+        monkeypatch.delitem(app.conf.beat_schedule, "webhooks-prune")
+    elif obstacle == "database scheduler":  # Its entry may have been disabled in the admin.
+        settings.CELERY_BEAT_SCHEDULER = "django_celery_beat.schedulers:DatabaseScheduler"
+    for _ in range(2):
+        clock.advance(hours=2)
+        deploy(has_beat=obstacle != "stopped beat")
+    assert Event.objects.exists()

@@ -15,7 +15,7 @@ from . import transactions
 # The name of the row whose `value` is the delivery ID at which an interrupted scan resumes. Earlier releases
 # also create it in their first run.
 CHECKPOINT_LOCK = "prune"
-_TIME_FIELDS = ("pending_since", "progress_at", "failing_since", "due_at", "beat_seen_at", "claimed_until")
+_TIME_FIELDS = ("pending_since", "progress_at", "failing_since", "due_at", "claimed_until")
 _NAMES = [f"prune:{field}" for field in (*_TIME_FIELDS, "request_number")]
 
 
@@ -30,7 +30,6 @@ class PruningState:
         progress_at: When a run last completed a batch or finished.
         failing_since: When the first error since the last finished run occurred.
         due_at: When the scheduler will request the next run, if its schedule is known.
-        beat_seen_at: When a message from Celery beat was last noticed while a run was overdue.
         claimed_until: When the claim of the worker that is pruning expires.
     """
 
@@ -40,7 +39,6 @@ class PruningState:
     progress_at: datetime | None
     failing_since: datetime | None
     due_at: datetime | None
-    beat_seen_at: datetime | None
     claimed_until: datetime | None
 
 
@@ -64,11 +62,6 @@ def record_schedule(alias: str, next_run_in: timedelta | None) -> None:
     """Record when the scheduler will request the next run. None means that this is unknown."""
     now = _prepare_write(alias)
     _select(alias, "due_at").update(value=0 if next_run_in is None else _to_value(now + next_run_in))
-
-
-def record_beat(alias: str) -> None:
-    """Record that Celery beat is running."""
-    _select(alias, "beat_seen_at").update(value=_to_value(_prepare_write(alias)))
 
 
 def record_progress(alias: str) -> None:

@@ -2,9 +2,13 @@
 
 A Celery task only requests a run. Pruning can take much longer than the project's task time limit, and Celery
 would then kill a process that also sends deliveries. The request is stored in the database, so that any
-worker continues the run if its process exits. No worker starts a run that was not requested.
+worker continues the run if its process exits.
+
+The time of the next run is stored too, because beat forgets it if it restarts without its schedule file.
+While beat is running, workers request a scheduled run that beat has missed. They start no other run.
 """
 
+import math
 import time
 from collections import deque
 from datetime import datetime, timedelta
@@ -15,6 +19,7 @@ from django.db import connections
 from .. import conf
 from ..actions.retention.prune import prune
 from ..db import pruning_state, transactions
+from ..pipeline import publisher
 from .background import BackgroundThread, hold_per_process
 
 # How often an idle thread looks for a run that another process left unfinished.
@@ -23,6 +28,8 @@ POLL_INTERVAL_SECONDS: Final = 60.0
 CLAIM_DURATION: Final = timedelta(seconds=30)
 RENEWAL_INTERVAL_SECONDS: Final = 5.0
 RETRY_DELAY: Final = timedelta(minutes=1)
+# Beat gets this long to request a run itself, so that the run is not requested twice.
+BEAT_GRACE_PERIOD: Final = timedelta(minutes=5)
 # After each batch, the thread pauses for this share of the batch's duration, which leaves the interpreter and
 # the database to deliveries.
 PAUSE_RATIO: Final = 0.5
@@ -68,7 +75,7 @@ class PruningThread(BackgroundThread):
         self._next_request_at = time.monotonic()
         # The `next_run_in` of the latest request that is not in the database yet.
         self._requests: deque[timedelta | None] = deque(maxlen=1)
-        self._has_seen_beat = False
+        self._beat_seen_at = -math.inf
         self._batch_started_at = 0.0
         super().__init__(interval=POLL_INTERVAL_SECONDS)
         self.wake()  # This process may replace one that was pruning.
@@ -79,8 +86,14 @@ class PruningThread(BackgroundThread):
         self.wake()
 
     def notice_beat(self) -> None:
-        """Note that Celery beat is running, so that the doctor allows for a restart of its timers."""
-        self._has_seen_beat = True
+        """Note that Celery beat is running, without waiting for the database."""
+        was_running = self._is_beat_running()
+        self._beat_seen_at = time.monotonic()
+        if not was_running:
+            self.wake()
+
+    def _is_beat_running(self) -> bool:
+        return time.monotonic() - self._beat_seen_at < POLL_INTERVAL_SECONDS
 
     def _is_busy(self) -> bool:
         # Celery may replace the process right after the task that requested the run.
@@ -88,10 +101,25 @@ class PruningThread(BackgroundThread):
 
     def _poll(self) -> None:
         alias = conf.current().DATABASE
+        if self._is_beat_running():
+            self._request_missed_run(alias)
         self._store_request(alias)
         while not self._stopping.is_set() and (claim := self._claim_run(alias)):
             self._prune(alias, claim)
         connections.close_all()
+
+    def _request_missed_run(self, alias: str) -> None:
+        # A scheduler that uses the database keeps its own times, and its entry may have been disabled there.
+        if publisher.PRUNE not in (publisher.get_scheduled_tasks() or ()):
+            return
+        next_run_in = publisher.get_time_to_next_run(publisher.PRUNE)
+        if next_run_in is None:
+            return
+        due_at = pruning_state.load_state(alias).due_at
+        if due_at is None:
+            pruning_state.record_schedule(alias, next_run_in)
+        elif transactions.db_now(alias) - due_at >= BEAT_GRACE_PERIOD:
+            self._requests.append(next_run_in)
 
     def _store_request(self, alias: str) -> None:
         if self._schedule is not None and time.monotonic() >= self._next_request_at:
@@ -111,9 +139,6 @@ class PruningThread(BackgroundThread):
     def _claim_run(self, alias: str) -> _Claim | None:
         state = pruning_state.load_state(alias)
         now = transactions.db_now(alias)
-        if self._has_seen_beat and state.due_at is not None and state.due_at < now:
-            pruning_state.record_beat(alias)
-        self._has_seen_beat = False
         if state.pending_since is None or (state.claimed_until is not None and state.claimed_until > now):
             return None
         claim = _Claim(alias, state.claimed_until)

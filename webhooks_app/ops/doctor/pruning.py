@@ -3,10 +3,14 @@
 from collections.abc import Iterator
 from datetime import datetime, timedelta
 
+from django.db.models import Exists, OuterRef
+
+from ...actions.deliveries.eligible import has_payload
 from ...conf import current
+from ...core.states import PENDING
 from ...db import transactions
 from ...db.pruning_state import PruningState, load_state
-from ...models import AuditEntry, Event
+from ...models import AuditEntry, Delivery, Event
 from ...pipeline.publisher import sends_inline
 from ...tenancy import MIN_RETENTION, load_retention
 from .finding import Finding, failed, ok, warning
@@ -14,8 +18,6 @@ from .finding import Finding, failed, ok, warning
 SUBJECT = "pruning"
 MAX_DELAY = timedelta(minutes=15)
 DEFAULT_INTERVAL = timedelta(hours=1)
-# Celery beat counts as running if one of its messages was noticed this recently.
-MAX_BEAT_SILENCE = timedelta(minutes=5)
 # If the schedule is unknown, a daily run causes no warning and a weekly run no failure.
 UNKNOWN_SCHEDULE_WARNING_DELAY = timedelta(hours=25)
 UNKNOWN_SCHEDULE_FAILURE_DELAY = timedelta(days=8)
@@ -53,7 +55,9 @@ def check_pruning() -> Iterator[Finding]:
     elif state.progress_at is not None and expected_hours is not None:
         yield _check_schedule(state.progress_at, state.progress_at + timedelta(hours=expected_hours), now)
     elif state.progress_at is not None and state.due_at is not None:
-        due_at = _get_due_time(state, last_run_at=state.progress_at, scheduled_at=state.due_at, now=now)
+        due_at = state.due_at
+        if state.progress_at > due_at:  # The last run was started by hand, or took longer than the interval.
+            due_at = state.progress_at + DEFAULT_INTERVAL
         yield _check_schedule(state.progress_at, due_at, now)
     else:
         yield from _check_data(settings.DATABASE, state, now)
@@ -71,18 +75,6 @@ def _check_unfinished_run(since: datetime, now: datetime) -> Finding:
         message = f"an unfinished run has made no progress for {_format_duration(now - since)}"
         return failed(SUBJECT, message, _RUN_FIX, since=since)
     return ok(SUBJECT, "a run is in progress")
-
-
-def _get_due_time(
-    state: PruningState, *, last_run_at: datetime, scheduled_at: datetime, now: datetime
-) -> datetime:
-    """Return when the scheduler should have requested the next run at the latest."""
-    if last_run_at > scheduled_at:  # The last run was started by hand, or took longer than the interval.
-        scheduled_at = last_run_at + DEFAULT_INTERVAL
-    if state.beat_seen_at is not None and now - state.beat_seen_at < MAX_BEAT_SILENCE:
-        # A beat that was restarted without its schedule file waits for a whole interval again.
-        return scheduled_at + max(DEFAULT_INTERVAL, scheduled_at - last_run_at)
-    return scheduled_at
 
 
 def _check_schedule(last_run_at: datetime, due_at: datetime, now: datetime) -> Finding:
@@ -118,13 +110,23 @@ def _check_data(alias: str, state: PruningState, now: datetime) -> Iterator[Find
 
 
 def _find_earliest_expiry(alias: str, now: datetime) -> datetime | None:
-    """Return when the first of the oldest events passes its retention period, or None if all are new."""
-    oldest = Event.objects.using(alias).order_by("pk").values_list("tenant_id", "occurred_at")[:SAMPLE_SIZE]
-    events = [(tenant_id, at) for tenant_id, at in oldest if now - at > MIN_RETENTION]
+    """Return when pruning could first have removed one of the oldest events, or None if all are new."""
+    # Pruning keeps an event while it has a pending delivery, and its row while it has any delivery.
+    pending = Delivery.objects.filter(event_id=OuterRef("pk"), state=PENDING)
+    rows = Event.objects.using(alias).filter(has_payload()).order_by("pk")
+    oldest = rows.values_list("tenant_id", "occurred_at", "recorded_at", Exists(pending))[:SAMPLE_SIZE]
+    events = [
+        (tenant_id, occurred_at, recorded_at)
+        for tenant_id, occurred_at, recorded_at, is_pending in oldest
+        if not is_pending and now - occurred_at > MIN_RETENTION
+    ]
     if not events:
         return None
     retention = load_retention(alias, keep_on_error=True)
-    return min(at + timedelta(days=retention.days(tenant_id)) for tenant_id, at in events)
+    return min(
+        max(recorded_at, occurred_at + timedelta(days=retention.days(tenant_id)))
+        for tenant_id, occurred_at, recorded_at in events
+    )
 
 
 def _has_audited_run(alias: str) -> bool:

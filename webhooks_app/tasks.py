@@ -154,14 +154,14 @@ def _avoid_inline_delivery() -> None:
 
 
 def _list_services(*, delivers: bool = False, runs_jobs: bool = False) -> "list[Service]":
-    from .notifications.thread import build_notification_service
+    from .notifications.thread import list_notification_services
     from .worker.services import build_pruning_service, list_delivery_services, list_job_services
 
     return [
         *list_delivery_services(is_enabled=delivers, shared_times=_worker.times),
         *list_job_services(is_enabled=runs_jobs),
         build_pruning_service(is_enabled=delivers),
-        build_notification_service(is_enabled=delivers),
+        *list_notification_services(is_enabled=delivers),
     ]
 
 

@@ -1,4 +1,7 @@
-"""A healthy installation calls the heartbeat URL, and an unhealthy one does not."""
+"""The heartbeat stops if events are not being delivered, and for no other reason."""
+
+import threading
+from datetime import timedelta
 
 import pytest
 from django.db import OperationalError
@@ -7,9 +10,16 @@ from tests.net.conftest import authority, serve
 from tests.net.servers import OK, answers, reply
 from tests.pipeline.conftest import clock
 from tests.pipeline.factories import emit_for
+from tests.timeouts import TIMEOUT_SECONDS
+from tests.waiting import wait_for
+from webhooks_app.db import pruning_state
+from webhooks_app.db.transactions import db_now
+from webhooks_app.ids import new_id
+from webhooks_app.models import Job, OutboxEntry
 from webhooks_app.notifications import thread
 from webhooks_app.notifications.thread import send_notifications
 from webhooks_app.ops import heartbeat
+from webhooks_app.ops.problems import find_problems
 from webhooks_app.pipeline import publisher
 from webhooks_app.worker import inline
 from webhooks_app.worker.sweep import run_sweep
@@ -47,7 +57,7 @@ def test_heartbeat_stops_during_a_stall_and_resumes(monitor, clock, caplog):
     run_sweep("default")
     send_notifications()
     assert len(monitor.requests) == 1
-    assert "No heartbeat was sent, because the installation has a problem. Outbox" in caplog.text
+    assert "No heartbeat was sent, because events are not being delivered. Outbox" in caplog.text
     inline.run()
     send_notifications()
     assert len(monitor.requests) == 2
@@ -61,21 +71,54 @@ def test_failure_is_logged_without_the_url(monitor, caplog):
 
 
 def test_failed_health_check_sends_no_heartbeat_and_does_not_prevent_alerts(monitor, monkeypatch):
-    def fail(*_):
+    def fail(*_, **__):
         raise OperationalError
 
     alert_runs = []
-    monkeypatch.setattr(heartbeat, "find_problems", fail)
+    monkeypatch.setattr(heartbeat, "run_checks", fail)
     monkeypatch.setattr(thread, "send_alerts", lambda: alert_runs.append(1))
     send_notifications()
     assert (monitor.requests, alert_runs) == ([], [1])
 
 
-def test_no_heartbeat_while_alerts_cannot_be_checked(monitor, monkeypatch):
+def test_other_problems_do_not_stop_the_heartbeat(monitor, clock):
+    now = db_now("default")
+    pruning_state.request_run("default")
+    Job.objects.create(public_id=new_id("job"), kind=Job.Kind.RECOVER, created_at=now)
+    Job.objects.create(
+        public_id=new_id("job"), kind=Job.Kind.BROADCAST, state="failed", created_at=now, finished_at=now
+    )
+    emit_for("acme")
+    OutboxEntry.objects.update(set_aside_at=now)
+    clock.advance(minutes=20)
+    run_sweep("default")
+    send_notifications()
+    assert len(find_problems("default", now + timedelta(minutes=20))) == 4
+    assert len(monitor.requests) == 1
+
+
+def test_failing_alerts_do_not_stop_the_heartbeat(monitor, monkeypatch):
     def fail():
         raise OperationalError
 
     monkeypatch.setattr(thread, "send_alerts", fail)
     with pytest.raises(OperationalError):
         send_notifications()
-    assert monitor.requests == []
+    assert len(monitor.requests) == 1
+
+
+@pytest.mark.pg
+def test_hanging_email_does_not_stop_the_heartbeat(monitor, monkeypatch):
+    may_return = threading.Event()
+    monkeypatch.setattr(thread, "INTERVAL_SECONDS", 0.01)
+    monkeypatch.setattr(thread, "send_owner_emails", lambda *_, **__: may_return.wait(2 * TIMEOUT_SECONDS))
+    monkeypatch.setattr(heartbeat, "run_checks", lambda *_, **__: {})
+    services = thread.list_notification_services(is_enabled=True)
+    threads = [service.holder.get() for service in services]
+    try:
+        wait_for(lambda: len(monitor.requests) >= 3)
+    finally:
+        for started in threads:
+            started.stop()
+        may_return.set()
+        assert all(started.join(TIMEOUT_SECONDS) for started in threads)

@@ -22,6 +22,8 @@ from .states import EXPIRED, WINDOW_EXCEEDED
 ALERT_DELAY: Final = timedelta(minutes=15)
 # How often an alert is repeated while more deliveries fail for its cause, or a stall lasts.
 ALERT_REPEAT_INTERVAL: Final = timedelta(days=1)
+# The minimum time between two alerts about one problem of the installation that keeps spreading.
+MIN_UPDATE_INTERVAL: Final = timedelta(minutes=5)
 # The maximum number of causes per message. The remaining causes are reported in the next message.
 MAX_CAUSES_PER_MESSAGE: Final = 10
 MAX_SUBJECT_LENGTH: Final = 150
@@ -77,6 +79,24 @@ class AlertState(Protocol):
     lost: int
 
 
+def _is_reported(alert: AlertState) -> bool:
+    """Return whether a message has been sent since the failures became old enough to report."""
+    return alert.told_at is not None and alert.told_at >= alert.since + ALERT_DELAY
+
+
+def get_problem_start(alert: AlertState, newest_case_at: datetime, now: datetime) -> datetime:
+    """Return the new `since` of an alert about the installation: the start of its first unreported case.
+
+    Args:
+        newest_case_at: When the newest case of the problem started, or `now` if that is unknown.
+    """
+    if alert.told_at is None or not _is_reported(alert):
+        return min(alert.since, newest_case_at)
+    if newest_case_at < now and alert.told_at <= now - MIN_UPDATE_INTERVAL:
+        return max(alert.since, newest_case_at)
+    return alert.since
+
+
 def decide_alert(alert: AlertState, now: datetime, *, is_stall: bool = False) -> AlertAction:
     """Return the action to take for a cause at `now`.
 
@@ -87,8 +107,7 @@ def decide_alert(alert: AlertState, now: datetime, *, is_stall: bool = False) ->
     if is_resolved and last_sent_at is not None:
         return AlertAction.REPORT_RECOVERY
     is_failing = last_failing_at is not None and last_failing_at >= now
-    # No message has been sent since the failures became old enough to report.
-    is_new_failure = is_failing and (last_sent_at is None or last_sent_at < alert.since + ALERT_DELAY)
+    is_new_failure = is_failing and not _is_reported(alert)
     can_send_again = last_sent_at is None or last_sent_at <= now - ALERT_REPEAT_INTERVAL
     if is_new_failure or (can_send_again and (alert.lost or (is_stall and is_failing))):
         return AlertAction.REPORT_FAILURE if alert.since <= now - ALERT_DELAY else AlertAction.NONE

@@ -1,8 +1,8 @@
-"""The thread that sends alerts to operators and emails to endpoint owners, once a minute.
+"""The threads that send the heartbeat, alerts to operators and emails to endpoint owners, once a minute.
 
-Every worker has this thread, and the workers take turns. A Celery task does not send the messages itself.
-While the task waited for a mail server, its process could not receive the wake-up messages that announce new
-deliveries.
+Every worker has these threads, and the workers take turns. A Celery task does not send the messages
+itself. While the task waited for a mail server, its process could not receive the wake-up messages that
+announce new deliveries.
 """
 
 from collections.abc import Callable
@@ -29,19 +29,25 @@ FIRST_RUN_DELAY_SECONDS: Final = 10.0
 # After this long, the remaining owner emails wait for the next run, so that a slow mail server does not delay
 # chat alerts.
 MAX_EMAIL_SECONDS: Final = 45.0
-# The name of the `PipelineLock` row whose `value` is the Unix time at which the last run started.
+# The names of the `PipelineLock` rows whose `value` is the Unix time at which the last run started.
 LAST_RUN_LOCK: Final = "notifications"
+LAST_HEARTBEAT_LOCK: Final = "heartbeat"
 
 
 def send_notifications(should_stop: Callable[[], bool] = lambda: False) -> None:
-    """Send the alerts that are due, the heartbeat and the owner emails that are due."""
+    """Do the work of both threads once, in the calling thread."""
+    send_heartbeat()
+    _send_messages(should_stop)
+
+
+def _send_messages(should_stop: Callable[[], bool]) -> None:
+    """Send the alerts and the owner emails that are due."""
     alias = current().DATABASE
     locks = PipelineLock.objects.all()
     # The row is created first, so that the doctor also notices if no run ever completes.
     locks.get_or_create(name=NOTIFICATIONS_COMPLETED, defaults={"value": _read_unix_time(alias)})
     try:
         send_alerts()
-        send_heartbeat()  # An installation that cannot check for alerts is not healthy.
     finally:
         send_owner_emails(should_stop, max_seconds=MAX_EMAIL_SECONDS)
     locks.filter(name=NOTIFICATIONS_COMPLETED).update(value=_read_unix_time(alias))
@@ -52,15 +58,15 @@ def _read_unix_time(alias: str) -> int:
     return int(transactions.db_now(alias).timestamp())
 
 
-def _claim_turn(min_seconds: float) -> bool:
+def _claim_turn(lock_name: str, min_seconds: float) -> bool:
     """Record a run and return True, unless any worker started one within the last `min_seconds`."""
     alias = current().DATABASE
     now = _read_unix_time(alias)
     locks = PipelineLock.objects.all()
-    locks.get_or_create(name=LAST_RUN_LOCK)
+    locks.get_or_create(name=lock_name)
     # A time in the future means that the database's clock was set back.
     is_due = Q(value__lte=now - int(min_seconds)) | Q(value__gt=now + INTERVAL_SECONDS)
-    return bool(locks.filter(is_due, name=LAST_RUN_LOCK).update(value=now))
+    return bool(locks.filter(is_due, name=lock_name).update(value=now))
 
 
 class NotificationThread(BackgroundThread):
@@ -82,15 +88,32 @@ class NotificationThread(BackgroundThread):
             return
         is_requested = self._is_run_requested
         self._is_run_requested = False
-        if _claim_turn(0 if is_requested else INTERVAL_SECONDS - 1):
-            send_notifications(self._stopping.is_set)
+        if _claim_turn(LAST_RUN_LOCK, 0 if is_requested else INTERVAL_SECONDS - 1):
+            _send_messages(self._stopping.is_set)
+        connections.close_all()
+
+
+class HeartbeatThread(BackgroundThread):
+    """Sends the heartbeat, which must not wait for a mail server or for the project's callbacks."""
+
+    name = "heartbeat"
+
+    def __init__(self) -> None:
+        super().__init__(interval=INTERVAL_SECONDS)
+        self.wake()  # The last heartbeat of the worker that this one replaces may be a minute old.
+
+    def _poll(self) -> None:
+        if not self._stopping.is_set() and _claim_turn(LAST_HEARTBEAT_LOCK, INTERVAL_SECONDS - 1):
+            send_heartbeat()
         connections.close_all()
 
 
 thread = hold_per_process(NotificationThread)
+heartbeat_thread = hold_per_process(HeartbeatThread)
 
 
-def build_notification_service(*, is_enabled: bool) -> Service:
-    """Return the description of this thread for the supervisor."""
+def list_notification_services(*, is_enabled: bool) -> list[Service]:
+    """Return the descriptions of these threads for the supervisor."""
     start = Start.POOL_LEADER if is_enabled else Start.NO_PROCESS
-    return Service(thread, start, delay_seconds=FIRST_RUN_DELAY_SECONDS)
+    holders = (thread, heartbeat_thread) if is_enabled and current().HEARTBEAT_SECRET_URL else (thread,)
+    return [Service(holder, start, delay_seconds=FIRST_RUN_DELAY_SECONDS) for holder in holders]

@@ -1,4 +1,4 @@
-"""Report to an outside monitor that the installation is healthy.
+"""Report to an outside monitor that events are being delivered.
 
 No alert can be sent while the database or all workers are down. A monitor that expects this request every
 minute notices that too.
@@ -7,22 +7,21 @@ minute notices that too.
 import logging
 
 from ..conf import current
-from ..db import transactions
 from .alerts.channels import call_operator_url
-from .problems import find_problems
+from .problems import DELIVERY_CHECKS, run_checks
 
 logger = logging.getLogger("webhooks_app.alerts")
 
 
 def send_heartbeat() -> None:
-    """Request HEARTBEAT_SECRET_URL if it is set and the installation has no problem. Errors are logged."""
+    """Request HEARTBEAT_SECRET_URL if it is set and events are being delivered. Errors are logged."""
     settings = current()
     if not settings.HEARTBEAT_SECRET_URL:
         return
     try:
-        if problems := find_problems(settings.DATABASE, transactions.db_now(settings.DATABASE)):
+        if problems := run_checks(DELIVERY_CHECKS):
             headlines = " ".join(problem.section.headline for problem in problems.values())
-            logger.warning("No heartbeat was sent, because the installation has a problem. %s", headlines)
+            logger.warning("No heartbeat was sent, because events are not being delivered. %s", headlines)
             return
         # Some monitors accept only GET.
         result = call_operator_url(settings.HEARTBEAT_SECRET_URL, method="GET")

@@ -3,18 +3,21 @@
 Alerts, the heartbeat and the metrics use the doctor's checks, so that they all agree with the doctor.
 """
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import replace
 from datetime import datetime
 from typing import Final, NamedTuple
 
 from django.utils.text import capfirst
 
+from ..conf import current
 from ..core.alerts import AffectedObject, AlertSection
 from .alerts.channels import admin_url
 from .doctor import environment, flow, pruning, run_check
 from .doctor.deliveries import check_stalls
 from .doctor.finding import Check, Finding, Level
-from .subscriptions import find_failing_subscriptions
+from .subscriptions import FailingSubscription, find_failing_subscriptions, track_failures
+from .undelivered.outbox import find_stuck_tenants
 
 # The check that finds a stall of each kind of work. The keys are labels of the metric `webhook_stalled`.
 PROGRESS_CHECKS: Final[Mapping[str, Check]] = {
@@ -25,6 +28,8 @@ PROGRESS_CHECKS: Final[Mapping[str, Check]] = {
     "inbound": flow.check_inbound,
     "pruning": pruning.check_pruning,
 }
+# The checks that fail if events are not being delivered. Only these stop the heartbeat.
+DELIVERY_CHECKS: Final = (flow.check_sweep, flow.check_outbox, check_stalls)
 # The name of each check that causes alerts. `Alert.cause` stores the name and the subject of the check's
 # finding, so neither must change.
 _STORED_NAMES: Final[Mapping[Check, str]] = {
@@ -35,41 +40,69 @@ _STORED_NAMES: Final[Mapping[Check, str]] = {
 }
 # The cause for a periodic sweep that has stopped, as earlier releases stored it.
 _SWEEP_CAUSE: Final = "check_tick tick"
-# These problems date from their newest stall, so that the alert is sent again for another endpoint or job.
+# The alerts about these problems are repeated daily.
 STALL_CAUSES: Final = frozenset({"check_deliveries deliveries", "check_jobs jobs"})
 _TOPICS_CAUSE: Final = "check_topics topic subscriptions"
 _MAX_CAUSE_LENGTH: Final = 80
 
 
 class Problem(NamedTuple):
-    """The text of an alert, and when the problem started, if that is known."""
+    """The text of an alert, and when the problem started, if that is known.
+
+    One problem can have several cases, such as stalled endpoints. `since` is the start of the newest case, so
+    that an alert about the earlier ones does not hide it.
+    """
 
     section: AlertSection
     since: datetime | None = None
 
 
 def find_problems(alias: str, now: datetime) -> dict[str, Problem]:
-    """Return the problems that a running worker can detect, by `Alert.cause`.
+    """Return the problems that a running worker can detect, by `Alert.cause`."""
+    problems = run_checks(_STORED_NAMES)
+    for outbox in current().OUTBOX_DATABASES:
+        cause = f"check_outbox outbox {outbox}"[:_MAX_CAUSE_LENGTH]
+        if cause in problems and problems[cause].since:
+            problems[cause] = _describe_stuck_tenants(outbox, problems[cause].section, now)
+    subscriptions = find_failing_subscriptions(alias, now)
+    newest_failure_at = track_failures(alias, subscriptions, now)
+    # One unavailable message broker can stop many topic subscriptions, so all of them share one alert.
+    if subscriptions:
+        problems[_TOPICS_CAUSE] = Problem(_describe_subscriptions(subscriptions), newest_failure_at)
+    return problems
+
+
+def run_checks(checks: Iterable[Check]) -> dict[str, Problem]:
+    """Return the problems that these checks find, by `Alert.cause`.
 
     A check that raises an exception is a problem too, and does not hide the others.
     """
     problems = {}
-    for check, name in _STORED_NAMES.items():
+    for check in checks:
+        name = _STORED_NAMES[check]
         for finding in run_check(name.removeprefix("check_").replace("set_aside", "quarantine"), check):
             if finding.level in (Level.FAILED, Level.SKIPPED):
                 cause = _SWEEP_CAUSE if check is flow.check_sweep else f"{name} {finding.subject}"
                 problems[cause[:_MAX_CAUSE_LENGTH]] = Problem(_describe(finding), finding.since)
-    # One unavailable message broker can stop many topic subscriptions, so all of them share one alert.
-    if subscriptions := find_failing_subscriptions(alias, now):
-        affected = [
-            AffectedObject(
-                f"{row.public_id}: {row.message}", admin_url("webhooks_app_topicsubscription_change", row.pk)
-            )
-            for row in subscriptions
-        ]
-        headline = f"Topic subscriptions: {len(affected):,} failing."
-        problems[_TOPICS_CAUSE] = Problem(AlertSection(headline, subscriptions[0].fix, affected))
     return problems
+
+
+def _describe_stuck_tenants(outbox: str, section: AlertSection, now: datetime) -> Problem:
+    """Treat each tenant as a case, because a fault of one tenant can leave its events waiting for days."""
+    starts = find_stuck_tenants(outbox, now)
+    if len(starts) > 1:
+        section = replace(section, details=f"Events of {len(starts):,} tenants are stuck. {section.details}")
+    return Problem(section, max(starts, default=None))
+
+
+def _describe_subscriptions(subscriptions: Sequence[FailingSubscription]) -> AlertSection:
+    affected = [
+        AffectedObject(
+            f"{row.public_id}: {row.message}", admin_url("webhooks_app_topicsubscription_change", row.pk)
+        )
+        for row in subscriptions
+    ]
+    return AlertSection(f"Topic subscriptions: {len(affected):,} failing.", subscriptions[0].fix, affected)
 
 
 def describe_resolved(cause: str) -> AlertSection:

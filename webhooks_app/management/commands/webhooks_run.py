@@ -11,7 +11,7 @@ from django.db import DatabaseError, InterfaceError, connections
 from ...conf import current
 from ...db.transactions import StatementTimeout, is_missing_schema_error, statement_timeout
 from ...models import Endpoint
-from ...notifications.thread import build_notification_service, send_notifications
+from ...notifications.thread import list_notification_services, send_notifications
 from ...pipeline.fan_out.entries import has_pending_entries
 from ...worker import pruning, standalone
 from ...worker.process import dedicate_connection
@@ -72,8 +72,8 @@ class Command(DatabaseCommand):
             _run_once(stop, interval, max_seconds or DEFAULT_MAX_SECONDS)
             return
         self.stderr.write("Delivering webhooks; stop with Ctrl-C or SIGTERM.")
-        notifications = build_notification_service(is_enabled=True)
-        if not standalone.run(stop, interval=interval, extra_services=[notifications]):
+        notifications = list_notification_services(is_enabled=True)
+        if not standalone.run(stop, interval=interval, extra_services=notifications):
             raise CommandError(UNFINISHED_MESSAGE)
 
     def _check_schema(self, *, once: bool) -> None:

@@ -7,7 +7,7 @@ alerts are sent again. Each alert is therefore sent at least once.
 Each channel has two `PipelineLock` rows, whose values are Unix times:
 
 - `alerts:<channel>` is the checkpoint up to which failed deliveries have been counted.
-- `alerts:<channel>:rest` is the earliest time at which the next message can be sent.
+- `alerts:<channel>:rest` is the earliest time at which the next alert about a receiver can be sent.
 """
 
 import logging
@@ -21,7 +21,7 @@ from django.db.models import F
 
 from ...conf import current
 from ...core import alerts
-from ...core.alerts import ALERT_DELAY, MAX_CAUSES_PER_MESSAGE, AlertAction, AlertSection
+from ...core.alerts import MAX_CAUSES_PER_MESSAGE, AlertAction, AlertSection
 from ...db import transactions
 from ...models import Alert, PipelineLock
 from ..overview import DAY
@@ -35,7 +35,8 @@ logger = logging.getLogger("webhooks_app.alerts")
 # A claim must last longer than the channels' timeouts. If sending fails, the alert is retried after this
 # time.
 CLAIM_DURATION: Final = timedelta(minutes=5)
-# Minimum time between messages. A local network outage would otherwise cause new alerts every minute.
+# The minimum time between messages about receivers. A local network outage would otherwise cause new alerts
+# every minute. Alerts about the installation neither wait for this pause nor start it.
 MIN_MESSAGE_INTERVAL: Final = timedelta(minutes=15)
 
 
@@ -61,10 +62,15 @@ def send_alerts() -> None:
                     "Could not send an alert by %s (%s). It will be retried.", channel, type(error).__name__
                 )
                 continue
+        if any(paragraphs and not _is_about_installation(alert) for alert, _, paragraphs in due):
             cooldown = {"value": int((now + MIN_MESSAGE_INTERVAL).timestamp())}
             PipelineLock.objects.update_or_create(name=f"alerts:{channel}:rest", defaults=cooldown)
         for alert, action, paragraphs in due:
             _release_claim(alias, alert, action, now, was_sent=bool(paragraphs))
+
+
+def _is_about_installation(alert: Alert) -> bool:
+    return alert.cause.startswith("check_")
 
 
 def _describe_alerts(
@@ -84,7 +90,7 @@ def order_alerts(due: Sequence[tuple[Alert, AlertAction]]) -> list[tuple[Alert, 
     ranks = []
     for alert, _ in due:
         owner = alert.tenant_id, alert.partner_id
-        ranks.append(-1 if alert.cause.startswith("check_") else alerts_per_owner[owner])
+        ranks.append(-1 if _is_about_installation(alert) else alerts_per_owner[owner])
         alerts_per_owner[owner] += 1
     return [due[index] for index in sorted(range(len(due)), key=ranks.__getitem__)]
 
@@ -103,7 +109,7 @@ def _claim_due_alerts(alias: str, channel: str, now: datetime) -> list[tuple[Ale
         has_advanced = locks.filter(name=lock_name, value=checkpoint).update(value=next_checkpoint)
         due = _store_alerts(alias, channel, detected, now) if has_advanced else []
         if locks.filter(name=f"{lock_name}:rest", value__gt=now.timestamp()).exists():
-            return []
+            due = [(alert, action) for alert, action in due if _is_about_installation(alert)]
         for alert, _ in due:
             alert.claimed_until = now + CLAIM_DURATION
             alert.save(using=alias)
@@ -124,15 +130,16 @@ def _store_alerts(
             # now.
             if detected_alert.failing_at and not alert.failing_at:
                 alert.since = detected_alert.since
-            # A check that fails has no start time. It must not keep postponing its own alert.
-            elif alert.cause in STALL_CAUSES and detected_alert.since <= now - ALERT_DELAY:
-                alert.since = max(alert.since, detected_alert.since)
+            elif detected_alert.failing_at and _is_about_installation(alert):
+                alert.since = alerts.get_problem_start(alert, detected_alert.since, now)
             alert.failing_at = detected_alert.failing_at or alert.failing_at
             alert.lost += detected_alert.lost
     due: list[tuple[Alert, AlertAction]] = []
-    for alert in stored.values():
+    for key, alert in stored.items():
         action = alerts.decide_alert(alert, now, is_stall=alert.cause in STALL_CAUSES)
-        if action is AlertAction.DELETE:
+        # Brief problems, such as the pauses between frequent deployments, must not add up to a long one.
+        was_brief = _is_about_installation(alert) and not (key in detected or alert.told_at or alert.lost)
+        if action is AlertAction.DELETE or (was_brief and alert.claimed_until is None):
             alert.delete()
             continue
         alert.save(using=alias)

@@ -89,14 +89,14 @@ def check_quarantine() -> Iterator[Finding]:
     """Check for outbox entries that were quarantined after three failed fan-outs."""
     for alias in get_aliases():
         rows = OutboxEntry.objects.using(alias).filter(dispatched_at=None, set_aside_at__isnull=False)
-        count = rows.count()
+        count, newest_at = rows.aggregate(Count("pk"), Max("set_aside_at")).values()
         if count:
             first_event_id = rows.order_by("pk").values_list("event_id", flat=True).first()
             message = f"events quarantined after three failed fan-outs: {count} (first: {first_event_id})"
             fix = (
                 "Search the log for the event ID, fix the cause, then retry the outbox entries in the admin."
             )
-            yield failed(f"outbox {alias}", message, fix)
+            yield failed(f"outbox {alias}", message, fix, since=newest_at)
         else:
             yield ok(f"outbox {alias}", "no events are quarantined")
 
@@ -204,16 +204,16 @@ def check_inbound() -> Iterator[Finding]:
     pending = events.filter(state=InboundEvent.State.PENDING)
     # A worker keeps extending the claim of a running handler, so its event never becomes overdue.
     running = pending.filter(claim__isnull=False, next_at__range=(now, now + MAX_INBOUND_CLAIM))
-    if hung := running.filter(started_at__lte=now - STALL_PERIOD).order_by("started_at").first():
+    if hung := running.filter(started_at__lte=now - STALL_PERIOD).order_by("started_at").last():
         minutes = (now - (hung.started_at or now)).total_seconds() // 60
         message = f"the handler of event {hung.pk} has been running for {minutes:.0f} min"
         yield failed(
             subject, message, "Add timeouts to the handler, and restart its worker.", since=hung.started_at
         )
-        return
     due_at = pending.aggregate(first=Min("next_at"))["first"]
     if due_at is None or now - due_at <= DELAY_WARNING_THRESHOLD:
-        yield ok(subject, "no events are overdue")
+        if hung is None:
+            yield ok(subject, "no events are overdue")
         return
     message = f"the oldest due event has waited {(now - due_at).total_seconds():.0f} s for its handler"
     hint = format_worker_hint(settings.BULK_QUEUE_NAME or settings.QUEUE_NAME)

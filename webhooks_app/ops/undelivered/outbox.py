@@ -5,7 +5,7 @@ from datetime import datetime
 from typing import Final
 
 from django.db import Error
-from django.db.models import QuerySet
+from django.db.models import Min, QuerySet
 
 from ...actions.deliveries.eligible import build_subscription
 from ...conf import current
@@ -33,6 +33,13 @@ def find_stuck_events(alias: str, endpoints: Sequence[Endpoint], now: datetime) 
     for outbox in current().OUTBOX_DATABASES if endpoints else ():
         _keep_oldest(found, _try_search(alias, outbox, endpoints, now - STALL_PERIOD))
     return found
+
+
+def find_stuck_tenants(outbox: str, now: datetime) -> list[datetime]:
+    """Return when the oldest stuck event of each tenant was recorded. This reads all pending entries."""
+    pending = OutboxEntry.objects.using(outbox).filter(dispatched_at=None, set_aside_at=None)
+    stuck = pending.filter(recorded_at__lte=now - STALL_PERIOD).order_by()
+    return [oldest_at for _, oldest_at in stuck.values_list("tenant_id").annotate(Min("recorded_at"))]
 
 
 def _try_search(

@@ -7,6 +7,7 @@
 Run `python -m scripts.services` to see which servers are installed.
 """
 
+import shutil
 from collections.abc import Sequence
 
 from scripts import (
@@ -53,6 +54,7 @@ PACKAGES = {
     "nats-server": "NATS",
     "pgbouncer": "PgBouncer",
     "mariadb-server-core": "MariaDB",
+    "prometheus": "Prometheus",  # The tests run only its promtool.
 }
 
 
@@ -65,6 +67,7 @@ def missing() -> list[str]:
         "nats-server": nats_server.find_program(),
         "pgbouncer": pgbouncer_server.find_program(),
         "mariadb-server-core": mariadb_server.find_program(),
+        "prometheus": shutil.which("promtool"),
     }
     return [package for package, program in programs.items() if program is None]
 

@@ -47,7 +47,8 @@ def endpoint() -> Endpoint:
 
 def plans(requested: tuple[str, ...], endpoint: Endpoint) -> list[str]:
     """Return the analyzed plans of the queries that these properties run."""
-    health = Health("default", endpoint, timezone.now())
+    # `limited_by` runs another query once deliveries have been due for a second.
+    health = Health("default", endpoint, Delivery.objects.earliest("created_at").created_at)
     with CaptureQueriesContext(connection) as captured:
         for name in requested:
             getattr(health, name)

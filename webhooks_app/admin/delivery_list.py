@@ -14,6 +14,7 @@ from ..core.matching import matches
 from ..core.states import EXPIRED, UNDELIVERED_STATES
 from ..db import transactions
 from ..models import Delivery, Endpoint, Event
+from ..ops.holds import SUSPENDED, is_active
 from ..pages.deliveries import (
     ERROR_LABELS,
     FILTER_LABELS,
@@ -162,10 +163,9 @@ class DeliveryRow:
         if endpoint is None or event is None or is_gap_notice(self.delivery):
             return False
         is_stored = self.delivery.last_error != "event_unavailable"
-        # `held_from` is set while a pause, or a suspension of the tenant or partner, is holding deliveries.
-        is_active = endpoint.state.enabled and not endpoint.state.held_from
+        may_send = is_active(endpoint) and not SUSPENDED.is_met(endpoint)
         is_subscribed = any(matches(pattern, event.type) for pattern in endpoint.events)
-        return is_stored and is_active and is_subscribed and self.delivery.state != EXPIRED
+        return is_stored and may_send and is_subscribed and self.delivery.state != EXPIRED
 
     @property
     def state_label(self) -> str:

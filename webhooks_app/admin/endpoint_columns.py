@@ -12,7 +12,8 @@ from django.utils.html import format_html, format_html_join
 from .. import conf
 from ..db import transactions
 from ..models import Endpoint, EndpointState
-from ..ops.health import Health, get_account_status
+from ..ops.health import EndpointStatus, Health, get_account_status
+from ..ops.holds import DISABLED, PAUSED, RETRY_AFTER
 from ..pages import texts
 from . import display
 
@@ -57,24 +58,26 @@ class EndpointColumns:
         """Return the endpoint's status, with the reason and time if it is not receiving events."""
         if endpoint.deleted_at:
             return f"deleted {texts.format_timestamp(endpoint.deleted_at)}"
-        state, parts = endpoint.state, []
-        if not state.enabled:
+        state = endpoint.state
+        account = endpoint.health.account
+        parts = []
+        if DISABLED in account.holds:
             since = f" {texts.format_timestamp(state.disabled_at)}" if state.disabled_at else ""
             parts.append(f"disabled ({state.disabled_reason}){since}")
-        if state.paused_at:
+        if PAUSED in account.holds:
             parts.append(f"paused {texts.format_timestamp(state.paused_at)}")
-        if stall := endpoint.health.account.stall:
-            parts.append(f"stalled since {texts.format_timestamp(stall.since)}")
-        if endpoint.health.hold_until:
+        if account.stall:
+            parts.append(f"stalled since {texts.format_timestamp(account.stall.since)}")
+        if RETRY_AFTER in account.holds:
             parts.append(
-                "on hold at the receiver's request until "
-                f"{texts.format_timestamp(endpoint.health.hold_until)}"
+                f"on hold at the receiver's request until {texts.format_timestamp(state.hold_until)}"
             )
         if parts:
             return ", ".join(parts)
-        if state.is_failing:
+        status = get_account_status(account)
+        if status is EndpointStatus.FAILING:
             return f"failing since {texts.format_timestamp(state.first_failure_at)}"
-        return get_account_status(endpoint.health.account).lower()
+        return status.lower()
 
     @admin.display(description="related")
     def links(self, endpoint: Endpoint) -> str:

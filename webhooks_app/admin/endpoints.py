@@ -17,11 +17,11 @@ from ..actions.endpoints.lifecycle import delete_endpoint, disable, enable, paus
 from ..actions.endpoints.register import register_endpoint
 from ..actions.endpoints.update import update_endpoint
 from ..core.ids import parse_id
-from ..core.pull import NOT_POLLED
 from ..db import transactions
 from ..exceptions import ActionError
 from ..models import Endpoint
-from ..models.endpoint import FAILING, SUSPENDED, WORKED
+from ..models.endpoint import FAILING, WORKED
+from ..ops.holds import ACTIVE, NOT_POLLED, SUSPENDED
 from ..ops.overview import OTHER_STATES, needs_attention
 from ..pages import texts
 from ..pages.webhook import build_endpoint_rows
@@ -56,7 +56,7 @@ MAX_TESTED_ENDPOINTS = 5
 
 
 _NOT_DELETED = Q(deleted_at__isnull=True)
-_ACTIVE = _NOT_DELETED & Q(state__enabled=True, state__paused_at__isnull=True)
+_ACTIVE = _NOT_DELETED & ACTIVE
 
 
 class StatusFilter(ConditionFilter):
@@ -68,7 +68,7 @@ class StatusFilter(ConditionFilter):
     default_condition = _NOT_DELETED
     conditions = {
         "failing": _ACTIVE & FAILING,
-        "working": _ACTIVE & ~FAILING & WORKED & ~Q(state__health_warning=NOT_POLLED) & ~SUSPENDED,
+        "working": _ACTIVE & ~FAILING & WORKED & ~NOT_POLLED.condition & ~SUSPENDED.condition,
         "paused": _NOT_DELETED & OTHER_STATES["paused"],
         "off": _NOT_DELETED & OTHER_STATES["off"],
         "deleted": Q(deleted_at__isnull=False),

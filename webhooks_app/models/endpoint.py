@@ -253,9 +253,6 @@ WORKED = (
 # reported again only if it recovers and then starts to fail again.
 IGNORED = FAILING & models.Q(state__ignored_at__gte=models.F("state__first_failure_at"))
 
-# Matches the endpoints for which `EndpointState.is_suspended` is true.
-SUSPENDED = models.Q(state__held_from__isnull=False, state__blocked_at=None, state__paused_at=None)
-
 
 def mark_namesakes(endpoints: Iterable[Endpoint]) -> None:
     """Set `has_namesake` on the endpoints without a description whose owner and default name are the same."""

@@ -20,7 +20,6 @@ from django.db.models import F, Q, QuerySet
 from ..conf import current
 from ..core.email_recipients import RETRY_PERIOD
 from ..core.incidents import EndpointCondition, Stage, get_due_stage
-from ..core.pull import NOT_POLLED
 from ..db import transactions
 from ..models import Endpoint, Incident
 from ..models.endpoint import FAILING
@@ -28,6 +27,7 @@ from ..ops.alerts.detection import MAX_FAILURE_AGE
 from ..ops.alerts.emails import retry_deferred_emails, send_email
 from ..ops.alerts.sending import CLAIM_DURATION
 from ..ops.health import Health
+from ..ops.holds import DISABLED, NOT_POLLED, is_active
 from ..ops.overview import AUTO_DISABLED, is_auto_disabled
 from ..ops.sample import get_latest_failure
 from .messages import build_message, load_contact
@@ -79,8 +79,8 @@ def _select_candidates(alias: str, now: datetime) -> QuerySet[Endpoint]:
     cutoff = now - MAX_FAILURE_AGE
     rows = Endpoint.objects.using(alias).filter(
         Q(incident__isnull=False)
-        | (FAILING & Q(state__enabled=True, state__last_failure_at__gt=cutoff))
-        | Q(state__health_warning=NOT_POLLED, state__enabled=True, state__paused_at=None)
+        | (FAILING & ~DISABLED.condition & Q(state__last_failure_at__gt=cutoff))
+        | NOT_POLLED.condition
         | (AUTO_DISABLED & Q(state__disabled_at__gt=cutoff)),
         deleted_at=None,
         environment=Endpoint.Environment.LIVE,
@@ -93,7 +93,7 @@ def _process_endpoint(alias: str, endpoint: Endpoint, now: datetime) -> bool:
     """If an email is due for an endpoint, store its incident and send the email. Otherwise return False."""
     state = endpoint.state
     stored_incident: Incident | None = getattr(endpoint, "incident", None)
-    idle_since = _get_latest(state.polled_at, state.last_success_at) if state.is_not_polled else None
+    idle_since = _get_latest(state.polled_at, state.last_success_at) if NOT_POLLED.is_met(endpoint) else None
     started_at = state.first_failure_at or state.disabled_at or idle_since or now
     incident = stored_incident or Incident(endpoint=endpoint, started_at=started_at)
     # A stored incident can be unreported, for example because its first email could not be sent. If no email
@@ -159,8 +159,8 @@ def _send(alias: str, incident: Incident, stage: Stage) -> None:
 
 def _find_due_stage(alias: str, incident: Incident, now: datetime) -> Stage | None:
     endpoint, state = incident.endpoint, incident.endpoint.state
-    is_failing = state.enabled and state.is_failing and not state.paused
-    is_working = state.enabled and not state.is_failing
+    is_failing = state.is_failing and is_active(endpoint)
+    is_working = not state.is_failing and not DISABLED.is_met(endpoint)
     condition = EndpointCondition(
         failing_since=_get_latest(state.first_failure_at, state.tested_at) if is_failing else None,
         disable_progress=Health(alias, endpoint, now).disable_progress or 0.0,
@@ -168,7 +168,7 @@ def _find_due_stage(alias: str, incident: Incident, now: datetime) -> Stage | No
         working_at=_get_latest(state.last_success_at, state.tested_at, state.polled_at)
         if is_working
         else None,
-        is_not_polled=state.is_not_polled,
+        is_not_polled=NOT_POLLED.is_met(endpoint),
     )
     return get_due_stage(
         condition,

@@ -11,6 +11,7 @@ from ..core.readable import make_readable
 from ..destinations.policy import get_endpoint_policy
 from ..models import Delivery, Endpoint
 from ..pipeline.scheduling import get_active_claims
+from . import holds
 from .sample import Sample, sample_attempts
 from .undelivered.account import Account, load_account
 
@@ -46,10 +47,10 @@ def get_endpoint_status(endpoint: Endpoint, *, is_stalled: bool = False) -> Endp
     state = endpoint.state
     conditions = {
         EndpointStatus.DELETED: endpoint.deleted_at is not None,
-        EndpointStatus.OFF: not state.enabled,
-        EndpointStatus.PAUSED: state.paused_at is not None,
+        EndpointStatus.OFF: holds.DISABLED.is_met(endpoint),
+        EndpointStatus.PAUSED: holds.PAUSED.is_met(endpoint),
         EndpointStatus.STALLED: is_stalled,
-        EndpointStatus.NOT_POLLED: state.is_not_polled,
+        EndpointStatus.NOT_POLLED: holds.NOT_POLLED.is_met(endpoint),
         EndpointStatus.FAILING: state.is_failing,
         EndpointStatus.WORKING: state.has_worked,
         EndpointStatus.UNCONFIRMED: state.last_failure_at is not None,
@@ -63,7 +64,7 @@ def get_account_status(account: Account) -> EndpointStatus:
     """Return the status of the account's endpoint, which also covers delays and suspensions."""
     status = get_endpoint_status(account.endpoint, is_stalled=account.delayed_since is not None)
     seems_healthy = status in {EndpointStatus.WORKING, EndpointStatus.NEW}
-    return EndpointStatus.SUSPENDED if seems_healthy and account.endpoint.state.is_suspended else status
+    return EndpointStatus.SUSPENDED if seems_healthy and holds.SUSPENDED in account.holds else status
 
 
 def format_owner_possessive(endpoint: Endpoint) -> str:

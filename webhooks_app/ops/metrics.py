@@ -20,7 +20,6 @@ from prometheus_client.registry import Collector
 
 from ..conf import current
 from ..core.histogram import get_upper_bound_ms
-from ..core.pull import NOT_POLLED
 from ..core.service_level import DEFAULT_CLASS, LATENCY_BOUNDS
 from ..core.states import DELIVERED, ERRORS
 from ..db.locks import SWEEP_LOCK
@@ -44,6 +43,7 @@ from .doctor import run_check
 from .doctor.finding import Level
 from .doctor.notifications import get_notifications_age
 from .doctor.pruning import get_pruning_age
+from .holds import DISABLED, NOT_POLLED, PAUSED
 from .problems import PROGRESS_CHECKS
 from .subscriptions import find_failing_subscriptions
 from .undelivered.backlog import find_oldest_due
@@ -188,7 +188,7 @@ def _collect_deliveries(alias: str, now: datetime) -> Iterator[Metric]:
     due_at, _ = find_oldest_due(alias, now, max_endpoints=MAX_CHECKED_ENDPOINTS) or (None, "")
     yield GaugeMetricFamily(
         "webhook_deliveries_due_age_seconds",
-        "Time since the oldest due delivery became due, or 0 if none is due. Excludes paused endpoints.",
+        "How long the most overdue delivery has been late, or 0. Excludes deliberate waits, such as pauses.",
         _get_age_seconds(due_at, now),
     )
 
@@ -229,10 +229,10 @@ def _collect_outboxes() -> Iterator[Metric]:
 def _collect_endpoints(alias: str, stalls: Sequence[Stall]) -> Metric:
     """Return the number of endpoints by state. Each is counted under the first state that matches."""
     state = Case(
-        When(state__enabled=False, then=Value("off")),
-        When(state__paused_at__isnull=False, then=Value("paused")),
+        When(DISABLED.condition, then=Value("off")),
+        When(PAUSED.condition, then=Value("paused")),
         When(pk__in=[stall.endpoint.pk for stall in stalls], then=Value("stalled")),
-        When(state__health_warning=NOT_POLLED, then=Value(NOT_POLLED)),
+        When(NOT_POLLED.condition, then=Value("not_polled")),
         When(state__consecutive_failures__gte=MIN_CONSECUTIVE_FAILURES, then=Value("failing")),
         default=Value("working"),
     )
@@ -243,7 +243,7 @@ def _collect_endpoints(alias: str, stalls: Sequence[Stall]) -> Metric:
         f"Endpoints by state. Failing means at least {MIN_CONSECUTIVE_FAILURES} consecutive failures.",
         labels=["state"],
     )
-    pull_states = [NOT_POLLED] if current().PULL_ENDPOINTS or NOT_POLLED in counts else []
+    pull_states = ["not_polled"] if current().PULL_ENDPOINTS or "not_polled" in counts else []
     for name in ("working", "failing", "stalled", "paused", "off", *pull_states):
         gauge.add_metric([name], counts.get(name, 0))
     return gauge

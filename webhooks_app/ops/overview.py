@@ -13,10 +13,9 @@ from django.db.models.functions import RowNumber
 
 from ..conf import current
 from ..core.causes import Cause
-from ..core.pull import NOT_POLLED
 from ..db import transactions
 from ..models import Endpoint, EndpointState, Job, Statistic
-from ..models.endpoint import FAILING, IGNORED, SUSPENDED, WORKED
+from ..models.endpoint import FAILING, IGNORED, WORKED
 from ..pipeline.totals import get_combined_statistics
 from ..tenancy import attach_owner_names
 from .doctor import run_check
@@ -36,6 +35,7 @@ from .doctor.pruning import SUBJECT as PRUNING_SUBJECT
 from .doctor.pruning import check_pruning
 from .failures import count_failures, count_recovered
 from .health import EndpointStatus, format_owner_possessive, get_account_status
+from .holds import ACTIVE, DISABLED, NOT_POLLED, PAUSED, SUSPENDED
 from .statistics import Metrics, aggregate_statistics, sum_metrics
 from .subscriptions import FailingSubscription, find_failing_subscriptions
 from .undelivered.account import Account, load_accounts
@@ -47,24 +47,22 @@ MAX_LISTED_ISSUES: Final = 5
 MAX_LISTED_JOBS: Final = 3
 
 _REASON: Final = EndpointState.DisabledReason
-_ENABLED: Final = Q(state__enabled=True)
-_ACTIVE: Final = _ENABLED & Q(state__paused_at=None)
 # The reasons for which an endpoint is disabled without any action by its owner or an operator.
 _AUTOMATIC_REASONS: Final = (_REASON.FAILING, _REASON.GONE, _REASON.CONSUMER, _REASON.PARTNER_CHANGED)
-AUTO_DISABLED: Final = Q(state__enabled=False, state__disabled_reason__in=_AUTOMATIC_REASONS)
+AUTO_DISABLED: Final = DISABLED.condition & Q(state__disabled_reason__in=_AUTOMATIC_REASONS)
 # The overview and alerts report the endpoints that match the next two filters. An endpoint is left out if an
 # operator has chosen to ignore its current problem.
-REPORTABLE_FAILING: Final = _ACTIVE & FAILING & ~IGNORED
+REPORTABLE_FAILING: Final = ACTIVE & FAILING & ~IGNORED
 REPORTABLE_DISABLED: Final = (
     AUTO_DISABLED & ~IGNORED & (Q(state__ignored_at=None) | Q(state__ignored_at__lt=F("state__disabled_at")))
 )
 # The endpoints that receive no events although the overview does not report them. It only counts them.
 OTHER_STATES: Final = {
-    "ignored": _ACTIVE & IGNORED,
-    "not_polled": _ACTIVE & Q(state__health_warning=NOT_POLLED),
-    "suspended": _ENABLED & SUSPENDED,
-    "paused": _ENABLED & Q(state__paused_at__isnull=False),
-    "off": ~_ENABLED,
+    "ignored": ACTIVE & IGNORED,
+    "not_polled": NOT_POLLED.condition,
+    "suspended": SUSPENDED.condition & ~DISABLED.condition,
+    "paused": PAUSED.condition & ~DISABLED.condition,
+    "off": DISABLED.condition,
 }
 
 
@@ -143,7 +141,7 @@ def build_overview(alias: str) -> Overview:
         all=Count("pk"),
         failing=Count("pk", filter=REPORTABLE_FAILING),
         auto_disabled=Count("pk", filter=REPORTABLE_DISABLED),
-        unconfirmed=Count("pk", filter=_ACTIVE & ~FAILING) - Count("pk", filter=_ACTIVE & ~FAILING & WORKED),
+        unconfirmed=Count("pk", filter=ACTIVE & ~FAILING) - Count("pk", filter=ACTIVE & ~FAILING & WORKED),
         **{name: Count("pk", filter=condition) for name, condition in OTHER_STATES.items()},
         next_poll_at=Min("state__next_at"),
     )
@@ -185,7 +183,7 @@ def build_overview(alias: str) -> Overview:
 
 def is_auto_disabled(endpoint: Endpoint) -> bool:
     """Return whether the endpoint matches AUTO_DISABLED."""
-    return not endpoint.state.enabled and endpoint.state.disabled_reason in _AUTOMATIC_REASONS
+    return DISABLED.is_met(endpoint) and endpoint.state.disabled_reason in _AUTOMATIC_REASONS
 
 
 def needs_attention(alias: str) -> Q:

@@ -6,8 +6,10 @@ canceled.
 """
 
 from collections.abc import Collection, Mapping
+from datetime import datetime
 
 from django.db.models import Q
+from django.utils import timezone
 from django.utils.translation import gettext
 from django.utils.translation import gettext_lazy as _
 
@@ -22,9 +24,10 @@ from ..core.states import (
     UNDELIVERED_STATES,
     AttemptResult,
 )
-from ..models import Attempt, Delivery, EndpointState, Event
+from ..models import Attempt, Delivery, Endpoint, Event
+from ..ops import holds
 from ..ops.undelivered.counts import RETRYING_DELIVERY, is_retrying
-from .texts import format_number, isolate_bidi, translated
+from .texts import format_number, format_timestamp, isolate_bidi, translated
 
 # The CSS style of each display status, most important first.
 STATUS_STYLES = {
@@ -74,6 +77,14 @@ ERROR_LABELS = {
     "unavailable": _("Broker cannot store events"),
     "refused": _("Event rejected by the broker"),
 }
+# The holds that the pages explain for each delivery. The wait of a pull endpoint needs no explanation.
+HOLD_MESSAGES = {
+    holds.DISABLED: _("The endpoint is disabled."),
+    holds.PAUSED: _("The endpoint is paused."),
+    holds.SUSPENDED: _("The customer is suspended."),
+    holds.BREAKER: _("Deliveries are on hold after repeated failures."),
+    holds.RETRY_AFTER: _("The receiving server asked for a pause until {time}."),
+}
 WITHDRAWAL_LABELS = {
     SUPERSEDED: _("Superseded by a newer event."),
     EVENT_CANCELLED: _("The event was canceled."),
@@ -95,21 +106,19 @@ def get_event_title(event: Event) -> str:
     return event.subject or (f"{event.owner_kind}/{event.owner_id}" if event.owner_id else "")
 
 
-def get_hold_reason(state: EndpointState) -> str:
+def get_hold_reason(endpoint: Endpoint, now: datetime) -> str:
     """Return why an endpoint's pending deliveries cannot be sent at the moment, or "" if they can."""
-    reasons = {
-        _("The endpoint is disabled."): not state.enabled,
-        _("The endpoint is paused."): state.paused_at,
-        _("The customer is suspended."): state.is_suspended,
-        _("Deliveries are on hold after repeated failures."): state.breaker != EndpointState.Breaker.CLOSED,
-    }
-    return next((str(reason) for reason, applies in reasons.items() if applies), "")
+    hold = next((hold for hold in holds.find_holds(endpoint, now) if hold in HOLD_MESSAGES), None)
+    if hold is None:
+        return ""
+    until = format_timestamp(endpoint.state.hold_until, seconds=True)
+    return str(HOLD_MESSAGES[hold]).format(time=isolate_bidi(until))
 
 
 def explain_hold(delivery: Delivery) -> str:
     """Return why a pending delivery cannot be sent at the moment, or "" if it can or has finished."""
     is_pending = delivery.state == PENDING and hasattr(delivery, "endpoint")
-    return get_hold_reason(delivery.endpoint.state) if is_pending else ""
+    return get_hold_reason(delivery.endpoint, timezone.now()) if is_pending else ""
 
 
 def explain_timing(delivery: Delivery) -> str:
@@ -171,18 +180,9 @@ def abbreviate_response(delivery: Delivery, last_attempt: Attempt | None) -> str
     return str(ERROR_LABELS.get(error, ""))
 
 
-# The conditions of `get_hold_reason()`, as a filter on EndpointState.
-_ON_HOLD = (
-    Q(enabled=False)
-    | Q(paused_at__isnull=False)
-    | Q(held_from__isnull=False)
-    | ~Q(breaker=EndpointState.Breaker.CLOSED)
-)
-
-
 def build_status_filter(display_status: str) -> Q:
     """Return the filter for deliveries with a display status. An empty status matches all deliveries."""
-    held_endpoints = EndpointState.objects.filter(_ON_HOLD)
+    held_endpoints = Endpoint.objects.filter(holds.build_hold_filter(timezone.now(), HOLD_MESSAGES))
     is_held = Q(endpoint__in=held_endpoints.values("pk"))
     is_pending = Q(state=PENDING)
     conditions = {

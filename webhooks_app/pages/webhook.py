@@ -24,6 +24,7 @@ from ..core.untrusted import escape_unprintable
 from ..destinations.policy import get_endpoint_policy
 from ..models import Endpoint, EndpointState
 from ..models.statistic import Statistic
+from ..ops.holds import is_active
 from ..ops.overview import DAY, EndpointSummary, Overview, summarize_endpoints
 from ..ops.report import Period, Report
 from ..ops.statistics import Metrics, sum_metrics
@@ -70,16 +71,10 @@ def get_waiting_reason(account: Account) -> str:
 
     Also return "" for a stalled, disabled or paused endpoint, because another banner explains that.
     """
-    endpoint = account.endpoint
-    if not account.pending or account.stall or not endpoint.state.enabled or endpoint.state.paused:
+    if not account.pending or account.stall or not is_active(account.endpoint):
         return ""
-    if hold_reason := get_hold_reason(endpoint.state):
+    if hold_reason := get_hold_reason(account.endpoint, account.now):
         return hold_reason
-    if account.hold_until:
-        until = texts.format_timestamp(account.hold_until, seconds=True)
-        return gettext("The receiving server asked for a pause until {time}.").format(
-            time=isolate_bidi(until)
-        )
     if account.limited_by:
         explanation = gettext("The events are sent automatically as the limit allows.")
         return f"{_RATE_LIMIT_MESSAGES[account.limited_by]} {explanation}"

@@ -20,7 +20,7 @@ from ..actions.endpoints.url_verification import is_unverified
 from ..exceptions import ActionError, Conflict, NotFound
 from ..models import Endpoint
 from ..models.endpoint import FAILING
-from ..ops.health import EndpointStatus
+from ..ops.health import EndpointStatus, get_account_status
 from ..ops.overview import AUTO_DISABLED, is_auto_disabled
 from ..ops.report import PERIODS, build_report
 from ..ops.undelivered.account import Account
@@ -43,6 +43,8 @@ from .page import customer_view, render
 from .replay import replay_selected
 
 PAGE_SIZE: Final = 25
+# A test event changes nothing about these statuses.
+WAITING_STATUSES: Final = (EndpointStatus.PAUSED, EndpointStatus.STALLED, EndpointStatus.NOT_POLLED)
 
 
 @live_view
@@ -119,11 +121,11 @@ def _render_activity(request: HttpRequest, actor: Actor, endpoint: Endpoint) -> 
 def _build_banner_context(account: Account) -> dict[str, Any]:
     state = account.endpoint.state
     cause = account.diagnose("Your")
-    is_delayed_or_paused = state.enabled and (state.paused or account.delayed_since or state.is_not_polled)
+    is_waiting = get_account_status(account) in WAITING_STATUSES
     return {
         "cause": cause,
         # The header omits its own button if the banner has one.
-        "banner_offers_test": is_unverified(state) or (cause and not is_delayed_or_paused),
+        "banner_offers_test": is_unverified(state) or (cause and not is_waiting),
         "waiting_reason": get_waiting_reason(account),
     }
 

@@ -15,6 +15,7 @@ from ...core.states import AttemptResult
 from ...models import Downtime, Endpoint
 from ...pipeline.states import EPOCH
 from ...tenancy import Retention, load_retention
+from ..holds import DISABLED, NOT_POLLED, PAUSED, PULLED, RETRY_AFTER, Hold, find_holds, is_active
 from ..sample import get_latest_failures
 from . import counts
 from .backlog import get_backlog_seconds
@@ -80,7 +81,7 @@ class Ledger:
     @cached_property
     def stuck_events(self) -> dict[int, datetime]:
         """When the oldest event that is stuck in an outbox was recorded, by the ID of an active endpoint."""
-        active = [row for row in self._endpoints if row.state.enabled and not row.state.paused]
+        active = [row for row in self._endpoints if is_active(row)]
         return find_stuck_events(self.alias, active, self.now)
 
     def get_eligible_events(self, endpoint: Endpoint) -> EligibleEvents:
@@ -111,6 +112,7 @@ class Account:
 
     def __init__(self, ledger: Ledger, endpoint: Endpoint) -> None:
         self.endpoint = endpoint
+        self.now = ledger.now
         self._ledger = ledger
 
     @property
@@ -211,24 +213,28 @@ class Account:
         """How long the oldest due delivery has been due."""
         return get_backlog_seconds(self._ledger.alias, self.endpoint.pk, self._ledger.now)
 
+    @cached_property
+    def holds(self) -> list[Hold]:
+        """The reasons for which workers leave the endpoint's deliveries waiting, in order of precedence."""
+        return find_holds(self.endpoint, self.now)
+
     @property
     def hold_until(self) -> datetime | None:
         """The end of a delay that the receiver requested, or None if there is no such delay."""
-        until = self.endpoint.state.hold_until
-        return until if until and until > self._ledger.now else None
+        return self.endpoint.state.hold_until if RETRY_AFTER in self.holds else None
 
     @cached_property
     def limited_by(self) -> str | None:
         """The rate limit that is delaying deliveries, if any. None during a receiver-requested delay."""
-        is_delayed = self.backlog_seconds > NORMAL_DELAY_SECONDS and self.hold_until is None
-        is_delayed = is_delayed and not self.endpoint.pull
-        return find_limiting_rate(self._ledger.alias, self.endpoint, self._ledger.now) if is_delayed else None
+        if self.backlog_seconds <= NORMAL_DELAY_SECONDS or RETRY_AFTER in self.holds or PULLED in self.holds:
+            return None
+        return find_limiting_rate(self._ledger.alias, self.endpoint, self._ledger.now)
 
     def explain(self, possessive: str = "The receiver's") -> Cause | None:
         """Return why the endpoint is stalled or failing, or None if it is neither."""
         if self.stall:
             return self.stall.cause
-        if self.endpoint.state.is_not_polled:
+        if NOT_POLLED in self.holds:
             return NOT_POLLED_CAUSE
         return self._explain_last_failure(possessive) if self.endpoint.state.is_failing else None
 
@@ -239,7 +245,7 @@ class Account:
         """
         if self.delayed_since:
             return self.stall.cause if self.stall else UNKNOWN_STALL
-        if self.endpoint.state.is_not_polled:
+        if NOT_POLLED in self.holds:
             return NOT_POLLED_CAUSE
         return self._explain_last_failure(possessive) if _has_last_failure(self.endpoint) else None
 
@@ -253,15 +259,11 @@ class Account:
         """Why the events are undelivered, or None if there are none."""
         if not self.pending and not self.missed:
             return None
-        state = self.endpoint.state
         applies = {
             Reason.STALLED: self.stall,
-            Reason.DISABLED: not state.enabled,
-            Reason.PAUSED: state.paused,
-            Reason.SUSPENDED: self.pending and state.is_suspended,
-            Reason.NOT_POLLED: self.pending and state.is_not_polled,
-            Reason.HELD: self.pending and self.hold_until,
-            Reason.FAILING: state.is_failing,
+            # Only an endpoint that its owner has stopped explains missed events too.
+            **{hold.reason: self.pending or hold in (DISABLED, PAUSED) for hold in self.holds},
+            Reason.FAILING: self.endpoint.state.is_failing,
             Reason.RATE_LIMITED: self.pending and self.limited_by,
             Reason.MISSED: self.missed,
         }

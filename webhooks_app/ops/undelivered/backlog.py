@@ -1,16 +1,16 @@
 """Find how long deliveries have been due. Each query reads a bounded part of an index."""
 
 from datetime import datetime
+from heapq import nsmallest
 from typing import Final
 
 from django.db.models import OuterRef, Q, Subquery
 
-from ...conf import current
-from ...core.pull import PULL
 from ...core.states import PENDING
-from ...models import Delivery, EndpointState
-from ...models.endpoint import UNPROVEN
+from ...models import Delivery, Endpoint, EndpointState
+from ..holds import build_hold_filter, get_buffer_end, get_send_time
 from .counts import build_pending_filter
+from .rate_limits import build_throttle_filter
 
 # The index is sorted by priority first, so each priority needs its own subquery.
 FIRST_DUE_TIMES: Final = {f"first_due_{priority}": priority for priority in Delivery.Priority.values}
@@ -37,35 +37,28 @@ def get_backlog_seconds(alias: str, endpoint_id: int, now: datetime) -> float:
 def find_oldest_due(
     alias: str, now: datetime, *, max_endpoints: int | None = None
 ) -> tuple[datetime, str] | None:
-    """Return the due time and the endpoint's public ID for the most overdue delivery, or None.
+    """Return since when the most overdue delivery is late, and its endpoint's public ID. None if none is.
 
-    An endpoint is skipped if its deliveries can be delayed on purpose:
-
-    - It is disabled or paused, or its circuit breaker is open.
-    - Its receiver has requested a delay.
-    - It has its own rate limit, or is a pull endpoint.
-    - It has failed without ever succeeding, so that UNPROVEN_RATE_LIMIT applies.
+    The time that a delivery waits on purpose does not count.
 
     Args:
-        max_endpoints: Check only this many endpoints, those with the earliest `due_at`. None checks all.
+        max_endpoints: Check only this many endpoints, those that have been due longest. None checks all.
     """
-    is_not_held = Q(hold_until__isnull=True) | Q(hold_until__lte=now)
-    states = EndpointState.objects.using(alias).filter(is_not_held, enabled=True, paused_at__isnull=True)
-    states = states.exclude(breaker=EndpointState.Breaker.OPEN).exclude(endpoint__kind=PULL)
+    endpoints = Endpoint.objects.using(alias)
     # An endpoint with requests in flight is waiting for its receiver, not for a worker.
-    states = states.filter(Q(claims__isnull=True) | Q(claims={}), endpoint__rate_limit__isnull=True)
-    # Unproven endpoints are throttled on purpose, and their delays would hide real ones.
-    states = states.exclude(UNPROVEN) if current().UNPROVEN_RATE_LIMIT else states
+    unheld = endpoints.filter(Q(state__claims__isnull=True) | Q(state__claims={}))
+    unheld = unheld.exclude(build_hold_filter(now) | build_throttle_filter())
     if max_endpoints is None:
-        states = states.filter(build_pending_filter(alias, now))
+        endpoints = unheld.filter(build_pending_filter(alias, now))
     else:
-        earliest_ids = states.filter(due_at__lte=now).order_by("due_at").values_list("pk", flat=True)
-        states = EndpointState.objects.using(alias).filter(pk__in=list(earliest_ids[:max_endpoints]))
+        due = unheld.filter(state__due_at__lte=now).values_list("pk", "url", "state__due_at")
+        earliest = nsmallest(max_endpoints, ((get_buffer_end(url, due_at), pk) for pk, url, due_at in due))
+        endpoints = endpoints.filter(pk__in=[pk for _, pk in earliest])
     is_unleased = Q(lease_until__isnull=True) | Q(lease_until__lt=now)
-    rows = states.annotate(**build_first_due_queries(is_unleased, Q(due_at__lte=now)))
-    found = (
-        (due_at, public_id)
-        for public_id, *due_times in rows.values_list("endpoint__public_id", *FIRST_DUE_TIMES)
-        for due_at in filter(None, due_times)
-    )
-    return min(found, default=None)
+    rows = endpoints.annotate(**build_first_due_queries(is_unleased, Q(due_at__lte=now)))
+    late = []
+    for endpoint in rows.select_related("state").only("public_id", "url", "state"):
+        due_at = min(filter(None, (getattr(endpoint, name) for name in FIRST_DUE_TIMES)), default=None)
+        if due_at and (send_at := get_send_time(endpoint, due_at)) <= now:
+            late.append((send_at, endpoint.public_id))
+    return min(late, default=None)

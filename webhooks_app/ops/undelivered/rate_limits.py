@@ -9,8 +9,12 @@ from datetime import datetime, timedelta
 from json import dumps
 from typing import Final
 
+from django.db.models import Q
+
+from ...conf import current
 from ...core.rate import Rate
-from ...models import Endpoint, RateBucket
+from ...models import Endpoint, EndpointState, RateBucket
+from ...models.endpoint import UNPROVEN
 from ...pipeline.limits import (
     REFILL_SECONDS,
     SHARED_REFILL_SECONDS,
@@ -24,6 +28,17 @@ from ...pipeline.limits import (
 RATE_LIMIT_NAMES: Final = ("webhook", "tenant", "host", "unproven")
 # A shared limit holds deliveries only while its bucket has less than this fraction of the refill level.
 MIN_TOKEN_FRACTION: Final = 0.9
+
+
+def build_throttle_filter() -> Q:
+    """Return a filter for the endpoints whose rate limit is not the operator's to raise.
+
+    Their deliveries are never overdue, because their delays would hide real ones.
+    """
+    has_own_limit = Q(rate_limit__isnull=False)
+    if not current().UNPROVEN_RATE_LIMIT:
+        return has_own_limit
+    return has_own_limit | Q(pk__in=EndpointState.objects.filter(UNPROVEN).values("pk"))
 
 
 def load_limit_ends(alias: str, endpoints: Sequence[Endpoint]) -> dict[int, dict[str, datetime]]:

@@ -6,7 +6,7 @@ is one way to stall.
 
 from collections.abc import Collection
 from dataclasses import dataclass
-from datetime import datetime, timedelta
+from datetime import datetime
 from typing import Any, Final
 
 from django.db.models import Case, Exists, OuterRef, Q, QuerySet, Subquery, When
@@ -15,13 +15,11 @@ from ...conf import current
 from ...core.broker_errors import CLOCK_DETAILS
 from ...core.causes import Cause, explain_failure
 from ...core.progress import STALL_PERIOD, TENANCY_STALL, UNKNOWN_STALL, get_stall_start
-from ...core.pull import PULL
 from ...core.retry import SENDER_FAULTS, is_sender_fault
 from ...core.states import PENDING, AttemptResult
 from ...db.callbacks import savepoint_if_atomic
 from ...db.transactions import open_cursor
-from ...destinations.kinds import get_batch_limits
-from ...models import Attempt, Delivery, Endpoint, EndpointState
+from ...models import Attempt, Delivery, Endpoint
 from ...models.delivery import QUEUED_PRIORITIES
 from ...pipeline.record.write import UNAVAILABLE_BODY_DELAY
 from ...tenancy import (
@@ -31,6 +29,7 @@ from ...tenancy import (
     is_tenancy_backend_error,
     resolve_retention_days,
 )
+from .. import holds
 from ..sample import get_latest_failures
 from .backlog import FIRST_DUE_TIMES, build_first_due_queries
 from .counts import PENDING_ENDPOINTS_SQL
@@ -115,7 +114,9 @@ def _select_candidates(alias: str, now: datetime) -> QuerySet[Endpoint]:
         ),
     )
     # A pull endpoint waits for its consumer, unless a fault of ours keeps events from a consumer that polls.
-    rows = rows.filter(~Q(kind=PULL) | Q(state__blocked_at__lte=cutoff, state__polled_at__gt=cutoff))
+    rows = rows.filter(
+        ~holds.PULLED.condition | Q(state__blocked_at__lte=cutoff, state__polled_at__gt=cutoff)
+    )
     return (
         rows.exclude(build_suspension_filter(alias))
         .select_related("state")
@@ -135,16 +136,16 @@ def _check_candidates(alias: str, candidates: list[Any], now: datetime) -> list[
     return [stall for stall in stalls if stall]
 
 
-def _has_blocked_probes(state: EndpointState) -> bool:
+def _has_blocked_probes(endpoint: Endpoint) -> bool:
     """Return whether a fault of ours blocks the circuit breaker's probes, which mark no delivery."""
-    return state.blocked_at is not None and state.breaker != EndpointState.Breaker.CLOSED
+    return endpoint.state.blocked_at is not None and holds.BREAKER.is_met(endpoint)
 
 
 def _get_stall_start(endpoint: Any, limit_ends: Collection[datetime], now: datetime) -> datetime | None:
     state = endpoint.state
     # Workers of releases before 0.4.0 record only the last success and failure.
     progress = [state.progress_at, state.last_success_at, state.last_failure_at]
-    if endpoint.blocked_id or _has_blocked_probes(state):
+    if endpoint.blocked_id or _has_blocked_probes(endpoint):
         # Each blocked attempt takes a token and schedules a retry or a probe, so these explain no wait.
         return get_stall_start(state.blocked_at, progress, now)
     due_times = [getattr(endpoint, name) for name in FIRST_DUE_TIMES]
@@ -155,14 +156,12 @@ def _get_stall_start(endpoint: Any, limit_ends: Collection[datetime], now: datet
     due_at = min(filter(None, due_times), default=endpoint.created_at)
     if state.blocked_at and state.held_from is None and due_at <= now + UNAVAILABLE_BODY_DELAY:
         due_at = min(due_at, state.blocked_at)  # A delivery without its payload keeps being postponed.
-    buffered_until = due_at + timedelta(seconds=get_batch_limits(endpoint.url).buffer_seconds or 0)
-    holds = [state.hold_until, state.probe_at, state.disabled_at, buffered_until, *limit_ends]
-    return get_stall_start(due_at, [*progress, *holds], now)
+    return get_stall_start(holds.get_send_time(endpoint, due_at), [*progress, *limit_ends], now)
 
 
 def _load_faults(alias: str, endpoints: list[Any]) -> dict[int, AttemptResult]:
     """Return the result of the latest attempt of each blocked delivery or probe, by endpoint ID."""
-    probing = [row for row in endpoints if _has_blocked_probes(row.state) and not row.blocked_id]
+    probing = [row for row in endpoints if _has_blocked_probes(row) and not row.blocked_id]
     faults = get_latest_failures(alias, probing)
     details = Attempt.objects.filter(delivery=OuterRef("pk")).order_by("-number").values("detail")
     rows = Delivery.objects.using(alias).filter(

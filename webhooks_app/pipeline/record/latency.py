@@ -1,6 +1,6 @@
 """Measure the time from an event to the first success of each of its deliveries.
 
-The wait of a delayed or debounced delivery is not included.
+The wait of a delayed or debounced delivery is not included, nor is a destination's buffering time.
 """
 
 from collections.abc import Sequence
@@ -39,11 +39,16 @@ def measure_attempts(tx: Tx, evaluated: Sequence[EvaluatedAttempt]) -> list[Late
         (
             each.send_result.payload.type if each.send_result.payload else "",
             each.delivery.attempts == 0,
-            each.send_result.finished_at.timestamp()
-            - (each.delivery.delayed_until or each.delivery.occurred),
+            _get_latency(each),
         )
         for each in first_successes
     ]
+
+
+def _get_latency(attempt: EvaluatedAttempt) -> float:
+    started = attempt.delivery.delayed_until or attempt.delivery.occurred
+    buffered_until = started + (attempt.endpoint.buffer_seconds or 0)
+    return max(0.0, attempt.send_result.finished_at.timestamp() - buffered_until)
 
 
 def measure_receipt(delivery: Delivery, attempt: Attempt) -> list[LatencySample]:

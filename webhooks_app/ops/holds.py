@@ -1,0 +1,135 @@
+"""The reasons for which workers deliberately leave an endpoint's due deliveries waiting.
+
+The doctor, the alerts, the metrics, the API, the owner emails and the pages read this table instead of the
+state row. To add a reason, add it to `HOLDS`, or to `get_send_time()` if it ends at a known time.
+
+Two kinds of wait are not holds. A delivery that waits for a retry, for its delay or for an earlier delivery
+of its ordering group is not due. Rate limits need their buckets, which `undelivered.rate_limits` reads.
+"""
+
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta
+from functools import reduce
+from operator import or_
+from typing import Final
+
+from django.db.models import Q
+
+from ..core import stored_json
+from ..core.breaker import CLOSED
+from ..core.progress import Reason
+from ..core.pull import NOT_POLLED as NOT_POLLED_WARNING
+from ..core.pull import PULL
+from ..destinations.kinds import get_batch_limits
+from ..models import Endpoint
+
+
+@dataclass(frozen=True, slots=True)
+class Hold:
+    """One reason for waiting. Several can apply to an endpoint.
+
+    Attributes:
+        condition: A filter on Endpoint.
+        is_met: The same condition, for an endpoint that was loaded with its state.
+        reason: What the API reports for the hold, if anything.
+        end_column: The column of the state row with the time at which the hold ends, if it has one.
+    """
+
+    name: str
+    condition: Q
+    is_met: Callable[[Endpoint], bool]
+    reason: Reason | None = None
+    end_column: str | None = None
+
+    def applies(self, endpoint: Endpoint, now: datetime) -> bool:
+        """Return whether the hold applies to the endpoint at `now`."""
+        return self.is_met(endpoint) and (
+            not self.end_column or getattr(endpoint.state, self.end_column) > now
+        )
+
+    def build_filter(self, now: datetime) -> Q:
+        """Return a filter for the endpoints to which the hold applies at `now`."""
+        return (
+            self.condition & Q(**{f"state__{self.end_column}__gt": now})
+            if self.end_column
+            else self.condition
+        )
+
+
+DISABLED: Final = Hold(
+    "disabled",
+    Q(state__enabled=False),
+    lambda endpoint: not endpoint.state.enabled,
+    Reason.DISABLED,
+)
+PAUSED: Final = Hold(
+    "paused",
+    Q(state__paused_at__isnull=False),
+    lambda endpoint: endpoint.state.paused,
+    Reason.PAUSED,
+)
+# A filter on Endpoint for the endpoints that are neither disabled nor paused.
+ACTIVE: Final = ~DISABLED.condition & ~PAUSED.condition
+# Workers record a suspension when it first holds a delivery. A failed lookup of the owner is a stall instead.
+SUSPENDED: Final = Hold(
+    "suspended",
+    Q(state__held_from__isnull=False, state__blocked_at=None) & ~PAUSED.condition,
+    lambda endpoint: endpoint.state.is_suspended,
+    Reason.SUSPENDED,
+)
+NOT_POLLED: Final = Hold(
+    "not_polled",
+    Q(state__health_warning=NOT_POLLED_WARNING) & ACTIVE,
+    lambda endpoint: endpoint.state.is_not_polled,
+    Reason.NOT_POLLED,
+)
+BREAKER: Final = Hold(
+    "breaker",
+    ~Q(state__breaker=CLOSED),
+    lambda endpoint: endpoint.state.breaker != CLOSED,
+)
+RETRY_AFTER: Final = Hold(
+    "retry_after",
+    Q(state__hold_until__isnull=False),
+    lambda endpoint: endpoint.state.hold_until is not None,
+    Reason.HELD,
+    end_column="hold_until",
+)
+# The consumer decides when it gets its events.
+PULLED: Final = Hold(
+    "pulled",
+    Q(kind=PULL),
+    lambda endpoint: endpoint.pull,
+)
+
+# In order of precedence.
+HOLDS: Final = (DISABLED, PAUSED, SUSPENDED, NOT_POLLED, BREAKER, RETRY_AFTER, PULLED)
+
+
+def find_holds(endpoint: Endpoint, now: datetime) -> list[Hold]:
+    """Return the holds that apply to an endpoint, in order of precedence."""
+    return [hold for hold in HOLDS if hold.applies(endpoint, now)]
+
+
+def build_hold_filter(now: datetime, among: Iterable[Hold] = HOLDS) -> Q:
+    """Return a filter for the endpoints to which any of these holds applies."""
+    return reduce(or_, (hold.build_filter(now) for hold in among))
+
+
+def is_active(endpoint: Endpoint) -> bool:
+    """Return whether the endpoint matches ACTIVE."""
+    return not DISABLED.is_met(endpoint) and not PAUSED.is_met(endpoint)
+
+
+def get_buffer_end(url: str, due_at: datetime) -> datetime:
+    """Return until when the destination at a URL may collect more events before it sends a due delivery."""
+    return due_at + timedelta(seconds=get_batch_limits(url).buffer_seconds or 0)
+
+
+def get_send_time(endpoint: Endpoint, due_at: datetime) -> datetime:
+    """Return from when a due delivery is late, given the endpoint's holds that have ended or will end."""
+    state = endpoint.state
+    pause_ends = [datetime.fromtimestamp(end, UTC) for _, end in stored_json.read_spans(state.held_spans)]
+    ends = [state.hold_until, state.probe_at, state.disabled_at, *pause_ends]
+    return max([get_buffer_end(endpoint.url, due_at), *filter(None, ends)])

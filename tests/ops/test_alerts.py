@@ -180,7 +180,7 @@ def test_ongoing_failures_are_reported_once_a_day(
     assert "4 events could not be delivered" in mail.outbox[1].subject
 
 
-def test_internal_problems_are_reported(pass_by: Callable[..., None]) -> None:
+def test_internal_problems_are_reported(receiver: Receiver, pass_by: Callable[..., None]) -> None:
     entry = waiting(EndpointFactory())[0].event
     OutboxEntry.objects.filter(event_id=entry.public_id).update(
         dispatched_at=None, set_aside_at=db_now("default")

@@ -37,11 +37,13 @@ def test_used_link_leads_only_to_its_own_session(headers):
         response = client.get(url)
         assert get_state(response) == "ended"
         assert "webhooks_portal" not in response.cookies
-    assert get_state(wrong_secret.get(f"{url}&cookie_test=1")) == "no-cookie"
+    assert get_state(wrong_secret.get(f"{url}&cookie_test=1")) == "ended"
+    assert get_state(Client(headers=headers).get(f"{url}&cookie_test=1")) == "no-cookie"
     assert "Account: birch" in other_account.get(f"{url}&cookie_test=1", follow=True).text
 
     ApiKey.objects.update(revoked_at=timezone.now())
-    assert get_state(owner.get(url)) == "ended"
+    for address in (url, f"{url}&cookie_test=1"):
+        assert get_state(owner.get(address)) == "ended"
 
 
 @pytest.mark.parametrize("is_secure", [False, True])

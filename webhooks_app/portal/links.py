@@ -43,15 +43,18 @@ def _open_link(request: HttpRequest, token: str) -> HttpResponse:
     if secret := redeem_link(token):
         return _start_session(request, secret, token)
     is_cookie_test = _COOKIE_TEST in request.GET
+    has_cookie = embedding.has_opened_link(request, token)
     # During a cookie test, another frame's link may have replaced the cookie. That also passes the test.
-    if is_cookie_test or embedding.has_opened_link(request, token):
+    if has_cookie or is_cookie_test:
         actor = embedding.get_link_actor(request)
         if actor is not None:
             account = embedding.Account(actor.scope, actor.scope_id, actor.environment)
             return redirect(_get_start_url(request, account))
     language = embedding.match_language(request.GET.get("lang", ""))
     with override(language) if language else embedding.override_language(request):
-        return render_cookie_missing(request) if is_cookie_test else render_session_expired(request)
+        if is_cookie_test and not has_cookie:
+            return render_cookie_missing(request)
+        return render_session_expired(request)
 
 
 def _start_session(request: HttpRequest, secret: str, token: str) -> HttpResponse:

@@ -181,9 +181,8 @@ class Subscribers:
     filters: dict[int, PayloadFilter] = field(default_factory=dict)
     quiet_seconds: dict[int, int] = field(default_factory=dict)
 
-    @property
-    def multi_tenant_ids(self) -> set[int]:
-        """The IDs of partner and platform endpoints, which receive the events of several tenants."""
+    def build_multi_tenant_ids(self) -> set[int]:
+        """Return the IDs of partner and platform endpoints, which receive the events of several tenants."""
         return {key for group in (self.platform, *self.by_partner.values()) for key, _ in group}
 
     def find_matching(self, event: EventAttributes) -> list[int]:

@@ -89,6 +89,7 @@ def write_deliveries(
     """
     rows: list[Any] = []
     delayed_rows: list[Any] = []
+    multi_tenant_ids = subscribers.build_multi_tenant_ids()
     for event in events:
         item = event.item
         lanes = _get_lanes(event, subscribers.orderings) if subscribers.orderings else {}
@@ -101,7 +102,7 @@ def write_deliveries(
         for endpoint_id in event.endpoint_ids:
             lane = lanes.get(endpoint_id)
             priority = unordered_priority if lane is None else _ORDERED
-            endpoint_turn = turn if endpoint_id in subscribers.multi_tenant_ids else None
+            endpoint_turn = turn if endpoint_id in multi_tenant_ids else None
             if endpoint_id in waits:
                 delayed_rows.append([endpoint_id, item.public_id, endpoint_turn, *waits[endpoint_id]])
             else:

@@ -1,8 +1,10 @@
 """The guide's examples of a delayed event and its cancellation, as the page shows them."""
 
 import re
+from datetime import timedelta
 from pathlib import Path
 from types import SimpleNamespace
+from zoneinfo import ZoneInfo
 
 import pytest
 
@@ -11,11 +13,13 @@ from webhooks_app.actions.retention.erase import erase
 from webhooks_app.actions.retention.prune import prune
 from webhooks_app.exceptions import NotFound
 from webhooks_app.models import OutboxEntry, Tenant
+from webhooks_app.pipeline import emit
+from webhooks_app.runtime.logs import LogLimiter
 from webhooks_app.worker.jobs import run_jobs
 
 from .delays import OPERATOR, later
 from .driving import committed_in_both
-from .factories import EndpointFactory
+from .factories import EndpointFactory, emit_for
 
 pytestmark = [committed_in_both, pytest.mark.usefixtures("wait")]
 PAGE = (Path(__file__).parents[2] / "docs/howto/delay-and-debounce.md").read_text("utf-8")
@@ -70,3 +74,32 @@ def test_extended_trial_gets_another_reminder(trial, receiver, wait):
     assert receiver.ids() == []
     wait(days=2)
     assert len(receiver.ids()) == 1
+
+
+@pytest.mark.parametrize("outbox", ["default", "second"])
+@pytest.mark.parametrize(
+    ("action", "hours", "warning"),
+    [
+        ("nothing", 2, ""),
+        ("wait", 2, ""),
+        ("cancel", 2, "was canceled"),
+        ("nothing", 3, "has another deliver_at"),
+        ("nothing", -1, "has another deliver_at"),
+        ("wait", 9, "has another deliver_at"),
+    ],
+)
+def test_warning_about_a_duplicate_that_changes_nothing(
+    configure, wait, caplog, monkeypatch, outbox, action, hours, warning
+):
+    monkeypatch.setattr(emit, "_warnings", LogLimiter())
+    configure(OUTBOX_DATABASES=["default", "second"])
+    start = later().astimezone(ZoneInfo("Asia/Kolkata"))
+    values = {"event_id": "reminder", "using": outbox}
+    emit_for("acme", deliver_at=start + timedelta(hours=2), **values)
+    wait(hours=5 if action == "wait" else 0)
+    if action == "cancel":
+        cancel_event("reminder", tenant="acme", using=outbox)
+    (ref,) = emit_for("acme", deliver_at=start + timedelta(hours=hours), **values)
+    assert not ref.created
+    assert ("ignored as a duplicate" in caplog.text) == bool(warning)
+    assert warning in caplog.text

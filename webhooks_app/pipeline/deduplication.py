@@ -7,7 +7,10 @@ public ID from `alternate_event_id()`.
 
 import logging
 from collections.abc import Collection, Iterable
+from datetime import datetime
 from typing import Final, NamedTuple
+
+from django.utils import timezone
 
 from ..core.envelope import replace_id
 from ..core.ids import alternate_event_id
@@ -18,12 +21,12 @@ logger = logging.getLogger("webhooks_app.pipeline")
 
 # Each ID is passed twice, and SQLite accepts 32,766 parameters per statement.
 _IDS_PER_STATEMENT: Final = 16_000
-_FIND_ENTRIES: Final = """SELECT event_id, tenant_id, environment, type, sequence
-FROM webhooks_app_outboxentry WHERE event_id IN %(ids)s"""
+_FIND_ENTRIES: Final = """SELECT event_id, tenant_id, environment, type, sequence, deliver_at,
+cancelled_at IS NOT NULL FROM webhooks_app_outboxentry WHERE event_id IN %(ids)s"""
 # An Event row can outlive its outbox entry after pruning or erasure, or come from another outbox.
 _FIND_EVENTS: Final = """ UNION ALL
-SELECT public_id, tenant_id, environment, type, sequence FROM webhooks_app_event
-WHERE public_id IN %(ids)s"""
+SELECT public_id, tenant_id, environment, type, sequence, deliver_at, cancelled_at IS NOT NULL
+FROM webhooks_app_event WHERE public_id IN %(ids)s"""
 
 
 class EventKey(NamedTuple):
@@ -43,6 +46,23 @@ class StoredEvent(NamedTuple):
 
     type: str
     sequence: int | None
+    deliver_at: datetime | None
+    is_cancelled: bool = False
+
+
+def describe_reuse(stored: StoredEvent, event_type: str, deliver_at: datetime | None) -> str | None:
+    """Return why the stored event cannot stand in for a duplicate, or None if it can."""
+    if stored.type != event_type:
+        return f"has the type {stored.type}"
+    if stored.is_cancelled:
+        return "was canceled"
+    if deliver_at is None:  # A draft has no `deliver_at` once that time has passed.
+        is_same_time = stored.deliver_at is None or stored.deliver_at <= timezone.now()
+    else:
+        is_same_time = (
+            stored.deliver_at is not None and stored.deliver_at.timestamp() == deliver_at.timestamp()
+        )
+    return None if is_same_time else "has another deliver_at"
 
 
 def resolve_ids(
@@ -81,11 +101,15 @@ def resolve_ids(
 
 def _find_stored_events(tx: Tx, ids: list[str]) -> dict[EventKey, StoredEvent]:
     query = _FIND_ENTRIES + _FIND_EVENTS if tx.dialect.has_delivery_tables else _FIND_ENTRIES
-    found = {}
+    found: dict[EventKey, StoredEvent] = {}
     for start in range(0, len(ids), _IDS_PER_STATEMENT):
         tx.execute(query, {"ids": ids[start : start + _IDS_PER_STATEMENT]})
-        for event_id, tenant_id, environment, event_type, sequence in tx.fetchall():
-            found[EventKey(event_id, tenant_id, environment)] = StoredEvent(event_type, sequence)
+        for event_id, tenant_id, environment, event_type, sequence, deliver_at, is_cancelled in tx.fetchall():
+            key = EventKey(event_id, tenant_id, environment)
+            # A cancellation marks the outbox entry first, and the Event row later.
+            if is_cancelled or key not in found:
+                deliver_at = tx.dialect.parse_datetime(deliver_at)
+                found[key] = StoredEvent(event_type, sequence, deliver_at, bool(is_cancelled))
     return found
 
 

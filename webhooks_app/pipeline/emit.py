@@ -36,7 +36,7 @@ from ..ids import new_id
 from ..models import OutboxEntry
 from ..runtime.logs import LogLimiter
 from ..tenancy import MIN_RETENTION, RetentionLookup
-from .deduplication import EventKey, StoredEvent, resolve_ids
+from .deduplication import EventKey, StoredEvent, describe_reuse, resolve_ids
 from .sequences import CounterKey, SequenceOwner, allocate, create_counters, equivalent_kinds
 
 logger = logging.getLogger("webhooks_app.pipeline")
@@ -399,7 +399,7 @@ def _append(
     numbers = allocate(tx, [drafts[index].sequence_owner() for index in new_indexes.values()])
     rows = []
     for (event_id, index), number in zip(new_indexes.items(), numbers, strict=True):
-        stored[event_id] = StoredEvent(drafts[index].type, number)
+        stored[event_id] = StoredEvent(drafts[index].type, number, drafts[index].deliver_at)
         body = _join_body(parts[event_id], number)
         rows.append(_build_row(event_id, drafts[index], body, number=number, settings=settings))
     if rows and not tx.dialect.try_insert(
@@ -407,16 +407,22 @@ def _append(
     ):
         raise _LostRaceError
     for event_id, draft in zip(ids, drafts, strict=True):
-        if stored[event_id].type != draft.type and _warnings.allow(f"duplicate={draft.type}"):
-            logger.warning(
-                "An event of type %s was ignored as a duplicate of event %s, which has the type %s. "
-                "Use a different event_id for each event of a tenant.",
-                *(draft.type, event_id, stored[event_id].type),
-            )
+        _warn_about_reused_id(event_id, stored[event_id], draft)
     return [
         EventRef(event_id, stored[event_id].sequence, new_indexes.get(event_id) == index)
         for index, event_id in enumerate(ids)
     ]
+
+
+def _warn_about_reused_id(event_id: str, stored: StoredEvent, draft: Draft) -> None:
+    """Log a warning if a duplicate is more than a repeat of the stored event, so that something is lost."""
+    reason = describe_reuse(stored, draft.type, draft.deliver_at)
+    if reason is not None and _warnings.allow(f"duplicate={draft.type} {reason}"):
+        logger.warning(
+            "An event of type %s was ignored as a duplicate of event %s, which %s. "
+            "Use a different event_id for each event of a tenant.",
+            *(draft.type, event_id, reason),
+        )
 
 
 def serialize(event_id: str, draft: Draft, settings: Settings) -> tuple[bytes, bytes]:

@@ -18,12 +18,14 @@ from .. import conf
 from ..actions.access import audit
 from ..actions.access.actor import Actor
 from ..actions.access.quotas import Quota, charge
-from ..core.ids import IdError, tenant_event_id
+from ..actions.deliveries.event_scope import get_creator_key, select_displaced
+from ..core.ids import IdError, alternate_event_id, tenant_event_id
 from ..core.matching import EventAttributes
 from ..db.transactions import open_cursor
-from ..events import EventRef, emit_many
+from ..events import EventRef, prepare_many, record_drafts
 from ..exceptions import ActionError, InvalidEvent, InvalidRequest, NotFound
 from ..models import OutboxEntry
+from ..pipeline.emit import Draft
 from ..pipeline.fan_out.match import read_subscribers
 from ..pipeline.quotas import ROW_BYTES
 from ..tenancy import load_partner_id, load_partner_ids
@@ -153,21 +155,47 @@ def _ingest(actor: Actor, events: Sequence[Mapping[str, Any]], to_request_path: 
     # Each delivery is charged to the storage quota. Count the deliveries before taking any locks, because
     # counting is slow if the caller has many endpoints.
     delivery_counts = [] if actor.scope == "platform" else _count_deliveries(actor, emit_arguments)
-    with transaction.atomic(using=conf.current().DATABASE):
-        # `emit_many()` reports paths such as "3/tenant". Split them into the index and the remainder.
-        with rename_error_paths(lambda path: to_request_path(*path.partition("/")[::2])):
-            refs = emit_many(emit_arguments, using=conf.current().DATABASE)
-        quota = (
-            None
-            if actor.scope == "platform"
-            else charge(actor, _calculate_storage_bytes(refs, emit_arguments, delivery_counts))
-        )
-        if actor.kind == "staff":
-            tenant_ids = {arguments["tenant"] for arguments in emit_arguments}
-            created_ids = [ref.id for ref in refs if ref.created]
-            tenant_id = tenant_ids.pop() if len(tenant_ids) == 1 else None
-            audit.record(actor, "events.created", tenant_id, details={"event_ids": created_ids})
-    return IngestResult(refs, quota)
+    alias = conf.current().DATABASE
+
+    def rename_path(path: str) -> str:
+        index, _, remainder = path.partition("/")  # Such as "3/tenant".
+        return to_request_path(index, remainder)
+
+    with rename_error_paths(rename_path):
+        drafts = prepare_many(emit_arguments, alias)
+    for draft in drafts:
+        draft.row_key = get_creator_key(actor)
+    while True:
+        with transaction.atomic(using=alias):
+            with rename_error_paths(rename_path):
+                refs = record_drafts(drafts, alias) if drafts else []
+            if actor.scope == "platform" and _replace_taken_ids(drafts, refs):
+                # All events are written again, so that their sequence numbers keep the request's order.
+                transaction.set_rollback(True, using=alias)
+                continue
+            quota = None
+            if actor.scope != "platform":
+                quota = charge(actor, _calculate_storage_bytes(refs, emit_arguments, delivery_counts))
+            _audit_staff_events(actor, drafts, refs)
+        return IngestResult(refs, quota)
+
+
+def _replace_taken_ids(drafts: Sequence[Draft], refs: Sequence[EventRef]) -> bool:
+    """Give an alternate ID to each draft whose ID a tenant has taken, and return whether there are any."""
+    displaced = select_displaced(
+        [(ref.id, draft) for ref, draft in zip(refs, drafts, strict=True) if not ref.created]
+    )
+    for draft in displaced:
+        draft.event_id = alternate_event_id(str(draft.event_id), draft.tenant_id, draft.environment)
+    return bool(displaced)
+
+
+def _audit_staff_events(actor: Actor, drafts: Sequence[Draft], refs: Sequence[EventRef]) -> None:
+    if actor.kind == "staff":
+        tenant_ids = {draft.tenant_id for draft in drafts}
+        created_ids = [ref.id for ref in refs if ref.created]
+        tenant_id = tenant_ids.pop() if len(tenant_ids) == 1 else None
+        audit.record(actor, "events.created", tenant_id, details={"event_ids": created_ids})
 
 
 def _calculate_storage_bytes(

@@ -81,6 +81,11 @@ def get_row_key(database: str, table: str, pk: object) -> str:
     return _hash([database, table, str(pk)])
 
 
+def get_scope_key(scope: str, scope_id: str | None) -> str:
+    """Return the value that replaces the row key in the events that a tenant or partner creates."""
+    return _hash([scope, scope_id])
+
+
 def _hash(parts: Sequence[str | None]) -> str:
     return hashlib.sha256(json.dumps(parts).encode()).hexdigest()[:32]
 
@@ -99,7 +104,8 @@ class Member:
     """A delivery with a debounce key that is pending or has succeeded.
 
     Attributes:
-        row_key: The row of a model event, "" for an explicit event, or None if it is unknown which it is.
+        row_key: The row of a model event, the tenant or partner that created the event, "" for any other
+            event, or None if it is unknown which it is.
         owner: The event's sequence owner, or None.
         event_number: The position of the event in the order of fan-out.
         started_at: For a waiting member, when the first of the events that it replaces began to wait.

@@ -41,8 +41,8 @@ class Event(models.Model):
     owner_id = models.CharField(max_length=128, null=True)
     sequence = models.BigIntegerField(null=True)
     subject = models.CharField(max_length=256, null=True)
-    # Identifies the row of a model event, and is empty for other events from `emit()`. None means that this
-    # is unknown, because an earlier release stored the event. See `core.debounce`.
+    # Identifies the row of a model event, or the tenant or partner that created the event through the API. It
+    # is empty for other events, and None if an earlier release stored the event. See `core.debounce`.
     row_key = models.CharField(max_length=32, null=True)
     channels = models.TextField(null=True, help_text="Separated by commas.")
     environment = models.CharField(max_length=8)

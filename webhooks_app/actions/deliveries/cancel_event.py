@@ -3,6 +3,7 @@
 from datetime import datetime
 
 from django.db import transaction
+from django.utils import timezone
 
 from ... import conf
 from ...exceptions import Conflict
@@ -11,6 +12,7 @@ from ...pipeline.cancellation import request_cancellation
 from ..access import audit
 from ..access.actor import EVENTS_WRITE, Actor, require
 from ..access.visible import require_event_type_permissions
+from .event_scope import require_may_cancel
 
 
 def cancel_delayed_event(actor: Actor, event: Event) -> datetime:
@@ -18,12 +20,15 @@ def cancel_delayed_event(actor: Actor, event: Event) -> datetime:
 
     Raises:
         Conflict: The event has no `deliver_at` in the future (`event_not_delayed`).
-        PermissionDenied: The actor lacks `events:write` or a sensitive event type's permission.
+        PermissionDenied: The actor lacks `events:write` or a sensitive event type's permission, or may not
+            keep the event from endpoints outside its scope.
     """
     require(actor, EVENTS_WRITE)
     require_event_type_permissions(actor, [event.type])
     if event.cancelled_at is not None:
         return event.cancelled_at
+    if event.deliver_at is not None and event.deliver_at > timezone.now():
+        require_may_cancel(actor, event)
     settings = conf.current()
     if event.outbox_alias is not None and event.outbox_alias in settings.OUTBOX_DATABASES:
         with transaction.atomic(using=event.outbox_alias), transaction.atomic(using=settings.DATABASE):

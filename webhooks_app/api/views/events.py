@@ -39,7 +39,7 @@ MAX_BATCH_BYTES: Final = 5 * 1024 * 1024
 _SHARED_COLUMNS: Final = (
     *("type", "tenant_id", "identity_id", "owner_kind", "owner_id", "sequence", "subject"),
     *("environment", "occurred_at", "recorded_at", "expires_at", "body", "channels"),
-    *("deliver_at", "cancelled_at"),
+    *("deliver_at", "cancelled_at", "row_key"),
 )
 
 
@@ -195,7 +195,8 @@ class EventViewSet(ApiViewSet):
         """Cancel a delayed event.
 
         Cancels an event whose `deliver_at` is still in the future, so that no webhook receives it. Canceling
-        it again has no effect.
+        it again has no effect. A tenant or partner can cancel an event that also goes to webhooks outside its
+        scope only if the event was created within that scope.
         """
         event = find_event(self.actor, id)
         self.validate_empty_body()

@@ -206,11 +206,13 @@ class QuotaExceeded(ActionError):
 
 
 class OutOfResources(ActionError):
-    """Nothing was sent because this process has run out of file descriptors or threads."""
+    """Nothing was sent because this process lacks something, such as file descriptors or threads."""
 
     code = "unavailable"
 
-    def __init__(self, message: str = "the server has no files or threads left for new connections") -> None:
+    def __init__(
+        self, message: str = "the server lacks the files, threads or other resources to connect"
+    ) -> None:
         super().__init__(message)
 
 

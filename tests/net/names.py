@@ -3,7 +3,7 @@
 import contextlib
 import socket
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 
 from tests import network
 from webhooks_app.net import guard
@@ -19,6 +19,8 @@ class NameServer:
     def __init__(self) -> None:
         self.asked: list[str] = []
         self.responds_to_all = False
+        # Called before the server responds.
+        self.on_query: Callable[[], object] = lambda: None
         self._socket = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
         self._socket.bind(("127.0.0.1", 0))
         self.address = f"127.0.0.1:{self._socket.getsockname()[1]}"
@@ -41,6 +43,7 @@ class NameServer:
             kind = int.from_bytes(question[end : end + 2])
             if kind == A:
                 self.asked.append(name)
+                self.on_query()
             first = name.partition(".")[0]
             if self.responds_to_all or not first.startswith("silent"):
                 self._socket.sendto(_answer(question[: end + 4], kind, first), sender)

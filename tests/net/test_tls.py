@@ -10,6 +10,7 @@ from types import SimpleNamespace
 import pytest
 
 from webhooks_app.core.ssrf import Rules
+from webhooks_app.exceptions import OutOfResources
 from webhooks_app.net import tls
 from webhooks_app.net.request import Certificates, NetOptions
 from webhooks_app.net.transport import build_transport
@@ -274,8 +275,9 @@ class TestBundle:
         assert tls.get_client_context(str(tmp_path)).verify_mode is ssl.CERT_REQUIRED
 
     def test_missing_bundle_fails_immediately(self, tmp_path):
-        with pytest.raises(OSError, match="No such file"):
+        with pytest.raises(OutOfResources) as caught:
             build_transport(NetOptions(ca_bundle=str(tmp_path / "nothing.pem")))
+        assert isinstance(caught.value.__cause__, FileNotFoundError)
 
     def test_bundle_is_not_needed_for_plain_http(self, tmp_path):
         build_transport(NetOptions(rules=Rules(schemes=("http",)), ca_bundle=str(tmp_path / "nothing.pem")))

@@ -128,6 +128,11 @@ ERROR_CATALOG: Final[Mapping[str, ErrorKind]] = {
     "pull_endpoint": ErrorKind(
         409, "A pull endpoint has no URL to send to", "Replay the event, so that the next pull returns it."
     ),
+    "unsupported_server": ErrorKind(
+        409,
+        "A server that runs under gevent or eventlet cannot send requests",
+        "Ask the operator to serve this request from a threaded process.",
+    ),
     "webhook_disabled": ErrorKind(
         409, "The webhook is disabled", 'Enable it with `PATCH {"enabled": true}`.'
     ),

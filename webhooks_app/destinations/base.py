@@ -6,6 +6,7 @@ from typing import Any, TypeAlias, TypeVar
 
 from ..core.formats import Content
 from ..core.states import AttemptResult
+from ..db.pooling import release_connections
 from ..net.request import Request
 
 T = TypeVar("T")
@@ -40,6 +41,7 @@ def run_steps(steps: Steps[T], post: Callable[[Request], AttemptResult]) -> T:
         step = next(steps)
         while True:
             try:
+                release_connections()
                 result = step() if callable(step) else post(step)
             except Exception as error:  # The generator decides how to handle the exception.
                 step = steps.throw(error)

@@ -19,7 +19,8 @@ from ..core.states import AttemptResult
 from ..core.validation import InvalidValue
 from ..exceptions import OutOfResources
 from ..net.guard import validate_url
-from ..net.responses import Failure, classify_network_error
+from ..net.local_faults import reject_green_sockets
+from ..net.responses import Failure, classify_network_error, raise_local_fault
 from ..net.sockets import Budget
 from ..net.streams import build_budget
 from . import https
@@ -184,11 +185,16 @@ def _send_batch(
     """
     if monotonic() > start_deadline:
         raise OutOfResources
+    reject_green_sockets()
     until = monotonic() + seconds
     budget = build_budget(place.net, until=until, connect_timeout=place.connect_timeout, owner=place.owner)
     results, default_result = dict[int, AttemptResult](), refused("invalid_response", "unsettled")
     try:
-        broker.send(place, records, results, budget)
+        try:
+            broker.send(place, records, results, budget)
+        except Exception as error:
+            raise_local_fault(error, budget)
+            raise
     except OutOfResources:
         if not results:
             raise

@@ -15,9 +15,8 @@ from typing import Final, NamedTuple, TypeVar
 
 from ..core.broker_errors import NODE_ADDRESS, NODE_PORT
 from ..core.ssrf import MAX_HOST_LENGTH, Refused, Target
-from ..exceptions import OutOfResources
 from ..net import guard
-from ..net.responses import Failure, classify_network_error
+from ..net.responses import Failure, classify_network_error, raise_local_fault
 from ..net.sockets import WAIT, Budget, GuardedSocket
 from ..net.streams import connect
 from .broker import Broker, Place
@@ -145,11 +144,10 @@ def limit_time(budget: Budget, seconds: float) -> Iterator[None]:
 
 def classify_node_failure(broker: Broker, error: Exception, budget: Budget) -> Failure | None:
     """Classify an error that can be specific to one node. Return None if no other node would do better."""
-    if isinstance(error, OutOfResources):
-        return None
     try:
+        raise_local_fault(error, budget)
         failure = broker.failure(error) or classify_network_error(error, budget)
-    except Exception:  # The error comes from neither the client library nor the network.
+    except Exception:  # The error is local, or comes from neither the client library nor the network.
         return None
     return None if failure.error in _CONFIGURATION_ERRORS else failure
 

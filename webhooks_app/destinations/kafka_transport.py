@@ -78,10 +78,10 @@ def _close_unused_stream(result: concurrent.futures.Future[GuardedSocket]) -> No
 
 
 def _convert_error(error: Exception, budget: Budget) -> Exception:
-    if not isinstance(error, OutOfResources):
-        with suppress(Exception):  # Other errors are re-raised by the classifier, and returned unchanged.
-            return ConnectionFailedError(classify_network_error(error, budget))
-    return error
+    try:
+        return ConnectionFailedError(classify_network_error(error, budget))
+    except Exception as unclassified:  # This is OutOfResources, or `error` itself.
+        return unclassified
 
 
 class _RawSocket:

@@ -29,6 +29,7 @@ from ..runtime.process import PerProcess, protect_from_forks
 from . import guard, tls, watchdog
 from .expiry import Deadlines
 from .guard import LookupResult, ResolutionError
+from .local_faults import report_local_fault
 from .proxy import choose_address, format_host, get_proxy
 from .request import BadRequestError, NetOptions, Request, prepare_headers
 from .responses import Failure
@@ -208,7 +209,8 @@ class Loop:
 
     def __del__(self) -> None:
         """Close the connections. A loop is garbage collected after its thread has exited."""
-        self.close()
+        if hasattr(self, "_multi"):  # The constructor fails if there are no file descriptors.
+            self.close()
 
     def _get_host(self, transfer: Transfer) -> HostState:
         """Get or create the state of the request's host, and assign it to the transfer."""
@@ -532,6 +534,9 @@ class CurlTransport:
     def _get_loop(self) -> Loop:
         state = self._thread_state.get().__dict__
         if "loop" not in state:
-            state["loop"] = Loop(self._options)
+            try:
+                state["loop"] = Loop(self._options)
+            except (OSError, RuntimeError, pycurl.error) as error:  # A loop needs descriptors and a thread.
+                raise report_local_fault(error) from error
         loop: Loop = state["loop"]
         return loop

@@ -7,6 +7,7 @@ The rule numbers, such as R12, are listed in docs/reference/settings.md. A targe
 its URL lists. Only a broker URL can list more than one host.
 """
 
+import errno
 import socket
 import threading
 from collections.abc import Iterable
@@ -25,9 +26,9 @@ from ..core.ssrf import (
     is_allowlisted,
     parse_url,
 )
-from ..exceptions import OutOfResources
 from ..runtime.cache import Lookup, SharedLookups
 from ..runtime.process import PerProcess
+from .local_faults import report_local_fault
 from .request import NetOptions, StaticHosts
 
 if TYPE_CHECKING:
@@ -115,20 +116,22 @@ def is_local_address(address: str) -> bool:
     The kernel chooses the destination address as the source address only if the destination is local.
     Connecting a datagram socket reveals the source address without sending a packet.
     """
-    with _open_socket(socket.AF_INET if ip_address(address).version == 4 else socket.AF_INET6) as probe:
-        try:
+    try:
+        with _open_socket(socket.AF_INET if ip_address(address).version == 4 else socket.AF_INET6) as probe:
             probe.connect((address, 9))
             return ip_address(probe.getsockname()[0]) == ip_address(address)
-        except OSError:
-            return False
+    except OSError:
+        return False
 
 
 def _open_socket(family: int = socket.AF_INET) -> socket.socket:
-    """Open a datagram socket. Raises OutOfResources, which does not count as a failure of the endpoint."""
+    """Open a datagram socket. Raises OutOfResources, or OSError if this machine lacks the address family."""
     try:
         return socket.socket(family, socket.SOCK_DGRAM)
     except OSError as error:
-        raise OutOfResources from error
+        if error.errno == errno.EAFNOSUPPORT:
+            raise
+        raise report_local_fault(error) from error
 
 
 class ResolutionError(Exception):
@@ -235,7 +238,7 @@ class Resolver:
                 try:
                     self._channel = pycares.Channel(timeout=INITIAL_DNS_TIMEOUT_SECONDS, tries=MAX_DNS_TRIES)
                 except pycares.AresError as error:
-                    raise OutOfResources from error
+                    raise report_local_fault(error) from error
             return self._channel
 
 

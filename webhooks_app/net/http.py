@@ -21,7 +21,7 @@ from . import guard
 from .connections import GuardedAdapter
 from .prepared import GuardedRequest, prepare_request
 from .request import NetOptions, Request
-from .responses import classify_network_error, read_body, sanitize_headers
+from .responses import classify_network_error, raise_local_fault, read_body, sanitize_headers
 from .sockets import BODY, WAIT, Budget, current_budget
 
 _URL_CACHE_SIZE = 4_096
@@ -49,11 +49,12 @@ class HttpTransport:
         try:
             with unrecorded():
                 result = self._make_attempt(request, budget)
-        except OutOfResources:
-            # Closing the idle connections may free the missing resource.
-            self.close()
-            raise
         except Exception as error:
+            try:
+                raise_local_fault(error, budget)
+            except OutOfResources:
+                self.close()  # Closing the idle connections may free the missing resource.
+                raise
             error_code, detail = classify_network_error(error, budget)
             result = AttemptResult(
                 error=error_code, detail=detail, duration_ms=budget.duration_ms(), target_ip=budget.peer

@@ -20,8 +20,10 @@ from ..core.untrusted import (
     is_searchable,
     may_contain_secret,
 )
+from ..exceptions import OutOfResources
 from . import sockets
 from .guard import ResolutionError
+from .local_faults import is_resource_error, report_local_fault
 from .proxy import TunnelRefused
 from .request import BadRequestError
 from .sockets import Budget, TooMuchData
@@ -73,7 +75,11 @@ def classify_network_error(error: BaseException, budget: Budget) -> Failure:
     The result depends on the whole exception chain and on the phase, because the type of urllib3's exception
     is misleading. urllib3 reports a refused connection as a timeout, and it reports a handshake timeout as a
     read timeout.
+
+    Raises:
+        OutOfResources: The cause is a fault of this machine.
     """
+    raise_local_fault(error, budget)
     chain = list(_walk_exception_chain(error, budget.outer_exception))
     for classify in (
         _classify_guard_error,
@@ -86,6 +92,15 @@ def classify_network_error(error: BaseException, budget: Budget) -> Failure:
             if failure is not None:
                 return failure
     raise error
+
+
+def raise_local_fault(error: BaseException, budget: Budget) -> None:
+    """Raise OutOfResources if a fault of this machine caused `error`, however a library has wrapped it."""
+    for cause in _walk_exception_chain(error, budget.outer_exception):
+        if isinstance(cause, OutOfResources):
+            raise cause
+        if is_resource_error(cause):
+            raise report_local_fault(cause) from cause
 
 
 def _walk_exception_chain(

@@ -15,7 +15,7 @@ from ipaddress import ip_address
 from time import monotonic
 from typing import Any
 
-from ..exceptions import OutOfResources
+from .local_faults import is_out_of_ports, is_resource_error, report_local_fault
 from .request import NetOptions, Request
 from .stalls import measure_stall, process_clock
 
@@ -223,10 +223,6 @@ class GuardedSocket(socket.socket):
             self._reads_disabled = False
 
 
-# These errors mean that this machine has run out of file descriptors, buffers or memory.
-RESOURCE_ERRNOS = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM})
-
-
 def open_connection(addresses: Sequence[str], port: int, *, until: float) -> GuardedSocket:
     """Try the addresses in order, dividing the remaining time between them, and return a connected socket.
 
@@ -234,7 +230,7 @@ def open_connection(addresses: Sequence[str], port: int, *, until: float) -> Gua
 
     Raises:
         OSError: The error from the last address, or TimeoutError if no time was left.
-        OutOfResources: No socket could be opened.
+        OutOfResources: This machine has no descriptor, buffer or port for the connection.
     """
     error: OSError = TimeoutError("no time left to connect")
     for index, address in enumerate(addresses):
@@ -244,18 +240,15 @@ def open_connection(addresses: Sequence[str], port: int, *, until: float) -> Gua
         try:
             return _connect_address(address, port, timeout=seconds_left / (len(addresses) - index))
         except OSError as failure:
+            if is_resource_error(failure) or is_out_of_ports(failure.errno, address):
+                raise report_local_fault(failure) from failure
             error = failure
     raise error
 
 
 def _connect_address(address: str, port: int, *, timeout: float) -> GuardedSocket:
     family = socket.AF_INET if ip_address(address).version == 4 else socket.AF_INET6
-    try:
-        connection = GuardedSocket(family, socket.SOCK_STREAM)
-    except OSError as error:
-        if error.errno in RESOURCE_ERRNOS:
-            raise OutOfResources from error
-        raise
+    connection = GuardedSocket(family, socket.SOCK_STREAM)
     try:
         connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         connection.settimeout(timeout)

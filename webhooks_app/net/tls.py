@@ -18,6 +18,7 @@ from time import monotonic, thread_time
 from typing import Any
 
 from ..runtime.process import PerProcess
+from .local_faults import report_local_fault
 from .request import Certificates
 from .sockets import DeadlineExceeded, GuardedSocket
 
@@ -185,7 +186,7 @@ def get_client_context(
 
     Connections share the context because loading a bundle costs more than a handshake. The context requires
     TLS 1.2 or later and matches host names only against subject alternative names (RFC 9525 6.3). Raises
-    OSError if the bundle cannot be read.
+    OutOfResources if the bundle cannot be read or the client certificate cannot be written.
     """
     certificates = certificates or Certificates()
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
@@ -197,14 +198,21 @@ def get_client_context(
         context.set_alpn_protocols(list(protocols))
     if certificates.own:
         _load_client_certificate(context, certificates)
-    bundle = get_ca_bundle(ca_bundle)
     if certificates.trusted:
         context.load_verify_locations(cadata=certificates.trusted)
-    elif os.path.isdir(bundle):
-        context.load_verify_locations(capath=bundle)
     else:
-        context.load_verify_locations(cafile=bundle)
+        _load_bundle(context, get_ca_bundle(ca_bundle))
     return context
+
+
+def _load_bundle(context: ssl.SSLContext, bundle: str) -> None:
+    try:
+        if os.path.isdir(bundle):
+            context.load_verify_locations(capath=bundle)
+        else:
+            context.load_verify_locations(cafile=bundle)
+    except OSError as error:
+        raise report_local_fault(f"The CA bundle {bundle} cannot be read: {error}") from error
 
 
 def _load_client_certificate(context: ssl.SSLContext, certificates: Certificates) -> None:
@@ -224,7 +232,12 @@ def _load_client_certificate(context: ssl.SSLContext, certificates: Certificates
     encrypted = key.private_bytes(
         Encoding.PEM, PrivateFormat.PKCS8, BestAvailableEncryption(password.encode())
     )
-    with NamedTemporaryFile() as file:
-        file.write(certificates.own.encode() + b"\n" + encrypted)
-        file.flush()
-        context.load_cert_chain(file.name, password=password)
+    try:
+        with NamedTemporaryFile() as file:
+            file.write(certificates.own.encode() + b"\n" + encrypted)
+            file.flush()
+            context.load_cert_chain(file.name, password=password)
+    except ssl.SSLError:  # OpenSSL has rejected the endpoint's certificate.
+        raise
+    except OSError as error:
+        raise report_local_fault(f"A client certificate needs a temporary file: {error}") from error

@@ -13,7 +13,8 @@ from ..core.ssrf import Target
 from ..core.stalls import discount_stall
 from ..core.states import AttemptResult
 from ..core.untrusted import MAX_SEARCH_BYTES, get_secret_fragments
-from ..exceptions import OutOfResources, ProxyUnavailable
+from ..exceptions import OutOfResources
+from .local_faults import RESOURCE_ERRNOS, is_out_of_ports, report_local_fault
 from .proxy import Proxy, TunnelRefused
 from .request import Certificates, NetOptions, Request
 from .responses import (
@@ -24,7 +25,7 @@ from .responses import (
     sanitize_body,
     sanitize_headers,
 )
-from .sockets import MIN_CHARGE_BYTES, RESOURCE_ERRNOS
+from .sockets import MIN_CHARGE_BYTES
 from .stalls import StallClock, measure_stall
 
 # Called with the attempt's result, or with OutOfResources if the request could not be sent.
@@ -236,7 +237,7 @@ class Transfer:
         try:
             return socket.socket(address.family, address.socktype, address.protocol).detach()
         except OSError as error:
-            self.failure = OutOfResources() if error.errno in RESOURCE_ERRNOS else None
+            self.failure = report_local_fault(error) if error.errno in RESOURCE_ERRNOS else None
             return pycurl.SOCKET_BAD
 
     def was_connection_stale(self, code: int) -> bool:
@@ -272,7 +273,7 @@ class Transfer:
         ):
             try:
                 error, detail = self.failure or self._classify_error(code, message)
-            except ProxyUnavailable as failure:
+            except OutOfResources as failure:
                 return failure
             return AttemptResult(error=error, detail=detail, duration_ms=self.duration_ms(), target_ip=peer)
         secrets = get_secret_fragments(self.request.secrets) if self.request.secrets else []
@@ -303,7 +304,9 @@ class Transfer:
         return round((monotonic() - self.started) * 1000)
 
     def _classify_error(self, code: int, message: str) -> Failure:
-        """Classify a libcurl error according to the phase in which it occurred."""
+        """Classify a libcurl error according to the phase in which it occurred. Raises OutOfResources."""
+        if self._is_local_fault(code):
+            raise report_local_fault(message)
         getinfo, phase, lowercase_message = self.handle.getinfo, self._get_phase(), message.lower()
         is_connected = phase in ("send", "wait")
         if self.proxy and not is_connected and getinfo(pycurl.HTTP_CONNECTCODE) // 100 != 2:
@@ -328,6 +331,17 @@ class Transfer:
         if code in _TLS_ERRORS:
             return Failure("tls", "failed")
         return Failure("invalid_response", _PROTOCOL_ERRORS.get(code, "malformed"))
+
+    def _is_local_fault(self, code: int) -> bool:
+        if self.was_sent:  # Some versions of libcurl report an oversized response as a lack of memory.
+            return False
+        if code == pycurl.E_SSL_CACERT_BADFILE:
+            return not (self.request.certificates and self.request.certificates.trusted)
+        if code == pycurl.E_COULDNT_CONNECT:
+            number = self.handle.getinfo(pycurl.OS_ERRNO)
+            has_no_port = [is_out_of_ports(number, address) for address in self.addresses]
+            return number in RESOURCE_ERRNOS or (bool(has_no_port) and all(has_no_port))
+        return code in (pycurl.E_OUT_OF_MEMORY, pycurl.E_FAILED_INIT)
 
     def _classify_tunnel_error(self, proxy: Proxy, code: int) -> Failure:
         """Classify a failure to open a tunnel. Raises ProxyUnavailable if the proxy itself has failed."""

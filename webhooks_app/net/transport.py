@@ -2,12 +2,12 @@
 
 import os
 import select
-import socket
 from functools import cache
 from importlib.util import find_spec
 from typing import TYPE_CHECKING, Final, Protocol
 
 from ..core.states import AttemptResult
+from .local_faults import reject_green_sockets
 from .request import NetOptions, Request
 from .tls import get_client_context
 
@@ -70,12 +70,9 @@ def build_transport(options: NetOptions) -> Transport:
     """Return the transport for these options.
 
     Raises:
-        OSError: The CA bundle cannot be read.
-        RuntimeError: gevent or eventlet has patched the sockets. Their timeouts restart at each step of a
-            handshake or read, so a slow receiver could hold a request indefinitely.
+        OutOfResources: The CA bundle cannot be read, or gevent or eventlet has patched the sockets.
     """
-    if socket.socket.__module__.startswith(("gevent", "eventlet")):
-        raise RuntimeError("webhooks cannot be sent from a gevent or eventlet worker: use prefork or threads")
+    reject_green_sockets()
     if "https" in options.rules.schemes:
         get_client_context(options.ca_bundle)
     if uses_curl(options):

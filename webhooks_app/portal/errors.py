@@ -52,6 +52,10 @@ ERROR_MESSAGES: Final[Mapping[str, tuple[str | Promise, str | Promise]]] = {
         _("Wait for an older secret to expire."),
     ),
     "unavailable": (_("The service is temporarily unavailable."), _("Try again in a minute.")),
+    "unsupported_server": (
+        _("This server runs under gevent or eventlet, so it cannot send tests or resend events."),
+        _("Contact support for details."),
+    ),
     "webhook_disabled": (_("The endpoint is disabled."), _("Enable it first.")),
     "webhook_limit_reached": (
         _("You have reached the maximum number of endpoints."),

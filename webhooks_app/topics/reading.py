@@ -23,7 +23,9 @@ from ..db.transactions import close_if_broken
 from ..destinations.batches import classify_broker_error
 from ..destinations.broker import Place
 from ..destinations.lookups import CredentialError
+from ..exceptions import OutOfResources
 from ..models import OutboxEntry, TopicSubscription
+from ..net.responses import raise_local_fault
 from ..net.sockets import Budget
 from ..net.streams import build_budget
 from .base import (
@@ -211,6 +213,13 @@ class _Consumer:
         except TopicError:
             raise
         except Exception as error:  # Client libraries can raise any exception.
+            try:
+                raise_local_fault(error, budget)
+            except OutOfResources:
+                logger.exception(
+                    "The worker lacks the resources to read subscription %s.", self._subscription
+                )
+                raise TopicError("internal_error") from None
             result = classify_broker_error(self._source.broker, error, budget)
             if budget.stalled_seconds() and may_follow_from_delay(result):
                 logger.warning("The worker stalled while reading subscription %s.", self._subscription)

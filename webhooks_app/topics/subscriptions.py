@@ -14,6 +14,7 @@ from .. import conf
 from ..actions.access import audit
 from ..actions.access.actor import WEBHOOKS_MANAGE, Actor, require, require_django_permissions
 from ..actions.access.loops import check_topic_not_published
+from ..actions.access.quotas import wait_for_network
 from ..actions.access.visible import not_found
 from ..actions.endpoints.authentication import clean_authentication
 from ..actions.endpoints.fields import ENVIRONMENTS, ErrorCollector
@@ -95,7 +96,8 @@ def create_subscription(
     errors.check(rules.check_choice, "from", start, (EARLIEST, LATEST))
     subscription.environment = errors.check(_validate_environment, actor, environment) or ""
     _apply_changes(subscription, values, errors)
-    errors.check(check_topic, url, start)
+    with wait_for_network(actor):
+        errors.check(check_topic, url, start)
     errors.check(check_topic_not_published, url)
     errors.raise_if_any()
     alias = conf.current().DATABASE
@@ -170,9 +172,14 @@ def delete_subscription(actor: Actor, subscription: TopicSubscription) -> None:
         locked.delete(using=alias)
         # `owner` is the worker that last read the topic. If there is none, the broker has no consumer.
         if locked.owner:
-            from .reading import remove_from_broker
+            transaction.on_commit(lambda: _remove_consumer(actor, locked), using=alias)
 
-            transaction.on_commit(lambda: remove_from_broker(locked), using=alias)
+
+def _remove_consumer(actor: Actor, subscription: TopicSubscription) -> None:
+    from .reading import remove_from_broker
+
+    with wait_for_network(actor):
+        remove_from_broker(subscription)
 
 
 def _apply_changes(

@@ -14,7 +14,7 @@ wait for receivers, DNS servers and slow queries.
 import logging
 import math
 from collections.abc import Collection, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from dataclasses import dataclass
 from datetime import datetime
 from functools import partial
@@ -28,6 +28,7 @@ from ... import conf
 from ...core.rate import Rate, count_tokens
 from ...core.ssrf import Target
 from ...db import transactions
+from ...db.pooling import wait_without_connections
 from ...db.transactions import open_cursor
 from ...destinations.network import check_endpoint_url, get_net_options
 from ...exceptions import InvalidRequest, QuotaExceeded, TooManyRequests
@@ -188,12 +189,28 @@ def limit_slow_operation(actor: Actor, seconds: float) -> Iterator[None]:
 
     Use this outside a transaction. Raise TooManyRequests (`process` or `waiting`) if a limit is reached.
     """
-    if actor.is_operator and actor.kind == "system":
+    if _is_project_code(actor):
         # The project controls the concurrency of its own code. Simultaneous signups must not be throttled.
         yield
         return
-    with _slots.take(actor, conf.current().MAX_WAITING_REQUESTS), _charge_wait_time(actor, seconds):
+    with (
+        _slots.take(actor, conf.current().MAX_WAITING_REQUESTS),
+        _charge_wait_time(actor, seconds),
+        wait_for_network(actor),
+    ):
         yield
+
+
+def wait_for_network(actor: Actor) -> AbstractContextManager[None]:
+    """Return a context in which the actor's request holds no pooled connection while it waits.
+
+    The project's own code keeps its connections, because it may rely on the state of their sessions.
+    """
+    return nullcontext() if _is_project_code(actor) else wait_without_connections()
+
+
+def _is_project_code(actor: Actor) -> bool:
+    return actor.is_operator and actor.kind == "system"
 
 
 # The statement timeout for searches, which can scan millions of rows.

@@ -19,6 +19,7 @@ from ...event_types import add_schema_version, get_event_type
 from ...exceptions import ActionError, Conflict, InvalidRequest, NotFound
 from ...ids import new_id, new_lease_token
 from ...models import Attempt, Delivery, Endpoint, EndpointState
+from ...net.local_faults import has_green_sockets
 from ...pipeline import manual
 from ...pipeline.manual import MAX_MANUAL_TIMEOUT_SECONDS
 from ...pipeline.operational_events import build_operational_body
@@ -54,7 +55,8 @@ def resend(actor: Actor, delivery: Delivery) -> Attempt:
     Raises:
         Conflict: The code is `delivery_in_flight`, `webhook_disabled`, `tenant_suspended`, `not_subscribed`,
             `event_delayed` or, for an event that is expired, canceled, past its retention or erased,
-            `event_unavailable`. It is `pull_endpoint` if the endpoint has no URL.
+            `event_unavailable`. It is `pull_endpoint` if the endpoint has no URL, and `unsupported_server`
+            under gevent or eventlet.
         NotFound: The delivery does not exist or is outside the actor's scope.
         PermissionDenied: The actor lacks `webhooks:replay` or a sensitive event type's permission.
         QuotaExceeded: The storage quota is used up. Nothing was sent.
@@ -74,6 +76,7 @@ def resend(actor: Actor, delivery: Delivery) -> Attempt:
     check_not_suspended(alias, row.endpoint)
     check_enabled(row.endpoint.state)
     check_event_sendable(actor, row)
+    _check_server_can_send()
     check_quota(actor)
     try:
         with limit_slow_operation(actor, RESERVED_SECONDS):
@@ -89,6 +92,15 @@ def resend(actor: Actor, delivery: Delivery) -> Attempt:
         details = {"delivery": row.public_id, "attempt": attempt.public_id, "status": attempt.status}
         audit.record(actor, "delivery.resent", row.endpoint, details={**details, "error": attempt.error})
     return attempt
+
+
+def _check_server_can_send() -> None:
+    if has_green_sockets():
+        raise Conflict(
+            "test events and resends are not available, because this server runs under gevent or eventlet",
+            code="unsupported_server",
+            fix="Ask the operator to serve this request from a threaded process.",
+        )
 
 
 def is_gap_notice(row: Delivery) -> bool:
@@ -161,7 +173,8 @@ def send_test(
             request. A 2xx response to such a request does not count as a successful test.
 
     Raises:
-        Conflict: The tenant or partner is suspended (`tenant_suspended`).
+        Conflict: The tenant or partner is suspended (`tenant_suspended`), or the process runs under gevent or
+            eventlet (`unsupported_server`).
         InvalidRequest: `event_type` is not registered.
         NotFound: The endpoint is deleted or outside the actor's scope.
         PermissionDenied: The actor lacks `webhooks:replay`, or `webhooks:manage` if the test could enable the
@@ -187,6 +200,7 @@ def send_test(
     is_default_test = registered_type is None and not forged
     if current.pull:
         return _queue_test(actor, attempt, is_default=is_default_test)
+    _check_server_can_send()
     # Only ordinary HTTP receivers are asked for a challenge or handshake. A broker URL is verified when the
     # broker accepts the event with the owner's credentials. A chat service cannot respond to a challenge, so
     # a successful test is enough: only a user with access to the chat channel can know the channel's URL.

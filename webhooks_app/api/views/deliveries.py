@@ -114,6 +114,7 @@ class DeliveryViewSet(ApiViewSet):
             "pull_endpoint",
             "event_unavailable",
             "event_delayed",
+            "unsupported_server",
         ),
         is_expensive=True,
     )

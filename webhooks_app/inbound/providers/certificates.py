@@ -13,6 +13,7 @@ from cryptography.hazmat.primitives.asymmetric import padding, rsa
 from cryptography.hazmat.primitives.hashes import HashAlgorithm
 from django.core.cache import cache
 
+from ...db.pooling import wait_without_connections
 from ...destinations.network import get_net_options
 from ...net.request import Request
 from ...net.transport import build_transport
@@ -63,7 +64,9 @@ def _get_key(url: str) -> rsa.RSAPublicKey:
         return cached
     if key := _load_cached_key(url):
         return _cache_in_process(url, key)
-    if key := _share_download(url, wait=cached is None) or cached:
+    with wait_without_connections():
+        key = _share_download(url, wait=cached is None) or cached
+    if key:
         return key
     raise CertificateUnavailable
 

@@ -210,9 +210,7 @@ class OutOfResources(ActionError):
 
     code = "unavailable"
 
-    def __init__(
-        self, message: str = "the server lacks the files, threads or other resources to connect"
-    ) -> None:
+    def __init__(self, message: str = "the server has no files or threads left for new connections") -> None:
         super().__init__(message)
 
 

@@ -27,7 +27,7 @@ def report_local_fault(cause: object) -> OutOfResources:
     """Log the cause for the operator, at most once a minute, and return the exception to raise."""
     if _log_limiter.allow():
         logger.error("A request could not be sent because of a problem on this machine: %s", cause)
-    return OutOfResources()
+    return OutOfResources("a problem on the server prevents new connections; see the server's log")
 
 
 def is_resource_error(error: BaseException) -> bool:

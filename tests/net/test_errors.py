@@ -52,7 +52,7 @@ POOL = urllib3.HTTPConnectionPool(HOST)
         (TimeoutError(), WAIT, ("timeout", "wait")),
         (TimeoutError(), BODY, ("timeout", "body")),
         (OSError(errno.ENETUNREACH, "x"), CONNECT, ("connect", "unreachable")),
-        (OSError(errno.EPERM, "x"), CONNECT, ("connect", "failed")),
+        (OSError(errno.EIO, "x"), CONNECT, ("connect", "failed")),
         (OSError(errno.EIO, "x"), WAIT, ("reset", "failed")),
         (ConnectionResetError(), CONNECT, ("connect", "reset")),
         (BrokenPipeError(), SEND, ("reset", "reset")),

@@ -20,6 +20,8 @@ from .actions.endpoints.fields import ErrorCollector, clean_text
 from .actions.endpoints.lifecycle import delete_endpoint
 from .actions.python_caller import SYSTEM_ACTOR, Reference, resolve_id_argument
 from .actions.retention.erase import count_erasable, erase
+from .actions.retention.erase_events import withdraw_pending
+from .conf import current
 from .exceptions import InvalidRequest, NotFound, PermissionDenied
 from .models import ApiKey, Endpoint, Job, TopicSubscription
 from .topics import subscriptions
@@ -67,6 +69,8 @@ def remove_tenant(tenant: Reference, *, actor: Actor = SYSTEM_ACTOR) -> TenantRe
             subscriptions.pause(actor, subscription)
     endpoints = list(_select_endpoints(tenant_id))
     for endpoint in endpoints:
+        # Deleting the endpoint would report its pending deliveries as failures.
+        withdraw_pending(current().DATABASE, endpoint.pk)
         with suppress(NotFound):  # A concurrent request has deleted it.
             delete_endpoint(actor, endpoint)
     job = erase(actor, tenant_id=tenant_id)

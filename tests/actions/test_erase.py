@@ -16,7 +16,7 @@ from webhooks_app.actions.endpoints.lifecycle import delete_endpoint
 from webhooks_app.actions.jobs.job import cancel_job
 from webhooks_app.actions.retention import erase as erase_module
 from webhooks_app.actions.retention.erase import erase
-from webhooks_app.core.states import DEAD_LETTERED, DELIVERED, EXHAUSTED, PENDING
+from webhooks_app.core.states import CANCELLED, DELIVERED, EXHAUSTED, PENDING
 from webhooks_app.events import emit
 from webhooks_app.exceptions import InvalidRequest, PermissionDenied
 from webhooks_app.models import Attempt, AuditEntry, Delivery, EndpointState, Event, Job, OutboxEntry
@@ -52,7 +52,7 @@ def test_payloads_are_removed_from_every_table():
     assert OutboxEntry.objects.get().pk == other.outbox_id
     attempt.refresh_from_db()
     assert (bytes(attempt.reply_body), attempt.reply_headers) == (b"", [])
-    assert read_payloads("default", [event.pk])[event.pk].body is None
+    assert read_payloads("default", [event.pk], with_cancelled=True)[event.pk].body is None
     delivered.refresh_from_db()
     assert delivered.state == DELIVERED
 
@@ -75,16 +75,16 @@ def test_pending_deliveries_finish_and_in_flight_requests_are_awaited():
     finally:
         delivery_ended.disconnect(listen)
     waiting.refresh_from_db(), sending.refresh_from_db(), dead.refresh_from_db()
-    assert (waiting.state, waiting.last_error, waiting.due_at) == (DEAD_LETTERED, "event_unavailable", None)
+    assert (waiting.state, waiting.last_error, waiting.due_at) == (CANCELLED, "event_erased", None)
     assert waiting.finished_at is not None
-    assert (sending.state, dead.state, dead.last_error) == (PENDING, EXHAUSTED, "timeout")
+    assert (sending.state, dead.state, dead.last_error) == (PENDING, CANCELLED, "event_erased")
     assert (job.state, job.params["busy"]) == ("running", [sending.pk])
-    assert received == [(event.public_id, DEAD_LETTERED, "event_unavailable")]
-    assert EndpointState.objects.get(pk=row.pk).dead_lettered == 1
+    assert received == []
+    assert EndpointState.objects.get(pk=row.pk).dead_lettered == 0
     Delivery.objects.filter(pk=sending.pk).update(lease_until=timezone.now() - DAY)
     assert counts(gone_on(job)) == ("succeeded", 1, 1, 0)
     sending.refresh_from_db()
-    assert (sending.state, sending.lease_token) == (DEAD_LETTERED, None)
+    assert (sending.state, sending.lease_token) == (CANCELLED, None)
 
 
 def test_all_labels_must_match():
@@ -124,7 +124,7 @@ def test_job_recovers_from_a_crash_between_databases(monkeypatch):
     Job.objects.update(claimed_until=timezone.now() - DAY)
     assert counts(finished(job)) == ("succeeded", 5, 5, 0)
     assert canaries() == 0
-    assert set(Delivery.objects.values_list("state", flat=True)) == {DEAD_LETTERED}
+    assert set(Delivery.objects.values_list("state", flat=True)) == {CANCELLED}
 
 
 def test_an_event_for_very_many_endpoints_has_a_batch_of_its_own(monkeypatch):
@@ -144,7 +144,7 @@ def test_deliveries_of_deleted_endpoints_do_not_block_erasure():
     delete_endpoint(OPERATOR, row)
     Delivery.objects.update(lease_until=timezone.now() - DAY)
     assert counts(finished(erase(OPERATOR, identity_id="ann"))) == ("succeeded", 1, 1, 0)
-    assert Delivery.objects.get().state == DEAD_LETTERED
+    assert Delivery.objects.get().state == CANCELLED
 
 
 def test_finished_job_clears_its_criteria():

@@ -13,7 +13,7 @@ from webhooks_app.actions.jobs import rows
 from webhooks_app.actions.retention import erase_outbox
 from webhooks_app.actions.retention.erase import count_erasable, erase
 from webhooks_app.actions.retention.erase_outbox import MAX_ERROR_LENGTH, ErasureProgress
-from webhooks_app.core.states import DEAD_LETTERED, DELIVERED
+from webhooks_app.core.states import CANCELLED, DELIVERED
 from webhooks_app.db import transactions
 from webhooks_app.models import Attempt, Event, Job, OutboxEntry
 from webhooks_app.pipeline.fan_out import batch
@@ -168,7 +168,7 @@ def test_partly_fanned_out_event_gets_no_more_deliveries(monkeypatch):
     finished(erase(OPERATOR, identity_id="ann"))
     inline.fan_out()
     assert not batch.fan_out_operational("default").events
-    assert event.deliveries.get().state == DEAD_LETTERED
+    assert event.deliveries.get().state == CANCELLED
 
 
 def test_reused_primary_key_in_a_restored_outbox_is_kept():
@@ -210,7 +210,7 @@ def test_references_to_an_unreachable_outbox_are_kept():
     )
     unreachable.refresh_from_db()
     assert (unreachable.outbox_alias, unreachable.outbox_id, canaries()) == ("gone", entry, 1)
-    assert {each.event.deliveries.first().state for each in deliveries} == {DEAD_LETTERED}
+    assert {each.event.deliveries.first().state for each in deliveries} == {CANCELLED}
     # Apply the fix that the error suggests.
     Event.objects.filter(pk=unreachable.pk).update(outbox_alias="default")
     assert counts(finished(erase(OPERATOR, identity_id="ann"))) == ("succeeded", 1, 1, 0)

@@ -29,7 +29,7 @@ from webhooks_app.actions.jobs.job import cancel_job
 from webhooks_app.actions.retention import erase as erase_module
 from webhooks_app.actions.retention import erase_events
 from webhooks_app.actions.retention.erase import POLL_INTERVAL_SECONDS, erase
-from webhooks_app.core.states import DEAD_LETTERED, DELIVERED
+from webhooks_app.core.states import CANCELLED, DELIVERED
 from webhooks_app.destinations import https
 from webhooks_app.events import emit
 from webhooks_app.exceptions import Conflict
@@ -115,6 +115,13 @@ def replies() -> list[tuple[bytes, list[object]]]:
     return [(bytes(each.reply_body), each.reply_headers) for each in Attempt.objects.all()]
 
 
+def deliver_twice(endpoint):
+    """A worker postpones a delivery that has no payload, and withdraws it when it is due again."""
+    inline.deliver([endpoint.pk])
+    Delivery.objects.update(due_at=timezone.now())
+    inline.deliver([endpoint.pk])
+
+
 @pg
 def test_copy_committed_after_the_erasure_is_not_sent(monkeypatch, receiver: Receiver):
     """The copy has no payload, so the erasure does not wait for it."""
@@ -128,12 +135,12 @@ def test_copy_committed_after_the_erasure_is_not_sent(monkeypatch, receiver: Rec
     assert finished(erase(OPERATOR, identity_id="ann")).state == "succeeded"
     pause_point.go_on()
     assert copying() == 1
-    inline.deliver([row.pk])
+    deliver_twice(row)
     late = Delivery.objects.get()
     assert (late.event.replay_of, late.state, late.last_error) == (
         event.pk,
-        DEAD_LETTERED,
-        "event_unavailable",
+        CANCELLED,
+        "event_erased",
     )
     assert (receiver.requests, canaries()) == ([], 0)
 
@@ -148,7 +155,7 @@ def test_response_to_an_in_flight_copy_is_erased(receiver: Receiver):
     record()
     assert (job.state, canaries()) == ("running", 1)
     assert gone_on(job).state == "succeeded"
-    assert (canaries(), Delivery.objects.get().state) == (0, DEAD_LETTERED)
+    assert (canaries(), Delivery.objects.get().state) == (0, CANCELLED)
 
 
 def test_response_to_an_in_flight_request_is_erased(receiver: Receiver):
@@ -166,7 +173,7 @@ def test_response_to_an_in_flight_request_is_erased(receiver: Receiver):
     assert counts(gone_on(job)) == ("succeeded", 1, 1, 0)
     assert replies() == [(b"", [])] * 2
     states = [Delivery.objects.values_list("state", "attempts").get(pk=row.pk) for row in rows]
-    assert states == [(DELIVERED, 1), (DEAD_LETTERED, 1)]
+    assert states == [(DELIVERED, 1), (CANCELLED, 1)]
     assert not claim(taking, refusing).deliveries
 
 
@@ -222,14 +229,14 @@ def test_running_resend_is_awaited_and_new_ones_are_rejected(receiver: Receiver)
     assert caught.value.code == "event_unavailable"
 
 
-def test_late_replay_is_dead_lettered(receiver: Receiver):
+def test_late_replay_is_withdrawn(receiver: Receiver):
     row, event = make_endpoint(), personal(identity_id="ann")
     # Simulate a recovery job that read before the erasure and wrote after it.
     finished(erase(OPERATOR, identity_id="ann"))
     late = make_delivery(row, event)
-    inline.deliver([row.pk])
+    deliver_twice(row)
     late.refresh_from_db()
-    assert (late.state, late.last_error, receiver.requests) == (DEAD_LETTERED, "event_unavailable", [])
+    assert (late.state, late.last_error, receiver.requests) == (CANCELLED, "event_erased", [])
 
 
 @pg
@@ -248,7 +255,7 @@ def test_a_fan_out_that_has_read_the_entry_is_waited_for(monkeypatch):
     pause_point.go_on()
     fanning_out()
     assert erasing().state == "succeeded"
-    assert Delivery.objects.values_list("endpoint_id", "state").get() == (row.pk, DEAD_LETTERED)
+    assert Delivery.objects.values_list("endpoint_id", "state").get() == (row.pk, CANCELLED)
     assert Event.objects.values_list("outbox_id", "outbox_alias").get(type="order.paid") == (None, None)
 
 
@@ -266,7 +273,7 @@ def test_concurrent_erasures_of_the_same_events_succeed(monkeypatch):
     for job in jobs:
         assert gone_on(job).state == "succeeded"
     assert canaries() == 0
-    assert set(Delivery.objects.values_list("state", flat=True)) == {DEAD_LETTERED}
+    assert set(Delivery.objects.values_list("state", flat=True)) == {CANCELLED}
 
 
 def test_job_recovers_from_a_crash_while_waiting(monkeypatch, receiver: Receiver):

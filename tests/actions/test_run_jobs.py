@@ -18,6 +18,7 @@ from webhooks_app.actions.jobs.recover import recover
 from webhooks_app.core.states import EXHAUSTED, PENDING
 from webhooks_app.exceptions import Conflict, NotFound, PermissionDenied
 from webhooks_app.models import AuditEntry, Delivery, Endpoint, Job
+from webhooks_app.pipeline import requeue
 from webhooks_app.pipeline.publisher import RUN_JOBS
 from webhooks_app.worker import jobs as run_jobs_module
 from webhooks_app.worker import loop
@@ -74,7 +75,7 @@ def test_crash_loses_only_the_current_batch(broken, monkeypatch):
     def die(*_, **__):
         raise SystemExit
 
-    targets = {"progress": (run_jobs_module, "save_progress"), "queue": (recover_module.requeue, "queue")}
+    targets = {"progress": (run_jobs_module, "save_progress"), "queue": (requeue, "queue")}
     with monkeypatch.context() as patch:
         patch.setattr(*targets[broken], die)
         with pytest.raises(SystemExit):

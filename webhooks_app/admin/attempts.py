@@ -4,9 +4,10 @@ from typing import Any
 from uuid import UUID
 
 from django.contrib import admin
-from django.db.models import QuerySet
+from django.db.models import Q, QuerySet
 from django.http import HttpRequest
 
+from ..actions.deliveries.periods import Period
 from ..core.causes import explain_failure
 from ..core.ids import parse_id
 from ..core.search import normalize_id, unwrap_ids
@@ -42,6 +43,10 @@ class AttemptPeriodFilter(PeriodFilter):
     """Filters attempts by time, in the admin's sidebar."""
 
     template = "admin/filter.html"
+
+    def build_filter(self, period: Period) -> Q:
+        """Return the condition for the attempts that were made in a period."""
+        return period.build_range_filter("created_at")
 
 
 class AttemptAdmin(ExportAdmin):

@@ -10,8 +10,9 @@ from django.http import HttpRequest
 
 from .. import conf
 from ..actions.deliveries.attempt import is_gap_notice
+from ..actions.deliveries.periods import Period
 from ..core.matching import matches
-from ..core.states import EXPIRED, UNDELIVERED_STATES
+from ..core.states import EVENT_ERASED, EXPIRED, UNDELIVERED_STATES
 from ..db import transactions
 from ..models import Delivery, Endpoint, Event
 from ..ops.holds import SUSPENDED, is_active
@@ -42,6 +43,14 @@ _MAX_SCANNED_UNSUCCESSFUL_ROWS = 5_000
 def get_time_column(request: HttpRequest) -> str:
     """Return the timestamp column to display and filter by, which depends on the state filter."""
     return "finished_at" if request.GET.get("state") in _UNSUCCESSFUL_FILTER_VALUES else "created_at"
+
+
+def build_time_filter(request: HttpRequest, period: Period) -> Q:
+    """Return a filter for the deliveries that the list shows for a period."""
+    column = get_time_column(request)
+    return (
+        period.build_delivery_filter(column) if column == "created_at" else period.build_range_filter(column)
+    )
 
 
 class StateFilter(RecentFilter):
@@ -114,8 +123,12 @@ class PeriodFilter(RecentFilter):
         if period is None:
             return Q()
         _, duration = period
-        since = transactions.db_now(conf.current().DATABASE) - duration
-        return Q(**{f"{get_time_column(self.request)}__gte": since})
+        now = transactions.db_now(conf.current().DATABASE)
+        return self.build_filter(Period(since=now - duration, due_by=now))
+
+    def build_filter(self, period: Period) -> Q:
+        """Return the condition for a period."""
+        return build_time_filter(self.request, period)
 
 
 class LastErrorFilter(RecentFilter):
@@ -162,7 +175,7 @@ class DeliveryRow:
         endpoint, event = getattr(self.delivery, "endpoint", None), self.event
         if endpoint is None or event is None or is_gap_notice(self.delivery):
             return False
-        is_stored = self.delivery.last_error != "event_unavailable"
+        is_stored = self.delivery.last_error not in ("event_unavailable", EVENT_ERASED)
         may_send = is_active(endpoint) and not SUSPENDED.is_met(endpoint)
         is_subscribed = any(matches(pattern, event.type) for pattern in endpoint.events)
         return is_stored and may_send and is_subscribed and self.delivery.state != EXPIRED

@@ -55,6 +55,7 @@ class JobAdmin(ReadOnlyAdmin):
         "total",
         "done",
         "skipped",
+        "superseded",
         "error",
         "started_by",
         "request_display",

@@ -10,10 +10,12 @@ from django.db.models import Max, Min, QuerySet
 from django.http import HttpRequest, QueryDict
 from django.utils.timezone import localtime
 
+from ..actions.deliveries.periods import Period
 from ..core.times import is_age
-from ..models import Delivery, Endpoint
+from ..db.transactions import db_now
+from ..models import Delivery, Endpoint, Event
 from ..pages.periods import PeriodForm
-from .delivery_list import RANGE_PARAMETERS, get_time_column
+from .delivery_list import RANGE_PARAMETERS, build_time_filter, get_time_column
 from .exports import is_export
 
 # A delivery's `created_at` is the start of its transaction, so it can be this much older than the rows
@@ -92,15 +94,22 @@ class RangeFilter(admin.ListFilter):
             # Use a separate query, because a join can make the planner choose the wrong index.
             endpoints = Endpoint.objects.using(queryset.db).filter(tenant_id=self.tenant_id)
             queryset = queryset.filter(endpoint__in=list(endpoints.values_list("pk", flat=True)))
-        column = get_time_column(request)
-        if since := self.form.cleaned_data["since"]:
-            queryset = queryset.filter(**{f"{column}__gte": since})
-            if column == "created_at":
-                queryset = queryset.filter(pk__gte=_find_keys(queryset.db, since - MAX_DISORDER)[0])
-        if until := self.form.cleaned_data["until"]:
-            queryset = queryset.filter(**{f"{column}__lt": until})
-            if column == "created_at":
-                queryset = queryset.filter(pk__lte=_find_keys(queryset.db, until + MAX_DISORDER)[1])
+        period = Period(
+            since=self.form.cleaned_data["since"],
+            until=self.form.cleaned_data["until"],
+            due_by=db_now(queryset.db),
+        )
+        queryset = queryset.filter(build_time_filter(request, period))
+        if get_time_column(request) != "created_at":
+            return queryset
+        if period.since:
+            # The deliveries of a delayed event are created after it was recorded.
+            due_events = Event.objects.using(queryset.db).filter(period.build_due_event_filter())
+            recorded_at = due_events.aggregate(first=Min("recorded_at"))["first"]
+            start = min(period.since, recorded_at or period.since)
+            queryset = queryset.filter(pk__gte=_find_keys(queryset.db, start - MAX_DISORDER)[0])
+        if period.until:
+            queryset = queryset.filter(pk__lte=_find_keys(queryset.db, period.until + MAX_DISORDER)[1])
         return queryset
 
 

@@ -41,7 +41,8 @@ FAILED_STATES: list[str] = sorted(state.value for state in UNDELIVERED_STATES - 
 # The `last_error` of a canceled delivery that the receiver was never meant to get. It is not a failure.
 SUPERSEDED = "superseded"
 EVENT_CANCELLED = "event_cancelled"
-WITHDRAWAL_REASONS = (EVENT_CANCELLED, SUPERSEDED)
+EVENT_ERASED = "event_erased"
+WITHDRAWAL_REASONS = (EVENT_CANCELLED, EVENT_ERASED, SUPERSEDED)
 
 ERRORS: frozenset[str] = frozenset(
     {

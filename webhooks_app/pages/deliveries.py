@@ -18,6 +18,7 @@ from ..core.states import (
     CANCELLED,
     DELIVERED,
     EVENT_CANCELLED,
+    EVENT_ERASED,
     EXPIRED,
     PENDING,
     SUPERSEDED,
@@ -88,6 +89,7 @@ HOLD_MESSAGES = {
 WITHDRAWAL_LABELS = {
     SUPERSEDED: _("Superseded by a newer event."),
     EVENT_CANCELLED: _("The event was canceled."),
+    EVENT_ERASED: _("The event was erased."),
 }
 
 
@@ -122,7 +124,7 @@ def explain_hold(delivery: Delivery) -> str:
 
 
 def explain_timing(delivery: Delivery) -> str:
-    """Return why a delayed or debounced delivery waits or was canceled, or "" for any other delivery."""
+    """Return why a delivery is delayed or was withdrawn, or "" for any other delivery."""
     if delivery.is_withdrawn:
         return str(WITHDRAWAL_LABELS[delivery.last_error])
     if not delivery.is_delayed:

@@ -12,13 +12,18 @@ from json import loads
 from typing import Final, NamedTuple
 
 from ..core.debounce import get_debounce_key, read_debounce
+from ..core.states import EVENT_CANCELLED, EVENT_ERASED
 from ..db.transactions import Tx
 from ..models import Delivery
 
 DELAYED: Final = int(Delivery.Priority.DELAYED)
-# Whether the event `e` is canceled. A replay copy that was made during the cancellation has no mark itself.
-IS_CANCELLED_SQL: Final = """COALESCE(e.cancelled_at, (SELECT original.cancelled_at
-FROM webhooks_app_event original WHERE original.id = e.replay_of)) IS NOT NULL"""
+_REASON: Final = f"""CASE WHEN {{event}}.cancelled_at IS NOT NULL THEN '{EVENT_CANCELLED}'
+WHEN {{event}}.erased_at IS NOT NULL THEN '{EVENT_ERASED}' END"""
+# Why the event `e` must not be sent, or NULL. A replay copy that was made during a cancellation or an erasure
+# has no mark itself.
+WITHDRAWAL_REASON_SQL: Final = f"""COALESCE({_REASON.format(event="e")},
+(SELECT {_REASON.format(event="original")} FROM webhooks_app_event original
+WHERE original.id = e.replay_of))"""
 
 
 class DelaySettings(NamedTuple):
@@ -68,14 +73,14 @@ def delay_requeued(tx: Tx, endpoint_id: int, delivery_ids: Collection[int], now:
 
 
 def delay_cancelled(tx: Tx, delivery_ids: Collection[int]) -> None:
-    """Return those of the deliveries whose event is canceled to the DELAYED queue, where they are canceled.
+    """Move the deliveries of canceled and erased events to the DELAYED queue, where they are withdrawn.
 
-    A cancellation cannot see the deliveries that a concurrent replay or recovery queues.
+    A cancellation or an erasure cannot see the deliveries that a concurrent replay or recovery queues.
     """
     if delivery_ids:
         tx.execute(
             f"""UPDATE webhooks_app_delivery SET priority = {DELAYED} WHERE id IN %(ids)s AND
-            (SELECT {IS_CANCELLED_SQL} FROM webhooks_app_event e
+            (SELECT {WITHDRAWAL_REASON_SQL} IS NOT NULL FROM webhooks_app_event e
             WHERE e.id = webhooks_app_delivery.event_id)""",
             {"ids": delivery_ids},
         )

@@ -1,7 +1,7 @@
 """Finish deliveries without sending a request.
 
-This happens when a delivery expires or is canceled, when its event is erased, and when its endpoint is
-disabled or deleted.
+A delivery fails in this way when it expires, and when its endpoint is disabled or deleted. It is withdrawn
+when a newer event supersedes it, and when its event is canceled or erased.
 """
 
 from collections import Counter

@@ -13,10 +13,10 @@ from ..conf import current
 from ..core.debounce import Decision, Member, decide_members, get_debounce_key
 from ..core.matching import get_ordering_group
 from ..core.ordering import ordering_owner
-from ..core.states import EVENT_CANCELLED, FINAL_STATES, PENDING, SUPERSEDED
+from ..core.states import FINAL_STATES, PENDING, SUPERSEDED, WITHDRAWAL_REASONS
 from ..db.transactions import Tx
 from ..models import Delivery
-from .delays import DELAYED, IS_CANCELLED_SQL, DelaySettings, read_delay_settings
+from .delays import DELAYED, WITHDRAWAL_REASON_SQL, DelaySettings, read_delay_settings
 from .ending import withdraw
 from .ordering import FIFO_LANE
 from .positions import reserve_positions
@@ -34,7 +34,7 @@ IN_FLIGHT_DELAY: Final = timedelta(seconds=1)
 _OWN_LANE_PREFIX: Final = "debounce:"
 
 _EVENT_COLUMNS: Final = f"""e.id, e.occurred_at, e.recorded_at, e.type, e.tenant_id, e.owner_kind, e.owner_id,
-e.sequence, e.subject, e.row_key, e.environment, COALESCE(e.replay_of, e.id), {IS_CANCELLED_SQL}"""
+e.sequence, e.subject, e.row_key, e.environment, COALESCE(e.replay_of, e.id), {WITHDRAWAL_REASON_SQL}"""
 _COLUMNS: Final = f"""d.id, d.endpoint_id, d.debounce_key, d.state, d.priority, d.lane,
 d.attempts = 0 AND d.lease_token IS NULL, d.batch IS NOT NULL, d.first_delivered_at IS NOT NULL,
 COALESCE(d.lease_until >= %(now)s, FALSE), COALESCE(d.started_at, d.created_at), d.due_at, d.delayed_until,
@@ -110,7 +110,7 @@ class _Row(NamedTuple):
     row_key: str | None
     environment: str
     event_number: int
-    is_cancelled: bool
+    withdrawal_reason: str | None
 
     def get_lane(self, ordering: str) -> str | None:
         kind, owner_id = ordering_owner(
@@ -195,12 +195,15 @@ def release_due(tx: Tx, endpoint_ids: Collection[int], now: datetime) -> int:
     members, member_limit = _read_members(tx, due, now)
     plan = _Plan(now)
     for row in due:
-        if row.key is None and not row.is_cancelled:
+        if row.withdrawal_reason:
+            continue
+        if row.key is None:
             plan.release(row, row.get_lane(settings[row.endpoint_id].ordering), row.due_at or now)
-        elif row.key is not None and (rows := members.pop((row.endpoint_id, row.key), None)):
+        elif rows := members.pop((row.endpoint_id, row.key), None):
             is_complete = sum(member.state == PENDING for member in rows) < member_limit
             _plan_key(plan, rows, settings[row.endpoint_id], is_complete=is_complete)
-    withdraw(tx, [row.id for row in due if row.is_cancelled], now, reason=EVENT_CANCELLED)
+    for reason in WITHDRAWAL_REASONS:
+        withdraw(tx, [row.id for row in due if row.withdrawal_reason == reason], now, reason=reason)
     withdraw(tx, plan.superseded, now, reason=SUPERSEDED)
     _write_changes(tx, plan.changes)
     return len(due)
@@ -252,7 +255,13 @@ def withdraw_superseded(tx: Tx, endpoint_id: int, items: Sequence[QueueItem], no
 
 def _decide(rows: Sequence[_Row], max_seconds: int, now: datetime) -> Decision:
     has_other_rows = len({row.row_key for row in rows if row.state == PENDING}) > 1
-    return decide_members([row.to_member(has_other_rows=has_other_rows) for row in rows], max_seconds, now)
+    # An erased event will not be sent, so it cannot replace another one.
+    members = [
+        row.to_member(has_other_rows=has_other_rows)
+        for row in rows
+        if row.state != PENDING or not row.withdrawal_reason
+    ]
+    return decide_members(members, max_seconds, now)
 
 
 def _parse_rows(tx: Tx, raw_rows: Sequence[Any]) -> list[_Row]:
@@ -299,7 +308,8 @@ def _plan_key(plan: _Plan, rows: Sequence[_Row], settings: DelaySettings, *, is_
     decision = _decide(rows, settings.max_seconds, plan.now)
     if any(by_id[key].is_leased for key in (*decision.superseded, *decision.released, *decision.waiting)):
         for row in rows:
-            if row.priority == DELAYED and row.due_at and row.due_at <= plan.now and not row.is_leased:
+            is_due = row.priority == DELAYED and row.due_at and row.due_at <= plan.now
+            if is_due and not row.is_leased and not row.withdrawal_reason:
                 plan.keep_waiting(row, row.started_at, plan.now + IN_FLIGHT_DELAY)
         return
     if decision.superseded and not is_complete:

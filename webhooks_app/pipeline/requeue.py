@@ -37,6 +37,7 @@ class QueueItem:
     lane: str | None
     occurred_at: datetime
     expires_at: datetime | None
+    deliver_at: datetime | None = None
 
     @classmethod
     def from_event(cls, event: Event, ordering: str, delivery_id: int | None) -> "QueueItem":
@@ -49,7 +50,7 @@ class QueueItem:
             by_subject=current().SUBJECTS_AS_OWNERS,
         )
         lane = get_ordering_group(ordering, tenant_id=event.tenant_id, owner_kind=kind, owner_id=owner_id)
-        return cls(event.pk, delivery_id, lane, event.occurred_at, event.expires_at)
+        return cls(event.pk, delivery_id, lane, event.occurred_at, event.expires_at, event.deliver_at)
 
 
 @dataclass(frozen=True, slots=True)
@@ -142,14 +143,15 @@ def _reopen(
 
 
 _INSERT_COLUMN_TYPES: Final = get_column_types(
-    Delivery, "endpoint_id, event_id, position, lane, priority, occurred_at, expires_at"
+    Delivery, "endpoint_id, event_id, position, lane, priority, occurred_at, expires_at, delayed_until"
 )
 # `WHERE TRUE` keeps SQLite from reading ON CONFLICT as a join condition.
 _CREATE: Final = """INSERT INTO webhooks_app_delivery (endpoint_id, event_id, position, lane, priority,
-occurred_at, expires_at, state, due_at, started_at, attempts, step, deferrals, lapses, last_error, created_at)
-SELECT endpoint_id, event_id, position, lane, priority, occurred_at, expires_at, 'pending', %(now)s, %(now)s,
-0, 0, 0, 0, '', %(now)s FROM %(rows)s WHERE TRUE ON CONFLICT (endpoint_id, event_id) DO NOTHING
-RETURNING id"""
+occurred_at, expires_at, delayed_until, state, due_at, started_at, attempts, step, deferrals, lapses,
+last_error, created_at)
+SELECT endpoint_id, event_id, position, lane, priority, occurred_at, expires_at, delayed_until, 'pending',
+%(now)s, %(now)s, 0, 0, 0, 0, '', %(now)s FROM %(rows)s WHERE TRUE
+ON CONFLICT (endpoint_id, event_id) DO NOTHING RETURNING id"""
 
 
 def _create(
@@ -171,6 +173,7 @@ def _create(
             _get_priority(item.lane, priority),
             item.occurred_at,
             item.expires_at,
+            item.deliver_at,
         )
         for item in sorted(items, key=lambda item: item.event_id)
         if item.delivery_id is None

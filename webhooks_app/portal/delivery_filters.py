@@ -38,12 +38,12 @@ class DeliveryFilterForm(PeriodForm):
         """
         values = self.cleaned_data
         endpoint = endpoint or (get_endpoint(actor, values["webhook"]) if values["webhook"] else None)
-        starts = {"created_at__gte": values["since"], "finished_at__gte": values["finished_since"]}
-        since_condition = Q(**{lookup: start for lookup, start in starts.items() if start})
+        finished = Q(finished_at__gte=values["finished_since"]) if values["finished_since"] else Q()
         selection = DeliverySelection(
             endpoints=visible_endpoints(actor),
             endpoint_id=endpoint.pk if endpoint else None,
-            condition=build_status_filter(values["state"]) & since_condition,
+            condition=build_status_filter(values["state"]) & finished,
+            since=values["since"],
             until=values["until"],
             is_dead=values["state"] in {"failed", "cancelled"},
         )

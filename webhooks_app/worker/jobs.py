@@ -13,7 +13,6 @@ from ..actions.jobs.broadcast import BroadcastSteps
 from ..actions.jobs.bulk_retry import RetrySteps
 from ..actions.jobs.job import (
     ACTIVE_STATES,
-    BatchResult,
     JobBatch,
     JobSteps,
     build_unclaimed_filter,
@@ -29,7 +28,7 @@ from ..db import transactions
 from ..db.reconnect import close_broken_connections
 from ..db.transactions import Tx, close_if_broken, is_transient_error, run_transaction
 from ..models import Job, PipelineLock
-from ..pipeline import announce, publisher
+from ..pipeline import publisher
 from ..tenancy import is_tenancy_backend_error
 from .background import BackgroundThread, hold_per_process
 from .loop import get_job_delay
@@ -112,10 +111,8 @@ def run_batch(alias: str, job_id: int) -> bool:
         # A canceled job needs no further batch.
         cancelled = job.cancel_requested_at is not None
         batch = JobBatch((), job.cursor, is_last=False) if cancelled else steps.find_batch(alias, job)
-        result = run_transaction(alias, lambda tx: _process_batch(tx, steps, job, batch), durable=False)
+        run_transaction(alias, lambda tx: _process_batch(tx, steps, job, batch), durable=False)
         publisher.wake()
-        if result.at is not None:
-            announce.report_failed_deliveries(result.ended, result.at)
     except ClaimLostError:
         logger.info("Job %s was finished or claimed by another worker.", job.public_id)
     except Exception as error:  # An error in one job must not stop the others.
@@ -159,24 +156,21 @@ def _update_unless_locked(rows: QuerySet[Job], **values: object) -> bool:
         return bool(Job.objects.using(rows.db).filter(pk__in=unlocked).update(**values))
 
 
-def _process_batch(tx: Tx, steps: JobSteps, job: Job, batch: JobBatch) -> BatchResult:
+def _process_batch(tx: Tx, steps: JobSteps, job: Job, batch: JobBatch) -> None:
     if job.claimed_until is None:
         raise ClaimLostError
     locked_job = lock_job(tx, job.pk, claimed_until=job.claimed_until, cursor=job.cursor)
     if locked_job.is_cancelled:
         finish_job(tx, locked_job, Job.State.CANCELLED, done=0, skipped=0)
-        return BatchResult(is_finished=True)
+        return
     result = steps.process_batch(tx, job, batch, locked_job.now)
-    result.at = locked_job.now
     done, skipped = result.done, result.skipped
-    result.is_finished = bool(result.error) or (batch.is_last and result.delay_seconds is None)
-    if result.is_finished:
+    if result.error or (batch.is_last and result.delay_seconds is None):
         state = Job.State.FAILED if result.error else Job.State.SUCCEEDED
         finish_job(tx, locked_job, state, done=done, skipped=skipped, error=result.error)
     else:
         delay = timedelta(seconds=result.delay_seconds or 0.0)
         save_progress(tx, locked_job, cursor=batch.cursor, done=done, skipped=skipped, delay=delay)
-    return result
 
 
 def _postpone_job(alias: str, job: Job, error: Exception) -> bool:

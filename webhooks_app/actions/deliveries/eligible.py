@@ -43,7 +43,9 @@ EVENT_COLUMNS = (
     "environment",
     "occurred_at",
     "expires_at",
+    "deliver_at",
     "cancelled_at",
+    "erased_at",
     "about_endpoint_id",
 )
 
@@ -89,12 +91,15 @@ class EligibleEvents:
 
     def select_unexpired(self) -> QuerySet[Event]:
         """Return the unexpired candidate events. SQL only prefilters them, so check each with `accepts()`."""
-        return self.select_matching().filter(Q(expires_at__isnull=True) | Q(expires_at__gt=self.now))
+        is_unexpired = Q(expires_at__isnull=True) | Q(expires_at__gt=self.now)
+        return self.select_matching().filter(is_unexpired, occurred_at__gte=self.retention_cutoff)
 
-    def select_matching(self) -> QuerySet[Event]:
+    def select_matching(self, *, with_erased: bool = False) -> QuerySet[Event]:
         """Return candidate events of any age. SQL only prefilters them, so check each with `matches()`."""
         endpoint = self._endpoint
         rows = self.select_in_scope().filter(environment=endpoint.environment, cancelled_at=None)
+        if not with_erased:
+            rows = rows.filter(erased_at=None)
         if endpoint.identity_ids is not None:
             rows = rows.filter(identity_id__in=endpoint.identity_ids)
         if endpoint.channels is not None:
@@ -152,9 +157,10 @@ class EligibleEvents:
         return rows.exclude(**{f"{column}__in": list(filter(self.is_filtered_out, event_pks))})
 
     def is_available(self, event: Event) -> bool:
-        """Return whether the event is neither expired, canceled nor past its retention period."""
+        """Return whether the event is neither expired, canceled, erased nor past its retention period."""
         has_expired = event.expires_at is not None and event.expires_at <= self.now
-        return not has_expired and event.cancelled_at is None and self.is_retained(event)
+        is_withdrawn = event.cancelled_at is not None or event.erased_at is not None
+        return not has_expired and not is_withdrawn and self.is_retained(event)
 
     def is_retained(self, event: Event) -> bool:
         """Return whether the event's tenant and the endpoint's tenant both still retain the event."""

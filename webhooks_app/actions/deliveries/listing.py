@@ -15,10 +15,11 @@ from django.db.models.lookups import IsNull
 
 from ... import conf
 from ...db.keyset import InArray, Key, ScanLimiter, build_range_filter
-from ...db.transactions import open_cursor
+from ...db.transactions import db_now, open_cursor
 from ...models import Delivery, Endpoint, Event
 from ..access.actor import Actor
 from .newest import limit_delivery_scan, limit_scan_per_endpoint
+from .periods import Period
 from .query import build_query
 from .search import MAX_INDEX_MATCHES, EventMatches, search_events
 
@@ -49,7 +50,8 @@ class DeliverySelection:
         endpoints: The endpoints whose deliveries are listed. The actor must be allowed to see them.
         endpoint_id: The primary key of one of these endpoints, to list only its deliveries.
         condition: A filter on the deliveries' own columns.
-        until: The exclusive upper bound of `created_at`.
+        since, until: The period in which the deliveries were created or their delayed events became due,
+            excluding `until`.
         is_dead: Whether `condition` selects only deliveries that finished without success (the status
             `dead`). These deliveries have their own index.
         events: Searches that the event must match.
@@ -59,6 +61,7 @@ class DeliverySelection:
     endpoints: QuerySet[Endpoint]
     endpoint_id: int | None = None
     condition: Q = field(default_factory=Q)
+    since: datetime | None = None
     until: datetime | None = None
     is_dead: bool = False
     events: tuple[EventMatches, ...] = ()
@@ -128,7 +131,7 @@ class DeliverySelection:
                 # A key is `[event_id]` or `[event_id, pk]`. A `pk` of 0 is below every delivery of the event.
                 end = [ids[-1], 0][: len(keys)] if len(ids) == MAX_INDEX_MATCHES else None
                 return Q(InArray(F("event_id"), ids)), end
-            is_filtered = bool(self.condition or self.events or self.until)
+            is_filtered = bool(self.condition or self.events or self.since or self.until)
             if self.is_quick_scan(last):
                 is_filtered, limit = False, FIRST_SEARCH_SCAN_ROWS
             limiter = self._build_limiter(*keys, is_dead=self.is_dead, is_filtered=is_filtered)
@@ -158,9 +161,10 @@ class DeliverySelection:
         return limit_delivery_scan(self.endpoints, *keys, **options)
 
     def _filter(self, *conditions: Q) -> QuerySet[Delivery]:
+        now = db_now(conf.current().DATABASE) if self.since else None
         return Delivery.objects.filter(
             self.condition,
-            Q(created_at__lt=self.until) if self.until else Q(),
+            Period(since=self.since, until=self.until, due_by=now).build_delivery_filter("created_at"),
             *(InArray(F("event_id"), each.ids) for each in self.events if each.ids is not None),
             *conditions,
             Q(endpoint=self.endpoint_id) if self.endpoint_id else Q(endpoint__in=self.endpoints.order_by()),

@@ -33,6 +33,7 @@ from ..access.quotas import limit_query_time
 from ..access.visible import get_endpoint_without_state
 from ..endpoints.fields import ErrorCollector
 from .eligible import EligibleEvents, get_partner_id
+from .periods import Period
 from .replay_selection import check_time_range
 
 # The final states from which a recovery job queues a delivery again. An `expired` delivery is queued only if
@@ -41,18 +42,20 @@ RECOVERABLE_STATES = (EXHAUSTED, FAILED_PERMANENT, DEAD_LETTERED, WINDOW_EXCEEDE
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class TimeRange:
-    """A range of `occurred_at` from `since` (inclusive) to `until` (exclusive, or None for no end)."""
+class TimeRange(Period):
+    """A period that starts within an endpoint's retention period."""
 
     since: datetime
-    until: datetime | None = None
 
     @classmethod
     def clamp_to_retention(
         cls, eligible: EligibleEvents, since: datetime | None, until: datetime | None
     ) -> "TimeRange":
         """Return the time range, clamped to the endpoint's retention period. Either bound can be None."""
-        return cls(since=max(since or eligible.retention_cutoff, eligible.retention_cutoff), until=until)
+        if since is not None and since > eligible.retention_cutoff:
+            return cls(since=since, until=until, due_by=eligible.now)
+        # If a retention period is shortened, a delayed event can be missed before it is due.
+        return cls(since=eligible.retention_cutoff, until=until, due_by=None)
 
 
 def filter_missed(
@@ -68,7 +71,7 @@ def filter_missed(
 
     Args:
         states: The delivery states that count as missed. A delivery never counts if it once succeeded or was
-            superseded.
+            withdrawn.
         between: `(low, high)`, to scan only the events with `low < pk <= high`.
         due_after: Also include pending deliveries whose last attempt failed and whose next retry is after
             this time.
@@ -79,9 +82,7 @@ def filter_missed(
         has_failed |= Q(state=PENDING, due_at__gt=due_after) & ~Q(last_error="")
     if between is not None:
         rows = rows.filter(pk__gt=between[0], pk__lte=between[1])
-    rows = rows.filter(occurred_at__gte=time_range.since)
-    if time_range.until is not None:
-        rows = rows.filter(occurred_at__lt=time_range.until)
+    rows = rows.filter(time_range.build_event_filter())
     deliveries = _select_delivery(rows.db, endpoint)
     # An event with a delivery is missed if that delivery matches `has_failed`. An event without a delivery is
     # missed if it has been fanned out and is not a replay copy.
@@ -124,7 +125,7 @@ FILTERED_CHUNK_SIZE = 500
 MAX_CLOCK_SKEW = timedelta(days=1)
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
-_CURSOR = re.compile(r"([0-9]{1,18})\.([0-9]{1,18})")
+_CURSOR = re.compile(r"(d?)([0-9]{1,18})\.([0-9]{1,18})")
 
 
 @dataclass(frozen=True, slots=True)
@@ -144,17 +145,19 @@ class MissedPage:
 
 
 class _Position(NamedTuple):
-    """The position after the event with this timestamp and primary key."""
+    """The position after the event with this timestamp and primary key.
+
+    The events that occurred in the period are listed first. `is_due_part` marks a position among the earlier
+    delayed events that became due in it.
+    """
 
     occurred_at: datetime
     key: int
-
-    @classmethod
-    def from_event(cls, event: Event) -> "_Position":
-        return cls(event.occurred_at, event.pk)
+    is_due_part: bool
 
     def as_text(self) -> str:
-        return f"{(self.occurred_at - _EPOCH) // timedelta(microseconds=1)}.{self.key}"
+        prefix = "d" if self.is_due_part else ""
+        return f"{prefix}{(self.occurred_at - _EPOCH) // timedelta(microseconds=1)}.{self.key}"
 
 
 def list_missed_events(
@@ -169,10 +172,11 @@ def list_missed_events(
     """Return events whose delivery finished without success, and matching events that were never queued.
 
     This includes events from before the endpoint was created. Events past their retention period are excluded
-    even if they have not been pruned yet. One call scans at most 50,000 events.
+    even if they have not been pruned yet, except for the failed deliveries of delayed events. One call
+    scans at most 50,000 events that occurred in the period, and as many that became due in it.
 
     Args:
-        since, until: A range of `occurred_at`, excluding `until`. The default is the retention period.
+        since, until: The period (see `periods`), excluding `until`. The default is the retention period.
         cursor: The cursor from the previous page.
         limit: The maximum page size.
 
@@ -191,7 +195,7 @@ def list_missed_events(
     eligible = EligibleEvents(alias, current, transactions.db_now(alias), partner_id=get_partner_id(actor))
     time_range, position = TimeRange.clamp_to_retention(eligible, since, until), _parse_cursor(cursor)
     with limit_query_time(actor, "since"):
-        found, next_position = _Search(current, eligible, time_range).find_page(position, limit)
+        found, next_position = _find_page(current, eligible, time_range, position, limit=limit)
     delivery_pks = {
         event.pk: delivery_pk for event in found if (delivery_pk := get_delivery_pk(event)) is not None
     }
@@ -206,28 +210,57 @@ def _parse_cursor(cursor: str | None) -> _Position | None:
     match = _CURSOR.fullmatch(cursor)
     try:
         if match:
-            return _Position(_EPOCH + timedelta(microseconds=int(match[1])), int(match[2]))
+            return _Position(_EPOCH + timedelta(microseconds=int(match[2])), int(match[3]), bool(match[1]))
     except OverflowError:
         pass
     raise InvalidRequest([("cursor", "must be a cursor returned by a previous page")])
 
 
+def _find_page(
+    endpoint: Endpoint,
+    eligible: EligibleEvents,
+    time_range: TimeRange,
+    position: _Position | None,
+    *,
+    limit: int,
+) -> tuple[list[Event], _Position | None]:
+    """Search the two parts of a period in turn, because different indexes find them."""
+    page: list[Event] = []
+    if position is None or not position.is_due_part:
+        search = _Search(endpoint, eligible, time_range, is_due_part=False)
+        page, position = search.find_page(position, limit)
+        if position is not None:
+            return page, position
+    search = _Search(endpoint, eligible, time_range, is_due_part=True)
+    due_events, position = search.find_page(position, limit - len(page))
+    return page + due_events, position
+
+
 class _Search:
     """Scans the events in an endpoint's scope in chunks and collects those that it missed."""
 
-    def __init__(self, endpoint: Endpoint, eligible: EligibleEvents, time_range: TimeRange) -> None:
+    def __init__(
+        self, endpoint: Endpoint, eligible: EligibleEvents, time_range: TimeRange, *, is_due_part: bool
+    ) -> None:
         self._eligible = eligible
-        # Follow the order of the scope's index. Platform endpoints scan all events by primary key.
-        self._keys = ("pk",) if endpoint.scope == "platform" else ("occurred_at", "pk")
         self._time_range = time_range
+        self._is_due_part = is_due_part
+        # Follow the order of the scope's index. Platform endpoints scan all events by primary key.
+        scans_all = endpoint.scope == "platform" and not is_due_part
+        self._keys = ("pk",) if scans_all else ("occurred_at", "pk")
+        in_part = (
+            time_range.build_due_event_filter()
+            if is_due_part
+            else time_range.build_range_filter("occurred_at")
+        )
         self._scanned_events = eligible.select_in_scope()
-        if endpoint.scope != "platform":
+        if not scans_all:
             # Exclude the events of the other environment (`live` or `test`), so that the number of pages does
             # not reveal how many there are.
-            self._scanned_events = self._scanned_events.filter(
-                self._build_time_filter(), environment=endpoint.environment
-            )
-        missed = filter_missed(eligible.select_matching(), endpoint, time_range, states=UNDELIVERED_STATES)
+            self._scanned_events = self._scanned_events.filter(in_part, environment=endpoint.environment)
+        missed = filter_missed(
+            eligible.select_matching().filter(in_part), endpoint, time_range, states=UNDELIVERED_STATES
+        )
         self._missed = annotate_delivery_pk(missed, endpoint)
 
     def find_page(self, position: _Position | None, limit: int) -> tuple[list[Event], _Position | None]:
@@ -240,17 +273,22 @@ class _Search:
             self._eligible.prefetch(event.pk for event in found)
             page += filter(self._is_listed, found)
             if len(page) >= limit:
-                return page[:limit], _Position.from_event(page[limit - 1])
+                return page[:limit], self._get_position(page[limit - 1])
             if len(found) == size:
-                position = _Position.from_event(found[-1])
+                position = self._get_position(found[-1])
             elif is_last:
                 return page, None
             else:
                 position = end
         return page, position
 
+    def _get_position(self, event: Event) -> _Position:
+        return _Position(event.occurred_at, event.pk, self._is_due_part)
+
     def _is_listed(self, event: Event) -> bool:
-        if not self._eligible.is_retained(event) or not self._eligible.matches(event):
+        # The owner must learn of a delayed event that failed near the end of its retention period.
+        outlasts_retention = event.deliver_at is not None and get_delivery_pk(event) is not None
+        if not (outlasts_retention or self._eligible.is_retained(event)) or not self._eligible.matches(event):
             return False
         # Once the payload has been removed, only a delivery shows that the event passed the payload filter.
         return self._eligible.filter_results.get(event.pk, True) or get_delivery_pk(event) is not None
@@ -265,22 +303,17 @@ class _Search:
         if found is None:
             return None, True
         occurred_at, pk, recorded_at = found
-        return _Position(occurred_at, pk), recorded_at < self._time_range.since - MAX_CLOCK_SKEW
+        is_last = not self._is_due_part and recorded_at < self._time_range.since - MAX_CLOCK_SKEW
+        return _Position(occurred_at, pk, self._is_due_part), is_last
 
     def _select_range(
         self, rows: QuerySet[Event], position: _Position | None, end: _Position | None
     ) -> QuerySet[Event]:
         """Return the rows after `position`, up to and including `end`, newest first."""
         # Reduce each position to the columns in `self._keys`. A missing position stays None.
-        last, lowest = (each and each[-len(self._keys) :] for each in (position, end))
+        last, lowest = (
+            bound and (bound.occurred_at, bound.key)[-len(self._keys) :] for bound in (position, end)
+        )
         return rows.filter(build_range_filter(self._keys, last, lowest)).order_by(
             *(f"-{key}" for key in self._keys)
-        )
-
-    def _build_time_filter(self) -> Q:
-        after_start = Q(occurred_at__gte=self._time_range.since)
-        return (
-            after_start
-            if self._time_range.until is None
-            else after_start & Q(occurred_at__lt=self._time_range.until)
         )

@@ -143,7 +143,8 @@ def replay(
 
     Args:
         event_ids: Up to 100 event IDs.
-        since, until: Instead of IDs, a range of `occurred_at` with up to 1,000 events, excluding `until`.
+        since, until: Instead of IDs, the period in which up to 1,000 events occurred or became due,
+            excluding `until`.
         status: Restricts the range to deliveries that are `dead` (finished and never delivered), `failed`
             (pending after a failed attempt) or `succeeded` (delivered at least once).
         event_type: Restricts the range to events of this type.

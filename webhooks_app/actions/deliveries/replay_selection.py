@@ -13,12 +13,14 @@ from ...core.ids import EVENT_ID
 from ...core.matching import EVENT_TYPE
 from ...core.states import PENDING, UNDELIVERED_STATES, WITHDRAWAL_REASONS
 from ...core.texts import translatable
+from ...db.transactions import db_now
 from ...exceptions import InvalidRequest
 from ...ids import new_id
 from ...models import Delivery, Endpoint, Event
 from ...pipeline.event_copies import build_copy
 from ..endpoints.fields import ErrorCollector
 from .eligible import EligibleEvents, has_payload
+from .periods import Period
 
 MAX_IDS = 100
 MAX_EVENTS = 1_000
@@ -167,9 +169,7 @@ def _build_request_filter(alias: str, request: ReplayRequest, source_id: int) ->
     if request.event_ids is not None:
         # Drop malformed IDs, because some characters would cause a database error.
         return Q(public_id__in=[text for text in request.event_ids if EVENT_ID.fullmatch(text)])
-    condition = Q(occurred_at__gte=request.since)
-    if request.until is not None:
-        condition &= Q(occurred_at__lt=request.until)
+    condition = Period(since=request.since, until=request.until, due_by=db_now(alias)).build_event_filter()
     if request.event_type is not None:
         condition &= Q(type=request.event_type)
     if request.status is not None:

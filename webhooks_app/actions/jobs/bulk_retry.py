@@ -24,6 +24,7 @@ from ..access.visible import (
 )
 from ..deliveries.eligible import EVENT_COLUMNS, EligibleEvents, get_partner_id, has_payload
 from ..deliveries.missed import RECOVERABLE_STATES
+from ..deliveries.periods import Period
 from ..deliveries.replay_selection import STATUSES as REPLAY_STATUSES
 from ..deliveries.replay_selection import check_time_range
 from ..endpoints.change import check_enabled
@@ -67,7 +68,7 @@ def bulk_retry(
             state. The default is `dead` without canceled deliveries.
         error: Select only deliveries whose last error has this code.
         event_type: Select only events of this type.
-        since, until: A range of the events' `occurred_at`, excluding `until`.
+        since, until: The period in which the events occurred or became due, excluding `until`.
 
     Raises:
         InvalidRequest: A value is invalid, or more than a million deliveries match.
@@ -172,10 +173,12 @@ def _apply_filters(rows: QuerySet[Delivery], params: Mapping[str, Any]) -> Query
         rows = rows.exclude(event__type__in=params["without"])
     if params.get("partner_id"):  # Exclude events from before the tenant joined the partner.
         rows = rows.filter(event__partner_id=params["partner_id"])
-    for name, condition in (("since", "occurred_at__gte"), ("until", "occurred_at__lt")):
-        if (bound := parse_time_param(params, name)) is not None:
-            rows = rows.filter(**{condition: bound})
-    return rows
+    period = Period(
+        since=parse_time_param(params, "since"),
+        until=parse_time_param(params, "until"),
+        due_by=transactions.db_now(rows.db),
+    )
+    return rows.filter(period.build_delivery_filter())
 
 
 class RetrySteps:

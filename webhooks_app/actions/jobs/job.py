@@ -21,7 +21,6 @@ from ...ids import new_id
 from ...models import Endpoint, Job
 from ...pipeline import publisher
 from ...pipeline.quotas import ROW_BYTES
-from ...pipeline.work import FailedDelivery
 from ..access import audit
 from ..access.actor import (
     CHANGE_JOB,
@@ -206,18 +205,12 @@ class BatchResult:
         skipped: The number of rows skipped.
         error: An error that fails the job, or "".
         delay_seconds: If set, the job runs again after this many seconds, even after its final batch.
-        ended: The deliveries that this batch finished without success.
-        is_finished: Whether the job finished with this batch.
-        at: When the batch was written.
     """
 
     done: int = 0
     skipped: int = 0
     error: str = ""
     delay_seconds: float | None = None
-    ended: Sequence[FailedDelivery] = ()
-    is_finished: bool = False
-    at: datetime | None = None
 
 
 class JobSteps(Protocol):

@@ -62,7 +62,8 @@ def recover(actor: Actor, endpoint: Endpoint, *, since: datetime, until: datetim
     Events that are expired or past their retention period are never sent.
 
     Args:
-        since: The earliest `occurred_at`.
+        since: The earliest `occurred_at`. Earlier delayed events are included if they became due in the
+            range.
         until: The exclusive end of the range. By default, all events recorded so far are included.
 
     Raises:
@@ -104,8 +105,8 @@ def count_from_earliest(endpoint: Endpoint) -> int:
 def count_catch_up(actor: Actor, endpoint: Endpoint, *, since: datetime | None) -> tuple[int, bool]:
     """Return how many events `catch_up` would queue, and whether it would omit any missed events.
 
-    A catch-up omits events that occurred before `since`, have expired or may be past their retention period.
-    Call this outside a transaction.
+    A catch-up omits events that occurred before `since`, have expired, were erased or may be past their
+    retention period. Call this outside a transaction.
 
     Raise InvalidRequest if there are too many events for one job, or TooManyRequests if too many searches are
     in progress.
@@ -122,7 +123,7 @@ def count_catch_up(actor: Actor, endpoint: Endpoint, *, since: datetime | None) 
 
     with limit_query_time(actor, "since"):
         missed_count, available_count = (
-            count(eligible.select_matching(), None),
+            count(eligible.select_matching(with_erased=True), None),
             count(eligible.select_unexpired().filter(has_payload()), since),
         )
     return available_count, available_count < missed_count or disabled_at < eligible.retention_cutoff
@@ -191,24 +192,25 @@ def count_recoverable_since(
     if not visible_endpoints(actor).filter(pk=endpoint.pk).exists():
         raise not_found("webhook_not_found")
     eligible = _get_recoverable_events(actor, endpoint)
-    clamped_times = {
-        since: TimeRange.clamp_to_retention(eligible, since, None).since for since in start_times
-    }
-    if not clamped_times:
+    ranges = {since: TimeRange.clamp_to_retention(eligible, since, None) for since in start_times}
+    if not ranges:
         return {}
-    widest_range = TimeRange(since=min(clamped_times.values()))
-    aggregates = {
-        f"since_{index}": Count("pk", filter=Q(occurred_at__gte=since))
-        for index, since in enumerate(clamped_times.values())
-    }
+    events, deliveries = _select_missed(eligible, endpoint, ranges[min(ranges)])
+    event_filters = [time_range.build_event_filter() for time_range in ranges.values()]
+    delivery_filters = [time_range.build_delivery_filter() for time_range in ranges.values()]
     with limit_query_time(actor, "since"):
-        counts_per_query = [
-            rows.aggregate(**aggregates) for rows in _select_missed(eligible, endpoint, widest_range)
-        ]
-    totals = [sum(each[name] for each in counts_per_query) for name in aggregates]
-    return {
-        since: total for since, total in zip(clamped_times, totals, strict=True) if total <= jobs.MAX_TOTAL
-    }
+        counts = zip(
+            _count_each(events, event_filters), _count_each(deliveries, delivery_filters), strict=True
+        )
+    totals = dict(zip(ranges, map(sum, counts), strict=True))
+    return {since: total for since, total in totals.items() if total <= jobs.MAX_TOTAL}
+
+
+def _count_each(rows: QuerySet[Any], filters: Iterable[Q]) -> list[int]:
+    """Return how many rows match each filter, with one query."""
+    aggregates = {f"count_{index}": Count("pk", filter=condition) for index, condition in enumerate(filters)}
+    counts = rows.aggregate(**aggregates)
+    return [counts[name] for name in aggregates]
 
 
 def _validate_range(since: object, until: object) -> None:
@@ -275,9 +277,11 @@ def _select_missed(
     )
     # Query pending deliveries separately. Combined with other states, the query may scan the whole table.
     scheduled = select_queued(conf.current().DATABASE, endpoint.pk or 0).exclude(last_error="")
-    scheduled = scheduled.filter(due_at__gt=eligible.now + MIN_RETRY_DELAY, occurred_at__gte=time_range.since)
-    if time_range.until is not None:
-        scheduled = scheduled.filter(occurred_at__lt=time_range.until)
+    scheduled = scheduled.filter(
+        time_range.build_delivery_filter(),
+        due_at__gt=eligible.now + MIN_RETRY_DELAY,
+        occurred_at__gte=eligible.retention_cutoff,
+    )
     return eligible.exclude_filtered(rows), eligible.exclude_filtered(scheduled, "event_id")
 
 

@@ -61,8 +61,8 @@ def erase(
     removes the receivers' responses to these events, and the bodies of rejected topic records (records from a
     message broker that a topic subscription could not turn into events), unless they are known to belong to
     another tenant. If `tenant_id` is the only criterion, it also erases the tenant's inbound events. Event
-    metadata and delivery outcomes are kept. Pending deliveries are never sent. They finish in the state
-    `dead_lettered` with the error `event_unavailable`.
+    metadata and attempts are kept. Pending and missed deliveries are withdrawn: they get the state
+    `cancelled` and the `last_error` `event_erased`.
 
     Events that are recorded or committed after the job is created are not covered. The job finishes when no
     request with an erased payload is in flight.
@@ -211,7 +211,6 @@ class EraseSteps:
             done=batch.erased_without_event + erased.payload_count,
             skipped=sum(each.is_unreachable for each in batch.rows),
         )
-        result.ended = [*erased.ended, *revisited.ended]
         if batch.is_last:
             result.delay_seconds = POLL_INTERVAL_SECONDS if in_flight_ids else None
             result.error = "" if in_flight_ids else progress.format_error()

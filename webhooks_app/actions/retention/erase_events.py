@@ -11,18 +11,18 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 
+from django.db import transaction
 from django.db.models import F
 
-from ...core.states import DEAD_LETTERED
+from ...core.states import EVENT_ERASED
 from ...db.keyset import InArray
-from ...db.transactions import Tx
+from ...db.transactions import Tx, db_now, open_cursor
 from ...models import Attempt, Delivery, Event, Evidence
-from ...pipeline.ending import finish_without_request
+from ...pipeline.ending import withdraw
 from ...pipeline.states import lock_states
-from ...pipeline.work import FailedDelivery
+from ..access.audit import lock_state
+from ..deliveries.cancel import BATCH_SIZE, build_unleased_filter, select_pending
 from ..deliveries.eligible import has_payload
-
-ERROR = "event_unavailable"
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,20 +35,19 @@ class EventToErase:
 
 @dataclass(slots=True)
 class ErasureResult:
-    """The number of erased payloads, the finished deliveries and the IDs of deliveries still in flight."""
+    """The number of erased payloads, and the IDs of deliveries still in flight."""
 
     payload_count: int = 0
-    ended: list[FailedDelivery] = field(default_factory=list)
     in_flight_ids: list[int] = field(default_factory=list)
 
 
 def erase_events(tx: Tx, events: Sequence[EventToErase], now: datetime) -> ErasureResult:
-    """Erase these events' bodies, responses and digests, and finish their pending deliveries.
+    """Erase these events' bodies, responses and digests, and withdraw their pending and missed deliveries.
 
-    The pending deliveries are never sent, and finish in the state `dead_lettered`. A delivery in flight
-    finishes when its request completes or when it is next due.
+    A delivery in flight is withdrawn by `erase_deliveries()`, after its request has failed.
     """
     event_ids = [event.id for event in events]
+    Event.objects.using(tx.alias).filter(pk__in=event_ids, erased_at=None).update(erased_at=now)
     payload_count = _erase_bodies(tx, [event.id for event in events if not event.is_unreachable])
     _end_fan_out(tx, event_ids, now)
     deliveries = Delivery.objects.using(tx.alias).filter(event_id__in=event_ids)
@@ -58,9 +57,22 @@ def erase_events(tx: Tx, events: Sequence[EventToErase], now: datetime) -> Erasu
 
 
 def erase_deliveries(tx: Tx, delivery_ids: Collection[int], now: datetime) -> ErasureResult:
-    """Erase the responses of deliveries whose event is already erased, and finish any that are pending."""
+    """Erase the responses of deliveries whose event is already erased, and withdraw the undelivered."""
     deliveries = Delivery.objects.using(tx.alias).filter(InArray(F("pk"), delivery_ids))
     return _erase_delivery_rows(tx, list(deliveries.values_list("pk", "endpoint_id")), now)
+
+
+def withdraw_pending(alias: str, endpoint_id: int) -> None:
+    """Withdraw the pending deliveries of an endpoint whose events are all about to be erased."""
+    while True:
+        with transaction.atomic(using=alias), open_cursor(alias) as tx:
+            lock_state(alias, endpoint_id)
+            now = db_now(alias)
+            pending = select_pending(alias, endpoint_id).filter(build_unleased_filter(now))
+            delivery_ids = list(pending.values_list("pk", flat=True)[:BATCH_SIZE])
+            withdraw(tx, delivery_ids, now, reason=EVENT_ERASED)
+        if len(delivery_ids) < BATCH_SIZE:
+            return
 
 
 def _erase_bodies(tx: Tx, event_ids: Collection[int]) -> int:
@@ -77,16 +89,16 @@ def _end_fan_out(tx: Tx, event_ids: Collection[int], now: datetime) -> None:
 
 
 def _erase_delivery_rows(tx: Tx, rows: Sequence[tuple[int, int]], now: datetime) -> ErasureResult:
-    """Finish deliveries and erase their responses. `rows` contains (delivery ID, endpoint ID) pairs."""
+    """Withdraw deliveries and erase their responses. `rows` contains (delivery ID, endpoint ID) pairs."""
     if not rows:
         return ErasureResult()
     delivery_ids = sorted(delivery_id for delivery_id, _ in rows)
     lock_states(tx, {endpoint_id for _, endpoint_id in rows})
     in_flight_ids = _lock_deliveries(tx, delivery_ids, now)
-    ended, _ = finish_without_request(tx, delivery_ids, now, state=DEAD_LETTERED, error=ERROR)
+    withdraw(tx, delivery_ids, now, reason=EVENT_ERASED)
     _clear_expired_leases(tx, delivery_ids, now)
     _erase_attempt_data(tx, delivery_ids)
-    return ErasureResult(ended=ended, in_flight_ids=in_flight_ids)
+    return ErasureResult(in_flight_ids=in_flight_ids)
 
 
 def _lock_deliveries(tx: Tx, delivery_ids: Sequence[int], now: datetime) -> list[int]:

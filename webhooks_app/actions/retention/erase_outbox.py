@@ -247,6 +247,10 @@ def _erase_outbox_batch(progress: ErasureProgress, outbox_alias: str) -> int:
 def delete_from_outbox(outbox_alias: str, entries: Sequence[Entry]) -> None:
     """Delete entries, passed as (primary key, event ID) pairs. Raise OutboxUnreachable on failure."""
     ids, event_ids = [key for key, _ in entries], [event_id for _, event_id in entries]
+    alias = conf.current().DATABASE
+    # Mark the events first. A worker that then finds no payload withdraws the delivery instead of failing it.
+    events = Event.objects.using(alias).filter(public_id__in=event_ids, outbox_alias=outbox_alias)
+    events.filter(outbox_id__in=ids, erased_at=None).update(erased_at=transactions.db_now(alias))
     run_on_outbox(outbox_alias, lambda tx: delete_entries(tx, ids, event_ids))
 
 

@@ -35,12 +35,14 @@ _STATUS_HELP = (
     "without success and never delivered. `failed`: not finished yet, because the last "
     "attempt failed and the delivery is still being retried."
 )
+_DUE_HELP = " Earlier delayed events that became due in the period are included too."
 _SUCCEEDED_HELP = "`succeeded`: delivered at least once, even if it has been replayed since."
 
 
 class DeliveryQuery(TimeQuery):
     """Filters for the list of a webhook's deliveries."""
 
+    time_note = _DUE_HELP
     state = Choice(choices=STATES, help_text="Only deliveries in this state.")
     status = Choice(choices=list(STATUSES), help_text=f"{_STATUS_HELP} {_SUCCEEDED_HELP}")
     error = Choice(choices=sorted(ERRORS), source="last_error", help_text="Only deliveries with this error.")
@@ -77,7 +79,7 @@ class Delivery(serializers.Serializer):
     due_at = Timestamp(allow_null=True, help_text="When the next attempt is due. Null if there is none.")
     last_error = TextOrNull(
         help_text="Why the last attempt failed, or why the delivery finished without success. Otherwise "
-        "null. A canceled delivery can have the reason `superseded` or `event_cancelled`."
+        "null. A canceled delivery can have the reason `superseded`, `event_cancelled` or `event_erased`."
     )
     first_delivered_at = Timestamp(allow_null=True)
     created_at = Timestamp()
@@ -218,6 +220,7 @@ class MissedQuery(TimeQuery):
     """Filters for the list of missed events."""
 
     time_column = "occurred_at"
+    time_note = _DUE_HELP
 
 
 class MissedEvent(serializers.Serializer):
@@ -249,7 +252,7 @@ class Recover(StrictSerializer):
     """The time span to recover."""
 
     required_fields = ("since",)
-    since = Timestamp(help_text="Recover events that occurred at this time or later.")
+    since = Timestamp(help_text=f"Recover events that occurred at this time or later.{_DUE_HELP}")
     until = Timestamp(help_text="Recover events that occurred before this time. Default: now.")
 
 
@@ -266,7 +269,7 @@ class BulkRetry(StrictSerializer):
     )
     error = Choice(choices=sorted(ERRORS), help_text="Only deliveries with this error.")
     event_type = Text(max_length=MAX_PATTERN_LENGTH, help_text="Only deliveries of events of this type.")
-    since = Timestamp(help_text="Only events that occurred at this time or later.")
+    since = Timestamp(help_text=f"Only events that occurred at this time or later.{_DUE_HELP}")
     until = Timestamp(help_text="Only events that occurred before this time.")
 
 
@@ -281,7 +284,7 @@ class Replay(StrictSerializer):
         example='["evt_…"]',
         help_text="The IDs of up to 100 events.",
     )
-    since = Timestamp(help_text="Replay events that occurred at this time or later.")
+    since = Timestamp(help_text=f"Replay events that occurred at this time or later.{_DUE_HELP}")
     until = Timestamp(help_text="Replay events that occurred before this time. Default: now.")
     status = Choice(choices=list(STATUSES), help_text=f"{_STATUS_HELP} {_SUCCEEDED_HELP}")
     to = Text(

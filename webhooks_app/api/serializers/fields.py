@@ -293,11 +293,13 @@ class TimeQuery(PageQuery):
     """The query parameters of a list that can be filtered by time."""
 
     time_column: ClassVar[str] = "created_at"
+    # Text that is appended to the description of `since`.
+    time_note: ClassVar[str] = ""
 
     def get_fields(self) -> dict[str, Any]:
         """Add the `since` and `until` fields."""
         column = self.time_column
-        since_help = f"Only results whose `{column}` is this time or later."
+        since_help = f"Only results whose `{column}` is this time or later.{self.time_note}"
         until_help = f"Only results whose `{column}` is before this time."
         return {
             **super().get_fields(),

@@ -371,7 +371,8 @@ def _select_deliveries(actor: Actor, filters: Mapping[str, Any]) -> DeliverySele
     status = filters.get("status", "")
     selection = DeliverySelection(
         endpoints=endpoints,
-        condition=Q(**pick_filters("state", "last_error", "created_at__gte")) & STATUSES.get(status, Q()),
+        condition=Q(**pick_filters("state", "last_error")) & STATUSES.get(status, Q()),
+        since=filters.get("created_at__gte"),
         until=filters.get("created_at__lt"),
         is_dead=status == "dead" or filters.get("state") in UNDELIVERED_STATES,
     )

@@ -1,15 +1,16 @@
 """Count the pending and the failed deliveries of endpoints. Each count reads a bounded part of an index."""
 
 from collections.abc import Mapping, Sequence
-from datetime import datetime
+from datetime import datetime, timedelta
 from typing import Final, NamedTuple
 
 from django.db import connections
-from django.db.models import F, Q, Value
+from django.db.models import Case, F, Q, Value, When
 from django.db.models.expressions import RawSQL
 from django.db.models.functions import Coalesce
 
 from ...actions.deliveries.newest import DEAD_CONDITION_SQL
+from ...core.decide import NEVER
 from ...core.states import FAILED_STATES, PENDING
 from ...db.dialect import get_dialect
 from ...db.transactions import open_cursor
@@ -33,6 +34,11 @@ MISSED_DELIVERY: Final = Q(
 # A filter for the missed deliveries that are reported to operators, who can choose to ignore an endpoint.
 REPORTED_DELIVERY: Final = MISSED_DELIVERY & Q(
     finished_at__gt=Coalesce(F("endpoint__state__ignored_at"), Value(EPOCH))
+)
+# The time from which a failed delivery is counted as missed for a retention period. See `_FAILED_SQL`.
+COUNTED_FROM: Final = Case(
+    When(debounce_key=None, delayed_until__gt=F("occurred_at"), then=F("delayed_until")),
+    default=F("occurred_at"),
 )
 
 
@@ -65,11 +71,16 @@ _PENDING_SQL: Final = " UNION ALL ".join(
 # SQLite uses a partial index only if the query repeats its condition exactly.
 _IS_FAILED_SQL: Final = f"""d.first_delivered_at IS NULL
 AND d.state IN ({", ".join(f"'{state}'" for state in FAILED_STATES)})"""
+# The `deliver_at` of the event of the delivery `d`, or NULL. A debounced delivery has `delayed_until` too.
+_DELIVER_AT_SQL: Final = "CASE WHEN d.debounce_key IS NULL THEN d.delayed_until END"
+# A delayed event is counted for a retention period from its due time, even though its payload is gone
+# earlier. Otherwise, an event that fails at the end of its retention period would never be reported.
 # The pair of columns keeps PostgreSQL from using the index on `finished_at`, in which it would read the
 # failures of all endpoints.
 _FAILED_SQL: Final = f"""SELECT occurred_at FROM webhooks_app_delivery d WHERE {_IS_FAILED_SQL}
 AND (d.endpoint_id, d.finished_at) > ({{id}}, {{dismissed_at}}) AND d.endpoint_id <= {{id}}
-AND d.occurred_at > %(cutoff)s ORDER BY d.endpoint_id, d.finished_at LIMIT %(limit)s"""
+AND (d.occurred_at > %(cutoff)s OR {_DELIVER_AT_SQL} > %(cutoff)s)
+ORDER BY d.endpoint_id, d.finished_at LIMIT %(limit)s"""
 _COUNTS_SQL: Final = f"""SELECT %(id)s, pending.*, failed.*,
 EXISTS (SELECT 1 FROM webhooks_app_downtime t WHERE t.endpoint_id = %(id)s)
 FROM (SELECT count(*) AS total, count(*) FILTER (WHERE is_retrying) AS retrying, min(occurred_at) AS oldest_at
@@ -142,7 +153,8 @@ WHERE s.endpoint_id IN %(endpoint_ids)s AND (SELECT 1 FROM webhooks_app_delivery
 _NEWEST_FAILED_SQL: Final = f"""SELECT id FROM (SELECT d.id, d.occurred_at, d.event_id
  FROM webhooks_app_delivery d WHERE {_IS_FAILED_SQL}
  AND (d.endpoint_id, d.finished_at) > (%(id)s, %(finished_after)s) AND d.endpoint_id <= %(id)s
- AND d.occurred_at >= %(since)s AND {{before_end}}
+ AND CASE WHEN d.occurred_at >= %(since)s THEN d.occurred_at ELSE {_DELIVER_AT_SQL} END
+ BETWEEN %(since)s AND %(end)s
  ORDER BY d.endpoint_id DESC, d.finished_at DESC LIMIT %(max_read)s) AS failed
 ORDER BY occurred_at DESC, event_id DESC LIMIT %(limit)s"""
 _FIRST_FAILED_SQL: Final = f"""SELECT t.occurred_at FROM webhooks_app_delivery t
@@ -159,7 +171,7 @@ def select_with_pending(alias: str, endpoint_ids: Sequence[int]) -> list[int]:
 def list_newest_failed(
     alias: str, endpoint: Endpoint, since: datetime, until: datetime | None, *, limit: int
 ) -> list[Delivery]:
-    """Return the missed deliveries of the newest events in a time range, with their events.
+    """Return the missed deliveries of the newest events that occurred or were due in a time range.
 
     Only the MAX_COUNTED deliveries that failed last are compared.
     """
@@ -167,13 +179,12 @@ def list_newest_failed(
         "id": endpoint.pk,
         "finished_after": max(endpoint.state.dismissed_at or EPOCH, since - MAX_FUTURE_OFFSET),
         "since": since,
-        "until": until,
+        "end": until - timedelta.resolution if until else NEVER,
         "max_read": MAX_COUNTED,
         "limit": limit,
     }
     with open_cursor(alias) as tx:
-        query = _NEWEST_FAILED_SQL.format(before_end="d.occurred_at < %(until)s" if until else "TRUE")
-        ids = [pk for (pk,) in tx.query(query, params)]
+        ids = [pk for (pk,) in tx.query(_NEWEST_FAILED_SQL, params)]
     rows = Delivery.objects.using(alias).filter(pk__in=ids).select_related("event").defer("event__body")
     return list(rows.order_by("-occurred_at", "-event_id"))
 

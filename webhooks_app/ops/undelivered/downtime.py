@@ -42,7 +42,7 @@ MATCHED_COLUMNS: Final = (
 class Unqueued(NamedTuple):
     """A number of events, and when the oldest occurred. With `is_capped`, there may be more.
 
-    `recoverable` leaves out the events that have expired or were erased.
+    `recoverable` leaves out the events that have expired or have no payload.
     """
 
     total: int = 0

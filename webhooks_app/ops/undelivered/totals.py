@@ -8,7 +8,7 @@ from django.db.models import Exists, F, OuterRef, Q
 from ...models import Delivery, Downtime, Endpoint
 from ...tenancy import load_retention
 from .account import load_accounts
-from .counts import MISSED_DELIVERY, count_all_pending
+from .counts import COUNTED_FROM, MISSED_DELIVERY, count_all_pending
 
 # The number of pending deliveries stops here, and so does the number of missed events.
 MAX_COUNTED: Final = 10_000
@@ -34,9 +34,9 @@ def count_undelivered(alias: str, now: datetime) -> UndeliveredTotals:
 
 def _count_failed(alias: str, now: datetime) -> int:
     rows = Delivery.objects.using(alias).filter(MISSED_DELIVERY, endpoint__deleted_at=None)
-    newest = rows.order_by("-finished_at").values_list("endpoint__tenant_id", "occurred_at")[:MAX_COUNTED]
+    newest = rows.order_by("-finished_at").values_list("endpoint__tenant_id", COUNTED_FROM)[:MAX_COUNTED]
     retention = load_retention(alias, keep_on_error=True)
-    return sum(occurred_at > retention.cutoff(now, tenant_id) for tenant_id, occurred_at in newest)
+    return sum(start > retention.cutoff(now, tenant_id) for tenant_id, start in newest)
 
 
 def _count_unqueued(alias: str, now: datetime, limit: int) -> int:

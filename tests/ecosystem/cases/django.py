@@ -1,11 +1,13 @@
 """Django without other packages: relations, signals that the project sends, and instance attributes."""
 
 from django.contrib import admin
+from django.contrib.auth.models import User
 from django.contrib.contenttypes.fields import GenericForeignKey
 from django.contrib.contenttypes.models import ContentType
 from django.core.files.base import ContentFile
 from django.db import models
 from django.db.models.signals import post_save
+from django.utils.functional import SimpleLazyObject
 
 from ..project.case import Case, Row, build_inline, emit_model_events, load, post_admin, save
 
@@ -37,6 +39,7 @@ class OrderAdmin(admin.ModelAdmin):
 
 class Invoice(Row):
     customer = models.ForeignKey(Customer, models.SET_NULL, null=True)
+    author = models.ForeignKey(User, models.CASCADE, null=True)
 
 
 class Shipment(Row):
@@ -109,6 +112,7 @@ def change_the_customer(step):
     step("update with that attribute", lambda: save(invoice, name="second"), notes="ann")
     invoice.customer.org = "unsaved"
     step("update with an unsaved change to the customer", lambda: save(invoice, name="third"))
+    step("assign a lazy request.user", lambda: save(invoice, author=SimpleLazyObject(User.objects.get)))
     step("move the customer", move)
     step("update with the customer from before the move", lambda: save(invoice, name="fourth"))
 

@@ -4,7 +4,7 @@ from django.contrib.admin import ModelAdmin
 from model_utils import Choices, FieldTracker
 from model_utils.models import SoftDeletableModel, StatusModel, TimeStampedModel
 
-from ..project.case import Case, Row, emit_model_events, load, save
+from ..project.case import Case, Row, load, save
 
 
 class Ticket(TimeStampedModel, StatusModel, Row):
@@ -21,19 +21,15 @@ def track_changes(step):
     step("close", lambda: save(ticket, status="closed"), notes={"status": "open"})
     step("reopen one column", lambda: save(ticket, ["status"], status="open"), notes={"status": "closed"})
     step("close a new instance", lambda: save(load(Ticket), status="closed"), notes={"status": "open"})
-    deferred = Ticket.objects.only("name").get()
+    deferred = Ticket.objects.using("default").only("name").get()
     step("reopen a deferred instance", lambda: save(deferred, status="open"), notes={"status": "closed"})
 
 
 def remove(step):
-    def remove_in_bulk():
-        Note.available_objects.all().delete()
-        emit_model_events(Note.all_objects.all())
-
     note = step("create", Note.available_objects.create)
     step("remove", note.delete)
     step("restore", lambda: save(note, is_removed=False))
-    step("remove a queryset", remove_in_bulk)
+    step("remove the rows of a queryset", lambda: [row.delete() for row in Note.available_objects.all()])
     step("delete permanently", lambda: note.delete(soft=False))
 
 

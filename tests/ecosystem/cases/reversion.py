@@ -41,6 +41,9 @@ def revert(step):
     recipe = step("create", in_revision(lambda: Recipe.objects.create()))
     step("change", in_revision(lambda: save(recipe, name="second")))
     step("revert", lambda: find_first_version().revert())
+    step("hide", in_revision(lambda: save(recipe, is_public=False)))
+    step("revert to a public version", lambda: find_first_version().revert())
+    step("revert to a hidden version", lambda: Version.objects.get_for_object(recipe).first().revert())
     step("delete", lambda: load(Recipe).delete())
     step("recover", lambda: find_first_version().revision.revert())
 

@@ -47,6 +47,5 @@ CASES = [
         related=["topics"],
         annotate=lambda poll: getattr(poll, "_change_reason", None),
         admin=SimpleHistoryAdmin,
-        needs_primary=True,
     )
 ]

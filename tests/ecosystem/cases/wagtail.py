@@ -6,7 +6,7 @@ from modelcluster.fields import ParentalKey
 from wagtail.admin.panels import InlinePanel
 from wagtail.models import Collection, Locale, Orderable, Page, Site
 
-from ..project.case import Case, Row, build_inline, load, post
+from ..project.case import Case, Row, build_inline, load, post, save
 
 HOME_ID = 2
 urlpatterns = []
@@ -72,6 +72,7 @@ def use_revisions(step):
     step("publish the draft", draft.publish)
     step("publish the earlier revision", first.publish)
     page = load(ArticlePage, 3)
+    step("move to another tenant", lambda: save(page, org="globex"))
     copy = step("copy", lambda: page.copy(update_attrs={"slug": "copy"}))
     step("move", lambda: copy.move(page, "last-child"))
     step("unpublish", lambda: load(ArticlePage, 3).unpublish())
@@ -85,7 +86,7 @@ CASES = [
         [use_the_editor, use_revisions],
         related=["links"],
         condition=lambda page: page.live and page.is_public,
-        create=create_page,
+        runs_usual=False,
         prepare=create_site,
         needs_primary=True,
     )

@@ -13,7 +13,7 @@ from django.db import connection
 
 # Apps whose rows stay the same in all scenarios, and the app under test.
 IGNORED_PREFIXES = ("auth_", "django_content_type", "django_migrations", "webhooks_app_")
-TIME = re.compile(r"\d{4}-\d\d-\d\d[T ]\d\d:\d\d:\d\d[\d.]*(Z|\+00:00)?")
+TIME = re.compile(r"\d{4}-\d\d-\d\d[T ]\d\d:\d\d:\d\d[\d.]*(Z|\+00:00)?|(?<=saved on )[^\"]+")
 UUID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 
 

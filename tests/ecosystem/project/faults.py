@@ -2,12 +2,12 @@
 
 from collections import defaultdict
 from dataclasses import replace
-from functools import partial
-from itertools import chain
+from functools import cache, partial
+from itertools import chain, product
 
 from . import statements
 from .recording import MODES, record_case
-from .variants import DETAILS, OPTIONS, REPLICA, record_variant
+from .variants import DETAILS, OPTIONS, record_variant
 
 
 class Report:
@@ -34,26 +34,31 @@ class Report:
 def find_faults(case, variants):
     """Check a case with each of `variants`, which are pairs of a key in OPTIONS and a mode."""
     report = Report(case)
-    # These runs also fill Django's caches, which the processes of the other runs inherit.
-    unconnected = {mode: record_case(case, mode, records_versions=True) for mode in MODES}
-    report.step_count = sum(map(len, unconnected["atomic"].values()))
-    for mode in MODES:
-        report.add(f"not connected, {mode}", _check_each(statements.check_no_errors, unconnected[mode]))
-        with_replica = record_variant(case, None, mode, [REPLICA])
-        faults = _check_each(statements.compare_outcomes, unconnected[mode], with_replica)
-        report.add(f"not connected, {mode}, {REPLICA}", faults)
+
+    @cache
+    def record_unconnected(mode, details):
+        if details:
+            return record_variant(case, None, mode, details)
+        # This run also fills Django's caches, which the processes of the other runs inherit.
+        return record_case(case, mode, records_versions=True)
+
+    for mode, details in product(MODES, [(), DETAILS]):
+        faults = _check_each(statements.check_no_errors, record_unconnected(mode, details))
+        report.add(", ".join(["not connected", mode, *details]), faults)
+    report.step_count = sum(map(len, record_unconnected("atomic", ()).values()))
     if report.faults:  # The case is broken, so it proves nothing about the app.
         return report
     for name, mode in variants:
-        _check_variant(report, name, mode, unconnected[mode])
+        _check_variant(report, name, mode, partial(record_unconnected, mode))
     return report
 
 
-def _check_variant(report, name, mode, unconnected):
+def _check_variant(report, name, mode, record_unconnected):
     case = report.case
     options = OPTIONS[name]
     if not case.related or case.tenant != "org":  # There is no relation to leave out, or the tenant needs it.
         options = replace(options, columns_only=False)
+    unconnected = record_unconnected(())
     plain = record_variant(case, options, mode)
     faults = chain(
         _check_each(statements.compare_outcomes, unconnected, plain),
@@ -67,13 +72,13 @@ def _check_variant(report, name, mode, unconnected):
     def compare(details):
         records = record_variant(case, options, mode, details)
         return [
-            *_check_each(statements.compare_outcomes, plain, records),
+            *_check_each(statements.compare_outcomes, record_unconnected(details), records),
             *_check_each(statements.compare_events, plain, records),
         ]
 
     # One run has all the details. Only if it differs does each detail run alone, to name the cause.
     if together := compare(DETAILS):
-        alone = {detail: compare([detail]) for detail in DETAILS}
+        alone = {detail: compare((detail,)) for detail in DETAILS}
         for detail, faults in alone.items() if any(alone.values()) else [("all details", together)]:
             report.add(f"{name}, {mode}, {detail}", faults)
 

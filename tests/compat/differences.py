@@ -157,4 +157,10 @@ DIFFERENCES = [
         corrects="A row could not be deleted after the target of its generic foreign key.",
         now={"outcome": "accepted", "rows": 0, "events": [["order.deleted", {"source": "acme"}]]},
     ),
+    Difference(
+        "canceling_an_event_of_the_project/platform endpoint",
+        ("0.4.0",),
+        corrects="A tenant could keep the project's event from the project's own endpoints.",
+        now=403,
+    ),
 ]

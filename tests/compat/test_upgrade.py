@@ -164,8 +164,11 @@ def test_delayed_events_are_sent_unless_they_are_canceled(upgrade):
 
 
 @since_0_4
-def test_debouncing_continues(upgrade):
-    assert list_names(upgrade, "debounced") == ["newer", "only"]
+def test_debounced_events_are_all_sent_in_order(upgrade):
+    """Version 0.4.0 did not store which row an event is about, so none of its events is superseded."""
+    assert list_names(upgrade, "debounced") == ["newer", "older", "only"]
+    ids = [headers["webhook-id"] for headers, _ in upgrade.requests["debounced"]]
+    assert ids.index("debounced-older") < ids.index("debounced-newer")
 
 
 @since_0_4

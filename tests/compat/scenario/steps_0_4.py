@@ -234,3 +234,16 @@ def deferred_and_bulk_model_events(project):
         Order.objects.update(status="expired")
         webhooks_app.emit_model_events(Order.objects.all())
     return {"events": list_events(project)}
+
+
+def canceling_an_event_of_the_project(project):
+    tenant = Api(create_key("tenant:acme"))
+
+    def emit_and_cancel():
+        event = project.emit("acme", deliver_at=timezone.now() + timedelta(days=1))
+        return tenant.request("POST", f"events/{event.id}/cancel", {}).status_code
+
+    project.create("acme")
+    own = emit_and_cancel()
+    project.create("platform", tenant_id=None)
+    return {"own endpoint": own, "platform endpoint": emit_and_cancel()}

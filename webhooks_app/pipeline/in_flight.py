@@ -28,7 +28,7 @@ from .work import MAX_BATCH_BYTES, MAX_GROUP_SECONDS, ClaimedDelivery, Lease, Pa
 logger = logging.getLogger("webhooks_app.pipeline")
 
 RECORD_BATCH_SIZE = MAX_LEASE_SIZE
-# A result waits at most this long for the other requests of its lease.
+# A result waits at most this long, so that it shares a transaction with later results.
 MAX_RECORD_DELAY_SECONDS = 0.1
 # The maximum total size of the bodies that wait in one send group. All tenants share the process's memory.
 MAX_WAITING_BYTES = 262_144
@@ -59,6 +59,7 @@ class InFlight:
         self.configs: dict[int, EndpointConfig] = {}
         self._lock = threading.Lock()
         self._unfinished_count = len(lease.deliveries)
+        self._is_awaited = _is_awaited(lease)
         self._payload_references = Counter(delivery.event_id for delivery in lease.deliveries)
         self._groups_by_last_id = {group[-1].id: group for group in lease.groups}
         # Finished send groups whose request slots the worker has not released yet.
@@ -208,8 +209,10 @@ class InFlight:
         """When the available results are due to be recorded, on the monotonic clock."""
         if not self._results:
             return inf
-        is_complete = not self._unfinished_count or len(self._results) >= RECORD_BATCH_SIZE
-        return max(self.retry_at, self.first_result_at + (0.0 if is_complete else MAX_RECORD_DELAY_SECONDS))
+        is_urgent = (self._is_awaited and not self._unfinished_count) or len(
+            self._results
+        ) >= RECORD_BATCH_SIZE
+        return max(self.retry_at, self.first_result_at + (0.0 if is_urgent else MAX_RECORD_DELAY_SECONDS))
 
     def record(self, alias: str) -> Recorded:
         """Record the available results. If the database fails, they are kept for a retry.
@@ -269,6 +272,20 @@ class InFlight:
         announce.report_recorded(recorded, self.lease.now(time.monotonic()))
         if recorded.unrecorded:
             raise ResultsNotRecordedError
+
+
+def _is_awaited(lease: Lease) -> bool:
+    """Return whether other deliveries may have to wait until the lease's results are recorded.
+
+    They may if they follow it in an ordering group, or if an endpoint uses half of its concurrency limit.
+    """
+    requests = Counter(group[0].endpoint_id for group in lease.groups)
+    return any(
+        delivery.lane is not None or delivery.trigger == "probe" for delivery in lease.deliveries
+    ) or any(
+        2 * (lease.endpoints[endpoint_id].in_flight + count) >= lease.endpoints[endpoint_id].concurrency_limit
+        for endpoint_id, count in requests.items()
+    )
 
 
 def record_leases(alias: str, leases: Sequence[InFlight]) -> list[Recorded]:

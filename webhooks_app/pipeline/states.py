@@ -5,7 +5,7 @@ rows. Rate-limit and quota buckets are locked afterward, in key order.
 """
 
 import time
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from functools import cache
@@ -99,6 +99,15 @@ def request_states(tx: Tx, endpoint_ids: Iterable[int]) -> StateLock:
     """Queue the statement that locks these endpoints' state rows, without waiting for the locks."""
     return _request(
         tx, f"endpoint_id IN %(ids)s ORDER BY endpoint_id {tx.lock_clause}", ids=list(endpoint_ids)
+    )
+
+
+def wait_for_states(tx: Tx, endpoint_ids: Collection[int]) -> None:
+    """Queue a statement that locks these endpoints' state rows without reading them."""
+    tx.execute(
+        f"""SELECT 1 FROM webhooks_app_endpointstate WHERE endpoint_id IN %(ids)s
+        ORDER BY endpoint_id {tx.lock_clause}""",
+        {"ids": endpoint_ids},
     )
 
 

@@ -168,10 +168,9 @@ class Worker:
         try:
             self._wait(min(self._get_pass_time(), self._recorder.get_due_time()) - time.monotonic())
             self._refresh()
-            if recorded := self._recorder.record_due_results():
-                self._schedule.request_pass(skip_pause=any(report.has_more for report in recorded))
+            due_ids = self._record()
             if time.monotonic() >= self._get_pass_time():
-                self._run_pass()
+                self._run_pass(due_ids)
             elif time.monotonic() >= self._disconnect_at and self._recorder.is_empty:
                 self._disconnect_at = math.inf
                 connections.close_all()
@@ -181,6 +180,14 @@ class Worker:
             self._needs_new_process = needs_new_process(error)
             # Only a pass of this process can show that its problem has ended.
             self._schedule.request_pass(skip_pause=self._needs_new_process)
+
+    def _record(self) -> set[int]:
+        """Record the results that are due, and return the endpoints that can now send more."""
+        reports = self._recorder.record_due_results()
+        due_ids = {endpoint_id for report in reports for endpoint_id in report.due_ids}
+        if any(report.has_poll_time or report.has_operational_events for report in reports):
+            self._schedule.request_pass(skip_pause=bool(due_ids))
+        return due_ids
 
     def _refresh(self) -> None:
         """Discard outdated values at an interval, even while another process makes the passes."""
@@ -212,7 +219,7 @@ class Worker:
             self._capacity.release(endpoint)
             self._bulk_in_flight -= group[0].priority == BULK
 
-    def _run_pass(self) -> None:
+    def _run_pass(self, due_ids: set[int]) -> None:
         """Poll, fan out one batch of each outbox, and claim the due deliveries."""
         protect_error_reports()
         self._schedule.start_pass()
@@ -228,7 +235,7 @@ class Worker:
             if not self._fan_out_outages[source].seconds_left:
                 self._fan_out(source, work)
         if work.has_due_endpoints and self._capacity.slots > 0:
-            self._claim(poll.now + timedelta(seconds=time.monotonic() - started_at), work)
+            self._claim(poll.now + timedelta(seconds=time.monotonic() - started_at), work, due_ids)
         elif work.has_due_endpoints:
             work.has_backlog = True
         # Work that this pass could not take is locked by another worker, which can fail. An outbox that it
@@ -280,10 +287,15 @@ class Worker:
             self._capacity, bulk_slots=max(0, self.bulk_throttle.bulk_limit - self._bulk_in_flight)
         )
 
-    def _claim(self, now: datetime, work: _PassResult) -> None:
+    def _claim(self, now: datetime, work: _PassResult, due_ids: set[int]) -> None:
         """Claim due deliveries, from about as many endpoints as were needed to fill the last lease."""
         lease = claim_deliveries(
-            self.alias, self.get_capacity(), now, since=self._since, max_endpoints=self._max_endpoints
+            self.alias,
+            self.get_capacity(),
+            now,
+            since=self._since,
+            max_endpoints=self._max_endpoints,
+            wait_for=due_ids,
         )
         work.has_found_work |= bool(lease.endpoints)
         work.has_backlog |= len(lease.endpoints) == self._max_endpoints

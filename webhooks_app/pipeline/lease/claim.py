@@ -30,7 +30,7 @@ from ..operational_events import write_audit
 from ..payloads import prefetch_payloads
 from ..scheduler_state import get_scheduler_state
 from ..scheduling import BLOCKED_POLL_INTERVAL, MAX_LIMIT_WAIT, get_active_claims, get_next_poll_time
-from ..states import EPOCH, StateLock, States, request_due_states, request_states
+from ..states import EPOCH, StateLock, States, request_due_states, request_states, wait_for_states
 from ..work import HealthChange, Lease, SendGroup
 from .buffering import MAX_BUFFERS_PER_LEASE, assign_batch, find_excess_buffers, is_buffering
 from .candidates import Candidates, find_candidates
@@ -185,6 +185,7 @@ def claim_deliveries(
     *,
     since: datetime = EPOCH,
     max_endpoints: int = MAX_LEASE_SIZE,
+    wait_for: Collection[int] = (),
 ) -> Lease:
     """Claim the due deliveries of at most `max_endpoints` endpoints whose poll time has come.
 
@@ -193,14 +194,17 @@ def claim_deliveries(
         capacity: the free request slots of this process.
         endpoint_ids: poll these endpoints instead, regardless of their poll times.
         since: a lower bound for the poll times.
+        wait_for: endpoints whose state rows are waited for briefly, instead of being skipped if locked.
     """
 
     def work(tx: Tx) -> Lease:
+        if wait_for:
+            wait_for_states(tx, wait_for)
         if endpoint_ids is None:
             return claim_due(request_due_states(tx, since, now, max_endpoints), capacity)
         return claim_due(request_states(tx, endpoint_ids), capacity, poll_all=True)
 
-    return run_transaction(alias, work, durable=False, batched=True)
+    return run_transaction(alias, work, durable=False, skip_locked=bool(wait_for), batched=True)
 
 
 def claim_due(

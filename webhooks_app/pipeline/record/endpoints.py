@@ -29,7 +29,7 @@ class Recorded:
         released: how many of the unsent deliveries still belonged to the lease.
         has_operational_events: operational events are waiting for fan-out.
         has_poll_time: an endpoint must be polled again, now or later.
-        has_more: more deliveries are already due.
+        due_ids: the endpoints that can send more deliveries now.
         unrecorded: results that were skipped because their endpoints' state rows are locked.
         probe_ids: the delivery IDs of the recorded probes.
     """
@@ -42,9 +42,14 @@ class Recorded:
     changes: list[HealthChange] = field(default_factory=list)
     has_operational_events: bool = False
     has_poll_time: bool = False
-    has_more: bool = False
+    due_ids: set[int] = field(default_factory=set)
     unrecorded: list[SendResult] = field(default_factory=list)
     probe_ids: set[int] = field(default_factory=set)
+
+    @property
+    def has_more(self) -> bool:
+        """Whether more deliveries are already due."""
+        return bool(self.due_ids)
 
     @property
     def deliveries(self) -> list[ClaimedDelivery]:
@@ -210,7 +215,8 @@ def _schedule_polls(states: States, recorded: Recorded) -> None:
         state.next_at = get_next_poll_time(replace(lease.endpoints[endpoint_id], state=state), states.now)
         if state.next_at is not None:
             recorded.has_poll_time = True
-            recorded.has_more = recorded.has_more or state.next_at <= states.now
+            if state.next_at <= states.now:
+                recorded.due_ids.add(endpoint_id)
 
 
 SECRET_USE_INTERVAL, MAX_TRACKED_SECRETS = timedelta(seconds=60), 50_000

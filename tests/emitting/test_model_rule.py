@@ -10,8 +10,9 @@ from functools import cached_property
 import pytest
 from django.core.files.base import ContentFile
 from django.db import connection, router, transaction
-from django.db.models.signals import post_delete, post_save, pre_delete
+from django.db.models.signals import post_delete, post_init, post_save, pre_delete
 from django.test.utils import CaptureQueriesContext
+from django.utils.functional import SimpleLazyObject
 
 from tests.emitting.model_events import connect, events, names, tags, updates
 from tests.emitting.models import Coupon, Invoice, Line, Order, Page, Payment, Scan, Tag, Tracker
@@ -157,6 +158,30 @@ def test_related_object_has_stored_values_and_its_attributes(tables, total):
     Order.objects.create(coupon=coupon, total=total)
     assert events() == [("created", ["new", "import"])]
     assert tenants() == ["new"]
+
+
+def test_lazy_related_object(tables):
+    coupon = Coupon.objects.create(name="a")
+    coupon.editor = "import"
+    connect(lambda order: order.coupon.editor)
+    Order.objects.create(coupon=SimpleLazyObject(lambda: coupon)).delete()
+    assert events() == [("created", "import"), ("deleted", "import")]
+
+
+@pytest.mark.parametrize("total", [5, "5"])
+@pytest.mark.parametrize(
+    ("read", "expected"),
+    [(lambda order: getattr(order, "loaded_name", None), None), (lambda order: order.loaded_name, "a")],
+)
+def test_attribute_of_loaded_instances_is_present_only_if_required(tables, listen, total, read, expected):
+    listen(
+        post_init,
+        Order,
+        lambda instance, **_: instance.pk and setattr(instance, "loaded_name", instance.name),
+    )
+    connect(read)
+    Order.objects.create(name="a", total=total)
+    assert events() == [("created", expected)]
 
 
 def test_attributes_are_copied_through_several_relations(tables):

@@ -8,7 +8,7 @@ import copy
 import functools
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from django.core.exceptions import ObjectDoesNotExist
 from django.db.models import ForeignObjectRel, Model
@@ -22,12 +22,14 @@ class Attributes:
     """The attributes of an instance at one moment.
 
     Attributes:
+        names: The names of everything that the instance had, or None if there was no instance.
         related: The attributes of the related objects that the instance had loaded, by accessor name.
     """
 
     pk: Any = None
     values: Mapping[str, Any] = field(default_factory=dict)
     related: Mapping[str, "Attributes"] = field(default_factory=dict)
+    names: frozenset[str] | None = None
 
     def __bool__(self) -> bool:
         return bool(self.values or self.related)
@@ -39,6 +41,17 @@ class Attributes:
             related_row = get_related(row, name)
             if related_row is not None and related_row.pk == attributes.pk:
                 attributes.copy_to(related_row)
+
+    def take_others_from(self, row: Model) -> dict[str, Any]:
+        """Remove and return the attributes that only `row` has, because it was loaded instead of created.
+
+        An example is a copy of the loaded values, which would make a new row look like an unchanged one.
+        """
+        if self.names is None:
+            return {}
+        others = [name for name, _ in _list_attributes(row) if name not in self.names]
+        annotations = row._meta.base_manager.all().query.annotations if others else ()
+        return {name: vars(row).pop(name) for name in others if name not in annotations}
 
 
 NO_ATTRIBUTES: Final = Attributes()
@@ -58,9 +71,8 @@ def capture_attributes(instance: Model | None, path: tuple[int, ...] = ()) -> At
         for name, related_object in get_loaded_relations(instance).items()
         if (attributes := capture_attributes(related_object, (*path, id(instance))))
     }
-    if not (values or related):
-        return NO_ATTRIBUTES
-    return Attributes(instance.pk, _freeze_attributes(instance, values), related)
+    frozen_values = _freeze_attributes(instance, values) if values else {}
+    return Attributes(instance.pk, frozen_values, related, frozenset(vars(instance)))
 
 
 def has_related_rows_in_memory(instance: Model) -> bool:
@@ -68,9 +80,14 @@ def has_related_rows_in_memory(instance: Model) -> bool:
     return any(_holds_related_rows(instance, name, value) for name, value in _list_attributes(instance))
 
 
-def get_loaded_relations(instance: Model) -> dict[str, Model | None]:
+def get_loaded_relations(instance: Model) -> dict[str, Model]:
     """Return the objects that the foreign keys and one-to-one relations have loaded, by accessor name."""
-    return instance._state.fields_cache
+    # A lazy object, such as `request.user`, returns methods that are bound to the real instance.
+    return {
+        name: cast("Any", loaded).get_deferred_fields.__self__
+        for name, loaded in instance._state.fields_cache.items()
+        if isinstance(loaded, Model)
+    }
 
 
 def get_related(row: Model, name: str) -> Model | None:

@@ -40,13 +40,13 @@ def _restore_deleted_relations(row: Model, instance: Model, path: tuple[int, ...
                 vars(row)[field.attname] = key
                 field.set_cached_value(row, None)
     for name, loaded in get_loaded_relations(instance).items():
-        if loaded is None or loaded._state.adding:
+        if loaded._state.adding:
             continue
         stored = get_related(row, name)
         if stored is not None and stored.pk == loaded.pk:
             _restore_deleted_relations(stored, loaded, (*path, id(instance)))
         elif stored is None and not _exists(type(loaded), "pk", loaded.pk):
-            get_loaded_relations(row)[name] = loaded
+            row._state.fields_cache[name] = loaded
 
 
 def _exists(model: Any, field_name: str, key: Any) -> bool:

@@ -58,7 +58,12 @@ def take_snapshot(
     """Copy `attributes` to a stored row, and serialize it for an event that has one of `event_types`."""
     with read_from(using):
         attributes.copy_to(row)
-        snapshot = _serialize(binding, row, using, event_types, is_save=is_save)
+        snapshot = None
+        if others := attributes.take_others_from(row):
+            with suppress_serializer_errors():  # The serializer may require one of them.
+                snapshot = _serialize(binding, row, using, event_types, is_save=is_save)
+            vars(row).update(others)
+        snapshot = snapshot or _serialize(binding, row, using, event_types, is_save=is_save)
         if snapshot.draft is None or not binding.only_if_changed:
             return snapshot
         snapshot.draft.data = stored_data = _to_json(snapshot.draft.data)

@@ -7,11 +7,12 @@ from collections import Counter
 from collections.abc import Callable
 
 import pytest
-from django.db import transaction
+from django.db import connection, transaction
 from django.utils import timezone
 
 from tests.timeouts import TIMEOUT_SECONDS
 from webhooks_app.db import transactions as path_clock
+from webhooks_app.db.dialect import postgresql
 from webhooks_app.db.transactions import db_now
 from webhooks_app.models import Delivery, Endpoint, EndpointState
 from webhooks_app.pipeline.admission import Capacity
@@ -122,6 +123,50 @@ def test_a_locked_row_does_not_hold_up_the_leases_of_the_others(caplog: pytest.L
     assert [each.endpoint_id for each in current_lease.deliveries] == [free.pk]
     assert "Retrying a transaction" not in caplog.text, "it waited for the lock"
     assert [each.endpoint_id for each in claim(busy).deliveries] == [busy.pk]
+
+
+def is_waited_for() -> bool:
+    with connection.cursor() as cursor:
+        cursor.execute("SELECT count(*) FROM pg_locks WHERE pg_backend_pid() = ANY(pg_blocking_pids(pid))")
+        return cursor.fetchone()[0] > 0
+
+
+def test_lease_that_continues_a_backlog_waits_for_another_worker(monkeypatch, until):
+    monkeypatch.setattr(postgresql, "SHORT_LOCK_TIMEOUT", f"{TIMEOUT_SECONDS}s")
+    endpoint = EndpointFactory()
+    waiting(endpoint)
+    locked = threading.Event()
+
+    @transaction.atomic
+    def record() -> None:
+        EndpointState.objects.select_for_update().get()
+        locked.set()
+        until(is_waited_for)
+
+    def lease() -> object:
+        locked.wait(TIMEOUT_SECONDS)
+        return leasing(ALIAS, Capacity(10, 10), db_now(ALIAS), wait_for=[endpoint.pk])
+
+    _, current_lease = in_threads(record, lease)
+    assert len(current_lease.deliveries) == 1
+
+
+def test_lease_that_continues_a_backlog_skips_a_row_that_stays_locked():
+    busy = EndpointFactory()
+    free = EndpointFactory()
+    for endpoint in (busy, free):
+        waiting(endpoint)
+    locked = threading.Event()
+    done = threading.Event()
+
+    def lease() -> object:
+        locked.wait(TIMEOUT_SECONDS)
+        lease = leasing(ALIAS, Capacity(10, 10), db_now(ALIAS), wait_for=[busy.pk])
+        done.set()
+        return lease
+
+    _, current_lease = in_threads(lambda: hold_row(busy, locked, done), lease)
+    assert [delivery.endpoint_id for delivery in current_lease.deliveries] == [free.pk]
 
 
 def test_short_lock_wait_does_not_lose_wakeup():

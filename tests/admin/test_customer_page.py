@@ -204,10 +204,12 @@ def test_old_failures_are_listed_behind_any_number_of_delivered_events(boss, mon
     assert re.findall(r"order (\d+)\.", page) == ["3", "4"]
     assert "All missed events" in page
 
+    Endpoint.objects.update(created_at=timezone.now() - 6 * DAY)
     EndpointState.objects.update(dismissed_at=timezone.now() - 4.5 * DAY)
     page = read(boss.get(PAGE, {"tenant": "acme"}))
     assert re.findall(r"order (\d+)\.", page) == ["3", "4"]
-    assert "All missed events" not in page
+    assert "includes dismissed events" in page
+    assert "All missed events" in page
 
 
 def test_healthy_endpoints_add_no_queries(boss):

@@ -89,6 +89,6 @@ def test_stall_and_dismissal(
     inspector.page.reload()
     customer.reads("1 event was missed")
     inspector.check("stall-ended")
-    customer.presses("Dismiss")
+    customer.presses("Dismiss without recovering")
     customer.reads("The missed events were dismissed.")
     assert "was missed" not in inspector.page.content()

@@ -199,6 +199,7 @@ class BoundedChangeList(ChangeList):
         super().get_results(request)
         self.result_list = [make_printable(row) for row in self.result_list]
         self.search_warnings = getattr(request, "search_warnings", ())
+        self.test_attempt = getattr(request, "test_attempt", None)
 
     def get_ordering(self, request: HttpRequest, queryset: QuerySet[Any]) -> list[Any]:
         """Ignore any ordering in the URL, because it could require sorting the whole table."""

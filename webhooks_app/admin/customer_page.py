@@ -16,7 +16,6 @@ from django.utils.timezone import localtime
 from .. import conf
 from ..actions.deliveries.missed import MissedEvent, list_missed_events
 from ..core.readable import make_readable
-from ..core.states import CANCELLED
 from ..db import transactions
 from ..exceptions import ActionError
 from ..models import AuditEntry, Endpoint, Tenant
@@ -27,7 +26,7 @@ from ..ops.undelivered.account import Account
 from ..ops.undelivered.counts import build_missed_filter, list_newest_failed
 from ..pages import texts
 from ..pages.charts import build_chart
-from ..pages.recovery import MissedRow, build_missed_rows
+from ..pages.recovery import MissedRow, build_missed_rows, find_history_start
 from ..pages.webhook import OUTCOMES, build_endpoint_rows, get_success_rate, total_undelivered
 from ..tenancy import load_tenant_names
 from .audit import attach_staff_names, describe_action, describe_actor
@@ -57,9 +56,17 @@ class MissedList:
 
     account: Account
     query: str
+    includes_dismissed: bool
     rows: Sequence[MissedRow] = ()
     has_more: bool = True
     error: str = ""
+
+    @property
+    def is_recoverable(self) -> bool:
+        """Whether a recovery of the range may have anything to send."""
+        return self.account.endpoint.state.enabled and (
+            self.includes_dismissed or self.account.recoverable > 0
+        )
 
 
 def render_customer_page(model_admin: WebhooksAdmin, request: HttpRequest, tenant_id: str) -> HttpResponse:
@@ -164,11 +171,14 @@ def _list_missed(
     """Return a list for each endpoint that may have missed events in the range."""
     lists: list[MissedList] = []
     for account in accounts:
-        # Older events were dismissed, or occurred before the endpoint existed.
-        start = max(since, account.missed_since) if account.missed_since else None
+        dismissed_at = account.endpoint.state.dismissed_at
+        includes_dismissed = dismissed_at is not None and dismissed_at >= since
+        starts = [account.missed_since, find_history_start(account.endpoint) if includes_dismissed else None]
+        first_at = min(filter(None, starts), default=None)
+        start = max(since, first_at) if first_at else None
         if start is None or (until and until <= start):
             continue
-        missed = MissedList(account, _build_range_query(start, until))
+        missed = MissedList(account, _build_range_query(start, until), includes_dismissed)
         lists.append(_add_rows(request, missed, start, until) if len(lists) < MAX_MISSED_LISTS else missed)
     return [missed for missed in lists if missed.rows or missed.has_more]
 
@@ -177,7 +187,7 @@ def _add_rows(
     request: HttpRequest, missed: MissedList, since: datetime, until: datetime | None
 ) -> MissedList:
     try:
-        events, has_more = _find_missed(request, missed.account, since, until)
+        events, has_more = _find_missed(request, missed, since, until)
     except ActionError as error:
         return replace(missed, error=error.full_message)
     rows = build_missed_rows(
@@ -190,18 +200,22 @@ def _add_rows(
 
 
 def _find_missed(
-    request: HttpRequest, account: Account, since: datetime, until: datetime | None
+    request: HttpRequest, missed: MissedList, since: datetime, until: datetime | None
 ) -> tuple[list[MissedEvent], bool]:
     """Return the newest missed events in the range, and whether there may be more than a list shows."""
+    account = missed.account
     endpoint = account.endpoint
     limit = MAX_LISTED_ROWS + 1
-    if not account.unqueued.total and not account.unqueued.is_capped:
-        # Each missed event has a delivery, so the tenant's events need not be scanned.
-        failed = list_newest_failed(conf.current().DATABASE, endpoint, since, until, limit=limit)
-        return [MissedEvent(delivery.event, delivery) for delivery in failed], len(failed) == limit
-    page = list_missed_events(staff_actor(request), endpoint, since=since, until=until, limit=limit)
-    events = [row for row in page.rows if not row.delivery or row.delivery.state != CANCELLED]
-    return events, page.cursor is not None
+    failed = list_newest_failed(conf.current().DATABASE, endpoint, since, until, limit=limit)
+    found = {delivery.event_id: MissedEvent(delivery.event, delivery) for delivery in failed}
+    has_more = False
+    # Only a scan of the tenant's events finds those without a delivery. Dismissed ones are not counted.
+    if missed.includes_dismissed or account.unqueued.total or account.unqueued.is_capped:
+        page = list_missed_events(staff_actor(request), endpoint, since=since, until=until, limit=limit)
+        found |= {row.event.pk: row for row in page.rows if row.delivery is None}
+        has_more = page.cursor is not None
+    events = sorted(found.values(), key=lambda row: (row.event.occurred_at, row.event.pk), reverse=True)
+    return events, has_more or len(events) >= limit
 
 
 def _list_changes(

@@ -35,6 +35,7 @@ def run_search(request: HttpRequest, alias: str, text: str) -> DeliveryQuery:
     """Interpret a search, and keep its warnings for the changelist. The `ids` of its events are set."""
     query = build_query(Endpoint.objects.using(alias).all(), text, partial(_find_events, request, alias))
     request.search_warnings = query.warnings  # type: ignore[attr-defined]
+    request.test_attempt = query.test_attempt  # type: ignore[attr-defined]
     return query
 
 

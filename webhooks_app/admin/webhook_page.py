@@ -22,6 +22,7 @@ from ..ops.report import PERIODS, Report, build_report, list_recent_undelivered
 from ..ops.undelivered.account import Account, Ledger
 from ..pages import texts
 from ..pages.permissions import may_read_responses
+from ..pages.recovery import build_recovery_offer
 from ..pages.webhook import (
     build_metrics_context,
     count_responses,
@@ -91,6 +92,7 @@ def build_webhook_context(context: RequestContext, endpoint: Endpoint) -> dict[s
     report = build_report(conf.current().DATABASE, endpoint, period)
     deliveries_url = _get_changelist_url(site, actor, "delivery", endpoint)
     undelivered = list_recent_undelivered(conf.current().DATABASE, report.account) if deliveries_url else []
+    offer = build_recovery_offer(report.account)
     return {
         **_describe_heading(context, report.account, "Overview"),
         **build_metrics_context(report, period),
@@ -109,7 +111,8 @@ def build_webhook_context(context: RequestContext, endpoint: Endpoint) -> dict[s
         "secret": endpoint.secrets.defer("sealed").order_by("-version").first(),
         "deliveries": deliveries_url,
         "undelivered": build_delivery_rows(request, undelivered),
-        "recover": display.recover_url(site, endpoint, report.now, report.account.missed_since),
+        "recover": display.recover_url(site, endpoint, report.now, offer.since if offer else None),
+        "offer": offer,
         "was_disabled": report.account.unqueued.total > 0,
         "may_read_responses": may_read_responses(actor),
         "may_change": request.user.has_perm("webhooks_app.change_endpoint"),

@@ -75,7 +75,7 @@ def build_message(
         cause = NOT_POLLED_CAUSE
     alias = current().DATABASE
     account = load_account(alias, endpoint, db_now(alias))
-    recover_since = account.missed_since if stage is Stage.RECOVERED else None
+    recover_since = account.recovery_since if stage is Stage.RECOVERED else None
     with translation.override(contact.language or settings.LANGUAGE_CODE):
         context = {
             "endpoint": endpoint,
@@ -89,6 +89,7 @@ def build_message(
             "portal_url": contact.portal_url or _build_portal_url(endpoint, recover_since),
             "missed_count": account.missed,
             "has_more_missed": account.has_more_missed,
+            "has_later_retries": account.later_retries > 0,
             "pending_count": account.pending,
             "has_more_pending": account.has_more_pending,
         }

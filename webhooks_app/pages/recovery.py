@@ -1,8 +1,9 @@
-"""The preset time ranges of a recovery, and the rows of a list of missed events."""
+"""The recovery that pages offer, its preset time ranges, and the rows of a list of missed events."""
 
 from collections.abc import Container, Sequence
+from dataclasses import dataclass
 from datetime import datetime, timedelta
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from django.utils import timezone
 from django.utils.translation import gettext
@@ -15,14 +16,62 @@ from ..actions.jobs.recover import count_recoverable_since
 from ..core.incidents import ATTEMPT_DELAY
 from ..exceptions import ActionError
 from ..models import Delivery, Endpoint, Event
-from ..ops.undelivered.account import load_account
+from ..ops.health import EndpointStatus, get_account_status
+from ..ops.undelivered.account import Account, load_account
+from ..ops.undelivered.counts import find_first_failed_time
 from .deliveries import STATUS_LABELS, fetch_last_attempts, get_display_status, summarize_response
+
+# The statuses in which nothing is known to keep events from being delivered.
+_READY_STATUSES: Final = {EndpointStatus.WORKING, EndpointStatus.UNCONFIRMED, EndpointStatus.NEW}
+
+
+@dataclass(frozen=True, slots=True)
+class RecoveryOffer:
+    """What an endpoint's Recover button sends.
+
+    Attributes:
+        total: The number of events, including `retries`.
+        retries: The number of events that would otherwise wait for a later retry.
+        is_ready: Whether the endpoint is expected to accept the events.
+    """
+
+    since: datetime
+    total: int
+    retries: int
+    is_ready: bool
+    advice: str
+
+
+def build_recovery_offer(account: Account) -> RecoveryOffer | None:
+    """Offer the missed events and, once the endpoint is ready, the later retries. None if there are none."""
+    if not account.recoverable and not account.later_retries:
+        return None
+    status = get_account_status(account)
+    is_ready = status in _READY_STATUSES
+    retries = account.later_retries if is_ready else 0
+    since = account.recovery_since if is_ready else account.missed_since
+    total = account.recoverable + retries
+    if since is None or not total:
+        return None
+    if retries == total:
+        advice = gettext("Recover to send now instead of waiting.")
+    elif status is EndpointStatus.WORKING:
+        advice = gettext("The endpoint is working again. Missed events are sent only if you recover them.")
+    else:
+        advice = gettext("Recover missed events when the endpoint is working.")
+    return RecoveryOffer(since, total, retries, is_ready, advice)
+
+
+def find_history_start(endpoint: Endpoint) -> datetime:
+    """Return when the endpoint was added, or when an older event occurred that was queued and missed."""
+    failed_at = find_first_failed_time(conf.current().DATABASE, endpoint.pk)
+    return min(endpoint.created_at, failed_at or endpoint.created_at)
 
 
 class RecoveryPreset(NamedTuple):
     """A time range that ends now, and the number of events that a recovery of it sends.
 
-    The primary preset is the first one that includes all missed events.
+    The primary preset is the first one that includes all missed events and later retries.
     """
 
     label: str
@@ -41,14 +90,17 @@ def list_recovery_presets(
     """
     alias = conf.current().DATABASE
     now = timezone.now()
-    missed_since = load_account(alias, endpoint, now, partner_id=get_partner_id(actor)).missed_since
+    account = load_account(alias, endpoint, now, partner_id=get_partner_id(actor))
     failure_start = failure_start or _estimate_failure_start(endpoint)
     created_at = endpoint.created_at
     # A preset starts no earlier than the endpoint's creation, unless an older event was queued and missed.
     starts = [
         (gettext("Since the first failure"), failure_start and max(failure_start, created_at)),
-        (gettext("Since the first missed event"), missed_since),
+        (gettext("Since the first missed event"), account.missed_since),
+        (gettext("Since the first undelivered event"), account.recovery_since),
     ]
+    if endpoint.state.dismissed_at:
+        starts.append((gettext("All missed events, including dismissed ones"), find_history_start(endpoint)))
     for label, hours in ((gettext("Last hour"), 1), (gettext("Last 24 hours"), 24)):
         since = now - timedelta(hours=hours)
         starts.append(
@@ -63,9 +115,8 @@ def list_recovery_presets(
         totals = count_recoverable_since(actor, endpoint, labels)
     except ActionError:  # The error is shown if the user submits the form.
         return []
-    primary = next(
-        (since for since, total in totals.items() if total and since <= (missed_since or now)), None
-    )
+    latest_start = account.recovery_since or now
+    primary = next((since for since, total in totals.items() if total and since <= latest_start), None)
     return [RecoveryPreset(labels[since], since, total, since == primary) for since, total in totals.items()]
 
 

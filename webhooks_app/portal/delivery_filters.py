@@ -10,7 +10,7 @@ from ..actions.access.actor import Actor
 from ..actions.access.visible import get_endpoint, visible_endpoints
 from ..actions.deliveries.listing import DeliverySelection
 from ..core.search import MAX_SEARCH_LENGTH
-from ..models import Endpoint
+from ..models import Attempt, Endpoint
 from ..pages.deliveries import FILTER_LABELS, build_status_filter
 from ..pages.forms import TimestampField
 from ..pages.periods import PeriodForm, build_type_field
@@ -29,6 +29,8 @@ class DeliveryFilterForm(PeriodForm):
 
     # Why the result of the search may be incomplete. `select()` sets this attribute.
     warnings: Sequence[str] = ()
+    # The attempt of a test event that the search found. `select()` also sets this attribute.
+    test_attempt: Attempt | None = None
 
     def select(self, actor: Actor, endpoint: Endpoint | None = None) -> DeliverySelection:
         """Return the actor's deliveries that match the filters.
@@ -49,4 +51,5 @@ class DeliveryFilterForm(PeriodForm):
         )
         selection = selection.filter_type(values["type"]).search(actor, values["q"])
         self.warnings = [translated(warning) for warning in selection.warnings]
+        self.test_attempt = selection.test_attempt
         return selection

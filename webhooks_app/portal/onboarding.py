@@ -20,6 +20,7 @@ from ..pages.attempts import describe_attempt
 from ..pages.consumers import build_consumer_context
 from ..pages.verification import build_samples
 from ..routing import reverse_url
+from .endpoint_header import load_endpoint_account
 from .errors import describe_error
 from .forms import RotateForm, build_endpoint_form
 from .idempotency import submit_once
@@ -123,4 +124,5 @@ def show_test_result(request: HttpRequest, actor: Actor, id: str) -> HttpRespons
         is_example=attempt.event_type != TEST_EVENT_TYPE,
         is_rejected=status in REJECTION_STATUSES,
         is_accepted=not attempt.error,
+        account=None if attempt.error or endpoint.deleted_at else load_endpoint_account(actor, endpoint),
     )

@@ -7,20 +7,19 @@ from django.http import HttpRequest, HttpResponse, QueryDict
 from django.shortcuts import redirect
 from django.utils import timezone
 
-from .. import conf
 from ..actions.access.actor import WEBHOOKS_REPLAY, Actor, require
 from ..actions.access.visible import get_endpoint, get_job
+from ..actions.deliveries.eligible import get_partner_id
 from ..actions.deliveries.missed import list_missed_events
 from ..actions.deliveries.search import get_readable_event_ids
 from ..actions.jobs.job import cancel_job
 from ..actions.jobs.recover import count_recoverable, recover
 from ..exceptions import ActionError
-from ..ops.undelivered.counts import find_first_failed_time
 from ..pages import texts
 from ..pages.forms import add_action_errors
 from ..pages.jobs import build_progress_context
 from ..pages.live import live_view
-from ..pages.recovery import build_missed_rows, list_recovery_presets
+from ..pages.recovery import build_missed_rows, find_history_start, list_recovery_presets
 from ..routing import reverse_url
 from .drafts import pop_draft
 from .endpoint_header import build_header_context, load_endpoint_account
@@ -34,8 +33,8 @@ from .page import customer_view, render
 def recover_events(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
     """Let the user choose a time range, and start a recovery.
 
-    A button that states a number submits it as `expected`. If the number is no longer right, or there is
-    none, the user is asked to confirm the current number.
+    A button that states a number submits it as `expected`. If the recovery would send more events, or there
+    is no such number, the user is asked to confirm the current number.
     """
     require(actor, WEBHOOKS_REPLAY)
     endpoint = get_endpoint(actor, id)
@@ -46,7 +45,7 @@ def recover_events(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
         try:
             if "confirmed" not in request.POST:
                 total = count_recoverable(actor, endpoint, since=since)
-            if total is None or (total and str(total) == request.POST.get("expected")):
+            if total is None or _is_expected(request, total):
                 with submit_once(request, actor):
                     job = recover(actor, endpoint, since=since)
                 return redirect(reverse_url("webhooks_portal:recovery", [job.public_id], request=request))
@@ -63,6 +62,14 @@ def recover_events(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
     return render(request, "recover", endpoint=endpoint, name=name, form=form, total=total, presets=presets)
 
 
+def _is_expected(request: HttpRequest, total: int) -> bool:
+    """Return whether the button stated at least this many events. Retries make the number fall over time."""
+    try:
+        return total <= int(request.POST.get("expected", ""))
+    except ValueError:
+        return False
+
+
 @customer_view
 def missed_events(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
     """Show a page of the subscribed events that an endpoint has not received.
@@ -72,10 +79,7 @@ def missed_events(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
     endpoint = get_endpoint(actor, id)
     account = load_endpoint_account(actor, endpoint)
     includes_earlier = "earlier" in request.GET
-    since = None
-    if not includes_earlier:  # An older event counts if it was queued for the endpoint.
-        failed_at = find_first_failed_time(conf.current().DATABASE, endpoint.pk)
-        since = min(endpoint.created_at, failed_at or endpoint.created_at)
+    since = None if includes_earlier else find_history_start(endpoint)
     page = list_missed_events(actor, endpoint, since=since, cursor=request.GET.get("before") or None)
     readable_ids = get_readable_event_ids(actor, [row.event for row in page.rows])
     return render(
@@ -98,4 +102,5 @@ def progress(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
         cancel_job(actor, job)
         return redirect(reverse_url("webhooks_portal:recovery", [id], request=request))
     name = texts.get_endpoint_names(job.endpoint).label if job.endpoint else ""
-    return render(request, "recovery", job=job, name=name, **build_progress_context(request, job))
+    context = build_progress_context(request, job, partner_id=get_partner_id(actor))
+    return render(request, "recovery", job=job, name=name, endpoint=job.endpoint, **context)

@@ -25,6 +25,7 @@ from ..routing import reverse_url
 
 if TYPE_CHECKING:
     from ..ops.undelivered.account import Account
+    from ..pages.recovery import RecoveryOffer
 
 register = template.Library()
 
@@ -187,6 +188,14 @@ def translated(text: str) -> str:
 def portal_url(context: template.Context, name: str, *args: Any) -> str:
     """Return the path of a portal page, whichever namespace the project includes the portal under."""
     return reverse_url(f"webhooks_portal:{name}", args, request=getattr(context, "request", None))
+
+
+@register.simple_tag
+def recovery_offer(account: "Account | None") -> "RecoveryOffer | None":
+    """Return what the endpoint's Recover button sends, or None if there is nothing to recover."""
+    from ..pages.recovery import build_recovery_offer
+
+    return build_recovery_offer(account) if account else None
 
 
 @register.simple_tag(takes_context=True)

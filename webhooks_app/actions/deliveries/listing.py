@@ -16,7 +16,7 @@ from django.db.models.lookups import IsNull
 from ... import conf
 from ...db.keyset import InArray, Key, ScanLimiter, build_range_filter
 from ...db.transactions import db_now, open_cursor
-from ...models import Delivery, Endpoint, Event
+from ...models import Attempt, Delivery, Endpoint, Event
 from ..access.actor import Actor
 from .newest import limit_delivery_scan, limit_scan_per_endpoint
 from .periods import Period
@@ -56,6 +56,7 @@ class DeliverySelection:
             `dead`). These deliveries have their own index.
         events: Searches that the event must match.
         warnings: Explanations of why the result of a search may be incomplete.
+        test_attempt: The attempt of a test event that the search found instead of a delivery.
     """
 
     endpoints: QuerySet[Endpoint]
@@ -66,6 +67,7 @@ class DeliverySelection:
     is_dead: bool = False
     events: tuple[EventMatches, ...] = ()
     warnings: tuple[str, ...] = ()
+    test_attempt: Attempt | None = None
 
     def filter_events(self, matches: EventMatches) -> Self:
         """Keep the deliveries of these events."""
@@ -84,7 +86,7 @@ class DeliverySelection:
             return self
         endpoints = self.endpoints.filter(pk=self.endpoint_id) if self.endpoint_id else self.endpoints
         query = build_query(endpoints, text, partial(search_events, actor))
-        selection = replace(self, warnings=query.warnings)
+        selection = replace(self, warnings=query.warnings, test_attempt=query.test_attempt)
         if query.endpoint_condition:
             endpoints = endpoints.filter(query.endpoint_condition)
             selection = replace(selection, endpoints=endpoints, endpoint_id=None)

@@ -23,12 +23,14 @@ class DeliveryQuery:
         delivery_ids: The primary keys of the deliveries, or None if the search has no ID of a request.
         events: The matching events, or None if the search is only for IDs of other objects.
         warnings: Explanations of why the result may lack what the user is looking for.
+        test_attempt: The attempt of a test event, if the search has its ID or that of its event.
     """
 
     endpoint_condition: Q
     delivery_ids: frozenset[int] | None = None
     events: EventMatches | None = None
     warnings: tuple[str, ...] = ()
+    test_attempt: Attempt | None = None
 
     def with_deliveries(self, ids: frozenset[int]) -> "DeliveryQuery":
         """Return a query that selects only those of its deliveries that have these primary keys."""
@@ -55,7 +57,7 @@ def build_query(
         elif (attempt_id := parse_id("att", public_id)) is not None:
             attempt = attempts.filter(pk=UUID(int=attempt_id))
             ids = frozenset(filter(None, attempt.values_list("delivery_id", flat=True)))
-            query = replace(query.with_deliveries(ids), warnings=() if ids else _explain_test(attempt))
+            query = query.with_deliveries(ids) if ids else _point_to_test(query, _find_test(attempt))
         else:
             event_words.append(word)
     if words and not event_words:
@@ -74,8 +76,8 @@ def _look_up_request_id(
         condition = query.endpoint_condition & Q(public_id__in=public_ids)
         return replace(query, endpoint_condition=condition, events=None)
     event_id = normalize_id(word)
-    if parse_id("evt", event_id) is not None and (test := _explain_test(attempts.filter(event_id=event_id))):
-        return replace(query.with_deliveries(frozenset()), events=None, warnings=test)
+    if parse_id("evt", event_id) is not None and (test := _find_test(attempts.filter(event_id=event_id))):
+        return replace(_point_to_test(query, test), events=None)
     scan = scan_for_id(endpoints, word)
     warnings = list(query.warnings)
     if scan.is_truncated:
@@ -90,13 +92,17 @@ def _look_up_request_id(
     return replace(query, warnings=(*warnings, *(query.events.warnings if query.events else ())))
 
 
-def _explain_test(attempts: QuerySet[Attempt]) -> tuple[str, ...]:
-    """Return a warning if one of the attempts is a test, because a test has no delivery to list."""
-    endpoint_ids = attempts.filter(delivery__isnull=True).values_list("endpoint__public_id", flat=True)
-    return tuple(
-        translatable(
-            "This ID belongs to a test event for the endpoint {endpoint}. Test events have no delivery.",
-            endpoint=endpoint_id,
-        )
-        for endpoint_id in endpoint_ids[:1]
+def _find_test(attempts: QuerySet[Attempt]) -> Attempt | None:
+    return next(iter(attempts.filter(delivery__isnull=True).select_related("endpoint")[:1]), None)
+
+
+def _point_to_test(query: DeliveryQuery, attempt: Attempt | None) -> DeliveryQuery:
+    """Return a query that selects nothing, because a test has no delivery, and that names the test."""
+    query = query.with_deliveries(frozenset())
+    if attempt is None:
+        return query
+    warning = translatable(
+        "This ID belongs to a test event for the endpoint {endpoint}. Test events have no delivery.",
+        endpoint=attempt.endpoint.public_id,
     )
+    return replace(query, warnings=(warning,), test_attempt=attempt)

@@ -139,6 +139,11 @@ class Account:
         """The number of pending deliveries whose last attempt failed."""
         return self._counts.retrying
 
+    @property
+    def later_retries(self) -> int:
+        """The number of retrying events that a recovery would send sooner than their schedule."""
+        return self._counts.later_retries
+
     @cached_property
     def unqueued(self) -> Unqueued:
         """The missed events that have no delivery, because the endpoint was disabled."""
@@ -186,10 +191,23 @@ class Account:
     def missed_since(self) -> datetime | None:
         """The start of a recovery that includes every missed event, or None if there is none."""
         oldest_at = _get_earliest(self._counts.oldest_failed_at, self.unqueued.oldest_at)
-        if not self.has_more_missed:
-            return oldest_at
+        return self._extend_start(oldest_at) if self.has_more_missed else oldest_at
+
+    @property
+    def recovery_since(self) -> datetime | None:
+        """Like `missed_since`, but the recovery also includes every later retry."""
+        oldest_at = _get_earliest(self.missed_since, self._counts.oldest_retry_at)
+        return self._extend_start(oldest_at) if self.later_retries and self.has_more_pending else oldest_at
+
+    def _extend_start(self, oldest_counted_at: datetime | None) -> datetime | None:
+        """Return a time that is also before the events that were not counted."""
         cutoff = self._ledger.retention.cutoff(self._ledger.now, self.endpoint.tenant_id)
-        return _get_earliest(oldest_at, max(cutoff, self.endpoint.created_at))
+        return _get_earliest(oldest_counted_at, max(cutoff, self.endpoint.created_at))
+
+    @property
+    def oldest_pending_at(self) -> datetime | None:
+        """When the oldest pending event occurred or its delay ended, or None if there is none."""
+        return self._counts.oldest_pending_at
 
     @property
     def oldest_at(self) -> datetime | None:

@@ -10,6 +10,7 @@ from django.db.models.expressions import RawSQL
 from django.db.models.functions import Coalesce
 
 from ...actions.deliveries.newest import DEAD_CONDITION_SQL
+from ...actions.jobs.recover import MIN_RETRY_DELAY
 from ...core.decide import NEVER
 from ...core.states import FAILED_STATES, PENDING
 from ...db.dialect import get_dialect
@@ -56,12 +57,17 @@ class DeliveryCounts(NamedTuple):
     failed: int
     oldest_failed_at: datetime | None
     has_downtimes: bool
+    later_retries: int
+    oldest_retry_at: datetime | None
 
 
+# The pending deliveries that a recovery makes due.
+_IS_LATER_RETRY_SQL: Final = "last_error <> '' AND due_at > %(soon)s"
 # The limit applies to each priority, so that a backlog of new events cannot hide the retries. A delayed
 # delivery counts only from the end of its wait.
 _PENDING_SQL: Final = " UNION ALL ".join(
     f"""SELECT * FROM (SELECT {_IS_RETRYING_SQL} AS is_retrying,
+    CASE WHEN {_IS_LATER_RETRY_SQL} THEN occurred_at END AS retry_occurred_at,
     COALESCE(delayed_until, occurred_at) AS occurred_at FROM webhooks_app_delivery d
     WHERE d.endpoint_id = %(id)s AND d.state = '{PENDING}' AND d.priority = {priority}
     {"AND d.due_at <= %(now)s" if priority == Delivery.Priority.DELAYED else ""}
@@ -83,7 +89,9 @@ AND (d.occurred_at > %(cutoff)s OR {_DELIVER_AT_SQL} > %(cutoff)s)
 ORDER BY d.endpoint_id, d.finished_at LIMIT %(limit)s"""
 _COUNTS_SQL: Final = f"""SELECT %(id)s, pending.*, failed.*,
 EXISTS (SELECT 1 FROM webhooks_app_downtime t WHERE t.endpoint_id = %(id)s)
-FROM (SELECT count(*) AS total, count(*) FILTER (WHERE is_retrying) AS retrying, min(occurred_at) AS oldest_at
+FROM (SELECT count(*) AS total, count(*) FILTER (WHERE is_retrying) AS retrying,
+ min(occurred_at) AS oldest_at, count(retry_occurred_at) AS later_retries,
+ min(retry_occurred_at) AS oldest_retry_at
  FROM ({_PENDING_SQL}) AS found) AS pending,
 (SELECT count(*) AS total, min(occurred_at) AS oldest_at
  FROM ({_FAILED_SQL.format(id="%(id)s", dismissed_at="%(dismissed_at)s")}) AS found) AS failed"""
@@ -100,12 +108,20 @@ def count_deliveries(
             (endpoint.pk, endpoint.state.dismissed_at or EPOCH, cutoffs[endpoint.pk])
             for endpoint in endpoints
         ]
-        found = tx.query_union(_COUNTS_SQL, {"now": now, "limit": MAX_COUNTED}, (_COLUMN_TYPES, rows))
+        params = {"now": now, "soon": now + MIN_RETRY_DELAY, "limit": MAX_COUNTED}
+        found = tx.query_union(_COUNTS_SQL, params, (_COLUMN_TYPES, rows))
         return {
             key: DeliveryCounts(
-                pending, retrying, parse(pending_at), failed, parse(failed_at), bool(downtimes)
+                pending=pending,
+                retrying=retrying,
+                oldest_pending_at=parse(pending_at),
+                failed=failed,
+                oldest_failed_at=parse(failed_at),
+                has_downtimes=bool(downtimes),
+                later_retries=later,
+                oldest_retry_at=parse(retry_at),
             )
-            for key, pending, retrying, pending_at, failed, failed_at, downtimes in found
+            for key, pending, retrying, pending_at, later, retry_at, failed, failed_at, downtimes in found
         }
 
 
@@ -171,13 +187,13 @@ def select_with_pending(alias: str, endpoint_ids: Sequence[int]) -> list[int]:
 def list_newest_failed(
     alias: str, endpoint: Endpoint, since: datetime, until: datetime | None, *, limit: int
 ) -> list[Delivery]:
-    """Return the missed deliveries of the newest events that occurred or were due in a time range.
+    """Return the failed deliveries of the newest events that occurred or were due in a time range.
 
-    Only the MAX_COUNTED deliveries that failed last are compared.
+    Dismissed ones are included. Only the MAX_COUNTED deliveries that failed last are compared.
     """
     params = {
         "id": endpoint.pk,
-        "finished_after": max(endpoint.state.dismissed_at or EPOCH, since - MAX_FUTURE_OFFSET),
+        "finished_after": since - MAX_FUTURE_OFFSET,
         "since": since,
         "end": until - timedelta.resolution if until else NEVER,
         "max_read": MAX_COUNTED,

@@ -1,27 +1,31 @@
 """Template context for a delivery's page: its state, failure cause and attempts."""
 
 from collections.abc import Sequence
+from datetime import datetime
 from typing import Any
 
 from django.db.models import Prefetch, QuerySet
 from django.template.context import RequestContext
 from django.utils import timezone
+from django.utils.html import format_html
 
 from .. import conf
 from ..actions.access.actor import find_missing_permissions
 from ..actions.access.visible import find_unreadable_responses
 from ..core.causes import explain_failure, get_explained_error
-from ..core.states import DELIVERED, PENDING, AttemptResult
+from ..core.states import CANCELLED, DELIVERED, PENDING, AttemptResult
 from ..models import Attempt, Delivery, Event
 from ..ops.health import format_owner_possessive
 from ..pages.attempts import describe_attempt, get_latest_cause, get_response_excerpt
 from ..pages.deliveries import explain_hold
+from ..pages.delivery_tone import choose_tone
 from ..pages.resending import explain_unavailable_endpoint, explain_unsendable_event
 from ..pages.sent_requests import RequestDisplay
+from ..pages.texts import render_time
 from ..tenancy import attach_owner_names
 from .base import get_visible_endpoint, may_read_events, staff_actor
 from .deliveries import RESEND_PERMISSIONS
-from .delivery_list import build_delivery_rows
+from .delivery_list import DeliveryRow, build_delivery_rows
 
 # A retry schedule has at most 30 attempts, but manual resends can add more.
 MAX_LISTED_ATTEMPTS = 50
@@ -63,7 +67,12 @@ def build_delivery_context(context: RequestContext, delivery: Delivery) -> dict[
     may_replay = request.user.has_perm("webhooks_app.change_endpoint")
     last_result = AttemptResult(error=get_explained_error(delivery.last_error, delivery.state))
     event = row.event
+    cause = get_latest_cause(attempt_details) or explain_failure(last_result, possessive=possessive, url=url)
+    hold_reason = explain_hold(delivery)
+    now = timezone.now()
     return {
+        "tone": choose_tone(delivery, row.style),
+        "outcome": _describe_outcome(row, hold_reason, cause.message if cause else "", now),
         "row": row,
         "others": related_rows,
         # The title is the event's subject or sequence owner. If the row shows only the event's ID, the title
@@ -72,14 +81,13 @@ def build_delivery_context(context: RequestContext, delivery: Delivery) -> dict[
         if event and row.event_title == event.public_id
         else row.event_title or delivery.public_id,
         "response_excerpt": get_response_excerpt(attempt_details),
-        "hold_reason": explain_hold(delivery),
+        "hold_reason": hold_reason,
         "ids": _collect_ids(delivery, event, attempts[:1]),
         "zone": timezone.get_current_timezone_name(),
         "delivery": delivery,
         "endpoint": endpoint,
         "attempts": attempt_details,
-        "cause": get_latest_cause(attempt_details)
-        or explain_failure(last_result, possessive=possessive, url=url),
+        "cause": cause,
         "preview": request_display
         and request_display.preview(attempts, may_sign=may_resend and not unsendable_reason),
         "resend_error": resend_error if may_replay else "",
@@ -90,9 +98,24 @@ def build_delivery_context(context: RequestContext, delivery: Delivery) -> dict[
         "may_resend": may_resend and not resend_error,
         # An event with `replay_of` is a copy from an earlier replay, which cannot be replayed itself.
         "may_replay": may_replay and not resend_error and delivery.event.replay_of is None,
-        "now": timezone.now(),
+        "now": now,
         "csrf_token": context.get("csrf_token"),
     }
+
+
+def _describe_outcome(row: DeliveryRow, hold_reason: str, cause: str, now: datetime) -> str:
+    """Return the heading of a delivery's banner."""
+    delivery = row.delivery
+    if delivery.state == DELIVERED and delivery.finished_at:
+        return format_html("Delivered {}", render_time(delivery.finished_at, now))
+    if delivery.state == PENDING and delivery.due_at and not hold_reason:
+        return format_html("{}: next attempt {}", row.state_label, render_time(delivery.due_at, now))
+    if delivery.is_withdrawn:
+        return row.response
+    if delivery.state in {DELIVERED, CANCELLED}:
+        return row.state_label
+    reason = hold_reason if delivery.state == PENDING else cause
+    return f"{row.state_label}: {reason}" if reason else row.state_label
 
 
 def _get_related_deliveries(alias: str, delivery: Delivery) -> QuerySet[Delivery]:

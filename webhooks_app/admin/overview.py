@@ -18,6 +18,7 @@ from ..pages.webhook import OUTCOMES, build_day_chart, get_success_rate
 from . import display
 from .base import staff_actor
 from .setup import get_setup
+from .status_texts import summarize_endpoints
 
 
 def build_overview_context(context: RequestContext) -> dict[str, Any]:
@@ -27,6 +28,7 @@ def build_overview_context(context: RequestContext) -> dict[str, Any]:
     return {
         **_build_metrics_context(context, overview),
         "overview": overview,
+        "headline": summarize_endpoints(overview),
         "setup": get_setup(overview),
         "may_read_responses": may_read_responses(staff_actor(context["request"])),
         "may_add": context["request"].user.has_perm("webhooks_app.add_endpoint"),

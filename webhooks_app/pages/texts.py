@@ -2,7 +2,7 @@
 
 import json
 import re
-from datetime import datetime
+from datetime import datetime, timedelta
 from itertools import accumulate
 from typing import Any, NamedTuple
 from urllib.parse import urlsplit
@@ -154,3 +154,26 @@ def host(url: str) -> str:
     except ValueError:
         return EMPTY_VALUE
     return f"{parts.scheme}://{parts.netloc.rpartition('@')[2]}"
+
+
+def format_short_time(at: datetime, now: datetime) -> str:
+    """Format a timestamp in local time, omitting the date if it is today."""
+    local_time = localtime(at)
+    today = localtime(now).date()
+    time_of_day = f"{local_time:%H:%M}"
+    if local_time.date() == today:
+        return time_of_day
+    if local_time.date() == today - timedelta(days=1):
+        return gettext("yesterday {time}").format(time=time_of_day)
+    return format_date(local_time, "j M H:i")
+
+
+def render_time(at: datetime, now: datetime) -> SafeString:
+    """Return a `<time>` element with the result of `format_short_time()`."""
+    return format_html('<time datetime="{}">{}</time>', localtime(at).isoformat(), format_short_time(at, now))
+
+
+def insert_time(message: str, at: datetime, now: datetime) -> SafeString:
+    """Return a message as HTML, with a `<time>` element in place of `%(time)s`."""
+    before, _, after = message.partition("%(time)s")
+    return format_html("{}{}{}", before, render_time(at, now), after)

@@ -3,13 +3,16 @@
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from datetime import datetime
 from typing import Any, Final, NamedTuple
 
 from django.db.models import prefetch_related_objects
 from django.http import HttpRequest, HttpResponse, HttpResponseNotAllowed
 from django.shortcuts import redirect
 from django.utils import timezone
+from django.utils.html import format_html
 from django.utils.http import urlencode
+from django.utils.translation import gettext
 from django.utils.translation import gettext_lazy as _
 
 from .. import conf
@@ -28,7 +31,7 @@ from ..actions.deliveries.listing import DeliverySelection
 from ..actions.deliveries.replay import replay
 from ..actions.deliveries.search import get_readable_event_ids
 from ..core.causes import explain_failure, get_explained_error
-from ..core.states import DELIVERED, PENDING, AttemptResult
+from ..core.states import CANCELLED, DELIVERED, PENDING, AttemptResult
 from ..db.keyset import Key, build_range_filter, skip_empty_pages
 from ..event_types import event_types
 from ..exceptions import Conflict, InvalidRequest
@@ -46,6 +49,7 @@ from ..pages.deliveries import (
     get_display_status,
     get_event_title,
 )
+from ..pages.delivery_tone import choose_tone
 from ..pages.exports import select_attempts, stream_export
 from ..pages.live import live_view, watch_delivery, watch_endpoints
 from ..pages.resending import explain_unavailable_endpoint, explain_unsendable_event
@@ -293,13 +297,17 @@ def detail(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
     unsendable_reason = explain_unsendable_event(actor, delivery)
     may_sign = not unsendable_reason and actor.may(WEBHOOKS_REPLAY) and actor.may(WEBHOOKS_SECRETS)
     preview = request_display.preview(attempts, may_sign=may_sign) if row.is_readable else None
+    cause = get_latest_cause(details) or fallback_cause
+    now = timezone.now()
     return render(
         request,
         "delivery",
+        tone=choose_tone(delivery, row.style),
+        outcome=_describe_outcome(row, texts.translated(cause.message) if cause else "", now),
         row=row,
         delivery=delivery,
         attempts=details,
-        cause=get_latest_cause(details) or fallback_cause,
+        cause=cause,
         response_excerpt=get_response_excerpt(details),
         latest_stored=next((stored.attempt for stored in details if stored.body or stored.headers), None),
         live=watch_delivery(request, delivery) if delivery.state == PENDING else "",
@@ -307,8 +315,25 @@ def detail(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
         resend_error=unsendable_reason or explain_unavailable_endpoint(delivery),
         is_pending=delivery.state == PENDING,
         is_delivered=delivery.state == DELIVERED,
-        now=timezone.now(),
+        now=now,
     )
+
+
+def _describe_outcome(row: DeliveryRow, cause: str, now: datetime) -> str:
+    """Return the heading of a delivery's banner."""
+    delivery = row.delivery
+    if delivery.state == DELIVERED and delivery.finished_at:
+        return texts.insert_time(gettext("Delivered %(time)s"), delivery.finished_at, now)
+    if delivery.state == PENDING:
+        next_step = row.hold_reason or gettext("Waiting")
+        if delivery.due_at and not row.hold_reason:
+            next_step = texts.insert_time(gettext("Next attempt %(time)s"), delivery.due_at, now)
+        reason = row.response if delivery.is_delayed else cause
+        return format_html("{} {}", reason, next_step) if reason else next_step
+    if delivery.is_withdrawn:
+        return row.response
+    has_failed = delivery.state not in {DELIVERED, CANCELLED}
+    return f"{row.state_name}: {cause}" if has_failed and cause else row.state_name
 
 
 @customer_view

@@ -1,9 +1,10 @@
 """Views for creating an endpoint, rotating its secret and showing test results."""
 
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from django.http import HttpRequest, HttpResponse
 from django.shortcuts import redirect
+from django.utils.translation import gettext
 
 from ..actions.access.actor import WEBHOOKS_MANAGE, WEBHOOKS_SECRETS, Actor, require
 from ..actions.access.quotas import validate_url
@@ -12,6 +13,7 @@ from ..actions.deliveries.attempt import TEST_EVENT_TYPE
 from ..actions.endpoints.keys import NewKeys
 from ..actions.endpoints.register import register_endpoint
 from ..actions.endpoints.secrets import rotate_secret
+from ..core.causes import Cause
 from ..core.formats.chat import CHAT_FORMATS
 from ..exceptions import ActionError, InvalidRequest
 from ..models import Attempt, Endpoint
@@ -112,11 +114,13 @@ def show_test_result(request: HttpRequest, actor: Actor, id: str) -> HttpRespons
         return redirect(f"{url}?done=test_queued")
     # A signature test sends a request with a deliberately invalid (forged) signature.
     is_forged, status = attempt.trigger == Attempt.Trigger.FORGED, attempt.http_status or 0
+    details = describe_attempt(attempt, "Your", may_read=may_read, url=endpoint.url)
     return render(
         request,
         "signature_test_result" if is_forged else "test_result",
         attempt=attempt,
-        details=describe_attempt(attempt, "Your", may_read=may_read, url=endpoint.url),
+        details=details,
+        verdict=_judge_signature_test(attempt, details.cause) if is_forged else None,
         response_excerpt=texts.extract_error_message(attempt.reply_body) if may_read else "",
         endpoint=endpoint,
         name=texts.get_endpoint_names(endpoint).label,
@@ -125,4 +129,32 @@ def show_test_result(request: HttpRequest, actor: Actor, id: str) -> HttpRespons
         is_rejected=status in REJECTION_STATUSES,
         is_accepted=not attempt.error,
         account=None if attempt.error or endpoint.deleted_at else load_endpoint_account(actor, endpoint),
+    )
+
+
+class _Verdict(NamedTuple):
+    """The banner with the result of a signature verification test."""
+
+    style: str
+    heading: str
+    advice: str
+
+
+def _judge_signature_test(attempt: Attempt, cause: Cause | None) -> _Verdict:
+    if attempt.http_status in REJECTION_STATUSES:
+        return _Verdict(
+            "good",
+            gettext("Your server correctly rejected the invalid signature"),
+            gettext("Signature verification protects your endpoint from fake events."),
+        )
+    if not attempt.error:
+        return _Verdict(
+            "bad",
+            gettext("Your server accepted an invalid signature"),
+            gettext("Anyone with the URL can send fake events. Verify the signature of every request."),
+        )
+    return _Verdict(
+        "warn",
+        texts.translated(cause.message) if cause else "",
+        gettext("The test was inconclusive. Your server should reject an invalid signature with 400 or 401."),
     )

@@ -6,6 +6,7 @@ A recovery is a background job that queues the subscribed events that the endpoi
 from django.http import HttpRequest, HttpResponse, QueryDict
 from django.shortcuts import redirect
 from django.utils import timezone
+from django.utils.translation import gettext
 
 from ..actions.access.actor import WEBHOOKS_REPLAY, Actor, require
 from ..actions.access.visible import get_endpoint, get_job
@@ -15,6 +16,7 @@ from ..actions.deliveries.search import get_readable_event_ids
 from ..actions.jobs.job import cancel_job
 from ..actions.jobs.recover import count_recoverable, recover
 from ..exceptions import ActionError
+from ..models import Job
 from ..pages import texts
 from ..pages.forms import add_action_errors
 from ..pages.jobs import build_progress_context
@@ -103,4 +105,11 @@ def progress(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
         return redirect(reverse_url("webhooks_portal:recovery", [id], request=request))
     name = texts.get_endpoint_names(job.endpoint).label if job.endpoint else ""
     context = build_progress_context(request, job, partner_id=get_partner_id(actor))
-    return render(request, "recovery", job=job, name=name, endpoint=job.endpoint, **context)
+    title = gettext("Recovering events") if context["live"] else _describe_end(job)
+    return render(request, "recovery", job=job, name=name, title=title, endpoint=job.endpoint, **context)
+
+
+def _describe_end(job: Job) -> str:
+    if job.state == Job.State.SUCCEEDED:
+        return gettext("Recovery finished")
+    return gettext("Recovery canceled") if job.state == Job.State.CANCELLED else gettext("Recovery stopped")

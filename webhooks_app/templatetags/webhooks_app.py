@@ -3,7 +3,7 @@
 Django loads this module even if the admin is not installed, so the tags import admin code lazily.
 """
 
-from datetime import datetime, timedelta
+from datetime import datetime
 from typing import TYPE_CHECKING, Any, cast
 
 from django import template
@@ -24,6 +24,7 @@ from ..models import Delivery, Endpoint, Job
 from ..routing import reverse_url
 
 if TYPE_CHECKING:
+    from ..ops.overview import EndpointSummary
     from ..ops.undelivered.account import Account
     from ..pages.recovery import RecoveryOffer
 
@@ -122,6 +123,14 @@ def disabled_reason(endpoint: Endpoint) -> str:
     from ..pages.webhook import describe_disabled_reason
 
     return str(describe_disabled_reason(endpoint))
+
+
+@register.filter
+def status_detail(summary: "EndpointSummary", now: datetime) -> str:
+    """Return the line below an endpoint's status in the admin's lists."""
+    from ..admin.status_texts import describe_endpoint_status
+
+    return describe_endpoint_status(summary, now)
 
 
 @register.filter
@@ -253,13 +262,9 @@ def host(endpoint: Endpoint) -> str:
 @register.filter
 def short_time(at: datetime, now: datetime) -> str:
     """Format a timestamp in local time, omitting the date if it is today."""
-    local_time, today = localtime(at), localtime(now).date()
-    time_of_day = f"{local_time:%H:%M}"
-    if local_time.date() == today:
-        return time_of_day
-    if local_time.date() == today - timedelta(days=1):
-        return gettext("yesterday {time}").format(time=time_of_day)
-    return local_date(at, "j M H:i")
+    from ..pages.texts import format_short_time
+
+    return format_short_time(at, now)
 
 
 @register.filter
@@ -279,7 +284,9 @@ def precise_time(at: datetime, now: datetime) -> str:
 @register.filter
 def time_element(at: datetime, now: datetime) -> SafeString:
     """Format a timestamp like `short_time`, inside a `<time>` element."""
-    return format_html('<time datetime="{}">{}</time>', localtime(at).isoformat(), short_time(at, now))
+    from ..pages.texts import render_time
+
+    return render_time(at, now)
 
 
 # These are the filters' names in version 0.2.0 of this package. Projects' templates may still use them.

@@ -97,6 +97,7 @@ ROWS = {
     "pages": Row("pages", "page_latency", in_quick=False),
     "overview": Row("pages", "overview_with_failures", in_quick=False),
     "search": Row("searching", "search_and_export", in_quick=False),
+    "scrape": Row("scraping", "scrape_with_disabled_endpoints", in_quick=False),
     "import": Row("importing", "import_scaling", in_quick=False),
     "prune": Row("pruning", "prune_during_traffic", in_quick=False),
     "prune_schedule": Row("pruning", "prune_on_schedule", in_quick=False),

@@ -33,7 +33,7 @@ class Monitor:
 
     def totals(self):
         """Return the waiting, retrying and missed events of all endpoints, from the metrics."""
-        samples = scrape()
+        samples = scrape(count_unqueued=True)
         return tuple(
             samples[f"webhook_undelivered{{{state}}}"] for state in ("waiting", "retrying", "missed")
         )

@@ -5,9 +5,9 @@ from prometheus_client.parser import text_string_to_metric_families
 from webhooks_app.ops.metrics import exposition
 
 
-def scrape() -> dict[str, float]:
+def scrape(**options: bool) -> dict[str, float]:
     """Return the samples by name and labels, as Prometheus writes them."""
-    text = exposition("")[0].decode()
+    text = exposition("", **options)[0].decode()
     return {
         sample.name + "".join(f"{{{value}}}" for value in sample.labels.values()): sample.value
         for family in text_string_to_metric_families(text)

@@ -149,7 +149,7 @@ def test_waiting_delayed_deliveries_are_not_read(endpoint: Endpoint, reader: str
         cursor.execute("ANALYZE webhooks_app_delivery")
     later = now + timedelta(hours=1)
     readers = {
-        "totals": lambda: count_undelivered("default", later) == (1, 1, 0),
+        "totals": lambda: count_undelivered("default", later)[:3] == (1, 1, 0),
         "stalls": lambda: len(find_stalls("default", later)) == 1,
         "account": lambda: load_account("default", endpoint, later).pending == 2,
         "recovery": lambda: recover(OPERATOR, endpoint, since=now - timedelta(days=1)).total == 0,

@@ -122,7 +122,7 @@ def test_waiting_is_no_backlog_but_being_overdue_is(clock, wait):
     tick()
     now, account = db_now(ALIAS), account_of(endpoint)
     assert (account.pending, account.missed, account.backlog_seconds, account.reason) == (0, 0, 0, None)
-    assert (count_undelivered(ALIAS, now), find_stalls(ALIAS, now)) == ((0, 0, 0), [])
+    assert (count_undelivered(ALIAS, now)[:3], find_stalls(ALIAS, now)) == ((0, 0, 0), [])
     assert find_oldest_due(ALIAS, now) is None
     assert not read_totals(ALIAS)[SWEEP_REPAIRS, ""]
     clock.advance(hours=2)

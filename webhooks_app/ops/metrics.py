@@ -47,8 +47,8 @@ from .holds import DISABLED, NOT_POLLED, PAUSED
 from .problems import PROGRESS_CHECKS
 from .subscriptions import find_failing_subscriptions
 from .undelivered.backlog import find_oldest_due
-from .undelivered.stalls import Stall, find_stalls
-from .undelivered.totals import MAX_COUNTED, count_undelivered
+from .undelivered.stalls import MAX_STALLS, Stall, find_stalls
+from .undelivered.totals import MAX_COUNTED, UndeliveredTotals, count_undelivered
 
 # Maximum number of endpoints that are checked for overdue deliveries.
 MAX_CHECKED_ENDPOINTS = 100
@@ -59,16 +59,19 @@ MIN_CONSECUTIVE_FAILURES = 10
 DURATION_BUCKET_STEPS = range(6, 31, 2)
 
 
-def exposition(accept: str) -> tuple[bytes, str]:
+def exposition(accept: str, *, count_unqueued: bool = False) -> tuple[bytes, str]:
     """Return the encoded metrics and their content type. `accept` is the request's Accept header."""
     registry = CollectorRegistry(auto_describe=False)
-    registry.register(DatabaseCollector())
+    registry.register(DatabaseCollector(count_unqueued=count_unqueued))
     encode, media_type = choose_encoder(accept)
     return encode(registry), media_type
 
 
 class DatabaseCollector(Collector):
-    """Collects all metrics with bounded queries."""
+    """Collects all metrics with bounded queries. See `count_undelivered()` for `count_unqueued`."""
+
+    def __init__(self, *, count_unqueued: bool = False) -> None:
+        self._count_unqueued = count_unqueued
 
     def collect(self) -> Iterator[Metric]:
         """Yield every metric."""
@@ -77,12 +80,32 @@ class DatabaseCollector(Collector):
         totals = read_totals(alias)
         yield from _collect_counters(totals)
         yield from _collect_by_event_class(totals)
-        yield from _collect_deliveries(alias, now)
-        yield from _collect_outboxes()
+        undelivered = count_undelivered(alias, now, count_unqueued=self._count_unqueued)
+        yield from _collect_deliveries(alias, now, undelivered)
+        waiting, age, quarantined = _collect_outboxes()
+        yield from (waiting, age, quarantined)
         stalls = find_stalls(alias, now)
         yield _collect_endpoints(alias, stalls)
         yield _collect_stalls(alias, now, stalls)
         yield from _collect_workers(alias, now)
+        yield _collect_caps(
+            pending=undelivered.is_pending_capped,
+            missed=undelivered.is_missed_capped,
+            stalled=len(stalls) >= MAX_STALLS,
+            undispatched=any(sample.value >= MAX_COUNTED for sample in waiting.samples),
+            set_aside=any(sample.value >= MAX_COUNTED for sample in quarantined.samples),
+        )
+
+
+def _collect_caps(**is_capped: bool) -> Metric:
+    gauge = GaugeMetricFamily(
+        "webhook_count_capped",
+        "1 if this count is only a lower bound, and 0 if it is exact.",
+        labels=["count"],
+    )
+    for name, value in is_capped.items():
+        gauge.add_metric([name], int(value))
+    return gauge
 
 
 def _collect_counters(counters: Totals) -> Iterator[Metric]:
@@ -172,13 +195,16 @@ def _get_label_values(counters: Totals, name: str, known: Iterable[str] = ()) ->
     return sorted({*known, *(label for each, label in counters if each == name)})
 
 
-def _collect_deliveries(alias: str, now: datetime) -> Iterator[Metric]:
-    totals = count_undelivered(alias, now)
+def _collect_deliveries(alias: str, now: datetime, totals: UndeliveredTotals) -> Iterator[Metric]:
     undelivered = GaugeMetricFamily(
-        "webhook_undelivered", f"Undelivered events, by state. Capped at {MAX_COUNTED}.", labels=["state"]
+        "webhook_undelivered",
+        f"Undelivered events, by state. Capped at {MAX_COUNTED}. Events that were never queued for a "
+        "disabled endpoint count as missed only with ?count_unqueued=true. See webhook_count_capped.",
+        labels=["state"],
     )
-    for state, count in totals._asdict().items():
-        undelivered.add_metric([state], count)
+    undelivered.add_metric(["waiting"], totals.waiting)
+    undelivered.add_metric(["retrying"], totals.retrying)
+    undelivered.add_metric(["missed"], totals.missed)
     yield undelivered
     yield GaugeMetricFamily(
         "webhook_deliveries_open",
@@ -206,7 +232,7 @@ def _collect_outboxes() -> Iterator[Metric]:
     )
     quarantined = GaugeMetricFamily(
         "webhook_outbox_set_aside",
-        "Events quarantined after repeated fan-out failures.",
+        f"Events quarantined after repeated fan-out failures. Capped at {MAX_COUNTED}.",
         labels=["database"],
     )
     for alias in current().OUTBOX_DATABASES:
@@ -240,7 +266,8 @@ def _collect_endpoints(alias: str, stalls: Sequence[Stall]) -> Metric:
     counts = dict(rows.values_list(state).annotate(Count("pk")))
     gauge = GaugeMetricFamily(
         "webhook_endpoints",
-        f"Endpoints by state. Failing means at least {MIN_CONSECUTIVE_FAILURES} consecutive failures.",
+        f"Endpoints by state. Failing means at least {MIN_CONSECUTIVE_FAILURES} consecutive failures. "
+        f"Stalled is capped at {MAX_STALLS}.",
         labels=["state"],
     )
     pull_states = ["not_polled"] if current().PULL_ENDPOINTS or "not_polled" in counts else []
@@ -256,7 +283,10 @@ def _collect_stalls(alias: str, now: datetime, stalls: Sequence[Stall]) -> Metri
     is_stalled = {"deliveries": bool(stalls), "topics": bool(find_failing_subscriptions(alias, now))}
     for work, check in PROGRESS_CHECKS.items():
         if work not in is_stalled:
-            is_stalled[work] = any(finding.level is Level.FAILED for finding in run_check(work, check))
+            levels = {finding.level for finding in run_check(work, check)}
+            # If the check could not run, the series is absent, because neither value would be true.
+            if Level.FAILED in levels or Level.SKIPPED not in levels:
+                is_stalled[work] = Level.FAILED in levels
     for work, value in sorted(is_stalled.items()):
         gauge.add_metric([work], int(value))
     return gauge

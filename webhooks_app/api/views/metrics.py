@@ -3,13 +3,21 @@
 from typing import Any
 
 from django.http import HttpResponse
+from rest_framework import serializers
 from rest_framework.request import Request
 
 from ...core.extras import install_command
 from ...exceptions import PermissionDenied
 from ..exceptions import ApiError
 from ..schema import Operation
+from ..serializers.fields import StrictSerializer
 from .base import ApiViewSet
+
+
+class MetricsQuery(StrictSerializer):
+    """The options of a scrape."""
+
+    count_unqueued = serializers.BooleanField(default=False)
 
 
 class Metrics(ApiViewSet):
@@ -17,7 +25,7 @@ class Metrics(ApiViewSet):
 
     schema: Any = None
 
-    @Operation("getMetrics")
+    @Operation("getMetrics", query=MetricsQuery)
     def list(self, request: Request) -> HttpResponse:
         """Get metrics."""
         if self.actor.scope != "platform" or self.actor.environment == "test":
@@ -33,5 +41,7 @@ class Metrics(ApiViewSet):
                 "The package prometheus-client is not installed.",
                 fix=f"Install the [prometheus] extra: {install_command('prometheus')}",
             ) from error
-        content, media_type = exposition(request.headers.get("Accept", ""))
+        content, media_type = exposition(
+            request.headers.get("Accept", ""), count_unqueued=self.query["count_unqueued"]
+        )
         return HttpResponse(content, content_type=media_type)

@@ -1,9 +1,9 @@
 """Count the undelivered events of all endpoints together, for the metrics."""
 
-from datetime import datetime
+from datetime import datetime, timedelta
 from typing import Final, NamedTuple
 
-from django.db.models import Exists, F, OuterRef, Q
+from django.db.models import Count, Exists, F, OuterRef, Q, QuerySet
 
 from ...models import Delivery, Downtime, Endpoint
 from ...tenancy import load_retention
@@ -17,35 +17,67 @@ MAX_DISABLED_ENDPOINTS: Final = 50
 
 
 class UndeliveredTotals(NamedTuple):
-    """The numbers of undelivered events, by state."""
+    """The numbers of undelivered events, by state. A capped number may be too low."""
 
     waiting: int
     retrying: int
     missed: int
+    is_pending_capped: bool
+    is_missed_capped: bool
 
 
-def count_undelivered(alias: str, now: datetime) -> UndeliveredTotals:
-    """Return the totals. An event counts once for each endpoint that has not received it."""
+def count_undelivered(alias: str, now: datetime, *, count_unqueued: bool = False) -> UndeliveredTotals:
+    """Return the totals. An event counts once for each endpoint that has not received it.
+
+    Args:
+        count_unqueued: Include the missed events that were never queued because their endpoint was disabled.
+            They have no deliveries, so this reads the events, which can take seconds.
+    """
     pending, retrying = count_all_pending(alias, now, MAX_COUNTED)
-    missed = _count_failed(alias, now)
-    missed += _count_unqueued(alias, now, MAX_COUNTED - missed)
-    return UndeliveredTotals(pending - retrying, retrying, min(missed, MAX_COUNTED))
+    failed, has_more_failed = _count_failed(alias, now)
+    endpoints = _select_with_downtime(alias)
+    if count_unqueued:
+        unqueued, has_more_unqueued = _count_unqueued(endpoints, now, MAX_COUNTED - failed)
+    else:
+        unqueued = 0
+        has_more_unqueued = endpoints.exists()
+    return UndeliveredTotals(
+        waiting=pending - retrying,
+        retrying=retrying,
+        missed=min(failed + unqueued, MAX_COUNTED),
+        is_pending_capped=pending >= MAX_COUNTED,
+        is_missed_capped=has_more_failed or has_more_unqueued,
+    )
 
 
-def _count_failed(alias: str, now: datetime) -> int:
-    rows = Delivery.objects.using(alias).filter(MISSED_DELIVERY, endpoint__deleted_at=None)
-    newest = rows.order_by("-finished_at").values_list("endpoint__tenant_id", COUNTED_FROM)[:MAX_COUNTED]
+def _count_failed(alias: str, now: datetime) -> tuple[int, bool]:
+    """Count the missed deliveries within their retention period, and return whether there may be more."""
     retention = load_retention(alias, keep_on_error=True)
-    return sum(start > retention.cutoff(now, tenant_id) for tenant_id, start in newest)
+    rows = Delivery.objects.using(alias).annotate(start=COUNTED_FROM)
+    newest = rows.filter(MISSED_DELIVERY, endpoint__deleted_at=None).order_by("-finished_at")[:MAX_COUNTED]
+    # Only these can be past a tenant's retention period, so the others need not be fetched.
+    is_old = Q(start__lte=now - timedelta(days=retention.shortest))
+    counts = newest.aggregate(total=Count("pk"), old=Count("pk", filter=is_old))
+    expired = 0
+    if counts["old"]:
+        old = rows.filter(is_old, pk__in=newest.values("pk")).values_list("endpoint__tenant_id", "start")
+        expired = sum(start <= retention.cutoff(now, tenant_id) for tenant_id, start in old)
+    return max(0, counts["total"] - expired), counts["total"] >= MAX_COUNTED
 
 
-def _count_unqueued(alias: str, now: datetime, limit: int) -> int:
+def _select_with_downtime(alias: str) -> QuerySet[Endpoint]:
     was_disabled = Q(state__enabled=False) | Q(Exists(Downtime.objects.filter(endpoint=OuterRef("pk"))))
-    rows = Endpoint.objects.using(alias).filter(was_disabled, deleted_at=None).select_related("state")
-    recent = list(rows.order_by(F("state__disabled_at").desc(nulls_first=True))[:MAX_DISABLED_ENDPOINTS])
+    return Endpoint.objects.using(alias).filter(was_disabled, deleted_at=None)
+
+
+def _count_unqueued(endpoints: QuerySet[Endpoint], now: datetime, limit: int) -> tuple[int, bool]:
+    rows = endpoints.select_related("state").order_by(F("state__disabled_at").desc(nulls_first=True))
+    recent = list(rows[: MAX_DISABLED_ENDPOINTS + 1])
+    is_capped = len(recent) > MAX_DISABLED_ENDPOINTS
     total = 0
-    for account in load_accounts(alias, recent, now):
+    for account in load_accounts(endpoints.db, recent[:MAX_DISABLED_ENDPOINTS], now):
         if total >= limit:
             break
         total += account.unqueued.total
-    return total
+        is_capped = is_capped or account.unqueued.is_capped
+    return total, is_capped or total >= limit

@@ -14,6 +14,7 @@ from tests.plans import explained
 from webhooks_app.actions.access.api_keys import create_api_key
 from webhooks_app.models import EndpointState, OutboxEntry, Tenant
 from webhooks_app.ops import metrics
+from webhooks_app.ops.doctor import pruning
 from webhooks_app.ops.undelivered import stalls, totals
 
 pytestmark = pytest.mark.django_db
@@ -55,7 +56,7 @@ def test_queries_and_rows_do_not_grow_with_disabled_endpoints_or_events():
     assert len(after) == len(before)
     with explained(analyze=True) as plans:
         scrape()
-    assert plans.most_read("webhooks_app_event") < 10
+    assert plans.most_read("webhooks_app_event") <= pruning.SAMPLE_SIZE
 
 
 def test_events_that_were_never_queued_are_counted_only_on_request(monkeypatch):

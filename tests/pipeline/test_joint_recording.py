@@ -62,14 +62,16 @@ def test_each_lease_gets_its_own_attempts_and_releases_its_claim():
 )
 def test_results_wait_for_others_unless_deliveries_may_wait_for_them(fields, count, waits):
     finished = send_events(create_endpoint(**fields), count)
-    delay = finished.record_at - finished.first_result_at
-    assert delay == pytest.approx(in_flight.MAX_RECORD_DELAY_SECONDS if waits else 0, abs=1e-6)
+    now = finished.first_result_at
+    assert (finished.get_record_time(last_recorded_at=now) > now) == waits
+    assert finished.get_record_time(last_recorded_at=now - 1) < now
 
 
 def test_unrecorded_results_count_toward_the_concurrency_limit():
     endpoint = create_endpoint(max_in_flight=4)
     leases = [send_events(endpoint), send_events(endpoint)]
-    assert [lease.record_at > lease.first_result_at for lease in leases] == [True, False]
+    now = leases[0].first_result_at
+    assert [lease.get_record_time(last_recorded_at=now) > now for lease in leases] == [True, False]
 
 
 def test_expired_lease_records_nothing_alongside_the_lease_that_replaced_it(clock):

@@ -204,15 +204,16 @@ class InFlight:
         """Whether any result waits to be recorded."""
         return bool(self._results)
 
-    @property
-    def record_at(self) -> float:
-        """When the available results are due to be recorded, on the monotonic clock."""
+    def get_record_time(self, last_recorded_at: float) -> float:
+        """Return when to record the available results. Both times are on the monotonic clock."""
         if not self._results:
             return inf
-        is_urgent = (self._is_awaited and not self._unfinished_count) or len(
-            self._results
-        ) >= RECORD_BATCH_SIZE
-        return max(self.retry_at, self.first_result_at + (0.0 if is_urgent else MAX_RECORD_DELAY_SECONDS))
+        waits_from = self.first_result_at
+        if len(self._results) >= RECORD_BATCH_SIZE or (self._is_awaited and not self._unfinished_count):
+            waits_from = -inf
+        elif not self._unfinished_count:
+            waits_from = min(waits_from, last_recorded_at)
+        return max(self.retry_at, waits_from + MAX_RECORD_DELAY_SECONDS)
 
     def record(self, alias: str) -> Recorded:
         """Record the available results. If the database fails, they are kept for a retry.

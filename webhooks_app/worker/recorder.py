@@ -24,6 +24,7 @@ class Recorder:
     def __init__(self, alias: str) -> None:
         self._alias = alias
         self._leases: list[InFlight] = []
+        self._recorded_at = -math.inf
 
     @property
     def is_empty(self) -> bool:
@@ -45,13 +46,16 @@ class Recorder:
 
     def get_due_time(self) -> float:
         """Return when to record next, on the monotonic clock."""
-        return min((in_flight.record_at for in_flight in self._leases), default=math.inf)
+        return min(
+            (in_flight.get_record_time(self._recorded_at) for in_flight in self._leases), default=math.inf
+        )
 
     def record_due_results(self) -> list[Recorded]:
         """Record the available results if any are due. After an error, they are kept for a retry."""
         now = time.monotonic()
         if now < self.get_due_time():
             return []
+        self._recorded_at = now
         ready = [
             in_flight for in_flight in self._leases if in_flight.has_results and in_flight.retry_at <= now
         ]

@@ -52,9 +52,8 @@ def drain_backlog(endpoints: list[Endpoint], seconds: float = TIMEOUT_SECONDS) -
         deadline = time.monotonic() + seconds
         while Delivery.objects.filter(attempts=0).exists() and time.monotonic() < deadline:
             lease = claim(*endpoints)
-            sent += len(lease.deliveries)
-            if lease.deliveries:
-                record_with_retries(send(lease))
+            if lease.deliveries:  # After a pause, a lease releases some of its deliveries unsent.
+                sent += len(record_with_retries(send(lease)).attempts)
         return sent
 
     return run

@@ -20,7 +20,7 @@ from webhooks_app.destinations.memory import Memory
 from webhooks_app.models import Delivery, Endpoint, Partner, Tenant
 from webhooks_app.ops import holds, metrics
 from webhooks_app.ops.doctor.deliveries import check_deliveries
-from webhooks_app.ops.problems import DELIVERY_CHECKS, run_checks
+from webhooks_app.ops.heartbeat import find_outages
 from webhooks_app.pages.deliveries import build_status_filter
 from webhooks_app.worker.sweep import run_sweep
 
@@ -220,7 +220,7 @@ def test_deliberate_wait(wait, simulation, monitor, product, admin_client, tmp_p
 def assert_quiet(monitor):
     (finding,) = check_deliveries()
     assert finding.level == "ok", finding.message
-    assert not run_checks(DELIVERY_CHECKS), "The heartbeat has stopped."
+    assert not find_outages(), "The heartbeat has stopped."
     assert all(text.startswith("acme's server") for text in monitor.alerts())
 
 
@@ -274,7 +274,7 @@ def test_deliveries_are_late_from_the_end_of_their_wait(start, simulation, monit
         age = scrape()["webhook_deliveries_due_age_seconds"]
         assert age == pytest.approx(step * STEP_MINUTES * 60, abs=2)
     assert monitor.failures("deliveries")
-    assert run_checks(DELIVERY_CHECKS)
+    assert find_outages()
     prometheus.assert_fired(["WebhookDeliveriesWait", "WebhookWorkStalled"])
 
 

@@ -63,6 +63,13 @@ def test_heartbeat_stops_during_a_stall_and_resumes(monitor, clock, caplog):
     assert len(monitor.requests) == 2
 
 
+@pytest.mark.parametrize(("minutes", "count"), [(4, 1), (6, 0)])
+def test_heartbeat_stops_if_no_delivery_loop_runs(monitor, clock, minutes, count):
+    clock.advance(minutes=minutes)
+    send_notifications()
+    assert len(monitor.requests) == count
+
+
 def test_failure_is_logged_without_the_url(monitor, caplog):
     monitor.behaviour = answers(reply("404 Not Found"))
     send_notifications()
@@ -71,11 +78,11 @@ def test_failure_is_logged_without_the_url(monitor, caplog):
 
 
 def test_failed_health_check_sends_no_heartbeat_and_does_not_prevent_alerts(monitor, monkeypatch):
-    def fail(*_, **__):
+    def fail():
         raise OperationalError
 
     alert_runs = []
-    monkeypatch.setattr(heartbeat, "run_checks", fail)
+    monkeypatch.setattr(heartbeat, "find_outages", fail)
     monkeypatch.setattr(thread, "send_alerts", lambda: alert_runs.append(1))
     send_notifications()
     assert (monitor.requests, alert_runs) == ([], [1])
@@ -112,7 +119,7 @@ def test_hanging_email_does_not_stop_the_heartbeat(monitor, monkeypatch):
     may_return = threading.Event()
     monkeypatch.setattr(thread, "INTERVAL_SECONDS", 0.01)
     monkeypatch.setattr(thread, "send_owner_emails", lambda *_, **__: may_return.wait(2 * TIMEOUT_SECONDS))
-    monkeypatch.setattr(heartbeat, "run_checks", lambda *_, **__: {})
+    monkeypatch.setattr(heartbeat, "find_outages", list)
     services = thread.list_notification_services(is_enabled=True)
     threads = [service.holder.get() for service in services]
     try:

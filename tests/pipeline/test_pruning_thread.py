@@ -8,6 +8,7 @@ import pytest
 
 from tests.actions.builders import make_event
 from tests.celeryapp import app
+from tests.deployments import deploy
 from tests.pipeline.conftest import clock
 from tests.timeouts import TIMEOUT_SECONDS
 from tests.waiting import wait_for
@@ -72,27 +73,6 @@ def test_direct_call_leaves_the_rest_to_workers_within_the_time_limit(monkeypatc
     tasks.prune()
     assert Event.objects.count() == 2
     assert pruning_state.load_state("default").pending_since is not None
-
-
-def deploy(*, has_beat=True):
-    """Start a worker, and a beat that does not live long enough to send anything but its first messages."""
-    thread = pruning.PruningThread()
-    polled = threading.Event()
-    poll = thread._poll
-
-    def poll_and_report():
-        poll()
-        polled.set()
-
-    if has_beat:
-        thread.notice_beat()
-    thread._poll = poll_and_report
-    thread.wake()
-    try:
-        assert polled.wait(TIMEOUT_SECONDS)
-    finally:
-        thread.stop()
-        thread.join(TIMEOUT_SECONDS)
 
 
 @pytest.mark.django_db(transaction=True)

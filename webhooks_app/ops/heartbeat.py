@@ -5,12 +5,31 @@ minute notices that too.
 """
 
 import logging
+from functools import partial
+from typing import Final
+
+from django.utils.text import capfirst
 
 from ..conf import current
 from .alerts.channels import call_operator_url
-from .problems import DELIVERY_CHECKS, run_checks
+from .doctor import Finding, Level, flow, run_check
+from .doctor.deliveries import check_stalls
+from .doctor.finding import Check
 
 logger = logging.getLogger("webhooks_app.alerts")
+
+_CHECKS: Final[tuple[tuple[str, Check], ...]] = (
+    # The sweep may be as late as an event, so that a table lock or a deployment costs no heartbeat.
+    (flow.SWEEP_SUBJECT, partial(flow.check_sweep, max_age=flow.DELAY_FAILURE_THRESHOLD)),
+    ("outbox", flow.check_outbox),
+    ("deliveries", check_stalls),
+)
+
+
+def find_outages() -> list[Finding]:
+    """Return the findings that show that events are not being delivered, or that this cannot be checked."""
+    findings = (finding for subject, check in _CHECKS for finding in run_check(subject, check))
+    return [finding for finding in findings if finding.level in (Level.FAILED, Level.SKIPPED)]
 
 
 def send_heartbeat() -> None:
@@ -19,8 +38,8 @@ def send_heartbeat() -> None:
     if not settings.HEARTBEAT_SECRET_URL:
         return
     try:
-        if problems := run_checks(DELIVERY_CHECKS):
-            headlines = " ".join(problem.section.headline for problem in problems.values())
+        if outages := find_outages():
+            headlines = " ".join(f"{capfirst(outage.subject)}: {outage.message}." for outage in outages)
             logger.warning("No heartbeat was sent, because events are not being delivered. %s", headlines)
             return
         # Some monitors accept only GET.

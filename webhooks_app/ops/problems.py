@@ -3,7 +3,7 @@
 Alerts, the heartbeat and the metrics use the doctor's checks, so that they all agree with the doctor.
 """
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime
 from typing import Final, NamedTuple
@@ -28,8 +28,6 @@ PROGRESS_CHECKS: Final[Mapping[str, Check]] = {
     "inbound": flow.check_inbound,
     "pruning": pruning.check_pruning,
 }
-# The checks that fail if events are not being delivered. Only these stop the heartbeat.
-DELIVERY_CHECKS: Final = (flow.check_sweep, flow.check_outbox, check_stalls)
 # The name of each check that causes alerts. `Alert.cause` stores the name and the subject of the check's
 # finding, so neither must change.
 _STORED_NAMES: Final[Mapping[Check, str]] = {
@@ -59,7 +57,7 @@ class Problem(NamedTuple):
 
 def find_problems(alias: str, now: datetime) -> dict[str, Problem]:
     """Return the problems that a running worker can detect, by `Alert.cause`."""
-    problems = run_checks(_STORED_NAMES)
+    problems = _run_checks()
     for outbox in current().OUTBOX_DATABASES:
         cause = f"check_outbox outbox {outbox}"[:_MAX_CAUSE_LENGTH]
         if cause in problems and problems[cause].since:
@@ -72,14 +70,13 @@ def find_problems(alias: str, now: datetime) -> dict[str, Problem]:
     return problems
 
 
-def run_checks(checks: Iterable[Check]) -> dict[str, Problem]:
-    """Return the problems that these checks find, by `Alert.cause`.
+def _run_checks() -> dict[str, Problem]:
+    """Return the problems that the doctor's checks find, by `Alert.cause`.
 
     A check that raises an exception is a problem too, and does not hide the others.
     """
     problems = {}
-    for check in checks:
-        name = _STORED_NAMES[check]
+    for check, name in _STORED_NAMES.items():
         for finding in run_check(name.removeprefix("check_").replace("set_aside", "quarantine"), check):
             if finding.level in (Level.FAILED, Level.SKIPPED):
                 cause = _SWEEP_CAUSE if check is flow.check_sweep else f"{name} {finding.subject}"

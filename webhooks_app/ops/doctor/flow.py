@@ -101,7 +101,7 @@ def check_quarantine() -> Iterator[Finding]:
             yield ok(f"outbox {alias}", "no events are quarantined")
 
 
-def check_sweep(now: datetime | None = None) -> Iterator[Finding]:
+def check_sweep(now: datetime | None = None, *, max_age: timedelta = MAX_SWEEP_AGE) -> Iterator[Finding]:
     """Check when the periodic sweep last ran. The sweep's Celery task is named `tick`.
 
     Pass `now` to avoid a query for the database time.
@@ -112,7 +112,7 @@ def check_sweep(now: datetime | None = None) -> Iterator[Finding]:
     if last_run_at:
         age = (now or transactions.db_now(alias)) - last_run_at
         message = f"a worker last ran it {max(0.0, age.total_seconds()):.0f} s ago"
-        if age <= MAX_SWEEP_AGE:
+        if age <= max_age:
             yield ok(SWEEP_SUBJECT, message)
             return
     if publisher.sends_inline():

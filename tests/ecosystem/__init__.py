@@ -10,7 +10,7 @@ these statements:
 4. The serializer can read what the project set on the instance, such as a field tracker.
 
 To run some packages alone, use `python -m tests.ecosystem parler wagtail`. Add `--all` to try every
-combination in `project/variants.py`, which takes twice as long.
+combination in `project/variants.py`, which takes three times as long.
 
 To add a package, pin it in `requirements.txt`, write a module in `cases`, and list that module in
 `PACKAGES` in `packages.py`.

@@ -15,6 +15,7 @@ PACKAGES = {
     "model_utils": {},
     "modeltranslation": {"INSTALLED_APPS": ["modeltranslation"], "LANGUAGES": LANGUAGES},
     "money": {"INSTALLED_APPS": ["djmoney"], "CURRENCIES": ["EUR", "USD"]},
+    "others": {"INSTALLED_APPS": ["auditlog", "mptt", "ordered_model"]},
     "parler": {
         "INSTALLED_APPS": ["parler"],
         "LANGUAGES": LANGUAGES,

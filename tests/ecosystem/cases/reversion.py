@@ -3,7 +3,7 @@
 import reversion
 from django.contrib import admin
 from django.db import models
-from django.db.models.signals import post_save
+from django.db.models.signals import post_save, pre_save
 from reversion.admin import VersionAdmin
 from reversion.models import Version
 
@@ -27,9 +27,14 @@ class RecipeAdmin(VersionAdmin):
     inlines = [StepInline]
 
 
-def emit_raw_save(instance, raw, created, **_):
+def emit_raw_save(instance, raw, created=False, **_):
     if raw:
         emit_model_events(Recipe.objects.filter(pk=instance.pk), "created" if created else "updated")
+
+
+def connect_raw_saves():
+    pre_save.connect(emit_raw_save, Recipe)  # This shows the app whether the row met the condition.
+    post_save.connect(emit_raw_save, Recipe)
 
 
 def find_first_version():
@@ -40,10 +45,12 @@ def revert(step):
     in_revision = reversion.create_revision()
     recipe = step("create", in_revision(lambda: Recipe.objects.create()))
     step("change", in_revision(lambda: save(recipe, name="second")))
-    step("revert", lambda: find_first_version().revert())
+    step("revert", lambda: find_first_version().revision.revert())
     step("hide", in_revision(lambda: save(recipe, is_public=False)))
-    step("revert to a public version", lambda: find_first_version().revert())
-    step("revert to a hidden version", lambda: Version.objects.get_for_object(recipe).first().revert())
+    step("revert to a public version", lambda: find_first_version().revision.revert())
+    step(
+        "revert to a hidden version", lambda: Version.objects.get_for_object(recipe).first().revision.revert()
+    )
     step("delete", lambda: load(Recipe).delete())
     step("recover", lambda: find_first_version().revision.revert())
 
@@ -67,6 +74,6 @@ CASES = [
         admin=RecipeAdmin,
         needs_primary=True,
         form=build_inline("steps"),
-        connect=lambda: post_save.connect(emit_raw_save, Recipe),
+        connect=connect_raw_saves,
     )
 ]

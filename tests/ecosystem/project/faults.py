@@ -3,11 +3,11 @@
 from collections import defaultdict
 from dataclasses import replace
 from functools import cache, partial
-from itertools import chain, product
+from itertools import chain
 
 from . import statements
-from .recording import MODES, record_case
-from .variants import DETAILS, OPTIONS, record_variant
+from .recording import record_case
+from .variants import OPTIONS, record_variant
 
 
 class Report:
@@ -32,7 +32,7 @@ class Report:
 
 
 def find_faults(case, variants):
-    """Check a case with each of `variants`, which are pairs of a key in OPTIONS and a mode."""
+    """Check a case with each of `variants`, and return a report."""
     report = Report(case)
 
     @cache
@@ -42,18 +42,20 @@ def find_faults(case, variants):
         # This run also fills Django's caches, which the processes of the other runs inherit.
         return record_case(case, mode, records_versions=True)
 
-    for mode, details in product(MODES, [(), DETAILS]):
+    baselines = {(variant.mode, details) for variant in variants for details in ((), variant.details)}
+    for mode, details in sorted(baselines):
         faults = _check_each(statements.check_no_errors, record_unconnected(mode, details))
         report.add(", ".join(["not connected", mode, *details]), faults)
     report.step_count = sum(map(len, record_unconnected("atomic", ()).values()))
     if report.faults:  # The case is broken, so it proves nothing about the app.
         return report
-    for name, mode in variants:
-        _check_variant(report, name, mode, partial(record_unconnected, mode))
+    for variant in variants:
+        _check_variant(report, variant, partial(record_unconnected, variant.mode))
     return report
 
 
-def _check_variant(report, name, mode, record_unconnected):
+def _check_variant(report, variant, record_unconnected):
+    name, mode, all_details = variant
     case = report.case
     options = OPTIONS[name]
     if not case.related or case.tenant != "org":  # There is no relation to leave out, or the tenant needs it.
@@ -77,8 +79,8 @@ def _check_variant(report, name, mode, record_unconnected):
         ]
 
     # One run has all the details. Only if it differs does each detail run alone, to name the cause.
-    if together := compare(DETAILS):
-        alone = {detail: compare((detail,)) for detail in DETAILS}
+    if all_details and (together := compare(all_details)):
+        alone = {detail: compare((detail,)) for detail in all_details}
         for detail, faults in alone.items() if any(alone.values()) else [("all details", together)]:
             report.add(f"{name}, {mode}, {detail}", faults)
 

@@ -4,6 +4,7 @@ import multiprocessing
 from concurrent.futures import ProcessPoolExecutor
 from dataclasses import dataclass
 from itertools import product
+from typing import NamedTuple
 
 from django.db import connections
 
@@ -30,17 +31,27 @@ OPTIONS = {
     "only_if_changed": Options(only_if_changed=True),
     "condition and only_if_changed": Options(condition=True, only_if_changed=True),
 }
-ALL_VARIANTS = list(product(OPTIONS, MODES))
-DEFAULT_VARIANTS = [
-    ("no options", "autocommit"),
-    ("related", "atomic"),
-    ("condition", "autocommit"),
-    ("only_if_changed", "atomic"),
-]
 REPLICA = "a replica"
 RECEIVERS = "idle receivers"
 SPELLING = "another spelling"
 DETAILS = (REPLICA, RECEIVERS, SPELLING)
+
+
+class Variant(NamedTuple):
+    """A key of OPTIONS, a mode, and the details with which the run is repeated."""
+
+    name: str
+    mode: str
+    details: tuple[str, ...] = ()
+
+
+ALL_VARIANTS = [Variant(name, mode, DETAILS) for name, mode in product(OPTIONS, MODES)]
+DEFAULT_VARIANTS = [
+    Variant("no options", "atomic", DETAILS),
+    Variant("related", "autocommit"),
+    Variant("only_if_changed", "autocommit"),
+    Variant("condition and only_if_changed", "atomic", DETAILS),
+]
 
 
 def serialize(case, options, row):

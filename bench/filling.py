@@ -20,7 +20,7 @@ BATCH_SIZE = 1_000
 encrypt_secret = load_internal("destinations.encryption:encrypt_secret", "destinations.sealing:seal_secret")
 
 
-def add_endpoints(owners: Sequence[tuple[str, str]], **values: Any) -> list[int]:
+def add_endpoints(owners: Sequence[tuple[str | None, str]], **values: Any) -> list[int]:
     """Register an endpoint with these field values for each (tenant, URL), and return the primary keys."""
     now = timezone.now()
     fields = {"events": ["*"], "created_at": now, "updated_at": now, **values}

@@ -106,6 +106,7 @@ ROWS = {
     "endurance": Row("volume", "endurance", in_quick=False),
     "scale_out": Row("scale_out", "add_workers", in_quick=False),
     "fan_out_ceiling": Row("scale_out", "fan_out_ceiling", in_quick=False),
+    "wide_fan_out": Row("fan_out", "compare_endpoint_counts", in_quick=False),
     "django_webhook2": Row("peer", "compare_with_peer", by_default=False),
     "django_webhook2_20_per_s": Row("peer", "compare_one_endpoint", by_default=False),
     "django_webhook2_realistic": Row("peer", "compare_realistic", by_default=False),

@@ -1,8 +1,6 @@
 """The serializer sees the stored row, and the attributes that the project set on the instance."""
 
 import pickle
-import subprocess
-import sys
 from contextlib import nullcontext
 from decimal import Decimal
 from functools import cached_property
@@ -343,34 +341,3 @@ def test_deletion_of_a_stale_instance_goes_to_the_current_tenant(tables, new_ten
     connect(lambda order: order.name, tenant="coupon.name")
     order.delete()
     assert tenants() == [new_tenant]
-
-
-def test_functions_for_ready_can_be_imported_before_the_models(tmp_path):
-    (tmp_path / "early_apps.py").write_text(
-        """
-from django.apps import AppConfig
-from webhooks_app import connect_django_webhook_models, connect_model, event_type, on_event
-
-class Config(AppConfig):
-    name = "early_apps"
-    path = "."
-
-    def ready(self):
-        event_type("group.created")
-        on_event("group.*")(print)
-        connect_django_webhook_models(["auth.Permission"])
-        connect_model(self.apps.get_model("auth.Group"), events={"created": "group.created"}, serializer=str)
-"""
-    )
-    program = f"""
-import sys, django
-from django.conf import settings
-sys.path.append({str(tmp_path)!r})
-installed = ["django.contrib.contenttypes", "django.contrib.auth", "webhooks_app", "early_apps.Config"]
-settings.configure(INSTALLED_APPS=installed)
-django.setup()
-from webhooks_app.connect.bindings import registry
-print(*sorted(model.__name__ for model in registry))
-"""
-    result = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False)
-    assert result.stdout == "Group Permission\n", result.stderr

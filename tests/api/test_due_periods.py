@@ -187,3 +187,12 @@ def test_recovered_event_that_expires_is_missed(api, receiver, wait):
     wait(seconds=1)
     wait(days=2)
     assert account_of(endpoint).missed == 1
+
+
+def test_event_is_listed_if_no_worker_ran_until_after_the_period(api, receiver, wait):
+    make_endpoint()
+    (ref,) = emit_for("a", deliver_at=later(hours=2))
+    wait(hours=10)
+
+    period = {"since": format_time(hours=-9), "until": format_time(hours=-7)}
+    assert list_event_ids(api("platform"), "/deliveries", **period) == [ref.id]

@@ -37,7 +37,7 @@ class Period:
             return self.build_range_filter(column)
         # A debounced delivery has `delayed_until` too.
         is_due = self._build_due_filter("delayed_until") & Q(debounce_key=None)
-        return self.build_range_filter(column) | (is_due & Q(**{f"{column}__lt": self.since}))
+        return self.build_range_filter(column) | is_due
 
     def build_range_filter(self, column: str) -> Q:
         """Return a filter for the rows whose `column` is in the period."""

@@ -58,7 +58,9 @@ def skip_if_unavailable(alias: str) -> Iterator[None]:
 
 
 def is_outbox_available(alias: str) -> bool:
-    """Return whether an outbox database responds to a query."""
+    """Return whether an outbox database responds to a query. The delivery database is not tested."""
+    if alias == current().DATABASE:
+        return True
     with skip_if_unavailable(alias):
         OutboxEntry.objects.using(alias).exists()
         return True

@@ -1,6 +1,7 @@
 """A simulated week of operation, checked after every step against an independent ledger.
 
 - `customers` lists the tenants and endpoints, and `schedule` decides from a seed what goes wrong when.
+  It also adds deployments and database maintenance, which must cause no alert and no missed heartbeat.
 - `installation` operates the app, with `clock`, `pool` (the workers), `host` (the project's callbacks) and
   `receiver`.
 - `ledger` has a `book` for each endpoint, which derives what is undelivered from what the test did and what

@@ -7,7 +7,8 @@ from datetime import timedelta
 from tests.week.book import MISSED, RETRYING, WAITING
 from tests.week.stalls import STALL_PERIOD
 
-MIN_MESSAGE_INTERVAL = timedelta(minutes=15)
+# Alerts about receivers never delay an alert about a stall. Only an earlier one about the same problem does.
+MIN_UPDATE_INTERVAL = timedelta(minutes=5)
 # An alert about failed deliveries is repeated after a day, so it can arrive that long after a failure.
 MAX_FAILURE_AGE = timedelta(days=2)
 STALL_HEADLINE = re.compile(r"(Deliveries|Outbox \w+|Pruning): (resolved)?")
@@ -39,7 +40,7 @@ class AlertChecker:
             else:
                 self._check_failure_alert(paragraph, [self._ledger.books[name] for name in names], now)
         if self._installation.has_workers:  # Workers send the alerts.
-            cutoff = now - STALL_PERIOD - MIN_MESSAGE_INTERVAL
+            cutoff = now - STALL_PERIOD - MIN_UPDATE_INTERVAL
             unreported = {name for name, since in stalls.certain.items() if since <= cutoff} - self._reported
             assert not unreported, f"A stall was not reported by an alert: {sorted(unreported)}"
 

@@ -134,8 +134,13 @@ class Book:
     def queue(self, event, now, *, is_new=False):
         self.entries.pop(event.id, None)
         started_at = event.at if is_new else now
+        buffering = timedelta(seconds=self.hook.buffer_seconds)
         self.entries[event.id] = Entry(
-            event, started_at, started_at, now, {WAITING if self.is_enabled else MISSED}
+            event,
+            started_at,
+            started_at + buffering,
+            now + buffering,
+            {WAITING if self.is_enabled else MISSED},
         )
 
     def advance(self, now):

@@ -67,6 +67,7 @@ class Hook:
     is_pull: bool = False
     dead_letter_to: str | None = None
     time_to_live: timedelta | None = None
+    buffer_seconds: int = 0
     disable_after: tuple[int, timedelta] = (100, timedelta(days=1))
     options: dict = field(default_factory=dict)
 
@@ -76,6 +77,8 @@ class Hook:
 
     @property
     def url(self):
+        if self.buffer_seconds:
+            return f"bucket://{self.name}.customer.com/in?every={self.buffer_seconds}"
         return f"https://{self.name}.customer.com/in"
 
     @property
@@ -125,6 +128,7 @@ HOOKS = {
         Hook("dormant-orders", "dormant"),
         Hook("steady-orders", "steady", "exponential"),
         Hook("steady-latest", "steady", options={"debounce": {"quiet_seconds": 120, "max_seconds": 300}}),
+        Hook("steady-archive", "steady", buffer_seconds=900),
         Hook("steady-pull", "steady", is_pull=True),
     )
 }

@@ -7,12 +7,14 @@ from functools import partial
 from django.db import transaction
 
 from tests.api.client import UncheckedApi
+from tests.deployments import deploy
+from tests.pipeline.receiver import reply
 from tests.week import host
 from tests.week.clock import WeekClock
 from tests.week.customers import HOOKS, OUTBOXES, PULL_IDLE_PERIOD, TENANTS
 from tests.week.pool import Pool
-from tests.week.receiver import Receiver, Request
-from tests.week.schedule import Kind, Trouble
+from tests.week.receiver import Bucket, Receiver, Request
+from tests.week.schedule import MAINTENANCE_DURATION, Kind, Trouble
 from webhooks_app import broadcast, cancel_event, emit, endpoints, tasks
 from webhooks_app.actions.access.actor import PERMISSIONS, operator
 from webhooks_app.actions.access.api_keys import create_api_key
@@ -20,7 +22,7 @@ from webhooks_app.core.ids import broadcast_event_id
 from webhooks_app.destinations import https, secret_resolver
 from webhooks_app.models import OutboxEntry
 from webhooks_app.notifications.thread import send_notifications
-from webhooks_app.ops import doctor
+from webhooks_app.ops import doctor, heartbeat
 from webhooks_app.pipeline import publisher
 from webhooks_app.runtime.cache import ExpiringCache
 from webhooks_app.worker.jobs import run_jobs
@@ -29,6 +31,8 @@ SETTINGS = {
     **host.SETTINGS,
     "OUTBOX_DATABASES": list(OUTBOXES),
     "ALERT_EMAILS": ["ops@example.com"],
+    "HEARTBEAT_SECRET_URL": "https://monitor.customer.com/ping",
+    "DESTINATIONS": ["tests.week.receiver.Bucket"],
     "STATIC_HOSTS": {"*.customer.com": ["127.0.0.1"]},
     "ALLOW_NETWORKS": ["127.0.0.0/8"],
     "UNPROVEN_RATE_LIMIT": None,
@@ -38,6 +42,8 @@ SETTINGS = {
 # The doctor's checks of the settings, the machine and its servers are slow, and never change.
 SKIPPED_CHECKS = ("databases", "broker", "transport", "DNS", "SSRF protection", "headers")
 PRUNE_INTERVAL = timedelta(hours=1)
+# Workers start a run that beat has missed after this time.
+PRUNE_GRACE_PERIOD = timedelta(minutes=5)
 
 
 class Installation:
@@ -53,6 +59,10 @@ class Installation:
         self.clock.install(monkeypatch)
         self.receiver = Receiver(self.clock, self.troubles)
         monkeypatch.setattr(https, "transport", lambda: self.receiver)
+        monkeypatch.setattr(Bucket, "receiver", self.receiver)
+        monkeypatch.setattr(heartbeat, "call_operator_url", self._receive_heartbeat)
+        # Whether each run of the notifications since the last reading sent a heartbeat.
+        self.heartbeats = []
         checks = tuple(check for check in doctor.CHECKS if check[0] not in SKIPPED_CHECKS)
         monkeypatch.setattr(doctor, "CHECKS", checks)
         monkeypatch.setattr(doctor.environment, "check_settings", tuple)
@@ -79,6 +89,10 @@ class Installation:
             if type(instance) is ExpiringCache:  # Its entries would expire at a simulated time.
                 instance.clear()
         publisher.reset()
+
+    def _receive_heartbeat(self, url, **_):
+        self.heartbeats[-1] = True
+        return reply(200)
 
     def _create_endpoint(self, hook):
         options = {"dead_letter_to": self.ids[hook.dead_letter_to]} if hook.dead_letter_to else {}
@@ -116,10 +130,10 @@ class Installation:
                 action(self.ids[target])
         self.troubles.clear()
         self.troubles.update(troubles)
+        if not self.has_workers or Trouble(Kind.DEPLOYMENTS) in troubles:
+            self.pool.stop()
         if self.has_workers:
             self.pool.start()
-        else:
-            self.pool.stop()
 
     def emit(self, tenant, outbox, subject, deliver_at=None):
         """Commit an event, and return its ID."""
@@ -178,7 +192,21 @@ class Installation:
 
     def run_periodic_work(self):
         """Prune if beat schedules it, and send the notifications, for which workers have their own timer."""
-        if self.has_beat and self.clock.now() - self.pruned_at >= PRUNE_INTERVAL:
+        age = self.clock.now() - self.pruned_at
+        if self.has_beat and Trouble(Kind.DEPLOYMENTS) in self.troubles:  # Beat's own timer never runs out.
+            deploy()
+            if age >= PRUNE_INTERVAL + PRUNE_GRACE_PERIOD:
+                self.pruned_at = self.clock.now()
+        elif self.has_beat and age >= PRUNE_INTERVAL:
             self.pruned_at = self.clock.now()
             tasks.prune()
+        self._notify()
+
+    def maintain_database(self):
+        """Block the workers. When the lock ends, the notifications run before the delivery loops do."""
+        self.clock.ahead += MAINTENANCE_DURATION
+        self._notify()
+
+    def _notify(self):
+        self.heartbeats.append(False)
         send_notifications()

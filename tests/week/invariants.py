@@ -5,9 +5,12 @@ from collections import Counter
 from tests.week.alerts import AlertChecker
 from tests.week.book import MISSED, RETRYING, STATES, WAITING
 from tests.week.customers import OUTBOXES, PULL_IDLE_PERIOD
+from tests.week.schedule import Kind
 from tests.week.stalls import StallTracker
 
 DOCTOR_SUBJECTS = {"periodic sweep": "sweep"}
+# The bundled Prometheus rules allow two minutes, and the doctor warns after this time.
+MAX_OVERDUE_SECONDS = 30
 
 
 class Invariants:
@@ -26,6 +29,8 @@ class Invariants:
         stalls = self._stall_tracker.find(now)
         if self._installation.has_workers:
             self._check_nothing_is_delayed(started_at)
+            self._check_nothing_is_overdue(readings.metrics)
+            self._check_heartbeats(readings.heartbeats, stalls)
         self._check_api_counts(readings.health)
         self._check_polling(readings, now)
         self._check_metric_counts(readings.metrics, readings.health)
@@ -42,6 +47,26 @@ class Invariants:
                 due = [entry for entry in book.get_heads() if entry.due_by <= started_at]
                 late = [entry.event for entry in due if MISSED not in entry.states]
                 assert not late, f"Events were delayed at {name}: {late}"
+
+    def _check_nothing_is_overdue(self, metrics):
+        """Workers leave a due delivery waiting only on purpose, or if they cannot look up its tenant."""
+        books = [book for book in self._ledger.books.values() if book.get_pending()]
+        if any(book.has(Kind.SUSPENSION_LOOKUP_ERROR) for book in books):
+            return
+        seconds = metrics["webhook_deliveries_due_age_seconds",]
+        assert seconds <= MAX_OVERDUE_SECONDS, f"A deliberate wait counts as {seconds} s overdue."
+        self.comparisons["suspended"] += any(book.has(Kind.SUSPENSION) for book in books)
+        self.comparisons["buffered"] += any(book.hook.buffer_seconds for book in books)
+
+    def _check_heartbeats(self, heartbeats, stalls):
+        """The heartbeat stops exactly while events are not being delivered."""
+        if set(stalls.certain) - {"pruning"}:
+            assert not heartbeats[-1], f"The heartbeat hides a stall: {sorted(stalls.certain)}"
+            self.comparisons["no heartbeat"] += 1
+        elif not stalls.possible - {"pruning"}:
+            assert all(heartbeats), "A heartbeat was missed."
+            self.comparisons["heartbeat despite pruning"] += "pruning" in stalls.certain
+            self.comparisons.update(f"heartbeat despite {kind}" for kind, _ in self._installation.troubles)
 
     def _check_api_counts(self, health):
         for name, response in health.items():

@@ -45,7 +45,9 @@ class PageChecker:
         }
         self._compare(book, "its portal page", page, counts)
         if book.is_enabled:  # No event of the week expires or is erased.
-            assert _find_number(r">Recover (\d+)", page) == counts[MISSED], f"Wrong button at {name}."
+            later = _find_number(r"(\d+) events? (?:is|are) waiting for a later retry", page)
+            assert later <= counts[RETRYING], f"Wrong number of later retries at {name}."
+            assert _find_number(r">Recover (\d+)", page) == counts[MISSED] + later, f"Wrong button at {name}."
         row = _find_row(self._open(self._customer, reverse("webhooks_portal:webhooks"), book), url)
         self._compare(book, "the portal's list", row, _read_summary(row))
         admin_url = reverse("admin:webhooks_app_endpoint_change", args=[pk])

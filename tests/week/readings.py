@@ -20,19 +20,23 @@ class Readings:
         metrics: The value of each series, by a tuple of its name and its label values.
         doctor_failures: The message of each failed check, by its subject.
         alerts: The paragraphs of the alerts that were sent since the previous reading.
+        heartbeats: Whether each heartbeat that was due since the previous reading was sent.
     """
 
     health: dict[str, dict]
     metrics: dict[tuple[str, ...], float]
     doctor_failures: dict[str, str]
     alerts: list[str]
+    heartbeats: list[bool]
 
 
 def take_readings(installation, names):
     """`names` lists the endpoints whose health is requested."""
     api = installation.api
     health = {name: _get(api, f"/webhooks/{installation.ids[name]}/health").json() for name in names}
-    return Readings(health, _read_metrics(api), _run_doctor(), _take_alerts())
+    heartbeats = installation.heartbeats
+    installation.heartbeats = []
+    return Readings(health, _read_metrics(api), _run_doctor(), _take_alerts(), heartbeats)
 
 
 def _get(api, path):
@@ -42,7 +46,7 @@ def _get(api, path):
 
 
 def _read_metrics(api):
-    families = text_string_to_metric_families(_get(api, "/metrics").content.decode())
+    families = text_string_to_metric_families(_get(api, "/metrics?count_unqueued=true").content.decode())
     return {
         (sample.name, *sample.labels.values()): sample.value
         for family in families

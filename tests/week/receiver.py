@@ -6,6 +6,7 @@ from typing import NamedTuple
 from tests.pipeline.receiver import headers_of, reply
 from tests.week.customers import HOOKS
 from tests.week.schedule import Kind
+from webhooks_app.destinations import Broker, stored
 
 NAMES_BY_URL = {hook.url: hook.name for hook in HOOKS.values()}
 
@@ -16,6 +17,21 @@ class Request(NamedTuple):
     is_ping: bool
     status: int
     at: datetime
+
+
+class Bucket(Broker):
+    """A destination that collects events into batches, like object storage. Set `receiver` first."""
+
+    kind = "bucket"
+    ports = {"bucket": 443}
+    options = ("every",)
+    every = 60
+    receiver = None
+
+    def send(self, place, records, results, budget):
+        for index, record in enumerate(records):
+            self.receiver.store(place.target.host.partition(".")[0], record.id)
+            results[index] = stored({})
 
 
 class Receiver:
@@ -38,6 +54,9 @@ class Receiver:
             Request(name, event_id, b"webhook.ping" in request.body, status, self._clock.now())
         )
         return reply(status)
+
+    def store(self, name, event_id):
+        self.requests.append(Request(name, event_id, False, 200, self._clock.now()))
 
     def close(self):
         """Implement the transport interface."""

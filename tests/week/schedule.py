@@ -28,6 +28,8 @@ class Kind(StrEnum):
     LOST_MESSAGES = auto()
     STOPPED_WORKERS = auto()
     MISSING_BEAT = auto()
+    DEPLOYMENTS = auto()  # The workers and beat restart every few minutes, and beat loses its schedule file.
+    MAINTENANCE = auto()  # A table lock blocks the workers for a few minutes.
 
 
 class Trouble(NamedTuple):
@@ -63,6 +65,7 @@ HARMLESS = (
     Trouble(Kind.SUSPENSION, "books"),
     Trouble(Kind.LOST_MESSAGES),
 )
+MAINTENANCE_DURATION = timedelta(seconds=200)
 
 
 @dataclass(frozen=True)
@@ -92,6 +95,12 @@ def build_schedule(random, *, slot, max_gap, rounds):
         return Episode(trouble, start, start + duration)
 
     episodes = [place(trouble, (1, 6), slot, FIRST_FAULT_AT) for trouble in HARMLESS]
+    # Each of these spans several steps. The second deployments overlap the faults.
+    episodes += [
+        Episode(Trouble(Kind.DEPLOYMENTS), timedelta(hours=7), timedelta(hours=23)),
+        Episode(Trouble(Kind.DEPLOYMENTS), timedelta(days=4), timedelta(days=5)),
+        Episode(Trouble(Kind.MAINTENANCE), timedelta(hours=16), timedelta(hours=17)),
+    ]
     for _ in range(rounds):
         episodes += [
             place(trouble, hours, FIRST_FAULT_AT, LAST_FAULT_AT) for trouble, hours in TARGETS.items()

@@ -41,9 +41,8 @@ class StallTracker:
             starts[f"outbox {outbox}"] = [at + OUTBOX_FAILURE_DELAY - STALL_PERIOD for at in times], times
         if not self._installation.has_workers:
             starts["sweep"] = [LONG_AGO], [self._swept_at]
-        # After a restart, beat can wait for a whole interval again.
         prune_due_at = self._installation.pruned_at + PRUNE_INTERVAL
-        starts["pruning"] = [prune_due_at - timedelta(minutes=1)], [prune_due_at + PRUNE_INTERVAL]
+        starts["pruning"] = [prune_due_at - timedelta(minutes=1)], [prune_due_at + timedelta(minutes=1)]
         cutoff = now - STALL_PERIOD
         return Stalls(
             {name for name, (earliest, _) in starts.items() if min(earliest, default=now) <= cutoff},

@@ -13,7 +13,9 @@ def run_and_check(week):
 
     for book in week.ledger.books.values():
         assert book.accepted_count, f"{book.hook.name} never got an event."
-        if TENANTS[book.hook.tenant].recovers:
+        if book.hook.buffer_seconds:  # The last batch is still being collected.
+            assert all(entry.due_from > week.clock.now() for entry in book.get_undelivered())
+        elif TENANTS[book.hook.tenant].recovers:
             assert not book.get_undelivered()
     # The week must have reached the assertions that matter.
     assert set(+week.actions) == {"enable", "recover", "dismiss"}
@@ -22,7 +24,9 @@ def run_and_check(week):
     debounced = week.ledger.books["steady-latest"]
     assert min(debounced.superseded_count, debounced.delayed_count, week.cancelled_count) > 0
     comparisons = week.invariants.comparisons
-    assert comparisons["not_polled"]
+    assert set(+comparisons) >= {"not_polled", "suspended", "buffered", "no heartbeat"}
+    for trouble in ("deployments", "maintenance", "suspension", "pruning"):
+        assert comparisons[f"heartbeat despite {trouble}"], trouble
     assert comparisons["range"] < comparisons["exact"] / 20
 
 

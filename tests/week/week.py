@@ -11,7 +11,7 @@ from tests.week.invariants import Invariants
 from tests.week.ledger import Ledger
 from tests.week.pages import PageChecker
 from tests.week.readings import take_readings
-from tests.week.schedule import FIRST_FAULT_AT, LAST_FAULT_AT, Kind, build_schedule
+from tests.week.schedule import FIRST_FAULT_AT, LAST_FAULT_AT, Kind, Trouble, build_schedule
 
 SEED = 1
 COARSE = {"slot": timedelta(minutes=20), "max_gap": timedelta(hours=8), "rounds": 1}
@@ -65,12 +65,23 @@ class Week:
         if self.installation.has_workers:
             self._broadcast(at)
             self.installation.run_periodic_work()
+        if Trouble(Kind.MAINTENANCE) in self.installation.troubles:
+            started_at = self._maintain_database()
         for book in self.ledger.books.values():
             book.advance(self.clock.now())
             book.drop_old_events(self.clock.now())
         names = self._choose_endpoints()
         self.invariants.check(take_readings(self.installation, names), started_at)
         self.pages.check([name for name in names if self.ledger.books[name].get_undelivered()] or names)
+
+    def _maintain_database(self):
+        """Let an event wait in the outbox during the maintenance. Return when the workers continued."""
+        event_id = self.installation.emit("cargo", OUTBOXES[0], SUBJECTS[0])
+        self.ledger.emit(Event(event_id, "cargo", OUTBOXES[0], SUBJECTS[0], self.clock.now()))
+        self.installation.maintain_database()
+        ended_at = self.clock.now()
+        self._deliver(ended_at)
+        return ended_at
 
     def _choose_endpoints(self):
         """Return the endpoints that are owed something, and one other endpoint.

@@ -61,6 +61,7 @@ def test_portal_offers_the_types_that_can_reach_the_customer(connected, visitor,
     for text in ("permission.created", "Contact support", "Send example event", "Fields and example"):
         assert text not in catalog
     assert "order.paid, invoice" not in form.text
+    assert "group.created" in client.get("/portal/deliveries/").text
 
 
 def test_admin_offers_the_types_that_can_reach_the_endpoint(connected, admin_client):

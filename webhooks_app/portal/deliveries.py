@@ -22,7 +22,7 @@ from ..actions.access.visible import (
     find_unreadable_responses,
     get_delivery,
     get_endpoint,
-    get_forbidden_types,
+    get_offered_types,
     not_found,
     visible_endpoints,
 )
@@ -33,7 +33,6 @@ from ..actions.deliveries.search import get_readable_event_ids
 from ..core.causes import explain_failure, get_explained_error
 from ..core.states import CANCELLED, DELIVERED, PENDING, AttemptResult
 from ..db.keyset import Key, build_range_filter, skip_empty_pages
-from ..event_types import event_types
 from ..exceptions import Conflict, InvalidRequest
 from ..models import Attempt, Delivery, Endpoint
 from ..models.endpoint import mark_namesakes
@@ -181,7 +180,6 @@ def render_list(
             delivery.endpoint = endpoint
     state = form.cleaned_data.get("state", "")
     query = {name: request.GET[name] for name in form.fields if name != "state" and request.GET.get(name)}
-    forbidden_types = get_forbidden_types(actor)
     next_page_query = page.cursor and urlencode({**query, "state": state, "before": page.cursor})
     response = render(
         request,
@@ -195,7 +193,7 @@ def render_list(
         states=FILTER_LABELS if state == "held" else STATUS_LABELS,
         state=state,
         ages=AGE_LABELS,
-        types=[event_type.name for event_type in event_types() if event_type.name not in forbidden_types],
+        types=[event_type.name for event_type in get_offered_types(actor, endpoint)],
         now=timezone.now(),
         older=next_page_query,
         query=urlencode(query),

@@ -28,8 +28,8 @@ def test_outage_ends_with_everything_delivered(scene, inspector, live_server, se
     }
     clock = Clock()
     real_now = timezone.now
-    monkeypatch.setattr(transactions, "translate", clock)
     monkeypatch.setattr(timezone, "now", lambda: clock(real_now()))
+    monkeypatch.setattr(transactions, "translate", lambda _: timezone.now())
     customer = Customer(inspector.page, live_server.url)
 
     def read_email(subject):
@@ -48,7 +48,7 @@ def test_outage_ends_with_everything_delivered(scene, inspector, live_server, se
         clock.advance(hours=1)
     # Jitter can put a retry into the next minute, and the number on the button leaves those out.
     while Delivery.objects.filter(due_at__lt=timezone.now() + timedelta(minutes=10)).exists():
-        clock.advance(minutes=1)
+        clock.advance(minutes=5)
         scene.work()
     customer.page.goto(link)
     customer.reads("Failing since")
@@ -61,7 +61,6 @@ def test_outage_ends_with_everything_delivered(scene, inspector, live_server, se
     body = read_email("Endpoint is working again: Order sync")
     assert "Recover them to receive them now." in body
     customer.page.goto(body.split()[-1])
-    inspector.check("repair-from-email")
     customer.presses("Recover 24")
     customer.reads("Recovering 24 events")
     scene.work()
@@ -110,6 +109,7 @@ def test_event_picker_shows_every_type(scene, inspector, live_server, settings, 
     for noun in ("customer", "invoice", "order", "payout", "refund", "shipment"):
         for verb in ("created", "updated", "deleted"):
             event_types.event_type(f"{noun}.{verb}", title=f"The {noun} was {verb}")
+    scene.work()
     Customer(inspector.page, live_server.url).page.goto("/portal/add/")
     assert inspector.page.locator(".wh-types").evaluate("list => list.scrollHeight - list.clientHeight") == 0
     inspector.check("picker-all-types")

@@ -21,7 +21,7 @@ class TimedBook(Book):
         if event.deliver_at:
             self.scheduled[event.id] = replace(event, at=event.deliver_at, occurred_at=occurred_at)
         elif self._quiet_seconds and event.subject:
-            due_at = now + timedelta(seconds=self._quiet_seconds)
+            due_at = max(now, event.at + timedelta(seconds=self._quiet_seconds))
             self.scheduled[event.id] = replace(event, at=due_at, occurred_at=occurred_at)
         else:
             super().queue(event, now, is_new=is_new)

@@ -21,7 +21,8 @@ def track_changes(step):
     step("close", lambda: save(ticket, status="closed"), notes={"status": "open"})
     step("reopen one column", lambda: save(ticket, ["status"], status="open"), notes={"status": "closed"})
     step("close a new instance", lambda: save(load(Ticket), status="closed"), notes={"status": "open"})
-    deferred = Ticket.objects.using("default").only("name").get()
+    # Django saves all fields of an instance that has loaded any of them from a replica.
+    deferred = Ticket.objects.using("default").defer("created").get()
     step("reopen a deferred instance", lambda: save(deferred, status="open"), notes={"status": "closed"})
 
 

@@ -115,7 +115,7 @@ def _find_earliest_expiry(alias: str, now: datetime) -> datetime | None:
     pending = Delivery.objects.filter(event_id=OuterRef("pk"), state=PENDING)
     rows = Event.objects.using(alias).filter(has_payload()).order_by("pk")
     oldest = rows.values_list("tenant_id", "occurred_at", "recorded_at", Exists(pending))[:SAMPLE_SIZE]
-    events = [
+    events: list[tuple[str | None, datetime, datetime]] = [
         (tenant_id, occurred_at, recorded_at)
         for tenant_id, occurred_at, recorded_at, is_pending in oldest
         if not is_pending and now - occurred_at > MIN_RETENTION

@@ -52,7 +52,8 @@ def find_oldest_due(
         endpoints = unheld.filter(build_pending_filter(alias, now))
     else:
         due = unheld.filter(state__due_at__lte=now).values_list("pk", "url", "state__due_at")
-        earliest = nsmallest(max_endpoints, ((get_buffer_end(url, due_at), pk) for pk, url, due_at in due))
+        send_times = ((get_buffer_end(url, due_at or now), pk) for pk, url, due_at in due)
+        earliest = nsmallest(max_endpoints, send_times)
         endpoints = endpoints.filter(pk__in=[pk for _, pk in earliest])
     is_unleased = Q(lease_until__isnull=True) | Q(lease_until__lt=now)
     rows = endpoints.annotate(**build_first_due_queries(is_unleased, Q(due_at__lte=now)))

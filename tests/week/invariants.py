@@ -30,13 +30,14 @@ class Invariants:
         if self._installation.has_workers:
             self._check_nothing_is_delayed(started_at)
             self._check_nothing_is_overdue(readings.metrics)
-            self._check_heartbeats(readings.heartbeats, stalls)
         self._check_api_counts(readings.health)
         self._check_polling(readings, now)
         self._check_metric_counts(readings.metrics, readings.health)
         stalled_names = self._check_api_stalls(readings.health, stalls)
         self._check_doctor(readings.doctor_failures, stalls, stalled_names)
         self._check_metric_stalls(readings.metrics, readings.doctor_failures, stalled_names)
+        if self._installation.has_workers:
+            self._check_heartbeats(readings.heartbeats, stalls)
         self.alerts.check(readings.alerts, stalls, now)
         assert readings.metrics["webhook_sweep_repairs_total",] == 0, "The sweep had to repair a poll time."
 

@@ -78,6 +78,16 @@ class Scan(Base):
     file = models.FileField()
 
 
+class Revision(Base):
+    """Its `save()` accepts any further argument, and stores the argument's name."""
+
+    previous = models.ForeignKey("self", models.CASCADE, null=True)
+
+    def save(self, *, force_insert=False, using=None, **options):
+        self.name = "".join(options)
+        super().save(force_insert=force_insert, using=using)
+
+
 class Tracker:
     """A field tracker that, like those of packages, refers to its instance and is reset in place."""
 

@@ -13,7 +13,19 @@ from django.test.utils import CaptureQueriesContext
 from django.utils.functional import SimpleLazyObject
 
 from tests.emitting.model_events import connect, events, names, tags, updates
-from tests.emitting.models import Coupon, Invoice, Line, Order, Page, Payment, Scan, Tag, Tracker
+from tests.emitting.models import (
+    Coupon,
+    Invoice,
+    Line,
+    Order,
+    Page,
+    Payment,
+    Revision,
+    RushOrder,
+    Scan,
+    Tag,
+    Tracker,
+)
 from webhooks_app import defer_model_events
 from webhooks_app.models import OutboxEntry
 
@@ -341,3 +353,83 @@ def test_deletion_of_a_stale_instance_goes_to_the_current_tenant(tables, new_ten
     connect(lambda order: order.name, tenant="coupon.name")
     order.delete()
     assert tenants() == [new_tenant]
+
+
+def test_long_chain_of_loaded_objects_costs_no_more_than_a_short_one(tables):
+    revision = None
+    for _ in range(1_200):
+        revision = Revision.objects.create(previous=revision)
+        revision.editor = "import"
+    connect(lambda revision: revision.previous.previous.editor, Revision)
+    with CaptureQueriesContext(connection) as queries:
+        Revision.objects.create(previous=revision).delete()
+    assert events() == [("created", "import"), ("deleted", "import")]
+    assert len(queries) < 40
+
+
+@pytest.mark.parametrize("pk", [7, "7"])
+def test_spelling_of_a_related_key_changes_nothing(tables, pk):
+    Order.objects.create(pk=7)
+    order = Order(pk=pk, coupon=Coupon.objects.create(name="acme"))
+    order.save()
+    order.editor = "import"
+    connect(lambda invoice: invoice.order.editor, Invoice, tenant="order.coupon.name")
+    invoice = Invoice.objects.create(order=order)
+    order.coupon.delete()
+    invoice.delete()
+    assert (events(), tenants()) == ([("created", "import"), ("deleted", "import")], ["acme", "acme"])
+
+
+def test_relation_that_a_new_instance_reads_comes_from_the_written_database(tables, listen):
+    coupon = Coupon.objects.create()
+    listen(post_init, Order, lambda instance, **_: setattr(instance, "old_coupon", instance.coupon))
+    connect(lambda order: order.name)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(router, "routers", [*router.routers, ReplicaRouter()])
+        Order.objects.create(name="a", coupon=coupon)
+    assert events() == [("created", "a")]
+
+
+@pytest.mark.parametrize("argument", ["model", "instance", "save"])
+def test_overridden_save_keeps_its_arguments(tables, argument):
+    connect(lambda revision: revision.name, Revision)
+    Revision().save(**{argument: "a"})
+    assert events() == [("created", argument)]
+
+
+@blocks
+@pytest.mark.parametrize("last", [False, True])
+def test_post_save_signal_that_a_receiver_forwards_is_the_same_save(tables, listen, block, last):
+    def forward(instance, created, **_):
+        post_save.send(Order, instance=instance, created=created, using="default")
+
+    connect(lambda order: order.name)
+    listen(post_save, RushOrder, forward, last=last)
+    with block():
+        order = RushOrder.objects.create(name="a")
+    order.name = "unsaved"
+    with block():
+        order.save(update_fields=["total"])
+    assert events() == [("created", "a"), ("updated", "a")]
+
+
+@blocks
+@pytest.mark.parametrize("actions", [["deleted"], ["created", "deleted"]])
+def test_soft_deletion_with_both_signals_is_a_deletion_without_an_updated_event(tables, block, actions):
+    order = Order.objects.create(name="a")
+    connect(lambda order: order.name, events={action: action for action in actions})
+    with block():
+        soft_delete(order, "default", sends_post_delete=True)
+    assert events() == [("deleted", "a")]
+
+
+@blocks
+def test_tracker_in_the_model_state_shows_the_changes_of_the_save(tables, block):
+    order = Order.objects.create(name="a")
+    connect(lambda order: order._state.tracker.list_changes())
+    order._state.tracker = Tracker(order)
+    order.name = "b"
+    with block():
+        order.save()
+        order._state.tracker.reset()
+    assert updates() == [{"name": "a"}]

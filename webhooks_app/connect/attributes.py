@@ -12,7 +12,12 @@ from typing import Any, Final, cast
 
 from django.core.exceptions import ObjectDoesNotExist
 from django.db.models import ForeignObjectRel, Model
+from django.db.models.base import ModelState
 
+# The maximum number of loaded relations to follow. A loop that links each row to the previous one loads a
+# chain of any length, and each step costs a query.
+MAX_RELATION_DEPTH: Final = 4
+_DJANGO_STATE_ATTRIBUTES: Final = frozenset(dir(ModelState))
 _PREFETCH_CACHE: Final = "_prefetched_objects_cache"
 _CONTAINERS: Final = (dict, list, set, tuple)
 
@@ -24,22 +29,25 @@ class Attributes:
     Attributes:
         names: The names of everything that the instance had, or None if there was no instance.
         related: The attributes of the related objects that the instance had loaded, by accessor name.
+        state: The attributes of `instance._state`, where some field trackers are kept.
     """
 
     pk: Any = None
     values: Mapping[str, Any] = field(default_factory=dict)
     related: Mapping[str, "Attributes"] = field(default_factory=dict)
     names: frozenset[str] | None = None
+    state: Mapping[str, Any] = field(default_factory=dict)
 
     def __bool__(self) -> bool:
-        return bool(self.values or self.related)
+        return bool(self.values or self.related or self.state)
 
     def copy_to(self, row: Model) -> None:
         """Set the attributes on `row`, and on each related object that is still the same one."""
         vars(row).update(self.values)
+        vars(row._state).update(self.state)
         for name, attributes in self.related.items():
             related_row = get_related(row, name)
-            if related_row is not None and related_row.pk == attributes.pk:
+            if related_row is not None and has_pk(related_row, attributes.pk):
                 attributes.copy_to(related_row)
 
     def take_others_from(self, row: Model) -> dict[str, Any]:
@@ -59,7 +67,7 @@ NO_ATTRIBUTES: Final = Attributes()
 
 def capture_attributes(instance: Model | None, path: tuple[int, ...] = ()) -> Attributes:
     """Return the current attributes of `instance`. `path` identifies the instances that lead to it."""
-    if instance is None or id(instance) in path:
+    if instance is None or id(instance) in path or len(path) > MAX_RELATION_DEPTH:
         return NO_ATTRIBUTES
     values = {
         name: value
@@ -71,8 +79,18 @@ def capture_attributes(instance: Model | None, path: tuple[int, ...] = ()) -> At
         for name, related_object in get_loaded_relations(instance).items()
         if (attributes := capture_attributes(related_object, (*path, id(instance))))
     }
-    frozen_values = _freeze_attributes(instance, values) if values else {}
-    return Attributes(instance.pk, frozen_values, related, frozenset(vars(instance)))
+    state = {
+        name: value
+        for name, value in vars(instance._state).items()
+        if name not in _DJANGO_STATE_ATTRIBUTES and not name.startswith("webhooks_")
+    }
+    return Attributes(
+        instance.pk,
+        _freeze_attributes(instance, values) if values else {},
+        related,
+        frozenset(vars(instance)),
+        _freeze_attributes(instance, state) if state else {},
+    )
 
 
 def has_related_rows_in_memory(instance: Model) -> bool:
@@ -96,6 +114,11 @@ def get_related(row: Model, name: str) -> Model | None:
         return getattr(row, name, None)
     except ObjectDoesNotExist:
         return None
+
+
+def has_pk(row: Model, pk: Any) -> bool:
+    """Return whether a stored row has this primary key, which may be a UUID or a number as a string."""
+    return bool(row.pk == pk or str(row.pk) == pk)
 
 
 def _list_attributes(instance: Model) -> Iterator[tuple[str, Any]]:

@@ -5,7 +5,7 @@ from typing import Any
 from django.db.models import FileField, ForeignKey, Model, QuerySet
 
 from ..db.routers import read_from
-from .attributes import capture_attributes, get_loaded_relations, get_related
+from .attributes import MAX_RELATION_DEPTH, capture_attributes, get_loaded_relations, get_related, has_pk
 from .bindings import DELETED, Binding
 from .instances import load_row
 from .snapshots import EXCLUDED, Snapshot, suppress_serializer_errors, take_snapshot
@@ -31,7 +31,7 @@ def _restore_deleted_relations(row: Model, instance: Model, path: tuple[int, ...
 
     A relation that was changed or cleared keeps its stored value, because it can determine the tenant.
     """
-    if id(instance) in path:
+    if id(instance) in path or len(path) > MAX_RELATION_DEPTH:
         return
     for field in row._meta.concrete_fields:
         if isinstance(field, ForeignKey) and vars(row).get(field.attname) is None:
@@ -43,7 +43,7 @@ def _restore_deleted_relations(row: Model, instance: Model, path: tuple[int, ...
         if loaded._state.adding:
             continue
         stored = get_related(row, name)
-        if stored is not None and stored.pk == loaded.pk:
+        if stored is not None and has_pk(stored, loaded.pk):
             _restore_deleted_relations(stored, loaded, (*path, id(instance)))
         elif stored is None and not _exists(type(loaded), "pk", loaded.pk):
             row._state.fields_cache[name] = loaded

@@ -66,7 +66,8 @@ def build_row(model: type[Model], written: Mapping[str, Any], using: str) -> Mod
     ):
         return None
     names = [field.attname for field in fields]
-    return model.from_db(using, names, [written[name] for name in names])
+    with read_from(using):  # The model's `__init__()` can follow a relation.
+        return model.from_db(using, names, [written[name] for name in names])
 
 
 def _is_stored_unchanged(field: Any, value: Any, using: str) -> bool:

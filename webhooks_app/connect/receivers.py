@@ -74,7 +74,7 @@ def _get_database(instance: Model, arguments: dict[str, Any]) -> str:
 
 
 def _around_overridden_save(
-    model: type[Model], instance: Model, save: Callable[..., Any], *args: Any, **kwargs: Any
+    model: type[Model], instance: Model, save: Callable[..., Any], /, *args: Any, **kwargs: Any
 ) -> Any:
     with track_override(instance):
         # `save()` may open its own transaction, after which it is too late to defer the events.
@@ -86,14 +86,15 @@ def _around_overridden_save(
 
 
 def _around_write(
-    model: type[Model], instance: Model, write: Callable[..., Any], *args: Any, **kwargs: Any
+    model: type[Model], instance: Model, write: Callable[..., Any], /, *args: Any, **kwargs: Any
 ) -> Any:
     """Run a save, or the deletion of a link, in a transaction if it can emit an event."""
     if kwargs.get("raw"):
         return write(*args, **kwargs)
     using = _get_database(instance, kwargs)
     bindings = get_own_bindings(model, instance)
-    _announced_deletions.pop(instance._state, None)  # The deletion turned out to be a soft one.
+    if any(binding.reacts_to(UPDATED) for binding in bindings):
+        _announced_deletions.pop(instance._state, None)  # The deletion is a soft one, which the save reports.
     if not _may_emit(model, instance, using, kwargs):
         with track_save(bindings, instance, using):
             return write(*args, **kwargs)
@@ -168,7 +169,7 @@ def _on_pre_delete(sender: type[Model], instance: Model, **details: Any) -> None
         changes.flush_before_deletion(binding, binding.get_pk(instance), using)
         start_deletion(binding, instance, using, batch=(sender, id(details["origin"])))
     elif DELETED in binding.events:
-        # The signal is not Django's. It counts only if `post_delete` follows without a save in between.
+        # The signal is not Django's. It counts only if `post_delete` follows, and no save has reported it.
         with ensure_transaction(using):
             changes.flush_before_deletion(binding, binding.get_pk(instance), using)
             _announced_deletions[instance._state] = take_deletion_snapshot(binding, instance, using)

@@ -119,7 +119,8 @@ def around_table_write(
     save.actions[table] = UPDATED if was_updated else CREATED
     if table is not get_concrete_model(type(instance)):
         return was_updated
-    save.written = dict(vars(instance))
+    update_fields = args[5] if args[5:] else kwargs.get("update_fields")
+    save.written = dict(vars(instance)) if update_fields is None else {}
     save.awaits_signal = True
     writes = [(binding, save.actions[get_concrete_model(binding.model)]) for binding in bindings]
     is_undisturbed = _is_undisturbed(save)
@@ -157,14 +158,14 @@ def _find_save(instance: Model) -> _Save | None:
 def on_post_save(instance: Model, using: str | None = None, **details: Any) -> None:
     """Record a save, with the attributes that the instance has now."""
     save = _find_save(instance)
-    if save is None or not save.awaits_signal:
+    if save is None or not save.actions:
         if not details.get("raw"):
             alias = using or router.db_for_write(type(instance), instance=instance)
             _record_announced_save(instance, CREATED if details.get("created") else UPDATED, alias)
         return
+    if not save.awaits_signal:
+        return  # A receiver has forwarded the signal, for example from a proxy to its concrete model.
     save.awaits_signal = False
-    if details["update_fields"] is not None:
-        save.written = {}
     for change in save.unqueued:
         record_change(change, save.using, build_row(change.binding.model, save.written, save.using))
     is_recorded = True

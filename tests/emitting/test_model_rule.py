@@ -433,3 +433,9 @@ def test_tracker_in_the_model_state_shows_the_changes_of_the_save(tables, block)
         order.save()
         order._state.tracker.reset()
     assert updates() == [{"name": "a"}]
+
+
+def test_post_save_signal_without_an_instance_emits_nothing(tables):
+    connect(lambda order: order.name)
+    post_save.send(Order, instance=None, created=False)
+    assert events() == []

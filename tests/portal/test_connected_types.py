@@ -184,3 +184,32 @@ def test_serializer_without_a_schema_is_reported():
     with pytest.raises(ConfigurationError, match=r"group\.created cannot be built.*event_type\(\)"):
         connect_groups(serializer=Broken, register_types=True)
     assert Group not in bindings.registry
+
+
+@pytest.mark.parametrize("registering_is_first", [False, True])
+def test_type_that_an_unregistered_connection_shares_has_no_schema(db, settings, registering_is_first):
+    settings.WEBHOOKS = {**settings.WEBHOOKS, "VALIDATE_EVENTS": "error"}
+    steps = [
+        lambda: connect_model(User, events={"created": "group.created"}, serializer=lambda user: {"a": 1}),
+        lambda: connect_groups(register_types=True),
+    ]
+    for step in reversed(steps) if registering_is_first else steps:
+        step()
+    User.objects.create(username="jo")
+    assert event_types.get_event_type("group.created").schema is None
+    assert event_types.get_event_type("group.updated").schema is not None
+
+
+def test_serializer_that_needs_a_context_from_the_row_can_be_registered_explicitly():
+    class Localized(GroupSerializer):
+        def __init__(self, *args, **kwargs):
+            super().__init__(*args, **kwargs)
+            self.language = self.context["language"]
+
+    options = {"serializer": Localized, "context": lambda group: {"language": "de"}, "register_types": True}
+    with pytest.raises(ConfigurationError, match=r"group\.created cannot be built.*language"):
+        connect_groups(**options)
+    for name in GROUP_EVENTS.values():
+        event_type(name)
+    connect_groups(**options)
+    assert Group in bindings.registry

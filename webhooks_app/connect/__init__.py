@@ -19,7 +19,7 @@ from django.db.models import Model
 
 from .. import conf
 from ..core.matching import EVENT_TYPE, EVENT_TYPE_RULE, RESERVED_TYPE_PREFIX
-from ..event_types.connected import register_connected_type
+from ..event_types.connected import is_generated_type, register_connected_type
 from ..events import emit
 from ..exceptions import ConfigurationError
 from . import receivers, relations
@@ -125,8 +125,7 @@ def connect_model(
         skip_unsubscribed=skip_unsubscribed,
         declared={"serializer": serializer, "context": context, **values},
     )
-    if register_types:
-        _register_types(binding)
+    _register_types(binding, is_requested=register_types)
     _connected[model] = binding
     receivers.watch_model(binding)
     if binding.reacts_to(CREATED) or binding.reacts_to(UPDATED):
@@ -138,17 +137,30 @@ def connect_model(
             relations.watch_set_null(model, register)
 
 
-def _register_types(binding: Binding) -> None:
-    serializer_class = binding.declared["serializer"]
-    context = binding.declared["context"]
-    serializer = None
-    if is_drf_serializer(serializer_class):
-        serializer = serializer_class(
-            context=dict(context) if isinstance(context, Mapping) else build_default_context()
-        )
+def _register_types(binding: Binding, *, is_requested: bool) -> None:
+    """Register the binding's types on request, and update those that another connection has registered."""
     for name in dict.fromkeys(binding.events.values()):
-        has_previous = binding.include_previous and name == binding.events.get(UPDATED)
-        register_connected_type(name, serializer, has_previous=has_previous)
+        if is_requested or is_generated_type(name):
+            _register_type(name, binding)
+
+
+def _register_type(name: str, binding: Binding) -> None:
+    """Register one of a new binding's types, with a schema that fits every connection that emits it."""
+    for emitter in (*_connected.values(), binding):
+        if name in emitter.events.values():
+            has_schema = is_drf_serializer(emitter.declared["serializer"])
+            register_connected_type(
+                name,
+                partial(_build_serializer, emitter) if has_schema else None,
+                has_previous=emitter.include_previous and name == emitter.events.get(UPDATED),
+            )
+
+
+def _build_serializer(binding: Binding) -> Any:
+    context = binding.declared["context"]
+    return binding.declared["serializer"](
+        context=dict(context) if isinstance(context, Mapping) else build_default_context()
+    )
 
 
 def _validate(model: type[Model], events: Mapping[str, str], values: Mapping[str, Value]) -> None:

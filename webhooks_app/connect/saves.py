@@ -160,8 +160,7 @@ def on_post_save(instance: Model, using: str | None = None, **details: Any) -> N
     save = _find_save(instance)
     if save is None or not save.actions:
         if not details.get("raw"):
-            alias = using or router.db_for_write(type(instance), instance=instance)
-            _record_announced_save(instance, CREATED if details.get("created") else UPDATED, alias)
+            _record_announced_save(instance, CREATED if details.get("created") else UPDATED, using)
         return
     if not save.awaits_signal:
         return  # A receiver has forwarded the signal, for example from a proxy to its concrete model.
@@ -176,7 +175,7 @@ def on_post_save(instance: Model, using: str | None = None, **details: Any) -> N
     save.is_recorded = is_recorded
 
 
-def _record_announced_save(instance: Model, action: str, using: str) -> None:
+def _record_announced_save(instance: Model, action: str, using: str | None) -> None:
     """Record a write for which the project sent `post_save` itself, for example after `bulk_create()`."""
     for binding, _ in select_bindings((binding, action) for binding in get_bindings(type(instance))):
         change = Change(binding, binding.get_pk(instance), action, instance)
@@ -187,6 +186,7 @@ def _record_announced_save(instance: Model, action: str, using: str) -> None:
             )
             continue
         change.capture_attributes()
+        using = using or router.db_for_write(type(instance), instance=instance)
         with ensure_transaction(using):
             lock_row(binding.model, change.pk, using)
             changes.enqueue(change, using)

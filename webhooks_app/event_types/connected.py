@@ -1,6 +1,6 @@
 """The event types of the models that were passed to `connect_model()`."""
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import replace
 from typing import Any, Protocol
 
@@ -40,8 +40,16 @@ def list_offered_types(*, is_platform: bool) -> list[EventType]:
     return [offered[name] for name in sorted(offered)]
 
 
-def register_connected_type(name: str, serializer: Any, *, has_previous: bool) -> None:
-    """Register a type with the schema of a DRF serializer instance, or without a schema if that is None.
+def is_generated_type(name: str) -> bool:
+    """Return whether `connect_model()` has registered the type."""
+    definition = get_event_type(name)
+    return definition is not None and definition.is_generated
+
+
+def register_connected_type(
+    name: str, build_serializer: Callable[[], Any] | None, *, has_previous: bool
+) -> None:
+    """Register a type with the schema of a DRF serializer, or without a schema if there is no serializer.
 
     A type that has events with different schemas gets none.
     """
@@ -49,15 +57,18 @@ def register_connected_type(name: str, serializer: Any, *, has_previous: bool) -
     if existing is not None and not existing.is_generated:
         return
     definition = EventType(name, is_generated=True)
-    if serializer is not None:
-        definition = _add_schema(definition, serializer, has_previous=has_previous)
+    if build_serializer is not None:
+        definition = _add_schema(definition, build_serializer, has_previous=has_previous)
     if existing is not None and existing.schema != definition.schema:
         definition = EventType(name, is_generated=True)
     register_generated_type(definition)
 
 
-def _add_schema(definition: EventType, serializer: Any, *, has_previous: bool) -> EventType:
+def _add_schema(
+    definition: EventType, build_serializer: Callable[[], Any], *, has_previous: bool
+) -> EventType:
     try:
+        serializer = build_serializer()
         schema = dict(build_schema(definition.name, serializer) or {})
     except ConfigurationError:
         raise

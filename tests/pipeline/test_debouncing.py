@@ -130,6 +130,23 @@ def test_sequence_numbers_outrank_clocks(receiver, wait):
     assert receiver.ids() == [newest]
 
 
+@pytest.mark.parametrize("other_owner", [None, ("payment", "1")])
+@pytest.mark.parametrize("is_late", [False, True])
+def test_sequence_numbers_outrank_clocks_beside_other_owners(receiver, wait, other_owner, is_late):
+    endpoint = make_endpoint()
+    older = {"owner": ("order", "1"), "occurred_at": later(seconds=-5)}
+    if is_late:
+        miss(endpoint, **older)
+    else:
+        publish(**older)
+    newest = publish(owner=("order", "1"), occurred_at=later(seconds=-10))
+    paid = publish("paid", owner=other_owner)
+    wait(seconds=31)
+    recover_all(endpoint)
+    wait(seconds=1)
+    assert receiver.ids() == [newest, paid]
+
+
 @orderings
 def test_predecessor_in_flight_is_superseded_when_it_fails(receiver, clock, wait, ordering):
     endpoint = make_endpoint(ordering=ordering, debounce={"quiet_seconds": 1})
@@ -228,6 +245,11 @@ def miss(endpoint, action="updated", **values):
         ("customer.updated", "customer.deletion.cancelled", True),
         ("customer.erasure_requested", "customer.erased", False),
         ("customer.updated", "customer.deletion_completed", False),
+        ("user.updated", "user.deleted_comment", True),
+        ("user.updated", "user.removed_role.v2", True),
+        ("UserUpdated", "UserDeletedComment", True),
+        ("user.deleted_comment", "user.created", True),
+        ("user.edited_comment", "user.deleted_comment", False),
         ("user.removed_from_team", "user.updated", True),
         ("user.added_to_team", "user.removed_from_team", False),
     ],

@@ -220,18 +220,20 @@ def _is_obsolete(older_type: str, newer_type: str) -> bool:
 def _get_deleted_name(event_type: str) -> set[str] | None:
     """Return the words that name the object of a deletion, or None if the type is not a deletion.
 
-    In `order.deleted_by_admin`, only the words before the verb name the object. In other forms, the later
-    words count too, because `order.remove_item` and `order.removed_from_list` leave the order in place.
-    `order.deletion_requested` deletes nothing.
+    In `order.deleted_by_admin` and `order.deleted.expired`, only the words before the verb name the object.
+    In other forms, the later words count too, because `order.remove_item`, `order.removed_item` and
+    `order.removed_from_list` leave the order in place. `order.deletion_requested` deletes nothing.
     """
     words = _split_words(event_type)
+    last_words = {word for part in event_type.split(".") for word in _split_words(part)[-1:]}
     for index, word in enumerate(words):
         if _DELETION.fullmatch(word):
             before = set(words[:index])
             after = set(words[index + 1 :])
             if before and after and word.endswith(_NOUN_ENDINGS):
                 return None
-            is_named_before = before and word.endswith("ed") and "from" not in after
+            may_have_object = "from" in after or (word not in last_words and words[index + 1] != "by")
+            is_named_before = before and word.endswith("ed") and not may_have_object
             return before if is_named_before else before | (after - {"from"})
     return None
 
@@ -258,8 +260,16 @@ def _select_replaced(queued: Sequence[Member]) -> list[Member]:
 
 
 def _get_age_key(members: Sequence[Member]) -> Callable[[Member], tuple[Any, ...]]:
-    """Return a sort key for the events. Sequence numbers are preferred, because clocks can differ."""
-    owners = {member.owner for member in members}
-    if len(owners) == 1 and None not in owners:
-        return lambda member: (member.sequence or 0, member.event_number)
-    return lambda member: (member.occurred_at, member.event_number)
+    """Return a sort key for the events. Sequence numbers are preferred, because clocks can differ.
+
+    An event is sorted by its time, but never before an event of its owner that has a lower sequence number.
+    """
+    keys = {}
+    latest: dict[tuple[str, str], tuple[datetime, int]] = {}
+    for member in sorted(members, key=lambda member: (member.sequence or 0, member.event_number)):
+        time = (member.occurred_at, member.event_number)
+        if member.owner is not None:
+            time = max(time, latest.get(member.owner, time))
+            latest[member.owner] = time
+        keys[member.id] = (time, member.sequence or 0, member.event_number)
+    return lambda member: keys[member.id]

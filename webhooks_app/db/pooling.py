@@ -6,11 +6,23 @@ A few slow receivers could otherwise hold the whole pool, and block the project'
 from collections.abc import Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
-from typing import Any
+from typing import Any, Final
 
 from django.db import connections
 
 _is_waiting: ContextVar[bool] = ContextVar("webhooks_is_waiting", default=False)
+
+# The excluded parameters are those that Django and PgBouncer set on every connection, and those that
+# SET TRANSACTION leaves marked. PostgreSQL does not list custom parameters, such as `app.tenant`, so a row
+# security policy counts as a sign that the project sets one.
+_HAS_SESSION_STATE_SQL: Final = """SELECT current_user <> COALESCE(%s, session_user)
+OR EXISTS (SELECT FROM pg_cursors WHERE is_holdable)
+OR EXISTS (SELECT FROM pg_locks WHERE locktype = 'advisory' AND pid = pg_backend_pid())
+OR pg_my_temp_schema() <> 0
+OR EXISTS (SELECT FROM pg_policy)
+OR EXISTS (SELECT FROM pg_settings WHERE source = 'session'
+    AND name NOT IN ('TimeZone', 'application_name', 'client_encoding',
+    'transaction_isolation', 'transaction_read_only', 'transaction_deferrable'))"""
 
 
 @contextmanager
@@ -37,11 +49,14 @@ def _is_pooled(connection: Any) -> bool:
 
 
 def _is_in_use(connection: Any) -> bool:
-    """Return whether the caller is in a transaction, or is reading a QuerySet with `iterator()`."""
+    """Return whether the connection has a transaction or session state.
+
+    The request would lose that state, and the next user of the connection would inherit it.
+    """
     if connection.in_atomic_block or not connection.get_autocommit():
         return True
     if connection.vendor != "postgresql":
         return False
     with connection.cursor() as cursor:
-        cursor.execute("SELECT 1 FROM pg_cursors WHERE is_holdable")
-        return cursor.fetchone() is not None
+        cursor.execute(_HAS_SESSION_STATE_SQL, [connection.settings_dict["OPTIONS"].get("assume_role")])
+        return bool(cursor.fetchone()[0])

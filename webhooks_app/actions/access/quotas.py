@@ -189,15 +189,17 @@ def limit_slow_operation(actor: Actor, seconds: float) -> Iterator[None]:
 
     Use this outside a transaction. Raise TooManyRequests (`process` or `waiting`) if a limit is reached.
     """
+    with _limit_waiting(actor, seconds), wait_for_network(actor):
+        yield
+
+
+@contextmanager
+def _limit_waiting(actor: Actor, seconds: float) -> Iterator[None]:
     if _is_project_code(actor):
         # The project controls the concurrency of its own code. Simultaneous signups must not be throttled.
         yield
         return
-    with (
-        _slots.take(actor, conf.current().MAX_WAITING_REQUESTS),
-        _charge_wait_time(actor, seconds),
-        wait_for_network(actor),
-    ):
+    with _slots.take(actor, conf.current().MAX_WAITING_REQUESTS), _charge_wait_time(actor, seconds):
         yield
 
 
@@ -224,7 +226,7 @@ def limit_query_time(actor: Actor, error_field: str) -> Iterator[None]:
     Use this outside a transaction. If a query times out, raise InvalidRequest and report the error for the
     field `error_field`.
     """
-    with limit_slow_operation(actor, SEARCH_TIMEOUT_SECONDS):
+    with _limit_waiting(actor, SEARCH_TIMEOUT_SECONDS):
         try:
             with transactions.statement_timeout(conf.current().DATABASE, SEARCH_TIMEOUT_SECONDS):
                 yield

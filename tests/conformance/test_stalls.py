@@ -14,6 +14,7 @@ from webhooks_app import endpoints
 from webhooks_app.destinations import secret_resolver
 from webhooks_app.destinations.broker import refused
 from webhooks_app.destinations.kinds import get_broker
+from webhooks_app.exceptions import OutOfResources
 from webhooks_app.extensions import BodyFormat
 from webhooks_app.ids import new_id
 from webhooks_app.inbound.processing import claim_events, extend_claims
@@ -28,6 +29,7 @@ from webhooks_app.models import (
 )
 from webhooks_app.ops.alerts import detection
 from webhooks_app.ops.doctor import deliveries, flow
+from webhooks_app.pipeline import in_flight
 from webhooks_app.topics.base import Record
 from webhooks_app.topics.claims import claim_subscription
 from webhooks_app.topics.store import store_records
@@ -189,6 +191,23 @@ def test_wrong_clock_is_a_fault_on_our_side(simulation, monitor, product, monkey
     assert (simulation.state.enabled, simulation.state.consecutive_failures) == (True, 0)
     assert_reported(monitor, endpoint, detail)
     assert "our clock" in monitor.health(endpoint)["cause"]["message"]
+
+
+@pytest.mark.parametrize("has_open_breaker", [False, True])
+def test_lasting_fault_of_the_machine_is_reported(simulation, monitor, monkeypatch, has_open_breaker):
+    endpoint = simulation.subscribe("strict")
+    if has_open_breaker:
+        simulation.consumer.always = SERVER_ERROR
+        simulation.emit(12)
+        simulation.wait(minutes=5)
+        assert simulation.breaker != "closed"
+    monkeypatch.setattr(in_flight, "send_delivery", Mock(side_effect=OutOfResources))
+    simulation.emit()
+    for _ in range(12):
+        simulation.wait(minutes=2)
+    (message,) = monitor.failures("deliveries")
+    assert endpoint.public_id in message
+    assert "open connections" in message
 
 
 def test_a_stall_outlasts_one_of_its_two_causes(simulation, monitor, product):

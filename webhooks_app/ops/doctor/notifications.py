@@ -1,4 +1,4 @@
-"""The doctor check that workers complete the runs that send alerts, owner emails and the heartbeat."""
+"""The doctor check that workers complete the runs that send alerts and owner emails."""
 
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta

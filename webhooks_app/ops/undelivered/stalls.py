@@ -187,7 +187,7 @@ def _explain(alias: str, endpoint: Endpoint, since: datetime, fault: AttemptResu
                 raise
             return Stall(endpoint, since, TENANCY_STALL, f"the TENANCY class raised {type(error).__name__}")
     if fault is None or not is_sender_fault(fault.error, fault.detail):
-        error_text = "workers cannot read the payloads or look up the tenant"
+        error_text = "workers cannot read the payloads, look up the tenant or open connections"
         return Stall(endpoint, since, error=error_text if endpoint.state.blocked_at else "")
     code = f"{fault.error}: {fault.detail}" if fault.detail else fault.error
     return Stall(endpoint, since, explain_failure(fault) or UNKNOWN_STALL, f"attempts fail with {code}")

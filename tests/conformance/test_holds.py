@@ -278,6 +278,24 @@ def test_deliveries_are_late_from_the_end_of_their_wait(start, simulation, monit
     prometheus.assert_fired(["WebhookDeliveriesWait", "WebhookWorkStalled"])
 
 
+@pytest.mark.parametrize("has_pending", [True, False])
+def test_suspended_endpoint_does_not_count_as_failing(simulation, monitor, product, has_pending):
+    """Otherwise, WebhookFailing would stay open for as long as the suspension lasts."""
+    open_breaker(simulation, product)
+    simulation.wait(minutes=30)
+    assert scrape()["webhook_endpoints{failing}"] == 1
+    if has_pending:
+        product(TENANCY=host.SETTINGS["TENANCY"])
+        host.troubles.add((host.Kind.SUSPENSION, "acme"))
+        simulation.wait(hours=1)
+    else:
+        Delivery.objects.filter(state="pending").update(state="exhausted", due_at=None, finished_at=now())
+        Tenant.objects.update_or_create(id="acme", defaults={"suspended_at": now()})
+    samples = scrape()
+    assert samples["webhook_endpoints{failing}"] == 0
+    assert samples["webhook_endpoints{suspended}"] == 1
+
+
 def test_buffering_endpoints_do_not_hide_a_late_delivery(simulation, monitor, product, monkeypatch):
     monkeypatch.setattr(metrics, "MAX_CHECKED_ENDPOINTS", 1)
     buffer(simulation, product)

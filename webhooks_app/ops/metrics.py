@@ -39,11 +39,12 @@ from ..pipeline.totals import (
     Totals,
     read_totals,
 )
+from ..tenancy import build_suspension_filter
 from .doctor import run_check
 from .doctor.finding import Level
 from .doctor.notifications import get_notifications_age
 from .doctor.pruning import get_pruning_age
-from .holds import DISABLED, NOT_POLLED, PAUSED
+from .holds import DISABLED, NOT_POLLED, PAUSED, SUSPENDED
 from .problems import PROGRESS_CHECKS
 from .subscriptions import find_failing_subscriptions
 from .undelivered.backlog import find_oldest_due
@@ -259,6 +260,7 @@ def _collect_endpoints(alias: str, stalls: Sequence[Stall]) -> Metric:
         When(PAUSED.condition, then=Value("paused")),
         When(pk__in=[stall.endpoint.pk for stall in stalls], then=Value("stalled")),
         When(NOT_POLLED.condition, then=Value("not_polled")),
+        When(SUSPENDED.condition | build_suspension_filter(alias), then=Value("suspended")),
         When(state__consecutive_failures__gte=MIN_CONSECUTIVE_FAILURES, then=Value("failing")),
         default=Value("working"),
     )
@@ -271,7 +273,7 @@ def _collect_endpoints(alias: str, stalls: Sequence[Stall]) -> Metric:
         labels=["state"],
     )
     pull_states = ["not_polled"] if current().PULL_ENDPOINTS or "not_polled" in counts else []
-    for name in ("working", "failing", "stalled", "paused", "off", *pull_states):
+    for name in ("working", "failing", "stalled", "paused", "suspended", "off", *pull_states):
         gauge.add_metric([name], counts.get(name, 0))
     return gauge
 

@@ -139,6 +139,51 @@ def test_retries_that_are_almost_due_need_no_decision(create, receiver, portal):
     assert "Still to be sent: 3" in text_of(portal.get(progress.wsgi_request.path))
 
 
+def test_retries_that_are_no_longer_subscribed_to_are_not_offered(create, receiver, portal):
+    endpoint = create()
+    fail(receiver, 2)
+    endpoints.update(endpoint, event_types=["order.shipped"])
+    page = portal.post(f"/portal/{endpoint.public_id}/test/", follow=True)
+    assert "is ready" in text_of(page)
+    assert not re.search(r"Recover \d", text_of(page))
+
+
+def hold(receiver):
+    """Emit an event whose receiver asks for a long delay, and one that is held behind it."""
+    receiver.status = 503
+    receiver.headers = {"Retry-After": "7200"}
+    ids = send(1) + send(1)
+    receiver.status = 200
+    receiver.headers = {}
+    return ids
+
+
+@pytest.mark.parametrize("place", ["portal", "admin"])
+def test_recovery_after_a_test_ends_the_receivers_hold(create, receiver, portal, admin_client, place):
+    endpoint = create()
+    ids = hold(receiver)
+    page = portal.post(f"/portal/{endpoint.public_id}/test/", follow=True)
+    if place == "admin":
+        press(admin_client, follow(admin_client, admin_client.get(CUSTOMER_PAGE), "Recover 1"), "Recover 1")
+    else:
+        press(portal, page, "Recover 1")
+    work()
+    assert list_received(receiver) == sorted(ids)
+
+
+@pytest.mark.parametrize("reason", ["untested", "paused"])
+def test_recovery_keeps_other_holds(create, receiver, portal, reason):
+    endpoint = create()
+    hold(receiver)
+    if reason == "paused":
+        endpoints.test(endpoint)
+        endpoints.pause(endpoint)
+    press(portal, portal.get(f"/portal/{endpoint.public_id}/recover/"), "Recover 1")
+    work()
+    assert Job.objects.get().done == 1
+    assert list_received(receiver) == []
+
+
 def test_delayed_event_is_included(create, receiver, portal):
     endpoint = create()
     ids = fail(receiver, 1)

@@ -17,13 +17,13 @@ from ..actions.deliveries.missed import MissedPage, list_missed_events
 from ..actions.endpoints.lifecycle import disable, dismiss_missed, enable, ignore, pause, resume
 from ..actions.endpoints.pull import rotate_token
 from ..actions.endpoints.secrets import rotate_secret
-from ..actions.jobs.recover import count_recoverable, recover
+from ..actions.jobs.recover import count_recoverable
 from ..exceptions import ActionError
 from ..models import Endpoint
 from ..pages import texts
 from ..pages.endpoint_form.delivery import SigningField, build_keep_secret_field, build_secret_field
 from ..pages.forms import TimestampField, TrimMixin, add_action_errors
-from ..pages.recovery import build_missed_rows, list_recovery_presets
+from ..pages.recovery import build_missed_rows, list_recovery_presets, start_recovery
 from .base import WebhooksAdmin, may_read_events, staff_actor
 from .pages import Action, NewToken, Preset, render
 from .replay import REPLAY
@@ -196,7 +196,7 @@ ACTIONS = {
         form=RecoverForm,
         count=lambda actor, endpoint, values: count_recoverable(actor, endpoint, **values),
         presets=_build_recovery_presets,
-        run=lambda actor, endpoint, values: recover(actor, endpoint, **values),
+        run=lambda actor, endpoint, values: start_recovery(actor, endpoint, **values),
     ),
     "cancel-open": Action(
         title="Cancel pending deliveries",

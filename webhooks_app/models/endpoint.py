@@ -422,9 +422,13 @@ class EndpointState(models.Model):
     @property
     def is_failing(self) -> bool:
         """Whether the latest attempt failed and no test has succeeded since. Matches the FAILING filter."""
+        return self.consecutive_failures > 0 and not self.has_passed_test
+
+    @property
+    def has_passed_test(self) -> bool:
+        """Whether an attempt has failed, and a test has succeeded since the last one that did."""
         tested_at, failed_at = self.tested_at, self.last_failure_at
-        has_passed_test = tested_at is not None and failed_at is not None and tested_at > failed_at
-        return self.consecutive_failures > 0 and not has_passed_test
+        return tested_at is not None and failed_at is not None and tested_at > failed_at
 
     @property
     def has_worked(self) -> bool:

@@ -89,7 +89,7 @@ def build_message(
             "portal_url": contact.portal_url or _build_portal_url(endpoint, recover_since),
             "missed_count": account.missed,
             "has_more_missed": account.has_more_missed,
-            "has_later_retries": account.later_retries > 0,
+            "has_later_retries": account.recoverable_retries > 0,
             "pending_count": account.pending,
             "has_more_pending": account.has_more_pending,
         }

@@ -9,13 +9,14 @@ from django.utils import timezone
 from django.utils.translation import gettext
 
 from .. import conf
-from ..actions.access.actor import Actor
+from ..actions.access.actor import WEBHOOKS_MANAGE, Actor
 from ..actions.deliveries.eligible import get_partner_id
 from ..actions.deliveries.missed import MissedEvent
-from ..actions.jobs.recover import count_recoverable_since
+from ..actions.endpoints.lifecycle import end_outdated_hold
+from ..actions.jobs.recover import count_recoverable_since, recover
 from ..core.incidents import ATTEMPT_DELAY
 from ..exceptions import ActionError
-from ..models import Delivery, Endpoint, Event
+from ..models import Delivery, Endpoint, Event, Job
 from ..ops.health import EndpointStatus, get_account_status
 from ..ops.undelivered.account import Account, load_account
 from ..ops.undelivered.counts import find_first_failed_time
@@ -48,7 +49,7 @@ def build_recovery_offer(account: Account) -> RecoveryOffer | None:
         return None
     status = get_account_status(account)
     is_ready = status in _READY_STATUSES
-    retries = account.later_retries if is_ready else 0
+    retries = account.recoverable_retries if is_ready else 0
     since = account.recovery_since if is_ready else account.missed_since
     total = account.recoverable + retries
     if since is None or not total:
@@ -60,6 +61,16 @@ def build_recovery_offer(account: Account) -> RecoveryOffer | None:
     else:
         advice = gettext("Recover missed events when the endpoint is working.")
     return RecoveryOffer(since, total, retries, is_ready, advice)
+
+
+def start_recovery(
+    actor: Actor, endpoint: Endpoint, *, since: datetime, until: datetime | None = None
+) -> Job:
+    """Start the recovery of a Recover button, which does not wait for an outdated `Retry-After` delay."""
+    job = recover(actor, endpoint, since=since, until=until)
+    if actor.may(WEBHOOKS_MANAGE):
+        end_outdated_hold(actor, endpoint)
+    return job
 
 
 def find_history_start(endpoint: Endpoint) -> datetime:

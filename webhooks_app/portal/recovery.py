@@ -14,14 +14,14 @@ from ..actions.deliveries.eligible import get_partner_id
 from ..actions.deliveries.missed import list_missed_events
 from ..actions.deliveries.search import get_readable_event_ids
 from ..actions.jobs.job import cancel_job
-from ..actions.jobs.recover import count_recoverable, recover
+from ..actions.jobs.recover import count_recoverable
 from ..exceptions import ActionError
 from ..models import Job
 from ..pages import texts
 from ..pages.forms import add_action_errors
 from ..pages.jobs import build_progress_context
 from ..pages.live import live_view
-from ..pages.recovery import build_missed_rows, find_history_start, list_recovery_presets
+from ..pages.recovery import build_missed_rows, find_history_start, list_recovery_presets, start_recovery
 from ..routing import reverse_url
 from .drafts import pop_draft
 from .endpoint_header import build_header_context, load_endpoint_account
@@ -49,7 +49,7 @@ def recover_events(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
                 total = count_recoverable(actor, endpoint, since=since)
             if total is None or _is_expected(request, total):
                 with submit_once(request, actor):
-                    job = recover(actor, endpoint, since=since)
+                    job = start_recovery(actor, endpoint, since=since)
                 return redirect(reverse_url("webhooks_portal:recovery", [job.public_id], request=request))
         except ActionError as error:
             total = None

@@ -210,6 +210,21 @@ def resume(actor: Actor, endpoint: Endpoint) -> Endpoint:
     return current
 
 
+def end_outdated_hold(actor: Actor, endpoint: Endpoint) -> None:
+    """End a delay that the receiver requested, if it has accepted a test since. A pause stays in effect.
+
+    The exceptions are those of `resume`.
+    """
+    require(actor, WEBHOOKS_MANAGE)
+    with locked_endpoint(actor, endpoint) as (current, state):
+        alias = conf.current().DATABASE
+        now = transactions.db_now(alias)
+        if _has_receiver_hold(state, now) and state.has_passed_test and not state.paused:
+            change_state(alias, state, _end_holds(state, now))
+            audit.record(actor, "webhook.resumed", current, now=now)
+            change_endpoint(alias, current, now)
+
+
 def _has_receiver_hold(state: EndpointState, now: datetime) -> bool:
     return state.hold_until is not None and state.hold_until > now
 

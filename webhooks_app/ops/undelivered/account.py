@@ -22,7 +22,7 @@ from .backlog import get_backlog_seconds
 from .downtime import MAX_PERIODS, Unqueued, count_unqueued
 from .outbox import find_stuck_events
 from .rate_limits import find_limiting_rate
-from .recoverable import count_recoverable_failures
+from .recoverable import count_recoverable_failures, count_recoverable_retries
 from .stalls import Stall, find_stalls
 
 # A delay shorter than this is normal scheduling latency.
@@ -77,6 +77,15 @@ class Ledger:
         endpoints = [row for row in self._endpoints if self.counts[row.pk].failed]
         eligible = {row.pk: self.get_eligible_events(row) for row in endpoints}
         return count_recoverable_failures(self.alias, endpoints, eligible, self.now)
+
+    @cached_property
+    def recoverable_retries(self) -> Counter[int]:
+        """The number of later retries that a recovery sends, by the ID of an endpoint that is not failing."""
+        endpoints = [
+            row for row in self._endpoints if self.counts[row.pk].later_retries and not row.state.is_failing
+        ]
+        eligible = {row.pk: self.get_eligible_events(row) for row in endpoints}
+        return count_recoverable_retries(self.alias, endpoints, eligible, self.now)
 
     @cached_property
     def stuck_events(self) -> dict[int, datetime]:
@@ -141,8 +150,14 @@ class Account:
 
     @property
     def later_retries(self) -> int:
-        """The number of retrying events that a recovery would send sooner than their schedule."""
+        """The number of retrying events whose next attempt is more than a minute away."""
         return self._counts.later_retries
+
+    @property
+    def recoverable_retries(self) -> int:
+        """The number of later retries that a recovery would send now. It is 0 for a failing endpoint."""
+        is_wanted = self.later_retries and not self.endpoint.state.is_failing
+        return self._ledger.recoverable_retries[self.endpoint.pk] if is_wanted else 0
 
     @cached_property
     def unqueued(self) -> Unqueued:

@@ -62,12 +62,12 @@ class DeliveryCounts(NamedTuple):
 
 
 # The pending deliveries that a recovery makes due.
-_IS_LATER_RETRY_SQL: Final = "last_error <> '' AND due_at > %(soon)s"
+IS_LATER_RETRY_SQL: Final = "last_error <> '' AND due_at > %(soon)s"
 # The limit applies to each priority, so that a backlog of new events cannot hide the retries. A delayed
 # delivery counts only from the end of its wait.
 _PENDING_SQL: Final = " UNION ALL ".join(
     f"""SELECT * FROM (SELECT {_IS_RETRYING_SQL} AS is_retrying,
-    CASE WHEN {_IS_LATER_RETRY_SQL} THEN occurred_at END AS retry_occurred_at,
+    CASE WHEN {IS_LATER_RETRY_SQL} THEN occurred_at END AS retry_occurred_at,
     COALESCE(delayed_until, occurred_at) AS occurred_at FROM webhooks_app_delivery d
     WHERE d.endpoint_id = %(id)s AND d.state = '{PENDING}' AND d.priority = {priority}
     {"AND d.due_at <= %(now)s" if priority == Delivery.Priority.DELAYED else ""}

@@ -1,7 +1,6 @@
-"""Count the missed deliveries that a recovery can still send.
+"""Count the missed deliveries and the later retries that a recovery can still send.
 
-A missed event cannot be sent after it has expired or was erased, or if the endpoint no longer subscribes to
-it.
+A recovery skips an event that has expired or was erased, or to which the endpoint no longer subscribes.
 """
 
 from collections import Counter
@@ -10,20 +9,29 @@ from datetime import datetime
 from typing import Final
 
 from ...actions.deliveries.eligible import EligibleEvents
-from ...core.states import FAILED_STATES
+from ...actions.jobs.recover import MIN_RETRY_DELAY
+from ...core.states import FAILED_STATES, PENDING
 from ...db.transactions import open_cursor
-from ...models import Endpoint, Event
+from ...models import Delivery, Endpoint, Event
 from ...pipeline.states import EPOCH
 from . import counts
 from .downtime import MATCHED_COLUMNS
 
-# The subquery selects the same deliveries as the count of failed deliveries, through the same index.
+# The same deliveries as the count of failed deliveries, through the same index.
+_FAILURES_SQL: Final = f"""SELECT d.event_id FROM webhooks_app_delivery d
+WHERE d.first_delivered_at IS NULL AND d.state IN ({", ".join(f"'{state}'" for state in FAILED_STATES)})
+AND (d.endpoint_id, d.finished_at) > (%(endpoint_id)s, %(dismissed_at)s) AND d.endpoint_id <= %(endpoint_id)s
+AND d.occurred_at > %(cutoff)s ORDER BY d.endpoint_id, d.finished_at LIMIT %(limit)s"""
+_RETRIES_SQL: Final = " UNION ALL ".join(
+    f"""SELECT * FROM (SELECT d.event_id FROM webhooks_app_delivery d
+    WHERE d.endpoint_id = %(endpoint_id)s AND d.state = '{PENDING}' AND d.priority = {priority}
+    AND {counts.IS_LATER_RETRY_SQL} AND d.occurred_at > %(cutoff)s
+    ORDER BY d.due_at, d.id LIMIT %(limit)s) AS priority_{priority}"""
+    for priority in Delivery.Priority.values
+    if priority != Delivery.Priority.DELAYED
+)
 _GROUPS_SQL: Final = f"""SELECT %(endpoint_id)s, count(*), min(e.id), {", ".join(MATCHED_COLUMNS)}
-FROM (SELECT d.event_id FROM webhooks_app_delivery d
- WHERE d.first_delivered_at IS NULL AND d.state IN ({", ".join(f"'{state}'" for state in FAILED_STATES)})
- AND (d.endpoint_id, d.finished_at) > (%(endpoint_id)s, %(dismissed_at)s) AND d.endpoint_id <= %(endpoint_id)s
- AND d.occurred_at > %(cutoff)s ORDER BY d.endpoint_id, d.finished_at LIMIT %(limit)s) AS failed
-JOIN webhooks_app_event e ON e.id = failed.event_id
+FROM ({{deliveries}}) AS found JOIN webhooks_app_event e ON e.id = found.event_id
 WHERE (e.expires_at IS NULL OR e.expires_at > %(now)s) AND (e.body IS NOT NULL OR e.outbox_alias IS NOT NULL)
 GROUP BY {", ".join(MATCHED_COLUMNS)}"""
 _COLUMN_TYPES: Final = {"endpoint_id": "bigint", "dismissed_at": "timestamptz", "cutoff": "timestamptz"}
@@ -36,12 +44,30 @@ def count_recoverable_failures(
 
     Payloads are not read, so an event counts even if it fails a payload filter that was added later.
     """
+    return _count_recoverable(_FAILURES_SQL, alias, endpoints, eligible, now=now)
+
+
+def count_recoverable_retries(
+    alias: str, endpoints: Sequence[Endpoint], eligible: Mapping[int, EligibleEvents], now: datetime
+) -> Counter[int]:
+    """Count the later retries, like `count_recoverable_failures()`."""
+    return _count_recoverable(_RETRIES_SQL, alias, endpoints, eligible, now=now)
+
+
+def _count_recoverable(
+    deliveries_sql: str,
+    alias: str,
+    endpoints: Sequence[Endpoint],
+    eligible: Mapping[int, EligibleEvents],
+    *,
+    now: datetime,
+) -> Counter[int]:
     table = [
         (row.pk, row.state.dismissed_at or EPOCH, eligible[row.pk].retention_cutoff) for row in endpoints
     ]
     with open_cursor(alias) as tx:
-        params = {"now": now, "limit": counts.MAX_COUNTED}
-        groups = tx.query_union(_GROUPS_SQL, params, (_COLUMN_TYPES, table))
+        params = {"now": now, "soon": now + MIN_RETRY_DELAY, "limit": counts.MAX_COUNTED}
+        groups = tx.query_union(_GROUPS_SQL.format(deliveries=deliveries_sql), params, (_COLUMN_TYPES, table))
     totals: Counter[int] = Counter()
     for endpoint_id, total, event_pk, *values in groups:
         event = Event(pk=event_pk, **dict(zip(MATCHED_COLUMNS, values, strict=True)))

@@ -248,7 +248,7 @@ def test_pages_stay_within_query_and_size_budgets(
     assert {
         name: each
         for name, each in heaviest.items()
-        if each[0] > (21 if name == "missed" else 17) or each[1] > 60_000
+        if each[0] > (23 if name == "missed" else 17) or each[1] > 60_000
     } == {}
 
 

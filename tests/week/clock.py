@@ -22,6 +22,8 @@ TIMED_MODULES = (
 )
 # These modules keep a time for the life of the process, so a simulated time would affect later tests.
 UNTIMED_MODULES = ("webhooks_app.pipeline.announce", "webhooks_app.pipeline.tracing")
+# Later than any machine's real monotonic clock, with which a batch's simulated deadline is compared.
+MONOTONIC_START = 100_000_000.0
 
 
 class WeekClock(Still):
@@ -36,7 +38,7 @@ class WeekClock(Still):
         return self.start + self.ahead
 
     def monotonic(self):
-        return 1_000.0 + self.ahead.total_seconds()
+        return MONOTONIC_START + self.ahead.total_seconds()
 
     def install(self, monkeypatch):
         """Make the app read this clock. Call this after the worker's modules have been imported."""

@@ -29,7 +29,8 @@ class OutboxOnly:
 
 
 @pytest.fixture(scope="module", autouse=True)
-def _router():
+def _router(shop):
+    """This override must end before that of `shop`, or it would restore that one's settings."""
     with override_settings(DATABASE_ROUTERS=[OutboxOnly(), *settings.DATABASE_ROUTERS]):
         yield
 

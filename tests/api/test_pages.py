@@ -285,6 +285,7 @@ def test_jobs(mine: Api) -> None:
         "total": 7,
         "done": 0,
         "skipped": 0,
+        "superseded": 0,
         "created_at": "2026-10-01T12:00:00.123Z",
         "started_at": None,
         "finished_at": None,

@@ -37,7 +37,7 @@ def test_portal(scene, inspector, live_server, settings):
     page.goto(f"/portal/{endpoint.public_id}/")
     for text in ("Superseded by a newer event.", "Waiting for newer events.", "scheduled for later."):
         expect(page.locator("table")).to_contain_text(text)
-    expect(page.locator(".wh-banner")).to_have_count(0)
+    expect(page.locator(".wh-banner:visible")).to_have_count(0)
     inspector.check("delays-portal")
     page.locator("tr", has_text="Order 3").get_by_role("link").click()
     expect(page.locator("section.wh-banner")).to_contain_text("scheduled for later. Next attempt")

@@ -10,6 +10,8 @@ from .statements import collected, harmful
 # Empty tables may be locked.
 FIRST = 1
 DROPPED = re.compile("DROP (COLUMN|TABLE|INDEX|CONSTRAINT)|^LOCK TABLE")
+# This locks only the rows of canceled events.
+EXPIRES_CANCELLED = re.compile(r'UPDATE \S+ SET "expires_at" = \S+ WHERE \S+"cancelled_at" IS NOT NULL')
 EVENT = 'ALTER TABLE "webhooks_app_event"'
 
 
@@ -33,7 +35,7 @@ def test_reversing_does_not_block_except_to_drop_columns(postgres: Database):
             postgres.migrate(name)
         # Dropping a column changes only the catalog.
         others = [each for each in harmful(statements) if not DROPPED.search(each)]
-        assert others == [], name
+        assert [each for each in others if not EXPIRES_CANCELLED.fullmatch(each)] == [], name
 
 
 @pytest.mark.parametrize(

@@ -14,9 +14,7 @@ class Migration(migrations.Migration):
         AddField(model_name="outboxentry", name="row_key", field=models.CharField(max_length=32, null=True)),
         AddField(model_name="event", name="row_key", field=models.CharField(max_length=32, null=True)),
         AddField(model_name="event", name="erased_at", field=models.DateTimeField(null=True)),
-        AddField(
-            model_name="job", name="superseded", field=models.PositiveIntegerField(db_default=0, default=0)
-        ),
+        AddField(model_name="job", name="superseded", field=models.IntegerField(db_default=0, default=0)),
         AddIndex(
             model_name="event",
             index=models.Index(

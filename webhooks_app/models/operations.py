@@ -50,7 +50,7 @@ class Job(TolerantJsonModel):
     done = models.PositiveIntegerField(default=0)
     skipped = models.PositiveIntegerField(default=0)
     # How many of the skipped rows debouncing discarded.
-    superseded = models.PositiveIntegerField(default=0, db_default=0)
+    superseded = models.IntegerField(default=0, db_default=0)
     cursor = models.BigIntegerField(default=0)
     error = models.CharField(max_length=200, default="")
     claimed_until = models.DateTimeField(null=True, help_text="When the current worker's claim expires.")

@@ -1,0 +1,67 @@
+# The jobs run as root in a Debian container, where the tests install their own servers and Chromium with apt.
+# On the runner itself they could not, and Ubuntu's AppArmor rules would block Chromium's sandbox.
+name: CI
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+concurrency:
+  group: ${{ github.workflow }}-${{ github.ref }}
+  cancel-in-progress: ${{ github.event_name == 'pull_request' }}
+
+jobs:
+  checks:
+    name: Lint and all tests
+    runs-on: ubuntu-latest
+    timeout-minutes: 90
+    container:
+      image: python:3.11-bookworm
+      # Without an init process, the servers that tests kill would remain as zombies.
+      options: --init --shm-size 1g
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          fetch-depth: 0  # The compatibility tests run the code of earlier releases.
+          persist-credentials: false
+      - name: Let git read the checkout, which another user owns
+        run: git config --system --add safe.directory "$GITHUB_WORKSPACE"
+      - uses: actions/setup-node@v5
+        with:
+          node-version: 22
+      - name: Install the programs of optional tests
+        run: apt-get update && apt-get install --yes --no-install-recommends faketime jq
+      - run: .ci/run
+
+  matrix:
+    name: Python ${{ matrix.python }}
+    runs-on: ubuntu-latest
+    timeout-minutes: 90
+    strategy:
+      fail-fast: false
+      matrix:
+        # noxfile.py chooses the Django version.
+        python: ["3.11", "3.12", "3.13", "3.14", "3.15"]
+    container:
+      image: python:${{ matrix.python }}-bookworm
+      options: --init --shm-size 1g
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          fetch-depth: 0
+          persist-credentials: false
+      - name: Let git read the checkout, which another user owns
+        run: git config --system --add safe.directory "$GITHUB_WORKSPACE"
+      - uses: actions/setup-node@v5
+        with:
+          node-version: 22
+      - name: Install the servers
+        run: |
+          make setup
+          .venv/bin/python -c "from scripts import services; services.install_missing(list(services.PACKAGES))"
+      - run: make matrix ARGS="-p ${{ matrix.python }}"

@@ -3,7 +3,9 @@
 from datetime import UTC, datetime
 from typing import Any
 
-from webhooks_app.core import envelope
+from bench.compat import load_internal
+
+build_parts = load_internal("core.events.envelope:build_parts", "core.envelope:build_parts")
 
 TYPE = "order.shipped"
 _LINES = [{"sku": f"article-{index}", "quantity": index, "price": "1.10"} for index in range(8)]
@@ -16,7 +18,7 @@ def data(**extra: Any) -> dict[str, Any]:
 
 def body(event_id: str) -> bytes:
     """Return the envelope that `emit()` builds for `data()`."""
-    parts = envelope.build_parts(
+    parts = build_parts(
         id=event_id,
         type=TYPE,
         api_version="2026-10-01",

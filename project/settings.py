@@ -14,7 +14,7 @@ from django.core.exceptions import ImproperlyConfigured
 
 from project.dev_secrets import get_or_create_secret
 from webhooks_app import beat_schedule
-from webhooks_app.core.trimming import trim
+from webhooks_app.core.text.trimming import trim
 
 ROOT = Path(__file__).resolve().parent.parent
 DATA = ROOT / "data"

@@ -34,7 +34,7 @@ Message = tuple[str | None, str, str]
 
 
 class MakeMessages(makemessages.Command):
-    """Django's makemessages, extended to extract the arguments of `core.texts.translatable()`."""
+    """Django's makemessages, extended to extract the arguments of `core.text.texts.translatable()`."""
 
     xgettext_options = [*makemessages.Command.xgettext_options, "--keyword=translatable"]
 

@@ -11,7 +11,7 @@ import pytest
 @pytest.fixture(autouse=True)
 def new_scheduler_state() -> None:
     """Forget the cursors, rate-limit tokens and backoffs of earlier tests, which reuse tenants and keys."""
-    from webhooks_app.pipeline.scheduler_state import SchedulerState, inline_state
+    from webhooks_app.pipeline.scheduling.scheduler_state import SchedulerState, inline_state
 
     new_state = SchedulerState()
     for field in fields(new_state):

@@ -7,9 +7,9 @@ import pytest
 from django.test import override_settings
 
 from webhooks_app import conf
-from webhooks_app.core.overrides import Bounds
-from webhooks_app.core.policies import PRESETS, STRICT
-from webhooks_app.core.rate import Rate
+from webhooks_app.core.retries.overrides import Bounds
+from webhooks_app.core.retries.policies import PRESETS, STRICT
+from webhooks_app.core.retries.rate import Rate
 from webhooks_app.exceptions import ConfigurationError
 
 

@@ -15,7 +15,7 @@ from django.utils.translation import gettext_lazy
 from tests.testapp.models import Customer, Order
 from webhooks_app.events import EventRef, emit, emit_many
 from webhooks_app.models import OutboxEntry, OwnerSequence
-from webhooks_app.pipeline import emit as outbox
+from webhooks_app.pipeline.emitting import emit as outbox
 
 pytestmark = pytest.mark.django_db
 

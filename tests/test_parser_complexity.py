@@ -13,8 +13,13 @@ from webhooks_app.api import idempotency, parsers, renderers
 from webhooks_app.api.authentication import KeyAuthentication
 from webhooks_app.api.cloudevents import CloudEvent, from_headers
 from webhooks_app.api.serializers.fields import Timestamp
-from webhooks_app.core import encryption, headers, ids, matching, retry, ssrf
-from webhooks_app.core.untrusted import sanitize_name
+from webhooks_app.core import ids
+from webhooks_app.core.addresses import ssrf
+from webhooks_app.core.http import headers
+from webhooks_app.core.matching import subscriptions as matching
+from webhooks_app.core.retries import retry
+from webhooks_app.core.secrets import encryption
+from webhooks_app.core.text.untrusted import sanitize_name
 from webhooks_app.net.connections import _STATUS_LINE
 from webhooks_app.net.responses import sanitize_headers
 from webhooks_app.pages.endpoint_form.fields import parse_duration

@@ -12,9 +12,9 @@ from django.db import transaction
 
 import webhooks_app
 from webhooks_app import conf, create_endpoint, emit
-from webhooks_app.core.encryption import EncryptionError
+from webhooks_app.core.addresses.ssrf import Refused, check_url
 from webhooks_app.core.extras import REQUIREMENTS
-from webhooks_app.core.ssrf import Refused, check_url
+from webhooks_app.core.secrets.encryption import EncryptionError
 from webhooks_app.destinations.encryption import decrypt_secret
 from webhooks_app.destinations.kinds import KINDS
 from webhooks_app.destinations.network import get_net_options

@@ -41,11 +41,11 @@ if TYPE_CHECKING:
     from .connect.bulk import emit_model_events
     from .connect.changes import defer_model_events
     from .connect.django_webhook import connect_django_webhook_models
-    from .core.secret_references import SecretReference
+    from .core.secrets.references import SecretReference
     from .endpoints import create_endpoint
     from .event_types import event_type
     from .events import EventRef, aemit, aemit_many, cancel_event, emit, emit_many
-    from .pipeline.listeners import FannedOut, on_event
+    from .pipeline.reporting.listeners import FannedOut, on_event
     from .portal_links import create_portal_link, revoke_portal_link
     from .subscribers import has_subscribers
     from .tenants import remove_tenant
@@ -54,8 +54,8 @@ _MODULE_BY_NAME = {
     "Actor": "actions.access.actor",
     "BroadcastRef": "broadcasts",
     "EventRef": "events",
-    "FannedOut": "pipeline.listeners",
-    "SecretReference": "core.secret_references",
+    "FannedOut": "pipeline.reporting.listeners",
+    "SecretReference": "core.secrets.references",
     "aemit": "events",
     "aemit_many": "events",
     "beat_schedule": "beat",
@@ -71,7 +71,7 @@ _MODULE_BY_NAME = {
     "emit_model_events": "connect.bulk",
     "event_type": "event_types",
     "has_subscribers": "subscribers",
-    "on_event": "pipeline.listeners",
+    "on_event": "pipeline.reporting.listeners",
     "remove_tenant": "tenants",
     "revoke_portal_link": "portal_links",
 }

@@ -42,7 +42,7 @@ from .actions.python_caller import (
     use_argument_names,
 )
 from .core.pull import DEFAULT_LIMIT
-from .core.trimming import trim
+from .core.text.trimming import trim
 from .models import Attempt, Endpoint, Job
 from .pipeline.pull.offer import PulledMessage
 from .scrubbing import protect_error_reports

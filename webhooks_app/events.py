@@ -21,10 +21,11 @@ from .conf import current
 from .db.transactions import UNMIGRATED_MESSAGE, is_missing_schema_error, open_cursor
 from .exceptions import InvalidEvent, NotFound, OutboxError
 from .models import OutboxEntry
-from .pipeline import publisher, tracing
-from .pipeline.cancellation import request_cancellation
-from .pipeline.deduplication import resolve_ids
-from .pipeline.emit import Draft, EventRef, append_to_outbox, build_draft, build_event_key
+from .pipeline import publisher
+from .pipeline.delays.cancellation import request_cancellation
+from .pipeline.emitting.deduplication import resolve_ids
+from .pipeline.emitting.emit import Draft, EventRef, append_to_outbox, build_draft, build_event_key
+from .pipeline.reporting import tracing
 from .scrubbing import protect_error_reports
 from .tenancy import RetentionLookup, load_retention_days
 

@@ -23,7 +23,7 @@ Every exception has a machine-readable `code`. Some also subclass the matching b
 
 from collections.abc import Sequence
 
-from .core.untrusted import escape_unprintable
+from .core.text.untrusted import escape_unprintable
 
 __all__ = [
     "ActionError",

@@ -6,12 +6,12 @@ from django.db.models import Q
 
 from .actions.deliveries.eligible import build_subscription
 from .conf import current
-from .core.channels import split_channels
-from .core.matching import EventAttributes, is_subscribed
+from .core.matching.channels import split_channels
+from .core.matching.subscriptions import EventAttributes, is_subscribed
 from .events import Reference, prepare
 from .models import Endpoint
-from .pipeline.emit import Draft
-from .pipeline.listeners import has_listener
+from .pipeline.emitting.emit import Draft
+from .pipeline.reporting.listeners import has_listener
 from .tenancy import load_partner_id
 
 __all__ = ["has_subscribers"]

@@ -18,7 +18,9 @@ from webhooks_app.db.transactions import db_now
 from webhooks_app.models import EndpointState
 from webhooks_app.pipeline.lease.claim import claim_deliveries
 
-Capacity = load_internal("pipeline.admission:Capacity", "pipeline.gates:Room")
+Capacity = load_internal(
+    "pipeline.scheduling.admission:Capacity", "pipeline.admission:Capacity", "pipeline.gates:Room"
+)
 release_lease = load_internal("pipeline.record.write:release_lease", "pipeline.record.write:give_back")
 poll_database = load_internal("worker.polling:poll_database", "worker.watch:look")
 run_sweep = load_internal("worker.sweep:run_sweep", "worker.tick:tick")

@@ -21,8 +21,8 @@ from webhooks_app.models import Delivery, EndpointState, Event, Job, OutboxEntry
 from webhooks_app.ops.doctor.finding import Level
 from webhooks_app.ops.doctor.flow import check_jobs
 from webhooks_app.ops.problems import find_problems
-from webhooks_app.pipeline import listeners
 from webhooks_app.pipeline.fan_out import batch
+from webhooks_app.pipeline.reporting import listeners
 from webhooks_app.testing import captured_events
 from webhooks_app.worker import inline
 from webhooks_app.worker.jobs import run_batch, run_jobs

@@ -14,8 +14,8 @@ from tests.plans import explained
 from webhooks_app import broadcast, emit
 from webhooks_app.actions.jobs import broadcast as steps
 from webhooks_app.models import Delivery, Endpoint, EndpointState, Event, Job, OutboxEntry, Tenant
-from webhooks_app.pipeline.admission import Capacity
 from webhooks_app.pipeline.lease.claim import claim_deliveries
+from webhooks_app.pipeline.scheduling.admission import Capacity
 from webhooks_app.worker import inline
 from webhooks_app.worker.throttle import THROTTLED_BULK_LIMIT
 

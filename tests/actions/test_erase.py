@@ -20,7 +20,7 @@ from webhooks_app.core.states import CANCELLED, DELIVERED, EXHAUSTED, PENDING
 from webhooks_app.events import emit
 from webhooks_app.exceptions import InvalidRequest, PermissionDenied
 from webhooks_app.models import Attempt, AuditEntry, Delivery, EndpointState, Event, Job, OutboxEntry
-from webhooks_app.pipeline.payloads import read_payloads
+from webhooks_app.pipeline.events.payloads import read_payloads
 from webhooks_app.signals import delivery_ended
 from webhooks_app.worker.jobs import run_jobs
 

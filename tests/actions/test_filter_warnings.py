@@ -14,9 +14,9 @@ from tests.actions.builders import OPERATOR
 from webhooks_app import create_endpoint, emit, endpoints, event_type, event_types
 from webhooks_app.actions.endpoints.register import register_endpoint
 from webhooks_app.actions.endpoints.update import update_endpoint
-from webhooks_app.core import filter_advice
-from webhooks_app.core.filter_values import Values
-from webhooks_app.core.filters import compile_filter
+from webhooks_app.core.filters import advice as filter_advice
+from webhooks_app.core.filters.conditions import compile_filter
+from webhooks_app.core.filters.values import Values
 from webhooks_app.exceptions import InvalidEvent, InvalidRequest
 from webhooks_app.models import Delivery, Endpoint, Tenant
 from webhooks_app.worker import inline

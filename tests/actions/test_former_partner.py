@@ -20,7 +20,7 @@ from webhooks_app.actions.endpoints.register import register_endpoint
 from webhooks_app.actions.endpoints.secrets import rotate_secret
 from webhooks_app.actions.endpoints.update import update_endpoint
 from webhooks_app.actions.jobs.recover import recover
-from webhooks_app.core.matching import EventAttributes
+from webhooks_app.core.matching.subscriptions import EventAttributes
 from webhooks_app.exceptions import Conflict, PermissionDenied
 from webhooks_app.models import AuditEntry, Delivery, Endpoint, EndpointState, Job, Partner, Tenant
 from webhooks_app.signals import endpoint_disabled

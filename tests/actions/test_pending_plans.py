@@ -16,7 +16,7 @@ from webhooks_app.actions.deliveries.missed import CHUNK_SIZE, list_missed_event
 from webhooks_app.actions.endpoints.update import update_endpoint
 from webhooks_app.actions.jobs.job import BATCH_SIZE
 from webhooks_app.actions.jobs.retry_now import MAX_INLINE_DELIVERIES, RetryNowSteps
-from webhooks_app.core.policies import PRESETS
+from webhooks_app.core.retries.policies import PRESETS
 from webhooks_app.core.states import CANCELLED
 from webhooks_app.db.transactions import open_cursor
 from webhooks_app.models import Delivery, Endpoint, Job

@@ -33,7 +33,7 @@ from webhooks_app.models import (
     OutboxEntry,
     Tenant,
 )
-from webhooks_app.pipeline.totals import update_totals
+from webhooks_app.pipeline.statistics.totals import update_totals
 
 pytestmark = pytest.mark.django_db
 

@@ -18,14 +18,14 @@ from tests.actions.builders import (
 from tests.pipeline.receiver import Receiver, reply
 from webhooks_app.actions.deliveries.eligible import has_payload
 from webhooks_app.actions.deliveries.replay import replay
-from webhooks_app.core.envelope import build_parts, build_replay_envelope, format_timestamp
+from webhooks_app.core.events.envelope import build_parts, build_replay_envelope, format_timestamp
 from webhooks_app.core.states import DEAD_LETTERED, DELIVERED, EXHAUSTED, PENDING
 from webhooks_app.db.transactions import open_cursor
 from webhooks_app.destinations import https
 from webhooks_app.exceptions import InvalidRequest
 from webhooks_app.models import Delivery, Endpoint, Event, OutboxEntry
+from webhooks_app.pipeline.events.payloads import read_payloads
 from webhooks_app.pipeline.fan_out.write import read_operational_events
-from webhooks_app.pipeline.payloads import read_payloads
 from webhooks_app.worker import inline
 
 pytestmark = pytest.mark.django_db

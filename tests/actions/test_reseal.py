@@ -6,7 +6,7 @@ import pytest
 
 from tests.actions.builders import make_endpoint, tenant
 from webhooks_app.actions.endpoints.secrets import ReencryptionResult, reencrypt_secrets, rotate_secret
-from webhooks_app.core.encryption import Keyring
+from webhooks_app.core.secrets.encryption import Keyring
 from webhooks_app.destinations.config import load_configs
 from webhooks_app.exceptions import ConfigurationError
 from webhooks_app.models import AuditEntry, Endpoint, EndpointSecret

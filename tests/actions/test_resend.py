@@ -22,9 +22,9 @@ from webhooks_app.models import (
     OutboxEntry,
     Tenant,
 )
-from webhooks_app.pipeline import manual
-from webhooks_app.pipeline.in_flight import InFlight, ResultsNotRecordedError
-from webhooks_app.pipeline.manual import ManualResult
+from webhooks_app.pipeline.sending import manual
+from webhooks_app.pipeline.sending.in_flight import InFlight, ResultsNotRecordedError
+from webhooks_app.pipeline.sending.manual import ManualResult
 
 pytestmark = pytest.mark.django_db
 
@@ -232,7 +232,7 @@ def test_unsent_request_changes_nothing(state, endpoint, receiver, monkeypatch):
     def fail(*_: object) -> None:
         raise OperationalError("away")
 
-    monkeypatch.setattr("webhooks_app.pipeline.in_flight.load_payloads", fail)
+    monkeypatch.setattr("webhooks_app.pipeline.sending.in_flight.load_payloads", fail)
     with pytest.raises(OperationalError):
         resend(OPERATOR, row)
     row.refresh_from_db()

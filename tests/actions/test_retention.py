@@ -19,7 +19,7 @@ from webhooks_app.actions.jobs.recover import recover
 from webhooks_app.actions.retention.prune import prune
 from webhooks_app.exceptions import Conflict
 from webhooks_app.models import Attempt, Delivery, Endpoint, Event, Job, Tenant
-from webhooks_app.pipeline.payloads import read_payloads
+from webhooks_app.pipeline.events.payloads import read_payloads
 from webhooks_app.worker import inline
 from webhooks_app.worker.jobs import run_jobs
 

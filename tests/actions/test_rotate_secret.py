@@ -11,7 +11,7 @@ from tests.actions.builders import OPERATOR, make_endpoint, tenant, together
 from webhooks_app.actions.endpoints import keys
 from webhooks_app.actions.endpoints.lifecycle import delete_endpoint
 from webhooks_app.actions.endpoints.secrets import rotate_secret
-from webhooks_app.core.encryption import EncryptionError
+from webhooks_app.core.secrets.encryption import EncryptionError
 from webhooks_app.destinations.config import load_configs
 from webhooks_app.destinations.encryption import decrypt_secret
 from webhooks_app.exceptions import Conflict, InvalidRequest, NotFound, PermissionDenied

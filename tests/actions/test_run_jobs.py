@@ -18,7 +18,7 @@ from webhooks_app.actions.jobs.recover import recover
 from webhooks_app.core.states import EXHAUSTED, PENDING
 from webhooks_app.exceptions import Conflict, NotFound, PermissionDenied
 from webhooks_app.models import AuditEntry, Delivery, Endpoint, Job
-from webhooks_app.pipeline import requeue
+from webhooks_app.pipeline.deliveries import requeue
 from webhooks_app.pipeline.publisher import RUN_JOBS
 from webhooks_app.worker import jobs as run_jobs_module
 from webhooks_app.worker import loop

@@ -18,7 +18,7 @@ from webhooks_app.actions.jobs.bulk_retry import bulk_retry
 from webhooks_app.actions.jobs.recover import recover
 from webhooks_app.exceptions import InvalidRequest, TooManyRequests
 from webhooks_app.models import Endpoint
-from webhooks_app.pipeline import requeue
+from webhooks_app.pipeline.deliveries import requeue
 
 pytestmark = pytest.mark.django_db
 

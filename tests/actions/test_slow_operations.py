@@ -20,7 +20,7 @@ from webhooks_app.actions.jobs.recover import count_recoverable
 from webhooks_app.db import transactions
 from webhooks_app.exceptions import TooManyRequests
 from webhooks_app.models import Endpoint, RateBucket
-from webhooks_app.pipeline import manual
+from webhooks_app.pipeline.sending import manual
 
 pytestmark = pytest.mark.django_db
 

@@ -11,7 +11,7 @@ from django.test import Client
 from tests.admin import rows
 from tests.admin.pages import fields_of, list_url, page_url, settings_url
 from webhooks_app import emit, event_types
-from webhooks_app.core import overrides
+from webhooks_app.core.retries import overrides
 from webhooks_app.models import ApiKey, Endpoint, TopicSubscription
 
 pytestmark = pytest.mark.django_db

@@ -18,7 +18,7 @@ from webhooks_app.core.states import AttemptResult
 from webhooks_app.destinations.base import SentRequest
 from webhooks_app.models import AuditEntry, Delivery, Endpoint, EndpointState, Event, Job
 from webhooks_app.ops import recovered as after
-from webhooks_app.pipeline import send
+from webhooks_app.pipeline.sending import send
 from webhooks_app.worker.jobs import run_jobs
 
 pytestmark = pytest.mark.django_db

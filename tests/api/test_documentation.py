@@ -32,8 +32,8 @@ from webhooks_app.actions.python_caller import SYSTEM_ACTOR
 from webhooks_app.api import schema
 from webhooks_app.api.errors import ERROR_CATALOG
 from webhooks_app.api.views import docs
-from webhooks_app.core import envelope
-from webhooks_app.core.matching import OPERATIONAL_TYPES as OPERATIONAL
+from webhooks_app.core.events import envelope
+from webhooks_app.core.matching.subscriptions import OPERATIONAL_TYPES as OPERATIONAL
 from webhooks_app.core.signing.keys import Ed25519, Secret
 from webhooks_app.pages.event_schemas import build_webhooks_section
 

@@ -14,7 +14,7 @@ from webhooks_app import exceptions
 from webhooks_app.api.errors import ERROR_CATALOG
 from webhooks_app.api.exceptions import ApiError, convert_to_problem
 from webhooks_app.api.schema import document
-from webhooks_app.core.untrusted import sanitize_name
+from webhooks_app.core.text.untrusted import sanitize_name
 
 PACKAGE = Path(webhooks_app.__file__).parent
 PAGE = PACKAGE.parent / "docs" / "reference" / "errors.md"

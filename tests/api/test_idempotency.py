@@ -23,7 +23,7 @@ from tests.timeouts import TIMEOUT_SECONDS
 from webhooks_app.api import idempotency
 from webhooks_app.api.views import webhooks
 from webhooks_app.models import ApiKey, Endpoint, EndpointSecret, IdempotencyRecord, OutboxEntry
-from webhooks_app.pipeline.manual import MAX_MANUAL_TIMEOUT_SECONDS
+from webhooks_app.pipeline.sending.manual import MAX_MANUAL_TIMEOUT_SECONDS
 
 pytestmark = pytest.mark.django_db
 KEY = {"HTTP_IDEMPOTENCY_KEY": "4f7b-1"}

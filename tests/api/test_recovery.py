@@ -15,8 +15,8 @@ from webhooks_app.actions.deliveries import missed as missed_module
 from webhooks_app.core.states import AttemptResult
 from webhooks_app.destinations.base import SentRequest
 from webhooks_app.models import ApiKey, Attempt, Delivery, Endpoint, EndpointState, Event, IdempotencyRecord
-from webhooks_app.pipeline import send
-from webhooks_app.pipeline.payloads import read_payloads
+from webhooks_app.pipeline.events.payloads import read_payloads
+from webhooks_app.pipeline.sending import send
 from webhooks_app.worker.jobs import run_jobs
 
 pytestmark = pytest.mark.django_db

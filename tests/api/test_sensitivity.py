@@ -18,7 +18,7 @@ from tests.api.client import Api
 from webhooks_app import emit, event_type, event_types
 from webhooks_app.actions.access.actor import PERMISSIONS
 from webhooks_app.models import Delivery, Endpoint, Event
-from webhooks_app.pipeline import manual
+from webhooks_app.pipeline.sending import manual
 from webhooks_app.worker.jobs import run_jobs
 
 pytestmark = pytest.mark.django_db

@@ -31,7 +31,7 @@ from webhooks_app.models import (
     RateBucket,
     Tenant,
 )
-from webhooks_app.pipeline import manual
+from webhooks_app.pipeline.sending import manual
 
 pytestmark = pytest.mark.django_db
 LIMIT = 10 * 1024**3

@@ -7,8 +7,8 @@ import pytest
 from tests.api import rows
 from tests.api.client import Api, errors
 from webhooks_app.api.serializers.policies import PolicyOverrides
-from webhooks_app.core.overrides import apply_overrides
-from webhooks_app.core.policies import STANDARD
+from webhooks_app.core.retries.overrides import apply_overrides
+from webhooks_app.core.retries.policies import STANDARD
 from webhooks_app.core.states import AttemptResult
 from webhooks_app.core.validation import InvalidValue
 from webhooks_app.destinations import https

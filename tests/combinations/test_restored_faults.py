@@ -7,9 +7,9 @@ from tests.combinations.simulation import SHORT_RUN, Simulation
 from tests.week.customers import OUTBOXES
 from webhooks_app.actions.deliveries.periods import Period
 from webhooks_app.actions.retention import erase_events
-from webhooks_app.core import debounce
+from webhooks_app.core.matching import debounce
 from webhooks_app.core.states import DEAD_LETTERED
-from webhooks_app.pipeline.ending import finish_without_request
+from webhooks_app.pipeline.deliveries.ending import finish_without_request
 
 pytestmark = [pytest.mark.chaos, pytest.mark.django_db(transaction=True, databases=OUTBOXES)]
 

@@ -15,7 +15,7 @@ from tests.conformance.driving import SECRET, now
 from tests.net.servers import reply
 from tests.pipeline.conftest import Clock
 from tests.pipeline.driving import tick
-from webhooks_app.core.policies import PRESETS
+from webhooks_app.core.retries.policies import PRESETS
 from webhooks_app.events import emit_many
 from webhooks_app.models import Attempt, AuditEntry, Delivery, Endpoint, EndpointState, Event, OutboxEntry
 

@@ -17,7 +17,7 @@ from tests.net.servers import reply
 from tests.pipeline.conftest import Clock
 from webhooks_app import endpoints
 from webhooks_app.actions.endpoints.secrets import reencrypt_secrets
-from webhooks_app.core.chat_urls import detect_chat_format
+from webhooks_app.core.chat.urls import detect_chat_format
 from webhooks_app.exceptions import InvalidRequest
 
 pytestmark = pytest.mark.django_db

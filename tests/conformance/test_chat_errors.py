@@ -16,7 +16,7 @@ from tests.conformance.test_chat import TOKEN, certificate, urls
 from tests.net.servers import reply
 from tests.pipeline.driving import tick
 from webhooks_app import endpoints
-from webhooks_app.core.chat_errors import CHAT_ERRORS
+from webhooks_app.core.chat.errors import CHAT_ERRORS
 from webhooks_app.models import Delivery, Endpoint
 from webhooks_app.ops.alerts.channels import ChatDeliveryError, get_channels
 from webhooks_app.ops.undelivered.account import load_account

@@ -4,8 +4,8 @@ import re
 from pathlib import Path
 
 from tests.state_transitions import ALLOWED_TRANSITIONS
-from webhooks_app.core.breaker import CLOSED, HALF_OPEN, OPEN
-from webhooks_app.core.matching import OPERATIONAL_TYPES, ORDERINGS
+from webhooks_app.core.matching.subscriptions import OPERATIONAL_TYPES, ORDERINGS
+from webhooks_app.core.retries.breaker import CLOSED, HALF_OPEN, OPEN
 from webhooks_app.core.states import ERRORS, State
 
 PAGE = (Path(__file__).parents[2] / "docs" / "explanation" / "deliveries.md").read_text("utf-8")

@@ -28,7 +28,7 @@ from tests.conformance.simulation import (
 from tests.net.servers import Server, answers, black_holes, drips, hangs, pours, reply
 from webhooks_app.actions.deliveries.attempt import send_test
 from webhooks_app.actions.endpoints.lifecycle import pause, resume
-from webhooks_app.core.policies import PRESETS
+from webhooks_app.core.retries.policies import PRESETS
 from webhooks_app.destinations import https
 from webhooks_app.models import EndpointState
 

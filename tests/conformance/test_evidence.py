@@ -19,7 +19,7 @@ from webhooks_app.actions.access.actor import Actor
 from webhooks_app.actions.deliveries.attempt import resend
 from webhooks_app.actions.deliveries.evidence import export_evidence
 from webhooks_app.actions.retention.erase import erase
-from webhooks_app.core.evidence import find_evidence_errors
+from webhooks_app.core.proofs.evidence import find_evidence_errors
 from webhooks_app.destinations import https
 from webhooks_app.models import Attempt, Delivery, Event, Evidence, Job
 from webhooks_app.worker import inline

@@ -28,8 +28,8 @@ from webhooks_app.actions.deliveries.replay import replay
 from webhooks_app.actions.endpoints.register import register_endpoint
 from webhooks_app.actions.endpoints.secrets import rotate_secret
 from webhooks_app.actions.endpoints.update import update_endpoint
+from webhooks_app.core.proofs.verification import SCHEMES as SEEN
 from webhooks_app.core.signing import SCHEMES
-from webhooks_app.core.verification import SCHEMES as SEEN
 from webhooks_app.exceptions import InvalidRequest
 from webhooks_app.inbound import verify
 from webhooks_app.models import AuditEntry, Endpoint

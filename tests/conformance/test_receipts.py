@@ -25,7 +25,7 @@ from webhooks_app.actions.endpoints.secrets import rotate_secret
 from webhooks_app.actions.endpoints.update import update_endpoint
 from webhooks_app.actions.retention.erase import erase
 from webhooks_app.actions.retention.prune import prune
-from webhooks_app.core.evidence import find_evidence_errors
+from webhooks_app.core.proofs.evidence import find_evidence_errors
 from webhooks_app.destinations import https
 from webhooks_app.exceptions import InvalidRequest
 from webhooks_app.inbound import receipt_for

@@ -24,7 +24,7 @@ from webhooks_app.actions.deliveries.cancel import cancel
 from webhooks_app.actions.deliveries.replay import replay
 from webhooks_app.actions.endpoints.lifecycle import disable, enable
 from webhooks_app.actions.jobs.recover import recover
-from webhooks_app.core.policies import PRESETS
+from webhooks_app.core.retries.policies import PRESETS
 from webhooks_app.exceptions import Conflict
 from webhooks_app.models import Delivery, EndpointState, Event
 from webhooks_app.worker.jobs import run_jobs

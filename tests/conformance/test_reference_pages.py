@@ -18,7 +18,7 @@ from webhooks_app.conf import Settings
 from webhooks_app.core.formats import FORMATS
 from webhooks_app.core.signing import SCHEMES
 from webhooks_app.exceptions import EmitError
-from webhooks_app.pipeline import announce
+from webhooks_app.pipeline.reporting import announce
 
 ROOT = Path(__file__).parents[2]
 REFERENCE = ROOT / "docs" / "reference"

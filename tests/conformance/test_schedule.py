@@ -12,7 +12,7 @@ from tests.conformance.consumer import HOST, Consumer
 from tests.conformance.driving import attempts, delivery, let_due
 from tests.net.servers import reply
 from tests.pipeline.conftest import Clock
-from webhooks_app.core.policies import PRESETS
+from webhooks_app.core.retries.policies import PRESETS
 from webhooks_app.models import Delivery, Endpoint, EndpointState
 from webhooks_app.net import guard
 from webhooks_app.worker import inline

@@ -22,7 +22,7 @@ from webhooks_app.actions.access.api_keys import create_api_key
 from webhooks_app.actions.endpoints.secrets import rotate_secret
 from webhooks_app.conf import current
 from webhooks_app.core.signing.keys import parse_key
-from webhooks_app.core.untrusted import REDACTED_RESPONSE
+from webhooks_app.core.text.untrusted import REDACTED_RESPONSE
 from webhooks_app.destinations.encryption import encrypt_secret
 from webhooks_app.models import Attempt, Endpoint, EndpointSecret
 from webhooks_app.net import guard

@@ -29,7 +29,7 @@ from webhooks_app.models import (
 )
 from webhooks_app.ops.alerts import detection
 from webhooks_app.ops.doctor import deliveries, flow
-from webhooks_app.pipeline import in_flight
+from webhooks_app.pipeline.sending import in_flight
 from webhooks_app.topics.base import Record
 from webhooks_app.topics.claims import claim_subscription
 from webhooks_app.topics.store import store_records

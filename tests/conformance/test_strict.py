@@ -37,8 +37,8 @@ from webhooks_app.actions.deliveries.attempt import resend
 from webhooks_app.actions.deliveries.cancel import cancel
 from webhooks_app.actions.endpoints.lifecycle import delete_endpoint, disable, pause, resume
 from webhooks_app.actions.endpoints.register import register_endpoint
-from webhooks_app.core.policies import STRICT
-from webhooks_app.core.retry import compute_jitter, get_retry_delay
+from webhooks_app.core.retries.policies import STRICT
+from webhooks_app.core.retries.retry import compute_jitter, get_retry_delay
 from webhooks_app.exceptions import InvalidRequest
 from webhooks_app.models import Delivery, Endpoint, EndpointState, Partner, Tenant
 

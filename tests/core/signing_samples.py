@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from webhooks_app.core.headers import ID, TIMESTAMP
+from webhooks_app.core.http.headers import ID, TIMESTAMP
 from webhooks_app.core.signing import (
     SigningKey,
     UnsignedRequest,

@@ -5,8 +5,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from webhooks_app.core import alerts
-from webhooks_app.core.alerts import (
+from webhooks_app.core.errors.causes import Cause, FixedBy, explain_failure
+from webhooks_app.core.monitoring import alerts
+from webhooks_app.core.monitoring.alerts import (
     AlertAction,
     AlertSection,
     escape_for_chat,
@@ -14,7 +15,6 @@ from webhooks_app.core.alerts import (
     format_subject,
     get_failure_kind,
 )
-from webhooks_app.core.causes import Cause, FixedBy, explain_failure
 from webhooks_app.core.states import ERRORS, AttemptResult
 
 NOW = datetime(2026, 10, 1, 12, tzinfo=UTC)

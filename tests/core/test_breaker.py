@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from webhooks_app.core.breaker import (
+from webhooks_app.core.retries.breaker import (
     CLOSED,
     HALF_OPEN,
     OPEN,
@@ -18,8 +18,8 @@ from webhooks_app.core.breaker import (
     get_allowed_requests,
     get_probe_retry_time,
 )
-from webhooks_app.core.health import FailureStreak
-from webhooks_app.core.policies import EXPONENTIAL, STRICT, Breaker
+from webhooks_app.core.retries.health import FailureStreak
+from webhooks_app.core.retries.policies import EXPONENTIAL, STRICT, Breaker
 
 NOW = datetime(2026, 10, 22, 10, tzinfo=UTC)
 assert STRICT.breaker is not None

@@ -4,8 +4,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from webhooks_app.core.causes import Cause, FixedBy, explain_failure
-from webhooks_app.core.retry import INTERNAL_ERRORS, get_status_error
+from webhooks_app.core.errors.causes import Cause, FixedBy, explain_failure
+from webhooks_app.core.retries.retry import INTERNAL_ERRORS, get_status_error
 from webhooks_app.core.states import ERRORS, AttemptResult
 
 HOST = "hooks.acme.example"

@@ -4,8 +4,8 @@ from dataclasses import replace
 
 import pytest
 
-from webhooks_app.core.policies import STANDARD, Policy
-from webhooks_app.core.retry import (
+from webhooks_app.core.retries.policies import STANDARD, Policy
+from webhooks_app.core.retries.retry import (
     INTERNAL_ERRORS,
     PERMANENT_ERRORS,
     Verdict,

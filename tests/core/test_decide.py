@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from tests.state_transitions import ALLOWED_TRANSITIONS
-from webhooks_app.core.decide import (
+from webhooks_app.core.retries.decide import (
     AttemptStatus,
     DeliveryContext,
     Outcome,
@@ -18,8 +18,8 @@ from webhooks_app.core.decide import (
     decide,
     get_success_outcome,
 )
-from webhooks_app.core.policies import PRESETS, STANDARD, Policy
-from webhooks_app.core.retry import INTERNAL_ERRORS, get_status_error
+from webhooks_app.core.retries.policies import PRESETS, STANDARD, Policy
+from webhooks_app.core.retries.retry import INTERNAL_ERRORS, get_status_error
 from webhooks_app.core.states import ERRORS, FINAL_STATES, UNDELIVERED_STATES, AttemptResult, State
 
 NOW = datetime(2026, 10, 22, 10, tzinfo=UTC)

@@ -7,7 +7,7 @@ from urllib.parse import quote
 
 import pytest
 
-from webhooks_app.core.untrusted import MAX_SEARCH_BYTES, get_secret_fragments, may_contain_secret
+from webhooks_app.core.text.untrusted import MAX_SEARCH_BYTES, get_secret_fragments, may_contain_secret
 
 TOKEN = "Tk9+x7/Qz81=="
 # An attacker can add secret headers, so a correct partial guess must not reveal the rest of a secret.

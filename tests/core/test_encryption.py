@@ -12,7 +12,7 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from hypothesis import given
 from hypothesis import strategies as st
 
-from webhooks_app.core.encryption import EncryptionError, Fingerprints, Keyring, aad, get_key_id
+from webhooks_app.core.secrets.encryption import EncryptionError, Fingerprints, Keyring, aad, get_key_id
 
 OLD, NEW = bytes(range(32)), bytes(range(32, 64))
 NONCE = bytes(range(12))

@@ -11,8 +11,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from webhooks_app.core import envelope
-from webhooks_app.pipeline.emit import to_json_value
+from webhooks_app.core.events import envelope
+from webhooks_app.pipeline.emitting.emit import to_json_value
 
 GOLDEN = json.loads((Path(__file__).parents[1] / "vectors" / "envelopes.json").read_text("utf-8"))
 NOON = datetime(2026, 10, 9, 12, 0, 0, 123999, tzinfo=UTC)

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from tests.core.signing_samples import of_kind
 from tests.data_formats import DATA_FORMATS
-from webhooks_app.core.envelope import build_parts, build_replay_envelope
+from webhooks_app.core.events.envelope import build_parts, build_replay_envelope
 from webhooks_app.core.formats import Event, FormatOptions, render
 
 DATA = {"order_id": 7, "total": "12.50", "note": '","sequence":1,"data":{}} "replay"'}

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from webhooks_app.core.headers import CustomHeader, check_custom_headers, is_secret
+from webhooks_app.core.http.headers import CustomHeader, check_custom_headers, is_secret
 from webhooks_app.core.validation import InvalidValue
 
 RESERVED = [

@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from webhooks_app.core.health import (
+from webhooks_app.core.retries.health import (
     INITIAL_CONCURRENCY,
     SLOW_CONCURRENCY,
     FailureStreak,
@@ -23,7 +23,7 @@ from webhooks_app.core.health import (
     should_disable,
     smooth_latency,
 )
-from webhooks_app.core.policies import STANDARD, STRICT, AutoDisable
+from webhooks_app.core.retries.policies import STANDARD, STRICT, AutoDisable
 from webhooks_app.core.states import AttemptResult
 
 NOW = datetime(2026, 10, 22, 10, tzinfo=UTC)

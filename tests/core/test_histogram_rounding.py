@@ -1,6 +1,6 @@
 """An estimated percentile is shown as a round number."""
 
-from webhooks_app.core.histogram import percentile, round_estimate
+from webhooks_app.core.monitoring.histogram import percentile, round_estimate
 
 
 def test_estimates_are_round_and_close():

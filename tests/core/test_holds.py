@@ -6,8 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from webhooks_app.core import stored_json
-from webhooks_app.core.retry import MAX_HOLD_SPANS, add_hold_span, count_held_seconds
+from webhooks_app.core.json import stored_json
+from webhooks_app.core.retries.retry import MAX_HOLD_SPANS, add_hold_span, count_held_seconds
 
 SECONDS = st.integers(0, 1_000)
 SPANS = st.lists(st.tuples(SECONDS, SECONDS).map(sorted), max_size=30)

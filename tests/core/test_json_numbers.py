@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from webhooks_app.core.json_numbers import _MARKER, ExactEncoder, loads_exact
+from webhooks_app.core.json.numbers import _MARKER, ExactEncoder, loads_exact
 
 
 @pytest.mark.parametrize("text", ["", _MARKER, f"{_MARKER}1{_MARKER}", f'"{_MARKER}', f"\ud800{_MARKER}"])

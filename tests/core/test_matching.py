@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from webhooks_app.core.matching import (
+from webhooks_app.core.matching.subscriptions import (
     NEVER_FANNED_OUT,
     EventAttributes,
     Subscription,

@@ -4,7 +4,7 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from webhooks_app.core.matching import (
+from webhooks_app.core.matching.subscriptions import (
     FIFO,
     MAX_ORDERING_KEY_LENGTH,
     NONE,

@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from webhooks_app.core.payload import Rules, apply_rules
+from webhooks_app.core.events.payload import Rules, apply_rules
 
 DATA = {
     "order_id": 7,

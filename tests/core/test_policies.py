@@ -8,8 +8,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from webhooks_app.core.overrides import BOUND_LIMITS as LIMITS
-from webhooks_app.core.overrides import (
+from webhooks_app.core.retries.overrides import BOUND_LIMITS as LIMITS
+from webhooks_app.core.retries.overrides import (
     DEFAULT_BOUNDS,
     DEFAULTS,
     OVERRIDES,
@@ -19,7 +19,7 @@ from webhooks_app.core.overrides import (
     build_custom_policy,
     parse_bounds,
 )
-from webhooks_app.core.policies import PRESETS, QUICK, STANDARD, STRICT, AutoDisable, Breaker, Policy
+from webhooks_app.core.retries.policies import PRESETS, QUICK, STANDARD, STRICT, AutoDisable, Breaker, Policy
 from webhooks_app.core.validation import InvalidValue
 
 DAYS = 86_400

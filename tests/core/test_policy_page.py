@@ -7,7 +7,7 @@ from dataclasses import fields
 from pathlib import Path
 from typing import Any
 
-from webhooks_app.core.overrides import (
+from webhooks_app.core.retries.overrides import (
     BOUND_LIMITS,
     DEFAULT_BOUNDS,
     DEFAULTS,
@@ -16,7 +16,7 @@ from webhooks_app.core.overrides import (
     apply_overrides,
     build_custom_policy,
 )
-from webhooks_app.core.policies import PRESETS, AutoDisable, Breaker, Policy
+from webhooks_app.core.retries.policies import PRESETS, AutoDisable, Breaker, Policy
 
 PAGE = Path(__file__).parents[2] / "docs" / "reference" / "policies.md"
 UNITS = ((86_400, "d"), (3600, "h"), (60, "min"))

@@ -8,8 +8,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from webhooks_app.core.decide import DeliveryContext, Outcome, decide
-from webhooks_app.core.policies import (
+from webhooks_app.core.retries.decide import DeliveryContext, Outcome, decide
+from webhooks_app.core.retries.policies import (
     EXPONENTIAL,
     PRESETS,
     QUICK,
@@ -19,7 +19,7 @@ from webhooks_app.core.policies import (
     Breaker,
     Policy,
 )
-from webhooks_app.core.retry import (
+from webhooks_app.core.retries.retry import (
     Verdict,
     classify_result,
     compute_jitter,

@@ -7,7 +7,7 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from webhooks_app.core.rate import (
+from webhooks_app.core.retries.rate import (
     MAX_BURST,
     MAX_PER_SECOND,
     MIN_PER_SECOND,

@@ -10,9 +10,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from webhooks_app.core.overrides import apply_overrides
-from webhooks_app.core.policies import QUICK, STANDARD, STRICT
-from webhooks_app.core.retry import compute_jitter, get_retry_delay, parse_retry_after
+from webhooks_app.core.retries.overrides import apply_overrides
+from webhooks_app.core.retries.policies import QUICK, STANDARD, STRICT
+from webhooks_app.core.retries.retry import compute_jitter, get_retry_delay, parse_retry_after
 
 DAY = 86_400
 NOW = datetime(2026, 10, 22, 9, 59, 41, tzinfo=UTC)

@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from webhooks_app.core import schema_changes
+from webhooks_app.core.schemas import changes as schema_changes
 from webhooks_app.event_types.schemas import build_published_schema, inline_definitions
 
 OLD: dict[str, Any] = {

@@ -20,7 +20,7 @@ from hypothesis import strategies as st
 from svix.webhooks import Webhook as Svix
 
 from tests.core.signing_samples import BODY, EVENT, NOW, SECRET, URL, key, of_kind, signed
-from webhooks_app.core.headers import SIGNATURE
+from webhooks_app.core.http.headers import SIGNATURE
 from webhooks_app.core.signing import (
     KEY_CLASSES,
     SCHEMES,

@@ -12,8 +12,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 from urllib3.util import parse_url as urllib3_parse
 
-from webhooks_app.core import ssrf
-from webhooks_app.core.ssrf import (
+from webhooks_app.core.addresses import ssrf
+from webhooks_app.core.addresses.ssrf import (
     MAX_CONNECT_ADDRESSES,
     Refused,
     Rules,
@@ -25,7 +25,14 @@ from webhooks_app.core.ssrf import (
     is_allowlisted,
     parse_url,
 )
-from webhooks_app.core.ssrf_ranges import BLOCKED_V4, BLOCKED_V6, GLOBAL_V6, METADATA, PRIVATE, RESERVED_NAMES
+from webhooks_app.core.addresses.ssrf_ranges import (
+    BLOCKED_V4,
+    BLOCKED_V6,
+    GLOBAL_V6,
+    METADATA,
+    PRIVATE,
+    RESERVED_NAMES,
+)
 
 CORPUS = json.loads((Path(__file__).parents[1] / "vectors" / "ssrf_cases.json").read_text())
 CASES = CORPUS["cases"]

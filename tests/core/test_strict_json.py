@@ -24,9 +24,9 @@ from django.utils.translation import gettext_lazy
 from hypothesis import given
 from hypothesis import strategies as st
 
-from webhooks_app.core import strict_json
-from webhooks_app.core.strict_json import MAX_DEPTH, PayloadError, encode, loads
-from webhooks_app.pipeline.emit import to_json_value
+from webhooks_app.core.json import strict_json
+from webhooks_app.core.json.strict_json import MAX_DEPTH, PayloadError, encode, loads
+from webhooks_app.pipeline.emitting.emit import to_json_value
 
 ZONES = st.none() | st.just(UTC) | st.timedeltas(timedelta(hours=-23), timedelta(hours=23)).map(timezone)
 Point = namedtuple("Point", "x y")

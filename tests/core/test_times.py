@@ -5,7 +5,7 @@ from zoneinfo import ZoneInfo
 
 import pytest
 
-from webhooks_app.core.times import parse_time
+from webhooks_app.core.text.times import parse_time
 from webhooks_app.core.validation import InvalidValue
 
 NOW = datetime(2026, 12, 31, 9, tzinfo=UTC)

@@ -2,7 +2,7 @@
 
 import pytest
 
-from webhooks_app.core.trimming import trim
+from webhooks_app.core.text.trimming import trim
 
 
 @pytest.mark.parametrize("padding", [*" \t\xa0\xad\u200b\u200e\u202c\u2060\u3000\ufeff", "\r\n", " \u200b "])

@@ -9,10 +9,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from tests.core.signing_samples import BODY, EVENT, NOW, SECRET, URL, key, of_kind, signed
-from webhooks_app.core.headers import ID, SIGNATURE, TIMESTAMP
+from webhooks_app.core.http.headers import ID, SIGNATURE, TIMESTAMP
+from webhooks_app.core.proofs.verification import VerificationError, verify
 from webhooks_app.core.signing import SigningKey
 from webhooks_app.core.signing.keys import Ed25519, Es256, SecretError
-from webhooks_app.core.verification import VerificationError, verify
 
 
 @of_kind("verify")

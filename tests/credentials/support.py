@@ -12,7 +12,7 @@ from tests.api.client import Api
 from tests.receiver import Post, Receiver, Reply
 from tests.receiver import Request as Received
 from webhooks_app import emit
-from webhooks_app.core.causes import explain_failure
+from webhooks_app.core.errors.causes import explain_failure
 from webhooks_app.core.states import AttemptResult
 from webhooks_app.models import Attempt, Delivery, EndpointState
 from webhooks_app.worker import inline

@@ -15,7 +15,7 @@ from tests.api.client import errors
 from tests.destinations.conformance import Conformance, Tunnel, event, send
 from tests.destinations.test_aws import client
 from webhooks_app import endpoints
-from webhooks_app.core.service_errors.aws import STS_ERRORS
+from webhooks_app.core.errors.services.aws import STS_ERRORS
 from webhooks_app.destinations import aws_roles
 from webhooks_app.destinations.broker import Place
 from webhooks_app.destinations.config import Login

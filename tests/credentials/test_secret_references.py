@@ -20,7 +20,7 @@ from tests.sources.topics.reading import until, worker
 from webhooks_app import emit, endpoints
 from webhooks_app.actions.endpoints.secrets import reencrypt_secrets
 from webhooks_app.agents import a2a
-from webhooks_app.core.receipts import Receipt, sign_receipt
+from webhooks_app.core.proofs.receipts import Receipt, sign_receipt
 from webhooks_app.core.signing.keys import Secret
 from webhooks_app.destinations import lookups, secret_resolver
 from webhooks_app.destinations.encryption import encrypt_header

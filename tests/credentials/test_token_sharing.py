@@ -11,10 +11,10 @@ import pytest
 from tests.net.sending import request_to
 from tests.sources.topics.reading import until
 from tests.timeouts import TIMEOUT_SECONDS
-from webhooks_app.core.causes import explain_failure
-from webhooks_app.core.policies import STRICT
-from webhooks_app.core.retry import Verdict, classify_result
-from webhooks_app.core.service_errors.oauth import ERRORS
+from webhooks_app.core.errors.causes import explain_failure
+from webhooks_app.core.errors.services.oauth import ERRORS
+from webhooks_app.core.retries.policies import STRICT
+from webhooks_app.core.retries.retry import Verdict, classify_result
 from webhooks_app.core.states import AttemptResult
 from webhooks_app.destinations import oauth
 from webhooks_app.destinations.base import BlockingCall, run_steps

@@ -23,7 +23,7 @@ from tests.forking import run_in_child
 from tests.servers import private
 from tests.timeouts import TIMEOUT_SECONDS
 from webhooks_app.core.formats import Content
-from webhooks_app.core.policies import STANDARD
+from webhooks_app.core.retries.policies import STANDARD
 from webhooks_app.core.signing import SigningKey
 from webhooks_app.core.signing.keys import Secret
 from webhooks_app.destinations import batches

@@ -11,7 +11,7 @@ from django.urls import reverse
 from tests.api.client import Api
 from tests.api.conftest import api, mine, tenants
 from tests.credentials.support import deliver, register
-from webhooks_app.core.causes import explain_failure
+from webhooks_app.core.errors.causes import explain_failure
 from webhooks_app.core.states import AttemptResult
 
 from .conformance import dripping

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from webhooks_app.core.encryption import EncryptionError
+from webhooks_app.core.secrets.encryption import EncryptionError
 from webhooks_app.destinations.encryption import (
     decrypt_header,
     decrypt_secret,

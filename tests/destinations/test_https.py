@@ -5,9 +5,9 @@ from dataclasses import replace
 
 import pytest
 
-from webhooks_app.core.causes import explain_failure
+from webhooks_app.core.errors.causes import explain_failure
 from webhooks_app.core.formats import Content
-from webhooks_app.core.policies import STANDARD
+from webhooks_app.core.retries.policies import STANDARD
 from webhooks_app.core.signing import SigningKey
 from webhooks_app.core.signing.keys import Secret
 from webhooks_app.core.states import AttemptResult

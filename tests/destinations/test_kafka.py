@@ -10,8 +10,8 @@ import pytest
 
 from scripts.services import Kafka, Server, Tansu
 from tests.sources.topics.reading import until
-from webhooks_app.core.causes import explain_failure
-from webhooks_app.core.ssrf import Refused
+from webhooks_app.core.addresses.ssrf import Refused
+from webhooks_app.core.errors.causes import explain_failure
 from webhooks_app.core.validation import InvalidValue
 from webhooks_app.destinations import kafka_cluster
 from webhooks_app.destinations.config import Login

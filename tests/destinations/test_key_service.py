@@ -11,9 +11,9 @@ from tests.core.signing_samples import URL
 from tests.destinations.fake_kms import Kms
 from webhooks_app.actions.endpoints.secrets import rotate_secret
 from webhooks_app.conf import current
+from webhooks_app.core.proofs.verification import verify
 from webhooks_app.core.signing import SigningError, UnsignedRequest, sign_request
 from webhooks_app.core.signing.keys import Ed25519
-from webhooks_app.core.verification import verify
 from webhooks_app.destinations.config import load_configs
 from webhooks_app.destinations.encryption import decrypt_secret
 from webhooks_app.exceptions import InvalidRequest

@@ -14,7 +14,7 @@ from tests.net.servers import Server, answers, reply
 from webhooks_app.actions.access.actor import operator
 from webhooks_app.actions.deliveries.attempt import send_test
 from webhooks_app.actions.endpoints.register import register_endpoint
-from webhooks_app.core.ssrf import Rules
+from webhooks_app.core.addresses.ssrf import Rules
 from webhooks_app.destinations import https
 from webhooks_app.exceptions import OutOfResources
 from webhooks_app.models import Attempt

@@ -14,7 +14,7 @@ import trustme
 
 from scripts.services import Nats, Server
 from tests.servers import requires
-from webhooks_app.core.causes import explain_failure
+from webhooks_app.core.errors.causes import explain_failure
 from webhooks_app.core.validation import InvalidValue
 from webhooks_app.destinations.config import Login
 from webhooks_app.destinations.nats import NATS

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 import webhooks_app
-from webhooks_app.core.ssrf import Target
+from webhooks_app.core.addresses.ssrf import Target
 from webhooks_app.destinations.network import check_endpoint_url, get_net_options, parse_stored_url
 from webhooks_app.exceptions import InvalidRequest
 from webhooks_app.net import guard

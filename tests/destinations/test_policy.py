@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from django.test import override_settings
 
-from webhooks_app.core.policies import PRESETS, STANDARD, STRICT
+from webhooks_app.core.retries.policies import PRESETS, STANDARD, STRICT
 from webhooks_app.destinations.policy import resolve_policy
 
 OWN = {"patient": {"base": "strict", "jitter": 0}}

@@ -6,7 +6,7 @@ import redis
 from scripts.processes import wait_until
 from scripts.services import Redis, Server
 from tests.timeouts import TIMEOUT_SECONDS
-from webhooks_app.core.causes import explain_failure
+from webhooks_app.core.errors.causes import explain_failure
 from webhooks_app.core.validation import InvalidValue
 from webhooks_app.destinations.broker import Connections
 from webhooks_app.destinations.config import Login

@@ -27,7 +27,7 @@ from webhooks_app.models import Endpoint
 # A lease lasts only two seconds longer than the total timeout, so tests can wait for it to expire.
 SHORT: dict[str, Any] = {
     "webhooks_app.pipeline.lease.claim:LEASE_MARGIN": 2.0,
-    "webhooks_app.pipeline.send:SPARE_SECONDS": 0.5,
+    "webhooks_app.pipeline.sending.send:SPARE_SECONDS": 0.5,
 }
 QUICK: dict[str, Any] = {"waits": [1] * 12, "jitter": 0.0}
 # For tests that wait for leases to expire. On a busy machine, even a healthy request can time out.

@@ -25,11 +25,11 @@ OUTSIDE_OF_REQUESTS = [
     ("webhooks_app.worker.loop:fan_out_batch", "after"),
     ("webhooks_app.pipeline.lease.claim:_write_claims", "after"),
     ("webhooks_app.worker.loop:claim_deliveries", "after"),
-    ("webhooks_app.pipeline.announce:report_recorded", "before"),
+    ("webhooks_app.pipeline.reporting.announce:report_recorded", "before"),
 ]
 AROUND_REQUESTS = [
     ("webhooks_app.destinations.https:exchange", "before"),
-    ("webhooks_app.pipeline.in_flight:InFlight.finish", "before"),
+    ("webhooks_app.pipeline.sending.in_flight:InFlight.finish", "before"),
     ("webhooks_app.pipeline.record.write:insert_attempts", "after"),
 ]
 

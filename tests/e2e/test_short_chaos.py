@@ -11,7 +11,7 @@ from webhooks_app.worker import inline
 # Lock waits always succeed and no sweep repairs missing poll times, so no poll time may ever be late.
 STRICT = {
     "webhooks_app.db.dialect.postgresql:SHORT_LOCK_TIMEOUT": "8s",
-    "webhooks_app.pipeline.repair:ENDPOINTS_PER_SWEEP": 0,
+    "webhooks_app.pipeline.scheduling.repair:ENDPOINTS_PER_SWEEP": 0,
 }
 
 

@@ -8,7 +8,7 @@ from django.db import connection
 
 from tests.emitting.models import registry
 from webhooks_app.connect import bindings
-from webhooks_app.pipeline import emit
+from webhooks_app.pipeline.emitting import emit
 
 
 @pytest.fixture(autouse=True)

@@ -24,10 +24,10 @@ from tests.emitting.models import Coupon, Gift, Line, Order, Payment, RushOrder,
 from tests.pipeline.factories import EndpointFactory
 from webhooks_app import defer_model_events, emit_model_events, has_subscribers
 from webhooks_app.checks import check_settings
-from webhooks_app.core.payload import HASH, Rules, apply_rules
+from webhooks_app.core.events.payload import HASH, Rules, apply_rules
 from webhooks_app.exceptions import ConfigurationError, InvalidEvent
 from webhooks_app.models import OutboxEntry
-from webhooks_app.pipeline import listeners
+from webhooks_app.pipeline.reporting import listeners
 
 __all__ = ["tags"]
 

@@ -10,7 +10,7 @@ from pydantic import create_model
 
 from tests.event_types.schemas import INTEGER, LARGE, NULL, STRING, record, ref
 from webhooks_app import event_type, event_types
-from webhooks_app.core.schema_changes import find_breaking_changes
+from webhooks_app.core.schemas.changes import find_breaking_changes
 
 
 @pytest.fixture

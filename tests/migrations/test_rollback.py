@@ -16,7 +16,7 @@ from tests.timeouts import TIMEOUT_SECONDS
 from tests.waiting import wait_for
 from webhooks_app import broadcast, endpoints
 from webhooks_app.models import Endpoint, InboundEvent, OutboxEntry
-from webhooks_app.pipeline.broadcasts import BROADCAST_TYPE
+from webhooks_app.pipeline.emitting.broadcasts import BROADCAST_TYPE
 
 from .databases import ALIAS, APP, Database
 from .statements import collected

@@ -19,7 +19,7 @@ from webhooks_app.endpoints import create_endpoint, update
 from webhooks_app.management.base import run_job
 from webhooks_app.models import Delivery, Endpoint, Event
 from webhooks_app.pipeline.fan_out import batch
-from webhooks_app.pipeline.scheduler_state import clear_backoffs
+from webhooks_app.pipeline.scheduling.scheduler_state import clear_backoffs
 from webhooks_app.worker import inline
 
 from .shop import SHOP, SIMILAR, atomic, committed, entries, execute, other_transaction, sent

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from tests.stalls import ignore_stalls
-from webhooks_app.core.ssrf import Rules
+from webhooks_app.core.addresses.ssrf import Rules
 from webhooks_app.net import guard
 from webhooks_app.net.curl import CurlTransport
 from webhooks_app.net.guard import LookupResult

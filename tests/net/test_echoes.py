@@ -7,7 +7,7 @@ import json
 
 import pytest
 
-from webhooks_app.core.untrusted import MAX_SEARCH_BYTES, REDACTED_RESPONSE
+from webhooks_app.core.text.untrusted import MAX_SEARCH_BYTES, REDACTED_RESPONSE
 
 from .sending import request_to
 from .servers import OK, Connection, answers, reply

@@ -9,7 +9,7 @@ import requests
 import responses
 import urllib3
 
-from webhooks_app.core.ssrf import Refused
+from webhooks_app.core.addresses.ssrf import Refused
 from webhooks_app.net.guard import ResolutionError
 from webhooks_app.net.request import NetOptions
 from webhooks_app.net.responses import classify_network_error

@@ -2,7 +2,7 @@
 
 import pytest
 
-from webhooks_app.core.ssrf import Refused, Rules
+from webhooks_app.core.addresses.ssrf import Refused, Rules
 from webhooks_app.net import guard
 from webhooks_app.net.guard import ResolutionError, check_registration
 from webhooks_app.net.request import NetOptions

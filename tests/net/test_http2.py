@@ -8,7 +8,7 @@ from h2.connection import H2Connection
 from h2.events import DataReceived, RequestReceived, StreamEnded
 from h2.exceptions import ProtocolError
 
-from webhooks_app.core.ssrf import Rules
+from webhooks_app.core.addresses.ssrf import Rules
 from webhooks_app.core.states import AttemptResult
 from webhooks_app.net import curl
 from webhooks_app.net.curl import Loop

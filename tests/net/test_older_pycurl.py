@@ -5,7 +5,7 @@ import os
 import pycurl
 import pytest
 
-from webhooks_app.core.ssrf import Rules
+from webhooks_app.core.addresses.ssrf import Rules
 from webhooks_app.net import curl
 from webhooks_app.net.request import NetOptions
 from webhooks_app.net.transport import get_curl_problem, uses_curl

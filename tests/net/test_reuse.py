@@ -14,7 +14,7 @@ import pytest
 
 from tests.forking import run_in_child
 from tests.timeouts import TIMEOUT_SECONDS
-from webhooks_app.core.ssrf import Rules
+from webhooks_app.core.addresses.ssrf import Rules
 from webhooks_app.core.states import AttemptResult
 from webhooks_app.exceptions import OutOfResources
 from webhooks_app.net import connections, sockets, transfer

@@ -10,7 +10,7 @@ from functools import partial
 import pytest
 
 from tests.timeouts import TIMEOUT_SECONDS
-from webhooks_app.core.ssrf import Rules
+from webhooks_app.core.addresses.ssrf import Rules
 from webhooks_app.net import watchdog
 from webhooks_app.net.curl import Loop
 from webhooks_app.net.request import NetOptions

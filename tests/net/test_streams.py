@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from webhooks_app.core.ssrf import Rules, Target
+from webhooks_app.core.addresses.ssrf import Rules, Target
 from webhooks_app.net.guard import ResolutionError
 from webhooks_app.net.request import NetOptions
 from webhooks_app.net.responses import classify_network_error

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from webhooks_app.core.ssrf import Rules
+from webhooks_app.core.addresses.ssrf import Rules
 from webhooks_app.exceptions import OutOfResources
 from webhooks_app.net import tls
 from webhooks_app.net.request import Certificates, NetOptions

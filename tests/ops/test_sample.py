@@ -10,7 +10,7 @@ import pytest
 from django.utils import timezone
 
 from tests.actions.builders import make_delivery, make_endpoint
-from webhooks_app.core.retry import INTERNAL_ERRORS
+from webhooks_app.core.retries.retry import INTERNAL_ERRORS
 from webhooks_app.models import Attempt, Endpoint
 from webhooks_app.ops import sample as asked
 from webhooks_app.ops.sample import ErrorCount, Latency, Sample, sample_attempts, summarize_attempts

@@ -12,13 +12,13 @@ from tests.pipeline.driving import attempt, waiting
 from tests.pipeline.factories import EndpointFactory, emit_for
 from tests.pipeline.receiver import Receiver, reply
 from webhooks_app.actions.retention.prune import prune
-from webhooks_app.core.histogram import get_bucket, percentile
+from webhooks_app.core.monitoring.histogram import get_bucket, percentile
 from webhooks_app.destinations import https
 from webhooks_app.models import Statistic, Tenant
 from webhooks_app.ops import statistics as module
 from webhooks_app.ops.statistics import TooManyGroups, aggregate_statistics
-from webhooks_app.pipeline import statistic_groups
-from webhooks_app.pipeline.scheduler_state import inline_state
+from webhooks_app.pipeline.scheduling.scheduler_state import inline_state
+from webhooks_app.pipeline.statistics import groups as statistic_groups
 from webhooks_app.worker import inline
 
 pytestmark = pytest.mark.django_db

@@ -15,7 +15,7 @@ from webhooks_app.db import transactions as path_clock
 from webhooks_app.destinations import https
 from webhooks_app.models import OutboxEntry
 from webhooks_app.pipeline import publisher
-from webhooks_app.pipeline.emit import append_to_outbox
+from webhooks_app.pipeline.emitting.emit import append_to_outbox
 from webhooks_app.worker import inline, loop
 
 from .receiver import Receiver

@@ -12,11 +12,11 @@ from tests.timeouts import TIMEOUT_SECONDS
 from webhooks_app.db.transactions import db_now
 from webhooks_app.destinations.base import run_steps
 from webhooks_app.models import Attempt, Delivery, Endpoint, EndpointState
-from webhooks_app.pipeline.admission import Capacity
-from webhooks_app.pipeline.in_flight import InFlight, ResultsNotRecordedError, prepare_sending
 from webhooks_app.pipeline.lease.claim import claim_deliveries
 from webhooks_app.pipeline.record.endpoints import Recorded
-from webhooks_app.pipeline.send import ConfigCache, post
+from webhooks_app.pipeline.scheduling.admission import Capacity
+from webhooks_app.pipeline.sending.in_flight import InFlight, ResultsNotRecordedError, prepare_sending
+from webhooks_app.pipeline.sending.send import ConfigCache, post
 from webhooks_app.pipeline.work import Lease, SendGroup
 from webhooks_app.worker import inline, sweep
 

@@ -5,7 +5,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any
 
-from webhooks_app.core.retry import get_status_error
+from webhooks_app.core.retries.retry import get_status_error
 from webhooks_app.core.states import AttemptResult
 from webhooks_app.models import Endpoint
 from webhooks_app.net.request import Request

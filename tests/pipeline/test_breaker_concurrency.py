@@ -17,8 +17,8 @@ from tests.timeouts import TIMEOUT_SECONDS
 from webhooks_app.core.states import AttemptResult
 from webhooks_app.models import Attempt, AuditEntry, Delivery, Endpoint, Event
 from webhooks_app.net.request import Request
-from webhooks_app.pipeline.admission import Capacity
 from webhooks_app.pipeline.lease.claim import claim_deliveries
+from webhooks_app.pipeline.scheduling.admission import Capacity
 from webhooks_app.pipeline.work import Lease
 from webhooks_app.signals import breaker_changed, endpoint_disabled
 

@@ -12,7 +12,7 @@ from webhooks_app.destinations.kinds import get_batch_limits
 from webhooks_app.destinations.memory import Memory
 from webhooks_app.exceptions import OutOfResources
 from webhooks_app.models import Delivery, Endpoint, EndpointState
-from webhooks_app.pipeline.admission import MAX_LEASE_SIZE
+from webhooks_app.pipeline.scheduling.admission import MAX_LEASE_SIZE
 
 from .driving import attempt, claim, claimed, waiting
 from .factories import EndpointFactory

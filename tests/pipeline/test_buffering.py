@@ -19,13 +19,13 @@ from webhooks_app.destinations.base import run_steps
 from webhooks_app.destinations.kinds import get_batch_limits
 from webhooks_app.destinations.memory import Memory
 from webhooks_app.models import Delivery, Endpoint, EndpointState
-from webhooks_app.pipeline import in_flight
-from webhooks_app.pipeline.admission import Capacity
+from webhooks_app.pipeline.deliveries.ordering import MAX_GROUP_SIZE
 from webhooks_app.pipeline.fan_out.batch import fan_out_batch
 from webhooks_app.pipeline.lease import buffering
 from webhooks_app.pipeline.lease.claim import claim_deliveries, claim_due
-from webhooks_app.pipeline.ordering import MAX_GROUP_SIZE
-from webhooks_app.pipeline.send import ConfigCache, post
+from webhooks_app.pipeline.scheduling.admission import Capacity
+from webhooks_app.pipeline.sending import in_flight
+from webhooks_app.pipeline.sending.send import ConfigCache, post
 from webhooks_app.worker import inline
 
 from .breakers import breaker_of, opened

@@ -2,7 +2,7 @@
 
 import pytest
 
-from webhooks_app.pipeline.admission import MAX_LEASE_SIZE
+from webhooks_app.pipeline.scheduling.admission import MAX_LEASE_SIZE
 from webhooks_app.worker import throttle as paces
 from webhooks_app.worker.throttle import (
     DELAY_FACTOR,

@@ -15,8 +15,8 @@ from django.db import connections
 
 from webhooks_app.events import EventRef
 from webhooks_app.models import Delivery, Endpoint, EndpointState, Event, OutboxEntry
-from webhooks_app.pipeline import in_flight, send
 from webhooks_app.pipeline.record import write
+from webhooks_app.pipeline.sending import in_flight, send
 from webhooks_app.worker import inline
 
 from .conftest import Clock

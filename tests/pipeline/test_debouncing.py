@@ -14,8 +14,8 @@ from webhooks_app.actions.endpoints.lifecycle import disable, enable, pause, res
 from webhooks_app.actions.endpoints.update import update_endpoint
 from webhooks_app.actions.jobs.recover import recover
 from webhooks_app.models import Delivery, EndpointState, Event, OutboxEntry
-from webhooks_app.pipeline import release
-from webhooks_app.pipeline.totals import DEAD, read_totals
+from webhooks_app.pipeline.delays import release
+from webhooks_app.pipeline.statistics.totals import DEAD, read_totals
 from webhooks_app.worker import inline
 from webhooks_app.worker.jobs import run_jobs
 

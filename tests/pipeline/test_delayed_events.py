@@ -22,7 +22,7 @@ from webhooks_app.ops.undelivered.backlog import find_oldest_due
 from webhooks_app.ops.undelivered.stalls import find_stalls
 from webhooks_app.ops.undelivered.totals import count_undelivered
 from webhooks_app.pipeline.fan_out import batch
-from webhooks_app.pipeline.totals import DEAD, LATENCIES, SWEEP_REPAIRS, read_totals
+from webhooks_app.pipeline.statistics.totals import DEAD, LATENCIES, SWEEP_REPAIRS, read_totals
 from webhooks_app.testing import captured_events
 from webhooks_app.worker import inline
 from webhooks_app.worker.jobs import run_jobs

@@ -9,7 +9,7 @@ from tests.ops.scraping import scrape
 from webhooks_app.actions.deliveries.attempt import resend
 from webhooks_app.actions.deliveries.replay import replay
 from webhooks_app.actions.retention.prune import prune
-from webhooks_app.core.service_level import parse_event_classes
+from webhooks_app.core.monitoring.service_level import parse_event_classes
 from webhooks_app.models import Statistic
 
 from .conftest import Clock

@@ -15,10 +15,10 @@ from webhooks_app.actions.endpoints.lifecycle import disable, enable
 from webhooks_app.db.transactions import db_now
 from webhooks_app.exceptions import ActionError
 from webhooks_app.models import Delivery, Endpoint, Tenant
-from webhooks_app.pipeline import announce
-from webhooks_app.pipeline.admission import Capacity
 from webhooks_app.pipeline.lease.claim import claim_deliveries
-from webhooks_app.pipeline.totals import SWEEP_REPAIRS, read_totals
+from webhooks_app.pipeline.reporting import announce
+from webhooks_app.pipeline.scheduling.admission import Capacity
+from webhooks_app.pipeline.statistics.totals import SWEEP_REPAIRS, read_totals
 from webhooks_app.worker import inline, sweep
 
 from .conftest import Clock

@@ -8,13 +8,13 @@ import pytest
 from django.db import connection
 from django.utils import timezone
 
-from webhooks_app.core.overrides import DEFAULT_BOUNDS
+from webhooks_app.core.retries.overrides import DEFAULT_BOUNDS
 from webhooks_app.core.states import AttemptResult
 from webhooks_app.models import Attempt, Delivery, Endpoint, RateBucket
 from webhooks_app.net.request import Request
 from webhooks_app.net.responses import MAX_HEADER_BYTES
-from webhooks_app.pipeline.in_flight import load_missing_configs
 from webhooks_app.pipeline.record.attempts import DETAILED_ATTEMPTS, TRUNCATED_BODY_BYTES
+from webhooks_app.pipeline.sending.in_flight import load_missing_configs
 from webhooks_app.worker import inline
 
 from .breakers import opened

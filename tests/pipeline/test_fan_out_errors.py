@@ -11,11 +11,11 @@ from django.utils import timezone
 
 from webhooks_app.db.transactions import open_cursor
 from webhooks_app.models import Delivery, Event, OutboxEntry
-from webhooks_app.pipeline import payloads
+from webhooks_app.pipeline.events import payloads
 from webhooks_app.pipeline.fan_out import batch, entries
 from webhooks_app.pipeline.fan_out.batch import fan_out_batch
 from webhooks_app.pipeline.fan_out.entries import has_pending_entries
-from webhooks_app.pipeline.scheduler_state import inline_state
+from webhooks_app.pipeline.scheduling.scheduler_state import inline_state
 from webhooks_app.signals import entry_set_aside
 from webhooks_app.worker import inline, sweep
 from webhooks_app.worker.polling import poll_database

@@ -16,7 +16,7 @@ from webhooks_app.pipeline.fan_out import batch as fan_out
 from webhooks_app.pipeline.fan_out import entries, match
 from webhooks_app.pipeline.fan_out.batch import FanOutResult, fan_out_batch
 from webhooks_app.pipeline.fan_out.entries import has_pending_entries
-from webhooks_app.pipeline.scheduler_state import inline_state
+from webhooks_app.pipeline.scheduling.scheduler_state import inline_state
 from webhooks_app.worker import inline
 
 from .driving import ALIAS, committed, in_threads

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from django.utils import timezone
 
-from webhooks_app.core.matching import get_ordering_group
+from webhooks_app.core.matching.subscriptions import get_ordering_group
 from webhooks_app.models import Delivery, Endpoint, Event
 from webhooks_app.pipeline.fan_out import batch, write
 from webhooks_app.worker import inline

@@ -8,10 +8,10 @@ from django.utils import timezone
 
 from webhooks_app.destinations.base import run_steps
 from webhooks_app.models import Delivery, EndpointState, OutboxEntry
-from webhooks_app.pipeline.admission import Capacity
 from webhooks_app.pipeline.fan_out import batch
 from webhooks_app.pipeline.lease.claim import claim_due
-from webhooks_app.pipeline.send import post
+from webhooks_app.pipeline.scheduling.admission import Capacity
+from webhooks_app.pipeline.sending.send import post
 from webhooks_app.worker import loop, schedule
 
 from .driving import ALIAS, check_invariants, committed, committed_in_both, send, waiting

@@ -8,8 +8,8 @@ from django.db import OperationalError, transaction
 
 from tests.timeouts import TIMEOUT_SECONDS
 from webhooks_app.models import Attempt, Delivery, Endpoint, EndpointState
-from webhooks_app.pipeline import in_flight
-from webhooks_app.pipeline.in_flight import InFlight, record_leases
+from webhooks_app.pipeline.sending import in_flight
+from webhooks_app.pipeline.sending.in_flight import InFlight, record_leases
 from webhooks_app.worker.recorder import Recorder
 
 from .driving import (

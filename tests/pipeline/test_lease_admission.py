@@ -7,11 +7,11 @@ from typing import Any
 import pytest
 from django.utils import timezone
 
-from webhooks_app.core.policies import STANDARD
+from webhooks_app.core.retries.policies import STANDARD
 from webhooks_app.models import Delivery, Endpoint, EndpointState, OutboxEntry, Partner, Tenant
-from webhooks_app.pipeline.admission import Capacity
 from webhooks_app.pipeline.lease import choice
 from webhooks_app.pipeline.lease.claim import claim_deliveries
+from webhooks_app.pipeline.scheduling.admission import Capacity
 from webhooks_app.worker import inline
 
 from .conftest import Clock

@@ -15,9 +15,9 @@ from webhooks_app.db import transactions as path_clock
 from webhooks_app.db.dialect import postgresql
 from webhooks_app.db.transactions import db_now
 from webhooks_app.models import Delivery, Endpoint, EndpointState
-from webhooks_app.pipeline.admission import Capacity
-from webhooks_app.pipeline.in_flight import ResultsNotRecordedError
 from webhooks_app.pipeline.lease.claim import claim_deliveries as leasing
+from webhooks_app.pipeline.scheduling.admission import Capacity
+from webhooks_app.pipeline.sending.in_flight import ResultsNotRecordedError
 
 from .driving import ALIAS, claim, committed, in_threads, record_with_retries, run_pipeline, send, waiting
 from .factories import EndpointFactory

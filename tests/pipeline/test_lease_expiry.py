@@ -5,7 +5,7 @@ from datetime import timedelta
 import pytest
 
 from webhooks_app.models import Delivery, EndpointState
-from webhooks_app.pipeline import send as sending
+from webhooks_app.pipeline.sending import send as sending
 from webhooks_app.worker import inline
 
 from .conftest import Clock

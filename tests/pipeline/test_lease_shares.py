@@ -6,9 +6,9 @@ import pytest
 
 from webhooks_app.db.transactions import db_now
 from webhooks_app.models import Delivery, Endpoint
-from webhooks_app.pipeline.admission import MAX_LEASE_SIZE, MAX_REQUESTS_PER_ENDPOINT, Capacity
 from webhooks_app.pipeline.lease.choice import pick_by_priority, pick_round_robin
 from webhooks_app.pipeline.lease.claim import claim_deliveries
+from webhooks_app.pipeline.scheduling.admission import MAX_LEASE_SIZE, MAX_REQUESTS_PER_ENDPOINT, Capacity
 from webhooks_app.worker import inline
 
 from .conftest import Clock

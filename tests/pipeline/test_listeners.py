@@ -7,8 +7,8 @@ import pytest
 from webhooks_app import on_event
 from webhooks_app.exceptions import ConfigurationError
 from webhooks_app.models import Delivery
-from webhooks_app.pipeline import listeners
-from webhooks_app.pipeline.listeners import FannedOut
+from webhooks_app.pipeline.reporting import listeners
+from webhooks_app.pipeline.reporting.listeners import FannedOut
 from webhooks_app.worker import inline
 
 from .factories import EndpointFactory, emit_for

@@ -18,10 +18,10 @@ from webhooks_app.actions.jobs.job import cancel_job
 from webhooks_app.actions.retention.prune import prune
 from webhooks_app.db.locks import add_to_lock_value
 from webhooks_app.models import DeferredPoll, Delivery, Endpoint, EndpointState, Job, OutboxEntry, Tenant
-from webhooks_app.pipeline import positions
+from webhooks_app.pipeline.deliveries import positions
 from webhooks_app.pipeline.fan_out import write
-from webhooks_app.pipeline.in_flight import ResultsNotRecordedError
-from webhooks_app.pipeline.totals import SWEEP_REPAIRS, read_totals
+from webhooks_app.pipeline.sending.in_flight import ResultsNotRecordedError
+from webhooks_app.pipeline.statistics.totals import SWEEP_REPAIRS, read_totals
 from webhooks_app.worker import inline, polling, sweep
 
 from .driving import ALIAS, claim, committed, in_threads, send, waiting

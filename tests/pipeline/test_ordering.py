@@ -15,10 +15,10 @@ from django.utils import timezone
 from tests.timeouts import TIMEOUT_SECONDS
 from webhooks_app.db.transactions import run_transaction
 from webhooks_app.models import Delivery, Endpoint
-from webhooks_app.pipeline import requeue
-from webhooks_app.pipeline.in_flight import load_payloads, prepare_sending
-from webhooks_app.pipeline.ordering import MAX_GROUP_SIZE
-from webhooks_app.pipeline.send import ConfigCache
+from webhooks_app.pipeline.deliveries import requeue
+from webhooks_app.pipeline.deliveries.ordering import MAX_GROUP_SIZE
+from webhooks_app.pipeline.sending.in_flight import load_payloads, prepare_sending
+from webhooks_app.pipeline.sending.send import ConfigCache
 from webhooks_app.worker import inline
 
 from .conftest import Clock
@@ -262,7 +262,7 @@ def test_unreadable_body_briefly_delays_its_ordering_group(
     rows = waiting(endpoint, 3)
     current_lease = claim(endpoint)
     with monkeypatch.context() as patched:
-        patched.setattr("webhooks_app.pipeline.in_flight.load_payloads", lambda alias, lease: {})
+        patched.setattr("webhooks_app.pipeline.sending.in_flight.load_payloads", lambda alias, lease: {})
         assert send(current_lease)().released == 3
     assert not claim(endpoint).deliveries
     check_lanes()

@@ -17,7 +17,8 @@ from webhooks_app.core.states import CANCELLED, AttemptResult
 from webhooks_app.db.transactions import run_transaction
 from webhooks_app.models import Delivery, EndpointState
 from webhooks_app.net.request import Request
-from webhooks_app.pipeline import manual, requeue
+from webhooks_app.pipeline.deliveries import requeue
+from webhooks_app.pipeline.sending import manual
 from webhooks_app.pipeline.work import Lease
 from webhooks_app.worker import inline
 

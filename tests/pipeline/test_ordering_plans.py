@@ -8,7 +8,7 @@ from django.utils import timezone
 
 from tests.plans import explained
 from webhooks_app.models import Delivery, Endpoint
-from webhooks_app.pipeline.ordering import MAX_DESCHEDULED_PER_LEASE, MAX_GROUP_SIZE
+from webhooks_app.pipeline.deliveries.ordering import MAX_DESCHEDULED_PER_LEASE, MAX_GROUP_SIZE
 from webhooks_app.worker import inline
 
 from .driving import claim, due_endpoint_ids

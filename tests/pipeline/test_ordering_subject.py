@@ -9,9 +9,9 @@ from django.utils import timezone
 from webhooks_app.actions.deliveries.cancel import FinalState, finish_pending_batch
 from webhooks_app.core.states import CANCELLED
 from webhooks_app.models import Delivery, Endpoint, EndpointState
-from webhooks_app.pipeline.admission import MAX_LEASE_SIZE
+from webhooks_app.pipeline.deliveries.ordering import MAX_DESCHEDULED_PER_LEASE, MAX_GROUP_SIZE
 from webhooks_app.pipeline.lease import choice
-from webhooks_app.pipeline.ordering import MAX_DESCHEDULED_PER_LEASE, MAX_GROUP_SIZE
+from webhooks_app.pipeline.scheduling.admission import MAX_LEASE_SIZE
 from webhooks_app.worker import inline
 
 from .conftest import Clock

@@ -5,7 +5,7 @@ from collections.abc import Callable
 import pytest
 
 from webhooks_app.models import Event, OutboxEntry
-from webhooks_app.pipeline.payloads import read_payloads
+from webhooks_app.pipeline.events.payloads import read_payloads
 
 from .driving import ALIAS, attempt, attempts_of, committed_in_both, waiting
 from .factories import EndpointFactory

@@ -13,11 +13,11 @@ import pytest
 from django.utils import timezone
 
 from tests.timeouts import TIMEOUT_SECONDS
-from webhooks_app.core.rate import Rate
+from webhooks_app.core.retries.rate import Rate
 from webhooks_app.models import Attempt, Delivery, Endpoint, EndpointState, RateBucket
-from webhooks_app.pipeline.in_flight import load_payloads
 from webhooks_app.pipeline.lease.choice import pick_by_priority
-from webhooks_app.pipeline.limits import get_host
+from webhooks_app.pipeline.scheduling.limits import get_host
+from webhooks_app.pipeline.sending.in_flight import load_payloads
 from webhooks_app.worker import inline
 
 from .copies import copies
@@ -202,7 +202,7 @@ def test_endpoint_without_limit_has_no_bucket():
 
 @pytest.mark.parametrize("text", ['{"per_second": 0}', "[]", "not JSON"])
 def test_invalid_stored_limit_is_ignored(text: str):
-    from webhooks_app.pipeline.limits import resolve_rate
+    from webhooks_app.pipeline.scheduling.limits import resolve_rate
 
     assert resolve_rate(text) is None
 
@@ -495,7 +495,7 @@ def test_recording_results_preserves_tokens(receiver: Receiver, frozen: Callable
 
 
 def test_bucket_with_future_timestamp_gains_no_tokens():
-    from webhooks_app.core.rate import count_tokens
+    from webhooks_app.core.retries.rate import count_tokens
 
     now = datetime(2026, 10, 1, tzinfo=UTC)
     assert count_tokens(Rate(10, 10), 3.0, now + timedelta(seconds=5), now) == 3.0

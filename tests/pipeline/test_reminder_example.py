@@ -13,7 +13,7 @@ from webhooks_app.actions.retention.erase import erase
 from webhooks_app.actions.retention.prune import prune
 from webhooks_app.exceptions import NotFound
 from webhooks_app.models import OutboxEntry, Tenant
-from webhooks_app.pipeline import emit
+from webhooks_app.pipeline.emitting import emit
 from webhooks_app.runtime.logs import LogLimiter
 from webhooks_app.worker.jobs import run_jobs
 

@@ -9,10 +9,10 @@ from django.db import DataError, IntegrityError, connection, connections, transa
 
 from webhooks_app.db.transactions import Tx, db_now, run_transaction
 from webhooks_app.models import Attempt, PipelineLock
-from webhooks_app.pipeline.admission import Capacity
 from webhooks_app.pipeline.fan_out.batch import fan_out_batch
 from webhooks_app.pipeline.lease.claim import claim_deliveries, claim_due
-from webhooks_app.pipeline.send import ConfigCache
+from webhooks_app.pipeline.scheduling.admission import Capacity
+from webhooks_app.pipeline.sending.send import ConfigCache
 from webhooks_app.worker import polling
 from webhooks_app.worker.process import dedicate_connection
 

@@ -12,7 +12,7 @@ from django.db import OperationalError
 from tests.timeouts import TIMEOUT_SECONDS
 from webhooks_app import conf
 from webhooks_app.models import Delivery
-from webhooks_app.pipeline import send
+from webhooks_app.pipeline.sending import send
 from webhooks_app.signals import attempt_recorded
 from webhooks_app.worker import loop, polling, schedule
 from webhooks_app.worker.schedule import PAUSE_SECONDS, Schedule, SharedTimes

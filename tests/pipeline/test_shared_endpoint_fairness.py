@@ -5,7 +5,7 @@ import pytest
 from tests.plans import explained
 from webhooks_app.models import Delivery, Endpoint
 from webhooks_app.models.delivery import QUEUED_PRIORITIES
-from webhooks_app.pipeline.scheduler_state import inline_state
+from webhooks_app.pipeline.scheduling.scheduler_state import inline_state
 from webhooks_app.worker import inline
 
 from .driving import claim, send

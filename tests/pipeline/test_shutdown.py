@@ -9,7 +9,7 @@ import pytest
 from tests.timeouts import TIMEOUT_SECONDS
 from webhooks_app import on_event, tasks
 from webhooks_app.models import Delivery, Event
-from webhooks_app.pipeline import listeners
+from webhooks_app.pipeline.reporting import listeners
 from webhooks_app.worker import loop
 
 from .driving import committed

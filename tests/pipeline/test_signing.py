@@ -17,9 +17,9 @@ from webhooks_app.core.states import AttemptResult
 from webhooks_app.destinations.config import load_configs
 from webhooks_app.destinations.encryption import encrypt_header, encrypt_secret
 from webhooks_app.models import Delivery, Endpoint, EndpointSecret, EndpointState, OutboxEntry
-from webhooks_app.pipeline import announce
-from webhooks_app.pipeline import send as sending
-from webhooks_app.pipeline.send import ConfigCache
+from webhooks_app.pipeline.reporting import announce
+from webhooks_app.pipeline.sending import send as sending
+from webhooks_app.pipeline.sending.send import ConfigCache
 from webhooks_app.signals import attempt_recorded
 from webhooks_app.worker import inline
 

@@ -9,7 +9,7 @@ from django.db.models import F
 from django.utils import timezone
 
 from webhooks_app.models import Attempt, Delivery, Endpoint, EndpointState
-from webhooks_app.pipeline import in_flight
+from webhooks_app.pipeline.sending import in_flight
 from webhooks_app.pipeline.work import MAX_GROUP_SECONDS
 from webhooks_app.worker.loop import Worker
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from webhooks_app.core.stalls import discount_stall
+from webhooks_app.core.retries.stalls import discount_stall
 from webhooks_app.core.states import AttemptResult
 from webhooks_app.destinations.memory import Memory
 from webhooks_app.models import Attempt, EndpointState

@@ -12,13 +12,13 @@ import pytest
 from django.db import connection, transaction
 from django.utils import timezone
 
-from webhooks_app.core.overrides import DEFAULT_BOUNDS
+from webhooks_app.core.retries.overrides import DEFAULT_BOUNDS
 from webhooks_app.core.states import AttemptResult
 from webhooks_app.db import transactions as path_clock
 from webhooks_app.models import Attempt, Delivery, RateBucket, Statistic
 from webhooks_app.net.request import Request
 from webhooks_app.net.responses import MAX_HEADER_BYTES
-from webhooks_app.pipeline.quotas import ROW_BYTES
+from webhooks_app.pipeline.emitting.quotas import ROW_BYTES
 from webhooks_app.worker import inline
 
 from .conftest import Clock

@@ -8,8 +8,8 @@ from django.db import transaction
 from django.utils import timezone
 
 from webhooks_app.models import Delivery, Endpoint, EndpointState, Event, PipelineLock
-from webhooks_app.pipeline import repair
-from webhooks_app.pipeline.totals import SWEEP_REPAIRS, read_totals
+from webhooks_app.pipeline.scheduling import repair
+from webhooks_app.pipeline.statistics.totals import SWEEP_REPAIRS, read_totals
 from webhooks_app.worker import inline, polling, sweep
 
 from .conftest import Clock

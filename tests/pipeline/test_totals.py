@@ -14,7 +14,7 @@ from webhooks_app.actions.retention.prune import prune
 from webhooks_app.db import transactions
 from webhooks_app.db.transactions import db_now
 from webhooks_app.models import AuditEntry, Statistic, Total
-from webhooks_app.pipeline.totals import (
+from webhooks_app.pipeline.statistics.totals import (
     ATTEMPTS,
     DEAD,
     DISABLES,

@@ -23,8 +23,8 @@ from webhooks_app.destinations import memory
 from webhooks_app.events import emit
 from webhooks_app.exceptions import InvalidEvent
 from webhooks_app.models import Attempt, Delivery, OutboxEntry
-from webhooks_app.pipeline import tracing
 from webhooks_app.pipeline.fan_out import batch
+from webhooks_app.pipeline.reporting import tracing
 from webhooks_app.worker import inline
 from webhooks_app.worker.loop import Worker
 

@@ -10,7 +10,7 @@ from django.utils import timezone
 from tests.actions.builders import OPERATOR
 from webhooks_app import endpoints
 from webhooks_app.actions.deliveries.attempt import resend
-from webhooks_app.core.causes import FixedBy, explain_failure
+from webhooks_app.core.errors.causes import FixedBy, explain_failure
 from webhooks_app.core.states import AttemptResult
 from webhooks_app.destinations import payload
 from webhooks_app.extensions import BodyFormat, Content, SignatureScheme

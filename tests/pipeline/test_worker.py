@@ -13,7 +13,7 @@ from tests.timeouts import TIMEOUT_SECONDS
 from webhooks_app.core.states import AttemptResult
 from webhooks_app.models import Attempt, Delivery, Endpoint, EndpointState, Event
 from webhooks_app.net.request import Request
-from webhooks_app.pipeline.admission import MAX_REQUESTS_PER_ENDPOINT
+from webhooks_app.pipeline.scheduling.admission import MAX_REQUESTS_PER_ENDPOINT
 from webhooks_app.worker import loop, polling, process, senders
 from webhooks_app.worker.loop import Worker
 from webhooks_app.worker.throttle import THROTTLED_BULK_LIMIT, BulkThrottle

@@ -13,8 +13,9 @@ from tests.timeouts import TIMEOUT_SECONDS
 from webhooks_app.destinations import https
 from webhooks_app.exceptions import OutOfResources
 from webhooks_app.models import Attempt, Delivery, EndpointState, OutboxEntry
-from webhooks_app.pipeline import in_flight, scheduler_state
 from webhooks_app.pipeline.fan_out import batch
+from webhooks_app.pipeline.scheduling import scheduler_state
+from webhooks_app.pipeline.sending import in_flight
 from webhooks_app.pipeline.work import Lease
 from webhooks_app.worker import loop, polling, recorder, senders
 from webhooks_app.worker.loop import Worker

@@ -11,7 +11,7 @@ from django.utils import timezone
 from tests.api import rows
 from tests.portal.test_pages import text_of
 from webhooks_app.models import EndpointState, RateBucket
-from webhooks_app.pipeline.limits import get_shared_limits
+from webhooks_app.pipeline.scheduling.limits import get_shared_limits
 
 
 @pytest.mark.parametrize("debug", [True, False])

@@ -8,9 +8,9 @@ import pytest
 
 from tests.portal.test_endpoint_form import configure, create, portal, summary_links
 from webhooks_app import endpoints
-from webhooks_app.core.decide import DeliveryContext, decide
-from webhooks_app.core.policies import DAY, PRESETS
-from webhooks_app.core.retry_plan import plan_retries
+from webhooks_app.core.retries.decide import DeliveryContext, decide
+from webhooks_app.core.retries.policies import DAY, PRESETS
+from webhooks_app.core.retries.retry_plan import plan_retries
 from webhooks_app.core.states import AttemptResult
 from webhooks_app.models import Endpoint, Tenant
 from webhooks_app.pages.policies import format_span

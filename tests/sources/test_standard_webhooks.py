@@ -5,8 +5,8 @@ import hmac
 
 import pytest
 
+from webhooks_app.core.proofs.verification import VerificationError, verify
 from webhooks_app.core.signing.keys import SecretError
-from webhooks_app.core.verification import VerificationError, verify
 from webhooks_app.inbound.providers import PROVIDERS, InboundRequest
 
 NOW, BODY, KEY = 1_700_000_000, b"{}", bytes(range(32))

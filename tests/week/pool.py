@@ -8,7 +8,7 @@ import threading
 
 from tests.timeouts import TIMEOUT_SECONDS
 from webhooks_app.destinations.base import run_steps
-from webhooks_app.pipeline.send import post
+from webhooks_app.pipeline.sending.send import post
 from webhooks_app.worker import loop
 from webhooks_app.worker.schedule import PAUSE_SECONDS, SharedTimes
 

@@ -12,11 +12,11 @@ from uuid import UUID
 from django.db.models import Model, QuerySet
 from django.utils.functional import Promise
 
-from ..core.filters import MAX_DEPTH
+from ..core.filters.conditions import MAX_DEPTH
 from ..core.ids import stringify_id
-from ..core.strict_json import UnserializableValue
+from ..core.json.strict_json import UnserializableValue
 from ..exceptions import InvalidEvent, InvalidRequest
-from ..pipeline.emit import resolve_channels, to_json_value
+from ..pipeline.emitting.emit import resolve_channels, to_json_value
 from .access.actor import operator
 
 Reference: TypeAlias = str | int | UUID | Model

@@ -8,11 +8,11 @@ from django.db.models import Q, QuerySet
 from django.http import HttpRequest
 
 from ..actions.deliveries.periods import Period
-from ..core.causes import explain_failure
+from ..core.errors.causes import explain_failure
 from ..core.ids import parse_id
-from ..core.search import normalize_id, unwrap_ids
 from ..core.states import AttemptResult
-from ..core.trimming import trim
+from ..core.text.search import normalize_id, unwrap_ids
+from ..core.text.trimming import trim
 from ..models import Attempt, Delivery, Endpoint
 from ..pages import texts
 from ..tenancy import attach_owner_names

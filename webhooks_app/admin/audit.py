@@ -10,8 +10,8 @@ from django.http import HttpRequest
 from django.utils.text import capfirst
 
 from ..core.ids import parse_id
-from ..core.readable import make_readable
-from ..core.trimming import trim
+from ..core.text.readable import make_readable
+from ..core.text.trimming import trim
 from ..models import AuditEntry, Endpoint
 from ..pages import texts
 from .base import ReadOnlyAdmin

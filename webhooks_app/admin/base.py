@@ -28,9 +28,9 @@ from .. import conf
 from ..actions.access.actor import APP_LABEL, VIEW_EVENT, Actor
 from ..actions.access.actor import staff_actor as build_staff_actor
 from ..core.pull import QUEUED
-from ..core.readable import make_readable
-from ..core.search import is_long_prefix, normalize_id, split_words
-from ..core.trimming import trim
+from ..core.text.readable import make_readable
+from ..core.text.search import is_long_prefix, normalize_id, split_words
+from ..core.text.trimming import trim
 from ..exceptions import ActionError
 from ..models import Attempt
 from ..pages import texts

@@ -15,7 +15,7 @@ from django.utils.timezone import localtime
 
 from .. import conf
 from ..actions.deliveries.missed import MissedEvent, list_missed_events
-from ..core.readable import make_readable
+from ..core.text.readable import make_readable
 from ..db import transactions
 from ..exceptions import ActionError
 from ..models import AuditEntry, Endpoint, Tenant

@@ -11,7 +11,7 @@ from django.http import HttpRequest, HttpResponse
 from django.shortcuts import redirect
 from django.utils.http import urlencode
 
-from ..core.trimming import trim
+from ..core.text.trimming import trim
 from ..tenancy import find_tenants, load_tenant_names
 from . import display
 from .base import WebhooksAdmin

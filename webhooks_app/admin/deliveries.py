@@ -25,7 +25,7 @@ from ..actions.jobs.bulk_retry import STATUSES, bulk_retry, count_retryable
 from ..actions.jobs.job import MAX_TOTAL
 from ..core.ids import parse_id
 from ..core.states import ERRORS
-from ..core.trimming import trim
+from ..core.text.trimming import trim
 from ..db import transactions
 from ..exceptions import ActionError
 from ..models import Delivery, Endpoint, Event

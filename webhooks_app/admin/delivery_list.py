@@ -11,7 +11,7 @@ from django.http import HttpRequest
 from .. import conf
 from ..actions.deliveries.attempt import is_gap_notice
 from ..actions.deliveries.periods import Period
-from ..core.matching import matches
+from ..core.matching.subscriptions import matches
 from ..core.states import EVENT_ERASED, EXPIRED, UNDELIVERED_STATES
 from ..db import transactions
 from ..models import Delivery, Endpoint, Event

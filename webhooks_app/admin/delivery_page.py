@@ -12,7 +12,7 @@ from django.utils.html import format_html
 from .. import conf
 from ..actions.access.actor import find_missing_permissions
 from ..actions.access.visible import find_unreadable_responses
-from ..core.causes import explain_failure, get_explained_error
+from ..core.errors.causes import explain_failure, get_explained_error
 from ..core.states import CANCELLED, DELIVERED, PENDING, AttemptResult
 from ..models import Attempt, Delivery, Event
 from ..ops.health import format_owner_possessive

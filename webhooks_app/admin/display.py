@@ -11,8 +11,8 @@ from django.utils.html import format_html
 from django.utils.http import urlencode
 from django.utils.safestring import SafeString
 
-from ..core.causes import format_status
-from ..core.readable import make_readable
+from ..core.errors.causes import format_status
+from ..core.text.readable import make_readable
 from ..models import Attempt, Endpoint, Job
 from ..pages import texts
 from ..pages.deliveries import ERROR_LABELS

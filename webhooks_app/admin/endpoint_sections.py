@@ -4,7 +4,7 @@ from typing import Final
 
 from django import forms
 
-from ..core.trimming import trim
+from ..core.text.trimming import trim
 from ..models import Endpoint
 from ..pages.endpoint_form.base import Data, Fields, Section, Values
 from ..pages.endpoint_form.fields import LinesField, NumberField, SelectField, TextField

@@ -15,8 +15,8 @@ from django.http import HttpRequest
 
 from ..actions.deliveries.query import DeliveryQuery, build_query
 from ..actions.deliveries.search import MAX_INDEX_MATCHES, EventMatches, match_words, search_events
-from ..core.search import has_digit, split_words
-from ..core.trimming import trim
+from ..core.text.search import has_digit, split_words
+from ..core.text.trimming import trim
 from ..db.keyset import InArray
 from ..models import Delivery, Endpoint, Event, Partner, Tenant
 from ..tenancy import find_tenants

@@ -18,8 +18,8 @@ from ..actions.deliveries.cancel_event import cancel_delayed_event
 from ..actions.deliveries.event_body import load_body
 from ..actions.deliveries.filtering import PayloadsUnavailable
 from ..actions.retention.erase_outbox import release_entries
-from ..core.readable import make_readable
-from ..core.trimming import trim
+from ..core.text.readable import make_readable
+from ..core.text.trimming import trim
 from ..db import transactions
 from ..db.outbox import is_outbox_available
 from ..models import Delivery, Event, OutboxEntry

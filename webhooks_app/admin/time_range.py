@@ -11,7 +11,7 @@ from django.http import HttpRequest, QueryDict
 from django.utils.timezone import localtime
 
 from ..actions.deliveries.periods import Period
-from ..core.times import is_age
+from ..core.text.times import is_age
 from ..db.transactions import db_now
 from ..models import Delivery, Endpoint, Event
 from ..pages.periods import PeriodForm

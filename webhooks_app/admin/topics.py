@@ -14,7 +14,7 @@ from django.utils.html import format_html
 
 from .. import conf
 from ..actions.access.actor import APP_LABEL
-from ..core.topic_errors import get_topic_fix
+from ..core.errors.topics import get_topic_fix
 from ..exceptions import ActionError
 from ..models import RefusedRecord, TopicSubscription
 from ..pages import texts

@@ -12,9 +12,9 @@ from django.utils.timezone import get_current_timezone_name, localtime
 
 from .. import conf
 from ..actions.access.actor import Actor, find_missing_permissions
-from ..core.causes import FixedBy
-from ..core.readable import make_readable
-from ..core.untrusted import escape_unprintable
+from ..core.errors.causes import FixedBy
+from ..core.text.readable import make_readable
+from ..core.text.untrusted import escape_unprintable
 from ..db.transactions import db_now
 from ..models import Endpoint
 from ..ops.health import get_account_status

@@ -17,7 +17,7 @@ from ..actions.endpoints.fields import MAX_ID_LENGTH, ErrorCollector, clean_text
 from ..actions.endpoints.references import is_reference
 from ..actions.endpoints.register import register_endpoint
 from ..actions.endpoints.update import EXPIRED, update_endpoint
-from ..core.matching import FIFO
+from ..core.matching.subscriptions import FIFO
 from ..core.states import PENDING
 from ..db import transactions
 from ..destinations.config import load_configs

@@ -32,12 +32,12 @@ from ..actions.endpoints.register import register_endpoint
 from ..actions.endpoints.secrets import rotate_secret
 from ..actions.endpoints.update import EXPIRED, confirm_url, update_endpoint
 from ..actions.jobs.recover import catch_up, count_catch_up
-from ..core.envelope import format_timestamp
+from ..core.events.envelope import format_timestamp
 from ..core.formats import MCP, Content
 from ..core.formats.mcp import CURSOR_PREFIX
 from ..core.ids import format_id
-from ..core.matching import ATTEMPT_EXHAUSTED, NONE
-from ..core.secret_references import contains_reference
+from ..core.matching.subscriptions import ATTEMPT_EXHAUSTED, NONE
+from ..core.secrets.references import contains_reference
 from ..core.states import UNDELIVERED_STATES, AttemptResult
 from ..db import transactions
 from ..destinations import https

@@ -13,7 +13,7 @@ from urllib.parse import unquote_to_bytes
 from rest_framework import serializers
 
 from ..actions.endpoints.fields import ENVIRONMENTS
-from ..core.matching import EVENT_TYPE
+from ..core.matching.subscriptions import EVENT_TYPE
 from .ingest import FieldNames
 from .parsers import get_media_type
 from .serializers.events import MAX_BATCH_EVENTS

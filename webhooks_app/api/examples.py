@@ -6,8 +6,8 @@ Request examples are written manually. Response examples are generated from thei
 from collections.abc import Mapping
 from typing import Any, Final
 
-from ..core.iam import build_trust_policy
-from ..core.receipts import SCHEME
+from ..core.proofs.receipts import SCHEME
+from ..core.secrets.iam import build_trust_policy
 
 Schema = Mapping[str, Any]
 

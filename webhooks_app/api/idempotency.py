@@ -29,13 +29,13 @@ from .. import conf
 from ..actions.access.actor import Actor
 from ..actions.access.callers import hash_caller
 from ..actions.access.quotas import charge
-from ..core.json_numbers import HashingEncoder
+from ..core.json.numbers import HashingEncoder
 from ..db import transactions
 from ..destinations.encryption import get_fingerprints
 from ..exceptions import Conflict, InvalidRequest, QuotaExceeded
 from ..models import IdempotencyRecord, RateBucket
-from ..pipeline.manual import MAX_MANUAL_TIMEOUT_SECONDS
-from ..pipeline.quotas import ROW_BYTES
+from ..pipeline.emitting.quotas import ROW_BYTES
+from ..pipeline.sending.manual import MAX_MANUAL_TIMEOUT_SECONDS
 from .exceptions import ApiError
 from .schema import IDEMPOTENCY_KEY_HEADER, IDEMPOTENCY_KEY_PATTERN, MAX_IDEMPOTENCY_KEY_LENGTH, Operation
 from .stored_responses import replay_response, serialize_response

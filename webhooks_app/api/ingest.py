@@ -20,14 +20,14 @@ from ..actions.access.actor import Actor
 from ..actions.access.quotas import Quota, charge
 from ..actions.deliveries.event_scope import get_creator_key, select_displaced
 from ..core.ids import IdError, alternate_event_id, tenant_event_id
-from ..core.matching import EventAttributes
+from ..core.matching.subscriptions import EventAttributes
 from ..db.transactions import open_cursor
 from ..events import EventRef, prepare_many, record_drafts
 from ..exceptions import ActionError, InvalidEvent, InvalidRequest, NotFound
 from ..models import OutboxEntry
-from ..pipeline.emit import Draft
+from ..pipeline.emitting.emit import Draft
+from ..pipeline.emitting.quotas import ROW_BYTES
 from ..pipeline.fan_out.match import read_subscribers
-from ..pipeline.quotas import ROW_BYTES
 from ..tenancy import load_partner_id, load_partner_ids
 from .legacy_event_ids import find_legacy_ids
 

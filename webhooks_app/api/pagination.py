@@ -25,7 +25,7 @@ from rest_framework.request import Request
 from rest_framework.response import Response
 
 from ..actions.access.callers import hash_caller
-from ..core.times import is_age
+from ..core.text.times import is_age
 from ..db.keyset import Key, ScanLimiter, build_range_filter, skip_empty_pages
 from .exceptions import ApiError
 

@@ -7,7 +7,7 @@ from rest_framework.exceptions import ParseError, UnsupportedMediaType
 from rest_framework.parsers import BaseParser
 from rest_framework.request import Request
 
-from ..core.strict_json import PayloadError, loads
+from ..core.json.strict_json import PayloadError, loads
 from .exceptions import ApiError
 
 MEDIA_TYPE: Final = "application/json"

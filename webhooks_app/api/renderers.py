@@ -10,7 +10,7 @@ from rest_framework.renderers import BaseRenderer, JSONRenderer
 from rest_framework.request import Request
 from rest_framework.utils.encoders import JSONEncoder
 
-from ..core.json_numbers import ExactEncoder
+from ..core.json.numbers import ExactEncoder
 
 
 class _Encoder(ExactEncoder, JSONEncoder):

@@ -23,7 +23,7 @@ from ..actions.access.actor import (
     WEBHOOKS_REPLAY,
     WEBHOOKS_SECRETS,
 )
-from ..core.export_formats import MEDIA_TYPES
+from ..core.text.export_formats import MEDIA_TYPES
 from ..event_types.spectacular import isolated_settings
 from .errors import ERROR_CATALOG
 from .exceptions import MEDIA_TYPE

@@ -8,9 +8,9 @@ from django.core.checks import CheckMessage
 
 from .. import conf
 from ..conf.development import is_development
+from ..core.addresses.host_patterns import parse_deny_pattern, split_entries
+from ..core.addresses.ssrf_ranges import METADATA
 from ..core.extras import install_command
-from ..core.host_patterns import parse_deny_pattern, split_entries
-from ..core.ssrf_ranges import METADATA
 from ..net.transport import CURL, NO_EPOLL, NOT_INSTALLED, REQUESTS, get_curl_problem
 from .messages import build_message
 

@@ -8,9 +8,9 @@ from django.core.checks import CheckMessage
 from .. import conf
 from ..conf.development import is_development
 from ..conf.parsers import is_blank
-from ..core.matching import matches
-from ..core.overrides import get_clamping_warnings
-from ..core.policies import PRESETS
+from ..core.matching.subscriptions import matches
+from ..core.retries.overrides import get_clamping_warnings
+from ..core.retries.policies import PRESETS
 from .messages import build_message
 
 

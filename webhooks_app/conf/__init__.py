@@ -17,9 +17,9 @@ from typing import Any
 from django.conf import settings as django_settings
 from django.core.signals import setting_changed
 
-from ..core.host_patterns import parse_deny_pattern, split_entries
-from ..core.overrides import Bounds, build_custom_policy
-from ..core.policies import PRESETS, QUICK, STANDARD, Policy
+from ..core.addresses.host_patterns import parse_deny_pattern, split_entries
+from ..core.retries.overrides import Bounds, build_custom_policy
+from ..core.retries.policies import PRESETS, QUICK, STANDARD, Policy
 from ..core.validation import InvalidValue
 from ..exceptions import ConfigurationError
 from .definition import (

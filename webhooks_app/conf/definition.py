@@ -6,14 +6,14 @@ from typing import Any
 
 from django.conf import settings as django_settings
 
-from ..core.content_policy import Directives, parse_directives
-from ..core.iam import parse_principal_arn
-from ..core.inbound import Account, parse_accounts
-from ..core.overrides import BOUND_LIMITS, Bounds, parse_bounds
-from ..core.policies import Policy
-from ..core.rate import Rate, parse_rate
-from ..core.service_level import EventClasses, parse_event_classes
-from ..core.user_agent import format_user_agent
+from ..core.http.content_policy import Directives, parse_directives
+from ..core.http.user_agent import format_user_agent
+from ..core.monitoring.service_level import EventClasses, parse_event_classes
+from ..core.retries.overrides import BOUND_LIMITS, Bounds, parse_bounds
+from ..core.retries.policies import Policy
+from ..core.retries.rate import Rate, parse_rate
+from ..core.secrets.iam import parse_principal_arn
+from ..core.secrets.inbound import Account, parse_accounts
 from . import parsers as parse
 from .development import derive_keys, is_development, is_test_run
 

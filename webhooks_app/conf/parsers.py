@@ -15,12 +15,12 @@ from urllib.parse import urlsplit
 from django.core.exceptions import ValidationError
 from django.core.validators import validate_email
 
+from ..core.addresses.ssrf import Refused, Rules, parse_url
+from ..core.events.payload import DROP, HASH
 from ..core.formats.cloudevents import SOURCE
-from ..core.headers import check_header
-from ..core.matching import check_patterns
-from ..core.payload import DROP, HASH
-from ..core.ssrf import Refused, Rules, parse_url
-from ..core.trimming import trim
+from ..core.http.headers import check_header
+from ..core.matching.subscriptions import check_patterns
+from ..core.text.trimming import trim
 from ..core.validation import InvalidValue
 
 KEY_BYTES = 32

@@ -18,7 +18,7 @@ from typing import Any
 from django.db.models import Model
 
 from .. import conf
-from ..core.matching import EVENT_TYPE, EVENT_TYPE_RULE, RESERVED_TYPE_PREFIX
+from ..core.matching.subscriptions import EVENT_TYPE, EVENT_TYPE_RULE, RESERVED_TYPE_PREFIX
 from ..event_types.connected import is_generated_type, register_connected_type
 from ..events import emit
 from ..exceptions import ConfigurationError

@@ -14,7 +14,7 @@ from django.db.models.fields.files import FieldFile
 from django.forms import model_to_dict
 from django.utils.module_loading import import_string
 
-from ..core.json_numbers import loads_exact
+from ..core.json.numbers import loads_exact
 from ..exceptions import ConfigurationError
 from . import connect_model
 from .bindings import CREATED, DELETED, UPDATED

@@ -8,7 +8,7 @@ from django.db.models import Model
 from django.db.models.signals import ModelSignal, class_prepared
 from django.dispatch import receiver
 
-from ..pipeline.sequences import with_subclasses
+from ..pipeline.emitting.sequences import with_subclasses
 
 _listeners: list[tuple[type[Model], ModelSignal, Callable[..., None]]] = []
 _wrapped_methods: set[tuple[type[Model], str]] = set()

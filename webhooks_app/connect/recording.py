@@ -20,12 +20,12 @@ from django.db.models import Model
 from django.utils import timezone
 
 from ..conf import current
-from ..core.json_numbers import loads_exact
+from ..core.json.numbers import loads_exact
 from ..db.routers import SUPPORTED_VENDORS
 from ..events import record_drafts
 from ..ids import new_id
-from ..pipeline.emit import Draft, replace_data, serialize
-from ..pipeline.sequences import base_model
+from ..pipeline.emitting.emit import Draft, replace_data, serialize
+from ..pipeline.emitting.sequences import base_model
 from .attributes import NO_ATTRIBUTES, Attributes, capture_attributes
 from .bindings import CREATED, DELETED, UPDATED, Binding
 from .deletions import take_deletion_snapshot

@@ -16,7 +16,7 @@ from django.http import HttpRequest
 from django.utils.functional import Promise
 
 from ..conf import current
-from ..core.structures import is_structure
+from ..core.json.structures import is_structure
 
 SerializerContext = Mapping[str, Any] | Callable[[Any], Mapping[str, Any]]
 _SCALARS: Final = frozenset({str, int, float, bool, type(None)})

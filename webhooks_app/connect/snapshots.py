@@ -9,14 +9,14 @@ from django.db import DatabaseError, InterfaceError
 from django.db.models import Model
 
 from ..conf import current
-from ..core import strict_json
-from ..core.changed_fields import PREVIOUS, find_previous_values, has_changed
-from ..core.debounce import get_row_key
-from ..core.json_numbers import loads_exact
+from ..core.events.changed_fields import PREVIOUS, find_previous_values, has_changed
+from ..core.json import strict_json
+from ..core.json.numbers import loads_exact
+from ..core.matching.debounce import get_row_key
 from ..db.routers import read_from
 from ..events import prepare
 from ..exceptions import InvalidEvent
-from ..pipeline.emit import Draft, to_json_value
+from ..pipeline.emitting.emit import Draft, to_json_value
 from ..subscribers import is_draft_subscribed
 from .attributes import Attributes
 from .bindings import Binding

@@ -6,7 +6,7 @@ from typing import Final
 from uuid import NAMESPACE_URL, UUID, uuid5
 
 from .states import AttemptResult
-from .texts import Text, translatable
+from .text.texts import Text, translatable
 
 # The explanation for each code of an `ExtensionError`.
 RENDER_ERRORS: Final[Mapping[str, Text]] = {

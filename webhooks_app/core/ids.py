@@ -9,7 +9,7 @@ import uuid
 from datetime import UTC, datetime, timedelta
 from typing import Final
 
-from .matching import ATTEMPT_EXHAUSTED
+from .matching.subscriptions import ATTEMPT_EXHAUSTED
 
 CROCKFORD: Final = "0123456789ABCDEFGHJKMNPQRSTVWXYZ"
 # Events, endpoints, deliveries, attempts, API keys, audit entries, portal links, jobs, requests and topic

@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from dataclasses import replace
 from typing import Final
 
-from .policies import Policy
+from .retries.policies import Policy
 
 # The `kind` of a pull endpoint.
 PULL: Final = "pull"

@@ -1,6 +1,6 @@
 """The validation error that core modules raise, and shared validators."""
 
-from .texts import translatable
+from .text.texts import translatable
 
 
 class InvalidValue(ValueError):

@@ -6,7 +6,7 @@ from django.db.models import Q, TextField, Value
 from django.db.models.functions import Concat, StrIndex
 from django.db.models.lookups import GreaterThan
 
-from ..core.channels import SEPARATOR
+from ..core.matching.channels import SEPARATOR
 
 
 def has_any_channel(names: Iterable[str]) -> Q:

@@ -4,7 +4,7 @@ import time
 
 from django.db import OperationalError, connections
 
-from ..core.retry import backoff
+from ..core.retries.retry import backoff
 from ..runtime.logs import LogLimiter
 
 MAX_RETRY_SECONDS = 15.0

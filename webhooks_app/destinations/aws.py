@@ -23,14 +23,14 @@ from botocore.exceptions import ClientError
 from botocore.session import Session
 
 from ..conf import current
+from ..core.errors.services.aws import COMMON_ERRORS, classify_error
+from ..core.errors.services.table import ErrorTable
+from ..core.events.relay import OCTET_STREAM, is_json
 from ..core.formats.cloudevents import STRUCTURED
-from ..core.headers import TRANSPORT_HEADERS
-from ..core.relay import OCTET_STREAM, is_json
-from ..core.retry import PERMANENT_ERRORS
-from ..core.service_errors.aws import COMMON_ERRORS, classify_error
-from ..core.service_errors.table import ErrorTable
+from ..core.http.headers import TRANSPORT_HEADERS
+from ..core.retries.retry import PERMANENT_ERRORS
 from ..core.states import AttemptResult
-from ..core.texts import translatable
+from ..core.text.texts import translatable
 from ..core.validation import InvalidValue
 from ..net.request import Request
 from ..net.responses import Failure

@@ -19,10 +19,10 @@ from botocore.loaders import Loader
 from botocore.session import Session
 
 from ..conf import current
-from ..core import iam
-from ..core.credential_errors import ROLE_DENIED, ROLE_NOT_ALLOWED, ROLE_UNPROTECTED, STS_UNAVAILABLE
-from ..core.service_errors.aws import STS_ERRORS
-from ..core.untrusted import sanitize_name
+from ..core.errors.credentials import ROLE_DENIED, ROLE_NOT_ALLOWED, ROLE_UNPROTECTED, STS_UNAVAILABLE
+from ..core.errors.services.aws import STS_ERRORS
+from ..core.secrets import iam
+from ..core.text.untrusted import sanitize_name
 from .broker import Place
 from .lookups import TIMEOUT_SECONDS, CredentialCache, CredentialError
 

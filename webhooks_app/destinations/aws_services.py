@@ -11,18 +11,18 @@ from hashlib import sha256
 from time import monotonic
 from typing import Any, Final
 
-from ..core.broker_errors import CLOCK_DETAILS
-from ..core.headers import EVENT_TYPE
-from ..core.service_errors.aws import (
+from ..core.errors.brokers import CLOCK_DETAILS
+from ..core.errors.services.aws import (
     EVENTBRIDGE_ERRORS,
     KINESIS_ERRORS,
     SNS_ERRORS,
     SQS_ERRORS,
     classify_error,
 )
-from ..core.service_errors.table import ErrorTable
+from ..core.errors.services.table import ErrorTable
+from ..core.http.headers import EVENT_TYPE
 from ..core.states import AttemptResult
-from ..core.untrusted import sanitize_name
+from ..core.text.untrusted import sanitize_name
 from .aws import AWS, get_media_type, serialize_record
 from .broker import Place, Record, refused, stored
 

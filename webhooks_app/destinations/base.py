@@ -84,7 +84,7 @@ class SentRequest:
         signature: The value of `webhook-signature`, and a `name: value` line for each other signature header.
         body_sha256: The raw SHA-256 digest of the request body.
         summary: The details that are needed to show an HTTP request's headers later. See
-            `core.request_summary`.
+            `core.http.request_summary`.
         traceparent: The span of the request, if it was traced.
     """
 

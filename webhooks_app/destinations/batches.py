@@ -9,12 +9,12 @@ from functools import partial
 from time import monotonic
 from urllib.parse import unquote
 
-from ..core import headers as header_names
-from ..core.causes import UNEXPECTED_RESPONSE_DETAIL
+from ..core.addresses.ssrf import Refused
+from ..core.errors.causes import UNEXPECTED_RESPONSE_DETAIL
 from ..core.extensions import ExtensionError
+from ..core.http import headers as header_names
+from ..core.retries.stalls import discount_stall
 from ..core.signing import SigningError
-from ..core.ssrf import Refused
-from ..core.stalls import discount_stall
 from ..core.states import AttemptResult
 from ..core.validation import InvalidValue
 from ..exceptions import OutOfResources

@@ -14,10 +14,10 @@ from typing import Any, ClassVar, Final, Generic, Protocol, TypeVar
 from urllib.parse import parse_qsl, unquote
 from weakref import WeakSet
 
-from ..core.ssrf import Target
+from ..core.addresses.ssrf import Target
 from ..core.states import AttemptResult
-from ..core.texts import translatable
-from ..core.untrusted import sanitize_name
+from ..core.text.texts import translatable
+from ..core.text.untrusted import sanitize_name
 from ..core.validation import InvalidValue
 from ..net.request import Certificates, NetOptions
 from ..net.responses import Failure

@@ -9,19 +9,19 @@ from json import loads
 from typing import Any, Final, NamedTuple
 
 from .. import conf
-from ..core import stored_json
-from ..core.chat_responses import ChatTarget, find_chat_target
-from ..core.chat_urls import find_url_tokens, is_masked, request_confirmation
-from ..core.encryption import EncryptionError
+from ..core.chat.responses import ChatTarget, find_chat_target
+from ..core.chat.urls import find_url_tokens, is_masked, request_confirmation
+from ..core.events.versions import read_pinned_versions
 from ..core.extensions import NO_ENDPOINT, EndpointInfo
 from ..core.formats import ENVELOPE, FormatOptions
 from ..core.formats.chat import CHAT_FORMATS
-from ..core.headers import is_secret
-from ..core.policies import Policy
-from ..core.secret_references import SecretScope, is_stored_reference
+from ..core.http.headers import is_secret
+from ..core.json import stored_json
+from ..core.retries.policies import Policy
+from ..core.secrets.encryption import EncryptionError
+from ..core.secrets.references import SecretScope, is_stored_reference
 from ..core.signing import KEY_CLASSES, SigningError, SigningKey
 from ..core.signing.keys import RANDOM_BYTES, SecretError
-from ..core.versions import read_pinned_versions
 from ..db.transactions import open_cursor
 from ..models import Endpoint, EndpointSecret
 from ..net.request import Certificates

@@ -10,7 +10,7 @@ from functools import lru_cache
 from typing import Final
 
 from ..conf import current
-from ..core.encryption import KEY_BYTES, NONCE_BYTES, EncryptionError, Fingerprints, Keyring, aad
+from ..core.secrets.encryption import KEY_BYTES, NONCE_BYTES, EncryptionError, Fingerprints, Keyring, aad
 from ..exceptions import ConfigurationError
 
 # The name of the secret field in each section of an endpoint's `authentication`.

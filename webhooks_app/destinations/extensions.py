@@ -11,10 +11,10 @@ from typing import Any, Final, NamedTuple, NoReturn
 from django.utils.module_loading import import_string
 
 from ..conf import current
-from ..core import headers as header_names
 from ..core.extensions import ExtensionError
 from ..core.formats import FORMATS, BodyFormat, Content, Event, FormatOptions
-from ..core.masking import FILTERED
+from ..core.http import headers as header_names
+from ..core.secrets.masking import FILTERED
 from ..core.signing import KEY_CLASSES, SCHEMES, SignatureScheme, SigningKey, UnsignedRequest
 from ..core.signing.base import Headers
 from ..core.signing.keys import SECRET

@@ -13,8 +13,8 @@ from ipaddress import ip_address
 from time import monotonic
 from typing import Final, NamedTuple, TypeVar
 
-from ..core.broker_errors import NODE_ADDRESS, NODE_PORT
-from ..core.ssrf import MAX_HOST_LENGTH, Refused, Target
+from ..core.addresses.ssrf import MAX_HOST_LENGTH, Refused, Target
+from ..core.errors.brokers import NODE_ADDRESS, NODE_PORT
 from ..net import guard
 from ..net.responses import Failure, classify_network_error, raise_local_fault
 from ..net.sockets import WAIT, Budget, GuardedSocket

@@ -11,10 +11,10 @@ from typing import TypeVar
 from urllib.parse import urlsplit
 
 from ..conf import current
-from ..core import headers as header_names
-from ..core.chat_responses import MIN_RESPONSE_BYTES, interpret_response
+from ..core.chat.responses import MIN_RESPONSE_BYTES, interpret_response
 from ..core.extensions import ExtensionError
-from ..core.request_summary import format_summary
+from ..core.http import headers as header_names
+from ..core.http.request_summary import format_summary
 from ..core.signing import SigningError, UnsignedRequest, sign_request
 from ..core.states import AttemptResult
 from ..core.validation import InvalidValue

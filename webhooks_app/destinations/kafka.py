@@ -10,7 +10,7 @@ from typing import Final
 from kafka.errors import KafkaError
 
 from ..core.states import AttemptResult
-from ..core.texts import translatable
+from ..core.text.texts import translatable
 from ..core.validation import InvalidValue
 from ..net.responses import Failure
 from ..net.sockets import Budget

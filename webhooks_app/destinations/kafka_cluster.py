@@ -22,8 +22,8 @@ from kafka.future import Future
 from kafka.net.manager import KafkaConnectionManager
 from kafka.net.selector import NetworkSelector
 
-from ..core.broker_errors import NO_LOGIN
-from ..core.ssrf import Target
+from ..core.addresses.ssrf import Target
+from ..core.errors.brokers import NO_LOGIN
 from ..exceptions import OutOfResources
 from ..net.responses import Failure
 from ..net.sockets import Budget

@@ -9,7 +9,7 @@ from typing import Final
 
 from kafka import errors
 
-from ..core.service_errors.kafka import ERRORS
+from ..core.errors.services.kafka import ERRORS
 from ..net.responses import Failure
 from ..net.sockets import WAIT
 

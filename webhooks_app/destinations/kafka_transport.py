@@ -14,7 +14,7 @@ from kafka.net.sasl.scram import SaslMechanismScram
 from kafka.net.transport import KafkaTCPTransport
 from kafka.protocol.consumer import FetchRequest
 
-from ..core.ssrf import Refused
+from ..core.addresses.ssrf import Refused
 from ..exceptions import OutOfResources
 from ..net.responses import Failure, classify_network_error
 from ..net.sockets import MAX_READ_BYTES, Budget, GuardedSocket

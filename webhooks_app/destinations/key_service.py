@@ -8,7 +8,7 @@ from typing import ClassVar, Final, Protocol
 from django.utils.module_loading import import_string
 
 from ..conf import current
-from ..core.secret_references import ReferencedKey, is_stored_reference
+from ..core.secrets.references import ReferencedKey, is_stored_reference
 from ..core.signing import Key, SigningError
 from ..core.signing.keys import decode_stored_key, format_public_key, to_raw_es256
 from ..db.reconnect import close_broken_connections

@@ -9,7 +9,7 @@ from typing import Final, Generic, TypeVar
 
 from django.db import connections
 
-from ..core.credential_errors import OUTAGE_ERRORS
+from ..core.errors.credentials import OUTAGE_ERRORS
 from ..core.states import AttemptResult
 from ..db.deadlines import supervise_connections
 from ..exceptions import ActionError
@@ -34,7 +34,7 @@ MAX_ENTRIES: Final = 16_384
 
 
 class CredentialError(ActionError):
-    """A credential could not be obtained. `detail` is a constant from `core.credential_errors`.
+    """A credential could not be obtained. `detail` is a constant from `core.errors.credentials`.
 
     `service_code` is the service's own error code, which the attempt records as its response.
     """

@@ -10,7 +10,7 @@ from typing import Final
 
 from ..core.formats.cloudevents import encode_header_value
 from ..core.states import AttemptResult
-from ..core.texts import translatable
+from ..core.text.texts import translatable
 from ..core.validation import InvalidValue
 from ..net.responses import Failure
 from ..net.sockets import Budget

@@ -16,8 +16,8 @@ from nats.aio.msg import Msg
 from nats.js.api import Header
 from nats.js.errors import APIError
 
-from ..core.nkeys import UserKey, is_user_seed
-from ..core.service_errors.nats import ERRORS, PROTOCOL
+from ..core.errors.services.nats import ERRORS, PROTOCOL
+from ..core.secrets.nkeys import UserKey, is_user_seed
 from ..exceptions import OutOfResources
 from ..net.event_loop import GuardedLoop
 from ..net.responses import Failure

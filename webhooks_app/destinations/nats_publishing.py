@@ -17,9 +17,9 @@ from weakref import WeakKeyDictionary
 from nats.aio.msg import Msg
 from nats.js.api import StatusCode
 
-from ..core.service_errors.nats import ERRORS
+from ..core.errors.services.nats import ERRORS
 from ..core.states import AttemptResult
-from ..core.untrusted import sanitize_name
+from ..core.text.untrusted import sanitize_name
 from ..net.sockets import Budget
 from .broker import refused, stored
 from .failover import Cluster

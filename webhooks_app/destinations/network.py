@@ -4,8 +4,8 @@ import logging
 from urllib.parse import urlsplit
 
 from ..conf import Settings, current, deny_patterns
-from ..core.ssrf import Refused, Rules, Target
-from ..core.texts import translatable
+from ..core.addresses.ssrf import Refused, Rules, Target
+from ..core.text.texts import translatable
 from ..core.validation import InvalidValue
 from ..exceptions import InvalidRequest
 from ..net.guard import ResolutionError, check_registration, validate_url

@@ -13,10 +13,10 @@ from typing import Any, Final, NamedTuple
 from urllib.parse import quote_plus, urlencode
 
 from ..conf import current
-from ..core.service_errors.oauth import get_error_detail
-from ..core.stalls import STALL_DETAIL
+from ..core.errors.services.oauth import get_error_detail
+from ..core.json.strict_json import PayloadError, loads
+from ..core.retries.stalls import STALL_DETAIL
 from ..core.states import AttemptResult
-from ..core.strict_json import PayloadError, loads
 from ..exceptions import OutOfResources
 from ..net.request import USER_AGENT, Certificates, Request
 from ..runtime.cache import ExpiringCache, Lookup, SharedLookups

@@ -9,14 +9,14 @@ from django.urls import NoReverseMatch
 from django.utils.module_loading import import_string
 
 from ..conf import Settings, current
+from ..core.events.payload import Rules, apply_rules
+from ..core.events.relay import DATA_ENCODING, NO_DATA
+from ..core.events.type_names import url_name
+from ..core.events.versions import SCHEMA_VERSION, PayloadVersion
 from ..core.formats import ENVELOPE, Content, Event, FormatOptions, render
-from ..core.json_numbers import loads_exact
-from ..core.matching import RESERVED_TYPE_PREFIX, matches
-from ..core.payload import Rules, apply_rules
-from ..core.relay import DATA_ENCODING, NO_DATA
-from ..core.strict_json import encode
-from ..core.type_names import url_name
-from ..core.versions import SCHEMA_VERSION, PayloadVersion
+from ..core.json.numbers import loads_exact
+from ..core.json.strict_json import encode
+from ..core.matching.subscriptions import RESERVED_TYPE_PREFIX, matches
 from ..db.callbacks import savepoint_if_atomic
 from ..db.reconnect import close_broken_connections
 from ..event_types import get_event_type

@@ -7,8 +7,8 @@ from typing import Any, Protocol
 from django.core.signals import setting_changed
 
 from .. import conf
-from ..core.overrides import apply_stored_overrides
-from ..core.policies import PRESETS, Policy
+from ..core.retries.overrides import apply_stored_overrides
+from ..core.retries.policies import PRESETS, Policy
 
 
 @lru_cache(maxsize=4096)

@@ -13,9 +13,9 @@ import amqp
 from amqp.exceptions import AMQPError, ConsumerCancelled, PreconditionFailed
 from amqp.transport import TCPTransport
 
-from ..core.service_errors.rabbitmq import CONSUMER_CANCELLED, ERRORS, NACK
+from ..core.errors.services.rabbitmq import CONSUMER_CANCELLED, ERRORS, NACK
 from ..core.states import AttemptResult
-from ..core.texts import translatable
+from ..core.text.texts import translatable
 from ..core.validation import InvalidValue
 from ..net.responses import Failure
 from ..net.sockets import Budget, GuardedSocket

@@ -31,11 +31,11 @@ from redis.exceptions import (
 )
 from redis.retry import Retry
 
-from ..core.broker_errors import WAIT_DENIED
-from ..core.service_errors.redis import ERRORS, GENERIC, TOO_LARGE
-from ..core.ssrf import Refused
+from ..core.addresses.ssrf import Refused
+from ..core.errors.brokers import WAIT_DENIED
+from ..core.errors.services.redis import ERRORS, GENERIC, TOO_LARGE
 from ..core.states import AttemptResult
-from ..core.texts import translatable
+from ..core.text.texts import translatable
 from ..core.validation import InvalidValue
 from ..net.responses import Failure
 from ..net.sockets import Budget, GuardedSocket, TooMuchData

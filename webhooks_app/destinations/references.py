@@ -10,8 +10,8 @@ from datetime import datetime
 from functools import partial
 from time import monotonic
 
-from ..core.credential_errors import OUTAGE_ERRORS
-from ..core.secret_references import ReferencedKey
+from ..core.errors.credentials import OUTAGE_ERRORS
+from ..core.secrets.references import ReferencedKey
 from ..core.signing import SigningKey
 from ..models import Endpoint
 from .base import BlockingCall, Steps

@@ -10,9 +10,9 @@ from collections.abc import Mapping, Sequence
 from hashlib import md5, sha256
 from typing import Any, Final
 
-from ..core.service_errors.aws import S3_ERRORS
+from ..core.errors.services.aws import S3_ERRORS
 from ..core.states import AttemptResult
-from ..core.texts import translatable
+from ..core.text.texts import translatable
 from ..core.validation import InvalidValue
 from .aws import AWS, serialize_record
 from .broker import Place, Record, stored

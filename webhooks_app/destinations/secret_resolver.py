@@ -11,9 +11,9 @@ from typing import Final
 from django.utils.module_loading import import_string
 
 from ..conf import current
-from ..core import headers
-from ..core.credential_errors import RESOLVER_UNAVAILABLE, SECRET_INVALID, SECRET_NOT_FOUND
-from ..core.secret_references import (
+from ..core.errors.credentials import RESOLVER_UNAVAILABLE, SECRET_INVALID, SECRET_NOT_FOUND
+from ..core.http import headers
+from ..core.secrets.references import (
     ReferencedKey,
     SecretReference,
     SecretScope,

@@ -13,9 +13,15 @@ from dataclasses import dataclass, field
 from functools import cached_property
 from typing import Any
 
-from ..core.matching import ALL_EVENTS_PATTERN, EVENT_TYPE, EVENT_TYPE_RULE, MAX_PATTERN_LENGTH, WILDCARDS
-from ..core.schema_refs import normalize
-from ..core.versions import SCHEMA_VERSION
+from ..core.events.versions import SCHEMA_VERSION
+from ..core.matching.subscriptions import (
+    ALL_EVENTS_PATTERN,
+    EVENT_TYPE,
+    EVENT_TYPE_RULE,
+    MAX_PATTERN_LENGTH,
+    WILDCARDS,
+)
+from ..core.schemas.refs import normalize
 from ..exceptions import ConfigurationError
 from .examples import to_serialized_value
 from .schemas import (

@@ -12,7 +12,7 @@ from uuid import UUID
 
 from django.utils.functional import Promise
 
-from ..core.schema_refs import DEFS, ROOT, Schema, unique_name, with_definitions
+from ..core.schemas.refs import DEFS, ROOT, Schema, unique_name, with_definitions
 from ..exceptions import ConfigurationError
 from .examples import to_serialized_value
 

@@ -4,9 +4,9 @@ from collections.abc import Callable, Mapping
 from dataclasses import replace
 from typing import Any, Protocol
 
-from ..core.changed_fields import PREVIOUS
-from ..core.schema_examples import build_example
-from ..core.schema_refs import normalize
+from ..core.events.changed_fields import PREVIOUS
+from ..core.schemas.examples import build_example
+from ..core.schemas.refs import normalize
 from ..exceptions import ConfigurationError
 from . import EventType, event_types, get_event_type, register_generated_type
 from .schemas import build_schema, compile_schema

@@ -5,7 +5,7 @@ from typing import Any
 
 from django.core.serializers.json import DjangoJSONEncoder
 
-from ..core.structures import to_builtins
+from ..core.json.structures import to_builtins
 
 
 def to_serialized_value(value: Any) -> Any:

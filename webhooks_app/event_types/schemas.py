@@ -10,8 +10,8 @@ from typing import Any, Final, NamedTuple, Protocol, TypeAlias
 from django.utils.functional import Promise
 
 from ..core.extras import install_command
-from ..core.schema_paths import contains_path, make_optional
-from ..core.schema_refs import UNIONS, UnresolvedReference, inline_single_uses, normalize
+from ..core.schemas.paths import contains_path, make_optional
+from ..core.schemas.refs import UNIONS, UnresolvedReference, inline_single_uses, normalize
 from ..exceptions import ConfigurationError
 from .annotations import build_dataclass_schema
 

@@ -28,7 +28,7 @@ from rest_framework.settings import api_settings
 from rest_framework.utils.encoders import JSONEncoder
 from rest_framework.views import APIView
 
-from ..core.schema_refs import ANNOTATIONS, DEFS, ROOT, Schema, map_subschemas, unique_name, with_definitions
+from ..core.schemas.refs import ANNOTATIONS, DEFS, ROOT, Schema, map_subschemas, unique_name, with_definitions
 from .examples import to_serialized_value
 from .spectacular import isolated_settings
 

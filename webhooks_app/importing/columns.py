@@ -5,8 +5,8 @@ from collections.abc import Collection, Iterable
 from typing import Any, Final
 
 from ..actions.endpoints.declarations import CREATION_FIELDS
-from ..core import cells
-from ..core.secret_references import contains_reference
+from ..core.secrets.references import contains_reference
+from ..core.text import cells
 from .records import Record
 from .spreadsheets import read_cell
 

@@ -6,7 +6,7 @@ from uuid import UUID
 
 from django.db import connections
 
-from ..core.matching import MAX_PATTERNS
+from ..core.matching.subscriptions import MAX_PATTERNS
 from .records import Record, SourceError
 from .urls import encode_punctuation
 

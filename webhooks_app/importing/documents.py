@@ -5,8 +5,8 @@ import re
 from collections.abc import Iterator
 from typing import Any, Final, NamedTuple
 
-from ..core.cells import is_missing
-from ..core.untrusted import sanitize_name
+from ..core.text.cells import is_missing
+from ..core.text.untrusted import sanitize_name
 from .columns import find_field
 from .records import SourceError
 

@@ -1,7 +1,7 @@
 """Convert a list of event types that is too long for an endpoint to equivalent patterns and a filter."""
 
-from ..core.filters import MAX_LIST_LENGTH, clean_filter
-from ..core.matching import ALL_EVENTS_PATTERN, EVENT_TYPE, MAX_PATTERNS
+from ..core.filters.conditions import MAX_LIST_LENGTH, clean_filter
+from ..core.matching.subscriptions import ALL_EVENTS_PATTERN, EVENT_TYPE, MAX_PATTERNS
 from ..core.validation import InvalidValue
 from .records import Record
 

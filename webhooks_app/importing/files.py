@@ -9,8 +9,8 @@ from contextlib import suppress
 from itertools import zip_longest
 from typing import Final, NamedTuple
 
-from ..core.trimming import trim
-from ..core.untrusted import sanitize_name
+from ..core.text.trimming import trim
+from ..core.text.untrusted import sanitize_name
 from .columns import build_record, find_field, is_unknown_heading
 from .documents import find_items
 from .records import Record, SourceError

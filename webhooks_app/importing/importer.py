@@ -23,11 +23,11 @@ from ..actions.endpoints.keys import clean_signing
 from ..actions.endpoints.owner import select_sibling_endpoints
 from ..actions.endpoints.register import register_endpoint
 from ..actions.endpoints.update import update_endpoint
-from ..core.chat_urls import mask_url
-from ..core.matching import ALL_EVENTS_PATTERN
-from ..core.secret_references import contains_reference
+from ..core.chat.urls import mask_url
+from ..core.matching.subscriptions import ALL_EVENTS_PATTERN
+from ..core.secrets.references import contains_reference
 from ..core.signing.keys import SECRET
-from ..core.trimming import trim
+from ..core.text.trimming import trim
 from ..core.validation import InvalidValue
 from ..destinations.extensions import group_by_key_type
 from ..destinations.network import parse_stored_url

@@ -3,7 +3,7 @@
 import re
 from typing import Final
 
-from ..core import cells
+from ..core.text import cells
 
 # Exports write ="0042" so that a spreadsheet keeps the value as text.
 _TEXT_FORMULA: Final = re.compile(r'="((?:[^"]|"")*)"|=HYPERLINK\("([^"]*)"(?:[,;].*)?\)', re.DOTALL)

@@ -7,7 +7,7 @@ from typing import Any, Final
 from urllib.parse import quote
 
 from ..actions.endpoints.fields import MAX_DESCRIPTION_LENGTH, MAX_METADATA_LENGTH
-from ..core.matching import RESERVED_TYPE_PREFIX
+from ..core.matching.subscriptions import RESERVED_TYPE_PREFIX
 from .records import Record
 from .svix_client import RequestRejected, SvixClient
 from .urls import encode_punctuation

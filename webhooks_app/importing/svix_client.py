@@ -13,7 +13,7 @@ from time import sleep
 from typing import Any, Final
 from urllib.parse import urlencode
 
-from ..core.retry import parse_retry_after
+from ..core.retries.retry import parse_retry_after
 from ..net.plain import Response, fetch
 from .records import SourceError
 

@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING
 from ..core.lazy_exports import build_getattr
 
 if TYPE_CHECKING:
-    from ..core.verification import Received, VerificationError
+    from ..core.proofs.verification import Received, VerificationError
     from .decorators import WebhookMixin, webhook
     from .handlers import InboundWebhook, webhook_handler
     from .proofs import PROOFS, Proof

@@ -9,8 +9,8 @@ import logging
 from django.utils.module_loading import import_string
 
 from ..conf import current
-from ..core.inbound import Account, parse_account
-from ..core.untrusted import escape_unprintable
+from ..core.secrets.inbound import Account, parse_account
+from ..core.text.untrusted import escape_unprintable
 from .providers import PROVIDERS, CertificateUnavailable, InboundRequest, Provider
 
 logger = logging.getLogger("webhooks_app.inbound")

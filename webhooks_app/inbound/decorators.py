@@ -14,7 +14,7 @@ from django.http import HttpRequest, HttpResponse, JsonResponse
 from django.views.decorators.debug import sensitive_variables
 
 from ..conf import current
-from ..core.verification import STANDARD, VerificationError, check_keys
+from ..core.proofs.verification import STANDARD, VerificationError, check_keys
 from ..models import ReceivedEvent
 from .verification import verify
 from .view_names import SourceName, build_default_name, build_explicit_name, get_view_instance

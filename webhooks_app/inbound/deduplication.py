@@ -11,7 +11,7 @@ from typing import Final
 
 from django.db.models import F, QuerySet
 
-from ..core.untrusted import escape_unprintable
+from ..core.text.untrusted import escape_unprintable
 from ..models import InboundEvent
 from .providers import InboundRequest, Provider, ProviderEvent, compute_digest_id
 

@@ -15,8 +15,8 @@ from uuid import uuid4
 from django.db.models import F, QuerySet
 
 from ..conf import current
-from ..core.policies import STANDARD
-from ..core.retry import get_retry_delay
+from ..core.retries.policies import STANDARD
+from ..core.retries.retry import get_retry_delay
 from ..db.locks import INBOUND_PROGRESS
 from ..db.transactions import db_now
 from ..models import InboundEvent, PipelineLock

@@ -10,7 +10,7 @@ from django.db import transaction
 from django.utils.functional import SimpleLazyObject
 
 from ..conf import current
-from ..core.untrusted import escape_unprintable
+from ..core.text.untrusted import escape_unprintable
 from ..db.dialect import get_column_types
 from ..db.transactions import open_cursor
 from ..models import InboundEvent

@@ -10,12 +10,12 @@ from dataclasses import asdict
 from hashlib import sha256
 from typing import TYPE_CHECKING, Any
 
-from ..core.headers import DELIVERY_ID, ENDPOINT_ID, ID
-from ..core.trimming import trim
+from ..core.http.headers import DELIVERY_ID, ENDPOINT_ID, ID
+from ..core.text.trimming import trim
 from ..scrubbing import protect_error_reports
 
 if TYPE_CHECKING:
-    from ..core.verification import Received
+    from ..core.proofs.verification import Received
 
 
 def verify(body: bytes, headers: Mapping[str, str], keys: str | Sequence[str], **options: Any) -> "Received":
@@ -34,7 +34,7 @@ def verify(body: bytes, headers: Mapping[str, str], keys: str | Sequence[str], *
         VerificationError: The request is not authentic. `code` gives the reason.
         SecretError: A key is invalid.
     """
-    from ..core import verification
+    from ..core.proofs import verification
 
     protect_error_reports()
     return verification.verify(body, headers, keys, now=time.time(), **options)
@@ -45,7 +45,7 @@ def receipt_for(body: bytes, headers: Mapping[str, str], secret: str) -> dict[st
 
     POST the receipt to the sender's `/v1/receipts` after you have stored the event.
     """
-    from ..core.receipts import SCHEME, Receipt, sign_receipt
+    from ..core.proofs.receipts import SCHEME, Receipt, sign_receipt
     from ..core.signing.keys import parse_shared_secret
 
     normalized = {name.lower(): value for name, value in headers.items()}

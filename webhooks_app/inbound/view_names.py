@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from django.http import HttpRequest
 
-from ..core.untrusted import escape_unprintable
+from ..core.text.untrusted import escape_unprintable
 
 # The length of the column `ReceivedEvent.source`.
 MAX_SOURCE_LENGTH: Final = 64

@@ -10,7 +10,7 @@ from django.utils import timezone
 
 from .. import conf
 from ..actions.jobs.job import ACTIVE_STATES
-from ..core.times import parse_time
+from ..core.text.times import parse_time
 from ..core.validation import InvalidValue
 from ..db.transactions import UNMIGRATED_MESSAGE, is_missing_schema_error
 from ..exceptions import ActionError, ConfigurationError

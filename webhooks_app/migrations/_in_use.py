@@ -15,11 +15,11 @@ from django.db.models import Q
 from django.utils import timezone
 
 from .. import conf
-from ..core import stored_json
-from ..core.encryption import EncryptionError
-from ..core.secret_references import is_stored_reference
+from ..core.events.versions import PinnedVersions, read_pinned_versions
+from ..core.json import stored_json
+from ..core.secrets.encryption import EncryptionError
+from ..core.secrets.references import is_stored_reference
 from ..core.signing.keys import TextSecret
-from ..core.versions import PinnedVersions, read_pinned_versions
 from ..db.mysql.schema import is_outbox
 from ..destinations.encryption import CREDENTIAL_FIELDS, decrypt_credential, decrypt_header, decrypt_secret
 from ..event_types import get_schema_versions

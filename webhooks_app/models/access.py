@@ -5,7 +5,7 @@ from datetime import timedelta
 from django.db import models
 from django.db.models import Q
 
-from ..core import stored_json
+from ..core.json import stored_json
 from .tolerant_json import TolerantJsonModel
 
 

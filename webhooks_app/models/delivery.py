@@ -6,8 +6,8 @@ The database records all work that remains to be done. Celery messages only prom
 from django.db import models
 from django.db.models import Q
 
-from ..core import stored_json
 from ..core.ids import delivery_id, format_id
+from ..core.json import stored_json
 from ..core.states import FAILED_STATES, UNDELIVERED_STATES, WITHDRAWAL_REASONS, State
 from .endpoint import Endpoint
 from .event import Event
@@ -38,7 +38,8 @@ class Delivery(models.Model):
         # Deliveries in an ordering group. Workers divide their capacity among the three priorities above by
         # weight, and select ordered deliveries with a separate query.
         ORDERED = 3
-        # Deliveries that wait for their event's `deliver_at` or for debouncing. See `pipeline.delays`.
+        # Deliveries that wait for their event's `deliver_at` or for debouncing. See
+        # `pipeline.delays.waiting`.
         DELAYED = 4
 
     id = models.BigAutoField(primary_key=True)
@@ -276,8 +277,8 @@ class Receipt(models.Model):
 class Evidence(models.Model):
     """An entry in the tamper-evident record of a delivery's attempts.
 
-    Each entry's hash covers the previous entry (see `core.evidence`). The entries are kept after the delivery
-    is pruned.
+    Each entry's hash covers the previous entry (see `core.proofs.evidence`). The entries are kept after the
+    delivery is pruned.
     """
 
     id = models.BigAutoField(primary_key=True)

@@ -9,12 +9,12 @@ from django.db.models import Q
 from django.utils.translation import gettext
 
 from .. import conf
-from ..core import stored_json
-from ..core.breaker import BreakerSnapshot
-from ..core.debounce import read_debounce
-from ..core.health import FailureStreak
+from ..core.events.versions import PinnedVersions, read_pinned_versions
+from ..core.json import stored_json
+from ..core.matching.debounce import read_debounce
 from ..core.pull import NOT_POLLED, PULL
-from ..core.versions import PinnedVersions, read_pinned_versions
+from ..core.retries.breaker import BreakerSnapshot
+from ..core.retries.health import FailureStreak
 from .tolerant_json import TolerantJsonModel
 
 

@@ -42,7 +42,8 @@ class Event(models.Model):
     sequence = models.BigIntegerField(null=True)
     subject = models.CharField(max_length=256, null=True)
     # Identifies the row of a model event, or the tenant or partner that created the event through the API. It
-    # is empty for other events, and None if an earlier release stored the event. See `core.debounce`.
+    # is empty for other events, and None if an earlier release stored the event. See
+    # `core.matching.debounce`.
     row_key = models.CharField(max_length=32, null=True)
     channels = models.TextField(null=True, help_text="Separated by commas.")
     environment = models.CharField(max_length=8)
@@ -202,7 +203,7 @@ class OutboxEntry(models.Model):
     recorded_at = UTCDateTimeField(db_default=Now())
     expires_at = UTCDateTimeField(null=True)
     deliver_at = UTCDateTimeField(null=True)
-    # Canceling makes the entry pending again. See `pipeline.cancellation`.
+    # Canceling makes the entry pending again. See `pipeline.delays.cancellation`.
     cancelled_at = UTCDateTimeField(null=True)
     # When fan-out processed the entry.
     dispatched_at = UTCDateTimeField(null=True)

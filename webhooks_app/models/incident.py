@@ -15,7 +15,8 @@ class Incident(models.Model):
     )
     started_at = models.DateTimeField()
     failure = models.JSONField(null=True, help_text="The failed attempt that the latest email described.")
-    # The `core.incidents.Stage` that the latest email reported. It is empty if no email has been sent.
+    # The `core.monitoring.incidents.Stage` that the latest email reported. It is empty if no email has been
+    # sent.
     notified_stage = models.CharField(max_length=16, default="")
     notified_at = models.DateTimeField(null=True)
     # The stage whose email could not be sent, and the time of the first failure to send it.

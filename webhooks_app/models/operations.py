@@ -2,7 +2,7 @@
 
 from django.db import models
 
-from ..core import stored_json
+from ..core.json import stored_json
 from .endpoint import Endpoint
 from .tolerant_json import TolerantJsonModel
 
@@ -140,8 +140,8 @@ class Alert(models.Model):
     place = models.CharField(max_length=8)
     tenant_id = models.CharField(max_length=128, null=True)
     partner_id = models.CharField(max_length=128, null=True)
-    # The key by which problems are grouped. It is a result of `core.alerts.get_failure_kind()`, or a string
-    # that starts with `check_` for an internal problem.
+    # The key by which problems are grouped. It is a result of `core.monitoring.alerts.get_failure_kind()`, or
+    # a string that starts with `check_` for an internal problem.
     cause = models.CharField(max_length=80)
     # When the failures started.
     since = models.DateTimeField()

@@ -111,7 +111,8 @@ def statistic_sums() -> dict[str, Sum]:
 class Total(models.Model):
     """An all-time counter that does not decrease when old rows are pruned.
 
-    The `pipeline.totals` module updates the counters, and records the time up to which they are complete.
+    The `pipeline.statistics.totals` module updates the counters, and records the time up to which they are
+    complete.
     """
 
     pk = models.CompositePrimaryKey("name", "label")

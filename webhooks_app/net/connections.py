@@ -25,7 +25,7 @@ from urllib3.connectionpool import HTTPConnectionPool, HTTPSConnectionPool
 from urllib3.exceptions import ConnectTimeoutError, NewConnectionError
 from urllib3.poolmanager import PoolManager
 
-from ..core.ssrf import Target
+from ..core.addresses.ssrf import Target
 from . import guard, sockets
 from .prepared import GuardedRequest
 from .proxy import choose_address, get_proxy

@@ -22,7 +22,7 @@ from weakref import finalize
 
 import pycurl
 
-from ..core.ssrf import Refused, Target
+from ..core.addresses.ssrf import Refused, Target
 from ..core.states import AttemptResult
 from ..exceptions import OutOfResources
 from ..runtime.process import PerProcess, protect_from_forks

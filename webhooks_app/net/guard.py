@@ -17,7 +17,7 @@ from ipaddress import ip_address
 from time import monotonic
 from typing import TYPE_CHECKING, NamedTuple
 
-from ..core.ssrf import (
+from ..core.addresses.ssrf import (
     Refused,
     Target,
     check_addresses,

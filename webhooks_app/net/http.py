@@ -9,11 +9,11 @@ from typing import Any
 
 import urllib3
 
-from ..core.retry import get_status_error
-from ..core.ssrf import Target
-from ..core.stalls import discount_stall
+from ..core.addresses.ssrf import Target
+from ..core.retries.retry import get_status_error
+from ..core.retries.stalls import discount_stall
 from ..core.states import AttemptResult
-from ..core.untrusted import get_secret_fragments
+from ..core.text.untrusted import get_secret_fragments
 from ..exceptions import OutOfResources
 from ..runtime.process import PerProcess
 from ..scrubbing import unrecorded

@@ -2,7 +2,7 @@
 
 import requests
 
-from ..core.ssrf import Target
+from ..core.addresses.ssrf import Target
 from .request import Certificates, Request, prepare_headers
 
 

@@ -5,8 +5,8 @@ from dataclasses import dataclass, field
 from functools import lru_cache
 
 from .. import __version__
-from ..core.headers import TRANSPORT_HEADERS
-from ..core.ssrf import Rules
+from ..core.addresses.ssrf import Rules
+from ..core.http.headers import TRANSPORT_HEADERS
 
 StaticHosts = tuple[tuple[str, tuple[str, ...]], ...]
 

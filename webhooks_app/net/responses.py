@@ -12,8 +12,8 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
-from ..core.ssrf import Refused
-from ..core.untrusted import (
+from ..core.addresses.ssrf import Refused
+from ..core.text.untrusted import (
     MAX_SEARCH_BYTES,
     REDACTED_RESPONSE,
     SecretFragment,

@@ -11,7 +11,7 @@ from dataclasses import replace
 from time import monotonic
 from typing import Final
 
-from ..core.ssrf import Target
+from ..core.addresses.ssrf import Target
 from . import guard, sockets
 from .proxy import choose_address, get_proxy
 from .request import Certificates, NetOptions, Request

@@ -8,11 +8,11 @@ from typing import Any, Final
 
 import pycurl
 
-from ..core.retry import get_status_error
-from ..core.ssrf import Target
-from ..core.stalls import discount_stall
+from ..core.addresses.ssrf import Target
+from ..core.retries.retry import get_status_error
+from ..core.retries.stalls import discount_stall
 from ..core.states import AttemptResult
-from ..core.untrusted import MAX_SEARCH_BYTES, get_secret_fragments
+from ..core.text.untrusted import MAX_SEARCH_BYTES, get_secret_fragments
 from ..exceptions import OutOfResources
 from .local_faults import RESOURCE_ERRNOS, is_out_of_ports, report_local_fault
 from .proxy import Proxy, TunnelRefused

@@ -18,8 +18,8 @@ from typing import Final
 from django.db.models import F, Q, QuerySet
 
 from ..conf import current
-from ..core.email_recipients import RETRY_PERIOD
-from ..core.incidents import EndpointCondition, Stage, get_due_stage
+from ..core.monitoring.email_recipients import RETRY_PERIOD
+from ..core.monitoring.incidents import EndpointCondition, Stage, get_due_stage
 from ..db import transactions
 from ..models import Endpoint, Incident
 from ..models.endpoint import FAILING

@@ -20,11 +20,11 @@ from django.utils.functional import Promise
 from django.utils.module_loading import import_string
 
 from ..conf import current
-from ..core.causes import explain_failure
-from ..core.incidents import Stage
-from ..core.progress import NOT_POLLED_CAUSE
+from ..core.errors.causes import explain_failure
+from ..core.monitoring.incidents import Stage
+from ..core.monitoring.progress import NOT_POLLED_CAUSE
 from ..core.states import AttemptResult
-from ..core.trimming import trim
+from ..core.text.trimming import trim
 from ..db.transactions import db_now
 from ..models import Endpoint, Incident
 from ..ops.undelivered.account import load_account

@@ -5,12 +5,12 @@ from enum import StrEnum
 from functools import cached_property
 from typing import NamedTuple
 
-from ..core.causes import Cause
-from ..core.health import get_disable_progress
-from ..core.readable import make_readable
+from ..core.errors.causes import Cause
+from ..core.retries.health import get_disable_progress
+from ..core.text.readable import make_readable
 from ..destinations.policy import get_endpoint_policy
 from ..models import Delivery, Endpoint
-from ..pipeline.scheduling import get_active_claims
+from ..pipeline.scheduling.poll_times import get_active_claims
 from . import holds
 from .sample import Sample, sample_attempts
 from .undelivered.account import Account, load_account

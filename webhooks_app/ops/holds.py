@@ -16,11 +16,11 @@ from typing import Final
 
 from django.db.models import Q
 
-from ..core import stored_json
-from ..core.breaker import CLOSED
-from ..core.progress import Reason
+from ..core.json import stored_json
+from ..core.monitoring.progress import Reason
 from ..core.pull import NOT_POLLED as NOT_POLLED_WARNING
 from ..core.pull import PULL
+from ..core.retries.breaker import CLOSED
 from ..destinations.kinds import get_batch_limits
 from ..models import Endpoint
 

@@ -19,14 +19,14 @@ from prometheus_client.exposition import choose_encoder
 from prometheus_client.registry import Collector
 
 from ..conf import current
-from ..core.histogram import get_upper_bound_ms
-from ..core.service_level import DEFAULT_CLASS, LATENCY_BOUNDS
+from ..core.monitoring.histogram import get_upper_bound_ms
+from ..core.monitoring.service_level import DEFAULT_CLASS, LATENCY_BOUNDS
 from ..core.states import DELIVERED, ERRORS
 from ..db.locks import SWEEP_LOCK
 from ..db.transactions import db_now
 from ..models import Endpoint, EndpointState, Job, OutboxEntry, PipelineLock, Statistic
 from ..pipeline.fan_out.entries import get_oldest_pending_time
-from ..pipeline.totals import (
+from ..pipeline.statistics.totals import (
     ATTEMPTS,
     DEAD,
     DEAD_BY_CLASS,
@@ -55,8 +55,8 @@ from .undelivered.totals import MAX_COUNTED, UndeliveredTotals, count_undelivere
 MAX_CHECKED_ENDPOINTS = 100
 # An endpoint counts as failing after this many consecutive failures.
 MIN_CONSECUTIVE_FAILURES = 10
-# The upper bounds of the attempt duration buckets, as steps of `core.histogram`. They range from 9 ms to 39
-# s, and each bound is twice the previous one.
+# The upper bounds of the attempt duration buckets, as steps of `core.monitoring.histogram`. They range from 9
+# ms to 39 s, and each bound is twice the previous one.
 DURATION_BUCKET_STEPS = range(6, 31, 2)
 
 

@@ -12,11 +12,11 @@ from django.db.models import Count, F, Min, OrderBy, Q, QuerySet, Window
 from django.db.models.functions import RowNumber
 
 from ..conf import current
-from ..core.causes import Cause
+from ..core.errors.causes import Cause
 from ..db import transactions
 from ..models import Endpoint, EndpointState, Job, Statistic
 from ..models.endpoint import FAILING, IGNORED, WORKED
-from ..pipeline.totals import get_combined_statistics
+from ..pipeline.statistics.totals import get_combined_statistics
 from ..tenancy import attach_owner_names
 from .doctor import run_check
 from .doctor.deliveries import describe_stalls

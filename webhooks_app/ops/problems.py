@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 from django.utils.text import capfirst
 
 from ..conf import current
-from ..core.alerts import AffectedObject, AlertSection
+from ..core.monitoring.alerts import AffectedObject, AlertSection
 from .alerts.channels import admin_url
 from .doctor import environment, flow, pruning, run_check
 from .doctor.deliveries import check_stalls

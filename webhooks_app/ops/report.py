@@ -7,9 +7,9 @@ from typing import Final
 
 from django.utils.timezone import localtime
 
-from ..core.causes import Cause
+from ..core.errors.causes import Cause
 from ..core.states import FAILED_STATES, PENDING
-from ..core.texts import translatable
+from ..core.text.texts import translatable
 from ..db import transactions
 from ..db.transactions import open_cursor
 from ..models import Delivery, Endpoint, Statistic

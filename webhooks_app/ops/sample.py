@@ -10,10 +10,10 @@ from uuid import UUID
 
 from django.db.models import QuerySet
 
-from ..core.matching import NEVER_FANNED_OUT
-from ..core.retry import is_internal_error
+from ..core.json.stored_json import read_pairs
+from ..core.matching.subscriptions import NEVER_FANNED_OUT
+from ..core.retries.retry import is_internal_error
 from ..core.states import AttemptResult
-from ..core.stored_json import read_pairs
 from ..db.transactions import open_cursor
 from ..models import Attempt, Endpoint
 

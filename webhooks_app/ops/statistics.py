@@ -9,7 +9,7 @@ from typing import Any, Final
 from django.db.models import QuerySet
 from django.db.models.functions import Trunc
 
-from ..core.histogram import percentile
+from ..core.monitoring.histogram import percentile
 from ..models import Endpoint, Statistic
 from ..models.statistic import statistic_sums
 from .sample import Latency
@@ -48,7 +48,7 @@ class Metrics:
     # The number of attempts for each `Statistic.Outcome`. "failed" also includes the deliveries that failed
     # without a request, except canceled deliveries.
     outcomes: Counter[str] = field(default_factory=Counter)
-    # The number of attempts in each response time bucket of `core.histogram`.
+    # The number of attempts in each response time bucket of `core.monitoring.histogram`.
     times: Counter[int] = field(default_factory=Counter)
     # The number of deliveries that finished without success, by state.
     final_states: Counter[str] = field(default_factory=Counter)

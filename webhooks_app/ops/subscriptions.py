@@ -7,8 +7,8 @@ from typing import Final
 
 from django.db.models import Q
 
-from ..core.topic_errors import get_topic_fix
-from ..core.untrusted import escape_unprintable
+from ..core.errors.topics import get_topic_fix
+from ..core.text.untrusted import escape_unprintable
 from ..models import PipelineLock, TopicSubscription
 from .doctor.flow import DELAY_WARNING_THRESHOLD
 

@@ -34,7 +34,7 @@ _FORMAT: Final = FieldLink("format", _("Change the payload format"), "format")
 _RATE_LIMIT: Final = FieldLink("rate_limit", _("Edit the rate limit"), "rate_limit")
 _POLICY: Final = FieldLink("policy", _("Change the retry policy"), "policy")
 
-# The keys are the codes in `core.causes`.
+# The keys are the codes in `core.errors.causes`.
 FIELD_LINKS: Final[Mapping[str, tuple[FieldLink, ...]]] = {
     **dict.fromkeys(("status_404", "status_410", "redirect", "invalid_response", "target_missing"), (_URL,)),
     **dict.fromkeys(("dns", "dns_not_found", "connect", "connect_refused", "not_public"), (_URL,)),

@@ -6,9 +6,9 @@ from dataclasses import dataclass, replace
 from django.utils.safestring import SafeString
 from django.utils.translation import gettext
 
-from ..core.causes import Cause, explain_failure, format_status
+from ..core.errors.causes import Cause, explain_failure, format_status
 from ..core.states import AttemptResult
-from ..core.untrusted import escape_unprintable
+from ..core.text.untrusted import escape_unprintable
 from ..models import Attempt
 from . import texts
 from .deliveries import ERROR_LABELS

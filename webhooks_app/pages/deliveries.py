@@ -13,7 +13,7 @@ from django.utils import timezone
 from django.utils.translation import gettext
 from django.utils.translation import gettext_lazy as _
 
-from ..core.causes import explain_failure, format_status
+from ..core.errors.causes import explain_failure, format_status
 from ..core.states import (
     CANCELLED,
     DELIVERED,
@@ -47,7 +47,7 @@ STATUS_LABELS = {
 }
 # The filter "held" selects the waiting and retrying deliveries that cannot be sent at the moment.
 FILTER_LABELS = {**STATUS_LABELS, "held": _("Held")}
-# Short labels for error codes. `core.causes` has the full explanations.
+# Short labels for error codes. `core.errors.causes` has the full explanations.
 ERROR_LABELS = {
     "status_5xx": _("Server error (5xx)"),
     "status_4xx": _("Client error (4xx)"),

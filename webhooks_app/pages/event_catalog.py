@@ -6,8 +6,8 @@ from itertools import accumulate
 from json import dumps
 from typing import Any, Final
 
-from ..core.trimming import trim
-from ..core.type_names import group_title, url_name
+from ..core.events.type_names import group_title, url_name
+from ..core.text.trimming import trim
 from ..event_types import EventType
 from .event_schemas import data_schema, envelope_example
 from .schema_tables import field_rows, render_description

@@ -8,7 +8,7 @@ import re
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Final
 
-from ..core.schema_refs import Schema, embed, unique_name
+from ..core.schemas.refs import Schema, embed, unique_name
 from ..core.states import CANCELLED, UNDELIVERED_STATES
 from ..event_types import EventType
 

@@ -8,9 +8,9 @@ from django.db.models import Case, F, QuerySet, Value, When
 
 from ..actions.access.actor import Actor, find_missing_permissions
 from ..actions.deliveries.search import readable_events
-from ..core.envelope import format_timestamp
-from ..core.export_formats import Row
+from ..core.events.envelope import format_timestamp
 from ..core.ids import delivery_id, format_id
+from ..core.text.export_formats import Row
 from ..db.chunks import ChunkPlan, read_chunks
 from ..db.keyset import InArray
 from ..models import Attempt, Delivery, Endpoint, Event

@@ -15,8 +15,8 @@ from django.utils import timezone
 from .. import conf
 from ..actions.access.actor import Actor
 from ..actions.access.export_slots import ExportSlot
-from ..core.export_formats import CSV, MEDIA_TYPES, encode_header, encode_rows
-from ..core.texts import translatable
+from ..core.text.export_formats import CSV, MEDIA_TYPES, encode_header, encode_rows
+from ..core.text.texts import translatable
 from ..db import transactions
 from ..db.chunks import ChunkPlan, plan_chunks
 from ..exceptions import InvalidRequest

@@ -12,8 +12,8 @@ from django.utils import timezone
 from django.utils.formats import get_format
 from django.utils.text import capfirst
 
-from ..core.times import parse_time
-from ..core.trimming import trim
+from ..core.text.times import parse_time
+from ..core.text.trimming import trim
 from ..core.validation import InvalidValue
 from ..exceptions import ActionError, InvalidRequest
 from .texts import translated

@@ -8,7 +8,7 @@ from django.utils import timezone
 from django.utils.translation import gettext
 from django.utils.translation import gettext_lazy as _
 
-from ..core.matching import EVENT_TYPE
+from ..core.matching.subscriptions import EVENT_TYPE
 from .forms import TimestampField, TrimMixin
 from .resending import REPLAY_STATUS_LABELS
 

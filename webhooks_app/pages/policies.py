@@ -7,8 +7,8 @@ from typing import Final
 from django.utils.translation import gettext, ngettext
 
 from .. import conf
-from ..core.policies import DAY, Policy
-from ..core.retry_plan import plan_retries
+from ..core.retries.policies import DAY, Policy
+from ..core.retries.retry_plan import plan_retries
 from ..tenancy import load_retention
 
 # A duration is rounded to a larger unit only if that changes it by at most this fraction.

@@ -14,7 +14,7 @@ from ..actions.deliveries.eligible import get_partner_id
 from ..actions.deliveries.missed import MissedEvent
 from ..actions.endpoints.lifecycle import end_outdated_hold
 from ..actions.jobs.recover import count_recoverable_since, recover
-from ..core.incidents import ATTEMPT_DELAY
+from ..core.monitoring.incidents import ATTEMPT_DELAY
 from ..exceptions import ActionError
 from ..models import Delivery, Endpoint, Event, Job
 from ..ops.health import EndpointStatus, get_account_status

@@ -8,8 +8,8 @@ from typing import Any, Final
 from django.utils.html import escape
 from django.utils.safestring import SafeString, mark_safe
 
-from ..core.schema_refs import CHOICES, UNIONS, Schema, declared_types, iter_subschemas
-from ..core.schema_variants import get_json_type, listed_values
+from ..core.schemas.refs import CHOICES, UNIONS, Schema, declared_types, iter_subschemas
+from ..core.schemas.variants import get_json_type, listed_values
 
 Row = dict[str, Any]
 

@@ -16,14 +16,14 @@ from django.utils.safestring import SafeString
 from django.utils.translation import gettext
 
 from .. import conf
-from ..core.curl_command import format_curl_command
 from ..core.extensions import ExtensionError
 from ..core.formats import Content, add_attributes
 from ..core.formats.traits import get_traits
-from ..core.headers import is_secret
-from ..core.request_summary import RequestSummary, parse_summary
+from ..core.http.curl_command import format_curl_command
+from ..core.http.headers import is_secret
+from ..core.http.request_summary import RequestSummary, parse_summary
 from ..core.signing import SigningError
-from ..core.untrusted import escape_unprintable
+from ..core.text.untrusted import escape_unprintable
 from ..destinations import https
 from ..destinations.base import Message, run_steps
 from ..destinations.config import EndpointConfig, load_config
@@ -31,7 +31,7 @@ from ..destinations.lookups import CredentialError
 from ..destinations.references import resolve_config
 from ..exceptions import OutOfResources
 from ..models import Attempt, Delivery, Endpoint
-from ..pipeline.payloads import read_payloads
+from ..pipeline.events.payloads import read_payloads
 from . import texts
 
 MASK: Final = "********"

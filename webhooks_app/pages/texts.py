@@ -13,9 +13,9 @@ from django.utils.safestring import SafeString
 from django.utils.timezone import localtime
 from django.utils.translation import get_language_bidi, gettext, pgettext
 
-from ..core.json_numbers import ExactEncoder, loads_exact
-from ..core.readable import make_block_readable, make_readable
-from ..core.texts import Text
+from ..core.json.numbers import ExactEncoder, loads_exact
+from ..core.text.readable import make_block_readable, make_readable
+from ..core.text.texts import Text
 from ..models import Endpoint
 
 EMPTY_VALUE = "-"

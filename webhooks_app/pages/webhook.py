@@ -15,12 +15,12 @@ from django.utils.translation import gettext_lazy as _
 
 from .. import conf
 from ..actions.endpoints.keys import get_current_schemes
-from ..core.causes import explain_failure, format_status
-from ..core.chat_responses import find_chat_target
-from ..core.matching import ALL_EVENTS_PATTERN
-from ..core.retry_plan import plan_retries
+from ..core.chat.responses import find_chat_target
+from ..core.errors.causes import explain_failure, format_status
+from ..core.matching.subscriptions import ALL_EVENTS_PATTERN
+from ..core.retries.retry_plan import plan_retries
 from ..core.states import AttemptResult
-from ..core.untrusted import escape_unprintable
+from ..core.text.untrusted import escape_unprintable
 from ..destinations.policy import get_endpoint_policy
 from ..models import Endpoint, EndpointState
 from ..models.statistic import Statistic

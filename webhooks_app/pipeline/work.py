@@ -32,17 +32,17 @@ from math import inf
 from typing import Any, Final, TypeAlias
 from uuid import UUID
 
-from ..core.decide import Trigger
+from ..core.events.payload import Rules
 from ..core.formats import ENVELOPE, Content, Event, FormatOptions
 from ..core.ids import attempt_id, delivery_id
-from ..core.matching import RESERVED_TYPE_PREFIX
-from ..core.payload import Rules
+from ..core.matching.subscriptions import RESERVED_TYPE_PREFIX
+from ..core.retries.decide import Trigger
 from ..core.states import PENDING
 from ..db.batching import Result
 from ..destinations.base import SentRequest
 from ..destinations.payload import is_sent_as_stored, render_content
 from ..models import Delivery
-from .admission import EndpointSnapshot
+from .scheduling.admission import EndpointSnapshot
 
 SECONDS_PER_DAY: Final = 86_400.0
 LIVE = (Delivery.Priority.LIVE, Delivery.Priority.ORDERED)

@@ -30,7 +30,7 @@ from ..actions.deliveries.attempt import is_gap_notice, resend
 from ..actions.deliveries.listing import DeliverySelection
 from ..actions.deliveries.replay import replay
 from ..actions.deliveries.search import get_readable_event_ids
-from ..core.causes import explain_failure, get_explained_error
+from ..core.errors.causes import explain_failure, get_explained_error
 from ..core.states import CANCELLED, DELIVERED, PENDING, AttemptResult
 from ..db.keyset import Key, build_range_filter, skip_empty_pages
 from ..exceptions import Conflict, InvalidRequest

@@ -9,7 +9,7 @@ from django.utils.translation import gettext_lazy as _
 from ..actions.access.actor import Actor
 from ..actions.access.visible import get_endpoint, visible_endpoints
 from ..actions.deliveries.listing import DeliverySelection
-from ..core.search import MAX_SEARCH_LENGTH
+from ..core.text.search import MAX_SEARCH_LENGTH
 from ..models import Attempt, Endpoint
 from ..pages.deliveries import FILTER_LABELS, build_status_filter
 from ..pages.forms import TimestampField

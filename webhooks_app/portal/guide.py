@@ -11,8 +11,8 @@ from .. import conf
 from ..actions.access.actor import Actor
 from ..actions.access.visible import get_endpoint, get_offered_types, visible_endpoints
 from ..actions.deliveries.attempt import send_test
-from ..core.matching import find_uncovered_patterns
-from ..core.trimming import trim
+from ..core.matching.subscriptions import find_uncovered_patterns
+from ..core.text.trimming import trim
 from ..models.endpoint import mark_namesakes
 from ..pages import texts
 from ..pages.endpoint_form.events import MIN_TYPES_FOR_SEARCH

@@ -10,7 +10,7 @@ from django.templatetags.static import static
 from django.utils.html import format_html
 
 from .. import conf
-from ..core.content_policy import build_policy
+from ..core.http.content_policy import build_policy
 from .embedding import is_framed
 
 _HEAD_TAG: Final = re.compile(rb"<head(?:\s[^>]*)?>", re.IGNORECASE)

@@ -13,7 +13,7 @@ from ..actions.deliveries.attempt import TEST_EVENT_TYPE
 from ..actions.endpoints.keys import NewKeys
 from ..actions.endpoints.register import register_endpoint
 from ..actions.endpoints.secrets import rotate_secret
-from ..core.causes import Cause
+from ..core.errors.causes import Cause
 from ..core.formats.chat import CHAT_FORMATS
 from ..exceptions import ActionError, InvalidRequest
 from ..models import Attempt, Endpoint

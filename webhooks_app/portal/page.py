@@ -31,7 +31,7 @@ from ..actions.access.actor import (
     require,
 )
 from ..actions.access.callers import count_requests, resolve_actor
-from ..core.readable import make_readable
+from ..core.text.readable import make_readable
 from ..exceptions import ActionError, Conflict, InvalidRequest, NotFound, PermissionDenied, TooManyRequests
 from ..ops.doctor.finding import Level
 from ..ops.doctor.flow import check_sweep

@@ -15,7 +15,7 @@ from ..actions.access.visible import get_endpoint, get_offered_types, visible_de
 from ..actions.deliveries.replay import SkippedEvent, check_replayable, preview_replay, replay
 from ..actions.deliveries.replay_selection import MAX_EVENTS, MAX_IDS
 from ..core.ids import parse_delivery_id
-from ..core.texts import translatable
+from ..core.text.texts import translatable
 from ..exceptions import ActionError, Conflict, InvalidRequest
 from ..models import Endpoint
 from ..pages import texts

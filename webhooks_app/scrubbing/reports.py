@@ -14,7 +14,7 @@ from urllib.parse import urlsplit
 from django.http import HttpRequest
 from django.urls import get_script_prefix, resolve
 
-from ..core.masking import FILTERED, mask_credentials, mask_tokens
+from ..core.secrets.masking import FILTERED, mask_credentials, mask_tokens
 
 Report = dict[str, Any]
 

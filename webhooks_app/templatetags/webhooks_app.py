@@ -15,11 +15,11 @@ from django.utils.safestring import SafeString
 from django.utils.timezone import localtime
 from django.utils.translation import gettext
 
-from ..core.causes import explain_failure
-from ..core.histogram import round_estimate
-from ..core.readable import make_readable
+from ..core.errors.causes import explain_failure
+from ..core.monitoring.histogram import round_estimate
 from ..core.states import AttemptResult
-from ..core.untrusted import escape_unprintable
+from ..core.text.readable import make_readable
+from ..core.text.untrusted import escape_unprintable
 from ..models import Delivery, Endpoint, Job
 from ..routing import reverse_url
 

@@ -16,10 +16,10 @@ from ..actions.access.actor import Actor
 from ..actions.jobs.broadcast import store_broadcast
 from ..actions.jobs.job import parse_time_param
 from ..conf import Settings
-from ..core.channels import split_channels
+from ..core.matching.channels import split_channels
 from ..models import Job, OutboxEntry
-from ..pipeline import cancellation
-from ..pipeline.emit import Draft, EventRef, append_to_outbox
+from ..pipeline.delays import cancellation
+from ..pipeline.emitting.emit import Draft, EventRef, append_to_outbox
 
 __all__ = ["CapturedBroadcast", "CapturedEvent", "CapturedEvents", "captured_events"]
 

@@ -11,17 +11,17 @@ from functools import cache, partial
 from typing import Any, Final, NamedTuple
 
 from ..conf import current
-from ..core import relay
-from ..core.envelope import max_input_bytes
+from ..core.events import relay
+from ..core.events.envelope import max_input_bytes
 from ..core.formats.cloudevents import STRUCTURED
 from ..core.ids import topic_event_id
-from ..core.strict_json import encode_unchecked, loads
-from ..core.times import parse_time
+from ..core.json.strict_json import encode_unchecked, loads
+from ..core.text.times import parse_time
 from ..core.validation import InvalidValue
 from ..event_types import get_event_type
 from ..events import prepare_many
 from ..models import TopicSubscription
-from ..pipeline.emit import MAX_FUTURE_OFFSET, MAX_SUBJECT_LENGTH, Draft
+from ..pipeline.emitting.emit import MAX_FUTURE_OFFSET, MAX_SUBJECT_LENGTH, Draft
 from ..tenancy import MIN_RETENTION, RetentionLookup, load_retention_days
 from .base import Record
 

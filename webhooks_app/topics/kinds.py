@@ -9,8 +9,8 @@ from time import monotonic
 from typing import Final
 
 from ..conf import current
-from ..core.secret_references import SecretScope
-from ..core.ssrf import Refused
+from ..core.addresses.ssrf import Refused
+from ..core.secrets.references import SecretScope
 from ..core.validation import InvalidValue
 from ..destinations.broker import Place, parse_path_and_query
 from ..destinations.config import Login, decrypt_authentication

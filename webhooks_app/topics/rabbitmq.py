@@ -11,7 +11,7 @@ from uuid import uuid4
 from amqp import Message
 from amqp.exceptions import AccessRefused, NotFound
 
-from ..core.ssrf import Refused
+from ..core.addresses.ssrf import Refused
 from ..core.validation import InvalidValue
 from ..destinations.broker import Place
 from ..destinations.failover import Node, connect_node, get_cluster, limit_time

@@ -15,9 +15,9 @@ from typing import TypeVar
 
 from django.db import DatabaseError, InterfaceError
 
-from ..core.encryption import EncryptionError
-from ..core.ssrf import Refused
-from ..core.stalls import may_follow_from_delay
+from ..core.addresses.ssrf import Refused
+from ..core.retries.stalls import may_follow_from_delay
+from ..core.secrets.encryption import EncryptionError
 from ..core.validation import InvalidValue
 from ..db.transactions import close_if_broken
 from ..destinations.batches import classify_broker_error

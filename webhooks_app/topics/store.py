@@ -13,15 +13,15 @@ from typing import Final
 from django.db import DatabaseError, DataError, IntegrityError, transaction
 
 from ..core.ids import parse_id, topic_event_id
-from ..core.strict_json import loads
-from ..core.untrusted import escape_unprintable
+from ..core.json.strict_json import loads
+from ..core.text.untrusted import escape_unprintable
 from ..core.validation import InvalidValue
 from ..db.drivers import sqlstate
 from ..db.transactions import db_now, open_cursor
 from ..events import record_drafts
 from ..exceptions import InvalidEvent
 from ..models import OutboxEntry, RefusedRecord, TopicSubscription
-from ..pipeline.totals import REJECTED_RECORDS, add_to_total
+from ..pipeline.statistics.totals import REJECTED_RECORDS, add_to_total
 from .base import STORAGE_ERRORS, Record
 from .claims import CLAIM_DURATION, ClaimLostError, filter_claimed
 from .events import TopicEvent, build_drafts, convert_record

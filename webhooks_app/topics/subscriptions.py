@@ -19,9 +19,9 @@ from ..actions.access.visible import not_found
 from ..actions.endpoints.authentication import clean_authentication
 from ..actions.endpoints.fields import ENVIRONMENTS, ErrorCollector
 from ..core import validation as rules
+from ..core.addresses.ssrf import split_seed_urls
 from ..core.ids import parse_id
-from ..core.matching import EVENT_TYPE, RESERVED_TYPE_PREFIX
-from ..core.ssrf import split_seed_urls
+from ..core.matching.subscriptions import EVENT_TYPE, RESERVED_TYPE_PREFIX
 from ..core.validation import InvalidValue
 from ..db import transactions
 from ..exceptions import PermissionDenied

@@ -8,14 +8,15 @@ from ..db.outbox import skip_if_unavailable
 from ..db.transactions import db_now
 from ..destinations.base import run_steps
 from ..inbound.processing import process_due
-from ..pipeline import announce, listeners, publisher
-from ..pipeline.admission import Capacity
+from ..pipeline import publisher
 from ..pipeline.fan_out.batch import fan_out_batch, fan_out_operational
-from ..pipeline.in_flight import prepare_sending
 from ..pipeline.lease.claim import claim_deliveries
-from ..pipeline.operational_events import resolve_partners
-from ..pipeline.scheduler_state import clear_backoffs
-from ..pipeline.send import ConfigCache, post
+from ..pipeline.reporting import announce, listeners
+from ..pipeline.reporting.operational_events import resolve_partners
+from ..pipeline.scheduling.admission import Capacity
+from ..pipeline.scheduling.scheduler_state import clear_backoffs
+from ..pipeline.sending.in_flight import prepare_sending
+from ..pipeline.sending.send import ConfigCache, post
 from ..pipeline.work import Lease
 from ..scrubbing import protect_error_reports
 from . import jobs

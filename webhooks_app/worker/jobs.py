@@ -23,7 +23,7 @@ from ..actions.jobs.retry_now import RetryNowSteps
 from ..actions.jobs.rows import ClaimLostError, finish_job, lock_job, save_progress
 from ..actions.retention.erase import EraseSteps
 from ..conf import current
-from ..core.retry import backoff
+from ..core.retries.retry import backoff
 from ..db import transactions
 from ..db.reconnect import close_broken_connections
 from ..db.transactions import Tx, close_if_broken, is_transient_error, run_transaction

@@ -22,15 +22,15 @@ from ..db.recovery import Recovery
 from ..db.transactions import close_if_broken
 from ..destinations.network import get_net_options
 from ..net.transport import build_loop
-from ..pipeline import announce, listeners
-from ..pipeline.admission import MAX_LEASE_SIZE, MAX_REQUESTS_PER_ENDPOINT, Capacity
 from ..pipeline.fan_out.batch import fan_out_batch, fan_out_operational
-from ..pipeline.in_flight import prepare_sending
 from ..pipeline.lease.choice import BULK
 from ..pipeline.lease.claim import claim_deliveries, claim_due
-from ..pipeline.scheduler_state import SchedulerState
-from ..pipeline.send import ConfigCache
-from ..pipeline.states import EPOCH, StateLock
+from ..pipeline.reporting import announce, listeners
+from ..pipeline.scheduling.admission import MAX_LEASE_SIZE, MAX_REQUESTS_PER_ENDPOINT, Capacity
+from ..pipeline.scheduling.scheduler_state import SchedulerState
+from ..pipeline.scheduling.states import EPOCH, StateLock
+from ..pipeline.sending.in_flight import prepare_sending
+from ..pipeline.sending.send import ConfigCache
 from ..pipeline.work import Lease
 from ..scrubbing import protect_error_reports
 from . import polling

@@ -1,6 +1,6 @@
 """Poll the database for new events and due endpoints.
 
-An endpoint's poll time is the `next_at` column of its state row. See `pipeline.scheduling`.
+An endpoint's poll time is the `next_at` column of its state row. See `pipeline.scheduling.poll_times`.
 """
 
 import logging
@@ -15,11 +15,11 @@ from ..db import transactions
 from ..db.dialect import get_dialect
 from ..db.recovery import Recovery
 from ..db.transactions import fetch_rows
-from ..pipeline.deferred_polls import HAS_DEFERRED_POLLS_SQL
 from ..pipeline.fan_out.entries import HAS_PENDING_SQL, has_pending_entries
 from ..pipeline.fan_out.errors import postponed_tenants
 from ..pipeline.fan_out.write import PENDING_OPERATIONAL_SQL
-from ..pipeline.states import EPOCH
+from ..pipeline.scheduling.deferred_polls import HAS_DEFERRED_POLLS_SQL
+from ..pipeline.scheduling.states import EPOCH
 
 logger = logging.getLogger("webhooks_app.pipeline")
 

@@ -8,9 +8,9 @@ from collections.abc import Iterator, Sequence
 from django.db import InterfaceError, InternalError, OperationalError
 
 from ..db.transactions import close_if_broken, is_lock_timeout
-from ..pipeline.admission import EndpointSnapshot
-from ..pipeline.in_flight import InFlight, ResultsNotRecordedError, record_leases
 from ..pipeline.record.endpoints import Recorded
+from ..pipeline.scheduling.admission import EndpointSnapshot
+from ..pipeline.sending.in_flight import InFlight, ResultsNotRecordedError, record_leases
 from ..pipeline.work import SendGroup
 
 logger = logging.getLogger("webhooks_app.pipeline")

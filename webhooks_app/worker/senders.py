@@ -17,7 +17,7 @@ from ..db.deadlines import supervise_connections
 from ..db.reconnect import close_broken_connections
 from ..destinations.base import BlockingCall, Steps, run_steps
 from ..net import watchdog
-from ..pipeline.send import post
+from ..pipeline.sending.send import post
 from .threads import FairThreads
 
 if TYPE_CHECKING:

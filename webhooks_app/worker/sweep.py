@@ -8,17 +8,17 @@ from collections.abc import Callable
 from dataclasses import replace
 from datetime import datetime
 
-from ..core.health import count_due_warnings, get_next_warning_time
-from ..core.policies import Policy
+from ..core.retries.health import count_due_warnings, get_next_warning_time
+from ..core.retries.policies import Policy
 from ..db.locks import SWEEP_LOCK, set_lock_value, try_lock
 from ..db.transactions import Tx, run_transaction
 from ..models import EndpointState
-from ..pipeline import announce
 from ..pipeline.lease.claim import read_endpoints
-from ..pipeline.operational_events import filter_unresolved_events, resolve_partners, write_changes
-from ..pipeline.repair import repair_poll_times
-from ..pipeline.states import lock_states
-from ..pipeline.totals import are_totals_behind, update_totals
+from ..pipeline.reporting import announce
+from ..pipeline.reporting.operational_events import filter_unresolved_events, resolve_partners, write_changes
+from ..pipeline.scheduling.repair import repair_poll_times
+from ..pipeline.scheduling.states import lock_states
+from ..pipeline.statistics.totals import are_totals_behind, update_totals
 from ..pipeline.work import HealthChange
 
 logger = logging.getLogger("webhooks_app.pipeline")

@@ -6,7 +6,7 @@ delivery of new events.
 
 import time
 
-from ..pipeline.admission import MAX_LEASE_SIZE
+from ..pipeline.scheduling.admission import MAX_LEASE_SIZE
 
 # Throttling continues for this long after the last new event.
 LIVE_PERIOD_SECONDS = 10.0

@@ -11,8 +11,7 @@ from django.db import transaction
 from django.test import override_settings
 
 import webhooks_app
-
-from ..client import Api, create_key
+from tests.compat.client import Api, create_key
 
 # Text for people. Any release can reword it, so only its presence is recorded, and not its absence.
 PROSE = {"message", "fix", "hint", "warnings", "summary", "title", "detail", "description", "note"}

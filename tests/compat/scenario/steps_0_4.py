@@ -9,8 +9,8 @@ from django.utils import timezone
 from standardwebhooks import Webhook
 
 import webhooks_app
+from tests.compat.client import Api, create_key
 
-from ..client import Api, create_key
 from .project import outcome
 
 # The number of seconds within which a short delay or quiet period must have ended.

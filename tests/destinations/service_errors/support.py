@@ -9,9 +9,9 @@ from typing import Any, NamedTuple
 
 from tests.destinations.conformance import Conformance, event, send
 from tests.sources.topics.reading import OPERATOR
-from webhooks_app.core.causes import explain_failure
-from webhooks_app.core.policies import STANDARD
-from webhooks_app.core.retry import Verdict, classify_result
+from webhooks_app.core.errors.causes import explain_failure
+from webhooks_app.core.retries.policies import STANDARD
+from webhooks_app.core.retries.retry import Verdict, classify_result
 from webhooks_app.core.states import AttemptResult
 from webhooks_app.topics.claims import claim_subscription
 from webhooks_app.topics.reading import read_topic

@@ -15,7 +15,7 @@ from tests.destinations.test_aws_responses import (
     as_xml,
     json_response,
 )
-from webhooks_app.core.causes import explain_failure
+from webhooks_app.core.errors.causes import explain_failure
 from webhooks_app.destinations import https
 from webhooks_app.destinations.aws_roles import loader
 from webhooks_app.destinations.kinds import get_broker

@@ -7,7 +7,7 @@ from scripts.services import Kafka
 from tests.destinations.conformance import Conformance, errors, event, send
 from tests.servers import private
 from tests.sources.topics import reading
-from webhooks_app.core.service_errors.kafka import ERRORS
+from webhooks_app.core.errors.services.kafka import ERRORS
 from webhooks_app.destinations.kafka_cluster import Cluster
 from webhooks_app.models import TopicSubscription
 from webhooks_app.topics.subscriptions import create_subscription

@@ -11,7 +11,7 @@ from tests.destinations.test_nats import administrator
 from tests.servers import requires
 from tests.sources.topics import reading
 from tests.sources.topics.test_nats import _publish as publish
-from webhooks_app.core.service_errors.nats import ERRORS
+from webhooks_app.core.errors.services.nats import ERRORS
 from webhooks_app.destinations.config import Login
 from webhooks_app.topics.subscriptions import create_subscription
 

@@ -4,7 +4,7 @@ import struct
 
 import pytest
 
-from webhooks_app.core.service_errors.rabbitmq import ERRORS
+from webhooks_app.core.errors.services.rabbitmq import ERRORS
 
 from .support import check, parse_cases, read_error, scripted, send_one
 

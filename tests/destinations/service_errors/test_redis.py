@@ -4,7 +4,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from webhooks_app.core.service_errors.redis import ERRORS
+from webhooks_app.core.errors.services.redis import ERRORS
 
 from .support import check, parse_cases, read_error, scripted, send_one
 

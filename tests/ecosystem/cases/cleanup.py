@@ -4,8 +4,8 @@ from django.contrib.admin import ModelAdmin
 from django.core.files.base import ContentFile
 from django.db import models
 
-from ..project.case import Case, Row, load, post_admin, save
-from ..project.usual import roll_back
+from tests.ecosystem.project.case import Case, Row, load, post_admin, save
+from tests.ecosystem.project.usual import roll_back
 
 
 class Document(Row):

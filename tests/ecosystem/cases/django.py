@@ -9,7 +9,7 @@ from django.db import models
 from django.db.models.signals import post_save
 from django.utils.functional import SimpleLazyObject
 
-from ..project.case import Case, Row, build_inline, emit_model_events, load, post_admin, save
+from tests.ecosystem.project.case import Case, Row, build_inline, emit_model_events, load, post_admin, save
 
 
 class Customer(models.Model):

@@ -5,7 +5,7 @@ from django.db import models
 from django_lifecycle import AFTER_CREATE, AFTER_UPDATE, BEFORE_DELETE, BEFORE_UPDATE, LifecycleModel, hook
 from django_lifecycle.conditions import WhenFieldHasChanged, WhenFieldValueIs
 
-from ..project.case import Case, Row, load, save
+from tests.ecosystem.project.case import Case, Row, load, save
 
 
 class Order(LifecycleModel, Row):

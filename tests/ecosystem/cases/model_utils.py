@@ -4,7 +4,7 @@ from django.contrib.admin import ModelAdmin
 from model_utils import Choices, FieldTracker
 from model_utils.models import SoftDeletableModel, StatusModel, TimeStampedModel
 
-from ..project.case import Case, Row, load, save
+from tests.ecosystem.project.case import Case, Row, load, save
 
 
 class Ticket(TimeStampedModel, StatusModel, Row):

@@ -5,7 +5,7 @@ from django.utils import translation
 from modeltranslation.admin import TranslationAdmin
 from modeltranslation.translator import translator
 
-from ..project.case import Case, Row, load, save
+from tests.ecosystem.project.case import Case, Row, load, save
 
 
 class News(Row):

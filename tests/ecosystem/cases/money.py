@@ -6,7 +6,7 @@ from djmoney.models.fields import MoneyField
 from djmoney.money import Money
 from rest_framework.serializers import ModelSerializer
 
-from ..project.case import Case, Row, load, save
+from tests.ecosystem.project.case import Case, Row, load, save
 
 
 class Account(Row):

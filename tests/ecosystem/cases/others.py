@@ -9,7 +9,7 @@ from django_fsm import ConcurrentTransition, ConcurrentTransitionMixin, FSMField
 from mptt.models import MPTTModel, TreeForeignKey
 from ordered_model.models import OrderedModel
 
-from ..project.case import Case, Row, emit_model_events, load, save
+from tests.ecosystem.project.case import Case, Row, emit_model_events, load, save
 
 
 @auditlog.register()

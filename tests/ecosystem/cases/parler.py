@@ -4,7 +4,7 @@ from django.db import models
 from parler.admin import TranslatableAdmin
 from parler.models import TranslatableModel, TranslatedFields
 
-from ..project.case import Case, Row, load, post_admin, save
+from tests.ecosystem.project.case import Case, Row, load, post_admin, save
 
 
 class Product(TranslatableModel, Row):

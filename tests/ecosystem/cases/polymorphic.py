@@ -6,7 +6,7 @@ from django.db import models
 from polymorphic.admin import PolymorphicChildModelAdmin, PolymorphicParentModelAdmin
 from polymorphic.models import PolymorphicModel
 
-from ..project.case import Case, Row, post_admin, run_action, save
+from tests.ecosystem.project.case import Case, Row, post_admin, run_action, save
 
 
 class Project(PolymorphicModel, Row):

@@ -7,7 +7,7 @@ from django.db.models.signals import post_save, pre_save
 from reversion.admin import VersionAdmin
 from reversion.models import Version
 
-from ..project.case import Case, Row, build_inline, emit_model_events, load, post_admin, save
+from tests.ecosystem.project.case import Case, Row, build_inline, emit_model_events, load, post_admin, save
 
 
 class Recipe(Row):

@@ -5,7 +5,7 @@ from safedelete import HARD_DELETE, SOFT_DELETE_CASCADE
 from safedelete.admin import SafeDeleteAdmin
 from safedelete.models import SafeDeleteModel
 
-from ..project.case import Case, Row, load, run_action
+from tests.ecosystem.project.case import Case, Row, load, run_action
 
 
 class Article(SafeDeleteModel, Row):

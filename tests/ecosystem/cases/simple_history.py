@@ -5,7 +5,7 @@ from simple_history.admin import SimpleHistoryAdmin
 from simple_history.models import HistoricalRecords
 from simple_history.utils import bulk_create_with_history, bulk_update_with_history
 
-from ..project.case import Case, Row, emit_model_events, load, post_admin, save
+from tests.ecosystem.project.case import Case, Row, emit_model_events, load, post_admin, save
 
 
 class Topic(models.Model):

@@ -4,7 +4,7 @@ from django.db import models
 from django_softdelete.admin import GlobalObjectsModelAdmin
 from django_softdelete.models import SoftDeleteModel
 
-from ..project.case import Case, Row, load, run_action
+from tests.ecosystem.project.case import Case, Row, load, run_action
 
 
 class Article(SoftDeleteModel, Row):

@@ -5,7 +5,7 @@ from django.db import models
 from taggit.managers import TaggableManager
 from taggit.models import Tag, TaggedItemBase
 
-from ..project.case import Case, Row, load, post_admin, save
+from tests.ecosystem.project.case import Case, Row, load, post_admin, save
 
 
 class Photo(Row):

@@ -4,7 +4,7 @@ from treebeard.admin import TreeAdmin
 from treebeard.forms import movenodeform_factory
 from treebeard.mp_tree import MP_Node
 
-from ..project.case import Case, Row, emit_model_events, load, post_admin
+from tests.ecosystem.project.case import Case, Row, emit_model_events, load, post_admin
 
 
 class Category(MP_Node, Row):

@@ -6,7 +6,7 @@ from modelcluster.fields import ParentalKey
 from wagtail.admin.panels import InlinePanel
 from wagtail.models import Collection, Locale, Orderable, Page, Site
 
-from ..project.case import Case, Row, build_inline, load, post, save
+from tests.ecosystem.project.case import Case, Row, build_inline, load, post, save
 
 HOME_ID = 2
 urlpatterns = []

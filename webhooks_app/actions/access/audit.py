@@ -23,7 +23,7 @@ from ...models import (
     Tenant,
     TopicSubscription,
 )
-from ...pipeline.quotas import ROW_BYTES
+from ...pipeline.emitting.quotas import ROW_BYTES
 from .actor import Actor
 from .quotas import charge
 from .visible import not_found, visible_endpoints

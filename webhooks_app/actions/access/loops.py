@@ -10,9 +10,9 @@ from itertools import product, starmap
 from typing import Final
 from urllib.parse import SplitResult, parse_qsl, unquote, urlsplit
 
+from ...core.addresses.ssrf import split_seed_urls
 from ...core.pull import PULL
-from ...core.ssrf import split_seed_urls
-from ...core.texts import translatable
+from ...core.text.texts import translatable
 from ...core.validation import InvalidValue
 from ...destinations.kinds import HTTPS, get_broker
 from ...models import Endpoint, TopicSubscription

@@ -20,8 +20,8 @@ from django.db import transaction
 
 from ... import conf
 from ...core.ids import parse_id
-from ...core.readable import make_readable
-from ...core.trimming import trim
+from ...core.text.readable import make_readable
+from ...core.text.trimming import trim
 from ...core.validation import InvalidValue
 from ...db import transactions
 from ...exceptions import NotFound

@@ -7,7 +7,7 @@ from urllib.parse import parse_qsl, quote, unquote, urlencode
 from django.http import HttpRequest
 from django.urls import Resolver404, get_script_prefix, resolve
 
-from ...core.trimming import trim
+from ...core.text.trimming import trim
 from ...core.validation import InvalidValue
 from ...routing import reverse_url
 

@@ -25,15 +25,15 @@ from django.db import Error, transaction
 from django.db.models import F, QuerySet
 
 from ... import conf
-from ...core.rate import Rate, count_tokens
-from ...core.ssrf import Target
+from ...core.addresses.ssrf import Target
+from ...core.retries.rate import Rate, count_tokens
 from ...db import transactions
 from ...db.pooling import wait_without_connections
 from ...db.transactions import open_cursor
 from ...destinations.network import check_endpoint_url, get_net_options
 from ...exceptions import InvalidRequest, QuotaExceeded, TooManyRequests
 from ...models import RateBucket
-from ...pipeline.quotas import ROW_BYTES, get_quota_key, get_storage_rate, read_remaining
+from ...pipeline.emitting.quotas import ROW_BYTES, get_quota_key, get_storage_rate, read_remaining
 from ...runtime.process import PerProcess
 from .actor import Actor
 from .loops import check_topic_not_consumed

@@ -6,7 +6,7 @@ from typing import Any
 from django.db import transaction
 
 from ... import conf
-from ...core.chat_urls import detect_chat_format
+from ...core.chat.urls import detect_chat_format
 from ...core.extensions import ExtensionError
 from ...core.formats import Content, Event
 from ...core.pull import QUEUED
@@ -20,10 +20,10 @@ from ...exceptions import ActionError, Conflict, InvalidRequest, NotFound
 from ...ids import new_id, new_lease_token
 from ...models import Attempt, Delivery, Endpoint, EndpointState
 from ...net.local_faults import has_green_sockets
-from ...pipeline import manual
-from ...pipeline.manual import MAX_MANUAL_TIMEOUT_SECONDS
-from ...pipeline.operational_events import build_operational_body
 from ...pipeline.record.attempts import TRUNCATED_BODY_BYTES
+from ...pipeline.reporting.operational_events import build_operational_body
+from ...pipeline.sending import manual
+from ...pipeline.sending.manual import MAX_MANUAL_TIMEOUT_SECONDS
 from ...tenancy import check_not_suspended
 from ..access import audit
 from ..access.actor import WEBHOOKS_MANAGE, WEBHOOKS_REPLAY, Actor, require

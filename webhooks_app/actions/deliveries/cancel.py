@@ -18,8 +18,9 @@ from ...db import transactions
 from ...db.transactions import open_cursor
 from ...exceptions import Conflict
 from ...models import Delivery, Endpoint
-from ...pipeline import announce, publisher
-from ...pipeline.ending import finish_without_request
+from ...pipeline import publisher
+from ...pipeline.deliveries.ending import finish_without_request
+from ...pipeline.reporting import announce
 from ..access import audit
 from ..access.actor import WEBHOOKS_MANAGE, Actor, require
 from ..access.audit import lock_state, locked_endpoint

@@ -8,7 +8,7 @@ from django.utils import timezone
 from ... import conf
 from ...exceptions import Conflict
 from ...models import Event
-from ...pipeline.cancellation import request_cancellation
+from ...pipeline.delays.cancellation import request_cancellation
 from ..access import audit
 from ..access.actor import EVENTS_WRITE, Actor, require
 from ..access.visible import require_event_type_permissions

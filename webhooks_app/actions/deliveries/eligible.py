@@ -11,8 +11,8 @@ from typing import Any
 
 from django.db.models import Q, QuerySet
 
-from ...core.channels import split_channels
-from ...core.matching import (
+from ...core.matching.channels import split_channels
+from ...core.matching.subscriptions import (
     ALL_EVENTS_PATTERN,
     NEVER_FANNED_OUT,
     OPERATIONAL_TYPES,
@@ -22,7 +22,7 @@ from ...core.matching import (
 )
 from ...db.channels import has_any_channel
 from ...models import Endpoint, Event
-from ...pipeline.filters import load_filter
+from ...pipeline.events.filters import load_filter
 from ...tenancy import Retention, load_retention
 from ..access.actor import WEBHOOKS_READ, Actor, require
 from ..access.visible import visible_endpoints

@@ -4,7 +4,7 @@ from django.db import connections
 
 from ... import conf
 from ...models import Event
-from ...pipeline.payloads import read_payloads
+from ...pipeline.events.payloads import read_payloads
 from .filtering import PayloadsUnavailable
 
 

@@ -9,13 +9,13 @@ from collections.abc import Sequence
 from django.db.models import Q, QuerySet
 
 from ... import conf
-from ...core.channels import split_channels
-from ...core.debounce import get_scope_key
-from ...core.matching import EventAttributes, is_subscribed
+from ...core.matching.channels import split_channels
+from ...core.matching.debounce import get_scope_key
+from ...core.matching.subscriptions import EventAttributes, is_subscribed
 from ...core.states import PENDING
 from ...exceptions import PermissionDenied
 from ...models import Delivery, Endpoint, Event, OutboxEntry
-from ...pipeline.emit import Draft
+from ...pipeline.emitting.emit import Draft
 from ...tenancy import load_partner_id
 from ..access.actor import Actor
 from ..access.visible import visible_endpoints

@@ -6,7 +6,7 @@ The evidence of a delivery is a hash chain of entries about its attempts. The ex
 from json import loads
 from typing import Any
 
-from ...core.evidence import SCHEME
+from ...core.proofs.evidence import SCHEME
 from ...models import Attempt, Event, Evidence
 from ..access.actor import Actor
 from ..access.visible import visible_endpoints

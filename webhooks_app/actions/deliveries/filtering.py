@@ -6,8 +6,8 @@ from django.db import OperationalError
 
 from ...core.formats import Event
 from ...exceptions import ActionError
-from ...pipeline.filters import PAYLOADS_PER_QUERY, FilterInput, PayloadFilter
-from ...pipeline.payloads import read_payloads
+from ...pipeline.events.filters import PAYLOADS_PER_QUERY, FilterInput, PayloadFilter
+from ...pipeline.events.payloads import read_payloads
 
 
 class PayloadsUnavailable(ActionError, OperationalError):

@@ -13,12 +13,14 @@ from ...db.batching import enable_prepared_statements
 from ...db.transactions import open_cursor, run_transaction
 from ...exceptions import ActionError, Conflict, InvalidRequest
 from ...models import Endpoint, Event
-from ...pipeline import announce, publisher, requeue
-from ...pipeline.admission import EndpointSnapshot
+from ...pipeline import publisher
+from ...pipeline.deliveries import requeue
 from ...pipeline.pull.claim import claim_oldest
 from ...pipeline.pull.offer import PulledMessage, build_messages
 from ...pipeline.pull.record import record_acknowledgments
 from ...pipeline.record.endpoints import Recorded
+from ...pipeline.reporting import announce
+from ...pipeline.scheduling.admission import EndpointSnapshot
 from ...pipeline.work import Lease
 from ...tenancy import load_partner_id
 from ..access.actor import Actor

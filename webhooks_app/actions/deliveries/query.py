@@ -7,8 +7,8 @@ from uuid import UUID
 from django.db.models import Q, QuerySet
 
 from ...core.ids import parse_delivery_id, parse_id
-from ...core.search import normalize_id, split_words, unwrap_ids
-from ...core.texts import translatable
+from ...core.text.search import normalize_id, split_words, unwrap_ids
+from ...core.text.texts import translatable
 from ...models import Attempt, Endpoint
 from .request_ids import find_endpoints_by_uuid, scan_for_id
 from .search import EventMatches

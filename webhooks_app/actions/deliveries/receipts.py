@@ -9,7 +9,7 @@ from django.db import transaction
 
 from ... import conf
 from ...core.ids import parse_id
-from ...core.receipts import Receipt, is_signed
+from ...core.proofs.receipts import Receipt, is_signed
 from ...core.signing.keys import Secret
 from ...db import transactions
 from ...db.transactions import open_cursor
@@ -17,9 +17,9 @@ from ...destinations.references import load_resolved_keys
 from ...exceptions import Conflict, NotFound, PermissionDenied
 from ...models import Delivery, Endpoint
 from ...models import Receipt as ReceiptRow
-from ...pipeline import announce
 from ...pipeline.record.receipts import apply_receipt
-from ...pipeline.states import lock_states
+from ...pipeline.reporting import announce
+from ...pipeline.scheduling.states import lock_states
 from ...pipeline.work import FailedDelivery
 
 

@@ -20,10 +20,11 @@ from ...db.transactions import open_cursor
 from ...destinations.policy import get_endpoint_policy
 from ...exceptions import Conflict, InvalidRequest
 from ...models import Delivery, Endpoint, EndpointState, Event
-from ...pipeline import publisher, requeue
-from ...pipeline.quotas import ROW_BYTES
-from ...pipeline.release import find_superseded, withdraw_superseded
-from ...pipeline.requeue import PendingDelivery, QueueItem
+from ...pipeline import publisher
+from ...pipeline.delays.release import find_superseded, withdraw_superseded
+from ...pipeline.deliveries import requeue
+from ...pipeline.deliveries.requeue import PendingDelivery, QueueItem
+from ...pipeline.emitting.quotas import ROW_BYTES
 from ..access import audit
 from ..access.actor import WEBHOOKS_REPLAY, Actor, require
 from ..access.audit import lock_endpoint, lock_state

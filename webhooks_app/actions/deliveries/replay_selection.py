@@ -10,14 +10,14 @@ from datetime import datetime
 from django.db.models import Exists, OuterRef, Q, QuerySet
 
 from ...core.ids import EVENT_ID
-from ...core.matching import EVENT_TYPE
+from ...core.matching.subscriptions import EVENT_TYPE
 from ...core.states import PENDING, UNDELIVERED_STATES, WITHDRAWAL_REASONS
-from ...core.texts import translatable
+from ...core.text.texts import translatable
 from ...db.transactions import db_now
 from ...exceptions import InvalidRequest
 from ...ids import new_id
 from ...models import Delivery, Endpoint, Event
-from ...pipeline.event_copies import build_copy
+from ...pipeline.events.copies import build_copy
 from ..endpoints.fields import ErrorCollector
 from .eligible import EligibleEvents, has_payload
 from .periods import Period

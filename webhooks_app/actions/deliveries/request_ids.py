@@ -19,7 +19,7 @@ from ...core.extensions import EndpointInfo
 from ...core.formats import MCP
 from ...core.formats.django_webhook import DjangoWebhook2Format, get_event_uuid
 from ...core.ids import message_id
-from ...core.search import has_digit, parse_trace_id, parse_uuid
+from ...core.text.search import has_digit, parse_trace_id, parse_uuid
 from ...db.keyset import InArray, Key, build_range_filter, skip_empty_pages
 from ...db.outbox import skip_if_unavailable
 from ...models import Attempt, Delivery, Endpoint, OutboxEntry, TopicSubscription

@@ -17,8 +17,8 @@ from django.db.models.functions import Concat
 from django.db.models.lookups import Exact, GreaterThanOrEqual, IContains, LessThan
 
 from ...core.ids import EVENT_ID
-from ...core.ordering import SUBJECT_KIND
-from ...core.search import (
+from ...core.matching.ordering import SUBJECT_KIND
+from ...core.text.search import (
     compile_whole_words,
     has_digit,
     is_long_prefix,
@@ -26,7 +26,7 @@ from ...core.search import (
     normalize_id,
     split_words,
 )
-from ...core.texts import translatable
+from ...core.text.texts import translatable
 from ...db.keyset import InArray
 from ...models import Event
 from ...models.search_key import NumberSuffix, SearchKey, match_exactly

@@ -6,12 +6,12 @@ from difflib import get_close_matches
 
 from django.db.models import Q
 
-from ...core.encryption import EncryptionError
-from ...core.matching import ALL_EVENTS_PATTERN, OPERATIONAL_TYPES, WILDCARDS
-from ...core.overrides import get_clamping_warnings
+from ...core.matching.subscriptions import ALL_EVENTS_PATTERN, OPERATIONAL_TYPES, WILDCARDS
+from ...core.retries.overrides import get_clamping_warnings
+from ...core.secrets.encryption import EncryptionError
 from ...core.signing import Key
 from ...core.signing.keys import PLACEHOLDER_KEY, Secret, TextSecret
-from ...core.texts import translatable
+from ...core.text.texts import translatable
 from ...core.validation import InvalidValue
 from ...destinations.encryption import decrypt_credential
 from ...destinations.policy import get_endpoint_policy

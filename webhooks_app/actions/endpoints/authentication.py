@@ -8,10 +8,10 @@ from collections.abc import Collection, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
 from ... import conf
-from ...core.encryption import EncryptionError
-from ...core.ssrf import CREDENTIALS_IN_URL
-from ...core.texts import translatable
-from ...core.untrusted import sanitize_name
+from ...core.addresses.ssrf import CREDENTIALS_IN_URL
+from ...core.secrets.encryption import EncryptionError
+from ...core.text.texts import translatable
+from ...core.text.untrusted import sanitize_name
 from ...core.validation import InvalidValue, check_choice
 from ...db import transactions
 from ...destinations.encryption import CREDENTIAL_FIELDS, decrypt_credential, encrypt_credential

@@ -13,14 +13,15 @@ from django.db import transaction
 from django.db.models import F
 
 from ... import conf
-from ...core.health import INITIAL_CONCURRENCY
+from ...core.retries.health import INITIAL_CONCURRENCY
 from ...db import transactions
 from ...db.transactions import open_cursor
 from ...destinations.policy import get_endpoint_policy
 from ...exceptions import Conflict
 from ...models import Endpoint, EndpointState
-from ...pipeline import announce, publisher
+from ...pipeline import publisher
 from ...pipeline.lease.probes import resume_failed_probes
+from ...pipeline.reporting import announce
 from ...pipeline.work import HealthChange
 from ..access import audit
 from ..access.actor import Actor

@@ -9,11 +9,11 @@ from collections.abc import Iterator, Mapping
 from dataclasses import asdict
 from typing import Any, Final
 
-from ...core.chat_limits import DEFAULT_RATES, find_limited_service, is_default_rate
-from ...core.chat_urls import detect_chat_format, is_masked, is_secret_url, mask_url
+from ...core.chat.limits import DEFAULT_RATES, find_limited_service, is_default_rate
+from ...core.chat.urls import detect_chat_format, is_masked, is_secret_url, mask_url
 from ...core.formats.chat import CHAT_FORMATS
-from ...core.rate import parse_rate
-from ...core.texts import translatable
+from ...core.retries.rate import parse_rate
+from ...core.text.texts import translatable
 from ...core.validation import InvalidValue
 from ...destinations.config import MAX_STORED_URL_LENGTH
 from ...destinations.encryption import encrypt_credential

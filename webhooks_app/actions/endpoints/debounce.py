@@ -3,11 +3,13 @@
 from datetime import datetime, timedelta
 from typing import Final
 
-from ...core.debounce import MAX_SECONDS
+from ...core.matching.debounce import MAX_SECONDS
 from ...db.transactions import open_cursor
 from ...models import Delivery, Endpoint
-from ...pipeline import delays, publisher, release
-from ...pipeline.scheduling import mark_endpoints_due
+from ...pipeline import publisher
+from ...pipeline.delays import release
+from ...pipeline.delays import waiting as delays
+from ...pipeline.scheduling.poll_times import mark_endpoints_due
 from ..deliveries.cancel import select_pending, select_queued
 
 # The caller holds the lock on the state row, which blocks the endpoint's deliveries.

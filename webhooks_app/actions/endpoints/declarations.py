@@ -9,13 +9,13 @@ from functools import partial
 from typing import Any, Final
 
 from ... import conf
-from ...core import cells
-from ...core.channels import clean_channels
-from ...core.debounce import clean_debounce
-from ...core.envelope import format_timestamp
-from ...core.filters import clean_filter
-from ...core.matching import FIFO
-from ...core.policies import Policy
+from ...core.events.envelope import format_timestamp
+from ...core.filters.conditions import clean_filter
+from ...core.matching.channels import clean_channels
+from ...core.matching.debounce import clean_debounce
+from ...core.matching.subscriptions import FIFO
+from ...core.retries.policies import Policy
+from ...core.text import cells
 from ...destinations.kinds import HTTPS, get_destination_type
 from ...models import Endpoint
 from . import fields, formats

@@ -6,9 +6,9 @@ from typing import Any, TypeVar
 
 from ... import conf
 from ...core.ids import stringify_id
-from ...core.matching import ORDERINGS, check_patterns
-from ...core.overrides import MAX_IN_FLIGHT, apply_overrides
-from ...core.rate import parse_rate
+from ...core.matching.subscriptions import ORDERINGS, check_patterns
+from ...core.retries.overrides import MAX_IN_FLIGHT, apply_overrides
+from ...core.retries.rate import parse_rate
 from ...core.validation import InvalidValue, check_choice
 from ...db import transactions
 from ...exceptions import InvalidRequest

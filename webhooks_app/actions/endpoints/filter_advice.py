@@ -5,17 +5,17 @@ from itertools import islice
 from typing import Final
 
 from ... import conf
-from ...core.filter_advice import FilterContext, Payload, find_warnings
-from ...core.filters import parse_filter
+from ...core.events.versions import PayloadVersion
+from ...core.filters.advice import FilterContext, Payload, find_warnings
+from ...core.filters.conditions import parse_filter
 from ...core.formats import FormatOptions
-from ...core.matching import RESERVED_TYPE_PREFIX
-from ...core.schema_refs import Schema, normalize
+from ...core.matching.subscriptions import RESERVED_TYPE_PREFIX
+from ...core.schemas.refs import Schema, normalize
 from ...core.validation import InvalidValue
-from ...core.versions import PayloadVersion
 from ...destinations.payload import get_payload_rules
 from ...event_types import EventType, match_event_types
 from ...models import Endpoint
-from ...pipeline.filters import read_filter_options
+from ...pipeline.events.filters import read_filter_options
 
 MAX_WARNINGS: Final = 5
 _MAX_WARNINGS_WITH_DUPLICATES: Final = 50

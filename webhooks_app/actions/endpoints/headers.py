@@ -4,8 +4,8 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 from ... import conf
-from ...core.headers import CustomHeader, check_custom_headers, is_secret
-from ...core.secret_references import contains_reference
+from ...core.http.headers import CustomHeader, check_custom_headers, is_secret
+from ...core.secrets.references import contains_reference
 from ...destinations.encryption import encrypt_header
 from ...models import Endpoint
 from .fields import ErrorCollector

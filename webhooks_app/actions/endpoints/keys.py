@@ -12,8 +12,8 @@ from datetime import datetime
 from typing import TypeAlias
 
 from ... import conf
-from ...core.encryption import EncryptionError
-from ...core.secret_references import ReferencedKey, contains_reference, is_stored_reference
+from ...core.secrets.encryption import EncryptionError
+from ...core.secrets.references import ReferencedKey, contains_reference, is_stored_reference
 from ...core.signing import KEY_CLASSES
 from ...core.signing.keys import (
     ES256,
@@ -29,7 +29,7 @@ from ...core.signing.keys import (
     parse_shared_secret,
 )
 from ...core.signing.rfc9421 import is_installed
-from ...core.texts import translatable
+from ...core.text.texts import translatable
 from ...core.validation import InvalidValue, check_choice
 from ...db import transactions
 from ...destinations.encryption import decrypt_secret, encrypt_secret

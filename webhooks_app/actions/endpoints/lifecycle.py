@@ -13,10 +13,10 @@ from typing import Any
 from django.db.models import Max
 
 from ... import conf
-from ...core.health import INITIAL_CONCURRENCY
-from ...core.retry import add_hold_span
+from ...core.json.stored_json import read_spans
+from ...core.retries.health import INITIAL_CONCURRENCY
+from ...core.retries.retry import add_hold_span
 from ...core.states import DEAD_LETTERED
-from ...core.stored_json import read_spans
 from ...db import transactions
 from ...exceptions import InvalidRequest, NotFound
 from ...models import Downtime, Endpoint, EndpointSecret, EndpointState, Event

@@ -7,15 +7,15 @@ from itertools import islice
 from typing import Any, Final, NamedTuple
 
 from ... import conf
-from ...core.channels import split_channels
-from ...core.filter_reasons import explain_mismatch
-from ...core.filters import parse_filter
-from ...core.texts import translatable
+from ...core.filters.conditions import parse_filter
+from ...core.filters.reasons import explain_mismatch
+from ...core.matching.channels import split_channels
+from ...core.text.texts import translatable
 from ...core.validation import InvalidValue
 from ...db import transactions
 from ...event_types import get_event_type
 from ...models import Endpoint, Event
-from ...pipeline.filters import FilterInput, read_filter_options
+from ...pipeline.events.filters import FilterInput, read_filter_options
 from ..access.actor import WEBHOOKS_MANAGE, Actor, require
 from ..access.quotas import limit_query_time
 from ..access.visible import get_endpoint, get_forbidden_types, require_event_access

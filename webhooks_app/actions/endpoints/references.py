@@ -5,8 +5,8 @@ the SECRET_RESOLVER setting looks the secret up when it is needed.
 """
 
 from ... import conf
-from ...core.secret_references import contains_reference, mark_reference
-from ...core.trimming import trim
+from ...core.secrets.references import contains_reference, mark_reference
+from ...core.text.trimming import trim
 
 
 def is_reference(value: object) -> bool:

@@ -8,9 +8,9 @@ from typing import Any
 from django.db import transaction
 
 from ... import conf
+from ...core.addresses.ssrf import Target
 from ...core.pull import PULL
 from ...core.signing.keys import PLACEHOLDER_KEY, Key
-from ...core.ssrf import Target
 from ...core.validation import InvalidValue
 from ...db import transactions
 from ...destinations.kinds import get_destination_type

@@ -9,7 +9,7 @@ from typing import Any
 from uuid import uuid4
 
 from ... import conf
-from ...core import iam
+from ...core.secrets import iam
 from ...core.validation import InvalidValue
 from ...destinations.config import format_owner
 from ...models import AwsExternalId, Endpoint

@@ -14,7 +14,7 @@ from django.db import transaction
 from django.db.models import F, Q
 
 from ... import conf
-from ...core.encryption import VERSION, EncryptionError
+from ...core.secrets.encryption import VERSION, EncryptionError
 from ...core.validation import InvalidValue
 from ...db import transactions
 from ...destinations import encryption

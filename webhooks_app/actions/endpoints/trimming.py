@@ -4,7 +4,7 @@ import logging
 from collections.abc import Mapping
 from typing import Any, Final
 
-from ...core.trimming import trim
+from ...core.text.trimming import trim
 
 logger = logging.getLogger("webhooks_app.api")
 

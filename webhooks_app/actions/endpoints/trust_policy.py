@@ -3,7 +3,7 @@
 from typing import Any, NamedTuple
 
 from ... import conf
-from ...core.iam import build_trust_policy
+from ...core.secrets.iam import build_trust_policy
 from ..access.actor import WEBHOOKS_READ, Actor, require
 from .fields import ErrorCollector
 from .owner import resolve_owner

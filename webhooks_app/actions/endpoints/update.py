@@ -6,9 +6,9 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from ... import conf
-from ...core.filters import format_filter
-from ...core.matching import find_uncovered_patterns
-from ...core.ssrf import Target
+from ...core.addresses.ssrf import Target
+from ...core.filters.conditions import format_filter
+from ...core.matching.subscriptions import find_uncovered_patterns
 from ...db import transactions
 from ...destinations.kinds import get_destination_type
 from ...destinations.network import parse_stored_url

@@ -11,7 +11,7 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from ... import conf
-from ...core.rate import MAX_PER_SECOND
+from ...core.retries.rate import MAX_PER_SECOND
 from ...core.states import AttemptResult
 from ...destinations import https
 from ...destinations.config import EndpointConfig

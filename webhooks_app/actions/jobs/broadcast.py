@@ -22,11 +22,11 @@ from django.db import DatabaseError, InterfaceError, transaction
 from django.db.models import Max, QuerySet
 
 from ... import conf
-from ...core import envelope
-from ...core.channels import split_channels
+from ...core.events import envelope
 from ...core.formats import Event as FormatEvent
 from ...core.ids import broadcast_event_id, broadcast_job_id
-from ...core.matching import EventAttributes, is_subscribed
+from ...core.matching.channels import split_channels
+from ...core.matching.subscriptions import EventAttributes, is_subscribed
 from ...db import transactions
 from ...db.transactions import Tx
 from ...event_types import add_schema_version
@@ -34,17 +34,17 @@ from ...exceptions import Conflict, PermissionDenied
 from ...ids import new_id
 from ...models import Delivery, Endpoint, Event, Job, OutboxEntry
 from ...pipeline import publisher
-from ...pipeline.broadcasts import (
+from ...pipeline.emitting.broadcasts import (
     BEGUN_ACTION,
     append_job_to_outbox,
     select_job_entries,
     store_job,
     store_job_of_entry,
 )
-from ...pipeline.emit import Draft, serialize
+from ...pipeline.emitting.emit import Draft, serialize
+from ...pipeline.events.filters import FilterInput, load_filter
 from ...pipeline.fan_out.batch import fan_out_as_bulk
-from ...pipeline.filters import FilterInput, load_filter
-from ...pipeline.limits import SHARED_REFILL_SECONDS
+from ...pipeline.scheduling.limits import SHARED_REFILL_SECONDS
 from ..access import audit
 from ..access.actor import Actor, require_django_permissions, require_operator
 from ..deliveries.eligible import build_subscription

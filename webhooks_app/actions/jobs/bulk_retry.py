@@ -7,12 +7,12 @@ from typing import Any
 
 from django.db.models import Max, Q, QuerySet
 
-from ...core.matching import EVENT_TYPE, MAX_PATTERN_LENGTH
+from ...core.matching.subscriptions import EVENT_TYPE, MAX_PATTERN_LENGTH
 from ...core.states import ERRORS, PENDING, UNDELIVERED_STATES
 from ...db import transactions
 from ...db.transactions import Tx
 from ...models import Delivery, Endpoint, Job
-from ...pipeline.requeue import QueueItem
+from ...pipeline.deliveries.requeue import QueueItem
 from ...tenancy import load_retention
 from ..access.actor import WEBHOOKS_REPLAY, Actor, require
 from ..access.quotas import limit_query_time

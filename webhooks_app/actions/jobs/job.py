@@ -13,14 +13,14 @@ from django.db import transaction
 from django.db.models import Q, QuerySet
 
 from ... import conf
-from ...core.texts import translatable
+from ...core.text.texts import translatable
 from ...db import transactions
 from ...db.transactions import Tx
 from ...exceptions import Conflict, InvalidRequest
 from ...ids import new_id
 from ...models import Endpoint, Job
 from ...pipeline import publisher
-from ...pipeline.quotas import ROW_BYTES
+from ...pipeline.emitting.quotas import ROW_BYTES
 from ..access import audit
 from ..access.actor import (
     CHANGE_JOB,

@@ -8,10 +8,10 @@ from django.db.models import F
 from ...core.states import SUPERSEDED
 from ...db.transactions import Tx
 from ...models import Job
-from ...pipeline import requeue
-from ...pipeline.ending import withdraw
-from ...pipeline.release import find_superseded, withdraw_superseded
-from ...pipeline.requeue import PendingDelivery, QueueItem
+from ...pipeline.delays.release import find_superseded, withdraw_superseded
+from ...pipeline.deliveries import requeue
+from ...pipeline.deliveries.ending import withdraw
+from ...pipeline.deliveries.requeue import PendingDelivery, QueueItem
 
 
 def queue_batch(tx: Tx, job: Job, endpoint_id: int, items: Sequence[QueueItem], *, now: datetime) -> int:

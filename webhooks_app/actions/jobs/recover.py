@@ -19,7 +19,7 @@ from ...core.states import DEAD_LETTERED
 from ...db import transactions
 from ...db.transactions import Tx
 from ...models import Delivery, Endpoint, Event, Job
-from ...pipeline.requeue import QueueItem
+from ...pipeline.deliveries.requeue import QueueItem
 from ..access.actor import WEBHOOKS_REPLAY, Actor, require
 from ..access.quotas import limit_query_time
 from ..access.visible import get_endpoint, not_found, require_event_type_permissions, visible_endpoints

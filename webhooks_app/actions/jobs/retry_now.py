@@ -14,7 +14,7 @@ from ...db import transactions
 from ...db.transactions import Tx, open_cursor
 from ...models import Delivery, Endpoint, EndpointState, Event, Job
 from ...models.delivery import QUEUED_PRIORITIES
-from ...pipeline.requeue import make_due_now
+from ...pipeline.deliveries.requeue import make_due_now
 from ..access.actor import Actor
 from ..deliveries.cancel import build_unleased_filter
 from . import job as jobs

@@ -9,7 +9,7 @@ from typing import Any, Generic, TypeVar
 from ...db import transactions
 from ...db.transactions import Tx
 from ...models import Endpoint, Job
-from ...pipeline.states import lock_states
+from ...pipeline.scheduling.states import lock_states
 
 
 class ClaimLostError(Exception):

@@ -12,7 +12,7 @@ from typing import NamedTuple
 from django.db.models import Count, Exists, OuterRef, Q, QuerySet
 
 from ... import conf
-from ...core.channels import clean_channel
+from ...core.matching.channels import clean_channel
 from ...core.validation import InvalidValue
 from ...db.transactions import Tx
 from ...models import Delivery, Event, Job, RefusedRecord

@@ -18,8 +18,8 @@ from ...core.states import EVENT_ERASED
 from ...db.keyset import InArray
 from ...db.transactions import Tx, db_now, open_cursor
 from ...models import Attempt, Delivery, Event, Evidence
-from ...pipeline.ending import withdraw
-from ...pipeline.states import lock_states
+from ...pipeline.deliveries.ending import withdraw
+from ...pipeline.scheduling.states import lock_states
 from ..access.audit import lock_state
 from ..deliveries.cancel import BATCH_SIZE, build_unleased_filter, select_pending
 from ..deliveries.eligible import has_payload

@@ -22,7 +22,7 @@ from ...models import (
     RefusedRecord,
 )
 from ...models.access import HEALTH_ENTRIES
-from ...pipeline.quotas import PREFIX
+from ...pipeline.emitting.quotas import PREFIX
 from .prune_rows import Batches, PruneRun
 from .statistics import add_to_totals, merge_minutes, prune_statistics
 

@@ -9,8 +9,8 @@ from django.db.models import Min
 from ...db.locks import acquire_lock
 from ...db.transactions import Tx, run_transaction
 from ...models import Endpoint, PipelineLock, Statistic
-from ...pipeline.statistics import ADD_ON_CONFLICT
-from ...pipeline.totals import update_totals
+from ...pipeline.statistics.counts import ADD_ON_CONFLICT
+from ...pipeline.statistics.totals import update_totals
 from .prune_rows import Batches, PruneRun
 
 MINUTE = timedelta(minutes=1)

@@ -7,7 +7,7 @@ from rest_framework import serializers
 
 from ...actions.endpoints.authentication import MAX_KEY_LENGTH, MAX_PEM_LENGTH, MAX_TEXT_LENGTH
 from ...actions.endpoints.fields import MAX_ID_LENGTH
-from ...core import iam
+from ...core.secrets import iam
 from ...destinations.oauth import AUTH_METHODS
 from ...destinations.secret_resolver import MAX_CREDENTIAL_LENGTH
 from .fields import Choice, ExactText, StrictSerializer, Text, Timestamp

@@ -3,7 +3,7 @@
 from rest_framework import serializers
 
 from ...actions.endpoints.fields import ENVIRONMENTS
-from ...core.matching import EVENT_TYPE
+from ...core.matching.subscriptions import EVENT_TYPE
 from .channels import build_channels_field
 from .fields import Choice, Object, StrictSerializer, Text, Timestamp
 

@@ -1,6 +1,6 @@
 """The request field for a list of channels."""
 
-from ...core.channels import MAX_CHANNEL_LENGTH, MAX_CHANNELS
+from ...core.matching.channels import MAX_CHANNEL_LENGTH, MAX_CHANNELS
 from .fields import Array, Text
 
 

@@ -9,10 +9,10 @@ from ...actions.deliveries.replay import SKIP_REASONS
 from ...actions.deliveries.replay_selection import MAX_IDS, NEW, SAME, STATUSES
 from ...actions.endpoints.fields import MAX_ID_LENGTH
 from ...actions.jobs.bulk_retry import STATUSES as RETRYABLE_STATUSES
-from ...core.export_formats import CSV, MEDIA_TYPES
-from ...core.matching import MAX_PATTERN_LENGTH
-from ...core.search import MAX_SEARCH_LENGTH
+from ...core.matching.subscriptions import MAX_PATTERN_LENGTH
 from ...core.states import ERRORS, UNDELIVERED_STATES, State
+from ...core.text.export_formats import CSV, MEDIA_TYPES
+from ...core.text.search import MAX_SEARCH_LENGTH
 from ...models import Attempt as AttemptRow
 from ...models import Job as JobRow
 from .fields import (

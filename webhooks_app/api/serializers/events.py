@@ -12,8 +12,8 @@ from drf_spectacular.utils import extend_schema_field
 from rest_framework import serializers
 
 from ...actions.endpoints.fields import ENVIRONMENTS, MAX_ID_LENGTH
-from ...core.channels import split_channels
-from ...core.matching import EVENT_TYPE
+from ...core.matching.channels import split_channels
+from ...core.matching.subscriptions import EVENT_TYPE
 from ...models import AuditEntry as AuditRow
 from ...models import Event as EventRow
 from .channels import build_channels_field

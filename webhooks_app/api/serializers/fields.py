@@ -18,9 +18,9 @@ from django.utils import timezone
 from drf_spectacular.utils import extend_schema_field
 from rest_framework import serializers
 
-from ...core.envelope import format_timestamp
-from ...core.times import parse_time
-from ...core.trimming import trim
+from ...core.events.envelope import format_timestamp
+from ...core.text.times import parse_time
+from ...core.text.trimming import trim
 from ...core.validation import InvalidValue
 from ..exceptions import MAX_ERRORS, flatten_errors
 from ..pagination import DEFAULT_LIMIT, MAX_CURSOR_LENGTH, MAX_LIMIT

@@ -2,7 +2,7 @@
 
 from rest_framework import serializers
 
-from ...core.matching import EVENT_PATTERN, MAX_PATTERN_LENGTH, MAX_PATTERNS
+from ...core.matching.subscriptions import EVENT_PATTERN, MAX_PATTERN_LENGTH, MAX_PATTERNS
 from .channels import build_channels_field
 from .fields import Array, Object, StrictSerializer, Text
 

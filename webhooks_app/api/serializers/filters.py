@@ -5,7 +5,7 @@ from typing import Any, ClassVar
 
 from rest_framework.exceptions import ValidationError
 
-from ...core.matching import EVENT_TYPE
+from ...core.matching.subscriptions import EVENT_TYPE
 from .fields import Text
 
 

@@ -4,8 +4,8 @@ from typing import Any
 
 from rest_framework import serializers
 
-from ...core.causes import FixedBy
-from ...core.progress import Reason
+from ...core.errors.causes import FixedBy
+from ...core.monitoring.progress import Reason
 from ...models import Endpoint, EndpointState
 from ...ops.undelivered.rate_limits import RATE_LIMIT_NAMES
 from .fields import TextOrNull, Timestamp

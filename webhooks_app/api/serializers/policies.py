@@ -1,6 +1,6 @@
 """Serializers for per-endpoint overrides of the retry policy."""
 
-from ...core.overrides import BOUND_LIMITS, MAX_WARNINGS, STATUSES
+from ...core.retries.overrides import BOUND_LIMITS, MAX_WARNINGS, STATUSES
 from .fields import Array, Boolean, Choice, Integer, Number, ObjectOrFalse, StrictSerializer
 
 # The absolute maximum number of retry delays, which is one less than the number of attempts. Registering or

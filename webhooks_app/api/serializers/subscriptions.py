@@ -7,8 +7,8 @@ from rest_framework import serializers
 
 from ...actions.endpoints import authentication
 from ...actions.endpoints.fields import ENVIRONMENTS, MAX_ID_LENGTH
-from ...core.matching import EVENT_TYPE, MAX_PATTERN_LENGTH
-from ...core.topic_errors import get_topic_fix
+from ...core.errors.topics import get_topic_fix
+from ...core.matching.subscriptions import EVENT_TYPE, MAX_PATTERN_LENGTH
 from ...models import TopicSubscription
 from ...topics.base import EARLIEST, LATEST
 from ...topics.subscriptions import MAX_ATTRIBUTE_LENGTH

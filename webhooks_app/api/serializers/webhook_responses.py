@@ -16,7 +16,7 @@ from ...actions.endpoints.fields import (
 from ...actions.endpoints.formats import PAYLOAD_MODES
 from ...actions.endpoints.headers import redact_headers
 from ...actions.endpoints.keys import get_current_schemes
-from ...core.stored_json import read_object
+from ...core.json.stored_json import read_object
 from ...destinations.extensions import get_formats, get_schemes
 from ...models import Endpoint, EndpointSecret, EndpointState
 from .authentication import AuthenticationShown

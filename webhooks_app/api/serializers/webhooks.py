@@ -14,11 +14,11 @@ from ...actions.endpoints.fields import (
     METHODS,
 )
 from ...actions.endpoints.formats import MAX_ACKNOWLEDGED, MAX_FIELDS, MAX_PATH_LENGTH, PAYLOAD_MODES
-from ...core.debounce import MAX_SECONDS as MAX_DEBOUNCE_SECONDS
 from ...core.formats.cloudevents import SOURCE
-from ...core.headers import MAX_HEADERS, MAX_NAME_LENGTH, MAX_VALUE_LENGTH, NAME, VALUE
-from ...core.matching import EVENT_PATTERN, EVENT_TYPE, MAX_PATTERN_LENGTH, MAX_PATTERNS
-from ...core.overrides import MAX_IN_FLIGHT
+from ...core.http.headers import MAX_HEADERS, MAX_NAME_LENGTH, MAX_VALUE_LENGTH, NAME, VALUE
+from ...core.matching.debounce import MAX_SECONDS as MAX_DEBOUNCE_SECONDS
+from ...core.matching.subscriptions import EVENT_PATTERN, EVENT_TYPE, MAX_PATTERN_LENGTH, MAX_PATTERNS
+from ...core.retries.overrides import MAX_IN_FLIGHT
 from ...core.signing.keys import TextSecret
 from ...destinations.extensions import get_formats, get_schemes
 from ...models import Endpoint

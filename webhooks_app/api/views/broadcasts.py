@@ -8,7 +8,7 @@ from rest_framework.response import Response
 from ... import conf
 from ...actions.access.actor import EVENTS_WRITE
 from ...broadcasts import record_broadcast
-from ...core.envelope import max_input_bytes
+from ...core.events.envelope import max_input_bytes
 from ..ingest import rename_error_paths, resolve_environment
 from ..schema import Operation
 from ..serializers import broadcasts as serializers

@@ -14,8 +14,8 @@ from django.templatetags.static import static
 from rest_framework.request import Request
 
 from ... import __version__
-from ...core.schema_refs import Schema, unique_name
-from ...core.type_names import from_url_name
+from ...core.events.type_names import from_url_name
+from ...core.schemas.refs import Schema, unique_name
 from ...event_types import EventType, event_types, get_event_type
 from ...pages.event_catalog import describe_event_type, group_event_types
 from ...pages.event_schemas import HEADERS, OPERATIONAL_TYPES, envelope_example, envelope_schemas

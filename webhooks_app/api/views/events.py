@@ -16,15 +16,15 @@ from ...actions.deliveries.event_body import load_body
 from ...actions.deliveries.evidence import export_evidence
 from ...actions.deliveries.filtering import PayloadsUnavailable
 from ...actions.deliveries.search import find_exact_matches, match_owner_kind
-from ...core.envelope import max_input_bytes
+from ...core.events.envelope import max_input_bytes
 from ...core.ids import EVENT_ID
-from ...core.json_numbers import loads_exact
+from ...core.json.numbers import loads_exact
 from ...db.keyset import limit_scan
 from ...db.outbox import skip_if_unavailable
 from ...event_types import event_types
 from ...exceptions import NotFound
 from ...models import Event, OutboxEntry
-from ...pipeline.broadcasts import BROADCAST_TYPE
+from ...pipeline.emitting.broadcasts import BROADCAST_TYPE
 from ...tenancy import load_partner_id
 from .. import cloudevents
 from ..ingest import IngestResult, ingest, ingest_many

@@ -7,7 +7,7 @@ from django.http import HttpResponse
 from rest_framework.request import Request
 
 from ...actions.endpoints.keys import load_active_keys
-from ...core.envelope import format_timestamp
+from ...core.events.envelope import format_timestamp
 from ...core.ids import parse_id
 from ...core.signing.keys import jwk
 from ...models import Endpoint

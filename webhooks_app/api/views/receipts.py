@@ -13,7 +13,7 @@ from rest_framework.request import Request
 from rest_framework.response import Response
 
 from ...actions.deliveries.receipts import accept_receipt
-from ...core.receipts import SCHEME, Receipt
+from ...core.proofs.receipts import SCHEME, Receipt
 from ..parsers import MEDIA_TYPE, check_body
 from ..schema import Schema, receiver_operation
 from ..serializers.fields import Choice, Integer, StrictSerializer, Text

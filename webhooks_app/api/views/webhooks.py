@@ -23,7 +23,7 @@ from ...actions.endpoints.pull import rotate_token
 from ...actions.endpoints.register import register_endpoint
 from ...actions.endpoints.secrets import rotate_secret
 from ...actions.endpoints.update import update_endpoint
-from ...core.matching import EventAttributes
+from ...core.matching.subscriptions import EventAttributes
 from ...db import transactions
 from ...models import Endpoint, EndpointSecret, EndpointState
 from ...ops.health import Health

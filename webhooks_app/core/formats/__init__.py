@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Final
 
-from ..headers import REPLAY_OF
+from ..http.headers import REPLAY_OF
 from . import a2a, chat, cloudevents, django_webhook, mcp, plain
 from .base import BodyFormat, Content, Event, FormatOptions, FunctionFormat
 

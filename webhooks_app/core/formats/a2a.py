@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from ..relay import NO_DATA
+from ..events.relay import NO_DATA
 from .base import Content, Event, FormatOptions
 
 MEDIA_TYPE: Final = "application/a2a+json"

@@ -7,14 +7,14 @@ from dataclasses import dataclass, field, replace
 from functools import cached_property
 from typing import Any, Final
 
+from ..events.relay import DATA_ENCODING, NO_DATA, OCTET_STREAM, restore_bytes
+from ..events.versions import PinnedVersions
 from ..extensions import NO_ENDPOINT, EndpointInfo
-from ..relay import DATA_ENCODING, NO_DATA, OCTET_STREAM, restore_bytes
-from ..versions import PinnedVersions
 
 JSON: Final = "application/json"
 _JSON_STRING: Final = rb'"(?:[^"\\]|\\.)*"'
-# Matches the fields before `data` in an envelope as `core.envelope` writes it. This is four times as fast as
-# parsing JSON. The groups are the ID, type, occurrence time, tenant ID (as JSON) and sequence number.
+# Matches the fields before `data` in an envelope as `core.events.envelope` writes it. This is four times as
+# fast as parsing JSON. The groups are the ID, type, occurrence time, tenant ID (as JSON) and sequence number.
 _HEAD: Final = re.compile(
     rb'\{"id":"([\w-]+)","type":"([\w./:-]+)","api_version":%b,"occurred_at":"([^"\\]+)",'
     rb'"tenant_id":(null|%b),"identity_id":(?:null|%b),"sequence":(?:null|(\d+)),"data":'

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable, Iterator
 from itertools import islice
 from typing import Any, Final
 
-from ..readable import make_readable
+from ..text.readable import make_readable
 from .base import BodyFormat, Content, Event, FormatOptions
 
 MAX_LINES: Final = 50

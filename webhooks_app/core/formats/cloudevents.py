@@ -12,7 +12,7 @@ from json.encoder import encode_basestring as _encode_json_string
 from typing import Final
 from urllib.parse import quote
 
-from ..relay import BASE64, DATA_ENCODING, NO_DATA, Attributes
+from ..events.relay import BASE64, DATA_ENCODING, NO_DATA, Attributes
 from .base import JSON, Content, Event, FormatOptions
 
 STRUCTURED: Final = "application/cloudevents+json"

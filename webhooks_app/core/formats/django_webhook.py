@@ -6,7 +6,7 @@ from typing import Final
 from uuid import UUID, uuid5
 
 from ..extensions import EndpointInfo
-from ..json_numbers import ExactEncoder, loads_exact
+from ..json.numbers import ExactEncoder, loads_exact
 from .base import BodyFormat, Content, Event, FormatOptions
 
 _MODEL_EVENT: Final = re.compile(r"(\w+\.\w+)[./](create|update|delete)")

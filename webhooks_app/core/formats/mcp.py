@@ -10,7 +10,7 @@ endpoint's `source`.
 
 from typing import Final
 
-from ..matching import ATTEMPT_EXHAUSTED
+from ..matching.subscriptions import ATTEMPT_EXHAUSTED
 from .base import Content, Event, FormatOptions
 
 CURSOR_PREFIX: Final = "cursor_"

@@ -3,7 +3,7 @@
 from collections.abc import Mapping, Sequence
 from typing import Final
 
-from ..headers import SIGNATURE
+from ..http.headers import SIGNATURE
 from . import django_webhook, rfc9421, sha256, svix, v1, v1a
 from .base import Headers, SignatureScheme, SigningError, SigningKey, UnsignedRequest
 from .keys import KEY_CLASSES, PLACEHOLDER_KEY, Key

@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any, ClassVar, Final, Protocol, Self
 
-from ..texts import translatable
+from ..text.texts import translatable
 
 SECRET, ED25519, ES256 = "secret", "ed25519", "es256"
 # The number of random bytes from which a new key is generated. A P-256 key has only 32 bytes, but the extra

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING
 
-from ..headers import ID
+from ..http.headers import ID
 from .base import SignatureScheme, SigningError, SigningKey, UnsignedRequest
 from .keys import ED25519 as ED25519_KEYS
 from .keys import ES256 as ES256_KEYS

@@ -3,7 +3,7 @@
 import binascii
 from collections.abc import Iterator, Sequence
 
-from ..headers import SIGNATURE
+from ..http.headers import SIGNATURE
 from .base import SignatureScheme, SigningKey, UnsignedRequest
 from .keys import ED25519
 

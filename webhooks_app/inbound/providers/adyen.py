@@ -5,7 +5,7 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
 
-from ...core.json_slices import array_items, object_field
+from ...core.json.slices import array_items, object_field
 from .base import (
     InboundRequest,
     Provider,

@@ -5,7 +5,7 @@ import json
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
-from ...core.json_slices import array_items
+from ...core.json.slices import array_items
 from .base import (
     InboundRequest,
     Provider,

@@ -7,7 +7,7 @@ import base64
 import hmac
 from functools import partial
 
-from ...core.standard_webhooks import find_valid_scheme
+from ...core.proofs.standard_webhooks import find_valid_scheme
 from .base import InboundRequest, Provider, ProviderEvent, get_string, make_event, parse_leniently
 
 

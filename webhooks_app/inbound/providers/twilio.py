@@ -9,7 +9,7 @@ from dataclasses import replace
 from hashlib import sha256
 from urllib.parse import parse_qsl, urlsplit, urlunsplit
 
-from ...core.json_slices import array_items
+from ...core.json.slices import array_items
 from ..legacy import BATCH, UNTYPED
 from .base import (
     InboundRequest,

@@ -9,8 +9,8 @@ from django.utils import timezone
 from ...actions.access.actor import PERMISSIONS, SCOPES, operator
 from ...actions.access.api_keys import create_api_key, revoke_api_key
 from ...actions.access.visible import visible_api_keys
-from ...core.trimming import trim
-from ...core.untrusted import escape_unprintable
+from ...core.text.trimming import trim
+from ...core.text.untrusted import escape_unprintable
 from ...models import ApiKey
 from ..base import DatabaseCommand
 

@@ -9,7 +9,7 @@ from django.db.models import QuerySet
 from ... import conf
 from ...db.transactions import run_transaction
 from ...models import OwnerSequence
-from ...pipeline.sequences import CounterKey, raise_counters
+from ...pipeline.emitting.sequences import CounterKey, raise_counters
 from ..base import DatabaseCommand
 
 BATCH_SIZE = 500

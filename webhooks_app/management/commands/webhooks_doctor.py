@@ -4,7 +4,7 @@ from typing import Any
 
 from django.core.management.base import CommandError
 
-from ...core.untrusted import escape_unprintable
+from ...core.text.untrusted import escape_unprintable
 from ...ops.doctor import Level, run_diagnostics
 from ..base import AppCommand
 

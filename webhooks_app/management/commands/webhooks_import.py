@@ -13,9 +13,9 @@ from django.core.management.base import CommandError, CommandParser
 from django.db import DEFAULT_DB_ALIAS
 from django.views.decorators.debug import sensitive_variables
 
-from ...core.masking import mask_tokens
-from ...core.trimming import trim
-from ...core.untrusted import escape_unprintable
+from ...core.secrets.masking import mask_tokens
+from ...core.text.trimming import trim
+from ...core.text.untrusted import escape_unprintable
 from ...importing.django_webhook import read_django_webhook
 from ...importing.files import FileOptions, read_csv, read_json
 from ...importing.importer import Importer, ImportOptions, Outcome, Status

@@ -10,13 +10,13 @@ from urllib.parse import urlencode
 from django.core.management.base import CommandError, CommandParser
 
 from ...conf import current
-from ...core.headers import ID
-from ...core.matching import check_patterns, matches
+from ...core.http.headers import ID
+from ...core.json.strict_json import encode
+from ...core.matching.subscriptions import check_patterns, matches
 from ...core.signing import SigningKey, UnsignedRequest, sign_request
 from ...core.signing.keys import RANDOM_BYTES, Secret, SecretError, parse_key
-from ...core.strict_json import encode
-from ...core.trimming import trim
-from ...core.untrusted import escape_unprintable
+from ...core.text.trimming import trim
+from ...core.text.untrusted import escape_unprintable
 from ...core.validation import InvalidValue
 from ...net.plain import Unreachable, send_request
 from ..base import AppCommand

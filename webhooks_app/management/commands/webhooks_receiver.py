@@ -11,13 +11,13 @@ from django.core.management.base import CommandError, CommandParser
 from django.db import connections
 
 from ... import conf
-from ...core import verification
-from ...core.encryption import EncryptionError
-from ...core.headers import ENDPOINT_ID
-from ...core.secret_references import is_stored_reference
+from ...core.http.headers import ENDPOINT_ID
+from ...core.proofs import verification
+from ...core.secrets.encryption import EncryptionError
+from ...core.secrets.references import is_stored_reference
 from ...core.signing.keys import SecretError, TextSecret
-from ...core.trimming import trim
-from ...core.untrusted import escape_unprintable
+from ...core.text.trimming import trim
+from ...core.text.untrusted import escape_unprintable
 from ...destinations.encryption import decrypt_secret
 from ...models import EndpointSecret
 from ..base import DatabaseCommand

@@ -8,7 +8,7 @@ from django.core.management.base import CommandError, CommandParser
 from ...actions.access.actor import operator
 from ...actions.access.visible import get_endpoint
 from ...actions.jobs.recover import recover, replay_from_earliest
-from ...core.trimming import trim
+from ...core.text.trimming import trim
 from ...models import Job
 from ..base import TIME_OPTION_HELP, DatabaseCommand, parse_time_option, run_job
 

@@ -7,8 +7,8 @@ from django.core.management.base import CommandParser
 from ...actions.access.actor import operator
 from ...actions.access.visible import get_endpoint
 from ...actions.deliveries.replay import replay
-from ...core.trimming import trim
-from ...core.untrusted import escape_unprintable
+from ...core.text.trimming import trim
+from ...core.text.untrusted import escape_unprintable
 from ..base import TIME_OPTION_HELP, DatabaseCommand, parse_time_option
 
 ACTOR = operator("command", "webhooks_replay")

@@ -7,7 +7,7 @@ from typing import Any
 
 from django.core.management.base import CommandError
 
-from ...core.schema_changes import find_breaking_changes
+from ...core.schemas.changes import find_breaking_changes
 from ...event_types import get_published_schemas
 from ..base import AppCommand
 

@@ -10,8 +10,8 @@ from typing import Any
 
 from django.core.management.base import CommandError, CommandParser
 
-from ...core.evidence import find_evidence_errors
-from ...core.untrusted import escape_unprintable
+from ...core.proofs.evidence import find_evidence_errors
+from ...core.text.untrusted import escape_unprintable
 from ..base import AppCommand
 
 

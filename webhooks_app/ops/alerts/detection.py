@@ -14,12 +14,12 @@ from typing import Any, Final
 from django.db.models import Count, Max, Min, Q, QuerySet
 from django.utils.timezone import localtime
 
-from ...core import alerts
-from ...core.alerts import ALERT_DELAY, AffectedObject, AlertAction, AlertSection
-from ...core.causes import Cause, explain_failure
-from ...core.readable import make_readable
+from ...core.errors.causes import Cause, explain_failure
+from ...core.monitoring import alerts
+from ...core.monitoring.alerts import ALERT_DELAY, AffectedObject, AlertAction, AlertSection
 from ...core.states import AttemptResult
-from ...core.untrusted import sanitize_name
+from ...core.text.readable import make_readable
+from ...core.text.untrusted import sanitize_name
 from ...models import Alert, Delivery, Endpoint
 from ...models.endpoint import FAILING, IGNORED
 from ...tenancy import load_tenant_names

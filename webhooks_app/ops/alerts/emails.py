@@ -15,8 +15,13 @@ from django.core.mail.backends import smtp
 from django.db.models import Exists, OuterRef, Q
 
 from ...conf import current
-from ...core.email_recipients import RETRY_PERIOD, is_permanent_rejection, is_valid_recipient, mask_address
-from ...core.retry import backoff
+from ...core.monitoring.email_recipients import (
+    RETRY_PERIOD,
+    is_permanent_rejection,
+    is_valid_recipient,
+    mask_address,
+)
+from ...core.retries.retry import backoff
 from ...db.transactions import db_now
 from ...models import DeferredEmail, Endpoint
 

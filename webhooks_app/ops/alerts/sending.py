@@ -20,8 +20,8 @@ from django.db import transaction
 from django.db.models import F
 
 from ...conf import current
-from ...core import alerts
-from ...core.alerts import MAX_CAUSES_PER_MESSAGE, AlertAction, AlertSection
+from ...core.monitoring import alerts
+from ...core.monitoring.alerts import MAX_CAUSES_PER_MESSAGE, AlertAction, AlertSection
 from ...db import transactions
 from ...models import Alert, PipelineLock
 from ..overview import DAY

@@ -11,9 +11,9 @@ from django.http import parse_cookie
 from django.utils.http import parse_header_parameters
 
 from ...conf import current
-from ...core.encryption import EncryptionError
+from ...core.addresses.ssrf import Refused, check_addresses, check_url
 from ...core.extras import install_command
-from ...core.ssrf import Refused, check_addresses, check_url
+from ...core.secrets.encryption import EncryptionError
 from ...destinations.encryption import CREDENTIAL_FIELDS, decrypt_credential, decrypt_header, decrypt_secret
 from ...destinations.network import get_net_options
 from ...models import Endpoint, EndpointSecret

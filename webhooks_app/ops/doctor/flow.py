@@ -11,9 +11,9 @@ from django.db import Error
 from django.db.models import Count, Max, Min, Q
 
 from ...conf import current
-from ...core.progress import STALL_PERIOD, get_stall_start
-from ...core.topic_errors import get_topic_fix
-from ...core.untrusted import escape_unprintable
+from ...core.errors.topics import get_topic_fix
+from ...core.monitoring.progress import STALL_PERIOD, get_stall_start
+from ...core.text.untrusted import escape_unprintable
 from ...db import transactions
 from ...db.locks import INBOUND_PROGRESS, SWEEP_LOCK, read_lock_value
 from ...models import (

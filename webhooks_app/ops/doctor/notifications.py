@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
 
 from ...conf import current
-from ...core.progress import STALL_PERIOD
+from ...core.monitoring.progress import STALL_PERIOD
 from ...db import transactions
 from ...db.locks import NOTIFICATIONS_COMPLETED
 from ...models import PipelineLock

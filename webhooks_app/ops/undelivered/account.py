@@ -8,12 +8,12 @@ from typing import Final
 from urllib.parse import urlsplit
 
 from ...actions.deliveries.eligible import EligibleEvents
-from ...core.causes import Cause, FixedBy, explain_failure
-from ...core.policies import DAY
-from ...core.progress import FIXED_BY, NOT_POLLED_CAUSE, STALL_PERIOD, UNKNOWN_STALL, Reason
+from ...core.errors.causes import Cause, FixedBy, explain_failure
+from ...core.monitoring.progress import FIXED_BY, NOT_POLLED_CAUSE, STALL_PERIOD, UNKNOWN_STALL, Reason
+from ...core.retries.policies import DAY
 from ...core.states import AttemptResult
 from ...models import Downtime, Endpoint
-from ...pipeline.states import EPOCH
+from ...pipeline.scheduling.states import EPOCH
 from ...tenancy import Retention, load_retention
 from ..holds import DISABLED, NOT_POLLED, PAUSED, PULLED, RETRY_AFTER, Hold, find_holds, is_active
 from ..sample import get_latest_failures

@@ -11,13 +11,13 @@ from django.db.models.functions import Coalesce
 
 from ...actions.deliveries.newest import DEAD_CONDITION_SQL
 from ...actions.jobs.recover import MIN_RETRY_DELAY
-from ...core.decide import NEVER
+from ...core.retries.decide import NEVER
 from ...core.states import FAILED_STATES, PENDING
 from ...db.dialect import get_dialect
 from ...db.transactions import open_cursor
 from ...models import Delivery, Endpoint
-from ...pipeline.emit import MAX_FUTURE_OFFSET
-from ...pipeline.states import EPOCH
+from ...pipeline.emitting.emit import MAX_FUTURE_OFFSET
+from ...pipeline.scheduling.states import EPOCH
 
 # An endpoint's counts stop at this number.
 MAX_COUNTED: Final = 2_000

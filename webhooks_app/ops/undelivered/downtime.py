@@ -15,8 +15,8 @@ from ...actions.deliveries.filtering import PayloadsUnavailable
 from ...actions.jobs.recover import MAX_FAN_OUT_DURATION
 from ...db import transactions
 from ...models import Delivery, Downtime, Endpoint, Event
-from ...pipeline.emit import MAX_FUTURE_OFFSET
-from ...pipeline.states import EPOCH
+from ...pipeline.emitting.emit import MAX_FUTURE_OFFSET
+from ...pipeline.scheduling.states import EPOCH
 from ...tenancy import load_retention
 from . import counts
 

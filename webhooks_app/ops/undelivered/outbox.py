@@ -9,9 +9,9 @@ from django.db.models import Min, QuerySet
 
 from ...actions.deliveries.eligible import build_subscription
 from ...conf import current
-from ...core.channels import split_channels
-from ...core.matching import EventAttributes, is_subscribed
-from ...core.progress import STALL_PERIOD
+from ...core.matching.channels import split_channels
+from ...core.matching.subscriptions import EventAttributes, is_subscribed
+from ...core.monitoring.progress import STALL_PERIOD
 from ...db.callbacks import savepoint_if_atomic
 from ...models import Endpoint, OutboxEntry
 from ...pipeline.fan_out.entries import MAX_FAILURES, inspect_outbox

@@ -12,10 +12,10 @@ from typing import Final
 from django.db.models import Q
 
 from ...conf import current
-from ...core.rate import Rate
+from ...core.retries.rate import Rate
 from ...models import Endpoint, EndpointState, RateBucket
 from ...models.endpoint import UNPROVEN
-from ...pipeline.limits import (
+from ...pipeline.scheduling.limits import (
     REFILL_SECONDS,
     SHARED_REFILL_SECONDS,
     count_refill_tokens,

@@ -13,7 +13,7 @@ from ...actions.jobs.recover import MIN_RETRY_DELAY
 from ...core.states import FAILED_STATES, PENDING
 from ...db.transactions import open_cursor
 from ...models import Delivery, Endpoint, Event
-from ...pipeline.states import EPOCH
+from ...pipeline.scheduling.states import EPOCH
 from . import counts
 from .downtime import MATCHED_COLUMNS
 

@@ -1,4 +1,4 @@
-"""Find the endpoints whose due deliveries make no progress. See `core.progress` for the rule.
+"""Find the endpoints whose due deliveries make no progress. See `core.monitoring.progress` for the rule.
 
 The search starts from the deliveries instead of the poll times in the state rows, because a wrong poll time
 is one way to stall.
@@ -12,10 +12,10 @@ from typing import Any, Final
 from django.db.models import Case, Exists, OuterRef, Q, QuerySet, Subquery, When
 
 from ...conf import current
-from ...core.broker_errors import CLOCK_DETAILS
-from ...core.causes import Cause, explain_failure
-from ...core.progress import STALL_PERIOD, TENANCY_STALL, UNKNOWN_STALL, get_stall_start
-from ...core.retry import SENDER_FAULTS, is_sender_fault
+from ...core.errors.brokers import CLOCK_DETAILS
+from ...core.errors.causes import Cause, explain_failure
+from ...core.monitoring.progress import STALL_PERIOD, TENANCY_STALL, UNKNOWN_STALL, get_stall_start
+from ...core.retries.retry import SENDER_FAULTS, is_sender_fault
 from ...core.states import PENDING, AttemptResult
 from ...db.callbacks import savepoint_if_atomic
 from ...db.transactions import open_cursor

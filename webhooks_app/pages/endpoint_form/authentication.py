@@ -14,9 +14,9 @@ from django.utils.translation import gettext_lazy
 
 from ...actions.endpoints.headers import redact_headers
 from ...actions.endpoints.references import is_reference
-from ...core.encryption import EncryptionError
-from ...core.secret_references import MARKER
-from ...core.trimming import trim
+from ...core.secrets.encryption import EncryptionError
+from ...core.secrets.references import MARKER
+from ...core.text.trimming import trim
 from ...destinations.encryption import decrypt_header
 from ...exceptions import ConfigurationError
 from .base import Data, Fields, SectionedForm, Values

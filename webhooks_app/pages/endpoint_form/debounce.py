@@ -3,7 +3,7 @@
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
-from ...core.debounce import clean_debounce
+from ...core.matching.debounce import clean_debounce
 from .base import Data, Fields, Section, Values
 from .fields import NumberField, simplify_number
 

@@ -10,9 +10,9 @@ from django import forms
 from django.utils.translation import gettext as _
 
 from ...actions.access.visible import get_offered_types
-from ...core.matching import ALL_EVENTS_PATTERN, find_uncovered_patterns
-from ...core.trimming import trim
-from ...core.type_names import group_title
+from ...core.events.type_names import group_title
+from ...core.matching.subscriptions import ALL_EVENTS_PATTERN, find_uncovered_patterns
+from ...core.text.trimming import trim
 from ...event_types import EventType, event_types
 from .base import Data, Fields, Section, Values
 

@@ -12,7 +12,7 @@ from django.utils.translation import gettext
 from django.utils.translation import gettext_lazy as _
 
 from ... import conf
-from ...core.trimming import trim
+from ...core.text.trimming import trim
 from .secrets import remove_embedded_secrets
 
 STORED_SECRET_PLACEHOLDER: Final = _("Saved. Leave blank to keep it.")

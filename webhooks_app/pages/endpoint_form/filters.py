@@ -11,9 +11,9 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
 from ...actions.endpoints.preview import preview_filter
-from ...core import strict_json
-from ...core.filters import clean_filter, format_filter
-from ...core.trimming import trim
+from ...core.filters.conditions import clean_filter, format_filter
+from ...core.json import strict_json
+from ...core.text.trimming import trim
 from ...core.validation import InvalidValue
 from ...exceptions import ActionError
 from ..texts import translated

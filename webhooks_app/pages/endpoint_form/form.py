@@ -12,7 +12,7 @@ from ...actions.access.actor import Actor
 from ...actions.access.visible import get_forbidden_types
 from ...actions.endpoints.authentication import check_credentials_resubmitted
 from ...actions.endpoints.headers import redact_headers
-from ...core.chat_urls import detect_chat_format, is_secret_url
+from ...core.chat.urls import detect_chat_format, is_secret_url
 from ...core.validation import InvalidValue
 from ...destinations.network import parse_stored_url
 from ...exceptions import ActionError

@@ -10,8 +10,8 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
 from ...actions.endpoints.headers import redact_headers
-from ...core.headers import MAX_HEADERS
-from ...core.trimming import trim
+from ...core.http.headers import MAX_HEADERS
+from ...core.text.trimming import trim
 from .authentication import get_stored_method, is_authorization
 from .base import Data, Fields, Section, Values
 from .fields import SecretField, TextField

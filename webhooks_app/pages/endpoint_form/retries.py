@@ -13,7 +13,7 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
 from ... import conf
-from ...core.texts import Text
+from ...core.text.texts import Text
 from ...destinations.policy import get_endpoint_policy
 from ..policies import describe_retries, label_policies, load_retention_seconds
 from .base import Data, Fields, Section, Values

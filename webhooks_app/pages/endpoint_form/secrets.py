@@ -9,9 +9,9 @@ from typing import Any, Final
 
 from django.http import QueryDict
 
-from ...core.chat_urls import detect_chat_format, is_masked, is_secret_url
-from ...core.headers import MAX_NAME_LENGTH, is_secret
-from ...core.trimming import trim
+from ...core.chat.urls import detect_chat_format, is_masked, is_secret_url
+from ...core.http.headers import MAX_NAME_LENGTH, is_secret
+from ...core.text.trimming import trim
 from ...destinations.extensions import get_formats
 
 # A form field holds a secret if its name ends with one of these.

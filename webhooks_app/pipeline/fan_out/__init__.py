@@ -1,0 +1,4 @@
+"""Turn outbox entries into events, with a delivery for each matching endpoint.
+
+`batch` is the entry point.
+"""

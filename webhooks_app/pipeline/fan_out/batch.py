@@ -22,15 +22,16 @@ from ...conf import current
 from ...db import transactions
 from ...db.locks import get_fan_out_lock_name, request_lock, try_lock
 from ...db.transactions import Tx, close_if_broken, open_cursor, run_transaction
-from .. import broadcasts, listeners, tracing
-from ..backoff import look_up_partners
-from ..cancellation import apply_cancellations
-from ..deduplication import rename_collisions
-from ..deferred_polls import apply_deferred_polls
-from ..quotas import ROW_BYTES, charge_deliveries, get_quota_key, read_remaining
-from ..scheduler_state import get_scheduler_state
-from ..scheduling import mark_endpoints_due
-from ..states import StateLock, request_states
+from ..delays.cancellation import apply_cancellations
+from ..emitting import broadcasts
+from ..emitting.deduplication import rename_collisions
+from ..emitting.quotas import ROW_BYTES, charge_deliveries, get_quota_key, read_remaining
+from ..reporting import listeners, tracing
+from ..scheduling.backoff import look_up_partners
+from ..scheduling.deferred_polls import apply_deferred_polls
+from ..scheduling.poll_times import mark_endpoints_due
+from ..scheduling.scheduler_state import get_scheduler_state
+from ..scheduling.states import StateLock, request_states
 from ..work import Lease
 from .entries import (
     FAN_OUT_BATCH_SIZE,

@@ -21,7 +21,7 @@ from ...db.outbox import delete_by_id
 from ...db.transactions import Tx, open_cursor, run_transaction
 from ...models import OutboxEntry
 from ...signals import entry_set_aside
-from .. import tracing
+from ..reporting import tracing
 from .tenant_scan import read_tenant_rows, scan_tenants
 
 logger = logging.getLogger("webhooks_app.pipeline")

@@ -9,11 +9,11 @@ from dataclasses import replace
 
 from django.db import InterfaceError, InternalError, OperationalError, ProgrammingError
 
-from ...core.untrusted import escape_unprintable
+from ...core.text.untrusted import escape_unprintable
 from ...db import transactions
 from ...db.transactions import Tx, is_lock_timeout, logger, run_transaction
 from ...ids import new_id
-from ..scheduler_state import get_scheduler_state
+from ..scheduling.scheduler_state import get_scheduler_state
 from .entries import Entry, record_failure
 
 # These errors mean that the database is unavailable or not migrated, so they do not count against an entry.

@@ -12,13 +12,13 @@ from typing import Any, NamedTuple
 from django.db import DatabaseError, InterfaceError
 
 from ...conf import current
-from ...core.channels import split_channels
-from ...core.debounce import read_debounce
-from ...core.matching import NONE, EventAttributes, Subscription, is_subscribed
-from ...core.stored_json import read_object, read_optional_strings, read_strings
+from ...core.json.stored_json import read_object, read_optional_strings, read_strings
+from ...core.matching.channels import split_channels
+from ...core.matching.debounce import read_debounce
+from ...core.matching.subscriptions import NONE, EventAttributes, Subscription, is_subscribed
 from ...db.dialect import Fragment
 from ...db.transactions import Tx, logger, open_committed_cursor
-from ..filters import PayloadFilter, load_filter
+from ..events.filters import PayloadFilter, load_filter
 from .entries import Entry
 
 # Many events have the same attributes, so they share one instance.

@@ -7,7 +7,7 @@ from itertools import islice
 
 from ...core.formats import Event
 from ...db.transactions import Tx, open_cursor
-from ..filters import PAYLOADS_PER_QUERY, FilterInput
+from ..events.filters import PAYLOADS_PER_QUERY, FilterInput
 from .match import Item, Subscribers
 
 _ENTRY_BODIES = "SELECT id, body, attributes FROM webhooks_app_outboxentry WHERE id IN %(ids)s"

@@ -15,10 +15,10 @@ import json
 from collections.abc import Collection, Mapping, Sequence
 from typing import Final
 
-from ...core.ordering import SUBJECT_KIND, list_named_owners, subject_owner
+from ...core.matching.ordering import SUBJECT_KIND, list_named_owners, subject_owner
 from ...db.dialect import Fragment
 from ...db.transactions import Tx
-from ..sequences import CounterKey, SequenceOwner, allocate, read_counters
+from ..emitting.sequences import CounterKey, SequenceOwner, allocate, read_counters
 from .entries import Entry
 
 _SEQ: Final = "seq"

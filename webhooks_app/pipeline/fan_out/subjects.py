@@ -12,9 +12,9 @@ from functools import partial
 from typing import Final
 
 from ...conf import current
-from ...core.ordering import SUBJECT_KIND
+from ...core.matching.ordering import SUBJECT_KIND
 from ...db.transactions import Tx, open_cursor, run_transaction
-from ..sequences import SequenceOwner
+from ..emitting.sequences import SequenceOwner
 from .entries import Entry
 from .match import PlannedEvent
 from .subject_counters import advance_counters, find_counters

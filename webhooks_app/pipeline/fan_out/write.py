@@ -8,14 +8,14 @@ from typing import Any, NamedTuple
 from zlib import crc32
 
 from ...conf import current
-from ...core.debounce import get_debounce_key, get_quiet_end
-from ...core.matching import ATTEMPT_EXHAUSTED, EventAttributes, get_ordering_group
-from ...core.ordering import ordering_owner
+from ...core.matching.debounce import get_debounce_key, get_quiet_end
+from ...core.matching.ordering import ordering_owner
+from ...core.matching.subscriptions import ATTEMPT_EXHAUSTED, EventAttributes, get_ordering_group
 from ...db.dialect import get_column_types
 from ...db.transactions import Tx
 from ...models import Delivery, Event
-from ..operational_events import PARTNER_UNKNOWN
-from ..positions import reserve_positions
+from ..deliveries.positions import reserve_positions
+from ..reporting.operational_events import PARTNER_UNKNOWN
 from .match import Item, PlannedEvent, Subscribers, parse_entry_time
 
 # SQLite accepts 32,766 parameters per statement.

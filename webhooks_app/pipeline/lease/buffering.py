@@ -16,7 +16,7 @@ from uuid import UUID
 
 from ...conf import current
 from ...db.transactions import Tx
-from ..admission import EndpointSnapshot
+from ..scheduling.admission import EndpointSnapshot
 from ..work import MAX_BATCH_BYTES, ClaimedDelivery, SendGroup
 
 # A buffering endpoint is polled at this interval. Otherwise, each new event would cause the whole buffer to

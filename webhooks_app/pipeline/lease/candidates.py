@@ -4,7 +4,7 @@ A candidate is a send group that is due and could be claimed. The query returns 
 deliveries even if they are not due yet, so it also provides the next poll time.
 
 A descheduled delivery has no due time, because it waits for an earlier delivery in its ordering group. See
-`pipeline.ordering`, and `pipeline.work` for the other terms.
+`pipeline.deliveries.ordering`, and `pipeline.work` for the other terms.
 """
 
 from collections import Counter
@@ -18,18 +18,18 @@ from math import ceil
 from typing import NamedTuple
 from uuid import UUID
 
-from ...core.decide import check_deadlines
+from ...core.retries.decide import check_deadlines
 from ...core.states import DEAD_LETTERED, EXHAUSTED, PENDING
 from ...db.dialect import Dialect
 from ...db.transactions import Tx
 from ...models import Delivery
-from ..admission import EndpointSnapshot
-from ..delays import DELAYED
-from ..ending import finish_without_request
-from ..ordering import FIFO_LANE, MAX_GROUP_SIZE, Lane, OrderedRow, deschedule_blocked, read_heads
-from ..release import release_due
-from ..scheduler_state import get_scheduler_state
-from ..states import EPOCH
+from ..delays.release import release_due
+from ..delays.waiting import DELAYED
+from ..deliveries.ending import finish_without_request
+from ..deliveries.ordering import FIFO_LANE, MAX_GROUP_SIZE, Lane, OrderedRow, deschedule_blocked, read_heads
+from ..scheduling.admission import EndpointSnapshot
+from ..scheduling.scheduler_state import get_scheduler_state
+from ..scheduling.states import EPOCH
 from ..work import SECONDS_PER_DAY, ClaimedDelivery, FailedDelivery, SendGroup
 
 MAX_FINISHED_PER_LEASE = 500

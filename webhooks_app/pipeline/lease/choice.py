@@ -12,8 +12,8 @@ from itertools import chain, cycle, islice
 from typing import TypeVar
 
 from ...models import Delivery
-from ..admission import MAX_LEASE_SIZE, MAX_REQUESTS_PER_ENDPOINT, Capacity, EndpointSnapshot
-from ..limits import Buckets
+from ..scheduling.admission import MAX_LEASE_SIZE, MAX_REQUESTS_PER_ENDPOINT, Capacity, EndpointSnapshot
+from ..scheduling.limits import Buckets
 from ..work import MAX_GROUP_SECONDS, SendGroup
 from .buffering import build_batch, is_buffering
 from .candidates import MAX_FINISHED_PER_LEASE, Candidates

@@ -14,28 +14,33 @@ from datetime import datetime, timedelta
 from typing import NamedTuple
 
 from ...conf import node_name
-from ...core import stored_json
-from ...core.breaker import begin_probe
+from ...core.json import stored_json
 from ...core.pull import PULL, adapt_policy
-from ...core.retry import add_hold_span
+from ...core.retries.breaker import begin_probe
+from ...core.retries.retry import add_hold_span
 from ...db.transactions import Tx, run_transaction
 from ...destinations.kinds import get_batch_limits
 from ...destinations.policy import resolve_policy
 from ...ids import new_lease_token
 from ...models import EndpointState
 from ...tenancy import UNKNOWN_RETENTION_DAYS, has_left_partner, is_suspended, resolve_retention_days
-from ..admission import MAX_LEASE_SIZE, Capacity, EndpointOwner, EndpointSnapshot
-from ..limits import Buckets, get_shared_limits, read_buckets, resolve_rate, save_buckets
-from ..operational_events import write_audit
-from ..payloads import prefetch_payloads
-from ..scheduler_state import get_scheduler_state
-from ..scheduling import BLOCKED_POLL_INTERVAL, MAX_LIMIT_WAIT, get_active_claims, get_next_poll_time
-from ..states import EPOCH, StateLock, States, request_due_states, request_states, wait_for_states
+from ..events.payloads import prefetch_payloads
+from ..pull.visits import visit_endpoints
+from ..reporting.operational_events import write_audit
+from ..scheduling.admission import MAX_LEASE_SIZE, Capacity, EndpointOwner, EndpointSnapshot
+from ..scheduling.limits import Buckets, get_shared_limits, read_buckets, resolve_rate, save_buckets
+from ..scheduling.poll_times import (
+    BLOCKED_POLL_INTERVAL,
+    MAX_LIMIT_WAIT,
+    get_active_claims,
+    get_next_poll_time,
+)
+from ..scheduling.scheduler_state import get_scheduler_state
+from ..scheduling.states import EPOCH, StateLock, States, request_due_states, request_states, wait_for_states
 from ..work import HealthChange, Lease, SendGroup
 from .buffering import MAX_BUFFERS_PER_LEASE, assign_batch, find_excess_buffers, is_buffering
 from .candidates import Candidates, find_candidates
 from .choice import Choice, choose_groups, get_read_limits
-from .pull_visits import visit_endpoints
 
 # A lease lasts this much longer than the longest request timeout of its endpoints.
 LEASE_MARGIN = timedelta(seconds=15)

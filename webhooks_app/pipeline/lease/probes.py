@@ -7,14 +7,14 @@ no result is recorded, the token expires with the lease.
 from collections.abc import Iterable, Mapping
 from datetime import datetime
 
-from ...core.breaker import get_probe_retry_time
-from ...core.policies import Policy
+from ...core.retries.breaker import get_probe_retry_time
+from ...core.retries.policies import Policy
 from ...db.transactions import Tx
 from ...ids import new_id
 from ...models.delivery import QUEUED_PRIORITIES
-from ..admission import EndpointSnapshot
-from ..operational_events import build_operational_body
-from ..scheduling import mark_endpoints_due
+from ..reporting.operational_events import build_operational_body
+from ..scheduling.admission import EndpointSnapshot
+from ..scheduling.poll_times import mark_endpoints_due
 from ..work import ClaimedDelivery, Payload, SendGroup
 
 PING = "webhook.ping"

@@ -10,12 +10,12 @@ from ...conf import current
 from ...core.pull import NOT_POLLED, get_batch_size
 from ...db.transactions import Tx
 from ...ids import new_lease_token
-from ..admission import EndpointSnapshot
 from ..lease.candidates import find_candidates
 from ..lease.claim import lock_endpoints, track_pause
-from ..operational_events import write_changes
 from ..record.endpoints import Recorded
-from ..states import States, request_states
+from ..reporting.operational_events import write_changes
+from ..scheduling.admission import EndpointSnapshot
+from ..scheduling.states import States, request_states
 from ..work import HealthChange, Lease, SendGroup
 from .record import record_timeouts
 

@@ -6,18 +6,18 @@ from dataclasses import dataclass, field, replace
 
 from ...conf import current
 from ...core.pull import MAX_RESPONSE_BYTES
-from ...core.retry import PERMANENT_ERRORS
+from ...core.retries.retry import PERMANENT_ERRORS
 from ...core.states import AttemptResult
 from ...destinations import https
 from ...destinations.base import SentRequest, run_steps
 from ...destinations.config import EndpointConfig, load_configs
 from ...destinations.lookups import CredentialError
 from ...destinations.references import resolve_config
-from .. import announce
-from ..payloads import read_payloads
+from ..events.payloads import read_payloads
+from ..events.unrenderable import mark_unrenderable
 from ..record.write import record_results, release_lease
-from ..send import post, prepare_message
-from ..unrenderable import mark_unrenderable
+from ..reporting import announce
+from ..sending.send import post, prepare_message
 from ..work import ClaimedDelivery, Lease, Payload, SendResult
 from .record import get_public_id
 

@@ -21,15 +21,15 @@ from ...db.transactions import Tx
 from ...destinations.base import SentRequest
 from ...destinations.config import load_configs
 from ...ids import new_lease_token
-from ..admission import EndpointSnapshot
+from ..events.payloads import read_payloads
 from ..lease.candidates import LeasedRow, read_leases
 from ..lease.claim import lock_endpoints
-from ..payloads import read_payloads
 from ..record.endpoints import Recorded
 from ..record.outcomes import EvaluatedAttempt, evaluate_result
 from ..record.write import LeaseResults, write_locked_results, write_results
-from ..send import render_payload
-from ..states import request_states
+from ..scheduling.admission import EndpointSnapshot
+from ..scheduling.states import request_states
+from ..sending.send import render_payload
 from ..work import ClaimedDelivery, Lease, Payload, SendGroup, SendResult
 
 _TIMEOUT: Final = AttemptResult(error="timeout", detail=NOT_ACKNOWLEDGED)

@@ -21,14 +21,14 @@ from functools import lru_cache
 from typing import Any, Final
 
 from ...conf import current
-from ...core.histogram import get_bucket
+from ...core.monitoring.histogram import get_bucket
 from ...db.dialect import get_column_types
 from ...db.transactions import Tx
 from ...models import Attempt
-from ..quotas import ROW_BYTES, charge, get_owner_key
-from ..scheduler_state import get_scheduler_state
-from ..statistic_groups import Group
-from ..statistics import DELIVERED, FAILED, RETRIED, add_counts
+from ..emitting.quotas import ROW_BYTES, charge, get_owner_key
+from ..scheduling.scheduler_state import get_scheduler_state
+from ..statistics.counts import DELIVERED, FAILED, RETRIED, add_counts
+from ..statistics.groups import Group
 from .latency import measure_attempts
 from .outcomes import EvaluatedAttempt
 from .responses import DETAILED_ATTEMPTS, clear_intermediate_responses, measure_intermediate_responses

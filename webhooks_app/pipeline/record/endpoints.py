@@ -5,17 +5,17 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta
 
-from ...core.health import smooth_latency
-from ...core.retry import is_sender_fault
+from ...core.retries.health import smooth_latency
+from ...core.retries.retry import is_sender_fault
 from ...db.transactions import Tx
 from ...models import EndpointState
-from ..admission import EndpointSnapshot
+from ..deliveries.ordering import schedule_group_heads
 from ..lease.probes import resume_failed_probes
-from ..operational_events import write_changes, write_failure_events
-from ..ordering import schedule_group_heads
-from ..scheduler_state import get_scheduler_state
-from ..scheduling import get_next_poll_time, release_claim
-from ..states import EPOCH, States
+from ..reporting.operational_events import write_changes, write_failure_events
+from ..scheduling.admission import EndpointSnapshot
+from ..scheduling.poll_times import get_next_poll_time, release_claim
+from ..scheduling.scheduler_state import get_scheduler_state
+from ..scheduling.states import EPOCH, States
 from ..work import ClaimedDelivery, FailedDelivery, HealthChange, Lease, SendResult
 from .outcomes import EvaluatedAttempt, apply_outcomes
 
@@ -163,7 +163,7 @@ def _update_counters(state: EndpointState, outcomes: Sequence[EvaluatedAttempt],
 
 
 def _track_progress(state: EndpointState, outcomes: Sequence[EvaluatedAttempt], now: datetime) -> None:
-    """Record whether the endpoint's deliveries are moving. See `core.progress`."""
+    """Record whether the endpoint's deliveries are moving. See `core.monitoring.progress`."""
     # Finishing an event that cannot be rendered is progress, because it no longer holds anything up.
     is_blocked = [
         is_sender_fault(attempt.outcome.error, attempt.result.detail)

@@ -6,9 +6,9 @@ from datetime import UTC, datetime
 from typing import Any
 
 from ...conf import current
-from ...core.envelope import format_timestamp
-from ...core.evidence import INITIAL_HASH, SALT_BYTES, compute_commitment, hash_entry, serialize_entry
+from ...core.events.envelope import format_timestamp
 from ...core.ids import delivery_id, format_id
+from ...core.proofs.evidence import INITIAL_HASH, SALT_BYTES, compute_commitment, hash_entry, serialize_entry
 from ...db.dialect import get_column_types
 from ...db.transactions import Tx
 from ...models import Attempt, Evidence, Receipt

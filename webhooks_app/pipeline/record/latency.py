@@ -9,7 +9,7 @@ from math import inf
 from ...core.states import PENDING
 from ...db.transactions import Tx
 from ...models import Attempt, Delivery
-from ..statistics import LatencySample
+from ..statistics.counts import LatencySample
 from .outcomes import EvaluatedAttempt
 
 _LIVE = int(Delivery.Priority.LIVE)

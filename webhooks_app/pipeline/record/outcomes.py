@@ -1,7 +1,7 @@
 """Evaluate the result of a request, and apply it to the delivery and the endpoint's health.
 
-The rules are in `core.decide`, `core.breaker` and `core.health`, and depend on the endpoint's policy. See
-`pipeline.work` for terms such as probe and generation.
+The rules are in `core.retries.decide`, `core.retries.breaker` and `core.retries.health`, and depend on the
+endpoint's policy. See `pipeline.work` for terms such as probe and generation.
 """
 
 from collections.abc import Sequence
@@ -9,9 +9,10 @@ from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 
 from ...conf import current
-from ...core.breaker import CLOSED, OPEN, BreakerSnapshot, apply_attempt, get_probe_retry_time
-from ...core.decide import DeliveryContext, Outcome, decide, get_success_outcome
-from ...core.health import (
+from ...core.ids import delivery_id
+from ...core.retries.breaker import CLOSED, OPEN, BreakerSnapshot, apply_attempt, get_probe_retry_time
+from ...core.retries.decide import DeliveryContext, Outcome, decide, get_success_outcome
+from ...core.retries.health import (
     INITIAL_CONCURRENCY,
     TOO_MANY_REQUESTS,
     Responsiveness,
@@ -22,11 +23,10 @@ from ...core.health import (
     is_new_redirect,
     should_disable,
 )
-from ...core.ids import delivery_id
-from ...core.retry import compute_jitter, parse_control_header
+from ...core.retries.retry import compute_jitter, parse_control_header
 from ...core.states import AttemptResult
 from ...models import EndpointState
-from ..admission import EndpointSnapshot
+from ..scheduling.admission import EndpointSnapshot
 from ..work import ClaimedDelivery, HealthChange, Lease, SendResult, get_retention_deadline
 
 # When a delivery to a multi-tenant endpoint fails, the receiver may be rejecting only some events. The

@@ -10,16 +10,16 @@ from typing import Any, cast
 
 from django.db.models import F
 
-from ...core.receipts import Effect, get_receipt_effect
+from ...core.proofs.receipts import Effect, get_receipt_effect
 from ...core.states import CANCELLED, DELIVERED, FAILED_PERMANENT
 from ...db.transactions import Tx
 from ...models import Attempt, Delivery, EndpointState, Receipt
 from .. import publisher
-from ..ending import stop_awaiting_receipts
-from ..operational_events import write_failure_events
-from ..ordering import schedule_group_heads
-from ..scheduling import mark_endpoints_due
-from ..statistics import count_delivered, count_finished_without_request
+from ..deliveries.ending import stop_awaiting_receipts
+from ..deliveries.ordering import schedule_group_heads
+from ..reporting.operational_events import write_failure_events
+from ..scheduling.poll_times import mark_endpoints_due
+from ..statistics.counts import count_delivered, count_finished_without_request
 from ..work import FailedDelivery
 from .evidence import append_receipt
 from .latency import measure_receipt

@@ -16,10 +16,10 @@ from typing import Any, NamedTuple
 from ...core.states import PENDING
 from ...db.transactions import Tx, run_transaction
 from ...models.delivery import KEEP_FAILURE_TIME, Delivery
-from ..delays import delay_cancelled
-from ..limits import refund_tokens
-from ..scheduler_state import get_scheduler_state
-from ..states import States, request_states
+from ..delays.waiting import delay_cancelled
+from ..scheduling.limits import refund_tokens
+from ..scheduling.scheduler_state import get_scheduler_state
+from ..scheduling.states import States, request_states
 from ..work import Lease, SendResult
 from .attempts import count_attempts, insert_attempts
 from .endpoints import Recorded, update_endpoints

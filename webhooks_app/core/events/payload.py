@@ -1,0 +1,147 @@
+"""Filter and redact the fields of an event's data.
+
+A path consists of field names separated by dots. At a list, the rest of the path applies to every item, so
+`lines.sku` refers to the `sku` of each line.
+
+The path `a.b` matches both the nested field and a key that is literally named "a.b". An ambiguous path in
+`without` or `redact` therefore withholds both values.
+"""
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, replace
+from functools import lru_cache
+from typing import Any, Final
+
+from ..json.numbers import ExactEncoder, HashingEncoder, NumberParser
+from ..json.strict_json import encode_unchecked
+from .changed_fields import PREVIOUS
+
+# Marks a value that is removed completely.
+_REMOVED: Final = object()
+
+DROP, HASH = "drop", "hash"
+
+
+@dataclass(frozen=True, slots=True)
+class Rules:
+    """Transformations of event data, which are applied in this order.
+
+    Attributes:
+        without: The paths to remove.
+        only: The paths to keep, or None to keep everything.
+        redact: Pairs of a path and either `DROP` or `HASH`.
+        max_text: The number of bytes at which strings are truncated.
+    """
+
+    without: frozenset[str] = frozenset()
+    only: frozenset[str] | None = None
+    redact: tuple[tuple[str, str], ...] = ()
+    max_text: int | None = None
+
+
+def apply_rules(data: bytes, rules: Rules, compute_hash: Callable[[bytes], str]) -> bytes:
+    """Apply the rules to JSON data.
+
+    `compute_hash` takes the JSON of a value that is redacted with `HASH`, and returns the replacement string.
+    """
+    if not _may_change(data, rules):
+        return data
+    parser = NumberParser()
+    value = parser.parse(data)
+    if isinstance(value, dict) and PREVIOUS in value:
+        rules = _extend_to_previous_values(rules)
+
+    def hash_value(item: Any) -> str:
+        return compute_hash(
+            encode_unchecked(item, HashingEncoder) if parser.found_exact else encode_unchecked(item)
+        )
+
+    if rules.without:
+        value = _transform_paths(value, rules.without, lambda _: _REMOVED)
+    if rules.only is not None:
+        result = _select_paths(value, rules.only)
+        value = {} if result is _REMOVED else result
+    for path, action in rules.redact:
+        change = hash_value if action == HASH else (lambda _: _REMOVED)
+        value = _transform_paths(value, frozenset([path]), change)
+    if rules.max_text is not None:
+        value = _truncate_strings(value, rules.max_text)
+    return encode_unchecked(value, ExactEncoder) if parser.found_exact else encode_unchecked(value)
+
+
+def _extend_to_previous_values(rules: Rules) -> Rules:
+    """Make each rule for a field also apply to the field's previous value."""
+
+    def extend(paths: frozenset[str]) -> frozenset[str]:
+        return paths | {f"{PREVIOUS}.{path}" for path in paths}
+
+    return replace(
+        rules,
+        without=extend(rules.without),
+        only=None if rules.only is None else extend(rules.only),
+        redact=(*rules.redact, *((f"{PREVIOUS}.{path}", action) for path, action in rules.redact)),
+    )
+
+
+def _may_change(data: bytes, rules: Rules) -> bool:
+    """Return whether the rules could affect the data. This avoids parsing most payloads."""
+    if rules.only is not None or rules.max_text is not None:
+        return True
+    paths = (*rules.without, *(path for path, _ in rules.redact))
+    # Search for the last name of each path, as JSON. The opening quote is left out, because the name can also
+    # be the end of a dotted key.
+    return any(encode_unchecked(path.rpartition(".")[2])[1:] in data for path in paths)
+
+
+@lru_cache(maxsize=1024)
+def _get_prefixes(paths: frozenset[str]) -> frozenset[str]:
+    """Return the parent prefixes of the paths, each with its trailing dot."""
+    return frozenset(path[: index + 1] for path in paths for index, item in enumerate(path) if item == ".")
+
+
+def _transform_paths(
+    value: Any, paths: frozenset[str], change: Callable[[Any], Any], prefix: str = ""
+) -> Any:
+    """Return a copy of `value` with `change` applied at each path."""
+    if isinstance(value, list):
+        return [_transform_paths(item, paths, change, prefix) for item in value]
+    if not isinstance(value, dict):
+        return value
+    result = {}
+    for name, item in value.items():
+        path = prefix + name
+        if path in paths:
+            item = change(item)
+        elif f"{path}." in _get_prefixes(paths):
+            item = _transform_paths(item, paths, change, f"{path}.")
+        if item is not _REMOVED:
+            result[name] = item
+    return result
+
+
+def _select_paths(value: Any, paths: frozenset[str], prefix: str = "") -> Any:
+    """Keep only the listed paths. A scalar is removed where a path expects an object."""
+    if isinstance(value, list):
+        return [result for item in value if (result := _select_paths(item, paths, prefix)) is not _REMOVED]
+    if not isinstance(value, dict):
+        return _REMOVED
+    result = {}
+    for name, item in value.items():
+        path = prefix + name
+        if path not in paths:
+            item = _select_paths(item, paths, f"{path}.") if f"{path}." in _get_prefixes(paths) else _REMOVED
+        if item is not _REMOVED:
+            result[name] = item
+    return result
+
+
+def _truncate_strings(value: Any, max_bytes: int) -> Any:
+    """Truncate all strings to `max_bytes` at a character boundary."""
+    if isinstance(value, str):
+        # A character has at most four bytes in UTF-8, so a short string does not have to be encoded.
+        return value if len(value) * 4 <= max_bytes else value.encode()[:max_bytes].decode(errors="ignore")
+    if isinstance(value, list):
+        return [_truncate_strings(item, max_bytes) for item in value]
+    if isinstance(value, Mapping):
+        return {name: _truncate_strings(item, max_bytes) for name, item in value.items()}
+    return value

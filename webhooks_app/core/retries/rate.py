@@ -1,0 +1,66 @@
+"""Token bucket calculations for rate limits."""
+
+import math
+from collections.abc import Mapping
+from dataclasses import dataclass
+from datetime import datetime
+
+from ..validation import InvalidValue, check_number
+
+MIN_PER_SECOND = 0.001
+MAX_PER_SECOND = 100_000.0
+MAX_BURST = 1_000_000.0
+
+_LIMITS: Mapping[str, tuple[float, float]] = {
+    "per_second": (MIN_PER_SECOND, MAX_PER_SECOND),
+    "burst": (1.0, MAX_BURST),
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Rate:
+    """A bucket that holds ``burst`` tokens and refills at ``per_second``. Each request uses one token."""
+
+    per_second: float
+    burst: float
+
+
+def parse_rate(value: object) -> Rate | None:
+    """Parse ``{"per_second": n, "burst": n}``. None means no limit.
+
+    ``burst`` defaults to ``per_second``, with a minimum of 1. An invalid field raises ``InvalidValue``.
+    """
+    if value is None:
+        return None
+    if not isinstance(value, Mapping):
+        raise InvalidValue("", 'must be {"per_second": number, "burst": number} or null')
+    for name in value:
+        if name not in _LIMITS:
+            raise InvalidValue(str(name), "unknown field, expected one of per_second, burst")
+    if "per_second" not in value:
+        raise InvalidValue("per_second", "is required")
+    checked = {name: check_number(name, item, *_LIMITS[name]) for name, item in value.items()}
+    return Rate(checked["per_second"], checked.get("burst", max(1.0, checked["per_second"])))
+
+
+def count_tokens(rate: Rate, tokens: float | None, since: datetime | None, now: datetime) -> float:
+    """Return the number of tokens in the bucket at ``now``.
+
+    ``tokens`` is the count at ``since``, or None for a full bucket. No tokens are added if the clock has
+    moved backward.
+    """
+    if tokens is None:
+        return rate.burst
+    seconds = 0.0 if since is None else max(0.0, (now - since).total_seconds())
+    return min(rate.burst, tokens + seconds * rate.per_second)
+
+
+def seconds_until_token(rate: Rate, tokens: float) -> float:
+    """Return the seconds until a whole token is available, or 0 if one is available now.
+
+    The result is rounded up to whole microseconds, and one more microsecond is added, so that rounding
+    errors never make the wait too short.
+    """
+    if tokens >= 1.0:
+        return 0.0
+    return (math.ceil((1.0 - tokens) / rate.per_second * 1e6) + 1) / 1e6

@@ -1,0 +1,95 @@
+"""Apply dotted data paths, such as `lines.sku`, to a normalized JSON Schema.
+
+At a list, the rest of a path applies to the list's items.
+"""
+
+from collections.abc import Collection, Mapping
+from typing import Any, Final
+
+from .refs import CHOICES, DEFS, ROOT, Schema, map_subschemas, resolve, unique_name, with_definitions
+
+# The subschemas of these keywords describe the same path as their parent.
+_SAME_PATH: Final = ("items", "contains", "then", "else")
+_SAME_PATH_LISTS: Final = (*CHOICES, "prefixItems")
+
+
+def contains_path(root: Schema, path: str) -> bool:
+    """Return whether the schema declares a property at `path`."""
+    pending: list[tuple[Any, str]] = [(root, path)]
+    seen = set()
+    for node, remaining_path in pending:
+        if not isinstance(node, Mapping) or (id(node), remaining_path) in seen:
+            continue
+        seen.add((id(node), remaining_path))
+        properties = node.get("properties", {})
+        if properties.get(remaining_path, False) is not False:
+            return True
+        pending += [
+            (child, child_path)
+            for name, child in properties.items()
+            for child_path in _get_paths_below(name, [remaining_path])
+        ]
+        pending += [(node.get(keyword), remaining_path) for keyword in _SAME_PATH]
+        pending += [
+            (child, remaining_path) for keyword in _SAME_PATH_LISTS for child in node.get(keyword, ())
+        ]
+        if "$ref" in node:
+            pending.append((resolve(node["$ref"], root), remaining_path))
+    return False
+
+
+def make_optional(root: Schema, paths: Collection[str]) -> dict[str, Any]:
+    """Return a schema in which the properties at `paths` are not required.
+
+    Each definition along a path is copied, so its other uses keep their required properties.
+    """
+    definitions: dict[str, Any] = {}
+    # The reference to the copy of a definition, for each original reference and set of remaining paths.
+    locations = {(ROOT, frozenset(paths)): ROOT}
+    pending: list[tuple[str, str, frozenset[str]]] = []
+
+    def convert(node: Any, remaining_paths: frozenset[str]) -> Any:
+        if not isinstance(node, Mapping):
+            return node
+        result = dict(node)
+        for keyword, value in node.items():
+            if keyword == "properties":
+                result[keyword] = {
+                    name: convert(child, _get_paths_below(name, remaining_paths))
+                    for name, child in value.items()
+                }
+            elif keyword in (*_SAME_PATH, *_SAME_PATH_LISTS, "dependentSchemas"):
+                result |= map_subschemas({keyword: value}, lambda child: convert(child, remaining_paths))
+            else:
+                result |= map_subschemas({keyword: value}, lambda child: convert(child, frozenset()))
+        if reference := node.get("$ref"):
+            if (reference, remaining_paths) not in locations:
+                name = unique_name("root" if reference == ROOT else reference.removeprefix(DEFS), definitions)
+                locations[reference, remaining_paths], definitions[name] = DEFS + name, {}
+                pending.append((name, reference, remaining_paths))
+            result["$ref"] = locations[reference, remaining_paths]
+        return _drop_requirements(result, remaining_paths) if remaining_paths else result
+
+    body = {keyword: root[keyword] for keyword in root if keyword not in ("$defs", "$id", "$schema")}
+    converted = convert(root, frozenset(paths))
+    for name, reference, remaining_paths in pending:
+        definitions[name] = convert(body if reference == ROOT else resolve(reference, root), remaining_paths)
+    return with_definitions(converted, definitions)
+
+
+def _drop_requirements(schema: dict[str, Any], names: frozenset[str]) -> dict[str, Any]:
+    if "required" in schema:
+        schema["required"] = [name for name in schema["required"] if name not in names]
+    if "dependentRequired" in schema:
+        schema["dependentRequired"] = {
+            trigger: [name for name in required if name not in names]
+            for trigger, required in schema["dependentRequired"].items()
+        }
+    # Once a property is optional, a value without it can match several branches, which `oneOf` would reject.
+    if "oneOf" in schema and "anyOf" not in schema:
+        schema["anyOf"] = schema.pop("oneOf")
+    return schema
+
+
+def _get_paths_below(name: str, paths: Collection[str]) -> frozenset[str]:
+    return frozenset(path.removeprefix(f"{name}.") for path in paths if path.startswith(f"{name}."))

@@ -1,0 +1,1 @@
+"""Parse the text that people type or import, and prepare text for them to read."""

@@ -1,0 +1,64 @@
+"""Cancel delayed events.
+
+The caller's transaction may be in another database than the deliveries, so it changes only the outbox entry:
+it marks the entry as canceled and makes it pending again. The next fan-out then cancels the event and its
+deliveries. Until then, the mark keeps workers from sending the payload.
+"""
+
+from collections.abc import Mapping
+from datetime import datetime
+
+from django.utils import timezone
+
+from ...core.states import EVENT_CANCELLED
+from ...db.transactions import Tx, db_now
+from ...models import Delivery, OutboxEntry
+from .. import publisher
+from ..deliveries.ending import withdraw
+from ..scheduling.poll_times import mark_endpoints_due
+from ..scheduling.states import lock_states
+
+
+def request_cancellation(outbox_alias: str, event_id: str) -> datetime | None:
+    """Cancel an event in the current transaction of its outbox database, and return when it was canceled.
+
+    Return None if the outbox has no such event, or if the event's `deliver_at` is not in the future.
+    """
+    now = timezone.now()
+    entries = OutboxEntry.objects.using(outbox_alias).filter(event_id=event_id)
+    # With its old `recorded_at`, the pending entry would be reported as stuck.
+    if entries.filter(cancelled_at=None, deliver_at__gt=now).update(
+        cancelled_at=now, dispatched_at=None, recorded_at=db_now(outbox_alias)
+    ):
+        publisher.wake_on_commit(outbox_alias)
+        return now
+    return entries.values_list("cancelled_at", flat=True).first()
+
+
+def apply_cancellations(tx: Tx, times: Mapping[int, str], now: datetime) -> None:
+    """Cancel events, their replay copies and their deliveries. `times` has each event's `cancelled_at`."""
+    if not times:
+        return
+    event_ids = []
+    for event_id, cancelled_at in sorted(times.items()):
+        tx.execute(
+            """UPDATE webhooks_app_event SET cancelled_at = %(at)s WHERE id = %(id)s OR replay_of = %(id)s
+            RETURNING id""",
+            {"at": tx.dialect.adapt_datetime(cancelled_at), "id": event_id},
+        )
+        event_ids += [key for (key,) in tx.fetchall()]
+    tx.execute(
+        "SELECT id, endpoint_id FROM webhooks_app_delivery WHERE event_id IN %(ids)s AND finished_at IS NULL",
+        {"ids": event_ids},
+    )
+    endpoint_ids = dict(tx.fetchall())
+    locked = lock_states(tx, set(endpoint_ids.values())).rows
+    unlocked_ids = [key for key, endpoint_id in endpoint_ids.items() if endpoint_id in locked]
+    withdraw(tx, unlocked_ids, now, reason=EVENT_CANCELLED)
+    # The others are in flight, or their endpoints are locked. `release` cancels them when they are due.
+    tx.execute(
+        f"""UPDATE webhooks_app_delivery SET priority = {Delivery.Priority.DELAYED}, due_at = %(now)s
+        WHERE id IN %(ids)s AND state = 'pending' RETURNING endpoint_id""",
+        {"ids": endpoint_ids, "now": now},
+    )
+    mark_endpoints_due(tx, {endpoint_id for (endpoint_id,) in tx.fetchall()}, now)

@@ -1,0 +1,140 @@
+"""Ordering groups: deliveries with the same endpoint and `lane` column, which are sent in `position` order.
+
+A lease claims the oldest rows of a group, and one request slot sends them in sequence. A group is blocked
+while its first row, the head, is in flight or waits for a retry. The due rows behind the head are then
+descheduled, which means that their `due_at` is set to NULL. Otherwise, those rows would fill the results of
+each query and hide the due rows of other groups, and the periodic sweep would find them repeatedly.
+
+A FIFO endpoint has a single group, whose `lane` is "". Its rows are not descheduled while the head is in
+flight, because they will be sent shortly. The exception is a FIFO endpoint that still has other groups from
+an earlier ordering mode.
+
+The head of a group, its pending row with the lowest position, always has a `due_at`.
+"""
+
+from collections import Counter
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass
+from datetime import datetime
+from typing import Any, TypeAlias
+
+from ...db.transactions import Tx
+from ...models import Delivery
+
+# An ordering group: the endpoint ID and the value of the `lane` column.
+Lane: TypeAlias = tuple[int, str]
+
+FIFO_LANE = ""
+
+MAX_GROUP_SIZE = 50
+MAX_DESCHEDULED_PER_LEASE = 500
+
+_IS_ORDERED = "state = 'pending' AND lane IS NOT NULL"
+_GROUP = f"webhooks_app_delivery WHERE endpoint_id = %(endpoint)s AND lane = %(lane)s AND {_IS_ORDERED}"
+_HEADS = f"""SELECT {{columns}}, lane, COALESCE(due_at > %(now)s, FALSE),
+COALESCE(lease_until >= %(now)s, FALSE) FROM {_GROUP} ORDER BY position LIMIT %(limit)s"""
+_FIRST = f"SELECT id, endpoint_id, due_at FROM {_GROUP} ORDER BY position LIMIT %(limit)s"
+_LAST = f"SELECT position FROM {_GROUP} ORDER BY position DESC LIMIT 1"
+# This scans the due rows instead of the group, which can have millions of descheduled rows. It includes rows
+# with an expired lease, because they hide other rows too.
+_DUE = f"""SELECT id, endpoint_id, lane FROM webhooks_app_delivery WHERE endpoint_id = %(endpoint)s
+AND priority = {Delivery.Priority.ORDERED} AND state = 'pending' AND due_at <= %(now)s
+AND (lease_until IS NULL OR lease_until < %(now)s) ORDER BY due_at, id LIMIT %(limit)s"""
+_OTHER_LANES = f"""SELECT endpoint_id FROM webhooks_app_delivery WHERE endpoint_id = %(endpoint)s
+AND lane > '' AND {_IS_ORDERED} ORDER BY lane LIMIT 1"""
+_ENDPOINT_KEY = {"endpoint": "bigint"}
+_GROUP_KEY = {"endpoint": "bigint", "lane": "text"}
+
+
+@dataclass(frozen=True, slots=True)
+class OrderedRow:
+    """A pending row of an ordering group.
+
+    Attributes:
+        columns: the values of the requested columns.
+        is_due_later: the row is not due yet.
+        is_leased: the row is in flight.
+    """
+
+    columns: tuple[Any, ...]
+    is_due_later: bool
+    is_leased: bool
+
+
+def read_heads(
+    tx: Tx, lanes: Sequence[Lane], columns: str, now: datetime, *, limit: int
+) -> dict[Lane, list[OrderedRow]]:
+    """Read at most `limit` of the oldest rows of each group. `columns` must start with id and endpoint_id."""
+    heads: dict[Lane, list[OrderedRow]] = {}
+    rows = tx.query_for_each(
+        _HEADS.format(columns=columns), {"now": now, "limit": limit}, (_GROUP_KEY, lanes)
+    )
+    for delivery_id, endpoint_id, *others, lane, is_due_later, is_leased in rows:
+        row = OrderedRow((delivery_id, endpoint_id, *others), bool(is_due_later), bool(is_leased))
+        heads.setdefault((endpoint_id, lane), []).append(row)
+    return heads
+
+
+def read_last_position(tx: Tx, lanes: Collection[Lane]) -> int:
+    """Return the highest position of any pending row in these groups, or 0 if they are empty."""
+    rows = tx.query_for_each(_LAST, {}, (_GROUP_KEY, sorted(lanes)))
+    return max((int(position) for (position,) in rows), default=0)
+
+
+def deschedule_blocked(
+    tx: Tx, blocked: Mapping[Lane, OrderedRow], now: datetime
+) -> tuple[set[int], set[int]]:
+    """Deschedule the due rows of blocked groups. `blocked` maps each group to the row that blocks it.
+
+    Return the IDs of the descheduled deliveries and of the endpoints that have more due rows.
+    """
+    sending_fifo_lanes = {
+        (endpoint_id, lane)
+        for (endpoint_id, lane), row in blocked.items()
+        if lane == FIFO_LANE and row.is_leased
+    }
+    keys = [(endpoint_id,) for endpoint_id, _ in sorted(sending_fifo_lanes)]
+    ids_with_other_lanes = {key for (key,) in tx.query_for_each(_OTHER_LANES, {}, (_ENDPOINT_KEY, keys))}
+    lanes_to_deschedule = {
+        (endpoint_id, lane)
+        for endpoint_id, lane in blocked
+        if (endpoint_id, lane) not in sending_fifo_lanes or endpoint_id in ids_with_other_lanes
+    }
+    endpoint_ids = sorted({endpoint_id for endpoint_id, _ in lanes_to_deschedule})
+    # Deschedule at least as many rows as a lease reads, or the next lease would read them again.
+    limit = max(MAX_GROUP_SIZE, MAX_DESCHEDULED_PER_LEASE // max(1, len(endpoint_ids)))
+    keys = [(endpoint_id,) for endpoint_id in endpoint_ids]
+    due_rows = tx.query_for_each(_DUE, {"now": now, "limit": limit}, (_ENDPOINT_KEY, keys))
+    to_deschedule = {
+        delivery_id: endpoint_id
+        for delivery_id, endpoint_id, lane in due_rows
+        if (endpoint_id, lane) in lanes_to_deschedule
+    }
+    if to_deschedule:
+        tx.execute(
+            "UPDATE webhooks_app_delivery SET due_at = NULL WHERE id IN %(ids)s", {"ids": to_deschedule}
+        )
+    due_counts = Counter(endpoint_id for _, endpoint_id, _ in due_rows)
+    descheduled = Counter(to_deschedule.values())
+    ids_with_more_rows = {
+        key for key, count in due_counts.items() if count == limit or count > descheduled[key]
+    }
+    return set(to_deschedule), ids_with_more_rows
+
+
+def schedule_group_heads(tx: Tx, lanes: Collection[Lane], now: datetime, *, limit: int = 1) -> set[int]:
+    """Make the first rows of these groups due, after earlier rows were finished or moved.
+
+    The caller holds the state row locks. `limit` is the number of rows to make due in each group. Pass more
+    than 1 if the whole group is going to fail.
+
+    Return the IDs of the endpoints at which a descheduled row became due.
+    """
+    rows = tx.query_for_each(_FIRST, {"limit": limit}, (_GROUP_KEY, sorted(set(lanes))))
+    descheduled = {delivery_id: endpoint_id for delivery_id, endpoint_id, due_at in rows if due_at is None}
+    if descheduled:
+        tx.execute(
+            "UPDATE webhooks_app_delivery SET due_at = %(now)s WHERE id IN %(ids)s",
+            {"now": now, "ids": descheduled},
+        )
+    return set(descheduled.values())

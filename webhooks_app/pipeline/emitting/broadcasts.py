@@ -1,0 +1,86 @@
+"""Store the job of a broadcast, directly or through an outbox.
+
+A job cannot commit with a transaction on another database than WEBHOOKS["DATABASE"]. That transaction writes
+an outbox entry that describes the job instead. Fan-out stores the job, and deletes the entry after its
+commit. The job's ID is unique, so an entry that is read again after a crash has no effect.
+"""
+
+import json
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Final
+
+from django.db.models import Max, QuerySet
+
+from ...conf import current
+from ...core.events.envelope import split_parts
+from ...db import transactions
+from ...db.outbox import delete_by_id
+from ...db.transactions import run_transaction
+from ...ids import new_id
+from ...models import AuditEntry, Endpoint, Job, OutboxEntry
+from .. import publisher
+from .emit import Draft, append_to_outbox
+
+# The type of the outbox entry. Its prefix is reserved, so no event has this type.
+BROADCAST_TYPE: Final = "webhook.broadcast"
+BEGUN_ACTION: Final = "broadcast.begun"
+_FIELDS: Final = ("public_id", "environment", "params", "actor_kind", "actor_id", "request_id")
+
+
+def store_job(job: Job) -> tuple[Job, bool]:
+    """Store an unsaved job unless its ID exists. Return the stored job, and whether it is new."""
+    last_endpoint = Endpoint.objects.aggregate(last=Max("pk", default=0))["last"]
+    values = {name: getattr(job, name) for name in _FIELDS} | {
+        "kind": Job.Kind.BROADCAST,
+        "payload": job.payload,
+        "params": {**job.params, "last_endpoint": last_endpoint, "after_tenant": "", "queued_events": []},
+        "created_at": transactions.db_now(current().DATABASE),
+    }
+    return Job.objects.get_or_create(public_id=job.public_id, defaults=values)
+
+
+def append_job_to_outbox(alias: str, job: Job, draft: Draft) -> bool:
+    """Write the entry for an unsaved job. Return False if the outbox already has an entry for it."""
+    description = json.dumps({name: getattr(job, name) for name in _FIELDS})
+    entry = replace(
+        draft, type=BROADCAST_TYPE, tenant_id=None, event_id=job.public_id, attributes=description
+    )
+    [ref] = append_to_outbox(alias, [entry], current())
+    return ref.created
+
+
+def select_job_entries(outbox_alias: str) -> QuerySet[OutboxEntry]:
+    """Return an outbox's entries that describe a job, oldest first."""
+    entries = OutboxEntry.objects.using(outbox_alias).order_by("pk")
+    return entries.filter(type=BROADCAST_TYPE, tenant_id=None, dispatched_at=None)
+
+
+def store_jobs(outbox_alias: str, entry_ids: Sequence[int]) -> None:
+    """Store the jobs of these entries, in the fan-out transaction."""
+    for entry in select_job_entries(outbox_alias).filter(pk__in=entry_ids):
+        store_job_of_entry(entry)
+
+
+def start_jobs(outbox_alias: str, entry_ids: Sequence[int]) -> None:
+    """Delete the entries and wake the workers, after the jobs have been committed."""
+    run_transaction(outbox_alias, lambda tx: delete_by_id(tx, entry_ids))
+    publisher.wake(publisher.RUN_JOBS)
+
+
+def store_job_of_entry(entry: OutboxEntry) -> None:
+    """Store the job that an outbox entry describes. Call this in a transaction on the jobs' database."""
+    _, payload = split_parts(bytes(entry.body))
+    job, is_created = store_job(Job(payload=payload, **json.loads(str(entry.attributes))))
+    if is_created:
+        AuditEntry.objects.create(
+            public_id=new_id("aud"),
+            action=BEGUN_ACTION,
+            actor_kind=job.actor_kind,
+            actor_id=job.actor_id,
+            request_id=job.request_id,
+            target_type="job",
+            target_id=job.public_id,
+            details={"type": job.params["type"]},
+            created_at=job.created_at,
+        )

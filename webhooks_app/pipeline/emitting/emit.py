@@ -1,0 +1,515 @@
+"""Validate the arguments of `emit()` and write events to the outbox, in the caller's transaction.
+
+A draft is a validated event. It has all values of its outbox row except the sequence number and the body. In
+this module, "owner" means the sequence owner (`emit(owner=...)`), whose events are numbered consecutively.
+"""
+
+import json
+import logging
+import math
+from collections.abc import Mapping, Sequence, Set
+from dataclasses import dataclass, replace
+from datetime import UTC, datetime, timedelta
+from decimal import Decimal
+from typing import Any
+
+from django.core.serializers.json import DjangoJSONEncoder
+from django.db import connections, transaction
+from django.db.models import Model, QuerySet
+
+from ...conf import Settings
+from ...core.events import envelope
+from ...core.ids import IdError, check_event_id, stringify_id
+from ...core.json.strict_json import UnserializableValue
+from ...core.matching.channels import clean_channels, join_channels
+from ...core.matching.ordering import SUBJECT_KIND
+from ...core.matching.subscriptions import EVENT_TYPE, EVENT_TYPE_RULE, RESERVED_TYPE_PREFIX
+from ...core.text.trimming import trim
+from ...core.text.untrusted import sanitize_name
+from ...core.validation import InvalidValue
+from ...db.dialect import Fragment, get_column_types
+from ...db.mysql.session import roll_back_on_error
+from ...db.transactions import Tx, open_cursor
+from ...event_types import add_schema_version, get_event_type
+from ...exceptions import EventTooLarge, InvalidEvent
+from ...ids import new_id
+from ...models import OutboxEntry
+from ...runtime.logs import LogLimiter
+from ...tenancy import MIN_RETENTION, RetentionLookup
+from .deduplication import EventKey, StoredEvent, describe_reuse, resolve_ids
+from .sequences import CounterKey, SequenceOwner, allocate, create_counters, equivalent_kinds
+
+logger = logging.getLogger("webhooks_app.pipeline")
+
+_TYPES = get_column_types(
+    OutboxEntry,
+    """event_id, type, owner_kind, owner_id, sequence, tenant_id, identity_id, subject, environment, body,
+    occurred_at, expires_at, failures, traceparent, attributes, channels, deliver_at, row_key""",
+)
+_COLUMNS = [name.strip('"') for name in _TYPES]
+# Each process logs each warning once.
+_warnings = LogLimiter(seconds=math.inf)
+_django_default = DjangoJSONEncoder().default
+
+ENVIRONMENTS = ("live", "test")
+MAX_FUTURE_OFFSET = timedelta(hours=1)
+MAX_SUBJECT_LENGTH = 256
+_MAX_LENGTHS = {
+    "tenant": 128,
+    "identity": 128,
+    "owner kind": 64,
+    "owner id": 128,
+    "subject": MAX_SUBJECT_LENGTH,
+}
+
+
+# The class is not frozen, because creating and copying frozen instances is several times slower.
+@dataclass(slots=True, kw_only=True)
+class Draft:
+    """An event whose values, except `data`, have been validated.
+
+    `event_id` is None if an ID is to be generated. `traceparent` is set by `tracing`, not by the caller.
+    `path` is the event's position in a list, which is used as a prefix for error paths.
+    """
+
+    path: str = ""
+    type: str
+    data: Any
+    tenant_id: str | None
+    identity_id: str | None
+    owner: tuple[str, str] | None
+    subject: str | None
+    event_id: str | None
+    occurred_at: datetime
+    expires_at: datetime | None
+    environment: str
+    channels: str | None = None
+    deliver_at: datetime | None = None
+    # For a model event, the result of `core.matching.debounce.get_row_key()`.
+    row_key: str = ""
+    traceparent: str | None = None
+    # A JSON object with the attributes that are not in the envelope.
+    attributes: str | None = None
+    # The time that receivers see for a relayed event. Retention is always based on `occurred_at`.
+    original_time: datetime | None = None
+    # The names of all model classes that can represent the owner, such as a model and its child models.
+    # Events share one sequence, whichever of these classes the caller passes.
+    owner_kinds: tuple[str, ...] = ()
+
+    @property
+    def key(self) -> EventKey | None:
+        """The deduplication key, or None if the caller gave no event ID."""
+        return None if self.event_id is None else EventKey(self.event_id, self.tenant_id, self.environment)
+
+    def sequence_owner(self) -> SequenceOwner | None:
+        """Return the counter of the event's owner, or None if it has no owner."""
+        return SequenceOwner((self.tenant_id or "", *self.owner), self.owner_kinds) if self.owner else None
+
+    def owner_columns(self, settings: Settings) -> tuple[str | None, str | None]:
+        """Return the `owner_kind` and `owner_id` of the outbox entry.
+
+        `SUBJECT_KIND` marks an event that gets its sequence number during fan-out. See `fan_out.subjects`.
+        """
+        is_numbered_later = self.subject is not None and settings.numbers_subjects
+        return self.owner or (SUBJECT_KIND if is_numbered_later else None, None)
+
+
+def build_draft(values: Mapping[str, Any], days: RetentionLookup, now: datetime, *, path: str = "") -> Draft:
+    """Validate the arguments for one event and return its draft.
+
+    Args:
+        days: returns a tenant's retention period in days. It is not called for an event that occurred within
+            the last day, because no retention period is shorter.
+        path: the event's position in a list, as a prefix for error paths.
+
+    Raises:
+        InvalidEvent: an argument is invalid. The error names it.
+    """
+    try:
+        return _build_draft(values, days, now, path)
+    except InvalidEvent as error:
+        raise InvalidEvent(f"{path}/{error.path}" if path else error.path, error.message) from None
+
+
+def _build_draft(values: Mapping[str, Any], days: RetentionLookup, now: datetime, path: str) -> Draft:
+    owner = values.get("owner")
+    draft = Draft(
+        path=path,
+        type=_clean_type(values["type"]),
+        data=values["data"],
+        tenant_id=(tenant_id := _clean_reference("tenant", values.get("tenant"))),
+        identity_id=_clean_reference("identity", values.get("identity")),
+        owner=_clean_owner(owner),
+        owner_kinds=equivalent_kinds(owner._meta.model) if isinstance(owner, Model) else (),
+        subject=_clean_reference("subject", values.get("subject")),
+        channels=_clean_channels(values.get("channels")),
+        event_id=_clean_event_id(values.get("event_id")),
+        occurred_at=_clean_occurred_at(values.get("occurred_at"), tenant_id, days, now),
+        expires_at=_clean_expires_at(values.get("expires_at"), now),
+        environment=_clean_environment(values.get("environment", "live")),
+    )
+    if (deliver_at := values.get("deliver_at")) is not None:
+        draft.deliver_at = _clean_deliver_at(deliver_at, draft, days, now)
+    return draft
+
+
+def build_event_key(event_id: object, tenant: object, environment: object) -> EventKey:
+    """Validate the arguments that identify an event. Raise InvalidEvent if one is invalid."""
+    cleaned_id = _clean_event_id(event_id)
+    if cleaned_id is None:
+        raise InvalidEvent("event_id", "is required")
+    return EventKey(cleaned_id, _clean_reference("tenant", tenant), _clean_environment(environment))
+
+
+def _clean_type(value: object) -> str:
+    if not isinstance(value, str) or len(value) > 128 or not EVENT_TYPE.fullmatch(value):
+        raise InvalidEvent("type", EVENT_TYPE_RULE)
+    if value.startswith(RESERVED_TYPE_PREFIX):
+        raise InvalidEvent("type", "must not start with 'webhook.', which is reserved for operational events")
+    return value
+
+
+def _clean_reference(name: str, value: object) -> str | None:
+    """Convert a string, a number, a UUID or a saved model instance to a validated ID string."""
+    if value is None:
+        return None
+    value = _get_saved_pk(name, value) if isinstance(value, Model) else stringify_id(value)
+    limit = _MAX_LENGTHS[name]
+    if not isinstance(value, str) or not 0 < len(value) <= limit:
+        message = f"must be a string of 1 to {limit} characters, a number, a UUID or a saved model instance"
+        raise InvalidEvent(name, message)
+    if "\x00" in value or not _is_encodable(value):
+        raise InvalidEvent(name, "must not contain NUL or an unpaired surrogate")
+    # IDs are not trimmed, because existing endpoints can be registered under the untrimmed value.
+    if name in ("tenant", "identity") and trim(value) != value and _warnings.allow(f"{name}={value}"):
+        logger.warning(
+            "The %s ID %a starts or ends with whitespace or an invisible character. "
+            "Endpoints registered for %a will not receive its events.",
+            *(name, value, trim(value)),
+        )
+    return value
+
+
+def _clean_channels(value: object) -> str | None:
+    if value is None:
+        return None
+    try:
+        return join_channels(clean_channels(resolve_channels(value)))
+    except InvalidValue as error:
+        raise InvalidEvent(error.path, error.message) from None
+
+
+def resolve_channels(value: object) -> object:
+    """Convert a queryset to a list, and saved model instances to their IDs. Raise InvalidEvent if unsaved."""
+    if isinstance(value, Model):
+        value = [value]
+    elif isinstance(value, Set):
+        value = sorted(value, key=str)
+    if not isinstance(value, list | tuple | QuerySet):
+        return value
+    return [_get_saved_pk("channels", item) if isinstance(item, Model) else item for item in value]
+
+
+def _get_saved_pk(name: str, instance: Model) -> str:
+    if instance.pk is None or instance._state.adding:
+        raise InvalidEvent(name, "is a model instance that is not saved yet; save it first")
+    return str(instance.pk)
+
+
+def _is_encodable(text: str) -> bool:
+    try:
+        text.encode()
+    except UnicodeEncodeError:
+        return False
+    return True
+
+
+def _clean_owner(value: object) -> tuple[str, str] | None:
+    if value is None:
+        return None
+    if isinstance(value, Model):
+        return str((value._meta.concrete_model or value)._meta.model_name), _get_saved_pk("owner", value)
+    if not isinstance(value, tuple | list) or len(value) != 2:
+        raise InvalidEvent("owner", "must be a pair (kind, id) or a saved model instance")
+    kind, owner_id = _clean_reference("owner kind", value[0]), _clean_reference("owner id", value[1])
+    if kind is None or owner_id is None:
+        raise InvalidEvent("owner", "must be a pair (kind, id) in which neither value is None")
+    return kind, owner_id
+
+
+def _clean_event_id(value: object) -> str | None:
+    if value is None:
+        return None
+    value = stringify_id(value)
+    try:
+        check_event_id(value)  # type: ignore[arg-type]
+    except IdError as error:
+        raise InvalidEvent("event_id", str(error)) from None
+    return str(value)
+
+
+def _clean_occurred_at(
+    value: object, tenant_id: str | None, days: RetentionLookup, now: datetime
+) -> datetime:
+    if value is None:
+        return now
+    timestamp = _require_aware("occurred_at", value)
+    if now - MIN_RETENTION < timestamp <= now + MAX_FUTURE_OFFSET:
+        return timestamp
+    retention_days = days(tenant_id)
+    if not now - timedelta(days=retention_days) < timestamp <= now + MAX_FUTURE_OFFSET:
+        raise InvalidEvent(
+            "occurred_at", f"must be at most {retention_days} days in the past and 1 hour in the future"
+        )
+    return timestamp
+
+
+def _clean_expires_at(value: object, now: datetime) -> datetime | None:
+    if value is None:
+        return None
+    timestamp = _require_aware("expires_at", value)
+    if timestamp <= now:
+        raise InvalidEvent("expires_at", "must be in the future")
+    return timestamp
+
+
+def _clean_deliver_at(value: object, draft: Draft, days: RetentionLookup, now: datetime) -> datetime | None:
+    """Return None for a time that has passed. Rejecting it would make a repeated call fail."""
+    timestamp = _require_aware("deliver_at", value)
+    if timestamp <= now:
+        return None
+    if draft.expires_at is not None and draft.expires_at <= timestamp:
+        raise InvalidEvent("expires_at", "must be after deliver_at")
+    delay = timestamp - draft.occurred_at.astimezone(UTC)
+    if delay < MIN_RETENTION:
+        return timestamp
+    # Partner and platform endpoints have the default period, even for a tenant with a longer one.
+    retention_days = min(days(draft.tenant_id), days(None))
+    if delay >= timedelta(days=retention_days):
+        raise InvalidEvent(
+            "deliver_at",
+            f"must be less than {retention_days} days after the event occurred, because the event cannot be "
+            "sent after its retention period or RETENTION_DAYS",
+        )
+    return timestamp
+
+
+def _require_aware(name: str, value: object) -> datetime:
+    if not isinstance(value, datetime) or value.utcoffset() is None:
+        raise InvalidEvent(name, "must be a datetime with a time zone")
+    return value
+
+
+def _clean_environment(value: object) -> str:
+    if value not in ENVIRONMENTS:
+        raise InvalidEvent("environment", f"must be one of {', '.join(ENVIRONMENTS)}")
+    return str(value)
+
+
+@dataclass(frozen=True, slots=True)
+class EventRef:
+    """A reference to an emitted event. `created` is False if an event with this ID already existed."""
+
+    id: str
+    sequence: int | None
+    created: bool
+
+
+class _LostRaceError(Exception):
+    """Another transaction committed one of the event IDs between the duplicate check and the insert."""
+
+
+def append_to_outbox(alias: str, drafts: Sequence[Draft], settings: Settings) -> list[EventRef]:
+    """Write the drafts to the outbox of database `alias`, with one statement per table.
+
+    Raises:
+        InvalidEvent: `data` contains an invalid value. The caller's transaction remains usable.
+        EventTooLarge: an envelope exceeds MAX_BODY_BYTES.
+    """
+    with roll_back_on_error(connections[alias]), open_cursor(alias) as tx:
+        if all(draft.event_id is None for draft in drafts):
+            owner = drafts[0].sequence_owner()
+            if len(drafts) == 1 and owner and not owner.kinds and tx.dialect.supports_modifying_ctes:
+                return [_append_one(tx, drafts[0], owner.key, settings)]
+            return _append(tx, drafts, settings)
+        create_counters(tx, [draft.sequence_owner() for draft in drafts])
+        lost_races = 0
+        while True:
+            try:
+                with transaction.atomic(using=alias):
+                    # Under MySQL's REPEATABLE READ, a retry still does not see the other transaction's event.
+                    return _append(tx, drafts, settings, read_committed=lost_races > 1)
+            except _LostRaceError:
+                lost_races += 1
+
+
+def replace_data(alias: str, event_id: str, draft: Draft, settings: Settings) -> bool:
+    """Replace the data of an event that the current transaction wrote with the data of `draft`.
+
+    Return False without changing anything if the draft has a different sequence owner, tenant, identity,
+    subject, environment or channels.
+    """
+    kind, owner_id = draft.owner_columns(settings)
+    entries = OutboxEntry.objects.using(alias).filter(event_id=event_id, dispatched_at__isnull=True)
+    routing_fields = ("tenant_id", "identity_id", "subject", "environment", "channels")
+    entry = entries.defer("body").first()
+    if entry is None or (entry.owner_kind, entry.owner_id) != (kind, owner_id):
+        return False
+    if any(getattr(entry, name) != getattr(draft, name) for name in routing_fields):
+        return False
+    parts = serialize(event_id, replace(draft, occurred_at=entry.occurred_at), settings)
+    return bool(entries.update(body=_join_body(parts, entry.sequence)))
+
+
+# Allocate the sequence number, add it to the body and insert the row in one statement. Two statements would
+# take another round trip and a quarter more of the caller's CPU time.
+_INSERT_ONE = f"""WITH drawn AS (INSERT INTO webhooks_app_ownersequence AS o (tenant_id, kind, owner_id, last)
+VALUES %(counter)s ON CONFLICT (tenant_id, kind, owner_id) DO UPDATE SET last = o.last + 1 RETURNING last)
+INSERT INTO webhooks_app_outboxentry ({", ".join(_COLUMNS)})
+SELECT {", ".join(f"%({column})s" for column in _COLUMNS)} FROM drawn RETURNING sequence"""
+
+
+def _append_one(tx: Tx, draft: Draft, counter: CounterKey, settings: Settings) -> EventRef:
+    event_id = new_id("evt")
+    body = Fragment("%s || convert_to(last::text, 'UTF8') || %s", serialize(event_id, draft, settings))
+    row = _build_row(event_id, draft, body, number=Fragment("last"), settings=settings)
+    tx.execute(
+        _INSERT_ONE, dict(zip(_COLUMNS, row, strict=True), counter=Fragment("(%s, %s, %s, 1)", counter))
+    )
+    (sequence,) = tx.fetchone()
+    return EventRef(event_id, sequence, True)
+
+
+def _append(
+    tx: Tx, drafts: Sequence[Draft], settings: Settings, *, read_committed: bool = False
+) -> list[EventRef]:
+    keys = [draft.key for draft in drafts]
+    resolved = resolve_ids(tx, filter(None, keys), read_committed=read_committed)
+    ids = [resolved[key][0] if key else new_id("evt") for key in keys]
+    stored = {event_id: event for event_id, event in resolved.values() if event is not None}
+    # The index of the first draft with each new ID.
+    new_indexes: dict[str, int] = {}
+    for index, event_id in enumerate(ids):
+        if event_id not in stored:
+            new_indexes.setdefault(event_id, index)
+    # Serializing comes first, so that invalid data does not use up a sequence number.
+    parts = {
+        event_id: serialize(event_id, drafts[index], settings) for event_id, index in new_indexes.items()
+    }
+    numbers = allocate(tx, [drafts[index].sequence_owner() for index in new_indexes.values()])
+    rows = []
+    for (event_id, index), number in zip(new_indexes.items(), numbers, strict=True):
+        stored[event_id] = StoredEvent(drafts[index].type, number, drafts[index].deliver_at)
+        body = _join_body(parts[event_id], number)
+        rows.append(_build_row(event_id, drafts[index], body, number=number, settings=settings))
+    if rows and not tx.dialect.try_insert(
+        tx.cursor, "webhooks_app_outboxentry", _TYPES, rows, key="event_id"
+    ):
+        raise _LostRaceError
+    for event_id, draft in zip(ids, drafts, strict=True):
+        _warn_about_reused_id(event_id, stored[event_id], draft)
+    return [
+        EventRef(event_id, stored[event_id].sequence, new_indexes.get(event_id) == index)
+        for index, event_id in enumerate(ids)
+    ]
+
+
+def _warn_about_reused_id(event_id: str, stored: StoredEvent, draft: Draft) -> None:
+    """Log a warning if a duplicate is more than a repeat of the stored event, so that something is lost."""
+    reason = describe_reuse(stored, draft.type, draft.deliver_at)
+    if reason is not None and _warnings.allow(f"duplicate={draft.type} {reason}"):
+        logger.warning(
+            "An event of type %s was ignored as a duplicate of event %s, which %s. "
+            "Use a different event_id for each event of a tenant.",
+            *(draft.type, event_id, reason),
+        )
+
+
+def serialize(event_id: str, draft: Draft, settings: Settings) -> tuple[bytes, bytes]:
+    """Validate the data and return the bytes of the envelope before and after its sequence number."""
+    try:
+        parts = envelope.build_parts(
+            id=event_id,
+            type=draft.type,
+            api_version=settings.API_VERSION,
+            occurred_at=draft.original_time or draft.occurred_at,
+            tenant_id=draft.tenant_id,
+            identity_id=draft.identity_id,
+            data=draft.data,
+            max_bytes=settings.MAX_BODY_BYTES,
+            default=to_json_value,
+        )
+    except envelope.PayloadError as error:
+        error_class = EventTooLarge if error.code == EventTooLarge.code else InvalidEvent
+        raise error_class(draft.path + error.path, error.message) from None
+    size = len(parts[0]) + len(parts[1])
+    if size > settings.WARN_BODY_BYTES and _warnings.allow(draft.type):
+        logger.warning(
+            "An event of type %s exceeds %d bytes (%d). Some receivers reject large requests.",
+            *(draft.type, settings.WARN_BODY_BYTES, size),
+        )
+    if settings.VALIDATE_EVENTS != "off":
+        _check_schema(draft, parts[1], is_strict=settings.VALIDATE_EVENTS == "error")
+    return parts
+
+
+def _check_schema(draft: Draft, after: bytes, *, is_strict: bool) -> None:
+    """Validate the serialized data against the schema of its event type, if there is one."""
+    event_type = get_event_type(draft.type)
+    # `after` is the rest of the envelope after the sequence number: a comma, followed by the remaining
+    # fields.
+    if event_type is None or event_type.validator is None:
+        return
+    violation = event_type.find_schema_error(json.loads(b"{" + after[1:])["data"])
+    if violation is None:
+        return
+    if is_strict:
+        raise InvalidEvent(
+            f"{draft.path}/data{violation.path}",
+            f"breaks the rule {violation.detail} in the schema of {draft.type}",
+        )
+    # Field names in the data can be untrusted input.
+    if _warnings.allow(f"{draft.type} {violation.detail}"):
+        where = sanitize_name(violation.path)
+        logger.warning(
+            "An event of type %s breaks the rule %s of its schema at %s", draft.type, violation.detail, where
+        )
+
+
+def to_json_value(value: object) -> Any:
+    """Convert a value as Django's JSON encoder does, but reject naive datetimes and non-finite decimals."""
+    if isinstance(value, datetime) and value.utcoffset() is None:
+        raise UnserializableValue("a naive datetime is ambiguous; give it a time zone")
+    if isinstance(value, Decimal) and not value.is_finite():
+        raise UnserializableValue("NaN and Infinity are not valid JSON numbers")
+    return _django_default(value)
+
+
+def _join_body(parts: tuple[bytes, bytes], number: int | None) -> bytes:
+    return (b"null" if number is None else b"%d" % number).join(parts)
+
+
+def _build_row(
+    event_id: str, draft: Draft, body: bytes | Fragment, *, number: int | Fragment | None, settings: Settings
+) -> tuple[Any, ...]:
+    kind, owner_id = draft.owner_columns(settings)
+    return (
+        event_id,
+        draft.type,
+        kind,
+        owner_id,
+        number,
+        draft.tenant_id,
+        draft.identity_id,
+        draft.subject,
+        draft.environment,
+        body,
+        draft.occurred_at,
+        draft.expires_at,
+        0,
+        draft.traceparent,
+        add_schema_version(draft.type, draft.attributes),
+        draft.channels,
+        draft.deliver_at,
+        draft.row_key,
+    )

@@ -1,0 +1,182 @@
+"""Allocate sequence numbers in the caller's transaction.
+
+Each sequence owner (`emit(owner=...)`) has a counter. The counter is locked before the outbox row is
+inserted, and stays locked until the transaction ends. An owner's events are therefore in the same order in
+the outbox as their sequence numbers.
+"""
+
+from collections import Counter
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from typing import Final, NamedTuple
+
+from django.db.models import Model
+
+from ...db.dialect import Fragment
+from ...db.transactions import Tx
+
+# The tenant ("" for none), the owner kind and the owner ID.
+CounterKey = tuple[str, str, str]
+
+# SQLite accepts 32,766 parameters per statement.
+_ROWS_PER_STATEMENT: Final = 8_000
+_KEY_TYPES: Final = {"tenant_id": "text", "kind": "text", "owner_id": "text"}
+_INCREMENT: Final = """INSERT INTO webhooks_app_ownersequence AS o (tenant_id, kind, owner_id, last)
+VALUES %(rows)s ON CONFLICT (tenant_id, kind, owner_id) DO UPDATE SET last = o.last + excluded.last
+RETURNING tenant_id, kind, owner_id, last"""
+_READ: Final = """SELECT tenant_id, kind, owner_id, o.last
+FROM %(keys)s JOIN webhooks_app_ownersequence o USING (tenant_id, kind, owner_id)"""
+# The statements for MySQL, which has no RETURNING.
+_KEYS_PER_CONDITION: Final = 500
+_UPSERT: Final = """INSERT INTO webhooks_app_ownersequence (tenant_id, kind, owner_id, last)
+VALUES %(rows)s ON DUPLICATE KEY UPDATE last = last + VALUES(last)"""
+_SELECT: Final = "SELECT tenant_id, kind, owner_id, last FROM webhooks_app_ownersequence WHERE %(keys)s"
+_HAS_KEY: Final = "(tenant_id = %s AND kind = %s AND owner_id = %s)"
+
+
+class SequenceOwner(NamedTuple):
+    """The counter that numbers an event.
+
+    If the owner is a model instance, `kinds` is the result of `equivalent_kinds()` for its model. The event's
+    number is at least `minimum`.
+    """
+
+    key: CounterKey
+    kinds: tuple[str, ...] = ()
+    minimum: int = 1
+
+    def equivalent_keys(self) -> list[CounterKey]:
+        """Return the counter key for each model class of the owner, starting with the base model."""
+        tenant_id, _, owner_id = self.key
+        return [(tenant_id, kind, owner_id) for kind in self.kinds]
+
+
+def base_model(model: type[Model]) -> type[Model]:
+    """Return the topmost concrete model with which `model` shares its primary key."""
+    model = model._meta.concrete_model or model
+    for parent, link in model._meta.parents.items():
+        if link is not None and link.primary_key:
+            return base_model(parent)
+    return model
+
+
+def with_subclasses(model: type[Model]) -> Iterator[type[Model]]:
+    """Yield `model` and its proxies and child models."""
+    if not model._meta.abstract:
+        yield model
+    for subclass in model.__subclasses__():
+        yield from with_subclasses(subclass)
+
+
+def equivalent_kinds(model: type[Model]) -> tuple[str, ...]:
+    """Return the names of all models that can represent a row of `model`, starting with the base model.
+
+    The result is empty if the model takes no part in inheritance.
+    """
+    base = base_model(model)
+    kinds = tuple(str(each._meta.model_name) for each in with_subclasses(base) if base_model(each) is base)
+    return kinds if len(kinds) > 1 else ()
+
+
+def allocate(tx: Tx, owners: Sequence[SequenceOwner | None]) -> list[int | None]:
+    """Return the next sequence number for each item of `owners`, and None where there is no owner.
+
+    With model inheritance, one owner can have a separate counter for each of its model classes. The owner's
+    next number is then one more than the highest of those counters.
+    """
+    if not any(owners):
+        return [None] * len(owners)
+    counts = Counter(owner.key for owner in owners if owner)
+    key_groups = [owner.equivalent_keys() for owner in owners if owner and owner.kinds]
+    # Always lock the base model's counter, by adding 0 if necessary. All classes of an owner share that lock.
+    stored = _increment(tx, {base: 0 for base, *_ in key_groups} | counts)
+    last = {key: number - counts[key] for key, number in stored.items()}
+    last |= _read(tx, {key for key_group in key_groups for key in key_group} - last.keys())
+    numbers: list[int | None] = []
+    for owner in owners:
+        if owner:
+            highest = max(last.get(key, 0) for key in (owner.key, *owner.equivalent_keys()))
+            last[owner.key] = max(highest + 1, owner.minimum)
+        numbers.append(last[owner.key] if owner else None)
+    # Raise the counters whose numbers skipped ahead to a minimum or to another class's counter.
+    _increment(tx, {key: last[key] - number for key, number in stored.items() if last[key] > number})
+    return numbers
+
+
+def create_counters(tx: Tx, owners: Sequence[SequenceOwner | None]) -> None:
+    """Create and lock the counters on MySQL, before a savepoint in which `allocate()` is called.
+
+    If a rollback to that savepoint removed a new counter, MySQL would lock the gap around it. Transactions
+    with unrelated owners could then deadlock.
+    """
+    if tx.dialect.supports_returning:
+        return
+    key_groups = [owner.equivalent_keys() for owner in owners if owner and owner.kinds]
+    # The order of the locks is the same as in `allocate()`.
+    first = {owner.key for owner in owners if owner} | {base for base, *_ in key_groups}
+    for keys in (first, {key for key_group in key_groups for key in key_group} - first):
+        _upsert(tx, dict.fromkeys(keys, 0))
+
+
+def raise_counters(tx: Tx, minimums: Mapping[CounterKey, int]) -> None:
+    """Raise each counter to its minimum. A counter that is already higher keeps its value."""
+    stored = _increment(tx, dict.fromkeys(minimums, 0))
+    _increment(tx, {key: minimums[key] - number for key, number in stored.items() if number < minimums[key]})
+
+
+def _increment(tx: Tx, amounts: Mapping[CounterKey, int]) -> dict[CounterKey, int]:
+    """Add to the counters and return their new values. Locking them in key order prevents deadlocks."""
+    return _upsert(tx, amounts) if tx.dialect.supports_returning else _increment_and_read(tx, amounts)
+
+
+def _upsert(tx: Tx, amounts: Mapping[CounterKey, int]) -> dict[CounterKey, int]:
+    """Add to the counters, and return their new values if the database supports RETURNING."""
+    values: dict[CounterKey, int] = {}
+    for keys in _sorted_chunks(amounts):
+        rows = Fragment.repeat("(%s, %s, %s, %s)", [(*key, amounts[key]) for key in keys])
+        if tx.dialect.supports_returning:
+            values |= _fetch(tx, _INCREMENT, rows=rows)
+        else:
+            tx.execute(_UPSERT, {"rows": rows})
+    return values
+
+
+def _increment_and_read(tx: Tx, amounts: Mapping[CounterKey, int]) -> dict[CounterKey, int]:
+    _upsert(tx, amounts)
+    values = read_counters(tx, amounts)
+    # Under REPEATABLE READ, a plain read returns the current value only for rows that this transaction has
+    # changed. The others are read individually, because a locking read of several rows can scan the table.
+    for key, amount in amounts.items():
+        if not amount:
+            values |= _fetch(tx, f"{_SELECT} {tx.dialect.row_lock_sql}", keys=Fragment(_HAS_KEY, key))
+    return values
+
+
+def _read(tx: Tx, wanted: Collection[CounterKey]) -> dict[CounterKey, int]:
+    if not tx.dialect.supports_returning:
+        # Create the missing counters. A locking read of a missing row would lock a gap, and cause deadlocks.
+        return _increment_and_read(tx, dict.fromkeys(wanted, 0))
+    return read_counters(tx, wanted)
+
+
+def read_counters(tx: Tx, wanted: Collection[CounterKey]) -> dict[CounterKey, int]:
+    """Return the values of the counters that exist, without waiting for the transactions that hold them."""
+    values: dict[CounterKey, int] = {}
+    if tx.dialect.supports_returning:
+        for keys in _sorted_chunks(wanted):
+            values |= _fetch(tx, _READ, keys=tx.dialect.values_table(_KEY_TYPES, keys))
+    else:
+        for keys in _sorted_chunks(wanted, _KEYS_PER_CONDITION):
+            values |= _fetch(tx, _SELECT, keys=Fragment.repeat(_HAS_KEY, keys, " OR "))
+    return values
+
+
+def _fetch(tx: Tx, query: str, **params: Fragment) -> dict[CounterKey, int]:
+    return {(tenant_id, kind, owner_id): last for tenant_id, kind, owner_id, last in tx.query(query, params)}
+
+
+def _sorted_chunks(
+    keys: Collection[CounterKey], size: int = _ROWS_PER_STATEMENT
+) -> Iterator[list[CounterKey]]:
+    ordered = sorted(keys)
+    for start in range(0, len(ordered), size):
+        yield ordered[start : start + size]

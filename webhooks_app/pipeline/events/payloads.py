@@ -1,0 +1,157 @@
+"""Load the payloads of events from the delivery database (the DATABASE setting) and the outbox databases."""
+
+from collections.abc import Collection, Mapping, Sequence
+from typing import Any, NamedTuple
+
+from django.db import DatabaseError, InterfaceError, connections
+from django.utils.connection import ConnectionDoesNotExist
+
+from ...core.events.envelope import build_replay_envelope
+from ...db.batching import Result
+from ...db.transactions import Tx, close_if_broken, fetch_rows, open_cursor
+from ...models.event import REPLAY_COPY_ALIAS
+from ...tenancy import resolve_retention_days
+from ..scheduling.scheduler_state import get_scheduler_state
+from ..work import Payload
+
+# An event's body, or None if it has been removed, the `traceparent` and `attributes` of its outbox entry, and
+# whether the entry is canceled.
+StoredBody = tuple[bytes | None, str | None, str | None, bool]
+Bodies = dict[int, StoredBody]
+
+_PAYLOADS_SQL = """SELECT e.id, e.public_id, e.type, COALESCE(e.body, o.body), e.outbox_alias, e.outbox_id,
+e.tenant_id, (SELECT t.retention_days FROM webhooks_app_tenant t WHERE t.id = e.tenant_id),
+e.replay_of, e.replay, e.partner_id, o.traceparent, o.attributes,
+COALESCE(e.subject, e.owner_kind || '/' || e.owner_id), e.environment,
+o.cancelled_at IS NOT NULL OR e.erased_at IS NOT NULL
+FROM webhooks_app_event e LEFT JOIN webhooks_app_outboxentry o ON o.id = e.outbox_id
+AND e.outbox_alias = %(alias)s AND o.event_id = e.public_id WHERE e.id IN %(ids)s"""
+
+
+class _PayloadRow(NamedTuple):
+    id: int
+    public_id: str
+    type: str
+    body: bytes | memoryview | None
+    outbox_alias: str | None
+    outbox_id: Any  # NULL unless the body is in an outbox.
+    tenant_id: str | None
+    retention_days: int | None
+    replay_of: Any  # `replay_of` and `replay` are NULL unless the event is a replay copy.
+    replay: Any
+    partner_id: str | None
+    traceparent: str | None
+    attributes: str | None
+    subject: str | None
+    environment: str
+    is_cancelled: bool
+
+
+def prefetch_payloads(tx: Tx, event_ids: Collection[int]) -> Result:
+    """Try to read the rows for `build_payloads()` in the round trip that commits the transaction."""
+    return tx.prefetch(_PAYLOADS_SQL, {"alias": tx.alias, "ids": event_ids})
+
+
+def read_payloads(
+    alias: str, event_ids: Collection[int], *, with_cancelled: bool = False
+) -> dict[int, Payload]:
+    """Return the payloads by event primary key, with one query plus one for each other outbox database.
+
+    `body` is None if the event or its body has been removed. It is also None if the outbox was restored from
+    a backup and the entry's primary key now belongs to another event.
+
+    An event and its replay copies are omitted, and therefore retried later, if their outbox database is
+    unavailable or no longer configured, or if their tenant's retention period cannot be looked up. Canceled
+    and erased events are omitted too unless `with_cancelled` is set, so they stay unsent until withdrawn.
+    """
+    rows = fetch_rows(alias, _PAYLOADS_SQL, {"alias": alias, "ids": event_ids})
+    return build_payloads(alias, event_ids, rows, with_cancelled=with_cancelled)
+
+
+def build_payloads(
+    alias: str, event_ids: Collection[int], raw_rows: Sequence[Any], *, with_cancelled: bool = False
+) -> dict[int, Payload]:
+    """Return the result of `read_payloads()` for rows that have been read from the delivery database."""
+    rows = list(map(_PayloadRow._make, raw_rows))
+    payloads = {event_id: Payload("", "", None) for event_id in set(event_ids) - {row.id for row in rows}}
+    stored_days = {row.tenant_id: row.retention_days for row in rows}
+    days = get_scheduler_state().backoffs.payloads.look_up(
+        alias, stored_days, lambda tenant: resolve_retention_days(tenant, stored_days[tenant])
+    )
+    by_outbox: dict[str, list[_PayloadRow]] = {}
+    for row in rows:
+        if row.tenant_id not in days:
+            continue
+        body = None if row.body is None else bytes(row.body)
+        payloads[row.id] = _build_payload(
+            row, (body, row.traceparent, row.attributes, row.is_cancelled), days
+        )
+        if row.body is None and row.outbox_alias is not None and row.outbox_alias != alias:
+            by_outbox.setdefault(row.outbox_alias, []).append(row)
+    for outbox_alias, outbox_rows in by_outbox.items():
+        bodies = (
+            _build_replay_bodies(alias, outbox_rows)
+            if outbox_alias == REPLAY_COPY_ALIAS
+            else _read_outbox_bodies(outbox_alias, outbox_rows)
+        )
+        for row in outbox_rows:
+            if row.id in bodies:
+                payloads[row.id] = _build_payload(row, bodies[row.id], days)
+            else:
+                del payloads[row.id]
+    return {key: payload for key, payload in payloads.items() if with_cancelled or not payload.is_cancelled}
+
+
+def _build_replay_bodies(alias: str, copies: Sequence[_PayloadRow]) -> Bodies:
+    """Build the bodies of replay copies. A copy is omitted if its original is temporarily unavailable."""
+    originals = read_payloads(alias, {row.replay_of for row in copies}, with_cancelled=True)
+    return {
+        row.id: (
+            original.body
+            and build_replay_envelope(
+                original.body, original_id=original.event_id, id=row.public_id, replay=row.replay.encode()
+            ),
+            original.traceparent,
+            original.attributes,
+            original.is_cancelled,
+        )
+        for row in copies
+        if (original := originals.get(row.replay_of))
+    }
+
+
+_OUTBOX_BODIES_SQL = """SELECT id, event_id, body, traceparent, attributes, cancelled_at IS NOT NULL
+FROM webhooks_app_outboxentry WHERE id IN %(ids)s"""
+
+
+def _read_outbox_bodies(outbox_alias: str, rows: Sequence[_PayloadRow]) -> Bodies:
+    """Read bodies from another outbox database. Return an empty result if it is unavailable."""
+    try:
+        with open_cursor(outbox_alias) as tx:
+            tx.execute(_OUTBOX_BODIES_SQL, {"ids": [row.outbox_id for row in rows]})
+            stored = {
+                (key, event_id): (bytes(body), traceparent, attributes, is_cancelled)
+                for key, event_id, body, traceparent, attributes, is_cancelled in tx.fetchall()
+            }
+    except (DatabaseError, InterfaceError, ConnectionDoesNotExist) as error:
+        if outbox_alias in connections:
+            close_if_broken(outbox_alias, error)  # The next query reconnects.
+        return {}
+    return {row.id: stored.get((row.outbox_id, row.public_id), (None, None, None, False)) for row in rows}
+
+
+def _build_payload(row: _PayloadRow, stored: StoredBody, days: Mapping[str | None, int]) -> Payload:
+    body, traceparent, attributes, is_cancelled = stored
+    return Payload(
+        row.public_id,
+        row.type,
+        body,
+        retention_days=days[row.tenant_id],
+        partner_id=row.partner_id,
+        traceparent=traceparent,
+        attributes=attributes,
+        subject=row.subject,
+        environment=row.environment,
+        replay=row.replay,
+        is_cancelled=bool(is_cancelled or row.is_cancelled),
+    )

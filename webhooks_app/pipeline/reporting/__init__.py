@@ -1,0 +1,1 @@
+"""Report what the pipeline did, through logs, signals, listeners, traces and operational events."""

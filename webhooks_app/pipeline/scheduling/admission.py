@@ -1,0 +1,269 @@
+"""Admission rules: how many requests an endpoint and a worker process can start. No database access.
+
+A request slot is the capacity for one concurrent request in a worker process. A send group is the deliveries
+that one slot sends. See `work` for the other terms of the pipeline.
+"""
+
+from collections import Counter
+from collections.abc import Mapping
+from dataclasses import dataclass, field, replace
+from datetime import datetime
+
+from ...core.json import stored_json
+from ...core.matching.subscriptions import FIFO
+from ...core.retries.breaker import CLOSED, Admission, get_allowed_requests
+from ...core.retries.health import SLOW_CONCURRENCY, SLOW_MS
+from ...core.retries.policies import Policy
+from ...core.retries.rate import Rate
+from ...core.retries.retry import count_held_seconds
+from ...models import EndpointState
+
+# The (tenant ID, partner ID) that owns an endpoint. The two IDs are None for a platform endpoint.
+EndpointOwner = tuple[str | None, str | None]
+
+# The maximum number of requests that one lease starts for an endpoint. This is half of the default
+# `max_in_flight`, so that a second process can send while the first process records results.
+MAX_REQUESTS_PER_ENDPOINT = 50
+# The maximum number of deliveries in a lease. An atomic batch counts as one delivery.
+MAX_LEASE_SIZE = 200
+# The maximum number of concurrent batches for an endpoint that is a message broker, such as Kafka. Each batch
+# uses a thread and keeps its bodies in memory.
+MAX_BATCHES_IN_FLIGHT = 8
+# An endpoint whose concurrency limit has grown to this value no longer counts as new or slow.
+MIN_FAST_CONCURRENCY = SLOW_CONCURRENCY + 1
+# If a receiver responds within FAST_RESPONSE_MS, claiming a delivery takes longer than sending it. Each
+# request slot then claims several deliveries together and sends them in sequence.
+FAST_RESPONSE_MS, FAST_DELIVERIES_PER_SLOT = 50, 4
+# An owner gets another slot only while `used < SLOTS_PER_FREE_SLOT * (free - reserved)`. For example, a
+# process has 256 slots by default, and 16 of them are reserved. One busy tenant stops at 192 slots, because
+# 192 = 4 * (64 - 16). That is almost a full lease, and leaves 64 slots for other owners.
+SLOTS_PER_FREE_SLOT = 4
+
+
+@dataclass(slots=True, kw_only=True)
+class EndpointSnapshot:
+    """An endpoint's locked state row and configuration at the time of a lease.
+
+    Attributes:
+        partner_id: the partner that owns the endpoint, if it is a partner endpoint.
+        tenant_partner_id: the partner of the tenant that owns the endpoint.
+        chosen_by_partner: the ID of the partner that configured the URL, if a partner configured it.
+        partner_changed: the tenant has left the partner that configured the URL, so nothing may be sent.
+        suspended: the endpoint's tenant or partner is suspended, or could not be looked up.
+        lookup_failed: the TENANCY class raised an exception for the endpoint's owner.
+        in_flight: the number of claimed requests. A send group counts as one request.
+        has_expired_claim: a claim expired, usually because its worker died.
+        wants_receipts: a delivery succeeds only when the receiver sends a signed receipt.
+        is_pull: consumers claim the deliveries instead of workers.
+        max_batch_size: the maximum number of events per request. Always 1 for HTTP endpoints.
+        buffer_seconds: how long to buffer events for a batch, or None if the destination does not buffer.
+        atomic_batches: the destination stores a batch as a whole. Such a batch counts as one request, is
+            never split, and is retried with the same deliveries.
+        rate: the endpoint's own rate limit.
+        shared_limits: the rate limits shared with other endpoints, by bucket key.
+    """
+
+    state: EndpointState
+    public_id: str
+    tenant_id: str | None
+    partner_id: str | None
+    tenant_partner_id: str | None
+    chosen_by_partner: str | None
+    deleted: bool
+    partner_changed: bool
+    suspended: bool
+    ordering: str
+    max_in_flight: int
+    revision: int
+    policy: Policy
+    retention_days: int
+    in_flight: int
+    has_expired_claim: bool
+    lookup_failed: bool = False
+    wants_receipts: bool = False
+    is_pull: bool = False
+    max_batch_size: int = 1
+    buffer_seconds: int | None = None
+    atomic_batches: bool = False
+    rate: Rate | None = None
+    shared_limits: Mapping[str, Rate] = field(default_factory=dict)
+
+    @property
+    def endpoint_id(self) -> int:
+        """The endpoint's primary key."""
+        return self.state.endpoint_id
+
+    @property
+    def enabled(self) -> bool:
+        """Whether the endpoint is enabled and not deleted. Otherwise, its deliveries fail when due."""
+        return self.state.enabled and not self.deleted
+
+    @property
+    def can_interleave_tenants(self) -> bool:
+        """Whether the endpoint serves several tenants and may alternate between their deliveries.
+
+        Partner and platform endpoints serve several tenants. A FIFO endpoint may not alternate, because it
+        must receive all events in order. A pull endpoint offers the oldest events first.
+        """
+        return self.tenant_id is None and self.ordering != FIFO and not self.is_pull
+
+    @property
+    def is_paused_or_suspended(self) -> bool:
+        """Whether the endpoint is paused or suspended. That time does not count toward the retry window."""
+        return self.suspended or self.state.paused_at is not None
+
+    def count_requests(self, delivery_count: int) -> int:
+        """Return a send group's request count for limits: one per delivery, or one for an atomic batch."""
+        return 1 if self.atomic_batches else delivery_count
+
+    def get_paused_or_suspended_seconds(self, timestamp: float) -> float:
+        """Return the seconds that the endpoint was paused or suspended since a Unix timestamp."""
+        return (
+            count_held_seconds(stored_json.read_spans(self.state.held_spans), timestamp)
+            if self.state.held_spans
+            else 0.0
+        )
+
+    def get_allowed_requests(self, now: datetime) -> Admission:
+        """Return which requests the circuit breaker allows: "all", "none", or only a "probe"."""
+        if self.state.breaker == CLOSED:
+            return "all"
+        is_probing = self.state.probe_until is not None and self.state.probe_until >= now
+        return get_allowed_requests(self.policy.breaker, self.state.breaker_snapshot, now, probing=is_probing)
+
+    def get_next_allowed_time(self, now: datetime) -> datetime:
+        """Return the earliest time at which neither `Retry-After` nor the circuit breaker holds requests."""
+        timestamps = [self.state.hold_until]
+        if self.get_allowed_requests(now) == "none":
+            timestamps += [self.state.probe_at, self.state.probe_until]
+        return max([now, *(timestamp for timestamp in timestamps if timestamp is not None)])
+
+    def can_send(self, now: datetime) -> bool:
+        """Return whether a request may be sent now."""
+        return self.enabled and not self.is_paused_or_suspended and self.get_next_allowed_time(now) <= now
+
+    @property
+    def slot_owner(self) -> EndpointOwner:
+        """The owner whose share of the request slots this endpoint uses.
+
+        The tenants of a partner share the partner's slots, because the partner can create endpoints for all
+        of its tenants.
+        """
+        partner_id = self.partner_id or self.tenant_partner_id
+        return (self.tenant_id, None) if partner_id is None else (None, partner_id)
+
+    @property
+    def concurrency_limit(self) -> int:
+        """The maximum number of requests in flight. It is 1 for FIFO endpoints."""
+        if self.ordering == FIFO:
+            return 1
+        # `state.window` is the adaptive concurrency limit, which grows while the receiver responds quickly.
+        concurrency_limit = min(self.state.window, self.max_in_flight)
+        return min(concurrency_limit, MAX_BATCHES_IN_FLIGHT) if self.max_batch_size > 1 else concurrency_limit
+
+    @property
+    def remaining_concurrency(self) -> int:
+        """The number of additional requests that may start."""
+        return max(0, self.concurrency_limit - self.in_flight)
+
+    @property
+    def is_new_or_slow(self) -> bool:
+        """Whether the endpoint is new or slow. Such endpoints share half of a process's request slots.
+
+        An endpoint is new or slow until its adaptive concurrency limit reaches `MIN_FAST_CONCURRENCY`. If
+        `max_in_flight` is below that value, the limit must reach `max_in_flight` instead, and the endpoint
+        must also have a measured response time that is not slow.
+        """
+        if self.max_in_flight < MIN_FAST_CONCURRENCY and (self.state.latency_ms is None or self.is_slow):
+            return True
+        return min(self.state.window, self.max_in_flight) < min(MIN_FAST_CONCURRENCY, self.max_in_flight)
+
+    @property
+    def deliveries_per_slot(self) -> int:
+        """The number of unordered deliveries that one slot sends, in sequence or as a batch to a broker."""
+        if self.max_batch_size > 1:
+            return 1 if self.state.latency_ms is None else self.max_batch_size
+        is_fast = self.state.latency_ms is not None and self.state.latency_ms <= FAST_RESPONSE_MS
+        has_full_concurrency = self.state.window >= self.max_in_flight
+        return (
+            FAST_DELIVERIES_PER_SLOT
+            if is_fast and has_full_concurrency and not self.can_interleave_tenants
+            else 1
+        )
+
+    @property
+    def is_slow(self) -> bool:
+        """Whether the average response time exceeds one second. An endpoint without responses is not slow."""
+        return self.state.latency_ms is not None and self.state.latency_ms > SLOW_MS
+
+
+@dataclass(slots=True)
+class Capacity:
+    """The free request slots of a process, and the number of slots that each owner and tenant uses.
+
+    Attributes:
+        slots: the number of free slots.
+        slow_slots: the number of free slots that new and slow endpoints may use.
+        bulk_slots: the number of free slots that deliveries queued by jobs, such as a recovery, may use.
+        reserved_slots: the number of free slots that are kept for tenants with no request in flight. For
+            every other tenant, this number is subtracted from `slots` and from `slow_slots`.
+        used_by_owner: the slots in use, by `EndpointSnapshot.slot_owner`. A partner and all of its tenants
+            count as one owner.
+        slow_used_by_owner: the part of `used_by_owner` that new and slow endpoints use.
+        used_by_tenant: the slots in use, by the endpoint's own tenant ID and partner ID. Each tenant of a
+            partner is counted separately, and so are the partner's own endpoints.
+    """
+
+    slots: int
+    slow_slots: int
+    bulk_slots: int = MAX_LEASE_SIZE
+    reserved_slots: int = 0
+    used_by_owner: Counter[EndpointOwner] = field(default_factory=Counter)
+    slow_used_by_owner: Counter[EndpointOwner] = field(default_factory=Counter)
+    used_by_tenant: Counter[EndpointOwner] = field(default_factory=Counter)
+
+    def has_slot_for(self, endpoint: EndpointSnapshot) -> bool:
+        """Return whether one more request to the endpoint may start.
+
+        Some slots always stay free for other owners, because all receivers of an owner can start to hang at
+        the same time, even if they were fast before.
+        """
+        # A partner's tenants share the partner's slots. The reserved slots keep one tenant with hanging
+        # receivers from using all of them.
+        reserved = self.reserved_slots if self.used_by_tenant[endpoint.tenant_id, endpoint.partner_id] else 0
+        if endpoint.is_new_or_slow and self.slow_used_by_owner[endpoint.slot_owner] >= SLOTS_PER_FREE_SLOT * (
+            self.slow_slots - reserved
+        ):
+            return False
+        return self.used_by_owner[endpoint.slot_owner] < SLOTS_PER_FREE_SLOT * (self.slots - reserved)
+
+    def acquire(self, endpoint: EndpointSnapshot) -> None:
+        """Mark one slot as used by the endpoint."""
+        self.slots -= 1
+        self.used_by_owner[endpoint.slot_owner] += 1
+        self.used_by_tenant[endpoint.tenant_id, endpoint.partner_id] += 1
+        if endpoint.is_new_or_slow:
+            self.slow_slots -= 1
+            self.slow_used_by_owner[endpoint.slot_owner] += 1
+
+    def release(self, endpoint: EndpointSnapshot) -> None:
+        """Free a slot that was acquired for the endpoint."""
+        self.slots += 1
+        tenant = endpoint.tenant_id, endpoint.partner_id
+        counts = [(self.used_by_owner, endpoint.slot_owner), (self.used_by_tenant, tenant)]
+        if endpoint.is_new_or_slow:
+            self.slow_slots += 1
+            counts.append((self.slow_used_by_owner, endpoint.slot_owner))
+        for count, key in counts:
+            count[key] -= 1
+            if not count[key]:
+                del count[key]
+
+    def copy(self) -> "Capacity":
+        """Return an independent copy, so that a retried lease transaction starts with the same capacity."""
+        return replace(
+            self,
+            used_by_owner=self.used_by_owner.copy(),
+            slow_used_by_owner=self.slow_used_by_owner.copy(),
+            used_by_tenant=self.used_by_tenant.copy(),
+        )

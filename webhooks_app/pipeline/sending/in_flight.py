@@ -1,0 +1,399 @@
+"""Track the deliveries of one lease from the claim until all their results are recorded."""
+
+import logging
+import threading
+import time
+from collections import Counter, deque
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import replace
+from math import inf
+
+from django.db import DataError, IntegrityError, InterfaceError, OperationalError
+
+from ...db.transactions import run_transaction
+from ...destinations.base import SentRequest, Steps
+from ...destinations.config import EndpointConfig, load_configs
+from ...exceptions import OutOfResources
+from ..events.payloads import build_payloads, read_payloads
+from ..events.unrenderable import mark_unrenderable
+from ..lease.probes import build_ping_payloads
+from ..record.endpoints import Recorded
+from ..record.write import record_results, release_lease
+from ..reporting import announce
+from ..scheduling.admission import MAX_LEASE_SIZE, EndpointSnapshot
+from ..scheduling.limits import charge_bytes, count_size_tokens
+from ..work import MAX_BATCH_BYTES, MAX_GROUP_SECONDS, ClaimedDelivery, Lease, Payload, SendGroup, SendResult
+from .send import ConfigCache, build_lost_result, send_batch, send_delivery
+
+logger = logging.getLogger("webhooks_app.pipeline")
+
+RECORD_BATCH_SIZE = MAX_LEASE_SIZE
+# A result waits at most this long, so that it shares a transaction with later results.
+MAX_RECORD_DELAY_SECONDS = 0.1
+# The maximum total size of the bodies that wait in one send group. All tenants share the process's memory.
+MAX_WAITING_BYTES = 262_144
+
+
+class ResultsNotRecordedError(Exception):
+    """Some results were not recorded, because the state rows of their endpoints are locked."""
+
+
+class InFlight:
+    """The claimed deliveries of a lease and their results.
+
+    The send steps, including `finish()`, can run in sender threads. Only the worker thread records results.
+
+    Attributes:
+        sent_at: when sending started, on the monotonic clock.
+        retry_at: when to try again after recording failed, on the monotonic clock. It is 0 if recording has
+            not failed.
+        configs: the configurations that the deliveries are sent with, by endpoint ID.
+    """
+
+    def __init__(self, lease: Lease, payloads: dict[int, Payload], notify: Callable[[], None]) -> None:
+        self.lease = lease
+        self.sent_at = time.monotonic()
+        self.retry_at = 0.0
+        self._payloads = payloads
+        self._notify = notify
+        self.configs: dict[int, EndpointConfig] = {}
+        self._lock = threading.Lock()
+        self._unfinished_count = len(lease.deliveries)
+        self._is_awaited = _is_awaited(lease)
+        self._payload_references = Counter(delivery.event_id for delivery in lease.deliveries)
+        self._groups_by_last_id = {group[-1].id: group for group in lease.groups}
+        # Finished send groups whose request slots the worker has not released yet.
+        self.finished_groups: deque[SendGroup] = deque()
+        self._results: list[SendResult] = [
+            build_lost_result(lease, delivery, payloads.get(delivery.event_id)) for delivery in lease.lost
+        ]
+        self.first_result_at = self.sent_at if self._results else 0.0
+
+    def iter_send_steps(self, configs: ConfigCache, stopping: Callable[[], bool]) -> Iterator[Steps[None]]:
+        """Yield one generator of send steps for each send group."""
+        for group in self.lease.groups:
+            config = configs.get(group[0].endpoint_id)
+            if config is not None:
+                self.configs[group[0].endpoint_id] = config
+            if config is None or config.is_http:
+                yield self.send(group, config, stopping)
+            else:
+                yield self._send_batch(group, config, stopping)
+
+    def _send_batch(
+        self, group: SendGroup, config: EndpointConfig, stopping: Callable[[], bool]
+    ) -> Steps[None]:
+        """Send a group to a broker in rounds.
+
+        A round has all unordered deliveries and one delivery from each ordering group. The results of all
+        rounds are passed to `finish()` together. Otherwise, an atomic batch could be recorded, and then
+        retried, in parts.
+        """
+        waiting, outcomes = list(group), list[SendResult]()
+        while waiting:
+            current_round, remaining = (waiting, []) if self._is_atomic(group) else _split_round(waiting)
+            results = yield from self._send_round(current_round, config, stopping)
+            stopped_lanes = {
+                send_result.delivery.lane
+                for send_result in results
+                if remaining and not self._should_continue(send_result)
+            }
+            waiting = [delivery for delivery in remaining if delivery.lane not in stopped_lanes]
+            outcomes += [
+                *results,
+                *(self._build_unsent_result(each) for each in remaining if each.lane in stopped_lanes),
+            ]
+        self.finish(outcomes)
+
+    def _is_atomic(self, group: Sequence[ClaimedDelivery]) -> bool:
+        """Return whether the group is written as a whole, which preserves its order."""
+        return self.lease.endpoints[group[0].endpoint_id].atomic_batches
+
+    def _send_round(
+        self, deliveries: Sequence[ClaimedDelivery], config: EndpointConfig, stopping: Callable[[], bool]
+    ) -> Steps[list[SendResult]]:
+        try:
+            results = yield from send_batch(
+                self.lease,
+                deliveries,
+                config,
+                self._payloads,
+                stopping=stopping(),
+                in_order=any(each.lane is not None for each in deliveries) and self._is_atomic(deliveries),
+            )
+        except OutOfResources:
+            now = self.lease.now(time.monotonic())
+            results = [SendResult(delivery, None, None, now) for delivery in deliveries]
+        except Exception as error:
+            logger.error("Internal error while sending a batch: %s", type(error).__name__)
+            results = [
+                build_lost_result(self.lease, each, self._payloads.get(each.event_id)) for each in deliveries
+            ]
+        for send_result in results:
+            send_result.url = config.display_url
+        return results
+
+    def _should_continue(self, send_result: SendResult) -> bool:
+        """Return whether to send the next delivery of the group."""
+        in_time = time.monotonic() - self.sent_at < MAX_GROUP_SECONDS
+        return in_time and send_result.sent is not None and send_result.sent.result.ok
+
+    def _build_unsent_result(self, delivery: ClaimedDelivery) -> SendResult:
+        """Return the result for a delivery that is released without an attempt."""
+        return SendResult(
+            delivery, self._payloads.get(delivery.event_id), None, self.lease.now(time.monotonic())
+        )
+
+    def send(
+        self, group: SendGroup, config: EndpointConfig | None, stopping: Callable[[], bool]
+    ) -> Steps[None]:
+        """Send a group's deliveries in sequence.
+
+        After the first failure, or at the group's time limit, the remaining deliveries are released without
+        an attempt.
+        """
+        url = config.display_url if config else ""
+        for index, delivery in enumerate(group, 1):
+            send_result = yield from self._send(delivery, config, stopping)
+            send_result.url = url
+            if not self._should_continue(send_result):
+                self.finish([send_result, *map(self._build_unsent_result, group[index:])])
+                return
+            self.finish([send_result])
+
+    def _send(
+        self, delivery: ClaimedDelivery, config: EndpointConfig | None, stopping: Callable[[], bool]
+    ) -> Steps[SendResult]:
+        payload = self._payloads.get(delivery.event_id)
+        try:
+            return (yield from send_delivery(self.lease, delivery, config, payload, stopping=stopping()))
+        except OutOfResources:
+            # The worker is out of resources, which is not the receiver's failure. Omitting the payload makes
+            # the delivery due again after a short delay.
+            return SendResult(delivery, None, None, self.lease.now(time.monotonic()))
+        except Exception as error:  # Without a result, the request slot would never be released.
+            logger.error("Internal error while sending a request: %s", type(error).__name__)
+            return build_lost_result(self.lease, delivery, payload)
+
+    def finish(self, outcomes: Sequence[SendResult]) -> None:
+        """Store results, and notify the worker when there are enough to record.
+
+        The last result of a send group frees its request slot.
+        """
+        with self._lock:
+            self.first_result_at = self.first_result_at or time.monotonic()
+            self._results += outcomes
+            self._unfinished_count -= len(outcomes)
+            for send_result in outcomes:
+                self._payload_references[send_result.delivery.event_id] -= 1
+                if not self._payload_references[send_result.delivery.event_id]:
+                    self._payloads.pop(send_result.delivery.event_id, None)
+                if group := self._groups_by_last_id.pop(send_result.delivery.id, None):
+                    self.finished_groups.append(group)
+            should_notify = not self._unfinished_count or len(self._results) >= RECORD_BATCH_SIZE
+        if should_notify:
+            self._notify()
+
+    @property
+    def is_fully_recorded(self) -> bool:
+        """Whether all results have been recorded."""
+        return not self._unfinished_count and not self._results
+
+    @property
+    def has_results(self) -> bool:
+        """Whether any result waits to be recorded."""
+        return bool(self._results)
+
+    def get_record_time(self, last_recorded_at: float) -> float:
+        """Return when to record the available results. Both times are on the monotonic clock."""
+        if not self._results:
+            return inf
+        waits_from = self.first_result_at
+        if len(self._results) >= RECORD_BATCH_SIZE or (self._is_awaited and not self._unfinished_count):
+            waits_from = -inf
+        elif not self._unfinished_count:
+            waits_from = min(waits_from, last_recorded_at)
+        return max(self.retry_at, waits_from + MAX_RECORD_DELAY_SECONDS)
+
+    def record(self, alias: str) -> Recorded:
+        """Record the available results. If the database fails, they are kept for a retry.
+
+        Raises:
+            ResultsNotRecordedError: the state rows of some endpoints are locked, so their results were kept
+                for a retry. The results of the remaining endpoints were recorded.
+        """
+        (recorded,) = record_leases(alias, [self])
+        return recorded
+
+    def take_results(self) -> list[SendResult]:
+        """Remove and return the available results."""
+        with self._lock:
+            results, self._results = self._results, []
+            self.first_result_at = 0.0
+        return results
+
+    def restore_results(self, results: Sequence[SendResult]) -> None:
+        """Put back results that were not recorded."""
+        with self._lock:
+            self._results = [*results, *self._results]
+            self.first_result_at = self.first_result_at or time.monotonic()
+
+    def record_individually(self, alias: str) -> None:
+        """Record each result in its own transaction, after the database has rejected them as a batch.
+
+        One invalid result then cannot block the remaining results. If the database also rejects a single
+        result, that result is recorded without its response.
+
+        Raises:
+            ResultsNotRecordedError: some results still could not be recorded.
+        """
+        with self._lock:
+            results, self._results = self._results, []
+        rejected: list[SendResult] = []
+        try:
+            while results:
+                try:
+                    self._record_one(results[0], alias)
+                except (OperationalError, InterfaceError, ResultsNotRecordedError):
+                    raise
+                except Exception:  # The next result may be valid.
+                    rejected.append(results[0])
+                del results[0]
+        finally:
+            with self._lock:
+                self._results = rejected + results + self._results
+        if rejected:
+            raise ResultsNotRecordedError
+
+    def _record_one(self, send_result: SendResult, alias: str) -> None:
+        try:
+            (recorded,) = record_results(alias, {self.lease: [send_result]})
+        except (DataError, IntegrityError):
+            (recorded,) = record_results(alias, {self.lease: [_strip_response(send_result)]})
+        announce.report_recorded(recorded, self.lease.now(time.monotonic()))
+        if recorded.unrecorded:
+            raise ResultsNotRecordedError
+
+
+def _is_awaited(lease: Lease) -> bool:
+    """Return whether other deliveries may have to wait until the lease's results are recorded.
+
+    They may if they follow it in an ordering group, or if an endpoint uses half of its concurrency limit.
+    """
+    requests = Counter(group[0].endpoint_id for group in lease.groups)
+    return any(
+        delivery.lane is not None or delivery.trigger == "probe" for delivery in lease.deliveries
+    ) or any(
+        2 * (lease.endpoints[endpoint_id].in_flight + count) >= lease.endpoints[endpoint_id].concurrency_limit
+        for endpoint_id, count in requests.items()
+    )
+
+
+def record_leases(alias: str, leases: Sequence[InFlight]) -> list[Recorded]:
+    """Record the available results of several leases in one transaction. See `InFlight.record()`."""
+    results = {each.lease: each.take_results() for each in leases}
+    try:
+        for in_flight in leases:
+            mark_unrenderable(alias, in_flight.lease, results[in_flight.lease], in_flight.configs)
+        reports = record_results(alias, results)
+    except Exception:
+        for each in leases:
+            each.restore_results(results[each.lease])
+        raise
+    for each, recorded in zip(leases, reports, strict=True):
+        if recorded.unrecorded:
+            each.restore_results(recorded.unrecorded)
+    for recorded in reports:
+        announce.report_recorded(recorded, recorded.lease.now(time.monotonic()))
+    if any(recorded.unrecorded for recorded in reports):
+        raise ResultsNotRecordedError
+    return reports
+
+
+def _split_round(
+    deliveries: Sequence[ClaimedDelivery],
+) -> tuple[list[ClaimedDelivery], list[ClaimedDelivery]]:
+    """Split deliveries into those that can be sent now and those that follow them in an ordering group."""
+    first, remaining, lanes = list[ClaimedDelivery](), list[ClaimedDelivery](), set[str]()
+    for delivery in deliveries:
+        (remaining if delivery.lane in lanes else first).append(delivery)
+        if delivery.lane is not None:
+            lanes.add(delivery.lane)
+    return first, remaining
+
+
+def _strip_response(send_result: SendResult) -> SendResult:
+    if send_result.sent is None:
+        return send_result
+    result = replace(send_result.sent.result, headers=(), body=b"", detail="unrecordable", target_ip=None)
+    return replace(send_result, sent=SentRequest(result))
+
+
+def prepare_sending(
+    alias: str, lease: Lease, configs: ConfigCache, notify: Callable[[], None] = lambda: None
+) -> InFlight:
+    """Load the configurations and payloads for a lease.
+
+    If loading fails, the lease is released. Without the release, its deliveries would wait until the lease
+    expires, and would then be suspected of having crashed a worker.
+    """
+    try:
+        load_missing_configs(alias, lease, configs)
+        return InFlight(lease, load_payloads(alias, lease), notify)
+    except Exception:
+        release_lease(alias, lease)
+        raise
+
+
+def load_missing_configs(alias: str, lease: Lease, configs: ConfigCache) -> None:
+    """Load the endpoint configurations that the lease needs and that are not cached."""
+    endpoint_ids = {delivery.endpoint_id for delivery in lease.deliveries}
+    missing = configs.missing(
+        {endpoint_id: lease.endpoints[endpoint_id].revision for endpoint_id in endpoint_ids}
+    )
+    if missing:
+        configs.add(load_configs(alias, missing))
+
+
+def load_payloads(alias: str, lease: Lease) -> dict[int, Payload]:
+    """Return the payloads by event primary key, and charge large bodies to the shared rate limits."""
+    deliveries = (*lease.deliveries, *lease.lost)
+    rows, lease.payload_rows.rows = lease.payload_rows.rows, None  # The lease must not keep bodies in memory.
+    payloads = (
+        read_payloads(alias, lease.event_ids)
+        if rows is None
+        else build_payloads(alias, lease.event_ids, rows)
+    )
+    _defer_large_bodies(lease, payloads)
+    sizes = {key: len(each.body or b"") for key, each in payloads.items()}
+    if tokens := count_size_tokens(lease, sizes):
+        run_transaction(alias, lambda tx: charge_bytes(tx, lease, tokens), durable=False, batched=True)
+    return {**payloads, **build_ping_payloads(deliveries, lease.endpoints, lease.claimed_at)}
+
+
+def _get_memory_limit(endpoint: EndpointSnapshot) -> float:
+    if endpoint.atomic_batches:
+        return inf  # The batch was limited in size when it was claimed, and must not be split.
+    return MAX_BATCH_BYTES if endpoint.max_batch_size > 1 else MAX_WAITING_BYTES
+
+
+def _defer_large_bodies(lease: Lease, payloads: dict[int, Payload]) -> None:
+    """Drop the bodies that exceed a send group's memory limit. A later lease loads them again."""
+    groups = lease.groups
+    if all(len(group) == 1 for group in groups):
+        return
+    kept_event_ids: set[int] = set()
+    for group in groups:
+        waiting_bytes = 0
+        endpoint = lease.endpoints[group[0].endpoint_id]
+        max_bytes = _get_memory_limit(endpoint)
+        for index, delivery in enumerate(group):
+            payload = payloads.get(delivery.event_id)
+            waiting_bytes += len(payload.body or b"") if index and payload else 0
+            if waiting_bytes > max_bytes:
+                break
+            kept_event_ids.add(delivery.event_id)
+    for group in groups:
+        for delivery in group:
+            if delivery.event_id not in kept_event_ids and (payload := payloads.get(delivery.event_id)):
+                payloads[delivery.event_id] = replace(payload, body=b"", is_deferred=True)

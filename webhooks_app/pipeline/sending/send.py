@@ -1,0 +1,260 @@
+"""Pipeline step 3: send the claimed deliveries, outside any transaction."""
+
+import logging
+import time
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from json import loads
+
+from ...conf import current
+from ...core.extensions import ExtensionError
+from ...core.formats import Content, FormatOptions, add_attributes
+from ...core.formats.traits import get_traits
+from ...core.ids import format_id
+from ...core.signing import SigningError
+from ...core.states import AttemptResult
+from ...destinations import batches, https
+from ...destinations.base import Message, SentRequest, Steps, run_steps
+from ...destinations.config import EndpointConfig
+from ...destinations.lookups import CredentialError
+from ...destinations.references import resolve_config
+from ...net.request import Request
+from ...runtime.cache import ExpiringCache
+from ..reporting import tracing
+from ..work import ClaimedDelivery, Lease, Payload, SendResult, get_retention_deadline
+
+logger = logging.getLogger("webhooks_app.pipeline")
+
+# A request starts only if the lease has this much time left in addition to the request's timeout.
+SPARE_SECONDS = 2.0
+CONFIG_TTL_SECONDS = 60.0
+
+
+def post(request: Request) -> AttemptResult:
+    """Send a request and block until the response arrives."""
+    if not current().TRACING:
+        return https.transport().post(request)
+    with tracing.suppress_instrumentation():
+        return https.transport().post(request)
+
+
+def send_delivery(
+    lease: Lease,
+    delivery: ClaimedDelivery,
+    config: EndpointConfig | None,
+    payload: Payload | None,
+    *,
+    stopping: bool = False,
+) -> Steps[SendResult]:
+    """Send one claimed delivery. A failed request is returned as a result.
+
+    The delivery is released without an attempt in any of these cases:
+
+    - The process is stopping.
+    - The lease could expire during the request.
+    - The body is temporarily unavailable (`payload` is None), or was dropped to save memory (`is_deferred`).
+    """
+    started = time.monotonic()
+    if stopping or not _can_send(lease, delivery, payload, started):
+        return SendResult(delivery, payload, None, lease.now(started))
+    prepared = prepare_message(lease, delivery, config, payload, started=started)
+    if isinstance(prepared, SentRequest):
+        return SendResult(delivery, payload, prepared, lease.now(started))
+    if current().TRACING:
+        sent = yield from tracing.exchange(prepared.config, prepared.message, prepared.traceparent)
+    else:
+        sent = yield from https.exchange(prepared.config, prepared.message)
+    return SendResult(delivery, payload, sent, lease.now(time.monotonic()))
+
+
+def send_batch(
+    lease: Lease,
+    deliveries: Sequence[ClaimedDelivery],
+    config: EndpointConfig,
+    payloads: Mapping[int, Payload],
+    *,
+    stopping: bool = False,
+    in_order: bool = False,
+) -> Steps[list[SendResult]]:
+    """Send one endpoint's deliveries to its broker as a batch, under the rules of `send_delivery()`.
+
+    With `in_order`, nothing is sent after a failure.
+
+    Raises:
+        OutOfResources: no thread became available in time.
+    """
+    started = time.monotonic()
+    results = list[SendResult]()
+    ready = list[tuple[ClaimedDelivery, PreparedMessage]]()
+    blocked_lanes: set[str] = set()
+    for delivery in deliveries:
+        payload = payloads.get(delivery.event_id)
+        if stopping or delivery.lane in blocked_lanes or not _can_send(lease, delivery, payload, started):
+            if delivery.lane is not None:
+                blocked_lanes.add(delivery.lane)
+            results.append(SendResult(delivery, payload, None, lease.now(started)))
+            continue
+        prepared = prepare_message(lease, delivery, config, payload, started=started)
+        if isinstance(prepared, SentRequest):
+            if delivery.lane is not None and prepared.result.error == "internal_error":
+                blocked_lanes.add(delivery.lane)  # The delivery is retried, so later ones must wait.
+            results.append(SendResult(delivery, payload, prepared, lease.now(started)))
+        else:
+            ready.append((delivery, prepared))
+    if ready:
+        messages = [each.message for _, each in ready]
+        needed_seconds = lease.endpoints[deliveries[0].endpoint_id].policy.total_timeout + SPARE_SECONDS
+        start_deadline = started + lease.seconds_left(started) - needed_seconds
+        if current().TRACING:
+            parents = [each.traceparent for _, each in ready]
+            responses = yield from tracing.exchange_batch(
+                config, messages, parents, start_deadline=start_deadline, in_order=in_order
+            )
+        else:
+            responses = yield from batches.exchange(
+                config, messages, start_deadline=start_deadline, in_order=in_order
+            )
+        now = lease.now(time.monotonic())
+        for (delivery, _), sent in zip(ready, responses, strict=True):
+            results.append(SendResult(delivery, payloads.get(delivery.event_id), sent, now))
+    return results
+
+
+def _can_send(lease: Lease, delivery: ClaimedDelivery, payload: Payload | None, started: float) -> bool:
+    """Return whether the body is loaded and the lease outlasts the request's timeout."""
+    needed_seconds = lease.endpoints[delivery.endpoint_id].policy.total_timeout + SPARE_SECONDS
+    return payload is not None and not payload.is_deferred and lease.seconds_left(started) > needed_seconds
+
+
+@dataclass(slots=True)
+class PreparedMessage:
+    """A message that is ready to send."""
+
+    config: EndpointConfig
+    message: Message
+    traceparent: str | None
+
+
+def prepare_message(
+    lease: Lease,
+    delivery: ClaimedDelivery,
+    config: EndpointConfig | None,
+    payload: Payload | None,
+    *,
+    started: float,
+) -> PreparedMessage | SentRequest:
+    """Return the message to send, or the result for a delivery that must not be sent."""
+    now, endpoint = lease.seconds(started), lease.endpoints[delivery.endpoint_id]
+    if endpoint.partner_changed:
+        return SentRequest(AttemptResult(error="endpoint_disabled"))
+    if payload is None or payload.body is None:
+        return SentRequest(AttemptResult(error="event_unavailable"))
+    # `chosen_by_partner` is the ID of the partner that configured the URL, if any. That URL must not receive
+    # the events from before the tenant joined the partner.
+    predates_partner = not delivery.is_ping and endpoint.chosen_by_partner not in (None, payload.partner_id)
+    if predates_partner or now >= get_retention_deadline(delivery, endpoint, payload):
+        return SentRequest(AttemptResult(error="event_unavailable"))
+    if config is None:
+        return SentRequest(AttemptResult(error="endpoint_deleted"))
+    options = config.format_options_at(now if delivery.is_ping else delivery.created)
+    content = render_payload(delivery, payload, options)
+    if isinstance(content, AttemptResult):
+        return SentRequest(content)
+    traits = get_traits(options.format)
+    message = Message(
+        event_id=traits.get_message_id(payload.event_id, payload.type, config.public_id, delivery.id),
+        event_type=payload.type,
+        content=content,
+        attempt_id=format_id("att", lease.attempt_id(delivery)),
+        number=delivery.number,
+        timestamp=int(now),
+        key=_get_ordering_key(delivery, config, payload),
+    )
+    if delivery.trigger == "manual":  # The broker must not discard a manual attempt as a duplicate.
+        message.unique = f"{message.event_id}/{message.attempt_id}"
+    # A replay gets a new deduplication ID, which its retries share.
+    elif delivery.started > delivery.created:
+        message.unique = f"{message.event_id}/{delivery.started:.3f}"
+    return PreparedMessage(config, message, payload.traceparent)
+
+
+def render_payload(
+    delivery: ClaimedDelivery, payload: Payload, options: FormatOptions
+) -> Content | AttemptResult:
+    """Return the event in the endpoint's format, or the result to record if that fails."""
+    try:
+        content = payload.content(options)
+        if delivery.dead_letter is None:
+            return content
+        return add_attributes(content, loads(delivery.dead_letter))
+    except ExtensionError as error:
+        return error.result
+    except ValueError:  # Only a manual edit of the row can produce an invalid body.
+        return AttemptResult(error="event_unavailable")
+    except Exception as error:  # A built-in format failed. The message could contain the event's data.
+        logger.error("Internal error while rendering an event: %s", type(error).__name__)
+        return ExtensionError("body_format").result
+
+
+def can_render(
+    lease: Lease, delivery: ClaimedDelivery, config: EndpointConfig, payload: Payload | None, *, sign: bool
+) -> bool:
+    """Return whether the delivery's body can be built, and with `sign` its signature. Nothing is sent."""
+    prepared = prepare_message(lease, delivery, config, payload, started=time.monotonic())
+    if isinstance(prepared, SentRequest):
+        return False
+    if sign:
+        try:
+            resolved = run_steps(resolve_config(config, prepared.message.timestamp), post)
+            https.sign_message(resolved, prepared.message)
+        except (CredentialError, ExtensionError, SigningError):
+            return False
+    return True
+
+
+def _get_ordering_key(delivery: ClaimedDelivery, config: EndpointConfig, payload: Payload) -> str:
+    """Return the broker's ordering key: the subject, the ordering group, or the endpoint ID for FIFO."""
+    if delivery.lane is None:
+        return payload.subject or ""
+    return delivery.lane or config.public_id
+
+
+def build_lost_result(lease: Lease, delivery: ClaimedDelivery, payload: Payload | None) -> SendResult:
+    """Return a `worker_lost` result, for a delivery that crashed workers or caused an internal error."""
+    return SendResult(delivery, payload, SentRequest(AttemptResult(error="worker_lost")), lease.claimed_at)
+
+
+class ConfigCache:
+    """A cache of endpoint configurations.
+
+    Entries expire after a minute, because they hold decrypted secrets that should not stay in memory.
+    """
+
+    def __init__(self, size: int = 4096) -> None:
+        self._cache: ExpiringCache[int, EndpointConfig] = ExpiringCache(max_entries=size)
+        # The configurations of the latest lease, which must stay available even if the cache evicts them.
+        self._in_use: dict[int, EndpointConfig] = {}
+
+    def missing(self, revisions: Mapping[int, int]) -> list[int]:
+        """Start a lease. Return the IDs of endpoints whose configuration is missing, expired or outdated."""
+        self.evict_expired()
+        for endpoint_id, revision in revisions.items():
+            cached = self._cache.get(endpoint_id)
+            if cached is not None and cached.revision == revision:
+                self._in_use[endpoint_id] = cached
+        return [endpoint_id for endpoint_id in revisions if endpoint_id not in self._in_use]
+
+    def add(self, configs: Mapping[int, EndpointConfig]) -> None:
+        """Cache the configurations, and evict the oldest ones if the cache is full."""
+        self._in_use.update(configs)
+        for endpoint_id, config in configs.items():
+            self._cache.set(endpoint_id, config, CONFIG_TTL_SECONDS)
+
+    def evict_expired(self) -> None:
+        """Evict the expired configurations. Call this only between leases."""
+        self._in_use.clear()
+        self._cache.evict_expired()
+
+    def get(self, endpoint_id: int) -> EndpointConfig | None:
+        """Return the configuration of an endpoint."""
+        return self._in_use.get(endpoint_id) or self._cache.get(endpoint_id)

@@ -1,0 +1,4 @@
+"""Count attempts and deliveries in the transactions that change them.
+
+`ops` reads the counts.
+"""

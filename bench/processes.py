@@ -10,7 +10,7 @@ from typing import Any
 
 import trustme
 
-from scripts.processes import Server, ask, descendants, free_port
+from scripts.servers.processes import Server, ask, descendants, free_port
 
 ROOT = Path(__file__).resolve().parent.parent
 

@@ -1,0 +1,1 @@
+"""The commands behind the `make` targets. The test servers are in `servers`."""

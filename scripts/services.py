@@ -10,24 +10,17 @@ Run `python -m scripts.services` to see which servers are installed.
 import shutil
 from collections.abc import Sequence
 
-from scripts import (
-    mariadb_server,
-    nats_server,
-    packages,
-    pgbouncer_server,
-    postgres_server,
-    rabbitmq_server,
-    redis_server,
-)
-from scripts.kafka_server import Kafka, Tansu
-from scripts.mariadb_server import MariaDB
-from scripts.mysql_server import MySQL
-from scripts.nats_server import Nats
-from scripts.pgbouncer_server import PgBouncer
-from scripts.postgres_server import Postgres
-from scripts.processes import Server, ServerError
-from scripts.rabbitmq_server import RabbitMQ
-from scripts.redis_server import Redis
+from scripts import packages
+from scripts.servers import mariadb, nats, pgbouncer, postgres, rabbitmq, redis
+from scripts.servers.kafka import Kafka, Tansu
+from scripts.servers.mariadb import MariaDB
+from scripts.servers.mysql import MySQL
+from scripts.servers.nats import Nats
+from scripts.servers.pgbouncer import PgBouncer
+from scripts.servers.postgres import Postgres
+from scripts.servers.processes import Server, ServerError
+from scripts.servers.rabbitmq import RabbitMQ
+from scripts.servers.redis import Redis
 
 __all__ = [
     "PACKAGES",
@@ -61,12 +54,12 @@ PACKAGES = {
 def missing() -> list[str]:
     """Return the Debian packages of the servers that are not installed."""
     programs = {
-        "postgresql": postgres_server.find_bin(),
-        "redis-server": redis_server.find_program(),
-        "rabbitmq-server": rabbitmq_server.find_program(),
-        "nats-server": nats_server.find_program(),
-        "pgbouncer": pgbouncer_server.find_program(),
-        "mariadb-server-core": mariadb_server.find_program(),
+        "postgresql": postgres.find_bin(),
+        "redis-server": redis.find_program(),
+        "rabbitmq-server": rabbitmq.find_program(),
+        "nats-server": nats.find_program(),
+        "pgbouncer": pgbouncer.find_program(),
+        "mariadb-server-core": mariadb.find_program(),
         "prometheus": shutil.which("promtool"),
     }
     return [package for package, program in programs.items() if program is None]

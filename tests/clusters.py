@@ -10,7 +10,7 @@ import amqp
 import nats
 import redis
 
-from scripts.processes import free_port, wait_until
+from scripts.servers.processes import free_port, wait_until
 from scripts.services import Nats, RabbitMQ, Redis, Server
 from tests.timeouts import TIMEOUT_SECONDS
 

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from scripts.kafka_server import OptionalServerError
+from scripts.servers.kafka import OptionalServerError
 from scripts.services import PACKAGES, Postgres, RabbitMQ, Redis, Server, ServerError, missing
 
 

@@ -4,7 +4,7 @@ import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
-from scripts.processes import wait_until
+from scripts.servers.processes import wait_until
 from tests.timeouts import TIMEOUT_SECONDS
 
 

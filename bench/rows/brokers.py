@@ -18,7 +18,7 @@ from bench.compat import load_internal
 from bench.results import Result, at_least
 from bench.rows import Run
 from bench.rows.throughput import TENANT
-from scripts.processes import ask
+from scripts.servers.processes import ask
 from scripts.services import Kafka, Nats, RabbitMQ, Redis, Server
 from webhooks_app.actions.access.actor import operator
 from webhooks_app.models import Endpoint, EndpointState, TopicSubscription

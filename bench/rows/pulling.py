@@ -20,7 +20,7 @@ from bench.rows.cost import measure_backlog
 from bench.rows.latency import TENANT
 from bench.stage import BenchError, Stage
 from bench.usage import cpu_seconds
-from scripts.processes import ask
+from scripts.servers.processes import ask
 from webhooks_app import endpoints
 from webhooks_app.models import OutboxEntry
 

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from scripts.processes import wait_until
+from scripts.servers.processes import wait_until
 from tests.actions.builders import OPERATOR, make_delivery, make_endpoint
 from tests.pipeline.driving import committed
 from tests.timeouts import TIMEOUT_SECONDS

@@ -7,8 +7,8 @@ import time
 from typing import Self
 
 from bench.processes import Relay
-from scripts.postgres_server import USER, Postgres
-from scripts.processes import ServerError, wait_until
+from scripts.servers.postgres import USER, Postgres
+from scripts.servers.processes import ServerError, wait_until
 
 SETTINGS = {"wal_keep_size": "1GB", "wal_retrieve_retry_interval": "200ms"}
 PARTITION_SECONDS = 0.5

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from django.db import transaction
 
-from scripts.processes import wait_until
+from scripts.servers.processes import wait_until
 from scripts.services import Server
 from tests.actions.builders import tenant
 from tests.destinations import test_nats, test_rabbitmq, test_redis_streams

@@ -7,7 +7,7 @@ import time
 
 import pytest
 
-from scripts.processes import signal_tree
+from scripts.servers.processes import signal_tree
 from tests.chaos.operator_actions import cancel_some, edit_endpoints, pause_and_resume, prune_often
 from tests.e2e.broker import redis_broker
 from tests.e2e.invariants import check

@@ -11,7 +11,7 @@ from typing import Any
 
 import psycopg
 
-from scripts.postgres_server import find_bin
+from scripts.servers.postgres import find_bin
 
 TIMESTAMP = re.compile(r"\d{4}-\d\d-\d\d([ T])\d\d:\d\d:\d\d")
 

@@ -11,7 +11,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-from scripts.postgres_server import Postgres
+from scripts.servers.postgres import Postgres
 
 from .dumps import dump
 from .releases import DATA, RELEASES, ROOT, run_module, run_steps

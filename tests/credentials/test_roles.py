@@ -10,7 +10,7 @@ from uuid import uuid4
 
 import pytest
 
-from scripts.aws_server import Aws
+from scripts.servers.aws import Aws
 from tests.api.client import errors
 from tests.destinations.conformance import Conformance, Tunnel, event, send
 from tests.destinations.test_aws import client

@@ -9,7 +9,7 @@ from typing import Any
 import botocore.session
 import pytest
 
-from scripts.aws_server import Aws
+from scripts.servers.aws import Aws
 from scripts.services import Server
 from webhooks_app.destinations import https
 from webhooks_app.destinations.config import Login

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from scripts.processes import ask
+from scripts.servers.processes import ask
 from scripts.services import Redis
 from tests.clusters import NatsCluster, RabbitCluster, RedisCluster, eventually, hosts, running
 from tests.servers import requires

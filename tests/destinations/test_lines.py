@@ -8,7 +8,7 @@ from types import ModuleType
 
 import pytest
 
-from scripts.processes import Server, ask
+from scripts.servers.processes import Server, ask
 from webhooks_app.destinations.config import Login
 
 from .conformance import Conformance, Found, check_tls

@@ -3,7 +3,7 @@
 import pytest
 import redis
 
-from scripts.processes import wait_until
+from scripts.servers.processes import wait_until
 from scripts.services import Redis, Server
 from tests.timeouts import TIMEOUT_SECONDS
 from webhooks_app.core.errors.causes import explain_failure

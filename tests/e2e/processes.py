@@ -12,7 +12,7 @@ from functools import partial
 from pathlib import Path
 from typing import Self
 
-from scripts.processes import descendants, signal_tree, wait_until
+from scripts.servers.processes import descendants, signal_tree, wait_until
 from tests.e2e.choice import Choice
 
 ROOT = Path(__file__).resolve().parents[2]

@@ -11,7 +11,7 @@ import pytest
 from celery import Celery
 from django.db import transaction
 
-from scripts.processes import wait_until
+from scripts.servers.processes import wait_until
 from tests.e2e import invariants
 from tests.e2e.broker import Broker, Ticker
 from tests.e2e.choice import Choice

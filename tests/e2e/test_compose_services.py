@@ -9,7 +9,7 @@ from contextlib import ExitStack
 
 import yaml
 
-from scripts.processes import free_port, wait_until
+from scripts.servers.processes import free_port, wait_until
 from tests.e2e.choice import Choice
 from tests.e2e.processes import ROOT, Process
 from tests.timeouts import TIMEOUT_SECONDS

@@ -6,7 +6,7 @@ import threading
 import psycopg
 import pytest
 
-from scripts.processes import signal_tree
+from scripts.servers.processes import signal_tree
 from tests.e2e.invariants import check
 from tests.e2e.stage import QUICK
 from tests.receiver import Reply

@@ -11,7 +11,7 @@ from pathlib import Path
 import psycopg
 import pytest
 
-from scripts.processes import wait_until
+from scripts.servers.processes import wait_until
 from tests.e2e.broker import redis_broker
 from tests.e2e.host_tasks import HOLD
 from tests.e2e.invariants import check

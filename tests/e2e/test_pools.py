@@ -6,7 +6,7 @@ import threading
 
 import pytest
 
-from scripts.processes import wait_until
+from scripts.servers.processes import wait_until
 from tests.e2e.invariants import check
 from tests.e2e.processes import ProcessError
 from tests.receiver import Reply

@@ -18,7 +18,7 @@ import psycopg
 import pytest
 from standardwebhooks import Webhook
 
-from scripts.processes import Server, ask, wait_until
+from scripts.servers.processes import Server, ask, wait_until
 from tests.receiver import Receiver
 from tests.servers import private
 

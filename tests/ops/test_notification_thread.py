@@ -2,7 +2,7 @@
 
 import pytest
 
-from scripts.processes import wait_until
+from scripts.servers.processes import wait_until
 from tests.pipeline.conftest import clock
 from tests.timeouts import TIMEOUT_SECONDS
 from tests.waiting import wait_for

@@ -11,7 +11,7 @@ from urllib.parse import urlsplit
 import pytest
 from django.db import OperationalError, connections, transaction
 
-from scripts.processes import wait_until
+from scripts.servers.processes import wait_until
 from scripts.services import PgBouncer
 from tests.relay import Relay
 from tests.servers import requires

@@ -15,7 +15,7 @@ from typing import Any
 
 import pytest
 
-from scripts.processes import free_port
+from scripts.servers.processes import free_port
 from tests.project.test_settings import OURS
 from tests.structure.sources import ROOT
 

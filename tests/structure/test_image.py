@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from scripts.lint import PRODUCTION
-from scripts.processes import ask, free_port, wait_until
+from scripts.servers.processes import ask, free_port, wait_until
 from tests.structure.compose import build_environment
 from tests.structure.sources import ROOT
 from tests.timeouts import TIMEOUT_SECONDS

@@ -3,8 +3,8 @@
 import os
 from collections.abc import Sequence
 
-from scripts.kafka_server import OptionalServerError
-from scripts.processes import Server, ask
+from scripts.servers.kafka import OptionalServerError
+from scripts.servers.processes import Server, ask
 
 
 class MySQL(Server):

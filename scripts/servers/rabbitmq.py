@@ -5,7 +5,7 @@ import shutil
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-from scripts.processes import Server, ServerError, ask, free_port
+from scripts.servers.processes import Server, ServerError, ask, free_port
 
 # Use the upstream script. Debian's wrapper, /usr/sbin/rabbitmq-server, requires the system's RabbitMQ user.
 SCRIPTS = Path("/usr/lib/rabbitmq/bin")

@@ -7,7 +7,7 @@ import sys
 from collections.abc import Sequence
 from pathlib import Path
 
-from scripts.processes import Server, ServerError, ask
+from scripts.servers.processes import Server, ServerError, ask
 
 PROGRAM = Path(__file__).with_name("kafka_mock.py")
 # librdkafka's mock thread can miss the wake-up for a command, which then waits a second for the next poll.

@@ -8,9 +8,9 @@ import sys
 import tempfile
 from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
+sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
-from scripts.processes import signal_tree
+from scripts.servers.processes import signal_tree
 
 
 def main(pid: int, folder: Path) -> None:

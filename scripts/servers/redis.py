@@ -3,7 +3,7 @@
 import shutil
 from collections.abc import Sequence
 
-from scripts.processes import Server, ServerError, ask
+from scripts.servers.processes import Server, ServerError, ask
 
 
 def find_program() -> str | None:

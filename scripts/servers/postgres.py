@@ -5,7 +5,7 @@ import signal
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-from scripts.processes import Server, ServerError
+from scripts.servers.processes import Server, ServerError
 
 USER = "webhooks"
 NOT_DURABLE = {"fsync": "off", "synchronous_commit": "off", "full_page_writes": "off"}

@@ -1,4 +1,4 @@
-"""Runs librdkafka's mock cluster with a control port, for `kafka_server`.
+"""Runs librdkafka's mock cluster with a control port, for `kafka`.
 
 Each control connection sends one line with a command and its arguments, and receives one line in response.
 """

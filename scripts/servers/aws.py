@@ -4,7 +4,7 @@ import importlib.util
 import sys
 from collections.abc import Mapping, Sequence
 
-from scripts.processes import Server, ServerError, ask
+from scripts.servers.processes import Server, ServerError, ask
 
 
 class Aws(Server):

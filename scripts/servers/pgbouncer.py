@@ -6,7 +6,7 @@ import signal
 from collections.abc import Sequence
 from urllib.parse import urlsplit
 
-from scripts.processes import Server, ServerError
+from scripts.servers.processes import Server, ServerError
 
 
 def find_program() -> str | None:

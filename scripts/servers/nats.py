@@ -4,7 +4,7 @@ import os
 import shutil
 from collections.abc import Sequence
 
-from scripts.processes import Server, ServerError, ask
+from scripts.servers.processes import Server, ServerError, ask
 
 
 def find_program() -> str | None:

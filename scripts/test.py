@@ -40,14 +40,17 @@ SQLITE_TESTS = (
     "tests/api/test_idempotency.py",
     "tests/api/test_lists.py",
     "tests/api/test_pages.py",
+    "tests/db",
+    "tests/events/test_emit*.py",
     "tests/management",
     "tests/mysql/test_delivery.py",
+    "tests/notifications",
     "tests/ops",
     "tests/pipeline",
-    "tests/test_emit*.py",
+    "tests/worker",
 )
 FAST_MARKS = "not pg and not e2e and not chaos and not wheel and not hosts and not browser and not long"
-FAST_TESTS = ("tests/core", "tests/actions", "tests/management", "tests/ops", "tests/test_*.py")
+FAST_TESTS = ("tests/core", "tests/actions", "tests/management", "tests/ops", "tests/events")
 # The Debian package of each program that runs a sample from the documentation. These tests are optional.
 LANGUAGES = {"php-cli": "php", "ruby": "ruby", "golang-go": "go"}
 # A skip reason names the Debian packages that it needs, as in "(packages nodejs and npm)".

@@ -11,15 +11,15 @@ import pytest
 from django.db import connections
 from django.urls import get_resolver
 
-from tests import network
+from tests.support.plugins import network
 
 pytest_plugins = [
-    "tests.table_bloat",
-    "tests.scheduling",
-    "tests.servers",
-    "tests.node_verifier",
-    "tests.properties",
-    "tests.repeatable",
+    "tests.support.plugins.table_bloat",
+    "tests.support.plugins.distribution",
+    "tests.support.plugins.servers",
+    "tests.support.plugins.node_verifier",
+    "tests.support.plugins.properties",
+    "tests.support.plugins.repeatable",
 ]
 network.install()
 # Enable pytest's detailed assertion messages in shared test code.
@@ -27,8 +27,8 @@ pytest.register_assert_rewrite(
     "tests.api.listing",
     "tests.conformance.format_checks",
     "tests.destinations.conformance",
-    "tests.ops.scraping",
-    "tests.sources.topics.reading",
+    "tests.support.ops.scraping",
+    "tests.support.brokers.reading",
 )
 
 

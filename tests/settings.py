@@ -69,14 +69,14 @@ INSTALLED_APPS = [
     "tests.testapp",
 ]
 MIDDLEWARE = [
-    "tests.indentation.remove_indentation",
+    "tests.support.plugins.indentation.remove_indentation",
     "django.middleware.security.SecurityMiddleware",
     "django.contrib.sessions.middleware.SessionMiddleware",
     "django.middleware.common.CommonMiddleware",
     "django.middleware.csrf.CsrfViewMiddleware",
     "django.contrib.auth.middleware.AuthenticationMiddleware",
     "django.contrib.messages.middleware.MessageMiddleware",
-    "tests.content_policy.content_policy",
+    "tests.support.content_policy.content_policy",
 ]
 TEMPLATES = [
     {

@@ -5,7 +5,7 @@ from datetime import timedelta
 import pytest
 from django.utils import timezone
 
-from tests.actions.builders import OPERATOR, partner, tenant
+from tests.support.actions.builders import OPERATOR, partner, tenant
 from webhooks_app.actions.access.actor import Actor, get_django_permissions, operator, require
 from webhooks_app.actions.access.api_keys import authenticate, create_api_key, revoke_api_key
 from webhooks_app.exceptions import InvalidRequest, NotFound, PermissionDenied

@@ -10,8 +10,8 @@ import pytest
 from django.db import OperationalError, connection, transaction
 from django.utils import timezone
 
-from tests.actions.builders import OPERATOR, make_endpoint, make_event, together
-from tests.actions.jobs import counts, finished, one_batch
+from tests.support.actions.builders import OPERATOR, make_endpoint, make_event, together
+from tests.support.actions.jobs import counts, finished, one_batch
 from webhooks_app import broadcast, emit, endpoints, event_types, on_event, remove_tenant
 from webhooks_app.actions.jobs import broadcast as steps
 from webhooks_app.actions.jobs.job import cancel_job

@@ -9,8 +9,8 @@ import pytest
 from django.db import OperationalError, connection, connections, transaction
 from django.utils import timezone
 
-from tests.actions.builders import OPERATOR, make_endpoint, together
-from tests.actions.jobs import counts, finished
+from tests.support.actions.builders import OPERATOR, make_endpoint, together
+from tests.support.actions.jobs import counts, finished
 from webhooks_app import broadcast, emit
 from webhooks_app.actions.jobs.job import cancel_job
 from webhooks_app.actions.retention.erase import erase

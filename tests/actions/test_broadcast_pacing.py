@@ -7,10 +7,10 @@ from django.db import connection, transaction
 from django.db.models import F
 from django.utils import timezone
 
-from tests.actions.builders import make_event
-from tests.actions.jobs import one_batch
-from tests.pipeline.factories import EndpointFactory
-from tests.plans import explained
+from tests.support.actions.builders import make_event
+from tests.support.actions.jobs import one_batch
+from tests.support.pipeline.factories import EndpointFactory
+from tests.support.plans import explained
 from webhooks_app import broadcast, emit
 from webhooks_app.actions.jobs import broadcast as steps
 from webhooks_app.models import Delivery, Endpoint, EndpointState, Event, Job, OutboxEntry, Tenant

@@ -5,8 +5,16 @@ from datetime import timedelta
 import pytest
 from django.utils import timezone
 
-from tests.actions.builders import OPERATOR, leased, make_delivery, make_endpoint, make_event, partner, tenant
-from tests.actions.jobs import counts, finished
+from tests.support.actions.builders import (
+    OPERATOR,
+    leased,
+    make_delivery,
+    make_endpoint,
+    make_event,
+    partner,
+    tenant,
+)
+from tests.support.actions.jobs import counts, finished
 from webhooks_app.actions.endpoints.lifecycle import delete_endpoint, disable
 from webhooks_app.actions.jobs import job as jobs
 from webhooks_app.actions.jobs.bulk_retry import STATUSES, bulk_retry

@@ -5,8 +5,8 @@ from datetime import timedelta
 import pytest
 from django.utils import timezone
 
-from tests.actions.builders import OPERATOR, leased, make_delivery, make_endpoint, make_event, tenant
-from tests.pipeline.driving import due_endpoint_ids
+from tests.support.actions.builders import OPERATOR, leased, make_delivery, make_endpoint, make_event, tenant
+from tests.support.pipeline.driving import due_endpoint_ids
 from webhooks_app.actions.deliveries import cancel as ending
 from webhooks_app.actions.deliveries.cancel import CancelResult, cancel, cancel_pending
 from webhooks_app.actions.deliveries.replay import replay

@@ -8,7 +8,7 @@ from django.core.management import call_command
 from django.db import transaction
 from django.utils import timezone
 
-from tests.actions.builders import OPERATOR
+from tests.support.actions.builders import OPERATOR
 from webhooks_app import create_endpoint, emit, endpoints, event_type, event_types
 from webhooks_app.actions.deliveries.missed import list_missed_events
 from webhooks_app.actions.retention.erase import erase

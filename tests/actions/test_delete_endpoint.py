@@ -7,7 +7,7 @@ import pytest
 from django.db import transaction
 from django.utils import timezone
 
-from tests.actions.builders import (
+from tests.support.actions.builders import (
     OPERATOR,
     leased,
     make_attempt,
@@ -17,7 +17,7 @@ from tests.actions.builders import (
     together,
     wait_for_a_blocked_session,
 )
-from tests.timeouts import TIMEOUT_SECONDS
+from tests.support.timeouts import TIMEOUT_SECONDS
 from webhooks_app.actions.access.visible import get_endpoint
 from webhooks_app.actions.deliveries.replay import replay
 from webhooks_app.actions.endpoints.lifecycle import delete_endpoint, enable

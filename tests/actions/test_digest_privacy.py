@@ -9,11 +9,11 @@ from datetime import timedelta
 import pytest
 from django.utils import timezone
 
-from tests.actions.builders import OPERATOR, URL
-from tests.actions.jobs import finished
-from tests.api.client import ROOT, Api
-from tests.conformance.stored_data import tables
-from tests.pipeline.receiver import Receiver, headers_of
+from tests.support.actions.builders import OPERATOR, URL
+from tests.support.actions.jobs import finished
+from tests.support.api.client import ROOT, Api
+from tests.support.pipeline.receiver import Receiver, headers_of
+from tests.support.stored_data import tables
 from webhooks_app.actions.access.api_keys import create_api_key
 from webhooks_app.actions.retention.erase import erase
 from webhooks_app.actions.retention.prune import prune

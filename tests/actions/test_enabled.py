@@ -6,7 +6,7 @@ from datetime import timedelta
 import pytest
 from django.utils import timezone
 
-from tests.actions.builders import OPERATOR, make_delivery, make_endpoint
+from tests.support.actions.builders import OPERATOR, make_delivery, make_endpoint
 from webhooks_app.actions.deliveries.attempt import resend
 from webhooks_app.actions.deliveries.replay import replay
 from webhooks_app.actions.endpoints.lifecycle import disable

@@ -7,9 +7,9 @@ import pytest
 from django.db import transaction
 from standardwebhooks import Webhook
 
-from tests.actions.builders import OPERATOR, tenant
-from tests.actions.receiving import SECRET
-from tests.receiver import Receiver
+from tests.support.actions.builders import OPERATOR, tenant
+from tests.support.actions.receiving import SECRET
+from tests.support.net.receiver import Receiver
 from webhooks_app import emit
 from webhooks_app.actions.deliveries.replay import replay
 from webhooks_app.actions.endpoints.lifecycle import delete_endpoint, disable, enable, pause, resume

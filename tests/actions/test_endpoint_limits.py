@@ -4,8 +4,8 @@ import math
 
 import pytest
 
-from tests.actions.builders import OPERATOR, URL, make_delivery, make_endpoint, tenant
-from tests.pipeline.driving import due_endpoint_ids
+from tests.support.actions.builders import OPERATOR, URL, make_delivery, make_endpoint, tenant
+from tests.support.pipeline.driving import due_endpoint_ids
 from webhooks_app.actions.endpoints.register import register_endpoint
 from webhooks_app.actions.endpoints.update import update_endpoint
 from webhooks_app.exceptions import InvalidRequest

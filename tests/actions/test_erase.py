@@ -6,9 +6,17 @@ import pytest
 from django.db import transaction
 from django.utils import timezone
 
-from tests.actions.builders import ALL, OPERATOR, leased, make_attempt, make_delivery, make_endpoint, tenant
-from tests.actions.erasing import CANARY, canaries, copy_of, gone_on, personal
-from tests.actions.jobs import counts, finished, one_batch
+from tests.support.actions.builders import (
+    ALL,
+    OPERATOR,
+    leased,
+    make_attempt,
+    make_delivery,
+    make_endpoint,
+    tenant,
+)
+from tests.support.actions.erasing import CANARY, canaries, copy_of, gone_on, personal
+from tests.support.actions.jobs import counts, finished, one_batch
 from webhooks_app.actions.access.actor import Actor
 from webhooks_app.actions.access.visible import get_job, visible_jobs
 from webhooks_app.actions.deliveries.replay import replay

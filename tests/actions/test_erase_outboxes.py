@@ -6,9 +6,9 @@ import pytest
 from django.db import OperationalError
 from django.utils import timezone
 
-from tests.actions.builders import OPERATOR, make_attempt, make_delivery, make_endpoint, make_event
-from tests.actions.erasing import CANARY, canaries, copy_of, personal, waiting_entry
-from tests.actions.jobs import counts, finished, one_batch
+from tests.support.actions.builders import OPERATOR, make_attempt, make_delivery, make_endpoint, make_event
+from tests.support.actions.erasing import CANARY, canaries, copy_of, personal, waiting_entry
+from tests.support.actions.jobs import counts, finished, one_batch
 from webhooks_app.actions.jobs import rows
 from webhooks_app.actions.retention import erase_outbox
 from webhooks_app.actions.retention.erase import count_erasable, erase

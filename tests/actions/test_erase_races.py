@@ -7,7 +7,7 @@ import pytest
 from django.db import connection, transaction
 from django.utils import timezone
 
-from tests.actions.builders import (
+from tests.support.actions.builders import (
     OPERATOR,
     URL,
     leased,
@@ -17,11 +17,11 @@ from tests.actions.builders import (
     together,
     wait_for_a_blocked_session,
 )
-from tests.actions.erasing import CANARY, canaries, copy_of, gone_on, personal
-from tests.actions.jobs import counts, finished, one_batch
-from tests.pipeline.driving import claim, committed, send
-from tests.pipeline.receiver import Receiver, reply
-from tests.timeouts import TIMEOUT_SECONDS
+from tests.support.actions.erasing import CANARY, canaries, copy_of, gone_on, personal
+from tests.support.actions.jobs import counts, finished, one_batch
+from tests.support.pipeline.driving import claim, committed, send
+from tests.support.pipeline.receiver import Receiver, reply
+from tests.support.timeouts import TIMEOUT_SECONDS
 from webhooks_app.actions.deliveries import replay as replay_module
 from webhooks_app.actions.deliveries.attempt import resend
 from webhooks_app.actions.deliveries.replay import replay

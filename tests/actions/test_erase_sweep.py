@@ -11,11 +11,11 @@ import pytest
 from django.db import connections, transaction
 from django.utils import timezone
 
-from tests.actions.builders import OPERATOR, make_endpoint
-from tests.actions.erasing import gone_on
-from tests.pipeline.driving import claim, committed_in_both, in_threads, record_with_retries, send
-from tests.pipeline.receiver import Receiver, reply
-from tests.timeouts import TIMEOUT_SECONDS
+from tests.support.actions.builders import OPERATOR, make_endpoint
+from tests.support.actions.erasing import gone_on
+from tests.support.pipeline.driving import claim, committed_in_both, in_threads, record_with_retries, send
+from tests.support.pipeline.receiver import Receiver, reply
+from tests.support.timeouts import TIMEOUT_SECONDS
 from webhooks_app.actions.deliveries.attempt import resend
 from webhooks_app.actions.deliveries.replay import replay
 from webhooks_app.actions.jobs.job import ACTIVE_STATES

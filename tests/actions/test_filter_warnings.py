@@ -10,7 +10,7 @@ from uuid import UUID
 import pytest
 from django.db import transaction
 
-from tests.actions.builders import OPERATOR
+from tests.support.actions.builders import OPERATOR
 from webhooks_app import create_endpoint, emit, endpoints, event_type, event_types
 from webhooks_app.actions.endpoints.register import register_endpoint
 from webhooks_app.actions.endpoints.update import update_endpoint

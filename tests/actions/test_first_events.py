@@ -5,8 +5,8 @@ import threading
 import pytest
 from django.db import connection, transaction
 
-from tests.actions.builders import make_endpoint
-from tests.pipeline.driving import committed
+from tests.support.actions.builders import make_endpoint
+from tests.support.pipeline.driving import committed
 from webhooks_app.events import emit
 from webhooks_app.models import Delivery, Endpoint, Event
 from webhooks_app.worker import inline

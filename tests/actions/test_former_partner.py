@@ -6,9 +6,9 @@ from typing import Any
 import pytest
 from django.db import transaction
 
-from tests.actions.builders import OPERATOR, make_delivery, make_event, partner, tenant
-from tests.actions.jobs import finished
-from tests.receiver import Receiver
+from tests.support.actions.builders import OPERATOR, make_delivery, make_event, partner, tenant
+from tests.support.actions.jobs import finished
+from tests.support.net.receiver import Receiver
 from webhooks_app import emit
 from webhooks_app.actions.access.actor import Actor
 from webhooks_app.actions.deliveries.attempt import resend

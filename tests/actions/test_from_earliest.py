@@ -4,8 +4,8 @@ import pytest
 from django.db import connection
 from django.test.utils import CaptureQueriesContext
 
-from tests.actions.builders import OPERATOR, URL, make_event, tenant
-from tests.actions.jobs import counts, finished
+from tests.support.actions.builders import OPERATOR, URL, make_event, tenant
+from tests.support.actions.jobs import counts, finished
 from webhooks_app.actions.endpoints.register import register_endpoint
 from webhooks_app.actions.jobs import job as jobs
 from webhooks_app.exceptions import InvalidRequest

@@ -7,8 +7,8 @@ from uuid import uuid4
 import pytest
 from django.utils import timezone
 
-from tests.actions.builders import make_endpoint, tenant
-from tests.pipeline.driving import due_endpoint_ids
+from tests.support.actions.builders import make_endpoint, tenant
+from tests.support.pipeline.driving import due_endpoint_ids
 from webhooks_app.actions.endpoints.lifecycle import disable, enable, pause, resume
 from webhooks_app.actions.endpoints.update import update_endpoint
 from webhooks_app.models import AuditEntry, Endpoint, EndpointState

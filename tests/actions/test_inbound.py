@@ -5,8 +5,8 @@ from datetime import timedelta
 import pytest
 from django.utils import timezone
 
-from tests.actions.builders import OPERATOR
-from tests.actions.jobs import finished
+from tests.support.actions.builders import OPERATOR
+from tests.support.actions.jobs import finished
 from webhooks_app.actions.retention import erase as erase_module
 from webhooks_app.actions.retention.erase import erase
 from webhooks_app.actions.retention.prune import prune

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from django.utils import timezone
 
-from tests.actions.builders import OPERATOR, make_delivery, make_endpoint, make_event, tenant
+from tests.support.actions.builders import OPERATOR, make_delivery, make_endpoint, make_event, tenant
 from webhooks_app.actions.endpoints.lifecycle import disable
 from webhooks_app.actions.jobs import job
 from webhooks_app.actions.jobs.bulk_retry import bulk_retry, count_retryable

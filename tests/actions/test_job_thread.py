@@ -7,10 +7,10 @@ from collections.abc import Callable, Iterator
 import pytest
 
 from scripts.servers.processes import wait_until
-from tests.actions.builders import OPERATOR, make_delivery, make_endpoint
-from tests.pipeline.driving import committed
-from tests.timeouts import TIMEOUT_SECONDS
-from tests.waiting import wait_for
+from tests.support.actions.builders import OPERATOR, make_delivery, make_endpoint
+from tests.support.pipeline.driving import committed
+from tests.support.timeouts import TIMEOUT_SECONDS
+from tests.support.waiting import wait_for
 from webhooks_app import beat_schedule, tasks
 from webhooks_app.actions.jobs.bulk_retry import bulk_retry
 from webhooks_app.core.states import EXHAUSTED

@@ -6,7 +6,7 @@ from itertools import count, product
 import pytest
 from django.utils import timezone
 
-from tests.actions.builders import OPERATOR, make_delivery, make_endpoint, make_event, partner, tenant
+from tests.support.actions.builders import OPERATOR, make_delivery, make_endpoint, make_event, partner, tenant
 from webhooks_app.actions.deliveries import missed as missed_module
 from webhooks_app.actions.deliveries.missed import list_missed_events
 from webhooks_app.actions.deliveries.replay import replay

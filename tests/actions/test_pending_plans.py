@@ -8,8 +8,8 @@ from django.db import connection
 from django.db.models import F
 from django.utils import timezone
 
-from tests.actions.builders import OPERATOR, URL, make_endpoint
-from tests.plans import explained
+from tests.support.actions.builders import OPERATOR, URL, make_endpoint
+from tests.support.plans import explained
 from webhooks_app.actions.deliveries import cancel
 from webhooks_app.actions.deliveries.cancel import FinalState, finish_pending_batch
 from webhooks_app.actions.deliveries.missed import CHUNK_SIZE, list_missed_events

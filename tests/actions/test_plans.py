@@ -6,8 +6,8 @@ import pytest
 from django.db import connection
 from django.utils import timezone
 
-from tests.actions.builders import OPERATOR, make_endpoint
-from tests.plans import Plans, explained
+from tests.support.actions.builders import OPERATOR, make_endpoint
+from tests.support.plans import Plans, explained
 from webhooks_app.actions.deliveries import missed
 from webhooks_app.actions.jobs import rows
 from webhooks_app.actions.jobs.job import BATCH_SIZE

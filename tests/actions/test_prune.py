@@ -9,7 +9,7 @@ from django.db import transaction
 from django.utils import timezone
 from django.utils.connection import ConnectionDoesNotExist
 
-from tests.actions.builders import (
+from tests.support.actions.builders import (
     OPERATOR,
     leased,
     make_attempt,

@@ -7,8 +7,8 @@ from django.db import connection
 from django.db.models.signals import post_delete, pre_delete
 from django.utils import timezone
 
-from tests.actions.builders import OPERATOR, leased, make_delivery, make_endpoint, make_event
-from tests.plans import explained
+from tests.support.actions.builders import OPERATOR, leased, make_delivery, make_endpoint, make_event
+from tests.support.plans import explained
 from webhooks_app.actions.jobs.bulk_retry import bulk_retry
 from webhooks_app.actions.retention.prune import PruneResult, prune
 from webhooks_app.core.states import EXHAUSTED

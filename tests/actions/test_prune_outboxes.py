@@ -7,8 +7,8 @@ from django.db import OperationalError, connections
 from django.utils import timezone
 from django.utils.connection import ConnectionDoesNotExist
 
-from tests.actions.builders import make_event
-from tests.actions.erasing import waiting_entry
+from tests.support.actions.builders import make_event
+from tests.support.actions.erasing import waiting_entry
 from webhooks_app.actions.retention.prune import prune
 from webhooks_app.db.pruning_state import load_state
 from webhooks_app.models import Event, OutboxEntry

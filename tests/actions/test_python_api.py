@@ -12,7 +12,7 @@ from django.utils import timezone
 from django.utils.translation import gettext_lazy
 from standardwebhooks import Webhook, WebhookVerificationError
 
-from tests.timeouts import TIMEOUT_SECONDS
+from tests.support.timeouts import TIMEOUT_SECONDS
 from webhooks_app import Actor, create_endpoint, create_portal_link, emit, endpoints, revoke_portal_link
 from webhooks_app.actions.access import quotas
 from webhooks_app.exceptions import ConfigurationError, InvalidRequest, NotFound, PermissionDenied

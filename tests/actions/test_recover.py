@@ -5,9 +5,17 @@ from datetime import timedelta
 import pytest
 from django.utils import timezone
 
-from tests.actions.builders import OPERATOR, leased, make_delivery, make_endpoint, make_event, partner, tenant
-from tests.actions.jobs import counts, finished
-from tests.pipeline.driving import due_endpoint_ids
+from tests.support.actions.builders import (
+    OPERATOR,
+    leased,
+    make_delivery,
+    make_endpoint,
+    make_event,
+    partner,
+    tenant,
+)
+from tests.support.actions.jobs import counts, finished
+from tests.support.pipeline.driving import due_endpoint_ids
 from webhooks_app.actions.endpoints.lifecycle import delete_endpoint, disable, enable, pause
 from webhooks_app.actions.jobs import job as jobs
 from webhooks_app.actions.jobs.recover import recover, replay_from_earliest

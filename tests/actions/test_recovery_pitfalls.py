@@ -8,8 +8,15 @@ from typing import Any
 import pytest
 from django.utils import timezone
 
-from tests.actions.builders import OPERATOR, leased, make_delivery, make_endpoint, make_event, together
-from tests.actions.jobs import finished
+from tests.support.actions.builders import (
+    OPERATOR,
+    leased,
+    make_delivery,
+    make_endpoint,
+    make_event,
+    together,
+)
+from tests.support.actions.jobs import finished
 from webhooks_app.actions.deliveries.replay import replay
 from webhooks_app.actions.endpoints.lifecycle import delete_endpoint, disable
 from webhooks_app.actions.jobs.bulk_retry import bulk_retry

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.actions.builders import OPERATOR, URL, make_endpoint, partner, tenant, together
+from tests.support.actions.builders import OPERATOR, URL, make_endpoint, partner, tenant, together
 from webhooks_app.actions.access.actor import WEBHOOKS_READ, Actor
 from webhooks_app.actions.endpoints.lifecycle import delete_endpoint
 from webhooks_app.actions.endpoints.register import register_endpoint

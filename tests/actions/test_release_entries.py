@@ -6,7 +6,7 @@ import pytest
 from django.db import transaction
 from django.utils import timezone
 
-from tests.actions.builders import OPERATOR, make_endpoint, tenant
+from tests.support.actions.builders import OPERATOR, make_endpoint, tenant
 from webhooks_app import emit
 from webhooks_app.actions.retention.erase_outbox import release_entries
 from webhooks_app.exceptions import PermissionDenied

@@ -6,8 +6,8 @@ import pytest
 from django.db import transaction
 from django.utils import timezone
 
-from tests.actions.builders import OPERATOR, make_delivery, make_endpoint, make_event, tenant
-from tests.management.calling import run
+from tests.support.actions.builders import OPERATOR, make_delivery, make_endpoint, make_event, tenant
+from tests.support.commands import run
 from webhooks_app import create_portal_link, emit, remove_tenant, tenants
 from webhooks_app.actions.access.api_keys import authenticate, create_api_key
 from webhooks_app.exceptions import InvalidRequest, PermissionDenied

@@ -5,7 +5,7 @@ from datetime import timedelta
 import pytest
 from django.utils import timezone
 
-from tests.actions.builders import (
+from tests.support.actions.builders import (
     OPERATOR,
     leased,
     make_delivery,
@@ -15,7 +15,7 @@ from tests.actions.builders import (
     tenant,
     together,
 )
-from tests.pipeline.driving import due_endpoint_ids
+from tests.support.pipeline.driving import due_endpoint_ids
 from webhooks_app.actions.deliveries import replay_selection
 from webhooks_app.actions.deliveries.replay import replay
 from webhooks_app.actions.endpoints.lifecycle import delete_endpoint, disable, pause

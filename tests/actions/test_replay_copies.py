@@ -6,7 +6,7 @@ from datetime import timedelta
 import pytest
 from django.utils import timezone
 
-from tests.actions.builders import (
+from tests.support.actions.builders import (
     OPERATOR,
     leased,
     make_delivery,
@@ -15,7 +15,7 @@ from tests.actions.builders import (
     tenant,
     together,
 )
-from tests.pipeline.receiver import Receiver, reply
+from tests.support.pipeline.receiver import Receiver, reply
 from webhooks_app.actions.deliveries.eligible import has_payload
 from webhooks_app.actions.deliveries.replay import replay
 from webhooks_app.core.events.envelope import build_parts, build_replay_envelope, format_timestamp

@@ -5,7 +5,7 @@ from datetime import timedelta
 import pytest
 from django.utils import timezone
 
-from tests.actions.builders import OPERATOR, leased, make_delivery, make_endpoint, make_event, tenant
+from tests.support.actions.builders import OPERATOR, leased, make_delivery, make_endpoint, make_event, tenant
 from webhooks_app.actions.deliveries import replay as replay_module
 from webhooks_app.actions.deliveries.replay import replay
 from webhooks_app.actions.endpoints.lifecycle import disable

@@ -9,11 +9,11 @@ from django.db import connection, transaction
 from django.test.utils import CaptureQueriesContext
 from django.utils import timezone
 
-from tests.actions.builders import OPERATOR, URL, leased, make_delivery, make_endpoint, tenant
-from tests.actions.jobs import counts, finished, one_batch
-from tests.pipeline.driving import in_threads
-from tests.receiver import Receiver
-from tests.timeouts import TIMEOUT_SECONDS
+from tests.support.actions.builders import OPERATOR, URL, leased, make_delivery, make_endpoint, tenant
+from tests.support.actions.jobs import counts, finished, one_batch
+from tests.support.net.receiver import Receiver
+from tests.support.pipeline.driving import in_threads
+from tests.support.timeouts import TIMEOUT_SECONDS
 from webhooks_app.actions.deliveries import attempt as sending
 from webhooks_app.actions.endpoints.lifecycle import delete_endpoint, disable, enable
 from webhooks_app.actions.endpoints.update import update_endpoint

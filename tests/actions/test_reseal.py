@@ -4,7 +4,7 @@ import base64
 
 import pytest
 
-from tests.actions.builders import make_endpoint, tenant
+from tests.support.actions.builders import make_endpoint, tenant
 from webhooks_app.actions.endpoints.secrets import ReencryptionResult, reencrypt_secrets, rotate_secret
 from webhooks_app.core.secrets.encryption import Keyring
 from webhooks_app.destinations.config import load_configs

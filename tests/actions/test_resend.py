@@ -6,7 +6,7 @@ import pytest
 from django.db import OperationalError
 from django.utils import timezone
 
-from tests.actions.builders import OPERATOR, leased, make_delivery, make_event, tenant, together
+from tests.support.actions.builders import OPERATOR, leased, make_delivery, make_event, tenant, together
 from webhooks_app.actions.deliveries import attempt as resend_module
 from webhooks_app.actions.deliveries.attempt import resend
 from webhooks_app.actions.endpoints.lifecycle import delete_endpoint, disable, pause

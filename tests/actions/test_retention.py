@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 from django.utils import timezone
 
-from tests.actions.builders import OPERATOR, make_delivery, make_endpoint, make_event
-from tests.actions.receiving import SECRET
-from tests.receiver import Receiver
+from tests.support.actions.builders import OPERATOR, make_delivery, make_endpoint, make_event
+from tests.support.actions.receiving import SECRET
+from tests.support.net.receiver import Receiver
 from webhooks_app.actions.access.visible import get_event
 from webhooks_app.actions.deliveries.attempt import resend
 from webhooks_app.actions.deliveries.missed import list_missed_events

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from django.utils import timezone
 
-from tests.actions.builders import OPERATOR, make_endpoint, tenant, together
+from tests.support.actions.builders import OPERATOR, make_endpoint, tenant, together
 from webhooks_app.actions.endpoints import keys
 from webhooks_app.actions.endpoints.lifecycle import delete_endpoint
 from webhooks_app.actions.endpoints.secrets import rotate_secret

@@ -7,8 +7,15 @@ import pytest
 from django.db import OperationalError
 from django.utils import timezone
 
-from tests.actions.builders import OPERATOR, make_delivery, make_endpoint, make_event, tenant, together
-from tests.actions.jobs import counts, finished, one_batch
+from tests.support.actions.builders import (
+    OPERATOR,
+    make_delivery,
+    make_endpoint,
+    make_event,
+    tenant,
+    together,
+)
+from tests.support.actions.jobs import counts, finished, one_batch
 from webhooks_app.actions.access.visible import get_job
 from webhooks_app.actions.jobs import bulk_retry as bulk_retry_module
 from webhooks_app.actions.jobs import recover as recover_module

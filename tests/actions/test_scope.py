@@ -5,7 +5,7 @@ from datetime import timedelta
 import pytest
 from django.utils import timezone
 
-from tests.actions.builders import (
+from tests.support.actions.builders import (
     OPERATOR,
     URL,
     make_attempt,

@@ -8,7 +8,7 @@ import pytest
 from django.db import connection
 from django.utils import timezone
 
-from tests.actions.builders import OPERATOR, URL, make_endpoint, tenant
+from tests.support.actions.builders import OPERATOR, URL, make_endpoint, tenant
 from webhooks_app.actions.access import quotas
 from webhooks_app.actions.deliveries.missed import list_missed_events
 from webhooks_app.actions.deliveries.replay import replay

@@ -7,9 +7,9 @@ from datetime import timedelta
 import pytest
 from django.utils import timezone
 
-from tests.actions.builders import OPERATOR, make_delivery, make_endpoint, partner, tenant
-from tests.forking import run_in_child
-from tests.net.servers import Server, hangs
+from tests.support.actions.builders import OPERATOR, make_delivery, make_endpoint, partner, tenant
+from tests.support.forking import run_in_child
+from tests.support.net.servers import Server, hangs
 from webhooks_app.actions.access import quotas as module
 from webhooks_app.actions.access.actor import Actor
 from webhooks_app.actions.access.quotas import WAIT_BUDGET, limit_slow_operation

@@ -7,8 +7,8 @@ from django.db import connection
 from django.test.utils import CaptureQueriesContext
 from django.utils import timezone
 
-from tests.actions.builders import OPERATOR, make_delivery, make_endpoint, tenant, together
-from tests.pipeline.driving import due_endpoint_ids
+from tests.support.actions.builders import OPERATOR, make_delivery, make_endpoint, tenant, together
+from tests.support.pipeline.driving import due_endpoint_ids
 from webhooks_app.actions.endpoints.lifecycle import delete_endpoint, disable, enable, pause, resume
 from webhooks_app.exceptions import InvalidRequest, NotFound, PermissionDenied
 from webhooks_app.models import AuditEntry, EndpointState

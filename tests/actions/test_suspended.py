@@ -3,7 +3,7 @@
 import pytest
 from django.utils import timezone
 
-from tests.actions.builders import OPERATOR, make_endpoint
+from tests.support.actions.builders import OPERATOR, make_endpoint
 from webhooks_app.actions.deliveries import attempt as sending
 from webhooks_app.exceptions import Conflict
 from webhooks_app.models import Attempt, Endpoint, Partner, Tenant

@@ -8,8 +8,8 @@ from django.db import connection
 from django.utils import timezone
 from standardwebhooks import Webhook, WebhookVerificationError
 
-from tests.actions.builders import OPERATOR, make_delivery, tenant
-from tests.actions.receiving import SECRET
+from tests.support.actions.builders import OPERATOR, make_delivery, tenant
+from tests.support.actions.receiving import SECRET
 from webhooks_app import event_types
 from webhooks_app.actions.deliveries import attempt as sending
 from webhooks_app.actions.endpoints.lifecycle import delete_endpoint, disable, pause

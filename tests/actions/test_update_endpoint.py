@@ -6,8 +6,8 @@ from uuid import uuid4
 import pytest
 from django.utils import timezone
 
-from tests.actions.builders import OPERATOR, URL, make_delivery, make_endpoint, tenant, together
-from tests.pipeline.driving import due_endpoint_ids
+from tests.support.actions.builders import OPERATOR, URL, make_delivery, make_endpoint, tenant, together
+from tests.support.pipeline.driving import due_endpoint_ids
 from webhooks_app.actions.access.actor import WEBHOOKS_READ
 from webhooks_app.actions.endpoints.lifecycle import delete_endpoint
 from webhooks_app.actions.endpoints.update import update_endpoint

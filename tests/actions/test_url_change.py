@@ -6,9 +6,9 @@ from typing import Any
 import pytest
 from django.utils import timezone
 
-from tests.actions.builders import OPERATOR, make_delivery, tenant, together
-from tests.pipeline.driving import due_endpoint_ids
-from tests.receiver import Receiver
+from tests.support.actions.builders import OPERATOR, make_delivery, tenant, together
+from tests.support.net.receiver import Receiver
+from tests.support.pipeline.driving import due_endpoint_ids
 from webhooks_app.actions.deliveries import attempt as sending
 from webhooks_app.actions.endpoints.lifecycle import delete_endpoint, disable, enable
 from webhooks_app.actions.endpoints.update import update_endpoint

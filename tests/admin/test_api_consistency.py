@@ -12,8 +12,8 @@ from django.test import Client, RequestFactory
 from django.utils import timezone
 from django.utils.dateparse import parse_datetime
 
-from tests.admin import rows
-from tests.admin.pages import list_url, settings_url
+from tests.support.pages import rows
+from tests.support.pages.admin import list_url, settings_url
 from webhooks_app.models import Delivery, Endpoint, EndpointState
 
 pytestmark = pytest.mark.django_db

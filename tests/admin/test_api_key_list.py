@@ -1,7 +1,7 @@
 """Portal links are listed separately from API keys."""
 
-from tests.admin.pages import list_url, listed
-from tests.admin.rows import OPERATOR
+from tests.support.pages.admin import list_url, listed
+from tests.support.pages.rows import OPERATOR
 from webhooks_app.actions.access.api_keys import create_api_key
 from webhooks_app.actions.access.portal_links import create_link
 

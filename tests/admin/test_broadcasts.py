@@ -3,8 +3,8 @@
 import pytest
 from django.urls import reverse
 
-from tests.actions.jobs import finished
-from tests.api import rows
+from tests.support.actions.jobs import finished
+from tests.support.api import rows
 from webhooks_app import broadcast
 from webhooks_app.models import Job
 from webhooks_app.ops.overview import build_overview

@@ -11,10 +11,10 @@ from django.test import Client
 from django.urls import include, path
 from django.utils import timezone
 
-from tests.admin import rows
 from tests.admin.test_overview import lose, state
-from tests.api.rows import job, subscription
-from tests.portal.conftest import visitor
+from tests.support.api.rows import job, subscription
+from tests.support.pages import rows
+from tests.support.pages.portal_fixtures import visitor
 from webhooks_app import admin as webhooks_admin
 from webhooks_app.models import Endpoint, Partner, Tenant
 from webhooks_app.ops.alerts.channels import admin_url
@@ -94,7 +94,10 @@ def test_admin_links_stay_on_a_custom_site(
 def test_portal_links_stay_in_the_projects_namespace(
     visitor: Callable[[str], Client], endpoint: Endpoint, settings: Any, namespace: str
 ) -> None:
-    settings.WEBHOOKS = {**settings.WEBHOOKS, "ACTOR_RESOLVER": "tests.portal.conftest.actor_of"}
+    settings.WEBHOOKS = {
+        **settings.WEBHOOKS,
+        "ACTOR_RESOLVER": "tests.support.pages.portal_fixtures.actor_of",
+    }
     portal = [path("portal/", include("webhooks_app.portal.urls"))]
     settings.ROOT_URLCONF = tuple(path(f"{name}/", include((portal, name))) for name in ("api", "account"))
     client, root = visitor("jo@acme"), f"/{namespace}/portal/"

@@ -11,8 +11,8 @@ from django.test.utils import CaptureQueriesContext
 from django.urls import reverse
 from django.utils import timezone
 
-from tests.admin import rows
-from tests.admin.pages import fields_of, list_url, listed, page_url, retry_url, settings_url
+from tests.support.pages import rows
+from tests.support.pages.admin import fields_of, list_url, listed, page_url, retry_url, settings_url
 from webhooks_app.actions.deliveries import missed
 from webhooks_app.admin import customer_page, customers, time_range
 from webhooks_app.models import ApiKey, AuditEntry, Endpoint, EndpointState, Statistic, Tenant

@@ -10,8 +10,8 @@ from django.test import Client
 from django.utils import timezone
 from django.utils.html import strip_tags
 
-from tests.admin import rows
-from tests.admin.pages import list_url, listed, page_url
+from tests.support.pages import rows
+from tests.support.pages.admin import list_url, listed, page_url
 from webhooks_app.actions.jobs.bulk_retry import STATUSES
 from webhooks_app.admin import base
 from webhooks_app.admin.deliveries import STATUS_LABELS

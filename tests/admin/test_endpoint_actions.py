@@ -9,8 +9,8 @@ from django.contrib.auth import get_user_model
 from django.test import Client
 from django.utils import timezone
 
-from tests.admin import rows
-from tests.admin.pages import list_url, page_url, verb_url
+from tests.support.pages import rows
+from tests.support.pages.admin import list_url, page_url, verb_url
 from webhooks_app import conf
 from webhooks_app.actions.access import quotas
 from webhooks_app.models import Attempt, AuditEntry, Delivery, EndpointState

@@ -8,8 +8,8 @@ import pytest
 from django.test import Client
 from django.utils import timezone
 
-from tests.admin import rows
-from tests.admin.pages import fields_of, list_url, listed, page_url, settings_url
+from tests.support.pages import rows
+from tests.support.pages.admin import fields_of, list_url, listed, page_url, settings_url
 from webhooks_app.models import AuditEntry, Endpoint, EndpointState
 
 pytestmark = pytest.mark.django_db

@@ -5,8 +5,8 @@ from typing import Any
 import pytest
 from django.test import Client
 
-from tests.admin import rows
-from tests.admin.pages import fields_of, settings_url
+from tests.support.pages import rows
+from tests.support.pages.admin import fields_of, settings_url
 from webhooks_app.models import Endpoint, EndpointState
 
 pytestmark = pytest.mark.django_db

@@ -9,8 +9,8 @@ from django.db import connections
 from django.test import Client
 from django.urls import resolve, reverse
 
-from tests.admin import rows
-from tests.admin.pages import (
+from tests.support.pages import rows
+from tests.support.pages.admin import (
     fields_of,
     list_url,
     listed,

@@ -9,15 +9,15 @@ import pytest
 from django.test import Client
 from django.utils import timezone
 
-from tests.admin import rows
-from tests.admin.pages import list_url, listed, page_url, verb_url
 from tests.admin.test_overview import PAGE, lose, state, text
-from tests.api.rows import subscription
-from tests.pipeline.conftest import receiver
-from tests.pipeline.driving import run_pipeline, waiting
-from tests.pipeline.receiver import Receiver, reply
-from tests.portal.conftest import _worker, visitor
 from tests.portal.test_pages import text_of
+from tests.support.api.rows import subscription
+from tests.support.pages import rows
+from tests.support.pages.admin import list_url, listed, page_url, verb_url
+from tests.support.pages.portal_fixtures import _worker, visitor
+from tests.support.pipeline.driving import run_pipeline, waiting
+from tests.support.pipeline.fixtures import receiver
+from tests.support.pipeline.receiver import Receiver, reply
 from webhooks_app.actions.deliveries.attempt import resend
 from webhooks_app.actions.deliveries.replay import replay
 from webhooks_app.models import Delivery, Statistic, TopicSubscription
@@ -28,7 +28,7 @@ __all__ = ["_worker", "receiver", "visitor"]
 
 @pytest.fixture
 def customer(visitor: Callable[[str], Client], settings: Any) -> Client:
-    resolver = "tests.portal.conftest.actor_of"
+    resolver = "tests.support.pages.portal_fixtures.actor_of"
     settings.WEBHOOKS = {**settings.WEBHOOKS, "ACTOR_RESOLVER": resolver, "UNPROVEN_RATE_LIMIT": None}
     return visitor("jo@acme")
 

@@ -5,8 +5,8 @@ from typing import Any
 import pytest
 from django.test import Client
 
-from tests.admin import rows
-from tests.admin.pages import list_url, listed, page_url
+from tests.support.pages import rows
+from tests.support.pages.admin import list_url, listed, page_url
 from webhooks_app.inbound import handlers
 from webhooks_app.models import AuditEntry, InboundEvent
 

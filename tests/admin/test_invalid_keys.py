@@ -9,8 +9,8 @@ from django.contrib.admin.helpers import ACTION_CHECKBOX_NAME
 from django.test import Client
 from django.urls import reverse
 
-from tests.admin import rows
-from tests.admin.pages import list_url, page_url
+from tests.support.pages import rows
+from tests.support.pages.admin import list_url, page_url
 from webhooks_app.models import Delivery, Tenant
 
 pytestmark = pytest.mark.django_db

@@ -7,8 +7,8 @@ import pytest
 from django.urls import reverse
 from django.utils import timezone, translation
 
-from tests.admin import rows
-from tests.admin.pages import list_url, page_url, settings_url
+from tests.support.pages import rows
+from tests.support.pages.admin import list_url, page_url, settings_url
 from webhooks_app.actions.access.actor import PERMISSIONS
 from webhooks_app.actions.access.api_keys import create_api_key
 from webhooks_app.actions.jobs.recover import recover

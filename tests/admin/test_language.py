@@ -8,7 +8,7 @@ from django.contrib import admin
 from django.urls import path
 from django.utils import translation
 
-from tests.admin import rows
+from tests.support.pages import rows
 
 urlpatterns = i18n_patterns(path("admin/", admin.site.urls))
 

@@ -11,9 +11,9 @@ from django.test import Client
 from django.test.utils import CaptureQueriesContext
 from django.utils import timezone
 
-from tests.admin import rows
-from tests.admin.pages import list_url, listed, page_url
-from tests.plans import explained
+from tests.support.pages import rows
+from tests.support.pages.admin import list_url, listed, page_url
+from tests.support.plans import explained
 from webhooks_app.actions.access.api_keys import create_api_key
 from webhooks_app.admin import base, event_search
 from webhooks_app.models import ApiKey, AuditEntry, Endpoint, Event, Partner, Tenant

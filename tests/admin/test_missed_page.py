@@ -8,8 +8,8 @@ import pytest
 from django.test import Client
 from django.utils import timezone
 
-from tests.admin import rows
-from tests.admin.pages import missed_url, page_url, verb_url
+from tests.support.pages import rows
+from tests.support.pages.admin import missed_url, page_url, verb_url
 from webhooks_app.admin import endpoint_actions
 from webhooks_app.models import Delivery, Endpoint, EndpointState, Event, Job, Tenant
 

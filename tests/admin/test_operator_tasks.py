@@ -8,8 +8,8 @@ import trustme
 from django.db import transaction
 from django.test import Client
 
-from tests.admin import rows
-from tests.admin.pages import fields_of, list_url, page_url, settings_url
+from tests.support.pages import rows
+from tests.support.pages.admin import fields_of, list_url, page_url, settings_url
 from webhooks_app import emit, event_types
 from webhooks_app.core.retries import overrides
 from webhooks_app.models import ApiKey, Endpoint, TopicSubscription

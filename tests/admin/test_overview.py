@@ -10,9 +10,9 @@ from django.test import Client
 from django.urls import reverse
 from django.utils import timezone
 
-from tests.admin import rows
-from tests.admin.pages import page_url
-from tests.api.rows import attempt
+from tests.support.api.rows import attempt
+from tests.support.pages import rows
+from tests.support.pages.admin import page_url
 from webhooks_app.actions.access.actor import operator
 from webhooks_app.actions.endpoints.lifecycle import ignore
 from webhooks_app.core.states import EXHAUSTED

@@ -9,9 +9,9 @@ import pytest
 from django.test import Client
 from django.utils import timezone
 
-from tests.admin import rows
-from tests.admin.pages import fields_of, list_url, missed_url, page_url, settings_url, verb_url
-from tests.fake_responses import fake_exchange
+from tests.support.pages import rows
+from tests.support.pages.admin import fields_of, list_url, missed_url, page_url, settings_url, verb_url
+from tests.support.pipeline.fake_responses import fake_exchange
 from webhooks_app.actions.jobs.bulk_retry import bulk_retry
 from webhooks_app.actions.jobs.recover import recover
 from webhooks_app.core.states import AttemptResult

@@ -9,8 +9,8 @@ from django.contrib.auth import get_user_model
 from django.test import Client
 from django.utils import timezone
 
-from tests.admin import rows
-from tests.admin.pages import fields_of, list_url, listed, page_url, retry_url
+from tests.support.pages import rows
+from tests.support.pages.admin import fields_of, list_url, listed, page_url, retry_url
 from webhooks_app.actions.jobs import job as jobs
 from webhooks_app.models import AuditEntry, Delivery, Endpoint, EndpointState, Job
 from webhooks_app.worker.jobs import run_jobs

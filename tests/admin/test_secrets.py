@@ -16,8 +16,8 @@ from django.http import HttpRequest, HttpResponse
 from django.test import Client
 from django.views.debug import ExceptionReporter
 
-from tests.admin import rows
-from tests.admin.pages import fields_of, list_url, page_url, settings_url, verb_url
+from tests.support.pages import rows
+from tests.support.pages.admin import fields_of, list_url, page_url, settings_url, verb_url
 from webhooks_app.actions.access.api_keys import authenticate, create_api_key
 from webhooks_app.admin import endpoints
 from webhooks_app.destinations.encryption import decrypt_secret

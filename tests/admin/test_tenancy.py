@@ -7,8 +7,8 @@ import pytest
 from django.test import Client
 from django.utils import timezone
 
-from tests.admin import rows
-from tests.admin.pages import list_url, listed, page_url
+from tests.support.pages import rows
+from tests.support.pages.admin import list_url, listed, page_url
 from webhooks_app.actions.access.actor import PERMISSIONS, Actor, operator
 from webhooks_app.actions.access.api_keys import create_api_key, revoke_api_key
 from webhooks_app.actions.endpoints.lifecycle import delete_endpoint

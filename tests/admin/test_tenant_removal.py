@@ -3,7 +3,7 @@
 import pytest
 from django.urls import reverse
 
-from tests.actions.builders import make_endpoint
+from tests.support.actions.builders import make_endpoint
 from webhooks_app.models import AuditEntry, Endpoint, Job, Tenant
 
 pytestmark = pytest.mark.django_db

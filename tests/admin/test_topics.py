@@ -5,8 +5,8 @@ from typing import Any
 import pytest
 from django.test import Client
 
-from tests.admin.pages import list_url, listed, page_url
-from tests.api.rows import subscription
+from tests.support.api.rows import subscription
+from tests.support.pages.admin import list_url, listed, page_url
 from webhooks_app.models import RefusedRecord, TopicSubscription
 
 pytestmark = pytest.mark.django_db

@@ -16,8 +16,8 @@ from django.core.management import call_command
 from django.test import Client
 call_command("migrate", verbosity=0)
 from tests.admin import rows
-from tests.admin.pages import list_url, page_url, settings_url, verb_url
-from tests.pipeline.factories import EndpointFactory
+from tests.support.pages.admin import list_url, page_url, settings_url, verb_url
+from tests.support.pipeline.factories import EndpointFactory
 endpoint = EndpointFactory(tenant_id="acme")
 job = rows.delivery(endpoint)
 client = Client(headers={"host": "localhost"})

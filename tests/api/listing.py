@@ -2,8 +2,8 @@
 
 from typing import Any
 
-from tests.api.client import Api
-from tests.api.every import PLATFORM, operations
+from tests.support.api.client import Api
+from tests.support.api.every import PLATFORM, operations
 
 
 def walk(api: Api, path: str, **query: Any) -> list[list[str]]:

@@ -13,10 +13,10 @@ from django.http import HttpRequest
 from django.test import Client
 from django.utils import timezone
 
-from tests.api import rows
-from tests.api.client import Api
-from tests.api.conftest import OPERATOR
 from tests.api.sessions import signed_in
+from tests.support.api import rows
+from tests.support.api.client import Api
+from tests.support.api.fixtures import OPERATOR
 from webhooks_app.actions.access.actor import Actor
 from webhooks_app.actions.access.api_keys import create_api_key, revoke_api_key
 from webhooks_app.models import ApiKey, AuditEntry

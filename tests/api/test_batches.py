@@ -7,8 +7,8 @@ import pytest
 from django.db import connection
 from django.test.utils import CaptureQueriesContext
 
-from tests.api import rows
-from tests.api.client import Api, errors
+from tests.support.api import rows
+from tests.support.api.client import Api, errors
 from webhooks_app.core.ids import tenant_event_id
 from webhooks_app.models import OutboxEntry, Tenant
 

@@ -5,8 +5,8 @@ from typing import Any
 import pytest
 from jsonschema import Draft202012Validator
 
-from tests.api import rows
-from tests.api.client import Api
+from tests.support.api import rows
+from tests.support.api.client import Api
 from webhooks_app.api.schema import document
 
 pytestmark = pytest.mark.django_db

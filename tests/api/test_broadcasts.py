@@ -2,8 +2,8 @@
 
 import pytest
 
-from tests.api import rows
-from tests.api.client import errors
+from tests.support.api import rows
+from tests.support.api.client import errors
 from webhooks_app.models import Job, OutboxEntry
 from webhooks_app.worker.jobs import run_jobs
 

@@ -8,9 +8,9 @@ from cloudevents.core.bindings.http import to_binary_event, to_structured_event
 from cloudevents.core.v1.event import CloudEvent
 from django.http import HttpResponse
 
-from tests.api import rows
-from tests.api.client import Api, errors
 from tests.api.field_cases import cases, put
+from tests.support.api import rows
+from tests.support.api.client import Api, errors
 from webhooks_app.models import OutboxEntry
 
 pytestmark = pytest.mark.django_db

@@ -9,7 +9,7 @@ from django.http import HttpRequest
 from django.test import Client
 from django.urls import include, path
 
-from tests.api.client import Api
+from tests.support.api.client import Api
 from webhooks_app.models import Endpoint
 
 WEBHOOK = {"url": "https://x.hooks.test/in", "events": ["*"]}

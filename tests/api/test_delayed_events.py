@@ -5,7 +5,7 @@ from datetime import timedelta
 import pytest
 from django.utils import timezone
 
-from tests.api.client import errors
+from tests.support.api.client import errors
 from webhooks_app.models import AuditEntry, Event
 from webhooks_app.worker import inline
 

@@ -22,10 +22,10 @@ from jsonschema import Draft202012Validator
 from openapi_pydantic.v3.v3_1 import OpenAPI
 from openapi_spec_validator import validate
 
-from tests.api import rows
-from tests.api.client import ROOT
-from tests.api.every import operations as described
-from tests.pipeline.factories import EndpointFactory
+from tests.support.api import rows
+from tests.support.api.client import ROOT
+from tests.support.api.every import operations as described
+from tests.support.pipeline.factories import EndpointFactory
 from webhooks_app import event_type, event_types
 from webhooks_app.actions.access.api_keys import create_api_key
 from webhooks_app.actions.python_caller import SYSTEM_ACTOR

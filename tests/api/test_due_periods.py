@@ -4,11 +4,11 @@ import pytest
 from django.core import mail
 from django.urls import reverse
 
-from tests.pipeline.conftest import clock, configure, receiver, wait, wakes
-from tests.pipeline.delays import OPERATOR, account_of, later, outcomes
-from tests.pipeline.driving import ALIAS
-from tests.pipeline.factories import EndpointFactory, emit_for
-from tests.pipeline.receiver import reply
+from tests.support.pipeline.delays import OPERATOR, account_of, later, outcomes
+from tests.support.pipeline.driving import ALIAS
+from tests.support.pipeline.factories import EndpointFactory, emit_for
+from tests.support.pipeline.fixtures import clock, configure, receiver, wait, wakes
+from tests.support.pipeline.receiver import reply
 from webhooks_app.actions.deliveries import missed
 from webhooks_app.actions.endpoints.lifecycle import disable, enable
 from webhooks_app.actions.jobs.recover import count_recoverable_since

@@ -14,8 +14,8 @@ from cryptography.hazmat.primitives.serialization import (
     PrivateFormat,
 )
 
-from tests.api import rows
-from tests.api.client import Api, errors
+from tests.support.api import rows
+from tests.support.api.client import Api, errors
 from webhooks_app.actions.endpoints.secrets import reencrypt_secrets
 from webhooks_app.destinations import https
 from webhooks_app.destinations.config import EndpointConfig, load_configs

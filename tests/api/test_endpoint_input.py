@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from tests.api.client import Api, errors
+from tests.support.api.client import Api, errors
 from webhooks_app import create_endpoint, endpoints
 from webhooks_app.actions.access import callers
 from webhooks_app.destinations.encryption import decrypt_credential

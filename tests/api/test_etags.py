@@ -4,8 +4,8 @@ from typing import Any
 
 import pytest
 
-from tests.api import rows
-from tests.api.client import Api
+from tests.support.api import rows
+from tests.support.api.client import Api
 from webhooks_app.actions.endpoints.lifecycle import pause
 from webhooks_app.actions.endpoints.secrets import rotate_secret
 from webhooks_app.api.views import webhooks

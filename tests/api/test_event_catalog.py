@@ -8,7 +8,7 @@ import pytest
 from django.test import Client
 from openapi_spec_validator import validate
 
-from tests.api.client import ROOT
+from tests.support.api.client import ROOT
 from webhooks_app import event_types
 from webhooks_app.event_types import event_type
 

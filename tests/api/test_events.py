@@ -8,8 +8,8 @@ import pytest
 from django.db import transaction
 from django.utils import timezone
 
-from tests.api import rows
-from tests.api.client import Api, errors
+from tests.support.api import rows
+from tests.support.api.client import Api, errors
 from webhooks_app import emit
 from webhooks_app.core.ids import tenant_event_id
 from webhooks_app.models import Event, OutboxEntry, Partner, Tenant

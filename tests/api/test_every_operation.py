@@ -6,10 +6,10 @@ from typing import Any
 import pytest
 from django.urls import URLPattern
 
-from tests.api import rows
-from tests.api.client import ROOT, Api, errors
-from tests.api.every import ALL, HOSTS, PLATFORM, Call, call_nobody, ids_of
 from tests.api.listing import LISTS
+from tests.support.api import rows
+from tests.support.api.client import ROOT, Api, errors
+from tests.support.api.every import ALL, HOSTS, PLATFORM, Call, call_nobody, ids_of
 from webhooks_app.api.stored_responses import SECRET_REPLAYED
 from webhooks_app.api.urls import urlpatterns
 from webhooks_app.models import IdempotencyRecord

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from tests.api.client import Api
+from tests.support.api.client import Api
 from webhooks_app import endpoints
 
 WEBHOOK = {"url": "https://a.hooks.test/in", "events": ["*"]}

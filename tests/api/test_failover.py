@@ -5,7 +5,7 @@ from collections.abc import Callable
 import pytest
 from django.db import connection
 
-from tests.api.client import Api
+from tests.support.api.client import Api
 from webhooks_app.db.transactions import Tx, run_transaction
 from webhooks_app.models import OutboxEntry, PipelineLock
 

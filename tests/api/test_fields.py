@@ -6,10 +6,10 @@ from typing import Any
 
 import pytest
 
-from tests.api import rows
-from tests.api.client import Api
-from tests.api.every import authenticated_paths, call_nobody
 from tests.api.field_cases import InvalidValue, cases, put, schema
+from tests.support.api import rows
+from tests.support.api.client import Api
+from tests.support.api.every import authenticated_paths, call_nobody
 from webhooks_app.api.exceptions import MAX_ERRORS
 
 SECRET = "whsec_" + "A" * 42 + "8="

@@ -6,9 +6,9 @@ from importlib import import_module
 
 import pytest
 
-from tests.api import rows
-from tests.api.client import ROOT
-from tests.event_types.schemas import mesh
+from tests.support.api import rows
+from tests.support.api.client import ROOT
+from tests.support.schemas import mesh
 from webhooks_app import event_type, event_types
 from webhooks_app.actions.access.actor import PERMISSIONS
 from webhooks_app.actions.access.api_keys import create_api_key

@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 from rest_framework import serializers
 
-from tests.api import rows
-from tests.api.client import Api
-from tests.api.every import operations
+from tests.support.api import rows
+from tests.support.api.client import Api
+from tests.support.api.every import operations
 from webhooks_app.api import parsers
 from webhooks_app.api.exceptions import MAX_ERRORS
 from webhooks_app.api.serializers.fields import Array

@@ -15,11 +15,11 @@ from django.db.models import QuerySet
 from django.http import HttpResponse
 from django.test import Client
 
-from tests.api import rows
-from tests.api.client import ROOT, Api, check_problem, errors
-from tests.api.every import authenticated_paths
-from tests.pipeline.driving import committed
-from tests.timeouts import TIMEOUT_SECONDS
+from tests.support.api import rows
+from tests.support.api.client import ROOT, Api, check_problem, errors
+from tests.support.api.every import authenticated_paths
+from tests.support.pipeline.driving import committed
+from tests.support.timeouts import TIMEOUT_SECONDS
 from webhooks_app.api import idempotency
 from webhooks_app.api.views import webhooks
 from webhooks_app.models import ApiKey, Endpoint, EndpointSecret, IdempotencyRecord, OutboxEntry

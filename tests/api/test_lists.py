@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 from django.db import transaction
 
-from tests.api import rows
-from tests.api.client import Api, errors
 from tests.api.listing import walk
+from tests.support.api import rows
+from tests.support.api.client import Api, errors
 from webhooks_app.models import Attempt, Delivery, Endpoint, Event
 
 pytestmark = pytest.mark.django_db

@@ -10,9 +10,10 @@ from typing import Any
 import pytest
 from django.core.servers.basehttp import WSGIRequestHandler
 
-from tests.api import rows, schemathesis_hooks
-from tests.api.every import ids_of
-from tests.timeouts import TIMEOUT_SECONDS
+from tests.api import schemathesis_hooks
+from tests.support.api import rows
+from tests.support.api.every import ids_of
+from tests.support.timeouts import TIMEOUT_SECONDS
 from webhooks_app.actions.access.actor import PERMISSIONS
 from webhooks_app.actions.access.api_keys import create_api_key
 from webhooks_app.api.schema import document

@@ -5,8 +5,8 @@ from typing import Any
 
 import pytest
 
-from tests.api import rows
-from tests.api.client import Api
+from tests.support.api import rows
+from tests.support.api.client import Api
 from webhooks_app import event_type, event_types
 from webhooks_app.actions.deliveries.eligible import MAX_MATCHES
 from webhooks_app.actions.endpoints.lifecycle import disable, pause

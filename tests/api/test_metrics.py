@@ -8,9 +8,9 @@ import pytest
 from django.db import connection
 from django.test.utils import CaptureQueriesContext
 
-from tests.api import rows
-from tests.api.client import Api, check_problem
 from tests.api.sessions import signed_in
+from tests.support.api import rows
+from tests.support.api.client import Api, check_problem
 
 pytestmark = pytest.mark.django_db
 PATH = "/metrics"

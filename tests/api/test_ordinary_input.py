@@ -6,8 +6,8 @@ import pytest
 from django.core.management import CommandError, call_command
 from django.utils import timezone
 
-from tests.api import rows
-from tests.api.client import errors
+from tests.support.api import rows
+from tests.support.api.client import errors
 from webhooks_app.models import ApiKey, OutboxEntry
 
 FILTERS = [

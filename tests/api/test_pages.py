@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
-from tests.api import rows
-from tests.api.client import Api, errors
 from tests.api.listing import walk
+from tests.support.api import rows
+from tests.support.api.client import Api, errors
 from webhooks_app.actions.deliveries import newest
 from webhooks_app.api.pagination import KeysetPagination
 from webhooks_app.db import keyset

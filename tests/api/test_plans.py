@@ -8,10 +8,10 @@ import pytest
 from django.db import connection
 from django.test.utils import CaptureQueriesContext
 
-from tests.api import rows
-from tests.api.client import Api
 from tests.api.listing import walk
-from tests.plans import explained
+from tests.support.api import rows
+from tests.support.api.client import Api
+from tests.support.plans import explained
 from webhooks_app.actions.deliveries import newest
 from webhooks_app.db import keyset
 from webhooks_app.models import Tenant

@@ -8,8 +8,8 @@ from django.contrib.auth.models import User
 from django.test import Client
 from django.utils import timezone
 
-from tests.api.client import Api
-from tests.api.rows import OPERATOR
+from tests.support.api.client import Api
+from tests.support.api.rows import OPERATOR
 from webhooks_app.actions.access.api_keys import revoke_api_key
 from webhooks_app.models import ApiKey, AuditEntry, Endpoint, Tenant
 

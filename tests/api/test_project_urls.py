@@ -6,7 +6,7 @@ import pytest
 from django.test import Client
 from django.urls import NoReverseMatch, include, path
 
-from tests.api.client import ROOT, Api
+from tests.support.api.client import ROOT, Api
 from webhooks_app.routing import reverse_url
 
 WEBHOOK = {"url": "https://x.hooks.test/in", "events": ["*"]}

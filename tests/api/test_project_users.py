@@ -12,8 +12,8 @@ from django.contrib.auth.models import Group, User
 from django.test import Client
 
 import webhooks_app
-from tests.api import rows
-from tests.api.client import Api
+from tests.support.api import rows
+from tests.support.api.client import Api
 from webhooks_app import tenancy
 from webhooks_app.models import AuditEntry
 from webhooks_app.tenancy import load_partner_id, resolve_retention_days

@@ -13,9 +13,9 @@ from django.core.cache import cache
 from django.http import HttpResponse
 from django.test import Client
 
-from tests.api import rows
-from tests.api.client import Api, check_problem
-from tests.api.every import authenticated_paths
+from tests.support.api import rows
+from tests.support.api.client import Api, check_problem
+from tests.support.api.every import authenticated_paths
 from webhooks_app import conf
 from webhooks_app.actions.access import callers
 from webhooks_app.api import throttling

@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 from django.utils import timezone
 
-from tests.api import rows
-from tests.api.client import Api, errors
-from tests.fake_responses import fake_exchange
+from tests.support.api import rows
+from tests.support.api.client import Api, errors
+from tests.support.pipeline.fake_responses import fake_exchange
 from webhooks_app import event_types as catalogue
 from webhooks_app.actions.deliveries import missed as missed_module
 from webhooks_app.core.states import AttemptResult

@@ -10,8 +10,8 @@ import pytest
 from django.core.signing import Signer, TimestampSigner
 from django.urls import resolve, reverse
 
-from tests.api import rows
-from tests.api.client import ROOT, Api, errors
+from tests.support.api import rows
+from tests.support.api.client import ROOT, Api, errors
 from webhooks_app.models import ApiKey
 
 

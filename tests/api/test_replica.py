@@ -2,8 +2,8 @@
 
 from typing import Any
 
-from tests.api import rows
-from tests.api.client import Api
+from tests.support.api import rows
+from tests.support.api.client import Api
 from webhooks_app.models import Endpoint
 
 

@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
-from tests.api import rows
-from tests.api.client import Api
-from tests.api.every import PLATFORM, operations
 from tests.api.listing import LISTS
+from tests.support.api import rows
+from tests.support.api.client import Api
+from tests.support.api.every import PLATFORM, operations
 from webhooks_app.actions.access.portal_links import create_link
 from webhooks_app.models import Endpoint
 

@@ -5,14 +5,13 @@ from datetime import timedelta
 import pytest
 from django.utils import timezone
 
-from tests.pipeline.conftest import clock, receiver, wait
-from tests.pipeline.factories import EndpointFactory
+from tests.support.api.fixtures import OPERATOR
+from tests.support.pipeline.factories import EndpointFactory
+from tests.support.pipeline.fixtures import clock, receiver, wait
 from webhooks_app import emit, endpoints
 from webhooks_app.actions.retention.erase import erase
 from webhooks_app.models import Event, OutboxEntry
 from webhooks_app.worker.jobs import run_jobs
-
-from .conftest import OPERATOR
 
 __all__ = ["clock", "receiver", "wait"]
 

@@ -5,11 +5,11 @@ from typing import Any
 
 import pytest
 
-from tests.actions.receiving import receiver
-from tests.admin.pages import settings_url
-from tests.api import rows
-from tests.api.client import Api, errors
-from tests.receiver import Receiver
+from tests.support.actions.receiving import receiver
+from tests.support.api import rows
+from tests.support.api.client import Api, errors
+from tests.support.net.receiver import Receiver
+from tests.support.pages.admin import settings_url
 from webhooks_app.actions.endpoints.secrets import reencrypt_secrets
 from webhooks_app.destinations import https
 from webhooks_app.destinations.config import load_configs

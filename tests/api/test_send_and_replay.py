@@ -6,8 +6,8 @@ from typing import Any
 import pytest
 from django.utils import timezone
 
-from tests.api import rows
-from tests.api.client import Api, errors
+from tests.support.api import rows
+from tests.support.api.client import Api, errors
 from webhooks_app.actions.deliveries import attempt as test_send_module
 from webhooks_app.core.states import AttemptResult
 from webhooks_app.destinations.base import SentRequest

@@ -13,8 +13,8 @@ from django.db import transaction
 from django.test import Client
 from django.utils import timezone
 
-from tests.api import rows
-from tests.api.client import Api
+from tests.support.api import rows
+from tests.support.api.client import Api
 from webhooks_app import emit, event_type, event_types
 from webhooks_app.actions.access.actor import PERMISSIONS
 from webhooks_app.models import Delivery, Endpoint, Event

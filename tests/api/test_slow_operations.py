@@ -13,11 +13,11 @@ from django.core.servers.basehttp import WSGIRequestHandler, WSGIServer
 from django.db import connections
 from django.utils import timezone
 
-from tests.api import rows
-from tests.api.client import ROOT, Api, check_problem
-from tests.net.servers import Server, hangs
-from tests.timeouts import TIMEOUT_SECONDS
-from tests.waiting import wait_for
+from tests.support.api import rows
+from tests.support.api.client import ROOT, Api, check_problem
+from tests.support.net.servers import Server, hangs
+from tests.support.timeouts import TIMEOUT_SECONDS
+from tests.support.waiting import wait_for
 from webhooks_app.actions.access import quotas
 from webhooks_app.destinations import https
 from webhooks_app.models import Endpoint, IdempotencyRecord, RateBucket

@@ -9,9 +9,9 @@ from django.contrib.auth.models import Permission, User
 from django.test import Client
 from django.urls import reverse
 
-from tests.api import rows
-from tests.api.client import Api
-from tests.api.every import ALL, HOSTS, Call, call_nobody, ids_of, operations
+from tests.support.api import rows
+from tests.support.api.client import Api
+from tests.support.api.every import ALL, HOSTS, Call, call_nobody, ids_of, operations
 from webhooks_app.actions.access.actor import (
     PERMISSIONS,
     VIEW_PERMISSIONS,

@@ -6,8 +6,8 @@ from datetime import timedelta
 import pytest
 from django.utils import timezone
 
-from tests.api import rows
-from tests.api.client import Api, errors
+from tests.support.api import rows
+from tests.support.api.client import Api, errors
 from webhooks_app.core.events.envelope import format_timestamp
 from webhooks_app.models import Endpoint, Statistic
 from webhooks_app.ops import statistics

@@ -12,10 +12,10 @@ from django.test import Client
 from django.urls import reverse
 from django.utils import timezone
 
-from tests.actions.builders import together
-from tests.api import rows
-from tests.api.client import Api, check_problem
-from tests.pipeline.driving import committed
+from tests.support.actions.builders import together
+from tests.support.api import rows
+from tests.support.api.client import Api, check_problem
+from tests.support.pipeline.driving import committed
 from webhooks_app.actions.access import quotas
 from webhooks_app.actions.retention.prune import prune
 from webhooks_app.db import transactions

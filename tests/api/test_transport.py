@@ -10,7 +10,7 @@ import pytest
 from django.db import InterfaceError, OperationalError
 from django.test import Client
 
-from tests.api.client import ROOT, Api, check_problem, errors
+from tests.support.api.client import ROOT, Api, check_problem, errors
 from webhooks_app.api.exceptions import ApiError
 from webhooks_app.api.parsers import StrictJSONParser
 from webhooks_app.api.views import webhooks

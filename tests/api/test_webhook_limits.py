@@ -4,8 +4,8 @@ from typing import Any
 
 import pytest
 
-from tests.api import rows
-from tests.api.client import Api, errors
+from tests.support.api import rows
+from tests.support.api.client import Api, errors
 from webhooks_app.api.serializers.policies import PolicyOverrides
 from webhooks_app.core.retries.overrides import apply_overrides
 from webhooks_app.core.retries.policies import STANDARD

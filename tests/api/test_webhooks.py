@@ -9,8 +9,8 @@ from django.db import connection
 from django.db.models import JSONField, Value
 from django.test.utils import CaptureQueriesContext
 
-from tests.api import rows
-from tests.api.client import ROOT, Api, errors
+from tests.support.api import rows
+from tests.support.api.client import ROOT, Api, errors
 from webhooks_app import event_types as catalogue
 from webhooks_app.models import AuditEntry, Endpoint, EndpointSecret, Tenant
 

@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from tests.structure.sources import ROOT
+from tests.support.sources import ROOT
 
 SECONDS = 150
 

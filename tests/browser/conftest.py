@@ -17,9 +17,9 @@ from scripts import packages
 from tests.browser.inspector import AXE, Inspector
 from tests.browser.operator import NAME, PASSWORD, Operator
 from tests.browser.scene import Scene
-from tests.receiver import Receiver
-from tests.timeouts import TIMEOUT_SECONDS
-from tests.waiting import finishing_requests
+from tests.support.net.receiver import Receiver
+from tests.support.timeouts import TIMEOUT_SECONDS
+from tests.support.waiting import finishing_requests
 from webhooks_app.destinations import https
 
 PROGRAMS = ("chromium", "chromium-browser", "google-chrome")

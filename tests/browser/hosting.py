@@ -11,7 +11,7 @@ from urllib.parse import urlsplit
 import trustme
 
 from tests.browser.scene import OPERATOR
-from tests.timeouts import TIMEOUT_SECONDS
+from tests.support.timeouts import TIMEOUT_SECONDS
 from webhooks_app.actions.access.portal_links import create_link
 
 SPARE_LINKS = 5

@@ -6,7 +6,7 @@ from typing import Any
 from django.db import transaction
 from django.utils import timezone
 
-from tests.receiver import Receiver, Reply
+from tests.support.net.receiver import Receiver, Reply
 from webhooks_app import conf, emit
 from webhooks_app.actions.access.actor import operator
 from webhooks_app.actions.endpoints.lifecycle import pause

@@ -8,9 +8,9 @@ import pytest
 from django.apps import apps
 from playwright.sync_api import expect
 
-from tests.admin.pages import list_url, verb_url
 from tests.browser.inspector import PICTURES
 from tests.browser.scene import BROKEN
+from tests.support.pages.admin import list_url, verb_url
 from webhooks_app.models import Delivery
 
 

@@ -2,9 +2,9 @@
 
 from playwright.sync_api import expect
 
-from tests.api.client import ROOT
 from tests.browser.inspector import AXE, MEASURE_OVERFLOW, PICTURES, RUN_AXE, SCHEMES, WIDTHS
-from tests.timeouts import TIMEOUT_SECONDS
+from tests.support.api.client import ROOT
+from tests.support.timeouts import TIMEOUT_SECONDS
 
 
 def test_operation_has_a_curl_example(inspector):

@@ -6,7 +6,7 @@ from django.utils import timezone
 from playwright.sync_api import expect
 
 from tests.browser.test_portal import Customer, _catalogue
-from tests.pipeline.factories import emit_for
+from tests.support.pipeline.factories import emit_for
 from webhooks_app import endpoints
 from webhooks_app.models import Delivery, Endpoint
 from webhooks_app.worker import inline

@@ -7,8 +7,8 @@ from tests.browser.inspector import Inspector
 from tests.browser.scene import BROKEN, HEALTHY, OPERATOR
 from tests.browser.test_portal import Customer, _catalogue, other_site, script
 from tests.portal.layouts import use_site_layout
-from tests.timeouts import TIMEOUT_SECONDS
-from tests.waiting import wait_for
+from tests.support.timeouts import TIMEOUT_SECONDS
+from tests.support.waiting import wait_for
 from webhooks_app import create_portal_link
 from webhooks_app.actions.endpoints.update import update_endpoint
 from webhooks_app.event_types import event_type

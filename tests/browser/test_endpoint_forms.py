@@ -9,7 +9,7 @@ from tests.browser.inspector import Inspector
 from tests.browser.operator import Operator
 from tests.browser.scene import HEALTHY, Scene
 from tests.browser.test_portal import Customer, _catalogue
-from tests.receiver import Post, Reply
+from tests.support.net.receiver import Post, Reply
 from webhooks_app.models import Endpoint
 
 __all__ = ["_catalogue"]

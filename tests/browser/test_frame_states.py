@@ -11,7 +11,7 @@ from tests.browser.conftest import find_browser
 from tests.browser.hosting import serve_sites, write_preferences
 from tests.browser.inspector import Inspector
 from tests.portal.layouts import TEMPLATES, use_templates
-from tests.timeouts import TIMEOUT_SECONDS
+from tests.support.timeouts import TIMEOUT_SECONDS
 from webhooks_app.models import ApiKey
 
 EXPIRED = "Your link has expired"

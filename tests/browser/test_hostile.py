@@ -1,10 +1,10 @@
 """Untrusted responses and names are escaped and do not break the layout."""
 
-from tests.admin.pages import list_url, page_url
 from tests.browser.inspector import Inspector
 from tests.browser.operator import Operator
 from tests.browser.scene import Scene
-from tests.receiver import Post, Reply
+from tests.support.net.receiver import Post, Reply
+from tests.support.pages.admin import list_url, page_url
 from webhooks_app.models import Attempt
 
 SCRIPT = "<script>alert(1)</script>"

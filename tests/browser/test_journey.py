@@ -1,9 +1,9 @@
 """An operator sees that an endpoint fails, finds out why, and gets its events through."""
 
-from tests.admin.pages import list_url
 from tests.browser.inspector import Inspector
 from tests.browser.operator import Operator
 from tests.browser.scene import HEALTHY, Scene, usual_day
+from tests.support.pages.admin import list_url
 
 
 def test_from_the_overview_to_the_recovery(scene: Scene, inspector: Inspector, operator: Operator) -> None:

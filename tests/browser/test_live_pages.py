@@ -4,10 +4,10 @@ import pytest
 from django.contrib.sessions.models import Session
 from playwright.sync_api import expect
 
-from tests.admin.pages import page_url
 from tests.browser.scene import BROKEN, HEALTHY, OPERATOR
 from tests.browser.test_portal import Customer
-from tests.timeouts import TIMEOUT_SECONDS
+from tests.support.pages.admin import page_url
+from tests.support.timeouts import TIMEOUT_SECONDS
 from webhooks_app.actions.deliveries.attempt import send_test
 from webhooks_app.actions.endpoints.secrets import rotate_secret
 from webhooks_app.actions.jobs.recover import recover
@@ -36,7 +36,10 @@ def is_polling(page):
 
 @pytest.fixture
 def customer(inspector, live_server, settings, scene):
-    settings.WEBHOOKS = {**settings.WEBHOOKS, "ACTOR_RESOLVER": "tests.portal.conftest.actor_of"}
+    settings.WEBHOOKS = {
+        **settings.WEBHOOKS,
+        "ACTOR_RESOLVER": "tests.support.pages.portal_fixtures.actor_of",
+    }
     return Customer(inspector.page, live_server.url)
 
 

@@ -5,12 +5,12 @@ from typing import Any
 
 from django.utils import timezone
 
-from tests.api.rows import subscription
 from tests.browser.inspector import Inspector
 from tests.browser.operator import Operator
 from tests.browser.scene import BROKEN, HEALTHY, OPERATOR, Scene
 from tests.browser.test_portal import Customer
-from tests.receiver import Reply
+from tests.support.api.rows import subscription
+from tests.support.net.receiver import Reply
 from webhooks_app.actions.jobs.recover import recover
 from webhooks_app.models import Delivery, EndpointState, TopicSubscription
 
@@ -35,7 +35,10 @@ def test_overview_shows_every_kind_of_outage(scene: Scene, inspector: Inspector,
 def test_portal_shows_disabled_recovered_and_waiting(
     scene: Scene, inspector: Inspector, live_server: Any, settings: Any
 ) -> None:
-    settings.WEBHOOKS = {**settings.WEBHOOKS, "ACTOR_RESOLVER": "tests.portal.conftest.actor_of"}
+    settings.WEBHOOKS = {
+        **settings.WEBHOOKS,
+        "ACTOR_RESOLVER": "tests.support.pages.portal_fixtures.actor_of",
+    }
     endpoint, customer = scene.webhook("acme", "Orders"), Customer(inspector.page, live_server.url)
     scene.set_response("acme", Reply(410))
     scene.orders("acme", 1, 2, 3)
@@ -62,7 +65,10 @@ def test_portal_shows_disabled_recovered_and_waiting(
 def test_stall_and_dismissal(
     scene: Scene, inspector: Inspector, operator: Operator, live_server: Any, settings: Any
 ) -> None:
-    settings.WEBHOOKS = {**settings.WEBHOOKS, "ACTOR_RESOLVER": "tests.portal.conftest.actor_of"}
+    settings.WEBHOOKS = {
+        **settings.WEBHOOKS,
+        "ACTOR_RESOLVER": "tests.support.pages.portal_fixtures.actor_of",
+    }
     endpoint = scene.webhook("acme", "Orders")
     scene.set_response("acme", BROKEN)
     scene.orders("acme", 1)

@@ -4,7 +4,7 @@ from django.core import mail
 
 from tests.browser.scene import HEALTHY
 from tests.browser.test_portal import Customer
-from tests.receiver import Reply
+from tests.support.net.receiver import Reply
 from webhooks_app import tasks
 from webhooks_app.models import Delivery
 
@@ -16,7 +16,7 @@ def get_emails(endpoint):
 def test_customer_goes_from_the_email_to_a_recovered_endpoint(scene, inspector, live_server, settings):
     settings.WEBHOOKS = {
         **settings.WEBHOOKS,
-        "ACTOR_RESOLVER": "tests.portal.conftest.actor_of",
+        "ACTOR_RESOLVER": "tests.support.pages.portal_fixtures.actor_of",
         "OWNER_EMAILS": f"{__name__}.get_emails",
         "SITE_URL": live_server.url,
     }

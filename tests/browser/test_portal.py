@@ -17,8 +17,8 @@ from playwright.sync_api import Browser, Page, expect
 
 from tests.browser.inspector import ROOT, Inspector
 from tests.browser.scene import BROKEN, HEALTHY, OPERATOR, Scene
-from tests.receiver import Reply
-from tests.timeouts import TIMEOUT_SECONDS
+from tests.support.net.receiver import Reply
+from tests.support.timeouts import TIMEOUT_SECONDS
 from webhooks_app import event_types
 from webhooks_app.actions.access.portal_links import create_link
 from webhooks_app.actions.endpoints.update import update_endpoint
@@ -60,7 +60,7 @@ def _catalogue(settings: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     event_type("order.sent", title="A parcel was handed to the carrier")
     settings.WEBHOOKS = {
         **settings.WEBHOOKS,
-        "ACTOR_RESOLVER": "tests.portal.conftest.actor_of",
+        "ACTOR_RESOLVER": "tests.support.pages.portal_fixtures.actor_of",
         "SOURCE_ADDRESSES": ["198.51.100.16/29"],
     }
 

@@ -5,7 +5,7 @@ from webhooks_app.models import EndpointState
 
 
 def test_customer_adds_a_pull_endpoint(inspector, scene, live_server, settings):
-    options = {"PULL_ENDPOINTS": True, "ACTOR_RESOLVER": "tests.portal.conftest.actor_of"}
+    options = {"PULL_ENDPOINTS": True, "ACTOR_RESOLVER": "tests.support.pages.portal_fixtures.actor_of"}
     settings.WEBHOOKS = {**settings.WEBHOOKS, **options}
     scene.work()
     customer = Customer(inspector.page, live_server.url)

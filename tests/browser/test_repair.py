@@ -7,7 +7,7 @@ from django.utils import timezone
 
 from tests.browser.scene import BROKEN, HEALTHY
 from tests.browser.test_portal import Customer
-from tests.pipeline.conftest import Clock
+from tests.support.pipeline.fixtures import Clock
 from webhooks_app import create_endpoint, endpoints, event_types, tasks
 from webhooks_app.db import transactions
 from webhooks_app.models import Delivery, Endpoint
@@ -22,7 +22,7 @@ def get_emails(endpoint):
 def test_outage_ends_with_everything_delivered(scene, inspector, live_server, settings, monkeypatch):
     settings.WEBHOOKS = {
         **settings.WEBHOOKS,
-        "ACTOR_RESOLVER": "tests.portal.conftest.actor_of",
+        "ACTOR_RESOLVER": "tests.support.pages.portal_fixtures.actor_of",
         "OWNER_EMAILS": f"{__name__}.get_emails",
         "SITE_URL": live_server.url,
     }
@@ -72,7 +72,10 @@ def test_outage_ends_with_everything_delivered(scene, inspector, live_server, se
 
 
 def test_missed_and_retrying_events_share_one_button(scene, inspector, operator, live_server, settings):
-    settings.WEBHOOKS = {**settings.WEBHOOKS, "ACTOR_RESOLVER": "tests.portal.conftest.actor_of"}
+    settings.WEBHOOKS = {
+        **settings.WEBHOOKS,
+        "ACTOR_RESOLVER": "tests.support.pages.portal_fixtures.actor_of",
+    }
     endpoint = scene.webhook("acme", "Order sync")
     Endpoint.objects.update(created_at=timezone.now() - timedelta(days=3))
     scene.set_response("acme", BROKEN)
@@ -104,7 +107,10 @@ def test_missed_and_retrying_events_share_one_button(scene, inspector, operator,
 
 
 def test_event_picker_shows_every_type(scene, inspector, live_server, settings, monkeypatch):
-    settings.WEBHOOKS = {**settings.WEBHOOKS, "ACTOR_RESOLVER": "tests.portal.conftest.actor_of"}
+    settings.WEBHOOKS = {
+        **settings.WEBHOOKS,
+        "ACTOR_RESOLVER": "tests.support.pages.portal_fixtures.actor_of",
+    }
     monkeypatch.setattr(event_types, "_types", {})
     for noun in ("customer", "invoice", "order", "payout", "refund", "shipment"):
         for verb in ("created", "updated", "deleted"):

@@ -6,8 +6,8 @@ from django.db.models import F
 from django.utils import timezone
 from playwright.sync_api import expect
 
-from tests.admin.pages import list_url, page_url
 from tests.browser.scene import OPERATOR
+from tests.support.pages.admin import list_url, page_url
 from webhooks_app.actions.endpoints.lifecycle import disable, enable
 from webhooks_app.models import ApiKey, Attempt, AuditEntry, Delivery, Downtime, Endpoint, Event, Tenant
 

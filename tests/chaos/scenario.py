@@ -14,7 +14,7 @@ from tests.chaos.monkey import WEIGHTS, Monkey
 from tests.e2e.invariants import check, check_order, rows
 from tests.e2e.processes import Process
 from tests.e2e.stage import SHORT_LEASE, Stage
-from tests.receiver import Post, Reply
+from tests.support.net.receiver import Post, Reply
 
 # A test lease lasts three seconds. A process can be a few seconds late on a busy machine.
 FAILURE_EFFECT_SECONDS = 8.0

@@ -8,7 +8,7 @@ from scripts.services import RabbitMQ, ServerError
 from tests.e2e.broker import rabbitmq_broker, redis_broker
 from tests.e2e.invariants import check
 from tests.e2e.stage import QUICK
-from tests.receiver import Reply
+from tests.support.net.receiver import Reply
 
 
 class ImpatientRabbitMQ(RabbitMQ):

@@ -9,11 +9,11 @@ from django.db import transaction
 
 from scripts.servers.processes import wait_until
 from scripts.services import Server
-from tests.actions.builders import tenant
 from tests.destinations import test_nats, test_rabbitmq, test_redis_streams
 from tests.destinations.conformance import Conformance
-from tests.pipeline.conftest import worker
-from tests.servers import private
+from tests.support.actions.builders import tenant
+from tests.support.pipeline.fixtures import worker
+from tests.support.plugins.servers import private
 from webhooks_app import emit
 from webhooks_app.actions.endpoints.register import register_endpoint
 from webhooks_app.models import Attempt

@@ -18,7 +18,7 @@ from tests.chaos.scenario import Emitter, fields_of, seed
 from tests.e2e.broker import Broker
 from tests.e2e.invariants import check
 from tests.e2e.settings import ALIAS
-from tests.servers import requires
+from tests.support.plugins.servers import requires
 
 PROMOTION = "promote_standby"
 EVENTS_PER_TRANSACTION = 50

@@ -13,7 +13,7 @@ from tests.e2e.broker import redis_broker
 from tests.e2e.invariants import check
 from tests.e2e.stage import QUICK
 from tests.e2e.test_concurrent_workers import resident_kb
-from tests.receiver import Reply
+from tests.support.net.receiver import Reply
 
 OPERATOR_ACTIONS = (prune_often, cancel_some, pause_and_resume, edit_endpoints)
 LONG = {"waits": [60], "jitter": 0.1, "connect_timeout": 5.0, "total_timeout": 15.0}

@@ -6,9 +6,9 @@ from functools import partial
 
 from django.db import transaction
 
-from tests.api.client import UncheckedApi
 from tests.combinations.customers import MAX_DEBOUNCE_WAIT, QUIET_PERIOD, RETENTION, RETRY_WAITS
-from tests.pipeline.receiver import headers_of, reply
+from tests.support.api.client import UncheckedApi
+from tests.support.pipeline.receiver import headers_of, reply
 from tests.testapp.models import Order
 from tests.week import host
 from tests.week.clock import WeekClock

@@ -16,7 +16,7 @@ from django.db import transaction
 from django.utils import timezone
 
 import webhooks_app
-from tests.receiver import Receiver
+from tests.support.net.receiver import Receiver
 
 from . import waiting_work
 from .client import Api, create_key, emit_order

@@ -7,7 +7,7 @@ from importlib.util import find_spec
 
 import environ
 
-from tests import network
+from tests.support.plugins import network
 
 network.install()
 # An editable install would supply today's modules wherever an older release has none.

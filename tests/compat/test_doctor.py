@@ -6,8 +6,8 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from tests.migrations.databases import made
-from tests.receiver import Receiver
+from tests.support.databases import made
+from tests.support.net.receiver import Receiver
 
 from .dumps import restore
 from .releases import DATA, RELEASES, run_module

@@ -7,7 +7,7 @@ import pytest
 from django.core.checks import run_checks
 from django.db import transaction
 
-from tests.receiver import Receiver
+from tests.support.net.receiver import Receiver
 from webhooks_app import Actor, conf, create_endpoint, emit, endpoints
 from webhooks_app.actions.access.actor import PERMISSIONS, operator
 from webhooks_app.actions.access.api_keys import create_api_key

@@ -7,7 +7,7 @@ from django.core.checks import run_checks
 from django.db import transaction
 from rest_framework import serializers
 
-from tests.emitting.models import RushOrder, registry
+from tests.support.connect.models import RushOrder, registry
 from webhooks_app import conf, create_endpoint, emit, endpoints, event_type, event_types
 from webhooks_app.destinations import Broker, Failure, InvalidValue, memory
 from webhooks_app.exceptions import ConfigurationError, InvalidRequest

@@ -6,8 +6,8 @@ import subprocess
 import pytest
 
 from scripts.services import Kafka, Nats
-from tests.servers import private
-from tests.sources.topics import test_kafka, test_nats
+from tests.support.plugins.servers import private
+from tests.topics import test_kafka, test_nats
 
 from .releases import RELEASES, ROOT, run_module
 

@@ -11,8 +11,8 @@ from types import SimpleNamespace
 import pytest
 from standardwebhooks import Webhook
 
-from tests.migrations.databases import made
-from tests.receiver import Receiver
+from tests.support.databases import made
+from tests.support.net.receiver import Receiver
 from webhooks_app.receiving import verify
 
 from .dumps import read_tables, restore

@@ -14,7 +14,7 @@ from django.dispatch import Signal
 from django.test import Client, override_settings
 
 import webhooks_app
-from tests.receiver import Receiver
+from tests.support.net.receiver import Receiver
 
 from .client import Api, create_key
 

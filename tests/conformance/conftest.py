@@ -8,13 +8,13 @@ from typing import Any
 
 import pytest
 
-from tests.actions.builders import make_endpoint
 from tests.conformance.consumer import HOST, Consumer
 from tests.conformance.driving import SECRET, emit_event
 from tests.conformance.simulation import Simulation
-from tests.net.servers import Authority, Server
-from tests.pipeline.conftest import Clock
-from tests.stalls import ignore_stalls
+from tests.support.actions.builders import make_endpoint
+from tests.support.net.servers import Authority, Server
+from tests.support.pipeline.fixtures import Clock
+from tests.support.stalls import ignore_stalls
 from webhooks_app.db import transactions as path_clock
 from webhooks_app.destinations import https
 from webhooks_app.models import Endpoint

@@ -3,7 +3,7 @@
 from collections import deque
 from dataclasses import dataclass
 
-from tests.net.servers import OK, Connection, Server
+from tests.support.net.servers import OK, Connection, Server
 
 HOST = "hooks.customer.com"
 

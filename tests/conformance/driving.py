@@ -6,8 +6,8 @@ from typing import Any
 
 from django.db import transaction
 
-from tests.pipeline.conftest import Clock
-from tests.pipeline.driving import tick
+from tests.support.pipeline.driving import tick
+from tests.support.pipeline.fixtures import Clock
 from webhooks_app import emit
 from webhooks_app.db import transactions as path_clock
 from webhooks_app.models import Attempt, Delivery

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 import pytest
 
 from tests.conformance.consumer import Consumer
-from tests.net.servers import hangs, reply
+from tests.support.net.servers import hangs, reply
 from webhooks_app.models import Endpoint
 from webhooks_app.net import guard
 

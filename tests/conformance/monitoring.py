@@ -2,8 +2,8 @@
 
 from django.core import mail
 
-from tests.api.client import UncheckedApi
-from tests.ops.scraping import scrape
+from tests.support.api.client import UncheckedApi
+from tests.support.ops.scraping import scrape
 from webhooks_app.actions.access.actor import PERMISSIONS, operator
 from webhooks_app.actions.access.api_keys import create_api_key
 from webhooks_app.ops.alerts.sending import send_alerts

@@ -9,12 +9,12 @@ from typing import Any
 import pytest
 from django.db import transaction
 
-from tests.actions.builders import make_endpoint
 from tests.conformance.consumer import Consumer
 from tests.conformance.driving import SECRET, now
-from tests.net.servers import reply
-from tests.pipeline.conftest import Clock
-from tests.pipeline.driving import tick
+from tests.support.actions.builders import make_endpoint
+from tests.support.net.servers import reply
+from tests.support.pipeline.driving import tick
+from tests.support.pipeline.fixtures import Clock
 from webhooks_app.core.retries.policies import PRESETS
 from webhooks_app.events import emit_many
 from webhooks_app.models import Attempt, AuditEntry, Delivery, Endpoint, EndpointState, Event, OutboxEntry

@@ -9,11 +9,11 @@ from typing import Any
 import pytest
 from django.db import transaction
 
-from tests.actions.builders import make_endpoint, tenant, together
 from tests.conformance.consumer import Consumer
-from tests.net.servers import reply
-from tests.pipeline.conftest import Clock
-from tests.pipeline.driving import tick
+from tests.support.actions.builders import make_endpoint, tenant, together
+from tests.support.net.servers import reply
+from tests.support.pipeline.driving import tick
+from tests.support.pipeline.fixtures import Clock
 from webhooks_app.agents import a2a
 from webhooks_app.exceptions import InvalidEvent
 from webhooks_app.models import Delivery, Endpoint

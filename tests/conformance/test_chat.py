@@ -13,8 +13,8 @@ from django.urls import reverse
 
 from tests.conformance.consumer import HOST, Consumer
 from tests.conformance.driving import delivery, let_due
-from tests.net.servers import reply
-from tests.pipeline.conftest import Clock
+from tests.support.net.servers import reply
+from tests.support.pipeline.fixtures import Clock
 from webhooks_app import endpoints
 from webhooks_app.actions.endpoints.secrets import reencrypt_secrets
 from webhooks_app.core.chat.urls import detect_chat_format
@@ -150,7 +150,7 @@ def test_similar_url_is_not_detected(url: str):
 def test_pages_and_exports_hide_the_url(
     urls: Any, product: Any, emit: Emit, client: Any, django_user_model: Any
 ):
-    product(ACTOR_RESOLVER="tests.portal.conftest.actor_of")
+    product(ACTOR_RESOLVER="tests.support.pages.portal_fixtures.actor_of")
     client.force_login(django_user_model.objects.create_superuser("admin@acme"))
     endpoint, _ = endpoints.create(urls["slack"], ["*"], "acme", format="slack")
     emit()

@@ -9,12 +9,12 @@ from typing import Any
 import pytest
 from django.urls import reverse
 
-from tests.actions.jobs import run_jobs
 from tests.conformance.consumer import Consumer
 from tests.conformance.driving import attempts, delivery, let_due, now
 from tests.conformance.test_chat import TOKEN, certificate, urls
-from tests.net.servers import reply
-from tests.pipeline.driving import tick
+from tests.support.actions.jobs import run_jobs
+from tests.support.net.servers import reply
+from tests.support.pipeline.driving import tick
 from webhooks_app import endpoints
 from webhooks_app.core.chat.errors import CHAT_ERRORS
 from webhooks_app.models import Delivery, Endpoint
@@ -188,7 +188,7 @@ def test_choices_of_the_policy_apply(
 def test_deleted_webhook_is_not_called_and_its_events_are_recoverable(
     urls: Any, product: Any, consumer: Consumer, emit: Any, clock: Any, client: Any, django_user_model: Any
 ):
-    product(ACTOR_RESOLVER="tests.portal.conftest.actor_of")
+    product(ACTOR_RESOLVER="tests.support.pages.portal_fixtures.actor_of")
     endpoint = create(urls, "discord")
     Endpoint.objects.update(created_at=now() - timedelta(days=1))
     consumer.answer(discord(404, 10015))

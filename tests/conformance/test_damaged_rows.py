@@ -5,9 +5,9 @@ from typing import Any
 
 import pytest
 
-from tests.actions.builders import make_endpoint
 from tests.conformance.consumer import Consumer
 from tests.conformance.driving import delivery
+from tests.support.actions.builders import make_endpoint
 from webhooks_app.models import Attempt, Delivery, Endpoint, EndpointSecret
 
 Emit = Callable[..., str]

@@ -3,7 +3,7 @@
 import re
 from pathlib import Path
 
-from tests.state_transitions import ALLOWED_TRANSITIONS
+from tests.support.state_transitions import ALLOWED_TRANSITIONS
 from webhooks_app.core.matching.subscriptions import OPERATIONAL_TYPES, ORDERINGS
 from webhooks_app.core.retries.breaker import CLOSED, HALF_OPEN, OPEN
 from webhooks_app.core.states import ERRORS, State

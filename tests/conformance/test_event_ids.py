@@ -13,12 +13,12 @@ from django.core.management import call_command
 from django.db import transaction
 from django.db.models import F
 
-from tests.actions.builders import make_endpoint
-from tests.api.conftest import api, tenants
 from tests.conformance.consumer import Consumer
-from tests.pipeline.conftest import Clock
-from tests.pipeline.driving import committed, committed_in_both, in_threads, run_pipeline
-from tests.timeouts import TIMEOUT_SECONDS
+from tests.support.actions.builders import make_endpoint
+from tests.support.api.fixtures import api, tenants
+from tests.support.pipeline.driving import committed, committed_in_both, in_threads, run_pipeline
+from tests.support.pipeline.fixtures import Clock
+from tests.support.timeouts import TIMEOUT_SECONDS
 from webhooks_app import events
 from webhooks_app.core.ids import tenant_event_id
 from webhooks_app.models import Event, IdempotencyRecord, OutboxEntry, Tenant

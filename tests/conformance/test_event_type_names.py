@@ -5,7 +5,7 @@ from urllib.parse import urljoin
 import pytest
 from cloudevents.core.bindings.http import HTTPMessage, from_http_event
 
-from tests.actions.builders import make_endpoint
+from tests.support.actions.builders import make_endpoint
 from webhooks_app import event_type, event_types
 
 

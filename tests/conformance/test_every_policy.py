@@ -8,7 +8,6 @@ from typing import Any
 
 import pytest
 
-from tests.actions.builders import OPERATOR
 from tests.conformance.consumer import Consumer
 from tests.conformance.driving import now
 from tests.conformance.failures import SECONDS_TO_TIME_OUT
@@ -25,7 +24,8 @@ from tests.conformance.simulation import (
     get_retry_delays,
     states,
 )
-from tests.net.servers import Server, answers, black_holes, drips, hangs, pours, reply
+from tests.support.actions.builders import OPERATOR
+from tests.support.net.servers import Server, answers, black_holes, drips, hangs, pours, reply
 from webhooks_app.actions.deliveries.attempt import send_test
 from webhooks_app.actions.endpoints.lifecycle import pause, resume
 from webhooks_app.core.retries.policies import PRESETS

@@ -9,12 +9,12 @@ from typing import Any
 import pytest
 from django.core.management import CommandError, call_command
 
-from tests.actions.builders import OPERATOR, make_endpoint
-from tests.actions.erasing import gone_on
 from tests.conformance.consumer import Consumer
 from tests.conformance.driving import SECRET, attempts, let_due
-from tests.net.servers import reply
-from tests.pipeline.conftest import Clock
+from tests.support.actions.builders import OPERATOR, make_endpoint
+from tests.support.actions.erasing import gone_on
+from tests.support.net.servers import reply
+from tests.support.pipeline.fixtures import Clock
 from webhooks_app.actions.access.actor import Actor
 from webhooks_app.actions.deliveries.attempt import resend
 from webhooks_app.actions.deliveries.evidence import export_evidence

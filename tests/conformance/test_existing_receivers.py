@@ -11,7 +11,7 @@ import standardwebhooks
 from svix.webhooks import Webhook, WebhookVerificationError
 
 from tests.conformance.consumer import Consumer, Request
-from tests.pipeline.driving import tick
+from tests.support.pipeline.driving import tick
 from webhooks_app import endpoints
 from webhooks_app.core.signing import sign_request
 from webhooks_app.core.signing.keys import TextSecret

@@ -6,7 +6,6 @@ from itertools import pairwise
 
 import pytest
 
-from tests.actions.builders import OPERATOR
 from tests.conformance.driving import now
 from tests.conformance.failures import FailureTrigger
 from tests.conformance.simulation import (
@@ -23,7 +22,8 @@ from tests.conformance.simulation import (
     get_retry_delays,
     states,
 )
-from tests.net.servers import reply
+from tests.support.actions.builders import OPERATOR
+from tests.support.net.servers import reply
 from webhooks_app.actions.deliveries.attempt import send_test
 from webhooks_app.actions.endpoints.update import update_endpoint
 from webhooks_app.models import Attempt, Delivery, Endpoint, EndpointState

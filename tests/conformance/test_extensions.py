@@ -8,11 +8,11 @@ import pytest
 from django.core.checks import run_checks
 from django.test import Client
 
-from tests.actions.builders import OPERATOR
 from tests.conformance.consumer import Consumer
 from tests.conformance.driving import attempts, delivery, emit_event, let_due
-from tests.pipeline.conftest import Clock
-from tests.pipeline.driving import tick
+from tests.support.actions.builders import OPERATOR
+from tests.support.pipeline.driving import tick
+from tests.support.pipeline.fixtures import Clock
 from webhooks_app import endpoints
 from webhooks_app.actions.access.actor import PERMISSIONS
 from webhooks_app.actions.access.api_keys import create_api_key

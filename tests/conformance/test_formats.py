@@ -14,14 +14,14 @@ from cloudevents.core.bindings.http import HTTPMessage, from_http_event
 from cryptography.exceptions import InvalidSignature
 from django.test import Client
 
-from tests.actions.builders import OPERATOR, make_endpoint
 from tests.conformance.consumer import Consumer, Request
 from tests.conformance.driving import SECRET, attempts, delivery, let_due
 from tests.conformance.format_checks import check, public_keys
-from tests.data_formats import DATA_FORMATS
-from tests.net.servers import reply
-from tests.node_verifier import FOLDER as NODE
-from tests.pipeline.conftest import Clock
+from tests.support.actions.builders import OPERATOR, make_endpoint
+from tests.support.data_formats import DATA_FORMATS
+from tests.support.net.servers import reply
+from tests.support.pipeline.fixtures import Clock
+from tests.support.plugins.node_verifier import FOLDER as NODE
 from webhooks_app import event_types
 from webhooks_app.actions.deliveries.attempt import send_test
 from webhooks_app.actions.deliveries.replay import replay

@@ -11,8 +11,8 @@ from django.urls import reverse
 from tests.conformance.driving import now
 from tests.conformance.monitoring import Monitor, scrape
 from tests.conformance.simulation import OK, SERVER_ERROR, busy
-from tests.ops.prometheus import Prometheus
-from tests.servers import requires
+from tests.support.ops.prometheus import Prometheus
+from tests.support.plugins.servers import requires
 from tests.week import host
 from webhooks_app import endpoints
 from webhooks_app.destinations.kinds import get_batch_limits

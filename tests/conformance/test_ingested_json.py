@@ -6,12 +6,12 @@ from typing import Any
 
 import pytest
 
-from tests.actions.builders import make_endpoint
-from tests.api.client import Api
-from tests.api.conftest import api, mine, tenants
 from tests.conformance.consumer import Consumer
-from tests.data_formats import DATA_FORMATS
-from tests.pipeline.driving import run_pipeline
+from tests.support.actions.builders import make_endpoint
+from tests.support.api.client import Api
+from tests.support.api.fixtures import api, mine, tenants
+from tests.support.data_formats import DATA_FORMATS
+from tests.support.pipeline.driving import run_pipeline
 from webhooks_app.models import OutboxEntry
 
 __all__ = ["api", "mine", "tenants"]

@@ -17,9 +17,9 @@ from django.test import Client
 from django.urls import resolve, reverse
 from django.utils.html import escape
 
-from tests.admin.pages import fields_of, settings_url
-from tests.api.client import Api
-from tests.management.calling import run
+from tests.support.api.client import Api
+from tests.support.commands import run
+from tests.support.pages.admin import fields_of, settings_url
 from webhooks_app import endpoints, event_type, event_types
 from webhooks_app.actions.access.actor import PERMISSIONS, Actor, operator
 from webhooks_app.actions.access.api_keys import create_api_key

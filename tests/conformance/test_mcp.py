@@ -8,12 +8,12 @@ from typing import Any
 import pytest
 from standardwebhooks import Webhook
 
-from tests.actions.builders import OPERATOR, make_endpoint, tenant, together
 from tests.conformance.consumer import Consumer
 from tests.conformance.driving import SECRET, attempts, now
-from tests.net.servers import reply
-from tests.pipeline.conftest import Clock
-from tests.pipeline.driving import tick
+from tests.support.actions.builders import OPERATOR, make_endpoint, tenant, together
+from tests.support.net.servers import reply
+from tests.support.pipeline.driving import tick
+from tests.support.pipeline.fixtures import Clock
 from webhooks_app import event_types
 from webhooks_app.actions.endpoints import url_verification
 from webhooks_app.actions.endpoints.lifecycle import disable, pause, resume

@@ -8,9 +8,9 @@ from django.db.backends.signals import connection_created
 
 from tests.conformance.consumer import Consumer
 from tests.conformance.driving import emit_event
-from tests.net.servers import reply
-from tests.pipeline.conftest import until, worker
-from tests.pipeline.driving import committed
+from tests.support.net.servers import reply
+from tests.support.pipeline.driving import committed
+from tests.support.pipeline.fixtures import until, worker
 from webhooks_app.models import Attempt, Endpoint
 
 __all__ = ["until", "worker"]

@@ -8,12 +8,12 @@ import pytest
 import standardwebhooks
 import svix.webhooks
 
-from tests.actions.builders import OPERATOR, make_endpoint
 from tests.conformance.consumer import Consumer, Request
 from tests.conformance.driving import SECRET, attempts, delivery, let_due
-from tests.net.servers import reply
-from tests.node_verifier import NodeVerify
-from tests.pipeline.conftest import Clock
+from tests.support.actions.builders import OPERATOR, make_endpoint
+from tests.support.net.servers import reply
+from tests.support.pipeline.fixtures import Clock
+from tests.support.plugins.node_verifier import NodeVerify
 from webhooks_app.actions.deliveries.attempt import send_test
 from webhooks_app.actions.deliveries.replay import replay
 from webhooks_app.actions.endpoints.lifecycle import enable

@@ -8,11 +8,11 @@ from typing import Any
 import pytest
 from django.core.checks import run_checks
 
-from tests.actions.builders import OPERATOR, make_endpoint
 from tests.conformance.consumer import Consumer
 from tests.conformance.driving import now
-from tests.net.servers import reply
-from tests.pipeline.conftest import Clock
+from tests.support.actions.builders import OPERATOR, make_endpoint
+from tests.support.net.servers import reply
+from tests.support.pipeline.fixtures import Clock
 from webhooks_app.actions.deliveries import attempt as attempt_module
 from webhooks_app.actions.deliveries.attempt import send_test
 from webhooks_app.actions.endpoints import url_verification

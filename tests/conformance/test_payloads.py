@@ -6,12 +6,12 @@ from typing import Any
 
 import pytest
 
-from tests.actions.builders import OPERATOR, make_endpoint
 from tests.conformance.consumer import Consumer
 from tests.conformance.driving import let_due
-from tests.data_formats import DATA_FORMATS
-from tests.net.servers import reply
-from tests.pipeline.conftest import Clock
+from tests.support.actions.builders import OPERATOR, make_endpoint
+from tests.support.data_formats import DATA_FORMATS
+from tests.support.net.servers import reply
+from tests.support.pipeline.fixtures import Clock
 from webhooks_app import event_types
 from webhooks_app.actions.deliveries.replay import replay
 from webhooks_app.actions.endpoints.formats import MAX_FORMAT_HISTORY

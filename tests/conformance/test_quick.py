@@ -2,7 +2,6 @@
 
 import pytest
 
-from tests.actions.builders import OPERATOR
 from tests.conformance.failures import FailureTrigger
 from tests.conformance.format_checks import check
 from tests.conformance.simulation import (
@@ -19,7 +18,8 @@ from tests.conformance.simulation import (
     offsets,
     states,
 )
-from tests.net.servers import reply
+from tests.support.actions.builders import OPERATOR
+from tests.support.net.servers import reply
 from webhooks_app.actions.endpoints.register import register_endpoint
 
 pytestmark = pytest.mark.once

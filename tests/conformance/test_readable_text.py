@@ -8,7 +8,7 @@ from django.core import mail
 from django.urls import reverse
 
 from tests.conformance.consumer import Consumer
-from tests.net.servers import reply
+from tests.support.net.servers import reply
 from webhooks_app import endpoints
 from webhooks_app.notifications.incidents import send_owner_emails
 from webhooks_app.ops.alerts.sending import send_alerts
@@ -63,7 +63,10 @@ def test_slack_fallback_has_the_fields_without_markup(consumer: Consumer, emit: 
 def test_emails_and_pages(
     text: str, shown: str, product: Any, consumer: Consumer, emit: Any, client: Any, django_user_model: Any
 ):
-    product(OWNER_EMAILS=f"{__name__}.get_owner_emails", ACTOR_RESOLVER="tests.portal.conftest.actor_of")
+    product(
+        OWNER_EMAILS=f"{__name__}.get_owner_emails",
+        ACTOR_RESOLVER="tests.support.pages.portal_fixtures.actor_of",
+    )
     endpoint, _ = endpoints.create(consumer.url, ["*"], "acme")
     type(endpoint).objects.update(description=text)
     consumer.answer(reply("410 Gone"))

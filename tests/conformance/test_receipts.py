@@ -10,13 +10,13 @@ from typing import Any
 import pytest
 from django.test import Client
 
-from tests.actions.builders import OPERATOR, make_endpoint
 from tests.conformance.consumer import Consumer, Request
 from tests.conformance.driving import SECRET, attempts, delivery, let_due
-from tests.net.servers import reply
-from tests.ops.scraping import scrape
-from tests.pipeline.conftest import Clock
-from tests.pipeline.driving import claim, send, tick
+from tests.support.actions.builders import OPERATOR, make_endpoint
+from tests.support.net.servers import reply
+from tests.support.ops.scraping import scrape
+from tests.support.pipeline.driving import claim, send, tick
+from tests.support.pipeline.fixtures import Clock
 from webhooks_app.actions.deliveries.attempt import resend
 from webhooks_app.actions.deliveries.cancel import cancel
 from webhooks_app.actions.deliveries.evidence import export_evidence

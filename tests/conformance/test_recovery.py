@@ -7,7 +7,6 @@ from typing import Any
 import pytest
 import standardwebhooks
 
-from tests.actions.builders import OPERATOR
 from tests.conformance.driving import SECRET, now
 from tests.conformance.simulation import (
     EVERY_POLICY,
@@ -19,6 +18,7 @@ from tests.conformance.simulation import (
     offsets,
     states,
 )
+from tests.support.actions.builders import OPERATOR
 from webhooks_app.actions.deliveries.attempt import resend
 from webhooks_app.actions.deliveries.cancel import cancel
 from webhooks_app.actions.deliveries.replay import replay

@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 from cloudevents.core.bindings.http import HTTPMessage, from_http_event
 
-from tests.actions.builders import OPERATOR
 from tests.conformance.consumer import Consumer, Request
+from tests.support.actions.builders import OPERATOR
 from webhooks_app import event_types
 from webhooks_app.actions.deliveries.replay import replay
 from webhooks_app.actions.endpoints.register import register_endpoint

@@ -14,10 +14,10 @@ from django.contrib.auth.models import User
 from django.test import Client
 from standardwebhooks import Webhook
 
-from tests.admin.rows import OPERATOR
 from tests.conformance.consumer import HOST, Consumer, Request
 from tests.conformance.driving import SECRET, delivery
-from tests.net.servers import Authority
+from tests.support.net.servers import Authority
+from tests.support.pages.rows import OPERATOR
 from webhooks_app.actions.endpoints.register import register_endpoint
 from webhooks_app.actions.endpoints.update import update_endpoint
 from webhooks_app.models import Attempt, Endpoint
@@ -32,7 +32,7 @@ UNPRINTABLE = "12\u00a0€ 👩\u200d👧 \u0645\u06cc\u200c\u0631 \u202e1\x7f"
 
 @pytest.fixture(autouse=True)
 def _resolver(product: Callable[..., None]) -> None:
-    product(ACTOR_RESOLVER="tests.portal.conftest.actor_of")
+    product(ACTOR_RESOLVER="tests.support.pages.portal_fixtures.actor_of")
 
 
 def register(consumer: Consumer, **values: Any) -> Endpoint:

@@ -10,7 +10,7 @@ from django.urls import reverse
 
 from tests.conformance.consumer import Consumer
 from tests.conformance.driving import attempts, delivery
-from tests.net.servers import Connection, reply
+from tests.support.net.servers import Connection, reply
 from webhooks_app.actions.access.actor import operator
 from webhooks_app.actions.access.api_keys import create_api_key
 from webhooks_app.models import Endpoint

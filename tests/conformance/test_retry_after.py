@@ -8,8 +8,8 @@ import pytest
 
 from tests.conformance.consumer import Consumer
 from tests.conformance.driving import attempts, delivery, let_due, now
-from tests.net.servers import reply
-from tests.pipeline.conftest import Clock
+from tests.support.net.servers import reply
+from tests.support.pipeline.fixtures import Clock
 from webhooks_app.models import Delivery, Endpoint, EndpointState
 from webhooks_app.worker import inline
 

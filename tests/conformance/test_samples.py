@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
-from tests.actions.builders import OPERATOR
 from tests.conformance.consumer import Consumer
+from tests.support.actions.builders import OPERATOR
 from webhooks_app import endpoints
 from webhooks_app.actions.endpoints.register import register_endpoint
 

@@ -7,11 +7,11 @@ from typing import Any
 
 import pytest
 
-from tests.actions.builders import make_endpoint
 from tests.conformance.consumer import HOST, Consumer
 from tests.conformance.driving import attempts, delivery, let_due
-from tests.net.servers import reply
-from tests.pipeline.conftest import Clock
+from tests.support.actions.builders import make_endpoint
+from tests.support.net.servers import reply
+from tests.support.pipeline.fixtures import Clock
 from webhooks_app.core.retries.policies import PRESETS
 from webhooks_app.models import Delivery, Endpoint, EndpointState
 from webhooks_app.net import guard

@@ -12,12 +12,12 @@ from django.test import Client
 from django.urls import reverse
 from standardwebhooks import Webhook
 
-from tests.actions.builders import OPERATOR, make_endpoint
 from tests.conformance.consumer import Consumer
 from tests.conformance.driving import SECRET, delivery, let_due
-from tests.conformance.stored_data import contains_secret, iter_encodings, lines, tables
-from tests.net.servers import reply
-from tests.pipeline.conftest import Clock
+from tests.support.actions.builders import OPERATOR, make_endpoint
+from tests.support.net.servers import reply
+from tests.support.pipeline.fixtures import Clock
+from tests.support.stored_data import contains_secret, iter_encodings, lines, tables
 from webhooks_app.actions.access.api_keys import create_api_key
 from webhooks_app.actions.endpoints.secrets import rotate_secret
 from webhooks_app.conf import current

@@ -9,7 +9,7 @@ from django.db import OperationalError
 from tests.conformance.driving import SECRET, now
 from tests.conformance.monitoring import Monitor, scrape
 from tests.conformance.simulation import SERVER_ERROR, busy
-from tests.management.calling import run
+from tests.support.commands import run
 from webhooks_app import endpoints
 from webhooks_app.destinations import secret_resolver
 from webhooks_app.destinations.broker import refused

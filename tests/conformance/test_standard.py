@@ -7,7 +7,6 @@ from datetime import timedelta
 import pytest
 import standardwebhooks
 
-from tests.actions.builders import OPERATOR, make_endpoint
 from tests.conformance.driving import SECRET, now
 from tests.conformance.simulation import (
     SERVER_ERROR,
@@ -23,7 +22,8 @@ from tests.conformance.simulation import (
     get_retry_delays,
     offsets,
 )
-from tests.net.servers import reply
+from tests.support.actions.builders import OPERATOR, make_endpoint
+from tests.support.net.servers import reply
 from webhooks_app.actions.endpoints.lifecycle import disable, enable, resume
 from webhooks_app.core.ids import system_event_id
 from webhooks_app.models import Delivery, EndpointState, Event, OutboxEntry, Partner, Tenant

@@ -6,11 +6,11 @@ from typing import Any
 import pytest
 import standardwebhooks
 
-from tests.actions.builders import make_endpoint
 from tests.conformance.consumer import HOST, Consumer
 from tests.conformance.driving import SECRET, attempts, delivery, let_due
-from tests.net.servers import OK, Server, answers, reply
-from tests.pipeline.conftest import Clock
+from tests.support.actions.builders import make_endpoint
+from tests.support.net.servers import OK, Server, answers, reply
+from tests.support.pipeline.fixtures import Clock
 from webhooks_app.models import Delivery, Endpoint, EndpointState, Event
 from webhooks_app.worker import inline
 

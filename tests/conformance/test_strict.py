@@ -12,7 +12,6 @@ from typing import Any
 import pytest
 from cloudevents.core.bindings.http import HTTPMessage, from_http_event
 
-from tests.actions.builders import OPERATOR, make_endpoint
 from tests.conformance.driving import now
 from tests.conformance.failures import FailureTrigger
 from tests.conformance.format_checks import check
@@ -32,7 +31,8 @@ from tests.conformance.simulation import (
     offsets,
     states,
 )
-from tests.net.servers import reply
+from tests.support.actions.builders import OPERATOR, make_endpoint
+from tests.support.net.servers import reply
 from webhooks_app.actions.deliveries.attempt import resend
 from webhooks_app.actions.deliveries.cancel import cancel
 from webhooks_app.actions.endpoints.lifecycle import delete_endpoint, disable, pause, resume

@@ -8,7 +8,6 @@ from typing import Any
 import pytest
 import standardwebhooks
 
-from tests.actions.builders import OPERATOR, make_endpoint
 from tests.conformance.driving import SECRET, now
 from tests.conformance.simulation import (
     OK,
@@ -20,7 +19,8 @@ from tests.conformance.simulation import (
     get_recipient_ids,
     states,
 )
-from tests.net.servers import reply
+from tests.support.actions.builders import OPERATOR, make_endpoint
+from tests.support.net.servers import reply
 from webhooks_app.actions.deliveries.attempt import send_test
 from webhooks_app.actions.endpoints.lifecycle import delete_endpoint, disable, enable
 from webhooks_app.models import Attempt, Delivery, EndpointState, Partner, Tenant

@@ -4,11 +4,11 @@ import json
 from datetime import timedelta
 from typing import Any
 
-from tests.actions.builders import make_endpoint
 from tests.conformance.consumer import Consumer
-from tests.net.servers import reply
-from tests.pipeline.conftest import Clock
-from tests.pipeline.driving import tick
+from tests.support.actions.builders import make_endpoint
+from tests.support.net.servers import reply
+from tests.support.pipeline.driving import tick
+from tests.support.pipeline.fixtures import Clock
 
 
 def test_failed_event_holds_back_only_its_own_subject(db: None, consumer: Consumer, emit: Any, clock: Clock):

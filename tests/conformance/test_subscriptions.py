@@ -6,8 +6,8 @@ from typing import Any
 import pytest
 from django.test import Client
 
-from tests.actions.builders import OPERATOR
 from tests.conformance.consumer import Consumer
+from tests.support.actions.builders import OPERATOR
 from webhooks_app.actions.access.api_keys import create_api_key
 from webhooks_app.models import Partner, Tenant
 

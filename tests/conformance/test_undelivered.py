@@ -11,7 +11,7 @@ from django.urls import reverse
 from tests.conformance.driving import now
 from tests.conformance.monitoring import Monitor
 from tests.conformance.simulation import OK, SERVER_ERROR
-from tests.net.servers import reply
+from tests.support.net.servers import reply
 from webhooks_app import endpoints
 from webhooks_app.actions.access.actor import PERMISSIONS, Actor
 from webhooks_app.actions.deliveries import eligible

@@ -8,11 +8,11 @@ import pytest
 import requests
 from django.test import Client
 
-from tests.actions.builders import OPERATOR, make_endpoint
 from tests.conformance.consumer import Consumer
 from tests.conformance.driving import attempts
 from tests.conformance.failures import KINDS, FailureTrigger
-from tests.conformance.stored_data import lines, tables
+from tests.support.actions.builders import OPERATOR, make_endpoint
+from tests.support.stored_data import lines, tables
 from webhooks_app import signals
 from webhooks_app.actions.access.api_keys import create_api_key
 from webhooks_app.actions.deliveries.attempt import send_test

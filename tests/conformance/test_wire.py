@@ -10,11 +10,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.actions.builders import OPERATOR, make_endpoint
 from tests.conformance.consumer import HOST, Consumer
 from tests.conformance.driving import SECRET, attempts, delivery, let_due
-from tests.net.servers import reply
-from tests.pipeline.conftest import Clock
+from tests.support.actions.builders import OPERATOR, make_endpoint
+from tests.support.net.servers import reply
+from tests.support.pipeline.fixtures import Clock
 from webhooks_app import __version__
 from webhooks_app.actions.endpoints.update import update_endpoint
 from webhooks_app.models import Endpoint, OutboxEntry

@@ -19,9 +19,9 @@ import pytest
 import trustme
 
 from scripts.services import Server
-from tests.forking import run_in_child
-from tests.servers import private
-from tests.timeouts import TIMEOUT_SECONDS
+from tests.support.forking import run_in_child
+from tests.support.plugins.servers import private
+from tests.support.timeouts import TIMEOUT_SECONDS
 from webhooks_app.core.formats import Content
 from webhooks_app.core.retries.policies import STANDARD
 from webhooks_app.core.signing import SigningKey

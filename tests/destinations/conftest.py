@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from tests.sources.topics.reading import until
-from tests.stalls import ignore_stalls
+from tests.support.brokers.reading import until
+from tests.support.stalls import ignore_stalls
 from webhooks_app.destinations.broker import Connections
 from webhooks_app.destinations.kafka_errors import CLIENT_ID
 

@@ -8,9 +8,9 @@ import pytest
 from django.test import Client
 from django.urls import reverse
 
-from tests.api.client import Api
-from tests.api.conftest import api, mine, tenants
-from tests.credentials.support import deliver, register
+from tests.support.api.client import Api
+from tests.support.api.fixtures import api, mine, tenants
+from tests.support.credentials import deliver, register
 from webhooks_app.core.errors.causes import explain_failure
 from webhooks_app.core.states import AttemptResult
 

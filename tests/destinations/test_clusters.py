@@ -10,10 +10,17 @@ import pytest
 
 from scripts.servers.processes import ask
 from scripts.services import Redis
-from tests.clusters import NatsCluster, RabbitCluster, RedisCluster, eventually, hosts, running
-from tests.servers import requires
-from tests.sources.topics.reading import OPERATOR, worker, written
-from tests.sources.topics.reading import event as cloud_event
+from tests.support.brokers.clusters import (
+    NatsCluster,
+    RabbitCluster,
+    RedisCluster,
+    eventually,
+    hosts,
+    running,
+)
+from tests.support.brokers.reading import OPERATOR, worker, written
+from tests.support.brokers.reading import event as cloud_event
+from tests.support.plugins.servers import requires
 from webhooks_app.core.formats import Content
 from webhooks_app.destinations.config import EndpointConfig, Login
 from webhooks_app.topics.subscriptions import create_subscription

@@ -3,7 +3,7 @@
 import pytest
 from django.db import connection
 
-from tests.pipeline.factories import EndpointFactory
+from tests.support.pipeline.factories import EndpointFactory
 from webhooks_app.db.batching import PREPARE_STATEMENTS
 from webhooks_app.destinations.config import load_configs
 

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from scripts.services import Kafka, Server, Tansu
-from tests.sources.topics.reading import until
+from tests.support.brokers.reading import until
 from webhooks_app.core.addresses.ssrf import Refused
 from webhooks_app.core.errors.causes import explain_failure
 from webhooks_app.core.validation import InvalidValue

@@ -15,13 +15,13 @@ import pytest
 from kafka.producer.future import FutureRecordMetadata
 
 from scripts.services import Kafka
-from tests.forking import run_in_child
-from tests.net.relaying import relay
-from tests.net.servers import Server
-from tests.servers import private
-from tests.sources.topics import reading
-from tests.sources.topics.reading import Topics, until, worker, written
-from tests.timeouts import TIMEOUT_SECONDS
+from tests.support.brokers import reading
+from tests.support.brokers.reading import Topics, until, worker, written
+from tests.support.forking import run_in_child
+from tests.support.net.relaying import relay
+from tests.support.net.servers import Server
+from tests.support.plugins.servers import private
+from tests.support.timeouts import TIMEOUT_SECONDS
 from webhooks_app.destinations.config import EndpointConfig, Login
 from webhooks_app.destinations.kafka_errors import CLIENT_ID
 from webhooks_app.exceptions import ProxyUnavailable

@@ -6,9 +6,9 @@ from typing import Any
 import pytest
 from django.db import connection
 
-from tests.actions.builders import OPERATOR, make_endpoint
-from tests.core.signing_samples import URL
-from tests.destinations.fake_kms import Kms
+from tests.support.actions.builders import OPERATOR, make_endpoint
+from tests.support.brokers.fake_kms import Kms
+from tests.support.signing_samples import URL
 from webhooks_app.actions.endpoints.secrets import rotate_secret
 from webhooks_app.conf import current
 from webhooks_app.core.proofs.verification import verify

@@ -10,7 +10,7 @@ from contextlib import suppress
 import pytest
 import trustme
 
-from tests.net.servers import Server, answers, reply
+from tests.support.net.servers import Server, answers, reply
 from webhooks_app.actions.access.actor import operator
 from webhooks_app.actions.deliveries.attempt import send_test
 from webhooks_app.actions.endpoints.register import register_endpoint

@@ -13,7 +13,7 @@ import pytest
 import trustme
 
 from scripts.services import Nats, Server
-from tests.servers import requires
+from tests.support.plugins.servers import requires
 from webhooks_app.core.errors.causes import explain_failure
 from webhooks_app.core.validation import InvalidValue
 from webhooks_app.destinations.config import Login

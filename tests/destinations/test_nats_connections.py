@@ -11,11 +11,11 @@ import pytest
 import trustme
 
 from scripts.services import Nats, Server
-from tests.forking import run_in_child
-from tests.net.relaying import relay
-from tests.net.servers import Server as ProxyServer
-from tests.servers import private, requires
-from tests.sources.topics import reading
+from tests.support.brokers import reading
+from tests.support.forking import run_in_child
+from tests.support.net.relaying import relay
+from tests.support.net.servers import Server as ProxyServer
+from tests.support.plugins.servers import private, requires
 from webhooks_app.destinations.config import Login
 from webhooks_app.destinations.network import check_endpoint_url
 from webhooks_app.exceptions import InvalidRequest

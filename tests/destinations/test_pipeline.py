@@ -7,7 +7,7 @@ from django.db import transaction
 from django.test import Client
 from django.urls import reverse
 
-from tests.actions.builders import tenant
+from tests.support.actions.builders import tenant
 from webhooks_app import emit
 from webhooks_app.actions.deliveries.attempt import resend, send_test
 from webhooks_app.actions.deliveries.replay import replay

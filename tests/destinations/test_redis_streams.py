@@ -5,7 +5,7 @@ import redis
 
 from scripts.servers.processes import wait_until
 from scripts.services import Redis, Server
-from tests.timeouts import TIMEOUT_SECONDS
+from tests.support.timeouts import TIMEOUT_SECONDS
 from webhooks_app.core.errors.causes import explain_failure
 from webhooks_app.core.validation import InvalidValue
 from webhooks_app.destinations.broker import Connections

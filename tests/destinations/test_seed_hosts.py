@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from tests.actions.builders import tenant
+from tests.support.actions.builders import tenant
 from webhooks_app.actions.access.actor import operator
 from webhooks_app.actions.endpoints.register import register_endpoint
 from webhooks_app.actions.endpoints.update import update_endpoint

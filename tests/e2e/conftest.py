@@ -12,7 +12,7 @@ from tests.e2e.broker import Broker, celery_uses, redis_broker
 from tests.e2e.database import alias_for, fresh_database
 from tests.e2e.settings import webhooks
 from tests.e2e.stage import Stage
-from tests.receiver import Receiver
+from tests.support.net.receiver import Receiver
 from webhooks_app.destinations import https
 from webhooks_app.pipeline import publisher
 

@@ -10,7 +10,7 @@ from typing import Any, Self
 from django.db import connections
 
 from tests.e2e.settings import ALIAS
-from tests.receiver import Post, Receiver
+from tests.support.net.receiver import Post, Receiver
 from webhooks_app.core.ids import format_id
 
 

@@ -17,8 +17,8 @@ from tests.e2e.broker import Broker, Ticker
 from tests.e2e.choice import Choice
 from tests.e2e.processes import Beat, Process, Worker
 from tests.e2e.settings import ALIAS
-from tests.receiver import Receiver
-from tests.timeouts import TIMEOUT_SECONDS
+from tests.support.net.receiver import Receiver
+from tests.support.timeouts import TIMEOUT_SECONDS
 from webhooks_app import emit, emit_many
 from webhooks_app.actions.access.actor import operator
 from webhooks_app.actions.endpoints.register import register_endpoint

@@ -12,7 +12,7 @@ from tests.e2e.broker import redis_broker
 from tests.e2e.invariants import check
 from tests.e2e.settings import ALIAS
 from tests.e2e.stage import QUICK
-from tests.receiver import Reply
+from tests.support.net.receiver import Reply
 from webhooks_app.actions.endpoints.lifecycle import pause, resume
 from webhooks_app.db import transactions
 from webhooks_app.models import Tenant

@@ -12,7 +12,7 @@ import yaml
 from scripts.servers.processes import free_port, wait_until
 from tests.e2e.choice import Choice
 from tests.e2e.processes import ROOT, Process
-from tests.timeouts import TIMEOUT_SECONDS
+from tests.support.timeouts import TIMEOUT_SECONDS
 
 SERVICES = yaml.safe_load((ROOT / "docker-compose.yml").read_text())["services"]
 MANUAL = (ROOT / "docs/howto/production.md").read_text()

@@ -6,7 +6,7 @@ import pytest
 
 from tests.e2e.invariants import check
 from tests.e2e.stage import QUICK
-from tests.receiver import Reply
+from tests.support.net.receiver import Reply
 from webhooks_app.pipeline.publisher import FAN_OUT
 
 

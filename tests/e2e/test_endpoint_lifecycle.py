@@ -3,7 +3,7 @@
 import pytest
 
 from tests.e2e.invariants import check
-from tests.receiver import Reply
+from tests.support.net.receiver import Reply
 from webhooks_app.actions.deliveries.replay import replay
 from webhooks_app.actions.endpoints.lifecycle import delete_endpoint, disable, enable
 from webhooks_app.actions.endpoints.update import update_endpoint

@@ -9,7 +9,7 @@ import pytest
 from scripts.servers.processes import signal_tree
 from tests.e2e.invariants import check
 from tests.e2e.stage import QUICK
-from tests.receiver import Reply
+from tests.support.net.receiver import Reply
 
 SHORT_GUARD = "2s"
 GUARD = "webhooks_app.db.dialect.postgresql:IDLE_TRANSACTION_TIMEOUT"

@@ -13,7 +13,7 @@ import pytest
 
 from tests.e2e.invariants import check
 from tests.e2e.stage import QUICK, SHORT_LEASE
-from tests.receiver import Reply
+from tests.support.net.receiver import Reply
 
 # An endpoint's initial concurrency limit. Each recorded batch doubles it.
 WINDOW = 4

@@ -5,7 +5,7 @@ import json
 
 import redis
 
-from tests.timeouts import TIMEOUT_SECONDS
+from tests.support.timeouts import TIMEOUT_SECONDS
 from webhooks_app.pipeline import publisher
 
 LIMIT = 1024

@@ -7,7 +7,7 @@ import pytest
 from tests.e2e.invariants import check, check_order
 from tests.e2e.settings import ALIAS
 from tests.e2e.stage import QUICK
-from tests.receiver import Reply
+from tests.support.net.receiver import Reply
 from webhooks_app.db import transactions
 from webhooks_app.models import Endpoint
 from webhooks_app.ops.health import Health

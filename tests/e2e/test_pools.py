@@ -9,7 +9,7 @@ import pytest
 from scripts.servers.processes import wait_until
 from tests.e2e.invariants import check
 from tests.e2e.processes import ProcessError
-from tests.receiver import Reply
+from tests.support.net.receiver import Reply
 
 
 @pytest.mark.parametrize("pool", ["prefork", "threads", pytest.param("solo", marks=pytest.mark.chaos)])

@@ -8,7 +8,7 @@ from tests.e2e.broker import redis_broker
 from tests.e2e.invariants import check, rows
 from tests.e2e.settings import ALIAS
 from tests.e2e.stage import SHORT_LEASE
-from tests.receiver import Reply
+from tests.support.net.receiver import Reply
 
 
 class Emitter(threading.Thread):

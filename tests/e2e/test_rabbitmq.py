@@ -3,7 +3,7 @@
 from tests.e2e.broker import rabbitmq_broker
 from tests.e2e.invariants import check
 from tests.e2e.test_redis import emit_without_waiting
-from tests.receiver import Reply
+from tests.support.net.receiver import Reply
 
 
 def test_delivery_survives_frozen_and_stopped_broker(make_stage, own_rabbitmq):

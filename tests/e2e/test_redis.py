@@ -13,8 +13,8 @@ import redis
 from tests.e2e.broker import Broker
 from tests.e2e.invariants import check
 from tests.e2e.stage import QUICK
-from tests.receiver import Reply
-from tests.timeouts import TIMEOUT_SECONDS
+from tests.support.net.receiver import Reply
+from tests.support.timeouts import TIMEOUT_SECONDS
 from webhooks_app.pipeline import publisher
 
 # The longest time for which an unresponsive broker may block a caller.

@@ -7,7 +7,7 @@ import pytest
 from tests.e2e.invariants import check
 from tests.e2e.processes import Process
 from tests.e2e.stage import SHORT_LEASE
-from tests.receiver import Reply
+from tests.support.net.receiver import Reply
 
 
 class RunCommand(Process):

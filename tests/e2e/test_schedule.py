@@ -8,7 +8,7 @@ import pytest
 from tests.e2e.broker import redis_broker
 from tests.e2e.invariants import check
 from tests.e2e.stage import QUICK
-from tests.receiver import Receiver, Reply
+from tests.support.net.receiver import Receiver, Reply
 from webhooks_app.pipeline.publisher import DELIVER
 from webhooks_app.worker import inline
 

@@ -7,7 +7,7 @@ from standardwebhooks import Webhook
 
 from tests.e2e.broker import redis_broker
 from tests.e2e.invariants import check
-from tests.receiver import Receiver
+from tests.support.net.receiver import Receiver
 from webhooks_app.actions.endpoints.register import register_endpoint
 
 

@@ -11,7 +11,7 @@ from tests.e2e.conftest import forget_process_state
 from tests.e2e.database import alias_for
 from tests.e2e.settings import ALIAS, webhooks
 from tests.e2e.stage import Stage
-from tests.receiver import Receiver, Reply
+from tests.support.net.receiver import Receiver, Reply
 
 
 @pytest.fixture

@@ -8,8 +8,8 @@ import pytest
 from tests.e2e.broker import rabbitmq_broker, redis_broker
 from tests.e2e.invariants import check
 from tests.e2e.test_recovery import begin, fanned_out, missed, state
-from tests.receiver import Reply
-from tests.relay import Relay
+from tests.support.net.receiver import Reply
+from tests.support.net.relay import Relay
 from webhooks_app.pipeline import publisher
 
 POLICY = {"waits": [1] * 12, "jitter": 0.0, "connect_timeout": 2.0, "total_timeout": 2.0}

@@ -11,13 +11,13 @@ import requests
 from django.db import connection, transaction
 from django.test import Client
 
-from tests.admin import rows
-from tests.admin.pages import fields_of, settings_url, verb_url
 from tests.e2e.choice import Choice
 from tests.e2e.processes import Process
-from tests.net.names import NameServer
-from tests.receiver import Receiver, Reply
-from tests.timeouts import TIMEOUT_SECONDS
+from tests.support.net.names import NameServer
+from tests.support.net.receiver import Receiver, Reply
+from tests.support.pages import rows
+from tests.support.pages.admin import fields_of, settings_url, verb_url
+from tests.support.timeouts import TIMEOUT_SECONDS
 from webhooks_app import emit
 from webhooks_app.actions.access.actor import PERMISSIONS, operator
 from webhooks_app.actions.access.api_keys import create_api_key
@@ -95,7 +95,7 @@ def start_site(settings, tmp_path, receiver, name_server, django_user_model):
         "TOPIC_SOURCES": ["redis"],
         "DESTINATIONS": ["redis"],
         "STATIC_HOSTS": {"*.e2e": ["127.0.0.1"]},
-        "ACTOR_RESOLVER": "tests.portal.conftest.actor_of",
+        "ACTOR_RESOLVER": "tests.support.pages.portal_fixtures.actor_of",
     }
     user = django_user_model.objects.create_superuser("jo@acme")
 

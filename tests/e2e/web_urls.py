@@ -5,7 +5,8 @@ from django.db import connection, transaction
 from django.http import JsonResponse
 from django.urls import path
 
-from tests import network, urls
+from tests import urls
+from tests.support.plugins import network
 
 network.install()
 network.name_servers.append(settings.SITE["name_server"])

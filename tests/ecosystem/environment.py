@@ -6,7 +6,7 @@ import sys
 from pathlib import Path
 
 from tests.hosts.host import ROOT, uv
-from tests.migrations.databases import made
+from tests.support.databases import made
 
 FOLDER = ROOT / "build" / "ecosystem"
 REQUIREMENTS = Path(__file__).with_name("requirements.txt")

@@ -8,7 +8,7 @@ from django.core.management import CommandError, call_command
 from jsonschema_rs import Draft202012Validator
 from pydantic import create_model
 
-from tests.event_types.schemas import INTEGER, LARGE, NULL, STRING, record, ref
+from tests.support.schemas import INTEGER, LARGE, NULL, STRING, record, ref
 from webhooks_app import event_type, event_types
 from webhooks_app.core.schemas.changes import find_breaking_changes
 

@@ -9,8 +9,8 @@ from django.urls import reverse
 from jsonschema import Draft202012Validator
 from openapi_spec_validator import validate
 
-from tests.api.client import ROOT
-from tests.event_types.schemas import INTEGER, LARGE, STRING, mesh, record, ref
+from tests.support.api.client import ROOT
+from tests.support.schemas import INTEGER, LARGE, STRING, mesh, record, ref
 from webhooks_app import event_type
 from webhooks_app.exceptions import ConfigurationError
 
@@ -121,7 +121,10 @@ def test_catalog_shows_any_valid_field(client, field, label):
 
 @pytest.mark.parametrize("page", ["webhooks_app:catalogue", "webhooks_portal:events"])
 def test_large_catalogue_has_a_page_for_each_type(client, settings, django_user_model, page):
-    settings.WEBHOOKS = {**settings.WEBHOOKS, "ACTOR_RESOLVER": "tests.portal.conftest.actor_of"}
+    settings.WEBHOOKS = {
+        **settings.WEBHOOKS,
+        "ACTOR_RESOLVER": "tests.support.pages.portal_fixtures.actor_of",
+    }
     client.force_login(django_user_model.objects.create(username="user@acme"))
     for number in range(30):
         event_type(f"a/b{number}", schema=mesh(6))

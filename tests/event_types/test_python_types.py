@@ -16,7 +16,7 @@ from django.db import transaction
 from django.utils.translation import gettext_lazy
 from rest_framework import serializers
 
-from tests.event_types.schemas import STRING, record, ref
+from tests.support.schemas import STRING, record, ref
 from tests.testapp.models import Order
 from webhooks_app import emit, event_type
 from webhooks_app.exceptions import ConfigurationError, InvalidEvent

@@ -19,8 +19,8 @@ import pytest
 from standardwebhooks import Webhook
 
 from scripts.servers.processes import Server, ask, wait_until
-from tests.receiver import Receiver
-from tests.servers import private
+from tests.support.net.receiver import Receiver
+from tests.support.plugins.servers import private
 
 ROOT = Path(__file__).resolve().parents[2]
 PROJECTS = Path(__file__).with_name("projects")

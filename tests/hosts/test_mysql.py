@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from scripts.services import MariaDB, PgBouncer
-from tests.migrations.databases import made
+from tests.support.databases import made
 
 from .host import (
     POLL,

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from scripts.services import MariaDB
-from tests.migrations.databases import made
+from tests.support.databases import made
 
 from .clients import place_order
 from .host import POLL, WSGI, CommandFailed, Host, locked_versions, started

@@ -7,7 +7,7 @@ import pytest
 
 from noxfile import VERSIONS
 from scripts.services import Redis
-from tests.migrations.databases import made
+from tests.support.databases import made
 
 from .clients import Client
 from .host import (

@@ -7,7 +7,7 @@ import psycopg
 import pytest
 
 from scripts.services import Redis
-from tests.migrations.databases import made
+from tests.support.databases import made
 
 from .host import (
     ALL_EXTRAS,

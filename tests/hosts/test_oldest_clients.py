@@ -14,10 +14,10 @@ CLIENTS = ("amqp", "botocore", "kafka-python", "nats-py", "redis")
 TESTS = [
     *(f"tests/destinations/test_{name}.py" for name in ("kafka", "nats", "rabbitmq", "redis_streams", "s3")),
     "tests/destinations/test_aws.py",
-    "tests/test_private_members.py",
+    "tests/compat/test_private_members.py",
     "tests/destinations/test_nats_connections.py",
     "tests/destinations/test_clusters.py::TestRedis",
-    *(f"tests/sources/topics/test_{name}.py" for name in ("kafka", "nats", "rabbitmq", "redis_streams")),
+    *(f"tests/topics/test_{name}.py" for name in ("kafka", "nats", "rabbitmq", "redis_streams")),
 ]
 # These tests spend most of their time waiting for a timeout or a server, and run with the pinned clients.
 SLOW = (

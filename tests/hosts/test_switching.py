@@ -9,8 +9,8 @@ from uuid import UUID
 
 import pytest
 
-from tests.migrations.databases import made
-from tests.receiver import Receiver
+from tests.support.databases import made
+from tests.support.net.receiver import Receiver
 
 from .host import CommandFailed, Host, locked_versions
 

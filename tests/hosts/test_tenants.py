@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.migrations.databases import made
+from tests.support.databases import made
 
 from .host import (
     POLL,

@@ -5,7 +5,7 @@ from uuid import uuid4
 import pytest
 from django.db import connections
 
-from tests.management.calling import run
+from tests.support.commands import run
 from webhooks_app import endpoints
 
 

@@ -10,9 +10,9 @@ from typing import Any
 import pytest
 from django.db.models.signals import post_save
 
-from tests.management.calling import Ran, run
-from tests.pipeline.driving import tick
-from tests.receiver import Receiver
+from tests.support.commands import Ran, run
+from tests.support.net.receiver import Receiver
+from tests.support.pipeline.driving import tick
 from webhooks_app import emit, endpoints, event_type, event_types
 from webhooks_app.models import AuditEntry, Endpoint, EndpointState
 

@@ -10,10 +10,10 @@ import pytest
 from svix.api import Svix, SvixOptions
 from svix.webhooks import Webhook
 
-from tests.management.calling import Ran, run
-from tests.net.servers import Authority
-from tests.pipeline.driving import tick
-from tests.receiver import Receiver
+from tests.support.commands import Ran, run
+from tests.support.net.receiver import Receiver
+from tests.support.net.servers import Authority
+from tests.support.pipeline.driving import tick
 from webhooks_app import emit, endpoints
 from webhooks_app.importing import svix_client
 

@@ -3,8 +3,8 @@
 import pytest
 from django.utils import timezone
 
-from tests.actions.builders import make_endpoint
-from tests.management.calling import run
+from tests.support.actions.builders import make_endpoint
+from tests.support.commands import run
 from webhooks_app.actions.access.actor import operator
 from webhooks_app.actions.access.api_keys import create_api_key
 from webhooks_app.exceptions import ActionError

@@ -3,7 +3,7 @@
 import pytest
 from django.db import connection
 
-from tests.management.calling import run
+from tests.support.commands import run
 from webhooks_app.actions.access.actor import PERMISSIONS
 from webhooks_app.actions.access.api_keys import authenticate
 from webhooks_app.models import ApiKey, AuditEntry

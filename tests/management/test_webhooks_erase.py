@@ -2,8 +2,8 @@
 
 import pytest
 
-from tests.actions.builders import make_event
-from tests.management.calling import run
+from tests.support.actions.builders import make_event
+from tests.support.commands import run
 from webhooks_app.management import base
 from webhooks_app.models import AuditEntry, Event, Job, OutboxEntry
 

@@ -9,8 +9,8 @@ import standardwebhooks
 from django.core.management import CommandError, call_command
 from django.db import transaction
 
-from tests.actions.builders import OPERATOR
-from tests.net.servers import OK, Connection, Server
+from tests.support.actions.builders import OPERATOR
+from tests.support.net.servers import OK, Connection, Server
 from webhooks_app import emit
 from webhooks_app.actions.access.api_keys import create_api_key
 from webhooks_app.management.commands import webhooks_listen

@@ -6,8 +6,8 @@ from itertools import count
 import pytest
 from django.utils import timezone
 
-from tests.actions.builders import make_attempt, make_delivery, make_endpoint, make_event
-from tests.management.calling import run
+from tests.support.actions.builders import make_attempt, make_delivery, make_endpoint, make_event
+from tests.support.commands import run
 from webhooks_app.core.states import EXHAUSTED
 from webhooks_app.management.commands import webhooks_prune
 from webhooks_app.models import Delivery

@@ -4,8 +4,8 @@ from datetime import timedelta
 
 import pytest
 
-from tests.actions.builders import OPERATOR, make_delivery, make_endpoint, make_event
-from tests.management.calling import run
+from tests.support.actions.builders import OPERATOR, make_delivery, make_endpoint, make_event
+from tests.support.commands import run
 from webhooks_app.actions.endpoints.lifecycle import disable
 from webhooks_app.core.states import EXHAUSTED
 from webhooks_app.models import AuditEntry, Delivery

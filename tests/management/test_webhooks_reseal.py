@@ -4,8 +4,8 @@ import base64
 
 import pytest
 
-from tests.actions.builders import make_endpoint
-from tests.management.calling import run
+from tests.support.actions.builders import make_endpoint
+from tests.support.commands import run
 from webhooks_app.models import EndpointSecret
 
 pytestmark = pytest.mark.django_db

@@ -7,10 +7,10 @@ import pytest
 from django.core.management import CommandError, call_command
 from django.db import OperationalError, connections
 
-from tests.pipeline.conftest import clock, configure, receiver
-from tests.pipeline.driving import committed_in_both
-from tests.pipeline.factories import EndpointFactory, emit_for
-from tests.pipeline.receiver import reply
+from tests.support.pipeline.driving import committed_in_both
+from tests.support.pipeline.factories import EndpointFactory, emit_for
+from tests.support.pipeline.fixtures import clock, configure, receiver
+from tests.support.pipeline.receiver import reply
 from webhooks_app.actions.access.actor import operator
 from webhooks_app.actions.jobs.bulk_retry import bulk_retry
 from webhooks_app.models import Delivery, Event

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from .databases import Database, made, reached
+from tests.support.databases import Database, made, reached
 
 
 @pytest.fixture

@@ -5,8 +5,7 @@ from typing import Any
 import pytest
 
 from tests.migrations.rows import AT, ATTEMPT, VENDORS, insert
-
-from .databases import Database
+from tests.support.databases import Database
 
 RECORD = """INSERT INTO webhooks_app_idempotencyrecord (caller, key, method, path, fingerprint, state,
 status, headers, body, started_at, expires_at) VALUES ('c', %s, 'POST', %s, %s, %s, 200, %s, %s, %s, %s)"""

@@ -4,7 +4,8 @@ import re
 
 import pytest
 
-from .databases import Database, migrations
+from tests.support.databases import Database, migrations
+
 from .statements import collected, harmful
 
 # Empty tables may be locked.

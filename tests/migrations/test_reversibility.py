@@ -14,12 +14,11 @@ import pytest
 from django.db import OperationalError, connections
 
 from tests.migrations.rows import ROWS, VENDORS, insert, without_defaults
-from tests.structure.sources import ROOT
-from tests.timeouts import TIMEOUT_SECONDS
-from tests.waiting import wait_for
+from tests.support.databases import ALIAS, Database, migrations
+from tests.support.sources import ROOT
+from tests.support.timeouts import TIMEOUT_SECONDS
+from tests.support.waiting import wait_for
 from webhooks_app.migrations import _concurrently
-
-from .databases import ALIAS, Database, migrations
 
 BEFORE_INDEXES, INDEXES = "0003_policies_and_recovery", "0004_indexes_without_locks"
 FIRST_RELEASE = "0007_test_events"

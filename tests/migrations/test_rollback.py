@@ -12,13 +12,13 @@ from django.db import connection, connections
 from django.db.migrations.executor import MigrationExecutor
 
 from tests.migrations.rows import insert
-from tests.timeouts import TIMEOUT_SECONDS
-from tests.waiting import wait_for
+from tests.support.databases import ALIAS, APP, Database
+from tests.support.timeouts import TIMEOUT_SECONDS
+from tests.support.waiting import wait_for
 from webhooks_app import broadcast, endpoints
 from webhooks_app.models import Endpoint, InboundEvent, OutboxEntry
 from webhooks_app.pipeline.emitting.broadcasts import BROADCAST_TYPE
 
-from .databases import ALIAS, APP, Database
 from .statements import collected
 
 URL = "https://hooks.customer.com/in"

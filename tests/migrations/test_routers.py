@@ -6,7 +6,8 @@ from typing import Any
 import pytest
 from django.core.management import call_command
 
-from .databases import ALIAS, APP, Database, migrations
+from tests.support.databases import ALIAS, APP, Database, migrations
+
 from .statements import collected
 
 pytestmark = pytest.mark.once

@@ -4,8 +4,7 @@ import psycopg
 import pytest
 
 from tests.migrations.rows import AT, ATTEMPT
-
-from .databases import Database, migrations
+from tests.support.databases import Database, migrations
 
 pytestmark = pytest.mark.pg
 

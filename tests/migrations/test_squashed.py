@@ -9,8 +9,7 @@ from django.db.migrations.autodetector import MigrationAutodetector
 from django.db.migrations.loader import MigrationLoader
 
 from tests.migrations.rows import ROWS, VENDORS, insert, without_defaults
-
-from .databases import ALIAS, APP, SQUASHED, Database, migrations
+from tests.support.databases import ALIAS, APP, SQUASHED, Database, migrations
 
 LAST_REPLACED = "0038_search_suffixes"
 IN_SCHEMA = "relnamespace = 'public'::regnamespace AND relname LIKE 'webhooks%'"

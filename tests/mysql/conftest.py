@@ -16,9 +16,9 @@ from django.test import override_settings
 
 from scripts.services import MariaDB, MySQL, Server
 from tests import settings as test_settings
-from tests.emitting.models import registry
-from tests.pipeline.conftest import clock, configure, receiver, until, wakes, worker
-from tests.servers import private
+from tests.support.connect.models import registry
+from tests.support.pipeline.fixtures import clock, configure, receiver, until, wakes, worker
+from tests.support.plugins.servers import private
 from webhooks_app.connect import bindings
 
 from .shop import SHOP, execute
@@ -41,7 +41,7 @@ def server(request: pytest.FixtureRequest) -> Iterator[Server]:
 
 @pytest.fixture(scope="module", autouse=True)
 def shop(server: Server, django_db_setup: None, django_db_blocker) -> Iterator[None]:
-    """Add the database alias, with the outbox tables and those of `tests.emitting.models`."""
+    """Add the database alias, with the outbox tables and those of `tests.support.connect.models`."""
     database = {**environ.Env.db_url_config(server.url), "TIME_ZONE": "America/Chicago"}
     connections.settings[SHOP] = connections.configure_settings({"default": database})["default"]
     outboxes = {"OUTBOX_DATABASES": ["default", SHOP], "EMIT_DATABASE": SHOP}

@@ -7,9 +7,9 @@ import pytest
 from django.db import transaction
 from django.utils import timezone
 
-from tests.actions.builders import OPERATOR
-from tests.pipeline.driving import run_pipeline
-from tests.pipeline.factories import EndpointFactory, emit_for
+from tests.support.actions.builders import OPERATOR
+from tests.support.pipeline.driving import run_pipeline
+from tests.support.pipeline.factories import EndpointFactory, emit_for
 from webhooks_app import broadcast, cancel_event, emit, emit_many, remove_tenant
 from webhooks_app.actions.retention.erase import erase
 from webhooks_app.actions.retention.erase_outbox import release_entries

@@ -11,10 +11,10 @@ from django.core.management import CommandError, call_command
 from django.db import DatabaseError, OperationalError, connections
 from django.utils import timezone
 
-from tests.emitting.models import Gift, Order, Tag
-from tests.pipeline.driving import in_threads, run_pipeline
-from tests.pipeline.factories import EndpointFactory, emit_for
-from tests.timeouts import TIMEOUT_SECONDS
+from tests.support.connect.models import Gift, Order, Tag
+from tests.support.pipeline.driving import in_threads, run_pipeline
+from tests.support.pipeline.factories import EndpointFactory, emit_for
+from tests.support.timeouts import TIMEOUT_SECONDS
 from webhooks_app import connect_model, emit, emit_many
 from webhooks_app.exceptions import InvalidEvent
 from webhooks_app.models import OutboxEntry

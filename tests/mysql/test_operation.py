@@ -10,9 +10,9 @@ from django.db import connections
 from django.db.migrations.executor import MigrationExecutor
 from django.utils import timezone
 
-from tests.ops.scraping import scrape
-from tests.pipeline.driving import run_pipeline
-from tests.pipeline.factories import EndpointFactory, emit_for
+from tests.support.ops.scraping import scrape
+from tests.support.pipeline.driving import run_pipeline
+from tests.support.pipeline.factories import EndpointFactory, emit_for
 from webhooks_app.exceptions import OutboxError
 from webhooks_app.ops.doctor.database import check_databases
 from webhooks_app.ops.doctor.finding import Level

@@ -9,10 +9,10 @@ from django.contrib.auth.models import User
 from django.db import connections
 from django.test import Client, override_settings
 
-from tests.api.rows import subscription
 from tests.compat.client import Api, create_key
-from tests.pipeline.driving import run_pipeline
-from tests.pipeline.factories import EndpointFactory, emit_for
+from tests.support.api.rows import subscription
+from tests.support.pipeline.driving import run_pipeline
+from tests.support.pipeline.factories import EndpointFactory, emit_for
 from webhooks_app import endpoints
 from webhooks_app.models import Attempt, Delivery, Event
 

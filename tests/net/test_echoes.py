@@ -7,10 +7,9 @@ import json
 
 import pytest
 
+from tests.support.net.sending import request_to
+from tests.support.net.servers import OK, Connection, answers, reply
 from webhooks_app.core.text.untrusted import MAX_SEARCH_BYTES, REDACTED_RESPONSE
-
-from .sending import request_to
-from .servers import OK, Connection, answers, reply
 
 TOKEN = "Tk9+x7/Qz81=="
 SECRET = f"Bearer {TOKEN}"

@@ -9,14 +9,13 @@ import requests
 import responses
 import urllib3
 
+from tests.support.net.sending import HOST, SHORT_TIMEOUT, only_requests, request_to
+from tests.support.net.servers import OK, answers, hangs
 from webhooks_app.core.addresses.ssrf import Refused
 from webhooks_app.net.guard import ResolutionError
 from webhooks_app.net.request import NetOptions
 from webhooks_app.net.responses import classify_network_error
 from webhooks_app.net.sockets import BODY, CONNECT, DNS, SEND, TLS, WAIT, Budget, TooMuchData
-
-from .sending import HOST, SHORT_TIMEOUT, only_requests, request_to
-from .servers import OK, answers, hangs
 
 
 def wrapped(error, by):

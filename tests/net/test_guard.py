@@ -2,13 +2,12 @@
 
 import pytest
 
+from tests.support.net.sending import HOST, LOOPBACK, SHORT_TIMEOUT, request_to
+from tests.support.net.servers import OK, Authority, answers, answers_once, black_holes, hangs
 from webhooks_app.core.addresses.ssrf import Refused, Rules
 from webhooks_app.net import guard
 from webhooks_app.net.guard import ResolutionError, check_registration
 from webhooks_app.net.request import NetOptions
-
-from .sending import HOST, LOOPBACK, SHORT_TIMEOUT, request_to
-from .servers import OK, Authority, answers, answers_once, black_holes, hangs
 
 OPTIONS = NetOptions(rules=Rules(allow_networks=LOOPBACK), dns_timeout=0.3)
 URL = f"https://{HOST}/in"

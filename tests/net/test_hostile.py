@@ -6,10 +6,9 @@ import zlib
 
 import pytest
 
+from tests.support.net.sending import SHORT_TIMEOUT, only_requests, request_to
+from tests.support.net.servers import OK, answers, answers_once, breaks, drips, hangs, pours, reply
 from webhooks_app.net.responses import MAX_HEADER_BYTES, MAX_HEADER_VALUE_LENGTH, MAX_HEADERS
-
-from .sending import SHORT_TIMEOUT, only_requests, request_to
-from .servers import OK, answers, answers_once, breaks, drips, hangs, pours, reply
 
 ENDLESS_HEAD = b"HTTP/1.1 200 OK\r\nContent-Length: 1000000000\r\n\r\n"
 CHUNKED = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n"

@@ -8,14 +8,13 @@ from h2.connection import H2Connection
 from h2.events import DataReceived, RequestReceived, StreamEnded
 from h2.exceptions import ProtocolError
 
+from tests.support.net.sending import HOST, LONG_TIMEOUT, LOOPBACK, SHORT_TIMEOUT, only_curl, request_to
+from tests.support.net.servers import Connection
 from webhooks_app.core.addresses.ssrf import Rules
 from webhooks_app.core.states import AttemptResult
 from webhooks_app.net import curl
 from webhooks_app.net.curl import Loop
 from webhooks_app.net.request import NetOptions
-
-from .sending import HOST, LONG_TIMEOUT, LOOPBACK, SHORT_TIMEOUT, only_curl, request_to
-from .servers import Connection
 
 HEADERS = [(":status", "200"), ("x-version", "2")]
 

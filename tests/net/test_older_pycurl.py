@@ -5,13 +5,12 @@ import os
 import pycurl
 import pytest
 
+from tests.support.net.sending import request_to
+from tests.support.net.servers import OK, answers, answers_once
 from webhooks_app.core.addresses.ssrf import Rules
 from webhooks_app.net import curl
 from webhooks_app.net.request import NetOptions
 from webhooks_app.net.transport import get_curl_problem, uses_curl
-
-from .sending import request_to
-from .servers import OK, answers, answers_once
 
 
 def test_pycurl_without_a_required_option_is_not_used(monkeypatch):

@@ -5,12 +5,11 @@ import threading
 
 import pytest
 
-from tests.net.relaying import relay
+from tests.support.net.relaying import relay
+from tests.support.net.sending import HOST, LONG_TIMEOUT, SHORT_TIMEOUT, request_to
+from tests.support.net.servers import OK, Connection, answers, breaks, hangs, reply
 from webhooks_app.exceptions import OutOfResources, ProxyUnavailable
 from webhooks_app.net import proxy as proxies
-
-from .sending import HOST, LONG_TIMEOUT, SHORT_TIMEOUT, request_to
-from .servers import OK, Connection, answers, breaks, hangs, reply
 
 
 @pytest.fixture(autouse=True)

@@ -10,13 +10,12 @@ from unittest.mock import Mock
 import pycares
 import pytest
 
-from tests.forking import run_in_child
+from tests.support.forking import run_in_child
+from tests.support.net.names import NameServer, name_server
 from webhooks_app.exceptions import OutOfResources
 from webhooks_app.net import guard, sockets
 from webhooks_app.net.guard import ResolutionError, check_registration
 from webhooks_app.net.request import NetOptions
-
-from .names import NameServer, name_server
 
 TIMEOUT_SECONDS = 30.0
 

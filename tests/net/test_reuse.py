@@ -12,8 +12,10 @@ from types import SimpleNamespace
 
 import pytest
 
-from tests.forking import run_in_child
-from tests.timeouts import TIMEOUT_SECONDS
+from tests.support.forking import run_in_child
+from tests.support.net.sending import HOST, LOOPBACK, SHORT_TIMEOUT, only_curl, only_requests, request_to
+from tests.support.net.servers import OK, Connection, answers, answers_once, breaks, reply
+from tests.support.timeouts import TIMEOUT_SECONDS
 from webhooks_app.core.addresses.ssrf import Rules
 from webhooks_app.core.states import AttemptResult
 from webhooks_app.exceptions import OutOfResources
@@ -22,9 +24,6 @@ from webhooks_app.net.connections import GuardedAdapter
 from webhooks_app.net.curl import Loop
 from webhooks_app.net.request import NetOptions
 from webhooks_app.net.transport import build_transport
-
-from .sending import HOST, LOOPBACK, SHORT_TIMEOUT, only_curl, only_requests, request_to
-from .servers import OK, Connection, answers, answers_once, breaks, reply
 
 ROUNDS = 20
 

@@ -4,10 +4,9 @@ import time
 
 import pytest
 
+from tests.support.net.sending import LONG_TIMEOUT
+from tests.support.net.servers import OK, answers
 from webhooks_app.net.sockets import GuardedSocket, open_connection
-
-from .sending import LONG_TIMEOUT
-from .servers import OK, answers
 
 
 def soon() -> float:

@@ -9,15 +9,14 @@ from functools import partial
 
 import pytest
 
-from tests.timeouts import TIMEOUT_SECONDS
+from tests.support.net.sending import HOST, LONG_TIMEOUT, LOOPBACK, only_curl, request_to
+from tests.support.net.servers import OK, answers
+from tests.support.timeouts import TIMEOUT_SECONDS
 from webhooks_app.core.addresses.ssrf import Rules
 from webhooks_app.net import watchdog
 from webhooks_app.net.curl import Loop
 from webhooks_app.net.request import NetOptions
 from webhooks_app.net.transfer import Transfer
-
-from .sending import HOST, LONG_TIMEOUT, LOOPBACK, only_curl, request_to
-from .servers import OK, answers
 
 STALL_SECONDS = 1.6
 TIMEOUTS = {"connect_timeout": 1.0, "total_timeout": 1.0}

@@ -6,14 +6,13 @@ from collections.abc import Iterator
 
 import pytest
 
+from tests.support.net.names import NameServer, name_server
+from tests.support.net.sending import LOOPBACK
 from webhooks_app.core.addresses.ssrf import Rules, Target
 from webhooks_app.net.guard import ResolutionError
 from webhooks_app.net.request import NetOptions
 from webhooks_app.net.responses import classify_network_error
 from webhooks_app.net.streams import build_budget, connect
-
-from .names import NameServer, name_server
-from .sending import LOOPBACK
 
 
 @pytest.fixture(autouse=True)

@@ -9,14 +9,13 @@ from types import SimpleNamespace
 
 import pytest
 
+from tests.support.net.sending import HOST, SHORT_TIMEOUT, only_requests, request_to
+from tests.support.net.servers import OK, Server, answers, drips_tls_record, hangs
 from webhooks_app.core.addresses.ssrf import Rules
 from webhooks_app.exceptions import OutOfResources
 from webhooks_app.net import tls
 from webhooks_app.net.request import Certificates, NetOptions
 from webhooks_app.net.transport import build_transport
-
-from .sending import HOST, SHORT_TIMEOUT, only_requests, request_to
-from .servers import OK, Server, answers, drips_tls_record, hangs
 
 PAST = datetime.datetime(2020, 1, 1, tzinfo=datetime.UTC)
 FUTURE = datetime.datetime(2090, 1, 1, tzinfo=datetime.UTC)

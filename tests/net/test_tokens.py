@@ -6,13 +6,12 @@ import time
 
 import pytest
 
+from tests.support.net.sending import HOST, request_to
+from tests.support.net.servers import Connection, reply
 from webhooks_app.core.states import AttemptResult
 from webhooks_app.destinations import oauth
 from webhooks_app.destinations.base import run_steps
 from webhooks_app.destinations.oauth import Client
-
-from .sending import HOST, request_to
-from .servers import Connection, reply
 
 
 class Issuer:

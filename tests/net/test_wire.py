@@ -7,10 +7,9 @@ from typing import Any
 import pytest
 import urllib3
 
+from tests.support.net.sending import HEADERS, HOST, request_to
+from tests.support.net.servers import OK, Server, answers, reply
 from webhooks_app import __version__
-
-from .sending import HEADERS, HOST, request_to
-from .servers import OK, Server, answers, reply
 
 REDIRECTS = ("301 Moved", "302 Found", "303 See Other", "307 Temporary Redirect", "308 Permanent Redirect")
 

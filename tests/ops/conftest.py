@@ -1,5 +1,5 @@
 """Fixtures that let these tests run without DNS or a broker."""
 
-from tests.actions.conftest import network
+from tests.support.actions.fixtures import network
 
 __all__ = ["network"]

@@ -5,7 +5,7 @@ from datetime import timedelta
 import pytest
 from django.utils import timezone
 
-from tests.actions.builders import make_delivery, make_endpoint, make_event
+from tests.support.actions.builders import make_delivery, make_endpoint, make_event
 from webhooks_app.models import Delivery, Endpoint
 from webhooks_app.ops import health
 from webhooks_app.ops.health import Health, Lag

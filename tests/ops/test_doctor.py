@@ -15,10 +15,10 @@ from django.db import OperationalError, connection
 from django.db.migrations.executor import MigrationExecutor
 from django.utils import timezone
 
-from tests.actions.builders import OPERATOR, leased, make_delivery, make_endpoint, make_event
-from tests.api.rows import subscription
-from tests.management.calling import run
-from tests.timeouts import TIMEOUT_SECONDS
+from tests.support.actions.builders import OPERATOR, leased, make_delivery, make_endpoint, make_event
+from tests.support.api.rows import subscription
+from tests.support.commands import run
+from tests.support.timeouts import TIMEOUT_SECONDS
 from webhooks_app.actions.endpoints.lifecycle import disable
 from webhooks_app.db import transactions
 from webhooks_app.ids import new_id

@@ -6,8 +6,8 @@ from typing import Any
 import pytest
 from django.utils import timezone
 
-from tests.actions.builders import make_delivery, make_endpoint
-from tests.api.rows import attempt
+from tests.support.actions.builders import make_delivery, make_endpoint
+from tests.support.api.rows import attempt
 from webhooks_app.models import Endpoint, EndpointState, RateBucket
 from webhooks_app.ops.health import Health
 

@@ -8,13 +8,13 @@ import pytest
 from django.contrib.auth.models import Group
 from django.core import mail
 
-from tests.actions.jobs import one_batch
-from tests.ops.scraping import scrape
-from tests.pipeline.conftest import clock, receiver, wait, wakes
-from tests.pipeline.delays import OPERATOR, account_of, later, outcomes
-from tests.pipeline.driving import ALIAS, check_invariants, claim, send, tick
-from tests.pipeline.factories import EndpointFactory, emit_for
-from tests.pipeline.receiver import reply
+from tests.support.actions.jobs import one_batch
+from tests.support.ops.scraping import scrape
+from tests.support.pipeline.delays import OPERATOR, account_of, later, outcomes
+from tests.support.pipeline.driving import ALIAS, check_invariants, claim, send, tick
+from tests.support.pipeline.factories import EndpointFactory, emit_for
+from tests.support.pipeline.fixtures import clock, receiver, wait, wakes
+from tests.support.pipeline.receiver import reply
 from webhooks_app import cancel_event, endpoints, remove_tenant
 from webhooks_app.actions.deliveries.cancel import cancel
 from webhooks_app.actions.deliveries.missed import list_missed_events

@@ -10,9 +10,9 @@ import yaml
 from django.db import OperationalError
 from django.utils import timezone
 
-from tests.actions.builders import make_delivery, make_endpoint
-from tests.ops.scraping import scrape
-from tests.structure.sources import ROOT
+from tests.support.actions.builders import make_delivery, make_endpoint
+from tests.support.ops.scraping import scrape
+from tests.support.sources import ROOT
 from webhooks_app.models import EndpointState, Job, OutboxEntry, Statistic
 from webhooks_app.notifications.thread import send_notifications
 from webhooks_app.ops import metrics

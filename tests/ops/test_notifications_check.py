@@ -6,7 +6,7 @@ from unittest.mock import patch
 
 import pytest
 
-from tests.pipeline.conftest import clock
+from tests.support.pipeline.fixtures import clock
 from webhooks_app.notifications import thread
 from webhooks_app.ops import doctor, metrics
 
@@ -39,7 +39,7 @@ def run(**failure):
     "setting",
     [
         {"ALERT_EMAILS": ["ops@shop.example"]},
-        {"OWNER_EMAILS": "tests.ops.test_owner_emails.get_contact"},
+        {"OWNER_EMAILS": "tests.notifications.test_owner_emails.get_contact"},
         {"HEARTBEAT_SECRET_URL": "https://monitor.customer.com/ping"},
     ],
 )

@@ -9,7 +9,7 @@ from django.apps import apps
 from django.db import connection
 from django.utils import timezone
 
-from tests.actions.builders import make_endpoint, make_event
+from tests.support.actions.builders import make_endpoint, make_event
 from webhooks_app import endpoints
 from webhooks_app.models import Downtime
 from webhooks_app.ops.undelivered.account import load_account

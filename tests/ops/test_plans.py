@@ -8,8 +8,8 @@ from django.db import connection
 from django.test.utils import CaptureQueriesContext
 from django.utils import timezone
 
-from tests.actions.builders import OPERATOR, make_attempt, make_delivery, make_endpoint
-from tests.plans import explained
+from tests.support.actions.builders import OPERATOR, make_attempt, make_delivery, make_endpoint
+from tests.support.plans import explained
 from webhooks_app.actions.jobs.recover import recover
 from webhooks_app.models import Delivery, Endpoint, EndpointState
 from webhooks_app.ops.alerts.detection import detect_alerts

@@ -6,9 +6,9 @@ import pytest
 from celery.schedules import crontab
 from django.core.management import call_command
 
-from tests.actions.builders import OPERATOR, make_delivery, make_endpoint, make_event
 from tests.celeryapp import app
-from tests.pipeline.conftest import Clock
+from tests.support.actions.builders import OPERATOR, make_delivery, make_endpoint, make_event
+from tests.support.pipeline.fixtures import Clock
 from webhooks_app import tasks
 from webhooks_app.actions.access import audit
 from webhooks_app.actions.retention.prune import prune

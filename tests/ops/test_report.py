@@ -8,9 +8,9 @@ from django.utils import timezone as present
 from hypothesis import given
 from hypothesis import strategies as st
 
-from tests.actions.builders import make_delivery
 from tests.ops.counts import NOON, count
-from tests.pipeline.factories import EndpointFactory
+from tests.support.actions.builders import make_delivery
+from tests.support.pipeline.factories import EndpointFactory
 from webhooks_app.db import transactions
 from webhooks_app.ops.report import PERIODS, build_report
 

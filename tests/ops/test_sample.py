@@ -9,7 +9,7 @@ from uuid import UUID
 import pytest
 from django.utils import timezone
 
-from tests.actions.builders import make_delivery, make_endpoint
+from tests.support.actions.builders import make_delivery, make_endpoint
 from webhooks_app.core.retries.retry import INTERNAL_ERRORS
 from webhooks_app.models import Attempt, Endpoint
 from webhooks_app.ops import sample as asked

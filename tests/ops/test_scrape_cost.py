@@ -7,10 +7,10 @@ from django.db import OperationalError, connection
 from django.test.utils import CaptureQueriesContext
 from django.utils import timezone
 
-from tests.actions.builders import OPERATOR, make_delivery, make_endpoint, make_event
-from tests.api.client import Api
-from tests.ops.scraping import scrape
-from tests.plans import explained
+from tests.support.actions.builders import OPERATOR, make_delivery, make_endpoint, make_event
+from tests.support.api.client import Api
+from tests.support.ops.scraping import scrape
+from tests.support.plans import explained
 from webhooks_app.actions.access.api_keys import create_api_key
 from webhooks_app.models import EndpointState, OutboxEntry, Tenant
 from webhooks_app.ops import metrics

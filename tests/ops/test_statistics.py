@@ -8,9 +8,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from tests.ops.counts import NOON, count
-from tests.pipeline.driving import attempt, waiting
-from tests.pipeline.factories import EndpointFactory, emit_for
-from tests.pipeline.receiver import Receiver, reply
+from tests.support.pipeline.driving import attempt, waiting
+from tests.support.pipeline.factories import EndpointFactory, emit_for
+from tests.support.pipeline.receiver import Receiver, reply
 from webhooks_app.actions.retention.prune import prune
 from webhooks_app.core.monitoring.histogram import get_bucket, percentile
 from webhooks_app.destinations import https

@@ -21,9 +21,13 @@ from django.db import transaction
 from django.test import Client
 from django.utils import timezone
 
-from tests.actions.builders import OPERATOR
-from tests.api.client import Api
-from tests.ops.scraping import scrape
+from tests.support.actions.builders import OPERATOR
+from tests.support.api.client import Api
+from tests.support.ops.scraping import scrape
+from tests.support.pipeline.driving import ALIAS, tick
+from tests.support.pipeline.factories import EndpointFactory, emit_for
+from tests.support.pipeline.fixtures import Clock
+from tests.support.pipeline.receiver import OK, TIMEOUT, Receiver, headers_of, reply
 from webhooks_app import create_endpoint, emit, endpoints
 from webhooks_app.actions.access.actor import PERMISSIONS
 from webhooks_app.actions.access.api_keys import create_api_key
@@ -37,11 +41,6 @@ from webhooks_app.pipeline.record import write
 from webhooks_app.topics.base import Record
 from webhooks_app.topics.store import store_records
 from webhooks_app.worker import inline
-
-from .conftest import Clock
-from .driving import ALIAS, tick
-from .factories import EndpointFactory, emit_for
-from .receiver import OK, TIMEOUT, Receiver, headers_of, reply
 
 pytestmark = pytest.mark.django_db
 

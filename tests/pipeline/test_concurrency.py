@@ -13,17 +13,7 @@ import pytest
 from django.db import connection
 from django.utils import timezone
 
-from tests.timeouts import TIMEOUT_SECONDS
-from webhooks_app.actions.deliveries.cancel import FinalState, finish_pending_batch
-from webhooks_app.actions.retention.prune import prune
-from webhooks_app.core.states import CANCELLED, AttemptResult
-from webhooks_app.models import Attempt, Delivery, Endpoint, EndpointState, Event, OutboxEntry
-from webhooks_app.net.request import Request
-from webhooks_app.pipeline.fan_out.batch import fan_out_batch, fan_out_operational
-from webhooks_app.worker import sweep
-
-from .conftest import Clock
-from .driving import (
+from tests.support.pipeline.driving import (
     ALIAS,
     check_invariants,
     claim,
@@ -35,8 +25,17 @@ from .driving import (
     run_pipeline,
     send,
 )
-from .factories import EndpointFactory, emit_for
-from .receiver import OK, TIMEOUT, Receiver, headers_of, reply
+from tests.support.pipeline.factories import EndpointFactory, emit_for
+from tests.support.pipeline.fixtures import Clock
+from tests.support.pipeline.receiver import OK, TIMEOUT, Receiver, headers_of, reply
+from tests.support.timeouts import TIMEOUT_SECONDS
+from webhooks_app.actions.deliveries.cancel import FinalState, finish_pending_batch
+from webhooks_app.actions.retention.prune import prune
+from webhooks_app.core.states import CANCELLED, AttemptResult
+from webhooks_app.models import Attempt, Delivery, Endpoint, EndpointState, Event, OutboxEntry
+from webhooks_app.net.request import Request
+from webhooks_app.pipeline.fan_out.batch import fan_out_batch, fan_out_operational
+from webhooks_app.worker import sweep
 
 pytestmark = [committed, pytest.mark.pg]
 

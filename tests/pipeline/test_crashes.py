@@ -13,16 +13,15 @@ from typing import Any
 import pytest
 from django.db import connections
 
+from tests.support.pipeline.driving import attempts_of, keys_of
+from tests.support.pipeline.factories import EndpointFactory, emit_for
+from tests.support.pipeline.fixtures import Clock
+from tests.support.pipeline.receiver import Receiver, headers_of, reply
 from webhooks_app.events import EventRef
 from webhooks_app.models import Delivery, Endpoint, EndpointState, Event, OutboxEntry
 from webhooks_app.pipeline.record import write
 from webhooks_app.pipeline.sending import in_flight, send
 from webhooks_app.worker import inline
-
-from .conftest import Clock
-from .driving import attempts_of, keys_of
-from .factories import EndpointFactory, emit_for
-from .receiver import Receiver, headers_of, reply
 
 in_both = pytest.mark.django_db(databases=["default", "second"])
 

@@ -9,17 +9,16 @@ from dataclasses import dataclass, field
 import pytest
 from django.db import connection, transaction
 
-from tests.table_bloat import empty_tables
+from tests.support.pipeline.counting import count_work
+from tests.support.pipeline.delays import later
+from tests.support.pipeline.driving import claim, committed, send
+from tests.support.pipeline.factories import EndpointFactory, SecretFactory, emit_for
+from tests.support.plugins.table_bloat import empty_tables
 from webhooks_app import emit
 from webhooks_app.actions.deliveries.pull import acknowledge, pull_messages
 from webhooks_app.actions.endpoints.pull import build_consumer
 from webhooks_app.models import Delivery, Endpoint, EndpointSecret, EndpointState
 from webhooks_app.worker import inline
-
-from .counting import count_work
-from .delays import later
-from .driving import claim, committed, send
-from .factories import EndpointFactory, SecretFactory, emit_for
 
 pytestmark = [pytest.mark.pg, committed]
 

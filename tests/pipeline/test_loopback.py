@@ -9,19 +9,18 @@ import pytest
 import standardwebhooks
 from django.utils import timezone
 
-from tests.net.names import name_server
-from tests.net.servers import Behaviour, Connection, Server, answers, answers_once, breaks, reply
-from tests.timeouts import TIMEOUT_SECONDS
-from tests.waiting import wait_for
+from tests.support.net.names import name_server
+from tests.support.net.servers import Behaviour, Connection, Server, answers, answers_once, breaks, reply
+from tests.support.pipeline.driving import attempts_of, check_invariants, committed, run_pipeline, waiting
+from tests.support.pipeline.factories import SECRET, EndpointFactory, emit_for
+from tests.support.pipeline.fixtures import Clock
+from tests.support.timeouts import TIMEOUT_SECONDS
+from tests.support.waiting import wait_for
 from webhooks_app.destinations import https
 from webhooks_app.destinations.network import check_endpoint_url
 from webhooks_app.models import Attempt, Delivery, Endpoint
 from webhooks_app.net import guard
 from webhooks_app.worker.loop import Worker
-
-from .conftest import Clock
-from .driving import attempts_of, check_invariants, committed, run_pipeline, waiting
-from .factories import SECRET, EndpointFactory, emit_for
 
 HOST = "hooks.customer.com"
 

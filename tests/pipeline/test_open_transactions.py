@@ -10,7 +10,10 @@ import pytest
 from django.db import connection, transaction
 from django.utils import timezone
 
-from tests.actions.builders import OPERATOR
+from tests.support.actions.builders import OPERATOR
+from tests.support.pipeline.driving import ALIAS, claim, committed, in_threads, send, waiting
+from tests.support.pipeline.factories import EndpointFactory, TenantFactory, emit_for
+from tests.support.pipeline.receiver import Receiver, reply
 from webhooks_app import endpoints
 from webhooks_app.actions.deliveries.attempt import resend
 from webhooks_app.actions.deliveries.cancel import cancel
@@ -23,10 +26,6 @@ from webhooks_app.pipeline.fan_out import write
 from webhooks_app.pipeline.sending.in_flight import ResultsNotRecordedError
 from webhooks_app.pipeline.statistics.totals import SWEEP_REPAIRS, read_totals
 from webhooks_app.worker import inline, polling, sweep
-
-from .driving import ALIAS, claim, committed, in_threads, send, waiting
-from .factories import EndpointFactory, TenantFactory, emit_for
-from .receiver import Receiver, reply
 
 pytestmark = [committed, pytest.mark.pg]
 

@@ -5,7 +5,10 @@ from collections.abc import Callable
 import pytest
 from django.db import connection
 
-from tests.plans import BIG, explained
+from tests.support.pipeline.driving import ALIAS, claim, run_pipeline, waiting
+from tests.support.pipeline.factories import EndpointFactory, emit_for
+from tests.support.pipeline.receiver import Receiver, reply
+from tests.support.plans import BIG, explained
 from webhooks_app.db.transactions import open_cursor
 from webhooks_app.models import Attempt, Delivery, Endpoint, EndpointState, Event, OutboxEntry
 from webhooks_app.ops.doctor.flow import check_outbox
@@ -13,10 +16,6 @@ from webhooks_app.pipeline.fan_out import batch
 from webhooks_app.pipeline.fan_out.entries import has_pending_entries
 from webhooks_app.worker import inline, sweep
 from webhooks_app.worker.polling import poll_database
-
-from .driving import ALIAS, claim, run_pipeline, waiting
-from .factories import EndpointFactory, emit_for
-from .receiver import Receiver, reply
 
 pytestmark = [pytest.mark.django_db, pytest.mark.pg, pytest.mark.usefixtures("truncated_tables")]
 

@@ -17,8 +17,12 @@ from django.db import transaction
 from kombu.exceptions import OperationalError
 
 from tests.celeryapp import app
-from tests.timeouts import TIMEOUT_SECONDS
-from tests.waiting import wait_for
+from tests.support.pipeline.driving import check_invariants, committed, in_threads
+from tests.support.pipeline.factories import EndpointFactory, emit_for
+from tests.support.pipeline.fixtures import Wakes
+from tests.support.pipeline.receiver import OK, Receiver, reply
+from tests.support.timeouts import TIMEOUT_SECONDS
+from tests.support.waiting import wait_for
 from webhooks_app import beat_schedule
 from webhooks_app.actions.access.actor import operator
 from webhooks_app.actions.jobs.bulk_retry import bulk_retry
@@ -29,11 +33,6 @@ from webhooks_app.pipeline import publisher
 from webhooks_app.pipeline.publisher import FAN_OUT, RUN_JOBS, Publisher
 from webhooks_app.worker import standalone
 from webhooks_app.worker.inline import InlineQueue
-
-from .conftest import Wakes
-from .driving import check_invariants, committed, in_threads
-from .factories import EndpointFactory, emit_for
-from .receiver import OK, Receiver, reply
 
 
 class Broker:

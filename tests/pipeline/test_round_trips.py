@@ -7,6 +7,8 @@ from typing import Any
 import pytest
 from django.db import DataError, IntegrityError, connection, connections, transaction
 
+from tests.support.pipeline.driving import ALIAS, check_invariants, committed, send
+from tests.support.pipeline.factories import EndpointFactory, emit_for
 from webhooks_app.db.transactions import Tx, db_now, run_transaction
 from webhooks_app.models import Attempt, PipelineLock
 from webhooks_app.pipeline.fan_out.batch import fan_out_batch
@@ -15,9 +17,6 @@ from webhooks_app.pipeline.scheduling.admission import Capacity
 from webhooks_app.pipeline.sending.send import ConfigCache
 from webhooks_app.worker import polling
 from webhooks_app.worker.process import dedicate_connection
-
-from .driving import ALIAS, check_invariants, committed, send
-from .factories import EndpointFactory, emit_for
 
 pytestmark = [pytest.mark.pg, committed]
 

@@ -4,11 +4,10 @@ from datetime import UTC, datetime
 
 import pytest
 
+from tests.support.pipeline.driving import attempt, attempts_of, claim, waiting
+from tests.support.pipeline.factories import EndpointFactory
 from webhooks_app.core.ids import delivery_id
 from webhooks_app.models import Delivery
-
-from .driving import attempt, attempts_of, claim, waiting
-from .factories import EndpointFactory
 
 pytestmark = pytest.mark.django_db
 

@@ -8,7 +8,7 @@ from html import unescape
 from django.test import Client
 from django.utils import timezone
 
-from tests.api import rows
+from tests.support.api import rows
 
 
 def follow(client: Client, url: str, page: str, text: str) -> str:

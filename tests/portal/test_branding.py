@@ -3,10 +3,10 @@
 import pytest
 from django.test import Client
 
-from tests.api import rows
 from tests.portal.layouts import TEMPLATES, override_templates, use_site_layout, use_templates
 from tests.portal.test_embedding import enter, link, service
 from tests.portal.test_endpoint_form import configure, portal, receiver, sent_headers
+from tests.support.api import rows
 from webhooks_app import Actor, __version__, conf, create_portal_link
 
 __all__ = ["portal", "receiver", "service"]

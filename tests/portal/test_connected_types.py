@@ -9,8 +9,8 @@ from django.urls import reverse
 from jsonschema import Draft202012Validator
 from rest_framework import serializers
 
-from tests.pipeline.conftest import receiver
-from tests.pipeline.factories import EndpointFactory
+from tests.support.pipeline.factories import EndpointFactory
+from tests.support.pipeline.fixtures import receiver
 from webhooks_app import connect_model, event_type, event_types
 from webhooks_app.actions.endpoints.advice import get_event_warnings
 from webhooks_app.connect import bindings

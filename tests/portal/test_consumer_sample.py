@@ -16,7 +16,7 @@ import pytest
 from django.core.servers.basehttp import WSGIRequestHandler
 from django.db import transaction
 
-from tests.waiting import finishing_requests, wait_for
+from tests.support.waiting import finishing_requests, wait_for
 from webhooks_app import emit_many, endpoints
 from webhooks_app.core.formats import FORMATS
 from webhooks_app.extensions import BodyFormat, Content

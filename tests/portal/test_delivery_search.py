@@ -8,9 +8,9 @@ import pytest
 from django.db import connection
 from django.test import Client
 
-from tests.admin.pages import listed
-from tests.api import rows
-from tests.plans import explained
+from tests.support.api import rows
+from tests.support.pages.admin import listed
+from tests.support.plans import explained
 from webhooks_app import event_types
 from webhooks_app.actions.deliveries import listing, search
 from webhooks_app.db import keyset

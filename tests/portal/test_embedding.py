@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 from django.test import Client
 
-from tests.api import rows
-from tests.api.client import Api
+from tests.support.api import rows
+from tests.support.api.client import Api
 from webhooks_app.actions.access.api_keys import authenticate, create_api_key
 from webhooks_app.models import ApiKey, AuditEntry, Endpoint, EndpointState
 

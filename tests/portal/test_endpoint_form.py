@@ -12,9 +12,9 @@ from django.test import Client
 from django.utils import translation
 from requests.auth import _basic_auth_str
 
-from tests.admin import rows
-from tests.admin.pages import fields_of, list_url, settings_url
-from tests.receiver import Receiver
+from tests.support.net.receiver import Receiver
+from tests.support.pages import rows
+from tests.support.pages.admin import fields_of, list_url, settings_url
 from webhooks_app.actions.deliveries.attempt import send_test
 from webhooks_app.actions.endpoints.update import update_endpoint
 from webhooks_app.destinations import https

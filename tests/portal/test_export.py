@@ -13,7 +13,7 @@ from django.contrib.auth.models import Permission, User
 from django.db.models import F
 from django.test import Client
 
-from tests.api import rows
+from tests.support.api import rows
 from webhooks_app.admin import base, event_search
 from webhooks_app.db import chunks
 from webhooks_app.models import Delivery, EndpointState, RateBucket

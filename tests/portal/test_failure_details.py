@@ -6,8 +6,8 @@ import pytest
 from django.contrib.auth.models import Permission, User
 from django.utils import timezone
 
-from tests.admin.pages import list_url, page_url, verb_url
-from tests.api import rows
+from tests.support.api import rows
+from tests.support.pages.admin import list_url, page_url, verb_url
 from webhooks_app.actions.endpoints.lifecycle import disable
 from webhooks_app.models import Delivery, Endpoint, EndpointState
 from webhooks_app.worker import inline

@@ -6,8 +6,8 @@ import pytest
 from django.test import Client
 from django.urls import reverse_lazy, set_script_prefix
 
-from tests.api import rows
 from tests.portal.test_embedding import MANAGE, enter, link, service
+from tests.support.api import rows
 from webhooks_app import create_portal_link
 from webhooks_app.actions.access.portal_pages import PAGE_NAMES, resolve_page
 from webhooks_app.exceptions import InvalidRequest

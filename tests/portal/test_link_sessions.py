@@ -4,7 +4,7 @@ import pytest
 from django.test import Client
 from django.utils import timezone
 
-from tests.api import rows
+from tests.support.api import rows
 from webhooks_app.actions.access.portal_links import create_link
 from webhooks_app.models import ApiKey, Endpoint
 

@@ -11,8 +11,8 @@ from django.test import Client
 from django.test.utils import CaptureQueriesContext
 from django.utils import timezone
 
-from tests.admin.pages import page_url
-from tests.api import rows
+from tests.support.api import rows
+from tests.support.pages.admin import page_url
 from webhooks_app import create_portal_link, revoke_portal_link
 from webhooks_app.actions.access import callers
 from webhooks_app.actions.jobs.recover import recover

@@ -16,9 +16,9 @@ from django.test.utils import CaptureQueriesContext
 from django.utils import timezone
 from django.utils.formats import date_format
 
-from tests.admin.pages import fields_of
-from tests.admin.rows import OPERATOR
-from tests.api import rows
+from tests.support.api import rows
+from tests.support.pages.admin import fields_of
+from tests.support.pages.rows import OPERATOR
 from webhooks_app import emit, event_types
 from webhooks_app.actions.access import callers
 from webhooks_app.actions.deliveries import attempt as attempt_module

@@ -13,8 +13,8 @@ from django.core.servers.basehttp import WSGIRequestHandler
 from django.db import transaction
 from django.urls import reverse
 
-from tests.timeouts import TIMEOUT_SECONDS
-from tests.waiting import finishing_requests, wait_for
+from tests.support.timeouts import TIMEOUT_SECONDS
+from tests.support.waiting import finishing_requests, wait_for
 from webhooks_app import emit_many, endpoints
 from webhooks_app.actions.endpoints.pull import find_token_endpoint
 from webhooks_app.models import Attempt, Delivery, Endpoint, EndpointState

@@ -11,8 +11,8 @@ import pytest
 from django.test import Client
 from django.utils import timezone
 
-from tests.admin.pages import fields_of, page_url, verb_url
-from tests.api import rows
+from tests.support.api import rows
+from tests.support.pages.admin import fields_of, page_url, verb_url
 from webhooks_app.models import AuditEntry, Delivery, Endpoint, EndpointState
 
 Visitor = Callable[[str], Client]

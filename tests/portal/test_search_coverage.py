@@ -6,11 +6,11 @@ import re
 import pytest
 from django.db import transaction
 
-from tests.actions.conftest import network
-from tests.actions.receiving import receiver
-from tests.admin.pages import list_url, listed
-from tests.api import rows
 from tests.portal.test_delivery_search import LIST, find
+from tests.support.actions.fixtures import network
+from tests.support.actions.receiving import receiver
+from tests.support.api import rows
+from tests.support.pages.admin import list_url, listed
 from webhooks_app import create_endpoint, emit, endpoints
 from webhooks_app.actions.deliveries import search
 from webhooks_app.admin import event_search

@@ -17,7 +17,7 @@ from requests.structures import CaseInsensitiveDict
 from standardwebhooks import WebhookVerificationError
 
 from tests.portal.test_endpoint_form import Editor, configure, portal, receiver, sent_headers
-from tests.receiver import Receiver
+from tests.support.net.receiver import Receiver
 from webhooks_app import emit
 from webhooks_app.core.signing import SCHEMES
 from webhooks_app.models import Endpoint

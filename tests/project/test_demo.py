@@ -12,9 +12,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.structure.sources import ROOT
-from tests.timeouts import TIMEOUT_SECONDS
-from tests.waiting import wait_for
+from tests.support.sources import ROOT
+from tests.support.timeouts import TIMEOUT_SECONDS
+from tests.support.waiting import wait_for
 
 pytestmark = pytest.mark.e2e
 CHECK_COUNT = 8

@@ -5,7 +5,7 @@ import threading
 from pathlib import Path
 
 from project.dev_secrets import get_or_create_secret
-from tests.timeouts import TIMEOUT_SECONDS
+from tests.support.timeouts import TIMEOUT_SECONDS
 
 
 def test_secret_is_created_once_with_private_permissions(tmp_path: Path) -> None:

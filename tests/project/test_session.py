@@ -17,7 +17,7 @@ import pytest
 
 from scripts.servers.processes import free_port
 from tests.project.test_settings import OURS
-from tests.structure.sources import ROOT
+from tests.support.sources import ROOT
 
 pytestmark = pytest.mark.e2e
 

@@ -13,7 +13,7 @@ from django.core.exceptions import ImproperlyConfigured
 from django.test import override_settings
 
 from scripts.lint import PRODUCTION
-from tests.structure.sources import ROOT
+from tests.support.sources import ROOT
 from webhooks_app import checks
 
 OURS = ("DATABASE_URL", "CELERY_BROKER_URL", "CACHE_URL", "ALLOWED_HOSTS", "DEBUG", "DJANGO_", "WEBHOOKS_")

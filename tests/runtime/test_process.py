@@ -8,8 +8,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from tests.forking import run_in_child
-from tests.timeouts import TIMEOUT_SECONDS
+from tests.support.forking import run_in_child
+from tests.support.timeouts import TIMEOUT_SECONDS
 from webhooks_app.runtime.cache import ExpiringCache, SharedLookups
 from webhooks_app.runtime.logs import LogLimiter
 from webhooks_app.runtime.process import PerProcess

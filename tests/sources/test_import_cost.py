@@ -3,7 +3,7 @@
 import subprocess
 import sys
 
-from tests.structure.sources import ROOT
+from tests.support.sources import ROOT
 
 PROGRAM = """
 import sys

@@ -23,8 +23,8 @@ from sendgrid.helpers.eventwebhook import EventWebhook, EventWebhookHeader
 from shopify_app import ShopifyApp
 from stripe import WebhookSignature
 
-from tests.node_verifier import FOLDER
-from tests.sources.signing import SECRET, SENDGRID_KEY, handled, headers_of, secret_of, sign
+from tests.support.plugins.node_verifier import FOLDER
+from tests.support.providers.signing import SECRET, SENDGRID_KEY, handled, headers_of, secret_of, sign
 from webhooks_app.inbound import handlers
 
 pytestmark = pytest.mark.django_db

@@ -18,14 +18,14 @@ from slack_sdk.signature import SignatureVerifier
 from svix.webhooks import Webhook
 from twilio.request_validator import RequestValidator
 
-from tests.sources.signing import SECRET, handled, headers_of, sign
-from tests.timeouts import TIMEOUT_SECONDS
+from tests.support.providers.requests import CERTIFICATE, REQUESTS
+from tests.support.providers.signing import SECRET, handled, headers_of, sign
+from tests.support.timeouts import TIMEOUT_SECONDS
 from webhooks_app.inbound import PROOFS, InboundWebhook, Proof, handlers, verify
 from webhooks_app.inbound.providers import certificates
 from webhooks_app.inbound.providers.base import CertificateUnavailable
 from webhooks_app.models import InboundEvent
 
-from .requests import CERTIFICATE, REQUESTS
 from .test_providers import is_accepted
 
 pytestmark = pytest.mark.django_db

@@ -11,7 +11,7 @@ import pytest
 from django.core.cache import cache
 from django.test import override_settings
 
-from tests.sources.requests import CERTIFICATE, NOW, REQUESTS, Genuine
+from tests.support.providers.requests import CERTIFICATE, NOW, REQUESTS, Genuine
 from webhooks_app.actions.retention.prune_records import MIN_DEDUPLICATION_PERIOD
 from webhooks_app.core.secrets.inbound import Account
 from webhooks_app.inbound.accounts import verify_request

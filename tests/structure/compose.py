@@ -4,7 +4,7 @@ import re
 
 import yaml
 
-from tests.structure.sources import ROOT
+from tests.support.sources import ROOT
 
 VARIABLE = re.compile(r"\$\{(\w+):[-?](.*)\}")
 

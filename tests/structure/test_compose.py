@@ -14,7 +14,7 @@ import yaml
 
 from scripts.lint import PRODUCTION
 from tests.structure.compose import build_environment
-from tests.structure.sources import ROOT
+from tests.support.sources import ROOT
 
 FILES = ("docker-compose.yml", "docker-compose.production.yml")
 APP_SERVICES = ("migrate", "web", "worker", "beat")

@@ -12,8 +12,8 @@ import pytest
 from scripts.lint import PRODUCTION
 from scripts.servers.processes import ask, free_port, wait_until
 from tests.structure.compose import build_environment
-from tests.structure.sources import ROOT
-from tests.timeouts import TIMEOUT_SECONDS
+from tests.support.sources import ROOT
+from tests.support.timeouts import TIMEOUT_SECONDS
 
 
 @pytest.fixture(scope="module")

@@ -10,7 +10,7 @@ import grimp
 import pytest
 
 import webhooks_app
-from tests.structure.sources import ROOT
+from tests.support.sources import ROOT
 
 HEAVY = ("celery", "cryptography", "django", "requests", "rest_framework")
 

@@ -9,7 +9,7 @@ import pytest
 from bench import __main__ as bench
 from scripts import packages, services, setup
 from scripts import test as runner
-from tests.structure.sources import ROOT
+from tests.support.sources import ROOT
 
 
 @pytest.mark.parametrize(

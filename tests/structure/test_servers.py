@@ -7,8 +7,8 @@ import sys
 from pathlib import Path
 
 from scripts.services import Postgres, Redis
-from tests.servers import requires
-from tests.waiting import wait_for
+from tests.support.plugins.servers import requires
+from tests.support.waiting import wait_for
 
 STARTED = """
 import sys, time

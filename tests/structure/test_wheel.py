@@ -14,7 +14,7 @@ import pytest
 import requests
 
 from scripts.servers.processes import wait_until
-from tests.structure.sources import ROOT
+from tests.support.sources import ROOT
 
 pytestmark = [pytest.mark.wheel, pytest.mark.xdist_group("wheel")]
 WHEELS = ROOT / ".tools" / "wheels"

@@ -6,9 +6,9 @@ from functools import partial
 
 from django.db import transaction
 
-from tests.api.client import UncheckedApi
-from tests.deployments import deploy
-from tests.pipeline.receiver import reply
+from tests.support.api.client import UncheckedApi
+from tests.support.deployments import deploy
+from tests.support.pipeline.receiver import reply
 from tests.week import host
 from tests.week.clock import WeekClock
 from tests.week.customers import HOOKS, OUTBOXES, PULL_IDLE_PERIOD, TENANTS

@@ -6,7 +6,7 @@ immediately, and turn that wait into a handover to the test's thread.
 
 import threading
 
-from tests.timeouts import TIMEOUT_SECONDS
+from tests.support.timeouts import TIMEOUT_SECONDS
 from webhooks_app.destinations.base import run_steps
 from webhooks_app.pipeline.sending.send import post
 from webhooks_app.worker import loop

@@ -8,7 +8,7 @@ from django.core import mail
 from django.core.management import CommandError, call_command
 from prometheus_client.parser import text_string_to_metric_families
 
-from tests.api.client import ROOT
+from tests.support.api.client import ROOT
 
 
 @dataclass(frozen=True)

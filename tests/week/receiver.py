@@ -3,7 +3,7 @@
 from datetime import datetime
 from typing import NamedTuple
 
-from tests.pipeline.receiver import headers_of, reply
+from tests.support.pipeline.receiver import headers_of, reply
 from tests.week.customers import HOOKS
 from tests.week.schedule import Kind
 from webhooks_app.destinations import Broker, stored

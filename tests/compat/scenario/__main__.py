@@ -10,7 +10,7 @@ import django
 from django.core.management import call_command
 from django.test import Client
 
-from tests.receiver import Receiver
+from tests.support.net.receiver import Receiver
 
 from .project import Project, normalize
 from .registry import STEPS

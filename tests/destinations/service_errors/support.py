@@ -8,7 +8,7 @@ from contextlib import contextmanager, suppress
 from typing import Any, NamedTuple
 
 from tests.destinations.conformance import Conformance, event, send
-from tests.sources.topics.reading import OPERATOR
+from tests.support.brokers.reading import OPERATOR
 from webhooks_app.core.errors.causes import explain_failure
 from webhooks_app.core.retries.policies import STANDARD
 from webhooks_app.core.retries.retry import Verdict, classify_result

@@ -5,8 +5,8 @@ from kafka import errors as library_errors
 
 from scripts.services import Kafka
 from tests.destinations.conformance import Conformance, errors, event, send
-from tests.servers import private
-from tests.sources.topics import reading
+from tests.support.brokers import reading
+from tests.support.plugins.servers import private
 from webhooks_app.core.errors.services.kafka import ERRORS
 from webhooks_app.destinations.kafka_cluster import Cluster
 from webhooks_app.models import TopicSubscription

@@ -8,9 +8,9 @@ import pytest
 from scripts.services import Nats
 from tests.destinations.conformance import Conformance, errors, event, send
 from tests.destinations.test_nats import administrator
-from tests.servers import requires
-from tests.sources.topics import reading
-from tests.sources.topics.test_nats import _publish as publish
+from tests.support.brokers import reading
+from tests.support.plugins.servers import requires
+from tests.topics.test_nats import _publish as publish
 from webhooks_app.core.errors.services.nats import ERRORS
 from webhooks_app.destinations.config import Login
 from webhooks_app.topics.subscriptions import create_subscription

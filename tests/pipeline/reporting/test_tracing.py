@@ -1,0 +1,277 @@
+"""Tracing from the emitting request to the receiver, with the real OpenTelemetry SDK."""
+
+import sys
+from collections.abc import Callable, Iterator
+from datetime import timedelta
+from typing import Any
+
+import pytest
+from django.db import transaction
+from django.utils import timezone
+from opentelemetry import baggage, context, trace
+from opentelemetry.sdk.trace import ReadableSpan, TracerProvider
+from opentelemetry.sdk.trace.export import SimpleSpanProcessor
+from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
+from opentelemetry.trace import SpanKind, StatusCode
+
+from tests.pipeline.test_loopback import endpoint_at, serve
+from tests.support.actions.builders import OPERATOR
+from tests.support.net.servers import OK, Server, answers
+from tests.support.pipeline.driving import committed, committed_in_both, run_pipeline, waiting
+from tests.support.pipeline.factories import EndpointFactory, emit_for
+from tests.support.pipeline.fixtures import Clock
+from tests.support.pipeline.receiver import Receiver, headers_of, reply
+from webhooks_app.actions.deliveries.cancel import cancel
+from webhooks_app.actions.deliveries.replay import replay
+from webhooks_app.actions.retention.erase import erase
+from webhooks_app.destinations import memory
+from webhooks_app.events import emit
+from webhooks_app.exceptions import InvalidEvent
+from webhooks_app.models import Attempt, Delivery, OutboxEntry
+from webhooks_app.pipeline.fan_out import batch
+from webhooks_app.pipeline.reporting import tracing
+from webhooks_app.worker import inline
+from webhooks_app.worker.loop import Worker
+
+__all__ = ["serve"]
+
+Spans = Callable[[str], list[ReadableSpan]]
+EXPORTER = InMemorySpanExporter()
+PROCESSOR = SimpleSpanProcessor(EXPORTER)
+
+
+@pytest.fixture
+def spans(configure: Callable[..., None]) -> Spans:
+    """Set up OpenTelemetry and enable tracing. Provide a function that returns exported spans by name."""
+    # The tracer provider can be set only once per process.
+    if not isinstance(trace.get_tracer_provider(), TracerProvider):
+        provider = TracerProvider()
+        provider.add_span_processor(PROCESSOR)
+        trace.set_tracer_provider(provider)
+    EXPORTER.clear()
+    configure(TRACING=True)
+    return lambda name: [span for span in EXPORTER.get_finished_spans() if span.name == f"webhook.{name}"]
+
+
+def parent_of(span: ReadableSpan) -> int | None:
+    return span.parent.span_id if span.parent else None
+
+
+def error_of(span: ReadableSpan) -> str | None:
+    """Return a span's error code."""
+    if span.status.status_code != StatusCode.ERROR:
+        return None
+    assert (span.attributes or {})["error.type"] == span.status.description
+    return span.status.description
+
+
+def header_of(span: ReadableSpan) -> str:
+    """Return the `traceparent` header value for a span."""
+    own = span.get_span_context()
+    return f"00-{own.trace_id:032x}-{own.span_id:016x}-{own.trace_flags:02x}"
+
+
+@committed
+def test_the_receiver_gets_the_trace_of_the_request_that_emitted(
+    spans: Spans, serve: Callable[..., Server], worker: Callable[[], Worker], until: Callable[..., None]
+):
+    server = serve(answers(OK))
+    endpoint = endpoint_at(server)
+    worker()
+    with trace.get_tracer("host").start_as_current_span("POST /orders") as request, transaction.atomic():
+        event = emit("order.paid", {}, tenant=endpoint.tenant_id)
+    until(lambda: spans("attempt"))
+
+    [emitted], [fanned_out], [attempt] = map(spans, ("emit", "fan_out", "attempt"))
+    assert attempt.get_span_context().trace_id == request.get_span_context().trace_id
+    assert parent_of(emitted) == request.get_span_context().span_id
+    assert parent_of(fanned_out) == parent_of(attempt) == emitted.get_span_context().span_id
+    [(head, _)] = server.requests
+    assert head.count(b"traceparent") == 1
+    assert f"\r\ntraceparent: {header_of(attempt)}\r\n" in head.decode()
+    assert [span.kind for span in (emitted, fanned_out, attempt)] == [
+        SpanKind.PRODUCER,
+        SpanKind.CONSUMER,
+        SpanKind.CLIENT,
+    ]
+    assert error_of(attempt) is None
+    assert dict(attempt.attributes or {}) == {
+        "http.request.method": "POST",
+        "http.response.status_code": 200,
+        "url.full": endpoint.url.partition("?")[0],
+        "server.address": "hooks.customer.com",
+        "server.port": server.port,
+        "webhook.id": endpoint.public_id,
+        "webhook.event_id": event.id,
+        "webhook.event_type": "order.paid",
+        "webhook.attempt": 1,
+    }
+
+
+@pytest.mark.django_db
+def test_rejected_emit_is_an_error(spans: Spans):
+    with pytest.raises(InvalidEvent), transaction.atomic():
+        emit("order.paid", {"price": object()})
+    assert [error_of(span) for span in spans("emit")] == ["InvalidEvent"]
+
+
+@pytest.mark.django_db
+def test_a_failed_attempt_and_the_end_of_its_delivery_are_errors(spans: Spans, receiver: Receiver):
+    endpoint = EndpointFactory()
+    receiver.always(endpoint, reply(410))
+    emit_for(endpoint)
+    run_pipeline()
+    [emitted], [attempt], [end] = map(spans, ("emit", "attempt", "given_up"))
+    assert parent_of(attempt) == parent_of(end) == emitted.get_span_context().span_id
+    assert error_of(attempt) == error_of(end) == "status_410"
+    assert (attempt.attributes or {})["http.response.status_code"] == 410
+
+
+@pytest.mark.django_db
+def test_a_delivery_that_expires_unsent_is_an_error(spans: Spans, receiver: Receiver, clock: Clock):
+    endpoint = EndpointFactory()
+    [event] = emit_for(endpoint, expires_at=timezone.now() + timedelta(hours=1))
+    clock.advance(hours=2)
+    run_pipeline()
+    [emitted], [end] = map(spans, ("emit", "given_up"))
+    assert not receiver.requests
+    assert parent_of(end) == emitted.get_span_context().span_id
+    assert dict(end.attributes or {}) == {
+        "error.type": error_of(end),
+        "webhook.id": endpoint.public_id,
+        "webhook.event_id": event.id,
+        "webhook.event_type": "order.paid",
+        "webhook.attempts": 0,
+        "webhook.state": "expired",
+        "webhook.event_age_seconds": pytest.approx(7_200, abs=120),
+    }
+
+
+@committed
+def test_manual_cancellation_is_not_an_error(spans: Spans):
+    [delivery] = waiting(EndpointFactory())
+    cancel(OPERATOR, delivery)
+    assert not spans("given_up")
+
+
+@committed
+def test_quarantined_event_is_an_error(spans: Spans, monkeypatch: pytest.MonkeyPatch):
+    emit_for(EndpointFactory())
+    [entry] = OutboxEntry.objects.all()
+    OutboxEntry.objects.update(failures=2)
+    monkeypatch.setattr(batch, "plan_batch", lambda *_: 1 / 0)
+    monkeypatch.setattr(batch, "try_control_event", lambda *_: True)
+    inline.fan_out()
+    [fan_out] = spans("fan_out")
+    assert error_of(fan_out) == "set_aside"
+    assert (fan_out.attributes or {})["webhook.event_id"] == entry.event_id
+
+
+@committed_in_both
+def test_copies_and_second_database_events_join_trace_of_their_emit(
+    spans: Spans, receiver: Receiver, configure: Callable[..., None]
+):
+    configure(OUTBOX_DATABASES=["default", "second"])
+    endpoint = EndpointFactory()
+    [event] = emit_for(endpoint, using="second")
+    run_pipeline()
+    receiver.always(endpoint, reply(410))
+    replay(OPERATOR, endpoint, event_ids=[event.id], webhook_id="new")
+    run_pipeline()
+    [emitted], [first, again], [end] = map(spans, ("emit", "attempt", "given_up"))
+    assert {parent_of(span) for span in (first, again, end)} == {emitted.get_span_context().span_id}
+    sent = [headers_of(request)["traceparent"] for request in receiver.requests]
+    assert sent == [header_of(first), header_of(again)]
+
+
+@pytest.mark.django_db
+def test_request_has_the_real_traceparent_and_no_baggage(spans: Spans, receiver: Receiver):
+    """Version 0.1.0 allowed a custom header named traceparent."""
+    forged = [{"name": "Traceparent", "value": f"00-{1:032x}-{1:016x}-01"}]
+    emit_for(EndpointFactory(headers=forged))
+    token = context.attach(baggage.set_baggage("user", "ann"))
+    try:
+        run_pipeline()
+    finally:
+        context.detach(token)
+    [request] = receiver.requests
+    assert headers_of(request).keys() & {"traceparent", "tracestate", "baggage"} == {"traceparent"}
+    assert headers_of(request)["traceparent"] != forged[0]["value"]
+
+
+def test_disabled_tracing_imports_sends_and_stores_nothing(
+    db: None, receiver: Receiver, monkeypatch: pytest.MonkeyPatch
+):
+    for name in [name for name in sys.modules if name.partition(".")[0] == "opentelemetry"]:
+        monkeypatch.delitem(sys.modules, name)
+    endpoint = EndpointFactory()
+    emit_for(endpoint)
+    receiver.always(endpoint, reply(410))
+    run_pipeline()
+    assert "traceparent" not in headers_of(receiver.requests[0])
+    assert OutboxEntry.objects.get().traceparent is None
+    assert "opentelemetry" not in sys.modules
+
+
+def fail(*_: object, **__: object) -> Any:
+    raise RuntimeError("the exporter is broken")
+
+
+def breaks(monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[[], None]]:
+    """Yield each kind of telemetry failure. The last one is a missing OpenTelemetry package."""
+    yield lambda: monkeypatch.setattr(EXPORTER, "export", fail)
+    yield lambda: monkeypatch.setattr(PROCESSOR, "on_end", fail)
+    yield lambda: monkeypatch.setattr(PROCESSOR, "on_start", fail)
+    tracing._tracer.cache_clear()
+    yield lambda: monkeypatch.setitem(sys.modules, "opentelemetry", None)
+
+
+@pytest.mark.django_db
+def test_telemetry_errors_do_not_affect_delivery(
+    spans: Spans, receiver: Receiver, monkeypatch: pytest.MonkeyPatch
+):
+    for number, broken in enumerate(breaks(monkeypatch), 1):
+        broken()
+        emit_for(EndpointFactory())
+        run_pipeline()
+        assert Delivery.objects.filter(state="delivered", attempts=1).count() == number
+
+
+@committed
+def test_erasure_removes_trace_context(spans: Spans, receiver: Receiver):
+    emit_for(EndpointFactory(tenant_id="acme"), identity="ann")
+    run_pipeline()
+    assert OutboxEntry.objects.get().traceparent
+    erase(OPERATOR, tenant_id="acme", identity_id="ann")
+    inline.run_jobs()
+    assert not OutboxEntry.objects.exists()
+
+
+@pytest.mark.django_db
+def test_a_broker_gets_the_trace_of_each_event(spans: Spans, configure: Callable[..., None]):
+    configure(TRACING=True, DEV_RECEIVERS=True, DESTINATIONS=["memory"])
+    memory.forget()
+    endpoint = EndpointFactory(url="memory://localhost/traced", kind="memory")
+    waiting(endpoint, 3)
+    run_pipeline()
+    records = memory.records_in("traced")
+    sent = {dict(record.headers)["traceparent"].split("-")[2] for record in records}
+    attempts = spans("attempt")
+    assert {f"{span.context.span_id:016x}" for span in attempts} == sent
+    assert len(sent) == 3
+    assert {span.kind for span in attempts} == {SpanKind.PRODUCER}
+    assert {parent_of(span) for span in attempts} == {span.context.span_id for span in spans("emit")}
+
+
+@committed
+def test_every_failed_attempt_stores_its_trace_id(spans: Spans, receiver: Receiver, clock: Clock):
+    endpoint = EndpointFactory()
+    receiver.always(endpoint, reply(500))
+    emit_for(endpoint)
+    for _ in range(5):
+        run_pipeline()
+        clock.advance(hours=3)
+    [emitted] = spans("emit")
+    assert [each.trace_id for each in Attempt.objects.all()] == [
+        f"{emitted.get_span_context().trace_id:032x}"
+    ] * 5

@@ -1,0 +1,1 @@
+"""Create rows through the actions, and run their jobs."""

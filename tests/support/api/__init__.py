@@ -1,0 +1,1 @@
+"""A client of the REST API, and rows for it to read."""

@@ -1,0 +1,1 @@
+"""Models to connect, and their events."""

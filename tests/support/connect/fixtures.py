@@ -1,0 +1,48 @@
+"""Fixtures for the tests of emitting and of model events."""
+
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+from django.db import connection
+
+from tests.support.connect.models import registry
+from webhooks_app.connect import bindings
+from webhooks_app.pipeline.emitting import emit
+
+
+@pytest.fixture(autouse=True)
+def _reset_process_state(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+    emit._warnings.clear()
+    yield
+    bindings.registry.clear()
+
+
+@pytest.fixture
+def listen() -> Iterator[Any]:
+    """Return a function that connects a signal receiver. The app's receivers run after it, unless `last`."""
+    connected = []
+
+    def connect(signal, sender, function, *, last=False):
+        signal.connect(function, sender=sender, weak=False)
+        if not last:
+            # The app's receivers stay connected from earlier tests.
+            signal.receivers.insert(0, signal.receivers.pop())
+        connected.append((signal, sender, function))
+
+    yield connect
+    for signal, sender, function in connected:
+        signal.disconnect(function, sender=sender)
+
+
+@pytest.fixture
+def tables(transactional_db: Any) -> Iterator[None]:
+    """Create the tables of `tests.support.connect.models`."""
+    models = [model for model in registry.get_models() if not model._meta.proxy]
+    with connection.schema_editor() as editor:
+        for model in models:
+            editor.create_model(model)
+    yield
+    with connection.schema_editor() as editor:
+        for model in reversed(models):
+            editor.delete_model(model)

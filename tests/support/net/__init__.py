@@ -1,0 +1,1 @@
+"""Receivers, relays and name servers on loopback."""

@@ -1,0 +1,1 @@
+"""Read the metrics, and evaluate the bundled Prometheus rules."""

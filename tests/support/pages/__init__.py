@@ -1,0 +1,1 @@
+"""Open and read the pages of the admin and the portal."""

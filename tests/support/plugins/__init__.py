@@ -1,0 +1,1 @@
+"""The pytest plugins and guards that apply to the whole suite."""

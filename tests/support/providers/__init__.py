@@ -1,0 +1,1 @@
+"""Requests as inbound providers send them."""

@@ -1,0 +1,115 @@
+"""A new project delivers without a broker, with the inline queue or with eager Celery tasks."""
+
+import os
+import select
+import socket
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.support.net.receiver import Receiver, Reply
+from tests.support.sources import ROOT
+from tests.support.waiting import wait_for
+
+SETTINGS = """
+import os
+DEBUG = True
+SECRET_KEY = "for this test only"
+INSTALLED_APPS = ["django.contrib.auth", "django.contrib.contenttypes", "webhooks_app"]
+DATABASES = {"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "db.sqlite3"}}
+DATABASES["default"]["OPTIONS"] = {"transaction_mode": "IMMEDIATE"}
+WEBHOOKS = {"QUEUE": os.environ["QUEUE"], "DEV_RECEIVERS": True}
+"""
+EMIT = """
+from django.db import transaction
+from webhooks_app import create_endpoint, emit
+create_endpoint("http://localhost:{port}/", ["order.*"], tenant="t{port}", policy="quick")
+with transaction.atomic():
+    emit("order.paid", dict(id=1), tenant="t{port}")
+"""
+
+
+@pytest.fixture
+def receiver() -> Iterator[Receiver]:
+    with Receiver() as server:
+        yield server
+
+
+@pytest.fixture(scope="module")
+def project(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    path = tmp_path_factory.mktemp("project")
+    (path / "shop_settings.py").write_text(SETTINGS)
+    run(path, "-m", "django", "migrate")
+    return path
+
+
+def start(project: Path, *args: str, queue: str = "inline") -> subprocess.Popen[str]:
+    env = {**os.environ, "PYTHONPATH": str(ROOT), "DJANGO_SETTINGS_MODULE": "shop_settings", "QUEUE": queue}
+    return subprocess.Popen(
+        [sys.executable, *args],
+        cwd=project,
+        env=env,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        text=True,
+    )
+
+
+def run(project: Path, *args: str, queue: str = "inline") -> str:
+    process = start(project, *args, queue=queue)
+    output = process.communicate()[0]
+    assert (process.returncode, "Traceback" in output) == (0, False), output
+    return output
+
+
+def test_inline_script_delivers_on_commit(project: Path, receiver: Receiver):
+    # os._exit() skips exit handlers and background threads.
+    run(project, "-c", f"import django, os; django.setup(){EMIT.format(port=receiver.port)}os._exit(0)")
+    assert len(receiver.accepted) == 1
+
+
+def test_run_command_retries_alongside_inline_shell(project: Path, receiver: Receiver):
+    receiver.on("", lambda post: Reply(500 if len(receiver.posts) == 1 else 204))
+    worker = start(project, "-m", "django", "webhooks_run")
+    try:
+        assert any("Delivering webhooks" in line for line in worker.stdout)
+        run(project, "-m", "django", "shell", "-c", EMIT.format(port=receiver.port))
+        wait_for(lambda: receiver.accepted)
+        assert len(receiver.posts) == 2
+    finally:
+        worker.terminate()
+        output = worker.communicate()[0]
+    assert (worker.returncode, "Traceback" in output) == (0, False), output
+
+
+@pytest.mark.parametrize(
+    "enable",
+    ["override_settings(CELERY_TASK_ALWAYS_EAGER=True).enable()", "app.conf.task_always_eager = True"],
+)
+def test_eager_celery_delivers_without_broker_or_worker_thread(
+    project: Path, receiver: Receiver, enable: str
+):
+    with socket.create_server(("127.0.0.1", 0)) as broker:
+        script = f"""
+import celery, django, sys, threading
+from django.test import override_settings
+app = celery.Celery(broker="redis://127.0.0.1:{broker.getsockname()[1]}")
+app.config_from_object("django.conf:settings", namespace="CELERY")
+django.setup()
+from webhooks_app import tasks
+assert "webhooks_app.worker.loop" not in sys.modules
+{enable}
+{EMIT.format(port=receiver.port)}
+from webhooks_app.models import Delivery
+assert Delivery.objects.get(endpoint__tenant_id="t{receiver.port}").state == "delivered"
+tasks.tick.delay().get()
+tasks.run_jobs.delay().get()
+print(threading.enumerate())
+"""
+        output = run(project, "-c", script, queue="celery")
+        assert select.select([broker], [], [], 0)[0] == []
+    assert len(receiver.accepted) == 1
+    assert [name for name in ("worker", "jobs", "publisher") if f"webhooks-{name}" in output] == []

@@ -1,0 +1,169 @@
+"""The RabbitMQ topic source, for queues and streams."""
+
+import time
+from collections.abc import Sequence
+from typing import Any
+
+import amqp
+import pytest
+from django.db import transaction
+
+from scripts.services import RabbitMQ, Server
+from tests.support.brokers.reading import STRUCTURED, Topics, event, until, worker, written
+from webhooks_app import emit
+from webhooks_app.core.ids import topic_event_id
+from webhooks_app.exceptions import InvalidRequest
+from webhooks_app.models import RefusedRecord, TopicSubscription
+
+pytestmark = pytest.mark.django_db(transaction=True)
+
+
+QUORUM = {"x-queue-type": "quorum"}
+
+
+class UndecodableMessage(amqp.Message):
+    """Replaces placeholders with values that other clients send and py-amqp cannot write."""
+
+    def _serialize_properties(self) -> bytes:
+        data = super()._serialize_properties().replace(b"BYTES", b"\xff" * 5)
+        return data.replace(b"S\0\0\0\4TIME", b"T" + (1_790_000_000_000).to_bytes(8))
+
+
+def publish(server: Server, queue: str, messages: Sequence[amqp.Message]) -> None:
+    with _client(server) as client:
+        channel = client.channel()
+        for message in messages:
+            channel.basic_publish_confirm(message, "", queue)
+
+
+class TestQueues(Topics):
+    kind = "rabbitmq"
+    login = {"username": "guest", "password": "guest"}
+
+    @classmethod
+    def start(cls) -> Server:
+        return RabbitMQ()
+
+    def make(self, server: Server, name: str, arguments: dict[str, Any] | None = None) -> str:
+        with _client(server) as client:
+            client.channel().queue_declare(name, durable=True, auto_delete=False, arguments=arguments)
+        return f"amqp://localhost:{server.port}/?queue={name}"
+
+    def add(self, server: Server, name: str, records: Sequence[bytes], media_type: str = STRUCTURED) -> None:
+        with _client(server) as client:
+            channel = client.channel()
+            channel.confirm_select()
+            for record in records:
+                message = amqp.Message(record, content_type=media_type, delivery_mode=2)
+                channel._basic_publish(message, "", name)
+            channel.queue_declare(name, passive=True)
+
+    def test_deleted_queue_is_not_read_as_empty(self, server: Server, caplog: Any, monkeypatch: Any) -> None:
+        monkeypatch.setattr("webhooks_app.topics.reading.CHECK_INTERVAL_SECONDS", 3_600)
+        self.subscribe(self.make(server, "deleted"))
+        self.add(server, "deleted", [event(0)])
+        with worker(), _client(server) as client:
+            until(lambda: written() == [0])
+            client.channel().queue_delete("deleted")
+            until(lambda: "(unavailable consumer_cancelled)" in caplog.text)
+
+    def test_undecodable_properties_do_not_block_the_queue(self, server: Server) -> None:
+        url = self.make(server, "properties", QUORUM)
+        properties: list[dict[str, Any]] = [
+            {"application_headers": {"a": 1, "sent": "TIME", "b": [1.5, None, True]}, "delivery_mode": 2},
+            {"application_headers": {"nested": {"sent": "TIME"}}},
+            {"application_headers": {"BYTES": "BYTES"}},
+            {"message_id": "BYTES", "correlation_id": "BYTES"},
+            {"application_headers": {"cloudEvents_time": "TIME"}},
+            {},
+        ]
+        messages = [
+            UndecodableMessage(event(n), content_type=STRUCTURED, **p) for n, p in enumerate(properties)
+        ]
+        publish(server, "properties", messages)
+        self.subscribe(url)
+        with worker():
+            until(lambda: 5 in written())
+        assert written() == [0, 1, 2, 3, 5]
+        assert RefusedRecord.objects.get().reason == "has a header that cannot be decoded: cloudEvents_time"
+
+    def test_reused_message_id_with_another_body_is_another_event(self, server: Server) -> None:
+        subscription = self.subscribe(self.make(server, "reused"), event_type="order.changed")
+        with transaction.atomic():  # Version 0.2.0 stored the first message under this ID.
+            emit("order.changed", {"n": 0}, event_id=topic_event_id(subscription.public_id, "", "7"))
+        publish(server, "reused", [amqp.Message(b'{"n":%d}' % n, message_id="7") for n in (0, 1, 1, 2)])
+        with worker():
+            until(lambda: 2 in written())
+        assert written() == [0, 1, 2]
+
+    @pytest.mark.parametrize("queue_type", ["classic", "quorum"])
+    def test_queue_with_another_consumer_is_in_use(self, server: Server, queue_type: str) -> None:
+        self.subscribe(self.make(server, queue_type, {"x-queue-type": queue_type}))
+        with _client(server) as other:
+            other.channel().basic_consume(queue_type)
+            with worker():
+                until(lambda: TopicSubscription.objects.get().error == "in_use")
+                assert TopicSubscription.objects.get().claim is None
+
+    def test_consumer_that_joins_later_is_reported(self, server: Server) -> None:
+        self.subscribe(self.make(server, "joined", QUORUM))
+        publish(server, "joined", [amqp.Message(event(0), content_type=STRUCTURED)])
+        with worker(), _client(server) as other:
+            until(lambda: written() == [0])
+            other.channel().basic_consume("joined")
+            until(lambda: TopicSubscription.objects.get().error == "in_use")
+            assert TopicSubscription.objects.get().claim is not None
+
+    @pytest.mark.parametrize("queue_type", ["classic", "quorum"])
+    def test_single_active_consumer_queue_is_read(self, server: Server, queue_type: str) -> None:
+        name = f"single-{queue_type}"
+        self.subscribe(
+            self.make(server, name, {"x-queue-type": queue_type, "x-single-active-consumer": True})
+        )
+        publish(server, name, [amqp.Message(event(0), content_type=STRUCTURED)])
+        with worker():
+            until(lambda: written() == [0])
+            assert TopicSubscription.objects.get().error == ""
+
+    def test_queue_cannot_start_at_latest(self, server: Server) -> None:
+        with pytest.raises(InvalidRequest, match="from: must be earliest"):
+            self.subscribe(self.make(server, "latest"), start="latest")
+
+    def test_content_encoding_is_ignored(self, server: Server) -> None:
+        url = self.make(server, "encoded")
+        with _client(server) as client:
+            body = event(0, subject="\ud800")
+            message = amqp.Message(body, content_type=STRUCTURED, content_encoding="unicode_escape")
+            client.channel().basic_publish(message, "", "encoded")
+        self.add(server, "encoded", [event(1)])
+        self.subscribe(url)
+        with worker():
+            until(lambda: written() == [1])
+        assert bytes(RefusedRecord.objects.get().body) == body
+
+    @pytest.mark.parametrize("start", ["earliest", "latest"])
+    def test_stream_is_read_and_resumed(self, server: Server, start: str) -> None:
+        """Reading resumes after the stored offset."""
+        name = f"log-{start}"
+        with _client(server) as client:
+            client.channel().queue_declare(
+                name, durable=True, auto_delete=False, arguments={"x-queue-type": "stream"}
+            )
+        # Wait for confirmations, because a message gets its timestamp when the stream stores it.
+        publish(server, name, [amqp.Message(event(n), content_type=STRUCTURED) for n in (0, 1)])
+        later = time.time() + 1  # Stream timestamps have a resolution of one second.
+        until(lambda: time.time() > later)
+        subscription = self.subscribe(f"amqp://localhost:{server.port}/?stream={name}", start=start)
+        for number in (2, 3):
+            with worker():
+                self.add(server, name, [event(number)])
+                until(lambda number=number: number in written())  # type: ignore[misc]
+        assert written() == list(range(0 if start == "earliest" else 2, 4))
+        subscription.refresh_from_db()
+        assert (subscription.positions, subscription.repeats) == ({"": "3"}, 0)
+
+
+def _client(server: Server) -> amqp.Connection:
+    client = amqp.Connection(f"127.0.0.1:{server.port}", userid="guest", password="guest")
+    client.connect()
+    return client

@@ -1,0 +1,77 @@
+"""A graceful shutdown finishes queued work without a busy loop."""
+
+import threading
+import time
+from typing import Any
+
+import pytest
+
+from tests.support.pipeline.driving import committed
+from tests.support.pipeline.factories import EndpointFactory, emit_for
+from tests.support.pipeline.receiver import OK
+from tests.support.timeouts import TIMEOUT_SECONDS
+from webhooks_app import on_event, tasks
+from webhooks_app.models import Delivery, Event
+from webhooks_app.pipeline.reporting import listeners
+from webhooks_app.worker import loop
+
+pytestmark = committed
+
+
+@pytest.fixture(autouse=True)
+def _no_listeners(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(listeners, "_listeners", [])
+
+
+def test_queued_listener_calls_run_before_exit(worker: Any, until: Any):
+    running, called = worker(), []
+
+    @on_event()
+    def slow(event: Any) -> None:
+        until(lambda: not running.is_alive)
+        time.sleep(0.01)
+        called.append(event.event_id)
+
+    events = emit_for("acme", 20)
+    until(Event.objects.exists)
+    tasks.drain()
+    assert called == [event.id for event in events]
+
+
+def test_calls_left_at_the_deadline_are_logged(worker: Any, until: Any, caplog: Any):
+    started, resume = threading.Event(), threading.Event()
+    on_event()(lambda _: (started.set(), resume.wait(TIMEOUT_SECONDS)))
+    _, *left = emit_for("acme", 3)
+    running = worker()
+    until(started.is_set)
+    until(lambda: not running.drain(0.01) and all(event.id in caplog.text for event in left))
+    resume.set()
+    assert caplog.text.count("shut down before it could call the listener") == 2
+
+
+def test_draining_worker_blocks_while_it_waits(worker: Any, until: Any, receiver: Any, monkeypatch: Any):
+    endpoint, respond = EndpointFactory(), threading.Event()
+    receiver.always(endpoint, lambda _: respond.wait(TIMEOUT_SECONDS) and OK)
+    emit_for(endpoint)
+    running = worker()
+    until(lambda: receiver.requests)
+    running.drain(0)
+    timeouts, wait = [], running.senders.wait
+    monkeypatch.setattr(running.senders, "wait", lambda seconds: timeouts.append(seconds) or wait(seconds))
+    until(lambda: len(timeouts) > 5)
+    shortest_wait = min(timeouts[1:])
+    respond.set()
+    assert running.drain(TIMEOUT_SECONDS)
+    assert shortest_wait > 0
+    assert Delivery.objects.get().state == "delivered"
+
+
+def test_shutdown_outlasts_the_longest_allowed_request(worker: Any, configure: Any, monkeypatch: Any):
+    configure(POLICY_BOUNDS={"max_total_timeout": 300})
+    allowed, drain = [], loop.Worker.drain
+    monkeypatch.setattr(
+        loop.Worker, "drain", lambda self, seconds: allowed.append(seconds) or drain(self, seconds)
+    )
+    worker()
+    tasks.drain()
+    assert allowed == [315]

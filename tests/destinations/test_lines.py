@@ -13,7 +13,7 @@ from webhooks_app.destinations.config import Login
 
 from .conformance import Conformance, Found, check_tls
 
-PAGE = Path(__file__).parents[2] / "docs/howto/add-a-destination.md"
+PAGE = Path(__file__).parents[2] / "docs/howto/extensions.md"
 
 # The server appends each line to the file named by its first word, and acknowledges it.
 PROGRAM = """
@@ -51,7 +51,7 @@ class LinesServer(Server):
 @pytest.fixture(autouse=True, scope="module")
 def _example() -> None:
     """Load the documented class as a module."""
-    source = re.search(r"```python\n(.*?class Lines.*?)```", PAGE.read_text(), re.DOTALL)
+    source = re.search(r"```python\n([^`]*?class Lines.*?)```", PAGE.read_text(), re.DOTALL)
     assert source is not None
     module = ModuleType("lines_example")
     exec(source[1], module.__dict__)

@@ -22,10 +22,10 @@ PAGE = PACKAGE.parent / "docs" / "reference" / "errors.md"
 
 def test_reference_page_matches_the_catalog() -> None:
     rows = [
-        f"| {kind.status} | `{code}` | {'yes' if kind.retryable else 'no'} | {kind.title} | {kind.fix} |"
+        f"| `{code}` | {kind.status}{', retryable' if kind.retryable else ''} | {kind.title}. {kind.fix} |"
         for code, kind in ERROR_CATALOG.items()
     ]
-    assert PAGE.read_text().partition("|---|---|---|---|---|\n")[2].splitlines() == rows, "\n".join(rows)
+    assert PAGE.read_text().partition("|---|---|---|\n")[2].splitlines() == rows, "\n".join(rows)
 
 
 def codes_in(folder: Path) -> set[str]:

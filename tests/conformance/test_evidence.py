@@ -66,9 +66,10 @@ def test_evidence_records_every_attempt(exported: dict[str, Any]):
 )
 def test_tampering_is_detected(exported: dict[str, Any], tmp_path: Path, change: Any, expected: str):
     """Both the command and the documented script detect the change."""
-    page = (Path(__file__).parents[2] / "docs" / "reference" / "evidence.md").read_text("utf-8")
+    page = (Path(__file__).parents[2] / "docs" / "reference" / "wire.md").read_text("utf-8")
+    section = page.partition("\n## Evidence\n")[2]
     scope: dict[str, Any] = {"__name__": "sample"}
-    exec(re.findall(r"```python\n(.*?)```", page, re.DOTALL)[0], scope)
+    exec(re.findall(r"```python\n(.*?)```", section, re.DOTALL)[0], scope)
     file = tmp_path / "evidence.json"
     file.write_text(json.dumps(exported))
     call_command("webhooks_verify", str(file))

@@ -291,9 +291,10 @@ def test_next_ordered_event_waits_for_receipt(db: None, emit: Emit, consumer: Co
 def test_documented_sample_produces_same_signature(
     receipt_endpoint: Endpoint, emit: Emit, consumer: Consumer
 ):
-    page = (Path(__file__).parents[2] / "docs" / "reference" / "receipts.md").read_text("utf-8")
+    page = (Path(__file__).parents[2] / "docs" / "reference" / "wire.md").read_text("utf-8")
+    section = page.partition("\n## Receipts\n")[2]
     scope: dict[str, Any] = {}
-    exec(re.findall(r"```python\n(.*?)```", page, re.DOTALL)[1], scope)
+    exec(re.findall(r"```python\n(.*?)```", section, re.DOTALL)[1], scope)
     emit()
     (request,) = consumer.requests
     assert sent(scope["receipt"](request.body, request.headers, SECRET)) == (200, "")

@@ -16,6 +16,7 @@ from webhooks_app import conf, emit, signals
 from webhooks_app.api.schema import document
 from webhooks_app.conf import Settings
 from webhooks_app.core.formats import FORMATS
+from webhooks_app.core.matching.subscriptions import OPERATIONAL_TYPES
 from webhooks_app.core.signing import SCHEMES
 from webhooks_app.exceptions import EmitError
 from webhooks_app.pipeline.reporting import announce
@@ -40,9 +41,11 @@ def test_every_setting_is_documented_with_its_default(settings):
     assert conf.current() == Settings()
 
 
-@pytest.mark.parametrize(("page", "known"), [("signatures.md", SCHEMES), ("formats.md", FORMATS)])
-def test_schemes_and_formats(page: str, known: Collection[str]):
-    assert [row[0].strip("`") for row in table(page)[1:]] == list(known)
+@pytest.mark.parametrize(("heading", "known"), [("Signatures", SCHEMES), ("Payload formats", FORMATS)])
+def test_schemes_and_formats(heading: str, known: Collection[str]):
+    text = (REFERENCE / "wire.md").read_text("utf-8")
+    section = text.partition(f"\n## {heading}\n")[2].partition("\n#")[0]
+    assert re.findall(r"(?m)^\| `(.+?)` \|", section) == list(known)
 
 
 def test_commands_and_their_options():
@@ -50,11 +53,11 @@ def test_commands_and_their_options():
     ours = {name for name, app in get_commands().items() if app == "webhooks_app"}
     named = set(re.findall(r"\bwebhooks_[a-z_]+\b", text)) - {"webhooks_demo", "webhooks_app"}
     assert named == ours
-    lines = [line.replace("\\|", "|") for line in text.splitlines() if line.startswith("| `webhooks_")]
-    for line in lines:
-        name = re.findall("webhooks_[a-z_]+", line)[0]
+    for name, arguments in re.findall(r"`(webhooks_[a-z_]+) ([^`]+)`", text):
+        if name == "webhooks_demo":
+            continue
         usage = load_command_class("webhooks_app", name).create_parser("manage.py", name).format_help()
-        for option in re.findall(r"(--[a-z-]+)", line.split("|")[1]):
+        for option in re.findall(r"--[a-z-]+", arguments):
             assert option in usage or name == "webhooks_apikey", (name, option)
 
 
@@ -95,6 +98,11 @@ def test_signals_and_their_arguments():
         assert call
         sent = set(re.findall(r"(\w+)=", call[1])) - {"sender"}
         assert set(rows[name][2].strip("`").split()) == sent
+
+
+def test_every_operational_event_is_documented():
+    documented = {row[0].strip("`") for row in table("signals.md") if row[0].startswith("`webhook.")}
+    assert documented == OPERATIONAL_TYPES
 
 
 def test_loggers():

@@ -1,4 +1,4 @@
-"""The presets, bounds and examples in the policy reference match the code."""
+"""The presets, bounds, states and examples in the policy reference match the code."""
 
 import json
 import re
@@ -7,6 +7,7 @@ from dataclasses import fields
 from pathlib import Path
 from typing import Any
 
+from webhooks_app.actions.deliveries.replay_selection import STATUSES
 from webhooks_app.core.retries.overrides import (
     BOUND_LIMITS,
     DEFAULT_BOUNDS,
@@ -17,6 +18,8 @@ from webhooks_app.core.retries.overrides import (
     build_custom_policy,
 )
 from webhooks_app.core.retries.policies import PRESETS, AutoDisable, Breaker, Policy
+from webhooks_app.core.states import FAILED_STATES, FINAL_STATES
+from webhooks_app.models import EndpointState
 
 PAGE = Path(__file__).parents[3] / "docs" / "reference" / "policies.md"
 UNITS = ((86_400, "d"), (3600, "h"), (60, "min"))
@@ -61,7 +64,7 @@ def cell(name: str, value: Any) -> str:
 
 
 def rows() -> Iterator[list[str]]:
-    """Yield the expected rows without the description column."""
+    """Yield the expected rows of the presets table."""
     for field in fields(Policy):
         if field.name == "name":
             continue
@@ -76,18 +79,43 @@ def rows() -> Iterator[list[str]]:
 
 
 def table(heading: str) -> list[list[str]]:
-    section = PAGE.read_text("utf-8").partition(f"\n## {heading}\n")[2].partition("\n#")[0]
+    section = PAGE.read_text("utf-8").partition(f"# {heading}\n")[2].partition("\n#")[0]
     lines = [line for line in section.splitlines() if line.startswith("|")]
     return [[text.strip() for text in line.strip("|").split("|")] for line in lines[2:]]
 
 
+def read_names(heading: str) -> list[str]:
+    """Return the first column of a section's table."""
+    return [row[0].strip("`") for row in table(heading)]
+
+
 def test_every_field_of_every_preset() -> None:
-    assert [row[: 1 + len(PRESETS)] for row in table("Presets")] == list(rows())
+    assert table("Presets") == list(rows())
+
+
+def test_every_field_is_explained_outside_the_tables() -> None:
+    prose = re.sub(r"(?m)^\|.*", "", PAGE.read_text("utf-8"))
+    names = {name.rpartition("/")[2] for name in read_names("Presets")} - set(DEFAULTS)
+    assert names <= set(re.findall(r"`(\w+)`", prose))
+
+
+def test_final_states_end_with_the_five_failed_states() -> None:
+    states = read_names("Final states")
+    assert sorted(states) == sorted(FINAL_STATES)
+    assert sorted(states[-5:]) == FAILED_STATES
+
+
+def test_every_replay_status() -> None:
+    assert read_names("Replay statuses") == list(STATUSES)
+
+
+def test_every_reason_for_disabling() -> None:
+    assert sorted(read_names("Disabled endpoints")) == sorted(EndpointState.DisabledReason.values)
 
 
 def test_the_columns_are_the_presets() -> None:
     head = next(line for line in PAGE.read_text("utf-8").splitlines() if line.startswith("| Field"))
-    assert [text.strip(" `") for text in head.strip("|").split("|")][1:-1] == list(PRESETS)
+    assert [text.strip(" `") for text in head.strip("|").split("|")][1:] == list(PRESETS)
 
 
 def test_every_bound() -> None:

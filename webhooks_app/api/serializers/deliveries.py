@@ -31,9 +31,10 @@ from .filters import EventTypeFilter, WebhookIdFilter
 
 STATES = [state.value for state in State]
 _STATUS_HELP = (
-    "Selects deliveries by status, which is broader than their `state`. `dead`: finished "
-    "without success and never delivered. `failed`: not finished yet, because the last "
-    "attempt failed and the delivery is still being retried."
+    "Selects deliveries by status, which is broader than their `state`. `dead`: finished without "
+    "success or canceled, and never delivered. Superseded deliveries and those of canceled or erased "
+    "events are excluded. `failed`: not finished yet, because the last attempt failed and the delivery "
+    "is still being retried."
 )
 _DUE_HELP = " Earlier delayed events that became due in the period are included too."
 _SUCCEEDED_HELP = "`succeeded`: delivered at least once, even if it has been replayed since."

@@ -26,8 +26,8 @@ __all__ = [
 __getattr__ = build_getattr(
     __name__,
     {
-        "Received": "..core.verification",
-        "VerificationError": "..core.verification",
+        "Received": "..core.proofs.verification",
+        "VerificationError": "..core.proofs.verification",
         "WebhookMixin": ".decorators",
         "webhook": ".decorators",
         "InboundWebhook": ".handlers",

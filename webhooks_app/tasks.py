@@ -28,6 +28,7 @@ if TYPE_CHECKING:
 logger = logging.getLogger("webhooks_app.pipeline")
 
 MAX_PRUNE_SECONDS = 60.0
+# These pools would run the blocking database driver in their event loop.
 GREEN_POOLS = ("gevent", "eventlet")
 _POOL_PROCESS_UID = "webhooks_app.begin"
 

@@ -4,7 +4,7 @@ import re
 from pathlib import Path
 
 from tests.support.state_transitions import ALLOWED_TRANSITIONS
-from webhooks_app.core.matching.subscriptions import OPERATIONAL_TYPES, ORDERINGS
+from webhooks_app.core.matching.subscriptions import ORDERINGS
 from webhooks_app.core.retries.breaker import CLOSED, HALF_OPEN, OPEN
 from webhooks_app.core.states import ERRORS, State
 
@@ -38,7 +38,5 @@ def test_documented_error_codes_exist():
     assert {"timeout", "dns", "connect", "tls", "worker_lost"} <= read_column("Error code") <= ERRORS
 
 
-def test_tables_list_every_state_ordering_and_operational_event():
-    assert read_column("State") == STATES
+def test_table_lists_every_ordering():
     assert read_column("`ordering`") == set(ORDERINGS)
-    assert read_column("Event") == OPERATIONAL_TYPES

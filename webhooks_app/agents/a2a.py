@@ -32,6 +32,7 @@ __all__ = ["METHODS", "answer", "create", "delete", "get", "list_all", "notify"]
 Json: TypeAlias = Mapping[str, Any]
 
 UPDATED_EVENT_TYPE: Final = "a2a.task.updated"
+# The final update has its own type, so that the stored deliveries show which tasks have finished.
 ENDED_EVENT_TYPE: Final = "a2a.task.ended"
 EVENTS: Final = ["a2a.task.*"]
 # The terminal task states (section 4.1.3).
@@ -40,6 +41,7 @@ FINAL_TASK_STATES: Final = frozenset(
 )
 UPDATE_FIELDS: Final = ("task", "message", "statusUpdate", "artifactUpdate")
 AUTHENTICATION_FIELDS: Final = ("scheme", "credentials")
+# The specification names no header for the client's token. This is the one that the official SDK uses.
 NOTIFICATION_HEADER: Final = "X-A2A-Notification-Token"
 # A configuration expires after this time even if its task has not finished.
 DEFAULT_LIFETIME: Final = timedelta(days=30)

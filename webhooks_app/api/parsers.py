@@ -40,6 +40,7 @@ class StrictJSONParser(BaseParser):
 def check_body(request: Request, max_bytes: int, media_types: Collection[str]) -> None:
     """Reject an oversized body, an unknown length or an unsupported type before reading the body."""
     headers = request.META
+    # WSGI presents a chunked body as empty. A bulk retry would then lose its filters and affect too much.
     if headers.get("HTTP_TRANSFER_ENCODING"):
         raise ApiError("length_required")
     length = get_content_length(headers)

@@ -124,7 +124,7 @@ def _get_token(request: Request, client: Client, deadline: float) -> Steps[str |
     """Return a token, or a failed result if none is available.
 
     One delivery requests the token. The others keep using the old token while it is valid, and otherwise
-    wait for the same request.
+    wait for the same request. They wait in a thread, because one generator cannot wait for another.
     """
     cached = _tokens.get(client)
     now = monotonic()

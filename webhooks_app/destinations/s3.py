@@ -2,6 +2,9 @@
 
 The URL is `s3://s3.eu-west-1.amazonaws.com/bucket/prefix`. An object's key and content depend only on the
 endpoint and the events, so resending a batch overwrites the same object.
+
+If a delivery leaves the batch before a retry, the key changes, and an event can appear in two objects.
+Reusing the key would be worse, because the smaller batch would overwrite the object and lose events.
 """
 
 import re

@@ -1,4 +1,7 @@
-"""Customer-facing messages that replace the API's error messages in the portal."""
+"""Customer-facing messages that replace the API's error messages in the portal.
+
+The API's own messages are written for programmers, and are not translated.
+"""
 
 from collections.abc import Mapping
 from typing import Final

@@ -1,7 +1,8 @@
 """Validate an endpoint's payload format and the selection of fields that it receives.
 
 `Endpoint.formats` is the history of these settings, newest first. A delivery is sent with the settings that
-applied when the delivery was created, so a change does not affect pending deliveries.
+applied when the delivery was created, so a change does not affect pending deliveries. Keeping the history on
+the endpoint avoids a format column in the much larger delivery table.
 
 The payload mode selects the fields. `thin` sends everything except personal fields, `fat` includes personal
 fields, and `snapshot` sends only the paths in `fields`. Stripe uses `thin` and `snapshot` with other

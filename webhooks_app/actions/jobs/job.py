@@ -1,7 +1,8 @@
 """Create and cancel background jobs, which workers process in batches.
 
 A worker claims a job until `claimed_until`, processes one batch and saves the job's `cursor`. The cursor is
-the primary key up to which the job has scanned its rows.
+the primary key up to which the job has scanned its rows. Scanning in that order preserves the order of the
+events for ordered endpoints.
 """
 
 from collections.abc import Mapping, Sequence

@@ -9,6 +9,7 @@ from . import a2a, chat, cloudevents, django_webhook, mcp, plain
 from .base import BodyFormat, Content, Event, FormatOptions, FunctionFormat
 
 # In the Model Context Protocol format, each endpoint receives an event under a different `webhook-id`.
+# A receiver that serves several subscriptions would otherwise discard all requests but one as duplicates.
 MCP: Final = "mcp"
 FORMATS: Final[Mapping[str, BodyFormat]] = {
     body_format.name: body_format

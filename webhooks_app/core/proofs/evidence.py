@@ -1,5 +1,7 @@
 """A hash chain over each delivery's history that third parties can verify.
 
+With one chain per event instead, the deliveries to different endpoints would wait for each other to append.
+
 Each entry of the chain holds a commitment, which is a keyed digest of the request body. The key, called the
 salt, is deleted with the payload. The chain therefore remains verifiable after an event is erased, but cannot
 be used to guess the event's content.

@@ -34,7 +34,7 @@ from tests.support.timeouts import TIMEOUT_SECONDS
 from webhooks_app.db import transactions
 from webhooks_app.db.transactions import Tx, run_transaction
 from webhooks_app.models import EndpointState, PipelineLock
-from webhooks_app.pipeline.deliveries.positions import reserve_positions
+from webhooks_app.pipeline.deliveries.ordering import reserve_positions
 from webhooks_app.pipeline.record import write as record
 
 pytestmark = pytest.mark.django_db

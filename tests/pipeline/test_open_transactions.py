@@ -21,7 +21,7 @@ from webhooks_app.actions.jobs.job import cancel_job
 from webhooks_app.actions.retention.prune import prune
 from webhooks_app.db.locks import add_to_lock_value
 from webhooks_app.models import DeferredPoll, Delivery, Endpoint, EndpointState, Job, OutboxEntry, Tenant
-from webhooks_app.pipeline.deliveries import positions
+from webhooks_app.pipeline.deliveries import ordering
 from webhooks_app.pipeline.fan_out import write
 from webhooks_app.pipeline.sending.in_flight import ResultsNotRecordedError
 from webhooks_app.pipeline.statistics.totals import SWEEP_REPAIRS, read_totals
@@ -142,7 +142,7 @@ def test_replayed_events_keep_their_place(ordering: str, receiver: Receiver):
 
 @pytest.mark.parametrize("in_one_transaction", [False, True])
 def test_order_holds_if_replays_exceed_the_gap(in_one_transaction, receiver: Receiver, monkeypatch):
-    monkeypatch.setattr(positions, "GAP", 4)
+    monkeypatch.setattr(ordering, "POSITION_GAP", 4)
     endpoint = EndpointFactory(**FIFO)
     old = emit_ids(endpoint, 30)
     inline.run()
@@ -158,7 +158,7 @@ def test_order_holds_with_workers_that_leave_no_gap(receiver: Receiver, monkeypa
     """The fan-out of version 0.3.0 takes the positions that directly follow the counter."""
 
     def reserve_without_gap(tx, count: int) -> int:
-        return add_to_lock_value(tx, positions.COUNTER_NAME, count) - count + 1
+        return add_to_lock_value(tx, ordering.POSITION_COUNTER, count) - count + 1
 
     def emit(*, is_old_worker: bool) -> list[str]:
         ids = emit_ids(endpoint, 2)
@@ -184,7 +184,7 @@ def test_order_holds_with_workers_that_leave_no_gap(receiver: Receiver, monkeypa
 def test_order_holds_if_process_dies_after_commit_of_replay(
     receiver: Receiver, monkeypatch: pytest.MonkeyPatch
 ):
-    monkeypatch.setattr(positions, "_advance_counter", lambda alias, count: None)
+    monkeypatch.setattr(ordering, "_advance_counter", lambda alias, count: None)
     endpoint = EndpointFactory(**FIFO)
     old = emit_ids(endpoint, 4)
     inline.run()

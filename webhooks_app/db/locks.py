@@ -1,7 +1,7 @@
 """Named locks, which are rows of the `PipelineLock` table.
 
 The locks ensure that only one worker at a time runs fan-out or the periodic sweep. One row is also the
-counter for `Delivery.position`. See `pipeline.deliveries.positions`.
+counter for `Delivery.position`. See `pipeline.deliveries.ordering`.
 """
 
 from datetime import datetime

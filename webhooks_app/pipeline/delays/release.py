@@ -17,8 +17,7 @@ from ...core.states import FINAL_STATES, PENDING, SUPERSEDED, WITHDRAWAL_REASONS
 from ...db.transactions import Tx
 from ...models import Delivery
 from ..deliveries.ending import withdraw
-from ..deliveries.ordering import FIFO_LANE
-from ..deliveries.positions import reserve_positions
+from ..deliveries.ordering import FIFO_LANE, reserve_positions
 from ..deliveries.requeue import QueueItem, ensure_deliveries
 from .waiting import DELAYED, WITHDRAWAL_REASON_SQL, DelaySettings, read_delay_settings
 

@@ -10,15 +10,30 @@ flight, because they will be sent shortly. The exception is a FIFO endpoint that
 an earlier ordering mode.
 
 The head of a group, its pending row with the lowest position, always has a `due_at`.
+
+Fan-out takes its positions from a counter that all endpoints share. The counter stays locked until the
+fan-out commits, so positions increase in commit order.
+
+A replay can run in a long transaction of the project, so it must not lock the counter. Each fan-out therefore
+leaves a gap before its positions. A replay only reads the counter, and uses the second half of the gap that
+the next fan-out will leave. Its deliveries then follow all earlier ones and precede all later ones. Replays
+of one endpoint cannot collide, because each holds the lock on the endpoint's state row.
+
+Workers of version 0.3.0 and earlier leave no gap. While a replay's transaction is open, they use the first
+half of the gap. After the commit, the replay advances the counter past its own positions.
 """
 
 from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
-from typing import Any, TypeAlias
+from functools import partial
+from typing import Any, Final, TypeAlias
 
-from ...db.transactions import Tx
+from django.db import transaction
+
+from ...db.locks import add_to_lock_value, read_lock_value
+from ...db.transactions import Tx, run_transaction
 from ...models import Delivery
 
 # An ordering group: the endpoint ID and the value of the `lane` column.
@@ -28,6 +43,10 @@ FIFO_LANE = ""
 
 MAX_GROUP_SIZE = 50
 MAX_DESCHEDULED_PER_LEASE = 500
+
+POSITION_COUNTER: Final = "position"
+# At 300 fan-outs per second, the counter lasts for more than 400 years.
+POSITION_GAP: Final = 1 << 20
 
 _IS_ORDERED = "state = 'pending' AND lane IS NOT NULL"
 _GROUP = f"webhooks_app_delivery WHERE endpoint_id = %(endpoint)s AND lane = %(lane)s AND {_IS_ORDERED}"
@@ -75,7 +94,26 @@ def read_heads(
     return heads
 
 
-def read_last_position(tx: Tx, lanes: Collection[Lane]) -> int:
+def reserve_positions(tx: Tx, count: int) -> int:
+    """Reserve `count` consecutive positions and return the first. This locks the counter."""
+    return add_to_lock_value(tx, POSITION_COUNTER, POSITION_GAP + count) - count + 1
+
+
+def take_gap_positions(tx: Tx, lanes: Collection[Lane], count: int) -> int:
+    """Return the first of `count` consecutive positions at the end of one endpoint's ordering groups.
+
+    The caller holds the lock on the endpoint's state row. No other lock is taken.
+    """
+    middle_of_gap = read_lock_value(tx, POSITION_COUNTER) + POSITION_GAP // 2
+    transaction.on_commit(partial(_advance_counter, tx.alias, count), using=tx.alias, robust=True)
+    return max(middle_of_gap, _read_last_position(tx, lanes)) + 1
+
+
+def _advance_counter(alias: str, count: int) -> None:
+    run_transaction(alias, partial(reserve_positions, count=count), durable=False, skip_locked=True)
+
+
+def _read_last_position(tx: Tx, lanes: Collection[Lane]) -> int:
     """Return the highest position of any pending row in these groups, or 0 if they are empty."""
     rows = tx.query_for_each(_LAST, {}, (_GROUP_KEY, sorted(lanes)))
     return max((int(position) for (position,) in rows), default=0)

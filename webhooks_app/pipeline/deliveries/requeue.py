@@ -20,8 +20,7 @@ from ...models import Delivery, Event
 from ...models.delivery import KEEP_FAILURE_TIME
 from ..delays.waiting import DELAYED, delay_requeued
 from ..scheduling.poll_times import mark_endpoints_due
-from .ordering import schedule_group_heads
-from .positions import take_gap_positions
+from .ordering import schedule_group_heads, take_gap_positions
 
 RETRY: Final = int(Delivery.Priority.RETRY)
 BULK: Final = int(Delivery.Priority.BULK)

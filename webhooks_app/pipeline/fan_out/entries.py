@@ -7,7 +7,7 @@ column, the `entry_set_aside` signal and the `set_aside` error in traces.
 
 import logging
 from collections import Counter
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from functools import cache
@@ -22,7 +22,6 @@ from ...db.transactions import Tx, open_cursor, run_transaction
 from ...models import OutboxEntry
 from ...signals import entry_set_aside
 from ..reporting import tracing
-from .tenant_scan import read_tenant_rows, scan_tenants
 
 logger = logging.getLogger("webhooks_app.pipeline")
 
@@ -319,8 +318,8 @@ def _count_by_tenant(
         )
         rows = tx.fetchall()
     else:
-        found = (row for row in scan_tenants(tx, after_tenant, MAX_COUNTED_ENTRIES) if row[0] not in skip)
-        without_tenant = read_tenant_rows(tx, None, MAX_COUNTED_ENTRIES, "id")
+        found = (row for row in _scan_tenants(tx, after_tenant, MAX_COUNTED_ENTRIES) if row[0] not in skip)
+        without_tenant = _read_tenant_rows(tx, None, MAX_COUNTED_ENTRIES, "id")
         rows = [*islice(found, max_tenants), (None, len(without_tenant))]
     counts = {tenant: number for tenant, number in rows if number and tenant not in skip}
     count_limit = min(MAX_COUNTED_ENTRIES, 2 * batch_size // (1 + len(counts.keys() - {None})))
@@ -360,7 +359,7 @@ def _read_shares(tx: Tx, shares: TenantCounts, columns: str) -> list[Any]:
     wanted = {tenant: share for tenant, share in shares.items() if share}
     if not tx.dialect.supports_recursive_scans:
         return [
-            row for tenant, share in wanted.items() for row in read_tenant_rows(tx, tenant, share, columns)
+            row for tenant, share in wanted.items() for row in _read_tenant_rows(tx, tenant, share, columns)
         ]
     select = f"SELECT {columns} FROM webhooks_app_outboxentry WHERE {PENDING_SQL}"
     rows: list[Any] = []
@@ -368,3 +367,43 @@ def _read_shares(tx: Tx, shares: TenantCounts, columns: str) -> list[Any]:
         rows += tx.query(f"{select} {_NO_TENANT} {_ORDER_AND_LIMIT} %(share)s", {"share": share})
     query = f"{select} {_FOR_TENANT.format(tenant='%(tenant)s')} {_ORDER_AND_LIMIT} %(share)s"
     return rows + tx.query_for_each(query, {}, ({"tenant": "text", "share": "bigint"}, list(wanted.items())))
+
+
+# MySQL cannot skip index keys in a recursive query, so it reads by tenant with this statement. It sorts all
+# matching rows if an ORDER BY includes a column that the condition fixes, so order by the other columns only.
+_BY_TENANT = """SELECT {columns} FROM {table} WHERE dispatched_at IS NULL AND set_aside_at IS NULL
+AND tenant_id {comparison} ORDER BY {order} LIMIT %(limit)s"""
+
+
+def _read_tenant_rows(tx: Tx, tenant: str | None, limit: int, columns: str) -> list[Any]:
+    """Return the columns of a tenant's first pending entries. None selects the entries without a tenant."""
+    comparison = "IS NULL" if tenant is None else "= %(tenant)s"
+    query = _BY_TENANT.format(
+        columns=columns, table=tx.dialect.pending_outbox_sql, comparison=comparison, order="id"
+    )
+    tx.execute(query, {"tenant": tenant, "limit": limit})
+    return tx.fetchall()
+
+
+def _scan_tenants(tx: Tx, after_tenant: str, limit: int) -> Iterator[tuple[str, int]]:
+    """Yield each tenant after `after_tenant` with its number of pending entries, up to `limit`.
+
+    The index is read in short pages, and the scan jumps over the remaining entries of a large tenant.
+    """
+    query = _BY_TENANT.format(
+        columns="tenant_id",
+        table=tx.dialect.pending_outbox_sql,
+        comparison="> %(after)s",
+        order="tenant_id, id",
+    )
+    page_size = 2 * limit
+    while True:
+        tx.execute(query, {"after": after_tenant, "limit": page_size})
+        counts = Counter(tenant for (tenant,) in tx.fetchall())
+        is_last_page = counts.total() < page_size
+        if not is_last_page and counts[next(reversed(counts))] < limit:
+            counts.popitem()  # The page may have ended among this tenant's entries.
+        yield from ((tenant, min(number, limit)) for tenant, number in counts.items())
+        if is_last_page:
+            return
+        after_tenant = next(reversed(counts))

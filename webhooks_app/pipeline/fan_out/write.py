@@ -14,7 +14,7 @@ from ...core.matching.subscriptions import ATTEMPT_EXHAUSTED, EventAttributes, g
 from ...db.dialect import get_column_types
 from ...db.transactions import Tx
 from ...models import Delivery, Event
-from ..deliveries.positions import reserve_positions
+from ..deliveries.ordering import reserve_positions
 from ..reporting.operational_events import PARTNER_UNKNOWN
 from .match import Item, PlannedEvent, Subscribers, parse_entry_time
 

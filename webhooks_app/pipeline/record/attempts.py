@@ -31,8 +31,9 @@ from ..statistics.counts import DELIVERED, FAILED, RETRIED, add_counts
 from ..statistics.groups import Group
 from .latency import measure_attempts
 from .outcomes import EvaluatedAttempt
-from .responses import DETAILED_ATTEMPTS, clear_intermediate_responses, measure_intermediate_responses
 
+# After this many attempts, a failed attempt is intermediate, unless it is manual or the delivery's last.
+DETAILED_ATTEMPTS: Final = 3
 # The stored size of a response body, except for a failed first attempt.
 TRUNCATED_BODY_BYTES: Final = 1_024
 
@@ -50,6 +51,13 @@ _TYPES = get_column_types(
     reply_body, next_attempt_at, created_at, trace_id""",
 )
 
+_IS_STORED_INTERMEDIATE: Final = f"""delivery_id IN %(delivery_ids)s AND number > {DETAILED_ATTEMPTS}
+AND status = 'failed' AND "trigger" <> 'manual' AND (length(reply_body) > 0 OR reply_headers <> '[]')"""
+_SIZES_SQL: Final = f"""SELECT delivery_id, sum(length(reply_body) + length(CAST(reply_headers AS text)))
+FROM webhooks_app_attempt WHERE {_IS_STORED_INTERMEDIATE} GROUP BY delivery_id"""
+_CLEAR_SQL: Final = f"""UPDATE webhooks_app_attempt SET reply_headers = '[]', reply_body = %(empty)s
+WHERE {_IS_STORED_INTERMEDIATE}"""
+
 
 def insert_attempts(tx: Tx, evaluated: Sequence[EvaluatedAttempt], now: datetime) -> set[int]:
     """Insert the attempts, charge their storage, and return the IDs of endpoints that are over quota.
@@ -66,7 +74,7 @@ def insert_attempts(tx: Tx, evaluated: Sequence[EvaluatedAttempt], now: datetime
         if attempt.delivery.number > DETAILED_ATTEMPTS + 1 and response != _NO_RESPONSE
     }
     replaces = current().KEEP_LATEST_RESPONSE and not keep_all
-    replaced_sizes = measure_intermediate_responses(tx, replacing) if replaces else {}
+    replaced_sizes = _measure_intermediate_responses(tx, replacing) if replaces else {}
     exhausted_quota_keys = _charge(tx, attempts_with_responses, replaced_sizes, now)
     over_quota = {
         attempt.delivery.endpoint_id
@@ -78,10 +86,21 @@ def insert_attempts(tx: Tx, evaluated: Sequence[EvaluatedAttempt], now: datetime
         for attempt, response in attempts_with_responses
         if not (_is_intermediate_failure(attempt) and attempt.delivery.endpoint_id in over_quota)
     ]
-    clear_intermediate_responses(tx, [key for key in replaced_sizes if replacing[key] not in over_quota])
+    _clear_intermediate_responses(tx, [key for key in replaced_sizes if replacing[key] not in over_quota])
     if rows:
         tx.insert("webhooks_app_attempt", _TYPES, rows)
     return over_quota
+
+
+def _measure_intermediate_responses(tx: Tx, delivery_ids: Collection[int]) -> dict[int, int]:
+    """Return the stored bytes by delivery ID, for the deliveries that have such a response."""
+    return dict(tx.query(_SIZES_SQL, {"delivery_ids": delivery_ids})) if delivery_ids else {}
+
+
+def _clear_intermediate_responses(tx: Tx, delivery_ids: Collection[int]) -> None:
+    """Remove the responses of these deliveries' intermediate failures."""
+    if delivery_ids:
+        tx.execute(_CLEAR_SQL, {"delivery_ids": delivery_ids, "empty": b""})
 
 
 def _charge(

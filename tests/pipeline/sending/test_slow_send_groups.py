@@ -12,7 +12,6 @@ from tests.support.pipeline.driving import check_invariants, claim, committed, s
 from tests.support.pipeline.ordered import Watch, emit_owned, ordered
 from tests.support.pipeline.receiver import OK, Receiver
 from webhooks_app.models import Attempt, Delivery, Endpoint, EndpointState
-from webhooks_app.pipeline.sending import in_flight
 from webhooks_app.pipeline.work import MAX_GROUP_SECONDS
 from webhooks_app.worker.loop import Worker
 
@@ -22,7 +21,7 @@ ROWS = 5
 @pytest.fixture
 def short_send_groups(monkeypatch: pytest.MonkeyPatch) -> None:
     """Reduce the time limit of a send group from 1 second to 0.2 seconds."""
-    monkeypatch.setattr(in_flight, "MAX_GROUP_SECONDS", 0.2)
+    monkeypatch.setattr("webhooks_app.pipeline.sending.send.MAX_GROUP_SECONDS", 0.2)
 
 
 def claims_made() -> int:
@@ -36,7 +35,7 @@ def test_deliveries_left_at_time_limit_are_due_immediately(
 ):
     endpoint = ordered("fifo")
     rows = waiting(endpoint, ROWS)
-    monkeypatch.setattr(in_flight, "MAX_GROUP_SECONDS", 0.0)
+    monkeypatch.setattr("webhooks_app.pipeline.sending.send.MAX_GROUP_SECONDS", 0.0)
     recorded = send(claim(endpoint))()
     assert (len(recorded.attempts), recorded.released, recorded.has_more) == (1, ROWS - 1, True)
     again = claim(endpoint)

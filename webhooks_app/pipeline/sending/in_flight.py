@@ -22,8 +22,9 @@ from ..record.write import record_results, release_lease
 from ..reporting import announce
 from ..scheduling.admission import MAX_LEASE_SIZE, EndpointSnapshot
 from ..scheduling.limits import charge_bytes, count_size_tokens
-from ..work import MAX_BATCH_BYTES, MAX_GROUP_SECONDS, ClaimedDelivery, Lease, Payload, SendGroup, SendResult
-from .send import ConfigCache, build_lost_result, send_batch, send_delivery
+from ..work import MAX_BATCH_BYTES, ClaimedDelivery, Lease, Payload, SendGroup, SendResult
+from .send import ConfigCache, build_lost_result, build_unsent_result, send_delivery, should_continue
+from .send_batch import send_in_rounds
 
 logger = logging.getLogger("webhooks_app.pipeline")
 
@@ -83,66 +84,15 @@ class InFlight:
     def _send_batch(
         self, group: SendGroup, config: EndpointConfig, stopping: Callable[[], bool]
     ) -> Steps[None]:
-        """Send a group to a broker in rounds.
+        """Send a group to a broker.
 
-        A round has all unordered deliveries and one delivery from each ordering group. The results of all
-        rounds are passed to `finish()` together. Otherwise, an atomic batch could be recorded, and then
-        retried, in parts.
+        The results of all rounds are passed to `finish()` together. Otherwise, an atomic batch could be
+        recorded, and then retried, in parts.
         """
-        waiting, outcomes = list(group), list[SendResult]()
-        while waiting:
-            current_round, remaining = (waiting, []) if self._is_atomic(group) else _split_round(waiting)
-            results = yield from self._send_round(current_round, config, stopping)
-            stopped_lanes = {
-                send_result.delivery.lane
-                for send_result in results
-                if remaining and not self._should_continue(send_result)
-            }
-            waiting = [delivery for delivery in remaining if delivery.lane not in stopped_lanes]
-            outcomes += [
-                *results,
-                *(self._build_unsent_result(each) for each in remaining if each.lane in stopped_lanes),
-            ]
-        self.finish(outcomes)
-
-    def _is_atomic(self, group: Sequence[ClaimedDelivery]) -> bool:
-        """Return whether the group is written as a whole, which preserves its order."""
-        return self.lease.endpoints[group[0].endpoint_id].atomic_batches
-
-    def _send_round(
-        self, deliveries: Sequence[ClaimedDelivery], config: EndpointConfig, stopping: Callable[[], bool]
-    ) -> Steps[list[SendResult]]:
-        try:
-            results = yield from send_batch(
-                self.lease,
-                deliveries,
-                config,
-                self._payloads,
-                stopping=stopping(),
-                in_order=any(each.lane is not None for each in deliveries) and self._is_atomic(deliveries),
-            )
-        except OutOfResources:
-            now = self.lease.now(time.monotonic())
-            results = [SendResult(delivery, None, None, now) for delivery in deliveries]
-        except Exception as error:
-            logger.error("Internal error while sending a batch: %s", type(error).__name__)
-            results = [
-                build_lost_result(self.lease, each, self._payloads.get(each.event_id)) for each in deliveries
-            ]
-        for send_result in results:
-            send_result.url = config.display_url
-        return results
-
-    def _should_continue(self, send_result: SendResult) -> bool:
-        """Return whether to send the next delivery of the group."""
-        in_time = time.monotonic() - self.sent_at < MAX_GROUP_SECONDS
-        return in_time and send_result.sent is not None and send_result.sent.result.ok
-
-    def _build_unsent_result(self, delivery: ClaimedDelivery) -> SendResult:
-        """Return the result for a delivery that is released without an attempt."""
-        return SendResult(
-            delivery, self._payloads.get(delivery.event_id), None, self.lease.now(time.monotonic())
+        results = yield from send_in_rounds(
+            self.lease, group, config, self._payloads, stopping=stopping, sent_at=self.sent_at
         )
+        self.finish(results)
 
     def send(
         self, group: SendGroup, config: EndpointConfig | None, stopping: Callable[[], bool]
@@ -156,8 +106,12 @@ class InFlight:
         for index, delivery in enumerate(group, 1):
             send_result = yield from self._send(delivery, config, stopping)
             send_result.url = url
-            if not self._should_continue(send_result):
-                self.finish([send_result, *map(self._build_unsent_result, group[index:])])
+            if not should_continue(send_result, self.sent_at):
+                unsent = [
+                    build_unsent_result(self.lease, later, self._payloads.get(later.event_id))
+                    for later in group[index:]
+                ]
+                self.finish([send_result, *unsent])
                 return
             self.finish([send_result])
 
@@ -308,18 +262,6 @@ def record_leases(alias: str, leases: Sequence[InFlight]) -> list[Recorded]:
     if any(recorded.unrecorded for recorded in reports):
         raise ResultsNotRecordedError
     return reports
-
-
-def _split_round(
-    deliveries: Sequence[ClaimedDelivery],
-) -> tuple[list[ClaimedDelivery], list[ClaimedDelivery]]:
-    """Split deliveries into those that can be sent now and those that follow them in an ordering group."""
-    first, remaining, lanes = list[ClaimedDelivery](), list[ClaimedDelivery](), set[str]()
-    for delivery in deliveries:
-        (remaining if delivery.lane in lanes else first).append(delivery)
-        if delivery.lane is not None:
-            lanes.add(delivery.lane)
-    return first, remaining
 
 
 def _strip_response(send_result: SendResult) -> SendResult:

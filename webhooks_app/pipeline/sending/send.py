@@ -2,7 +2,7 @@
 
 import logging
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from dataclasses import dataclass
 from json import loads
 
@@ -13,7 +13,7 @@ from ...core.formats.traits import get_traits
 from ...core.ids import format_id
 from ...core.signing import SigningError
 from ...core.states import AttemptResult
-from ...destinations import batches, https
+from ...destinations import https
 from ...destinations.base import Message, SentRequest, Steps, run_steps
 from ...destinations.config import EndpointConfig
 from ...destinations.lookups import CredentialError
@@ -21,7 +21,7 @@ from ...destinations.references import resolve_config
 from ...net.request import Request
 from ...runtime.cache import ExpiringCache
 from ..reporting import tracing
-from ..work import ClaimedDelivery, Lease, Payload, SendResult, get_retention_deadline
+from ..work import MAX_GROUP_SECONDS, ClaimedDelivery, Lease, Payload, SendResult, get_retention_deadline
 
 logger = logging.getLogger("webhooks_app.pipeline")
 
@@ -55,7 +55,7 @@ def send_delivery(
     - The body is temporarily unavailable (`payload` is None), or was dropped to save memory (`is_deferred`).
     """
     started = time.monotonic()
-    if stopping or not _can_send(lease, delivery, payload, started):
+    if stopping or not can_send(lease, delivery, payload, started):
         return SendResult(delivery, payload, None, lease.now(started))
     prepared = prepare_message(lease, delivery, config, payload, started=started)
     if isinstance(prepared, SentRequest):
@@ -67,60 +67,19 @@ def send_delivery(
     return SendResult(delivery, payload, sent, lease.now(time.monotonic()))
 
 
-def send_batch(
-    lease: Lease,
-    deliveries: Sequence[ClaimedDelivery],
-    config: EndpointConfig,
-    payloads: Mapping[int, Payload],
-    *,
-    stopping: bool = False,
-    in_order: bool = False,
-) -> Steps[list[SendResult]]:
-    """Send one endpoint's deliveries to its broker as a batch, under the rules of `send_delivery()`.
-
-    With `in_order`, nothing is sent after a failure.
-
-    Raises:
-        OutOfResources: no thread became available in time.
-    """
-    started = time.monotonic()
-    results = list[SendResult]()
-    ready = list[tuple[ClaimedDelivery, PreparedMessage]]()
-    blocked_lanes: set[str] = set()
-    for delivery in deliveries:
-        payload = payloads.get(delivery.event_id)
-        if stopping or delivery.lane in blocked_lanes or not _can_send(lease, delivery, payload, started):
-            if delivery.lane is not None:
-                blocked_lanes.add(delivery.lane)
-            results.append(SendResult(delivery, payload, None, lease.now(started)))
-            continue
-        prepared = prepare_message(lease, delivery, config, payload, started=started)
-        if isinstance(prepared, SentRequest):
-            if delivery.lane is not None and prepared.result.error == "internal_error":
-                blocked_lanes.add(delivery.lane)  # The delivery is retried, so later ones must wait.
-            results.append(SendResult(delivery, payload, prepared, lease.now(started)))
-        else:
-            ready.append((delivery, prepared))
-    if ready:
-        messages = [each.message for _, each in ready]
-        needed_seconds = lease.endpoints[deliveries[0].endpoint_id].policy.total_timeout + SPARE_SECONDS
-        start_deadline = started + lease.seconds_left(started) - needed_seconds
-        if current().TRACING:
-            parents = [each.traceparent for _, each in ready]
-            responses = yield from tracing.exchange_batch(
-                config, messages, parents, start_deadline=start_deadline, in_order=in_order
-            )
-        else:
-            responses = yield from batches.exchange(
-                config, messages, start_deadline=start_deadline, in_order=in_order
-            )
-        now = lease.now(time.monotonic())
-        for (delivery, _), sent in zip(ready, responses, strict=True):
-            results.append(SendResult(delivery, payloads.get(delivery.event_id), sent, now))
-    return results
+def should_continue(send_result: SendResult, sent_at: float) -> bool:
+    """Return whether to send the next delivery of a group that started at the monotonic time `sent_at`."""
+    in_time = time.monotonic() - sent_at < MAX_GROUP_SECONDS
+    return in_time and send_result.sent is not None and send_result.sent.result.ok
 
 
-def _can_send(lease: Lease, delivery: ClaimedDelivery, payload: Payload | None, started: float) -> bool:
+def get_start_deadline(lease: Lease, endpoint_id: int, started: float) -> float:
+    """Return the last monotonic time at which a request can start and still end within the lease."""
+    needed_seconds = lease.endpoints[endpoint_id].policy.total_timeout + SPARE_SECONDS
+    return started + lease.seconds_left(started) - needed_seconds
+
+
+def can_send(lease: Lease, delivery: ClaimedDelivery, payload: Payload | None, started: float) -> bool:
     """Return whether the body is loaded and the lease outlasts the request's timeout."""
     needed_seconds = lease.endpoints[delivery.endpoint_id].policy.total_timeout + SPARE_SECONDS
     return payload is not None and not payload.is_deferred and lease.seconds_left(started) > needed_seconds
@@ -217,6 +176,11 @@ def _get_ordering_key(delivery: ClaimedDelivery, config: EndpointConfig, payload
     if delivery.lane is None:
         return payload.subject or ""
     return delivery.lane or config.public_id
+
+
+def build_unsent_result(lease: Lease, delivery: ClaimedDelivery, payload: Payload | None) -> SendResult:
+    """Return the result for a delivery that is released without an attempt."""
+    return SendResult(delivery, payload, None, lease.now(time.monotonic()))
 
 
 def build_lost_result(lease: Lease, delivery: ClaimedDelivery, payload: Payload | None) -> SendResult:

@@ -174,8 +174,14 @@ class Delivery(models.Model):
         return self.state == State.CANCELLED and self.last_error in WITHDRAWAL_REASONS
 
 
+# The priorities as plain integers, which are faster to read and which every database driver accepts.
+LIVE = int(Delivery.Priority.LIVE)
+RETRY = int(Delivery.Priority.RETRY)
+BULK = int(Delivery.Priority.BULK)
+ORDERED = int(Delivery.Priority.ORDERED)
+DELAYED = int(Delivery.Priority.DELAYED)
 # The priorities of the deliveries that workers can claim.
-QUEUED_PRIORITIES = [value for value in Delivery.Priority.values if value != Delivery.Priority.DELAYED]
+QUEUED_PRIORITIES = [value for value in Delivery.Priority.values if value != DELAYED]
 
 
 class Attempt(TolerantJsonModel):

@@ -41,11 +41,10 @@ from ..core.states import PENDING
 from ..db.batching import Result
 from ..destinations.base import SentRequest
 from ..destinations.payload import is_sent_as_stored, render_content
-from ..models import Delivery
+from ..models.delivery import LIVE, ORDERED
 from .scheduling.admission import EndpointSnapshot
 
 SECONDS_PER_DAY: Final = 86_400.0
-LIVE = (Delivery.Priority.LIVE, Delivery.Priority.ORDERED)
 
 
 @dataclass(slots=True)
@@ -206,7 +205,7 @@ class Lease:
     @property
     def is_live(self) -> bool:
         """Whether the lease has new or ordered deliveries. Pings do not count."""
-        return any(group[0].priority in LIVE and not group[0].is_ping for group in self.groups)
+        return any(group[0].priority in (LIVE, ORDERED) and not group[0].is_ping for group in self.groups)
 
     @property
     def non_last_ids(self) -> set[int]:

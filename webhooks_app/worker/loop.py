@@ -21,9 +21,9 @@ from ..db.reconnect import Outage, close_broken_connections, needs_new_process
 from ..db.recovery import Recovery
 from ..db.transactions import close_if_broken
 from ..destinations.network import get_net_options
+from ..models.delivery import BULK
 from ..net.transport import build_loop
 from ..pipeline.fan_out.batch import fan_out_batch, fan_out_operational
-from ..pipeline.lease.choice import BULK
 from ..pipeline.lease.claim import claim_deliveries, claim_due
 from ..pipeline.reporting import announce, listeners
 from ..pipeline.scheduling.admission import MAX_LEASE_SIZE, MAX_REQUESTS_PER_ENDPOINT, Capacity

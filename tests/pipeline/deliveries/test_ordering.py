@@ -32,6 +32,7 @@ from tests.support.pipeline.receiver import OK, TIMEOUT, Receiver, reply
 from tests.support.timeouts import TIMEOUT_SECONDS
 from webhooks_app.db.transactions import run_transaction
 from webhooks_app.models import Delivery, Endpoint
+from webhooks_app.models.delivery import BULK
 from webhooks_app.pipeline.deliveries import requeue
 from webhooks_app.pipeline.deliveries.ordering import MAX_GROUP_SIZE
 from webhooks_app.pipeline.sending.in_flight import load_payloads, prepare_sending
@@ -441,7 +442,7 @@ def replay() -> Callable[[Delivery], None]:
         run_transaction(
             ALIAS,
             lambda tx: requeue.queue(
-                tx, endpoint.pk, [index], priority=requeue.BULK, now=now, include_delivered=True
+                tx, endpoint.pk, [index], priority=BULK, now=now, include_delivered=True
             ),
         )
 

@@ -20,6 +20,7 @@ from webhooks_app.actions.deliveries.cancel import FinalState, finish_pending_ba
 from webhooks_app.core.states import CANCELLED, AttemptResult
 from webhooks_app.db.transactions import run_transaction
 from webhooks_app.models import Delivery, EndpointState
+from webhooks_app.models.delivery import BULK
 from webhooks_app.net.request import Request
 from webhooks_app.pipeline.deliveries import requeue
 from webhooks_app.pipeline.sending import manual
@@ -170,7 +171,7 @@ class Model:
 
 
 def _queue(tx: Any, endpoint_id: int, queue_items: list[requeue.QueueItem], now: Any) -> int:
-    return requeue.queue(tx, endpoint_id, queue_items, priority=requeue.BULK, now=now, include_delivered=True)
+    return requeue.queue(tx, endpoint_id, queue_items, priority=BULK, now=now, include_delivered=True)
 
 
 # The lowest values select the heads of ordering groups, where bugs matter most.

@@ -13,6 +13,7 @@ from ...db.batching import enable_prepared_statements
 from ...db.transactions import open_cursor, run_transaction
 from ...exceptions import ActionError, Conflict, InvalidRequest
 from ...models import Endpoint, Event
+from ...models.delivery import RETRY
 from ...pipeline import publisher
 from ...pipeline.deliveries import requeue
 from ...pipeline.pull.claim import claim_oldest
@@ -143,4 +144,4 @@ def queue_test_event(
             body=body,
         )
         items = [requeue.QueueItem(event.pk, None, None, now, None)]
-        requeue.queue(tx, endpoint.pk, items, priority=requeue.RETRY, now=now)
+        requeue.queue(tx, endpoint.pk, items, priority=RETRY, now=now)

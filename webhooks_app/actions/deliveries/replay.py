@@ -20,6 +20,7 @@ from ...db.transactions import open_cursor
 from ...destinations.policy import get_endpoint_policy
 from ...exceptions import Conflict, InvalidRequest
 from ...models import Delivery, Endpoint, EndpointState, Event
+from ...models.delivery import BULK, RETRY
 from ...pipeline import publisher
 from ...pipeline.delays.release import find_superseded, withdraw_superseded
 from ...pipeline.deliveries import requeue
@@ -323,7 +324,7 @@ class _ReplayPlan:
 
     def queue(self, alias: str, target: Endpoint) -> None:
         """Make the deliveries due now."""
-        priority = requeue.RETRY if self.count <= MAX_RETRY_PRIORITY_EVENTS else requeue.BULK
+        priority = RETRY if self.count <= MAX_RETRY_PRIORITY_EVENTS else BULK
         with open_cursor(alias) as tx:
             withdraw_superseded(tx, target.pk, self.to_withdraw, self.now)
             requeue.restart(tx, target.pk, self.to_restart, self.now)

@@ -8,6 +8,7 @@ from django.db.models import F
 from ...core.states import SUPERSEDED
 from ...db.transactions import Tx
 from ...models import Job
+from ...models.delivery import BULK
 from ...pipeline.delays.release import find_superseded, withdraw_superseded
 from ...pipeline.deliveries import requeue
 from ...pipeline.deliveries.ending import withdraw
@@ -31,6 +32,6 @@ def queue_batch(tx: Tx, job: Job, endpoint_id: int, items: Sequence[QueueItem], 
     if count := len(discarded) + len(replaced_ids):
         Job.objects.using(tx.alias).filter(pk=job.pk).update(superseded=F("superseded") + count)
     existing = [PendingDelivery(item.delivery_id, item.lane) for item in kept if item.delivery_id is not None]
-    queued = requeue.restart(tx, endpoint_id, existing, now, priority=requeue.BULK)
-    queued += requeue.queue(tx, endpoint_id, kept, priority=requeue.BULK, now=now)
+    queued = requeue.restart(tx, endpoint_id, existing, now, priority=BULK)
+    queued += requeue.queue(tx, endpoint_id, kept, priority=BULK, now=now)
     return queued - len(replaced_ids)

@@ -16,10 +16,11 @@ from ...core.matching.subscriptions import get_ordering_group
 from ...core.states import FINAL_STATES, PENDING, SUPERSEDED, WITHDRAWAL_REASONS
 from ...db.transactions import Tx
 from ...models import Delivery
+from ...models.delivery import DELAYED
 from ..deliveries.ending import withdraw
 from ..deliveries.ordering import FIFO_LANE, reserve_positions
 from ..deliveries.requeue import QueueItem, ensure_deliveries
-from .waiting import DELAYED, WITHDRAWAL_REASON_SQL, DelaySettings, read_delay_settings
+from .waiting import WITHDRAWAL_REASON_SQL, DelaySettings, read_delay_settings
 
 # One call examines about this many due deliveries, and ten times as many with the same debounce keys.
 MAX_RELEASED: Final = 500

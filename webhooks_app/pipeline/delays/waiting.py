@@ -14,9 +14,8 @@ from typing import Final, NamedTuple
 from ...core.matching.debounce import get_debounce_key, read_debounce
 from ...core.states import EVENT_CANCELLED, EVENT_ERASED
 from ...db.transactions import Tx
-from ...models import Delivery
+from ...models.delivery import DELAYED
 
-DELAYED: Final = int(Delivery.Priority.DELAYED)
 _REASON: Final = f"""CASE WHEN {{event}}.cancelled_at IS NOT NULL THEN '{EVENT_CANCELLED}'
 WHEN {{event}}.erased_at IS NOT NULL THEN '{EVENT_ERASED}' END"""
 # Why the event `e` must not be sent, or NULL. A replay copy that was made during a cancellation or an erasure

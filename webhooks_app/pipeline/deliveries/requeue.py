@@ -17,14 +17,10 @@ from ...core.states import SUPERSEDED
 from ...db.dialect import get_column_types
 from ...db.transactions import Tx
 from ...models import Delivery, Event
-from ...models.delivery import KEEP_FAILURE_TIME
-from ..delays.waiting import DELAYED, delay_requeued
+from ...models.delivery import BULK, DELAYED, KEEP_FAILURE_TIME, ORDERED
+from ..delays.waiting import delay_requeued
 from ..scheduling.poll_times import mark_endpoints_due
 from .ordering import schedule_group_heads, take_gap_positions
-
-RETRY: Final = int(Delivery.Priority.RETRY)
-BULK: Final = int(Delivery.Priority.BULK)
-ORDERED: Final = int(Delivery.Priority.ORDERED)
 
 
 @dataclass(frozen=True, slots=True)

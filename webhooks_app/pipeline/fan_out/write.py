@@ -14,6 +14,7 @@ from ...core.matching.subscriptions import ATTEMPT_EXHAUSTED, EventAttributes, g
 from ...db.dialect import get_column_types
 from ...db.transactions import Tx
 from ...models import Delivery, Event
+from ...models.delivery import BULK, LIVE, ORDERED
 from ..deliveries.ordering import reserve_positions
 from ..reporting.operational_events import PARTNER_UNKNOWN
 from .match import Item, PlannedEvent, Subscribers, parse_entry_time
@@ -30,9 +31,6 @@ _COLUMN_TYPES = {
     "turn": "int",
 }
 _POSITION_INDEX, _LANE_INDEX = map(list(_COLUMN_TYPES).index, ("ordinal", "lane"))
-_LIVE = int(Delivery.Priority.LIVE)
-_BULK = int(Delivery.Priority.BULK)
-_ORDERED = int(Delivery.Priority.ORDERED)
 # The join looks up the events' primary keys, so that the worker needs no round trip to read them. The ORDER
 # BY makes concurrent fan-outs lock rows in the same order.
 _INSERT = """INSERT INTO webhooks_app_delivery (endpoint_id, event_id, position, lane, priority, turn,
@@ -98,10 +96,10 @@ def write_deliveries(
         # column. An endpoint that serves several tenants alternates between their deliveries by this key.
         # Tenants whose hashes collide are treated as one tenant.
         turn = crc32((item.attributes.tenant_id or "").encode()) >> 1
-        unordered_priority = _BULK if item.is_bulk else _LIVE
+        unordered_priority = BULK if item.is_bulk else LIVE
         for endpoint_id in event.endpoint_ids:
             lane = lanes.get(endpoint_id)
-            priority = unordered_priority if lane is None else _ORDERED
+            priority = unordered_priority if lane is None else ORDERED
             endpoint_turn = turn if endpoint_id in multi_tenant_ids else None
             if endpoint_id in waits:
                 delayed_rows.append([endpoint_id, item.public_id, endpoint_turn, *waits[endpoint_id]])

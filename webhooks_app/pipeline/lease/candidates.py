@@ -23,8 +23,8 @@ from ...core.states import DEAD_LETTERED, EXHAUSTED, PENDING
 from ...db.dialect import Dialect
 from ...db.transactions import Tx
 from ...models import Delivery
+from ...models.delivery import DELAYED, ORDERED
 from ..delays.release import release_due
-from ..delays.waiting import DELAYED
 from ..deliveries.ending import finish_without_request
 from ..deliveries.ordering import FIFO_LANE, MAX_GROUP_SIZE, Lane, OrderedRow, deschedule_blocked, read_heads
 from ..scheduling.admission import EndpointSnapshot
@@ -33,7 +33,6 @@ from ..scheduling.states import EPOCH
 from ..work import SECONDS_PER_DAY, ClaimedDelivery, FailedDelivery, SendGroup
 
 MAX_FINISHED_PER_LEASE = 500
-ORDERED = int(Delivery.Priority.ORDERED)
 
 _COLUMNS = """id, endpoint_id, event_id, attempts, step, deferrals, lapses, {occurred}, {created}, {started},
 {expires}, lease_token IS NOT NULL, lane, priority, {due_at}, dead_letter, batch, {delayed_until}"""

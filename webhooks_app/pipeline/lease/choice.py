@@ -11,7 +11,7 @@ from datetime import datetime
 from itertools import chain, cycle, islice
 from typing import TypeVar
 
-from ...models import Delivery
+from ...models.delivery import BULK
 from ..scheduling.admission import MAX_LEASE_SIZE, MAX_REQUESTS_PER_ENDPOINT, Capacity, EndpointSnapshot
 from ..scheduling.limits import Buckets
 from ..work import MAX_GROUP_SECONDS, SendGroup
@@ -19,7 +19,6 @@ from .buffering import build_batch, is_buffering
 from .candidates import MAX_FINISHED_PER_LEASE, Candidates
 from .probes import build_ping
 
-BULK = int(Delivery.Priority.BULK)
 # A delivery becomes a suspect after this many consecutive leases expired.
 ISOLATE_AFTER_EXPIRED_LEASES = 2
 # If workers died repeatedly while sending a batch, the next batch is smaller by this factor.

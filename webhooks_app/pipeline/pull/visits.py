@@ -12,9 +12,8 @@ from typing import Final
 from ...conf import current
 from ...core.pull import NOT_POLLED
 from ...db.transactions import Tx
-from ...models.delivery import QUEUED_PRIORITIES, Delivery
+from ...models.delivery import DELAYED, QUEUED_PRIORITIES, Delivery
 from ..delays.release import MAX_RELEASED, release_due
-from ..delays.waiting import DELAYED
 from ..lease.candidates import MAX_FINISHED_PER_LEASE, Candidates, finish_unsendable, read_leases
 from ..reporting.operational_events import write_changes
 from ..scheduling.admission import EndpointSnapshot

@@ -9,10 +9,9 @@ from math import inf
 from ...core.states import PENDING
 from ...db.transactions import Tx
 from ...models import Attempt, Delivery
+from ...models.delivery import LIVE
 from ..statistics.counts import LatencySample
 from .outcomes import EvaluatedAttempt
-
-_LIVE = int(Delivery.Priority.LIVE)
 
 
 def measure_attempts(tx: Tx, evaluated: Sequence[EvaluatedAttempt]) -> list[LatencySample]:
@@ -77,7 +76,7 @@ def _is_original_schedule(priority: int, restart_delay: float) -> bool:
     `restart_delay` is the seconds from the delivery's creation to the start of its schedule. It is negative
     for the original schedule, because an event is recorded before its deliveries are created.
     """
-    return priority == _LIVE or restart_delay < 0
+    return priority == LIVE or restart_delay < 0
 
 
 def _follows_earlier_attempts(number: int, restart_delay: float) -> bool:

@@ -26,6 +26,7 @@ from ...db.transactions import Tx, open_cursor
 from ...destinations.policy import resolve_policy
 from ...ids import new_id
 from ...models import AuditEntry, Endpoint, Event
+from ...models.delivery import RETRY
 from ..deliveries import requeue
 from ..deliveries.dead_letters import write_dead_letters
 from ..scheduling.backoff import look_up_partners
@@ -176,7 +177,7 @@ def _queue_gap_notices(
     for endpoint_id, event_id in sorted(notice_event_ids.items()):
         tx.execute("SELECT id FROM webhooks_app_event WHERE public_id = %(id)s", {"id": event_id})
         items = [requeue.QueueItem(event_pk, None, None, now, None) for (event_pk,) in tx.fetchall()]
-        requeue.queue(tx, endpoint_id, items, priority=requeue.RETRY, now=now)
+        requeue.queue(tx, endpoint_id, items, priority=RETRY, now=now)
     return set(notice_event_ids)
 
 

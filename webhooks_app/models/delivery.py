@@ -174,6 +174,9 @@ class Delivery(models.Model):
         return self.state == State.CANCELLED and self.last_error in WITHDRAWAL_REASONS
 
 
+# The columns that are the same in every new delivery, and their values, for INSERT statements.
+INITIAL_COLUMNS = "state, attempts, step, deferrals, lapses, last_error, created_at"
+INITIAL_VALUES = "'pending', 0, 0, 0, 0, '', %(now)s"
 # The priorities as plain integers, which are faster to read and which every database driver accepts.
 LIVE = int(Delivery.Priority.LIVE)
 RETRY = int(Delivery.Priority.RETRY)

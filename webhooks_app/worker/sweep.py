@@ -17,7 +17,7 @@ from ..pipeline.lease.claim import read_endpoints
 from ..pipeline.reporting import announce
 from ..pipeline.reporting.operational_events import filter_unresolved_events, resolve_partners, write_changes
 from ..pipeline.scheduling.repair import repair_poll_times
-from ..pipeline.scheduling.states import lock_states
+from ..pipeline.scheduling.states import lock_states, mark_disabled
 from ..pipeline.statistics.totals import are_totals_behind, update_totals
 from ..pipeline.work import HealthChange
 
@@ -87,8 +87,7 @@ def _disable_expired(tx: Tx, now: datetime) -> list[HealthChange]:
     expired_ids = {endpoint_id for (endpoint_id,) in tx.fetchall()}
     for endpoint_id, state in states.rows.items():
         if state.enabled and endpoint_id in expired_ids:
-            state.enabled, state.disabled_reason, state.disabled_at = False, EXPIRED, now
-            state.generation += 1
+            mark_disabled(state, EXPIRED, now)
             changes.append(HealthChange("webhook.disabled", endpoint_id, EXPIRED, cause="expired", at=now))
     write_changes(tx, changes, now)
     states.save()

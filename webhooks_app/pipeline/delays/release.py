@@ -9,16 +9,13 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from ...conf import current
 from ...core.matching.debounce import Decision, Member, decide_members, get_debounce_key
-from ...core.matching.ordering import ordering_owner
-from ...core.matching.subscriptions import get_ordering_group
 from ...core.states import FINAL_STATES, PENDING, SUPERSEDED, WITHDRAWAL_REASONS
 from ...db.transactions import Tx
 from ...models import Delivery
 from ...models.delivery import DELAYED
 from ..deliveries.ending import withdraw
-from ..deliveries.ordering import FIFO_LANE, reserve_positions
+from ..deliveries.ordering import FIFO_LANE, get_lane, reserve_positions
 from ..deliveries.requeue import QueueItem, ensure_deliveries
 from .waiting import WITHDRAWAL_REASON_SQL, DelaySettings, read_delay_settings
 
@@ -112,16 +109,6 @@ class _Row(NamedTuple):
     event_number: int
     withdrawal_reason: str | None
 
-    def get_lane(self, ordering: str) -> str | None:
-        kind, owner_id = ordering_owner(
-            self.owner_kind,
-            self.owner_id,
-            self.subject,
-            self.environment,
-            by_subject=current().SUBJECTS_AS_OWNERS,
-        )
-        return get_ordering_group(ordering, tenant_id=self.tenant_id, owner_kind=kind, owner_id=owner_id)
-
     def shares_lane(self) -> bool:
         """Return whether the ordering group is that of the endpoint, or of an owner with several subjects."""
         if self.lane in (FIFO_LANE, f"{_OWN_LANE_PREFIX}{self.key}"):
@@ -198,7 +185,7 @@ def release_due(tx: Tx, endpoint_ids: Collection[int], now: datetime) -> int:
         if row.withdrawal_reason:
             continue
         if row.key is None:
-            plan.release(row, row.get_lane(settings[row.endpoint_id].ordering), row.due_at or now)
+            plan.release(row, get_lane(settings[row.endpoint_id].ordering, row), row.due_at or now)
         elif rows := members.pop((row.endpoint_id, row.key), None):
             is_complete = sum(member.state == PENDING for member in rows) < member_limit
             _plan_key(plan, rows, settings[row.endpoint_id], is_complete=is_complete)
@@ -322,7 +309,7 @@ def _plan_key(plan: _Plan, rows: Sequence[_Row], settings: DelaySettings, *, is_
     # All members share one ordering group, even if the endpoint is unordered.
     superseded_ids = set(decision.superseded)
     lanes = [row.lane for row in rows if row.state == PENDING and row.id not in superseded_ids]
-    lanes += [by_id[key].get_lane(settings.ordering) for key in decision.released]
+    lanes += [get_lane(settings.ordering, by_id[key]) for key in decision.released]
     lane = next((lane for lane in lanes if lane is not None), f"{_OWN_LANE_PREFIX}{rows[0].key}")
     for key, due_at in decision.released.items():
         plan.release(by_id[key], lane, due_at)

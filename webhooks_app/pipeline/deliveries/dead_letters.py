@@ -14,6 +14,7 @@ from typing import Final, NamedTuple
 from ...core.ids import system_event_id
 from ...db.transactions import Tx
 from ...models import Delivery, Event
+from ...models.delivery import INITIAL_COLUMNS, INITIAL_VALUES, RETRY
 from ..events.copies import build_copy, insert_copies
 from ..scheduling.poll_times import mark_endpoints_due
 from ..work import FailedDelivery
@@ -27,10 +28,9 @@ WHERE e.id IN %(ids)s"""
 
 _LETTER_TYPES: Final = {"target": "bigint", "event": "bigint", "failed": "bigint", "attributes": "text"}
 _INSERT: Final = f"""INSERT INTO webhooks_app_delivery (endpoint_id, event_id, position, priority,
-occurred_at, state, due_at, started_at, attempts, step, deferrals, lapses, last_error, created_at,
-dead_letter, delayed_until) SELECT v.target, v.event, 0, {Delivery.Priority.RETRY}, d.occurred_at, 'pending',
-%(now)s, %(now)s, 0, 0, 0, 0, '', %(now)s, v.attributes,
-CASE WHEN d.debounce_key IS NULL THEN d.delayed_until END FROM %(letters)s
+occurred_at, due_at, started_at, dead_letter, delayed_until, {INITIAL_COLUMNS})
+SELECT v.target, v.event, 0, {RETRY}, d.occurred_at, %(now)s, %(now)s, v.attributes,
+CASE WHEN d.debounce_key IS NULL THEN d.delayed_until END, {INITIAL_VALUES} FROM %(letters)s
 JOIN webhooks_app_delivery d ON d.id = v.failed
 WHERE d.dead_letter IS NULL AND d.id IN %(ids)s ORDER BY v.target, v.event, v.failed
 ON CONFLICT (endpoint_id, event_id) DO NOTHING RETURNING endpoint_id, event_id, dead_letter"""

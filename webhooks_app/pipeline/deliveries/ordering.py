@@ -28,10 +28,13 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from functools import partial
-from typing import Any, Final, TypeAlias
+from typing import Any, Final, Protocol, TypeAlias
 
 from django.db import transaction
 
+from ...conf import current
+from ...core.matching.ordering import ordering_owner
+from ...core.matching.subscriptions import get_ordering_group
 from ...db.locks import add_to_lock_value, read_lock_value
 from ...db.transactions import Tx, run_transaction
 from ...models import Delivery
@@ -63,6 +66,38 @@ _OTHER_LANES = f"""SELECT endpoint_id FROM webhooks_app_delivery WHERE endpoint_
 AND lane > '' AND {_IS_ORDERED} ORDER BY lane LIMIT 1"""
 _ENDPOINT_KEY = {"endpoint": "bigint"}
 _GROUP_KEY = {"endpoint": "bigint", "lane": "text"}
+
+
+class OrderedEvent(Protocol):
+    """The attributes of an event or an outbox entry that determine its ordering group."""
+
+    @property
+    def tenant_id(self) -> str | None: ...
+    @property
+    def owner_kind(self) -> str | None: ...
+    @property
+    def owner_id(self) -> str | None: ...
+    @property
+    def subject(self) -> str | None: ...
+    @property
+    def environment(self) -> str: ...
+
+
+def get_lane(ordering: str, event: OrderedEvent | None) -> str | None:
+    """Return the key of an event's ordering group under this ordering mode, or None if it is unordered.
+
+    Pass None for an operational event, which has neither a sequence owner nor a subject.
+    """
+    if event is None:
+        return get_ordering_group(ordering, tenant_id=None, owner_kind=None, owner_id=None)
+    kind, owner_id = ordering_owner(
+        event.owner_kind,
+        event.owner_id,
+        event.subject,
+        event.environment,
+        by_subject=current().SUBJECTS_AS_OWNERS,
+    )
+    return get_ordering_group(ordering, tenant_id=event.tenant_id, owner_kind=kind, owner_id=owner_id)
 
 
 @dataclass(frozen=True, slots=True)

@@ -10,17 +10,14 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Final
 
-from ...conf import current
-from ...core.matching.ordering import ordering_owner
-from ...core.matching.subscriptions import get_ordering_group
 from ...core.states import SUPERSEDED
 from ...db.dialect import get_column_types
 from ...db.transactions import Tx
 from ...models import Delivery, Event
-from ...models.delivery import BULK, DELAYED, KEEP_FAILURE_TIME, ORDERED
+from ...models.delivery import BULK, DELAYED, INITIAL_COLUMNS, INITIAL_VALUES, KEEP_FAILURE_TIME, ORDERED
 from ..delays.waiting import delay_requeued
 from ..scheduling.poll_times import mark_endpoints_due
-from .ordering import schedule_group_heads, take_gap_positions
+from .ordering import get_lane, schedule_group_heads, take_gap_positions
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,14 +34,7 @@ class QueueItem:
     @classmethod
     def from_event(cls, event: Event, ordering: str, delivery_id: int | None) -> "QueueItem":
         """Build the item for an event at an endpoint with this ordering mode."""
-        kind, owner_id = ordering_owner(
-            event.owner_kind,
-            event.owner_id,
-            event.subject,
-            event.environment,
-            by_subject=current().SUBJECTS_AS_OWNERS,
-        )
-        lane = get_ordering_group(ordering, tenant_id=event.tenant_id, owner_kind=kind, owner_id=owner_id)
+        lane = get_lane(ordering, event)
         return cls(event.pk, delivery_id, lane, event.occurred_at, event.expires_at, event.deliver_at)
 
 
@@ -141,11 +131,10 @@ _INSERT_COLUMN_TYPES: Final = get_column_types(
     Delivery, "endpoint_id, event_id, position, lane, priority, occurred_at, expires_at, delayed_until"
 )
 # `WHERE TRUE` keeps SQLite from reading ON CONFLICT as a join condition.
-_CREATE: Final = """INSERT INTO webhooks_app_delivery (endpoint_id, event_id, position, lane, priority,
-occurred_at, expires_at, delayed_until, state, due_at, started_at, attempts, step, deferrals, lapses,
-last_error, created_at)
-SELECT endpoint_id, event_id, position, lane, priority, occurred_at, expires_at, delayed_until, 'pending',
-%(now)s, %(now)s, 0, 0, 0, 0, '', %(now)s FROM %(rows)s WHERE TRUE
+_CREATE: Final = f"""INSERT INTO webhooks_app_delivery (endpoint_id, event_id, position, lane, priority,
+occurred_at, expires_at, delayed_until, due_at, started_at, {INITIAL_COLUMNS})
+SELECT endpoint_id, event_id, position, lane, priority, occurred_at, expires_at, delayed_until,
+%(now)s, %(now)s, {INITIAL_VALUES} FROM %(rows)s WHERE TRUE
 ON CONFLICT (endpoint_id, event_id) DO NOTHING RETURNING id"""
 
 

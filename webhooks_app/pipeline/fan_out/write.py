@@ -7,15 +7,13 @@ from operator import itemgetter
 from typing import Any, NamedTuple
 from zlib import crc32
 
-from ...conf import current
 from ...core.matching.debounce import get_debounce_key, get_quiet_end
-from ...core.matching.ordering import ordering_owner
-from ...core.matching.subscriptions import ATTEMPT_EXHAUSTED, EventAttributes, get_ordering_group
+from ...core.matching.subscriptions import ATTEMPT_EXHAUSTED, EventAttributes
 from ...db.dialect import get_column_types
 from ...db.transactions import Tx
-from ...models import Delivery, Event
-from ...models.delivery import BULK, LIVE, ORDERED
-from ..deliveries.ordering import reserve_positions
+from ...models import Event
+from ...models.delivery import BULK, DELAYED, INITIAL_COLUMNS, INITIAL_VALUES, LIVE, ORDERED
+from ..deliveries.ordering import get_lane, reserve_positions
 from ..reporting.operational_events import PARTNER_UNKNOWN
 from .match import Item, PlannedEvent, Subscribers, parse_entry_time
 
@@ -33,11 +31,11 @@ _COLUMN_TYPES = {
 _POSITION_INDEX, _LANE_INDEX = map(list(_COLUMN_TYPES).index, ("ordinal", "lane"))
 # The join looks up the events' primary keys, so that the worker needs no round trip to read them. The ORDER
 # BY makes concurrent fan-outs lock rows in the same order.
-_INSERT = """INSERT INTO webhooks_app_delivery (endpoint_id, event_id, position, lane, priority, turn,
-occurred_at, expires_at, started_at, state, due_at, attempts, step, deferrals, lapses, last_error, created_at)
+_INSERT = f"""INSERT INTO webhooks_app_delivery (endpoint_id, event_id, position, lane, priority, turn,
+occurred_at, expires_at, started_at, due_at, {INITIAL_COLUMNS})
 SELECT v.endpoint, e.id, v.ordinal, v.lane, v.priority, v.turn,
-e.occurred_at, e.expires_at, e.recorded_at, 'pending', %(now)s, 0, 0, 0, 0, '', %(now)s
-FROM %(rows)s {join} ORDER BY v.endpoint, e.id
+e.occurred_at, e.expires_at, e.recorded_at, %(now)s, {INITIAL_VALUES}
+FROM %(rows)s {{join}} ORDER BY v.endpoint, e.id
 ON CONFLICT (endpoint_id, event_id) DO NOTHING"""
 _DELAYED_TYPES = {
     "endpoint": "bigint",
@@ -47,11 +45,10 @@ _DELAYED_TYPES = {
     "new_key": "text",
 }
 _INSERT_DELAYED = f"""INSERT INTO webhooks_app_delivery (endpoint_id, event_id, position, priority, turn,
-occurred_at, expires_at, started_at, state, due_at, attempts, step, deferrals, lapses, last_error, created_at,
-delayed_until, debounce_key)
-SELECT v.endpoint, e.id, 0, {Delivery.Priority.DELAYED}, v.turn,
-e.occurred_at, e.expires_at, COALESCE(e.deliver_at, e.recorded_at), 'pending', v.due, 0, 0, 0, 0, '',
-%(now)s, COALESCE(e.deliver_at, v.due), v.new_key
+occurred_at, expires_at, started_at, due_at, delayed_until, debounce_key, {INITIAL_COLUMNS})
+SELECT v.endpoint, e.id, 0, {DELAYED}, v.turn,
+e.occurred_at, e.expires_at, COALESCE(e.deliver_at, e.recorded_at), v.due, COALESCE(e.deliver_at, v.due),
+v.new_key, {INITIAL_VALUES}
 FROM %(rows)s {{join}} ORDER BY v.endpoint, e.id
 ON CONFLICT (endpoint_id, event_id) DO NOTHING"""
 
@@ -147,27 +144,9 @@ def _get_waits(
 def _get_lanes(event: PlannedEvent, orderings: Mapping[int, str]) -> dict[int, str | None]:
     """Return the event's ordering group at each of its ordered endpoints."""
     ordered = [endpoint_id for endpoint_id in event.endpoint_ids if endpoint_id in orderings]
-    lanes = {ordering: _get_lane(ordering, event.item) for ordering in {orderings[each] for each in ordered}}
+    modes = {orderings[endpoint_id] for endpoint_id in ordered}
+    lanes = {mode: get_lane(mode, event.item.entry) for mode in modes}
     return {endpoint_id: lanes[orderings[endpoint_id]] for endpoint_id in ordered}
-
-
-def _get_lane(ordering: str, item: Item) -> str | None:
-    # Operational events have no sequence owner.
-    entry = item.entry
-    kind, owner_id = (
-        ordering_owner(
-            entry.owner_kind,
-            entry.owner_id,
-            entry.subject,
-            entry.environment,
-            by_subject=current().SUBJECTS_AS_OWNERS,
-        )
-        if entry
-        else (None, None)
-    )
-    return get_ordering_group(
-        ordering, tenant_id=item.attributes.tenant_id, owner_kind=kind, owner_id=owner_id
-    )
 
 
 PENDING_OPERATIONAL_SQL = (

@@ -36,7 +36,15 @@ from ..scheduling.poll_times import (
     get_next_poll_time,
 )
 from ..scheduling.scheduler_state import get_scheduler_state
-from ..scheduling.states import EPOCH, StateLock, States, request_due_states, request_states, wait_for_states
+from ..scheduling.states import (
+    EPOCH,
+    StateLock,
+    States,
+    mark_disabled,
+    request_due_states,
+    request_states,
+    wait_for_states,
+)
 from ..work import HealthChange, Lease, SendGroup
 from .buffering import MAX_BUFFERS_PER_LEASE, assign_batch, find_excess_buffers, is_buffering
 from .candidates import Candidates, find_candidates
@@ -300,8 +308,7 @@ def _disable_partner_changed(
     """
     partner_changed = [endpoint.state for endpoint in endpoints if endpoint.partner_changed]
     for state in partner_changed:
-        state.enabled, state.disabled_reason, state.disabled_at = False, PARTNER_CHANGED, now
-        state.generation += 1
+        mark_disabled(state, PARTNER_CHANGED, now)
     changes = tuple(
         HealthChange("webhook.disabled", state.endpoint_id, PARTNER_CHANGED) for state in partner_changed
     )

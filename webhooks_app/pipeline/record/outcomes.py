@@ -27,6 +27,7 @@ from ...core.retries.retry import compute_jitter, parse_control_header
 from ...core.states import AttemptResult
 from ...models import EndpointState
 from ..scheduling.admission import EndpointSnapshot
+from ..scheduling.states import mark_disabled
 from ..work import ClaimedDelivery, HealthChange, Lease, SendResult, get_retention_deadline
 
 # When a delivery to a multi-tenant endpoint fails, the receiver may be rejecting only some events. The
@@ -308,9 +309,7 @@ class _HealthUpdater:
     def _disable(self, cause: EvaluatedAttempt, reason: str) -> None:
         state = self._state
         if state.enabled:
-            state.enabled, state.disabled_reason, state.disabled_at = False, reason, self._now
-            state.warn_at = None
-            state.generation += 1
+            mark_disabled(state, reason, self._now)
             self._add_change(cause, "webhook.disabled", reason)
 
     def _add_change(self, attempt: EvaluatedAttempt, kind: str, reason: str) -> None:

@@ -121,6 +121,15 @@ def request_due_states(tx: Tx, since: datetime, until: datetime, limit: int) -> 
     return _request(tx, clause, since=since, until=until, limit=limit)
 
 
+def mark_disabled(state: EndpointState, reason: str, now: datetime) -> None:
+    """Disable an endpoint in its locked row. The caller saves the row and reports the change."""
+    state.enabled = False
+    state.disabled_reason = reason
+    state.disabled_at = now
+    state.warn_at = None
+    state.generation += 1
+
+
 def _request(tx: Tx, clause: str, **params: Any) -> StateLock:
     rows = tx.query(_LOCK.format(now=tx.dialect.now_sql, which=clause), params)
     return StateLock(tx, f"SELECT endpoint_id FROM webhooks_app_endpointstate WHERE {clause}", params, rows)

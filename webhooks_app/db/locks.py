@@ -4,8 +4,12 @@ The locks ensure that only one worker at a time runs fan-out or the periodic swe
 counter for `Delivery.position`. See `pipeline.deliveries.ordering`.
 """
 
-from datetime import datetime
+from datetime import datetime, timedelta
 
+from django.db.models import Q, QuerySet
+
+from ..conf import current
+from ..models import PipelineLock
 from . import transactions
 from .transactions import Deferred, Tx
 
@@ -102,3 +106,45 @@ def _create_lock_row(tx: Tx, name: str) -> None:
         ON CONFLICT (name) DO NOTHING""",
         {"name": name},
     )
+
+
+class ExpiringLock:
+    """A lock that outlasts transactions, and that another worker can take once it has expired.
+
+    The row's `value` is the expiry, as a Unix time in milliseconds. It also identifies the holder, which is
+    the instance that wrote it.
+    """
+
+    def __init__(self, name: str) -> None:
+        self._name = name
+        self._until_ms = -1  # No row has this value.
+
+    def acquire(self, duration: timedelta) -> bool:
+        """Hold the lock for `duration` from now. Return False if another worker holds it."""
+        rows = PipelineLock.objects.using(current().DATABASE)
+        rows.bulk_create([PipelineLock(name=self._name)], ignore_conflicts=True)
+        now_ms = _read_unix_ms()
+        return self._hold(Q(value=self._until_ms) | Q(value__lte=now_ms), now_ms, duration)
+
+    def extend(self, duration: timedelta) -> bool:
+        """Hold the lock for `duration` from now. Return False if another worker has taken it meanwhile."""
+        return self._hold(Q(value=self._until_ms), _read_unix_ms(), duration)
+
+    def release(self) -> bool:
+        """Let any worker take the lock immediately. Return False if another worker has taken it meanwhile."""
+        was_held = bool(self._select(Q(value=self._until_ms)).update(value=0))
+        self._until_ms = -1
+        return was_held
+
+    def _hold(self, condition: Q, now_ms: int, duration: timedelta) -> bool:
+        until_ms = now_ms + duration // timedelta(milliseconds=1)
+        is_held = bool(self._select(condition).update(value=until_ms))
+        self._until_ms = until_ms if is_held else -1
+        return is_held
+
+    def _select(self, condition: Q) -> QuerySet[PipelineLock]:
+        return PipelineLock.objects.using(current().DATABASE).filter(condition, name=self._name)
+
+
+def _read_unix_ms() -> int:
+    return int(transactions.db_now(current().DATABASE).timestamp() * 1000)

@@ -15,6 +15,8 @@ from . import transactions
 # The name of the row whose `value` is the delivery ID at which an interrupted scan resumes. Earlier releases
 # also create it in their first run.
 CHECKPOINT_LOCK = "prune"
+# The `ExpiringLock` of the worker that is pruning.
+CLAIM_LOCK = "prune:claimed_until"
 _TIME_FIELDS = ("pending_since", "progress_at", "failing_since", "due_at", "claimed_until")
 _NAMES = [f"prune:{field}" for field in (*_TIME_FIELDS, "request_number")]
 
@@ -84,11 +86,6 @@ def record_finish(alias: str, request_number: int) -> None:
         _select(alias, "failing_since").update(value=0)
 
 
-def replace_claim(alias: str, old: datetime | None, new: datetime | None) -> bool:
-    """Change `claimed_until` if it is still `old`, and return whether it was."""
-    return bool(_select(alias, "claimed_until").filter(value=_to_value(old)).update(value=_to_value(new)))
-
-
 def _prepare_write(alias: str) -> datetime:
     """Create the missing rows, and return the database time."""
     rows = [PipelineLock(name=name) for name in _NAMES]
@@ -100,8 +97,8 @@ def _select(alias: str, field: str) -> QuerySet[PipelineLock]:
     return PipelineLock.objects.using(alias).filter(name=f"prune:{field}")
 
 
-def _to_value(at: datetime | None) -> int:
-    return 0 if at is None else round(at.timestamp() * 1000)
+def _to_value(at: datetime) -> int:
+    return round(at.timestamp() * 1000)
 
 
 def _to_datetime(value: int) -> datetime | None:

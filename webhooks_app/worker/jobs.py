@@ -25,9 +25,10 @@ from ..actions.retention.erase import EraseSteps
 from ..conf import current
 from ..core.retries.retry import backoff
 from ..db import transactions
+from ..db.locks import ExpiringLock
 from ..db.reconnect import close_broken_connections
 from ..db.transactions import Tx, close_if_broken, is_transient_error, run_transaction
-from ..models import Job, PipelineLock
+from ..models import Job
 from ..pipeline import publisher
 from ..tenancy import is_tenancy_backend_error
 from .background import BackgroundThread, hold_per_process
@@ -205,7 +206,7 @@ def _fail_job(alias: str, job: Job, error: str) -> None:
     )
 
 
-# The name of the `PipelineLock` row. Its `value` is the lock's expiry, as a Unix time in milliseconds.
+# The name of the lock that lets one process at a time run jobs.
 LOCK = "jobs"
 # The interval between polls for jobs from other processes. It is longer than the interval of Celery beat's
 # messages, so that a thread does not poll twice for each of them.
@@ -223,7 +224,7 @@ class JobThread(BackgroundThread):
     name = "jobs"
 
     def __init__(self, *, interval: float = POLL_SECONDS) -> None:
-        self._locked_until = 0
+        self._run_lock = ExpiringLock(LOCK)
         super().__init__(interval=interval)
 
     def _poll(self) -> None:
@@ -231,27 +232,12 @@ class JobThread(BackgroundThread):
         has_active_jobs = Job.objects.filter(state__in=ACTIVE_STATES).exists()
         if has_active_jobs and _get_unclaimed_jobs(current().DATABASE).exists():
             has_run = run_jobs(stopping=lambda: not self._renew_lock(), sleep=self._stopping.wait)
-            if self._lock_for(0) and has_run:
+            if self._run_lock.release() and has_run:
                 self._wakeup.set()  # A job may have been created while this thread held the lock.
 
     def _renew_lock(self) -> bool:
         """Acquire or renew the lock, and return whether this thread may continue."""
-        return not self._stopping.is_set() and self._lock_for(LOCK_SECONDS)
-
-    def _lock_for(self, seconds: float) -> bool:
-        """Try to hold the lock for `seconds`, and return whether that succeeded. 0 releases the lock."""
-        alias = current().DATABASE
-        now_ms = int(transactions.db_now(alias).timestamp() * 1000)
-        locks = PipelineLock.objects.all()
-        locks.bulk_create([PipelineLock(name=LOCK)], ignore_conflicts=True)
-        until_ms = now_ms + int(seconds * 1000)
-        is_acquired = (
-            locks.filter(name=LOCK)
-            .filter(Q(value=self._locked_until) | Q(value__lt=now_ms))
-            .update(value=until_ms)
-        )
-        self._locked_until = until_ms if is_acquired else -1
-        return bool(is_acquired)
+        return not self._stopping.is_set() and self._run_lock.acquire(timedelta(seconds=LOCK_SECONDS))
 
 
 thread = hold_per_process(JobThread)

@@ -11,7 +11,7 @@ While beat is running, workers request a scheduled run that beat has missed. The
 import math
 import time
 from collections import deque
-from datetime import datetime, timedelta
+from datetime import timedelta
 from typing import Final
 
 from django.db import connections
@@ -19,6 +19,7 @@ from django.db import connections
 from .. import conf
 from ..actions.retention.prune import prune
 from ..db import pruning_state, transactions
+from ..db.locks import ExpiringLock
 from ..pipeline import publisher
 from .background import BackgroundThread, hold_per_process
 
@@ -36,32 +37,6 @@ PAUSE_RATIO: Final = 0.5
 MAX_PAUSE_SECONDS: Final = 1.0
 
 
-class _Claim:
-    """A worker's exclusive right to prune, which expires unless it is renewed."""
-
-    def __init__(self, alias: str, until: datetime | None) -> None:
-        self._alias = alias
-        self._until = until
-        self._extended_at = time.monotonic()
-
-    def extend(self, duration: timedelta) -> bool:
-        """Make the claim expire after `duration`. Return False if another worker has taken it."""
-        until = transactions.db_now(self._alias) + duration
-        if not pruning_state.replace_claim(self._alias, self._until, until):
-            return False
-        self._until = until
-        self._extended_at = time.monotonic()
-        return True
-
-    def renew(self) -> bool:
-        """Extend the claim if that is due, and return whether this worker still has it."""
-        return time.monotonic() - self._extended_at < RENEWAL_INTERVAL_SECONDS or self.extend(CLAIM_DURATION)
-
-    def release(self) -> None:
-        """Let any worker take the claim immediately."""
-        pruning_state.replace_claim(self._alias, self._until, None)
-
-
 class PruningThread(BackgroundThread):
     """Prunes while a requested run is unfinished and no other worker is working on it.
 
@@ -77,6 +52,7 @@ class PruningThread(BackgroundThread):
         self._requests: deque[timedelta | None] = deque(maxlen=1)
         self._beat_seen_at = -math.inf
         self._batch_started_at = 0.0
+        self._renewed_at = 0.0
         super().__init__(interval=POLL_INTERVAL_SECONDS)
         self.wake()  # This process may replace one that was pruning.
 
@@ -136,15 +112,14 @@ class PruningThread(BackgroundThread):
                 self._requests.append(next_run_in)
             raise
 
-    def _claim_run(self, alias: str) -> _Claim | None:
-        state = pruning_state.load_state(alias)
-        now = transactions.db_now(alias)
-        if state.pending_since is None or (state.claimed_until is not None and state.claimed_until > now):
+    def _claim_run(self, alias: str) -> ExpiringLock | None:
+        if pruning_state.load_state(alias).pending_since is None:
             return None
-        claim = _Claim(alias, state.claimed_until)
-        return claim if claim.extend(CLAIM_DURATION) else None
+        claim = ExpiringLock(pruning_state.CLAIM_LOCK)
+        self._renewed_at = time.monotonic()
+        return claim if claim.acquire(CLAIM_DURATION) else None
 
-    def _prune(self, alias: str, claim: _Claim) -> None:
+    def _prune(self, alias: str, claim: ExpiringLock) -> None:
         self._batch_started_at = time.monotonic()
         try:
             prune(should_continue=lambda: self._pause(alias, claim), is_continuation=True)
@@ -153,14 +128,17 @@ class PruningThread(BackgroundThread):
             raise
         claim.release()
 
-    def _pause(self, alias: str, claim: _Claim) -> bool:
+    def _pause(self, alias: str, claim: ExpiringLock) -> bool:
         """Pause between two batches, and return whether to continue."""
         seconds = min(MAX_PAUSE_SECONDS, (time.monotonic() - self._batch_started_at) * PAUSE_RATIO)
         if self._stopping.wait(seconds):
             return False
         self._store_request(alias)
         self._batch_started_at = time.monotonic()
-        return claim.renew()
+        if time.monotonic() - self._renewed_at < RENEWAL_INTERVAL_SECONDS:
+            return True
+        self._renewed_at = time.monotonic()
+        return claim.extend(CLAIM_DURATION)
 
 
 thread = hold_per_process(PruningThread)

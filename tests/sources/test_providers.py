@@ -13,7 +13,7 @@ from django.test import override_settings
 
 from tests.support.providers.requests import CERTIFICATE, NOW, REQUESTS, Genuine
 from webhooks_app.actions.retention.prune_records import MIN_DEDUPLICATION_PERIOD
-from webhooks_app.core.secrets.inbound import Account
+from webhooks_app.core.secrets.inbound import ProviderAccount
 from webhooks_app.inbound.accounts import verify_request
 from webhooks_app.inbound.providers import PROVIDERS, CertificateUnavailable, InboundRequest, certificates
 from webhooks_app.inbound.providers.base import MAX_REUSED_SIGNATURE_AGE_SECONDS, hmac_base64
@@ -52,7 +52,7 @@ def incoming(request: Genuine, *, late: int = 0) -> InboundRequest:
 
 
 def is_accepted(request: Genuine, *secrets: str, late: int = 0) -> bool:
-    account = Account(request.provider, secrets or (request.secret,))
+    account = ProviderAccount(request.provider, secrets or (request.secret,))
     return verify_request(PROVIDERS[request.provider], account, incoming(request, late=late))
 
 

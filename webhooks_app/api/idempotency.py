@@ -66,7 +66,7 @@ class AlreadyProcessed(Exception):
 
 
 @dataclass(slots=True)
-class Claim:
+class HeldKey:
     """An idempotency key that the current request holds while it runs.
 
     Attributes:
@@ -140,7 +140,7 @@ def get_idempotency_key(request: HttpRequest) -> str | None:
     return key
 
 
-def claim(key: str, request: HttpRequest, actor: Actor, *, operation: Operation, payload: Any) -> Claim:
+def claim(key: str, request: HttpRequest, actor: Actor, *, operation: Operation, payload: Any) -> HeldKey:
     """Claim an idempotency key for this request.
 
     Args:
@@ -169,7 +169,7 @@ def claim(key: str, request: HttpRequest, actor: Actor, *, operation: Operation,
     existing = _get_records().filter(caller=caller, key=key).first()
     if existing is None:
         new_record = IdempotencyRecord(caller=caller, key=key, **values)
-        return Claim(_insert_record(actor, new_record), operation, actor)
+        return HeldKey(_insert_record(actor, new_record), operation, actor)
     if existing.expires_at > now:
         is_same_request = _matches_fingerprint(existing, serialized, content)
         if is_same_request is None:
@@ -183,7 +183,7 @@ def claim(key: str, request: HttpRequest, actor: Actor, *, operation: Operation,
             raise AlreadyProcessed(replay_response(existing, request, operation))
         if now - existing.started_at < CLAIM_TIMEOUT:
             raise _build_in_progress_error()
-    return Claim(_take_over_record(existing, values), operation, actor)
+    return HeldKey(_take_over_record(existing, values), operation, actor)
 
 
 def _serialize(value: Any, encoder: type[json.JSONEncoder] = json.JSONEncoder) -> bytes:

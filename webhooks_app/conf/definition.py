@@ -13,7 +13,7 @@ from ..core.retries.overrides import BOUND_LIMITS, Bounds, parse_bounds
 from ..core.retries.policies import Policy
 from ..core.retries.rate import Rate, parse_rate
 from ..core.secrets.iam import parse_principal_arn
-from ..core.secrets.inbound import Account, parse_accounts
+from ..core.secrets.inbound import ProviderAccount, parse_accounts
 from . import parsers as parse
 from .development import derive_keys, is_development, is_test_run
 
@@ -258,7 +258,7 @@ class Settings:
     EVIDENCE: bool = field(default=False, metadata=_parsed_by(parse.boolean))
     RECEIPT_SECONDS: int = field(default=300, metadata=_parsed_by(parse.integer(1, 86_400)))
     # The providers' signing secrets, or the dotted path of a function that returns them.
-    INBOUND_SECRETS: Mapping[str, Account] | str = field(
+    INBOUND_SECRETS: Mapping[str, ProviderAccount] | str = field(
         default_factory=dict,
         repr=False,
         metadata=_parsed_by(parse_accounts, 'Write {"stripe": "whsec_…"}, or the path of a function.'),

@@ -9,14 +9,14 @@ import logging
 from django.utils.module_loading import import_string
 
 from ..conf import current
-from ..core.secrets.inbound import Account, parse_account
+from ..core.secrets.inbound import ProviderAccount, parse_account
 from ..core.text.untrusted import escape_unprintable
 from .providers import PROVIDERS, CertificateUnavailable, InboundRequest, Provider
 
 logger = logging.getLogger("webhooks_app.inbound")
 
 
-def find_account(provider_name: str, tenant: str | None) -> Account | None:
+def find_account(provider_name: str, tenant: str | None) -> ProviderAccount | None:
     """Return the account for a provider and an optional tenant, or None if none is configured."""
     name, setting = (
         provider_name if tenant is None else f"{provider_name}/{tenant}",
@@ -29,7 +29,7 @@ def find_account(provider_name: str, tenant: str | None) -> Account | None:
     return None if config is None else parse_account(name, config)
 
 
-def verify_request(provider: Provider, account: Account, request: InboundRequest) -> bool:
+def verify_request(provider: Provider, account: ProviderAccount, request: InboundRequest) -> bool:
     """Return whether the request is signed with one of the secrets. Raises CertificateUnavailable."""
     return any(_is_signed(provider, secret, request) for secret in account.secrets)
 
@@ -44,7 +44,7 @@ def _is_signed(provider: Provider, secret: str, request: InboundRequest) -> bool
         return False
 
 
-def get_account_error(account: Account) -> str:
+def get_account_error(account: ProviderAccount) -> str:
     """Return the configuration error that makes an account unusable, or an empty string."""
     provider = get_provider(account)
     if provider is None:
@@ -59,6 +59,6 @@ def get_account_error(account: Account) -> str:
     return ""
 
 
-def get_provider(account: Account) -> Provider | None:
+def get_provider(account: ProviderAccount) -> Provider | None:
     """Return the account's provider, or None if it is unknown. A system check reports unknown providers."""
     return PROVIDERS.get(account.scheme)

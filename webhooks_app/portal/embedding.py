@@ -30,7 +30,7 @@ COOKIE_MAX_AGE_SECONDS: Final = 7 * 24 * 3600
 _LINK_CSRF_TOKEN: Final = re.compile(r"[0-9a-f]{64}")
 
 
-class Account(NamedTuple):
+class LinkAccount(NamedTuple):
     """The tenant or partner that a link opens, and its environment."""
 
     scope: str
@@ -68,10 +68,10 @@ def has_opened_link(request: HttpRequest, token: str) -> bool:
     return _read_cookie(request).link_digest == _digest_link(token)
 
 
-def find_account(secret: str) -> Account | None:
+def find_account(secret: str) -> LinkAccount | None:
     """Return the account of an active or expired link session."""
     link = find_session_link(secret) if secret else None
-    return Account(link.scope, link.scope_id, link.environment) if link else None
+    return LinkAccount(link.scope, link.scope_id, link.environment) if link else None
 
 
 def is_link_form(request: HttpRequest) -> bool:

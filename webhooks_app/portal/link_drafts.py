@@ -23,13 +23,13 @@ class LinkDraft(NamedTuple):
     form: str
 
 
-def sign_draft(draft: LinkDraft, account: embedding.Account) -> str:
+def sign_draft(draft: LinkDraft, account: embedding.LinkAccount) -> str:
     """Return a cookie value that is valid only for this account, or "" if the draft is too large."""
     value = signing.dumps(draft, salt=_get_salt(account), compress=True)
     return value if len(value) <= MAX_COOKIE_LENGTH else ""
 
 
-def load_draft(request: HttpRequest, account: embedding.Account) -> LinkDraft | None:
+def load_draft(request: HttpRequest, account: embedding.LinkAccount) -> LinkDraft | None:
     """Return the browser's draft, unless it has expired or belongs to another account."""
     try:
         value = request.COOKIES.get(COOKIE, "")
@@ -43,5 +43,5 @@ def store_draft(request: HttpRequest, response: HttpResponse, value: str) -> Non
     embedding.set_cookie(request, response, COOKIE, value, max_age=MAX_AGE_SECONDS if value else 0)
 
 
-def _get_salt(account: embedding.Account) -> str:
+def _get_salt(account: embedding.LinkAccount) -> str:
     return f"{COOKIE}:{account.scope}:{account.environment}:{account.id}"

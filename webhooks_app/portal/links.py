@@ -48,7 +48,7 @@ def _open_link(request: HttpRequest, token: str) -> HttpResponse:
     if has_cookie or is_cookie_test:
         actor = embedding.get_link_actor(request)
         if actor is not None:
-            account = embedding.Account(actor.scope, actor.scope_id, actor.environment)
+            account = embedding.LinkAccount(actor.scope, actor.scope_id, actor.environment)
             return redirect(_get_start_url(request, account))
     language = embedding.match_language(request.GET.get("lang", ""))
     with override(language) if language else embedding.override_language(request):
@@ -77,7 +77,7 @@ def _get_cookie_test_url(request: HttpRequest) -> str:
     return f"{escape_uri_path(request.path)}?{query.urlencode()}"
 
 
-def _get_start_url(request: HttpRequest, account: embedding.Account) -> str:
+def _get_start_url(request: HttpRequest, account: embedding.LinkAccount) -> str:
     """Return the URL of the page in `next`, or else of the account's unsaved form or the endpoint list."""
     home_url = reverse_url("webhooks_portal:webhooks", request=request)
     # A Django login takes precedence over a link. Warn the user if the link is for another account.

@@ -170,7 +170,9 @@ def _call_with_link(
     """Call a view in a link session. Check the CSRF token first, and restore any draft of the page's form."""
     if request.method == "POST" and not embedding.has_valid_csrf_token(request):
         return _render_session_changed(request, actor)
-    draft = link_drafts.load_draft(request, embedding.Account(actor.scope, actor.scope_id, actor.environment))
+    draft = link_drafts.load_draft(
+        request, embedding.LinkAccount(actor.scope, actor.scope_id, actor.environment)
+    )
     if request.method != "GET" or draft is None or draft.path != request.path:
         return view(request, actor, *args, **kwargs)
     request.link_draft = draft  # type: ignore[attr-defined]

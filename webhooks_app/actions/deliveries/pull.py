@@ -58,15 +58,15 @@ def pull_messages(actor: Actor, endpoint: Endpoint, *, limit: int = DEFAULT_LIMI
 
 
 def _claim_deliveries(alias: str, endpoint: Endpoint, limit: int) -> Lease:
-    claim = run_transaction(
+    pull = run_transaction(
         alias, lambda tx: claim_oldest(tx, endpoint.pk, limit), durable=False, batched=True
     )
-    announce.report_lease(claim.lease)
-    _report(claim.timeouts)
-    if claim.lease.failed or claim.lease.changes:
+    announce.report_lease(pull.lease)
+    _report(pull.timeouts)
+    if pull.lease.failed or pull.lease.changes:
         publisher.wake_on_commit(alias)
-    _check_available(claim.endpoint)
-    return claim.lease
+    _check_available(pull.endpoint)
+    return pull.lease
 
 
 def _check_available(endpoint: EndpointSnapshot | None) -> None:

@@ -92,7 +92,7 @@ class ApiViewSet(BaseView, GenericViewSet):
     lookup_field = "id"
     format_kwarg = None
     schema = Schema()
-    _claim: idempotency.Claim | None = None
+    _claim: idempotency.HeldKey | None = None
 
     def dispatch(self, request: HttpRequest, *args: Any, **kwargs: Any) -> HttpResponseBase:
         """Handle the request, then release the resources that it acquired."""

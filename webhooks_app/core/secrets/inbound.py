@@ -12,7 +12,7 @@ NAME: Final = re.compile(r"[a-z0-9-]{1,64}(/[^/\x00]{1,128})?")
 
 
 @dataclass(frozen=True, slots=True)
-class Account:
+class ProviderAccount:
     """A provider account's signing secrets. An account has several secrets during a rotation.
 
     `scheme` names the provider whose signature scheme the account uses.
@@ -22,7 +22,7 @@ class Account:
     secrets: tuple[str, ...] = field(repr=False)
 
 
-def parse_account(name: str, value: Any) -> Account:
+def parse_account(name: str, value: Any) -> ProviderAccount:
     """Parse one entry: a secret, a list of secrets, or a dict with `scheme` and `secrets`.
 
     Raises TypeError or ValueError if the entry is invalid.
@@ -36,10 +36,10 @@ def parse_account(name: str, value: Any) -> Account:
     # None usually comes from an unset environment variable. Missing and empty secrets are ignored.
     if not all(isinstance(each, str | None) for each in secrets):
         raise TypeError(f"must have a secret or a list of secrets for {name}")
-    return Account(scheme, tuple(trim(secret) for secret in secrets if secret and trim(secret)))
+    return ProviderAccount(scheme, tuple(trim(secret) for secret in secrets if secret and trim(secret)))
 
 
-def parse_accounts(value: Any) -> Mapping[str, Account] | str:
+def parse_accounts(value: Any) -> Mapping[str, ProviderAccount] | str:
     """Parse the setting, returning a dotted path unchanged. Raises TypeError or ValueError."""
     if isinstance(value, str) and value:
         return value

@@ -74,7 +74,7 @@ MAX_IMMEDIATE_CLAIMS = 20
 
 # A function that claims deliveries in the fan-out transaction. It receives the queued lock on the endpoints'
 # state rows, and the time at which the new deliveries are due.
-Claim = Callable[[StateLock, datetime], Lease]
+ClaimFunction = Callable[[StateLock, datetime], Lease]
 
 
 @dataclass(slots=True)
@@ -120,7 +120,7 @@ class FanOutResult:
         self.now = other.now or self.now
 
 
-def fan_out_batch(alias: str, outbox_alias: str, claim: Claim | None = None) -> FanOutResult:
+def fan_out_batch(alias: str, outbox_alias: str, claim: ClaimFunction | None = None) -> FanOutResult:
     """Fan out the next batch of one outbox database into the delivery database `alias`.
 
     If the batch fails, its entries are retried individually. An entry is quarantined after three failures. If
@@ -254,7 +254,7 @@ def _run_batch(
     outbox_alias: str,
     *,
     only_entry_id: int | None = None,
-    claim: Claim | None = None,
+    claim: ClaimFunction | None = None,
     after: str | None = None,
 ) -> FanOutResult:
     started_ns = time.time_ns()
@@ -306,7 +306,7 @@ def _trace(events: Sequence[PlannedEvent], started_ns: int) -> None:
 
 
 def _fan_out(
-    tx: Tx, outbox_alias: str, only_entry_id: int | None, claim: Claim | None, *, after: str | None
+    tx: Tx, outbox_alias: str, only_entry_id: int | None, claim: ClaimFunction | None, *, after: str | None
 ) -> FanOutResult:
     lock_name = get_fan_out_lock_name(outbox_alias)
     now = None
@@ -415,7 +415,7 @@ def _match_and_write(
     items: Sequence[Item],
     now: datetime,
     *,
-    claim: Claim | None = None,
+    claim: ClaimFunction | None = None,
     check_quota: bool = False,
 ) -> tuple[Plan, FanOutResult]:
     """Match the items, which are in round-robin order, and write their rows in outbox order."""

@@ -27,7 +27,7 @@ due_at = COALESCE(due_at, %(now)s) WHERE id IN %(ids)s"""
 
 
 @dataclass(slots=True)
-class Claim:
+class PullResult:
     """A consumer's lease, and the earlier offers that had timed out. `endpoint` is None if it was pruned."""
 
     lease: Lease
@@ -35,30 +35,30 @@ class Claim:
     timeouts: list[Recorded] = field(default_factory=list)
 
 
-def claim_oldest(tx: Tx, endpoint_id: int, limit: int) -> Claim:
+def claim_oldest(tx: Tx, endpoint_id: int, limit: int) -> PullResult:
     """Record the poll, and lease up to `limit` deliveries unless the endpoint is disabled or held."""
     states, endpoints = lock_endpoints(request_states(tx, [endpoint_id]))
     now = states.now
     until = now + timedelta(seconds=current().PULL_ACK_SECONDS)
     lease = Lease(token=new_lease_token(), claimed_at=now, until=until, monotonic_start=states.monotonic)
     if not endpoints:
-        return Claim(lease)
+        return PullResult(lease)
     # Offers are not listed in the state row, so the search must always expect expired ones.
     endpoint = replace(endpoints[0], has_expired_claim=True, max_batch_size=limit)
-    claim = Claim(lease, endpoint)
+    pull = PullResult(lease, endpoint)
     if not endpoint.enabled or endpoint.partner_changed:
-        return claim
+        return pull
     lease.endpoints = {endpoint_id: endpoint}
     lease.changes = _record_poll(states, endpoint)
     if endpoint.is_paused_or_suspended:
-        return claim
-    groups = _find_groups(tx, claim, endpoint, now)
+        return pull
+    groups = _find_groups(tx, pull, endpoint, now)
     oldest = list(merge(*groups, key=lambda delivery: delivery.event_id))  # Each group keeps its order.
     if batch := oldest[: get_batch_size(endpoint.policy, (delivery.step for delivery in oldest), limit)]:
         ids = [delivery.id for delivery in batch]
         tx.execute(_CLAIM, {"token": lease.token, "until": until, "now": now, "ids": ids})
         lease.groups = (tuple(batch),)
-    return claim
+    return pull
 
 
 def _record_poll(states: States, endpoint: EndpointSnapshot) -> tuple[HealthChange, ...]:
@@ -78,16 +78,16 @@ def _record_poll(states: States, endpoint: EndpointSnapshot) -> tuple[HealthChan
     return changes
 
 
-def _find_groups(tx: Tx, claim: Claim, endpoint: EndpointSnapshot, now: datetime) -> list[SendGroup]:
+def _find_groups(tx: Tx, pull: PullResult, endpoint: EndpointSnapshot, now: datetime) -> list[SendGroup]:
     """Return the deliveries that can be offered, after recording the timeouts of their earlier offers."""
     endpoint_id = endpoint.endpoint_id
     groups: list[SendGroup] = []
     for _ in range(MAX_SEARCHES):
-        candidates = find_candidates(tx, {endpoint_id: endpoint.max_batch_size}, claim.lease.endpoints, now)
-        claim.lease.failed += tuple(candidates.failed)
+        candidates = find_candidates(tx, {endpoint_id: endpoint.max_batch_size}, pull.lease.endpoints, now)
+        pull.lease.failed += tuple(candidates.failed)
         groups = list(chain.from_iterable(candidates.by_endpoint.get(endpoint_id, ())))
         if timeouts := record_timeouts(tx, endpoint, groups, now):
-            claim.timeouts += timeouts
+            pull.timeouts += timeouts
             groups = []
         elif groups or endpoint_id not in candidates.poll_again:
             break

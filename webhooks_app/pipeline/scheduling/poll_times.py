@@ -27,10 +27,10 @@ LATE_POLL_THRESHOLD = timedelta(minutes=1)
 MAX_LIMIT_WAIT = LATE_POLL_THRESHOLD / 2
 
 # By lease token: the expiry as a Unix timestamp, and the number of requests in flight.
-Claims = dict[str, tuple[float, int]]
+ClaimsByLease = dict[str, tuple[float, int]]
 
 
-def get_active_claims(state: EndpointState, now: datetime) -> Claims:
+def get_active_claims(state: EndpointState, now: datetime) -> ClaimsByLease:
     """Return the unexpired claims.
 
     An expired claim stays in the state row until a later lease has searched for the claim's deliveries.

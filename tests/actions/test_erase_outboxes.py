@@ -9,12 +9,11 @@ from django.utils import timezone
 from tests.support.actions.builders import OPERATOR, make_attempt, make_delivery, make_endpoint, make_event
 from tests.support.actions.erasing import CANARY, canaries, copy_of, personal, waiting_entry
 from tests.support.actions.jobs import counts, finished, one_batch
-from webhooks_app.actions.jobs import rows
 from webhooks_app.actions.retention import erase_outbox
 from webhooks_app.actions.retention.erase import count_erasable, erase
 from webhooks_app.actions.retention.erase_outbox import MAX_ERROR_LENGTH, ErasureProgress
 from webhooks_app.core.states import CANCELLED, DELIVERED
-from webhooks_app.db import transactions
+from webhooks_app.db import key_ranges, transactions
 from webhooks_app.models import Attempt, Event, Job, OutboxEntry
 from webhooks_app.pipeline.fan_out import batch
 from webhooks_app.worker import inline
@@ -63,8 +62,8 @@ def test_undispatched_entries_are_deleted_in_batches(monkeypatch):
 
 
 def test_no_statement_reads_more_than_a_range_of_keys(monkeypatch):
-    monkeypatch.setattr(rows, "INITIAL_RANGE_SIZE", 2)
-    monkeypatch.setattr(rows, "MAX_RANGE_SIZE", 8)
+    monkeypatch.setattr(key_ranges, "INITIAL_RANGE_SIZE", 2)
+    monkeypatch.setattr(key_ranges, "MAX_RANGE_SIZE", 8)
     ranges = []
 
     def read(*given, between, **more):

@@ -9,9 +9,9 @@ from django.utils import timezone
 from tests.support.actions.builders import OPERATOR, make_endpoint
 from tests.support.plans import Plans, explained
 from webhooks_app.actions.deliveries import missed
-from webhooks_app.actions.jobs import rows
 from webhooks_app.actions.jobs.job import BATCH_SIZE
 from webhooks_app.actions.jobs.recover import RecoverSteps, recover
+from webhooks_app.db import key_ranges
 from webhooks_app.models import Endpoint, Job
 
 pytestmark = [pytest.mark.django_db, pytest.mark.pg, pytest.mark.usefixtures("truncated_tables")]
@@ -71,7 +71,7 @@ def test_recovery_batch_plan(endpoint: Endpoint):
     with explained(analyze=True) as plans:
         portion = RecoverSteps().find_batch("default", job)
     assert len(portion.rows) == (48 if endpoint.tenant_id == "few" else BATCH_SIZE)
-    bounded(plans, rows.INITIAL_RANGE_SIZE * rows.GROWTH_FACTOR)
+    bounded(plans, key_ranges.INITIAL_RANGE_SIZE * key_ranges.GROWTH_FACTOR)
 
 
 def test_recovery_count_plan(endpoint: Endpoint):

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from tests.support.actions.receiving import endpoint, receiver
-from webhooks_app.actions.jobs import rows
+from webhooks_app.db import key_ranges
 from webhooks_app.destinations import https
 from webhooks_app.pipeline import publisher
 
@@ -43,4 +43,4 @@ def wakes(monkeypatch: pytest.MonkeyPatch) -> list[str]:
 @pytest.fixture(autouse=True)
 def long_scan_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
     """Raise the scan timeout so that batch sizes do not depend on the machine's load."""
-    monkeypatch.setattr(rows, "SCAN_TIMEOUT_SECONDS", 60.0)
+    monkeypatch.setattr(key_ranges, "SCAN_TIMEOUT_SECONDS", 60.0)

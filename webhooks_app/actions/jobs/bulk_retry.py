@@ -10,6 +10,7 @@ from django.db.models import Max, Q, QuerySet
 from ...core.matching.subscriptions import EVENT_TYPE, MAX_PATTERN_LENGTH
 from ...core.states import ERRORS, PENDING, UNDELIVERED_STATES
 from ...db import transactions
+from ...db.key_ranges import scan_key_ranges
 from ...db.transactions import Tx
 from ...models import Delivery, Endpoint, Job
 from ...pipeline.deliveries.requeue import QueueItem
@@ -31,8 +32,7 @@ from ..endpoints.change import check_enabled
 from ..endpoints.fields import ErrorCollector
 from . import job as jobs
 from .job import BATCH_SIZE, BatchResult, JobBatch, parse_time_param
-from .queue_batch import queue_batch
-from .rows import lock_orderings, scan_key_ranges
+from .queue_batch import lock_orderings, queue_batch
 
 _DEFAULT_STATUS_FILTER = Q(
     state__in=[str(state) for state in RECOVERABLE_STATES], first_delivered_at__isnull=True

@@ -1,18 +1,33 @@
-"""Queue the events of one batch of a recovery or a bulk retry."""
+"""Lock the endpoints of one batch of a job, and queue the batch's events."""
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from datetime import datetime
 
 from django.db.models import F
 
 from ...core.states import SUPERSEDED
 from ...db.transactions import Tx
-from ...models import Job
+from ...models import Endpoint, Job
 from ...models.delivery import BULK
 from ...pipeline.delays.release import find_superseded, withdraw_superseded
 from ...pipeline.deliveries import requeue
 from ...pipeline.deliveries.ending import withdraw
 from ...pipeline.deliveries.requeue import PendingDelivery, QueueItem
+from ...pipeline.scheduling.states import lock_states
+
+
+def lock_orderings(tx: Tx, endpoint_ids: Collection[int]) -> dict[int, str | None]:
+    """Lock these endpoints' state rows and return each endpoint's ordering mode.
+
+    The result has None instead of a mode for a disabled endpoint. Deleted endpoints are omitted.
+    """
+    # All jobs share one thread, so a job must not wait long for a transaction that has locked its endpoint.
+    if timeouts_sql := tx.dialect.timeouts_sql(durable=False, short_lock_timeout=True):
+        tx.execute(timeouts_sql)
+    enabled = {key: state.enabled for key, state in lock_states(tx, endpoint_ids).rows.items()}
+    # A separate query sees changes that were committed while this transaction waited for the locks.
+    endpoints = Endpoint.objects.using(tx.alias).filter(pk__in=sorted(enabled), deleted_at__isnull=True)
+    return {pk: ordering if enabled[pk] else None for pk, ordering in endpoints.values_list("pk", "ordering")}
 
 
 def queue_batch(tx: Tx, job: Job, endpoint_id: int, items: Sequence[QueueItem], *, now: datetime) -> int:

@@ -17,6 +17,7 @@ from django.db.models import Count, Exists, Max, OuterRef, Q, QuerySet
 from ... import conf
 from ...core.states import DEAD_LETTERED
 from ...db import transactions
+from ...db.key_ranges import scan_key_ranges
 from ...db.transactions import Tx
 from ...models import Delivery, Endpoint, Event, Job
 from ...pipeline.deliveries.requeue import QueueItem
@@ -38,8 +39,8 @@ from ..endpoints.fields import ErrorCollector
 from ..retention.erase_outbox import wait_for_fan_outs
 from . import job as jobs
 from .job import BATCH_SIZE, BatchResult, JobBatch, parse_time_param
-from .queue_batch import queue_batch
-from .rows import lock_orderings, save_params, scan_key_ranges
+from .queue_batch import lock_orderings, queue_batch
+from .rows import save_params
 
 # A recovery does not restart a pending delivery whose next retry is due within this time anyway.
 MIN_RETRY_DELAY = timedelta(minutes=1)

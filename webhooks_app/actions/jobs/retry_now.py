@@ -11,6 +11,7 @@ from django.db.models import Max
 from ... import conf
 from ...core.states import FINAL_STATES, PENDING
 from ...db import transactions
+from ...db.key_ranges import scan_key_ranges
 from ...db.transactions import Tx, open_cursor
 from ...models import Delivery, Endpoint, EndpointState, Event, Job
 from ...models.delivery import QUEUED_PRIORITIES
@@ -19,7 +20,7 @@ from ..access.actor import Actor
 from ..deliveries.cancel import build_unleased_filter
 from . import job as jobs
 from .job import BATCH_SIZE, BatchResult, JobBatch
-from .rows import lock_orderings, scan_key_ranges
+from .queue_batch import lock_orderings
 
 # The caller holds the lock on the state row, which blocks the endpoint's deliveries, so keep this small.
 MAX_INLINE_DELIVERIES = 500

@@ -14,6 +14,7 @@ from django.db.models import Count, Exists, OuterRef, Q, QuerySet
 from ... import conf
 from ...core.matching.channels import clean_channel
 from ...core.validation import InvalidValue
+from ...db.key_ranges import scan_key_ranges
 from ...db.transactions import Tx
 from ...models import Delivery, Event, Job, RefusedRecord
 from ...models.search_key import match_exactly
@@ -23,7 +24,7 @@ from ..endpoints.fields import ErrorCollector, clean_text
 from ..jobs import job as jobs
 from ..jobs.broadcast import discard_broadcasts
 from ..jobs.job import BatchResult, JobBatch
-from ..jobs.rows import save_params, scan_key_ranges
+from ..jobs.rows import save_params
 from .erase_events import ErasureResult, EventToErase, erase_deliveries, erase_events
 from .erase_inbound import erase_inbound_batch, filter_inbound_events
 from .erase_outbox import (

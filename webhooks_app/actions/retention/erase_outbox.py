@@ -19,6 +19,7 @@ from django.utils.connection import ConnectionDoesNotExist
 from ... import conf
 from ...db import transactions
 from ...db.channels import has_any_channel
+from ...db.key_ranges import scan_key_ranges
 from ...db.locks import acquire_lock, get_fan_out_lock_name
 from ...db.outbox import delete_by_id
 from ...db.transactions import Tx, run_transaction
@@ -26,7 +27,6 @@ from ...models import Event, Job, OutboxEntry
 from ...pipeline import publisher
 from ..access import audit
 from ..access.actor import Actor, require_operator
-from ..jobs.rows import scan_key_ranges
 
 MAX_CRITERION_LENGTHS: Final = {"tenant_id": 128, "identity_id": 128, "subject": 256, "channel": 128}
 # The length of the `Job.error` column.

@@ -23,12 +23,22 @@ from .actor import VIEW_EVENT, Actor, find_missing_permissions, require_django_p
 
 Row = TypeVar("Row", Endpoint, Event, Delivery, Attempt, Job, ApiKey)
 
+# What each error code says is missing.
+_OBJECT_NAMES: Final = {
+    "api_key_not_found": "API key",
+    "attempt_not_found": "attempt",
+    "delivery_not_found": "delivery",
+    "event_not_found": "event",
+    "job_not_found": "job",
+    "route_not_found": "route",
+    "subscription_not_found": "subscription",
+    "webhook_not_found": "endpoint",
+}
+
 
 def not_found(code: str) -> NotFound:
     """Return the NotFound error for a code such as `webhook_not_found`."""
-    object_name = code.removesuffix("_not_found").replace("_", " ")
-    object_name = object_name.replace("api", "API").replace("webhook", "endpoint")
-    return NotFound(f"there is no such {object_name}", code=code)
+    return NotFound(f"there is no such {_OBJECT_NAMES[code]}", code=code)
 
 
 def visible_endpoints(actor: Actor) -> QuerySet[Endpoint]:

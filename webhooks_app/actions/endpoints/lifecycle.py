@@ -30,10 +30,13 @@ from .change import CLOSED_BREAKER, INITIAL_HEALTH, change_endpoint, change_stat
 from .declarations import erase_fields
 from .owner import build_earlier_events_error, get_configuring_partner_id, would_block_earlier_events
 
+PARTNER_CHANGED = EndpointState.DisabledReason.PARTNER_CHANGED
 URL_CHANGED = EndpointState.DisabledReason.URL_CHANGED
 # An endpoint that is disabled for one of these reasons can only be enabled by a successful test.
 UNVERIFIED_REASONS = (URL_CHANGED, EndpointState.DisabledReason.UNVERIFIED)
 ENABLED_STATE = {"enabled": True, "disabled_reason": None, "disabled_at": None}
+DELETED = FinalState(DEAD_LETTERED, "endpoint_deleted")
+_ERASED_SECRETS: Mapping[str, Any] = {"sealed_url": None, "pull_token_sha256": None}
 
 
 def enable(actor: Actor, endpoint: Endpoint) -> Endpoint:
@@ -113,9 +116,6 @@ def enable_locked(
     )
     start_generation(actor, endpoint, state, {**ENABLED_STATE, **INITIAL_HEALTH}, cause="enabled", now=now)
     change_endpoint(alias, endpoint, now, columns)
-
-
-PARTNER_CHANGED = EndpointState.DisabledReason.PARTNER_CHANGED
 
 
 def disable(actor: Actor, endpoint: Endpoint, *, reason: str = "manual") -> Endpoint:
@@ -272,10 +272,6 @@ def dismiss_missed(actor: Actor, endpoint: Endpoint) -> Endpoint:
         state.save(update_fields=["dismissed_at"])
         audit.record(actor, "webhook.missed_dismissed", current, now=state.dismissed_at)
     return current
-
-
-DELETED = FinalState(DEAD_LETTERED, "endpoint_deleted")
-_ERASED_SECRETS: Mapping[str, Any] = {"sealed_url": None, "pull_token_sha256": None}
 
 
 def delete_endpoint(actor: Actor, endpoint: Endpoint, *, check: Check | None = None) -> None:

@@ -13,6 +13,7 @@ from django.views.decorators.csrf import csrf_protect
 from ..pages.endpoint_form.secrets import remove_secrets
 from ..routing import reverse_url
 from . import embedding, link_drafts
+from .visit import get_visit
 
 SESSION_KEY: Final = "webhooks_portal_typed"
 # The draft must fit in a cookie, because some projects use cookie-based sessions.
@@ -81,8 +82,8 @@ def _encode_draft(request: HttpRequest) -> str:
 
 def pop_draft(request: HttpRequest) -> QueryDict | None:
     """Remove and return the input that was saved for this page before the session expired."""
-    if draft := getattr(request, "link_draft", None):
-        return QueryDict(draft.form)
+    if (draft_form := get_visit(request).draft_form) is not None:
+        return QueryDict(draft_form)
     session = getattr(request, "session", {})
     if request.method != "GET" or session.get(SESSION_KEY, {}).get("path") != request.path:
         return None

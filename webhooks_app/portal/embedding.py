@@ -18,6 +18,7 @@ from ..actions.access.actor import Actor
 from ..actions.access.portal_links import SESSION_COOKIE, find_session_link, get_session_actor
 from ..pages.live import REFRESH_HEADER
 from ..routing import reverse_url
+from .visit import get_visit
 
 COOKIE: Final = SESSION_COOKIE
 # This cookie is set when a browser that has a link session opens a link for a different account. All of the
@@ -99,10 +100,10 @@ def set_cookie(request: HttpRequest, response: HttpResponse, name: str, value: s
 
 
 def get_link_actor(request: HttpRequest) -> Actor | None:
-    """Return the actor of the link session, or None if no session is active. Also set `request.has_link`."""
+    """Return the actor of the link session, or None if no session is active. Also set `Visit.has_link`."""
     secret = get_session_secret(request)
     actor = get_session_actor(secret) if secret else None
-    request.has_link = actor is not None  # type: ignore[attr-defined]
+    get_visit(request).has_link = actor is not None
     return actor
 
 

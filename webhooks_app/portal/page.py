@@ -44,6 +44,7 @@ from . import embedding, link_drafts
 from .drafts import get_unsaved_input, require_login, sign_link_draft
 from .errors import describe_error
 from .headers import add_security_headers
+from .visit import get_visit
 
 logger = logging.getLogger("webhooks_app.portal")
 
@@ -114,7 +115,7 @@ def customer_view(view: View) -> View:
             if actor is None or actor.scope == "platform":
                 return _reject_non_customer(request, actor)
             require(actor, WEBHOOKS_READ)
-            request.portal_actor = actor  # type: ignore[attr-defined]
+            get_visit(request).actor = actor
             _enforce_rate_limit(request, actor)
             return view(request, actor, *args, **kwargs)
         except ActionError as error:
@@ -175,7 +176,7 @@ def _call_with_link(
     )
     if request.method != "GET" or draft is None or draft.path != request.path:
         return view(request, actor, *args, **kwargs)
-    request.link_draft = draft  # type: ignore[attr-defined]
+    get_visit(request).draft_form = draft.form
     response = view(request, actor, *args, **kwargs)
     # Delete the draft, which the page now displays.
     link_drafts.store_draft(request, response, "")
@@ -273,14 +274,14 @@ def _render_session_changed(request: HttpRequest, actor: Actor) -> HttpResponse:
 
     That session may have belonged to another account, so saving the form could change the wrong account.
     """
-    request.portal_actor = actor  # type: ignore[attr-defined]
+    get_visit(request).actor = actor
     return render(request, "session_changed", status=403, unsaved_input=get_unsaved_input(request))
 
 
 def render(request: HttpRequest, template_name: str, /, *, status: int = 200, **context: Any) -> HttpResponse:
     """Render a portal template with the shared context. Projects can override the templates."""
     match = request.resolver_match
-    actor = getattr(request, "portal_actor", None)
+    actor = get_visit(request).actor
     account_name = _get_account_name(actor) if actor else ""
     notice, is_warning = _get_notice(request, account_name, status)
     product_name = conf.current().PRODUCT_NAME
@@ -305,7 +306,7 @@ def render(request: HttpRequest, template_name: str, /, *, status: int = 200, **
         "once": token_urlsafe(12),
         "menu": _MENU_ITEM_BY_URL_NAME.get(match.url_name or "", "webhooks") if match else "",
     }
-    if getattr(request, "has_link", False):
+    if get_visit(request).has_link:
         common["csrf_token"] = embedding.get_csrf_token(request)
     template = f"webhooks_app/portal/{template_name}.html"
     return render_template(request, template, {**common, **context}, status=status)
@@ -324,7 +325,7 @@ def _get_notice(request: HttpRequest, account_name: str, status: int) -> tuple[s
     """Return the message for the top of the page, and whether it is a warning."""
     result_key = request.GET.get("done", "") if request.method == "GET" and status == 200 else ""
     message = str(RESULT_MESSAGES.get(result_key, ""))
-    if account_name and getattr(request, "has_link", False) and embedding.SWITCH_COOKIE in request.COOKIES:
+    if account_name and get_visit(request).has_link and embedding.SWITCH_COOKIE in request.COOKIES:
         warning = gettext("A link switched this browser to another account. All tabs now use {account}.")
         return f"{message} {warning.format(account=account_name)}".strip(), True
     return message, result_key in WARNING_RESULTS

@@ -1,4 +1,7 @@
-"""Webhook subscriptions for AI agents: A2A push notifications and MCP Events."""
+"""Webhook subscriptions for AI agents: A2A push notifications and MCP Events.
+
+Each subscription is stored as an ordinary endpoint. The request bodies are in `core.formats`.
+"""
 
 from importlib import import_module
 from types import ModuleType

@@ -1,0 +1,5 @@
+"""Transactions, locks, connections and bounded scans, for the layers above the models.
+
+This package handles the differences between databases, drivers and poolers. A query about one feature belongs
+with that feature.
+"""

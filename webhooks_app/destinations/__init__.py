@@ -1,4 +1,8 @@
-"""Send events to HTTP endpoints, brokers and object storage. Subclass `Broker` to add a destination."""
+"""Send events to HTTP endpoints, brokers and object storage. Subclass `Broker` to add a destination.
+
+Each protocol has its own modules, which sign or encode a message and report the result. `net` provides the
+connections, and `pipeline` decides what is sent and when.
+"""
 
 from importlib import import_module
 from typing import TYPE_CHECKING, Any

@@ -1,4 +1,8 @@
-"""Receive webhooks, either in your own views or from providers such as Stripe and GitHub."""
+"""Receive webhooks, either in your own views or from providers such as Stripe and GitHub.
+
+This package verifies and stores incoming requests and runs their handlers. Each provider's signature scheme
+belongs in `providers`.
+"""
 
 from typing import TYPE_CHECKING
 

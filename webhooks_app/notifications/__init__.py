@@ -1,4 +1,7 @@
-"""Emails that notify an endpoint's owner of failures."""
+"""Emails that notify an endpoint's owner of failures.
+
+`thread` sends them from a worker, along with the operator's alerts and the heartbeat, which are in `ops`.
+"""
 
 from collections.abc import Iterable
 from dataclasses import KW_ONLY, dataclass

@@ -1,4 +1,8 @@
-"""Read events from broker topics. Subclass `Source` to support another broker."""
+"""Read events from broker topics. Subclass `Source` to support another broker.
+
+Each broker has a module that reads its records. `reading` runs a subscription, and `store` writes its events
+to the outbox.
+"""
 
 from typing import TYPE_CHECKING
 

@@ -17,6 +17,7 @@ from playwright.sync_api import Browser, Page, expect
 
 from tests.browser.inspector import ROOT, Inspector
 from tests.browser.scene import BROKEN, HEALTHY, OPERATOR, Scene
+from tests.support.manual import find_example
 from tests.support.net.receiver import Reply
 from tests.support.timeouts import TIMEOUT_SECONDS
 from webhooks_app import event_types
@@ -300,15 +301,32 @@ def test_portal_can_be_embedded_in_another_site(
         page.wait_for_function(f"{height} > 500")
 
 
+def test_the_element_of_the_guide(
+    scene: Scene, browser: Browser, live_server: Any, other_site: OtherSite
+) -> None:
+    scene.webhook("acme", "Order sync")
+    markup = find_example("howto/portal.md", "{the link}").source
+    markup = markup.replace("https://www.example.com", live_server.url)
+    other_site.page = markup.replace("{the link}", other_site.new_link())
+    with browser.new_context(base_url=other_site.origin) as context:
+        context.set_default_timeout(TIMEOUT_SECONDS * 1000)
+        page = context.new_page()
+        page.goto("/")
+        portal = page.frame_locator("iframe")
+        expect(portal.get_by_role("link", name="Order sync")).to_be_visible()
+        root = portal.locator("html")
+        expect(root).to_have_attribute("lang", "de")
+        expect(root).to_have_attribute("data-theme", "dark")
+        expect(root).to_have_attribute("style", re.compile("--wh-accent: ?#0a7d5a"))
+
+
 @pytest.mark.skipif(not ESBUILD.exists(), reason="not run, optional: React (packages nodejs and npm)")
 def test_the_react_component_of_the_guide(
     scene: Scene, browser: Browser, live_server: Any, other_site: OtherSite
 ) -> None:
     """The documented component works unchanged and requests a new link when its session ends."""
     scene.webhook("acme", "Order sync")
-    guide = (NODE.parents[1] / "docs" / "howto" / "portal.md").read_text()
-    component = re.search(r"```jsx\n(.*?)```", guide, re.DOTALL)
-    assert component is not None
+    component = find_example("howto/portal.md", "useState").source
     start = """
         import { createRoot } from "react-dom/client";
         createRoot(document.getElementById("app")).render(<Webhooks />);"""
@@ -320,7 +338,7 @@ def test_the_react_component_of_the_guide(
         '--define:process.env.NODE_ENV="production"',
     ]
     result = subprocess.run(
-        build, input=component[1] + start, cwd=NODE, capture_output=True, text=True, check=True, timeout=60
+        build, input=component + start, cwd=NODE, capture_output=True, text=True, check=True, timeout=60
     )
     other_site.page = f'{script(live_server)}<div id="app"></div><script>{result.stdout}</script>'
     with browser.new_context(base_url=other_site.origin) as context:

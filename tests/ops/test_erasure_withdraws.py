@@ -1,11 +1,6 @@
 """An erasure withdraws events: they are not missed, cause no alert and are counted as canceled."""
 
-import json
-import re
-from pathlib import Path
-
 import pytest
-from django.contrib.auth.models import Group
 from django.core import mail
 
 from tests.support.actions.jobs import one_batch
@@ -36,7 +31,6 @@ pytestmark = [
     pytest.mark.django_db(transaction=True, databases=["default", "second"]),
     pytest.mark.usefixtures("wait", "receiver"),
 ]
-PAGE = Path(__file__).parents[2] / "docs/howto/personal-data.md"
 ERASED = ("cancelled", "event_erased")
 CANCELLED_METRIC = "webhook_deliveries_finished_total{cancelled}"
 
@@ -177,19 +171,3 @@ def test_metric_counts_each_withdrawal_once(wait):
     erase_tenant()
     assert scrape()[CANCELLED_METRIC] == 5
     assert_nothing_is_missed(endpoint)
-
-
-def test_manual_announces_a_deletion_while_no_worker_runs(receiver, wait):
-    namespace = {}
-    exec(re.search(r"```python\n([^`]*def delete_account[^`]*)```", PAGE.read_text())[1], namespace)
-    account = Group.objects.create(name="acme")
-    account_id = str(account.pk)
-    EndpointFactory(tenant_id=None, events=["account.*", "order.*"])
-    emit_for(account_id)
-    namespace["delete_account"](account)
-    run_jobs()
-    wait(seconds=1)
-    bodies = [json.loads(request.body) for request in receiver.requests]
-    assert [(body["type"], body["data"]) for body in bodies] == [
-        ("account.deleted", {"account_id": account_id})
-    ]

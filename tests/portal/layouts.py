@@ -1,10 +1,11 @@
 """Template directories of projects that override the portal's templates."""
 
-import re
 from pathlib import Path
 
+from tests.support.manual import find_example
+
 TEMPLATES = Path(__file__).parent / "templates"
-GUIDE = Path(__file__).parents[2] / "docs" / "howto" / "portal-layout.md"
+GUIDE = "howto/portal.md"
 
 
 def use_templates(settings, *directories):
@@ -22,23 +23,19 @@ def override_templates(settings, directory, templates):
 
 def use_site_layout(settings, directory):
     """Install the layout from the manual. The site's blocks have the same names as the portal's."""
-    [layout] = re.findall(r"```django\n(.*?)```", GUIDE.read_text(), re.DOTALL)
+    layout = find_example(GUIDE, "portal/layout.html").source
     override_templates(settings, directory, {"portal/layout.html": layout})
 
 
 def use_documented_site(settings, directory):
     """Install the site's base template and the layout from the manual."""
-    templates = re.findall(r"```\w+\n(\{# templates/(\S+) #\}.*?)```", GUIDE.read_text(), re.DOTALL)
-    assert len(templates) == 2
-    for text, name in templates:
-        (directory / name).parent.mkdir(parents=True, exist_ok=True)
-        (directory / name).write_text(text)
-    use_templates(settings, directory)
+    find_example(GUIDE, "templates/site_base.html").write(directory)
+    find_example(GUIDE, "portal/layout.html").write(directory)
+    use_templates(settings, directory / "templates")
 
 
 def use_documented_policy(settings):
     """Run the manual's addition to `settings.py`."""
-    [code] = re.findall(r"```python\n(# settings.py.*?)```", GUIDE.read_text(), re.DOTALL)
     names = {"WEBHOOKS": dict(settings.WEBHOOKS)}
-    exec(code, names)
+    find_example(GUIDE, "PORTAL_CSP").run(names)
     settings.WEBHOOKS = names["WEBHOOKS"]

@@ -1,27 +1,24 @@
-"""What docs/howto/own-users.md shows works as it is printed there."""
+"""The examples on a project's own users and tenants."""
 
-import re
 import sys
-from collections.abc import Iterator
-from pathlib import Path
-from types import ModuleType, SimpleNamespace
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 from django.contrib.auth.models import Group, User
 from django.test import Client
 
-import webhooks_app
 from tests.support.api import rows
 from tests.support.api.client import Api
+from tests.support.api.fixtures import api, known_hosts, tenants
 from webhooks_app import tenancy
 from webhooks_app.models import AuditEntry
 from webhooks_app.tenancy import load_partner_id, resolve_retention_days
 
+__all__ = ["api", "known_hosts", "tenants"]
+
 pytestmark = pytest.mark.django_db
 
-PAGE = Path(webhooks_app.__file__).parent.parent / "docs" / "howto" / "own-users.md"
-CODE = re.compile(r"^```python\n(# yourproject/webhooks\.py\n.*?)^```", re.MULTILINE | re.DOTALL)
 COMPANIES = {
     "1": SimpleNamespace(reseller_id="big", is_blocked=False, days=7),
     "2": SimpleNamespace(reseller_id=None, is_blocked=True, days=None),
@@ -32,24 +29,13 @@ BODY = {"url": "https://x.hooks.test/", "events": ["order.*"]}
 
 
 @pytest.fixture
-def host(monkeypatch: pytest.MonkeyPatch, settings: Any) -> Iterator[None]:
-    """The code of the page, as the module that it says it is."""
-    companies, webhooks = ModuleType("yourproject.companies"), ModuleType("yourproject.webhooks")
-    companies.find_company, companies.find_reseller = COMPANIES.get, RESELLERS.get  # type: ignore[attr-defined]
-    for module in (ModuleType("yourproject"), companies, webhooks):
-        monkeypatch.setitem(sys.modules, module.__name__, module)
-    blocks = CODE.findall(PAGE.read_text())
-    assert len(blocks) == 2
-    for block in blocks:
-        exec(block, webhooks.__dict__)
-    tenancy._create_backend.cache_clear()
-    paths = {
-        "ACTOR_RESOLVER": "yourproject.webhooks.resolve_actor",
-        "TENANCY": "yourproject.webhooks.Tenancy",
-    }
-    settings.WEBHOOKS = {**settings.WEBHOOKS, **paths}
-    yield
-    tenancy._create_backend.cache_clear()
+def host(run_example: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    companies = SimpleNamespace(find_company=COMPANIES.get, find_reseller=RESELLERS.get)
+    monkeypatch.setitem(sys.modules, "shop.companies", companies)
+    module = run_example("howto/own-users.md", "def resolve_actor")
+    run_example("howto/own-users.md", "class Tenancy", after=module)
+    run_example("howto/own-users.md", "ACTOR_RESOLVER")
+    run_example("howto/own-users.md", "TENANCY")
 
 
 def member(*groups: str) -> Client:

@@ -1,0 +1,1 @@
+"""Tests that run the manual's examples, taken from the pages themselves."""

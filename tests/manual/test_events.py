@@ -1,0 +1,166 @@
+"""The examples on emitting, describing, filtering and broadcasting events."""
+
+import json
+import shlex
+from decimal import Decimal
+
+import pytest
+from asgiref.sync import async_to_sync
+from django.core.management import CommandError, call_command
+from django.db import transaction
+
+from tests.support.manual import find_example
+from tests.support.pipeline.factories import EndpointFactory, emit_for
+from tests.support.pipeline.receiver import headers_of, reply
+from webhooks_app import endpoints, event_type, event_types
+from webhooks_app.exceptions import InvalidEvent
+
+pytestmark = pytest.mark.django_db(transaction=True)
+PAID = {"order_id": 7, "total": "12.50", "email": "buyer@example.com"}
+
+
+@pytest.fixture
+def order_paid(run_example, start_app):
+    start_app(run_example("howto/event-types.md", "class ShopConfig"))
+
+
+def test_payment_and_its_events_commit_together(run_example, shop, customer, deliver):
+    example = run_example("reference/emit.md", "def mark_paid")
+    EndpointFactory(tenant_id=str(customer.pk), ordering="fifo")
+    order = shop.Order.objects.create(customer=customer, total=Decimal("12.50"))
+    order.lines.create(sku="pen")
+    with transaction.atomic():
+        example.mark_paid(order)
+        transaction.set_rollback(True)
+    assert deliver() == []
+
+    example.mark_paid(order)
+    assert shop.Order.objects.get().status == "paid"
+    assert deliver() == [
+        ("order.paid", {"order_id": order.pk, "total": "12.50"}),
+        ("item.sold", {"sku": "pen"}),
+    ]
+
+
+def test_async_function_emits(run_example, deliver):
+    example = run_example("reference/emit.md", "aemit(")
+    EndpointFactory(tenant_id="42")
+    async_to_sync(example.announce_export)(42)
+    assert deliver() == [("export.ready", {"format": "csv"})]
+
+
+def test_listener_gets_the_matching_events(run_example, deliver, mailoutbox):
+    run_example("reference/emit.md", "@on_event")
+    emit_for("acme", type="ticket.opened", data={"id": 3})
+    emit_for("acme", type="order.shipped")
+    deliver()
+    [message] = mailoutbox
+    assert message.subject == "ticket.opened for customer acme"
+    assert message.body == "{'id': 3}"
+
+
+def test_registered_type_is_published_and_validated(order_paid, client, settings):
+    schema = client.get("/webhooks/v1/schemas/order.paid.json").json()
+    assert set(schema["properties"]) == set(PAID)
+    assert set(schema["required"]) == {"order_id", "total"}
+    assert "The customer has paid." in client.get("/webhooks/v1/docs/events/").text
+    settings.WEBHOOKS = {**settings.WEBHOOKS, "VALIDATE_EVENTS": "error"}
+    emit_for("acme", data=PAID)
+    with pytest.raises(InvalidEvent):
+        emit_for("acme", data={**PAID, "order_id": "seven"})
+
+
+def test_commands_detect_a_breaking_change(order_paid, monkeypatch, tmp_path):
+    monkeypatch.chdir(tmp_path)
+    lines = find_example("howto/event-types.md", "webhooks_schemas").source.splitlines()
+    lock, check = (shlex.split(line.removeprefix("python manage.py"), comments=True) for line in lines)
+    call_command(*lock)
+    call_command(*check)
+    monkeypatch.setattr(event_types, "_types", {})
+    event_type("order.paid", schema={"type": "object", "properties": {"order_id": {"type": "integer"}}})
+    with pytest.raises(CommandError, match="total"):
+        call_command(*check)
+
+
+def test_converter_keeps_a_pinned_endpoint_on_its_version(run_example, deliver, monkeypatch):
+    run_example("howto/event-types.md", "def convert")
+    run_example("howto/event-types.md", "PAYLOAD_CONVERTER")
+    event_type("order.paid", schema={"type": "object"})
+    endpoints.update(EndpointFactory(tenant_id="pinned"), api_version="latest")
+    EndpointFactory(tenant_id="current")
+    monkeypatch.setattr(event_types, "_types", {})
+    event_type("order.paid", schema={"type": "object"}, version=2)
+    emit_for("pinned", data={"amount": 5})
+    assert deliver() == [("order.paid", {"total": 5})]
+    emit_for("current", data={"amount": 5})
+    assert deliver() == [("order.paid", {"amount": 5})]
+
+
+def test_endpoint_receives_a_personal_field_after_opting_in(order_paid, run_example, deliver):
+    endpoint = EndpointFactory(tenant_id="acme", events=["order.paid"])
+    emit_for("acme", data=PAID)
+    assert deliver() == [("order.paid", {"order_id": 7, "total": "12.50"})]
+    run_example("howto/personal-data.md", "acknowledged_fields").send_email_addresses(endpoint)
+    emit_for("acme", data=PAID)
+    assert deliver() == [("order.paid", PAID)]
+
+
+def test_redaction_drops_and_hashes_fields(run_example, deliver):
+    run_example("howto/personal-data.md", "REDACT")
+    EndpointFactory(tenant_id="acme")
+    emit_for("acme", 2, data={"customer": {"phone": "555-0100", "email": "buyer@example.com"}})
+    (_, first), (_, second) = deliver()
+    assert first == second
+    assert list(first["customer"]) == ["phone"]
+    assert "555-0100" not in first["customer"]["phone"]
+
+
+def test_deletion_is_announced_while_no_worker_runs(run_example, customer, deliver):
+    example = run_example("howto/personal-data.md", "def delete_account")
+    account_id = str(customer.pk)
+    EndpointFactory(tenant_id=None, events=["account.*", "order.*"])
+    emit_for(account_id)
+    example.delete_account(customer)
+    assert deliver() == [("account.deleted", {"account_id": account_id})]
+
+
+def test_endpoint_receives_only_large_orders_from_its_channel(run_example, deliver):
+    run_example("howto/filters.md", "create_endpoint(")
+    emit_for("acme", data={"total": "99.00"}, channels=["eu"])
+    emit_for("acme", data={"total": "500.00"}, channels=["us"])
+    assert deliver() == [("order.paid", {"total": "120.00"})]
+
+
+def test_filter_combines_operators(deliver):
+    conditions = json.loads(find_example("howto/filters.md", "$or").source)
+    endpoints.update(EndpointFactory(tenant_id="acme", ordering="fifo"), filter=conditions)
+    matching = [("order.paid", {"country": "DE"}), ("order.lost", {"country": "FR", "urgent": True})]
+    others = [
+        ("order.paid", {"country": "US"}),
+        ("order.lost", {"country": "DE"}),
+        ("order.paid", {"country": "DE", "test": True}),
+    ]
+    for name, data in matching + others:
+        emit_for("acme", type=name, data=data)
+    assert deliver() == matching
+
+
+def test_broadcast_reaches_each_tenant_once(run_example, deliver):
+    EndpointFactory.create_batch(2)
+    assert run_example("howto/broadcast.md", "broadcast(").result.created
+    assert not run_example("howto/broadcast.md", "broadcast(").result.created
+    assert deliver() == [("terms.updated", {"version": 7})] * 2
+
+
+def test_failed_delivery_becomes_a_dead_letter(run_example, receiver, deliver):
+    example = run_example("howto/dead-letters.md", "dead_letter_to")
+    endpoints.update(example.endpoint, policy_overrides={"waits": []})
+    receiver.always(example.endpoint, reply(400))
+    [event] = emit_for("acme")
+    deliver()
+    [letter] = receiver.to(example.letters)
+    headers = headers_of(letter)
+    assert headers["webhook-id"] == event.id
+    assert headers["x-webhookid"] == example.endpoint.public_id
+    assert headers["x-webhookerror"] == "status_4xx"
+    assert headers["x-webhookattempts"] == "1"

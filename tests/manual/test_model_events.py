@@ -1,0 +1,100 @@
+"""The examples on model events."""
+
+import json
+import subprocess
+import sys
+
+import pytest
+from django.core import serializers
+from django.db.models.signals import post_save, pre_save
+
+from tests.support.manual import DOCS, read_examples
+from tests.support.pipeline.factories import EndpointFactory
+
+PROGRAM = """
+import json, sys, django
+from django.conf import settings
+
+sys.path.append(sys.argv[1])
+settings.configure(
+    INSTALLED_APPS=["django.contrib.contenttypes", "django.contrib.auth", "shop", "webhooks_app"],
+    DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}},
+    WEBHOOKS={"QUEUE": "poll"},
+)
+from webhooks_app import connect_django_webhook_models, event_type, on_event
+django.setup()
+event_type("order.paid")
+on_event("order.*")(print)
+connect_django_webhook_models(["auth.Group"])
+
+from django.contrib.auth.models import User
+from django.core.management import call_command
+from shop.models import Order
+from webhooks_app.models import OutboxEntry
+
+call_command("makemigrations", "shop", verbosity=0, skip_checks=True)
+call_command("migrate", verbosity=0, skip_checks=True)
+order = Order.objects.create(customer=User.objects.create(pk=7), total=5)
+order.lines.create(sku="pen")
+order.delete()
+print(json.dumps([json.loads(bytes(entry.body)) for entry in OutboxEntry.objects.order_by("pk")]))
+"""
+
+
+@pytest.fixture
+def connected(shop, customer, run_example, start_app):
+    """Connect the models, and subscribe the customer to their events."""
+    run_example("howto/model-events.md", "# shop/serializers.py")
+    start_app(run_example("howto/model-events.md", "# shop/apps.py"))
+    EndpointFactory(tenant_id=str(customer.pk), ordering="fifo")
+
+
+@pytest.mark.long
+def test_first_example_works_in_a_new_project(tmp_path):
+    """The example and the program also import the functions for `ready()` before the models are loaded."""
+    for example in read_examples("howto/model-events.md", "python"):
+        if example.path:
+            example.write(tmp_path)
+    (tmp_path / "shop" / "__init__.py").touch()
+    command = [sys.executable, "-c", PROGRAM, str(tmp_path)]
+    result = subprocess.run(command, cwd=DOCS.parent, capture_output=True, text=True, check=False)
+    assert result.returncode == 0, result.stderr
+    events = [
+        (event["type"], event["tenant_id"], event["sequence"], event["data"])
+        for event in json.loads(result.stdout)
+    ]
+    order = {"id": 1, "status": "open", "total": "5.00"}
+    assert events == [
+        ("order.created", "7", 1, {**order, "lines": []}),
+        ("order.updated", "7", 2, {**order, "lines": [1]}),
+        ("order.deleted", "7", 3, {**order, "lines": [1]}),
+    ]
+
+
+def test_deferred_writes_emit_one_event(connected, run_example, customer, deliver):
+    order = run_example("howto/model-events.md", "def place_order").place_order(customer, ["pen", "ink"])
+    [(name, data)] = deliver()
+    assert (name, data["id"], len(data["lines"])) == ("order.created", order.pk, 2)
+
+
+def test_bulk_update_emits_for_the_changed_rows(connected, run_example, shop, customer, deliver):
+    order = shop.Order.objects.create(customer=customer)
+    shop.Order.objects.create(customer=customer, status="paid")
+    deliver()
+    run_example("howto/model-events.md", "def expire_open_orders").expire_open_orders()
+    assert deliver() == [
+        ("order.updated", {"id": order.pk, "status": "expired", "total": "0.00", "lines": []})
+    ]
+
+
+def test_receiver_emits_for_raw_saves(connected, run_example, shop, customer, deliver, request):
+    def save_raw(status):
+        rows = [{"model": "shop.order", "pk": 7, "fields": {"customer": customer.pk, "status": status}}]
+        next(serializers.deserialize("python", rows)).save()
+        return [(name, data["status"]) for name, data in deliver()]
+
+    example = run_example("howto/model-events.md", "def emit_raw_save")
+    request.addfinalizer(lambda: pre_save.disconnect(example.emit_raw_save, shop.Order))
+    request.addfinalizer(lambda: post_save.disconnect(example.emit_raw_save, shop.Order))
+    assert save_raw("open") == [("order.created", "open")]
+    assert save_raw("paid") == [("order.updated", "open"), ("order.updated", "paid")]

@@ -17,20 +17,16 @@ from webhooks_app.actions.endpoints.register import register_endpoint
 
 HOWTO = Path(__file__).parents[2] / "docs" / "howto"
 TEMPLATES = Path(__file__).parents[2] / "webhooks_app" / "templates" / "webhooks_app" / "verification"
-LANGUAGES = {"python": "py", "js": "js", "ruby": "rb", "php": "php", "go": "go", "java": "java"}
 
 
-def sample(language: str, page: str = "receive.md") -> str:
-    """Return the public-key sample for a language."""
-    text = (HOWTO / page).read_text("utf-8").partition("## With a public key")[2]
-    return re.findall(rf"```{language}\n(.*?)```", text, re.DOTALL)[0]
-
-
-@pytest.mark.parametrize(("language", "extension"), LANGUAGES.items())
-def test_public_key_samples_are_those_of_the_portal(language: str, extension: str):
+def test_public_key_samples_are_those_of_the_portal():
     """`tests/portal/test_verification_samples.py` runs these templates."""
-    page = "receive.md" if extension in ("py", "js") else "languages.md"
-    assert sample(language, page) == (TEMPLATES / f"v1a.{extension}.txt").read_text("utf-8")
+    section = (HOWTO / "receive.md").read_text("utf-8").partition("## With a public key")[2]
+    assert re.findall(r"```python\n(.*?)```", section, re.DOTALL)[0] == (TEMPLATES / "v1a.py.txt").read_text(
+        "utf-8"
+    )
+    linked = {(HOWTO / path).resolve() for path in re.findall(r"^\[\w+\]: (.+)", section, re.MULTILINE)}
+    assert linked == set(TEMPLATES.glob("v1a.*")) - {TEMPLATES / "v1a.py.txt"}
 
 
 def test_message_signature_sample_accepts_both_keys(db: None, consumer: Consumer, emit: Callable[..., str]):

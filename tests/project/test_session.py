@@ -21,7 +21,7 @@ from tests.support.sources import ROOT
 
 pytestmark = pytest.mark.e2e
 
-PAGE = ROOT / "docs" / "howto" / "session.md"
+PAGE = ROOT / "docs" / "quickstart.md"
 BLOCK = re.compile(r"^```(sh|json)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 MARK = "=== end of block ==="
 # The page takes about 15 s.
@@ -29,9 +29,9 @@ SECONDS = 240
 
 
 def steps() -> list[tuple[str, list[Any]]]:
-    """Return each shell block on the page with its documented responses."""
+    """Return each shell block of the walkthrough with its documented responses."""
     found: list[tuple[str, list[Any]]] = []
-    for kind, text in BLOCK.findall(PAGE.read_text("utf-8")):
+    for kind, text in BLOCK.findall(PAGE.read_text("utf-8").split("## Use the REST API")[1]):
         if kind == "sh":
             found.append((text, []))
         else:

@@ -115,7 +115,7 @@ def test_stored_headers_with_reserved_names_are_sent_and_can_be_updated(configur
 
 
 def upgrade_page_example(word):
-    page = (ROOT / "docs/howto/upgrade-0.2.0.md").read_text("utf-8")
+    page = (ROOT / "docs/howto/upgrade-steps.md").read_text("utf-8")
     blocks = re.findall(r"(?s)```python\n(.*?)```", page)
     return next(block for block in blocks if word in block)
 

@@ -117,8 +117,7 @@ class Host:
     def __init__(self, name: str, stack: ExitStack, **environment: str) -> None:
         self.stack = stack
         self.folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix=f"wh-{name}-")))
-        for layer in ("common", name):
-            shutil.copytree(PROJECTS / layer, self.folder, dirs_exist_ok=True)
+        self.copy_project(name)
         self.python = self.folder / ".venv" / "bin" / "python"
         self.environment = {
             "PATH": os.environ.get("PATH", os.defpath),
@@ -130,6 +129,10 @@ class Host:
             "GITHUB_SECRET": GITHUB_SECRET,
             **environment,
         }
+
+    def copy_project(self, name: str) -> None:
+        for layer in ("common", name):
+            shutil.copytree(PROJECTS / layer, self.folder, dirs_exist_ok=True)
 
     def install(
         self,

@@ -1,0 +1,221 @@
+"""Follow docs/howto/integrate.md in a new project, with the code and the commands that the page shows."""
+
+import re
+from collections.abc import Iterator
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+from standardwebhooks import Webhook
+
+from scripts.services import Redis
+from tests.support.net.receiver import Receiver
+
+from .clients import Client
+from .host import ROOT, CommandFailed, Host, Process, locked_versions, run, started
+
+pytestmark = [pytest.mark.hosts, pytest.mark.once]
+
+PAGE = (ROOT / "docs/howto/integrate.md").read_text("utf-8")
+BLOCKS = re.findall(r"^```(\w+)\n(.*?)^```$", PAGE, re.MULTILINE | re.DOTALL)
+COMMANDS = [line for language, code in BLOCKS if language == "sh" for line in code.splitlines()]
+# The first line of an example names its file, and sometimes a condition: "# config/settings.py, with Celery".
+FILE_COMMENT = re.compile(r"\{?# (?P<path>[\w/]+\.\w+)(?:, (?P<condition>[\w ]+))?")
+CREATE_CUSTOMER, PAY_ORDER = (
+    code for language, code in BLOCKS if language != "sh" and not FILE_COMMENT.match(code)
+)
+PORTAL = re.findall(r"<http://localhost:8000(/.+?)>", PAGE)[0]
+[(USERNAME, PASSWORD)] = re.findall(r'create_user\("(.+?)", password="(.+?)"\)', CREATE_CUSTOMER)
+
+# What the page expects a project to have already, apart from the models.
+EXISTING_SITE = {
+    "config/settings.py": 'INSTALLED_APPS += ["shop"]\nTEMPLATES[0]["DIRS"] = [BASE_DIR / "templates"]\n',
+    "config/urls.py": (
+        "from django.contrib.auth.views import LoginView\n"
+        'urlpatterns += [path("accounts/login/", LoginView.as_view())]\n'
+    ),
+    "templates/base.html": (
+        "<title>{% block title %}{% endblock %}</title>{% block head %}{% endblock %}"
+        '<header style="color: teal">Our own header</header>{% block content %}{% endblock %}'
+    ),
+    "templates/registration/login.html": '<form method="post">{% csrf_token %}{{ form }}</form>',
+}
+EXISTING_PRODUCTION = {
+    "config/settings.py": 'DEBUG = False\nALLOWED_HOSTS = ["www.example.com"]\nSTATIC_ROOT = "static"\n',
+}
+EXISTING_CELERY = {
+    "config/__init__.py": "from .celery import app as celery_app\n",
+    "config/celery.py": (
+        "from celery import Celery\n"
+        'app = Celery("config")\n'
+        'app.config_from_object("django.conf:settings", namespace="CELERY")\n'
+    ),
+}
+
+
+class NewProject(Host):
+    """A project that starts as an empty directory."""
+
+    def copy_project(self, name: str) -> None:
+        """Copy nothing, because `startproject` creates the files."""
+
+    def append(self, files: dict[str, str]) -> None:
+        for name, code in files.items():
+            path = self.folder / name
+            path.parent.mkdir(parents=True, exist_ok=True)
+            with path.open("a") as file:
+                file.write(f"\n{code}")
+
+    def add_examples(self, condition: str | None = None) -> None:
+        for _, code in BLOCKS:
+            comment = FILE_COMMENT.match(code)
+            if comment and comment["condition"] == condition:
+                self.append({comment["path"]: code})
+
+    def run_command(self, text: str, **environment: str) -> str:
+        """Run the page's command that contains `text`, and return its output and its warnings."""
+        variables = self.environment | environment
+        variables["PATH"] = f"{self.python.parent}:{variables['PATH']}"
+        return run("sh", "-c", f"{find_command(text)} 2>&1", cwd=self.folder, env=variables)
+
+    def start_command(self, stack: ExitStack, text: str, options: str = "") -> Process:
+        """Start the page's long-running command that contains `text`."""
+        arguments = find_command(text).replace("python manage.py", "manage")
+        return stack.enter_context(Process(self, f"{arguments} {options}"))
+
+
+def find_command(text: str) -> str:
+    [command] = {command for command in COMMANDS if text in command}
+    return command
+
+
+@pytest.fixture(scope="module")
+def project(wheel: Path, stack: ExitStack) -> NewProject:
+    project = NewProject("guide", stack)
+    extras = re.findall(r"\[(.+)\]", find_command("pip install"))[0].split(",")
+    project.install(wheel, extras=extras, pins=locked_versions())
+    project.manage("startproject", "config", ".", DJANGO_SETTINGS_MODULE="")
+    project.manage("startapp", "shop")
+    project.append(EXISTING_SITE)
+    project.add_examples()
+    project.manage("makemigrations", "shop")
+    assert re.findall(r"\w+\.[EW]\d+", project.run_command("migrate")) == ["webhooks_app.W001"]
+    project.shell(CREATE_CUSTOMER)
+    return project
+
+
+@pytest.fixture(autouse=True)
+def restore_configuration(project: NewProject) -> Iterator[None]:
+    files = {path: path.read_text() for path in project.folder.glob("config/*.py")}
+    yield
+    for path, code in files.items():
+        path.write_text(code)
+
+
+@pytest.fixture
+def servers(project: NewProject) -> Iterator[ExitStack]:
+    """Start the site. The test's other servers are stopped with it."""
+    with ExitStack() as servers:
+        project.web = project.start_command(servers, "runserver", "--noreload {port}")
+        yield servers
+
+
+def log_in(project: NewProject, username: str = USERNAME) -> Client:
+    """Open the portal, and log in on the page that it redirects to."""
+    client = Client(project)
+    del client.headers["Connection"]  # runserver would close the connection without announcing it.
+    login_page = client.get(PORTAL, expect=302).headers["Location"]
+    assert client.submit(login_page, {"username": username, "password": PASSWORD}).url.endswith(PORTAL)
+    return client
+
+
+def add_endpoint(customer: Client, url: str) -> str:
+    """Add an endpoint in the portal, and return its signing secret."""
+    assert 'value="order.*"' in customer.get(f"{PORTAL}add/").text
+    page = customer.submit(f"{PORTAL}add/", {"url": url, "events": "order.*"})
+    return re.findall(r"whsec_[\w+/=]{20,}", page.text)[0]
+
+
+def pay_order(project: NewProject, account_name: str = "Acme") -> None:
+    select_account = f"account = Account.objects.get(name={account_name!r})"
+    project.shell(f"from shop.models import Account\n{select_account}\n{PAY_ORDER}")
+
+
+def assert_order_events_arrive(project: NewProject, receiver: Receiver, secret: str) -> None:
+    project.wait_for(lambda: len(receiver.at("orders")) >= 3)
+    events = [Webhook(secret).verify(post.body, post.headers) for post in receiver.at("orders")]
+    events.sort(key=lambda event: event["sequence"])
+    assert [(event["type"], event["data"]["total"], event["data"]["is_paid"]) for event in events] == [
+        ("order.created", "49.90", False),
+        ("order.updated", "49.90", True),
+        ("order.paid", "49.90", True),
+    ]
+    assert "Traceback" not in project.logs()
+
+
+def test_page_can_be_read_in_one_sitting():
+    assert len(PAGE.split()) <= 2500
+
+
+def test_test_on_the_page_passes(project: NewProject):
+    assert re.search(r"Ran 1 test .*\s+OK", project.run_command("manage.py test"))
+
+
+def test_customer_receives_verified_webhooks(project: NewProject, servers: ExitStack):
+    project.worker = project.start_command(servers, "webhooks_run")
+    local_receiver = project.start_command(servers, "webhooks_receiver", "--port {port}")
+    receiver = servers.enter_context(Receiver())
+    customer = log_in(project)
+    home = customer.get(PORTAL)
+    assert "Our own header" in home.text
+    assert "Acme" in home.text
+    assert re.search(r"style-src [^;]*'unsafe-inline'", home.headers["Content-Security-Policy"])
+    assert "Order paid" in customer.get(f"{PORTAL}events/").text
+    add_endpoint(customer, f"http://localhost:{local_receiver.port}/")
+    secret = add_endpoint(customer, f"{receiver.origin}/orders")
+
+    project.shell("from shop.models import Account; Account.objects.create(name='Other')")
+    pay_order(project, "Other")
+    pay_order(project)
+
+    assert_order_events_arrive(project, receiver, secret)
+    project.wait_for(lambda: local_receiver.log.read_text().count("204 Signature verified") == 3)
+    assert "order.paid" in customer.get(f"{PORTAL}deliveries/").text
+
+
+def test_other_users_cannot_add_endpoints(project: NewProject, servers: ExitStack):
+    project.shell(
+        CREATE_CUSTOMER.replace(USERNAME, "member").replace("True", "False").replace("Acme", "Birch")
+    )
+    member = log_in(project, "member")
+    assert "Birch" in member.get(PORTAL).text
+    member.get(f"{PORTAL}add/", expect=403)
+    project.shell("from shop.models import Membership; Membership.objects.filter(is_admin=False).delete()")
+    member.get(PORTAL, expect=403)
+
+
+def test_production_settings_pass_the_checks(project: NewProject):
+    project.append(EXISTING_PRODUCTION)
+    project.add_examples("in production")
+    with pytest.raises(CommandFailed, match=r"webhooks_app\.E002"):
+        project.run_command("check --deploy")
+
+    key = project.run_command("openssl").strip()
+    report = project.run_command("check --deploy", WEBHOOKS_MASTER_KEY=key)
+    assert set(re.findall(r"\((\w+)\.[EW]\d+\)", report)) == {"security"}, report
+    project.run_command("collectstatic", WEBHOOKS_MASTER_KEY=key)
+    assert (project.folder / "static/webhooks_app/portal.css").exists()
+
+
+def test_celery_replaces_the_worker(project: NewProject, servers: ExitStack):
+    broker = servers.enter_context(started(Redis))
+    project.append(EXISTING_CELERY | {"config/settings.py": f"CELERY_BROKER_URL = {broker.url!r}\n"})
+    project.add_examples("with Celery")
+    assert re.findall(r"\w+\.[EW]\d+", project.run_command("migrate")) == ["webhooks_app.W001"]
+    project.worker = project.start_command(servers, "config worker")
+    beat = project.start_command(servers, "config beat", "--loglevel info")
+    receiver = servers.enter_context(Receiver())
+    secret = add_endpoint(log_in(project), f"{receiver.origin}/orders")
+    pay_order(project)
+    assert_order_events_arrive(project, receiver, secret)
+    project.wait_for(lambda: "Sending due task webhooks-tick" in beat.log.read_text())

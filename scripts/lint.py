@@ -41,6 +41,7 @@ STEPS = (
     Step("import contracts", ["lint-imports"]),
     Step("translations complete", ["python", "-m", "scripts.translations", "--check"]),
     Step("documentation", ["python", "-m", "sphinx", "-q", "-E", "-W", "-c", "docs", ".", "build/docs"]),
+    Step("references to the manual", ["python", "-m", "scripts.manual.references"]),
     Step(
         "migrations complete",
         ["python", "-m", "django", "makemigrations", "--check", "--dry-run"],

@@ -1,10 +1,15 @@
 """Sphinx configuration. `make docs` builds the site in build/docs and treats warnings as errors."""
 
+import sys
+from pathlib import Path
+
+sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
+
 project = html_title = "django-webhooks-app"
-extensions = ["myst_parser", "sphinxcontrib.mermaid"]
+extensions = ["myst_parser", "sphinxcontrib.mermaid", "scripts.manual.navigation"]
 
 # The source directory is the repository root, so the same relative links work on the site and on a git host.
-root_doc = "docs/contents"
+root_doc = "docs/README"
 include_patterns = ["*.md", "docs/**"]
 exclude_patterns = [".*", "build", "data", "tests"]
 
@@ -15,6 +20,9 @@ highlight_language = "text"
 suppress_warnings = ["misc.highlighting_failure"]
 
 html_theme = "furo"
+templates_path = ["theme"]
+html_static_path = ["theme/static"]
+html_css_files = ["site.css"]
 html_show_copyright = False
 html_copy_source = False
 html_extra_path = ["index.html"]

@@ -321,7 +321,7 @@ def test_worker_waits_for_a_locked_endpoint_only_once(receiver: Receiver, caplog
 
 
 def test_documented_statement_finds_all_deliveries(receiver: Receiver):
-    page = (Path(__file__).parents[2] / "docs/explanation/scheduling.md").read_text()
+    page = (Path(__file__).parents[2] / "docs/explanation/design.md").read_text()
     waiting(EndpointFactory(), 2)
     EndpointState.objects.update(due_at=None, next_at=None)
     with connection.cursor() as cursor:

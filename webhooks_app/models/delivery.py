@@ -44,7 +44,9 @@ class Delivery(models.Model):
 
     id = models.BigAutoField(primary_key=True)
     # These two foreign keys have no database constraints, because checking constraints takes up to 45% of the
-    # time needed to create deliveries. The indexes in Meta cover both columns.
+    # time needed to create deliveries. The indexes in Meta cover both columns. The references stay valid
+    # because only code that holds the endpoint's lock writes these rows, and pruning deletes in dependency
+    # order.
     endpoint = models.ForeignKey(
         Endpoint, on_delete=models.DO_NOTHING, db_constraint=False, db_index=False, related_name="deliveries"
     )
@@ -270,6 +272,8 @@ class Receipt(models.Model):
     """A receipt that arrived before a 2xx response was recorded for its delivery.
 
     A receipt is a signed request in which a receiver confirms that it got an event. See `Endpoint.receipts`.
+    It belongs to a delivery instead of an attempt, because a receiver that ignores duplicates might send one
+    receipt for several attempts.
     """
 
     delivery_id = models.BigIntegerField(primary_key=True)

@@ -12,7 +12,8 @@ an earlier ordering mode.
 The head of a group, its pending row with the lowest position, always has a `due_at`.
 
 Fan-out takes its positions from a counter that all endpoints share. The counter stays locked until the
-fan-out commits, so positions increase in commit order.
+fan-out commits, so positions increase in commit order. A database sequence would not guarantee that, because
+the transaction with the lower number can commit later.
 
 A replay can run in a long transaction of the project, so it must not lock the counter. Each fan-out therefore
 leaves a gap before its positions. A replay only reads the counter, and uses the second half of the gap that

@@ -208,6 +208,7 @@ def claim_deliveries(
         endpoint_ids: poll these endpoints instead, regardless of their poll times.
         since: a lower bound for the poll times.
         wait_for: endpoints whose state rows are waited for briefly, instead of being skipped if locked.
+            Skipping a row that another process holds could leave this one with nothing to send.
     """
 
     def work(tx: Tx) -> Lease:

@@ -5,7 +5,8 @@ endpoints that are due. An endpoint with a late poll time waits until the period
 
 The poll time is computed mainly from two other columns of the state row. `due_at` is a time before which none
 of the endpoint's unclaimed deliveries is due. `claims` stores, for each lease, when the lease expires and how
-many of its requests are in flight.
+many of its requests are in flight. A plain counter of requests would stay too high after a crash, and block
+the endpoint permanently.
 """
 
 from collections.abc import Collection

@@ -8,6 +8,7 @@ os.environ.setdefault("DJANGO_SETTINGS_MODULE", "tests.e2e.settings")
 
 from celery import Celery, signals
 from celery.concurrency.asynpool import AsynPool
+from celery.concurrency.prefork import TaskPool
 
 from project import file_broker
 from tests.e2e import host_tasks, tuning  # noqa: F401
@@ -26,6 +27,9 @@ app.set_default()
 
 # Celery checks for dead pool processes every 5 seconds, which is too slow for these tests.
 AsynPool.timers = property(lambda pool: {pool.maintain_pool: 0.5})
+# A pool process starts delivering before the main process is ready, so an injected fault can kill it that
+# early. Celery would then exit, and these workers have no supervisor to start them again.
+TaskPool.did_start_ok = lambda pool: True
 
 
 @signals.import_modules.connect

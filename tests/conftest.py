@@ -26,7 +26,7 @@ network.install()
 pytest.register_assert_rewrite(
     "tests.api.listing",
     "tests.conformance.format_checks",
-    "tests.destinations.conformance",
+    "tests.support.brokers.conformance",
     "tests.support.ops.scraping",
     "tests.support.brokers.reading",
 )

@@ -11,13 +11,14 @@ from django.test import Client
 from django.urls import include, path
 from django.utils import timezone
 
-from tests.admin.test_overview import lose, state
 from tests.support.api.rows import job, subscription
 from tests.support.pages import rows
 from tests.support.pages.portal_fixtures import visitor
 from webhooks_app import admin as webhooks_admin
 from webhooks_app.models import Endpoint, Partner, Tenant
 from webhooks_app.ops.alerts.channels import admin_url
+
+from .overview import lose, state
 
 __all__ = ["visitor"]
 

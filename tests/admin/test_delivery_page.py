@@ -7,12 +7,13 @@ import pytest
 from django.test import Client
 from django.utils import timezone
 
-from tests.admin.test_overview import text
 from tests.support.pages import rows
 from tests.support.pages.admin import page_url
 from webhooks_app.core.states import DELIVERED, EXHAUSTED
 from webhooks_app.models import Delivery
 from webhooks_app.pages import texts
+
+from .overview import text
 
 pytestmark = pytest.mark.django_db
 

@@ -1,7 +1,6 @@
 """The overview, the lists and the endpoint pages agree with the delivery rows."""
 
 import re
-from collections.abc import Callable
 from datetime import timedelta
 from typing import Any
 
@@ -9,11 +8,10 @@ import pytest
 from django.test import Client
 from django.utils import timezone
 
-from tests.admin.test_overview import PAGE, lose, state, text
-from tests.portal.test_pages import text_of
 from tests.support.api.rows import subscription
 from tests.support.pages import rows
 from tests.support.pages.admin import list_url, listed, page_url, verb_url
+from tests.support.pages.portal import text_of
 from tests.support.pages.portal_fixtures import _worker, visitor
 from tests.support.pipeline.driving import run_pipeline, waiting
 from tests.support.pipeline.fixtures import receiver
@@ -23,14 +21,10 @@ from webhooks_app.actions.deliveries.replay import replay
 from webhooks_app.models import Delivery, Statistic, TopicSubscription
 from webhooks_app.ops import failures
 
-__all__ = ["_worker", "receiver", "visitor"]
+from .customers import customer
+from .overview import PAGE, lose, state, text
 
-
-@pytest.fixture
-def customer(visitor: Callable[[str], Client], settings: Any) -> Client:
-    resolver = "tests.support.pages.portal_fixtures.actor_of"
-    settings.WEBHOOKS = {**settings.WEBHOOKS, "ACTOR_RESOLVER": resolver, "UNPROVEN_RATE_LIMIT": None}
-    return visitor("jo@acme")
+__all__ = ["_worker", "customer", "receiver", "visitor"]
 
 
 @pytest.mark.django_db(transaction=True)

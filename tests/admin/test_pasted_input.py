@@ -7,13 +7,14 @@ import pytest
 from django.test import Client
 from django.utils import translation
 
-from tests.admin.test_failure_reporting import customer
 from tests.support.pages import rows
 from tests.support.pages.admin import fields_of, list_url, listed, settings_url, verb_url
 from tests.support.pages.portal_fixtures import visitor
 from webhooks_app import event_types
 from webhooks_app.models import Endpoint, Tenant
 from webhooks_app.portal.forms import SinceForm
+
+from .customers import customer
 
 __all__ = ["customer", "visitor"]
 

@@ -8,12 +8,13 @@ from typing import Any
 import pytest
 from django.test import Client
 
-from tests.admin.test_overview import HOUR, NOW, lose, state, text
 from tests.support.api.rows import attempt
 from tests.support.pages import rows
 from tests.support.pages.admin import fields_of, list_url, page_url, settings_url, verb_url
 from webhooks_app.db import transactions
 from webhooks_app.models import Attempt, Delivery, Endpoint, EndpointState, Event, Statistic
+
+from .overview import HOUR, NOW, lose, state, text
 
 pytestmark = pytest.mark.django_db
 

@@ -5,13 +5,14 @@ from datetime import timedelta
 from django.utils import timezone
 from playwright.sync_api import expect
 
-from tests.browser.test_portal import Customer, _catalogue
 from tests.support.pipeline.factories import emit_for
 from webhooks_app import endpoints
 from webhooks_app.models import Delivery, Endpoint
 from webhooks_app.worker import inline
 
-__all__ = ["_catalogue"]
+from .customer import Customer, catalog
+
+__all__ = ["catalog"]
 
 
 def test_portal(scene, inspector, live_server, settings):

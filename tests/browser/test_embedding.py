@@ -5,7 +5,6 @@ from playwright.sync_api import expect
 
 from tests.browser.inspector import Inspector
 from tests.browser.scene import BROKEN, HEALTHY, OPERATOR
-from tests.browser.test_portal import Customer, _catalogue, other_site, script
 from tests.portal.layouts import use_site_layout
 from tests.support.timeouts import TIMEOUT_SECONDS
 from tests.support.waiting import wait_for
@@ -14,7 +13,9 @@ from webhooks_app.actions.endpoints.update import update_endpoint
 from webhooks_app.event_types import event_type
 from webhooks_app.models import Endpoint
 
-__all__ = ["_catalogue", "other_site"]
+from .customer import Customer, catalog, other_site, script
+
+__all__ = ["catalog", "other_site"]
 
 # A long page with a sticky header.
 HOST_PAGE = """<html lang="en"><meta name="viewport" content="width=device-width, initial-scale=1">

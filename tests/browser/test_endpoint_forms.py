@@ -8,11 +8,12 @@ from playwright.sync_api import expect
 from tests.browser.inspector import Inspector
 from tests.browser.operator import Operator
 from tests.browser.scene import HEALTHY, Scene
-from tests.browser.test_portal import Customer, _catalogue
 from tests.support.net.receiver import Post, Reply
 from webhooks_app.models import Endpoint
 
-__all__ = ["_catalogue"]
+from .customer import Customer, catalog
+
+__all__ = ["catalog"]
 
 
 def test_customer_fixes_a_401_with_a_header_and_recovers(

@@ -8,10 +8,11 @@ from playwright.sync_api import expect
 from tests.browser.inspector import Inspector
 from tests.browser.operator import Operator
 from tests.browser.scene import Scene
-from tests.browser.test_portal import Customer, _catalogue
 from webhooks_app.models import Endpoint
 
-__all__ = ["_catalogue"]
+from .customer import Customer, catalog
+
+__all__ = ["catalog"]
 
 
 @pytest.mark.parametrize("site", ["portal", "admin"])

@@ -5,12 +5,13 @@ from django.contrib.sessions.models import Session
 from playwright.sync_api import expect
 
 from tests.browser.scene import BROKEN, HEALTHY, OPERATOR
-from tests.browser.test_portal import Customer
 from tests.support.pages.admin import page_url
 from tests.support.timeouts import TIMEOUT_SECONDS
 from webhooks_app.actions.deliveries.attempt import send_test
 from webhooks_app.actions.endpoints.secrets import rotate_secret
 from webhooks_app.actions.jobs.recover import recover
+
+from .customer import Customer
 
 # Replaces the timer of live.js, so that a test decides when the page polls.
 MANUAL_TIMER = """{

@@ -8,11 +8,12 @@ from django.utils import timezone
 from tests.browser.inspector import Inspector
 from tests.browser.operator import Operator
 from tests.browser.scene import BROKEN, HEALTHY, OPERATOR, Scene
-from tests.browser.test_portal import Customer
 from tests.support.api.rows import subscription
 from tests.support.net.receiver import Reply
 from webhooks_app.actions.jobs.recover import recover
 from webhooks_app.models import Delivery, EndpointState, TopicSubscription
+
+from .customer import Customer
 
 
 def test_overview_shows_every_kind_of_outage(scene: Scene, inspector: Inspector, operator: Operator) -> None:

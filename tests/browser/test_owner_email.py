@@ -3,10 +3,11 @@
 from django.core import mail
 
 from tests.browser.scene import HEALTHY
-from tests.browser.test_portal import Customer
 from tests.support.net.receiver import Reply
 from webhooks_app import tasks
 from webhooks_app.models import Delivery
+
+from .customer import Customer
 
 
 def get_emails(endpoint):

@@ -1,69 +1,27 @@
 """A customer adds an endpoint, fixes its failures and recovers missed events in the portal."""
 
-import json
-import queue
 import re
 import subprocess
-import threading
-from collections.abc import Callable, Iterator
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
 
 import pytest
-from django.contrib.auth.models import User
-from django.test import Client
 from django.utils import timezone
-from playwright.sync_api import Browser, Page, expect
+from playwright.sync_api import Browser, expect
 
 from tests.browser.inspector import ROOT, Inspector
 from tests.browser.scene import BROKEN, HEALTHY, OPERATOR, Scene
 from tests.support.manual import find_example
 from tests.support.net.receiver import Reply
 from tests.support.timeouts import TIMEOUT_SECONDS
-from webhooks_app import event_types
-from webhooks_app.actions.access.portal_links import create_link
 from webhooks_app.actions.endpoints.update import update_endpoint
-from webhooks_app.event_types import event_type
 from webhooks_app.models import ApiKey, Endpoint
 
-HOME = "/portal/"
+from .customer import HOME, Customer, OtherSite, catalog, other_site, script
+
+__all__ = ["catalog", "other_site"]
+
 NODE = ROOT / "tests" / "node"
 ESBUILD = NODE / "node_modules" / ".bin" / "esbuild"
-
-
-class Customer:
-    """A page object for the portal, logged in as a user of the tenant acme."""
-
-    def __init__(self, page: Page, site: str) -> None:
-        self.page = page
-        client = Client()
-        client.force_login(User.objects.get_or_create(username="jo@acme")[0])
-        page.context.add_cookies(
-            [{"name": "sessionid", "value": client.cookies["sessionid"].value, "url": site}]
-        )
-
-    def reads(self, *texts: str) -> None:
-        """Assert that the page contains each text."""
-        for text in texts:
-            expect(self.page.get_by_role("main")).to_contain_text(text)
-
-    def presses(self, name: str) -> None:
-        """Press the first button or link of this name."""
-        self.page.wait_for_load_state()  # count() does not wait for the rest of the page.
-        button = self.page.get_by_role("button", name=name, exact=True)
-        (button if button.count() else self.page.get_by_role("link", name=name, exact=True)).first.click()
-
-
-@pytest.fixture(autouse=True)
-def _catalogue(settings: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(event_types, "_types", {})
-    event_type("order.paid", title="A customer paid", example={"order": 4711, "total": "129.90"})
-    event_type("order.sent", title="A parcel was handed to the carrier")
-    settings.WEBHOOKS = {
-        **settings.WEBHOOKS,
-        "ACTOR_RESOLVER": "tests.support.pages.portal_fixtures.actor_of",
-        "SOURCE_ADDRESSES": ["198.51.100.16/29"],
-    }
 
 
 def journey(customer: Customer, scene: Scene, check: Any) -> None:
@@ -211,65 +169,6 @@ def test_portal_works_without_javascript(scene: Scene, browser: Browser, live_se
     with browser.new_context(base_url=live_server.url, java_script_enabled=False) as context:
         context.set_default_timeout(TIMEOUT_SECONDS * 1000)
         journey(Customer(context.new_page(), live_server.url), scene, lambda name: None)
-
-
-class OtherSite(ThreadingHTTPServer):
-    """Another site than the portal's, which is on localhost. Another port alone would be the same site.
-
-    GET returns `page`, and POST returns a new portal link.
-    """
-
-    page = ""
-    new_link: Callable[[], str]
-
-    @property
-    def origin(self) -> str:
-        """The origin of the site. Chromium resolves every name under localhost to the loopback address."""
-        return f"http://shop.localhost:{self.server_port}"
-
-
-class _Handler(BaseHTTPRequestHandler):
-    server: OtherSite
-
-    def do_GET(self) -> None:
-        self._send("text/html; charset=utf-8", self.server.page)
-
-    def do_POST(self) -> None:
-        self._send("application/json", json.dumps({"link": self.server.new_link()}))
-
-    def _send(self, kind: str, text: str) -> None:
-        self.send_response(200)
-        self.send_header("Content-Type", kind)
-        self.end_headers()
-        self.wfile.write(text.encode())
-
-    def log_message(self, *_: Any) -> None:
-        """Suppress request logging."""
-
-
-@pytest.fixture
-def other_site(live_server: Any, settings: Any) -> Iterator[OtherSite]:
-    """A site that is allowed to embed acme's portal."""
-    # A cross-site frame needs HTTPS for its cookies. Chromium treats localhost as secure, so Django must too.
-    settings.SECURE_PROXY_SSL_HEADER = ("wsgi.url_scheme", "http")
-    links: queue.Queue[str] = queue.Queue()
-    with OtherSite(("127.0.0.1", 0), _Handler) as server:
-        settings.WEBHOOKS = {**settings.WEBHOOKS, "PORTAL_ORIGINS": [server.origin]}
-        for _ in range(4):
-            result = create_link(OPERATOR, tenant_id="acme", permissions=["webhooks:manage"])
-            links.put(f"{live_server.url}{HOME}enter/{result.token}/")
-        server.new_link = links.get_nowait
-        thread = threading.Thread(target=server.serve_forever)
-        thread.start()
-        yield server
-        server.shutdown()
-        thread.join()
-
-
-def script(live_server: Any) -> str:
-    """Return the HTML that loads the embedding script."""
-    source = f"{live_server.url}/static/webhooks_app/portal.js"
-    return f'<!doctype html><title>App</title><script src="{source}"></script>'
 
 
 def test_portal_can_be_embedded_in_another_site(

@@ -1,7 +1,8 @@
 """A customer adds a pull endpoint in the portal."""
 
-from tests.browser.test_portal import HOME, Customer
 from webhooks_app.models import EndpointState
+
+from .customer import HOME, Customer
 
 
 def test_customer_adds_a_pull_endpoint(inspector, scene, live_server, settings):

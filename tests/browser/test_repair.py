@@ -6,11 +6,12 @@ from django.core import mail
 from django.utils import timezone
 
 from tests.browser.scene import BROKEN, HEALTHY
-from tests.browser.test_portal import Customer
 from tests.support.pipeline.fixtures import Clock
 from webhooks_app import create_endpoint, endpoints, event_types, tasks
 from webhooks_app.db import transactions
 from webhooks_app.models import Delivery, Endpoint
+
+from .customer import Customer
 
 HOURS = 12
 

@@ -6,10 +6,11 @@ from playwright.sync_api import expect
 
 from tests.browser.inspector import Inspector
 from tests.browser.scene import BROKEN, HEALTHY, Scene
-from tests.browser.test_portal import HOME, Customer, _catalogue
 from webhooks_app.models import Attempt, Event
 
-__all__ = ["_catalogue"]
+from .customer import HOME, Customer, catalog
+
+__all__ = ["catalog"]
 
 
 def test_customer_replays_a_filtered_period(scene: Scene, inspector: Inspector, live_server: Any) -> None:

@@ -9,9 +9,11 @@ from django.db import transaction
 
 from scripts.servers.processes import wait_until
 from scripts.services import Server
-from tests.destinations import test_nats, test_rabbitmq, test_redis_streams
-from tests.destinations.conformance import Conformance
 from tests.support.actions.builders import tenant
+from tests.support.brokers.conformance import Conformance
+from tests.support.brokers.nats import NatsCase
+from tests.support.brokers.rabbitmq import RabbitMQCase
+from tests.support.brokers.redis_streams import RedisStreamsCase
 from tests.support.pipeline.fixtures import worker
 from tests.support.plugins.servers import private
 from webhooks_app import emit
@@ -22,7 +24,7 @@ from webhooks_app.worker.loop import Worker
 __all__ = ["worker"]
 
 EVENTS, OWNERS = 3_000, 40
-CASES = [test_nats.TestNATS(), test_rabbitmq.TestRabbitMQ(), test_redis_streams.TestRedisStreams()]
+CASES = [NatsCase(), RabbitMQCase(), RedisStreamsCase()]
 
 
 @pytest.fixture

@@ -11,8 +11,8 @@ from scripts.servers.processes import signal_tree
 from tests.chaos.operator_actions import cancel_some, edit_endpoints, pause_and_resume, prune_often
 from tests.e2e.broker import redis_broker
 from tests.e2e.invariants import check
+from tests.e2e.memory import resident_kb
 from tests.e2e.stage import QUICK
-from tests.e2e.test_concurrent_workers import resident_kb
 from tests.support.net.receiver import Reply
 
 OPERATOR_ACTIONS = (prune_often, cancel_some, pause_and_resume, edit_endpoints)

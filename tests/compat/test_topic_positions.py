@@ -6,8 +6,9 @@ import subprocess
 import pytest
 
 from scripts.services import Kafka, Nats
+from tests.support.brokers.kafka_topics import KafkaCase
+from tests.support.brokers.nats_topics import JetStreamCase
 from tests.support.plugins.servers import private
-from tests.topics import test_kafka, test_nats
 
 from .releases import RELEASES, ROOT, run_module
 
@@ -34,7 +35,7 @@ def kafka():
 
 
 def test_every_record_becomes_one_event_across_a_crash_and_an_upgrade(release, nats, kafka):
-    streams, topics = test_nats.TestJetStream(), test_kafka.TestKafka()
+    streams, topics = JetStreamCase(), KafkaCase()
     urls = streams.make(nats, "orders"), topics.make(kafka, "orders", partitions=3)
 
     def publish_and_read(source, numbers):

@@ -11,7 +11,7 @@ import pytest
 from django.apps import apps
 from django.urls import reverse
 
-from tests.conformance.consumer import HOST, Consumer
+from tests.conformance.consumer import Consumer
 from tests.conformance.driving import delivery, let_due
 from tests.support.net.servers import reply
 from tests.support.pipeline.fixtures import Clock
@@ -20,28 +20,13 @@ from webhooks_app.actions.endpoints.secrets import reencrypt_secrets
 from webhooks_app.core.chat.urls import detect_chat_format
 from webhooks_app.exceptions import InvalidRequest
 
+from .chat_services import SERVICES, TOKEN, certificate, urls
+
+__all__ = ["certificate", "urls"]
+
 pytestmark = pytest.mark.django_db
 Emit = Callable[..., str]
-TOKEN = "Zq81LmT0kenOfTheChannel7"
-SERVICES = {
-    "slack": ("hooks.slack.com", f"/services/T01/B01/{TOKEN}"),
-    "discord": ("discord.com", f"/api/webhooks/12/{TOKEN}?thread_id=3"),
-    "teams": ("acme.webhook.office.com", f"/webhookb2/a@b/IncomingWebhook/{TOKEN}/c"),
-    "workflow": ("a.environment.api.powerplatform.com", f"/powerautomate/automations/direct/a?sig={TOKEN}"),
-}
-HOSTS = [HOST, "discordapp.com", *(host for host, _ in SERVICES.values())]
 CHATS = ("slack", "discord", "teams")
-
-
-@pytest.fixture(scope="module")
-def certificate(authority: Any) -> Any:
-    return authority.context(*HOSTS)
-
-
-@pytest.fixture
-def urls(product: Any, consumer: Consumer) -> dict[str, str]:
-    product(STATIC_HOSTS={host: ["127.0.0.1"] for host in HOSTS})
-    return {name: f"https://{host}:{consumer.server.port}{path}" for name, (host, path) in SERVICES.items()}
 
 
 def dump_database() -> str:

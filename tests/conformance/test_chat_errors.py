@@ -11,7 +11,6 @@ from django.urls import reverse
 
 from tests.conformance.consumer import Consumer
 from tests.conformance.driving import attempts, delivery, let_due, now
-from tests.conformance.test_chat import TOKEN, certificate, urls
 from tests.support.actions.jobs import run_jobs
 from tests.support.net.servers import reply
 from tests.support.pipeline.driving import tick
@@ -20,6 +19,8 @@ from webhooks_app.core.chat.errors import CHAT_ERRORS
 from webhooks_app.models import Delivery, Endpoint
 from webhooks_app.ops.alerts.channels import ChatDeliveryError, get_channels
 from webhooks_app.ops.undelivered.account import load_account
+
+from .chat_services import TOKEN, certificate, urls
 
 __all__ = ["certificate", "urls"]
 

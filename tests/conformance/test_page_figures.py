@@ -8,12 +8,13 @@ from django.urls import reverse
 
 from tests.conformance.driving import now
 from tests.conformance.simulation import OK, SERVER_ERROR
-from tests.conformance.test_undelivered import REJECTED, assert_missed, monitor, switch  # noqa: F401
-from tests.portal.test_pages import text_of
 from tests.support.net.servers import reply
 from tests.support.pages.admin import fields_of
+from tests.support.pages.portal import text_of
 from webhooks_app import emit, endpoints
 from webhooks_app.models import Attempt, Delivery, Event, Job, OutboxEntry, Tenant
+
+from .missed import REJECTED, assert_missed, monitor, switch  # noqa: F401
 
 pytestmark = pytest.mark.usefixtures("assert_missed")
 OVERVIEW = "/admin/webhooks_app/"

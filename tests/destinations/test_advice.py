@@ -10,11 +10,10 @@ from django.urls import reverse
 
 from tests.support.api.client import Api
 from tests.support.api.fixtures import api, mine, tenants
+from tests.support.brokers.conformance import dripping
 from tests.support.credentials import deliver, register
 from webhooks_app.core.errors.causes import explain_failure
 from webhooks_app.core.states import AttemptResult
-
-from .conformance import dripping
 
 __all__ = ["api", "mine", "tenants"]
 

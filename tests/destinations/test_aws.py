@@ -1,103 +1,16 @@
 """The SQS, SNS, EventBridge and Kinesis destinations, tested against moto."""
 
 import json
-from collections.abc import Iterator
 from dataclasses import replace
 from hashlib import sha256
-from typing import Any
 
-import botocore.session
-import pytest
-
-from scripts.servers.aws import Aws
 from scripts.services import Server
-from webhooks_app.destinations import https
+from tests.support.brokers.aws import KEYS, AwsWithoutNetworkTests, SqsCase, client, read_messages
+from tests.support.brokers.conformance import Found, errors, event, send
 from webhooks_app.destinations.config import Login
 
-from .conformance import STRUCTURED, SUBJECT, Conformance, Found, bare_event, check_tls, errors, event, send
 
-KEYS = Login("AKIDEXAMPLE", "hunter2-secret")
-
-
-def client(server: Server, service: str) -> Any:
-    """Return a plain client."""
-    keys = {"aws_access_key_id": "test", "aws_secret_access_key": "test"}
-    session = botocore.session.Session()
-    return session.create_client(service, "eu-west-1", endpoint_url=server.url, **keys)
-
-
-class AwsConformance(Conformance):
-    """Shared tests for the AWS services."""
-
-    service: str
-
-    @pytest.fixture(autouse=True)
-    def _transport(self) -> Iterator[None]:
-        """Rebuild the transport from each test's settings."""
-        https.reset()
-        yield
-        https.reset()
-
-    @classmethod
-    def start(cls) -> Server:
-        return Aws()
-
-    def login(self) -> Login:
-        return KEYS
-
-    def url(self, server: Server, path: str) -> str:
-        return f"{self.service}+http://localhost:{server.port}/{path}?region=eu-west-1"
-
-    def test_binary_mode_preserves_attributes(self, server: Server):
-        """These services receive the attributes and the data as one structured CloudEvent."""
-        config = self.config(self.make(server, "bare"))
-        assert errors(send(config, [bare_event(1)])) == [""]
-        (found,) = self.read(server, "bare")
-        whole = {
-            "specversion": "1.0",
-            "id": "evt_1",
-            "subject": SUBJECT,
-            "datacontenttype": "application/json",
-        }
-        assert json.loads(found.body) == {**whole, "data": {"n": 1}}
-        assert found.media_type in (STRUCTURED, "")
-
-    def test_tls(self, server: Server):
-        check_tls(
-            self,
-            server,
-            lambda url, port: url.replace("+http:", ":").replace(f":{server.port}", f":{port}"),
-        )
-
-
-class AwsWithoutNetworkTests(AwsConformance):
-    """All services share the same transport, so only TestSQS runs the network failure tests."""
-
-    test_frozen_server_times_out = None
-    test_slowly_responding_server_times_out = None
-    test_after_a_crash_the_next_batch_works = None
-    test_threads_and_forks_do_not_share_connections = None
-
-
-class TestSQS(AwsConformance):
-    kind = service = "sqs"
-    too_large = 1_100_000
-
-    def make(self, server: Server, name: str) -> str:
-        client(server, "sqs").create_queue(QueueName=name)
-        return self.url(server, f"123456789012/{name}")
-
-    def read(self, server: Server, name: str) -> list[Found]:
-        return list(_messages(server, name))
-
-    def get_misconfigurations(self, server: Server) -> dict[str, tuple[str, Login, str]]:
-        queue = self.make(server, "misfortunes")
-        return {
-            "no login": (queue, Login(), "unauthorized"),
-            "no such queue": (self.url(server, "123456789012/nope"), KEYS, "target_missing"),
-            "nobody listens": ("sqs+http://localhost:1/123456789012/orders", KEYS, "connect"),
-        }
-
+class TestSQS(SqsCase):
     def test_custom_headers_fill_all_ten_attributes(self, server: Server):
         config = replace(
             self.config(self.make(server, "headers")), headers=(("X-A", "1"), ("X-B", "2"), ("X-C", "3"))
@@ -112,11 +25,11 @@ class TestSQS(AwsConformance):
         config = self.config(self.url(server, "123456789012/own.fifo"))
         batch = [event(number, key=["order/7", "Straße 1"][number % 2]) for number in range(6)]
         assert errors(send(config, [*batch, batch[0]])) == [""] * 7
-        found = list(_messages(server, "own.fifo"))
+        found = list(read_messages(server, "own.fifo"))
         assert len(found) == 6, "what comes again is known by its id"
         other = self.config(self.url(server, "123456789012/own.fifo"))
         assert errors(send(other, batch[:1])) == [""]
-        assert len(list(_messages(server, "own.fifo"))) == 1, "another webhook's copy counts by itself"
+        assert len(list(read_messages(server, "own.fifo"))) == 1, "another webhook's copy counts by itself"
         by_key = {
             each.key: [json.loads(one.body)["id"] for one in found if one.key == each.key] for each in found
         }
@@ -124,21 +37,6 @@ class TestSQS(AwsConformance):
             "order/7": ["evt_0", "evt_2", "evt_4"],
             sha256("Straße 1".encode()).hexdigest(): ["evt_1", "evt_3", "evt_5"],
         }
-
-
-def _messages(server: Server, queue: str) -> Iterator[Found]:
-    reader = client(server, "sqs")
-    url = reader.get_queue_url(QueueName=queue)["QueueUrl"]
-    wanted = {"MaxNumberOfMessages": 10, "MessageAttributeNames": ["All"], "AttributeNames": ["All"]}
-    while found := reader.receive_message(QueueUrl=url, **wanted).get("Messages"):
-        for each in found:
-            headers = {
-                name: value["StringValue"] for name, value in each.get("MessageAttributes", {}).items()
-            }
-            key = each["Attributes"].get("MessageGroupId", "")
-            yield Found(each["Body"].encode(), headers.get("content-type", ""), {}, headers, key)
-        read = [{"Id": str(n), "ReceiptHandle": each["ReceiptHandle"]} for n, each in enumerate(found)]
-        reader.delete_message_batch(QueueUrl=url, Entries=read)
 
 
 class TestSNS(AwsWithoutNetworkTests):
@@ -156,7 +54,7 @@ class TestSNS(AwsWithoutNetworkTests):
         return self.url(server, topic)
 
     def read(self, server: Server, name: str) -> list[Found]:
-        return list(_messages(server, name))
+        return list(read_messages(server, name))
 
     def get_misconfigurations(self, server: Server) -> dict[str, tuple[str, Login, str]]:
         nope = "arn:aws:sns:eu-west-1:123456789012:nope"
@@ -178,7 +76,7 @@ class TestEventBridge(AwsWithoutNetworkTests):
         return self.url(server, name)
 
     def read(self, server: Server, name: str) -> list[Found]:
-        found = [json.loads(each.body) for each in _messages(server, name)]
+        found = [json.loads(each.body) for each in read_messages(server, name)]
         return [Found(json.dumps(each["detail"], ensure_ascii=False).encode()) for each in found]
 
     def get_misconfigurations(self, server: Server) -> dict[str, tuple[str, Login, str]]:

@@ -3,13 +3,15 @@
 import hmac
 import json
 from base64 import b64encode
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from hashlib import md5, sha256
 from typing import Any
 from urllib.parse import urlsplit
 
 import pytest
 
+from tests.support.brokers.aws import KEYS, SqsCase
+from tests.support.brokers.conformance import errors, event, send
 from webhooks_app.core.states import AttemptResult
 from webhooks_app.core.validation import InvalidValue
 from webhooks_app.destinations import https
@@ -17,16 +19,7 @@ from webhooks_app.destinations.config import Login
 from webhooks_app.destinations.kinds import get_broker
 from webhooks_app.net.request import Request
 
-from .conformance import errors, event, send
-from .test_aws import KEYS
-from .test_aws import TestSQS as Case
-
-SQS = "sqs://sqs.eu-west-1.amazonaws.com/123456789012/orders"
-SNS = "sns://sns.eu-west-1.amazonaws.com/arn:aws:sns:eu-west-1:123456789012:orders"
-EVENTS = "events://events.eu-west-1.amazonaws.com/default"
-KINESIS = "kinesis://kinesis.eu-west-1.amazonaws.com/orders"
-S3 = "s3://s3.eu-west-1.amazonaws.com/bucket/prefix"
-Responder = Callable[[Request], AttemptResult]
+from .aws_responses import EVENTS, KINESIS, S3, SNS, SQS, Responder, Service, as_json, as_xml, json_response
 
 
 @pytest.fixture(autouse=True)
@@ -35,30 +28,11 @@ def _settings(settings: Any) -> None:
     settings.WEBHOOKS = {**settings.WEBHOOKS, "DESTINATIONS": chosen, "EXTRA_PORTS": [8443]}
 
 
-class Service:
-    """A fake transport that records requests."""
-
-    def __init__(self, response: Responder) -> None:
-        self.answer = response
-        self.asked: list[Request] = []
-
-    def post(self, request: Request) -> AttemptResult:
-        self.asked.append(request)
-        return self.answer(request)
-
-
-def json_response(status: int, body: str | dict[str, Any], **headers: str) -> Responder:
-    """Return a service with a fixed response."""
-    text = body if isinstance(body, str) else json.dumps(body)
-    result = AttemptResult(http_status=status, body=text.encode(), headers=tuple(headers.items()))
-    return lambda _: result
-
-
 def send_events(monkeypatch: Any, url: str, response: Responder, count: int = 1) -> tuple[list[str], Service]:
     """Send some events; return their error codes."""
     service = Service(response)
     monkeypatch.setattr(https, "transport", lambda: service)
-    sent = send(Case().config(url), [event(number) for number in range(count)])
+    sent = send(SqsCase().config(url), [event(number) for number in range(count)])
     assert "hunter2" not in repr(sent)
     return errors(sent), service
 
@@ -76,17 +50,9 @@ def test_endpoints_do_not_share_a_directory_bucket_session(monkeypatch: Any, buc
     )
     monkeypatch.setattr(https, "transport", lambda: service)
     for key in ("FIRST", "SECOND"):
-        config = Case().config(S3.replace("bucket", bucket), login=Login(key, "secret"))
+        config = SqsCase().config(S3.replace("bucket", bucket), login=Login(key, "secret"))
         assert errors(send(config, [event(1)])) == [""]
         assert f"Credential={key}/" in dict(service.asked[-1].headers)["Authorization"]
-
-
-def as_json(code: str, text: str = "") -> dict[str, str]:
-    return {"__type": f"com.amazonaws#{code}", "message": text}
-
-
-def as_xml(code: str, text: str = "") -> str:
-    return f"<Error><Code>{code}</Code><Message>{text}</Message></Error>"
 
 
 @pytest.mark.parametrize(
@@ -186,7 +152,7 @@ def test_eventbridge_bus_is_checked_if_permitted(monkeypatch: Any, code: str, er
             else json_response(400, as_json(code))
         )(request)
 
-    service, config = Service(respond), Case().config(EVENTS.replace("default", "typo"))
+    service, config = Service(respond), SqsCase().config(EVENTS.replace("default", "typo"))
     monkeypatch.setattr(https, "transport", lambda: service)
     assert errors(send(config, [event(1)]) + send(config, [event(2)])) == [error] * 2
     assert sum(b"Entries" not in request.body for request in service.asked) == checks
@@ -236,13 +202,13 @@ def test_server_environment_does_not_leak_into_requests(monkeypatch: Any, caplog
     assert "ours" not in repr(headers).lower()
     assert "user-agent" not in headers
     assert "evt_0" not in caplog.text
-    assert errors(send(Case().config(SQS, login=Login()), [event(1)])) == ["unauthorized"]
+    assert errors(send(SqsCase().config(SQS, login=Login()), [event(1)])) == ["unauthorized"]
     assert len(service.asked) == 1
 
 
 def test_each_webhook_signs_with_its_own_login(monkeypatch: Any):
     _, service = send_events(monkeypatch, S3, json_response(500, ""))
-    send(Case().config(S3, login=Login("AKIDOTHER", "other")), [event(0)])
+    send(SqsCase().config(S3, login=Login("AKIDOTHER", "other")), [event(0)])
     keys = [dict(request.headers)["Authorization"].split("/")[0] for request in service.asked]
     assert keys == [f"AWS4-HMAC-SHA256 Credential={KEYS.username}", "AWS4-HMAC-SHA256 Credential=AKIDOTHER"]
 

@@ -18,14 +18,13 @@ from tests.support.brokers.clusters import (
     hosts,
     running,
 )
+from tests.support.brokers.conformance import STRUCTURED, Conformance, errors, event, send
 from tests.support.brokers.reading import OPERATOR, worker, written
 from tests.support.brokers.reading import event as cloud_event
 from tests.support.plugins.servers import requires
 from webhooks_app.core.formats import Content
 from webhooks_app.destinations.config import EndpointConfig, Login
 from webhooks_app.topics.subscriptions import create_subscription
-
-from .conformance import STRUCTURED, Conformance, errors, event, send
 
 pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.once, pytest.mark.long]
 

@@ -9,6 +9,16 @@ from typing import Any
 import pytest
 
 from scripts.services import Kafka, Server, Tansu
+from tests.support.brokers.conformance import (
+    Conformance,
+    Found,
+    Tunnel,
+    check_tls,
+    errors,
+    event,
+    punctuated_event,
+    send,
+)
 from tests.support.brokers.reading import until
 from webhooks_app.core.addresses.ssrf import Refused
 from webhooks_app.core.errors.causes import explain_failure
@@ -22,7 +32,6 @@ from webhooks_app.destinations.kinds import get_broker_options
 from webhooks_app.net.guard import validate_url
 from webhooks_app.net.request import NetOptions
 
-from .conformance import Conformance, Found, Tunnel, check_tls, errors, event, punctuated_event, send
 from .kafka_logins import Gate
 
 plain = pytest.importorskip("confluent_kafka", reason="not run: confluent-kafka is not installed")

@@ -16,6 +16,7 @@ from kafka.producer.future import FutureRecordMetadata
 
 from scripts.services import Kafka
 from tests.support.brokers import reading
+from tests.support.brokers.conformance import Conformance, Tunnel, dripping, errors, event, send
 from tests.support.brokers.reading import Topics, until, worker, written
 from tests.support.forking import run_in_child
 from tests.support.net.relaying import relay
@@ -28,7 +29,6 @@ from webhooks_app.exceptions import ProxyUnavailable
 from webhooks_app.models import RefusedRecord, TopicSubscription
 from webhooks_app.topics import kafka_batches
 
-from .conformance import Conformance, Tunnel, dripping, errors, event, send
 from .kafka_logins import Gate
 
 confluent = pytest.importorskip("confluent_kafka", reason="not run: confluent-kafka is not installed")

@@ -9,9 +9,8 @@ from types import ModuleType
 import pytest
 
 from scripts.servers.processes import Server, ask
+from tests.support.brokers.conformance import Conformance, Found, check_tls
 from webhooks_app.destinations.config import Login
-
-from .conformance import Conformance, Found, check_tls
 
 PAGE = Path(__file__).parents[2] / "docs/howto/extensions.md"
 

@@ -12,6 +12,8 @@ import trustme
 
 from scripts.services import Nats, Server
 from tests.support.brokers import reading
+from tests.support.brokers.conformance import Conformance, Tunnel, dripping, errors, event, send
+from tests.support.brokers.nats import administrator
 from tests.support.forking import run_in_child
 from tests.support.net.relaying import relay
 from tests.support.net.servers import Server as ProxyServer
@@ -21,9 +23,6 @@ from webhooks_app.destinations.network import check_endpoint_url
 from webhooks_app.exceptions import InvalidRequest
 from webhooks_app.net.request import Certificates
 from webhooks_app.topics.subscriptions import create_subscription
-
-from .conformance import Conformance, Tunnel, dripping, errors, event, send
-from .test_nats import administrator
 
 pytestmark = requires("nats-server")
 

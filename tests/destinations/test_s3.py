@@ -4,12 +4,11 @@ import json
 from dataclasses import replace
 
 from scripts.services import Server
+from tests.support.brokers.aws import KEYS, AwsWithoutNetworkTests, client
+from tests.support.brokers.conformance import STRUCTURED, Found, errors, event, send
 from webhooks_app.core.formats import Content
 from webhooks_app.destinations.base import Message
 from webhooks_app.destinations.config import Login
-
-from .conformance import STRUCTURED, Found, errors, event, send
-from .test_aws import KEYS, AwsWithoutNetworkTests, client
 
 
 class TestS3(AwsWithoutNetworkTests):

@@ -9,6 +9,8 @@ from tests.e2e.stage import QUICK
 from tests.support.net.receiver import Reply
 from webhooks_app.pipeline.publisher import FAN_OUT
 
+from .memory import resident_kb
+
 
 def test_concurrent_fan_out_and_delivery(stage):
     """Every stage runs in several processes without duplicate requests or exceeded limits."""
@@ -67,9 +69,3 @@ def test_memory_stays_flat(stage):
 
     warm = memory_after(400)
     assert memory_after(800) - warm < 4096
-
-
-def resident_kb(pid):
-    """Return how much memory a process has in use, in kB."""
-    with open(f"/proc/{pid}/status") as status:
-        return next(int(line.split()[1]) for line in status if line.startswith("VmRSS"))

@@ -18,11 +18,12 @@ from tests.e2e.invariants import check
 from tests.e2e.processes import ROOT, Worker
 from tests.e2e.settings import ALIAS
 from tests.e2e.stage import QUICK
-from tests.e2e.test_run_command import RunCommand, run_command
 from tests.support.net.receiver import Reply
 from webhooks_app.actions.jobs.bulk_retry import bulk_retry
 from webhooks_app.models import InboundEvent, Job, PipelineLock
 from webhooks_app.pipeline import publisher
+
+from .run_command import RunCommand, run_command
 
 NOTIFICATIONS = "webhooks_app.notifications.thread"
 SPAWN = pytest.param("spawn", marks=pytest.mark.chaos)

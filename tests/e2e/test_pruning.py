@@ -6,10 +6,11 @@ import pytest
 from django.utils import timezone
 
 from tests.e2e.database import ALIAS
-from tests.e2e.test_run_command import run_command
 from webhooks_app.db.pruning_state import load_state
 from webhooks_app.models import Event
 from webhooks_app.pipeline.publisher import PRUNE
+
+from .run_command import run_command
 
 BATCH = "webhooks_app.actions.retention.prune_rows:_delete_events"
 EXPIRED_EVENTS = 3_500

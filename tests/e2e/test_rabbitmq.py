@@ -2,8 +2,9 @@
 
 from tests.e2e.broker import rabbitmq_broker
 from tests.e2e.invariants import check
-from tests.e2e.test_redis import emit_without_waiting
 from tests.support.net.receiver import Reply
+
+from .broker_outages import emit_without_waiting
 
 
 def test_delivery_survives_frozen_and_stopped_broker(make_stage, own_rabbitmq):

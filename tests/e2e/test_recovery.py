@@ -1,14 +1,11 @@
 """Recovery with real workers delivers every event, even if a worker dies during the job."""
 
-from datetime import UTC, datetime, timedelta
-
 import pytest
 
 from tests.e2e.invariants import check
-from tests.e2e.stage import SHORT_LEASE
-from tests.e2e.test_run_command import run_command
-from webhooks_app.actions.endpoints.lifecycle import disable, enable
-from webhooks_app.actions.jobs.recover import recover
+
+from .recovering import EVENTS, begin, fanned_out, missed, state
+from .run_command import run_command
 
 FAST_TIMINGS = {
     "webhooks_app.actions.jobs.recover:BATCH_SIZE": 10,
@@ -17,26 +14,6 @@ FAST_TIMINGS = {
     "webhooks_app.beat:JOBS_INTERVAL_SECONDS": 0.3,
     "webhooks_app.beat:SWEEP_INTERVAL_SECONDS": 0.3,
 }
-EVENTS = 600
-
-
-def missed(stage):
-    """Return a disabled endpoint and the events that it missed."""
-    return disable(stage.actor, stage.endpoint(policy_overrides=SHORT_LEASE)), stage.emit_many(EVENTS)
-
-
-def begin(stage, row):
-    job = recover(stage.actor, enable(stage.actor, row), since=datetime.now(UTC) - timedelta(hours=1))
-    assert job.total == EVENTS
-    return job
-
-
-def state(stage, job):
-    return stage.rows("SELECT state, done, skipped FROM webhooks_app_job WHERE id = %s", job.pk)[0]
-
-
-def fanned_out(stage):
-    return not stage.value("SELECT count(*) FROM webhooks_app_outboxentry WHERE dispatched_at IS NULL")
 
 
 def test_a_worker_that_dies_in_a_job_loses_nothing(stage):

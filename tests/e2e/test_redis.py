@@ -14,8 +14,9 @@ from tests.e2e.broker import Broker
 from tests.e2e.invariants import check
 from tests.e2e.stage import QUICK
 from tests.support.net.receiver import Reply
-from tests.support.timeouts import TIMEOUT_SECONDS
 from webhooks_app.pipeline import publisher
+
+from .broker_outages import emit_without_waiting
 
 # The longest time for which an unresponsive broker may block a caller.
 MAX_EMIT_SECONDS = 0.5
@@ -24,28 +25,6 @@ MAX_EMIT_SECONDS = 0.5
 @pytest.fixture
 def redis_stage(make_stage, own_redis):
     return make_stage(Broker(own_redis.url))
-
-
-def emit_without_waiting(stage, count):
-    """Emit one event per transaction, as web requests do, and fail if that waits for the broker."""
-    caller = threading.current_thread()
-    has_emitted = threading.Event()
-    publish = publisher.CeleryQueue.publish
-    waited_for = []
-
-    def publish_and_hang(queue, task):
-        try:
-            publish(queue, task)
-        finally:
-            if threading.current_thread() is caller or not has_emitted.wait(TIMEOUT_SECONDS):
-                waited_for.append(task)
-
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(publisher.CeleryQueue, "publish", publish_and_hang)
-        events = stage.emit(count)
-    has_emitted.set()
-    assert waited_for == []
-    return events
 
 
 def record_waits(monkeypatch):

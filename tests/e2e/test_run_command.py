@@ -1,30 +1,12 @@
 """`webhooks_run` runs the whole pipeline in one process, without Celery or a broker."""
 
-import sys
-
 import pytest
 
 from tests.e2e.invariants import check
-from tests.e2e.processes import Process
 from tests.e2e.stage import SHORT_LEASE
 from tests.support.net.receiver import Reply
 
-
-class RunCommand(Process):
-    """manage.py webhooks_run."""
-
-    name = "run"
-    ready_mark = "Delivering webhooks"
-
-    def command(self):
-        return [sys.executable, "-m", "tests.e2e.manage", "webhooks_run", "--interval", "0.05"]
-
-
-def run_command(stage):
-    command = RunCommand(stage.folder, stage.choice)
-    stage.keep(command)
-    stage.workers.append(command)
-    return command.start()
+from .run_command import run_command
 
 
 def test_two_processes_deliver_each_event_once(stage):

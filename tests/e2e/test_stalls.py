@@ -7,10 +7,11 @@ import pytest
 
 from tests.e2e.broker import rabbitmq_broker, redis_broker
 from tests.e2e.invariants import check
-from tests.e2e.test_recovery import begin, fanned_out, missed, state
 from tests.support.net.receiver import Reply
 from tests.support.net.relay import Relay
 from webhooks_app.pipeline import publisher
+
+from .recovering import begin, fanned_out, missed, state
 
 POLICY = {"waits": [1] * 12, "jitter": 0.0, "connect_timeout": 2.0, "total_timeout": 2.0}
 STALL_SECONDS = 3.0

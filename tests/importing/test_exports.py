@@ -7,10 +7,11 @@ from typing import Any
 
 import pytest
 
-from tests.importing.test_files import CSV, JSON, assert_sample_was_imported, load
 from webhooks_app import event_type, event_types
 from webhooks_app.destinations.encryption import decrypt_secret
 from webhooks_app.models import Endpoint
+
+from .samples import CSV, JSON, assert_sample_was_imported, load
 
 __all__ = ["load"]
 

@@ -4,52 +4,30 @@ import csv
 import hmac
 import io
 import json
-from pathlib import Path
 from typing import Any
 
 import pytest
 from django.db.models.signals import post_save
 
-from tests.support.commands import Ran, run
+from tests.support.commands import run
 from tests.support.net.receiver import Receiver
 from tests.support.pipeline.driving import tick
 from webhooks_app import emit, endpoints, event_type, event_types
 from webhooks_app.models import AuditEntry, Endpoint, EndpointState
 
+from .samples import CSV, JSON, assert_sample_was_imported, load
+
+__all__ = ["load"]
+
 pytestmark = pytest.mark.django_db
 
-CSV, JSON = (Path(__file__).with_name(f"endpoints.{kind}").read_text("utf-8") for kind in ("csv", "json"))
-SECRETS = ("shared-secret", "query-secret", "MfKQ9r8G")
 HEADER, ROWS = CSV.split("\n", 1)
-
-
-@pytest.fixture
-def load(tmp_path: Path) -> Any:
-    def run_import(content: str | bytes, *arguments: str, source: str = "csv") -> Ran:
-        path = tmp_path / "endpoints"
-        path.write_bytes(content.encode() if isinstance(content, str) else content)
-        result = run("webhooks_import", source, str(path), *arguments, verbosity=2)
-        assert not [secret for secret in SECRETS if secret in repr(result)]
-        return result
-
-    return run_import
 
 
 def delimited(delimiter: str) -> str:
     output = io.StringIO()
     csv.writer(output, delimiter=delimiter).writerows(csv.reader(io.StringIO(CSV)))
     return output.getvalue()
-
-
-def assert_sample_was_imported() -> None:
-    assert [
-        (row.external_id, row.tenant_id, row.events, row.state.enabled, row.description, row.metadata)
-        for row in endpoints.list()
-    ] == [
-        ("1", "acme", ["order.paid", "order.shipped"], True, "Café, München", {"team": "billing"}),
-        ("2", "0042", ["*"], False, "", None),
-    ]
-    assert [row.secrets.get().scheme for row in endpoints.list()] == ["sha256", "v1"]
 
 
 VARIANTS = {

@@ -6,7 +6,6 @@ from collections.abc import Callable
 import pytest
 from django.core import mail
 
-from tests.notifications.test_alerts import CHAT, OPERATOR, chat, pass_by, wanted, webhooks
 from tests.support.api import rows
 from tests.support.pipeline.driving import committed, run_pipeline, waiting
 from tests.support.pipeline.fixtures import clock, receiver
@@ -14,6 +13,8 @@ from tests.support.pipeline.receiver import Receiver, reply
 from webhooks_app.actions.deliveries.replay import replay
 from webhooks_app.db.transactions import db_now
 from webhooks_app.models import Endpoint, EndpointState, TopicSubscription
+
+from .alerting import CHAT, OPERATOR, chat, pass_by, wanted, webhooks
 
 __all__ = ["chat", "clock", "pass_by", "receiver", "wanted"]
 

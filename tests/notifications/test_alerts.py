@@ -5,7 +5,6 @@ import logging
 import socket
 from collections.abc import Callable
 from datetime import timedelta
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -16,61 +15,21 @@ from tests.support.pipeline.factories import EndpointFactory
 from tests.support.pipeline.fixtures import Clock, clock, receiver
 from tests.support.pipeline.receiver import Receiver, reply
 from webhooks_app import beat_schedule, tasks
-from webhooks_app.actions.access.actor import operator
 from webhooks_app.actions.endpoints.lifecycle import disable, pause, resume
 from webhooks_app.db.transactions import db_now
-from webhooks_app.models import Alert, Endpoint, OutboxEntry
-from webhooks_app.ops.alerts import channels
+from webhooks_app.models import Alert, OutboxEntry
 from webhooks_app.ops.alerts.sending import CLAIM_DURATION, send_alerts
 from webhooks_app.worker import sweep
 
-__all__ = ["clock", "receiver"]
+from .alerting import CHAT, OPERATOR, chat, pass_by, wanted, webhooks
+
+__all__ = ["chat", "clock", "pass_by", "receiver", "wanted"]
 
 pytestmark = committed
-
-CHAT = SimpleNamespace(url="https://chat.example/hooks/S3CRET")
-OPERATOR = operator("command", "tests")
-
-
-@pytest.fixture
-def chat(monkeypatch: pytest.MonkeyPatch) -> Receiver:
-    """A fake chat channel."""
-    scripted = Receiver()
-    monkeypatch.setattr(channels, "build_transport", lambda options: scripted)
-    return scripted
-
-
-@pytest.fixture(autouse=True)
-def wanted(network: Callable[..., None]) -> None:
-    """Enable email alerts and remove the rate limit on unproven endpoints."""
-    network(ALERT_EMAILS=["ops@example.com"], UNPROVEN_RATE_LIMIT=None)
 
 
 def chat_messages(chat: Receiver) -> list[str]:
     return [json.loads(request.body)["text"].replace("\u200b", "") for request in chat.requests]
-
-
-@pytest.fixture
-def pass_by(clock: Clock) -> Callable[..., None]:
-    """Advance time, running the pipeline and sending alerts after each step."""
-
-    def keep_running(minutes: int, *, step: int = 1) -> None:
-        for _ in range(0, minutes, step):
-            clock.advance(minutes=step)
-            sweep.run_sweep("default")
-            run_pipeline()
-            send_alerts()
-
-    return keep_running
-
-
-def webhooks(count: int, receiver: Receiver, response: Any = None, **values: Any) -> list[Endpoint]:
-    """Create endpoints for a customer, each with a pending event."""
-    endpoints = [EndpointFactory(**{"tenant_id": "acme", **values}) for _ in range(count)]
-    for each in endpoints:
-        receiver.always(each, response or reply(500))
-    waiting(endpoints[0])
-    return endpoints
 
 
 def test_endpoints_of_one_customer_share_an_alert(

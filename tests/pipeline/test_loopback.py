@@ -2,7 +2,7 @@
 
 import socket
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import Any
 
 import pytest
@@ -18,37 +18,13 @@ from tests.support.timeouts import TIMEOUT_SECONDS
 from tests.support.waiting import wait_for
 from webhooks_app.destinations import https
 from webhooks_app.destinations.network import check_endpoint_url
-from webhooks_app.models import Attempt, Delivery, Endpoint
+from webhooks_app.models import Attempt, Delivery
 from webhooks_app.net import guard
 from webhooks_app.worker.loop import Worker
 
-HOST = "hooks.customer.com"
+from .loopback import HOST, endpoint_at, serve
 
-
-@pytest.fixture
-def serve(configure: Callable[..., None]) -> Iterator[Callable[..., Server]]:
-    """Start receivers and allow endpoints to connect to them."""
-    servers: list[Server] = []
-
-    def start(behaviour: Behaviour) -> Server:
-        servers.append(Server(behaviour))
-        configure(
-            REQUIRE_HTTPS=False,
-            STATIC_HOSTS={HOST: ["127.0.0.1"]},
-            ALLOW_NETWORKS=["127.0.0.0/8"],
-            EXTRA_PORTS=[server.port for server in servers],
-        )
-        https.reset()
-        return servers[-1]
-
-    yield start
-    for server in servers:
-        server.close()
-    https.reset()
-
-
-def endpoint_at(server: Server, **values: Any) -> Endpoint:
-    return EndpointFactory(url=f"http://{HOST}:{server.port}/hook?x=1", **values)
+__all__ = ["serve"]
 
 
 def hangs(connection: Connection) -> None:

@@ -4,10 +4,11 @@ import pytest
 from django.test import Client
 
 from tests.portal.layouts import TEMPLATES, override_templates, use_site_layout, use_templates
-from tests.portal.test_embedding import enter, link, service
-from tests.portal.test_endpoint_form import configure, portal, receiver, sent_headers
 from tests.support.api import rows
 from webhooks_app import Actor, __version__, conf, create_portal_link
+
+from .editing import configure, portal, receiver, sent_headers
+from .links import enter, link, service
 
 __all__ = ["portal", "receiver", "service"]
 

@@ -17,17 +17,9 @@ from webhooks_app.db import keyset
 from webhooks_app.ids import new_id
 from webhooks_app.models import Delivery, Partner, Tenant
 
-LIST = "/portal/deliveries/"
+from .searching import LIST, find
+
 Visitor = Callable[[str], Client]
-
-
-def find(client: Client, **query: str) -> list[str]:
-    """Return the IDs on the portal's first page, after checking that the API returns the same."""
-    ids = [row.delivery.public_id for row in client.get(LIST, query).context["rows"]]
-    if "type" in query:
-        query["event_type"] = query.pop("type")
-    assert [each["id"] for each in client.get("/webhooks/v1/deliveries", query).json()["data"]] == ids
-    return ids
 
 
 @pytest.fixture

@@ -13,26 +13,11 @@ from tests.support.api.client import Api
 from webhooks_app.actions.access.api_keys import authenticate, create_api_key
 from webhooks_app.models import ApiKey, AuditEntry, Endpoint, EndpointState
 
+from .links import MANAGE, enter, link, service
+
+__all__ = ["service"]
+
 pytestmark = pytest.mark.django_db
-MANAGE = ["webhooks:manage"]
-
-
-@pytest.fixture
-def service() -> Api:
-    """An API client with a platform key."""
-    created = create_api_key(rows.OPERATOR, scope="platform", permissions=MANAGE, environment="live")
-    return Api(created.key)
-
-
-def link(service: Api, **given: Any) -> str:
-    response = service.post("/portal-links", {"tenant_id": "acme", **given})
-    assert response.status_code == 201, response.content
-    return str(response.json()["link"])
-
-
-def enter(url: str, client: Client | None = None) -> tuple[Client, Any]:
-    client = client or Client()
-    return client, client.get(url.removeprefix("http://testserver"), secure=True, follow=True)
 
 
 def test_a_link_opens_one_customers_pages_once(service: Api) -> None:

@@ -4,10 +4,11 @@ import re
 
 import pytest
 
-from tests.portal.test_endpoint_form import Editor, create, portal, summary_links
 from webhooks_app import event_types
 from webhooks_app.event_types import event_type
 from webhooks_app.models import Endpoint
+
+from .editing import Editor, create, portal, summary_links
 
 __all__ = ["portal"]
 

@@ -8,8 +8,8 @@ import pytest
 from django.test import Client
 from django.utils import timezone
 
-from tests.portal.test_pages import text_of
 from tests.support.api import rows
+from tests.support.pages.portal import text_of
 from webhooks_app.models import EndpointState, RateBucket
 from webhooks_app.pipeline.scheduling.limits import get_shared_limits
 

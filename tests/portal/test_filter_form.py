@@ -7,10 +7,11 @@ import pytest
 from django.core.management import call_command
 from django.db import transaction
 
-from tests.portal.test_endpoint_form import URL, Editor, editor, portal
 from webhooks_app import emit, endpoints, event_types
 from webhooks_app.models import Endpoint
 from webhooks_app.worker import inline
+
+from .editing import URL, Editor, editor, portal
 
 __all__ = ["editor", "portal"]
 

@@ -7,8 +7,8 @@ import pytest
 from django.test import Client
 from django.utils import translation
 
-from tests.portal.test_pages import ROOT, Enter, all_states, paths
 from tests.support.api import rows
+from tests.support.pages.portal import ROOT, Enter, all_states, paths
 from webhooks_app import event_types
 from webhooks_app.event_types import event_type
 

@@ -6,13 +6,14 @@ import pytest
 from django.test import Client
 from django.urls import reverse_lazy, set_script_prefix
 
-from tests.portal.test_embedding import MANAGE, enter, link, service
 from tests.support.api import rows
 from webhooks_app import create_portal_link
 from webhooks_app.actions.access.portal_pages import PAGE_NAMES, resolve_page
 from webhooks_app.exceptions import InvalidRequest
 from webhooks_app.models import ApiKey
 from webhooks_app.portal.urls import urlpatterns
+
+from .links import MANAGE, enter, link, service
 
 __all__ = ["service"]
 

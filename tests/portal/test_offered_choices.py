@@ -6,7 +6,6 @@ from datetime import UTC, datetime
 
 import pytest
 
-from tests.portal.test_endpoint_form import configure, create, portal, summary_links
 from webhooks_app import endpoints
 from webhooks_app.core.retries.decide import DeliveryContext, decide
 from webhooks_app.core.retries.policies import DAY, PRESETS
@@ -14,6 +13,8 @@ from webhooks_app.core.retries.retry_plan import plan_retries
 from webhooks_app.core.states import AttemptResult
 from webhooks_app.models import Endpoint, Tenant
 from webhooks_app.pages.policies import format_span
+
+from .editing import configure, create, portal, summary_links
 
 __all__ = ["portal"]
 

@@ -2,7 +2,6 @@
 
 import gzip
 import re
-from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -18,6 +17,7 @@ from django.utils.formats import date_format
 
 from tests.support.api import rows
 from tests.support.pages.admin import fields_of
+from tests.support.pages.portal import ROOT, Enter, all_states, paths, text_of
 from tests.support.pages.rows import OPERATOR
 from webhooks_app import emit, event_types
 from webhooks_app.actions.access import callers
@@ -29,11 +29,8 @@ from webhooks_app.destinations.base import SentRequest
 from webhooks_app.event_types import event_type
 from webhooks_app.models import Delivery, Endpoint, EndpointState, Job, Partner, PipelineLock, Tenant
 from webhooks_app.portal.errors import ERROR_MESSAGES
-from webhooks_app.portal.urls import urlpatterns
 from webhooks_app.worker import inline
 
-Enter = Callable[[str], Client]
-ROOT = "/portal/"
 ROOT_OF_APP = Path(event_types.__file__).parents[1]
 
 
@@ -48,12 +45,6 @@ def queued_results(monkeypatch: pytest.MonkeyPatch) -> list[AttemptResult]:
     results: list[AttemptResult] = []
     monkeypatch.setattr(attempt_module.batches, "send", lambda *_: SentRequest(results.pop(0)))
     return results
-
-
-def text_of(response: Any) -> str:
-    """Return the visible text of a page."""
-    page = re.sub(r"(?s)<(script|style|svg).*?</\1>|<[^>]+>", " ", response.content.decode())
-    return re.sub(r"\s+", " ", page)
 
 
 def form(client: Client, path: str, **changes: Any) -> dict[str, Any]:
@@ -182,42 +173,6 @@ def test_missed_events_are_counted_and_recovered(customer_client: Client) -> Non
     assert Job.objects.get().cancel_requested_at
     Job.objects.update(state="cancelled", finished_at=now)
     assert "Recovery canceled" in text_of(customer_client.get(page.redirect_chain[-1][0]))
-
-
-def paths(endpoint: Endpoint) -> dict[str, str]:
-    """Return the path of every portal page for an endpoint, keyed by URL name."""
-    ids = {
-        "delivery": rows.delivery(endpoint).public_id,
-        "resend": rows.delivery(endpoint).public_id,
-        "tested": rows.attempt(endpoint).public_id,
-        "recovery": rows.job(endpoint).public_id,
-    }
-    results = {}
-    others = ("enter", "export", "consumer")  # Not pages, or only for pull endpoints.
-    for pattern in (route for route in urlpatterns if route.name not in others):
-        path = str(pattern.pattern).replace("<str:id>", ids.get(pattern.name or "", endpoint.public_id))
-        results[pattern.name or ""] = ROOT + path.replace("<slug:verb>", "test")
-    return results
-
-
-def all_states(*, is_moved: bool = False) -> tuple[Endpoint, Endpoint, Endpoint]:
-    """Create a failing, a paused and a disabled endpoint, each with one failed delivery."""
-    failing, paused, off = (rows.endpoint(tenant_id="acme", description="yours") for _ in range(3))
-    for endpoint in (failing, paused, off):
-        if is_moved:
-            update_endpoint(OPERATOR, endpoint, {"url": "https://moved.hooks.test/"})
-        lost = rows.delivery(endpoint)
-        rows.attempt(endpoint, lost, error="status_5xx", http_status=500, status="failed")
-        Delivery.objects.filter(pk=lost.pk).update(
-            state="exhausted", last_error="status_5xx", finished_at=timezone.now()
-        )
-    now, states = timezone.now(), EndpointState.objects
-    states.filter(pk=failing.pk).update(
-        consecutive_failures=3, first_failure_at=now, last_failure_at=now, last_error="status_5xx"
-    )
-    states.filter(pk=paused.pk).update(paused_at=now)
-    states.filter(pk=off.pk).update(enabled=False, disabled_reason="gone", disabled_at=now)
-    return failing, paused, off
 
 
 def list_page_queries(queries: CaptureQueriesContext) -> list[str]:

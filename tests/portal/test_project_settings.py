@@ -10,12 +10,13 @@ from django.db import connection
 from django.test import Client
 
 import webhooks_app
-from tests.portal.test_embedding import enter, link, service
 from tests.support.api import rows
 from tests.support.api.client import Api
 from webhooks_app.actions.deliveries import attempt
 from webhooks_app.core.states import AttemptResult
 from webhooks_app.destinations.base import SentRequest
+
+from .links import enter, link, service
 
 __all__ = ["service"]
 

@@ -8,10 +8,10 @@ import pytest
 from django.db import transaction
 from django.utils import timezone
 
-from tests.portal.test_pages import text_of
 from tests.support.actions.fixtures import network
 from tests.support.actions.receiving import receiver
 from tests.support.pages.admin import fields_of, list_url, page_url
+from tests.support.pages.portal import text_of
 from tests.support.pages.rows import OPERATOR
 from webhooks_app import create_endpoint, emit, endpoints
 from webhooks_app.actions.deliveries.attempt import resend

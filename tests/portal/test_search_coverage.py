@@ -6,7 +6,6 @@ import re
 import pytest
 from django.db import transaction
 
-from tests.portal.test_delivery_search import LIST, find
 from tests.support.actions.fixtures import network
 from tests.support.actions.receiving import receiver
 from tests.support.api import rows
@@ -17,6 +16,8 @@ from webhooks_app.admin import event_search
 from webhooks_app.db import keyset
 from webhooks_app.models import Attempt, Delivery, OutboxEntry
 from webhooks_app.worker import inline
+
+from .searching import LIST, find
 
 __all__ = ["network", "receiver"]
 

@@ -16,8 +16,9 @@ from typing import Any
 import pytest
 
 from scripts.servers.processes import free_port
-from tests.project.test_settings import OURS
 from tests.support.sources import ROOT
+
+from .environment import OURS
 
 pytestmark = pytest.mark.e2e
 

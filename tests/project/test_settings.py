@@ -16,7 +16,7 @@ from scripts.lint import PRODUCTION
 from tests.support.sources import ROOT
 from webhooks_app import checks
 
-OURS = ("DATABASE_URL", "CELERY_BROKER_URL", "CACHE_URL", "ALLOWED_HOSTS", "DEBUG", "DJANGO_", "WEBHOOKS_")
+from .environment import OURS
 
 
 @pytest.fixture(autouse=True)

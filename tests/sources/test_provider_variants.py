@@ -26,7 +26,7 @@ from webhooks_app.inbound.providers import certificates
 from webhooks_app.inbound.providers.base import CertificateUnavailable
 from webhooks_app.models import InboundEvent
 
-from .test_providers import is_accepted
+from .verifying import is_accepted
 
 pytestmark = pytest.mark.django_db
 

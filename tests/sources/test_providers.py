@@ -11,13 +11,13 @@ import pytest
 from django.core.cache import cache
 from django.test import override_settings
 
-from tests.support.providers.requests import CERTIFICATE, NOW, REQUESTS, Genuine
+from tests.support.providers.requests import CERTIFICATE, REQUESTS, Genuine
 from webhooks_app.actions.retention.prune_records import MIN_DEDUPLICATION_PERIOD
-from webhooks_app.core.secrets.inbound import ProviderAccount
-from webhooks_app.inbound.accounts import verify_request
-from webhooks_app.inbound.providers import PROVIDERS, CertificateUnavailable, InboundRequest, certificates
+from webhooks_app.inbound.providers import PROVIDERS, CertificateUnavailable, certificates
 from webhooks_app.inbound.providers.base import MAX_REUSED_SIGNATURE_AGE_SECONDS, hmac_base64
 from webhooks_app.inbound.store import parse_events
+
+from .verifying import incoming, is_accepted
 
 ALL = pytest.mark.parametrize("request_", REQUESTS.values(), ids=REQUESTS)
 # The name suffixes of the headers that verification requires.
@@ -45,15 +45,6 @@ def fetched(monkeypatch: pytest.MonkeyPatch) -> list[str]:
 def unavailable(url: str) -> bytes:
     """Simulate a failed download."""
     raise CertificateUnavailable
-
-
-def incoming(request: Genuine, *, late: int = 0) -> InboundRequest:
-    return InboundRequest(request.body.encode(), request.headers, url=request.url, now=NOW + late)
-
-
-def is_accepted(request: Genuine, *secrets: str, late: int = 0) -> bool:
-    account = ProviderAccount(request.provider, secrets or (request.secret,))
-    return verify_request(PROVIDERS[request.provider], account, incoming(request, late=late))
 
 
 @ALL

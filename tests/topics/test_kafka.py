@@ -1,41 +1,20 @@
 """The Kafka topic source."""
 
-from collections.abc import Sequence
-
 import pytest
 from kafka.record.default_records import DefaultRecord, DefaultRecordBatch, DefaultRecordBatchBuilder
 
-from scripts.services import Kafka, Server, Tansu
-from tests.support.brokers.reading import STRUCTURED, Topics, event, until, worker, written
+from scripts.services import Server, Tansu
+from tests.support.brokers.kafka_topics import KafkaCase
+from tests.support.brokers.reading import Topics, event, until, worker, written
 from webhooks_app.models import RefusedRecord, TopicSubscription
 from webhooks_app.topics import kafka_batches
 from webhooks_app.topics.kafka import KafkaTopics
 from webhooks_app.topics.kafka_batches import Unreadable, decode_records
 
-plain = pytest.importorskip("confluent_kafka", reason="not run: confluent-kafka is not installed")
 pytestmark = pytest.mark.django_db(transaction=True)
 
 
-class TestKafka(Topics):
-    kind = "kafka"
-    persists = False
-
-    @classmethod
-    def start(cls) -> Server:
-        return Kafka(brokers=2)
-
-    def make(self, server: Server, name: str, partitions: int = 1) -> str:
-        server.send_command("topic", name, partitions)
-        return f"kafka://localhost:{server.port}/{name}"
-
-    def add(self, server: Server, name: str, records: Sequence[bytes], media_type: str = STRUCTURED) -> None:
-        client = plain.Producer(
-            {"bootstrap.servers": f"localhost:{server.port}", "broker.address.family": "v4"}
-        )
-        for number, record in enumerate(records):
-            client.produce(name, record, key=str(number % 7), headers={"content-type": media_type})
-        assert client.flush(30) == 0
-
+class TestKafka(KafkaCase):
     @pytest.mark.parametrize("start", ["earliest", "latest"])
     def test_partitions_of_several_brokers(self, server: Server, start: str) -> None:
         """Records with the same key are read in order."""

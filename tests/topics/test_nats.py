@@ -1,55 +1,18 @@
 """The NATS JetStream topic source."""
 
-import socket
-from collections.abc import Sequence
-
 import pytest
 
-from scripts.services import Nats, Server
-from tests.destinations.test_nats import administrator
-from tests.support.brokers.reading import (
-    OPERATOR,
-    STRUCTURED,
-    Topics,
-    event,
-    let_claims_lapse,
-    until,
-    worker,
-    written,
-)
-from tests.support.timeouts import TIMEOUT_SECONDS
+from scripts.services import Server
+from tests.support.brokers.nats import administrator
+from tests.support.brokers.nats_topics import JetStreamCase, publish
+from tests.support.brokers.reading import OPERATOR, event, let_claims_lapse, until, worker, written
 from webhooks_app.models import OutboxEntry, TopicSubscription
 from webhooks_app.topics.subscriptions import delete_subscription
 
 pytestmark = pytest.mark.django_db(transaction=True)
 
 
-# The permissions that the documentation lists as required.
-USERS = """
-authorization { users: [
-  { user: admin, password: admin }
-  { user: shop, password: hunter2, permissions: { publish: ["$JS.API.>", "$JS.ACK.>"], subscribe: "_INBOX.>" }
-  }
-] }
-"""
-
-
-class TestJetStream(Topics):
-    kind = "nats"
-    login = {"username": "shop", "password": "hunter2"}
-
-    @classmethod
-    def start(cls) -> Server:
-        return Nats(USERS)
-
-    def make(self, server: Server, name: str) -> str:
-        with administrator(server) as ask:
-            ask(f"STREAM.CREATE.{name}", {"name": name, "subjects": [name, f"{name}.>"]})
-        return f"nats://localhost:{server.port}/{name}"
-
-    def add(self, server: Server, name: str, records: Sequence[bytes], media_type: str = STRUCTURED) -> None:
-        _publish(server, name, f"Content-Type: {media_type}", records)
-
+class TestJetStream(JetStreamCase):
     def test_every_matching_stream_is_read(self, server: Server) -> None:
         def add_stream(region: str) -> None:
             with administrator(server) as ask:
@@ -86,7 +49,7 @@ class TestJetStream(Topics):
     def test_attributes_are_found_among_other_headers(self, server: Server) -> None:
         self.subscribe(self.make(server, "headers"))
         headers = "CE-Type:a.b|Status: 503|ce-id: 1|X-ce-type: c.d|Ce-Source: /shop|ce-specversion: 1.0"
-        _publish(server, "headers", headers.replace("|", "\r\n"), [b'{"n":1}'])
+        publish(server, "headers", headers.replace("|", "\r\n"), [b'{"n":1}'])
         with worker():
             until(lambda: written() == [1])
         assert OutboxEntry.objects.get().type == "a.b"
@@ -119,25 +82,9 @@ class TestJetStream(Topics):
                 "subject": "B%C3%BC",
             }
             headers = "\r\n".join(f"ce-{name}: {value}" for name, value in attributes.items())
-            _publish(server, "below.b", headers, [b'{"n": 1}'])
+            publish(server, "below.b", headers, [b'{"n": 1}'])
             until(lambda: written() == [1])
         entry = OutboxEntry.objects.get()
         assert (entry.type, entry.subject) == ("a.b", "Bü")
         with administrator(server) as ask:
             assert ask(f"CONSUMER.INFO.below.{subscription.public_id}")["num_ack_pending"] == 0
-
-
-def _publish(server: Server, subject: str, headers: str, bodies: Sequence[bytes]) -> None:
-    head = f"NATS/1.0\r\n{headers}\r\n\r\n".encode()
-    with socket.create_connection(("127.0.0.1", server.port), TIMEOUT_SECONDS) as connection:
-        stream = connection.makefile("rb")
-        connection.sendall(b'CONNECT {"headers": true, "user": "admin", "pass": "admin"}\r\n')
-        connection.sendall(b"SUB stored 1\r\n")
-        for body in bodies:
-            sizes = f"{len(head)} {len(head) + len(body)}"
-            connection.sendall(f"HPUB {subject} stored {sizes}\r\n".encode("latin-1") + head + body + b"\r\n")
-        # The stream stores and timestamps a message asynchronously, and then acknowledges it.
-        acknowledgments = (line for line in stream if line.startswith(b"{"))
-        for _ in bodies:
-            assert b'"error"' not in next(acknowledgments)
-        stream.close()

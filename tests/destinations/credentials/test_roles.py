@@ -11,9 +11,9 @@ from uuid import uuid4
 import pytest
 
 from scripts.servers.aws import Aws
-from tests.destinations.conformance import Conformance, Tunnel, event, send
-from tests.destinations.test_aws import client
 from tests.support.api.client import errors
+from tests.support.brokers.aws import client
+from tests.support.brokers.conformance import Conformance, Tunnel, event, send
 from tests.support.credentials import deliver, get_cause, http_server, register, retry
 from webhooks_app import endpoints
 from webhooks_app.core.errors.services.aws import STS_ERRORS

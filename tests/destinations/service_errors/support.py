@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Any, NamedTuple
 
-from tests.destinations.conformance import Conformance, event, send
+from tests.support.brokers.conformance import Conformance, event, send
 from tests.support.brokers.reading import OPERATOR
 from webhooks_app.core.errors.causes import explain_failure
 from webhooks_app.core.retries.policies import STANDARD

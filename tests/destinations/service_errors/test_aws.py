@@ -2,9 +2,7 @@
 
 import pytest
 
-from tests.destinations.conformance import Conformance, errors, event, send
-from tests.destinations.test_aws import KEYS
-from tests.destinations.test_aws_responses import (
+from tests.destinations.aws_responses import (
     EVENTS,
     KINESIS,
     S3,
@@ -15,6 +13,8 @@ from tests.destinations.test_aws_responses import (
     as_xml,
     json_response,
 )
+from tests.support.brokers.aws import KEYS
+from tests.support.brokers.conformance import Conformance, errors, event, send
 from webhooks_app.core.errors.causes import explain_failure
 from webhooks_app.destinations import https
 from webhooks_app.destinations.aws_roles import loader

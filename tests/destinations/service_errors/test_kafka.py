@@ -4,8 +4,8 @@ import pytest
 from kafka import errors as library_errors
 
 from scripts.services import Kafka
-from tests.destinations.conformance import Conformance, errors, event, send
 from tests.support.brokers import reading
+from tests.support.brokers.conformance import Conformance, errors, event, send
 from tests.support.plugins.servers import private
 from webhooks_app.core.errors.services.kafka import ERRORS
 from webhooks_app.destinations.kafka_cluster import Cluster

@@ -6,11 +6,11 @@ from contextlib import contextmanager
 import pytest
 
 from scripts.services import Nats
-from tests.destinations.conformance import Conformance, errors, event, send
-from tests.destinations.test_nats import administrator
 from tests.support.brokers import reading
+from tests.support.brokers.conformance import Conformance, errors, event, send
+from tests.support.brokers.nats import administrator
+from tests.support.brokers.nats_topics import publish
 from tests.support.plugins.servers import requires
-from tests.topics.test_nats import _publish as publish
 from webhooks_app.core.errors.services.nats import ERRORS
 from webhooks_app.destinations.config import Login
 from webhooks_app.topics.subscriptions import create_subscription

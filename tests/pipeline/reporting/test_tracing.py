@@ -14,7 +14,7 @@ from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 from opentelemetry.trace import SpanKind, StatusCode
 
-from tests.pipeline.test_loopback import endpoint_at, serve
+from tests.pipeline.loopback import endpoint_at, serve
 from tests.support.actions.builders import OPERATOR
 from tests.support.net.servers import OK, Server, answers
 from tests.support.pipeline.driving import committed, committed_in_both, run_pipeline, waiting

@@ -6,7 +6,8 @@ from tests.support.pipeline.driving import claim, send
 from tests.support.pipeline.factories import EndpointFactory, PartnerFactory, TenantFactory, emit_for
 from tests.support.pipeline.receiver import Receiver
 from tests.support.plans import explained
-from webhooks_app.models import Delivery, Endpoint
+from webhooks_app import endpoints
+from webhooks_app.models import Delivery, Endpoint, EndpointState
 from webhooks_app.models.delivery import QUEUED_PRIORITIES
 from webhooks_app.pipeline.scheduling.scheduler_state import inline_state
 from webhooks_app.worker import inline
@@ -45,8 +46,38 @@ def test_backlog_of_one_tenant_does_not_delay_another(owner: str, priority: int,
     assert len(receiver.requests) == len(set(receiver.ids())) == 312
 
 
+def count_requests_until(endpoint: Endpoint, event_ids: list[str], receiver: Receiver) -> int:
+    """Send the endpoint's deliveries until these events have arrived, and return the number of requests."""
+    while Delivery.objects.filter(endpoint=endpoint, event__public_id__in=event_ids, state="pending"):
+        lease = claim(endpoint)
+        assert lease.deliveries
+        send(lease)()
+    return len(receiver.to(endpoint))
+
+
+def test_replayed_backlog_of_one_tenant_does_not_delay_another(receiver: Receiver):
+    source, loud, quiet = shared()
+    event_ids = [event.id for event in (*emit_for(loud, 288), *emit_for(quiet, 12))]
+    inline.fan_out()
+    target, _, _ = shared()
+    for start in range(0, 300, 100):
+        endpoints.replay(source, event_ids[start : start + 100], to=target)
+    assert count_requests_until(target, event_ids[-12:], receiver) <= 150
+
+
+def test_dead_letters_of_one_tenant_do_not_delay_another(receiver: Receiver):
+    target, loud, quiet = shared(events=[])
+    source, _, _ = shared(dead_letter_to=target.public_id)
+    event_ids = [event.id for event in (*emit_for(loud, 288), *emit_for(quiet, 12))]
+    inline.fan_out()
+    EndpointState.objects.filter(endpoint=source).update(enabled=False)
+    inline.deliver([source.pk])
+    assert Delivery.objects.filter(endpoint=target).count() == 300
+    assert count_requests_until(target, event_ids[-12:], receiver) <= 150
+
+
 def test_deliveries_without_round_robin_key_are_not_starved(receiver: Receiver):
-    """Older releases and replays create such deliveries."""
+    """Older releases create such deliveries."""
     endpoint, loud, quiet = shared()
     old = {each.id for each in emit_for(quiet, 5)}
     inline.fan_out()

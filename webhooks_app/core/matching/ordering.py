@@ -1,4 +1,4 @@
-"""The rule that decides which events are numbered and ordered together.
+"""The rules that decide which events are numbered and ordered together, and how tenants take turns.
 
 In this module, "owner" means the sequence owner: the object passed as `emit(owner=...)`, whose events are
 numbered consecutively. It is identified by a kind and an ID, and is unrelated to the owner of an endpoint.
@@ -6,6 +6,7 @@ numbered consecutively. It is identified by a kind and an ID, and is unrelated t
 
 import hashlib
 from typing import Final
+from zlib import crc32
 
 # The owner kind of events that have a subject but no owner. It cannot collide with a kind from a caller of
 # `emit()`, because those must not be empty. The outbox entry of such an event has this kind, and no owner ID,
@@ -38,3 +39,12 @@ def ordering_owner(
     if owner_id is None and subject is not None and by_subject:
         return subject_owner(subject, environment)
     return owner_kind, owner_id
+
+
+def get_turn(tenant_id: str | None) -> int:
+    """Return a tenant's round-robin key: a hash of its ID, shifted to fit a signed 32-bit column.
+
+    An endpoint that serves several tenants alternates between their deliveries by this key. Tenants whose
+    hashes collide are treated as one tenant.
+    """
+    return crc32((tenant_id or "").encode()) >> 1

@@ -27,9 +27,10 @@ JOIN webhooks_app_endpoint t ON t.public_id = e.dead_letter_to AND t.deleted_at 
 WHERE e.id IN %(ids)s"""
 
 _LETTER_TYPES: Final = {"target": "bigint", "event": "bigint", "failed": "bigint", "attributes": "text"}
-_INSERT: Final = f"""INSERT INTO webhooks_app_delivery (endpoint_id, event_id, position, priority,
+# The target has the same owner as the endpoint that failed, so it needs the same `turn`.
+_INSERT: Final = f"""INSERT INTO webhooks_app_delivery (endpoint_id, event_id, position, priority, turn,
 occurred_at, due_at, started_at, dead_letter, delayed_until, {INITIAL_COLUMNS})
-SELECT v.target, v.event, 0, {RETRY}, d.occurred_at, %(now)s, %(now)s, v.attributes,
+SELECT v.target, v.event, 0, {RETRY}, d.turn, d.occurred_at, %(now)s, %(now)s, v.attributes,
 CASE WHEN d.debounce_key IS NULL THEN d.delayed_until END, {INITIAL_VALUES} FROM %(letters)s
 JOIN webhooks_app_delivery d ON d.id = v.failed
 WHERE d.dead_letter IS NULL AND d.id IN %(ids)s ORDER BY v.target, v.event, v.failed

@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Final
 
+from ...core.matching.ordering import get_turn
 from ...core.states import SUPERSEDED
 from ...db.dialect import get_column_types
 from ...db.transactions import Tx
@@ -30,12 +31,21 @@ class QueueItem:
     occurred_at: datetime
     expires_at: datetime | None
     deliver_at: datetime | None = None
+    tenant_id: str | None = None
 
     @classmethod
     def from_event(cls, event: Event, ordering: str, delivery_id: int | None) -> "QueueItem":
         """Build the item for an event at an endpoint with this ordering mode."""
         lane = get_lane(ordering, event)
-        return cls(event.pk, delivery_id, lane, event.occurred_at, event.expires_at, event.deliver_at)
+        return cls(
+            event.pk,
+            delivery_id,
+            lane,
+            event.occurred_at,
+            event.expires_at,
+            event.deliver_at,
+            event.tenant_id,
+        )
 
 
 @dataclass(frozen=True, slots=True)
@@ -128,12 +138,14 @@ def _reopen(
 
 
 _INSERT_COLUMN_TYPES: Final = get_column_types(
-    Delivery, "endpoint_id, event_id, position, lane, priority, occurred_at, expires_at, delayed_until"
+    Delivery, "endpoint_id, event_id, position, lane, priority, occurred_at, expires_at, delayed_until, turn"
 )
+# As in fan-out, only an endpoint that serves several tenants gets a `turn`, which costs an index entry.
 # `WHERE TRUE` keeps SQLite from reading ON CONFLICT as a join condition.
 _CREATE: Final = f"""INSERT INTO webhooks_app_delivery (endpoint_id, event_id, position, lane, priority,
-occurred_at, expires_at, delayed_until, due_at, started_at, {INITIAL_COLUMNS})
+occurred_at, expires_at, delayed_until, turn, due_at, started_at, {INITIAL_COLUMNS})
 SELECT endpoint_id, event_id, position, lane, priority, occurred_at, expires_at, delayed_until,
+CASE WHEN (SELECT e.tenant_id IS NULL FROM webhooks_app_endpoint e WHERE e.id = %(endpoint)s) THEN turn END,
 %(now)s, %(now)s, {INITIAL_VALUES} FROM %(rows)s WHERE TRUE
 ON CONFLICT (endpoint_id, event_id) DO NOTHING RETURNING id"""
 
@@ -158,13 +170,15 @@ def _create(
             item.occurred_at,
             item.expires_at,
             item.deliver_at,
+            get_turn(item.tenant_id),
         )
         for item in sorted(items, key=lambda item: item.event_id)
         if item.delivery_id is None
     ]
     if not rows:
         return []
-    tx.execute(_CREATE, {"now": now, "rows": tx.dialect.values_table(_INSERT_COLUMN_TYPES, rows)})
+    values = tx.dialect.values_table(_INSERT_COLUMN_TYPES, rows)
+    tx.execute(_CREATE, {"now": now, "endpoint": endpoint_id, "rows": values})
     return [delivery_id for (delivery_id,) in tx.fetchall()]
 
 

@@ -5,9 +5,9 @@ from dataclasses import dataclass
 from datetime import datetime
 from operator import itemgetter
 from typing import Any, NamedTuple
-from zlib import crc32
 
 from ...core.matching.debounce import get_debounce_key, get_quiet_end
+from ...core.matching.ordering import get_turn
 from ...core.matching.subscriptions import ATTEMPT_EXHAUSTED, EventAttributes
 from ...db.dialect import get_column_types
 from ...db.transactions import Tx
@@ -89,10 +89,7 @@ def write_deliveries(
         item = event.item
         lanes = _get_lanes(event, subscribers.orderings) if subscribers.orderings else {}
         waits = _get_waits(event, subscribers.quiet_seconds, now)
-        # `turn` is the tenant's round-robin key: a hash of the tenant ID, shifted to fit a signed 32-bit
-        # column. An endpoint that serves several tenants alternates between their deliveries by this key.
-        # Tenants whose hashes collide are treated as one tenant.
-        turn = crc32((item.attributes.tenant_id or "").encode()) >> 1
+        turn = get_turn(item.attributes.tenant_id)
         unordered_priority = BULK if item.is_bulk else LIVE
         for endpoint_id in event.endpoint_ids:
             lane = lanes.get(endpoint_id)

@@ -71,6 +71,9 @@ def queue(
     `include_delivered`. An event is skipped if another transaction has created its delivery meanwhile.
     Ordered deliveries get the ORDERED priority instead of `priority`. A delayed event still waits for its
     time, and debouncing applies again.
+
+    The retry schedule restarts even for a pending delivery, which could otherwise be exhausted by the first
+    failure after its replay.
     """
     if not items:
         return 0

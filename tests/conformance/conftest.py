@@ -3,7 +3,6 @@
 from collections.abc import Callable, Iterator
 from datetime import datetime, timedelta
 from itertools import count
-from math import inf
 from typing import Any
 
 import pytest
@@ -18,7 +17,6 @@ from tests.support.stalls import ignore_stalls
 from webhooks_app.db import transactions as path_clock
 from webhooks_app.destinations import https
 from webhooks_app.models import Endpoint
-from webhooks_app.net import tls
 from webhooks_app.pipeline import publisher
 from webhooks_app.pipeline.work import Lease
 
@@ -69,12 +67,6 @@ def consumer(certificate: Any) -> Iterator[Consumer]:
     instance = Consumer(Server, certificate)
     yield instance
     instance.server.close()
-
-
-@pytest.fixture(autouse=True)
-def _ignore_handshake_cost(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A garbage collection during a handshake counts as its CPU time, and would block the following tests."""
-    monkeypatch.setattr(tls, "MAX_HANDSHAKE_CPU_SECONDS", inf)
 
 
 @pytest.fixture(autouse=True)

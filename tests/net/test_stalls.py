@@ -1,7 +1,9 @@
 """Time during which the sender is not listening is not charged to the receiver."""
 
 import ctypes
+import gc
 import socket
+import ssl
 import sys
 import threading
 import time
@@ -130,6 +132,38 @@ def test_connection_survives_a_pause_of_the_loops_thread(serve, transport_to, au
     server = serve(answers(OK), context=authority.context(HOST))
     result = transport_to(server).post(request_to(server))
     assert (result.error, result.detail) == ("", "")
+
+
+class SlowGarbage:
+    """An unreachable cycle whose collection takes more CPU time than any connection is allowed."""
+
+    def __init__(self):
+        self.cycle = self
+
+    def __del__(self):
+        until = time.thread_time() + watchdog.MAX_BLOCKED_SECONDS + 2 * watchdog.CHECK_INTERVAL_SECONDS
+        while time.thread_time() < until:
+            pass
+
+
+def test_garbage_collection_during_a_handshake_is_not_charged_to_the_receiver(
+    serve, transport_to, authority, monkeypatch
+):
+    garbage = [SlowGarbage()]
+
+    def collect():
+        if garbage:
+            garbage.clear()
+            gc.collect()
+
+    do_handshake = ssl.SSLObject.do_handshake
+    monkeypatch.setattr(ssl.SSLObject, "do_handshake", lambda tls: (collect(), do_handshake(tls)))
+    run_inside_libcurl(monkeypatch, collect)
+    servers = [serve(answers(OK), context=authority.context(HOST)) for _ in range(2)]
+    transport = transport_to(*servers)
+    results = [transport.post(request_to(server)) for server in servers]
+    assert not garbage
+    assert [(result.error, result.detail) for result in results] == [("", "")] * 2
 
 
 @only_curl

@@ -206,8 +206,6 @@ class TestHostileHandshakes:
         self, serve, transport_to, authority, monkeypatch
     ):
         monkeypatch.setattr(tls, "MAX_HANDSHAKE_CPU_SECONDS", 0.025)
-        # The block lasts for several seconds, and must not affect later tests.
-        monkeypatch.setattr(tls._throttles, "present", None)
         slow = serve(handshake_with(SLOW_CERTIFICATE))
         good = serve(answers(OK), context=authority.context(HOST))
         transport = transport_to(slow, good)

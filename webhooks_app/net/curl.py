@@ -16,7 +16,7 @@ from concurrent.futures import Future
 from contextlib import suppress
 from functools import lru_cache, partial
 from math import inf
-from time import monotonic, pthread_getcpuclockid, thread_time
+from time import clock_gettime, monotonic, pthread_getcpuclockid
 from typing import Any, Final, TypeAlias
 from weakref import finalize
 
@@ -25,6 +25,7 @@ import pycurl
 from ..core.addresses.ssrf import Refused, Target
 from ..core.states import AttemptResult
 from ..exceptions import OutOfResources
+from ..runtime.cpu_time import CpuTimer
 from ..runtime.process import PerProcess, protect_from_forks
 from . import guard, tls, watchdog
 from .expiry import Deadlines
@@ -104,8 +105,8 @@ class Loop:
             finalize(self, each.close).atexit = False
         self._poll.register(self._wakeup_reader.fileno(), select.EPOLLIN)
         self._timer_at: float | None = None
-        # For the watchdog: the socket that libcurl is processing, the thread's CPU clock and its start value.
-        self.active_socket: tuple[int, int, float] | None = None
+        # For the watchdog: the socket that libcurl is processing, the thread's CPU timer and its start value.
+        self.active_socket: tuple[int, CpuTimer, float] | None = None
         watchdog.watch_loop(self)
         protect_from_forks(self)
         self._multi, self._multi_created_at = self._new_multi(), monotonic()
@@ -156,7 +157,8 @@ class Loop:
             seconds = min(seconds, MAX_UNOBSERVED_SECONDS)
         until = min(now + seconds, self._timer_at or inf, self._deadlines.earliest())
         if events := self._wait_for_events(0.0 if self._calls else max(0.0, until - now)):
-            self._handle_events(events)
+            with CpuTimer(partial(clock_gettime, pthread_getcpuclockid(threading.get_ident()))) as timer:
+                self._handle_events(events, timer)
         while self._calls:
             self._calls.popleft()()
         if self._timer_at is not None and self._timer_at <= monotonic():
@@ -339,10 +341,9 @@ class Loop:
         transfer.failure = failure
         self._calls.append(partial(self._finish_transfer, transfer, 0, ""))
 
-    def _handle_events(self, events: list[tuple[int, int]]) -> None:
+    def _handle_events(self, events: list[tuple[int, int]], timer: CpuTimer) -> None:
         """Let libcurl process the sockets that are ready."""
-        cpu_clock = pthread_getcpuclockid(threading.get_ident())
-        cpu_time = thread_time()
+        cpu_time = timer.read()
         for fd, event_mask in events:
             if fd == self._wakeup_reader.fileno():
                 with suppress(BlockingIOError):
@@ -361,10 +362,10 @@ class Loop:
             if self._event_counts[fd] > MAX_SOCKET_EVENTS:
                 self._abort_connection(fd, origin, "too_large")
                 continue
-            self.active_socket = fd, cpu_clock, cpu_time
+            self.active_socket = fd, timer, cpu_time
             self._multi.socket_action(fd, ready)
             self.active_socket = None
-            previous_cpu_time, cpu_time = cpu_time, thread_time()
+            previous_cpu_time, cpu_time = cpu_time, timer.read()
             if cpu_time - previous_cpu_time > tls.MAX_HANDSHAKE_CPU_SECONDS:
                 self._abort_connection(
                     fd,

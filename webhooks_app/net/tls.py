@@ -14,9 +14,10 @@ from collections.abc import Callable
 from functools import lru_cache
 from tempfile import NamedTemporaryFile
 from threading import Lock
-from time import monotonic, thread_time
+from time import monotonic
 from typing import Any
 
+from ..runtime.cpu_time import CpuTimer
 from ..runtime.process import PerProcess
 from .local_faults import report_local_fault
 from .request import Certificates
@@ -90,16 +91,17 @@ class GuardedTLSSocket(GuardedSocket):
         try:
             if monotonic() < throttle.blocked_until:
                 raise HandshakeRefused("handshake_too_costly")
-            cpu_time_before = thread_time()
-            try:
-                self._tls.do_handshake()
-                return True
-            except ssl.SSLWantReadError:
-                return False
-            finally:
-                cpu_seconds = thread_time() - cpu_time_before
-                if cpu_seconds > MAX_HANDSHAKE_CPU_SECONDS:
-                    throttle.blocked_until = monotonic() + cpu_seconds * PENALTY_FACTOR
+            with CpuTimer() as timer:
+                cpu_time_before = timer.read()
+                try:
+                    self._tls.do_handshake()
+                    return True
+                except ssl.SSLWantReadError:
+                    return False
+                finally:
+                    cpu_seconds = timer.read() - cpu_time_before
+                    if cpu_seconds > MAX_HANDSHAKE_CPU_SECONDS:
+                        throttle.blocked_until = monotonic() + cpu_seconds * PENALTY_FACTOR
         finally:
             throttle.lock.release()
             self._flush()

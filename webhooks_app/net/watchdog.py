@@ -60,9 +60,9 @@ class _Watchdog:
             active_socket = loop.active_socket
             if active_socket is None:
                 continue
-            fd, cpu_clock, started_at = active_socket
+            fd, timer, started_at = active_socket
             with suppress(OSError):  # The loop's thread may have exited, or closed the socket.
-                is_blocked = time.clock_gettime(cpu_clock) - started_at > MAX_BLOCKED_SECONDS
+                is_blocked = timer.read() - started_at > MAX_BLOCKED_SECONDS
                 if is_blocked and loop.active_socket is active_socket:
                     with socket.socket(fileno=os.dup(fd)) as connection:
                         connection.shutdown(socket.SHUT_RDWR)

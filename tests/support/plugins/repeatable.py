@@ -19,6 +19,14 @@ def new_scheduler_state() -> None:
 
 
 @pytest.fixture(autouse=True)
+def unblocked_handshakes() -> None:
+    """Forget the owners that an earlier test's expensive TLS handshake has blocked."""
+    from webhooks_app.net import tls
+
+    tls._throttles.present = None
+
+
+@pytest.fixture(autouse=True)
 def seeded_pipeline(request: pytest.FixtureRequest) -> Iterator[None]:
     """Give a test the same retry jitter and round-robin offsets in every run."""
     from webhooks_app.ids import new_lease_token

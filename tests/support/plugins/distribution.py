@@ -23,6 +23,8 @@ TOGETHER = (
     "tests/topics/",
 )
 EARLY = 0.7  # The fraction of the run within which all slow tests start.
+# Python's default is 700 or 2,000, which makes most collections visit objects that a test is still using.
+ALLOCATIONS_PER_COLLECTION = 20_000
 
 
 class Scheduler(LoadScopeScheduling):
@@ -55,6 +57,7 @@ def pytest_collection() -> Iterator[object]:
         return (yield)
     finally:
         gc.freeze()
+        gc.set_threshold(ALLOCATIONS_PER_COLLECTION)
         gc.enable()
 
 

@@ -1,4 +1,4 @@
-"""Truncate tables that rolled-back tests have bloated.
+"""Truncate the tables that committing tests have used, or that rolled-back tests have bloated.
 
 PostgreSQL keeps dead rows until a vacuum. They would slow down later tests and change their query plans.
 """
@@ -15,6 +15,10 @@ _TABLES = """
 SELECT quote_ident(relname), pg_relation_size(oid) FROM pg_class
 WHERE relkind = 'r' AND relnamespace = 'public'::regnamespace AND relname LIKE 'webhooks\\_app\\_%'
 """
+# The tables that have been written to or analyzed since they were last truncated.
+_USED_TABLES = """
+SELECT relname FROM pg_class WHERE relname = ANY(%s) AND (pg_relation_size(oid) > 0 OR reltuples >= 0)
+"""
 
 
 @pytest.hookimpl(wrapper=True)
@@ -26,6 +30,28 @@ def pytest_runtest_teardown(item: pytest.Item) -> Iterator[None]:
             for each in connections.all(initialized_only=True):
                 if each.vendor == "postgresql" and each.connection is not None:
                     empty_tables(each, MAX_TABLE_BYTES)
+
+
+@pytest.fixture(scope="session", autouse=True)
+def _flush_only_used_tables() -> Iterator[None]:
+    """Make Django's flush after a test skip the unused tables, because truncating creates new files."""
+    if connection.vendor != "postgresql":
+        yield
+        return
+    operations = type(connection.ops)
+    sql_flush = operations.sql_flush
+
+    def flush_used(ops, style, tables, *, reset_sequences=False, allow_cascade=False):
+        if not reset_sequences:
+            with ops.connection.cursor() as cursor:
+                cursor.execute(_USED_TABLES, [list(tables)])
+                tables = [name for (name,) in cursor.fetchall()]
+            allow_cascade = True  # An unused table can refer to a used one.
+        return sql_flush(ops, style, tables, reset_sequences=reset_sequences, allow_cascade=allow_cascade)
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(operations, "sql_flush", flush_used)
+        yield
 
 
 @pytest.fixture

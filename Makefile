@@ -3,7 +3,7 @@
 
 SHELL := /bin/bash
 .DEFAULT_GOAL := help
-.PHONY: help demo test test-fast browser chaos bench lint matrix docs clean setup
+.PHONY: help demo test-fast test test-rest test-all browser chaos bench lint matrix docs clean setup
 
 VERSION_CHECK = import sys; sys.exit(sys.version_info < (3, 11))
 PYTHON ?= $(shell for each in python3 python3.14 python3.13 python3.12 python3.11; do \
@@ -18,11 +18,17 @@ help: ## List the targets
 demo: $(DEMO_STAMP) ## Run an example shop with a worker and receivers (ONCE=1 exits at the end)
 	@$(RUN) manage.py webhooks_demo $(if $(ONCE),--once)
 
-test: $(STAMP) ## Run the test suite with temporary servers (ARGS="tests/core -k retry" selects tests)
+test-fast: $(STAMP) ## Test the rules and the delivery pipeline, without servers
+	@$(RUN) -m scripts.test --fast $(ARGS)
+
+test: $(STAMP) ## Run the everyday tests with PostgreSQL and Redis (ARGS="tests/core -k retry" selects any tests)
 	@$(RUN) -m scripts.test $(ARGS)
 
-test-fast: $(STAMP) ## Run the everyday tests in about a minute, without servers
-	@$(RUN) -m scripts.test --fast $(ARGS)
+test-rest: $(STAMP) ## Run the other tests: brokers, MySQL, host projects, upgrades, slow tests and SQLite
+	@$(RUN) -m scripts.test --rest $(ARGS)
+
+test-all: $(STAMP) ## Run both test and test-rest
+	@$(RUN) -m scripts.test --all $(ARGS)
 
 browser: $(STAMP) ## Test the admin and portal in Chromium (PICTURES=1 updates the screenshots)
 	@$(RUN) -m scripts.test -m browser tests/browser $(ARGS)

@@ -1,7 +1,8 @@
-"""The test runner: `python -m scripts.test [--fast] [pytest arguments]`.
+"""The test runner: `python -m scripts.test [--fast | --rest | --all] [pytest arguments]`.
 
-Without arguments, it runs every test on PostgreSQL and repeats the database tests on SQLite. With pytest
-arguments, it runs pytest once. `--fast` runs a subset that needs no servers.
+Without an option, it runs the everyday tests on PostgreSQL, or whichever tests the pytest arguments select.
+`--rest` runs the other tests and repeats the database tests on SQLite, and `--all` does both. `--fast` runs a
+subset that needs no servers. Each test's duration and outcome are written to `build/tests`.
 
 Tests that need a missing program are skipped and listed at the end. With CI=true, a missing server fails
 the run.
@@ -15,23 +16,30 @@ import shutil
 import subprocess
 import sys
 import tempfile
+import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import IO
 
 from scripts import packages
+from scripts.results import RESULTS_VARIABLE, Run, read_results, summarize
 from scripts.services import PACKAGES, Postgres, Redis, Server, install_missing
 
 ROOT = Path(__file__).resolve().parent.parent
+RESULTS = ROOT / "build" / "tests"
 NO_TESTS = 5  # pytest's exit code when it collects no tests.
 # Prefixes of the skip reasons for missing programs. An optional skip never fails the run.
 REQUIRED, OPTIONAL = "not run: ", "not run, optional: "
-WORKERS = str(min(3, (os.cpu_count() or 1) + 1))
+PARALLEL = ("-n", str(min(3, (os.cpu_count() or 1) + 1)), "--dist", "loadgroup")
 # Always cache bytecode, because hundreds of processes import the same modules.
 NO_BYTECODE_VARIABLE = "PYTHONDONTWRITEBYTECODE"
 # All test processes in a run share one hash seed, which changes between runs.
 HASH_SEED = {"PYTHONHASHSEED": os.environ.get("PYTHONHASHSEED", str(random.randrange(1, 2**32)))}
+ON_SQLITE = {"TEST_DATABASE_URL": ""}
+# `tests/support/plugins/tiers.py` decides which tests have the `rest` marker.
+EVERYDAY_MARKS = "not rest and not chaos and not browser"
+REST_MARKS = "rest and not chaos and not browser"
 SQLITE_MARKS = "not pg and not e2e and not chaos and not wheel and not hosts and not once"
 # The tests of the layers that contain SQL. Higher layers behave the same on every database.
 SQLITE_TESTS = (
@@ -49,8 +57,14 @@ SQLITE_TESTS = (
     "tests/pipeline",
     "tests/worker",
 )
-FAST_MARKS = "not pg and not e2e and not chaos and not wheel and not hosts and not browser and not long"
-FAST_TESTS = ("tests/core", "tests/actions", "tests/management", "tests/ops", "tests/events")
+FAST_MARKS = f"{EVERYDAY_MARKS} and not pg"
+FAST_TESTS = (
+    "tests/actions/test_erase.py",
+    "tests/actions/test_run_jobs.py",
+    "tests/core",
+    "tests/events/test_emit.py",
+    "tests/pipeline",
+)
 # The Debian package of each program that runs a sample from the documentation. These tests are optional.
 LANGUAGES = {"php-cli": "php", "ruby": "ruby", "golang-go": "go"}
 # A skip reason names the Debian packages that it needs, as in "(packages nodejs and npm)".
@@ -73,12 +87,20 @@ def servers(names: Sequence[str]) -> Iterator[dict[str, str]]:
         yield {variable: server.url for variable, server in selected}
 
 
-def pytest(arguments: Sequence[str], environment: Mapping[str, str], out: IO[bytes] | None = None) -> int:
-    """Run pytest, write its output to `out`, and return its exit code."""
-    command = [sys.executable, "-m", "pytest", *arguments]
-    variables = {**os.environ, **environment}
-    variables.pop(NO_BYTECODE_VARIABLE, None)
-    return subprocess.run(command, cwd=ROOT, env=variables, stdout=out, stderr=out, check=False).returncode
+def pytest(
+    name: str, arguments: Sequence[str], variables: Mapping[str, str], out: IO[bytes] | None = None
+) -> Run:
+    """Run pytest, and write its output to `out`. The results are kept in a file named after the run."""
+    RESULTS.mkdir(parents=True, exist_ok=True)
+    path = RESULTS / f"{name}.tsv"
+    path.write_text("")
+    environment = {**os.environ, **HASH_SEED, **variables, RESULTS_VARIABLE: str(path)}
+    environment.pop(NO_BYTECODE_VARIABLE, None)
+    # This script's summary replaces pytest's, which has a line for each failure and skip.
+    command = [sys.executable, "-m", "pytest", "-rN", *arguments]
+    started = time.monotonic()
+    process = subprocess.run(command, cwd=ROOT, env=environment, stdout=out, stderr=out, check=False)
+    return Run(name, process.returncode, time.monotonic() - started, read_results(path))
 
 
 def expand_paths(patterns: Sequence[str]) -> list[str]:
@@ -86,38 +108,67 @@ def expand_paths(patterns: Sequence[str]) -> list[str]:
     return sorted(str(path.relative_to(ROOT)) for pattern in patterns for path in ROOT.glob(pattern))
 
 
-def run_fast(arguments: Sequence[str]) -> int:
-    """Run the everyday subset on SQLite, and return the exit code."""
+def run_fast(arguments: Sequence[str]) -> Run:
+    """Run the rules and the delivery pipeline on SQLite."""
     options = ["-q", "-n", "auto", "--maxprocesses", "4", "-m", FAST_MARKS]
-    return pytest([*options, *expand_paths(FAST_TESTS), *arguments], {**HASH_SEED, "TEST_DATABASE_URL": ""})
+    return pytest("fast", [*options, *expand_paths(FAST_TESTS), *arguments], ON_SQLITE)
 
 
-def run_all(names: Sequence[str], variables: Mapping[str, str]) -> list[int]:
-    """Run all tests on PostgreSQL and the SQLite subset in a parallel process. Return the exit codes.
+def run_everyday(arguments: Sequence[str], urls: Mapping[str, str]) -> Run:
+    """Run the tests that need at most PostgreSQL and Redis and are not slow."""
+    return pytest("everyday", ["-q", *PARALLEL, "-m", EVERYDAY_MARKS, *arguments], urls)
 
-    `names` lists the available servers. `variables` is added to the environment of every test process.
-    """
-    parallel = ["-q", "-n", WORKERS, "--dist", "loadgroup"]
-    if "postgresql" not in names:
-        print("== all tests on SQLite, because PostgreSQL is not installed ==", flush=True)
-        return run_selected(parallel, names, {**variables, "TEST_DATABASE_URL": ""})
-    with tempfile.TemporaryFile() as out, ThreadPoolExecutor() as pool, servers(names) as urls:
-        sqlite_env = {**variables, **urls, "TEST_DATABASE_URL": ""}
-        on_sqlite = pool.submit(
-            pytest, ["-q", "-m", SQLITE_MARKS, *expand_paths(SQLITE_TESTS)], sqlite_env, out
-        )
-        print("== all tests on PostgreSQL ==", flush=True)
-        codes = [pytest(parallel, {**variables, **urls}), on_sqlite.result()]
+
+def run_rest(arguments: Sequence[str], urls: Mapping[str, str]) -> list[Run]:
+    """Run the other tests, while another process repeats the database tests on SQLite."""
+    rest = ["-q", *PARALLEL, "-m", REST_MARKS, *arguments]
+    if not urls["TEST_DATABASE_URL"]:
+        return [pytest("rest", rest, urls)]
+    repeat = ["-q", "-m", SQLITE_MARKS, *expand_paths(SQLITE_TESTS), *arguments]
+    with tempfile.TemporaryFile() as out, ThreadPoolExecutor() as pool:
+        on_sqlite = pool.submit(pytest, "sqlite", repeat, {**urls, **ON_SQLITE}, out)
+        runs = [pytest("rest", rest, urls), on_sqlite.result()]
         print("== database tests on SQLite ==", flush=True)
         out.seek(0)
         print(out.read().decode(errors="replace"), flush=True)
-    return codes
+    return runs
 
 
-def run_selected(arguments: Sequence[str], names: Sequence[str], variables: Mapping[str, str]) -> list[int]:
-    """Run pytest once, on PostgreSQL; return its exit code."""
-    with servers(names) as urls:
-        return [pytest(arguments, {**variables, **urls})]
+def install_languages() -> list[str]:
+    """Install the programs that run the documentation's samples. Return a skip reason for each failure."""
+    missing = [package for package, program in LANGUAGES.items() if shutil.which(program) is None]
+    if not missing or packages.install(missing):
+        return []
+    return [f"{OPTIONAL}samples for {LANGUAGES[package]} (package {package})" for package in missing]
+
+
+def run_with_servers(option: str, arguments: Sequence[str]) -> tuple[list[Run], list[str]]:
+    """Install and start what the tests need. Return the runs, and a skip reason for each missing server."""
+    has_rest = option in {"--rest", "--all"}
+    is_selection = not option and bool(arguments)
+    # For a selection, fixtures start the other servers on demand.
+    required = list(PACKAGES) if has_rest else ["postgresql"] if is_selection else list(SERVERS)
+    missing = install_missing(required)
+    reasons = [f"{REQUIRED}{PACKAGES[package]} is not installed (package {package})" for package in missing]
+    if has_rest:
+        reasons += install_languages()
+    if "postgresql" in missing:
+        print("== on SQLite, because PostgreSQL is not installed ==", flush=True)
+    runs = []
+    with servers([name for name in SERVERS if name in required and name not in missing]) as started:
+        urls = {**ON_SQLITE, **started}
+        if is_selection:
+            runs.append(pytest("selection", arguments, urls))
+        elif option != "--rest":
+            runs.append(run_everyday(arguments, urls))
+        if has_rest:
+            runs += run_rest(arguments, urls)
+    return runs, reasons
+
+
+def is_ci() -> bool:
+    """Return whether this is a run of continuous integration."""
+    return os.environ.get("CI", "").lower() in {"true", "1"}
 
 
 def report(not_run: Sequence[str], codes: Sequence[int]) -> int:
@@ -131,7 +182,7 @@ def report(not_run: Sequence[str], codes: Sequence[int]) -> int:
         print("NOT RUN: pytest found no test", flush=True)
     if failed := next((code for code in codes if code), 0):
         return failed
-    is_strict = os.environ.get("CI", "").lower() in {"true", "1"} and os.environ.get("ALLOW_MISSING") != "1"
+    is_strict = is_ci() and os.environ.get("ALLOW_MISSING") != "1"
     if is_strict and any(not reason.startswith(OPTIONAL) for reason in not_run):
         print("The run fails because CI is set and required tests were skipped.", flush=True)
         return 1
@@ -140,23 +191,16 @@ def report(not_run: Sequence[str], codes: Sequence[int]) -> int:
 
 def main(arguments: Sequence[str]) -> int:
     """Run the tests and return the exit code."""
-    if arguments and arguments[0] == "--fast":
-        return run_fast(arguments[1:])
-    # A partial run needs only the database. Fixtures start the other servers on demand.
-    required = list(PACKAGES)[:1] if arguments else list(PACKAGES)
-    missing = install_missing(required)
-    languages = [package for package, program in LANGUAGES.items() if shutil.which(program) is None]
-    if arguments or (languages and packages.install(languages)):
-        languages = []
-    present = [name for name in SERVERS if name in required and name not in missing]
-    with tempfile.TemporaryDirectory() as folder:
-        skip_log = Path(folder) / "not-run"
-        variables = {**HASH_SEED, "WEBHOOKS_NOT_RUN": str(skip_log)}
-        codes = run_selected(arguments, present, variables) if arguments else run_all(present, variables)
-        skipped = set(skip_log.read_text().splitlines()) if skip_log.exists() else set()
-    reasons = [f"{REQUIRED}{PACKAGES[package]} is not installed (package {package})" for package in missing]
-    reasons += [f"{OPTIONAL}samples for {LANGUAGES[name]} (package {name})" for name in languages]
-    return report(sorted({*reasons, *skipped}), codes)
+    option = arguments[0] if arguments and arguments[0] in {"--fast", "--rest", "--all"} else ""
+    arguments = arguments[1:] if option else arguments
+    runs, reasons = ([run_fast(arguments)], []) if option == "--fast" else run_with_servers(option, arguments)
+    reasons += [
+        result.reason for run in runs for result in run.results if result.reason.startswith("not run")
+    ]
+    print("== summary ==", flush=True)
+    code = report(sorted(set(reasons)), [run.exit_code for run in runs])
+    print(*summarize(runs, show_slowest=is_ci()), sep="\n", flush=True)
+    return code
 
 
 if __name__ == "__main__":

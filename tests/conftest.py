@@ -4,7 +4,6 @@ import os
 import threading
 import time
 from collections.abc import Iterator
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -20,6 +19,8 @@ pytest_plugins = [
     "tests.support.plugins.node_verifier",
     "tests.support.plugins.properties",
     "tests.support.plugins.repeatable",
+    "tests.support.plugins.reports",
+    "tests.support.plugins.tiers",
 ]
 network.install()
 # Enable pytest's detailed assertion messages in shared test code.
@@ -48,15 +49,6 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     for item in items:
         if item.get_closest_marker("pg"):
             item.add_marker(skip)
-
-
-def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
-    """Report to `scripts.test` the tests that were skipped because a dependency is missing."""
-    if notes := os.environ.get("WEBHOOKS_NOT_RUN"):
-        skipped = terminalreporter.stats.get("skipped", [])
-        reasons = {report.longrepr[2].removeprefix("Skipped: ") for report in skipped}
-        with Path(notes).open("a") as out:
-            out.writelines(f"{reason}\n" for reason in reasons if reason.startswith("not run"))
 
 
 @pytest.fixture(autouse=True)

@@ -14,9 +14,21 @@ from scripts.services import PACKAGES, Postgres, RabbitMQ, Redis, Server, Server
 
 
 def requires(package: str) -> pytest.MarkDecorator:
-    """Skip a test that starts its own server if that server's Debian package is not installed."""
-    reason = f"not run: {PACKAGES[package]} is not installed (package {package})"
-    return pytest.mark.skipif(package in missing(), reason=reason)
+    """Mark a test that starts its own server. It is skipped if that Debian package is not installed."""
+    return pytest.mark.requires(package)
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    """Register the marker."""
+    config.addinivalue_line("markers", "requires(package): starts a server from this Debian package")
+
+
+def pytest_itemcollected(item: pytest.Item) -> None:
+    """Skip a test whose server is not installed."""
+    for marker in list(item.iter_markers("requires")):
+        [package] = marker.args
+        reason = f"not run: {PACKAGES[package]} is not installed (package {package})"
+        item.add_marker(pytest.mark.skipif(package in missing(), reason=reason))
 
 
 def private(make: Callable[[], Server]) -> Iterator[Server]:

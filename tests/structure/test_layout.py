@@ -17,6 +17,7 @@ OTHER_FOLDERS = {
     "e2e",
     "ecosystem",
     "hosts",
+    "manual",
     "mysql",
     "project",
     "structure",

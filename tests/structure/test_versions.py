@@ -5,7 +5,7 @@ import tomllib
 import yaml
 
 from noxfile import VERSIONS
-from tests.structure.sources import ROOT
+from tests.support.sources import ROOT
 
 
 def list_classified(prefix):

@@ -11,16 +11,16 @@ from tests.conformance.consumer import HOST, Consumer
 from tests.conformance.driving import SECRET, emit_event
 from tests.conformance.simulation import Simulation
 from tests.support.actions.builders import make_endpoint
+from tests.support.interruptions import ignore_interruptions
 from tests.support.net.servers import Authority, Server
 from tests.support.pipeline.fixtures import Clock
-from tests.support.stalls import ignore_stalls
 from webhooks_app.db import transactions as path_clock
 from webhooks_app.destinations import https
 from webhooks_app.models import Endpoint
 from webhooks_app.pipeline import publisher
 from webhooks_app.pipeline.work import Lease
 
-__all__ = ["ignore_stalls"]
+__all__ = ["ignore_interruptions"]
 
 
 class Still(Clock):

@@ -7,11 +7,11 @@ from typing import Any
 import pytest
 
 from tests.support.brokers.reading import until
-from tests.support.stalls import ignore_stalls
+from tests.support.interruptions import ignore_interruptions
 from webhooks_app.destinations.broker import Connections
 from webhooks_app.destinations.kafka_errors import CLIENT_ID
 
-__all__ = ["ignore_stalls"]
+__all__ = ["ignore_interruptions"]
 
 
 @pytest.fixture(autouse=True)

@@ -1,5 +1,5 @@
 """Fixtures for the tests of the transports."""
 
-from tests.support.net.fixtures import authority, dns, ignore_stalls, serve, transport_to
+from tests.support.net.fixtures import authority, dns, ignore_interruptions, serve, transport_to
 
-__all__ = ["authority", "dns", "ignore_stalls", "serve", "transport_to"]
+__all__ = ["authority", "dns", "ignore_interruptions", "serve", "transport_to"]

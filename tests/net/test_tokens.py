@@ -161,11 +161,11 @@ def test_the_token_url_is_guarded(issuer, transport_to):
 @pytest.mark.parametrize(
     "response",
     [
-        AttemptResult(http_status=200, body=b'{"access_token": "abc"}', stalled_ms=18_000),
-        AttemptResult(error="internal_error", detail="worker_stalled", stalled_ms=18_000),
+        AttemptResult(http_status=200, body=b'{"access_token": "abc"}', interrupted_ms=18_000),
+        AttemptResult(error="internal_error", detail="worker_stalled", interrupted_ms=18_000),
     ],
 )
-def test_stall_during_the_token_request_is_our_failure(response):
+def test_interruption_during_the_token_request_is_our_failure(response):
     client = Client(f"https://{HOST}/stalled-{response.error}", "id", "secret")
     result = run_steps(oauth.send_with_token(request_to(443), client), lambda _: response)
     assert (result.error, result.detail) == ("internal_error", "worker_stalled")

@@ -47,12 +47,12 @@ class TestRedisStreams(Topics):
                 pipeline.xadd(name, {"content-type": media_type, "data": record})
             pipeline.execute()
 
-    @pytest.mark.parametrize("is_stalled", [False, True])
-    def test_silent_broker_is_abandoned(self, is_stalled, server, monkeypatch, caplog):
+    @pytest.mark.parametrize("is_interrupted", [False, True])
+    def test_silent_broker_is_abandoned(self, is_interrupted, server, monkeypatch, caplog):
         """If the worker itself stalled, the subscription shows no error."""
-        name = f"silent-{is_stalled}"
+        name = f"silent-{is_interrupted}"
         monkeypatch.setattr(reading, "OPERATION_TIMEOUT_SECONDS", 2.0)
-        monkeypatch.setattr(Budget, "stalled_seconds", lambda _: float(is_stalled))
+        monkeypatch.setattr(Budget, "interrupted_seconds", lambda _: float(is_interrupted))
         monkeypatch.setattr(claims, "RETRY_DELAY", timedelta())
         with Relay(server.port) as relay:
             self.subscribe(relay.url(self.make(server, name)))
@@ -62,8 +62,8 @@ class TestRedisStreams(Topics):
                 relay.silence()
                 self.add(server, name, [event(2)])
                 until(lambda: written() == [1, 2])
-        assert ("Could not read subscription" in caplog.text) != is_stalled
-        assert ("The worker stalled" in caplog.text) == is_stalled
+        assert ("Could not read subscription" in caplog.text) != is_interrupted
+        assert ("The worker stalled" in caplog.text) == is_interrupted
 
     def test_fields_of_an_entry_are_data(self, server: Server) -> None:
         """The exception is an entry that has a `data` field and headers."""

@@ -88,11 +88,11 @@ class AttemptResult:
         error: One of ``ERRORS``. Empty after a 2xx response or a broker's durable acknowledgment.
         detail: A short code such as ``dns_timeout``. It is never a URL or an exception message, because those
             can contain secrets.
-        duration_ms: The duration of the request, without `stalled_ms`.
+        duration_ms: The duration of the request, without `interrupted_ms`.
         headers: The response headers, already truncated to the size limit.
         body: The response body, already truncated to the size limit.
         body_complete: False if the body was truncated or interrupted.
-        stalled_ms: How long the sender was not listening. If it is not 0, the true response time is unknown.
+        interrupted_ms: How long the sender was not listening. Unless it is 0, the response time is unknown.
         retry_after_seconds: The delay that the receiver asked for, if it differs from Retry-After.
     """
 
@@ -104,7 +104,7 @@ class AttemptResult:
     headers: tuple[tuple[str, str], ...] = ()
     body: bytes = b""
     body_complete: bool = True
-    stalled_ms: int = 0
+    interrupted_ms: int = 0
     retry_after_seconds: float | None = None
 
     @property

@@ -34,8 +34,8 @@ logger = logging.getLogger("webhooks_app.pipeline")
 
 # A call is abandoned after this long without a response or a sign that the server is working on it.
 SILENCE_SECONDS = 25.0
-# The watchdog counts its checks instead of reading a clock, so that a stall of this process is not mistaken
-# for silence. The server is asked three times before a call is abandoned.
+# The watchdog counts its checks instead of reading a clock, so that an interruption of this process is not
+# mistaken for silence. The server is asked three times before a call is abandoned.
 CHECKS_PER_DEADLINE: Final = 25
 CHECKS_PER_PROBE: Final = 7
 # The project's own options take precedence. Keepalives find dead connections while they are idle.

@@ -13,7 +13,7 @@ from ..core.addresses.ssrf import Refused
 from ..core.errors.causes import UNEXPECTED_RESPONSE_DETAIL
 from ..core.extensions import ExtensionError
 from ..core.http import headers as header_names
-from ..core.retries.stalls import discount_stall
+from ..core.retries.interruptions import discount_interruption
 from ..core.signing import SigningError
 from ..core.states import AttemptResult
 from ..core.validation import InvalidValue
@@ -110,7 +110,7 @@ def exchange(
             break  # The earlier results must be recorded, or those events would be sent again.
         results += batch_results
         # The batches share one request timeout, so that they finish before the lease expires.
-        elapsed_seconds = (batch_results[0].duration_ms + batch_results[0].stalled_ms) / 1000
+        elapsed_seconds = (batch_results[0].duration_ms + batch_results[0].interrupted_ms) / 1000
         seconds_left, start_deadline = seconds_left - elapsed_seconds, start_deadline + elapsed_seconds
     sent: list[SentRequest | None] = [
         _build_sent_request(record, result) for record, result in zip(records, results, strict=False)
@@ -204,12 +204,12 @@ def _send_batch(
     except BaseException as error:  # This includes SystemExit, which would end the thread without a result.
         default_result = classify_broker_error(broker, error, budget)
     elapsed_ms = budget.duration_ms()
-    stalled_seconds = budget.stalled_seconds()
-    # A broker's protocol has several round trips, so any stall may have delayed the request.
+    interrupted_seconds = budget.interrupted_seconds()
+    # A broker's protocol has several round trips, so any interruption may have delayed the request.
     return [
-        discount_stall(
+        discount_interruption(
             replace(results.get(index, default_result), duration_ms=elapsed_ms, target_ip=budget.peer),
-            stalled_seconds,
+            interrupted_seconds,
             was_delayed=True,
             timeout=seconds,
         )

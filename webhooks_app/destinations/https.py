@@ -113,8 +113,8 @@ def sign_in_thread(config: EndpointConfig, sign: Callable[[], T]) -> Steps[T]:
         return sign()
 
     # The calls with the same `BlockingCall.owner` can use only a share of the threads. All key service calls
-    # have the owner "key-service", so that a stalled key service cannot occupy the threads that deliveries to
-    # brokers need.
+    # have the owner "key-service", so that an unresponsive key service cannot occupy the threads that
+    # deliveries to brokers need.
     result: T = yield BlockingCall("key-service", work)
     return result
 

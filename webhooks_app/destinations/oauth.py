@@ -15,7 +15,7 @@ from urllib.parse import quote_plus, urlencode
 from ..conf import current
 from ..core.errors.services.oauth import get_error_detail
 from ..core.json.strict_json import PayloadError, loads
-from ..core.retries.stalls import STALL_DETAIL
+from ..core.retries.interruptions import INTERRUPTION_DETAIL
 from ..core.states import AttemptResult
 from ..exceptions import OutOfResources
 from ..net.request import USER_AGENT, Certificates, Request
@@ -75,8 +75,8 @@ class Token:
     value: str = field(repr=False)
     renew_at: float
     expires_at: float
-    # How long the worker stalled while it requested the token.
-    stalled_ms: int = 0
+    # How long the worker was interrupted while it requested the token.
+    interrupted_ms: int = 0
 
 
 # The result of a token request. OutOfResources means that a local problem interrupted the request.
@@ -143,8 +143,10 @@ def _get_token(request: Request, client: Client, deadline: float) -> Steps[str |
         wait = partial(_wait_for_token, lookup, now + (deadline - now) * 0.75)
         outcome = yield BlockingCall(f"token:{request.owner}", wait)
     if isinstance(outcome, Token):
-        if outcome.stalled_ms:  # The stall has used up time that the receiver is entitled to.
-            return AttemptResult(error="internal_error", detail=STALL_DETAIL, stalled_ms=outcome.stalled_ms)
+        if outcome.interrupted_ms:  # The interruption has used up time that the receiver is entitled to.
+            return AttemptResult(
+                error="internal_error", detail=INTERRUPTION_DETAIL, interrupted_ms=outcome.interrupted_ms
+            )
         return outcome.value
     if cached is not None:
         return cached.value
@@ -261,7 +263,7 @@ def _build_token_request(request: Request, client: Client, variant: _Variant, se
 
 def _parse_token(result: AttemptResult, client: Client) -> Token | AttemptResult:
     """Return the token from a response, or a failed result if the response has no valid token."""
-    if result.detail == STALL_DETAIL:
+    if result.detail == INTERRUPTION_DETAIL:
         return result
     data = _parse_json_object(result)
     value = data.get("access_token")
@@ -269,7 +271,7 @@ def _parse_token(result: AttemptResult, client: Client) -> Token | AttemptResult
     if result.ok and is_bearer and isinstance(value, str) and _TOKEN.fullmatch(value):
         lifetime, now = _parse_lifetime(data.get("expires_in")), monotonic()
         # Renew the token after 80% of its lifetime, and stop using it shortly before it expires.
-        return Token(value, now + lifetime * 0.8, now + lifetime * 0.95, result.stalled_ms)
+        return Token(value, now + lifetime * 0.8, now + lifetime * 0.95, result.interrupted_ms)
     if oauth_error := get_error_detail(data.get("error"), client.client_secret):
         detail = oauth_error
     elif result.ok:

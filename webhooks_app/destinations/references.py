@@ -34,8 +34,8 @@ def resolve_config(config: EndpointConfig, now: float) -> Steps[EndpointConfig]:
     except NotCachedError:
         resolver = Resolver(config.secret_scope, config.url, monotonic() + TIMEOUT_SECONDS)
     # The calls with the same `BlockingCall.owner` can use only a share of the threads. All lookups have the
-    # owner "secret-resolver", so that a stalled secret store cannot occupy the threads that deliveries to
-    # brokers need.
+    # owner "secret-resolver", so that an unresponsive secret store cannot occupy the threads that deliveries
+    # to brokers need.
     resolved: EndpointConfig = yield BlockingCall(
         "secret-resolver", partial(_substitute, config, resolver, now)
     )

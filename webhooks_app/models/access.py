@@ -104,7 +104,7 @@ class AuditEntry(TolerantJsonModel):
 class IdempotencyRecord(TolerantJsonModel):
     """The Idempotency-Key of an API request, and the response that is returned if the request is repeated.
 
-    If the first request stalls, a repeated request can take over. It does so by updating `started_at` on the
+    If the first request hangs, a repeated request can take over. It does so by updating `started_at` on the
     condition that the value has not changed, so that only one request succeeds.
     """
 

@@ -30,11 +30,11 @@ from ..runtime.process import PerProcess, protect_from_forks
 from . import guard, tls, watchdog
 from .expiry import Deadlines
 from .guard import LookupResult, ResolutionError
+from .interruptions import MAX_UNOBSERVED_SECONDS, InterruptionClock, measure_interruption
 from .local_faults import report_local_fault
 from .proxy import choose_address, format_host, get_proxy
 from .request import BadRequestError, NetOptions, Request, prepare_headers
 from .responses import Failure
-from .stalls import MAX_UNOBSERVED_SECONDS, StallClock, measure_stall
 from .transfer import HostState, ResultCallback, Transfer
 
 logger = logging.getLogger("webhooks_app.net")
@@ -89,9 +89,9 @@ class Loop:
         self._tls_blocked_until: dict[str, float] = {}
         self._deadlines = Deadlines()
         # The loop listens only while it waits in `run()`. The offset is the clock after the last wait.
-        self._clock = StallClock()
+        self._clock = InterruptionClock()
         self._clock.expect(0.0)
-        self._stall_offset = 0.0
+        self._interruption_offset = 0.0
         self._calls: deque[Callable[[], None]] = deque()
         self._poll = select.epoll()
         # The event masks, by socket, that libcurl has requested and that are registered with epoll. The
@@ -178,16 +178,16 @@ class Loop:
         self._clock.expect(seconds)
         events = self._poll.poll(seconds, len(self._registered_masks) + 1)
         self._clock.expect(0.0)
-        offset = self._stall_offset
-        self._stall_offset = self._clock.read()
-        if self._stall_offset > offset:
-            self._handle_stall()
+        offset = self._interruption_offset
+        self._interruption_offset = self._clock.read()
+        if self._interruption_offset > offset:
+            self._handle_interruption()
         return events
 
-    def _handle_stall(self) -> None:
-        """Mark the requests that a stall has delayed, and stop sending those that are past their deadline."""
+    def _handle_interruption(self) -> None:
+        """Mark the requests that an interruption has delayed, and stop sending the overdue ones."""
         for transfer in list(self._active_transfers):
-            if not transfer.is_fully_sent and measure_stall(self._clock, transfer.stall_offset):
+            if not transfer.is_fully_sent and measure_interruption(self._clock, transfer.interruption_offset):
                 transfer.was_delayed = True
                 if transfer.deadline <= monotonic():
                     self._finish_transfer(transfer, pycurl.E_OPERATION_TIMEDOUT, "")

@@ -10,8 +10,8 @@ from typing import Any
 import urllib3
 
 from ..core.addresses.ssrf import Target
+from ..core.retries.interruptions import discount_interruption
 from ..core.retries.retry import get_status_error
-from ..core.retries.stalls import discount_stall
 from ..core.states import AttemptResult
 from ..core.text.untrusted import get_secret_fragments
 from ..exceptions import OutOfResources
@@ -61,9 +61,9 @@ class HttpTransport:
             )
         finally:
             current_budget.reset(token)
-        return discount_stall(
+        return discount_interruption(
             result,
-            budget.stalled_seconds(),
+            budget.interrupted_seconds(),
             was_delayed=budget.was_delayed or budget.phase not in (WAIT, BODY),
             timeout=request.total_timeout,
         )

@@ -15,9 +15,9 @@ from ipaddress import ip_address
 from time import monotonic
 from typing import Any
 
+from .interruptions import measure_interruption, process_clock
 from .local_faults import is_out_of_ports, is_resource_error, report_local_fault
 from .request import NetOptions, Request
-from .stalls import measure_stall, process_clock
 
 # The phases of an attempt, in order. In WAIT, the request has been sent and the response has not arrived. The
 # error code of a failure depends on the phase.
@@ -57,11 +57,11 @@ class Budget:
         peer: The IP address of the server, once a connection is open.
         reused: Whether the request was sent on a connection that an earlier attempt opened.
         outer_exception: The exception that the caller was handling when the attempt started, if any.
-        was_delayed: Whether the process stalled before the request had been sent.
+        was_delayed: Whether the process was interrupted before the request had been sent.
     """
 
     __slots__ = (
-        "_stall_offset",
+        "_interruption_offset",
         "bytes_left",
         "bytes_received",
         "connect_timeout",
@@ -97,24 +97,24 @@ class Budget:
         self.requires_new_connection = False
         # Python adds this exception to the `__context__` of the attempt's errors, but it is not their cause.
         self.outer_exception = sys.exc_info()[1]
-        self._stall_offset = process_clock.get().read()
+        self._interruption_offset = process_clock.get().read()
         self.was_delayed = False
 
-    def stalled_seconds(self) -> float:
-        """Return for how long the process has been stalled since the attempt started."""
-        return measure_stall(process_clock.get(), self._stall_offset)
+    def interrupted_seconds(self) -> float:
+        """Return for how long the process has been interrupted since the attempt started."""
+        return measure_interruption(process_clock.get(), self._interruption_offset)
 
     def start_waiting(self) -> None:
         """Enter the phase in which the request has been sent and the response has not arrived."""
         self.phase = WAIT
-        self.was_delayed = bool(self.stalled_seconds())
+        self.was_delayed = bool(self.interrupted_seconds())
 
     def read_timeout(self) -> float:
         """Return the timeout for a read. Raises DeadlineExceeded.
 
-        After a stall, data that has already arrived can be read although the deadline has passed.
+        After an interruption, data that has already arrived can be read although the deadline has passed.
         """
-        if self.deadline <= monotonic() and self.stalled_seconds():
+        if self.deadline <= monotonic() and self.interrupted_seconds():
             return _BUFFERED_READ_SECONDS
         return self.seconds_left()
 

@@ -9,11 +9,12 @@ from typing import Any, Final
 import pycurl
 
 from ..core.addresses.ssrf import Target
+from ..core.retries.interruptions import discount_interruption
 from ..core.retries.retry import get_status_error
-from ..core.retries.stalls import discount_stall
 from ..core.states import AttemptResult
 from ..core.text.untrusted import MAX_SEARCH_BYTES, get_secret_fragments
 from ..exceptions import OutOfResources
+from .interruptions import InterruptionClock, measure_interruption
 from .local_faults import RESOURCE_ERRNOS, is_out_of_ports, report_local_fault
 from .proxy import Proxy, TunnelRefused
 from .request import Certificates, NetOptions, Request
@@ -26,7 +27,6 @@ from .responses import (
     sanitize_headers,
 )
 from .sockets import MIN_CHARGE_BYTES
-from .stalls import StallClock, measure_stall
 
 # Called with the attempt's result, or with OutOfResources if the request could not be sent.
 ResultCallback = Callable[[AttemptResult | OutOfResources], None]
@@ -89,7 +89,7 @@ class Transfer:
         is_added: The handle has been added to the multi handle, so libcurl is processing the request.
         on_result: Called with the result of the request.
         is_retry: The request is being sent for the second time, on a new connection.
-        was_delayed: The loop stalled before the request had been sent completely.
+        was_delayed: The loop was interrupted before the request had been sent completely.
         was_sent: The request has been sent. While this is true, libcurl's automatic retries are aborted,
             because libcurl would otherwise resend the request on every idle connection.
     """
@@ -107,6 +107,7 @@ class Transfer:
         "headers",
         "headers_complete",
         "host",
+        "interruption_offset",
         "is_added",
         "is_retry",
         "is_truncated",
@@ -117,7 +118,6 @@ class Transfer:
         "proxy",
         "request",
         "serial",
-        "stall_offset",
         "started",
         "status",
         "target",
@@ -126,7 +126,7 @@ class Transfer:
     )
 
     def __init__(
-        self, on_headers: "Callable[[Transfer], None]", proxy: Proxy | None, clock: StallClock
+        self, on_headers: "Callable[[Transfer], None]", proxy: Proxy | None, clock: InterruptionClock
     ) -> None:
         self.handle, self.serial, self.is_added = pycurl.Curl(), 0, False
         self.on_headers, self.proxy = on_headers, proxy
@@ -146,7 +146,7 @@ class Transfer:
         if request.secrets and self.max_body_bytes:
             self.max_body_bytes = max(self.max_body_bytes, MAX_SEARCH_BYTES)
         self.deadline = self.started + request.total_timeout
-        self.stall_offset = self.clock.read()
+        self.interruption_offset = self.clock.read()
         self.was_delayed = False
         self.is_retry = False
         self.reset_for_retry()
@@ -173,7 +173,7 @@ class Transfer:
         """Allow libcurl to send the request once before its deadline, and abort its automatic retries."""
         if self.was_sent:
             return pycurl.PREREQFUNC_ABORT
-        self.was_delayed = bool(measure_stall(self.clock, self.stall_offset))
+        self.was_delayed = bool(measure_interruption(self.clock, self.interruption_offset))
         if monotonic() >= self.deadline:  # The lease may have expired, so another worker may be sending.
             self.failure = Failure("connect", "connect_timeout")
             return pycurl.PREREQFUNC_ABORT
@@ -247,12 +247,12 @@ class Transfer:
     def result(self, code: int, message: str) -> AttemptResult | OutOfResources:
         """Return the attempt's result. `code` is libcurl's error code, or 0 on success."""
         result = self._build_result(code, message)
-        stalled_seconds = measure_stall(self.clock, self.stall_offset)
-        if not stalled_seconds or isinstance(result, OutOfResources):
+        interrupted_seconds = measure_interruption(self.clock, self.interruption_offset)
+        if not interrupted_seconds or isinstance(result, OutOfResources):
             return result
         was_delayed = self.was_delayed or not self.is_fully_sent
-        return discount_stall(
-            result, stalled_seconds, was_delayed=was_delayed, timeout=self.request.total_timeout
+        return discount_interruption(
+            result, interrupted_seconds, was_delayed=was_delayed, timeout=self.request.total_timeout
         )
 
     @property

@@ -1,4 +1,4 @@
-"""Unblock stuck libcurl loops, and measure the stalls of the process."""
+"""Unblock stuck libcurl loops, and measure the interruptions of the process."""
 
 import os
 import socket
@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 from weakref import WeakSet
 
 from ..runtime.process import PerProcess
-from .stalls import process_clock
+from .interruptions import process_clock
 
 if TYPE_CHECKING:
     from .curl import Loop

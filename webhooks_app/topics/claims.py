@@ -1,8 +1,8 @@
 """Expiring claims that assign each subscription to one worker at a time.
 
 A claim is a random token in `TopicSubscription.claim`, and it expires at `next_at`. The worker extends its
-claim each time it updates the subscription. If a stalled worker resumes after another worker has taken over,
-the stalled worker's token no longer matches, so its updates change nothing.
+claim each time it updates the subscription. If an interrupted worker resumes after another worker has taken
+over, the interrupted worker's token no longer matches, so its updates change nothing.
 """
 
 from datetime import datetime, timedelta

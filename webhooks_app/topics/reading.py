@@ -16,7 +16,7 @@ from typing import TypeVar
 from django.db import DatabaseError, InterfaceError
 
 from ..core.addresses.ssrf import Refused
-from ..core.retries.stalls import may_follow_from_delay
+from ..core.retries.interruptions import may_follow_from_delay
 from ..core.secrets.encryption import EncryptionError
 from ..core.validation import InvalidValue
 from ..db.transactions import close_if_broken
@@ -221,7 +221,7 @@ class _Consumer:
                 )
                 raise TopicError("internal_error") from None
             result = classify_broker_error(self._source.broker, error, budget)
-            if budget.stalled_seconds() and may_follow_from_delay(result):
+            if budget.interrupted_seconds() and may_follow_from_delay(result):
                 logger.warning("The worker stalled while reading subscription %s.", self._subscription)
                 raise TopicError("") from None  # The broker is not at fault, so no error is stored.
             raise TopicError(f"{result.error} {result.detail}".strip()) from None

@@ -6,10 +6,10 @@ from typing import Any
 import pytest
 
 from tests.support.api.fixtures import api, mine, tenants
-from tests.support.stalls import ignore_stalls
+from tests.support.interruptions import ignore_interruptions
 from webhooks_app.destinations import https
 
-__all__ = ["api", "ignore_stalls", "mine", "tenants"]
+__all__ = ["api", "ignore_interruptions", "mine", "tenants"]
 
 
 @pytest.fixture(autouse=True)

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.stalls import ignore_stalls
+from tests.support.interruptions import ignore_interruptions
 from webhooks_app.core.addresses.ssrf import Rules
 from webhooks_app.net import guard
 from webhooks_app.net.curl import CurlTransport
@@ -18,7 +18,7 @@ from webhooks_app.net.transport import build_transport
 from .sending import HOST, LONG_TIMEOUT, LOOPBACK
 from .servers import Authority, Behaviour, Server
 
-__all__ = ["ignore_stalls"]
+__all__ = ["ignore_interruptions"]
 
 Transport = HttpTransport | CurlTransport
 

@@ -109,7 +109,7 @@ def _lock_deliveries(tx: Tx, delivery_ids: Sequence[int], now: datetime) -> list
 
 
 def _clear_expired_leases(tx: Tx, delivery_ids: Sequence[int], now: datetime) -> None:
-    """Clear expired leases, so that a stalled worker cannot record a response after the erasure."""
+    """Clear expired leases, so that an interrupted worker cannot record a response after the erasure."""
     expired = Delivery.objects.using(tx.alias).filter(InArray(F("pk"), delivery_ids), lease_until__lt=now)
     expired.update(lease_token=None, lease_until=None)
 

@@ -146,11 +146,12 @@ def classify_responsiveness(result: AttemptResult) -> Responsiveness:
     """Classify an attempt for adaptive concurrency.
 
     The result is `busy` for any 429 response, `silent` for a timeout in any phase, `slow` for an attempt that
-    took more than a second, and `quick` otherwise. It is `unknown` if the sender stalled during the attempt.
+    took more than a second, and `quick` otherwise. It is `unknown` if the sender was interrupted during the
+    attempt.
     """
     if result.http_status == TOO_MANY_REQUESTS:
         return "busy"
-    if result.stalled_ms:
+    if result.interrupted_ms:
         return "unknown"
     if result.error == "timeout" or (
         result.error in _CONNECTION_ERRORS and result.detail.endswith("timeout")

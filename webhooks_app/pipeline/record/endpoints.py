@@ -142,7 +142,7 @@ def _update_counters(state: EndpointState, outcomes: Sequence[EvaluatedAttempt],
     """
     for each in outcomes:
         is_stale = each.delivery.generation != state.generation
-        if not (is_stale or each.result.stalled_ms) and (
+        if not (is_stale or each.result.interrupted_ms) and (
             each.result.http_status is not None or each.succeeded or each.responsiveness == "silent"
         ):
             state.latency_ms = smooth_latency(state.latency_ms, each.result.duration_ms)

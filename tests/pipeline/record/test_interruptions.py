@@ -1,14 +1,14 @@
-"""A stall of the worker leaves the endpoint's health and the delivery's retries as they were."""
+"""An interruption of the worker leaves the endpoint's health and the delivery's retries as they were."""
 
 import pytest
 
 from tests.support.pipeline.driving import attempt, waiting
 from tests.support.pipeline.factories import EndpointFactory
-from webhooks_app.core.retries.stalls import discount_stall
+from webhooks_app.core.retries.interruptions import discount_interruption
 from webhooks_app.core.states import AttemptResult
 from webhooks_app.destinations.memory import Memory
 from webhooks_app.models import Attempt, EndpointState
-from webhooks_app.net.stalls import process_clock
+from webhooks_app.net.interruptions import process_clock
 
 pytestmark = pytest.mark.django_db
 
@@ -35,7 +35,7 @@ def read_health(endpoint):
 )
 def test_stalled_request_changes_no_health(result, error, receiver, monkeypatch):
     monkeypatch.setattr(
-        receiver, "post", lambda _: discount_stall(result, 17.5, was_delayed=True, timeout=15)
+        receiver, "post", lambda _: discount_interruption(result, 17.5, was_delayed=True, timeout=15)
     )
     endpoint = create_endpoint()
     (delivery,) = waiting(endpoint)
@@ -54,8 +54,8 @@ def test_stalled_request_changes_no_health(result, error, receiver, monkeypatch)
         AttemptResult(error="tls", detail="expired"),
     ],
 )
-def test_stall_does_not_excuse_other_failures(result):
-    assert discount_stall(result, 17.5, was_delayed=True, timeout=15).error == result.error
+def test_interruption_does_not_excuse_other_failures(result):
+    assert discount_interruption(result, 17.5, was_delayed=True, timeout=15).error == result.error
 
 
 @pytest.mark.parametrize(
@@ -67,9 +67,11 @@ def test_stall_does_not_excuse_other_failures(result):
         AttemptResult(error="reset", detail="closed", duration_ms=10_000),
     ],
 )
-def test_brief_stall_does_not_excuse_a_hanging_receiver(result, receiver, monkeypatch):
-    """A busy worker can stall briefly during every long request."""
-    monkeypatch.setattr(receiver, "post", lambda _: discount_stall(result, 0.8, was_delayed=True, timeout=15))
+def test_brief_interruption_does_not_excuse_a_hanging_receiver(result, receiver, monkeypatch):
+    """A busy worker can be interrupted briefly during every long request."""
+    monkeypatch.setattr(
+        receiver, "post", lambda _: discount_interruption(result, 0.8, was_delayed=True, timeout=15)
+    )
     endpoint = create_endpoint()
     (delivery,) = waiting(endpoint)
     attempt(endpoint)

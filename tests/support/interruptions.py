@@ -4,10 +4,10 @@ from math import inf
 
 import pytest
 
-from webhooks_app.net import stalls
+from webhooks_app.net import interruptions
 
 
 @pytest.fixture(autouse=True)
-def ignore_stalls(monkeypatch: pytest.MonkeyPatch) -> None:
+def ignore_interruptions(monkeypatch: pytest.MonkeyPatch) -> None:
     """Keep a pause of a busy machine from turning the expected error into `worker_stalled`."""
-    monkeypatch.setattr(stalls, "MIN_STALL_SECONDS", inf)
+    monkeypatch.setattr(interruptions, "MIN_INTERRUPTION_SECONDS", inf)

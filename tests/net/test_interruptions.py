@@ -20,17 +20,17 @@ from webhooks_app.net.curl import Loop
 from webhooks_app.net.request import NetOptions
 from webhooks_app.net.transfer import Transfer
 
-STALL_SECONDS = 1.6
+INTERRUPTION_SECONDS = 1.6
 TIMEOUTS = {"connect_timeout": 1.0, "total_timeout": 1.0}
 
 
 @pytest.fixture
-def ignore_stalls():
-    """Override the fixture, because these tests are about stalls."""
+def ignore_interruptions():
+    """Override the fixture, because these tests are about interruptions."""
 
 
 def hold_interpreter_lock():
-    ctypes.PyDLL(None).usleep(int(STALL_SECONDS * 1e6))
+    ctypes.PyDLL(None).usleep(int(INTERRUPTION_SECONDS * 1e6))
 
 
 class Sending:
@@ -48,8 +48,8 @@ class Sending:
             assert time.monotonic() < deadline
             self.loop.run(0.005)
 
-    def stall_and_finish(self):
-        time.sleep(STALL_SECONDS)
+    def interrupt_and_finish(self):
+        time.sleep(INTERRUPTION_SECONDS)
         self.run_until(lambda: self.results)
         self.loop.close()
         return self.results[0]
@@ -63,22 +63,22 @@ def responds_later(connection):
 
 
 @pytest.mark.parametrize("is_encrypted", [False, True])
-def test_response_during_a_stall_of_the_loop_is_a_success(is_encrypted, serve, authority):
-    stalled = threading.Event()
+def test_response_during_an_interruption_of_the_loop_is_a_success(is_encrypted, serve, authority):
+    interrupted = threading.Event()
 
     def responds(connection):
         connection.read()
-        stalled.wait(TIMEOUT_SECONDS)
+        interrupted.wait(TIMEOUT_SECONDS)
         connection.write(OK)
         connection.until_closed()
 
     server = serve(responds, context=authority.context(HOST) if is_encrypted else None)
     sending = Sending(server, authority)
     sending.run_until(lambda: server.requests)
-    stalled.set()
-    result = sending.stall_and_finish()
+    interrupted.set()
+    result = sending.interrupt_and_finish()
     assert (result.error, result.detail, result.body) == ("", "", b"ok")
-    assert result.stalled_ms >= 1000 * STALL_SECONDS
+    assert result.interrupted_ms >= 1000 * INTERRUPTION_SECONDS
     assert len(server.requests) == 1
 
 
@@ -86,7 +86,7 @@ def test_receiver_that_had_all_its_time_still_times_out(serve, authority):
     server = serve(lambda connection: (connection.read(), connection.until_closed()))
     sending = Sending(server, authority)
     sending.run_until(lambda: server.requests)
-    result = sending.stall_and_finish()
+    result = sending.interrupt_and_finish()
     assert (result.error, result.detail, result.duration_ms) == ("timeout", "wait", 1000)
 
 
@@ -96,7 +96,7 @@ def test_request_is_not_sent_after_its_deadline(phase, serve, authority):
     sending = Sending(server, authority)
     if phase == "handshake":
         sending.loop.run(0)
-    result = sending.stall_and_finish()
+    result = sending.interrupt_and_finish()
     assert (result.error, result.detail) == ("internal_error", "worker_stalled")
     assert not server.requests
 
@@ -116,7 +116,7 @@ def test_interrupted_upload_is_our_failure(patience, serve, authority):
     # An impatient receiver disconnects before the timeout.
     sending = Sending(server, authority, body=bytes(20_000_000), total_timeout=1.0 if patience > 1 else 30.0)
     sending.run_until(lambda: has_started)
-    result = sending.stall_and_finish()
+    result = sending.interrupt_and_finish()
     assert (result.error, result.detail) == ("internal_error", "worker_stalled")
 
 
@@ -191,7 +191,7 @@ def test_connection_that_keeps_the_loop_busy_is_closed(serve, transport_to, auth
 
 @pytest.fixture
 def measured():
-    """Measure the stalls of this process, as a worker does."""
+    """Measure the interruptions of this process, as a worker does."""
 
     class Senders:
         pass
@@ -204,8 +204,8 @@ def measured():
 
 
 @pytest.mark.usefixtures("measured")
-def test_response_during_a_stall_of_the_process_is_a_success(serve, transport_to, request):
-    # The sender must not be able to demand the interpreter lock between the response and the stall.
+def test_response_during_an_interruption_of_the_process_is_a_success(serve, transport_to, request):
+    # The sender must not be able to demand the interpreter lock between the response and the interruption.
     request.addfinalizer(partial(sys.setswitchinterval, sys.getswitchinterval()))
     sys.setswitchinterval(10)
 
@@ -222,11 +222,11 @@ def test_response_during_a_stall_of_the_process_is_a_success(serve, transport_to
     server = serve(responds)
     result = transport_to(server).post(request_to(server, **TIMEOUTS))
     assert (result.error, result.body) == ("", b"ok")
-    assert result.stalled_ms >= 1000
+    assert result.interrupted_ms >= 1000
 
 
 @pytest.mark.usefixtures("measured")
-def test_stall_of_the_process_before_sending_is_our_failure(serve, transport_to, authority):
+def test_interruption_of_the_process_before_sending_is_our_failure(serve, transport_to, authority):
     context = authority.context(HOST)
     server = serve(responds_later, context=context)
     context.sni_callback = lambda *_: hold_interpreter_lock()

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from billiard import get_start_method  # type: ignore[import-untyped]
-from celery import current_app, current_task, shared_task, signals
+from celery import bootsteps, current_app, current_task, shared_task, signals
 from celery.concurrency import prefork
 from django.core.checks import run_checks
 
@@ -28,6 +28,7 @@ if TYPE_CHECKING:
 logger = logging.getLogger("webhooks_app.pipeline")
 
 MAX_PRUNE_SECONDS = 60.0
+POOL_CHECK_SECONDS = 1.0
 # These pools would run the blocking database driver in their event loop.
 GREEN_POOLS = ("gevent", "eventlet")
 _POOL_PROCESS_UID = "webhooks_app.begin"
@@ -212,20 +213,48 @@ def start_main_process(instance: Any, **_: Any) -> None:
     _worker.pool = create_shared_state(for_spawned_processes=is_spawned)
     _worker.pool.delivers = delivers
     _worker.pool.runs_jobs = runs_jobs
-    if (delivers or runs_jobs) and getattr(instance, "autoscale", None):
-        _report_main_process_alive()
     # In a forked process, Celery closes each inherited database descriptor twice, and a new thread could get
     # the same number in between. Celery has connected that receiver by now, so this moves ours behind it.
     signals.worker_process_init.disconnect(dispatch_uid=_POOL_PROCESS_UID)
     signals.worker_process_init.connect(start_pool_process, dispatch_uid=_POOL_PROCESS_UID)
 
 
-def _report_main_process_alive() -> None:
-    """Let the liveness check pass while an autoscaling pool has no process, until this process exits."""
-    try:
-        LivenessFile(has_loop=False).update(inactive_seconds=0)
-    except OSError:
-        logger.exception("Could not write the liveness file.")
+class _EmptyPoolReporter(bootsteps.StartStopStep):
+    """Lets the liveness check pass while an autoscaling pool is meant to have no process.
+
+    At other times, only the pool's processes report, so the check fails if they keep crashing. This is a
+    step of the consumer because Celery can cancel its timers when it reconnects to the broker.
+    """
+
+    def __init__(self, parent: Any, **options: Any) -> None:
+        super().__init__(parent, **options)
+        self.enabled = bool(parent.controller.autoscale) and isinstance(parent.pool, prefork.TaskPool)
+        self._file = LivenessFile(has_loop=False)
+        self._timer_entry: Any = None
+        self._has_logged_error = False
+
+    def create(self, parent: Any) -> None:
+        self._report(parent.controller.min_concurrency)  # The broker may not be up yet.
+
+    def start(self, parent: Any) -> None:
+        self._timer_entry = parent.timer.call_repeatedly(
+            POOL_CHECK_SECONDS, lambda: self._report(parent.pool.num_processes)
+        )
+
+    def stop(self, parent: Any) -> None:
+        if self._timer_entry is not None:
+            self._timer_entry.cancel()
+
+    def _report(self, process_count: int) -> None:
+        if process_count:
+            self._file.remove()
+            return
+        try:
+            self._file.update(inactive_seconds=0)
+        except OSError:
+            if not self._has_logged_error:
+                logger.exception("Could not write the liveness file.")
+            self._has_logged_error = True
 
 
 @signals.worker_process_init.connect(dispatch_uid=_POOL_PROCESS_UID)
@@ -298,6 +327,7 @@ def check_worker_at_startup(sender: Any, **_: Any) -> None:
             settings.QUEUE_NAME,
             MIN_TASKS_PER_CHILD,
         )
+    sender.app.steps["consumer"].add(_EmptyPoolReporter)
     _avoid_inline_delivery()
     # Import these before the pool forks. Celery kills a child that needs more than four seconds to start.
     from .net import http  # noqa: F401

@@ -259,6 +259,31 @@ def test_liveness_passes_while_an_autoscaling_pool_has_no_process(stage, tmp_pat
     assert "No running worker" in probe(directory, 60).stderr
 
 
+def test_liveness_fails_while_the_processes_of_an_autoscaling_pool_crash(stage, tmp_path):
+    directory = tmp_path / "liveness"
+    fault = {"at": "webhooks_app.tasks:_start_threads", "when": "before", "do": "kill", "times": 1_000}
+    worker = stage.worker(
+        arguments=["--autoscale=1,0"],
+        environment={"WEBHOOKS_LIVENESS_DIR": str(directory)},
+        faults=[fault],
+        wait=False,
+    )
+    stage.tick()
+    stage.until(lambda: stage.struck(fault), "a process has crashed")
+    stage.until(lambda: "No running worker" in probe(directory, 60).stderr, "the check fails")
+    assert worker.running, worker.text()
+
+
+def test_liveness_passes_after_an_autoscaling_pool_has_shrunk(stage, tmp_path):
+    directory = tmp_path / "liveness"
+    environment = {"WEBHOOKS_LIVENESS_DIR": str(directory), "AUTOSCALE_KEEPALIVE": "3"}
+    worker = stage.worker(arguments=["--autoscale=1,0"], environment=environment)
+    stage.send(publisher.TICK)
+    stage.until(lambda: worker.children, "the pool has grown")
+    stage.until(lambda: not worker.children, "the pool has shrunk")
+    stage.until(lambda: probe(directory, 0.001).returncode == 0, "the check passes")
+
+
 def test_pool_process_starts_no_thread_before_celery_has_closed_the_inherited_connections(stage):
     """Celery closes each inherited descriptor twice. In between, a thread could get the same number."""
     at = "celery.fixups.django:DjangoWorkerFixup.on_worker_process_init"

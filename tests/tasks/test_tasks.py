@@ -14,7 +14,8 @@ from webhooks_app.worker.background import PerProcess
 
 def worker(pool: str = "celery.concurrency.prefork:TaskPool", queue: str = "webhooks") -> Any:
     queues = SimpleNamespace(consume_from={queue: None})
-    return SimpleNamespace(pool_cls=pool, app=SimpleNamespace(amqp=SimpleNamespace(queues=queues)))
+    app = SimpleNamespace(amqp=SimpleNamespace(queues=queues), steps={"consumer": set()})
+    return SimpleNamespace(pool_cls=pool, app=app)
 
 
 def test_correctly_configured_worker_starts():

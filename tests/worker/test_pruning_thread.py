@@ -108,3 +108,23 @@ def test_workers_do_not_prune_against_the_will_of_the_project(clock, monkeypatch
         clock.advance(hours=2)
         deploy(has_beat=obstacle != "stopped beat")
     assert Event.objects.exists()
+
+
+@pytest.mark.django_db(transaction=True)
+@pytest.mark.parametrize("sweep_seconds", [None, 600])
+@pytest.mark.parametrize("expected_hours", [None, 0])
+def test_missed_run_needs_no_other_entry(clock, monkeypatch, settings, sweep_seconds, expected_hours):
+    """Beat never runs long enough to send a message."""
+    settings.WEBHOOKS = {**settings.WEBHOOKS, "PRUNE_EXPECTED_HOURS": expected_hours}
+    if sweep_seconds is None:
+        monkeypatch.delitem(app.conf.beat_schedule, "webhooks-tick")
+    else:
+        monkeypatch.setitem(app.conf.beat_schedule["webhooks-tick"], "schedule", sweep_seconds)
+    make_event(age=timedelta(days=40))
+    for minutes in (0, 55):
+        clock.advance(minutes=minutes)
+        deploy(has_beat=False)
+        assert Event.objects.exists()
+    clock.advance(minutes=11)
+    deploy(has_beat=False)
+    assert Event.objects.exists() == (expected_hours == 0)

@@ -5,7 +5,8 @@ would then kill a process that also sends deliveries. The request is stored in t
 worker continues the run if its process exits.
 
 The time of the next run is stored too, because beat forgets it if it restarts without its schedule file.
-While beat is running, workers request a scheduled run that beat has missed. They start no other run.
+Workers request a scheduled run that beat has missed, unless they can tell that beat has been stopped. They
+start no other run.
 """
 
 import math
@@ -63,13 +64,21 @@ class PruningThread(BackgroundThread):
 
     def notice_beat(self) -> None:
         """Note that Celery beat is running, without waiting for the database."""
-        was_running = self._is_beat_running()
+        was_running = self._has_seen_beat()
         self._beat_seen_at = time.monotonic()
         if not was_running:
             self.wake()
 
-    def _is_beat_running(self) -> bool:
+    def _has_seen_beat(self) -> bool:
         return time.monotonic() - self._beat_seen_at < POLL_INTERVAL_SECONDS
+
+    def _may_beat_be_running(self) -> bool:
+        if self._has_seen_beat():
+            return True
+        # Without a frequent entry for the sweep, a beat that keeps restarting sends nothing at all.
+        next_sweep_in = publisher.get_time_to_next_run(publisher.TICK)
+        is_silent = next_sweep_in is None or next_sweep_in.total_seconds() > POLL_INTERVAL_SECONDS
+        return is_silent and conf.current().PRUNE_EXPECTED_HOURS != 0
 
     def _is_busy(self) -> bool:
         # Celery may replace the process right after the task that requested the run.
@@ -77,7 +86,7 @@ class PruningThread(BackgroundThread):
 
     def _poll(self) -> None:
         alias = conf.current().DATABASE
-        if self._is_beat_running():
+        if self._schedule is None and self._may_beat_be_running():
             self._request_missed_run(alias)
         self._store_request(alias)
         while not self._stopping.is_set() and (claim := self._claim_run(alias)):

@@ -210,7 +210,7 @@ class Worker:
             return math.inf
         if seconds_left := self._outage.seconds_left:
             return time.monotonic() + seconds_left
-        return self._schedule.get_start_time()
+        return max(self._schedule.get_start_time(), self._recorder.get_busy_time())
 
     def _wait(self, seconds: float) -> None:
         """Wait for a wake-up or a result. Requests continue meanwhile."""

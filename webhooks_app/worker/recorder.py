@@ -50,6 +50,10 @@ class Recorder:
             (in_flight.get_record_time(self._recorded_at) for in_flight in self._leases), default=math.inf
         )
 
+    def get_busy_time(self) -> float:
+        """Return until when the leases keep the process busy, on the monotonic clock."""
+        return max((in_flight.get_busy_time() for in_flight in self._leases), default=-math.inf)
+
     def record_due_results(self) -> list[Recorded]:
         """Record the available results if any are due. After an error, they are kept for a retry."""
         now = time.monotonic()

@@ -20,7 +20,7 @@ from ..lease.probes import build_ping_payloads
 from ..record.endpoints import Recorded
 from ..record.write import record_results, release_lease
 from ..reporting import announce
-from ..scheduling.admission import MAX_LEASE_SIZE, EndpointSnapshot
+from ..scheduling.admission import MAX_LEASE_SIZE, MAX_REQUESTS_PER_ENDPOINT, EndpointSnapshot
 from ..scheduling.limits import charge_bytes, count_size_tokens
 from ..work import MAX_BATCH_BYTES, ClaimedDelivery, Lease, Payload, SendGroup, SendResult
 from .send import ConfigCache, build_lost_result, build_unsent_result, send_delivery, should_continue
@@ -31,6 +31,10 @@ logger = logging.getLogger("webhooks_app.pipeline")
 RECORD_BATCH_SIZE = MAX_LEASE_SIZE
 # A result waits at most this long, so that it shares a transaction with later results.
 MAX_RECORD_DELAY_SECONDS = 0.1
+# A large lease keeps its process busy until no result has arrived for BUSY_SECONDS, up to MAX_BUSY_SECONDS.
+LARGE_LEASE_SIZE = MAX_REQUESTS_PER_ENDPOINT
+BUSY_SECONDS = 0.01
+MAX_BUSY_SECONDS = 0.1
 # The maximum total size of the bodies that wait in one send group. All tenants share the process's memory.
 MAX_WAITING_BYTES = 262_144
 
@@ -54,6 +58,7 @@ class InFlight:
     def __init__(self, lease: Lease, payloads: dict[int, Payload], notify: Callable[[], None]) -> None:
         self.lease = lease
         self.sent_at = time.monotonic()
+        self._last_result_at = self.sent_at
         self.retry_at = 0.0
         self._payloads = payloads
         self._notify = notify
@@ -135,7 +140,8 @@ class InFlight:
         The last result of a send group frees its request slot.
         """
         with self._lock:
-            self.first_result_at = self.first_result_at or time.monotonic()
+            self._last_result_at = time.monotonic()
+            self.first_result_at = self.first_result_at or self._last_result_at
             self._results += outcomes
             self._unfinished_count -= len(outcomes)
             for send_result in outcomes:
@@ -157,6 +163,15 @@ class InFlight:
     def has_results(self) -> bool:
         """Whether any result waits to be recorded."""
         return bool(self._results)
+
+    def get_busy_time(self) -> float:
+        """Return until when the process should take no further work, on the monotonic clock.
+
+        Otherwise, one process could claim an endpoint's whole concurrency while other processes are idle.
+        """
+        if not self._unfinished_count or len(self.lease.deliveries) < LARGE_LEASE_SIZE:
+            return -inf
+        return min(self._last_result_at + BUSY_SECONDS, self.sent_at + MAX_BUSY_SECONDS)
 
     def get_record_time(self, last_recorded_at: float) -> float:
         """Return when to record the available results. Both times are on the monotonic clock."""

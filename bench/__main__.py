@@ -11,8 +11,8 @@ from pathlib import Path
 from typing import Any
 
 from bench import comparison
+from bench.benchmarks import ROWS, SOAK_SECONDS, Run
 from bench.processes import ROOT
-from bench.rows import ROWS, SOAK_SECONDS, Run
 from bench.runner import run_benchmark
 from bench.servers import PACKAGES, start_servers
 from scripts.services import install_missing

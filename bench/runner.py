@@ -16,7 +16,7 @@ from collections.abc import Iterator
 from typing import Any
 from unittest.mock import patch
 
-from bench.rows import SOAK_SECONDS, Run, load
+from bench.benchmarks import SOAK_SECONDS, Run, load
 from bench.servers import start_servers
 
 PAUSED = "paused"

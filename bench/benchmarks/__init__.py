@@ -1,0 +1,123 @@
+"""The registry of benchmarks. Each benchmark is a function in a module of this package."""
+
+import contextlib
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from importlib import import_module
+from typing import TYPE_CHECKING
+
+from bench.results import Result
+from bench.servers import TEMPLATE, Servers
+
+if TYPE_CHECKING:
+    from bench.stage import Stage
+
+SOAK_SECONDS = 20 * 60
+
+
+@dataclass(frozen=True, slots=True)
+class Run:
+    """The context that is passed to each benchmark.
+
+    Attributes:
+        pause: lets the other side of a comparison run until its next pause. A benchmark with a long setup
+            calls this between its measurements, so that both sides are measured at the same machine speed.
+    """
+
+    servers: Servers
+    quick: bool = False
+    profile: bool = False
+    soak_seconds: int = SOAK_SECONDS
+    pause: Callable[[], None] = lambda: None
+
+    def size(self, full: int, quick: int) -> int:
+        """Return the workload size for a full or a quick run."""
+        return quick if self.quick else full
+
+    @contextlib.contextmanager
+    def stage(self, template: str = TEMPLATE) -> Iterator["Stage"]:
+        """Create an isolated environment for a benchmark."""
+        from bench.stage import Stage
+
+        with Stage(self.servers, template=template, profile=self.profile) as stage:
+            yield stage
+
+
+@dataclass(frozen=True, slots=True)
+class Row:
+    """A benchmark's location, whether `--quick` includes it, and the extra server packages it needs."""
+
+    module: str
+    function: str
+    in_quick: bool = True
+    packages: tuple[str, ...] = ()
+    # If false, the benchmark runs only when `--only` names it.
+    by_default: bool = True
+
+
+BROKERS = ("nats-server", "rabbitmq-server")
+ROWS = {
+    "throughput_1": Row("throughput", "one_endpoint"),
+    "throughput_10": Row("throughput", "ten_endpoints"),
+    "https": Row("throughput", "https"),
+    "https_hosts": Row("throughput", "https_hosts", in_quick=False),
+    "brokers": Row("brokers", "compare_with_https", in_quick=False, packages=BROKERS),
+    "topics": Row("brokers", "topics", in_quick=False, packages=BROKERS),
+    "slow_receivers": Row("throughput", "slow_receivers"),
+    "many_endpoints": Row("throughput", "many_endpoints"),
+    "signing": Row("signing", "signing_overhead"),
+    "emit": Row("emitting", "emit_overhead"),
+    "model_events": Row("model_events", "connected_saves", in_quick=False),
+    "receiving": Row("receiving", "receiving_overhead"),
+    "latency": Row("latency", "emit_to_received"),
+    "realistic_10": Row("realistic", "at_10_per_second", in_quick=False),
+    "realistic_100": Row("realistic", "at_100_per_second"),
+    "realistic_400": Row("realistic", "at_400_per_second", in_quick=False),
+    "idle": Row("idle", "idle_transactions", in_quick=False),
+    "round_trips": Row("remote_database", "round_trips", in_quick=False),
+    "remote_latency": Row("remote_database", "latency", in_quick=False),
+    "remote_throughput": Row("remote_database", "throughput", in_quick=False),
+    "cpu_20_per_s": Row("cost", "cpu_at_20_per_second", in_quick=False),
+    "cpu_200_per_s": Row("cost", "cpu_at_200_per_second", in_quick=False),
+    "pull": Row("pulling", "compare_with_push", in_quick=False),
+    "disk_growth": Row("cost", "disk_growth", in_quick=False),
+    "large_backlog": Row("cost", "large_backlog", in_quick=False),
+    "four_hanging": Row("neighbours", "four_hanging"),
+    "neighbours": Row("neighbours", "latency_with_hanging_endpoints"),
+    "crowd": Row("neighbours", "thousands_of_hanging_requests", in_quick=False),
+    "fairness": Row("fairness", "latency_during_backlog"),
+    "ordering": Row("ordering", "ordering_overhead", in_quick=False),
+    "gates": Row("gates", "admission_overhead", in_quick=False),
+    "filters": Row("filtering", "filter_overhead", in_quick=False),
+    "held": Row("held", "held_deliveries", in_quick=False),
+    "delayed": Row("delayed", "delayed_deliveries", in_quick=False),
+    "recovery": Row("recovering", "recovery_during_traffic", in_quick=False),
+    "broadcast": Row("broadcasting", "broadcast_scaling", in_quick=False),
+    "listing": Row("listing", "list_deliveries", in_quick=False),
+    "pages": Row("pages", "page_latency", in_quick=False),
+    "overview": Row("pages", "overview_with_failures", in_quick=False),
+    "search": Row("searching", "search_and_export", in_quick=False),
+    "scrape": Row("scraping", "scrape_with_disabled_endpoints", in_quick=False),
+    "import": Row("importing", "import_scaling", in_quick=False),
+    "prune": Row("pruning", "prune_during_traffic", in_quick=False),
+    "prune_schedule": Row("pruning", "prune_on_schedule", in_quick=False),
+    "old_snapshot": Row("volume", "open_transaction_overhead"),
+    "old_rows": Row("volume", "large_table_overhead", in_quick=False),
+    "endurance": Row("volume", "endurance", in_quick=False),
+    "scale_out": Row("scale_out", "add_workers", in_quick=False),
+    "fan_out_ceiling": Row("scale_out", "fan_out_ceiling", in_quick=False),
+    "wide_fan_out": Row("fan_out", "compare_endpoint_counts", in_quick=False),
+    "django_webhook2": Row("peer", "compare_with_peer", by_default=False),
+    "django_webhook2_20_per_s": Row("peer", "compare_one_endpoint", by_default=False),
+    "django_webhook2_realistic": Row("peer", "compare_realistic", by_default=False),
+    "soak": Row("soak", "soak", by_default=False),
+}
+
+
+def load(name: str) -> Callable[[Run], Iterator[Result]]:
+    """Import and return a benchmark function. Django must already be set up."""
+    row = ROWS[name]
+    function: Callable[[Run], Iterator[Result]] = getattr(
+        import_module(f"bench.benchmarks.{row.module}"), row.function
+    )
+    return function

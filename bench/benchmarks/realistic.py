@@ -1,0 +1,85 @@
+"""Latency and CPU time with many tenants and slow receivers. `bench.workload` defines the traffic."""
+
+import os
+import time
+from collections.abc import Callable, Iterator
+from typing import Any
+
+from django.db import transaction
+
+from bench import filling, sample, workload
+from bench.benchmarks import Run
+from bench.results import Result, at_most
+from bench.stage import Stage
+from bench.usage import cpu_per_event
+from webhooks_app.events import emit
+
+WARM_UP_SECONDS = 4
+# Takes the number of events and their rate, and returns the emitter's CPU seconds.
+Emit = Callable[[int, int], float]
+
+
+def at_10_per_second(run: Run) -> Iterator[Result]:
+    """Measure light traffic."""
+    yield Result("realistic_10", measure_app(run, 10))
+
+
+def at_100_per_second(run: Run) -> Iterator[Result]:
+    """Measure moderate traffic, and compare it with receivers that respond instantly."""
+    metrics = measure_app(run, 100)
+    if not os.environ.get("BENCH_SKIP_INSTANT"):
+        instant_ms = measure_app(run, 100, is_instant=True)["p50_ms"]
+        metrics |= {"instant_p50_ms": instant_ms, "instant_ratio": round(metrics["p50_ms"] / instant_ms, 2)}
+    yield Result("realistic_100", metrics, (at_most("instant_ratio", 1.5),))
+
+
+def at_400_per_second(run: Run) -> Iterator[Result]:
+    """Measure heavy traffic."""
+    yield Result("realistic_400", measure_app(run, 400))
+
+
+def measure_app(run: Run, per_second: int, *, is_instant: bool = False) -> dict[str, Any]:
+    """Run the workload with the app's default limits."""
+    os.environ["BENCH_DEFAULT_LIMITS"] = "1"
+    customers = workload.list_customers(is_instant=is_instant)
+
+    def emit_events(count: int, per_second: int) -> float:
+        started = time.process_time()
+        for index, data in workload.iter_events(count, per_second):
+            with transaction.atomic():
+                emit(sample.TYPE, data, tenant=customers[index].tenant)
+        return time.process_time() - started
+
+    with run.stage() as stage:
+        port = stage.receiver.tls_port
+        filling.add_endpoints([(customer.tenant, customer.get_url(port)) for customer in customers])
+        stage.start_worker()
+        # Workers that have run for a while know every endpoint.
+        filling.commit_events([customer.tenant for customer in customers])
+        stage.wake()
+        stage.wait(lambda: stage.receiver.count() >= len(customers), progress=stage.receiver.count)
+        return measure_workload(run, stage, emit_events, per_second)
+
+
+def measure_workload(run: Run, stage: Stage, emit_events: Emit, per_second: int) -> dict[str, Any]:
+    """Return the latency of the healthy endpoints, and the CPU time per event of all endpoints."""
+
+    def deliver(count: int) -> float:
+        stage.receiver.reset()
+        emitter_seconds = emit_events(count, per_second)
+        expected = workload.count_healthy_events(count, per_second)
+        stage.wait(lambda: stage.receiver.stats("healthy")["count"] >= expected)
+        return emitter_seconds
+
+    deliver(per_second * WARM_UP_SECONDS)
+    count = max(per_second * run.size(12, 3), run.size(200, 30))
+    with stage.profiling():
+        meter = stage.meter()
+        emitter_seconds = deliver(count)
+        used = meter.used()
+    stats = stage.receiver.stats("healthy")
+    return {
+        **{key: stats[key] for key in ("p50_ms", "p95_ms", "p99_ms")},
+        **cpu_per_event(used, emitter_seconds, count),
+        "other_cores": round(used["others"] * per_second / count, 2),
+    }

@@ -34,6 +34,7 @@ REFRESH_HEADER: Final = "HTTP_WEBHOOKS_REFRESH"
 # A page is refreshed at least this often. That shows the changes which no row records, such as the start of a
 # stall, and finds out whether the session has ended.
 TOKEN_LIFETIME_SECONDS: Final = 120
+# A list of deliveries watches at most this many endpoints. Changes at the others appear with that refresh.
 MAX_WATCHED_ENDPOINTS: Final = 25
 
 _QUERIES: Final = {

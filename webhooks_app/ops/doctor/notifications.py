@@ -45,7 +45,8 @@ def check_notifications() -> Iterator[Finding]:
     now = transactions.db_now(alias)
     age = get_notifications_age(alias, now)
     if age is None:
-        yield warning(SUBJECT, "no worker has checked for alerts and owner emails yet", "Start a worker.")
+        fix = "Start a worker. If one has just started, check again in a minute."
+        yield warning(SUBJECT, "no worker has checked for alerts and owner emails yet", fix)
     elif age >= STALL_PERIOD:
         message = (
             f"no check for alerts and owner emails has completed for {age // timedelta(minutes=1):,} min"

@@ -162,7 +162,7 @@ class Delivery(models.Model):
 
     @property
     def public_id(self) -> str:
-        """The `dlv_` ID, derived from the primary key and the creation time."""
+        """The `dlv_` ID, derived from the primary key and the creation time, so that it needs no index."""
         return delivery_id(self.id, self.created_at)
 
     @property

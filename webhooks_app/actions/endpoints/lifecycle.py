@@ -295,5 +295,6 @@ def delete_endpoint(actor: Actor, endpoint: Endpoint, *, check: Check | None = N
         change_endpoint(alias, current, now, {**erase_fields(current), **_ERASED_SECRETS, "deleted_at": now})
         Endpoint.objects.filter(dead_letter_to=current.public_id).update(dead_letter_to=None)
         audit.record(actor, "webhook.deleted", current, now=now)
-    # Finish the first batch of pending deliveries now. Workers and pruning finish the rest in the background.
+    # Finish only the first batch of pending deliveries, so that the deletion stays fast. Workers and pruning
+    # finish the rest in the background.
     finish_pending_batch(alias, current.pk, DELETED)

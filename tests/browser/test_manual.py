@@ -23,8 +23,8 @@ def site(tmp_path_factory):
 
 @pytest.fixture
 def page(browser):
-    with browser.new_context(viewport={"width": 1280, "height": 900}) as context:
-        context.route("https://**", lambda route: route.abort())  # Diagrams load their script from a CDN.
+    # Offline, because pages with diagrams load a script from a CDN.
+    with browser.new_context(viewport={"width": 1280, "height": 900}, offline=True) as context:
         yield context.new_page()
 
 

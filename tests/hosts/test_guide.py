@@ -9,6 +9,7 @@ import pytest
 from standardwebhooks import Webhook
 
 from scripts.services import Redis
+from tests.support.manual import read_examples
 from tests.support.net.receiver import Receiver
 
 from .clients import Client
@@ -17,7 +18,7 @@ from .host import ROOT, CommandFailed, Host, Process, locked_versions, run, star
 pytestmark = [pytest.mark.hosts, pytest.mark.once]
 
 PAGE = (ROOT / "docs/howto/integrate.md").read_text("utf-8")
-BLOCKS = re.findall(r"^```(\w+)\n(.*?)^```$", PAGE, re.MULTILINE | re.DOTALL)
+BLOCKS = [(example.language, example.source) for example in read_examples("howto/integrate.md")]
 COMMANDS = [line for language, code in BLOCKS if language == "sh" for line in code.splitlines()]
 # The first line of an example names its file, and sometimes a condition: "# config/settings.py, with Celery".
 FILE_COMMENT = re.compile(r"\{?# (?P<path>[\w/]+\.\w+)(?:, (?P<condition>[\w ]+))?")

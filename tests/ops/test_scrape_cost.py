@@ -12,7 +12,8 @@ from tests.support.api.client import Api
 from tests.support.ops.scraping import scrape
 from tests.support.plans import explained
 from webhooks_app.actions.access.api_keys import create_api_key
-from webhooks_app.models import EndpointState, OutboxEntry, Tenant
+from webhooks_app.destinations.kinds import get_batch_limits
+from webhooks_app.models import Endpoint, EndpointState, OutboxEntry, Tenant
 from webhooks_app.ops import metrics
 from webhooks_app.ops.doctor import pruning
 from webhooks_app.ops.undelivered import stalls, totals
@@ -59,6 +60,35 @@ def test_queries_and_rows_do_not_grow_with_disabled_endpoints_or_events():
     assert plans.most_read("webhooks_app_event") <= pruning.SAMPLE_SIZE
 
 
+@pytest.mark.parametrize("url", ["https://hooks.customer.com/in", "s3://s3.amazonaws.com/orders"])
+def test_scrape_fetches_a_bounded_number_of_due_endpoints(url, settings, monkeypatch):
+    monkeypatch.setattr(metrics, "MAX_CHECKED_ENDPOINTS", 2)
+    now = timezone.now()
+    for number in range(6):
+        endpoint = make_endpoint(tenant_id=f"tenant-{number}")
+        due_at = now - timedelta(minutes=2 + number)
+        make_delivery(endpoint, due_at=due_at)
+        EndpointState.objects.filter(pk=endpoint.pk).update(due_at=due_at)
+    Endpoint.objects.update(url=url)
+    settings.WEBHOOKS = {**settings.WEBHOOKS, "DESTINATIONS": ["s3"]}
+    url_queries = []
+
+    def record(execute, sql, params, many, context):
+        if '"webhooks_app_endpoint"."url"' in sql.partition(" FROM ")[0]:
+            url_queries.append((sql, params))
+        return execute(sql, params, many, context)
+
+    get_batch_limits.cache_clear()
+    with connection.execute_wrapper(record):
+        age = scrape()["webhook_deliveries_due_age_seconds"]
+    get_batch_limits.cache_clear()
+    assert 0 <= age - (360 if url.startswith("s3") else 420) < 60
+    with connection.cursor() as cursor:
+        for sql, params in url_queries:
+            cursor.execute(sql, params)
+            assert len(cursor.fetchall()) <= 2
+
+
 def test_events_that_were_never_queued_are_counted_only_on_request(monkeypatch):
     make_delivery(make_endpoint(), state="exhausted")
     samples = scrape()
@@ -83,6 +113,34 @@ def test_failed_deliveries_count_for_the_retention_period_of_their_tenant():
         for days in (1, 3, 400):
             make_delivery(endpoint, make_event(tenant_id=tenant, age=timedelta(days=days)), state="exhausted")
     assert scrape()[MISSED] == 1 + 2
+
+
+class Tenancy:
+    lookups = []
+
+    def partner_of(self, tenant_id):
+        return None
+
+    def is_suspended(self, tenant_id, partner_id):
+        return False
+
+    def retention_days(self, tenant_id):
+        self.lookups.append(tenant_id)
+        return 30
+
+
+@pytest.mark.parametrize(("days", "expected"), [(0, (5, 0, set())), (3, (2, 2, {"missed"}))])
+def test_scrape_looks_up_a_bounded_number_of_tenants(settings, monkeypatch, days, expected):
+    """The project's TENANCY class can run a query for each tenant."""
+    monkeypatch.setattr(totals, "MAX_TENANT_LOOKUPS", 2, raising=False)
+    for number in range(5):
+        event = make_event(tenant_id=f"tenant-{number}", age=timedelta(days=days))
+        make_delivery(make_endpoint(tenant_id=event.tenant_id), event, state="exhausted")
+    settings.WEBHOOKS = {**settings.WEBHOOKS, "TENANCY": f"{__name__}.Tenancy", "PRUNE_EXPECTED_HOURS": 0}
+    Tenancy.lookups.clear()
+    samples = scrape()
+    assert (samples[MISSED], len(Tenancy.lookups), list_capped(samples)) == expected
+    assert scrape(count_unqueued=True)[MISSED] == 5
 
 
 @pytest.mark.parametrize("cap", [2, 4])

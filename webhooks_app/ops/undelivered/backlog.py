@@ -1,14 +1,17 @@
 """Find how long deliveries have been due. Each query reads a bounded part of an index."""
 
 from datetime import datetime
-from heapq import nsmallest
+from functools import reduce
+from operator import or_
 from typing import Final
 
-from django.db.models import OuterRef, Q, Subquery
+from django.db.models import OuterRef, Q, QuerySet, Subquery
 
+from ...conf import current
 from ...core.states import PENDING
+from ...destinations.kinds import load_brokers
 from ...models import Delivery, Endpoint, EndpointState
-from ..holds import build_hold_filter, get_buffer_end, get_send_time
+from ..holds import build_hold_filter, get_send_time
 from .counts import build_pending_filter
 from .rate_limits import build_throttle_filter
 
@@ -42,7 +45,8 @@ def find_oldest_due(
     The time that a delivery waits on purpose does not count.
 
     Args:
-        max_endpoints: Check only this many endpoints, those that have been due longest. None checks all.
+        max_endpoints: Check only the endpoints that have been due longest: this many that buffer events, and
+            this many others. None checks all.
     """
     endpoints = Endpoint.objects.using(alias)
     # An endpoint with requests in flight is waiting for its receiver, not for a worker.
@@ -51,10 +55,7 @@ def find_oldest_due(
     if max_endpoints is None:
         endpoints = unheld.filter(build_pending_filter(alias, now))
     else:
-        due = unheld.filter(state__due_at__lte=now).values_list("pk", "url", "state__due_at")
-        send_times = ((get_buffer_end(url, due_at or now), pk) for pk, url, due_at in due)
-        earliest = nsmallest(max_endpoints, send_times)
-        endpoints = endpoints.filter(pk__in=[pk for _, pk in earliest])
+        endpoints = endpoints.filter(pk__in=_sample_due_endpoints(unheld, now, max_endpoints))
     is_unleased = Q(lease_until__isnull=True) | Q(lease_until__lt=now)
     rows = endpoints.annotate(**build_first_due_queries(is_unleased, Q(due_at__lte=now)))
     late = []
@@ -63,3 +64,13 @@ def find_oldest_due(
         if due_at and (send_at := get_send_time(endpoint, due_at)) <= now:
             late.append((send_at, endpoint.public_id))
     return min(late, default=None)
+
+
+def _sample_due_endpoints(endpoints: QuerySet[Endpoint], now: datetime, limit: int) -> list[int]:
+    """Sample the endpoints that buffer events separately, because they are due long before they are late."""
+    due = endpoints.filter(state__due_at__lte=now).order_by("state__due_at").values_list("pk", flat=True)
+    schemes = [scheme for scheme, broker in load_brokers(current().DESTINATIONS).items() if broker.every]
+    if not schemes:
+        return list(due[:limit])
+    is_buffering = reduce(or_, (Q(url__istartswith=f"{scheme}://") for scheme in schemes))
+    return [*due.filter(is_buffering)[:limit], *due.exclude(is_buffering)[:limit]]

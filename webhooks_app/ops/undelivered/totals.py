@@ -5,8 +5,10 @@ from typing import Final, NamedTuple
 
 from django.db.models import Count, Exists, F, OuterRef, Q, QuerySet
 
+from ...conf import current
 from ...models import Delivery, Downtime, Endpoint
-from ...tenancy import load_retention
+from ...tenancy import MIN_RETENTION, load_retention
+from ..holds import DISABLED
 from .account import load_accounts
 from .counts import COUNTED_FROM, MISSED_DELIVERY, count_all_pending
 
@@ -14,6 +16,8 @@ from .counts import COUNTED_FROM, MISSED_DELIVERY, count_all_pending
 MAX_COUNTED: Final = 10_000
 # Events that were never queued are counted for this many endpoints, because each needs its own queries.
 MAX_DISABLED_ENDPOINTS: Final = 50
+# A TENANCY class is asked for the retention periods of this many tenants, because each call can run a query.
+MAX_TENANT_LOOKUPS: Final = 100
 
 
 class UndeliveredTotals(NamedTuple):
@@ -31,10 +35,12 @@ def count_undelivered(alias: str, now: datetime, *, count_unqueued: bool = False
 
     Args:
         count_unqueued: Include the missed events that were never queued because their endpoint was disabled.
-            They have no deliveries, so this reads the events, which can take seconds.
+            They have no deliveries, so this reads the events, which can take seconds. This also lifts
+            MAX_TENANT_LOOKUPS.
     """
     pending, retrying = count_all_pending(alias, now, MAX_COUNTED)
-    failed, has_more_failed = _count_failed(alias, now)
+    max_tenants = None if count_unqueued or current().TENANCY is None else MAX_TENANT_LOOKUPS
+    failed, has_more_failed = _count_failed(alias, now, max_tenants)
     endpoints = _select_with_downtime(alias)
     if count_unqueued:
         unqueued, has_more_unqueued = _count_unqueued(endpoints, now, MAX_COUNTED - failed)
@@ -50,23 +56,27 @@ def count_undelivered(alias: str, now: datetime, *, count_unqueued: bool = False
     )
 
 
-def _count_failed(alias: str, now: datetime) -> tuple[int, bool]:
+def _count_failed(alias: str, now: datetime, max_tenants: int | None) -> tuple[int, bool]:
     """Count the missed deliveries within their retention period, and return whether there may be more."""
     retention = load_retention(alias, keep_on_error=True)
     rows = Delivery.objects.using(alias).annotate(start=COUNTED_FROM)
     newest = rows.filter(MISSED_DELIVERY, endpoint__deleted_at=None).order_by("-finished_at")[:MAX_COUNTED]
     # Only these can be past a tenant's retention period, so the others need not be fetched.
-    is_old = Q(start__lte=now - timedelta(days=retention.shortest))
+    is_old = Q(start__lte=now - max(MIN_RETENTION, timedelta(days=retention.shortest)))
     counts = newest.aggregate(total=Count("pk"), old=Count("pk", filter=is_old))
-    expired = 0
-    if counts["old"]:
-        old = rows.filter(is_old, pk__in=newest.values("pk")).values_list("endpoint__tenant_id", "start")
-        expired = sum(start <= retention.cutoff(now, tenant_id) for tenant_id, start in old)
-    return max(0, counts["total"] - expired), counts["total"] >= MAX_COUNTED
+    is_capped = counts["total"] >= MAX_COUNTED
+    if not counts["old"]:
+        return counts["total"], is_capped
+    old = rows.filter(is_old, pk__in=newest.values("pk")).order_by("-finished_at")
+    starts = list(old.values_list("endpoint__tenant_id", "start"))
+    tenant_ids = list(dict.fromkeys(tenant_id for tenant_id, _ in starts))
+    cutoffs = {tenant_id: retention.cutoff(now, tenant_id) for tenant_id in tenant_ids[:max_tenants]}
+    retained = sum(tenant_id in cutoffs and start > cutoffs[tenant_id] for tenant_id, start in starts)
+    return counts["total"] - counts["old"] + retained, is_capped or len(cutoffs) < len(tenant_ids)
 
 
 def _select_with_downtime(alias: str) -> QuerySet[Endpoint]:
-    was_disabled = Q(state__enabled=False) | Q(Exists(Downtime.objects.filter(endpoint=OuterRef("pk"))))
+    was_disabled = DISABLED.condition | Q(Exists(Downtime.objects.filter(endpoint=OuterRef("pk"))))
     return Endpoint.objects.using(alias).filter(was_disabled, deleted_at=None)
 
 

@@ -11,7 +11,7 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from django.db import OperationalError, connection
+from django.db import OperationalError, connection, connections
 from django.db.migrations.executor import MigrationExecutor
 from django.utils import timezone
 
@@ -32,7 +32,7 @@ from webhooks_app.models import (
     RateBucket,
 )
 from webhooks_app.net import guard
-from webhooks_app.ops.doctor import Finding, Level, database, environment, run_diagnostics
+from webhooks_app.ops.doctor import Finding, Level, database, environment, flow, run_check, run_diagnostics
 from webhooks_app.pipeline import publisher
 
 pytestmark = pytest.mark.django_db
@@ -467,3 +467,16 @@ def test_exception_in_a_check_is_reported_as_a_finding(monkeypatch):
     monkeypatch.setattr(environment, "get_net_options", fail)
     assert [finding.level for finding in run_diagnostics()].count(Level.FAILED) == 3
     assert "S3CRET" not in str(list(run_diagnostics()))
+
+
+@pytest.mark.django_db(databases=["default", "second"])
+def test_unreadable_outbox_does_not_hide_the_quarantined_events_of_another(monkeypatch):
+    def fail(*_):
+        raise OperationalError
+
+    monkeypatch.setattr(flow, "get_aliases", lambda: ["second", "default"])
+    make_event()
+    OutboxEntry.objects.update(dispatched_at=None, set_aside_at=timezone.now())
+    with connections["second"].execute_wrapper(fail):
+        levels = {finding.subject: finding.level for finding in run_check("outbox", flow.check_quarantine)}
+    assert levels == {"outbox second": Level.SKIPPED, "outbox default": Level.FAILED}

@@ -3,6 +3,7 @@
 Alerts, the heartbeat and the metrics use the doctor's checks, so that they all agree with the doctor.
 """
 
+from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime
@@ -11,13 +12,14 @@ from typing import Final, NamedTuple
 from django.utils.text import capfirst
 
 from ..conf import current
-from ..core.monitoring.alerts import AffectedObject, AlertSection
+from ..core.monitoring.alerts import ALERT_DELAY, AffectedObject, AlertSection
+from .alerts.cases import track_cases
 from .alerts.channels import admin_url
 from .doctor import environment, flow, pruning, run_check
 from .doctor.deliveries import check_stalls
 from .doctor.finding import Check, Finding, Level
-from .subscriptions import FailingSubscription, find_failing_subscriptions, track_failures
-from .undelivered.outbox import find_stuck_tenants
+from .subscriptions import FailingSubscription, find_failing_subscriptions
+from .undelivered.outbox import find_delayed_tenants
 
 # The check that finds a stall of each kind of work. The keys are labels of the metric `webhook_stalled`.
 PROGRESS_CHECKS: Final[Mapping[str, Check]] = {
@@ -48,48 +50,66 @@ class Problem(NamedTuple):
     """The text of an alert, and when the problem started, if that is known.
 
     One problem can have several cases, such as stalled endpoints. `since` is the start of the newest case, so
-    that an alert about the earlier ones does not hide it.
+    that an alert about the earlier ones does not hide it. If a check cannot tell when its cases started, it
+    names them in `cases`. A named case counts once it has lasted for ALERT_DELAY.
     """
 
     section: AlertSection
-    since: datetime | None = None
+    since: datetime | None
+    cases: Mapping[str, datetime]
 
 
 def find_problems(alias: str, now: datetime) -> dict[str, Problem]:
     """Return the problems that a running worker can detect, by `Alert.cause`."""
-    problems = _run_checks()
+    problems = _run_checks(now)
     for outbox in current().OUTBOX_DATABASES:
         cause = f"check_outbox outbox {outbox}"[:_MAX_CAUSE_LENGTH]
         if cause in problems and problems[cause].since:
-            problems[cause] = _describe_stuck_tenants(outbox, problems[cause].section, now)
-    subscriptions = find_failing_subscriptions(alias, now)
-    newest_failure_at = track_failures(alias, subscriptions, now)
+            problems[cause] = _describe_delayed_tenants(outbox, problems[cause].section, now)
     # One unavailable message broker can stop many topic subscriptions, so all of them share one alert.
-    if subscriptions:
-        problems[_TOPICS_CAUSE] = Problem(_describe_subscriptions(subscriptions), newest_failure_at)
+    if subscriptions := find_failing_subscriptions(alias, now):
+        cases = {subscription.public_id: now for subscription in subscriptions}
+        problems[_TOPICS_CAUSE] = Problem(_describe_subscriptions(subscriptions), None, cases)
+    named_cases = {cause: problem.cases for cause, problem in problems.items() if problem.cases}
+    for cause, starts in track_cases(alias, named_cases).items():
+        since = max((start for start in starts if start <= now - ALERT_DELAY), default=None)
+        problems[cause] = problems[cause]._replace(since=since)
     return problems
 
 
-def _run_checks() -> dict[str, Problem]:
+def _run_checks(now: datetime) -> dict[str, Problem]:
     """Return the problems that the doctor's checks find, by `Alert.cause`.
 
     A check that raises an exception is a problem too, and does not hide the others.
     """
-    problems = {}
+    findings: defaultdict[str, list[Finding]] = defaultdict(list)
     for check, name in _STORED_NAMES.items():
         for finding in run_check(name.removeprefix("check_").replace("set_aside", "quarantine"), check):
             if finding.level in (Level.FAILED, Level.SKIPPED):
                 cause = _SWEEP_CAUSE if check is flow.check_sweep else f"{name} {finding.subject}"
-                problems[cause[:_MAX_CAUSE_LENGTH]] = Problem(_describe(finding), finding.since)
-    return problems
+                findings[cause[:_MAX_CAUSE_LENGTH]].append(finding)
+    return {cause: _build_problem(group, now) for cause, group in findings.items()}
 
 
-def _describe_stuck_tenants(outbox: str, section: AlertSection, now: datetime) -> Problem:
+def _build_problem(findings: Sequence[Finding], now: datetime) -> Problem:
+    """Combine the findings of one check about one subject. The newest provides the headline."""
+    *older, newest = sorted(findings, key=lambda finding: finding.since or now)
+    section = _describe(newest)
+    details = [section.details, *(f"{capfirst(finding.message)}. {finding.fix}" for finding in older)]
+    # A finding with neither a start nor cases, such as an unreadable database, is a single case.
+    names = newest.cases or (() if newest.since else (str(newest.level),))
+    cases = dict.fromkeys(names, newest.since or now)
+    return Problem(replace(section, details=" ".join(details)), newest.since, cases)
+
+
+def _describe_delayed_tenants(outbox: str, section: AlertSection, now: datetime) -> Problem:
     """Treat each tenant as a case, because a fault of one tenant can leave its events waiting for days."""
-    starts = find_stuck_tenants(outbox, now)
+    starts = find_delayed_tenants(outbox, now - flow.DELAY_FAILURE_THRESHOLD)
     if len(starts) > 1:
-        section = replace(section, details=f"Events of {len(starts):,} tenants are stuck. {section.details}")
-    return Problem(section, max(starts, default=None))
+        section = replace(
+            section, details=f"Events of {len(starts):,} tenants are delayed. {section.details}"
+        )
+    return Problem(section, None, starts)
 
 
 def _describe_subscriptions(subscriptions: Sequence[FailingSubscription]) -> AlertSection:

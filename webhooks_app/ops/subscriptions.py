@@ -1,19 +1,14 @@
 """Find the topic subscriptions that are not being read, for the overview and for alerts."""
 
-from collections.abc import Sequence
 from dataclasses import dataclass
-from datetime import UTC, datetime
-from typing import Final
+from datetime import datetime
 
 from django.db.models import Q
 
 from ..core.errors.topics import get_topic_fix
 from ..core.text.untrusted import escape_unprintable
-from ..models import PipelineLock, TopicSubscription
+from ..models import TopicSubscription
 from .doctor.flow import DELAY_WARNING_THRESHOLD
-
-# A `PipelineLock` row with this prefix has the Unix time at which a subscription was first seen failing.
-_FAILING_PREFIX: Final = "failing:"
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,15 +37,3 @@ def find_failing_subscriptions(alias: str, now: datetime) -> list[FailingSubscri
             fix = "Check that a worker is running and that TOPIC_SOURCES includes this kind of broker."
         failing.append(FailingSubscription(row.pk, row.public_id, message, fix))
     return failing
-
-
-def track_failures(alias: str, failing: Sequence[FailingSubscription], now: datetime) -> datetime | None:
-    """Record which subscriptions are failing, and return when the latest of them was first seen to fail."""
-    names = [f"{_FAILING_PREFIX}{row.public_id}" for row in failing]
-    rows = PipelineLock.objects.using(alias).filter(name__startswith=_FAILING_PREFIX)
-    rows.exclude(name__in=names).delete()
-    if not names:
-        return None
-    new_rows = [PipelineLock(name=name, value=int(now.timestamp())) for name in names]
-    rows.bulk_create(new_rows, ignore_conflicts=True)
-    return datetime.fromtimestamp(max(rows.values_list("value", flat=True), default=now.timestamp()), UTC)

@@ -90,7 +90,11 @@ def order_alerts(due: Sequence[tuple[Alert, AlertAction]]) -> list[tuple[Alert, 
     ranks = []
     for alert, _ in due:
         owner = alert.tenant_id, alert.partner_id
-        ranks.append(-1 if _is_about_installation(alert) else alerts_per_owner[owner])
+        if _is_about_installation(alert):
+            # Rejected records have an alert for each subscription, and must not fill the message.
+            ranks.append(-1 if alert.lost else -2)
+        else:
+            ranks.append(alerts_per_owner[owner])
         alerts_per_owner[owner] += 1
     return [due[index] for index in sorted(range(len(due)), key=ranks.__getitem__)]
 

@@ -59,51 +59,44 @@ def check_headers() -> Iterator[Finding]:
 
 
 def check_master_keys() -> Iterator[Finding]:
-    """Check that the newest secrets, header values and credentials can be decrypted.
+    """Check that the newest secrets, header values and credentials can be decrypted."""
+    values = list(_sample_encrypted_values())
+    undecryptable = [
+        (public_id, name)
+        for decrypt, public_id, name, ciphertext in values
+        if not _can_decrypt(decrypt, public_id, name, ciphertext)
+    ]
+    if undecryptable:
+        message = (
+            f"{len(undecryptable)} of {len(values)} sampled values cannot be decrypted, "
+            f"including one for {undecryptable[0][0]}"
+        )
+        fix = "Add the key that encrypted them to the end of MASTER_KEYS."
+        cases = [f"{public_id} {name}" for public_id, name in undecryptable]
+        yield failed("master keys", message, fix, cases=cases)
+    else:
+        yield ok("master keys", f"all {len(values)} sampled values can be decrypted")
+
+
+def _sample_encrypted_values() -> Iterator[tuple[Callable[..., str], str, str | int, str]]:
+    """Yield the function that decrypts a value, its endpoint's ID, its name or version, and its ciphertext.
 
     Columns and JSON keys with "sealed" in their names hold encrypted values.
     """
-    undecryptable_ids, sample_count = [], 0
-    secrets = EndpointSecret.objects.select_related("endpoint").order_by("-pk")[:MAX_SAMPLED_ROWS]
-    for secret in secrets:
-        sample_count += 1
-        public_id = secret.endpoint.public_id
-        if not _can_decrypt(decrypt_secret, public_id, secret.version, secret.sealed):
-            undecryptable_ids.append(public_id)
-    endpoints = Endpoint.objects.exclude(headers=[]).order_by("-pk")[:MAX_SAMPLED_ROWS]
-    for endpoint in endpoints:
-        encrypted_headers = [header for header in endpoint.headers if "sealed" in header]
-        sample_count += len(encrypted_headers)
-        if not all(
-            _can_decrypt(decrypt_header, endpoint.public_id, header_entry["name"], header_entry["sealed"])
-            for header_entry in encrypted_headers
-        ):
-            undecryptable_ids.append(endpoint.public_id)
-    endpoints_with_credentials = Endpoint.objects.filter(authentication__isnull=False).order_by("-pk")
-    for endpoint in endpoints_with_credentials[:MAX_SAMPLED_ROWS]:
-        credentials = {
-            secret_field: (endpoint.authentication or {})[auth_method]["sealed"]
-            for auth_method, secret_field in CREDENTIAL_FIELDS.items()
-            if auth_method in (endpoint.authentication or {})
-        }
-        sample_count += len(credentials)
-        if not all(
-            _can_decrypt(decrypt_credential, endpoint.public_id, secret_field, ciphertext)
-            for secret_field, ciphertext in credentials.items()
-        ):
-            undecryptable_ids.append(endpoint.public_id)
-    for endpoint in Endpoint.objects.exclude(sealed_url=None).order_by("-pk")[:MAX_SAMPLED_ROWS]:
-        sample_count += 1
-        if not _can_decrypt(decrypt_credential, endpoint.public_id, "url", endpoint.sealed_url):
-            undecryptable_ids.append(endpoint.public_id)
-    if undecryptable_ids:
-        message = (
-            f"{len(undecryptable_ids)} of {sample_count} sampled values cannot be decrypted, "
-            f"including one for {undecryptable_ids[0]}"
-        )
-        yield failed("master keys", message, "Add the key that encrypted them to the end of MASTER_KEYS.")
-    else:
-        yield ok("master keys", f"all {sample_count} sampled values can be decrypted")
+    for secret in EndpointSecret.objects.select_related("endpoint").order_by("-pk")[:MAX_SAMPLED_ROWS]:
+        yield decrypt_secret, secret.endpoint.public_id, secret.version, secret.sealed
+    endpoints = Endpoint.objects.order_by("-pk")
+    for endpoint in endpoints.exclude(headers=[])[:MAX_SAMPLED_ROWS]:
+        for header in endpoint.headers:
+            if "sealed" in header:
+                yield decrypt_header, endpoint.public_id, header["name"], header["sealed"]
+    for endpoint in endpoints.filter(authentication__isnull=False)[:MAX_SAMPLED_ROWS]:
+        authentication = endpoint.authentication or {}
+        for method, field in CREDENTIAL_FIELDS.items():
+            if method in authentication:
+                yield decrypt_credential, endpoint.public_id, field, authentication[method]["sealed"]
+    for endpoint in endpoints.exclude(sealed_url=None)[:MAX_SAMPLED_ROWS]:
+        yield decrypt_credential, endpoint.public_id, "url", endpoint.sealed_url or ""
 
 
 def _can_decrypt(decrypt: Callable[..., str], *arguments: Any) -> bool:

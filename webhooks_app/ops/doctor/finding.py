@@ -28,6 +28,7 @@ class Finding:
     """One result of a check. `fix` describes how to resolve the problem.
 
     `since` is when the work that the finding is about stopped making progress, if that is known.
+    `cases` names the parts of a problem whose starts are unknown, so that alerts can recognize a new one.
     """
 
     level: Level
@@ -36,6 +37,7 @@ class Finding:
     fix: str = ""
     since: datetime | None = None
     endpoints: Sequence[AffectedEndpoint] = ()
+    cases: Sequence[str] = ()
 
 
 Check = Callable[[], Iterator[Finding]]
@@ -51,6 +53,8 @@ def warning(subject: str, message: str, fix: str) -> Finding:
     return Finding(Level.WARNING, subject, message, fix)
 
 
-def failed(subject: str, message: str, fix: str, *, since: datetime | None = None) -> Finding:
+def failed(
+    subject: str, message: str, fix: str, *, since: datetime | None = None, cases: Sequence[str] = ()
+) -> Finding:
     """Return a finding for a problem that prevents delivery or makes it unsafe."""
-    return Finding(Level.FAILED, subject, message, fix, since)
+    return Finding(Level.FAILED, subject, message, fix, since, cases=cases)

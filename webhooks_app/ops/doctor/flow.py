@@ -28,9 +28,10 @@ from ...models import (
 from ...models.endpoint import UNPROVEN
 from ...pipeline import publisher
 from ...pipeline.fan_out.entries import get_oldest_pending_time
+from ..holds import DISABLED
 from ..rejections import REJECTION_FIX, find_rejections
 from .database import get_aliases
-from .finding import Finding, failed, ok, warning
+from .finding import Finding, Level, failed, ok, warning
 
 DELAY_WARNING_THRESHOLD = timedelta(seconds=30)
 DELAY_FAILURE_THRESHOLD = timedelta(minutes=5)
@@ -81,7 +82,8 @@ def _check_event_age(subject: str, alias: str, oldest: datetime | None) -> Findi
     message = f"the oldest waiting event was recorded {age.total_seconds():.0f} s ago"
     fix = f"{_format_delivery_worker_hint()} If workers are already running, search their log for errors."
     if age > DELAY_FAILURE_THRESHOLD:
-        return failed(subject, message, fix, since=oldest)
+        # While workers reduce a backlog, its oldest event changes, but it remains one case.
+        return failed(subject, message, fix, since=oldest, cases=["backlog"])
     return warning(subject, message, fix) if age > DELAY_WARNING_THRESHOLD else ok(subject, message)
 
 
@@ -89,7 +91,12 @@ def check_quarantine() -> Iterator[Finding]:
     """Check for outbox entries that were quarantined after three failed fan-outs."""
     for alias in get_aliases():
         rows = OutboxEntry.objects.using(alias).filter(dispatched_at=None, set_aside_at__isnull=False)
-        count, newest_at = rows.aggregate(Count("pk"), Max("set_aside_at")).values()
+        try:
+            count, newest_at = rows.aggregate(Count("pk"), Max("set_aside_at")).values()
+        except Error as error:  # One unavailable database must not hide the state of the others.
+            message = f"not checked for quarantined events: a database query failed ({type(error).__name__})"
+            yield Finding(Level.SKIPPED, f"outbox {alias}", message)
+            continue
         if count:
             first_event_id = rows.order_by("pk").values_list("event_id", flat=True).first()
             message = f"events quarantined after three failed fan-outs: {count} (first: {first_event_id})"
@@ -186,6 +193,8 @@ def check_broadcasts() -> Iterator[Finding]:
     if job := jobs.defer("payload").order_by("finished_at").last():
         total = "" if job.total is None else f" of {job.total:,}"
         message = f"{job.public_id} failed ({job.error}) after {job.done + job.skipped:,}{total} tenants"
+        if other_count := jobs.exclude(pk=job.pk).count():
+            message += f" (other failed broadcasts: {other_count:,})"
         fix = "Search the workers' log for the job's ID, then resume the job in the admin."
         yield failed("broadcasts", message, fix, since=job.finished_at)
 
@@ -262,7 +271,7 @@ def check_endpoints() -> Iterator[Finding]:
     """Report endpoints that were disabled automatically or are throttled because they never succeeded."""
     endpoints = Endpoint.objects.filter(deleted_at__isnull=True)
     reasons = (EndpointState.DisabledReason.FAILING, EndpointState.DisabledReason.GONE)
-    disabled = endpoints.filter(state__enabled=False, state__disabled_reason__in=reasons)
+    disabled = endpoints.filter(DISABLED.condition, state__disabled_reason__in=reasons)
     count = disabled.count()
     if count:
         first_public_id = disabled.order_by("pk").values_list("public_id", flat=True).first()
@@ -274,7 +283,7 @@ def check_endpoints() -> Iterator[Finding]:
         )
     else:
         yield ok("endpoints", f"0 of {endpoints.count()} disabled after failures")
-    unproven = endpoints.filter(state__in=EndpointState.objects.filter(UNPROVEN, enabled=True))
+    unproven = endpoints.filter(~DISABLED.condition, state__in=EndpointState.objects.filter(UNPROVEN))
     if first_public_id := unproven.order_by("pk").values_list("public_id", flat=True).first():
         message = f"{unproven.count()} failing without ever having succeeded, including {first_public_id}"
         yield ok("endpoints", f"{message}; UNPROVEN_RATE_LIMIT applies")

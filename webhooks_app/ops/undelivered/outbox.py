@@ -35,11 +35,14 @@ def find_stuck_events(alias: str, endpoints: Sequence[Endpoint], now: datetime) 
     return found
 
 
-def find_stuck_tenants(outbox: str, now: datetime) -> list[datetime]:
-    """Return when the oldest stuck event of each tenant was recorded. This reads all pending entries."""
+def find_delayed_tenants(outbox: str, cutoff: datetime) -> dict[str, datetime]:
+    """Return when each tenant's oldest waiting event was recorded, if that was before `cutoff`.
+
+    This reads all pending entries. Events without a tenant have an empty key.
+    """
     pending = OutboxEntry.objects.using(outbox).filter(dispatched_at=None, set_aside_at=None)
-    stuck = pending.filter(recorded_at__lte=now - STALL_PERIOD).order_by()
-    return [oldest_at for _, oldest_at in stuck.values_list("tenant_id").annotate(Min("recorded_at"))]
+    groups = pending.filter(recorded_at__lte=cutoff).order_by().values_list("tenant_id")
+    return {tenant_id or "": oldest_at for tenant_id, oldest_at in groups.annotate(Min("recorded_at"))}
 
 
 def _try_search(

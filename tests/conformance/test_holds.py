@@ -5,6 +5,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 import pytest
+from django.core import mail
 from django.test import Client
 from django.urls import reverse
 
@@ -18,9 +19,11 @@ from webhooks_app import endpoints
 from webhooks_app.destinations.kinds import get_batch_limits
 from webhooks_app.destinations.memory import Memory
 from webhooks_app.models import Delivery, Endpoint, Partner, Tenant
+from webhooks_app.notifications.incidents import send_owner_emails
 from webhooks_app.ops import holds, metrics
 from webhooks_app.ops.doctor.deliveries import check_deliveries
 from webhooks_app.ops.heartbeat import find_outages
+from webhooks_app.ops.overview import build_overview
 from webhooks_app.pages.deliveries import build_status_filter
 from webhooks_app.worker.sweep import run_sweep
 
@@ -278,22 +281,56 @@ def test_deliveries_are_late_from_the_end_of_their_wait(start, simulation, monit
     prometheus.assert_fired(["WebhookDeliveriesWait", "WebhookWorkStalled"])
 
 
+def get_contact(endpoint):
+    return ["it@acme.example"]
+
+
 @pytest.mark.parametrize("has_pending", [True, False])
-def test_suspended_endpoint_does_not_count_as_failing(simulation, monitor, product, has_pending):
-    """Otherwise, WebhookFailing would stay open for as long as the suspension lasts."""
+def test_suspended_endpoint_does_not_count_as_failing(
+    simulation, monitor, product, admin_client, has_pending
+):
+    """Nothing is sent that could end the failures, so they would be reported until the suspension ends."""
+    product(OWNER_EMAILS=f"{__name__}.get_contact", SITE_URL="https://shop.example")
     open_breaker(simulation, product)
     simulation.wait(minutes=30)
-    assert scrape()["webhook_endpoints{failing}"] == 1
+    assert scrape()["webhook_endpoints{failing}"] == build_overview("default").failing == 1
     if has_pending:
         product(TENANCY=host.SETTINGS["TENANCY"])
         host.troubles.add((host.Kind.SUSPENSION, "acme"))
         simulation.wait(hours=1)
     else:
-        Delivery.objects.filter(state="pending").update(state="exhausted", due_at=None, finished_at=now())
+        Delivery.objects.all().delete()
         Tenant.objects.update_or_create(id="acme", defaults={"suspended_at": now()})
     samples = scrape()
+    overview = build_overview("default")
+    alerts = monitor.alerts()
+    mail.outbox.clear()
+    send_owner_emails()
+    assert (overview.failing, overview.issues, alerts, mail.outbox) == (0, [], [], [])
     assert samples["webhook_endpoints{failing}"] == 0
-    assert samples["webhook_endpoints{suspended}"] == 1
+    assert samples["webhook_endpoints{suspended}"] == overview.others["suspended"] == 1
+    listed = admin_client.get(reverse("admin:webhooks_app_endpoint_changelist"), {"state": "suspended"})
+    assert listed.context["cl"].result_count == 1
+
+    host.troubles.clear()
+    Tenant.objects.update(suspended_at=None)
+    simulation.wait(minutes=30)
+    assert build_overview("default").failing == 1
+    assert monitor.alerts()
+
+
+def test_overview_shows_only_the_missed_events_of_a_suspended_endpoint(
+    simulation, monitor, product, admin_client
+):
+    open_breaker(simulation, product)
+    missed = Delivery.objects.filter(pk=Delivery.objects.latest("pk").pk)
+    missed.update(state="exhausted", due_at=None, finished_at=now())
+    Tenant.objects.update_or_create(id="acme", defaults={"suspended_at": now()})
+    simulation.wait(hours=1)
+    page = admin_client.get(reverse("admin:app_list", args=["webhooks_app"])).text
+    assert "Some events were missed" in page
+    assert "Suspended" in page
+    assert "returned 500" not in page
 
 
 def test_buffering_endpoints_do_not_hide_a_late_delivery(simulation, monitor, product, monkeypatch):

@@ -21,6 +21,7 @@ from ..exceptions import ActionError
 from ..models import AuditEntry, Endpoint, Tenant
 from ..models.endpoint import FAILING
 from ..ops.activity import count_activity
+from ..ops.holds import DISABLED, SUSPENDED
 from ..ops.statistics import sum_metrics
 from ..ops.undelivered.account import Account
 from ..ops.undelivered.counts import build_missed_filter, list_newest_failed
@@ -64,7 +65,7 @@ class MissedList:
     @property
     def is_recoverable(self) -> bool:
         """Whether a recovery of the range may have anything to send."""
-        return self.account.endpoint.state.enabled and (
+        return DISABLED not in self.account.holds and (
             self.includes_dismissed or self.account.recoverable > 0
         )
 
@@ -88,7 +89,7 @@ def render_customer_page(model_admin: WebhooksAdmin, request: HttpRequest, tenan
         "now": now,
         "rows": rows,
         "endpoint_count": endpoint_count,
-        "is_suspended": any(account.endpoint.state.is_suspended for account in accounts),
+        "is_suspended": any(SUSPENDED in account.holds for account in accounts),
         "is_test_only": {account.endpoint.environment for account in accounts} == {"test"},
         "missed": sum(account.missed for account in accounts),
         "has_more_missed": any(account.has_more_missed for account in accounts),
@@ -120,7 +121,7 @@ def _select_visible(model_admin: WebhooksAdmin, request: HttpRequest, model: typ
 
 def _choose_endpoints(endpoints: QuerySet[Endpoint], count: int, now: datetime) -> list[Endpoint]:
     """Return the endpoints to show. Those with a problem come first, so that the limit cannot hide them."""
-    problems = [FAILING | Q(state__enabled=False)]
+    problems = [FAILING | DISABLED.condition]
     if count > MAX_ENDPOINTS:  # This filter reads all endpoints.
         cutoff = now - timedelta(days=conf.current().RETENTION_DAYS)
         problems.insert(0, build_missed_filter(endpoints.db, cutoff))

@@ -11,9 +11,9 @@ from django.utils.html import format_html, format_html_join
 
 from .. import conf
 from ..db import transactions
-from ..models import Endpoint, EndpointState
+from ..models import Endpoint
 from ..ops.health import EndpointStatus, Health, get_account_status
-from ..ops.holds import DISABLED, PAUSED, RETRY_AFTER
+from ..ops.holds import BREAKER, DISABLED, PAUSED, RETRY_AFTER
 from ..pages import texts
 from . import display
 
@@ -122,7 +122,7 @@ class EndpointColumns:
     def breaker(self, endpoint: Endpoint) -> str:
         """Return the circuit breaker's state, with the cause and next probe time unless it is closed."""
         state = endpoint.state
-        if state.breaker == EndpointState.Breaker.CLOSED:
+        if not BREAKER.is_met(endpoint):
             return state.breaker
         parts = [
             f"{state.breaker.replace('_', '-')}: {state.breaker_error or 'no error'}",

@@ -21,8 +21,8 @@ from ..db import transactions
 from ..exceptions import ActionError
 from ..models import Endpoint
 from ..models.endpoint import FAILING, WORKED
-from ..ops.holds import ACTIVE, NOT_POLLED, SUSPENDED
-from ..ops.overview import OTHER_STATES, needs_attention
+from ..ops.holds import ACTIVE, DISABLED, NOT_POLLED, PAUSED, SUSPENDED
+from ..ops.overview import build_other_filters, needs_attention
 from ..pages import texts
 from ..pages.webhook import build_endpoint_rows
 from ..tenancy import attach_owner_names, find_tenants
@@ -69,8 +69,8 @@ class StatusFilter(ConditionFilter):
     conditions = {
         "failing": _ACTIVE & FAILING,
         "working": _ACTIVE & ~FAILING & WORKED & ~NOT_POLLED.condition & ~SUSPENDED.condition,
-        "paused": _NOT_DELETED & OTHER_STATES["paused"],
-        "off": _NOT_DELETED & OTHER_STATES["off"],
+        "paused": _NOT_DELETED & PAUSED.condition & ~DISABLED.condition,
+        "off": _NOT_DELETED & DISABLED.condition,
         "deleted": Q(deleted_at__isnull=False),
     }
     # The labels of the values that the overview links to. They are among the choices only when selected.
@@ -90,7 +90,8 @@ class StatusFilter(ConditionFilter):
         value = self.value() or ""
         if value not in self.linked_labels:
             return super().queryset(request, queryset)
-        return queryset.filter(_NOT_DELETED, OTHER_STATES.get(value) or needs_attention(queryset.db))
+        condition = build_other_filters(queryset.db).get(value) or needs_attention(queryset.db)
+        return queryset.filter(_NOT_DELETED, condition)
 
     def choices(self, changelist: Any) -> Iterator[Any]:
         """Yield the choices, each with its number of matching endpoints.

@@ -27,7 +27,7 @@ from ..ops.alerts.detection import MAX_FAILURE_AGE
 from ..ops.alerts.emails import retry_deferred_emails, send_email
 from ..ops.alerts.sending import CLAIM_DURATION
 from ..ops.health import Health
-from ..ops.holds import DISABLED, NOT_POLLED, is_active
+from ..ops.holds import DISABLED, NOT_POLLED, build_suspended_filter, is_active
 from ..ops.overview import AUTO_DISABLED, is_auto_disabled
 from ..ops.sample import get_latest_failure
 from .messages import build_message, load_contact
@@ -159,7 +159,8 @@ def _send(alias: str, incident: Incident, stage: Stage) -> None:
 
 def _find_due_stage(alias: str, incident: Incident, now: datetime) -> Stage | None:
     endpoint, state = incident.endpoint, incident.endpoint.state
-    is_failing = state.is_failing and is_active(endpoint)
+    suspended = Endpoint.objects.using(alias).filter(build_suspended_filter(alias), pk=endpoint.pk)
+    is_failing = state.is_failing and is_active(endpoint) and not suspended.exists()
     is_working = not state.is_failing and not DISABLED.is_met(endpoint)
     condition = EndpointCondition(
         failing_since=_get_latest(state.first_failure_at, state.tested_at) if is_failing else None,

@@ -23,6 +23,7 @@ from ..core.pull import PULL
 from ..core.retries.breaker import CLOSED
 from ..destinations.kinds import get_batch_limits
 from ..models import Endpoint
+from ..tenancy import build_suspension_filter
 
 
 @dataclass(frozen=True, slots=True)
@@ -117,14 +118,14 @@ def build_hold_filter(now: datetime, among: Iterable[Hold] = HOLDS) -> Q:
     return reduce(or_, (hold.build_filter(now) for hold in among))
 
 
+def build_suspended_filter(alias: str) -> Q:
+    """Return a filter for SUSPENDED, and for the suspensions in the models that have held nothing yet."""
+    return SUSPENDED.condition | build_suspension_filter(alias)
+
+
 def is_active(endpoint: Endpoint) -> bool:
     """Return whether the endpoint matches ACTIVE."""
     return not DISABLED.is_met(endpoint) and not PAUSED.is_met(endpoint)
-
-
-def get_buffer_end(url: str, due_at: datetime) -> datetime:
-    """Return until when the destination at a URL may collect more events before it sends a due delivery."""
-    return due_at + timedelta(seconds=get_batch_limits(url).buffer_seconds or 0)
 
 
 def get_send_time(endpoint: Endpoint, due_at: datetime) -> datetime:
@@ -132,4 +133,5 @@ def get_send_time(endpoint: Endpoint, due_at: datetime) -> datetime:
     state = endpoint.state
     pause_ends = [datetime.fromtimestamp(end, UTC) for _, end in stored_json.read_spans(state.held_spans)]
     ends = [state.hold_until, state.probe_at, state.disabled_at, *pause_ends]
-    return max([get_buffer_end(endpoint.url, due_at), *filter(None, ends)])
+    buffer_end = due_at + timedelta(seconds=get_batch_limits(endpoint.url).buffer_seconds or 0)
+    return max([buffer_end, *filter(None, ends)])

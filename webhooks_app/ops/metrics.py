@@ -39,19 +39,18 @@ from ..pipeline.statistics.totals import (
     Totals,
     read_totals,
 )
-from ..tenancy import build_suspension_filter
 from .doctor import run_check
 from .doctor.finding import Level
 from .doctor.notifications import get_notifications_age
 from .doctor.pruning import get_pruning_age
-from .holds import DISABLED, NOT_POLLED, PAUSED, SUSPENDED
+from .holds import DISABLED, NOT_POLLED, PAUSED, build_suspended_filter
 from .problems import PROGRESS_CHECKS
 from .subscriptions import find_failing_subscriptions
 from .undelivered.backlog import find_oldest_due
 from .undelivered.stalls import MAX_STALLS, Stall, find_stalls
 from .undelivered.totals import MAX_COUNTED, UndeliveredTotals, count_undelivered
 
-# Maximum number of endpoints that are checked for overdue deliveries.
+# Maximum number of endpoints that are checked for overdue deliveries. See `find_oldest_due()`.
 MAX_CHECKED_ENDPOINTS = 100
 # An endpoint counts as failing after this many consecutive failures.
 MIN_CONSECUTIVE_FAILURES = 10
@@ -260,7 +259,7 @@ def _collect_endpoints(alias: str, stalls: Sequence[Stall]) -> Metric:
         When(PAUSED.condition, then=Value("paused")),
         When(pk__in=[stall.endpoint.pk for stall in stalls], then=Value("stalled")),
         When(NOT_POLLED.condition, then=Value("not_polled")),
-        When(SUSPENDED.condition | build_suspension_filter(alias), then=Value("suspended")),
+        When(build_suspended_filter(alias), then=Value("suspended")),
         When(state__consecutive_failures__gte=MIN_CONSECUTIVE_FAILURES, then=Value("failing")),
         default=Value("working"),
     )

@@ -35,7 +35,7 @@ from .doctor.pruning import SUBJECT as PRUNING_SUBJECT
 from .doctor.pruning import check_pruning
 from .failures import count_failures, count_recovered
 from .health import EndpointStatus, format_owner_possessive, get_account_status
-from .holds import ACTIVE, DISABLED, NOT_POLLED, PAUSED, SUSPENDED
+from .holds import ACTIVE, DISABLED, NOT_POLLED, PAUSED, SUSPENDED, build_suspended_filter
 from .statistics import Metrics, aggregate_statistics, sum_metrics
 from .subscriptions import FailingSubscription, find_failing_subscriptions
 from .undelivered.account import Account, load_accounts
@@ -50,20 +50,27 @@ _REASON: Final = EndpointState.DisabledReason
 # The reasons for which an endpoint is disabled without any action by its owner or an operator.
 _AUTOMATIC_REASONS: Final = (_REASON.FAILING, _REASON.GONE, _REASON.CONSUMER, _REASON.PARTNER_CHANGED)
 AUTO_DISABLED: Final = DISABLED.condition & Q(state__disabled_reason__in=_AUTOMATIC_REASONS)
-# The overview and alerts report the endpoints that match the next two filters. An endpoint is left out if an
-# operator has chosen to ignore its current problem.
-REPORTABLE_FAILING: Final = ACTIVE & FAILING & ~IGNORED
+# The overview and alerts report these endpoints, and those of `build_failing_filter()`. An endpoint is left
+# out if an operator has chosen to ignore its current problem.
 REPORTABLE_DISABLED: Final = (
     AUTO_DISABLED & ~IGNORED & (Q(state__ignored_at=None) | Q(state__ignored_at__lt=F("state__disabled_at")))
 )
-# The endpoints that receive no events although the overview does not report them. It only counts them.
-OTHER_STATES: Final = {
-    "ignored": ACTIVE & IGNORED,
-    "not_polled": NOT_POLLED.condition,
-    "suspended": SUSPENDED.condition & ~DISABLED.condition,
-    "paused": PAUSED.condition & ~DISABLED.condition,
-    "off": DISABLED.condition,
-}
+
+
+def build_failing_filter(alias: str) -> Q:
+    """Return a filter for the failing endpoints to report. A stopped endpoint cannot show that it works."""
+    return ACTIVE & FAILING & ~IGNORED & ~build_suspended_filter(alias)
+
+
+def build_other_filters(alias: str) -> dict[str, Q]:
+    """Return filters for the endpoints that receive no events, and that the overview only counts."""
+    return {
+        "ignored": ACTIVE & IGNORED,
+        "not_polled": NOT_POLLED.condition,
+        "suspended": ACTIVE & build_suspended_filter(alias),
+        "paused": PAUSED.condition & ~DISABLED.condition,
+        "off": DISABLED.condition,
+    }
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,16 +81,12 @@ class Issue:
     # When the endpoint stalled, was disabled, was paused or started to fail. Otherwise, its last failure.
     since: datetime | None
     cause: Cause | None
+    endpoint_status: EndpointStatus
 
     @property
     def endpoint(self) -> Endpoint:
         """The endpoint."""
         return self.account.endpoint
-
-    @property
-    def endpoint_status(self) -> EndpointStatus:
-        """The endpoint's status."""
-        return get_account_status(self.account)
 
     @property
     def has_recovered(self) -> bool:
@@ -104,7 +107,7 @@ class Overview:
     stalled: int
     # The number of active endpoints that have accepted nothing since they were added or last failed.
     unconfirmed: int
-    # The number of endpoints in each of OTHER_STATES that has any.
+    # The number of endpoints for each of `build_other_filters()` that matches any.
     others: Mapping[str, int]
     # The first few of the `issue_count` endpoints that need attention.
     issues: Sequence[Issue]
@@ -137,12 +140,13 @@ def build_overview(alias: str) -> Overview:
     now = transactions.db_now(alias)
     since = now - DAY
     endpoints = Endpoint.objects.using(alias).filter(deleted_at__isnull=True)
+    other_filters = build_other_filters(alias)
     counts = endpoints.aggregate(
         all=Count("pk"),
-        failing=Count("pk", filter=REPORTABLE_FAILING),
+        failing=Count("pk", filter=build_failing_filter(alias)),
         auto_disabled=Count("pk", filter=REPORTABLE_DISABLED),
         unconfirmed=Count("pk", filter=ACTIVE & ~FAILING) - Count("pk", filter=ACTIVE & ~FAILING & WORKED),
-        **{name: Count("pk", filter=condition) for name, condition in OTHER_STATES.items()},
+        **{name: Count("pk", filter=condition) for name, condition in other_filters.items()},
         next_poll_at=Min("state__next_at"),
     )
     hours = count_failures(alias, since, now).apply(
@@ -159,7 +163,7 @@ def build_overview(alias: str) -> Overview:
         auto_disabled=counts["auto_disabled"],
         stalled=len(stalls),
         unconfirmed=counts["unconfirmed"],
-        others={name: counts[name] for name in OTHER_STATES if counts[name]},
+        others={name: counts[name] for name in other_filters if counts[name]},
         issues=issues,
         issue_count=issue_count,
         day=sum_metrics(hours),
@@ -197,15 +201,13 @@ def needs_attention(alias: str) -> Q:
 def _list_issue_groups(alias: str, stalls: Sequence[Stall], now: datetime) -> list[tuple[Q, OrderBy]]:
     """Return the filter and the order of each kind of issue. An endpoint matches at most one filter."""
     stalled = Q(pk__in=[stall.endpoint.pk for stall in stalls])
+    failing = build_failing_filter(alias)
     has_missed = build_missed_filter(alias, now - timedelta(days=current().RETENTION_DAYS)) & ~IGNORED
     return [
         (stalled, F("state__progress_at").asc()),
-        (REPORTABLE_FAILING & ~stalled, F("state__first_failure_at").asc()),
+        (failing & ~stalled, F("state__first_failure_at").asc()),
         (REPORTABLE_DISABLED & ~stalled, F("state__disabled_at").desc()),
-        (
-            ~REPORTABLE_FAILING & ~REPORTABLE_DISABLED & ~stalled & has_missed,
-            F("state__last_failure_at").desc(),
-        ),
+        (~failing & ~REPORTABLE_DISABLED & ~stalled & has_missed, F("state__last_failure_at").desc()),
     ]
 
 
@@ -244,10 +246,17 @@ def _list_first(rows: QuerySet[Endpoint], order_by: OrderBy) -> list[Any]:
 
 def _build_issue(account: Account) -> Issue:
     state = account.endpoint.state
-    since = state.first_failure_at if state.is_failing else state.last_failure_at
-    since = (state.paused_at or since) if state.enabled else state.disabled_at
+    status = get_account_status(account)
+    if status is EndpointStatus.FAILING and SUSPENDED in account.holds:  # It is listed for its missed events.
+        return Issue(account, state.last_failure_at, None, EndpointStatus.SUSPENDED)
+    if DISABLED in account.holds:
+        since = state.disabled_at
+    elif PAUSED in account.holds:
+        since = state.paused_at
+    else:
+        since = state.first_failure_at if state.is_failing else state.last_failure_at
     cause = account.diagnose(format_owner_possessive(account.endpoint))
-    return Issue(account, account.delayed_since or since, cause)
+    return Issue(account, account.delayed_since or since, cause, status)
 
 
 @dataclass(frozen=True, slots=True)

@@ -14,6 +14,7 @@ from ..actions.deliveries.replay import SkippedEvent
 from ..core.states import EVENT_CANCELLED, SUPERSEDED
 from ..exceptions import Conflict
 from ..models import Delivery
+from ..ops.holds import DISABLED
 from ..tenancy import check_not_suspended
 from .deliveries import STATUS_LABELS, WITHDRAWAL_LABELS
 
@@ -61,7 +62,7 @@ def explain_unavailable_endpoint(delivery: Delivery) -> str:
         check_not_suspended(conf.current().DATABASE, delivery.endpoint)
     except Conflict:
         return gettext("The customer is suspended.")
-    return "" if delivery.endpoint.state.enabled else gettext("The endpoint is disabled.")
+    return gettext("The endpoint is disabled.") if DISABLED.is_met(delivery.endpoint) else ""
 
 
 def describe_skipped(skipped: Sequence[SkippedEvent]) -> dict[str, list[str]]:

@@ -21,6 +21,7 @@ from ..exceptions import ActionError, Conflict, NotFound
 from ..models import Endpoint
 from ..models.endpoint import FAILING
 from ..ops.health import EndpointStatus, get_account_status
+from ..ops.holds import DISABLED
 from ..ops.overview import AUTO_DISABLED, is_auto_disabled
 from ..ops.report import PERIODS, build_report
 from ..ops.undelivered.account import Account
@@ -51,7 +52,7 @@ WAITING_STATUSES: Final = (EndpointStatus.PAUSED, EndpointStatus.STALLED, Endpoi
 @customer_view
 def index(request: HttpRequest, actor: Actor) -> HttpResponse:
     """List the endpoints, starting with those that are failing or were disabled automatically."""
-    severity = Case(When(FAILING, state__enabled=True, then=0), When(AUTO_DISABLED, then=1), default=2)
+    severity = Case(When(FAILING & ~DISABLED.condition, then=0), When(AUTO_DISABLED, then=1), default=2)
     rows = visible_endpoints(actor).select_related("state").order_by(severity, "-pk")
     page_number = _parse_page_number(request.GET.get("page"))
     # Load one extra row to find out whether there is a next page.

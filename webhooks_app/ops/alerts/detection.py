@@ -24,7 +24,8 @@ from ...models import Alert, Delivery, Endpoint
 from ...models.endpoint import FAILING, IGNORED
 from ...tenancy import load_tenant_names
 from ..health import EndpointStatus, get_endpoint_status
-from ..overview import DAY, REPORTABLE_DISABLED, REPORTABLE_FAILING, is_auto_disabled
+from ..holds import DISABLED
+from ..overview import DAY, REPORTABLE_DISABLED, build_failing_filter, is_auto_disabled
 from ..problems import describe_resolved, find_problems
 from ..rejections import REJECTION_FIX, find_rejections
 from ..sample import get_latest_failure
@@ -42,7 +43,8 @@ MAX_LISTED_ENDPOINTS: Final = 1_000
 # not have committed yet.
 COMMIT_GRACE_PERIOD: Final = timedelta(minutes=1)
 
-# Like failed deliveries, rejected records are counted in `Alert.lost` until they are reported.
+# Like failed deliveries, rejected records are counted in `Alert.lost` until they are reported. Each
+# subscription has its own alert, whose cause ends with its ID. Version 0.4.0 stored one alert for all.
 _REJECTIONS_CAUSE: Final = "check_rejections rejected records"
 # Alerts by (tenant ID, partner ID, cause). The cause is a kind of failure, or a doctor check and its subject.
 DetectedAlerts = dict[tuple[str | None, str | None, str], Alert]
@@ -74,7 +76,7 @@ def detect_alerts(
         get_or_add_alert(None, None, cause, problem.since or now).failing_at = now
     # There is no upper bound, because a subscription keeps only its newest rejected records.
     for rejection in find_rejections(alias, failed_after):
-        get_or_add_alert(None, None, _REJECTIONS_CAUSE, rejection.since).lost += 1
+        get_or_add_alert(None, None, f"{_REJECTIONS_CAUSE} {rejection.public_id}", rejection.since).lost += 1
     return detected
 
 
@@ -86,7 +88,7 @@ def _get_monitored_endpoints(alias: str) -> QuerySet[Endpoint]:
 
 def _get_failing_endpoints(alias: str, now: datetime) -> QuerySet[Endpoint]:
     return _get_monitored_endpoints(alias).filter(
-        REPORTABLE_FAILING,
+        build_failing_filter(alias),
         state__consecutive_failures__gte=MIN_CONSECUTIVE_FAILURES,
         state__first_failure_at__lte=now - ALERT_DELAY,
         state__last_failure_at__gt=now - MAX_FAILURE_AGE,
@@ -111,6 +113,7 @@ def _describe_rejections(alias: str, alert: Alert) -> list[AlertSection]:
             f"{row.public_id}: {row.message}.", admin_url("webhooks_app_topicsubscription_change", row.pk)
         )
         for row in find_rejections(alias, since)
+        if alert.cause in (f"{_REJECTIONS_CAUSE} {row.public_id}", _REJECTIONS_CAUSE)
     ]
     headline = f"Topic records were rejected and did not become events (since {_format_time(since)})."
     return [AlertSection(headline, REJECTION_FIX, affected)] if affected else []
@@ -118,7 +121,7 @@ def _describe_rejections(alias: str, alert: Alert) -> list[AlertSection]:
 
 def describe_alert(alias: str, alert: Alert, action: AlertAction, now: datetime) -> list[AlertSection]:
     """Return the paragraphs to send for an alert. The list is empty if nothing applies any more."""
-    if alert.cause == _REJECTIONS_CAUSE:
+    if alert.cause.startswith(_REJECTIONS_CAUSE):
         return _describe_rejections(alias, alert)
     if alert.cause.startswith("check_"):
         problem = find_problems(alias, now).get(alert.cause)
@@ -155,7 +158,7 @@ class _SectionBuilder:
         """Describe the endpoints that are failing with this cause now."""
         alert = self.alert
         if endpoints := self._select_endpoints(
-            REPORTABLE_FAILING, state__last_error__in=alerts.get_error_codes(alert.cause)
+            build_failing_filter(self.alias), state__last_error__in=alerts.get_error_codes(alert.cause)
         ):
             accounts = load_accounts(self.alias, endpoints, self.now)
             pending = _format_capped_count(
@@ -173,12 +176,12 @@ class _SectionBuilder:
         """Describe the endpoints that failed during the alert and work again."""
         alert = self.alert
         if endpoints := self._select_endpoints(
-            ~FAILING, state__enabled=True, state__last_failure_at__gte=alert.since
+            ~FAILING, ~DISABLED.condition, state__last_failure_at__gte=alert.since
         ):
             accounts = load_accounts(self.alias, endpoints, self.now)
             missed = _format_missed(accounts) if any(account.missed for account in accounts) else ""
             section = alerts.describe_recovery(self.heading, _format_time(alert.failing_at), missed)
-            if failing_count := self.unlisted_endpoints.filter(REPORTABLE_FAILING).count():
+            if failing_count := self.unlisted_endpoints.filter(build_failing_filter(self.alias)).count():
                 section = replace(
                     section,
                     details=f"{section.details} Other endpoints that are still failing: {failing_count:,}.",

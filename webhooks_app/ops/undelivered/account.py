@@ -163,7 +163,7 @@ class Account:
     def unqueued(self) -> Unqueued:
         """The missed events that have no delivery, because the endpoint was disabled."""
         ledger = self._ledger
-        if self.endpoint.deleted_at or (self.endpoint.state.enabled and not self._counts.has_downtimes):
+        if self.endpoint.deleted_at or not (DISABLED in self.holds or self._counts.has_downtimes):
             return Unqueued()
         rows = Downtime.objects.using(ledger.alias).filter(endpoint=self.endpoint).order_by("-until")
         eligible = ledger.get_eligible_events(self.endpoint)

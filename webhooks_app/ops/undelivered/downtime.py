@@ -18,6 +18,7 @@ from ...models import Delivery, Downtime, Endpoint, Event
 from ...pipeline.emitting.emit import MAX_FUTURE_OFFSET
 from ...pipeline.scheduling.states import EPOCH
 from ...tenancy import load_retention
+from ..holds import DISABLED
 from . import counts
 
 # A count reads at most this many events for each period, and at most this many periods.
@@ -57,7 +58,7 @@ def count_unqueued(eligible: EligibleEvents, endpoint: Endpoint, downtimes: Iter
     `downtimes` must be ordered newest first.
     """
     periods = list(downtimes)
-    if not endpoint.state.enabled:
+    if DISABLED.is_met(endpoint):
         periods.insert(
             0, Downtime(since=endpoint.state.disabled_at or endpoint.created_at, until=eligible.now)
         )

@@ -53,7 +53,7 @@ AND d.state = '{PENDING}' AND d.priority < {Delivery.Priority.DELAYED}
 ORDER BY d.priority, d.due_at, d.id LIMIT 1) IS NOT NULL
 AND COALESCE({", ".join(_FIRST_DUE_SQL.format(priority) for priority in QUEUED_PRIORITIES)}) IS NULL"""
 _SUSPECTS_SQL: Final = f"""SELECT s.endpoint_id FROM webhooks_app_endpointstate s
-WHERE {{endpoints}} AND s.paused_at IS NULL AND (s.progress_at IS NULL OR s.progress_at <= %(cutoff)s)
+WHERE {{endpoints}} AND (s.progress_at IS NULL OR s.progress_at <= %(cutoff)s)
 AND (s.blocked_at <= %(cutoff)s OR {_IS_OVERDUE_SQL} OR ({_IS_UNSCHEDULED_SQL})) ORDER BY s.endpoint_id"""
 
 
@@ -105,7 +105,7 @@ def _select_candidates(alias: str, now: datetime) -> QuerySet[Endpoint]:
     blocked = queued.filter(
         Q(last_error__in=SENDER_FAULTS) | Q(Exists(clock_errors), last_error="unavailable")
     )
-    rows = Endpoint.objects.using(alias).filter(deleted_at=None)
+    rows = Endpoint.objects.using(alias).filter(~holds.PAUSED.condition, deleted_at=None)
     rows = rows.annotate(
         **build_first_due_queries(),
         queued_id=Subquery(queued.order_by("priority", "due_at", "id").values("pk")[:1]),

@@ -10,8 +10,17 @@ from tests.conformance.driving import now
 from tests.conformance.monitoring import Monitor
 from tests.support.net.servers import reply
 from webhooks_app import endpoints
+from webhooks_app.actions.access.actor import PERMISSIONS, Actor
 
 REJECTED = reply("400 Bad Request", b"")
+
+
+def resolve_actor(request):
+    return Actor(kind="user", id="jo", scope="tenant", scope_id="acme", permissions=frozenset(PERMISSIONS))
+
+
+def get_owner_emails(endpoint):
+    return ["owner@customer.com"]
 
 
 @pytest.fixture

@@ -11,7 +11,6 @@ from tests.conformance.driving import now
 from tests.conformance.simulation import OK, SERVER_ERROR
 from tests.support.net.servers import reply
 from webhooks_app import endpoints
-from webhooks_app.actions.access.actor import PERMISSIONS, Actor
 from webhooks_app.actions.deliveries import eligible
 from webhooks_app.models import Downtime, Event, Tenant
 from webhooks_app.notifications.incidents import send_owner_emails
@@ -21,14 +20,6 @@ from webhooks_app.ops.undelivered.account import load_account
 from .missed import REJECTED, assert_missed, monitor, switch
 
 __all__ = ["assert_missed", "monitor"]
-
-
-def resolve_actor(request):
-    return Actor(kind="user", id="jo", scope="tenant", scope_id="acme", permissions=frozenset(PERMISSIONS))
-
-
-def get_owner_emails(endpoint):
-    return ["owner@customer.com"]
 
 
 def lose_events(simulation):

@@ -219,7 +219,7 @@ def start_main_process(instance: Any, **_: Any) -> None:
     signals.worker_process_init.connect(start_pool_process, dispatch_uid=_POOL_PROCESS_UID)
 
 
-class _EmptyPoolReporter(bootsteps.StartStopStep):
+class _EmptyPoolReporter(bootsteps.StartStopStep):  # type: ignore[misc]
     """Lets the liveness check pass while an autoscaling pool is meant to have no process.
 
     At other times, only the pool's processes report, so the check fails if they keep crashing. This is a

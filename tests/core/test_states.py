@@ -2,6 +2,7 @@
 
 import json
 import sqlite3
+from contextlib import closing
 
 from webhooks_app.core import states
 from webhooks_app.core.states import ERRORS, FINAL_STATES, UNDELIVERED_STATES, State
@@ -29,7 +30,8 @@ def test_final_and_undelivered_state_sets() -> None:
 
 
 def test_a_state_is_a_plain_string_to_sql_and_json() -> None:
-    assert sqlite3.connect(":memory:").execute("SELECT ?", (State.EXPIRED,)).fetchone() == ("expired",)
+    with closing(sqlite3.connect(":memory:")) as database:
+        assert database.execute("SELECT ?", (State.EXPIRED,)).fetchone() == ("expired",)
     assert json.dumps(State.EXPIRED) == '"expired"'
     assert f"{State.EXPIRED}" == "expired"
 

@@ -5,7 +5,7 @@ from datetime import UTC, datetime, timedelta
 from typing import Any
 
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from webhooks_app.core.retries.breaker import (
@@ -208,6 +208,12 @@ STEPS = st.lists(
 
 
 @given(BREAKERS, STEPS)
+@example(  # Several rounds of probes fail in a row, which few generated examples reach.
+    Breaker(
+        failures=1, open_seconds=1.0, probe_seconds=1.0, probes=1, probes_to_half_open=1, successes_to_close=1
+    ),
+    [(2, "failure")] * 4,
+)
 def test_admission_limits_hold_for_any_history(breaker: Breaker, steps: list[tuple[int, str]]) -> None:
     """Simulate an endpoint that always has due deliveries, one request or round of probes at a time."""
     facts, health, now = BreakerSnapshot(), FailureStreak(), NOW

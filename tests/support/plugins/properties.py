@@ -26,7 +26,10 @@ settings.load_profile("repeatable")
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Ignore a warning that any thread can cause by calling `random`, as Kafka clients do to reconnect."""
+    """Ignore two false warnings of Hypothesis."""
+    # Hypothesis looks for the references to its own generator, and cannot see them after `gc.freeze()`.
+    config.addinivalue_line("filterwarnings", "ignore:It looks like `register_random` was passed an object")
+    # Any thread can cause this warning by calling `random`, as Kafka clients do to reconnect.
     config.addinivalue_line("filterwarnings", "ignore:Do not use the `random` module inside strategies")
 
 

@@ -63,7 +63,14 @@ FAST_TESTS = (
     "tests/actions/test_run_jobs.py",
     "tests/core",
     "tests/events/test_emit.py",
-    "tests/pipeline",
+    "tests/pipeline/delays/test_debouncing.py",
+    "tests/pipeline/delays/test_delayed_events.py",
+    "tests/pipeline/deliveries/test_ordering.py",
+    "tests/pipeline/fan_out",
+    "tests/pipeline/lease/test_expiry.py",
+    "tests/pipeline/pull/test_pull.py",
+    "tests/pipeline/record/test_breaker.py",
+    "tests/pipeline/sending/test_signing.py",
 )
 # The Debian package of each program that runs a sample from the documentation. These tests are optional.
 LANGUAGES = {"php-cli": "php", "ruby": "ruby", "golang-go": "go"}

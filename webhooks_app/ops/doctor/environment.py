@@ -71,7 +71,10 @@ def check_master_keys() -> Iterator[Finding]:
             f"{len(undecryptable)} of {len(values)} sampled values cannot be decrypted, "
             f"including one for {undecryptable[0][0]}"
         )
-        fix = "Add the key that encrypted them to the end of MASTER_KEYS."
+        fix = (
+            "Add the key that encrypted them to the end of MASTER_KEYS. If they were created in development "
+            "without a master key, run webhooks_reseal once with DEBUG = True."
+        )
         cases = [f"{public_id} {name}" for public_id, name in undecryptable]
         yield failed("master keys", message, fix, cases=cases)
     else:

@@ -11,7 +11,7 @@ from tests.week.stalls import STALL_PERIOD
 MIN_UPDATE_INTERVAL = timedelta(minutes=5)
 # An alert about failed deliveries is repeated after a day, so it can arrive that long after a failure.
 MAX_FAILURE_AGE = timedelta(days=2)
-STALL_HEADLINE = re.compile(r"(Deliveries|Outbox \w+|Pruning): (resolved)?")
+STALL_HEADLINE = re.compile(r"(Deliveries|Outbox \w+|Operational events|Pruning): (resolved)?")
 # The phrases that contain a number of events, and the states that each one counts.
 COUNT_PHRASES = {
     re.compile(r"(\d+) events? waiting"): (WAITING, RETRYING),

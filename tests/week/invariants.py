@@ -9,6 +9,7 @@ from tests.week.schedule import Kind
 from tests.week.stalls import StallTracker
 
 DOCTOR_SUBJECTS = {"periodic sweep": "sweep"}
+METRIC_LABELS = {**DOCTOR_SUBJECTS, "operational events": "outbox"}
 # The bundled Prometheus rules allow two minutes, and the doctor warns after this time.
 MAX_OVERDUE_SECONDS = 30
 
@@ -130,7 +131,7 @@ class Invariants:
         _check_reports("the doctor", subjects, set(stalls.certain) - set(self._ledger.books), stalls.possible)
 
     def _check_metric_stalls(self, metrics, failures, stalled_names):
-        expected = {DOCTOR_SUBJECTS.get(subject, subject).split()[0] for subject in failures}
+        expected = {METRIC_LABELS.get(subject, subject).split()[0] for subject in failures}
         expected.discard("notifications")  # This has a metric of its own.
         works = {series[1] for series, value in metrics.items() if series[0] == "webhook_stalled" and value}
         assert works == expected, f"The metrics report stalls of {works}, unlike the doctor: {failures}"

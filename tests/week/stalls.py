@@ -1,6 +1,7 @@
 """Derive from the ledger which work has stalled.
 
-A stall has a name: an endpoint's name, `outbox` and a database alias, `sweep` or `pruning`.
+A stall has a name: an endpoint's name, `outbox` and a database alias, `operational events`, `sweep` or
+`pruning`.
 """
 
 from dataclasses import dataclass
@@ -31,6 +32,7 @@ class StallTracker:
         self._swept_at = LONG_AGO
         self._held_until = dict.fromkeys(ledger.books, LONG_AGO)
         self._held_names = set()
+        self._partners_known_at = LONG_AGO
 
     def find(self, now):
         """Return the current stalls. Call this after every step."""
@@ -39,6 +41,8 @@ class StallTracker:
         for outbox in OUTBOXES:
             times = [event.at for event in self._ledger.outbox if event.outbox == outbox]
             starts[f"outbox {outbox}"] = [at + OUTBOX_FAILURE_DELAY - STALL_PERIOD for at in times], times
+        # The ledger has no operational events, so this stall is never certain.
+        starts["operational events"] = [self._partners_known_at + OUTBOX_FAILURE_DELAY - STALL_PERIOD], []
         if not self._installation.has_workers:
             starts["sweep"] = [LONG_AGO], [self._swept_at]
         prune_due_at = self._installation.pruned_at + PRUNE_INTERVAL
@@ -52,6 +56,8 @@ class StallTracker:
     def _track(self, now):
         if self._installation.has_workers:
             self._swept_at = now
+        if not any(book.has(Kind.PARTNER_LOOKUP_ERROR) for book in self._ledger.books.values()):
+            self._partners_known_at = now
         held_names = {
             name for name, book in self._ledger.books.items() if book.is_held or not book.is_enabled
         }

@@ -15,7 +15,7 @@ from django.contrib.auth.models import User
 from django.core.management import call_command
 from django.test import Client
 call_command("migrate", verbosity=0)
-from tests.admin import rows
+from tests.support.pages import rows
 from tests.support.pages.admin import list_url, page_url, settings_url, verb_url
 from tests.support.pipeline.factories import EndpointFactory
 endpoint = EndpointFactory(tenant_id="acme")

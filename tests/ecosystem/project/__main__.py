@@ -8,7 +8,7 @@ import tempfile
 import django
 from django.conf import settings
 
-from tests import network
+from tests.support.plugins import network
 
 
 def main() -> int:

@@ -1,6 +1,8 @@
 """A transaction that stays open delays only the endpoint that it changes, and hides no delivery."""
 
 import re
+import threading
+import time
 from collections.abc import Callable
 from contextlib import nullcontext
 from datetime import timedelta
@@ -10,15 +12,17 @@ import pytest
 from django.db import connection, transaction
 from django.utils import timezone
 
-from tests.support.actions.builders import OPERATOR
+from tests.support.actions.builders import OPERATOR, wait_for_a_blocked_session
 from tests.support.pipeline.driving import ALIAS, claim, committed, in_threads, send, waiting
 from tests.support.pipeline.factories import EndpointFactory, TenantFactory, emit_for
 from tests.support.pipeline.receiver import Receiver, reply
+from tests.support.timeouts import TIMEOUT_SECONDS
 from webhooks_app import endpoints
 from webhooks_app.actions.deliveries.attempt import resend
 from webhooks_app.actions.deliveries.cancel import cancel
 from webhooks_app.actions.jobs.job import cancel_job
 from webhooks_app.actions.retention.prune import prune
+from webhooks_app.db.dialect import postgresql
 from webhooks_app.db.locks import add_to_lock_value
 from webhooks_app.models import DeferredPoll, Delivery, Endpoint, EndpointState, Job, OutboxEntry, Tenant
 from webhooks_app.pipeline.deliveries import ordering
@@ -318,6 +322,31 @@ def test_worker_waits_for_a_locked_endpoint_only_once(receiver: Receiver, caplog
     record()
     inline.run()
     assert Delivery.objects.filter(state="delivered").count() == len(receiver.ids()) == 4
+
+
+def test_results_get_their_turn_at_a_row_that_is_never_free(receiver: Receiver, monkeypatch):
+    """Busy workers pass a row's lock to each other, so only a worker that waits gets it."""
+    endpoint = EndpointFactory()
+    waiting(endpoint)
+    lease = claim(endpoint)
+    record = send(lease)
+    with transaction.atomic():
+        endpoints.update(endpoint, description="new")
+        with pytest.raises(ResultsNotRecordedError):
+            elsewhere(record)
+
+    lease.monotonic_start -= lease.seconds_left(time.monotonic()) * 0.6
+    monkeypatch.setattr(postgresql, "SHORT_LOCK_TIMEOUT", f"{TIMEOUT_SECONDS}s")
+    locked = threading.Event()
+
+    @transaction.atomic
+    def hold_until_waited_for() -> None:
+        EndpointState.objects.select_for_update().get()
+        locked.set()
+        wait_for_a_blocked_session()
+
+    in_threads(hold_until_waited_for, lambda: locked.wait(TIMEOUT_SECONDS) and record())
+    assert Delivery.objects.get().state == "delivered"
 
 
 def test_documented_statement_finds_all_deliveries(receiver: Receiver):

@@ -220,6 +220,10 @@ class Lease:
         """Return the seconds until the lease expires."""
         return (self.until - self.claimed_at).total_seconds() - (monotonic - self.monotonic_start)
 
+    def is_half_over(self, monotonic: float) -> bool:
+        """Return whether at least half of the lease's time has passed."""
+        return self.seconds_left(monotonic) <= monotonic - self.monotonic_start
+
     def seconds(self, monotonic: float) -> float:
         """Return `now()` as a Unix timestamp, which is faster to compute."""
         return self.claimed_at.timestamp() + monotonic - self.monotonic_start

@@ -78,7 +78,9 @@ def _evaluate_results(lease: Lease, results: Sequence[SendResult]) -> LeaseResul
 def write_results(tx: Tx, leases: Sequence[LeaseResults], endpoint_ids: set[int]) -> list[Recorded]:
     """Record evaluated results in the caller's transaction. See `record_results()`."""
     scheduler = get_scheduler_state()
-    lock = request_states(scheduler.avoid_known_locks(tx, endpoint_ids), endpoint_ids)
+    # A row that busy workers lock in turn is never free, so skipping it could last until the lease expires.
+    must_wait = any(each.lease.is_half_over(time.monotonic()) for each in leases)
+    lock = request_states(tx if must_wait else scheduler.avoid_known_locks(tx, endpoint_ids), endpoint_ids)
     if lock.tx.skip_locked:
         states = lock.wait()
         updates = [_update_deliveries(tx, each, states.rows.keys()) for each in leases]

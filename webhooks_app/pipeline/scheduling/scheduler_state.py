@@ -45,7 +45,7 @@ class SchedulerState:
         secret_used_at: Maps (public endpoint ID, revision) to the time when the worker last recorded a use of
             that endpoint's secrets.
         locked_endpoint_ids: The endpoints whose state rows another transaction has kept locked beyond the
-            lock timeout. The worker does not wait for them again.
+            lock timeout. The worker waits for them again only to record a lease that is half over.
         backoffs: The tenants and endpoint owners whose work is postponed after an error.
         statistic_group_limiter: Limits the number of distinct statistics rows that the worker writes.
     """

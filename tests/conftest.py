@@ -19,6 +19,7 @@ pytest_plugins = [
     "tests.support.plugins.node_verifier",
     "tests.support.plugins.properties",
     "tests.support.plugins.repeatable",
+    "tests.support.plugins.frozen_clock",
     "tests.support.plugins.reports",
     "tests.support.plugins.tiers",
 ]

@@ -117,8 +117,9 @@ def test_events_recorded_after_job_creation_are_kept():
     new = personal(identity_id="ann", recorded_at=late)
     OutboxEntry.objects.filter(pk=new.outbox_id).update(recorded_at=late)
     waiting_entry("new", recorded_at=late)
-    # This copy is newer than the job, but its original is older.
-    copy_of(original), copy_of(new)
+    # Both copies are newer than the job, but the first one's original is older.
+    copies = [copy_of(original), copy_of(new)]
+    Event.objects.filter(pk__in=[copy.pk for copy in copies]).update(recorded_at=late)
     finished(job)
     assert set(OutboxEntry.objects.values_list("event_id", flat=True)) == {new.public_id, "new"}
     assert Event.objects.get(body__isnull=False).replay_of == new.pk

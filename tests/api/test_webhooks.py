@@ -297,6 +297,7 @@ def test_update(mine: Api) -> None:
     assert mine.get(path).json() == changed
 
 
+@pytest.mark.real_clock
 def test_update_preserves_other_fields(mine: Api) -> None:
     path = f"/webhooks/{rows.endpoint(description='kept').public_id}"
     before = mine.get(path).json()

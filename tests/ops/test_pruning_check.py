@@ -82,8 +82,8 @@ def test_missing_beat(clock, django_assert_max_num_queries):
     assert finding.level == "failed"
     assert "beat" in finding.message
     assert "PRUNE_EXPECTED_HOURS" in finding.fix
-    assert (now() - finding.since) // timedelta(minutes=1) == 16
-    assert get_pruning_age("default", now()) // timedelta(minutes=1) == 76
+    assert round((now() - finding.since).total_seconds()) == 16 * 60
+    assert round(get_pruning_age("default", now()).total_seconds()) == 76 * 60
     tasks.prune()
     assert level() == "ok"
 

@@ -106,6 +106,7 @@ def test_every_attempt_sends_the_same_bytes_with_a_fresh_timestamp(
         assert abs(int(headers_of(request)["webhook-timestamp"]) - timestamp.timestamp()) < 5
 
 
+@pytest.mark.real_clock
 def test_timestamp_is_send_time_not_claim_time(receiver: Receiver, monkeypatch: pytest.MonkeyPatch):
     endpoint = EndpointFactory()
     waiting(endpoint)

@@ -43,7 +43,7 @@ class SecretFactory(DjangoModelFactory):
         text = SECRET
 
     version = 1
-    created_at = factory.LazyFunction(timezone.now)
+    created_at = factory.LazyFunction(lambda: timezone.now())
     sealed = factory.LazyAttribute(lambda o: encrypt_secret(o.endpoint.public_id, o.version, o.text))
 
 
@@ -61,8 +61,8 @@ class EndpointFactory(DjangoModelFactory):
     tenant_id = factory.Sequence("tenant-{}".format)
     url = factory.Sequence("https://receiver-{}.example/hook".format)
     events = ["*"]
-    created_at = factory.LazyFunction(timezone.now)
-    updated_at = factory.LazyFunction(timezone.now)
+    created_at = factory.LazyFunction(lambda: timezone.now())
+    updated_at = factory.LazyFunction(lambda: timezone.now())
     state = factory.RelatedFactory(StateFactory, factory_related_name="endpoint")
     secret = factory.RelatedFactory(SecretFactory, factory_related_name="endpoint")
 

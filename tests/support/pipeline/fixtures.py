@@ -2,20 +2,19 @@
 
 import threading
 from collections.abc import Callable, Iterator
-from datetime import UTC, datetime, timedelta
+from datetime import datetime, timedelta
 from typing import Any
 
 import pytest
 from django.utils import timezone
 
+from tests.support.plugins.frozen_clock import append_at_current_time
 from tests.support.timeouts import TIMEOUT_SECONDS
 from tests.support.waiting import wait_for
 from webhooks_app import events
 from webhooks_app.db import transactions as path_clock
 from webhooks_app.destinations import https
-from webhooks_app.models import OutboxEntry
 from webhooks_app.pipeline import publisher
-from webhooks_app.pipeline.emitting.emit import append_to_outbox
 from webhooks_app.worker import inline, loop
 
 from .receiver import Receiver
@@ -92,17 +91,10 @@ def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
 @pytest.fixture
 def wait(clock, monkeypatch):
     """Return a function that advances both clocks, and then does the work that polls find."""
-    monkeypatch.setattr(timezone, "now", lambda: clock(datetime.now(UTC)))
+    now = timezone.now
+    monkeypatch.setattr(timezone, "now", lambda: clock(now()))
     monkeypatch.setattr(path_clock, "translate", lambda _: timezone.now())
-
-    def append_at_shifted_time(alias, drafts, settings):
-        """Replace the `recorded_at` that the database fills in from its own clock."""
-        refs = append_to_outbox(alias, drafts, settings)
-        new_ids = [ref.id for ref in refs if ref.created]
-        OutboxEntry.objects.using(alias).filter(event_id__in=new_ids).update(recorded_at=timezone.now())
-        return refs
-
-    monkeypatch.setattr(events, "append_to_outbox", append_at_shifted_time)
+    monkeypatch.setattr(events, "append_to_outbox", append_at_current_time)
 
     def advance(**amount):
         clock.advance(**amount)

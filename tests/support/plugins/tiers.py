@@ -44,8 +44,13 @@ def pytest_configure(config):
 
 def pytest_itemcollected(item):
     """Mark a test before pytest applies `-m`."""
-    if item.nodeid.startswith(REST_PATHS) or any(map(_is_rest_marker, item.iter_markers())):
+    if item.get_closest_marker("slow") or waits_in_real_time(item):
         item.add_marker(pytest.mark.rest)
+
+
+def waits_in_real_time(item):
+    """Return whether a test waits for a timeout, or for other servers or processes."""
+    return item.nodeid.startswith(REST_PATHS) or any(map(_is_rest_marker, item.iter_markers()))
 
 
 def _is_rest_marker(marker):

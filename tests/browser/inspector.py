@@ -31,13 +31,15 @@ CANCEL_ANIMATIONS = "document.getAnimations().forEach(each => each.cancel())"
 # Later shifts are ignored, because the browser attributes a shift to a click for only 500 ms.
 MEASURE_LAYOUT_SHIFT = """() => new Promise(done => {
   let sum = 0;
+  const moved = [];
   const end = performance.getEntriesByType("navigation")[0].loadEventStart + 500;
   const isDuringLoading = shift => !shift.hadRecentInput && shift.startTime < end;
   new PerformanceObserver(list => list.getEntries().filter(isDuringLoading).forEach(shift => {
     sum += shift.value;
+    moved.push(...shift.sources.map(({node}) => node?.outerHTML?.slice(0, 80) ?? node?.textContent));
   }))
     .observe({type: "layout-shift", buffered: true});
-  setTimeout(() => done(document.body.matches(".wh-portal") ? sum : 0), 50);
+  setTimeout(() => done([document.body.matches(".wh-portal") ? sum : 0, moved]), 50);
 })"""
 MAX_LAYOUT_SHIFT = 0.01
 RUN_AXE = """async ([rules, others]) => {
@@ -69,8 +71,9 @@ class Inspector:
         """Check and screenshot the current page at every width and in every color scheme."""
         for frame in self.page.frames:
             frame.wait_for_load_state()
-        if (shift := self.page.evaluate(MEASURE_LAYOUT_SHIFT)) > MAX_LAYOUT_SHIFT:
-            self._record(f"layout shift during loading: {shift:.3f}")
+        shift, moved = self.page.evaluate(MEASURE_LAYOUT_SHIFT)
+        if shift > MAX_LAYOUT_SHIFT:
+            self._record(f"layout shift during loading: {shift:.3f}, by {moved}")
         for width in WIDTHS:
             self.page.set_viewport_size({"width": width, "height": 900})
             for scheme in SCHEMES:

@@ -130,7 +130,8 @@ def read_transaction_snapshots() -> dict[str, str]:
 MAX_CACHED_FILTER_LENGTH = 1_000
 
 _ENDPOINTS = """SELECT e.id, e.tenant_id, e.partner_id, e.environment, e.events, %(identities)s,
-e.chosen_by_partner, e.ordering, e.created_at, CASE WHEN e.created_at > %(oldest)s THEN e.snapshots END,
+e.chosen_by_partner, e.ordering, CASE WHEN e.created_at > %(oldest)s THEN e.created_at END,
+CASE WHEN e.created_at > %(oldest)s THEN e.snapshots END,
 e.channels, e."filter", CASE WHEN e."filter" IS NOT NULL THEN e.formats END, e.debounce
 FROM webhooks_app_endpoint e JOIN webhooks_app_endpointstate s ON s.endpoint_id = e.id
 WHERE e.deleted_at IS NULL AND s.enabled AND (e.tenant_id IN %(tenants)s OR e.partner_id IN %(partners)s
@@ -246,8 +247,10 @@ def read_subscribers(
     rows = sorted(map(_EndpointRow._make, tx.fetchall()), key=attrgetter("id"))
     result = _group_by_scope(rows)
     for row in rows:
+        if row.snapshots is None:  # The endpoint is older than all of the events.
+            continue
         created_at = tx.dialect.parse_datetime(row.created_at)
-        snapshots = read_object(loads(row.snapshots or "{}"))
+        snapshots = read_object(loads(row.snapshots))
         if created_at is not None and outbox_alias in snapshots:
             result.creations[row.id] = EndpointCreation(created_at, snapshots[outbox_alias])
     return result

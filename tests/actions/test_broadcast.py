@@ -176,6 +176,7 @@ class Crash(BaseException):
     pass
 
 
+@pytest.mark.slow
 @commits
 def test_crash_at_any_statement_neither_loses_nor_repeats_an_event():
     for tenant_id in "aab":

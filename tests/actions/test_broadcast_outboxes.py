@@ -134,6 +134,7 @@ class Crash(BaseException):
     pass
 
 
+@pytest.mark.slow
 def test_crash_at_any_statement_of_the_fan_out_creates_one_job():
     commit()
     for limit in count():

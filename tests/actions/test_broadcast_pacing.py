@@ -59,6 +59,7 @@ def count_batches(job, endpoint_ids):
     return job.cursor + 1
 
 
+@pytest.mark.slow
 def test_live_traffic_of_many_tenants_does_not_slow_the_job(audience):
     tenant_ids = [f"z{number}" for number in range(2 * LIMIT)]
     for tenant_id in tenant_ids:
@@ -67,6 +68,7 @@ def test_live_traffic_of_many_tenants_does_not_slow_the_job(audience):
     assert count_batches(start(), audience) <= 7
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("owner", ["a", None])
 @pytest.mark.parametrize("ordering", ["none", "fifo"])
 def test_backlog_of_one_owner_does_not_slow_the_job(audience, owner, ordering):
@@ -109,6 +111,7 @@ def test_entries_that_are_left_to_the_workers_count_for_a_while():
     assert one_batch(job).done == 2 * LIMIT
 
 
+@pytest.mark.slow
 @pytest.mark.pg
 def test_batch_reads_only_the_newest_events():
     long_ago = timezone.now() - timedelta(hours=1)

@@ -58,6 +58,7 @@ def test_default_selection_restarts_all_dead_deliveries():
     assert list(Delivery.objects.filter(pk__in=[each.pk for each in left]).order_by("pk").values()) == before
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("filters", "names"),
     [

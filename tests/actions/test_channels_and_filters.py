@@ -114,6 +114,7 @@ def test_invalid_channels_are_rejected(create, channels):
         create(channels=channels)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("matching", "other"),
     [

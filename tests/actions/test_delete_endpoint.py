@@ -137,6 +137,7 @@ LATE = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.pg
 @pytest.mark.django_db(transaction=True)
 @pytest.mark.parametrize("verb", sorted(LATE))

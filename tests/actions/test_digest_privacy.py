@@ -66,6 +66,7 @@ def legacy_hash_input(path: str, body: object) -> bytes:
     return json.dumps(["POST", ROOT + path, "", body], sort_keys=True, separators=(",", ":")).encode()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("way", ["erase", "prune"])
 def test_removed_payload_cannot_be_guessed(way: str, api: Api, receiver: Receiver):
     secret = api.post("/webhooks", {"url": URL, "events": ["*"]}).json()["secret"]

@@ -61,6 +61,7 @@ def test_undispatched_entries_are_deleted_in_batches(monkeypatch):
     assert counts(job) == ("succeeded", 5, 5, 0)
 
 
+@pytest.mark.slow
 def test_no_statement_reads_more_than_a_range_of_keys(monkeypatch):
     monkeypatch.setattr(key_ranges, "INITIAL_RANGE_SIZE", 2)
     monkeypatch.setattr(key_ranges, "MAX_RANGE_SIZE", 8)

@@ -259,6 +259,7 @@ def test_a_fan_out_that_has_read_the_entry_is_waited_for(monkeypatch):
     assert Event.objects.values_list("outbox_id", "outbox_alias").get(type="order.paid") == (None, None)
 
 
+@pytest.mark.slow
 @pg
 def test_concurrent_erasures_of_the_same_events_succeed(monkeypatch):
     monkeypatch.setattr(erase_module, "EVENT_BATCH_SIZE", 3)

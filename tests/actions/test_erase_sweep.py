@@ -138,6 +138,7 @@ def recover_all(endpoint: Endpoint) -> None:
     run_jobs()
 
 
+@pytest.mark.slow
 def test_nothing_is_left_anywhere(receiver: Echoing, endpoints: list[Endpoint]):
     everywhere(endpoints)
     assert {location.rpartition("_app_")[2] for location in find_in_databases(PAYLOAD)} == {

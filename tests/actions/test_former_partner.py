@@ -211,6 +211,7 @@ def test_already_disabled_endpoint_gets_the_partner_changed_reason(
     assert state() == (False, after)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "change",
     [
@@ -283,6 +284,7 @@ def test_new_partner_receives_no_earlier_events(lost: Delivery, receiver: Receiv
     assert len(receiver.requests) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "again",
     [

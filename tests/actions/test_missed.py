@@ -118,6 +118,7 @@ def test_time_range_uses_occurred_at():
     assert [each.pk for each in found(platform, **window)] == [inside.pk]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("scope", [{}, {"tenant_id": None}])
 def test_pages_have_no_duplicates_with_equal_timestamps(scope, monkeypatch):
     monkeypatch.setattr(missed_module, "MAX_CHUNKS", 2)

@@ -63,6 +63,7 @@ def endpoint(request: pytest.FixtureRequest) -> Endpoint:
     return row
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("endpoint", ["young"], indirect=True)
 def test_missed_events_plan_with_stale_statistics(endpoint: Endpoint) -> None:
     """A planner that expects one delivery could compare each event with all deliveries."""
@@ -90,6 +91,7 @@ def test_plan_for_a_url_change(endpoint: Endpoint) -> None:
     assert plans.most_read(DELIVERY) <= MAX_INLINE_DELIVERIES + 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("endpoint", ["known", "young"], indirect=True)
 def test_plan_for_a_hasten_batch(endpoint: Endpoint) -> None:
     update_endpoint(OPERATOR, endpoint, {"url": URL + "/new", "retarget_pending": True})
@@ -103,6 +105,7 @@ def test_plan_for_a_hasten_batch(endpoint: Endpoint) -> None:
         job.cursor = portion.cursor
 
 
+@pytest.mark.slow
 def test_deferred_deliveries_are_found_among_those_due_soon(endpoint: Endpoint) -> None:
     now, policy = timezone.now(), PRESETS["exponential"]
     assert policy.breaker is not None
@@ -127,6 +130,7 @@ def test_search_for_deferred_deliveries_reads_few_ordinary_retries(endpoint: End
     assert plans.most_read(DELIVERY) <= probes.MAX_SCANNED_RETRIES
 
 
+@pytest.mark.slow
 def test_periodic_sweep_reads_only_the_first_retry(endpoint: Endpoint) -> None:
     """With few endpoints, PostgreSQL could scan the whole table for each one and stall the worker loop."""
     Delivery.objects.filter(state="delivered").delete()

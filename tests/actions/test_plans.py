@@ -63,6 +63,7 @@ def bounded(plans: Plans, maximum: int) -> None:
     assert plans.most_read(DELIVERY) <= maximum
 
 
+@pytest.mark.slow
 def test_recovery_batch_plan(endpoint: Endpoint):
     job = recover(OPERATOR, endpoint, since=timezone.now() - timedelta(days=DAYS))
     # Start halfway through. Rows that were already processed must not be read again.
@@ -74,6 +75,7 @@ def test_recovery_batch_plan(endpoint: Endpoint):
     bounded(plans, key_ranges.INITIAL_RANGE_SIZE * key_ranges.GROWTH_FACTOR)
 
 
+@pytest.mark.slow
 def test_recovery_count_plan(endpoint: Endpoint):
     """A tenant's time range uses its index. The platform has no index on time and reads every event."""
     with explained(analyze=True) as plans:
@@ -83,6 +85,7 @@ def test_recovery_count_plan(endpoint: Endpoint):
         bounded(plans, EVENTS * WINDOW // 24 // DAYS)
 
 
+@pytest.mark.slow
 def test_missed_events_page_plan(endpoint: Endpoint, monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(missed, "CHUNK_SIZE", 500)
     first = missed.list_missed_events(OPERATOR, endpoint, limit=20)

@@ -327,6 +327,7 @@ def make_expired_key():
     )
 
 
+@pytest.mark.slow
 def test_backlog_of_deliveries_does_not_delay_other_data():
     endpoint = make_endpoint()
     payload = make_event(age=90 * DAY)

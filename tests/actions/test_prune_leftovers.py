@@ -148,6 +148,7 @@ def test_a_delivery_that_is_being_resent_stays():
     assert not Delivery.objects.exists()
 
 
+@pytest.mark.slow
 @pytest.mark.pg
 @pytest.mark.usefixtures("truncated_tables")
 def test_health_entries_are_found_among_many_user_entries(settings):

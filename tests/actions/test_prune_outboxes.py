@@ -20,6 +20,7 @@ def refuse(*_):
     raise OperationalError("connection refused")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("batch", [1, 1000])
 @pytest.mark.parametrize("alias", ["second", "gone"])
 def test_other_outboxes_are_pruned(alias, batch, network):

@@ -72,6 +72,7 @@ def test_recovery_does_not_flood_a_recovered_receiver(endpoint, receiver):
     assert EndpointState.objects.get().breaker == "closed"
 
 
+@pytest.mark.slow
 @pytest.mark.once
 def test_replaying_a_thousand_events_twice_creates_no_duplicates(django_assert_max_num_queries):
     """A large replay must not block the web request while it is being sent."""
@@ -136,6 +137,7 @@ def test_disabled_endpoint_rejects_every_recovery_action():
         assert caught.value.code == "webhook_disabled"
 
 
+@pytest.mark.slow
 @pytest.mark.pg
 @pytest.mark.django_db(transaction=True)
 def test_concurrently_deleted_endpoint_has_no_pending_deliveries():
@@ -156,6 +158,7 @@ def test_concurrently_deleted_endpoint_has_no_pending_deliveries():
         assert not Delivery.objects.filter(endpoint=row, state=PENDING).exists()
 
 
+@pytest.mark.slow
 @pytest.mark.pg
 @pytest.mark.django_db(transaction=True)
 def test_concurrent_actions_do_not_deadlock():

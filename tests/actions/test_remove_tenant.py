@@ -61,6 +61,7 @@ def test_only_the_tenant_is_removed():
     assert entry.details == {**counts, "job": removal.job.public_id}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("step", ["revoke_link", "revoke_api_key", "delete_endpoint", "erase"])
 def test_repeating_completes_an_interrupted_removal(monkeypatch, step):
     populate("acme")

@@ -70,6 +70,7 @@ def test_a_failure_leaves_the_schedule_as_it_was(endpoint, receiver):
     assert (row.attempts, row.lease_token) == (4, None)
 
 
+@pytest.mark.slow
 @pytest.mark.once
 @pytest.mark.parametrize("state", sorted(UNDELIVERED_STATES))
 def test_finished_delivery_changes_only_on_success(state, endpoint, receiver):

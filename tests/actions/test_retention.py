@@ -89,6 +89,7 @@ WAYS: dict[str, Callable[[Delivery], int]] = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("way", WAYS)
 @pytest.mark.parametrize(("days", "kept"), AGES)
 def test_every_recovery_action_respects_retention(
@@ -111,6 +112,7 @@ def test_pending_delivery_is_sent_or_expired_consistently_with_pruning(
     assert (delivery.state, delivery.last_error) == end
 
 
+@pytest.mark.slow
 @pytest.mark.once
 @pytest.mark.parametrize(("days", "kept"), AGES)
 def test_pruning_uses_the_same_period(short: None, row: Endpoint, days: float, kept: bool):

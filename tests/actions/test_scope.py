@@ -53,6 +53,7 @@ SEEN = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("actor", "seen"), SEEN)
 def test_endpoints_with_their_deliveries_attempts_and_audit(owners, actor, seen):
     for row in owners.values():
@@ -101,6 +102,7 @@ def test_the_audit_of_the_other_environment_is_hidden():
         assert set(seen.values_list("target_id", flat=True)) == ids
 
 
+@pytest.mark.slow
 @pytest.mark.once
 @pytest.mark.parametrize(("actor", "seen"), SEEN)
 def test_endpoint_lookup(owners, actor, seen):

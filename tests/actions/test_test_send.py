@@ -71,6 +71,7 @@ def test_a_failure_is_stored_and_disables_nothing(endpoint, receiver, status, er
     assert len(receiver.requests) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("status", [200, 500])
 @pytest.mark.parametrize("breaker", ["closed", "open", "half_open"])
 def test_health_state_is_unchanged(endpoint, receiver, status, breaker):

@@ -159,6 +159,7 @@ def check_page(fields: dict[str, str], health: dict[str, Any], status: dict[str,
     assert fields["last_error"] == ("-" if last is None else f"{last['code']}, {_minute(last['at'])}")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "policy", "claim"),
     [

@@ -66,6 +66,7 @@ def crawl(client: Client, start: str, prefix: str) -> set[str]:
     return seen
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("default_site_has_pages", [True, False])
 def test_admin_links_stay_on_a_custom_site(
     boss: Client, endpoint: Endpoint, settings: Any, default_site_has_pages: bool
@@ -91,6 +92,7 @@ def test_admin_links_stay_on_a_custom_site(
     assert admin_url("app_list", "webhooks_app") == f"https://shop.example/{prefix}/webhooks_app/"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("namespace", ["api", "account"])
 def test_portal_links_stay_in_the_projects_namespace(
     visitor: Callable[[str], Client], endpoint: Endpoint, settings: Any, namespace: str

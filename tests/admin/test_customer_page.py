@@ -95,6 +95,7 @@ def listed_at(client, url):
     return client.get(url).context["cl"].result_list
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("tenant_id", IDS)
 def test_every_page_that_names_a_tenant_links_to_it(boss, tenant_id):
     rows.endpoint(tenant_id="acme", description="Another")
@@ -242,6 +243,7 @@ def test_invalid_range_is_explained_and_kept(boss, query, message):
     assert export.status_code == 302
 
 
+@pytest.mark.slow
 def test_delivery_range_reaches_past_the_scan_limit(boss, monkeypatch):
     monkeypatch.setattr(time_range, "KEY_PRECISION", 1)
     monkeypatch.setattr("webhooks_app.admin.base.MAX_SCANNED_ROWS", 5)

@@ -45,6 +45,7 @@ def test_autocomplete_ignores_changelist_ordering(boss: Client, django_assert_ma
     assert not [each for each in captured.captured_queries if '"finished_at" DESC' in each["sql"]]
 
 
+@pytest.mark.slow
 def test_each_state_has_a_label_and_a_filter(boss: Client) -> None:
     """A delivery is held if its endpoint is paused, disabled or suspended, or keeps failing."""
     holds = [{"paused_at": rows.NOW}, {"enabled": False}, {"held_from": rows.NOW}, {"breaker": "open"}]

@@ -52,6 +52,7 @@ def test_rate_limit_is_set_and_removed(boss: Client) -> None:
     assert created.rate_limit is None
 
 
+@pytest.mark.slow
 @pytest.mark.once
 @pytest.mark.parametrize(
     ("changes", "field", "message"),

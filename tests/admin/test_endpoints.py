@@ -63,6 +63,7 @@ def test_add_form_registers_an_endpoint(boss: Client) -> None:
     assert entry.actor_kind == "staff"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("changes", "field"),
     [
@@ -190,6 +191,7 @@ def test_enabled_checkbox(boss: Client) -> None:
     assert fresh(endpoint).state.enabled
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("action", "audited"),
     [

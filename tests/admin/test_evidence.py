@@ -51,6 +51,7 @@ def evidence() -> dict[str, Any]:
     }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("model", [*EVIDENCE, "endpoint"])
 def test_untrusted_markup_is_escaped(boss: Client, model: str) -> None:
     created = evidence()

@@ -27,6 +27,7 @@ from .overview import PAGE, lose, state, text
 __all__ = ["_worker", "customer", "receiver", "visitor"]
 
 
+@pytest.mark.slow
 @pytest.mark.django_db(transaction=True)
 def test_recovered_events_are_not_counted_as_failed(
     boss: Client, customer: Client, receiver: Receiver
@@ -60,6 +61,7 @@ def test_recovered_events_are_not_counted_as_failed(
         assert b'class="wh-no"' not in response.content
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("zone", ["UTC", "Asia/Kolkata", "America/St_Johns"])
 def test_deliveries_that_fail_without_a_request_are_counted(boss: Client, settings: Any, zone: str) -> None:
     settings.TIME_ZONE = zone

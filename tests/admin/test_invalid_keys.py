@@ -40,6 +40,7 @@ def test_nul_in_object_id_returns_404(boss: Client) -> None:
             assert boss.get(url).status_code in rejected, (model, page)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("model", "action"), ACTIONS)
 @pytest.mark.parametrize("more", [{"index": "0"}, {}], ids=["of the list", "confirmed"])
 def test_invalid_selected_key_is_ignored(boss: Client, model: str, action: str, more: dict[str, Any]) -> None:

@@ -31,6 +31,7 @@ def read(client, url):
     return " ".join(unescape(re.sub(r"<[^>]*>", " ", response.content.decode())).split())
 
 
+@pytest.mark.slow
 def test_pages_have_no_column_names_and_say_endpoint(boss):
     endpoint = rows.endpoint(description="Orders")
     delivery = rows.delivery(endpoint)

@@ -25,6 +25,7 @@ def read_words(response):
     return sorted(re.findall(r"[^\W\d]+", re.sub(r"<[^>]*>", " ", response.text)))
 
 
+@pytest.mark.slow
 def test_pages_have_the_same_text_in_every_language(admin_client):
     endpoint = rows.endpoint()
     rows.delivery(endpoint)

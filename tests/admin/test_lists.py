@@ -61,6 +61,7 @@ def fill(number: int) -> None:
         rows.inbound()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("model", MODELS)
 def test_query_count_does_not_depend_on_row_count(
     boss: Client, model: str, django_assert_num_queries: Any
@@ -77,6 +78,7 @@ def test_query_count_does_not_depend_on_row_count(
 COLUMNS = [(name, each.name) for name in MODELS for each in _fields(name) if isinstance(each, JSONField)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("model", "column"), COLUMNS)
 def test_manually_edited_json_does_not_break_pages(boss: Client, model: str, column: str) -> None:
     fill(1)
@@ -249,6 +251,7 @@ def test_keys_tenants_and_outbox_entries_are_found_by_id(boss: Client) -> None:
     assert listed(boss, "tenant", q="tenant-b") == ["tenant-birch"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("term", ["\x00", "%", "_", "'", "é" * 300, "\ud800", "dlv_" + "7" + "Z" * 25])
 def test_malformed_search_returns_no_results(boss: Client, term: str) -> None:
     fill(1)
@@ -328,6 +331,7 @@ SELECT 'evt_old' || n, 'order.paid', 'acme', 'live', 'order ' || n, now(), now()
 FROM generate_series(1, 20000) n"""
 
 
+@pytest.mark.slow
 @pytest.mark.pg
 @pytest.mark.parametrize("term", ["order 4711", "tenant:acme", "tenant:\0", "evt_old4711"])
 @pytest.mark.usefixtures("truncated_tables")

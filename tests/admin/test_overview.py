@@ -170,6 +170,7 @@ def test_untrusted_names_are_escaped(boss: Client) -> None:
     assert "\u202e" not in page
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("label", "values"),
     [

@@ -105,6 +105,7 @@ def test_supported_filters_are_prefilled(
     assert (len(lines), warned in "".join(lines)) == (bool(warned), True)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("confirmed", [{}, CONFIRMED])
 @pytest.mark.parametrize(
     ("sent", "field", "error"),

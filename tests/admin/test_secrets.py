@@ -237,6 +237,7 @@ def test_the_report_of_an_error_has_no_new_secret(
     assert secret not in text
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("page_path", ["the action", "before the view"])
 @pytest.mark.parametrize("page", ["add", "change"])
 def test_the_report_of_an_error_has_no_secret_header(

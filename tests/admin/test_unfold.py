@@ -4,6 +4,8 @@ import os
 import subprocess
 import sys
 
+import pytest
+
 SCRIPT = """
 from tests import settings
 settings.INSTALLED_APPS = ["unfold", *settings.INSTALLED_APPS]
@@ -35,6 +37,7 @@ for url in urls:
 """
 
 
+@pytest.mark.slow
 def test_all_page_types_render() -> None:
     environment = {**os.environ, "DJANGO_SETTINGS_MODULE": "tests.settings"}
     done = subprocess.run([sys.executable, "-c", SCRIPT], env=environment, capture_output=True, text=True)

@@ -45,6 +45,7 @@ def test_heading_shows_owner_and_failure_cause(boss: Client, failing: Endpoint) 
     assert "order.paid, order.sent, user.new and 1 more" in page_text
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("values", "headline", "button"),
     [

@@ -78,11 +78,13 @@ def verdicts(api: Api, path: str, kind: str, body: Any) -> tuple[bool, bool]:
     return fits, response.status_code < 300
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("path", "kind", "body"), ACCEPTED)
 def test_accepted_bodies_match_the_schema(path: str, kind: str, body: Any, mine: Api) -> None:
     assert verdicts(mine, path, kind, body) == (True, True)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("path", "kind", "body"), REFUSED)
 def test_rejected_bodies_violate_the_schema(path: str, kind: str, body: Any, mine: Api) -> None:
     assert verdicts(mine, path, kind, body) == (False, False)

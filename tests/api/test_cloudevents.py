@@ -190,6 +190,7 @@ def test_malformed_batch_is_rejected(mine: Api, body: Any) -> None:
     assert not OutboxEntry.objects.exists()
 
 
+@pytest.mark.slow
 def test_every_wrong_value_of_every_attribute(mine: Api) -> None:
     before, table = rows.snapshot(), list(cases("CloudEvent"))
     required = {"specversion", "id", "source", "type"}

@@ -61,11 +61,13 @@ def operations(document: Any) -> list[Any]:
     return [operation for methods in document["paths"].values() for operation in methods.values()]
 
 
+@pytest.mark.slow
 def test_document_is_valid_openapi_3_1(document: Any) -> None:
     assert document["openapi"] == "3.1.0"
     validate(document)
 
 
+@pytest.mark.slow
 def test_document_passes_openapi_pydantic(document: Any) -> None:
     """This validator models the specification's text, while the other uses its JSON Schema."""
     read = OpenAPI.model_validate(document)
@@ -135,6 +137,7 @@ def test_operational_events_have_data_schemas() -> None:
     assert set(media["example"]["data"]) == set(data["properties"])
 
 
+@pytest.mark.slow
 def test_project_events_appear_in_webhooks_section(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(event_types, "_types", {})
     assert list(Client().get(f"{ROOT}/openapi.json").json()["webhooks"]) == OPERATIONAL_TYPES
@@ -330,6 +333,7 @@ print(json.dumps({
 """
 
 
+@pytest.mark.slow
 def test_project_settings_do_not_affect_the_api(document: Any) -> None:
     environment = {**os.environ, "PYTHONPATH": str(REPOSITORY)}
     environment.pop("DJANGO_SETTINGS_MODULE", None)

@@ -68,6 +68,7 @@ def fail_on_the_due_day(receiver, wait):
     return fail
 
 
+@pytest.mark.slow
 @scopes
 @pytest.mark.parametrize("operation", ["recover", "replay", "bulk-retry"])
 def test_event_is_sent_again(api, receiver, wait, fail_on_the_due_day, tenant_id, operation):
@@ -86,6 +87,7 @@ def test_event_is_sent_again(api, receiver, wait, fail_on_the_due_day, tenant_id
     assert (receiver.ids(), outcomes(event_id)) == ([event_id], [("delivered", "")])
 
 
+@pytest.mark.slow
 @scopes
 def test_event_is_listed(api, admin_client, fail_on_the_due_day, tenant_id):
     endpoint = make_endpoint(tenant_id)
@@ -111,6 +113,7 @@ def test_event_is_listed(api, admin_client, fail_on_the_due_day, tenant_id):
     ]
 
 
+@pytest.mark.slow
 @scopes
 @pytest.mark.parametrize("limit", [1, 2, 25])
 def test_pages_of_missed_events_that_were_never_queued(api, receiver, wait, monkeypatch, tenant_id, limit):
@@ -137,6 +140,7 @@ def test_pages_of_missed_events_that_were_never_queued(api, receiver, wait, monk
     assert sorted(receiver.ids()) == sorted(listed)
 
 
+@pytest.mark.slow
 @scopes
 def test_event_that_expires_with_its_retention_period_is_missed(api, receiver, wait, configure, tenant_id):
     configure(OWNER_EMAILS=f"{__name__}.get_contact", RETENTION_DAYS=30)
@@ -162,6 +166,7 @@ def test_event_that_expires_with_its_retention_period_is_missed(api, receiver, w
     assert (account_of(endpoint).missed, list_event_ids(client, f"{path}/missed")) == (0, [])
 
 
+@pytest.mark.slow
 @scopes
 def test_event_whose_retention_period_was_shortened_is_missed(api, wait, tenant_id):
     endpoint = make_endpoint(tenant_id)

@@ -46,6 +46,7 @@ def test_every_code_of_an_action_is_in_the_catalogue() -> None:
     assert found <= set(ERROR_CATALOG)
 
 
+@pytest.mark.slow
 def test_every_code_of_the_catalogue_is_used() -> None:
     modules = [module for module in PACKAGE.rglob("*.py") if module.name != "errors.py"]
     words = {

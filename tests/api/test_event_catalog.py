@@ -70,6 +70,7 @@ def test_asyncapi_document_is_complete() -> None:
     assert "$defs" not in json.dumps(document)
 
 
+@pytest.mark.slow
 def test_the_openapi_document_has_the_schema() -> None:
     document = Client().get(f"{ROOT}/openapi.json").json()
     validate(document)

@@ -56,6 +56,7 @@ def send(api: Api, call: Call, ids: dict[str, str], **extra: Any) -> Any:
     return api.send(call.method, path, call.body, call.media_type, **extra)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("call", ALL, ids=named)
 def test_example_request_succeeds(entitled: Api, ids: dict[str, str], call: Call) -> None:
     response = send(entitled, call, ids)
@@ -66,6 +67,7 @@ def test_example_request_succeeds(entitled: Api, ids: dict[str, str], call: Call
         assert (head.status_code, head.getvalue()) == (200, b"")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("call", POSTS, ids=named)
 def test_a_repeated_request_acts_once(entitled: Api, ids: dict[str, str], call: Call) -> None:
     first = send(entitled, call, ids, **KEY)
@@ -85,6 +87,7 @@ def test_a_repeated_request_acts_once(entitled: Api, ids: dict[str, str], call: 
     assert b"whsec_" not in bytes(IdempotencyRecord.objects.get().body or b"")
 
 
+@pytest.mark.slow
 @pytest.mark.once
 @pytest.mark.parametrize("call", ALL, ids=named)
 def test_operation_requires_permission(api: Callable[..., Api], ids: dict[str, str], call: Call) -> None:
@@ -96,6 +99,7 @@ def test_operation_requires_permission(api: Callable[..., Api], ids: dict[str, s
     assert rows.snapshot() == before
 
 
+@pytest.mark.slow
 @pytest.mark.once
 @pytest.mark.parametrize("call", ALL, ids=named)
 def test_read_only_key_cannot_write(api: Callable[..., Api], ids: dict[str, str], call: Call) -> None:
@@ -105,6 +109,7 @@ def test_read_only_key_cannot_write(api: Callable[..., Api], ids: dict[str, str]
     assert rows.snapshot() == before
 
 
+@pytest.mark.slow
 @pytest.mark.once
 @pytest.mark.parametrize("pattern", PATTERNS)
 def test_other_methods_are_rejected(mine: Api, ids: dict[str, str], pattern: str) -> None:
@@ -130,6 +135,7 @@ IDS_IN_BODIES = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("path", "body", "code"), IDS_IN_BODIES)
 def test_out_of_scope_ids_in_bodies_are_not_found(
     api: Callable[..., Api], ids: dict[str, str], path: str, body: Any, code: str
@@ -169,6 +175,7 @@ def test_out_of_scope_events_cannot_be_replayed(api: Callable[..., Api], ids: di
     assert rows.snapshot()["Delivery"] == before
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("path", LISTS)
 def test_cursor_is_bound_to_caller_and_list(api: Callable[..., Api], path: str) -> None:
     for _ in range(3):

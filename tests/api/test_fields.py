@@ -115,6 +115,7 @@ def _id(where: str) -> str:
     return (rows.subscription() if "subscriptions" in where else rows.endpoint()).public_id
 
 
+@pytest.mark.slow
 @pytest.mark.once
 @pytest.mark.django_db
 @pytest.mark.parametrize("name", BODIES)
@@ -147,6 +148,7 @@ def test_every_wrong_value_of_every_field(caller: Api, name: str) -> None:
     assert rows.snapshot() == before
 
 
+@pytest.mark.slow
 @pytest.mark.once
 @pytest.mark.django_db
 @pytest.mark.parametrize("name", BODIES)
@@ -164,6 +166,7 @@ def test_missing_and_unknown_fields(caller: Api, name: str) -> None:
     assert rows.snapshot() == before
 
 
+@pytest.mark.slow
 @pytest.mark.django_db
 @pytest.mark.parametrize("name", BODIES)
 def test_baseline_bodies_are_valid(caller: Api, name: str, monkeypatch: pytest.MonkeyPatch) -> None:

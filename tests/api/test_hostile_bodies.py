@@ -64,6 +64,7 @@ def get_rejection(api: Api, path: str, body: Any, kind: str = "application/json"
     assert 0 < len(response.json()["errors"]) <= MAX_ERRORS
 
 
+@pytest.mark.slow
 @pytest.mark.django_db
 def test_invalid_body_costs_no_more_than_valid_body(mine: Api) -> None:
     right = count_drf_calls(lambda: mine.post("/events/batch", {"events": [EVENT] * 500}))
@@ -77,6 +78,7 @@ def test_invalid_body_costs_no_more_than_valid_body(mine: Api) -> None:
         )
 
 
+@pytest.mark.slow
 @pytest.mark.django_db
 @pytest.mark.parametrize("wrong", [[], ["wrong"]])
 @pytest.mark.parametrize("kind", ["application/json", CLOUDEVENTS])

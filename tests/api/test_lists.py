@@ -59,6 +59,7 @@ def listed(request: pytest.FixtureRequest, settings: Any, tenants: None) -> tupl
     return path.format(id=endpoint.public_id), fill, endpoint
 
 
+@pytest.mark.slow
 def test_rows_of_one_transaction_are_listed_once(mine: Api, listed: Any) -> None:
     path, fill, endpoint = listed
     with transaction.atomic():
@@ -85,6 +86,7 @@ def test_an_empty_list(mine: Api, path: str) -> None:
     assert mine.get(path).json() == {"data": [], "next_cursor": None}
 
 
+@pytest.mark.slow
 def test_default_limit_is_25(mine: Api, listed: Any) -> None:
     path, fill, endpoint = listed
     fill(endpoint, 26)
@@ -139,6 +141,7 @@ def test_invalid_cursors(mine: Api, cursor: str) -> None:
     assert list(errors(response)) == ["cursor"]
 
 
+@pytest.mark.slow
 @pytest.mark.once
 @pytest.mark.parametrize(
     "path", ["/webhooks", "/events", "/webhooks/{id}/deliveries", "/webhooks/{id}/attempts"]
@@ -162,6 +165,7 @@ def test_a_parameter_given_twice(mine: Api) -> None:
     assert list(errors(mine.get("/webhooks?limit=1&limit=2"))) == ["limit"]
 
 
+@pytest.mark.slow
 @pytest.mark.once
 @pytest.mark.parametrize(
     ("path", "query", "named"),
@@ -287,6 +291,7 @@ def test_filters_of_events_and_webhooks(api: Callable[..., Api]) -> None:
     assert ids("tenant:a", "/webhooks", tenant_id="c") == []
 
 
+@pytest.mark.slow
 def test_query_count_is_independent_of_page_size(
     mine: Api, listed: Any, django_assert_num_queries: Any
 ) -> None:

@@ -95,6 +95,7 @@ def test_status_filter_matches_replay_statuses(mine: Api) -> None:
         assert walk(mine, "/deliveries", status=name) == [[created[name]]]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("merged", [200, 1])
 @pytest.mark.parametrize("inspected", [10_000, 6])
 def test_deliveries_of_all_webhooks_are_listed_once(

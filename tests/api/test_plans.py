@@ -73,6 +73,7 @@ FROM webhooks_app_event, unnest(%s::bigint[]) AS endpoint
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("query", [{"event_type": "order.rare"}, {"event_type": "no.such"}, {"error": "dns"}])
 @pytest.mark.parametrize("path", ["/webhooks/{id}/deliveries", "/deliveries"])
 def test_filter_scans_a_bounded_range(
@@ -92,6 +93,7 @@ def test_filter_scans_a_bounded_range(
     assert plans.most_read("webhooks_app_delivery") <= 900
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("scope", ["tenant:acme", "partner:p"])
 def test_a_key_for_tests_reads_no_live_events(api: Callable[..., Api], scope: str) -> None:
     test = api(scope, environment="test")
@@ -113,6 +115,7 @@ FROM webhooks_app_event WHERE {} ORDER BY id
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("which", ["id %% 40 = 0", "id %% 20000 < 2000"])
 @pytest.mark.parametrize("path", ["/webhooks/{id}/deliveries", "/deliveries"])
 def test_type_filter_reads_only_events_of_scanned_deliveries(
@@ -140,6 +143,7 @@ SELECT lpad(to_hex(event_id * 8 + endpoint_id %% 8), 32, '0')::uuid, id, endpoin
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("path", ["/webhooks/{id}/deliveries", "/webhooks/{id}/attempts", "/deliveries"])
 def test_list_of_idle_owner_skips_rows_of_active_owners(mine: Api, path: str) -> None:
     """If an owner has most of the rows, the planner expects to find them early in a scan of all rows."""

@@ -27,6 +27,7 @@ def create_link(caller: Api) -> str:
     return caller.post("/portal-links", LINK).json()["link"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("way", WAYS_TO_LOSE_ACCESS)
 def test_links_and_open_sessions_end_with_their_key(api: Callable[..., Api], way: str) -> None:
     partner, session, unrelated = api("partner:p"), Client(), Client()

@@ -34,6 +34,7 @@ def create_delayed_event(api, creator, **fields):
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_fanned_out", [False, True])
 @pytest.mark.parametrize(
     ("creator", "caller", "owner", "is_allowed"),
@@ -85,6 +86,7 @@ def test_endpoint_that_can_still_get_the_event_prevents_canceling(api, wait, cha
     assert api("tenant:a").post(f"/events/{event_id}/cancel").status_code == 403
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("event_type", ["order.paid", "order.deleted"])
 @pytest.mark.parametrize(
     ("creator", "caller"),
@@ -100,6 +102,7 @@ def test_superseding(api, receiver, wait, creator, caller, event_type):
     assert receiver.ids() == ([second] if is_superseded else [first, second])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fate", ["in the outbox", "canceled", "erased", "pruned later"])
 @pytest.mark.parametrize("caller", ["tenant:a", "partner:p"])
 def test_taking_an_event_id(api, receiver, wait, caller, fate):

@@ -119,6 +119,7 @@ def send(client: Client, call: Call) -> Any:
     return Api(client=client).send(call.method, path, body, call.media_type)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("call", CALLS, ids=lambda call: call.operation)
 def test_operations_require_same_permissions_as_admin(staff_api: Callable[..., Client], call: Call) -> None:
     needed = NEEDS[call.operation]

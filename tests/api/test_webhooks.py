@@ -162,6 +162,7 @@ MALFORMED_VALUES: list[Any] = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["headers", "policy_overrides", "rate_limit", "events", "identity_ids"])
 def test_manually_edited_row_can_be_listed_and_fixed(mine: Api, name: str) -> None:
     right = mine.get(f"/webhooks/{rows.endpoint().public_id}").json()[name]

@@ -257,6 +257,7 @@ def test_chat_url_is_never_shown() -> None:
         assert "S3CRET" not in str(SafeExceptionReporterFilter().get_safe_settings())
 
 
+@pytest.mark.slow
 def test_every_hint_is_self_contained() -> None:
     """The wheel does not include the documentation."""
     for _, webhooks, settings in CASES:

@@ -74,6 +74,7 @@ def find_app_classes() -> Iterator[type]:
             )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("path", PRIVATE_MEMBERS)
 def test_members_exist(path):
     library_class = import_string(path)

@@ -127,6 +127,7 @@ def create(urls: dict[str, str], service: str, **options: Any) -> Endpoint:
     return endpoints.create(url, ["*"], options.pop("tenant", "acme"), **options).endpoint
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("policy", ["standard", "exponential"])
 def test_every_documented_error(urls: Any, consumer: Consumer, emit: Any, clock: Any, policy: str):
     details = set()
@@ -300,6 +301,7 @@ def test_own_limit_survives_a_change_of_service(urls: Any):
     assert endpoints.update(create(urls, "slack", rate_limit=limit), url=urls["teams"]).rate_limit == limit
 
 
+@pytest.mark.slow
 def test_discord_gets_at_most_50_requests_a_second(urls: Any, consumer: Consumer, emit: Any, clock: Any):
     for number in range(15):
         host = "discordapp.com" if number % 2 else "discord.com"

@@ -14,6 +14,7 @@ Emit = Callable[..., str]
 SEALED_ELSEWHERE = {"name": "X-Key", "secret": True, "sealed": "whs1.0.0.0"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("changes", "error"),
     [

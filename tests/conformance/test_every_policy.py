@@ -62,6 +62,7 @@ def test_retry_after_vectors_are_complete(policy: str):
     assert {each["now"] for each in KNOWN} == {TIMESTAMP.timestamp()}
 
 
+@pytest.mark.slow
 def test_retry_after_formats(simulation: Simulation, policy: str):
     """Retry-After: digits and HTTP's three dates count, up to the policy's bound; all else is ignored."""
     plain(simulation, policy)
@@ -160,6 +161,7 @@ def test_the_limits_of_a_request(simulation: Simulation, policy: str, monkeypatc
     assert (request.connect_timeout, request.total_timeout, request.reply_bytes) == LIMITS[policy]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "behaviour",
     [
@@ -204,6 +206,7 @@ def test_endless_response_is_truncated(simulation: Simulation, consumer: Consume
     assert consumer.server.sent < 20_000_000
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("response", "requested", "state", "reason"),
     [
@@ -274,6 +277,7 @@ def test_breaker_override(simulation: Simulation, policy: str):
     assert (simulation.breaker, states(held)) == ("closed", ["delivered"] * 6)
 
 
+@pytest.mark.slow
 def test_auto_disable_override(simulation: Simulation, policy: str):
     """Any policy can have an automatic disabling rule with warning thresholds."""
     rule = {"failures": 4, "span": 100, "start_within": None, "start_span": 0, "warnings": [0.5]}

@@ -54,6 +54,7 @@ def test_evidence_records_every_attempt(exported: dict[str, Any]):
     assert list(find_evidence_errors(exported)) == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("change", "expected"),
     [

@@ -66,6 +66,7 @@ def test_body_equals_that_of_django_webhook(consumer: Consumer, emit: Emit, even
     assert sorted(request.body == RECORDED_BODY for request in consumer.requests) == [False, True]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("transport", ["auto", "requests"])
 @pytest.mark.parametrize("tokens", [[], TOKENS[:1], TOKENS, [" padded ", "unsigned", "text:x", "${a://b}"]])
 def test_imported_secrets(product: Any, consumer: Consumer, emit: Emit, tokens: list[str], transport: str):

@@ -45,6 +45,7 @@ def test_delays_double_for_three_days(simulation: Simulation):
     assert (delivery.state, delivery.last_error, attempts[-1].status) == ("exhausted", "status_5xx", "dead")
 
 
+@pytest.mark.slow
 def test_jitter_is_thirty_percent(simulation: Simulation):
     """Each delay is multiplied by a random factor from 0.7 to 1.3."""
     simulation.subscribe("exponential", {"breaker": False})
@@ -94,6 +95,7 @@ def test_410_does_not_disable_endpoint(simulation: Simulation):
     assert get_operational_events("webhook.disabled") == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["connect", "dns", "tls", "timeout", "reset", "invalid_response"])
 def test_network_errors_are_retried(
     simulation: Simulation, product, monkeypatch: pytest.MonkeyPatch, kind: str
@@ -114,6 +116,7 @@ def test_blocked_address_fails_permanently_without_request(simulation: Simulatio
     assert simulation.requests == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("status", [429, 503, 500, 408, 302])
 def test_retry_after_extends_delay(simulation: Simulation, status: int):
     """Retry-After sets the minimum delay on any failed response, and the attempt uses a step."""
@@ -210,6 +213,7 @@ def test_thirty_consecutive_failures_open_breaker(simulation: Simulation):
     assert [(each.state, each.attempts) for each in held] == [("pending", 0)] * 3
 
 
+@pytest.mark.slow
 def test_breaker_probes_at_most_once_a_minute(simulation: Simulation):
     """Probes are sent one at a time, at least a minute apart, starting with the oldest delivery."""
     open_breaker(simulation)
@@ -289,6 +293,7 @@ def test_test_delivery_does_not_affect_breaker(simulation: Simulation):
     assert {**EndpointState.objects.values().get(), "tested_at": None} == before
 
 
+@pytest.mark.slow
 def test_endpoint_is_never_disabled_automatically(simulation: Simulation):
     open_breaker(simulation)
     for _ in range(40):

@@ -50,6 +50,7 @@ def data_of(request: Request) -> Any:
     return found.get("data", found)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("format", DATA_FORMATS)
 @pytest.mark.parametrize("scheme", SCHEMES)
 def test_every_scheme_with_every_format(db: None, consumer: Consumer, emit: Emit, scheme: str, format: str):

@@ -285,6 +285,7 @@ def get_contact(endpoint):
     return ["it@acme.example"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_pending", [True, False])
 def test_suspended_endpoint_does_not_count_as_failing(
     simulation, monitor, product, admin_client, has_pending

@@ -42,6 +42,7 @@ def test_every_input_form_keeps_digits(mine: Api, prefix: bytes, path: str, body
     assert DATA in mine.get(f"/events/{OutboxEntry.objects.get().event_id}").content
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("redact", [{}, {"*": {"email": "hash"}}])
 @pytest.mark.parametrize("format", DATA_FORMATS)
 def test_deliveries_and_replays_keep_digits(

@@ -107,6 +107,7 @@ FAULTS = [
 ON_TIME = ([15], [16])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("cause_fault", FAULTS)
 def test_second_problem_of_a_kind_gets_its_own_alert(watch, cause_fault):
     cause_fault("first")
@@ -118,6 +119,7 @@ def test_second_problem_of_a_kind_gets_its_own_alert(watch, cause_fault):
     assert list(first.values()) != list(second.values())
 
 
+@pytest.mark.slow
 def test_alert_about_a_receiver_neither_delays_it_nor_is_delayed_by_it(simulation, watch):
     simulation.subscribe("standard")
     simulation.consumer.always = SERVER_ERROR
@@ -131,6 +133,7 @@ def test_alert_about_a_receiver_neither_delays_it_nor_is_delayed_by_it(simulatio
     assert [text.split()[0] for text in alerts.values()] == ["Jobs:", "acme's", "Broadcasts:"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("cause_fault", [stall_job, quarantine_event])
 def test_spreading_problem_is_reported_again_but_not_every_minute(watch, cause_fault):
     count = 0
@@ -140,6 +143,7 @@ def test_spreading_problem_is_reported_again_but_not_every_minute(watch, cause_f
     assert 2 <= count <= 6
 
 
+@pytest.mark.slow
 def test_brief_interruptions_do_not_add_up(watch, product):
     product(QUEUE="poll")
     for _ in range(4):
@@ -147,6 +151,7 @@ def test_brief_interruptions_do_not_add_up(watch, product):
         assert watch(2, sweeps=False) == {}
 
 
+@pytest.mark.slow
 def test_sweep_that_stops_again_gets_another_alert(watch, product):
     product(QUEUE="poll")
     assert list(watch(20, sweeps=False)) == [16]
@@ -154,6 +159,7 @@ def test_sweep_that_stops_again_gets_another_alert(watch, product):
     assert list(watch(20, sweeps=False)) in ([16], [17])
 
 
+@pytest.mark.slow
 def test_unreadable_outbox_is_not_hidden_behind_a_stuck_tenant(watch, monkeypatch):
     def fail(alias):
         raise OperationalError
@@ -176,6 +182,7 @@ def test_hanging_handler_is_reported_with_the_events_that_wait_for_it(monitor, c
     assert "has been running for 16 min" in text
 
 
+@pytest.mark.slow
 def test_broadcasts_that_fail_together_are_counted(watch):
     fail_broadcast("first")
     fail_broadcast("second")
@@ -183,6 +190,7 @@ def test_broadcasts_that_fail_together_are_counted(watch):
     assert "other failed broadcasts: 1" in text
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["outbox", "operational"])
 def test_backlog_that_moves_is_reported_once(watch, kind):
     """Workers process one event each minute, but stay 20 minutes behind."""
@@ -201,6 +209,7 @@ def test_backlog_that_moves_is_reported_once(watch, kind):
     assert count == (2 if kind == "outbox" else 1)
 
 
+@pytest.mark.slow
 def test_brief_cases_do_not_repeat_the_alert_about_a_lasting_one(watch):
     break_subscription("lasting")
     assert len(watch(20)) == 1

@@ -311,6 +311,7 @@ def list_actions(case: Values) -> list[str]:
     return ["create"] * (case.keys() <= CREATION_FIELDS.keys()) + ["update"] * can_update
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("action", "expected", "case"),
     [

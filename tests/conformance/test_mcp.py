@@ -183,6 +183,7 @@ def test_cursor_recovers_missed_events(consumer: Consumer, emit: Emit, clock: Cl
     assert not [each for each in consumer.requests if b'"gap"' in each.body]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("days", "params", "maximum", "expected"),
     [

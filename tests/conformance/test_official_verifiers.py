@@ -169,6 +169,7 @@ def test_two_endpoints_do_not_share_a_secret(endpoint: Endpoint, emit: Emit, con
     assert not verified(SECRET, by_endpoint[other.public_id])
 
 
+@pytest.mark.slow
 def test_javascript_libraries_verify(
     node_verify: NodeVerify, endpoint: Endpoint, emit: Emit, consumer: Consumer, clock: Clock
 ):

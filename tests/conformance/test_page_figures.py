@@ -39,6 +39,7 @@ def press_recover(client, endpoint, before=lambda: None):
     return client.post(portal_url(endpoint, "recover"), fields_of(form))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_queued", [True, False])
 @pytest.mark.parametrize("loss", ["expired", "erased", "unsubscribed"])
 def test_recover_button_states_what_it_sends(simulation, client, loss, is_queued):
@@ -74,6 +75,7 @@ def test_recover_button_asks_again_if_its_number_is_outdated(simulation, client)
     assert not Job.objects.exists()
 
 
+@pytest.mark.slow
 def test_cause_stays_until_a_request_succeeds(simulation, client):
     endpoint = simulation.subscribe("standard", {"auto_disable": {"failures": 2, "span": 60}})
     simulation.emit()
@@ -108,6 +110,7 @@ def test_success_rate_includes_requests_that_are_retried(simulation, client):
     assert "3 retrying" in text_of(client.get("/portal/"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("action", "summary"), [("turn-off", "3 missed"), ("pause", "3 waiting")])
 def test_success_rate_is_shown_with_the_events_that_were_never_sent(simulation, client, action, summary):
     endpoint = simulation.subscribe("standard")
@@ -147,6 +150,7 @@ def test_lists_and_counts_agree_on_retrying(simulation, client):
             assert client.get(url, {"state": state}).text.count(f"</svg>{state.title()}</span>") == count
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("tenant_id", ["acme", None])
 @pytest.mark.parametrize(
     ("event", "is_delayed"),
@@ -165,6 +169,7 @@ def test_events_that_are_stuck_in_the_outbox_are_a_delay(simulation, client, ten
             assert ("Delayed since" in page, "Working" in page) == (expected, not expected)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("response", "event", "status"),
     [
@@ -251,6 +256,7 @@ def test_resumed_endpoint_is_not_called_suspended_before_a_worker_sees_it(simula
         assert "suspended" not in text_of(client.get(url)).lower(), url
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_emptied", [False, True])
 def test_endpoint_of_a_suspended_tenant_is_not_called_working(simulation, client, is_emptied):
     endpoint = simulation.subscribe("standard")

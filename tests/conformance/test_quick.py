@@ -45,6 +45,7 @@ def test_schedule_can_be_extended(simulation: Simulation):
     assert get_retry_delays(simulation.run_schedule(simulation.emit()[0])) == [1, 2, 4, 8, 16, 30, 30]
 
 
+@pytest.mark.slow
 def test_outcome_by_status(simulation: Simulation):
     """A 2xx succeeds. 408, 429 and 5xx are retried. Other statuses, including redirects, fail permanently."""
     simulation.subscribe("quick", STATELESS_OVERRIDES, max_in_flight=1000, ordering="none")
@@ -62,6 +63,7 @@ def test_410_does_not_disable_endpoint(simulation: Simulation):
     assert (simulation.emit()[0].state, simulation.state.enabled) == ("failed_permanent", True)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["connect", "dns", "tls", "timeout", "reset", "invalid_response"])
 def test_network_errors_are_retried(
     simulation: Simulation, product, monkeypatch: pytest.MonkeyPatch, kind: str
@@ -78,6 +80,7 @@ def test_blocked_address_fails_permanently(simulation: Simulation, product):
     assert simulation.emit()[0].state == "failed_permanent"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("status", [429, 503, 500, 408])
 def test_retry_after_extends_delay(simulation: Simulation, status: int):
     """Retry-After sets the minimum delay, and the attempt uses a step."""
@@ -157,6 +160,7 @@ def test_status_counters(simulation: Simulation):
     assert (counts, state.last_error) == ((2, 1, 1, 1), "status_4xx")
 
 
+@pytest.mark.slow
 def test_failures_never_hold_or_disable_endpoint(simulation: Simulation):
     simulation.subscribe("quick", ordering="none")
     simulation.consumer.always = reply("404 Nothing", b"")

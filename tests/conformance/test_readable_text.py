@@ -59,6 +59,7 @@ def test_slack_fallback_has_the_fields_without_markup(consumer: Consumer, emit: 
     assert (text.count("``"), "@channel" in text, "<" in text, len(text) <= 2_000) == (2, False, False, True)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("text", "shown"), [TEXTS[0], TEXTS[2], TEXTS[5], *CHANGED.items()])
 def test_emails_and_pages(
     text: str, shown: str, product: Any, consumer: Consumer, emit: Any, client: Any, django_user_model: Any

@@ -53,6 +53,7 @@ def structured(content_type: str = "application/cloudevents+json", **fields: Any
     return Record("1", json.dumps(REQUIRED | fields).encode(), content_type)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("format", ["cloudevents", "cloudevents-binary"])
 @pytest.mark.parametrize(
     "record",
@@ -135,6 +136,7 @@ def test_any_time_is_delivered(relay: Relay, days: int, starts_retention: bool):
     assert Event.objects.filter(occurred_at=time).exists() == starts_retention
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("format", ["raw", "cloudevents-binary"])
 @pytest.mark.parametrize(
     ("record", "content_type", "body"),

@@ -75,6 +75,7 @@ def run_command(consumer: Consumer, authority: Authority, tmp_path: Path) -> Cal
     return run
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("text", "body_format"),
     [(SHELL_SYNTAX, "envelope"), (SHELL_SYNTAX + UNPRINTABLE, "cloudevents"), ("x" * 140_000, "envelope")],

@@ -39,6 +39,7 @@ def wait() -> float:
     return (due_at - attempts()[-1].created_at).total_seconds()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("status", "value", "minimum", "maximum"),
     [

@@ -67,6 +67,7 @@ def test_endpoint_can_override_retry_delays(db: None, emit: Emit, consumer: Cons
     assert 50 <= (third - second).total_seconds() < 51
 
 
+@pytest.mark.slow
 def test_jitter_spreads_simultaneous_retries(endpoint: Endpoint, emit: Emit, consumer: Consumer):
     consumer.always = reply("500 Oops")
     for _ in range(30):

@@ -68,6 +68,7 @@ def test_echoed_secret_is_not_stored(db: None, emit: Emit, consumer: Consumer, s
     assert HEADER not in str(attempt.reply_headers)
 
 
+@pytest.mark.slow
 def test_truncated_response_does_not_leak_secret_prefix(db: None, emit: Emit, consumer: Consumer):
     """An attacker who controls the truncation point could otherwise read a secret one character at a time."""
     value = "Bearer Tk9-x7Qz81"
@@ -88,6 +89,7 @@ def key(db: None) -> str:
     return create_api_key(OPERATOR, scope="tenant", scope_id="acme", permissions=["webhooks:manage"]).key
 
 
+@pytest.mark.slow
 def test_no_leaks_during_endpoint_lifecycle(
     key: str,
     emit: Emit,

@@ -150,6 +150,7 @@ def assert_reported(monitor, endpoint, cause):
     assert samples["webhook_stalled{deliveries}"] == samples["webhook_endpoints{stalled}"] == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("inject", "cause", "ordering"),
     [
@@ -174,6 +175,7 @@ def test_fault_on_our_side(simulation, monitor, product, inject, cause, ordering
     assert (simulation.requests, simulation.state.consecutive_failures) == (0, 0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("detail", ["clock_skew", "RequestExpired"])
 def test_wrong_clock_is_a_fault_on_our_side(simulation, monitor, product, monkeypatch, detail):
     def reject(place, records, results, budget):
@@ -193,6 +195,7 @@ def test_wrong_clock_is_a_fault_on_our_side(simulation, monitor, product, monkey
     assert "our clock" in monitor.health(endpoint)["cause"]["message"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_open_breaker", [False, True])
 def test_lasting_fault_of_the_machine_is_reported(simulation, monitor, monkeypatch, has_open_breaker):
     endpoint = simulation.subscribe("strict")
@@ -223,6 +226,7 @@ def test_a_stall_outlasts_one_of_its_two_causes(simulation, monitor, product):
     assert_reported(monitor, endpoint, "resolver_unavailable")
 
 
+@pytest.mark.slow
 def test_fault_on_our_side_that_blocks_the_breakers_probes(simulation, monitor, product):
     endpoint = simulation.subscribe("strict")
     simulation.consumer.always = SERVER_ERROR
@@ -248,6 +252,7 @@ def test_stall_does_not_outlast_its_deliveries(simulation, monitor, product):
     assert_not_reported(monitor, endpoint)
 
 
+@pytest.mark.slow
 def test_end_of_a_stall_is_reported(simulation, monitor, product):
     endpoint = simulation.subscribe("standard")
     break_secret_store(simulation, product)
@@ -264,6 +269,7 @@ def test_end_of_a_stall_is_reported(simulation, monitor, product):
     assert monitor.alerts() == ["Deliveries: resolved."]
 
 
+@pytest.mark.slow
 def test_second_stall_is_reported_while_the_first_continues(simulation, monitor, product):
     simulation.subscribe("standard", format="fragile")
     simulation.emit()
@@ -280,6 +286,7 @@ def test_second_stall_is_reported_while_the_first_continues(simulation, monitor,
     assert second.public_id in "".join(monitor.alerts())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("damage", ["no worker", "no due time", "no poll time"])
 def test_unknown_cause(simulation, monitor, clock, damage):
     endpoint = simulation.subscribe("standard", ordering="fifo")
@@ -317,6 +324,7 @@ def hold(simulation, product):
     return lambda: endpoints.resume(simulation.endpoint)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("start", "reason"),
     [
@@ -342,6 +350,7 @@ def test_deliberate_wait_and_its_end(simulation, monitor, product, clock, start,
     assert_reported(monitor, endpoint, "unknown reason")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("shared", [False, True])
 def test_slowest_rate_limit(simulation, monitor, product, clock, shared):
     limit = {"per_second": 0.001}
@@ -356,6 +365,7 @@ def test_slowest_rate_limit(simulation, monitor, product, clock, shared):
     assert monitor.health(endpoint)["undelivered"]["reason"] == "rate_limited"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("ordering", ["none", "fifo"])
 @pytest.mark.parametrize("policy", ["standard", "strict"])
 def test_failing_receiver_is_not_a_stall(simulation, monitor, policy, ordering):

@@ -33,6 +33,7 @@ OFFSETS = [0, 30, 150, 750, 2550, 6150, 13_350, 27_750, 56_550, 99_750, 142_950,
 HOUR = 3600
 
 
+@pytest.mark.slow
 def test_retry_delays(simulation: Simulation):
     """The delays are 30 seconds, then 2, 10 and 30 minutes, then 1, 2, 4, 8, 12, 12, 12 and 19 hours."""
     simulation.subscribe("standard", {"jitter_kind": "none"})
@@ -45,6 +46,7 @@ def test_retry_delays(simulation: Simulation):
     assert (delivery.state, delivery.attempts, delivery.step) == ("exhausted", 13, 12)
 
 
+@pytest.mark.slow
 def test_only_last_attempt_is_marked_dead(simulation: Simulation):
     """After the 13th failed attempt, the delivery is finished and has no next attempt time."""
     simulation.subscribe("standard")
@@ -54,6 +56,7 @@ def test_only_last_attempt_is_marked_dead(simulation: Simulation):
     assert [each.next_attempt_at is None for each in attempts] == [False] * 12 + [True]
 
 
+@pytest.mark.slow
 def test_jitter_is_ten_percent(simulation: Simulation):
     """Each delay is multiplied by 0.9 to 1.1, rounded to seconds and capped at a day."""
     simulation.subscribe("standard")
@@ -82,6 +85,7 @@ def test_retry_has_same_message_and_fresh_signature(simulation: Simulation):
     standardwebhooks.Webhook(SECRET).verify(first.body, first.headers)
 
 
+@pytest.mark.slow
 def test_outcome_by_status(simulation: Simulation):
     """Any 2xx succeeds. Redirects, client errors and server errors are retried."""
     simulation.subscribe("standard", STATELESS_OVERRIDES, max_in_flight=1000)
@@ -172,6 +176,7 @@ def test_internal_error_never_disables_endpoint(simulation: Simulation):
     assert not simulation.state.enabled
 
 
+@pytest.mark.slow
 def test_hundred_failures_within_a_day_do_not_disable(simulation: Simulation):
     simulation.subscribe("standard")
     fail(simulation, 150)
@@ -210,6 +215,7 @@ def test_enabling_resets_failures(simulation: Simulation):
     assert len(get_operational_events("webhook.disabled")) == 2
 
 
+@pytest.mark.slow
 def test_configured_warnings_precede_disabling(simulation: Simulation):
     """There are no warnings by default. If configured, they are sent at 50%, 70% and 90%."""
     simulation.subscribe("standard", {"auto_disable": {"warnings": [0.5, 0.7, 0.9]}})
@@ -333,6 +339,7 @@ def test_endpoint_does_not_receive_earlier_events(simulation: Simulation):
     assert simulation.requests == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("status", [429, 503, 500, 404, 302])
 def test_a_retry_after_raises_the_wait_up_to_a_day(simulation: Simulation, status: int):
     """On any failure, the longer of the two delays applies, up to 24 hours, and the attempt uses a step."""

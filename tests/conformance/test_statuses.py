@@ -28,6 +28,7 @@ def test_every_2xx_is_a_success(endpoint: Endpoint, emit: Emit, consumer: Consum
     assert (delivery().state, delivery().attempts) == ("delivered", 1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("status", "error"),
     [

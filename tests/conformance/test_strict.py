@@ -62,6 +62,7 @@ def test_retry_delays(simulation: Simulation):
     assert (delivery.state, delivery.last_error) == ("exhausted", "status_5xx")
 
 
+@pytest.mark.slow
 def test_jitter_is_twenty_percent_per_delivery(simulation: Simulation):
     """Jitter is derived from the delivery ID, so the delays are reproducible."""
     simulation.subscribe("strict", STATELESS_OVERRIDES)
@@ -80,6 +81,7 @@ def test_jitter_is_twenty_percent_per_delivery(simulation: Simulation):
     assert first != second
 
 
+@pytest.mark.slow
 def test_delays_are_reproducible(simulation: Simulation):
     """A restarted schedule has the same delays to the microsecond."""
     simulation.subscribe("strict", {"breaker": False})
@@ -159,6 +161,7 @@ def test_intermittent_redirects_warn_once(simulation: Simulation):
     assert len(get_operational_events("webhook.warning")) == len(get_audit_reasons("webhook.warned")) == 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["connect", "dns", "tls", "timeout", "reset", "invalid_response"])
 def test_network_errors_are_retried(
     simulation: Simulation, product, monkeypatch: pytest.MonkeyPatch, kind: str
@@ -286,6 +289,7 @@ def test_exhausted_schedule(simulation: Simulation, caplog: pytest.LogCaptureFix
     }
 
 
+@pytest.mark.slow
 def test_permanent_failures_emit_events(simulation: Simulation):
     """Every permanent failure emits an operational event. A cancellation does not."""
     simulation.subscribe("strict", {"jitter_kind": "none", "window": 3600})
@@ -456,6 +460,7 @@ def held_by_receiver(endpoint: Endpoint) -> Callable[[], object]:
     return lambda: resume(OPERATOR, endpoint)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("policy", ["strict", "exponential"])
 @pytest.mark.parametrize("hold", [paused, suspended, partner_suspended, held_by_receiver])
 def test_held_time_is_excluded_from_retry_window(

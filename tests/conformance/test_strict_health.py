@@ -160,6 +160,7 @@ def test_success_closes_breaker_and_releases_deliveries(simulation: Simulation):
     assert simulation.requests == 10 + 3 + 20
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("index", [0, 1, 2])
 def test_one_success_of_a_round_is_enough(simulation: Simulation, index: int):
     """One successful probe closes the breaker, regardless of the order in which the probes finish."""
@@ -271,6 +272,7 @@ def endpoint_without_breaker(simulation: Simulation, overrides: dict[str, Any] |
     simulation.subscribe("strict", {"breaker": False, **(overrides or {})})
 
 
+@pytest.mark.slow
 def test_five_days_of_failures_disable_endpoint(simulation: Simulation):
     """This applies even while the circuit breaker is active."""
     simulation.subscribe("strict")
@@ -308,6 +310,7 @@ def test_warning_is_sent_at_72_hours(simulation: Simulation, signalled: list[tup
     assert len(get_audit_reasons("webhook.warned")) == 1
 
 
+@pytest.mark.slow
 def test_disabled_or_deleted_endpoint_is_not_warned(simulation: Simulation):
     for end in (disable, delete_endpoint):
         endpoint_without_breaker(simulation)
@@ -374,6 +377,7 @@ def test_success_resets_failure_period(simulation: Simulation, signalled: list[t
     assert simulation.state.enabled
 
 
+@pytest.mark.slow
 def test_auto_disable_can_be_turned_off(simulation: Simulation):
     """Deliveries then finish according to their retry schedule."""
     endpoint_without_breaker(simulation, {"auto_disable": False, "waits": [5, 40_000]})
@@ -386,6 +390,7 @@ def test_auto_disable_can_be_turned_off(simulation: Simulation):
     assert (simulation.state.enabled, get_operational_events("webhook.warning")) == (True, [])
 
 
+@pytest.mark.slow
 def test_enabling_resets_health(simulation: Simulation):
     """One failure after enabling does not disable the endpoint, warn or open the breaker."""
     endpoint = open_breaker(simulation)[0].endpoint

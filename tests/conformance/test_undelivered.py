@@ -35,6 +35,7 @@ def lose_events(simulation):
         simulation.emit()
 
 
+@pytest.mark.slow
 def test_loss_on_friday_is_shown_on_monday_and_one_recovery_sends_it(simulation, monitor, assert_missed):
     simulation.subscribe("standard", events=["unused"])
     simulation.emit(4)
@@ -58,6 +59,7 @@ def test_loss_on_friday_is_shown_on_monday_and_one_recovery_sends_it(simulation,
     assert not Downtime.objects.exists()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("interface", ["python", "api", "admin", "portal"])
 def test_dismissed_events_stay_recoverable(simulation, monitor, client, assert_missed, interface):
     endpoint = simulation.subscribe("strict", events=["order.*"])
@@ -78,6 +80,7 @@ def test_dismissed_events_stay_recoverable(simulation, monitor, client, assert_m
     assert endpoints.recover(endpoint, since=endpoint.created_at).total == 7
 
 
+@pytest.mark.slow
 def test_missed_events_count_within_the_tenants_retention(simulation, assert_missed):
     endpoint = simulation.subscribe("strict", events=["order.*"])
     Tenant.objects.update_or_create(id="acme", defaults={"retention_days": 2})
@@ -88,6 +91,7 @@ def test_missed_events_count_within_the_tenants_retention(simulation, assert_mis
     assert_missed(endpoint, 0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("tenant_id", ["acme", None])
 def test_only_matching_events_are_missed_while_disabled(simulation, monitor, tenant_id):
     endpoint = simulation.subscribe("standard", tenant_id=tenant_id, filter={"data.n": 1})
@@ -104,6 +108,7 @@ def test_only_matching_events_are_missed_while_disabled(simulation, monitor, ten
     assert monitor.totals() == (0, 0, 3)
 
 
+@pytest.mark.slow
 def test_filter_whose_payloads_cannot_be_read(simulation, monitor, assert_missed):
     endpoint = simulation.subscribe("standard", filter={"data.n": 1})
     switch(simulation, enabled=False)
@@ -118,6 +123,7 @@ def test_filter_whose_payloads_cannot_be_read(simulation, monitor, assert_missed
     assert_missed(endpoint, 2)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("first", [1, 2])
 def test_filter_with_more_events_than_are_read(simulation, monitor, monkeypatch, first):
     monkeypatch.setattr(eligible, "MAX_COUNTED_PAYLOADS", 3)
@@ -141,6 +147,7 @@ def test_waiting_and_retrying(simulation, monitor):
     assert monitor.counts(endpoint) == monitor.totals() == (3, 1, 0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("module", "limit"), [(counts, "MAX_COUNTED"), (downtime, "MAX_SCANNED_EVENTS")])
 def test_capped_count_says_so_and_its_recovery_covers_everything(
     simulation, monitor, monkeypatch, module, limit

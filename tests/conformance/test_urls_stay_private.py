@@ -46,6 +46,7 @@ def registered(db: None, consumer: Consumer) -> Endpoint:
     return make_endpoint(url=f"{consumer.url}/{PATH.decode()}?token={QUERY.decode()}")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("failure", KINDS)
 def test_failures_do_not_leak_url(
     failure: str,

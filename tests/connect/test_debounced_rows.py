@@ -61,6 +61,7 @@ def test_each_row_gets_its_newest_events_in_order(endpoint, receiver, wait, abou
     ]
 
 
+@pytest.mark.slow
 @shared_keys
 def test_missed_event_is_recovered_after_those_of_other_rows(endpoint, receiver, wait, about):
     connect(get_name, Line, **about)

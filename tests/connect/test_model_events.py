@@ -180,6 +180,7 @@ def test_stale_instances_are_reloaded_and_keep_custom_attributes(tables: None):
     assert updates() == [["saved", total, "a", "import"] for total in (0, 5, 7)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("also_connected", [False, True])
 @pytest.mark.parametrize("model", [Gift, RushOrder])
 def test_subclasses_emit_each_event_once(tags: list[Tag], model: Any, also_connected: bool):

@@ -165,6 +165,7 @@ def save(row, fields=None, **values):
     row.save(update_fields=fields)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 @pytest.mark.parametrize(
     "options",
@@ -193,6 +194,7 @@ def is_waiting_for_a_lock():
         return cursor.fetchone()[0]
 
 
+@pytest.mark.slow
 @pytest.mark.pg
 @pytest.mark.parametrize("second", ["save line", "delete line", "delete order"])
 @pytest.mark.parametrize("first", ["line", "order"])
@@ -216,6 +218,7 @@ def test_writer_waits_for_a_locked_row_without_deadlock(tables, until, first, se
     assert build_mirror() == read_database()
 
 
+@pytest.mark.slow
 @pytest.mark.pg
 @pytest.mark.parametrize("options", [{}, {"only_if_changed": True, "include_previous": True}])
 def test_two_concurrent_writers(tables, options):

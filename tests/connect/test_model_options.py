@@ -72,6 +72,7 @@ def test_update_in_a_receiver_is_included_inside_a_test_case(db, listen, last):
     assert events() == [("created", "stored")]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("last", [False, True])
 @pytest.mark.parametrize("write", ["save line", "delete line", "add tag", "remove tag", "delete tag"])
 def test_total_that_a_relation_receiver_updates_is_included(tags, listen, write, last):
@@ -120,6 +121,7 @@ def test_child_of_an_existing_row_does_not_create_it_again(tables):
     assert events() == [("created", "a"), ("updated", "b")]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("field", "assigned", "stored"),
     [
@@ -205,6 +207,7 @@ class Record:
         return iter(self.keys())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "value",
     [
@@ -355,6 +358,7 @@ def test_payload_rules_apply_to_previous_values(rules, expected):
     assert json.loads(result) == {**expected, "_previous": expected}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("default", [False, True])
 @pytest.mark.parametrize("option", ["proxies", "children", "many_to_many"])
 def test_each_option_overrides_the_setting(tags, settings, option, default):
@@ -376,6 +380,7 @@ def test_set_null_emits_only_on_request(tables, options):
     assert events() == ([("updated", None)] if options else [])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("compared", [True, ["flag"]])
 @pytest.mark.parametrize(("old", "new"), [(1, True), (False, 0), ([{"a": 0}], [{"a": False}])])
 def test_boolean_differs_from_a_number(tables, compared, old, new):

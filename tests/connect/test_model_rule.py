@@ -46,6 +46,7 @@ def write_to_another_table(**_):
     Tag.objects.create()
 
 
+@pytest.mark.slow
 @blocks
 @pytest.mark.parametrize("related", [[], ["sections"]])
 @pytest.mark.parametrize("draft", [["draft"], []])
@@ -77,6 +78,7 @@ def test_unsaved_rows_in_a_private_list_are_not_sent(tables):
     assert updates() == [[]]
 
 
+@pytest.mark.slow
 @blocks
 @pytest.mark.parametrize("related", [[], ["sections"]])
 def test_change_of_only_a_row_in_memory_is_a_change(tables, block, related):
@@ -126,6 +128,7 @@ def test_private_attributes_are_copied(tables, update_fields):
     assert updates() == [["import", "a", {"tags": ["added"]}]]
 
 
+@pytest.mark.slow
 @blocks
 @pytest.mark.parametrize("receiver", [None, do_nothing, write_to_another_table])
 def test_tracker_shows_the_changes_of_the_save(tags, listen, block, receiver):
@@ -244,6 +247,7 @@ def test_model_of_another_database_is_still_read_there(tables):
     assert events() == [("created", "replica")]
 
 
+@pytest.mark.slow
 @blocks
 @pytest.mark.parametrize("details", [{"using": "default"}, {}])
 def test_post_save_signal_from_the_project(tables, block, details):
@@ -273,6 +277,7 @@ def soft_delete(row, using, *, sends_post_delete):
         post_delete.send(type(row), instance=row, using=using)
 
 
+@pytest.mark.slow
 @blocks
 @pytest.mark.parametrize("using", [None, "default"])
 @pytest.mark.parametrize("sends_post_delete", [False, True])
@@ -355,6 +360,7 @@ def test_deletion_of_a_stale_instance_goes_to_the_current_tenant(tables, new_ten
     assert tenants() == [new_tenant]
 
 
+@pytest.mark.slow
 def test_long_chain_of_loaded_objects_costs_no_more_than_a_short_one(tables):
     revision = None
     for _ in range(1_200):
@@ -397,6 +403,7 @@ def test_overridden_save_keeps_its_arguments(tables, argument):
     assert events() == [("created", argument)]
 
 
+@pytest.mark.slow
 @blocks
 @pytest.mark.parametrize("last", [False, True])
 def test_post_save_signal_that_a_receiver_forwards_is_the_same_save(tables, listen, block, last):
@@ -413,6 +420,7 @@ def test_post_save_signal_that_a_receiver_forwards_is_the_same_save(tables, list
     assert events() == [("created", "a"), ("updated", "a")]
 
 
+@pytest.mark.slow
 @blocks
 @pytest.mark.parametrize("actions", [["deleted"], ["created", "deleted"]])
 def test_soft_deletion_with_both_signals_is_a_deletion_without_an_updated_event(tables, block, actions):

@@ -110,6 +110,7 @@ CALLS = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("call", CALLS)
 def test_silent_call_fails_and_the_thread_reconnects(call, relay, caplog):
     def work():
@@ -127,6 +128,7 @@ def reconnect_errors():
     return OperationalError, connections[ALIAS].Database.Error
 
 
+@pytest.mark.slow
 def test_health_check_has_a_deadline(relay):
     def work():
         query()
@@ -136,6 +138,7 @@ def test_health_check_has_a_deadline(relay):
     assert in_thread(work) is False
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("batched", [True, False])
 def test_transaction_is_retried_on_a_new_connection(batched, relay, caplog):
     def work():
@@ -146,6 +149,7 @@ def test_transaction_is_retried_on_a_new_connection(batched, relay, caplog):
     assert ABANDONED in caplog.text
 
 
+@pytest.mark.slow
 def test_deadline_applies_while_new_connections_hang_too(relay, monkeypatch):
     monkeypatch.setitem(deadlines._DEFAULT_OPTIONS, "connect_timeout", 2)
 
@@ -173,6 +177,7 @@ def slow_statement():
         yield result
 
 
+@pytest.mark.slow
 def test_slow_statement_is_not_abandoned(relay, caplog):
     with slow_statement() as result:
         wait_for(lambda: "is still running" in caplog.text or result.done())
@@ -183,6 +188,7 @@ def test_slow_statement_is_not_abandoned(relay, caplog):
     assert caplog.text.count("is still running") == 1
 
 
+@pytest.mark.slow
 def test_slow_statement_is_abandoned_when_its_response_is_lost(relay):
     with slow_statement() as result:
         relay.silence()
@@ -191,6 +197,7 @@ def test_slow_statement_is_abandoned_when_its_response_is_lost(relay):
         result.result()
 
 
+@pytest.mark.slow
 def test_idle_connection_is_kept(relay):
     def work():
         with transaction.atomic():
@@ -252,6 +259,7 @@ def run_in_lookup_thread(work):
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "run", [run_in_background_thread, run_in_broker_thread, run_in_sender_thread, run_in_lookup_thread]
 )
@@ -271,6 +279,7 @@ def test_queries_of_callbacks_have_a_deadline(run, relay, monkeypatch):
     assert failure.result(TIMEOUT_SECONDS)
 
 
+@pytest.mark.slow
 def test_failing_thread_backs_off_and_logs_one_traceback(until, caplog):
     times = []
 
@@ -293,6 +302,7 @@ def count_delivered():
     return Delivery.objects.filter(state="delivered").count()
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("receiver")
 def test_worker_delivers_after_its_connection_went_silent(relay, worker, until):
     endpoint = EndpointFactory()
@@ -306,6 +316,7 @@ def test_worker_delivers_after_its_connection_went_silent(relay, worker, until):
     assert worker().drain(TIMEOUT_SECONDS)
 
 
+@pytest.mark.slow
 @committed_in_both
 @pytest.mark.usefixtures("receiver")
 def test_silent_outbox_does_not_stop_the_other_one(route, configure, worker, until, caplog):

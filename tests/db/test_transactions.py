@@ -175,6 +175,7 @@ def test_real_deadlock_is_retried():
     assert set(PipelineLock.objects.values_list("value", flat=True)) == {2}
 
 
+@pytest.mark.slow
 @committed
 @pytest.mark.pg
 def test_lock_wait_times_out():

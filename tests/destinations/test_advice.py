@@ -24,6 +24,7 @@ def silent_port() -> Iterator[int]:
         yield listener.getsockname()[1]
 
 
+@pytest.mark.slow
 @pytest.mark.django_db(transaction=True)
 @pytest.mark.parametrize(
     ("error", "advice"), [("timeout", "all broker nodes"), ("invalid_response", "scheme and port match")]

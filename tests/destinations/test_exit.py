@@ -3,6 +3,8 @@
 import subprocess
 import sys
 
+import pytest
+
 SCRIPT = """
 import sys
 import django
@@ -22,6 +24,7 @@ pool.give_back(Place, Connection())
 """
 
 
+@pytest.mark.slow
 def test_connections_are_closed_before_finalization(monkeypatch):
     monkeypatch.setenv("DJANGO_SETTINGS_MODULE", "tests.settings")
     process = subprocess.run([sys.executable, "-c", SCRIPT], capture_output=True, text=True, check=True)

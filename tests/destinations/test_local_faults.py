@@ -102,6 +102,7 @@ FAULTS = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", URLS)
 @pytest.mark.parametrize("fault", FAULTS)
 def test_local_fault_is_raised_instead_of_recorded(register, kind, fault, bundle, monkeypatch):
@@ -146,6 +147,7 @@ def post_with_free_descriptors(transport, request, count):
         return file.read()
 
 
+@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:This process.*fork:DeprecationWarning")
 @pytest.mark.parametrize("name", ["requests", "curl"])
 def test_request_is_sent_or_not_attempted_with_any_number_of_descriptors(name, server, bundle, certificate):

@@ -74,6 +74,7 @@ def test_new_field_breaks_only_a_closed_object(check):
     assert "b was not allowed before" in check(old | closed, new | closed)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("shape", LARGE)
 def test_large_schemas_are_compared(check, shape):
     old = LARGE[shape](STRING)
@@ -92,6 +93,7 @@ def test_lock_file_with_expanded_references_still_passes(tmp_path):
         call_command("webhooks_schemas", "check", str(file))
 
 
+@pytest.mark.slow
 def test_changes_that_pass_allow_no_new_data():
     """Compare the verdict for random pairs of schemas with what a validator accepts."""
     rng = random.Random(1)

@@ -31,6 +31,7 @@ def published_validators(client, name):
     ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("shape", LARGE)
 def test_size_of_public_documents_is_linear(client, shape):
     paths = ["schemas/a.b.json", "openapi.json", "asyncapi.json", "docs/", "docs/events/"]
@@ -84,6 +85,7 @@ def test_personal_field_is_optional_only_at_its_path(client):
         assert not validator.is_valid(thin | {"parts": [thin]})
 
 
+@pytest.mark.slow
 def test_similar_type_names_do_not_collide(client):
     names = ["a.b", "a-b", "a_b", "a/b", "a:b", "a//b", "a/./b", "a.b.json", "top", "search"]
     for name in names:

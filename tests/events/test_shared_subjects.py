@@ -46,6 +46,7 @@ def received(name="events"):
     return [json.loads(record.body) for record in memory.records_in(name)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("together", [True, False])
 @pytest.mark.parametrize(
     ("events", "expected"),
@@ -71,6 +72,7 @@ def test_numbers(db, events, expected, together):
     ]
 
 
+@pytest.mark.slow
 @committed_in_both
 @pytest.mark.parametrize("alias", ["default", "second"])
 def test_any_mix_increases_even_if_fan_outs_are_retried(configure, monkeypatch, alias):
@@ -103,6 +105,7 @@ def test_any_mix_increases_even_if_fan_outs_are_retried(configure, monkeypatch, 
     assert all(in_envelopes[ref.id] == ref.sequence for ref in refs if ref.sequence)
 
 
+@pytest.mark.slow
 @committed_in_both
 @pytest.mark.parametrize("alias", ["default", "second"])
 @pytest.mark.parametrize(

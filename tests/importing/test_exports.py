@@ -119,6 +119,7 @@ UNCHANGED = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("column", "cell", "expected"),
     [

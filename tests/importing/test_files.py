@@ -53,6 +53,7 @@ VARIANTS = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", VARIANTS)
 def test_file_variants(load: Any, name: str):
     result = load(VARIANTS[name], source=name.split()[0])

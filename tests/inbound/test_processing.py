@@ -282,6 +282,7 @@ def test_claim_is_extended_for_a_slow_handler(
     assert (calls, event.attempts) == ([1], 1)
 
 
+@pytest.mark.slow
 @pytest.mark.pg
 @pytest.mark.django_db
 def test_extending_claims_does_not_scan_pending_events() -> None:
@@ -295,6 +296,7 @@ def test_extending_claims_does_not_scan_pending_events() -> None:
     assert plans.most_read("webhooks_app_inboundevent") <= 2 * MAX_HANDLER_THREADS
 
 
+@pytest.mark.slow
 @pytest.mark.django_db(transaction=True)
 def test_hung_handlers_release_their_slots(
     begin: Callable[[], InboundThreads], monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
@@ -320,6 +322,7 @@ def test_hung_handlers_release_their_slots(
     wait_for(lambda: all(thread.name != "webhooks-handler" for thread in threading.enumerate()))
 
 
+@pytest.mark.slow
 @pytest.mark.django_db(transaction=True)
 def test_events_wait_while_the_system_has_no_threads(
     begin: Callable[[], InboundThreads], monkeypatch: pytest.MonkeyPatch

@@ -47,6 +47,7 @@ def test_invalid_options_are_rejected(arguments, message):
         call_command("webhooks_run", *arguments)
 
 
+@pytest.mark.slow
 def test_single_run_sends_everything_that_is_due(receiver, configure):
     configure(OUTBOX_DATABASES=["default", "second"])
     options = [{"ordering": "fifo"}, {"rate_limit": {"per_second": 10}}, {}]

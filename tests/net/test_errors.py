@@ -87,6 +87,7 @@ def test_internal_error_is_reraised():
         failure(ZeroDivisionError(), WAIT)
 
 
+@pytest.mark.slow
 def test_exception_that_the_caller_is_handling_is_ignored(serve, transport_to):
     server = serve(hangs)
     try:

@@ -91,6 +91,7 @@ class TestConnecting:
         assert (result.error, result.detail) == ("connect", "connect_timeout")
         assert 250 < result.duration_ms < 4_000
 
+    @pytest.mark.slow
     def test_a_black_hole_leaves_time_for_the_next_address(self, serve, transport_to, dns):
         dns.answers[HOST] = [("127.0.0.2", "127.0.0.1")]
         server = serve(answers(OK))
@@ -98,6 +99,7 @@ class TestConnecting:
             result = transport_to(server).post(request_to(server, connect_timeout=3))
         assert (result.error, result.target_ip) == ("", "127.0.0.1")
 
+    @pytest.mark.slow
     def test_total_timeout_applies_to_connecting(self, transport_to, dns):
         dns.answers[HOST] = [("127.0.0.2",)]
         with black_holes(["127.0.0.2"]) as port:

@@ -24,6 +24,7 @@ def post(transport, server, **changes):
 
 
 class TestSlowResponse:
+    @pytest.mark.slow
     @pytest.mark.parametrize(
         "behaviour",
         [
@@ -38,6 +39,7 @@ class TestSlowResponse:
         result = post(transport_to(server), server, total_timeout=SHORT_TIMEOUT)
         assert (result.error, result.detail, result.http_status) == ("timeout", "wait", None)
 
+    @pytest.mark.slow
     def test_in_the_body_of_a_success(self, serve, transport_to):
         server = serve(drips(b"x", first=ENDLESS_HEAD + b"x"))
         result = post(transport_to(server), server, total_timeout=SHORT_TIMEOUT)
@@ -58,11 +60,13 @@ class TestSlowResponse:
         result = post(transport_to(server, body_timeout=0.3), server)
         assert (result.error, result.http_status, result.header("retry-after")) == ("status_5xx", 503, "7")
 
+    @pytest.mark.slow
     def test_no_response(self, serve, transport_to):
         server = serve(hangs)
         result = post(transport_to(server), server, total_timeout=SHORT_TIMEOUT)
         assert (result.error, result.detail) == ("timeout", "wait")
 
+    @pytest.mark.slow
     def test_a_receiver_that_never_reads(self, serve, transport_to):
         server = serve(lambda connection: connection.pause(60), receive_buffer=4096)
         result = post(transport_to(server), server, body=b"x" * 8_000_000, total_timeout=SHORT_TIMEOUT)

@@ -62,6 +62,7 @@ def responds_later(connection):
     connection.until_closed()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_encrypted", [False, True])
 def test_response_during_an_interruption_of_the_loop_is_a_success(is_encrypted, serve, authority):
     interrupted = threading.Event()
@@ -82,6 +83,7 @@ def test_response_during_an_interruption_of_the_loop_is_a_success(is_encrypted, 
     assert len(server.requests) == 1
 
 
+@pytest.mark.slow
 def test_receiver_that_had_all_its_time_still_times_out(serve, authority):
     server = serve(lambda connection: (connection.read(), connection.until_closed()))
     sending = Sending(server, authority)
@@ -90,6 +92,7 @@ def test_receiver_that_had_all_its_time_still_times_out(serve, authority):
     assert (result.error, result.detail, result.duration_ms) == ("timeout", "wait", 1000)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("phase", ["lookup", "handshake"])
 def test_request_is_not_sent_after_its_deadline(phase, serve, authority):
     server = serve(responds_later, context=authority.context(HOST))
@@ -101,6 +104,7 @@ def test_request_is_not_sent_after_its_deadline(phase, serve, authority):
     assert not server.requests
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("patience", [0.5, TIMEOUT_SECONDS])
 def test_interrupted_upload_is_our_failure(patience, serve, authority):
     has_started = []
@@ -203,6 +207,7 @@ def measured():
     del senders
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("measured")
 def test_response_during_an_interruption_of_the_process_is_a_success(serve, transport_to, request):
     # The sender must not be able to demand the interpreter lock between the response and the interruption.
@@ -225,6 +230,7 @@ def test_response_during_an_interruption_of_the_process_is_a_success(serve, tran
     assert result.interrupted_ms >= 1000
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("measured")
 def test_interruption_of_the_process_before_sending_is_our_failure(serve, transport_to, authority):
     context = authority.context(HOST)

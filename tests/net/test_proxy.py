@@ -66,6 +66,7 @@ def test_tunnel_errors_are_classified(through, status, expected):
     assert (result.error, result.detail, result.http_status) == (*expected, None)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "behaviour",
     [answers(reply("407 Proxy Authentication Required")), breaks(), breaks(b"garbage\r\n\r\n"), hangs],
@@ -89,6 +90,7 @@ def test_proxy_refuses_the_connection(serve, transport_to):
             transport_to(receiver, proxy=url).post(request_to(receiver))
 
 
+@pytest.mark.slow
 def test_unresponsive_receiver_is_distinguished_from_a_frozen_proxy(through):
     def behave(connection: Connection) -> None:
         connection.read()

@@ -55,6 +55,7 @@ def test_query_that_cannot_be_sent_does_not_block_later_lookups(monkeypatch):
     assert lookups.wait_for("known", TIMEOUT_SECONDS) == ("127.0.0.1",)
 
 
+@pytest.mark.slow
 def test_queries_and_callbacks_do_not_deadlock():
     """The resolver's thread holds its own lock, which every new query also needs."""
     lookups = guard.Resolver()

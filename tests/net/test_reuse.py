@@ -153,6 +153,7 @@ class TestStale:
         assert transport_to(server).post(request_to(server)).error == "reset"
         assert server.connections == 1
 
+    @pytest.mark.slow
     def test_not_replaced_after_a_timeout(self, serve, transport_to):
         server = serve(answers(OK, b""))
         transport = transport_to(server)
@@ -421,6 +422,7 @@ def test_an_adapter_sends_only_checked_targets(transport_to):
         adapter.proxy_manager_for("http://127.0.0.1:1")
 
 
+@pytest.mark.slow
 def test_memory_stays_flat_over_many_requests(serve, transport_to):
     server = serve(answers(reply(body=b"x" * 2000)))
     server.requests = _Forgetful()

@@ -46,6 +46,7 @@ def test_connection_at_the_end_of_a_batch_is_not_blamed_for_the_timeout(host, le
     assert fail_to_connect(host, used=15, left=left) == ("timeout", "wait")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("host", "expected"),
     [("silent.example.com", ("dns", "dns_timeout")), ("static.example.com", ("tls", "tls_timeout"))],

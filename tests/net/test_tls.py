@@ -141,12 +141,14 @@ def test_plain_http_behind_https(serve, transport_to):
 
 
 class TestSlowHandshake:
+    @pytest.mark.slow
     def test_no_response(self, serve, transport_to):
         server = serve(hangs)
         result = transport_to(server).post(https(server, connect_timeout=SHORT_TIMEOUT))
         assert (result.error, result.detail) == ("tls", "tls_timeout")
         assert result.duration_ms < 10_000
 
+    @pytest.mark.slow
     def test_one_byte_at_a_time(self, serve, transport_to):
         def behave(connection):
             for byte in b"\x16\x03\x03\x40\x00" + b"\x02" * 10_000:
@@ -249,6 +251,7 @@ def test_response_in_a_thousand_records(serve, transport_to, authority):
     assert (result.error, result.detail) == ("invalid_response", "too_large")
 
 
+@pytest.mark.slow
 def test_slow_data_within_one_record(serve, transport_to, authority):
     server = serve(drips_tls_record(authority.context(HOST)))
     result = transport_to(server).post(https(server, total_timeout=SHORT_TIMEOUT))

@@ -32,6 +32,7 @@ def chat_messages(chat: Receiver) -> list[str]:
     return [json.loads(request.body)["text"].replace("\u200b", "") for request in chat.requests]
 
 
+@pytest.mark.slow
 def test_endpoints_of_one_customer_share_an_alert(
     receiver: Receiver, pass_by: Callable[..., None], network: Callable[..., None]
 ) -> None:
@@ -48,6 +49,7 @@ def test_endpoints_of_one_customer_share_an_alert(
     assert message.body.endswith("\n\nhttps://shop.example/admin/webhooks_app/")
 
 
+@pytest.mark.slow
 def test_widespread_outage_sends_few_messages(receiver: Receiver, pass_by: Callable[..., None]) -> None:
     """This simulates an outage of the sender's own network."""
     for number in range(6):
@@ -60,6 +62,7 @@ def test_widespread_outage_sends_few_messages(receiver: Receiver, pass_by: Calla
     assert all(f"customer-{number}'s server returned 500" in messages for number in range(6))
 
 
+@pytest.mark.slow
 def test_transient_failure_sends_no_alert(receiver: Receiver, pass_by: Callable[..., None]) -> None:
     [row] = webhooks(1, receiver, reply(200))
     receiver.script(row, *[reply(503)] * 3)
@@ -68,6 +71,7 @@ def test_transient_failure_sends_no_alert(receiver: Receiver, pass_by: Callable[
     assert not Alert.objects.exists()
 
 
+@pytest.mark.slow
 def test_resolution_is_reported(receiver: Receiver, pass_by: Callable[..., None]) -> None:
     rows = webhooks(3, receiver)
     pass_by(20, step=5)
@@ -80,6 +84,7 @@ def test_resolution_is_reported(receiver: Receiver, pass_by: Callable[..., None]
     assert not Alert.objects.exists()
 
 
+@pytest.mark.slow
 def test_resolution_includes_missed_events(receiver: Receiver, pass_by: Callable[..., None]) -> None:
     [row] = webhooks(1, receiver, policy="strict")
     pass_by(20, step=5)
@@ -92,6 +97,7 @@ def test_resolution_includes_missed_events(receiver: Receiver, pass_by: Callable
     assert "The endpoints missed 2 events. Start a recovery" in "".join(each.body for each in mail.outbox)
 
 
+@pytest.mark.slow
 def test_failures_without_an_attempt_share_one_alert(
     receiver: Receiver, pass_by: Callable[..., None]
 ) -> None:
@@ -123,6 +129,7 @@ def test_gone_endpoint_is_reported_with_the_reason(receiver: Receiver, pass_by: 
     assert "acme's server reported that this URL no longer exists (410 Gone)." in message.body
 
 
+@pytest.mark.slow
 def test_ongoing_failures_are_reported_once_a_day(
     receiver: Receiver, pass_by: Callable[..., None], clock: Clock
 ) -> None:
@@ -139,6 +146,7 @@ def test_ongoing_failures_are_reported_once_a_day(
     assert "4 events could not be delivered" in mail.outbox[1].subject
 
 
+@pytest.mark.slow
 def test_internal_problems_are_reported(receiver: Receiver, pass_by: Callable[..., None]) -> None:
     entry = waiting(EndpointFactory())[0].event
     OutboxEntry.objects.filter(event_id=entry.public_id).update(
@@ -165,6 +173,7 @@ def test_stopped_sweep_is_stored_under_the_cause_of_earlier_versions(
     assert mail.outbox[1].subject == "Periodic sweep: resolved."
 
 
+@pytest.mark.slow
 def test_chat_receives_alerts_without_leaking_its_url(
     receiver: Receiver,
     chat: Receiver,
@@ -189,6 +198,7 @@ def test_chat_receives_alerts_without_leaking_its_url(
     )
 
 
+@pytest.mark.slow
 def test_alert_is_retried_after_an_email_failure(
     receiver: Receiver, pass_by: Callable[..., None], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -224,6 +234,7 @@ def test_unresponsive_mail_server_times_out(
     assert caplog.text.count("Could not send an alert by mail") == 1
 
 
+@pytest.mark.slow
 def test_alert_is_resent_if_the_worker_dies_before_recording_it(
     receiver: Receiver, pass_by: Callable[..., None], monkeypatch: pytest.MonkeyPatch, clock: Clock
 ) -> None:
@@ -239,6 +250,7 @@ def test_alert_is_resent_if_the_worker_dies_before_recording_it(
     assert len(mail.outbox) == 2
 
 
+@pytest.mark.slow
 def test_concurrent_workers_send_one_alert(
     receiver: Receiver, pass_by: Callable[..., None], clock: Clock
 ) -> None:

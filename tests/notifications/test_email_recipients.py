@@ -121,6 +121,7 @@ def test_malformed_addresses_are_skipped(smtp, start, caplog):
     assert ".doe" not in caplog.text
 
 
+@pytest.mark.slow
 @audiences
 @pytest.mark.parametrize("others", [[], [GOOD]])
 def test_permanent_rejection_is_logged_and_not_retried(audience, others, smtp, start, caplog):
@@ -132,6 +133,7 @@ def test_permanent_rejection_is_logged_and_not_retried(audience, others, smtp, s
     assert OTHER not in caplog.text
 
 
+@pytest.mark.slow
 @audiences
 def test_only_the_deferred_recipient_is_retried(audience, smtp, start):
     smtp.responses[OTHER] = "450 4.2.0 Greylisted"
@@ -147,6 +149,7 @@ def test_only_the_deferred_recipient_is_retried(audience, smtp, start):
     assert first == second
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("audience", "others"), [("owners", []), ("owners", [GOOD]), ("operators", [GOOD])])
 def test_retries_end(audience, others, smtp, start, caplog):
     smtp.responses[OTHER] = "452 4.2.2 Mailbox full"

@@ -29,6 +29,7 @@ def start():
         assert thread.join(TIMEOUT_SECONDS)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("minutes", [1, -60], ids=["next minute", "clock set back"])
 def test_workers_share_one_run_per_minute(start, runs, clock, minutes):
     threads = [start() for _ in range(3)]

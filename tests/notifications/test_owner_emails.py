@@ -204,6 +204,7 @@ def test_hanging_mail_server_blocks_neither_the_task_nor_deliveries(
     assert subjects_after(minutes=6) == ["Endpoint was disabled: Orders"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("response", "is_retried"),
     [

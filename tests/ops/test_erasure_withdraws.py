@@ -83,6 +83,7 @@ def test_removing_a_tenant_is_no_failure_at_any_endpoint(receiver, wait):
     check_invariants()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("outbox", ["default", "second"])
 @pytest.mark.parametrize(
     "options",

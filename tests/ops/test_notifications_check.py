@@ -35,6 +35,7 @@ def run(**failure):
         thread.send_notifications()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "setting",
     [

@@ -136,6 +136,7 @@ def test_alerts_read_only_recent_failed_deliveries(endpoint: Endpoint) -> None:
     assert plans.most_read("webhooks_app_delivery") < 50
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("reader", ["totals", "stalls", "account", "recovery"])
 def test_waiting_delayed_deliveries_are_not_read(endpoint: Endpoint, reader: str) -> None:
     now = timezone.now()
@@ -165,6 +166,7 @@ SELECT id, -n, 'pending', %s, now() + interval '1 day' + n * interval '1 s', 0, 
 FROM webhooks_app_endpoint, generate_series(%s::int, %s::int) n"""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("reader", [count_undelivered, find_stalls, find_oldest_due])
 def test_work_does_not_grow_with_the_delayed_deliveries(reader: Any) -> None:
     for number in range(5):
@@ -183,6 +185,7 @@ def test_work_does_not_grow_with_the_delayed_deliveries(reader: Any) -> None:
     assert many.highest_cost() < 2 * few.highest_cost()
 
 
+@pytest.mark.slow
 def test_oldest_due_delivery_is_found_without_probing_idle_endpoints(endpoint: Endpoint) -> None:
     for number in range(100):
         make_endpoint(tenant_id=f"tenant-{number}")

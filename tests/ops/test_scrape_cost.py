@@ -42,6 +42,7 @@ def list_capped(samples):
     }
 
 
+@pytest.mark.slow
 @pytest.mark.pg
 @pytest.mark.usefixtures("truncated_tables")
 def test_queries_and_rows_do_not_grow_with_disabled_endpoints_or_events():

@@ -143,6 +143,7 @@ def test_without_attempts_there_is_no_percentile() -> None:
     assert percentile({}, 0.5) is None
 
 
+@pytest.mark.slow
 def test_group_limiter_forgets_quiet_endpoints_but_not_a_limited_one() -> None:
     limiter = statistic_groups.GroupLimiter()
 

@@ -226,6 +226,7 @@ def check_counters() -> None:
         assert (row.delivered, row.dead_lettered) == (own["delivered"], own.total() - own["delivered"])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 def test_every_accepted_event_is_accounted_for(
     seed: int, receiver: Receiver, clock: Clock, configure: Any, monkeypatch: Any

@@ -118,6 +118,7 @@ class Workload:
             time.sleep(0.01)
 
 
+@pytest.mark.slow
 def test_all_pipeline_steps_run_concurrently_without_deadlock_or_lost_update(
     receiver: Receiver, clock: Clock, caplog: pytest.LogCaptureFixture
 ):

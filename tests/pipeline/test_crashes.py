@@ -108,6 +108,7 @@ class Scene:
         return all(set(self.receiver.ids(endpoint)) == set(ids) for endpoint in self.endpoints)
 
 
+@pytest.mark.slow
 @in_both
 @pytest.mark.parametrize("outbox", [pytest.param("default", marks=pytest.mark.chaos), "second"])
 def test_a_crash_at_any_statement_loses_nothing(
@@ -149,6 +150,7 @@ POINTS: list[tuple[Any, str]] = [
 ]
 
 
+@pytest.mark.slow
 @in_both
 @pytest.mark.parametrize(("module", "name"), POINTS)
 def test_a_crash_between_two_steps_loses_nothing(

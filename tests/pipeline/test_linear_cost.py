@@ -177,6 +177,7 @@ def measure(build_workload, size, deliver):
     return {(stage, name): count / units[stage] for stage in units for name, count in work[stage].items()}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("deliver", [push, pull])
 @pytest.mark.parametrize("build_workload", SIZES)
 def test_work_per_delivery_does_not_grow(build_workload, deliver, receiver, configure):

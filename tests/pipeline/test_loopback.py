@@ -59,6 +59,7 @@ def test_a_delivery_over_a_socket(serve: Callable[..., Server]):
     check_invariants()
 
 
+@pytest.mark.slow
 @pytest.mark.once
 @pytest.mark.django_db
 @pytest.mark.parametrize(
@@ -187,6 +188,7 @@ def test_worker_delivers_while_another_receiver_hangs(
     check_invariants()
 
 
+@pytest.mark.slow
 @committed
 def test_unresponsive_dns_of_one_tenant_does_not_delay_others(
     worker: Callable[[], Worker],

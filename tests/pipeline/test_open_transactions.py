@@ -87,6 +87,7 @@ ACTIONS = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("action", ACTIONS)
 def test_other_endpoints_do_not_wait(action: str, receiver: Receiver, configure: Callable[..., None]):
     # With this limit, every lease locks the bucket of the host that all endpoints share.
@@ -199,6 +200,7 @@ def test_order_holds_if_process_dies_after_commit_of_replay(
     assert receiver.ids() == [*old, *old[2:], *old[:2], *after]
 
 
+@pytest.mark.slow
 def test_tenant_that_needs_a_locked_row_does_not_stop_fan_out(receiver: Receiver):
     blocked, other = EndpointFactory(**FIFO), EndpointFactory(**FIFO)
     blocked_ids = emit_ids(blocked, 2)
@@ -211,6 +213,7 @@ def test_tenant_that_needs_a_locked_row_does_not_stop_fan_out(receiver: Receiver
     assert receiver.ids(blocked) == blocked_ids
 
 
+@pytest.mark.slow
 def test_job_of_a_locked_endpoint_does_not_stop_other_jobs(receiver: Receiver, clock):
     locked, other = EndpointFactory(**FIFO), EndpointFactory(**FIFO)
     for endpoint in (locked, other):

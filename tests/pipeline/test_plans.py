@@ -74,6 +74,7 @@ def test_round_robin_fan_out_uses_indexes(large_dataset: list[Endpoint], monkeyp
     assert "webhooks_app_outboxentry_pkey" not in plans.indexes_read()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("tenants", ["tenant_id", "'the only one'"])
 def test_stale_backlog_statistics_do_not_cause_scan(
     tenants: str, large_dataset: list[Endpoint], monkeypatch: pytest.MonkeyPatch
@@ -114,6 +115,7 @@ def test_pending_work_is_counted_and_listed_by_index(large_dataset: list[Endpoin
     }
 
 
+@pytest.mark.slow
 def test_lease_uses_indexes(large_dataset: list[Endpoint]):
     for endpoint in (large_dataset[0], large_dataset[10], large_dataset[30]):
         waiting(endpoint, 5)
@@ -124,6 +126,7 @@ def test_lease_uses_indexes(large_dataset: list[Endpoint]):
         assert "webhooks_delivery_due" in plans.indexes()
 
 
+@pytest.mark.slow
 def test_ending_deliveries_of_endpoint_uses_indexes(large_dataset: list[Endpoint]):
     waiting(large_dataset[0], 5)
     large_dataset[0].state.enabled = False
@@ -133,6 +136,7 @@ def test_ending_deliveries_of_endpoint_uses_indexes(large_dataset: list[Endpoint
     plans.check()
 
 
+@pytest.mark.slow
 def test_recording_uses_indexes(
     large_dataset: list[Endpoint], receiver: Receiver, configure: Callable[..., None]
 ):

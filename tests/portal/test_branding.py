@@ -34,6 +34,7 @@ def test_every_page_appears_in_the_documented_layout(portal, settings, tmp_path)
     assert "Shop" not in portal.client.get("/portal/", headers=FRAMED).text
 
 
+@pytest.mark.slow
 def test_copy_of_the_base_template_of_0_3_0_still_works(portal, settings):
     use_templates(settings, TEMPLATES / "release_0_3_0")
     for path in list_pages():
@@ -70,6 +71,7 @@ def test_product_name_and_back_link(portal, settings):
     assert "Back to" not in portal.client.get("/portal/", headers=FRAMED).text
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "user_agent"),
     [

@@ -36,6 +36,7 @@ def test_catalog_problems_are_reported(
     assert list(check_catalog(tmp_path / "django.po", set(extract_messages(tmp_path)))) == expected
 
 
+@pytest.mark.slow
 def test_no_message_is_inside_an_f_string() -> None:
     """The extraction tools skip such messages, so the catalog check cannot report them."""
     hidden = [

@@ -112,6 +112,7 @@ def wait_for_deliveries(count):
     wait_for(lambda: Delivery.objects.filter(state="delivered").count() == count)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", [*FORMATS, "text", "binary"])
 def test_every_format(consumers, name):
     consumers.create_endpoint(format=name)
@@ -143,6 +144,7 @@ def test_wrong_secret_handles_nothing(consumers):
     assert Delivery.objects.get().state == "pending"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("options", "expected"),
     [
@@ -163,6 +165,7 @@ def test_failing_event_delays_only_its_ordering_group(consumers, settings, optio
         assert [n for n in handled if n % 3 == subject] == [n for n in expected if n % 3 == subject]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seconds", [1, 5, 25])
 def test_slow_handlers_finish_each_batch_in_time(consumers, seconds):
     consumers.create_endpoint()

@@ -37,6 +37,7 @@ def orders() -> dict[str, Delivery]:
     return {name: rows.delivery(endpoint, rows.event("acme", **values)) for name, values in events.items()}
 
 
+@pytest.mark.slow
 def test_search_finds_events_older_than_the_scan_limit(
     visitor: Visitor, orders: dict[str, Delivery], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -102,6 +103,7 @@ def test_search_skips_to_old_matches(visitor: Visitor, monkeypatch: pytest.Monke
     assert pages == [matches[:3], matches[3:]]
 
 
+@pytest.mark.slow
 def test_last_number_is_found(visitor: Visitor, admin_client: Client) -> None:
     endpoint, client = rows.endpoint("acme"), visitor("jo@acme")
     subjects = ("INV-2026-0042", "shops/7/orders/42", "order 42", "00042", "INV-2026-1042", "9f-3a42")
@@ -153,6 +155,7 @@ def test_api_has_exact_filters(visitor: Visitor, orders: dict[str, Delivery]) ->
     assert found["id"] == owned.public_id
 
 
+@pytest.mark.slow
 def test_hidden_subjects_cannot_be_searched(
     visitor: Visitor, orders: dict[str, Delivery], monkeypatch: pytest.MonkeyPatch
 ) -> None:

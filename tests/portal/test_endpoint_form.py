@@ -36,6 +36,7 @@ OAUTH = {"token_url": "https://login.hooks.test/token", "client_id": "shop", "cl
 BEARER = {"name": "Authorization", "value": "Bearer hush"}
 
 
+@pytest.mark.slow
 def test_credentials_and_headers_reach_the_receiver(editor: Editor, receiver: Receiver) -> None:
     basic = {"auth_method": "basic", "basic_username": "shop", "basic_password": " pä:ss "}
     editor.add(url=receiver.url("acme"), header_0_name="X-Team: a:b", **basic)
@@ -61,6 +62,7 @@ def test_credentials_in_the_url_become_basic_authentication(editor: Editor, rece
     assert sent_headers(receiver)["authorization"] == _basic_auth_str("shop", "p@ss")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("credentials", ["shop:hush#1", "shop:hush/1", "shop:hush?", "shop:hush@1", "hush"])
 def test_unencoded_credentials_in_the_url(portal: Editor, receiver: Receiver, credentials: str) -> None:
     url = receiver.url("acme").replace("://", f"://{credentials}@")
@@ -98,6 +100,7 @@ def test_durations_have_units(editor: Editor) -> None:
     assert Endpoint.objects.get().policy_overrides == expected
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "values",
     [
@@ -123,6 +126,7 @@ def test_errors_in_advanced_options_are_translated(portal: Editor, values: dict[
     assert len(messages) == 2
 
 
+@pytest.mark.slow
 def test_basic_authentication_with_an_empty_password(editor: Editor, receiver: Receiver) -> None:
     editor.add(url=receiver.url("acme").replace("://", "://key1:@"))
     editor.save(description="The credentials are kept.")
@@ -135,6 +139,7 @@ def test_basic_authentication_with_an_empty_password(editor: Editor, receiver: R
     assert sent_headers(receiver)["authorization"] == _basic_auth_str("hush", "")
 
 
+@pytest.mark.slow
 def test_oauth_and_certificates_are_edited_independently(editor: Editor) -> None:
     authority = trustme.CA()
     issued = authority.issue_cert("client.hooks.test")
@@ -157,6 +162,7 @@ def test_oauth_and_certificates_are_edited_independently(editor: Editor) -> None
     assert editor.save(auth_method="", client_certificate="", ca_certificates="").authentication is None
 
 
+@pytest.mark.slow
 def test_delivery_options(editor: Editor) -> None:
     editor.add(
         rate_limit="2.5",
@@ -205,6 +211,7 @@ def test_untouched_settings_are_kept(editor: Editor) -> None:
     assert (after.policy_overrides, after.headers[:2]) == ({**overrides, "total_timeout": 9}, before.headers)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("values", "field"),
     [
@@ -254,6 +261,7 @@ def test_rejected_form_omits_secrets_and_asks_for_them_again(editor: Editor) -> 
     assert {"bearer_token", "header_0_value", "private_key"} <= set(summary_links(response))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("typed", "value", "displayed"),
     [
@@ -300,6 +308,7 @@ def test_expired_session_keeps_no_secrets(client: Client) -> None:
         assert "hush" not in text
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("options", "field"),
     [
@@ -376,6 +385,7 @@ def test_corrected_form_does_not_undo_a_concurrent_edit(editor: Editor) -> None:
     assert len(Endpoint.objects.get().headers) == 1
 
 
+@pytest.mark.slow
 def test_every_advice_link_expands_its_field(editor: Editor, settings: Any) -> None:
     configure(settings, DESTINATIONS=["memory"], AWS_PRINCIPAL_ARN="arn:aws:iam::111111111111:role/sender")
     create()
@@ -408,6 +418,7 @@ def test_public_header_can_become_secret(editor: Editor) -> None:
     assert editor.save(header_0_hidden="on").headers[0].keys() == {"name", "secret", "sealed"}
 
 
+@pytest.mark.slow
 def test_role_is_shown_with_its_trust_policy(editor: Editor, settings: Any) -> None:
     role, hosts = "arn:aws:iam::222222222222:role/events", {"*.amazonaws.com": ["127.0.0.1"]}
     configure(
@@ -438,6 +449,7 @@ def test_secret_references(portal: Editor, receiver: Receiver, settings: Any) ->
     assert list(rejected.context["form"].errors) == ["basic_password"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("host", "path", "name"),
     [("hooks.slack.com", "services", "slack"), ("a.logic.azure.com", "workflows", "teams")],

@@ -41,6 +41,7 @@ def test_selection_comes_first_and_is_counted(portal):
     ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "events",
     [[], ["*"], ["order.paid", "invoice.*", "invoice.paid"], ["z/*", "order.paid.*", "gone"], ["user.*"]],

@@ -41,6 +41,7 @@ def failed(monkeypatch: pytest.MonkeyPatch) -> list[Delivery]:
     return list(acme.deliveries.filter(state="exhausted").order_by("-pk"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("file_format", ["csv", "jsonl"])
 def test_export_has_every_match_once(
     visitor: Visitor,

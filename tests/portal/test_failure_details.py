@@ -42,6 +42,7 @@ def test_endpoint_lists_show_each_exact_cause(visitor, admin_client):
             assert cause in page
 
 
+@pytest.mark.slow
 def test_redirect_target_requires_access_to_responses(visitor, admin_client, client):
     delivery = fail("redirect", 301, [["Location", "https://user:pw@new.example/<in>?token=1"]])
     target = 'Redirect target: <span class="wh-url">https://new.example/&lt;in&gt;</span>'
@@ -79,6 +80,7 @@ def test_unnamed_endpoint_is_named_after_its_host(visitor):
         assert "(…" not in page
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("days", [0.01, 3])
 def test_enabled_endpoint_offers_the_events_that_it_missed(visitor, admin_client, days):
     endpoint, start = rows.endpoint("acme", events=["order.*"]), timezone.now() - timedelta(days=days)

@@ -22,6 +22,7 @@ def record(name: str = "order.paid", total: int = 100, **options: Any) -> None:
     inline.fan_out()
 
 
+@pytest.mark.slow
 def test_filter_is_saved_changed_and_removed(editor: Editor) -> None:
     editor.add(filter='{"data.paid": 1}', channels="eu, us\r\n7")
     saved = editor.save()
@@ -33,6 +34,7 @@ def test_filter_is_saved_changed_and_removed(editor: Editor) -> None:
     assert (saved.filter, saved.channels) == (None, None)
 
 
+@pytest.mark.slow
 def test_preview_uses_the_owners_events_and_saves_nothing(editor: Editor) -> None:
     record(channels=["eu"])
     record()
@@ -67,6 +69,7 @@ def _schema(monkeypatch: pytest.MonkeyPatch) -> None:
     event_types.event_type("order.paid", schema=schema, personal=["email"])
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("_schema")
 def test_saving_shows_filter_warnings(editor: Editor) -> None:
     assert "Did you mean data.total?" in editor.add(filter='{"data.totl": 1}').text
@@ -91,6 +94,7 @@ def test_preview_says_why_events_do_not_match(editor: Editor) -> None:
     assert text.count("is not met") == 3
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("value", "error"), [("{'a'}", "line 1, column 2"), ('{"a": 1}', "a: must be type")])
 def test_invalid_filter_does_not_hide_other_errors(editor: Editor, value: str, error: str) -> None:
     for url in ("ftp://one.hooks.test/", ""):

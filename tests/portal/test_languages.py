@@ -39,6 +39,7 @@ def _marked(monkeypatch: pytest.MonkeyPatch) -> None:
     )
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("_marked")
 def test_all_visible_text_is_translatable(visitor: Enter, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(event_types, "_types", {})
@@ -111,6 +112,7 @@ def assert_errors_are_translated(client: Client, path: str, values: dict[str, An
     assert [text for text in errors.values() if any(words in text for words in english)] == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("secret", "signing"),
     [

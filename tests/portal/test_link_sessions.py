@@ -28,6 +28,7 @@ def fill_form(client, path=ADD):
     return {**INPUT, "csrfmiddlewaretoken": client.get(path).context["csrf_token"]}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("column", ["expires_at", "revoked_at"])
 @pytest.mark.parametrize("is_new", [True, False])
 def test_new_link_restores_the_input_once(client, column, is_new):

@@ -94,6 +94,7 @@ def test_failing_webhook_is_listed_first_with_its_cause(customer_client: Client)
     assert "Your server has a TLS or certificate error" in page
 
 
+@pytest.mark.slow
 def test_pause_disable_edit_rotate_and_delete(customer_client: Client) -> None:
     endpoint = rows.endpoint(tenant_id="acme", events=["order.paid"])
     url = f"{ROOT}{endpoint.public_id}/"
@@ -180,6 +181,7 @@ def list_page_queries(queries: CaptureQueriesContext) -> list[str]:
     return [each["sql"] for each in queries if not each["sql"].startswith(control)]
 
 
+@pytest.mark.slow
 @pytest.mark.pg
 @pytest.mark.parametrize("is_moved", [False, True])
 def test_pages_stay_within_query_and_size_budgets(
@@ -207,6 +209,7 @@ def test_pages_stay_within_query_and_size_budgets(
     } == {}
 
 
+@pytest.mark.slow
 @pytest.mark.pg
 @pytest.mark.parametrize("page", ["", "recover/"])
 def test_queries_of_a_reenabled_endpoint_do_not_grow(customer_client: Client, page: str) -> None:
@@ -229,6 +232,7 @@ def test_queries_of_a_reenabled_endpoint_do_not_grow(customer_client: Client, pa
 OPEN = {"webhooks", "add", "deliveries", "events", "security", "addresses"}
 
 
+@pytest.mark.slow
 def test_objects_of_other_tenants_return_404(visitor: Enter) -> None:
     mine, other = rows.endpoint(tenant_id="acme"), visitor("eve@other")
     owner = visitor("jo@acme")
@@ -243,6 +247,7 @@ def test_objects_of_other_tenants_return_404(visitor: Enter) -> None:
     assert other.get(f"{ROOT}deliveries/?webhook={mine.public_id}").status_code == 404
 
 
+@pytest.mark.slow
 def test_read_only_user_cannot_make_changes(visitor: Enter) -> None:
     endpoint, reader = rows.endpoint(tenant_id="acme"), visitor("ann@acme!")
     for name, path in paths(endpoint).items():
@@ -311,6 +316,7 @@ def test_delivery_page_shows_emitted_payload(customer_client: Client) -> None:
     assert "129.90" in text_of(page)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "query",
     [

@@ -121,6 +121,7 @@ def test_curl_sample(samples, tmp_path):
     assert list(Delivery.objects.values_list("state", flat=True)) == ["delivered"] * 2
 
 
+@pytest.mark.slow
 @pytest.mark.django_db(transaction=True)
 @pytest.mark.parametrize(("count", "kills"), [(300, 2), pytest.param(10_000, 20, marks=pytest.mark.chaos)])
 def test_consumer_that_is_killed_repeatedly_verifies_every_event(samples, count, kills):

@@ -97,6 +97,7 @@ def list_received(receiver):
     return sorted(event_id for _, event_id in receiver.accepted if event_id in orders)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("missed", [0, 2])
 @pytest.mark.parametrize("path", ["test result", "", "missed/", "settings/"])
 def test_one_button_sends_retrying_and_missed_events(create, receiver, portal, path, missed):
@@ -158,6 +159,7 @@ def hold(receiver):
     return ids
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("place", ["portal", "admin"])
 def test_recovery_after_a_test_ends_the_receivers_hold(create, receiver, portal, admin_client, place):
     endpoint = create()
@@ -223,6 +225,7 @@ def test_partial_recovery_offers_the_rest(create, receiver, portal):
     assert "No events are left" not in text
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("place", ["customer", "list", "endpoint"])
 def test_admin_leads_to_the_same_recovery(create, receiver, admin_client, place):
     endpoint = create()

@@ -61,6 +61,7 @@ def send(**options):
     return event.id
 
 
+@pytest.mark.slow
 def test_every_word_of_a_subject_finds_it(find_everywhere, by_subject):
     for subject, delivery_id in by_subject.items():
         for word in re.findall(r"\w+", subject):
@@ -92,6 +93,7 @@ def test_incomplete_search_says_so(visitor, admin_client, find_everywhere, by_su
         assert "newest 2 events were searched" in admin_client.get(list_url(model), {"q": "BX9WL"}).text
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "options",
     [
@@ -121,6 +123,7 @@ def test_every_id_in_a_request_is_found(create, receiver, visitor, admin_client,
         assert listed(admin_client, "event", q=headers["webhook-delivery-id"]) == [delivery.event_id]
 
 
+@pytest.mark.slow
 def test_ids_without_an_index_are_found(create, receiver, visitor, find_everywhere, monkeypatch):
     endpoint = create(format="cloudevents")
     event_id = send()

@@ -61,6 +61,7 @@ def test_a_signed_message_is_accepted(receiver: Receiver, seen: list[ReceivedReq
     assert seen == receiver.requests() == [ReceivedRequest(HOST, json.loads(BODY), 1, True, 200)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("body", [BODY.replace("1", "2").encode(), b"", b"\xff"])
 def test_modified_body_is_rejected(receiver: Receiver, body: bytes) -> None:
     assert receiver.handle(HOST, headers(), body) == 401

@@ -41,6 +41,7 @@ def check(*arguments: str, **variables: str) -> subprocess.CompletedProcess[str]
     return subprocess.run(command, cwd=ROOT, env=environment, capture_output=True, text=True, check=False)
 
 
+@pytest.mark.slow
 def test_defaults_enable_debug(monkeypatch: pytest.MonkeyPatch) -> None:
     found = settings_for(monkeypatch)
     assert found["DEBUG"]
@@ -58,6 +59,7 @@ def test_generated_keys_are_reused(monkeypatch: pytest.MonkeyPatch) -> None:
     assert first["SECRET_KEY"] not in first["WEBHOOKS"]["MASTER_KEYS"]
 
 
+@pytest.mark.slow
 def test_production_passes_system_checks() -> None:
     done = check("--deploy", "--fail-level", "WARNING", **PRODUCTION)
     assert done.returncode == 0, done.stderr

@@ -25,6 +25,7 @@ def strings(value: Any, path: str = "") -> Iterator[tuple[str, str]]:
         yield path, value
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mode", ["defaults", "tracing"])
 def test_no_entry_point_sends_secrets(tmp_path: Path, mode: str) -> None:
     output = tmp_path / "reports.json"

@@ -109,6 +109,7 @@ def sign_and_verify_with_resend(text: str) -> SignedRequest:
     return body, {f"svix-{name}": value for name, value in fields.items()}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("text", ["original", 'original: Çağrı \\ "注文" 🎉\u2028'], ids=["ascii", "unicode"])
 @pytest.mark.parametrize(
     ("provider", "build_request", "event_type"),

@@ -61,6 +61,7 @@ def sign_for_mailgun() -> dict[str, str]:
     return {"timestamp": timestamp, "token": "abc", "signature": sign(f"{timestamp}abc").hex()}
 
 
+@pytest.mark.slow
 def test_largest_github_payload_is_accepted() -> None:
     body = json.dumps({"text": "a" * 25_000_000})
     response = Client().post("/webhooks/in/github/", body, JSON, headers=headers_of("github", "1", body))

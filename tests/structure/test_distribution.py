@@ -51,6 +51,7 @@ def ran(folder: Path) -> str:
     return (folder / "seen").read_text()
 
 
+@pytest.mark.slow
 def test_grouped_files_run_in_one_process(tmp_path: Path):
     assert ran(tmp_path) in {"gw0" * 6, "gw1" * 6}
 

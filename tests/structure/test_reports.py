@@ -31,6 +31,7 @@ def test_skipped(): pytest.skip("not run: Redis\\t(package redis-server)")
 PLAIN = ["-p", "no:django", "-p", "no:schemathesis", "-p", "no:cacheprovider", "-c", os.devnull]
 
 
+@pytest.mark.slow
 def test_each_test_has_one_result(tmp_path):
     (tmp_path / "test_a.py").write_text(TESTS)
     (tmp_path / "test_b.py").write_text("import pytest; pytest.importorskip('absent', reason='not run: it')")

@@ -6,6 +6,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from scripts.services import Postgres, Redis
 from tests.support.plugins.servers import requires
 from tests.support.waiting import wait_for
@@ -41,6 +43,7 @@ def test_frozen_redis_accepts_connections_but_does_not_respond(own_redis: Redis)
     assert own_redis.ready()
 
 
+@pytest.mark.slow
 def test_durable_postgres_keeps_rows_after_crash(own_postgres: Postgres):
     own_postgres.sql("CREATE TABLE kept AS SELECT 7 AS n")
     own_postgres.kill()

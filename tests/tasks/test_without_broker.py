@@ -65,12 +65,14 @@ def run(project: Path, *args: str, queue: str = "inline") -> str:
     return output
 
 
+@pytest.mark.slow
 def test_inline_script_delivers_on_commit(project: Path, receiver: Receiver):
     # os._exit() skips exit handlers and background threads.
     run(project, "-c", f"import django, os; django.setup(){EMIT.format(port=receiver.port)}os._exit(0)")
     assert len(receiver.accepted) == 1
 
 
+@pytest.mark.slow
 def test_run_command_retries_alongside_inline_shell(project: Path, receiver: Receiver):
     receiver.on("", lambda post: Reply(500 if len(receiver.posts) == 1 else 204))
     worker = start(project, "-m", "django", "webhooks_run")
@@ -85,6 +87,7 @@ def test_run_command_retries_alongside_inline_shell(project: Path, receiver: Rec
     assert (worker.returncode, "Traceback" in output) == (0, False), output
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "enable",
     ["override_settings(CELERY_TASK_ALWAYS_EAGER=True).enable()", "app.conf.task_always_eager = True"],

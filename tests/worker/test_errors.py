@@ -149,6 +149,7 @@ STEPS = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.once
 @pytest.mark.parametrize("error", [OperationalError("away"), ValueError("a slip")])
 @pytest.mark.parametrize(("module", "name"), STEPS)

@@ -93,6 +93,7 @@ def test_stalled_key_service_does_not_delay_other_endpoints(
     until(lambda: delivered.count() == 2)
 
 
+@pytest.mark.slow
 def test_warm_shutdown_finishes_thousand_open_requests_without_duplicates(
     slow: tuple[int, Callable[[], None]], worker: Callable[[], Worker], until: Callable[..., None]
 ) -> None:

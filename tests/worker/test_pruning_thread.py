@@ -75,6 +75,7 @@ def test_direct_call_leaves_the_rest_to_workers_within_the_time_limit(monkeypatc
     assert pruning_state.load_state("default").pending_since is not None
 
 
+@pytest.mark.slow
 @pytest.mark.django_db(transaction=True)
 @pytest.mark.parametrize("has_run", [False, True])
 @pytest.mark.parametrize("hours", [1, 3])
@@ -110,6 +111,7 @@ def test_workers_do_not_prune_against_the_will_of_the_project(clock, monkeypatch
     assert Event.objects.exists()
 
 
+@pytest.mark.slow
 @pytest.mark.django_db(transaction=True)
 @pytest.mark.parametrize("sweep_seconds", [None, 600])
 @pytest.mark.parametrize("expected_hours", [None, 0])

@@ -75,6 +75,7 @@ def test_lifetime_can_be_a_string(mine, monkeypatch):
             assert (deliver().error, len(issuer.requests)) == ("", tokens)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("transport", ["curl", "requests"])
 @pytest.mark.parametrize(
     ("server", "error"),

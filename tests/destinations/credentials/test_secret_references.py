@@ -220,6 +220,7 @@ def retry_all():
     return list(Delivery.objects.order_by("pk").values_list("state", "step"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("ordering", ["none", "fifo"])
 @pytest.mark.parametrize("policy", ["standard", "quick", "strict", "exponential"])
 def test_outage_uses_no_attempts_of_a_broker_batch(mine, broker, policy, ordering):
@@ -236,6 +237,7 @@ def test_outage_uses_no_attempts_of_a_broker_batch(mine, broker, policy, orderin
     assert [state for state, _ in retry_all()] == ["delivered"] * 3
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("password", "stream", "code"),
     [("wrong", "orders", "unauthorized"), ("p" * 5_000, "typo", "target_missing")],
@@ -251,6 +253,7 @@ def test_broker_misconfiguration_is_explained_and_recoverable(mine, broker, pass
     assert retry().state == "delivered"
 
 
+@pytest.mark.slow
 @pytest.mark.pg
 def test_subscription_uses_the_platforms_secret(api, broker):
     put(fail, "platform/live/billing/key")

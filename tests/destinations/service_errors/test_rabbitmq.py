@@ -47,6 +47,7 @@ def test_sending(case):
         check(case, send_one(url), url)
 
 
+@pytest.mark.slow
 @pytest.mark.django_db
 def test_reading():
     for case in CASES:

@@ -57,6 +57,7 @@ def test_sending(case):
         check(case, send_one(url), url)
 
 
+@pytest.mark.slow
 @pytest.mark.django_db
 def test_reading():
     for case in [*CASES, *parse_cases("nobody unavailable | ASK | 1 :PORT")]:

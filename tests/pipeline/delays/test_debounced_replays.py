@@ -51,6 +51,7 @@ def finish(job):
     return job.total, job.done, job.skipped, job.superseded
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("webhook_id", ["same", "new"])
 def test_replay_skips_obsolete_events_and_leaves_them_unchanged(
     endpoint, receiver, wait, publish, webhook_id
@@ -64,6 +65,7 @@ def test_replay_skips_obsolete_events_and_leaves_them_unchanged(
     assert receiver.ids() == [*older, newest]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("webhook_id", ["same", "new"])
 def test_replay_of_a_period_agrees_with_its_preview(endpoint, receiver, wait, publish, webhook_id):
     older, *_ = publish(), publish(), publish(subject="order/2")
@@ -103,6 +105,7 @@ def start_bulk_retry(endpoint):
     return bulk_retries.bulk_retry(OPERATOR, endpoint=endpoint)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("start", [start_recovery, start_bulk_retry])
 def test_job_sends_a_missed_deletion_and_reports_what_it_discards(endpoint, receiver, wait, publish, start):
     receiver.script(endpoint, reply(503), reply(503))
@@ -113,6 +116,7 @@ def test_job_sends_a_missed_deletion_and_reports_what_it_discards(endpoint, rece
     assert (receiver.ids()[3:], outcomes(obsolete), account_of(endpoint).missed) == ([deleted], SUPERSEDED, 0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("batch_size", [1, 2, 500])
 @pytest.mark.parametrize("start", [start_recovery, start_bulk_retry])
 def test_job_counts_only_the_newest_of_several_missed_events(
@@ -128,6 +132,7 @@ def test_job_counts_only_the_newest_of_several_missed_events(
     check_invariants()
 
 
+@pytest.mark.slow
 def test_recovery_withdraws_obsolete_events_that_were_never_queued(endpoint, receiver, wait, publish):
     disable(OPERATOR, endpoint)
     obsolete, other = publish(), publish(subject="order/2")

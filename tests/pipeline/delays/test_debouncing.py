@@ -203,6 +203,7 @@ def miss(endpoint, action="updated", **values):
     return event_id
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "about", [{}, {"subject": None, "owner": ("order", "1")}], ids=["subject", "sequence owner"]
 )

@@ -52,6 +52,7 @@ def test_pause(receiver, wait, publish, ordering, hours):
     assert receiver.ids() == [event_id]
 
 
+@pytest.mark.slow
 @orderings
 def test_event_that_becomes_due_while_disabled_is_missed(receiver, wait, publish, ordering):
     endpoint = EndpointFactory(tenant_id="a", ordering=ordering)
@@ -140,6 +141,7 @@ def test_batch_has_the_newest_events_in_order(receiver, wait, publish, create_bu
     check_invariants()
 
 
+@pytest.mark.slow
 @orderings
 def test_busy_subject_does_not_postpone_its_batch(receiver, wait, publish, create_bucket, ordering):
     create_bucket(ordering)
@@ -149,6 +151,7 @@ def test_busy_subject_does_not_postpone_its_batch(receiver, wait, publish, creat
     assert len(receiver.requests) == 1
 
 
+@pytest.mark.slow
 @orderings
 def test_retried_batch_keeps_its_events(receiver, wait, publish, create_bucket, monkeypatch, ordering):
     create_bucket(ordering)
@@ -163,6 +166,7 @@ def test_retried_batch_keeps_its_events(receiver, wait, publish, create_bucket, 
     assert read_batches(receiver) == [first, first, [newer]]
 
 
+@pytest.mark.slow
 @orderings
 def test_pull_endpoint(wait, publish, configure, ordering):
     configure(PULL_ENDPOINTS=True, PULL_ACK_SECONDS=60)

@@ -15,6 +15,7 @@ from webhooks_app.runtime.logs import LogLimiter
 pytestmark = committed_in_both
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("outbox", ["default", "second"])
 @pytest.mark.parametrize(
     ("action", "hours", "warning"),

@@ -59,6 +59,7 @@ def check_order(watch: Watch) -> None:
         assert runs == expected
 
 
+@pytest.mark.slow
 @pytest.mark.pg
 @pytest.mark.parametrize("ordering", [pytest.param("fifo", marks=pytest.mark.chaos), "subject"])
 def test_eight_workers_never_overlap_and_never_overtake(ordering: str, receiver: Receiver):
@@ -123,6 +124,7 @@ class Workload:
             time.sleep(0.02)
 
 
+@pytest.mark.slow
 @pytest.mark.pg
 def test_ordering_invariant_holds_during_continuous_traffic(receiver: Receiver):
     """The invariant is checked repeatedly while fan-out, six workers and cancellation run."""
@@ -144,6 +146,7 @@ ORDER BY position) AS place FROM webhooks_app_delivery WHERE state = 'pending' A
 WHERE place = 1 AND due_at IS NULL"""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("ordering", ["fifo", "subject"])
 def test_worker_preserves_order_without_periodic_sweep(
     ordering: str, receiver: Receiver, worker: Callable[[], Worker], until: Callable[..., None], monkeypatch

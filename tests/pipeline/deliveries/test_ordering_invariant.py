@@ -195,6 +195,7 @@ MOVES = st.one_of(
 )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("ordering", ["fifo", "subject"])
 @pytest.mark.parametrize("examples", [4, pytest.param(50, marks=pytest.mark.chaos)])
 def test_ordering_group_never_stalls_or_reorders(

@@ -33,6 +33,7 @@ def blocked_endpoint() -> Endpoint:
     return endpoint
 
 
+@pytest.mark.slow
 def test_lease_does_not_scan_descheduled_deliveries(blocked_endpoint: Endpoint):
     owned(blocked_endpoint, "blocked", 2)
     for owner in ("a", "b", "c"):

@@ -80,6 +80,7 @@ def test_same_owner_name_in_different_tenants_is_distinct(receiver: Receiver):
     assert len(claim(endpoint).groups) == 2
 
 
+@pytest.mark.slow
 def test_many_owners_share_a_lease():
     """Every ordering group gets a share of the lease."""
     endpoint = ordered("subject")
@@ -93,6 +94,7 @@ def test_many_owners_share_a_lease():
     assert lease.has_more
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("window", "maximum"), [(1, 100), (3, 100), (100, 1), (100, 3)])
 def test_each_ordering_group_counts_once_toward_concurrency_limit(
     window: int, maximum: int, receiver: Receiver
@@ -127,6 +129,7 @@ def test_failing_owner_blocks_only_itself(receiver: Receiver, clock: Clock):
     check_invariants()
 
 
+@pytest.mark.slow
 @pytest.mark.once
 @pytest.mark.parametrize("window", [1, 4, 100])
 def test_large_backlog_behind_blocked_head_does_not_starve_others(window: int, receiver: Receiver):
@@ -270,6 +273,7 @@ def test_sweep_finds_retry_of_head_and_resumes_descheduled_deliveries(receiver: 
     assert receiver.ids() == ids_of(rows)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["disabled", "deleted"])
 @pytest.mark.parametrize("lanes", [1, 3])
 def test_descheduled_deliveries_end_with_their_endpoint(

@@ -82,6 +82,7 @@ def test_owner_over_quota_still_gets_disabled_event(receiver: Receiver):
     assert list(notifications) == ["webhook.disabled"]
 
 
+@pytest.mark.slow
 @pytest.mark.pg
 def test_cascading_failure_events_are_charged(receiver: Receiver):
     """One event causes 400 requests, but only 20 were charged when it was submitted."""

@@ -94,6 +94,7 @@ def get_states(endpoint: Endpoint) -> list[str]:
     return list(endpoint.deliveries.order_by("event_id").values_list("state", flat=True))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("ordering", ["none", "fifo", "subject"])
 @pytest.mark.parametrize("part", ["body_format", "payload_converter", "signature_scheme"])
 def test_bad_events_finish_and_later_ones_are_sent(
@@ -128,6 +129,7 @@ def test_bad_events_finish_and_later_ones_are_sent(
     assert get_states(endpoint) == ["delivered"] * 5
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("ordering", ["none", "fifo"])
 def test_events_wait_if_none_can_be_rendered(ordering, create, receiver: Receiver, clock: Clock, monkeypatch):
     endpoint = create(ordering=ordering)
@@ -150,6 +152,7 @@ def test_event_that_arrives_days_later_waits_less_than_an_hour(create, receiver:
     assert receiver.ids() == good
 
 
+@pytest.mark.slow
 def test_good_event_is_found_between_many_bad_ones(create, receiver: Receiver, clock: Clock):
     create(ordering="fifo")
     ids = emit(*[BAD] * 25, GOOD, *[BAD] * 15)

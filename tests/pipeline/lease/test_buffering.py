@@ -274,6 +274,7 @@ def test_the_outcomes_of_an_object_are_recorded_together(monkeypatch: pytest.Mon
     assert counts == [MAXIMUM]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("ordering", ["none", "fifo", "subject"])
 @pytest.mark.parametrize("seed", range(4))
 def test_each_event_is_in_one_object_in_order_despite_failures(

@@ -26,6 +26,7 @@ def shared(owner: str = "platform", **values: object) -> tuple[Endpoint, str, st
     return endpoint, loud, quiet
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("owner", ["partner", "platform"])
 @pytest.mark.parametrize("priority", QUEUED_PRIORITIES)
 def test_backlog_of_one_tenant_does_not_delay_another(owner: str, priority: int, receiver: Receiver):

@@ -31,6 +31,7 @@ def by_priority(endpoint: Endpoint, *counts: int) -> None:
         start += count
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("due", "expected"),
     [
@@ -98,6 +99,7 @@ def test_busy_endpoint_does_not_starve_others():
     assert counts[busy.pk] >= 20
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("others", [1, 20])
 @pytest.mark.parametrize("ordering", ["none", "fifo"])
 def test_the_last_slot_goes_to_the_endpoint_that_became_due_first(others: int, ordering: str):
@@ -198,6 +200,7 @@ def test_one_owner_cannot_use_all_slots(owner: dict[str, str | None]):
     assert claimed(claim(*his, other, senders=50))[other.pk] >= 5
 
 
+@pytest.mark.slow
 @pytest.mark.once
 @pytest.mark.parametrize(("window", "webhooks"), [(100, 1), (4, 10)])
 def test_several_busy_owners_cannot_use_all_slots(window: int, webhooks: int):
@@ -286,6 +289,7 @@ def test_serial_delivery_keeps_order_and_waiting_uses_no_attempt(receiver: Recei
     assert set(Delivery.objects.values_list("attempts", "state")) == {(1, "delivered")}
 
 
+@pytest.mark.slow
 @pytest.mark.once
 def test_hundreds_of_endpoints_are_served_in_one_run(receiver: Receiver):
     endpoints = EndpointFactory.create_batch(230, tenant_id="acme")

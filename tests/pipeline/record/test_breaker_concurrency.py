@@ -96,6 +96,7 @@ def _send(lease: Lease) -> None:
         connections.close_all()
 
 
+@pytest.mark.slow
 @EVERY_POLICY
 def test_eight_workers_respect_probe_limit(policy: str, receiver: Receiver, until: Callable[..., None]):
     """Fifty deliveries are held and the receiver hangs. Only the probes are attempted."""
@@ -199,6 +200,7 @@ def test_failures_from_eight_workers_are_all_counted(receiver: Receiver):
     assert set(Delivery.objects.values_list("attempts", "step")) == {(1, 1)}
 
 
+@pytest.mark.slow
 @EVERY_POLICY
 def test_lease_waits_for_transaction_that_opens_breaker(policy: str, receiver: Receiver):
     """Whichever transaction runs second sees the changes of the first."""
@@ -217,6 +219,7 @@ def test_lease_waits_for_transaction_that_opens_breaker(policy: str, receiver: R
         assert state_of(endpoint).generation == 2
 
 
+@pytest.mark.slow
 def test_concurrent_workers_lose_nothing_with_flapping_receiver(
     receiver: Receiver, clock: Clock, monkeypatch: pytest.MonkeyPatch
 ):

@@ -67,6 +67,7 @@ class Limited:
         return OK
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "headers",
     [
@@ -97,6 +98,7 @@ def test_backlog_does_not_reopen_breaker(
     assert untouched(endpoint) > 2_000
 
 
+@pytest.mark.slow
 def test_concurrency_limit_adapts_without_opening_breaker(receiver: Receiver, clock: Clock):
     """The receiver accepts five concurrent requests and returns 429 for the rest."""
     endpoint = opened("strict")
@@ -151,6 +153,7 @@ def test_concurrency_limit_restarts_low(receiver: Receiver, clock: Clock):
     assert len(claim(endpoint).deliveries) == 4
 
 
+@pytest.mark.slow
 @EVERY_POLICY
 def test_held_deliveries_expire_on_time(policy: str, receiver: Receiver, clock: Clock):
     """While the breaker is open, each poll ends a batch of the deliveries whose retry window has passed."""
@@ -170,6 +173,7 @@ def test_held_deliveries_expire_on_time(policy: str, receiver: Receiver, clock: 
     check_invariants()
 
 
+@pytest.mark.slow
 @EVERY_POLICY
 def test_alternating_success_and_failure_does_not_open_breaker(policy: str, receiver: Receiver, clock: Clock):
     """Every second response is a 500. The endpoint is not held or disabled, and no notification is sent."""
@@ -259,6 +263,7 @@ def test_always_rejected_delivery_does_not_keep_breaker_open(policy: str, receiv
     assert poison.state == "failed_permanent"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("ordering", ["fifo", "subject"])
 @EVERY_POLICY
 def test_always_rejected_head_does_not_block_ordering_group_forever(
@@ -315,6 +320,7 @@ def test_open_breaker_does_not_affect_other_endpoints(
     assert seconds_until_poll(healthy) is None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("policy", ["quick", "strict", "exponential"])
 def test_always_failing_head_exhausts_its_retry_schedule(policy: str, receiver: Receiver, clock: Clock):
     """Only one event gets a 500, and its retry is due before the next probe."""

@@ -87,6 +87,7 @@ def test_a_replaced_response_is_charged_once_and_stays_if_the_quota_is_used_up(
     assert sizes(delivery)[DETAILED_ATTEMPTS:] == [0, TRUNCATED_BODY_BYTES]
 
 
+@pytest.mark.slow
 @pytest.mark.pg
 @pytest.mark.parametrize(("keeps_latest", "max_bytes"), [(False, 700_000), (True, 2_300_000)])
 def test_storage_per_event_is_bounded(receiver: Receiver, settings: Any, keeps_latest, max_bytes):

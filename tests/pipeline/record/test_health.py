@@ -91,6 +91,7 @@ def test_response_time_is_smoothed(receiver: Receiver):
     assert received == [100, 300, 460]
 
 
+@pytest.mark.slow
 @pytest.mark.once
 @pytest.mark.parametrize("window", [1, 4, 100])
 @pytest.mark.parametrize("slow", [reply(200, duration_ms=1001), reply(500, duration_ms=9000)])

@@ -139,6 +139,7 @@ def find_hidden_deliveries() -> list[int]:
     ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 def test_ordinary_operation_needs_no_repairs(seed: int, receiver: Receiver, clock: Clock):
     installation = Installation(seed, receiver, clock)
@@ -163,6 +164,7 @@ def test_dead_letter_for_a_busy_endpoint_of_the_same_lease(receiver: Receiver, c
     assert len(receiver.to(letters)) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("values", CONFIGURATIONS)
 def test_waiting_for_a_limit_or_a_lease_is_no_repair(values: dict, receiver: Receiver, clock: Clock):
     endpoint = EndpointFactory(**values)

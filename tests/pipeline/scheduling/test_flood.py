@@ -98,6 +98,7 @@ def emit(count: int = 1) -> None:
     inline.fan_out()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("response", "policy", "host"),
     [
@@ -138,6 +139,7 @@ def succeed_elsewhere(endpoint: Endpoint) -> None:
     move(endpoint)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("trick", [switch, move, succeed_elsewhere])
 def test_endpoint_changes_do_not_bypass_flood_limit(
     third_party: ThirdPartyHost, clock: Steps, trick: Callable[[Endpoint], None]
@@ -193,6 +195,7 @@ def test_first_success_lifts_unproven_limit(third_party: ThirdPartyHost, clock: 
     assert Delivery.objects.filter(endpoint=endpoint, state="delivered").count() == 100
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [10, 200_000])
 def test_one_customer_uses_at_most_half_of_unproven_limit(
     third_party: ThirdPartyHost, clock: Steps, size: int
@@ -222,6 +225,7 @@ def test_endpoints_sharing_unproven_limit_are_not_starved(third_party: ThirdPart
     assert Delivery.objects.filter(endpoint=repaired, state="delivered").count() == 5
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("host", [VICTIM, f"shop-{{}}.{VICTIM}"], ids=["one name", "many names"])
 def test_host_that_accepts_everything_is_still_rate_limited(
     third_party: ThirdPartyHost, clock: Steps, host: str

@@ -86,6 +86,7 @@ def test_full_bucket_allows_exactly_one_burst(frozen: Callable[..., None]):
     assert seconds_until_poll(endpoint) == pytest.approx(0.5, abs=1e-5)
 
 
+@pytest.mark.slow
 @pytest.mark.once
 @pytest.mark.parametrize(("per_second", "burst"), [(1, 1), (0.3, 2), (7, 7), (100 / 3, 10)])
 def test_long_term_throughput_matches_rate(per_second: float, burst: float, frozen: Callable[..., None]):
@@ -116,6 +117,7 @@ def wait_of(endpoint: Endpoint) -> float:
     return seconds_until_poll(endpoint) or 0.0
 
 
+@pytest.mark.slow
 @pytest.mark.once
 @pytest.mark.parametrize("every", [0.1, 0.7, 3.0, 11.0, 40.0])
 def test_early_or_late_polls_gain_no_tokens(every: float, frozen: Callable[..., None]):
@@ -234,6 +236,7 @@ def test_failed_send_group_refunds_unused_tokens(receiver: Receiver, frozen: Cal
     assert EndpointState.objects.get().tokens == pytest.approx(9)
 
 
+@pytest.mark.slow
 @pytest.mark.once
 def test_a_backlog_of_live_events_does_not_starve_retries(frozen: Callable[..., None]):
     """Each priority gets its share of the tokens, even when few are available at a time."""
@@ -419,6 +422,7 @@ def run_workers(shares: list[list[Endpoint]], minimum: int) -> tuple[int, float]
     return sum(counts), time.monotonic() - started
 
 
+@pytest.mark.slow
 @committed
 @pytest.mark.pg
 @pytest.mark.parametrize(
@@ -438,6 +442,7 @@ def test_eight_workers_share_a_bucket(kind: str, receiver: Receiver, configure: 
     assert Delivery.objects.filter(state="delivered").count() == created == len(receiver.requests)
 
 
+@pytest.mark.slow
 @committed
 @pytest.mark.pg
 def test_eight_workers_with_many_buckets_do_not_deadlock(
@@ -466,6 +471,7 @@ def test_eight_workers_with_many_buckets_do_not_deadlock(
     check_invariants()
 
 
+@pytest.mark.slow
 @committed
 @pytest.mark.pg
 def test_eight_workers_respect_endpoint_rate_limit(receiver: Receiver):

@@ -74,6 +74,7 @@ def work() -> None:
     pytest.fail("The worker does not become idle.")
 
 
+@pytest.mark.slow
 @pytest.mark.django_db
 @pytest.mark.parametrize("fail", [refuse_connection, run_invalid_query])
 @pytest.mark.parametrize("method", ["partner_of", "is_suspended", "retention_days"])
@@ -98,6 +99,7 @@ def test_tenancy_error_delays_only_its_tenant(
     assert Counter(Delivery.objects.values_list("state", "attempts")) == {("delivered", 1): 18}
 
 
+@pytest.mark.slow
 @pytest.mark.django_db(databases=["default", "second"])
 @pytest.mark.parametrize("outbox", ["default", "second"])
 def test_backlog_is_retried_with_growing_delays(
@@ -173,6 +175,7 @@ def test_pruning_skips_tenant_with_unknown_retention(hooks: Any, receiver: Recei
     assert Event.objects.get().tenant_id == "flaky"
 
 
+@pytest.mark.slow
 @pytest.mark.django_db
 def test_exponential_policy_outlasts_an_outage_of_71_hours(receiver: Receiver, clock: Clock):
     created = EndpointFactory.create_batch(20, tenant_id="acme", policy="exponential")

@@ -71,6 +71,7 @@ def test_batch_respects_priority_shares():
     assert counts == [0.7 * MAX_LEASE_SIZE, 0.2 * MAX_LEASE_SIZE, 0.1 * MAX_LEASE_SIZE]
 
 
+@pytest.mark.slow
 def test_ordering_groups_and_unordered_deliveries_are_sent_concurrently(
     receiver: Receiver, monkeypatch: pytest.MonkeyPatch
 ):

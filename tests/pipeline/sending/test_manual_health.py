@@ -16,6 +16,7 @@ pytestmark = pytest.mark.django_db
 HEALTH = ("breaker", "enabled", "consecutive_failures", "failing_from", "warn_at", "generation")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("failure", [reply(422), reply(500), TIMEOUT])
 @pytest.mark.parametrize("policy", ["standard", "strict", "exponential", "quick"])
 def test_failed_resends_do_not_count(policy: str, failure, receiver: Receiver, clock: Clock):

@@ -52,6 +52,7 @@ def test_lease_claims_only_deliveries_that_fit_time_limit(latency_ms: int | None
     assert len(claim(endpoint).deliveries) == claimed
 
 
+@pytest.mark.slow
 @committed
 @pytest.mark.usefixtures("short_send_groups")
 def test_slow_receiver_causes_no_extra_attempts_or_expired_leases(

@@ -19,9 +19,9 @@ pytest_plugins = [
     "tests.support.plugins.node_verifier",
     "tests.support.plugins.properties",
     "tests.support.plugins.repeatable",
+    "tests.support.plugins.tiers",
     "tests.support.plugins.frozen_clock",
     "tests.support.plugins.reports",
-    "tests.support.plugins.tiers",
 ]
 network.install()
 # Enable pytest's detailed assertion messages in shared test code.

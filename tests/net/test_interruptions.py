@@ -201,7 +201,7 @@ def measured():
         pass
 
     senders = Senders()
-    watchdog.measure_stalls(senders)
+    watchdog.measure_interruptions(senders)
     time.sleep(2 * watchdog.CHECK_INTERVAL_SECONDS)
     yield
     del senders

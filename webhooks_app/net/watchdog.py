@@ -76,6 +76,6 @@ def watch_loop(loop: "Loop") -> None:
     _watchdog.get().add(loop, loop=loop)
 
 
-def measure_stalls(senders: object) -> None:
+def measure_interruptions(senders: object) -> None:
     """Keep `process_clock` running until `senders` is garbage collected."""
     _watchdog.get().add(senders)

@@ -1,6 +1,6 @@
 """Data classes that the steps of the delivery pipeline pass to each other.
 
-The steps are fan-out (`fan_out.batch`), claiming (`lease.claim`), sending (`send`) and recording
+The steps are fan-out (`fan_out.batch`), claiming (`lease.claim`), sending (`sending.send`) and recording
 (`record.write`). Their modules use these terms:
 
 - State row: an endpoint's `EndpointState`, which a transaction locks before it changes the endpoint's pending

@@ -132,7 +132,7 @@ class SenderPool:
         self._lock = threading.Lock()
         self._busy_since: dict[int, float] = {}
         self._threads = 0
-        watchdog.measure_stalls(self)
+        watchdog.measure_interruptions(self)
 
     def submit(self, steps: Steps[None]) -> None:
         """Queue the steps for a sender thread. `wait()` starts more threads if necessary."""

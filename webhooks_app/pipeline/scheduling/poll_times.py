@@ -53,7 +53,7 @@ def get_next_poll_time(endpoint: EndpointSnapshot, now: datetime) -> datetime | 
     """Return when to poll the endpoint next, or None if there is nothing to do until its state changes."""
     state = endpoint.state
     if endpoint.is_pull:
-        return state.next_at  # Only `lease.pull_visits` changes it.
+        return state.next_at  # Only `pull.visits` changes it.
     claims = (state.claims or {}).values()
     first_expiry = min((datetime.fromtimestamp(until, UTC) for until, _ in claims), default=None)
     due_at = None if state.due_at is None else max(state.due_at, now)

@@ -87,7 +87,6 @@ def test_a_repeated_request_acts_once(entitled: Api, ids: dict[str, str], call: 
     assert b"whsec_" not in bytes(IdempotencyRecord.objects.get().body or b"")
 
 
-@pytest.mark.slow
 @pytest.mark.once
 @pytest.mark.parametrize("call", ALL, ids=named)
 def test_operation_requires_permission(api: Callable[..., Api], ids: dict[str, str], call: Call) -> None:
@@ -99,7 +98,6 @@ def test_operation_requires_permission(api: Callable[..., Api], ids: dict[str, s
     assert rows.snapshot() == before
 
 
-@pytest.mark.slow
 @pytest.mark.once
 @pytest.mark.parametrize("call", ALL, ids=named)
 def test_read_only_key_cannot_write(api: Callable[..., Api], ids: dict[str, str], call: Call) -> None:

@@ -40,7 +40,7 @@ def run(**failure):
     "setting",
     [
         {"ALERT_EMAILS": ["ops@shop.example"]},
-        {"OWNER_EMAILS": "tests.notifications.test_owner_emails.get_contact"},
+        {"OWNER_EMAILS": "tests.support.pipeline.tenancy.get_contact"},
         {"HEARTBEAT_SECRET_URL": "https://monitor.customer.com/ping"},
     ],
 )

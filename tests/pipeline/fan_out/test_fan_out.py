@@ -262,21 +262,8 @@ def test_tests_and_pings_are_never_fanned_out(kind: str):
     assert Event.objects.get().fanned_out_at is not None
 
 
-class Host:
-    """A project's custom tenancy class."""
-
-    def partner_of(self, tenant_id: str) -> str | None:
-        return "house" if tenant_id.startswith("h-") else None
-
-    def is_suspended(self, tenant_id: str | None, partner_id: str | None) -> bool:
-        return tenant_id == "h-bad"
-
-    def retention_days(self, tenant_id: str) -> int | None:
-        return 3 if tenant_id == "h-short" else None
-
-
 def test_tenancy_class_determines_partner_of_tenant(configure: Callable[..., None]):
-    configure(TENANCY="tests.pipeline.fan_out.test_fan_out.Host")
+    configure(TENANCY="tests.support.pipeline.tenancy.Host")
     TenantFactory(id="h-1", partner=PartnerFactory(id="table"))
     house = EndpointFactory(tenant_id=None, partner_id="house")
     EndpointFactory(tenant_id=None, partner_id="table")

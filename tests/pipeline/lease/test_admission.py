@@ -93,7 +93,7 @@ def test_a_suspended_tenant_does_not_hold_its_partners_endpoints():
 
 
 def test_tenancy_class_can_suspend_delivery(configure: Callable[..., None]):
-    configure(TENANCY="tests.pipeline.fan_out.test_fan_out.Host")
+    configure(TENANCY="tests.support.pipeline.tenancy.Host")
     bad, good = EndpointFactory(tenant_id="h-bad"), EndpointFactory(tenant_id="h-good")
     for endpoint in (bad, good):
         waiting(endpoint)
@@ -232,7 +232,7 @@ def test_events_older_than_the_retention_end(
     days: int, own: Any, receiver: Receiver, clock: Clock, configure: Callable[..., None]
 ):
     if own == "host":
-        configure(TENANCY="tests.pipeline.fan_out.test_fan_out.Host")
+        configure(TENANCY="tests.support.pipeline.tenancy.Host")
     tenant = "h-short" if own == "host" else TenantFactory(retention_days=own).pk
     endpoint = EndpointFactory(tenant_id=tenant, state__paused_at=timezone.now())
     waiting(endpoint)

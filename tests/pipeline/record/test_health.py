@@ -363,7 +363,7 @@ def test_other_tenant_endpoints_get_disabled_event_if_policy_allows(
 
 
 def test_partner_from_tenancy_class_gets_disabled_event(receiver: Receiver, configure: Callable[..., None]):
-    configure(TENANCY="tests.pipeline.fan_out.test_fan_out.Host")
+    configure(TENANCY="tests.support.pipeline.tenancy.Host")
     subject = EndpointFactory(tenant_id="h-1")
     house = EndpointFactory(tenant_id=None, partner_id="house")
     disable_by_410(subject, receiver)

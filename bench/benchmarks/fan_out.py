@@ -3,39 +3,53 @@
 import time
 from collections.abc import Iterator
 from statistics import median
+from typing import NamedTuple
 
 from bench import filling
 from bench.benchmarks import Run
 from bench.results import Result, at_most
+from bench.usage import cpu_seconds
 from webhooks_app.models import Delivery
 from webhooks_app.pipeline.fan_out.batch import fan_out_batch
 
 DELIVERIES = 15_000
 
 
+class Cost(NamedTuple):
+    """The CPU microseconds for each delivery, in this process alone and together with PostgreSQL."""
+
+    own: float
+    total: float
+
+
 def compare_endpoint_counts(run: Run) -> Iterator[Result]:
     """Compare the CPU time per delivery with 3,000 platform endpoints and with 300."""
     pairs = [(_measure(run, 300), _measure(run, 3_000)) for _ in range(run.size(3, 1))]
     metrics = {
-        "cpu_us_per_delivery_300": round(median(few for few, _ in pairs), 1),
-        "cpu_us_per_delivery_3000": round(median(many for _, many in pairs), 1),
-        "cpu_ratio": round(median(many / few for few, many in pairs), 2),
+        "cpu_us_per_delivery_300": round(median(few.own for few, _ in pairs), 1),
+        "cpu_us_per_delivery_3000": round(median(many.own for _, many in pairs), 1),
+        "cpu_ratio": round(median(many.own / few.own for few, many in pairs), 2),
+        "total_cpu_us_per_delivery_3000": round(median(many.total for _, many in pairs), 1),
+        "total_cpu_ratio": round(median(many.total / few.total for few, many in pairs), 2),
     }
     yield Result("wide_fan_out", metrics, (at_most("cpu_ratio", 1.3),))
 
 
-def _measure(run: Run, endpoints: int) -> float:
-    """Return this process's CPU microseconds for each delivery that it creates."""
+def _measure(run: Run, endpoints: int) -> Cost:
     with run.stage() as stage:
         filling.add_endpoints([(None, stage.receiver.endpoint("unused"))] * endpoints)
         filling.analyze()
-        _fan_out(1)  # A worker has compiled the subscriptions for earlier events.
-        seconds = _fan_out(DELIVERIES // endpoints)
-        return seconds / (Delivery.objects.count() - endpoints) * 1e6
+        filling.commit_events(["tenant"])
+        _fan_out()  # A worker has compiled the subscriptions for earlier events.
+        filling.commit_events(["tenant"] * (DELIVERIES // endpoints))
+        postgres_before = cpu_seconds(stage.servers.postgres.pid)
+        own = _fan_out()
+        total = own + cpu_seconds(stage.servers.postgres.pid) - postgres_before
+        deliveries = Delivery.objects.count() - endpoints
+        return Cost(own / deliveries * 1e6, total / deliveries * 1e6)
 
 
-def _fan_out(events: int) -> float:
-    filling.commit_events(["tenant"] * events)
+def _fan_out() -> float:
     started = time.process_time()
     while fan_out_batch("default", "default").has_more:
         pass

@@ -27,7 +27,7 @@ from webhooks_app.worker import inline, sweep
 
 pytestmark = pytest.mark.django_db
 
-STEPS = 250
+MIN_STEPS, MAX_STEPS = 250, 1_500
 SEEDS = [0, *(pytest.param(seed, marks=pytest.mark.chaos) for seed in range(1, 4))]
 FINAL = reply(500, webhook_delivery="abort-message")
 RESPONSES = [OK, OK, OK, TIMEOUT, reply(500), reply(429, retry_after="200"), FINAL]
@@ -139,16 +139,24 @@ def find_hidden_deliveries() -> list[int]:
     ]
 
 
+def has_every_outcome() -> bool:
+    states = set(Delivery.objects.values_list("state", flat=True))
+    has_dead_letter = Delivery.objects.filter(dead_letter__isnull=False).exists()
+    return has_dead_letter and {"pending", "delivered", "expired"} <= states
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 def test_ordinary_operation_needs_no_repairs(seed: int, receiver: Receiver, clock: Clock):
     installation = Installation(seed, receiver, clock)
-    for number in range(STEPS):
+    # Leases choose at random, so a seed does not determine at which step each outcome first occurs.
+    for number in range(MAX_STEPS):
         step = (number, installation.step())
         assert find_hidden_deliveries() == [], step
         assert count_repairs() == 0, step
-    assert {"pending", "delivered", "expired"} <= set(Delivery.objects.values_list("state", flat=True))
-    assert Delivery.objects.filter(dead_letter__isnull=False).exists()
+        if number >= MIN_STEPS and has_every_outcome():
+            break
+    assert has_every_outcome()
 
 
 def test_dead_letter_for_a_busy_endpoint_of_the_same_lease(receiver: Receiver, clock: Clock):

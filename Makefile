@@ -34,8 +34,8 @@ browser: $(STAMP) ## Test the admin and portal in Chromium (PICTURES=1 updates t
 	@$(RUN) -m scripts.test -m browser tests/browser $(ARGS)
 	@$(if $(PICTURES),cp data/browser/howto-*.png docs/howto/pictures/)
 
-chaos: $(STAMP) ## Kill, freeze and restart workers and servers under load (takes several minutes)
-	@$(RUN) -m scripts.test -m chaos $(ARGS)
+chaos: $(STAMP) ## Kill, freeze and restart workers and servers under load (takes about 20 minutes)
+	@$(RUN) -m scripts.test -m chaos -n 2 --dist loadgroup $(ARGS)
 
 bench: $(STAMP) ## Run the benchmarks and print JSON results (QUICK=1 runs a short subset)
 	@$(RUN) -m bench $(if $(QUICK),--quick) $(ARGS)

@@ -1,0 +1,1 @@
+"""Tests of the documented behavior, through every interface that offers it."""

@@ -1,0 +1,1 @@
+"""Tests with real worker processes, brokers and databases, and with single injected faults."""

@@ -1,0 +1,1 @@
+"""Tests of an outbox in a MySQL or MariaDB database."""

@@ -104,6 +104,7 @@ def delayed_deliveries(size, kind):
 
 
 def disabled_endpoints(size, kind):
+    # They belong to other tenants, because each batch reads all endpoints in the scope of its events.
     create_endpoints(({**kind, "tenant_id": f"tenant-{number}"} for number in range(size)), enabled=False)
     return Workload(create_endpoints([kind]))
 

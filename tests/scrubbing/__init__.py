@@ -1,0 +1,1 @@
+"""Tests that secrets and payloads stay out of error reports."""

@@ -1,0 +1,1 @@
+"""Tests of the repository itself, such as its scripts, its wheel and its container image."""

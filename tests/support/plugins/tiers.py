@@ -10,7 +10,7 @@ import pytest
 from scripts.test import SERVERS
 
 REST_MARKERS = {"hosts", "long", "wheel", "e2e"}
-# The beginnings of paths.
+# The beginnings of paths. These tests, like those with one of the markers, also keep the real clock.
 REST_PATHS = (
     # Brokers and other services.
     "tests/destinations/credentials/test_roles.py",

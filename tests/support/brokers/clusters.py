@@ -107,6 +107,11 @@ class RedisNode(Redis):
         with redis.Redis("127.0.0.1", self.port, decode_responses=True, protocol=2) as client:
             return client.execute_command(*command)
 
+    def is_cluster_ready(self) -> bool:
+        """Return whether the node knows the owner of every slot. Its state can be "ok" before that."""
+        info = self.call("CLUSTER", "INFO")
+        return "cluster_state:ok" in info and "cluster_slots_ok:16384" in info
+
 
 class RedisCluster:
     """Three Redis primaries, and a replica of the first."""
@@ -130,7 +135,7 @@ class RedisCluster:
         eventually(lambda: replica.call("CLUSTER", "REPLICATE", primary_id), redis.ResponseError)
         eventually(lambda: replica.call("INFO")["master_link_status"] == "up")
         eventually(lambda: all("slave" in node.call("CLUSTER", "NODES") for node in self.nodes))
-        eventually(lambda: all("cluster_state:ok" in node.call("CLUSTER", "INFO") for node in self.nodes))
+        eventually(lambda: all(node.is_cluster_ready() for node in self.nodes))
 
     def detect_failures_quickly(self) -> None:
         """Shorten the node timeout. On a busy machine, this can also cause a failover of a healthy node."""

@@ -300,10 +300,11 @@ class WebhooksAdmin(CommonColumns, ModelAdmin):  # type: ignore[type-arg]
         return super().changelist_view(request, {**context, **(extra_context or {})})
 
     def response_action(  # type: ignore[override]
-        self, request: HttpRequest, queryset: QuerySet[Any]
+        self, request: HttpRequest, queryset: QuerySet[Any], *args: Any, **kwargs: Any
     ) -> HttpResponse | None:
         """Run an admin action, then redirect to the `next` parameter if it is a URL on this host."""
-        response: HttpResponse | None = super().response_action(request, queryset)
+        # Django 6.1 adds the argument `action_location`.
+        response: HttpResponse | None = super().response_action(request, queryset, *args, **kwargs)
         next_url, allowed_hosts = request.POST.get("next", ""), {request.get_host()}
         if response is None or not url_has_allowed_host_and_scheme(
             next_url, allowed_hosts, request.is_secure()

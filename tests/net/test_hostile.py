@@ -139,7 +139,9 @@ class TestOversizedResponse:
     @only_requests
     def test_response_with_thousands_of_lines_is_aborted(self, serve, transport_to, reply, error):
         result = post(transport_to(server := serve(answers(reply))), server)
-        assert (result.error, "too_large" in result.detail) == (error, True)
+        assert result.error == error
+        # Newer Python versions have their own limits on these lines, which are reached first.
+        assert result.detail.removeprefix("body_") in ("too_large", "too_many_headers")
 
     def test_bare_carriage_return_does_not_start_a_header(self, serve, transport_to):
         """If the parser treated a bare CR as a line break, one response could have 40,000 headers."""

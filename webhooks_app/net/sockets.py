@@ -35,7 +35,9 @@ class TooMuchData(Exception):
 # Each read, line or chunk uses at least this much of the byte limit, even if it is smaller. This limits the
 # CPU time that a response made of many tiny pieces can use.
 MIN_CHARGE_BYTES = 128
-MAX_READ_BYTES = 65_536
+# The maximum size of one read. Since Python 3.14, a buffered reader asks for 128 kB, so that reading the
+# headers could use up the budget on the body behind them.
+MAX_READ_BYTES = 16_384
 # A timeout of 0 would make the socket non-blocking.
 _BUFFERED_READ_SECONDS = 0.001
 
@@ -183,7 +185,7 @@ class GuardedSocket(socket.socket):
             return super().recv_into(buffer, nbytes or len(buffer), flags)
         if self.gettimeout() != 0:  # A non-blocking socket must stay non-blocking.
             self.settimeout(self.budget.read_timeout())
-        received = super().recv_into(buffer, nbytes or len(buffer), flags)
+        received = super().recv_into(buffer, min(nbytes or len(buffer), MAX_READ_BYTES), flags)
         self.budget.charge_bytes(received)
         return received
 

@@ -37,6 +37,12 @@ def is_valid_recipient(value: object) -> bool:
     return not has_defects and address.username.isascii() and _DOMAIN.fullmatch(domain) is not None
 
 
+def normalize_recipient(value: str) -> str:
+    """Return a valid recipient without obsolete syntax, which newer Django versions refuse to send to."""
+    header = default_policy.header_factory("To", value)
+    return str(header.addresses[0]) if header.defects else value
+
+
 def is_permanent_rejection(code: int, text: bytes) -> bool:
     """Return whether an SMTP server's response to a recipient means that a retry cannot succeed."""
     if code < 500 or code in _TEMPORARY_5XX_CODES:

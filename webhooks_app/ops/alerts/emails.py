@@ -20,6 +20,7 @@ from ...core.monitoring.email_recipients import (
     is_permanent_rejection,
     is_valid_recipient,
     mask_address,
+    normalize_recipient,
 )
 from ...core.retries.retry import backoff
 from ...db.transactions import db_now
@@ -41,7 +42,7 @@ def send_email(message: mail.EmailMessage, endpoint: Endpoint | None = None) -> 
     audience = "the operators" if endpoint is None else f"the owner of endpoint {endpoint.public_id}"
     if endpoint is not None:  # The email about an earlier stage must not arrive after this one.
         DeferredEmail.objects.filter(endpoint_id=endpoint.pk).delete()
-    message.to = [address for address in message.to if _check_address(address, audience)]
+    message.to = [normalize_recipient(address) for address in message.to if _check_address(address, audience)]
     # Mail clients decode `=?…?=` (RFC 2047), which could bring back line breaks and overrides.
     message.subject = str(message.subject).replace("=?", "= ?")
     if not message.to:

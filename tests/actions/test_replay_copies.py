@@ -246,6 +246,7 @@ def test_copies_for_other_endpoints_are_not_read(monkeypatch: pytest.MonkeyPatch
     for _ in range(15):
         assert replay_as_new(make_endpoint(), event) == 1
     real = Event.from_db.__func__
-    monkeypatch.setattr(Event, "from_db", classmethod(lambda *args: read.append(1) or real(*args)))
+    counting = classmethod(lambda *args, **kwargs: read.append(1) or real(*args, **kwargs))
+    monkeypatch.setattr(Event, "from_db", counting)
     assert replay_as_new(row, event) == 1
     assert len(read) < 10

@@ -116,14 +116,21 @@ def test_411_for_a_chunked_body(mine: Api) -> None:
         (b'{"a": ' + b"9" * 5000 + b"}", "too many digits"),
         (b'{"a": 1, "b": 2, "a": 3}', "key a appears more than once"),
         (b'{"x": {"\\u0000": 1, "\\u0000": 2}}', "key \\u0000 appears more than once"),
-        (b"[" * 100_000, "nested too deeply"),
-        (b'{"a":' * 30_000, "nested too deeply"),
+        pytest.param(b"[" * 100_000, "nested too deeply", id="nested lists"),
     ],
 )
 def test_nonstrict_json_is_rejected(mine: Api, body: bytes, message: str) -> None:
     response = mine.post("/webhooks", body)
     assert response.status_code == 400
     assert message.lower() in errors(response)[""].lower()
+
+
+@pytest.mark.parametrize("field", ["a", "events", "filter", "metadata", "policy_overrides"])
+def test_deeply_nested_object_is_rejected(mine: Api, field: str) -> None:
+    """Newer Python versions can parse it, so that the field has to reject it."""
+    nested = '{"a":' * 20_000 + "1" + "}" * 20_000
+    body = f'{{"url": "https://hooks.customer.com/in", "{field}": {nested}}}'
+    assert mine.post("/webhooks", body.encode()).status_code == 400
 
 
 def test_missing_body_is_an_empty_object(mine: Api) -> None:

@@ -299,7 +299,7 @@ class WebhooksAdmin(CommonColumns, ModelAdmin):  # type: ignore[type-arg]
         context = {"title": capfirst(title), "is_unfold": apps.is_installed("unfold")}
         return super().changelist_view(request, {**context, **(extra_context or {})})
 
-    def response_action(  # type: ignore[override]
+    def response_action(
         self, request: HttpRequest, queryset: QuerySet[Any], *args: Any, **kwargs: Any
     ) -> HttpResponse | None:
         """Run an admin action, then redirect to the `next` parameter if it is a URL on this host."""

@@ -11,6 +11,7 @@ from webhooks_app.models import EndpointState
 from webhooks_app.pipeline.sending import in_flight
 from webhooks_app.pipeline.sending.in_flight import LARGE_LEASE_SIZE, prepare_sending
 from webhooks_app.pipeline.sending.send import ConfigCache
+from webhooks_app.worker import recorder as recording
 from webhooks_app.worker.recorder import Recorder
 
 pytestmark = [committed, pytest.mark.usefixtures("receiver")]
@@ -49,3 +50,37 @@ def list_busy_states(monkeypatch, count, response_seconds):
 def test_process_is_busy(monkeypatch, count, response_seconds, busy_count):
     states = list_busy_states(monkeypatch, count, response_seconds)
     assert states == [True] * busy_count + [False] * (count - busy_count)
+
+
+def test_time_spent_recording_does_not_count(monkeypatch):
+    """Otherwise, a process with two leases would replace each as soon as it has recorded it."""
+    endpoint = EndpointFactory()
+    EndpointState.objects.update(window=endpoint.max_in_flight)
+    waiting(endpoint, 2 * LARGE_LEASE_SIZE)
+    leases = [claim(endpoint), claim(endpoint)]
+    now = leases[-1].monotonic_start
+    for module in (in_flight, recording):
+        monkeypatch.setattr(module, "time", SimpleNamespace(monotonic=lambda: now))
+
+    def record_slowly(alias, ready):
+        nonlocal now
+        now += 0.5
+        return in_flight.record_leases(alias, ready)
+
+    monkeypatch.setattr(recording, "record_leases", record_slowly)
+    configs, recorder = ConfigCache(), Recorder(ALIAS)
+    first, second = (prepare_sending(ALIAS, lease, configs) for lease in leases)
+    recorder.add(first)
+    recorder.add(second)
+    for group in first.lease.groups:
+        now += 0.001
+        send_group(first, group, configs)
+    assert recorder.record_due_results()
+
+    states = []
+    for group in second.lease.groups:
+        now += 0.008
+        states.append(recorder.get_busy_time() > now)
+        send_group(second, group, configs)
+    # The first lease has used half of the 100 ms.
+    assert states == [True] * 6 + [False] * (LARGE_LEASE_SIZE - 6)

@@ -65,7 +65,10 @@ class Recorder:
         ]
         # An earlier success must not reset the endpoint's health after a later failure.
         ready.sort(key=lambda in_flight: in_flight.first_result_at)
-        return self._record_or_postpone(ready)
+        reports = self._record_or_postpone(ready)
+        for in_flight in self._leases:
+            in_flight.resume(paused_at=now)
+        return reports
 
     def _record_or_postpone(self, leases: Sequence[InFlight]) -> list[Recorded]:
         try:

@@ -58,7 +58,8 @@ class InFlight:
     def __init__(self, lease: Lease, payloads: dict[int, Payload], notify: Callable[[], None]) -> None:
         self.lease = lease
         self.sent_at = time.monotonic()
-        self._last_result_at = self.sent_at
+        self._active_at = self.sent_at
+        self._busy_deadline = self.sent_at + MAX_BUSY_SECONDS
         self.retry_at = 0.0
         self._payloads = payloads
         self._notify = notify
@@ -140,8 +141,8 @@ class InFlight:
         The last result of a send group frees its request slot.
         """
         with self._lock:
-            self._last_result_at = time.monotonic()
-            self.first_result_at = self.first_result_at or self._last_result_at
+            self._active_at = time.monotonic()
+            self.first_result_at = self.first_result_at or self._active_at
             self._results += outcomes
             self._unfinished_count -= len(outcomes)
             for send_result in outcomes:
@@ -171,7 +172,12 @@ class InFlight:
         """
         if not self._unfinished_count or len(self.lease.deliveries) < LARGE_LEASE_SIZE:
             return -inf
-        return min(self._last_result_at + BUSY_SECONDS, self.sent_at + MAX_BUSY_SECONDS)
+        return min(self._active_at + BUSY_SECONDS, self._busy_deadline)
+
+    def resume(self, paused_at: float) -> None:
+        """Note that the worker has returned to sending. The pause does not count toward the busy time."""
+        self._active_at = time.monotonic()
+        self._busy_deadline += self._active_at - paused_at
 
     def get_record_time(self, last_recorded_at: float) -> float:
         """Return when to record the available results. Both times are on the monotonic clock."""

@@ -60,7 +60,7 @@ def throughput(run: Run) -> Iterator[Result]:
         "speed_ratio": round(remote / local, 2),
         "ticks_needed": stage.ticks,
     }
-    yield Result("remote_throughput", metrics, (at_least("speed_ratio", 0.8),))
+    yield Result("remote_throughput", metrics, (at_least("speed_ratio", 0.9),))
 
 
 @contextlib.contextmanager

@@ -9,7 +9,7 @@ from tests.support.pipeline.driving import ALIAS, claim, committed, send_group, 
 from tests.support.pipeline.factories import EndpointFactory
 from webhooks_app.models import EndpointState
 from webhooks_app.pipeline.sending import in_flight
-from webhooks_app.pipeline.sending.in_flight import LARGE_LEASE_SIZE, prepare_sending
+from webhooks_app.pipeline.sending.in_flight import LARGE_LEASE_SIZE, ResultsNotRecordedError, prepare_sending
 from webhooks_app.pipeline.sending.send import ConfigCache
 from webhooks_app.worker import recorder as recording
 from webhooks_app.worker.recorder import Recorder
@@ -52,7 +52,16 @@ def test_process_is_busy(monkeypatch, count, response_seconds, busy_count):
     assert states == [True] * busy_count + [False] * (count - busy_count)
 
 
-def test_time_spent_recording_does_not_count(monkeypatch):
+@pytest.mark.parametrize("fails", [False, True])
+@pytest.mark.parametrize(
+    ("record_seconds", "busy_count"),
+    [
+        pytest.param(0.12, 6, id="for the rest of the 100 ms"),
+        pytest.param(0.18, 2, id="until the lease is 250 ms old"),
+        pytest.param(0.25, 0, id="not after waiting for a locked row"),
+    ],
+)
+def test_time_spent_recording_does_not_count(monkeypatch, record_seconds, busy_count, fails):
     """Otherwise, a process with two leases would replace each as soon as it has recorded it."""
     endpoint = EndpointFactory()
     EndpointState.objects.update(window=endpoint.max_in_flight)
@@ -64,7 +73,9 @@ def test_time_spent_recording_does_not_count(monkeypatch):
 
     def record_slowly(alias, ready):
         nonlocal now
-        now += 0.5
+        now += record_seconds
+        if fails:
+            raise ResultsNotRecordedError
         return in_flight.record_leases(alias, ready)
 
     monkeypatch.setattr(recording, "record_leases", record_slowly)
@@ -82,5 +93,4 @@ def test_time_spent_recording_does_not_count(monkeypatch):
         now += 0.008
         states.append(recorder.get_busy_time() > now)
         send_group(second, group, configs)
-    # The first lease has used half of the 100 ms.
-    assert states == [True] * 6 + [False] * (LARGE_LEASE_SIZE - 6)
+    assert states == [True] * busy_count + [False] * (LARGE_LEASE_SIZE - busy_count)

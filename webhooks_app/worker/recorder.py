@@ -67,7 +67,7 @@ class Recorder:
         ready.sort(key=lambda in_flight: in_flight.first_result_at)
         reports = self._record_or_postpone(ready)
         for in_flight in self._leases:
-            in_flight.resume(paused_at=now)
+            in_flight.discount_recording(started_at=now)
         return reports
 
     def _record_or_postpone(self, leases: Sequence[InFlight]) -> list[Recorded]:

@@ -32,9 +32,11 @@ RECORD_BATCH_SIZE = MAX_LEASE_SIZE
 # A result waits at most this long, so that it shares a transaction with later results.
 MAX_RECORD_DELAY_SECONDS = 0.1
 # A large lease keeps its process busy until no result has arrived for BUSY_SECONDS, up to MAX_BUSY_SECONDS.
+# Time spent recording does not count, unless the lease is older than MAX_BUSY_AGE_SECONDS.
 LARGE_LEASE_SIZE = MAX_REQUESTS_PER_ENDPOINT
 BUSY_SECONDS = 0.01
 MAX_BUSY_SECONDS = 0.1
+MAX_BUSY_AGE_SECONDS = 0.25
 # The maximum total size of the bodies that wait in one send group. All tenants share the process's memory.
 MAX_WAITING_BYTES = 262_144
 
@@ -172,12 +174,12 @@ class InFlight:
         """
         if not self._unfinished_count or len(self.lease.deliveries) < LARGE_LEASE_SIZE:
             return -inf
-        return min(self._active_at + BUSY_SECONDS, self._busy_deadline)
+        return min(self._active_at + BUSY_SECONDS, self._busy_deadline, self.sent_at + MAX_BUSY_AGE_SECONDS)
 
-    def resume(self, paused_at: float) -> None:
-        """Note that the worker has returned to sending. The pause does not count toward the busy time."""
+    def discount_recording(self, started_at: float) -> None:
+        """Leave the recording that has just ended out of the busy time."""
         self._active_at = time.monotonic()
-        self._busy_deadline += self._active_at - paused_at
+        self._busy_deadline += self._active_at - started_at
 
     def get_record_time(self, last_recorded_at: float) -> float:
         """Return when to record the available results. Both times are on the monotonic clock."""

@@ -11,14 +11,19 @@ from django.db import connection, transaction
 
 from tests.support.pipeline.counting import count_work
 from tests.support.pipeline.delays import later
-from tests.support.pipeline.driving import claim, committed, send
+from tests.support.pipeline.driving import ALIAS, committed, send_group
 from tests.support.pipeline.factories import EndpointFactory, SecretFactory, emit_for
 from tests.support.plugins.table_bloat import empty_tables
 from webhooks_app import emit
 from webhooks_app.actions.deliveries.pull import acknowledge, pull_messages
 from webhooks_app.actions.endpoints.pull import build_consumer
 from webhooks_app.models import Delivery, Endpoint, EndpointSecret, EndpointState
+from webhooks_app.pipeline.lease.claim import claim_deliveries
+from webhooks_app.pipeline.scheduling.admission import Capacity
+from webhooks_app.pipeline.sending.in_flight import prepare_sending
+from webhooks_app.pipeline.sending.send import ConfigCache
 from webhooks_app.worker import inline
+from webhooks_app.worker.polling import poll_database
 
 pytestmark = [pytest.mark.pg, committed]
 
@@ -105,6 +110,7 @@ def delayed_deliveries(size, kind):
 
 def disabled_endpoints(size, kind):
     # They belong to other tenants, because each batch reads all endpoints in the scope of its events.
+    # MAX_ENDPOINTS limits the number of those.
     create_endpoints(({**kind, "tenant_id": f"tenant-{number}"} for number in range(size)), enabled=False)
     return Workload(create_endpoints([kind]))
 
@@ -130,16 +136,19 @@ def analyze():
 
 
 def push(workload, work):
-    """Lease, send and record as many deliveries as the events have created."""
+    """Poll, lease, send and record as many deliveries as the events have created."""
     expected = workload.count_deliveries(workload.endpoints)
     sent = 0
     while sent < expected:
+        configs = ConfigCache()
         with count_work(work["lease"]):
-            lease = claim(*workload.endpoints)
+            lease = claim_deliveries(ALIAS, Capacity(1_000, 1_000), poll_database(ALIAS).now)
+            sending = prepare_sending(ALIAS, lease, configs)
         assert lease.deliveries
-        record = send(lease)
+        for group in lease.groups:
+            send_group(sending, group, configs)
         with count_work(work["record"]):
-            sent += len(record().attempts)
+            sent += len(sending.record(ALIAS).attempts)
     return {"lease": sent, "record": sent}
 
 

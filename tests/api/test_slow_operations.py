@@ -37,6 +37,8 @@ class Handler(WSGIRequestHandler):
 class Web(WSGIServer):
     """A web server with a small thread pool, like Gunicorn."""
 
+    request_queue_size = 2 * CALLS  # With the default of 10, the kernel drops simultaneous connections.
+
     def __init__(self) -> None:
         super().__init__(("127.0.0.1", 0), Handler)
         self.set_app(WSGIHandler())
@@ -141,14 +143,16 @@ def test_server_stays_responsive_while_third_parties_hang(
     responses: list[int] = []
     assert web.ask("GET", "/openapi.json") == 200  # The first request takes seconds to build the document.
     with ThreadPoolExecutor(CALLS) as callers:
-        for _ in range(CALLS):
+        calls = [
             callers.submit(lambda: responses.append(web.ask(*request_of(endpoint), key=key)))
+            for _ in range(CALLS)
+        ]
         wait_for(lambda: silence.waiting and silence.waiting + len(responses) >= THREADS)
         assert web.ask("GET", "/openapi.json") == 200
         assert silence.waiting > 0
         assert set(responses) <= {429}
         silence.end()
-    assert len(responses) == CALLS
+    assert [call.exception() for call in calls] == [None] * CALLS
 
 
 @pytest.fixture

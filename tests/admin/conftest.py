@@ -1,6 +1,6 @@
 """Fixtures for logged-in staff users and host names that resolve without DNS."""
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import Any
 from uuid import uuid4
 
@@ -8,8 +8,6 @@ import pytest
 from django.contrib.auth import get_user_model
 from django.contrib.auth.models import Permission
 from django.test import Client
-
-from webhooks_app.destinations import https
 
 NETWORK = {
     "ALLOW_NETWORKS": ["127.0.0.0/8"],
@@ -19,12 +17,9 @@ NETWORK = {
 
 
 @pytest.fixture(autouse=True)
-def network(settings: Any) -> Iterator[None]:
+def network(settings: Any) -> None:
     """Let endpoints be registered without DNS."""
     settings.WEBHOOKS = {**settings.WEBHOOKS, **NETWORK}
-    https.reset()
-    yield
-    https.reset()
 
 
 @pytest.fixture

@@ -1,7 +1,6 @@
 """Validation and encrypted storage of client certificates, private CAs and OAuth clients."""
 
 import datetime
-from collections.abc import Iterator
 from typing import Any
 
 import pytest
@@ -17,7 +16,6 @@ from cryptography.hazmat.primitives.serialization import (
 from tests.support.api import rows
 from tests.support.api.client import Api, errors
 from webhooks_app.actions.endpoints.secrets import reencrypt_secrets
-from webhooks_app.destinations import https
 from webhooks_app.destinations.config import EndpointConfig, load_configs
 from webhooks_app.models import AuditEntry, Endpoint
 
@@ -46,12 +44,6 @@ OAUTH = {
     "scope": "events.write",
 }
 ALL = {"client_certificate": CERTIFICATE, "ca_certificates": TRUSTED, "oauth": OAUTH}
-
-
-@pytest.fixture(autouse=True)
-def _transport() -> Iterator[None]:
-    yield
-    https.reset()
 
 
 def config(path: str) -> EndpointConfig:

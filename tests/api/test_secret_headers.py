@@ -1,6 +1,6 @@
 """Secret headers are detected by name, encrypted, never returned and never sent to another host."""
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import Any
 
 import pytest
@@ -11,7 +11,6 @@ from tests.support.api.client import Api, errors
 from tests.support.net.receiver import Receiver
 from tests.support.pages.admin import settings_url
 from webhooks_app.actions.endpoints.secrets import reencrypt_secrets
-from webhooks_app.destinations import https
 from webhooks_app.destinations.config import load_configs
 from webhooks_app.models import Endpoint
 
@@ -25,13 +24,11 @@ TEAM = {"name": "X-Team", "value": "blue"}
 
 
 @pytest.fixture
-def port(receiver: Receiver, settings: Any) -> Iterator[int]:
+def port(receiver: Receiver, settings: Any) -> int:
     """Set up a receiver that every hostname resolves to."""
     plain = {"REQUIRE_HTTPS": False, "EXTRA_PORTS": [receiver.port]}
     settings.WEBHOOKS = {**settings.WEBHOOKS, **plain}
-    https.reset()
-    yield receiver.port
-    https.reset()
+    return receiver.port
 
 
 @pytest.fixture

@@ -19,7 +19,6 @@ from tests.support.net.servers import Server, hangs
 from tests.support.timeouts import TIMEOUT_SECONDS
 from tests.support.waiting import wait_for
 from webhooks_app.actions.access import quotas
-from webhooks_app.destinations import https
 from webhooks_app.models import Endpoint, IdempotencyRecord, RateBucket
 from webhooks_app.net import guard
 
@@ -109,10 +108,8 @@ def silence(settings: Any, monkeypatch: pytest.MonkeyPatch) -> Iterator[Silence]
     monkeypatch.setattr(guard, "look_up", silent.addresses)
     changes = {"REQUIRE_HTTPS": False, "EXTRA_PORTS": [silent.receiver.port]}
     settings.WEBHOOKS = {**settings.WEBHOOKS, **changes}
-    https.reset()
     yield silent
     silent.end()
-    https.reset()
 
 
 def send_test(endpoint: Endpoint) -> tuple[str, str, Any]:

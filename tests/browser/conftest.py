@@ -20,7 +20,6 @@ from tests.browser.scene import Scene
 from tests.support.net.receiver import Receiver
 from tests.support.timeouts import TIMEOUT_SECONDS
 from tests.support.waiting import finishing_requests
-from webhooks_app.destinations import https
 
 PROGRAMS = ("chromium", "chromium-browser", "google-chrome")
 MANIFEST_STORAGES = {
@@ -97,9 +96,7 @@ def scene(settings: Any, transactional_db: None) -> Iterator[Scene]:
             "ALLOW_NETWORKS": ["127.0.0.0/8"],
             "STATIC_HOSTS": {"*.e2e": ["127.0.0.1"]},
         }
-        https.reset()
         yield Scene(receiver)
-        https.reset()
 
 
 @pytest.fixture

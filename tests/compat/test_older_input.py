@@ -11,7 +11,6 @@ from tests.support.net.receiver import Receiver
 from webhooks_app import Actor, conf, create_endpoint, emit, endpoints
 from webhooks_app.actions.access.actor import PERMISSIONS, operator
 from webhooks_app.actions.access.api_keys import create_api_key
-from webhooks_app.destinations import https
 from webhooks_app.destinations.policy import get_endpoint_policy
 from webhooks_app.exceptions import InvalidRequest
 from webhooks_app.models import Delivery, Endpoint, Partner, Tenant
@@ -28,12 +27,10 @@ URL = "https://hooks.customer.com/in"
 def configure(settings):
     def change(**values):
         settings.WEBHOOKS = {**settings.WEBHOOKS, **values}
-        https.reset()
 
     hosts = {"hooks.customer.com": ["127.0.0.1"]}
     change(POLICY_BOUNDS={}, QUEUE="poll", ALLOW_NETWORKS=["127.0.0.0/8"], STATIC_HOSTS=hosts)
-    yield change
-    https.reset()
+    return change
 
 
 @pytest.fixture

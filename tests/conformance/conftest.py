@@ -75,7 +75,6 @@ def product(settings: Any, authority: Authority, consumer: Consumer) -> Iterator
 
     def change(**values: Any) -> None:
         settings.WEBHOOKS = {**settings.WEBHOOKS, **values}
-        https.reset()
         publisher.reset()
 
     change(
@@ -89,7 +88,6 @@ def product(settings: Any, authority: Authority, consumer: Consumer) -> Iterator
     )
     yield change
     https.transport().close()
-    https.reset()
     publisher.reset()
 
 

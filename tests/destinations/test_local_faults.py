@@ -80,8 +80,7 @@ def register(db, settings, server, bundle, certificate):
             ACTOR, {"url": url, "events": ["*"], "authentication": authentication}
         ).endpoint
 
-    yield create
-    https.reset()
+    return create
 
 
 def fail_connections(monkeypatch, number):

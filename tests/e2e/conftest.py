@@ -13,7 +13,6 @@ from tests.e2e.database import alias_for, fresh_database
 from tests.e2e.settings import webhooks
 from tests.e2e.stage import Stage
 from tests.support.net.receiver import Receiver
-from webhooks_app.destinations import https
 from webhooks_app.pipeline import publisher
 
 MakeStage = Callable[..., Stage]
@@ -56,7 +55,7 @@ def make_stage(
 
 
 def forget_process_state() -> None:
-    """Reset the publisher and the transport, which cache their settings."""
+    """Reset the publisher, which caches its settings."""
     if publisher._publisher.present is not None:
         queue = publisher._publisher.present._queue
         # Otherwise, its thread would keep retrying a failed message during later tests.
@@ -64,7 +63,6 @@ def forget_process_state() -> None:
         with contextlib.suppress(AttributeError):
             queue.close()
     publisher.reset()
-    https.reset()
 
 
 @pytest.fixture

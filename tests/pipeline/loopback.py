@@ -7,7 +7,6 @@ import pytest
 
 from tests.support.net.servers import Behaviour, Server
 from tests.support.pipeline.factories import EndpointFactory
-from webhooks_app.destinations import https
 from webhooks_app.models import Endpoint
 
 HOST = "hooks.customer.com"
@@ -26,13 +25,11 @@ def serve(configure: Callable[..., None]) -> Iterator[Callable[..., Server]]:
             ALLOW_NETWORKS=["127.0.0.0/8"],
             EXTRA_PORTS=[server.port for server in servers],
         )
-        https.reset()
         return servers[-1]
 
     yield start
     for server in servers:
         server.close()
-    https.reset()
 
 
 def endpoint_at(server: Server, **values: Any) -> Endpoint:

@@ -16,7 +16,6 @@ from tests.support.pipeline.factories import SECRET, EndpointFactory, emit_for
 from tests.support.pipeline.fixtures import Clock
 from tests.support.timeouts import TIMEOUT_SECONDS
 from tests.support.waiting import wait_for
-from webhooks_app.destinations import https
 from webhooks_app.destinations.network import check_endpoint_url
 from webhooks_app.models import Attempt, Delivery
 from webhooks_app.net import guard
@@ -110,7 +109,6 @@ def test_blocked_address_is_never_connected_to(
 ):
     server = serve(answers(reply()))
     configure(STATIC_HOSTS={HOST: ["10.1.2.3"]}, ALLOW_NETWORKS=[])
-    https.reset()
     waiting(endpoint_at(server))
     run_pipeline()
     row = only_attempt()
@@ -128,7 +126,6 @@ def test_dns_failure_is_retried(
 ):
     server = serve(answers(reply()))
     configure(STATIC_HOSTS={})
-    https.reset()
     known = []
 
     def look_up(host: str, timeout: float) -> tuple[str, ...]:
@@ -199,7 +196,6 @@ def test_unresponsive_dns_of_one_tenant_does_not_delay_others(
     """Each response closes its connection, so every event of the healthy tenant needs a DNS lookup."""
     server = serve(answers_once(reply()))
     configure(STATIC_HOSTS={})
-    https.reset()
     limits = {"total_timeout": 4, "connect_timeout": 4}
     silent = [
         EndpointFactory(

@@ -12,7 +12,6 @@ from tests.support.net.receiver import Receiver
 from tests.support.pages import rows
 from tests.support.pages.admin import fields_of, list_url, settings_url
 from webhooks_app.actions.deliveries.attempt import send_test
-from webhooks_app.destinations import https
 from webhooks_app.models import Endpoint
 
 URL, OTHER_URL = "https://one.hooks.test/in", "https://two.hooks.test/in"
@@ -59,9 +58,7 @@ def receiver(settings: Any) -> Iterator[Receiver]:
     with Receiver() as server:
         hosts = {"*.e2e": ["127.0.0.1"]}
         configure(settings, REQUIRE_HTTPS=False, EXTRA_PORTS=[server.port], STATIC_HOSTS=hosts)
-        https.reset()
         yield server
-        https.reset()
 
 
 def configure(settings: Any, **values: Any) -> None:

@@ -11,7 +11,6 @@ from tests.support.brokers.fake_kms import Kms
 from tests.support.pipeline.driving import check_invariants, committed
 from tests.support.pipeline.factories import EndpointFactory, emit_for
 from tests.support.timeouts import TIMEOUT_SECONDS
-from webhooks_app.destinations import https
 from webhooks_app.models import Attempt, Delivery
 from webhooks_app.worker import loop
 from webhooks_app.worker.loop import Worker
@@ -63,9 +62,7 @@ def slow(configure: Callable[..., None]) -> Iterator[tuple[int, Callable[[], Non
         STATIC_HOSTS={"*.test": ["127.0.0.1"]},
         ALLOW_NETWORKS=["127.0.0.0/8"],
     )
-    https.reset()
     yield port, lambda: events.call_soon_threadsafe(respond_to_all)
-    https.reset()
     events.call_soon_threadsafe(events.stop)
     thread.join(TIMEOUT_SECONDS)
     server.close()

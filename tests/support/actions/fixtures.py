@@ -1,13 +1,12 @@
 """Settings and observers for the tests of the actions."""
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import Any
 
 import pytest
 
 from tests.support.actions.receiving import endpoint, receiver
 from webhooks_app.db import key_ranges
-from webhooks_app.destinations import https
 from webhooks_app.pipeline import publisher
 
 __all__ = ["endpoint", "network", "receiver", "wakes"]
@@ -20,16 +19,14 @@ NETWORK = {
 
 
 @pytest.fixture(autouse=True)
-def network(settings: Any) -> Iterator[Callable[..., None]]:
+def network(settings: Any) -> Callable[..., None]:
     """Resolve host names without DNS. Call the fixture's value to override more settings."""
 
     def change(**values: Any) -> None:
         settings.WEBHOOKS = {**settings.WEBHOOKS, **values}
-        https.reset()
 
     change(**NETWORK)
-    yield change
-    https.reset()
+    return change
 
 
 @pytest.fixture

@@ -5,7 +5,6 @@ from collections.abc import Iterator
 from typing import Any
 
 import botocore.session
-import pytest
 
 from scripts.servers.aws import Aws
 from scripts.services import Server
@@ -19,7 +18,6 @@ from tests.support.brokers.conformance import (
     errors,
     send,
 )
-from webhooks_app.destinations import https
 from webhooks_app.destinations.config import Login
 
 KEYS = Login("AKIDEXAMPLE", "hunter2-secret")
@@ -36,13 +34,6 @@ class AwsConformance(Conformance):
     """Shared tests for the AWS services."""
 
     service: str
-
-    @pytest.fixture(autouse=True)
-    def _transport(self) -> Iterator[None]:
-        """Rebuild the transport from each test's settings."""
-        https.reset()
-        yield
-        https.reset()
 
     @classmethod
     def start(cls) -> Server:

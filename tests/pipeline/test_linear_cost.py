@@ -1,6 +1,10 @@
 """The work per delivery does not grow with the size of an installation.
 
 Each case runs at a size and at ten times that size. The work is counted instead of timed.
+
+Tenants, event types and ordering groups have two cases each. In the first, each one has an event, which shows
+quadratic work. The second keeps the number of events fixed, because larger batches share their fixed costs,
+which can hide growth.
 """
 
 from collections import Counter, defaultdict
@@ -14,7 +18,7 @@ from tests.support.pipeline.delays import later
 from tests.support.pipeline.driving import ALIAS, committed, send_group
 from tests.support.pipeline.factories import EndpointFactory, SecretFactory, emit_for
 from tests.support.plugins.table_bloat import empty_tables
-from webhooks_app import emit
+from webhooks_app import emit, emit_many
 from webhooks_app.actions.deliveries.pull import acknowledge, pull_messages
 from webhooks_app.actions.endpoints.pull import build_consumer
 from webhooks_app.models import Delivery, Endpoint, EndpointSecret, EndpointState
@@ -81,9 +85,19 @@ def tenants(size, kind):
     return Workload(endpoints, [{"tenant": name} for name in names])
 
 
+def idle_tenants(size, kind):
+    tenants(size, kind)
+    return Workload(create_endpoints([kind]))
+
+
 def event_types(size, kind):
     names = [f"order.step{number}" for number in range(size)]
     return Workload(create_endpoints([{**kind, "events": names}]), [{"type": name} for name in names])
+
+
+def unused_event_types(size, kind):
+    names = [f"order.step{number}" for number in range(size)]
+    return Workload(create_endpoints([{**kind, "events": [*names, "order.paid"]}]))
 
 
 def filters(size, kind):
@@ -94,6 +108,13 @@ def filters(size, kind):
 def ordering_groups(size, kind):
     endpoints = create_endpoints([{**kind, "ordering": "subject"}])
     return Workload(endpoints, [{"owner": ("order", str(number))} for number in range(size)])
+
+
+def waiting_ordering_groups(size, kind):
+    workload = ordering_groups(size, kind)
+    with transaction.atomic():
+        emit_many({"type": "order.paid", "data": {}, "tenant": "acme", **event} for event in workload.events)
+    return Workload(workload.endpoints, workload.events[:BATCH_SIZE])
 
 
 def waiting_deliveries(size, kind):
@@ -118,9 +139,12 @@ def disabled_endpoints(size, kind):
 SIZES = {
     endpoints_per_event: 20,
     tenants: 20,
+    idle_tenants: 50,
     event_types: 10,
+    unused_event_types: 10,
     filters: 20,
     ordering_groups: 20,
+    waiting_ordering_groups: 100,
     waiting_deliveries: 200,
     delayed_deliveries: 200,
     disabled_endpoints: 50,

@@ -86,6 +86,7 @@ ROWS = {
     "neighbours": Row("neighbours", "latency_with_hanging_endpoints"),
     "crowd": Row("neighbours", "thousands_of_hanging_requests", in_quick=False),
     "fairness": Row("fairness", "latency_during_backlog"),
+    "fairness_limited": Row("fairness", "latency_during_limited_backlog", in_quick=False),
     "ordering": Row("ordering", "ordering_overhead", in_quick=False),
     "gates": Row("gates", "admission_overhead", in_quick=False),
     "filters": Row("filtering", "filter_overhead", in_quick=False),

@@ -7,12 +7,14 @@ from typing import Any
 from bench import filling
 from bench.benchmarks import Run
 from bench.benchmarks.latency import emit_now
-from bench.results import Result, at_most
+from bench.results import Result, at_least, at_most
 from bench.stage import Stage
 from webhooks_app.models import OutboxEntry
 
 BUSY_TENANT, QUIET_TENANT = "many", "few"
 INTERVAL_SECONDS = 0.1
+# With this limit, both sides of a comparison send the backlog at the same rate.
+RATE_LIMIT = {"per_second": 1_000, "burst": 1_000}
 
 
 def latency_during_backlog(run: Run) -> Iterator[Result]:
@@ -27,10 +29,21 @@ def latency_during_backlog(run: Run) -> Iterator[Result]:
     yield Result("fairness", metrics, (at_most("loaded_p95_ms", 500),))
 
 
-def _run_scenario(run: Run, backlog: int, duration: float) -> dict[str, Any]:
+def latency_during_limited_backlog(run: Run) -> Iterator[Result]:
+    """Emit one event every 100 ms while another tenant's backlog is sent at a fixed rate."""
+    scenario = _run_scenario(run, run.size(200_000, 20_000), run.size(20, 3), rate_limit=RATE_LIMIT)
+    keys = ("count", "p50_ms", "p95_ms", "max_ms", "backlog_fanned_out", "backlog_delivered_per_s")
+    targets = at_most("p95_ms", 500), at_least("backlog_delivered_per_s", 0.95 * RATE_LIMIT["per_second"])
+    yield Result("fairness_limited", {key: scenario[key] for key in keys}, targets)
+
+
+def _run_scenario(
+    run: Run, backlog: int, duration: float, *, rate_limit: dict[str, int] | None = None
+) -> dict[str, Any]:
     with run.stage() as stage:
         endpoint = stage.receiver.endpoint
-        filling.add_endpoints([(BUSY_TENANT, endpoint(BUSY_TENANT)), (QUIET_TENANT, endpoint(QUIET_TENANT))])
+        filling.add_endpoints([(BUSY_TENANT, endpoint(BUSY_TENANT))], rate_limit=rate_limit)
+        filling.add_endpoints([(QUIET_TENANT, endpoint(QUIET_TENANT))])
         stage.start_worker()
         filling.commit_events([BUSY_TENANT] * backlog)
         stage.receiver.reset()

@@ -3,7 +3,7 @@
 
 SHELL := /bin/bash
 .DEFAULT_GOAL := help
-.PHONY: help demo test-fast test test-rest test-all browser chaos bench lint matrix docs clean setup
+.PHONY: help demo test-fast test test-rest test-all test-newest browser chaos bench lint matrix docs clean setup
 
 VERSION_CHECK = import sys; sys.exit(sys.version_info < (3, 11))
 PYTHON ?= $(shell for each in python3 python3.14 python3.13 python3.12 python3.11; do \
@@ -24,17 +24,21 @@ test-fast: $(STAMP) ## Test the rules and the delivery pipeline, without servers
 test: $(STAMP) ## Run the everyday tests with PostgreSQL and Redis (ARGS="tests/core -k retry" selects any tests)
 	@$(RUN) -m scripts.test $(ARGS)
 
-test-rest: $(STAMP) ## Run the other tests: brokers, MySQL, host projects, upgrades, slow tests and SQLite
+test-rest: $(STAMP) ## Run the other tests: brokers, web servers, MySQL, host projects, upgrades, slow tests and SQLite
 	@$(RUN) -m scripts.test --rest $(ARGS)
 
 test-all: $(STAMP) ## Run both test and test-rest
 	@$(RUN) -m scripts.test --all $(ARGS)
+
+test-newest: $(STAMP) ## Run test-fast and the admin's tests on the newest Python and Django that install
+	@$(RUN) -m scripts.newest
 
 browser: $(STAMP) ## Test the admin and portal in Chromium (PICTURES=1 updates the screenshots)
 	@$(RUN) -m scripts.test -m browser tests/browser $(ARGS)
 	@$(if $(PICTURES),cp data/browser/howto-*.png docs/howto/pictures/)
 
 chaos: $(STAMP) ## Kill, freeze and restart workers and servers under load (takes about 20 minutes)
+	@$(RUN) -m scripts.services postgresql redis-server rabbitmq-server nats-server
 	@$(RUN) -m scripts.test -m chaos -n 2 --dist loadgroup $(ARGS)
 
 bench: $(STAMP) ## Run the benchmarks and print JSON results (QUICK=1 runs a short subset)

@@ -48,3 +48,11 @@ def signal_ready(**_: Any) -> None:
     """Create the file that signals that the worker is ready."""
     if path := os.environ.get("BENCH_READY"):
         Path(path).touch()
+
+
+@signals.task_received.connect  # type: ignore[untyped-decorator]
+def count_task(**_: Any) -> None:
+    """Append one byte to that file for each task."""
+    if path := os.environ.get("BENCH_READY"):
+        with Path(path).open("ab", buffering=0) as file:
+            file.write(b".")

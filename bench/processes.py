@@ -132,7 +132,37 @@ class Worker(PythonProcess):
     def ready(self) -> bool:
         return self._ready.exists()
 
+    def count_tasks(self) -> int:
+        """Return how many tasks the worker has passed to its pool."""
+        return self._ready.stat().st_size if self._ready.exists() else 0
+
     @property
     def children(self) -> list[int]:
         """The worker's pool processes."""
         return [pid for pid in descendants(self.pid) if pid != self.pid]
+
+
+class StandaloneWorker(Worker):
+    """One `webhooks_run` process."""
+
+    def __init__(self, database_url: str, *, queue: str) -> None:
+        super().__init__(database_url, processes=1)
+        self._queue = queue
+
+    def environment(self) -> Mapping[str, str]:
+        return {
+            **super().environment(),
+            "BENCH_QUEUE": self._queue,
+            "DJANGO_SETTINGS_MODULE": "bench.settings",
+        }
+
+    def command(self) -> Sequence[str]:
+        return [sys.executable, "-m", "django", "webhooks_run", "--skip-checks"]
+
+    def ready(self) -> bool:
+        return "Delivering webhooks" in self.tail()
+
+    @property
+    def children(self) -> list[int]:
+        """The process that does the work."""
+        return [self.pid]

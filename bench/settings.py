@@ -62,6 +62,7 @@ CELERY_WORKER_PREFETCH_MULTIPLIER = 1
 
 WEBHOOKS = {
     "MASTER_KEYS": [base64.b64encode(b"master key for measuring: 32 B..").decode()],
+    "QUEUE": os.environ.get("BENCH_QUEUE", "celery"),
     "TESTING": True,
     "STATIC_HOSTS": {"*.bench": ["127.0.0.1"]},
     "ALLOW_NETWORKS": ["127.0.0.0/8"],

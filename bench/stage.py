@@ -4,13 +4,16 @@ import contextlib
 import itertools
 import os
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Any, Self
 
+from django.conf import settings
 from django.db import connection
+from django.test import override_settings
 
 from bench import filling, profile
-from bench.processes import Relay, Worker
+from bench.compat import PACKAGE
+from bench.processes import Relay, StandaloneWorker, Worker
 from bench.servers import TEMPLATE, Servers
 from bench.usage import Meter
 from webhooks_app import beat_schedule
@@ -21,6 +24,8 @@ TICK_AFTER_SECONDS = 5.0
 STALL_TIMEOUT_SECONDS = 40.0
 POLL_SECONDS = 0.02
 WARM_UP_ROUNDS = 3
+# The QUEUE setting for `webhooks_run`. Earlier revisions can only poll.
+STANDALONE_QUEUE = "notify" if (PACKAGE / "pipeline" / "notifier.py").exists() else "poll"
 _numbers = itertools.count(1)
 
 
@@ -85,12 +90,16 @@ class Stage:
         """Start a worker without warming it up, and make it the worker under measurement."""
         self._worker = self._processes.enter_context(worker)
 
-    def start_worker(self, *, processes: int = 2) -> None:
-        """Start a worker and warm it up with a few small backlogs."""
+    def start_worker(self, *, processes: int = 2, is_standalone: bool = False) -> None:
+        """Start a Celery worker or `webhooks_run`, and warm it up with a few small backlogs."""
         url = self.url
         if self._relay is not None:
             url = url.replace(f":{self.servers.postgres.port}/", f":{self._relay.port}/")
-        self.add_worker(Worker(url, processes=processes))
+        if is_standalone:
+            self._processes.enter_context(use_queue(STANDALONE_QUEUE))
+            self.add_worker(StandaloneWorker(url, queue=STANDALONE_QUEUE))
+        else:
+            self.add_worker(Worker(url, processes=processes))
         warm = self.receiver.endpoint("warm-up")
         filling.add_endpoints([("warm-up", warm)] * 20)
         for _ in range(WARM_UP_ROUNDS):
@@ -187,6 +196,17 @@ def use_database(name: str) -> None:
     """Point Django's connection at another database on the same server."""
     connection.close()
     connection.settings_dict["NAME"] = name
+
+
+@contextlib.contextmanager
+def use_queue(queue: str) -> Iterator[None]:
+    """Change this process's QUEUE setting."""
+    publisher.reset()
+    with override_settings(WEBHOOKS={**settings.WEBHOOKS, "QUEUE": queue}):
+        try:
+            yield
+        finally:
+            publisher.reset()
 
 
 def send_tick() -> None:

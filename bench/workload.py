@@ -8,6 +8,7 @@ import time
 import uuid
 from collections.abc import Iterator
 from dataclasses import dataclass
+from functools import cache
 from typing import Any
 
 TENANTS = 300
@@ -62,14 +63,20 @@ def plan_arrivals(count: int, per_second: float) -> list[tuple[float, int]]:
     return [(second := second + generator.expovariate(per_second), index) for index in indexes]
 
 
-def iter_events(count: int, per_second: float) -> Iterator[tuple[int, dict[str, Any]]]:
-    """Yield the tenant index and the data of each event, at the time of its arrival."""
+def iter_events(arrivals: list[tuple[float, int]], start_at: float) -> Iterator[tuple[int, dict[str, Any]]]:
+    """Yield the tenant index and the data of each event when it arrives. `start_at` is a monotonic time."""
+    payloads = build_payloads()
+    for second, index in arrivals:
+        lines = random.Random(second).choice(payloads)
+        time.sleep(max(0.0, start_at + second - time.monotonic()))
+        yield index, {"t": time.monotonic(), "lines": lines}
+
+
+@cache
+def build_payloads() -> list[list[dict[str, str]]]:
+    """Return the payloads from which the events are drawn."""
     generator = random.Random(2)
-    payloads = [_build_lines(generator) for _ in range(_PAYLOADS)]
-    started = time.monotonic()
-    for second, index in plan_arrivals(count, per_second):
-        time.sleep(max(0.0, started + second - time.monotonic()))
-        yield index, {"t": time.monotonic(), "lines": generator.choice(payloads)}
+    return [_build_lines(generator) for _ in range(_PAYLOADS)]
 
 
 def count_healthy_events(count: int, per_second: float) -> int:

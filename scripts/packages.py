@@ -3,7 +3,40 @@
 import os
 import shutil
 import subprocess
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+
+# Debian's packages ask this script whether they may start their services. The exit code 101 forbids it.
+SERVICE_POLICY = Path("/usr/sbin/policy-rc.d")
+CONFIGURATION = Path("/etc")
+# The links with which systemd and System V init start a service at boot.
+BOOT_LINKS = ("systemd/system/*.wants/*", "rc?.d/S*")
+
+
+def find_boot_links() -> set[Path]:
+    """Return the links that enable the machine's services."""
+    return {link for pattern in BOOT_LINKS for link in CONFIGURATION.glob(pattern)}
+
+
+@contextmanager
+def services_forbidden() -> Iterator[None]:
+    """Keep packages from starting system services, now or at the next boot.
+
+    If the machine has its own policy, that decides whether they start now.
+    """
+    earlier_links = find_boot_links()
+    has_own_policy = os.path.lexists(SERVICE_POLICY)
+    try:
+        if not has_own_policy:
+            SERVICE_POLICY.write_text("#!/bin/sh\nexit 101\n")
+            SERVICE_POLICY.chmod(0o755)
+        yield
+    finally:
+        if not has_own_policy:
+            SERVICE_POLICY.unlink(missing_ok=True)
+        for link in find_boot_links() - earlier_links:
+            link.unlink(missing_ok=True)
 
 
 def install(packages: Sequence[str]) -> bool:
@@ -13,7 +46,12 @@ def install(packages: Sequence[str]) -> bool:
         print(f"missing: {', '.join(packages)}. Install with: sudo {command}", flush=True)
         return False
     print(f"installing with apt-get: {', '.join(packages)}", flush=True)
-    # RUNLEVEL=1 prevents the packages from starting system services. The tests start their own servers.
+    with services_forbidden():  # The tests start their own servers.
+        return _run_apt(packages, command)
+
+
+def _run_apt(packages: Sequence[str], command: str) -> bool:
+    # Without systemd, RUNLEVEL=1 keeps services from starting even if the machine's policy allows them.
     environment = {**os.environ, "DEBIAN_FRONTEND": "noninteractive", "RUNLEVEL": "1"}
     for arguments in (["update"], ["install", "-y", "--no-install-recommends", *packages]):
         result = subprocess.run(

@@ -4,10 +4,11 @@
         postgres.url, redis.url
         redis.freeze(); redis.thaw(); redis.kill(); redis.start()
 
-Run `python -m scripts.services` to see which servers are installed.
+Run `python -m scripts.services` to see which servers are installed. Add package names to install them first.
 """
 
 import shutil
+import sys
 from collections.abc import Sequence
 
 from scripts import packages
@@ -18,7 +19,7 @@ from scripts.servers.mysql import MySQL
 from scripts.servers.nats import Nats
 from scripts.servers.pgbouncer import PgBouncer
 from scripts.servers.postgres import Postgres
-from scripts.servers.processes import Server, ServerError
+from scripts.servers.processes import Server, ServerError, find_daemon
 from scripts.servers.rabbitmq import RabbitMQ
 from scripts.servers.redis import Redis
 
@@ -48,6 +49,10 @@ PACKAGES = {
     "pgbouncer": "PgBouncer",
     "mariadb-server-core": "MariaDB",
     "prometheus": "Prometheus",  # The tests run only its promtool.
+    "nginx": "nginx",
+    "apache2-bin": "Apache",
+    "haproxy": "HAProxy",
+    "squid": "Squid",
 }
 
 
@@ -61,6 +66,10 @@ def missing() -> list[str]:
         "pgbouncer": pgbouncer.find_program(),
         "mariadb-server-core": mariadb.find_program(),
         "prometheus": shutil.which("promtool"),
+        "nginx": find_daemon("nginx"),
+        "apache2-bin": find_daemon("apache2"),
+        "haproxy": find_daemon("haproxy"),
+        "squid": find_daemon("squid"),
     }
     return [package for package, program in programs.items() if program is None]
 
@@ -74,6 +83,7 @@ def install_missing(required: Sequence[str]) -> list[str]:
 
 
 if __name__ == "__main__":
+    install_missing(sys.argv[1:])
     missing_packages = missing()
     for package, title in PACKAGES.items():
         print(f"{title:12} {'missing: apt-get install ' + package if package in missing_packages else 'ok'}")

@@ -3,7 +3,7 @@
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
-__version__ = "0.5.0"
+__version__ = "0.6.0"
 __all__ = [
     "Actor",
     "BroadcastRef",
@@ -28,8 +28,11 @@ __all__ = [
     "event_type",
     "has_subscribers",
     "on_event",
+    "recover_all",
     "remove_tenant",
     "revoke_portal_link",
+    "revoke_portal_links",
+    "withdraw_events",
 ]
 
 if TYPE_CHECKING:
@@ -46,7 +49,8 @@ if TYPE_CHECKING:
     from .event_types import event_type
     from .events import EventRef, aemit, aemit_many, cancel_event, emit, emit_many
     from .pipeline.reporting.listeners import FannedOut, on_event
-    from .portal_links import create_portal_link, revoke_portal_link
+    from .portal_links import create_portal_link, revoke_portal_link, revoke_portal_links
+    from .repairs import recover_all, withdraw_events
     from .subscribers import has_subscribers
     from .tenants import remove_tenant
 
@@ -72,14 +76,17 @@ _MODULE_BY_NAME = {
     "event_type": "event_types",
     "has_subscribers": "subscribers",
     "on_event": "pipeline.reporting.listeners",
+    "recover_all": "repairs",
     "remove_tenant": "tenants",
     "revoke_portal_link": "portal_links",
+    "withdraw_events": "repairs",
+    "revoke_portal_links": "portal_links",
 }
 # The functions that a project calls in `AppConfig.ready()`, and whose modules import the models.
 _CALLED_IN_READY = ("connect_django_webhook_models", "connect_model", "on_event")
 
 
-def __getattr__(name: str) -> Any:
+def _get_attribute(name: str) -> Any:
     """Import a public name on first use, because Django imports this module before models can be loaded."""
     if name == "endpoints":
         return import_module(".endpoints", __name__)
@@ -92,3 +99,8 @@ def __getattr__(name: str) -> Any:
 
 def _import(name: str) -> Any:
     return getattr(import_module(f".{_MODULE_BY_NAME[name]}", __name__), name)
+
+
+# Type checkers would accept any name in a module that has `__getattr__`.
+if not TYPE_CHECKING:
+    __getattr__ = _get_attribute

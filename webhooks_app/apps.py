@@ -1,5 +1,7 @@
 """The Django application configuration."""
 
+import sys
+from collections.abc import Mapping
 from typing import Any
 
 from django.apps import AppConfig
@@ -19,16 +21,35 @@ class WebhooksAppConfig(AppConfig):
 
     def ready(self) -> None:
         """Import the modules that register checks and tasks, and install the database router."""
-        from . import checks, tasks  # noqa: F401
+        from . import checks  # noqa: F401
         from .db import routers
         from .db.mysql.schema import create_tables
+        from .pipeline.publisher import register_queue
         from .scrubbing import protect_error_reports
 
+        if _may_use_celery():
+            from . import tasks  # noqa: F401
+        register_queue("inline", _create_inline_queue)
         protect_error_reports()
         routers.install()
         pre_migrate.connect(_check_rollback, sender=self)
         pre_migrate.connect(create_tables, sender=self)
         self.debug_at_startup = bool(settings.DEBUG)
+
+
+def _may_use_celery() -> bool:
+    """Return whether the project has imported Celery, has settings for it, or has it as its queue."""
+    if "celery" in sys.modules or any(name.startswith("CELERY") for name in dir(settings)):
+        return True
+    # `conf.load()` would cache the settings, which a project can still change after Django's setup.
+    options = getattr(settings, "WEBHOOKS", {})
+    return not isinstance(options, Mapping) or options.get("QUEUE") not in ("inline", "notify", "poll")
+
+
+def _create_inline_queue() -> Any:
+    from .worker.inline import InlineQueue
+
+    return InlineQueue()
 
 
 def _check_rollback(**arguments: Any) -> None:

@@ -15,6 +15,7 @@ from typing import Any, Literal, NamedTuple, TypeAlias, TypedDict, Unpack
 from uuid import UUID
 
 from django.db.models import QuerySet
+from django.utils.functional import Promise
 from django.views.decorators.debug import sensitive_variables
 
 from .actions.access import visible
@@ -107,10 +108,10 @@ class PullEndpoint(NamedTuple):
 class _Options(TypedDict, total=False):
     """The options that `create_endpoint()` and `update()` share. See docs/reference/python.md."""
 
-    description: str | None
+    description: str | Promise | None
     enabled: bool
     external_id: str | int | UUID | None
-    metadata: Mapping[str, str] | None
+    metadata: Mapping[str, str | Promise] | None
     # Send only the events of these users or accounts, as passed to `emit(identity=...)`.
     identity_ids: Collection[Reference] | None
     channels: Collection[Reference] | None
@@ -119,7 +120,7 @@ class _Options(TypedDict, total=False):
     policy: str
     policy_overrides: Mapping[str, Any] | None
     method: Literal["POST", "PUT", "PATCH"]
-    headers: Mapping[str, str] | Sequence[Mapping[str, Any]]
+    headers: Mapping[str, str | Promise] | Sequence[Mapping[str, Any]]
     authentication: Mapping[str, Any] | None
     # The maximum number of concurrent requests to the endpoint.
     max_in_flight: int
@@ -127,6 +128,8 @@ class _Options(TypedDict, total=False):
     rate_limit: Mapping[str, float] | None
     # Send only the newest event of each type and subject: {"quiet_seconds": 30, "max_seconds": 300}.
     debounce: Mapping[str, int] | None
+    # Send several events per request, as a JSON array: {"max_events": 100, "max_seconds": 5}.
+    batch: Mapping[str, int] | None
     format: str
     # "latest" keeps the endpoint on the current payload versions when you publish new versions.
     api_version: str | None
@@ -137,7 +140,7 @@ class _Options(TypedDict, total=False):
     # "snapshot" with other meanings.
     payload_mode: Literal["thin", "snapshot", "fat"]
     # The paths in an event's data that the "snapshot" mode sends, such as ["customer.name"].
-    fields: Sequence[str]
+    fields: Collection[str]
     # Count an event as delivered only after the receiver has confirmed it with a signed receipt.
     receipts: bool
     expires_at: datetime | None
@@ -164,7 +167,7 @@ class UpdateOptions(_Options, total=False):
     url: str
     event_types: Collection[str]
     # The personal fields that the endpoint's owner opts in to receiving, such as ["order.paid:email"].
-    acknowledged_fields: Sequence[str]
+    acknowledged_fields: Collection[str]
     # Allow `url` to change while deliveries are pending, and send those deliveries to the new URL.
     retarget_pending: bool
 
@@ -491,6 +494,9 @@ def _build_action_fields(actor: Actor, options: Mapping[str, Any]) -> dict[str, 
             values[name] = convert(values[name])
     if "event_types" in values:
         values["events"] = values.pop("event_types")
+    for name in ("headers", "metadata"):
+        if isinstance(values.get(name), Mapping):
+            values[name] = {key: to_plain_value(value) for key, value in values[name].items()}
     if isinstance(values.get("headers"), Mapping):
         values["headers"] = [{"name": name, "value": value} for name, value in values["headers"].items()]
     identities = values.get("identity_ids")

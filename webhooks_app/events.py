@@ -16,6 +16,7 @@ from asgiref.sync import sync_to_async
 from django.db import DEFAULT_DB_ALIAS, DatabaseError, InterfaceError, connections, transaction
 from django.db.models import Model
 from django.utils import timezone
+from django.utils.functional import Promise
 
 from .conf import current
 from .db.transactions import UNMIGRATED_MESSAGE, is_missing_schema_error, open_cursor
@@ -44,7 +45,7 @@ def emit(
     tenant: Reference | None = None,
     identity: Reference | None = None,
     owner: Owner | None = None,
-    subject: Reference | None = None,
+    subject: Reference | Promise | None = None,
     event_id: str | int | UUID | None = None,
     occurred_at: datetime | None = None,
     expires_at: datetime | None = None,
@@ -126,7 +127,7 @@ async def aemit(
     tenant: Reference | None = None,
     identity: Reference | None = None,
     owner: Owner | None = None,
-    subject: Reference | None = None,
+    subject: Reference | Promise | None = None,
     event_id: str | int | UUID | None = None,
     occurred_at: datetime | None = None,
     expires_at: datetime | None = None,

@@ -8,23 +8,27 @@ from typing import Literal, cast
 from urllib.parse import urljoin
 
 from django.http import HttpRequest
-from django.urls import NoReverseMatch
 from django.utils.functional import Promise
 from django.views.decorators.debug import sensitive_variables
 
 from . import conf
 from .actions.access.actor import WEBHOOKS_READ
-from .actions.access.portal_links import MAX_LIFETIME_SECONDS, create_link, revoke_link
-from .actions.access.portal_pages import build_link_query
+from .actions.access.portal_links import MAX_LIFETIME_SECONDS, revoke_link, revoke_personal_links
+from .actions.access.portal_pages import create_link_to_page
 from .actions.endpoints import fields
-from .actions.python_caller import SYSTEM_ACTOR, Reference, owner_id, to_plain_value, use_argument_names
+from .actions.python_caller import (
+    SYSTEM_ACTOR,
+    Reference,
+    owner_id,
+    resolve_id_argument,
+    to_plain_value,
+    use_argument_names,
+)
 from .exceptions import ConfigurationError
-from .routing import reverse_url
+from .routing import PORTAL, is_included
 from .scrubbing import protect_error_reports
 
-__all__ = ["PortalLink", "create_portal_link", "revoke_portal_link"]
-
-_ENTRY_URL_NAME = "webhooks_portal:enter"
+__all__ = ["PortalLink", "create_portal_link", "revoke_portal_link", "revoke_portal_links"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,8 +49,9 @@ def create_portal_link(
     expires_in: int = MAX_LIFETIME_SECONDS,
     environment: Literal["live", "test"] = "live",
     request: HttpRequest | None = None,
-    page: str | None = None,
-    account_name: str | None = None,
+    page: str | Promise | None = None,
+    account_name: str | Promise | None = None,
+    user: Reference | EllipsisType = ...,
 ) -> PortalLink:
     """Create a link that opens the portal once, for one tenant or partner.
 
@@ -57,39 +62,45 @@ def create_portal_link(
             link's URL is only a path.
         page: The path of the portal page to open, such as `"deliveries/"`. The default is the endpoint list.
         account_name: The name that the portal shows for the tenant or partner.
+        user: The user who will open the link, or that user's ID. The audit log attributes the link and the
+            changes in its session to this user, and `revoke_portal_links()` can end the session.
 
     Raises:
-        ConfigurationError: The portal is not in the URLconf.
+        ConfigurationError: The portal is not in the URLconf, or URL_ARGUMENTS does not fit its prefix.
         InvalidRequest: An argument is invalid. This includes passing None for `tenant` or `partner`, and
             passing neither argument.
     """
     protect_error_reports()
-    try:
-        reverse_url(_ENTRY_URL_NAME, ["token"], request=request)
-    except NoReverseMatch:
+    if not is_included(PORTAL):
         raise ConfigurationError(
             "The portal is not in the URLconf. "
             'Add path("webhooks/portal/", include("webhooks_app.portal.urls")).'
-        ) from None
+        )
     errors = fields.ErrorCollector()
     errors.check(fields.clean_environment, environment)
-    query = errors.check(build_link_query, _evaluate(page), request)
     errors.raise_if_any()
     site = conf.current().SITE_URL or (request.build_absolute_uri("/") if request else "")
     with use_argument_names():
-        link = create_link(
+        link, path = create_link_to_page(
             replace(SYSTEM_ACTOR, environment=environment),
+            request,
+            page=_evaluate(page),
             tenant_id=owner_id("tenant", tenant),
             partner_id=owner_id("partner", partner),
             permissions=to_plain_value(permissions),
             expires_in=expires_in,
             account_name=_evaluate(account_name),
+            user_id=None if user is ... else _resolve_user_id(user),
         )
-    url = urljoin(site, reverse_url(_ENTRY_URL_NAME, [link.token], request=request)) + (query or "")
-    return PortalLink(link.row.public_id, url, cast(datetime, link.row.expires_at))
+    return PortalLink(link.row.public_id, urljoin(site, path), cast(datetime, link.row.expires_at))
 
 
-def _evaluate(value: str | None) -> str | None:
+def _resolve_user_id(user: Reference) -> str:
+    """Return the user's ID. None becomes "", which is rejected like any other invalid ID."""
+    return resolve_id_argument("user", user) or ""
+
+
+def _evaluate(value: str | Promise | None) -> str | None:
     """Evaluate a lazy string, such as a result of `reverse_lazy()`."""
     return str(value) if isinstance(value, Promise) else value
 
@@ -102,3 +113,13 @@ def revoke_portal_link(link: PortalLink | str) -> None:
     """
     protect_error_reports()
     revoke_link(SYSTEM_ACTOR, link.id if isinstance(link, PortalLink) else link)
+
+
+def revoke_portal_links(*, user: Reference) -> int:
+    """Revoke the links that were created for a user, end their sessions, and return their number.
+
+    Raises:
+        InvalidRequest: `user` is not a saved model instance or a valid ID.
+    """
+    protect_error_reports()
+    return revoke_personal_links(SYSTEM_ACTOR, _resolve_user_id(user))

@@ -1,23 +1,35 @@
 """Celery tasks and worker signals. No task retries, because the retry schedule is in the database.
 
-Celery imports this module in every process, so the worker modules are imported only inside functions.
+Every process of a Celery project imports this module, so only its functions import the worker modules.
 """
 
 import gc
 import logging
 import sys
+import time
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from billiard import get_start_method  # type: ignore[import-untyped]
 from celery import bootsteps, current_app, current_task, shared_task, signals
 from celery.concurrency import prefork
+from celery.worker import strategy
 from django.core.checks import run_checks
 
 from . import conf
 from .liveness import LivenessFile
 from .pipeline import publisher
-from .pipeline.publisher import ALERT, DELIVER, FAN_OUT, MIN_TASKS_PER_CHILD, PRUNE, RUN_JOBS, TICK
+from .pipeline.publisher import (
+    ALERT,
+    DELIVER,
+    FAN_OUT,
+    MIN_INTERVAL_SECONDS,
+    MIN_TASKS_PER_CHILD,
+    PRUNE,
+    RUN_JOBS,
+    TICK,
+)
 from .scrubbing import protect_error_reports
 from .worker.pool import PoolState, create_private_state, create_shared_state, open_shared_state
 from .worker.schedule import SharedTimes
@@ -49,7 +61,55 @@ class _CeleryWorker:
 _worker = _CeleryWorker()
 
 
-@shared_task(name=FAN_OUT, ignore_result=True, acks_late=False)
+class _MergingStrategy:
+    """Passes a task's messages to the pool at the rate of one publisher, however many processes publish.
+
+    Celery creates this in the worker's main process, and calls it for each message. Of the messages that
+    follow one closely, only the last is run, when the interval has passed.
+    """
+
+    def __init__(self, task: Any, app: Any, consumer: Any, **options: Any) -> None:
+        self._consumer = consumer
+        self._run: Callable[..., object] = strategy.default(task, app, consumer, **options)
+        self._last_run_at = 0.0
+        self._waiting: tuple[Any, ...] = ()
+
+    def __call__(self, *arguments: Any) -> None:
+        message, body, ack, _, callbacks = arguments
+        now = time.monotonic()
+        # With a transport that has no event loop, Celery's timer can be a second late.
+        if now >= self._last_run_at + MIN_INTERVAL_SECONDS or self._consumer.hub is None:
+            self._last_run_at = now
+            self._run(*arguments)
+            return
+        if not _is_only_a_wake_up(message):
+            self._run(*arguments)
+            return
+        # A waiting message that was not acknowledged would keep the worker from fetching the next one.
+        ack(logger, self._consumer.connection_errors)
+        self._waiting = (message, body, _ignore, _ignore, callbacks)
+        if now >= self._last_run_at:
+            self._last_run_at += MIN_INTERVAL_SECONDS
+            self._consumer.timer.call_after(self._last_run_at - now, self._run_waiting)
+
+    def _run_waiting(self) -> None:
+        self._run(*self._waiting)
+
+
+def _is_only_a_wake_up(message: Any) -> bool:
+    """Return whether a message has no countdown, callback, chain or chord, which merging would lose."""
+    match message.payload:
+        case [_, _, dict(workflow)]:  # Version 2 of Celery's message protocol.
+            return not (message.headers.get("eta") or any(workflow.values()))
+        case _:
+            return False
+
+
+def _ignore(*_: Any, **__: Any) -> None:
+    pass
+
+
+@shared_task(name=FAN_OUT, ignore_result=True, acks_late=False, Strategy=_MergingStrategy)
 def wake_worker() -> None:
     """Wake this process's worker, which then polls for work."""
     _wake(FAN_OUT)
@@ -104,7 +164,7 @@ def alert() -> None:
         thread.get().request_run()
 
 
-@shared_task(name=RUN_JOBS, ignore_result=True, acks_late=False)
+@shared_task(name=RUN_JOBS, ignore_result=True, acks_late=False, Strategy=_MergingStrategy)
 def run_jobs(*_: Any) -> None:
     """Wake the threads that run jobs and process inbound events."""
     _wake(RUN_JOBS)
@@ -135,15 +195,6 @@ class _WorkerThreads:
             loop.worker(_worker.times).wake()
             if conf.current().TOPIC_SOURCES:
                 topics.threads.get()
-
-
-def _create_inline_queue() -> publisher.Queue:
-    from .worker.inline import InlineQueue
-
-    return InlineQueue()
-
-
-publisher.register_queue("inline", _create_inline_queue)
 
 
 def _avoid_inline_delivery() -> None:

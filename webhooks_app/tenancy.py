@@ -1,15 +1,14 @@
 """Look up a tenant's partner, suspension and retention period, in the models or through the TENANCY class.
 
-A tenant is one of the project's customers, and a partner is a reseller that manages several tenants. The
-instance of the class that the TENANCY setting names is called the backend.
+A tenant is one of the project's customers, and a partner is a reseller that manages several tenants.
 
-A TENANCY class must implement these methods:
+A TENANCY class with these three methods replaces the Tenant model. Its instance is called the backend:
 
     partner_of(tenant_id) -> str | None
     is_suspended(tenant_id, partner_id) -> bool
     retention_days(tenant_id) -> int | None
 
-Two optional methods let staff users see and search for names instead of IDs:
+Two more methods let staff users see and search for names instead of IDs. A class can have only these:
 
     names_of(tenant_ids) -> Mapping[str, str]
     find_tenants(text) -> Iterable[str]
@@ -36,15 +35,38 @@ from .models.endpoint import mark_namesakes
 
 logger = logging.getLogger("webhooks_app.pipeline")
 
+BACKEND_METHODS = ("partner_of", "is_suspended", "retention_days")
+NAMING_METHODS = ("names_of", "find_tenants")
 _BACKEND_ERROR_NOTE = 'Raised by the class in WEBHOOKS["TENANCY"].'
 # The retention period that is used when a tenant's period cannot be looked up. It is so long that none of the
 # tenant's data expires or is deleted.
 UNKNOWN_RETENTION_DAYS = 15_000
 
 
+def has_tenancy_backend() -> bool:
+    """Return whether there is a TENANCY class that does more than name the tenants."""
+    path = current().TENANCY
+    try:
+        return path is not None and not provides_only_names(path)
+    except Exception:  # The class cannot be imported. Asking the backend raises that error again.
+        return True
+
+
+@lru_cache(maxsize=4)
+def provides_only_names(path: str) -> bool:
+    """Return whether the class at `path` names tenants, and has none of the backend's methods."""
+    tenancy_class = import_string(path)
+    has_names = any(hasattr(tenancy_class, method) for method in NAMING_METHODS)
+    return has_names and not any(hasattr(tenancy_class, method) for method in BACKEND_METHODS)
+
+
 def get_tenancy_backend() -> Any:
-    """Return the instance of the TENANCY class, or None if none is configured."""
-    return _create_backend(current().TENANCY)
+    """Return the instance of the TENANCY class, or None if the Tenant model is used instead."""
+    return _create_backend(current().TENANCY) if has_tenancy_backend() else None
+
+
+def _get_naming_method(name: str) -> Any:
+    return getattr(_create_backend(current().TENANCY), name, None)
 
 
 @lru_cache(maxsize=4)
@@ -183,15 +205,16 @@ def load_tenant_names(tenant_ids: Collection[str]) -> Mapping[str, str]:
     if not tenant_ids:
         return {}
     try:
-        method = getattr(get_tenancy_backend(), "names_of", None)
+        method = _get_naming_method("names_of")
         if method is None:
             return {}
         with savepoint_if_atomic(current().DATABASE):
-            names: Mapping[str, str] = method(tenant_ids)
+            names = method(tenant_ids)
+            # The keys can be primary keys, and the names can be lazy translations.
+            return {str(stringify_id(key)): str(name) for key, name in names.items() if name}
     except Exception:
         logger.exception("Could not look up the names of tenants. Their IDs are shown instead.")
         return {}
-    return names
 
 
 def attach_owner_names(endpoints: Iterable[Endpoint]) -> None:
@@ -200,16 +223,24 @@ def attach_owner_names(endpoints: Iterable[Endpoint]) -> None:
     mark_namesakes(rows)
     names = load_tenant_names({row.tenant_id for row in rows if row.tenant_id is not None})
     for row in rows:
-        row.owner_name = str(names.get(row.tenant_id or "") or row.tenant_id or row.partner_id or "")
+        row.owner_name = names.get(row.tenant_id or "") or row.tenant_id or row.partner_id or ""
 
 
 def find_tenants(alias: str, text: str, limit: int) -> list[str]:
     """Search for tenants through the TENANCY class, or else by ID prefix. An empty string matches all."""
-    method = getattr(get_tenancy_backend(), "find_tenants", None)
-    if method is not None:
-        return [str(stringify_id(each)) for each in islice(method(text), limit)]
+    if _get_naming_method("find_tenants") is not None:
+        return find_tenants_by_name(text, limit)
     rows = Tenant.objects.using(alias).filter(pk__istartswith=text).order_by("pk")
     return list(rows.values_list("pk", flat=True)[:limit])
+
+
+def find_tenants_by_name(text: str, limit: int) -> list[str]:
+    """Search for tenants through the TENANCY class. Return an empty list if it has no search."""
+    method = _get_naming_method("find_tenants")
+    found = () if method is None else method(text)
+    if isinstance(found, QuerySet):  # Iterating over it would load all of its rows.
+        found = found[:limit]
+    return [str(stringify_id(tenant_id)) for tenant_id in islice(found, limit)]
 
 
 RetentionLookup = Callable[[str | None], int]
@@ -242,7 +273,7 @@ def load_retention(alias: str, *, keep_on_error: bool = False) -> Retention:
     affected tenant keeps all of its data.
     """
     default = current().RETENTION_DAYS
-    if current().TENANCY is not None:
+    if has_tenancy_backend():
         return Retention(
             lru_cache(maxsize=None)(_resolve_days_or_keep_data if keep_on_error else resolve_retention_days),
             0,

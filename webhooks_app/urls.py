@@ -13,7 +13,8 @@ from django.db import connections, transaction
 from django.http import HttpRequest, HttpResponseBase
 from django.views.decorators.csrf import csrf_exempt
 
-from .api.routes import View, build_patterns
+from .api.routes import build_patterns
+from .routing import View
 
 __all__ = ["app_name", "urlpatterns"]
 

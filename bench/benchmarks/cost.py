@@ -26,12 +26,12 @@ def cpu_at_200_per_second(run: Run) -> Iterator[Result]:
     yield Result("cpu_200_per_s", measure_steady(run, 200, run.size(10, 4)))
 
 
-def measure_steady(run: Run, per_second: int, seconds: int) -> dict[str, Any]:
+def measure_steady(run: Run, per_second: int, seconds: int, *, is_standalone: bool = False) -> dict[str, Any]:
     """Emit at a steady rate to one endpoint, and return the CPU time per event and the latency."""
     events = per_second * seconds
     with run.stage() as stage:
         filling.add_endpoints([(TENANT, stage.receiver.endpoint("fast"))])
-        stage.start_worker()
+        stage.start_worker(is_standalone=is_standalone)
         emit_steadily(stage, per_second, per_second)
         with stage.profiling():
             meter, started = stage.meter(), time.process_time()

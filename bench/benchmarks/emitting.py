@@ -12,10 +12,13 @@ from bench import sample
 from bench.benchmarks import Run
 from bench.models import Order
 from bench.results import Result, at_most
+from bench.stage import STANDALONE_QUEUE, use_queue
 from webhooks_app.events import emit, emit_many
 
 WARM_UP = 50
 OWNERS = 1_000
+# Longer than the time in which a process merges its notifications.
+SPACING_SECONDS = 0.025
 
 
 def emit_overhead(run: Run) -> Iterator[Result]:
@@ -28,6 +31,23 @@ def emit_overhead(run: Run) -> Iterator[Result]:
         at_most("emit_many_cpu_us", 60),
     )
     yield Result("emit", metrics, targets)
+
+
+def notification_overhead(run: Run) -> Iterator[Result]:
+    """Compare an INSERT and `emit()` with and without a notification, singly and in a tight loop."""
+    metrics = {}
+    with run.stage():
+        for name, size, spacing in (("single", 1, SPACING_SECONDS), ("loop", 20, 0.0)):
+            times: dict[str, list[float]] = {"poll": [], STANDALONE_QUEUE: []}
+            for number in range(run.size(300, 60)):
+                for queue, values in times.items():
+                    with use_queue(queue):
+                        _timed(_insert_and_emit, number)
+                        time.sleep(spacing)
+                        values.append(sum(_timed(_insert_and_emit, number)[0] for _ in range(size)) / size)
+            metrics[f"{name}_poll_us"] = round(median(times["poll"]) * 1e6, 1)
+            metrics[f"{name}_ratio"] = round(median(times[STANDALONE_QUEUE]) / median(times["poll"]), 2)
+    yield Result("emit_notify", metrics, (at_most("single_ratio", 1.15), at_most("loop_ratio", 1.15)))
 
 
 def _alternate(rounds: int) -> dict[str, Any]:

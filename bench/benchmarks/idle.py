@@ -32,6 +32,20 @@ def idle_transactions(run: Run) -> Iterator[Result]:
         yield Result(f"idle_{processes}_processes", metrics, (at_most("transactions_per_minute", target),))
 
 
+def idle_standalone_transactions(run: Run) -> Iterator[Result]:
+    """Count one minute of transactions of `webhooks_run`."""
+    with run.stage() as stage:
+        filling.add_endpoints([(TENANT, stage.receiver.endpoint("fast"))])
+        stage.start_worker(is_standalone=True)
+        stage.disconnect()
+        time.sleep(SETTLE_SECONDS)
+        before, _ = _read_counters(stage)
+        time.sleep(60)
+        after, connections = _read_counters(stage)
+    metrics = {"transactions_per_minute": after - before, "connections": connections}
+    yield Result("idle_run", metrics, (at_most("transactions_per_minute", 110),))
+
+
 def _run_beat(seconds: int) -> None:
     entries = [entry for entry in beat_schedule().values() if entry["schedule"] <= seconds]
     for second in range(seconds):

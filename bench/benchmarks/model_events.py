@@ -61,16 +61,12 @@ def _alternate_saves(rounds: int) -> dict[str, Any]:
     values = {"name": "tenant", "placed_at": timezone.now()}
     unconnected = []
     connected = []
-    reloaded = []
     for _ in range(WARM_UP + rounds):
         unconnected.append(_measure(Order(**values).save))
         connected.append(_measure(Invoice(total=Decimal("19.90"), **values).save))
-        # The database converts this total, so the app reads the row again.
-        reloaded.append(_measure(Invoice(total=20, **values).save))
     return {
         "unconnected_save_cpu_us": round(median(unconnected[WARM_UP:]) * 1e6),
         "save_cpu_us": round(median(connected[WARM_UP:]) * 1e6),
-        "reloaded_save_ratio": round(median(reloaded[WARM_UP:]) / median(unconnected[WARM_UP:]), 2),
         "save_ratio": round(median(connected[WARM_UP:]) / median(unconnected[WARM_UP:]), 2),
     }
 

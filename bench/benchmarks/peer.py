@@ -55,9 +55,13 @@ def compare_one_endpoint(run: Run) -> Iterator[Result]:
     """Measure both packages at 20 events per second to one instant receiver."""
     _install_peer()
     seconds = run.size(12, 4)
-    metrics = _combine(measure_steady(run, PER_SECOND, seconds), _peer_steady(run, PER_SECOND * seconds))
+    celery = measure_steady(run, PER_SECOND, seconds)
+    peer = _peer_steady(run, PER_SECOND * seconds)
+    standalone = measure_steady(run, PER_SECOND, seconds, is_standalone=True)
     targets = at_most("p50_ms_ratio", 1.0), at_most("p95_ms_ratio", 1.2)
-    yield Result("django_webhook2_20_per_s", metrics, targets)
+    yield Result("django_webhook2_20_per_s", _combine(celery, peer), targets)
+    targets = at_most("p50_ms_ratio", 0.9), at_most("total_cpu_ms_ratio", 0.9)
+    yield Result("django_webhook2_20_per_s_run", _combine(standalone, peer), targets)
 
 
 def compare_realistic(run: Run) -> Iterator[Result]:
@@ -71,6 +75,8 @@ def compare_realistic(run: Run) -> Iterator[Result]:
         with run.stage() as stage, _start_emitter(stage, LARGE_POOL, str(stage.receiver.tls_port)) as emit:
             peer = measure_workload(run, stage, emit, per_second)
         yield Result(f"django_webhook2_realistic_{per_second}", _combine(app, peer))
+        standalone = measure_app(run, per_second, is_standalone=True)
+        yield Result(f"django_webhook2_realistic_{per_second}_run", _combine(standalone, peer))
 
 
 def _install_peer() -> None:

@@ -1,7 +1,6 @@
 """Latency and CPU time with many tenants and slow receivers. `bench.workload` defines the traffic."""
 
 import os
-import time
 from collections.abc import Callable, Iterator
 from typing import Any
 
@@ -9,6 +8,7 @@ from django.db import transaction
 
 from bench import filling, sample, workload
 from bench.benchmarks import Run
+from bench.emitters import PROCESSES, Emitters
 from bench.results import Result, at_most
 from bench.stage import Stage
 from bench.usage import cpu_per_event
@@ -20,8 +20,12 @@ Emit = Callable[[int, int], float]
 
 
 def at_10_per_second(run: Run) -> Iterator[Result]:
-    """Measure light traffic."""
-    yield Result("realistic_10", measure_app(run, 10))
+    """Measure light traffic with each worker."""
+    celery = measure_app(run, 10)
+    yield Result("realistic_10", celery)
+    metrics = measure_app(run, 10, is_standalone=True)
+    metrics["p50_to_celery_ratio"] = round(metrics["p50_ms"] / celery["p50_ms"], 2)
+    yield Result("realistic_10_run", metrics, (at_most("p50_to_celery_ratio", 1.0),))
 
 
 def at_100_per_second(run: Run) -> Iterator[Result]:
@@ -31,34 +35,50 @@ def at_100_per_second(run: Run) -> Iterator[Result]:
         instant_ms = measure_app(run, 100, is_instant=True)["p50_ms"]
         metrics |= {"instant_p50_ms": instant_ms, "instant_ratio": round(metrics["p50_ms"] / instant_ms, 2)}
     yield Result("realistic_100", metrics, (at_most("instant_ratio", 1.5),))
+    yield Result("realistic_100_run", measure_app(run, 100, is_standalone=True))
+
+
+def compare_emitter_counts(run: Run) -> Iterator[Result]:
+    """Compare a Celery worker's CPU time at 100 events per second from many processes and from one."""
+    metrics = measure_app(run, 100)
+    single = measure_app(run, 100, emitters=1)
+    metrics |= {f"one_emitter_{key}": single[key] for key in ("worker_cpu_ms", "tasks_per_event", "p50_ms")}
+    metrics["worker_cpu_ratio"] = round(metrics["worker_cpu_ms"] / single["worker_cpu_ms"], 2)
+    yield Result("emitters", metrics, (at_most("worker_cpu_ratio", 1.25),))
 
 
 def at_400_per_second(run: Run) -> Iterator[Result]:
     """Measure heavy traffic."""
     yield Result("realistic_400", measure_app(run, 400))
+    yield Result("realistic_400_run", measure_app(run, 400, is_standalone=True))
 
 
-def measure_app(run: Run, per_second: int, *, is_instant: bool = False) -> dict[str, Any]:
+def measure_app(
+    run: Run,
+    per_second: int,
+    *,
+    is_instant: bool = False,
+    is_standalone: bool = False,
+    emitters: int = PROCESSES,
+) -> dict[str, Any]:
     """Run the workload with the app's default limits."""
     os.environ["BENCH_DEFAULT_LIMITS"] = "1"
     customers = workload.list_customers(is_instant=is_instant)
 
-    def emit_events(count: int, per_second: int) -> float:
-        started = time.process_time()
-        for index, data in workload.iter_events(count, per_second):
-            with transaction.atomic():
-                emit(sample.TYPE, data, tenant=customers[index].tenant)
-        return time.process_time() - started
+    def emit_one(index: int, data: dict[str, Any]) -> None:
+        with transaction.atomic():
+            emit(sample.TYPE, data, tenant=customers[index].tenant)
 
     with run.stage() as stage:
         port = stage.receiver.tls_port
         filling.add_endpoints([(customer.tenant, customer.get_url(port)) for customer in customers])
-        stage.start_worker()
+        stage.start_worker(is_standalone=is_standalone)
         # Workers that have run for a while know every endpoint.
         filling.commit_events([customer.tenant for customer in customers])
         stage.wake()
         stage.wait(lambda: stage.receiver.count() >= len(customers), progress=stage.receiver.count)
-        return measure_workload(run, stage, emit_events, per_second)
+        with Emitters(emit_one, emitters) as processes:
+            return measure_workload(run, stage, processes.emit, per_second)
 
 
 def measure_workload(run: Run, stage: Stage, emit_events: Emit, per_second: int) -> dict[str, Any]:
@@ -75,11 +95,13 @@ def measure_workload(run: Run, stage: Stage, emit_events: Emit, per_second: int)
     count = max(per_second * run.size(12, 3), run.size(200, 30))
     with stage.profiling():
         meter = stage.meter()
+        tasks_before = stage.worker.count_tasks()
         emitter_seconds = deliver(count)
         used = meter.used()
     stats = stage.receiver.stats("healthy")
     return {
         **{key: stats[key] for key in ("p50_ms", "p95_ms", "p99_ms")},
         **cpu_per_event(used, emitter_seconds, count),
-        "other_cores": round(used["others"] * per_second / count, 2),
+        "tasks_per_event": round((stage.worker.count_tasks() - tasks_before) / count, 2),
+        "other_cores": round(max(0.0, used["others"] - emitter_seconds) * per_second / count, 2),
     }

@@ -2,13 +2,15 @@
 
 The process registers an endpoint at URL. Then it reads `COUNT PER_SECOND` lines from stdin, emits that many
 events with the JSON object DATA, and prints the CPU seconds that it used. A rate of 0 emits all events in one
-transaction. With TLS_PORT, it uses the endpoints and events of `bench.workload` instead.
+transaction. With TLS_PORT, it uses the endpoints and events of `bench.workload` instead, and emits from
+several processes.
 """
 
 import json
 import sys
 import time
 from collections.abc import Callable
+from contextlib import ExitStack
 from functools import partial
 from typing import Any
 
@@ -17,6 +19,7 @@ from django.core.management import call_command
 from django.db import transaction
 
 from bench import celeryapp, workload  # noqa: F401
+from bench.emitters import Emitters
 from bench.traffic import paced
 
 
@@ -46,37 +49,34 @@ def emit_batch(count: int, data: dict[str, Any], operation: str = "create") -> N
         emit_events([order] * count, operation)
 
 
-def emit_to_one_endpoint(data: dict[str, Any], count: int, per_second: int) -> None:
-    """Emit at a steady rate, or in one transaction if the rate is 0."""
+def emit_to_one_endpoint(data: dict[str, Any], count: int, per_second: int) -> float:
+    """Emit at a steady rate, or in one transaction if the rate is 0. Return the CPU seconds."""
+    started = time.process_time()
     if per_second:
         for _ in paced(count, per_second):
             emit_batch(1, data)
     else:
         emit_batch(count, data)
-
-
-def emit_workload(count: int, per_second: int) -> None:
-    """Emit the realistic workload."""
-    customers = workload.list_customers()
-    for index, data in workload.iter_events(count, per_second):
-        emit_batch(1, data, customers[index].tenant)
+    return time.process_time() - started
 
 
 def main(arguments: list[str]) -> None:
     """Create the tables and the endpoints, then run the commands from stdin."""
     django.setup()
     call_command("migrate", verbosity=0)
-    emit: Callable[[int, int], None] = emit_workload
-    if arguments[0].isdecimal():
-        for customer in workload.list_customers():
-            register_endpoint(customer.get_url(int(arguments[0])), customer.tenant)
-    else:
-        register_endpoint(arguments[0], "create")
-        emit = partial(emit_to_one_endpoint, json.loads(arguments[1]))
-    for line in sys.stdin:
-        started = time.process_time()
-        emit(*map(int, line.split()))
-        print(time.process_time() - started, flush=True)
+    emit: Callable[[int, int], float]
+    with ExitStack() as stack:
+        if arguments[0].isdecimal():
+            customers = workload.list_customers()
+            for customer in customers:
+                register_endpoint(customer.get_url(int(arguments[0])), customer.tenant)
+            emitters = Emitters(lambda index, data: emit_batch(1, data, customers[index].tenant))
+            emit = stack.enter_context(emitters).emit
+        else:
+            register_endpoint(arguments[0], "create")
+            emit = partial(emit_to_one_endpoint, json.loads(arguments[1]))
+        for line in sys.stdin:
+            print(emit(*map(int, line.split())), flush=True)
 
 
 if __name__ == "__main__":

@@ -1,21 +1,19 @@
 """A private PgBouncer."""
 
-import os
-import shutil
 import signal
 from collections.abc import Sequence
 from urllib.parse import urlsplit
 
-from scripts.servers.processes import Server, ServerError
+from scripts.servers.processes import Server, ServerError, find_daemon
 
 
 def find_program() -> str | None:
-    """Return the path of the server. Debian installs it outside an ordinary user's PATH."""
-    return shutil.which("pgbouncer", path=f"{os.environ.get('PATH', os.defpath)}:/usr/sbin")
+    """Return the path of the server."""
+    return find_daemon("pgbouncer")
 
 
 class PgBouncer(Server):
-    """PgBouncer in transaction mode on a free loopback port, in front of the database at `upstream_url`.
+    """PgBouncer on a free loopback port, in front of the database at `upstream_url`.
 
     It uses its server connections in turn, so code that relies on session state fails quickly.
     """
@@ -23,12 +21,13 @@ class PgBouncer(Server):
     name = "pgbouncer"
     stop_signal = signal.SIGKILL  # Recent versions wait for their clients after SIGTERM.
 
-    def __init__(self, upstream_url: str) -> None:
+    def __init__(self, upstream_url: str, *, pool_mode: str = "transaction") -> None:
         program = find_program()
         if program is None:
             raise ServerError("PgBouncer is not installed (package pgbouncer)")
         super().__init__()
         self.program = program
+        self.pool_mode = pool_mode
         self.upstream = urlsplit(upstream_url)
         self.url = f"postgres://{self.upstream.username}@127.0.0.1:{self.port}{self.upstream.path}"
 
@@ -43,7 +42,7 @@ class PgBouncer(Server):
             f"listen_port = {self.port}",
             "unix_socket_dir =",
             "auth_type = any",
-            "pool_mode = transaction",
+            f"pool_mode = {self.pool_mode}",
             "min_pool_size = 3",
             "server_round_robin = 1",
         ]

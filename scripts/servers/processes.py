@@ -43,6 +43,18 @@ def free_port() -> int:
     raise ServerError("no free port on loopback")
 
 
+def find_daemon(name: str) -> str | None:
+    """Return the path of a program that Debian installs outside an ordinary user's PATH."""
+    return shutil.which(name, path=f"{os.environ.get('PATH', os.defpath)}:/usr/sbin")
+
+
+def is_listening(port: int) -> bool:
+    """Return whether a loopback port accepts connections."""
+    with contextlib.suppress(OSError), socket.create_connection(("127.0.0.1", port), timeout=1.0):
+        return True
+    return False
+
+
 def account() -> pwd.struct_passwd | None:
     """Return the unprivileged account that servers run under, or None when we are not root."""
     if os.geteuid() != 0:

@@ -48,3 +48,23 @@ class Redis(Server):
     def flush(self) -> None:
         """Delete all data with FLUSHALL."""
         ask(self.port, b"FLUSHALL\r\n")
+
+
+class Sentinel(Redis):
+    """A Redis Sentinel that monitors the server on a loopback port."""
+
+    name = "sentinel"
+    master_name = "main"
+
+    def __init__(self, master_port: int) -> None:
+        super().__init__()
+        self.master_port = master_port
+        self.url = f"sentinel://127.0.0.1:{self.port}"
+
+    def prepare(self) -> None:
+        config = self.folder / "sentinel.conf"
+        config.write_text(f"sentinel monitor {self.master_name} 127.0.0.1 {self.master_port} 1\n")
+        self._change_owner(config)  # A Sentinel rewrites this file.
+
+    def command(self) -> Sequence[str]:
+        return [self.program, "sentinel.conf", "--sentinel", "--bind", "127.0.0.1", "--port", str(self.port)]

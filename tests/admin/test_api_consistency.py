@@ -59,7 +59,7 @@ def endpoint(values: dict[str, Any], policy: str) -> Endpoint:
 def listed(client: Client) -> str:
     """Return the text of the changelist's only row."""
     page = client.get(list_url("endpoint")).content.decode()
-    [word] = re.findall(r'<span class="wh-pill[^"]*"><svg.*?</svg>(\w+)</span>', page)
+    [word] = re.findall(r'<span class="wh-pill[^"]*"><svg.*?</svg>([\w ]+)</span>', page)
     return str(word)
 
 
@@ -134,6 +134,8 @@ def _word(health: dict[str, Any]) -> str:
         return "Delayed"
     if health["consecutive_failures"]:
         return "Failing"
+    if health["hold_until"]:
+        return "Not ready"
     return "Working" if health["last_success_at"] else "Unconfirmed" if health["last_failure_at"] else "New"
 
 

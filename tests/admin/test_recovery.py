@@ -130,9 +130,9 @@ def test_recovery_presets(boss: Client) -> None:
     page = boss.get(url).content.decode()
     assert "The last delivery to this endpoint failed" not in page
     assert "Recover 1<" in page[page.index("Since the first missed event") : page.index("Last hour")]
-    assert page.count("Recover 1<") == 2, "it occurred an hour ago: the last hour has none"
-    chosen_day = page[page.index("Last 24 hours") :]
-    response = boss.post(url, fields_of(chosen_day[: chosen_day.index("</form>")]), follow=True)
+    assert page.count("Recover 1<") == 1, "the last 24 hours have the same event, and the last hour has none"
+    preset = page[page.index("Since the first missed event") :]
+    response = boss.post(url, fields_of(preset[: preset.index("</form>")]), follow=True)
     assert response.redirect_chain[-1][0] == page_url("job", Job.objects.get().pk)
     started_at = row.occurred_at + timedelta(seconds=5)
     EndpointState.objects.update(consecutive_failures=3, first_failure_at=started_at)

@@ -97,7 +97,7 @@ def test_partner_batch_looks_up_each_tenant_once(
     api: Callable[..., Api], django_assert_max_num_queries: Any
 ) -> None:
     caller, events = api("partner:p"), [{**GOOD, "tenant_id": "a"}, {**GOOD, "tenant_id": "b"}] * 20
-    with django_assert_max_num_queries(15):
+    with django_assert_max_num_queries(17):
         assert len(caller.post("/events/batch", {"events": events}).json()["data"]) == 40
 
 

@@ -165,3 +165,24 @@ def test_credentials_are_reencrypted_and_deleted_with_webhook(mine: Api, path: s
     assert (after.certificates, after.oauth) == (before.certificates, before.oauth)
     assert mine.delete(path).status_code == 204
     assert Endpoint.objects.get(public_id=path.rpartition("/")[2]).authentication is None
+
+
+def test_resource_is_stored_shown_and_used(mine: Api, path: str):
+    oauth = {**OAUTH, "resource": "https://api.hooks.test/"}
+    assert mine.patch(path, {"authentication": {"oauth": oauth}}).status_code == 200
+    assert mine.get(path).json()["authentication"]["oauth"]["resource"] == oauth["resource"]
+    assert config(path).oauth.resource == oauth["resource"]
+
+
+@pytest.mark.parametrize(
+    ("url", "is_unused"), [("rediss://x.hooks.test/orders", True), ("https://x.hooks.test/in", False)]
+)
+def test_oauth_outside_http_causes_a_warning(mine: Api, settings, url, is_unused):
+    settings.WEBHOOKS = {**settings.WEBHOOKS, "DESTINATIONS": ["redis"]}
+    values = {"authentication": {"oauth": OAUTH}}
+    created = mine.post("/webhooks", {"url": url, "events": ["*"], **values}).json()
+    path = f"/webhooks/{created['id']}"
+    removed = mine.patch(path, {"authentication": None}).json()
+    added = mine.patch(path, values).json()
+    has_warning = ["only to HTTP" in " ".join(body.get("warnings", ())) for body in (created, removed, added)]
+    assert has_warning == [is_unused, False, is_unused]

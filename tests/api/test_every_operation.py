@@ -4,6 +4,7 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
+from django.db import connection, transaction
 from django.urls import URLPattern
 
 from tests.api.listing import LISTS
@@ -105,6 +106,18 @@ def test_read_only_key_cannot_write(api: Callable[..., Api], ids: dict[str, str]
     before = rows.snapshot()
     assert send(caller, call, ids).status_code in (200, 403)
     assert rows.snapshot() == before
+
+
+@pytest.mark.pg
+@pytest.mark.parametrize(
+    "call", [call for call in ALL if call.method == "GET" and "export" not in call.path], ids=named
+)
+def test_reads_work_while_the_database_is_read_only(entitled: Api, ids: dict[str, str], call: Call) -> None:
+    """An export is not only a read, because it is audited."""
+    with transaction.atomic(), connection.cursor() as cursor:
+        cursor.execute("SET TRANSACTION READ ONLY")
+        assert send(entitled, call, ids).status_code == 200
+        transaction.set_rollback(True)
 
 
 @pytest.mark.slow

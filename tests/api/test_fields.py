@@ -36,6 +36,7 @@ WEBHOOK = {
     "ordering": "subject",
     "rate_limit": {"per_second": 5, "burst": 10},
     "debounce": {"quiet_seconds": 1, "max_seconds": 3600},
+    "batch": {"max_events": 10, "max_seconds": 5},
 }
 EVENT = {
     "type": "order.paid",

@@ -45,6 +45,8 @@ def test_successful_test_event(mine: Api, monkeypatch: pytest.MonkeyPatch) -> No
         "reply": {"headers": [{"name": "X-A", "value": "1"}], "body": "ok\ufffd"},
         "request": {"body_sha256": "0" * 64, "signature": "v1,x", "target_ip": None},
         "trace_id": None,
+        "batch_id": None,
+        "batch_size": None,
         "next_attempt_at": None,
     }
 

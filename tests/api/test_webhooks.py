@@ -56,6 +56,7 @@ def test_create_with_required_fields(mine: Api) -> None:
         "ordering": "none",
         "rate_limit": None,
         "debounce": None,
+        "batch": None,
         "signing": ["v1"],
         "format": "envelope",
         "source": None,

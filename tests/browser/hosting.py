@@ -36,18 +36,19 @@ class Sites(ThreadingHTTPServer):
         trustme.CA().issue_cert("localhost", "shop.localhost").configure_cert(context)
         self.socket = context.wrap_socket(self.socket, server_side=True, do_handshake_on_connect=False)
 
-    def create_link(self):
-        link = create_link(OPERATOR, tenant_id="acme", permissions=["webhooks:manage"])
+    def create_link(self, tenant_id="acme"):
+        link = create_link(OPERATOR, tenant_id=tenant_id, permissions=["webhooks:manage"])
         return f"{self.portal}/portal/enter/{link.token}/"
 
     def embed(self, attributes="", *, head="", renew=False):
-        """Put a new link on the shop's page. The page counts the `ended` events in `endings`."""
+        """Put a new link on the shop's page. The page counts the events in `endings` and `blocks`."""
         self.page = f"""<!doctype html><html lang="en"><title>Shop</title>
         <meta name="viewport" content="width=device-width, initial-scale=1">{head}
         <script src="{self.portal}/static/webhooks_app/portal.js"></script>
         <body style="margin: 0; font-family: sans-serif"><h1 style="margin: 16px">Shop</h1>
         <webhook-portal id="element" src="{self.links.pop()}" {attributes}></webhook-portal>
-        <script>var portal = document.getElementById("element"), endings = 0;
+        <script>var portal = document.getElementById("element"), endings = 0, blocks = 0;
+        portal.addEventListener("blocked", () => blocks++);
         portal.addEventListener("ended", () => endings++)</script>{RENEW if renew else ""}"""
 
     def handle_error(self, request, client_address):

@@ -186,14 +186,70 @@ def test_deleted_cookie_is_replaced_with_one_new_link(shop):
     shop.return_to_tab()
     shop.page.wait_for_function("endings === 1")
     shop.shows("Security")
-    assert (shop.count_endings(), shop.sites.renewals) == (1, 1)
+    assert (shop.count_endings(), shop.sites.renewals, shop.page.evaluate("blocks")) == (1, 1, 0)
+
+
+def renew(shop, action):
+    """End the session, run the action, and wait until the portal has a new session."""
+    endings = shop.count_endings()
+    ApiKey.objects.update(revoked_at=timezone.now())
+    shop.sites.links.append(shop.sites.create_link())
+    action()
+    shop.page.wait_for_function(f"endings === {endings + 1}")
+    expect(shop.portal.get_by_text("Account: acme")).to_be_visible()
+
+
+def test_renewal_and_reattaching_return_to_the_same_page(shop, scene):
+    scene.webhook("acme", "Order sync")
+    scene.orders("acme", 4711, 4712)
+    shop.open('page="deliveries/"', renew=True)
+    shop.shows("Deliveries")
+    search = shop.portal.get_by_role("searchbox")
+    search.fill("4711")
+    search.press("Enter")
+    expect(shop.portal.get_by_text("order 4712")).to_be_hidden()
+    shop.shows("Deliveries")
+    renew(shop, shop.return_to_tab)
+    expect(search).to_have_value("4711")
+
+    renew(shop, shop.portal.get_by_role("link", name="Endpoints").click)
+    shop.portal.get_by_role("link", name="Order sync").click()
+    shop.shows("Order sync")
+    # A button's address is not a page.
+    renew(shop, shop.portal.get_by_role("button", name="Send test event").click)
+    shop.shows("Order sync")
+    shop.reattach()
+    shop.shows("Order sync")
+    expect(shop.portal.get_by_text("does not exist")).to_be_hidden()
+
+
+@pytest.mark.parametrize(
+    ("is_ended", "tenant_id", "page", "heading"),
+    [
+        (True, "birch", "", "Endpoints"),
+        (True, "acme", "security/", "Security"),
+        (False, "acme", "", "Endpoints"),
+    ],
+)
+def test_link_that_is_not_a_renewal_opens_its_own_page(shop, scene, is_ended, tenant_id, page, heading):
+    scene.webhook("acme", "Order sync")
+    shop.open()
+    shop.portal.get_by_role("link", name="Order sync").click()
+    shop.shows("Order sync")
+    if is_ended:
+        revoke_session()
+        shop.return_to_tab()
+        shop.shows(EXPIRED)
+    link = shop.sites.create_link(tenant_id) + (page and f"?next={page}")
+    shop.page.evaluate("link => portal.setAttribute('src', link)", link)
+    shop.shows(heading)
 
 
 def assert_one_message(shop, cause):
     for _ in range(2):
         shop.shows(NO_COOKIE)
         expect(shop.portal.get_by_role("main")).to_contain_text(cause)
-        assert (shop.count_endings(), shop.sites.renewals) == (0, 0)
+        assert (shop.count_endings(), shop.sites.renewals, shop.page.evaluate("blocks")) == (0, 0, 1)
         shop.reattach()
     shop.shows(NO_COOKIE)
 

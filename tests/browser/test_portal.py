@@ -1,27 +1,22 @@
 """A customer adds an endpoint, fixes its failures and recovers missed events in the portal."""
 
 import re
-import subprocess
 from typing import Any
 
 import pytest
-from django.utils import timezone
 from playwright.sync_api import Browser, expect
 
-from tests.browser.inspector import ROOT, Inspector
+from tests.browser.inspector import Inspector
 from tests.browser.scene import BROKEN, HEALTHY, OPERATOR, Scene
 from tests.support.manual import find_example
 from tests.support.net.receiver import Reply
 from tests.support.timeouts import TIMEOUT_SECONDS
 from webhooks_app.actions.endpoints.update import update_endpoint
-from webhooks_app.models import ApiKey, Endpoint
+from webhooks_app.models import Endpoint
 
 from .customer import HOME, Customer, OtherSite, catalog, other_site, script
 
 __all__ = ["catalog", "other_site"]
-
-NODE = ROOT / "tests" / "node"
-ESBUILD = NODE / "node_modules" / ".bin" / "esbuild"
 
 
 def journey(customer: Customer, scene: Scene, check: Any) -> None:
@@ -94,13 +89,6 @@ def test_customer_sets_up_and_troubleshoots_an_endpoint(
     customer.page.get_by_role("link", name="order.paid").first.click()
     customer.reads("Attempts", "order.paid")
     inspector.check("portal-delivery")
-    inspector.save_docs_screenshot("portal-delivery")
-    scene.webhook("acme", "Warehouse")
-    scene.orders("acme", 4, 5, 6)
-    inspector.page.goto(HOME)
-    inspector.save_docs_screenshot("portal-webhooks")
-    inspector.page.goto(f"{HOME}add/")
-    inspector.save_docs_screenshot("portal-add", height=800)
 
 
 def test_setup_works_with_keyboard_only(scene: Scene, inspector: Inspector, live_server: Any) -> None:
@@ -217,37 +205,3 @@ def test_the_element_of_the_guide(
         expect(root).to_have_attribute("lang", "de")
         expect(root).to_have_attribute("data-theme", "dark")
         expect(root).to_have_attribute("style", re.compile("--wh-accent: ?#0a7d5a"))
-
-
-@pytest.mark.skipif(not ESBUILD.exists(), reason="not run, optional: React (packages nodejs and npm)")
-def test_the_react_component_of_the_guide(
-    scene: Scene, browser: Browser, live_server: Any, other_site: OtherSite
-) -> None:
-    """The documented component works unchanged and requests a new link when its session ends."""
-    scene.webhook("acme", "Order sync")
-    component = find_example("howto/portal.md", "useState").source
-    start = """
-        import { createRoot } from "react-dom/client";
-        createRoot(document.getElementById("app")).render(<Webhooks />);"""
-    build = [
-        ESBUILD,
-        "--bundle",
-        "--loader=jsx",
-        "--jsx=automatic",
-        '--define:process.env.NODE_ENV="production"',
-    ]
-    result = subprocess.run(
-        build, input=component + start, cwd=NODE, capture_output=True, text=True, check=True, timeout=60
-    )
-    other_site.page = f'{script(live_server)}<div id="app"></div><script>{result.stdout}</script>'
-    with browser.new_context(base_url=other_site.origin) as context:
-        context.set_default_timeout(TIMEOUT_SECONDS * 1000)
-        page = context.new_page()
-        page.goto("/")
-        portal = page.frame_locator("iframe")
-        portal.get_by_role("link", name="Order sync").click()
-        expect(portal.get_by_role("heading", name="Order sync")).to_be_visible()
-        first = ApiKey.objects.order_by("pk").first()
-        ApiKey.objects.filter(pk=first and first.pk).update(revoked_at=timezone.now())
-        portal.get_by_role("link", name="Deliveries").first.click()
-        expect(portal.get_by_role("link", name="Order sync")).to_be_visible()

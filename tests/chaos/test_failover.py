@@ -17,6 +17,7 @@ from tests.chaos.replication import ReplicatedPostgres
 from tests.chaos.scenario import Emitter, fields_of, seed
 from tests.e2e.broker import Broker
 from tests.e2e.invariants import check
+from tests.e2e.listening import deliver_one_at_a_time, start_worker, wait_for_listener
 from tests.e2e.settings import ALIAS
 from tests.support.plugins.servers import requires
 
@@ -92,3 +93,18 @@ def test_no_event_is_lost_when_standby_is_promoted(cluster, own_redis, make_stag
     assert not lost
     assert not uncommitted
     check(stage.receiver.posts, committed, endpoints=1)
+
+
+@requires("postgresql")
+def test_worker_listens_to_the_promoted_standby(cluster, own_redis, make_stage):
+    stage = make_stage(Broker(own_redis.url), postgres=cluster.url, QUEUE="notify")
+    stage.endpoint()
+    start_worker(stage)
+    wait_for_listener(stage)
+    events = deliver_one_at_a_time(stage)
+    cluster.promote_standby()
+    connections[ALIAS].close()
+    events += deliver_one_at_a_time(stage)
+    wait_for_listener(stage)
+    events += deliver_one_at_a_time(stage)
+    assert {post.event_id for post in stage.receiver.posts} == set(events)

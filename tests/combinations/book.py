@@ -83,6 +83,7 @@ class Entry:
         offered_at: When a consumer pulled the event without acknowledging it.
         failures: The number of failed attempts since the retry schedule started.
         requeued_after: If a recovery or a replay queued the event, the events that had been sent by then.
+        was_missed_by_choice: The event was missed while the owner had disabled the endpoint.
     """
 
     event: Event
@@ -96,6 +97,7 @@ class Entry:
     failures: int = 0
     was_forwarded: bool = False
     is_superseded: bool = False
+    was_missed_by_choice: bool = False
     requeued_after: set[Event] | None = None
 
     @property
@@ -135,9 +137,18 @@ class Book:
         self.finished = Counter()
         self.letter_book = None
         self.is_enabled = True
+        self.disabled_as_failing_at = None
         self.is_paused = False
         self.failed_at = None
         self._seen = seen
+
+    @property
+    def is_disabled_by_choice(self):
+        return not self.is_enabled and self.disabled_as_failing_at is None
+
+    def enable(self):
+        self.is_enabled = True
+        self.disabled_as_failing_at = None
 
     def select(self, outcome):
         return [entry for entry in self.entries.values() if entry.outcome == outcome]
@@ -154,11 +165,13 @@ class Book:
         return [entry for entry in self.select(MISSED) if entry.event.is_retained(now)]
 
     def select_listed(self, now):
-        """Return the missed entries, and those whose delivery a person has canceled and can still replay."""
+        """Return the missed entries, and those whose delivery a person has canceled."""
         cancelled = [
             entry
             for entry in self.select(WITHDRAWN)
-            if entry.state == CANCELLED and not entry.is_superseded and entry.event.is_available(now)
+            if entry.state == CANCELLED
+            and not (entry.is_superseded or entry.event.is_withdrawn)
+            and now < entry.event.due_at + RETENTION
         ]
         return self.select_missed(now) + cancelled
 
@@ -187,7 +200,7 @@ class Book:
 
     def add(self, event):
         """Apply the fan-out of an event."""
-        entry = self.entries[event.id] = Entry(event)
+        entry = self.entries[event.id] = Entry(event, was_missed_by_choice=self.is_disabled_by_choice)
         if not self.is_enabled:
             return
         entry.state = PENDING
@@ -225,6 +238,7 @@ class Book:
 
     def fail(self, entry, now):
         self.finish(entry, FAILED, now)
+        entry.was_missed_by_choice = self.is_disabled_by_choice
         self.failed_at = now
         if self.letter_book and not entry.was_forwarded and entry.event.is_retained(now):
             entry.was_forwarded = True

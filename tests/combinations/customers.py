@@ -25,6 +25,7 @@ class Hook:
     types: tuple[str, ...] = ALL_TYPES
     ordering: str = "none"
     debounces: bool = False
+    batches: bool = False
     is_pull: bool = False
     dead_letter_to: str | None = None
     is_reliable: bool = False  # Its receiver never fails, and it is never disabled.
@@ -41,14 +42,14 @@ class Hook:
 # Events are ordered only within one outbox, so each tenant uses one. Guests come and go, and take turns.
 OUTBOX_BY_TENANT = {"acme": "default", "books": "second"}
 HOOKS = (
-    Hook("acme-letters", "acme", types=(), is_reliable=True),
-    Hook("acme-latest", "acme", debounces=True),
+    Hook("acme-letters", "acme", types=(), is_reliable=True, batches=True),
+    Hook("acme-latest", "acme", debounces=True, batches=True),
     Hook("acme-fifo", "acme", ordering="fifo", dead_letter_to="acme-letters"),
     Hook("books-letters", "books", types=(), is_reliable=True, is_pull=True),
     Hook("books-latest", "books", ordering="subject", debounces=True, dead_letter_to="books-letters"),
     Hook("books-pull", "books", ordering="subject", is_pull=True),
     Hook("platform-accounts", None, types=("account.*", REMINDER_TYPE, BROADCAST_TYPE), debounces=True),
-    Hook("platform-reminders", None, types=(REMINDER_TYPE,), is_reliable=True),
+    Hook("platform-reminders", None, types=(REMINDER_TYPE,), is_reliable=True, batches=True),
 )
 
 

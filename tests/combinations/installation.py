@@ -1,6 +1,7 @@
 """Operate the app as a project does, in simulated time."""
 
 import gc
+import json
 from contextlib import contextmanager
 from functools import partial
 
@@ -44,6 +45,7 @@ POLICY_OVERRIDES = {
     "retried": [500],
     "auto_disable": False,
 }
+BATCH = {"max_events": 4, "max_seconds": 0}
 DEBOUNCE = {"quiet_seconds": QUIET_PERIOD.seconds, "max_seconds": MAX_DEBOUNCE_WAIT.seconds}
 
 
@@ -68,7 +70,16 @@ class Receiver:
 
     def post(self, request):
         name = request.url.removeprefix("https://").partition(".")[0]
-        return reply(self.respond(name, headers_of(request)["webhook-id"]))
+        body = json.loads(request.body)
+        event_ids = (
+            [event["id"] for event in body] if isinstance(body, list) else [headers_of(request)["webhook-id"]]
+        )
+        if len(event_ids) == 1:
+            return reply(self.respond(name, event_ids[0]))
+        # A rejected batch changes nothing, because its events must be sent again in smaller batches.
+        if name in self.outages or any((name, event_id) in self.rejected for event_id in event_ids):
+            return reply(400)
+        return reply(max(self.respond(name, event_id) for event_id in event_ids))
 
     def respond(self, name, event_id):
         status = 200
@@ -136,6 +147,7 @@ class Installation:
             policy_overrides=POLICY_OVERRIDES,
             ordering=hook.ordering,
             debounce=DEBOUNCE if hook.debounces else None,
+            batch=BATCH if hook.batches else None,
             dead_letter_to=self.ids.get(hook.dead_letter_to),
         )
         self.ids[hook.name] = created.endpoint.public_id

@@ -47,6 +47,7 @@ class Owners:
 
     def repair(self):
         broken = [book for book in self._ledger.books.values() if not self._is_healthy(book)]
+        broken = [book for book in broken if book.disabled_as_failing_at is None]  # Left to the operator.
         if not broken:
             return False
         self._repair(self._random.choice(broken))
@@ -57,7 +58,7 @@ class Owners:
         self._receiver.outages.discard(book.hook.name)
         if not book.is_enabled:
             endpoints.update(public_id, enabled=True)
-            book.is_enabled = True
+            book.enable()
         if book.is_paused:
             endpoints.resume(public_id)
             book.is_paused = False

@@ -7,6 +7,7 @@ from tests.combinations import invariants
 from tests.combinations.book import PENDING
 from tests.combinations.customers import HOOKS, RETENTION, SLOT
 from tests.combinations.ledger import Ledger
+from tests.combinations.operators import Operator
 from tests.combinations.owners import Owners
 from tests.combinations.reports import ReportChecker
 from tests.combinations.shop import Shop
@@ -35,6 +36,7 @@ OWNER_STEPS = {
     "replay_period": 1,
     "cancel_delivery": 1,
 }
+OPERATOR_STEPS = {"withdraw": 2, "disable_as_failing": 1, "recover_everyone": 2}
 # The possible numbers of slots between two steps.
 GAPS = (1, 1, 1, 1, 2, 2, 4, 8, 25, 50)
 # The probability that no worker runs before the next step, which then finds events in the outbox.
@@ -45,7 +47,7 @@ SHORT_RUN = {"seed": 1, "rounds": 2}
 class Simulation:
     """`history` lists the steps so far, for the message of a failure."""
 
-    def __init__(self, installation, seed):
+    def __init__(self, installation, seed, *, operator_steps=OPERATOR_STEPS):
         self.ledger = Ledger(installation.clock.now())
         self.history = []
         self._installation = installation
@@ -55,6 +57,8 @@ class Simulation:
             self.ledger.add_book(hook)
         self._shop = Shop(installation, self.ledger, self._random)
         self._owners = Owners(installation, self.ledger, self._random)
+        self._operator = Operator(installation, self.ledger, self._random)
+        self._operator_steps = operator_steps
         self._counts = invariants.CountChecker(installation, self.ledger)
         self._reports = ReportChecker(installation, self.ledger)
 
@@ -70,8 +74,13 @@ class Simulation:
     def _run_rounds(self, rounds):
         """Shuffle the steps of each round. A step that is not possible yet waits for its next chance."""
         steps = []
+        actors = (
+            (self._shop, SHOP_STEPS),
+            (self._owners, OWNER_STEPS),
+            (self._operator, self._operator_steps),
+        )
         for _ in range(rounds):
-            for actor, counts in ((self._shop, SHOP_STEPS), (self._owners, OWNER_STEPS)):
+            for actor, counts in actors:
                 steps += [getattr(actor, name) for name in Counter(counts).elements()]
             self._random.shuffle(steps)
             while True:

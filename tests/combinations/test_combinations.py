@@ -3,7 +3,7 @@
 import pytest
 
 from tests.combinations.customers import RETENTION
-from tests.combinations.simulation import OWNER_STEPS, SHOP_STEPS, SHORT_RUN, Simulation
+from tests.combinations.simulation import OPERATOR_STEPS, OWNER_STEPS, SHOP_STEPS, SHORT_RUN, Simulation
 from tests.week.customers import OUTBOXES
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=OUTBOXES)
@@ -24,6 +24,9 @@ SITUATIONS = {
     "unavailable for a replay",
     "erased while pending",
     "erased while missed",
+    "withdrawn while pending",
+    "withdrawn while missed",
+    "enabled by the operator",
     "expired",
     "pruned",
     "missed in the admin",
@@ -41,7 +44,7 @@ def run_and_check(installation, seed, rounds):
     simulation.run(rounds)
 
     seen = simulation.ledger.seen
-    assert set(+seen) >= {*SHOP_STEPS, *OWNER_STEPS, *SITUATIONS}
+    assert {*SHOP_STEPS, *OWNER_STEPS, *OPERATOR_STEPS, *SITUATIONS} - set(+seen) == set()
     assert seen["range of counts"] < seen["exact count"] / 2
     assert installation.clock.ahead > 2 * RETENTION
     stored_ids = {row["id"] for row in installation.list("/events")}

@@ -1,4 +1,4 @@
-"""The short run must fail if one of the faults of version 0.4.0 comes back."""
+"""The short run, without the operator's steps, must fail if one of the faults of version 0.4.0 comes back."""
 
 import pytest
 from django.db.models import Q
@@ -17,7 +17,7 @@ pytestmark = [pytest.mark.chaos, pytest.mark.django_db(transaction=True, databas
 def assert_run_fails(installation, match):
     """The run stops at the first step that breaks the rule."""
     with pytest.raises(AssertionError, match=match):
-        Simulation(installation, SHORT_RUN["seed"]).run(SHORT_RUN["rounds"])
+        Simulation(installation, SHORT_RUN["seed"], operator_steps={}).run(SHORT_RUN["rounds"])
 
 
 def test_debouncing_that_mistakes_the_owner_for_the_row(installation, monkeypatch):

@@ -18,7 +18,7 @@ from django.utils import timezone
 import webhooks_app
 from tests.support.net.receiver import Receiver
 
-from . import waiting_work
+from . import event_origins, waiting_work
 from .client import Api, create_key, emit_order
 
 
@@ -63,6 +63,7 @@ VERSION = os.environ["COMPAT_VERSION"]
 # Inbound events, topics and the options of SINCE_0_3 are in the dumps of the other releases.
 IS_COMPLETE = VERSION not in SCENARIOS
 HAS_WAITING_WORK = IS_COMPLETE and VERSION != "0.3.0"
+HAS_EVENT_ORIGINS = HAS_WAITING_WORK and VERSION != "0.4.0"
 
 
 def get_inline() -> Any:
@@ -143,6 +144,8 @@ def fill(receiver: Any) -> dict[str, Any]:
         fill_sources(project.api)
     if HAS_WAITING_WORK:
         waiting = waiting_work.fill_database(project)
+    if HAS_EVENT_ORIGINS:
+        origins = event_origins.fill_database(project)
     receiver.status = 500
     project.act("paused", "pause")
     project.emit("retrying", "recovering", "fifo", "paused")
@@ -161,12 +164,15 @@ def fill(receiver: Any) -> dict[str, Any]:
                 webhooks_app.emit("order.paid", {"customer": "Ann"}, tenant=tenant)
     if HAS_WAITING_WORK:
         waiting_work.fill_outbox()
+    if HAS_EVENT_ORIGINS:
+        event_origins.fill_outbox()
     return {
         "filled_at": timezone.now().isoformat(),
         "key": project.key,
         "posted": posted,
         "endpoints": project.endpoints,
         **({"waiting": waiting} if HAS_WAITING_WORK else {}),
+        **({"origins": origins} if HAS_EVENT_ORIGINS else {}),
     }
 
 

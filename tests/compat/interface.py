@@ -50,6 +50,7 @@ PUBLIC = {
     "webhooks_app.portal.urls": "app_name urlpatterns",
     "webhooks_app.portal_links": None,
     "webhooks_app.receiving": None,
+    "webhooks_app.repairs": None,
     "webhooks_app.signals": None,
     "webhooks_app.sources": None,
     "webhooks_app.sources.topics.base": "Beginning Reader Record Source TopicError",

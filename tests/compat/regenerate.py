@@ -6,7 +6,6 @@ edit the recorded files. Existing database dumps are kept.
 """
 
 import json
-import subprocess
 import sys
 import tempfile
 from pathlib import Path
@@ -14,13 +13,12 @@ from pathlib import Path
 from scripts.servers.postgres import Postgres
 
 from .dumps import dump
-from .releases import DATA, RELEASES, ROOT, run_module, run_steps
+from .releases import DATA, RELEASES, extract_release, run_module, run_steps
 from .scenario.registry import list_steps
 
 
 def record(version: str, source: Path) -> None:
-    command = ["git", "archive", RELEASES[version], "webhooks_app"]
-    subprocess.run(["tar", "-x"], cwd=source, input=subprocess.check_output(command, cwd=ROOT), check=True)
+    extract_release(version, source)
     target = DATA / version
     target.mkdir(parents=True, exist_ok=True)
     interface = run_module("tests.compat.interface", source=source, database_url="sqlite://:memory:")

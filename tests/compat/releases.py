@@ -9,7 +9,19 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[2]
 DATA = Path(__file__).with_name("data")
 # Only `regenerate` needs the commits. The tests read the files in DATA.
-RELEASES = {"0.1.0": "41460cc", "0.2.0": "e010ad8", "0.3.0": "13414478", "0.4.0": "fec54967"}
+RELEASES = {
+    "0.1.0": "41460cc",
+    "0.2.0": "e010ad8",
+    "0.3.0": "13414478",
+    "0.4.0": "fec54967",
+    "0.5.0": "d41e7b73",
+}
+
+
+def extract_release(version: str, directory: Path) -> None:
+    """Copy a release's `webhooks_app` package from the git history to a directory."""
+    archive = subprocess.check_output(["git", "archive", RELEASES[version], "webhooks_app"], cwd=ROOT)
+    subprocess.run(["tar", "-x"], cwd=directory, input=archive, check=True)
 
 
 def environment(**variables: object) -> dict[str, str]:

@@ -23,6 +23,7 @@ DOWNTIME = timedelta(minutes=10)
 WORKER_TIMEOUT = 120
 CASES = [f"{version}/{vendor}" for version in RELEASES for vendor in ("sqlite", "postgresql")]
 since_0_4 = pytest.mark.parametrize("upgrade", CASES[CASES.index("0.4.0/sqlite") :], indirect=True)
+since_0_5 = pytest.mark.parametrize("upgrade", CASES[CASES.index("0.5.0/sqlite") :], indirect=True)
 
 
 @pytest.fixture(scope="module", params=CASES)
@@ -164,11 +165,8 @@ def test_delayed_events_are_sent_unless_they_are_canceled(upgrade):
 
 
 @since_0_4
-def test_debounced_events_are_all_sent_in_order(upgrade):
-    """Version 0.4.0 did not store which row an event is about, so none of its events is superseded."""
-    assert list_names(upgrade, "debounced") == ["newer", "older", "only"]
-    ids = [headers["webhook-id"] for headers, _ in upgrade.requests["debounced"]]
-    assert ids.index("debounced-older") < ids.index("debounced-newer")
+def test_debounced_event_is_superseded(upgrade):
+    assert list_names(upgrade, "debounced") == ["newer", "only"]
 
 
 @since_0_4
@@ -196,3 +194,26 @@ def test_removal_of_a_tenant_finishes(upgrade):
 @since_0_4
 def test_missed_events_are_counted_unless_they_were_dismissed(upgrade):
     assert upgrade.resumed["missed"] == {"missed": 1, "dismissed": 0}
+
+
+@since_0_5
+def test_debouncing_keeps_the_newest_event_of_each_row(upgrade):
+    assert list_names(upgrade, "rows") == ["first-newer", "second-only"]
+
+
+@since_0_5
+def test_row_keeps_its_key(upgrade):
+    entries = [row for row in upgrade.final["outboxentry"] if row["type"] == "group.updated"]
+    keys = {json.loads(bytes(row["body"]))["data"]["name"]: row["row_key"] for row in entries}
+    assert keys["first-upgraded"] == keys["first-newer"] != keys["second-only"]
+
+
+@since_0_5
+def test_tenant_can_cancel_only_the_event_that_it_created(upgrade):
+    assert upgrade.resumed_origins["canceled"] == {"tenant": 200, "platform": 403}
+
+
+@since_0_5
+def test_erased_event_is_not_missed(upgrade):
+    assert [row["subject"] for row in upgrade.before["event"] if row["erased_at"]] == ["erased"]
+    assert upgrade.resumed_origins["missed"] == 1

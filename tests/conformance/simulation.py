@@ -108,8 +108,8 @@ class Simulation:
 
     def send_for_statuses(self, statuses: Iterable[int]) -> dict[int, tuple[str, str]]:
         """Send one event for each response status. Return the resulting state and error by status."""
-        # The 429 comes last because it holds later deliveries.
-        wanted = sorted(statuses, key=lambda status: status == 429)
+        # A 429 holds later deliveries, and so does a 503 that follows a success.
+        wanted = sorted(statuses, key=lambda status: (status == 429, 200 <= status < 300))
         self.consumer.answer(*(reply(f"{status} Odd", b"") for status in wanted))
         created = {each.pk: each for each in self.emit(len(wanted))}
         rows = Attempt.objects.filter(delivery_id__in=created, number=1)

@@ -11,9 +11,12 @@ from django.test import Client
 from tests.conformance.consumer import Consumer
 from tests.conformance.driving import attempts, delivery, emit_event, let_due
 from tests.support.actions.builders import OPERATOR
+from tests.support.api.client import UncheckedApi
+from tests.support.manual import find_example
+from tests.support.pages.admin import fields_of
 from tests.support.pipeline.driving import tick
 from tests.support.pipeline.fixtures import Clock
-from webhooks_app import endpoints
+from webhooks_app import create_endpoint, create_portal_link, endpoints
 from webhooks_app.actions.access.actor import PERMISSIONS
 from webhooks_app.actions.access.api_keys import create_api_key
 from webhooks_app.destinations import extensions, memory
@@ -42,6 +45,17 @@ class Lines(BodyFormat):
     def render(self, event, options):
         heading = f"{options.endpoint.metadata['shop']} {event.type}\n"
         return Content(heading.encode() + event.data, "text/plain")
+
+
+class ShopScheme(Token):
+    name = "shop"
+
+
+class ShopBody(BodyFormat):
+    name = "shop"
+
+    def render(self, event, options):
+        return Content(event.data)
 
 
 class Duplicate(Token):
@@ -157,3 +171,34 @@ def test_failure_within_a_broker_batch(
         tick()
         clock.ahead += timedelta(seconds=3)
     assert sorted(record.body for record in memory.records_in(queue)) == expected
+
+
+@pytest.mark.parametrize("interface", ["python", "api", "portal", "admin"])
+def test_custom_classes_can_be_the_default(interface, product, consumer, emit, admin_client):
+    documented = {}
+    exec(find_example("howto/extensions.md", "default_format").source, {"WEBHOOKS": documented})
+    product(SIGNATURE_SCHEMES=[f"{__name__}.ShopScheme"], BODY_FORMATS=[f"{__name__}.ShopBody"], **documented)
+    assert [message.id for message in run_checks() if message.id.endswith("E009")] == []
+    values = {"url": consumer.url, "events": ["*"], "tenant_id": "a"}
+    if interface == "python":
+        create_endpoint(consumer.url, ["*"], tenant="a")
+    elif interface == "api":
+        key = create_api_key(OPERATOR, scope="tenant", scope_id="a", permissions=PERMISSIONS).key
+        UncheckedApi(key).post("/webhooks", values)
+    else:
+        client = admin_client if interface == "admin" else Client()
+        path = "/admin/webhooks_app/endpoint/add/" if interface == "admin" else "/portal/add/"
+        client.get(create_portal_link(tenant="a", permissions=["webhooks:manage"]).url)
+        client.post(path, fields_of(client.get(path).text, **values))
+    emit({"n": 1}, tenant="a")
+    (request,) = consumer.requests
+    assert request.body == b'{"n":1}'
+    assert request.headers["x-token"].startswith("whsec_")
+    assert "webhook-signature" not in request.headers
+
+
+@pytest.mark.parametrize("defaults", [{"default_format": "line"}, {"default_signing": ["v1", "tokens"]}])
+def test_unknown_default_is_reported(product, defaults):
+    product(**SETTINGS, POLICIES={"shop": {"base": "standard", **defaults}})
+    [message] = [message for message in run_checks() if message.id.endswith("E009")]
+    assert f'WEBHOOKS["POLICIES"]["shop"]["{next(iter(defaults))}"]' in message.msg

@@ -13,12 +13,19 @@ import pytest
 from standardwebhooks import Webhook
 
 from tests.conformance.driving import SECRET
+from tests.support.brokers.pubsub import make_key_file
 from webhooks_app import endpoints, event_types
 from webhooks_app.models import Endpoint, Tenant
 
 pytestmark = pytest.mark.django_db
 HOWTO = Path(__file__).parents[2] / "docs" / "howto"
-EXAMPLE_HOSTS = ("*.example.com", "*.eu-west-1.amazonaws.com", "*.servicebus.windows.net", "hooks.slack.com")
+EXAMPLE_HOSTS = (
+    "*.example.com",
+    "*.eu-west-1.amazonaws.com",
+    "*.servicebus.windows.net",
+    "hooks.slack.com",
+    "*.googleapis.com",
+)
 
 
 def read_examples(page, containing):
@@ -60,9 +67,11 @@ def example_hosts(product):
 @pytest.mark.parametrize(
     "page", ["chat.md", *sorted(f"destinations/{path.name}" for path in HOWTO.glob("destinations/*.md"))]
 )
-def test_endpoints_are_accepted(page, product, apply_settings, example_hosts):
+def test_endpoints_are_accepted(page, product, apply_settings, example_hosts, tmp_path, monkeypatch):
+    (tmp_path / "key.json").write_text(make_key_file())
+    monkeypatch.chdir(tmp_path)
     apply_settings("destinations/aws.md")
-    product(DESTINATIONS=["rabbitmq", "redis", "kafka", "nats", "sqs", "s3"])
+    product(DESTINATIONS=["rabbitmq", "redis", "kafka", "nats", "sqs", "s3", "pubsub"])
     examples = read_examples(page, "endpoints.create(")
     exec("\n".join(examples), {})
     assert Endpoint.objects.filter(tenant_id="acme").count() == len(examples)

@@ -97,6 +97,11 @@ CASES = [
     (VALID, {"debounce": {"quiet_seconds": 30, "max_seconds": 60}}),
     (INVALID, {"debounce": {"quiet_seconds": 0}}),
     (INVALID, {"debounce": {"quiet_seconds": 30, "max_seconds": 29}}),
+    (VALID, {"batch": {"max_events": 100}}),
+    (VALID, {"batch": {"max_events": 1_000, "max_seconds": 0}, "format": "cloudevents"}),
+    (INVALID, {"batch": {"max_events": 1_001}}),
+    (INVALID, {"batch": {"max_events": 100, "max_seconds": 301}}),
+    (INVALID, {"batch": {"max_events": 100}, "format": "raw"}),
     (VALID, {"expires_at": "2099-01-01T12:00:00+02:00"}),
     (INVALID, {"expires_at": "2001-01-01T00:00:00+00:00"}),
     (VALID, {"receipts": True}),
@@ -182,6 +187,8 @@ def type_into_form(name: str, value: Any) -> Values:
             return {"retry_delays": ", ".join(f"{wait}s" for wait in value["waits"])}
         case "debounce":
             return {"debounce": value["quiet_seconds"], "debounce_max": value.get("max_seconds", "")}
+        case "batch":
+            return {"batch": value["max_events"], "batch_seconds": value.get("max_seconds", "")}
         case "headers":
             return {f"header_0_{key}": text for key, text in value[0].items()}
         case "authentication":

@@ -152,9 +152,9 @@ def test_deletion_after_an_expression(tables):
     assert events() == [("updated", 1), ("deleted", 1)]
 
 
-def test_plain_save_is_not_read_again(tables, django_assert_num_queries):
+def test_plain_save_is_read_once(tables, django_assert_num_queries):
     connect(name_and_total)
-    with transaction.atomic(), django_assert_num_queries(2):
+    with transaction.atomic(), django_assert_num_queries(3):
         Order.objects.create(name="a")
 
 

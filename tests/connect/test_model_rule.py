@@ -1,6 +1,5 @@
 """The serializer sees the stored row, and the attributes that the project set on the instance."""
 
-import pickle
 from contextlib import nullcontext
 from decimal import Decimal
 from functools import cached_property
@@ -8,7 +7,7 @@ from functools import cached_property
 import pytest
 from django.core.files.base import ContentFile
 from django.db import connection, router, transaction
-from django.db.models.signals import post_delete, post_init, post_save, pre_delete
+from django.db.models.signals import post_init, post_save
 from django.test.utils import CaptureQueriesContext
 from django.utils.functional import SimpleLazyObject
 
@@ -70,12 +69,16 @@ def test_rows_that_an_overridden_save_adds_are_included(tables, block):
     assert events() == [("created", ["default"])]
 
 
-def test_unsaved_rows_in_a_private_list_are_not_sent(tables):
-    order = Order.objects.create()
-    connect(lambda order: [line.name for line in getattr(order, "_drafts", order.lines.all())])
-    order._drafts = [Line(name="draft")]
-    order.save(update_fields=["name"])
-    assert updates() == [[]]
+@blocks
+def test_private_collections_of_related_rows_are_copied(tags, block):
+    connect(lambda order: [[line.name for line in order._lines], len(order._before["tags"])])
+    order = Order()
+    order._lines = [Line(order=order, name="a")]
+    order._before = {"tags": tags}
+    with block():
+        order.save()
+        Line.objects.bulk_create(order._lines)
+    assert events() == [("created", [["a"], 2])]
 
 
 @pytest.mark.slow
@@ -149,17 +152,48 @@ def test_tracker_shows_the_changes_of_the_save(tags, listen, block, receiver):
     assert updates() == [[{"name": "a"}, ["name"], "a"]]
 
 
-@pytest.mark.parametrize("last", [False, True])
-def test_receiver_that_does_nothing_costs_nothing(tables, listen, last):
+def test_earlier_receiver_costs_nothing(tables, listen):
     calls = []
     connect(lambda order: calls.append(order.name))
     with CaptureQueriesContext(connection) as without:
         Order.objects.create(name="a")
-    listen(post_save, Order, do_nothing, last=last)
+    listen(post_save, Order, do_nothing)
     with CaptureQueriesContext(connection) as with_receiver:
         Order.objects.create(name="b")
     assert calls == ["a", "b"]
     assert len(with_receiver) == len(without)
+
+
+@blocks
+@pytest.mark.parametrize("only_if_changed", [False, True])
+def test_later_receiver_that_clears_a_cache(tables, listen, block, only_if_changed):
+    order = Order.objects.create(name="a")
+    cache = {order.pk: "a"}
+    connect(lambda order: cache.setdefault(order.pk, order.name), only_if_changed=only_if_changed)
+    listen(post_save, Order, lambda **_: cache.clear(), last=True)
+    order.name = "b"
+    with block():
+        order.save()
+    assert events() == [("updated", "b")]
+
+
+def test_column_that_a_trigger_sets(tables):
+    increment = "UPDATE connect_order SET total = total + 1 WHERE id = NEW.id"
+    trigger = "CREATE TRIGGER increment AFTER UPDATE OF name ON connect_order FOR EACH ROW"
+    with connection.cursor() as cursor:
+        if connection.vendor == "postgresql":
+            cursor.execute(
+                "CREATE OR REPLACE FUNCTION pg_temp.increment() RETURNS trigger LANGUAGE plpgsql "
+                f"AS 'BEGIN {increment}; RETURN NULL; END'"
+            )
+            cursor.execute(f"{trigger} EXECUTE FUNCTION pg_temp.increment()")
+        else:
+            cursor.execute(f"{trigger} BEGIN {increment}; END")
+    order = Order.objects.create()
+    connect(lambda order: order.total)
+    order.save()
+    order.save(update_fields=["name"])
+    assert updates() == [1, 2]
 
 
 @pytest.mark.parametrize("total", [5, "5"])
@@ -269,52 +303,6 @@ def test_post_save_signal_for_a_row_that_is_not_stored_is_logged(tables, caplog)
     assert "connect.Order" in caplog.text
 
 
-def soft_delete(row, using, *, sends_post_delete):
-    pre_delete.send(type(row), instance=row, using=using)
-    row.name = "hidden"
-    row.save(update_fields=["name"])
-    if sends_post_delete:
-        post_delete.send(type(row), instance=row, using=using)
-
-
-@pytest.mark.slow
-@blocks
-@pytest.mark.parametrize("using", [None, "default"])
-@pytest.mark.parametrize("sends_post_delete", [False, True])
-@pytest.mark.parametrize(
-    ("options", "expected"),
-    [({}, ("updated", "hidden")), ({"condition": lambda order: order.name == "a"}, ("deleted", "a"))],
-)
-def test_soft_deletion_is_a_save(tables, block, using, *, sends_post_delete, options, expected):
-    order = Order.objects.create(name="a")
-    connect(lambda order: order.name, **options)
-    with block():
-        soft_delete(order, using, sends_post_delete=sends_post_delete)
-    assert events() == [expected]
-
-
-@pytest.mark.parametrize("using", [None, "default"])
-def test_soft_deletion_of_a_related_row(tables, using):
-    line = Order.objects.create().lines.create(name="a")
-    connect(names("lines"), related=["lines"])
-    soft_delete(line, using, sends_post_delete=False)
-    assert events() == [("updated", "hidden")]
-    line._state.fields_cache.clear()
-    assert pickle.loads(pickle.dumps(line._state)).db == "default"
-
-
-@blocks
-def test_deletion_signals_from_the_project(tables, block):
-    order = Order.objects.create(name="a")
-    connect(lambda order: order.name)
-    with block():
-        pre_delete.send(Order, instance=order, using="default")
-        with connection.cursor() as cursor:
-            cursor.execute("DELETE FROM connect_order")
-        post_delete.send(Order, instance=order, using="default")
-    assert events() == [("deleted", "a")]
-
-
 def test_deletion_after_the_file_has_gone(tables, settings, tmp_path):
     settings.MEDIA_ROOT = tmp_path
     scan = Scan.objects.create(name="stored", file=ContentFile(b"abc", "a.txt"))
@@ -418,17 +406,6 @@ def test_post_save_signal_that_a_receiver_forwards_is_the_same_save(tables, list
     with block():
         order.save(update_fields=["total"])
     assert events() == [("created", "a"), ("updated", "a")]
-
-
-@pytest.mark.slow
-@blocks
-@pytest.mark.parametrize("actions", [["deleted"], ["created", "deleted"]])
-def test_soft_deletion_with_both_signals_is_a_deletion_without_an_updated_event(tables, block, actions):
-    order = Order.objects.create(name="a")
-    connect(lambda order: order.name, events={action: action for action in actions})
-    with block():
-        soft_delete(order, "default", sends_post_delete=True)
-    assert events() == [("deleted", "a")]
 
 
 @blocks

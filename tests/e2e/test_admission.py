@@ -148,7 +148,7 @@ def test_two_hundred_concurrent_failures_disable_endpoint_once(make_stage, redis
     stage.receiver.on("a", Reply(500, gate=gate))
     stage.endpoint(max_in_flight=200, policy_overrides={**QUICK, "total_timeout": 20.0})
     stage.rows(
-        """UPDATE webhooks_app_endpointstate SET "window" = 200,
+        """UPDATE webhooks_app_endpointstate SET "window" = 200, consecutive_failures = 1,
         first_failure_at = now() - interval '2 days', failing_from = now() - interval '2 days'"""
     )
     events = stage.emit_many(200)

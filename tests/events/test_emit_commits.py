@@ -88,7 +88,7 @@ def test_wakeup_hook_never_breaks_project_hooks(
 ):
 
     class Broken:
-        def wake(self, task: str) -> None:
+        def wake(self, task: str, alias=None) -> None:
             raise OSError
 
     ran = []

@@ -184,15 +184,40 @@ def test_customer_receives_verified_webhooks(project: NewProject, servers: ExitS
     assert "order.paid" in customer.get(f"{PORTAL}deliveries/").text
 
 
-def test_other_users_cannot_add_endpoints(project: NewProject, servers: ExitStack):
+def test_user_has_a_role_in_each_account(project: NewProject, servers: ExitStack):
     project.shell(
-        CREATE_CUSTOMER.replace(USERNAME, "member").replace("True", "False").replace("Acme", "Birch")
+        CREATE_CUSTOMER.replace(USERNAME, "member").replace('name="Acme"', 'pk=70, name="Birch"')
+        + "Membership.objects.create(user=user, account_id=1)\n"
+        "Account.objects.create(pk=71, name='Cedar')\n"
+        "from webhooks_app import create_portal_link\n"
+        "assert create_portal_link(account).url.startswith('/accounts/70/webhooks/enter/')"
     )
     member = log_in(project, "member")
-    assert "Birch" in member.get(PORTAL).text
+    assert "Birch" in member.get("/accounts/70/webhooks/add/").text
+    assert "Acme" in member.get(PORTAL).text
     member.get(f"{PORTAL}add/", expect=403)
+    member.get("/accounts/71/webhooks/", expect=403)
     project.shell("from shop.models import Membership; Membership.objects.filter(is_admin=False).delete()")
     member.get(PORTAL, expect=403)
+
+
+def test_staff_find_the_customer_by_name_and_its_admins_get_emails(project: NewProject, servers: ExitStack):
+    project.shell(
+        "from django.contrib.auth.models import User\n"
+        f"User.objects.create_superuser('staff', password={PASSWORD!r})\n"
+        f"User.objects.filter(username={USERNAME!r}).update(email='it@example.com')\n"
+        "from shop.models import Account\n"
+        "from webhooks_app import create_endpoint\n"
+        "from webhooks_app.notifications.messages import load_contact\n"
+        "account = Account.objects.get(name='Acme')\n"
+        "endpoint, _ = create_endpoint('http://localhost:9000/', ['invoice.*'], tenant=account)\n"
+        "assert load_contact(endpoint).emails == ['it@example.com']"
+    )
+    staff = Client(project)
+    del staff.headers["Connection"]
+    staff.submit("/admin/login/", {"username": "staff", "password": PASSWORD, "next": "/admin/"})
+    page = staff.get("/admin/webhooks_app/endpoint/customer/?q=acm")
+    assert re.search(r">\s*Acme\s*</a>", page.text)
 
 
 def test_production_settings_pass_the_checks(project: NewProject):

@@ -5,10 +5,12 @@ from pathlib import Path
 
 import psycopg
 import pytest
+from openapi_spec_validator import validate
 
 from scripts.services import Redis
 from tests.support.databases import made
 
+from .clients import Client
 from .host import (
     ALL_EXTRAS,
     CELERY,
@@ -19,7 +21,7 @@ from .host import (
     started,
     tables,
 )
-from .scenarios import CeleryAndSchemaScenarios
+from .scenarios import API, CeleryAndSchemaScenarios
 
 pytestmark = [pytest.mark.hosts, pytest.mark.once]
 
@@ -52,6 +54,9 @@ def host(wheel: Path, postgres_url: str, stack: ExitStack) -> Host:
 class TestOldest(CeleryAndSchemaScenarios):
     def test_second_database_has_none_of_the_app_tables(self, host: Host):
         assert tables(host.environment["ANALYTICS_URL"]) == {"django_migrations", "shop_order"}
+
+    def test_openapi_document_is_valid(self, host: Host):
+        validate(Client(host).get(f"{API}/openapi.json").json())
 
     def test_every_module_imports_from_the_wheel(self, host: Host):
         location = host.shell(

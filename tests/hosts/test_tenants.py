@@ -52,3 +52,14 @@ class TestTenants(Scenarios):
                 "from webhooks_app.db.transactions import statement_timeout\n"
                 "with statement_timeout('default', 0.2): connection.cursor().execute('SELECT pg_sleep(60)')"
             )
+
+    def test_notifications_arrive_with_psycopg2(self, host: Host):
+        received = host.shell(
+            "from django.db import connection, transaction\n"
+            "from webhooks_app import emit\n"
+            "from webhooks_app.db.notify import Subscription\n"
+            "subscription = Subscription(connection.copy(), 'webhooks_app')\n"
+            "with transaction.atomic(): emit('order.paid', {'item': 'notified'})\n"
+            "print(*subscription.receive(10))"
+        )
+        assert "webhooks_app.fan_out" in received

@@ -9,6 +9,7 @@ from tests.support import manual
 from tests.support.manual import find_example, read_examples
 
 PAGES = [
+    "howto/batches.md",
     "howto/broadcast.md",
     "howto/dead-letters.md",
     "howto/delay-and-debounce.md",

@@ -3,13 +3,22 @@
 import json
 import subprocess
 import sys
+from contextlib import nullcontext
 
 import pytest
+from django.contrib.auth.models import User
 from django.core import serializers
+from django.db import transaction
+from django.db.models import Count
 from django.db.models.signals import post_save, pre_save
+from django.utils import timezone, translation
+from rest_framework import serializers as drf
 
+from tests.support.connect.model_events import connect, events
 from tests.support.manual import DOCS, read_examples
 from tests.support.pipeline.factories import EndpointFactory
+from webhooks_app import defer_model_events, event_types
+from webhooks_app.exceptions import InvalidEvent
 
 PROGRAM = """
 import json, sys, django
@@ -59,12 +68,12 @@ def test_first_example_works_in_a_new_project(tmp_path):
     command = [sys.executable, "-c", PROGRAM, str(tmp_path)]
     result = subprocess.run(command, cwd=DOCS.parent, capture_output=True, text=True, check=False)
     assert result.returncode == 0, result.stderr
-    events = [
+    sent = [
         (event["type"], event["tenant_id"], event["sequence"], event["data"])
         for event in json.loads(result.stdout)
     ]
     order = {"id": 1, "status": "open", "total": "5.00"}
-    assert events == [
+    assert sent == [
         ("order.created", "7", 1, {**order, "lines": []}),
         ("order.updated", "7", 2, {**order, "lines": [1]}),
         ("order.deleted", "7", 3, {**order, "lines": [1]}),
@@ -98,3 +107,52 @@ def test_receiver_emits_for_raw_saves(connected, run_example, shop, customer, de
     request.addfinalizer(lambda: post_save.disconnect(example.emit_raw_save, shop.Order))
     assert save_raw("open") == [("order.created", "open")]
     assert save_raw("paid") == [("order.updated", "open"), ("order.updated", "paid")]
+
+
+@pytest.mark.parametrize(("block", "expected"), [(transaction.atomic, [1, 2, 2]), (defer_model_events, [2])])
+def test_lines_that_save_their_order(connected, shop, customer, deliver, block, expected):
+    with block():
+        order = shop.Order.objects.create(customer=customer)
+        for sku in ("pen", "ink"):
+            order.lines.create(sku=sku)
+            order.save()
+    assert [len(data["lines"]) for _, data in deliver()] == expected
+
+
+def test_reloaded_annotations_are_current(shop, customer, run_example):
+    shop.Order.objects.create(customer=customer)
+    example = run_example("howto/model-events.md", "def serialize_summary")
+    connect(example.serialize_summary, shop.Order, related=["lines"])
+    order = shop.Order.objects.annotate(line_count=Count("lines")).get()
+    with transaction.atomic():
+        order.save()
+        order.lines.create(sku="pen")
+    assert events() == [("updated", {"id": order.pk, "line_count": 1})]
+
+
+def test_data_does_not_depend_on_the_editor(shop, customer, run_example):
+    class OrderWithLabels(run_example("howto/model-events.md", "# shop/serializers.py").OrderSerializer):
+        def to_representation(self, order):
+            joined = drf.DateTimeField().to_representation(order.customer.date_joined)
+            return {"label": str(User._meta.verbose_name), "zone": joined[-1]}
+
+    example = run_example("howto/model-events.md", "def serialize_order")
+    example.OrderSerializer = OrderWithLabels
+    connect(example.serialize_order, shop.Order)
+    with translation.override("de"), timezone.override("Europe/Berlin"):
+        shop.Order.objects.create(customer=customer)
+    assert events() == [("created", {"label": "user", "zone": "Z"})]
+
+
+@pytest.mark.parametrize("has_remedy", [False, True])
+def test_schema_accepts_a_retired_choice(shop, customer, run_example, settings, monkeypatch, has_remedy):
+    monkeypatch.setattr(event_types, "_types", {})
+    settings.WEBHOOKS = {**settings.WEBHOOKS, "VALIDATE_EVENTS": "error"}
+    shop.Order._meta.get_field("status").choices = [("open", "Open")]
+    serializer = run_example("howto/model-events.md", "# shop/serializers.py").OrderSerializer
+    if has_remedy:
+        serializer = run_example("howto/model-events.md", "class OrderEventSerializer").OrderEventSerializer
+    connect(serializer, shop.Order, register_types=True)
+    with nullcontext() if has_remedy else pytest.raises(InvalidEvent, match="status"):
+        shop.Order.objects.create(customer=customer, status="retired")
+    assert len(events()) == has_remedy

@@ -3,6 +3,7 @@
 import re
 
 import pytest
+from django.contrib.auth.signals import user_logged_out
 from django.core import mail
 from django.template import Context, Template
 from django.test import Client, RequestFactory
@@ -11,6 +12,7 @@ from tests.support.manual import read_examples
 from tests.support.pipeline.factories import EndpointFactory, emit_for
 from tests.support.pipeline.receiver import reply
 from webhooks_app import create_endpoint, endpoints
+from webhooks_app.models import AuditEntry
 from webhooks_app.notifications.incidents import send_owner_emails
 
 pytestmark = pytest.mark.django_db(transaction=True)
@@ -78,9 +80,16 @@ def test_site_layout_and_theme_are_used(run_example, logged_in, settings, tmp_pa
     assert re.search(r"style-src [^;]*'unsafe-inline'", response["Content-Security-Policy"])
 
 
-def test_link_opens_the_portal_without_a_login(run_example, logged_in, customer, client):
-    run_example("howto/portal.md", "def portal_link")
+@pytest.fixture
+def _link_view(run_example):
+    views = run_example("howto/portal.md", "def portal_link")
     run_example("howto/portal.md", "import portal_link")
+    yield
+    user_logged_out.disconnect(views.end_portal_sessions)
+
+
+@pytest.mark.usefixtures("_link_view")
+def test_link_opens_the_portal_without_a_login(run_example, logged_in, customer, client):
     run_example("howto/portal.md", "PORTAL_ORIGINS")
     EndpointFactory(tenant_id=str(customer.pk), description="Order sync")
     assert client.post("/portal-link").status_code == 403
@@ -90,6 +99,16 @@ def test_link_opens_the_portal_without_a_login(run_example, logged_in, customer,
     assert "Order sync" in response.text
     assert "Add endpoint" in response.text
     assert re.search(r"frame-ancestors [^;]*https://app.example.com", response["Content-Security-Policy"])
+
+
+@pytest.mark.usefixtures("_link_view")
+def test_logout_ends_the_links_session(logged_in, customer, client):
+    assert client.get(logged_in.post("/portal-link").json()["link"], follow=True).status_code == 200
+    assert AuditEntry.objects.filter(actor_kind="user", actor_id=str(customer.pk)).exists()
+    Client().logout()
+    assert client.get(HOME).status_code == 200
+    logged_in.logout()
+    assert "Your link has expired" in client.get(HOME).text
 
 
 @pytest.mark.parametrize("body_format", ["envelope", "raw", "cloudevents", "cloudevents-binary"])

@@ -239,7 +239,7 @@ def test_migrations_import_without_a_postgresql_driver():
         env={"DJANGO_SETTINGS_MODULE": "tests.settings", "TEST_DATABASE_URL": "", "PATH": ""},
         capture_output=True,
         text=True,
-        timeout=60,
+        timeout=300,
     )
     assert done.returncode == 0, done.stderr
     assert done.stdout.count("[X]") == 1

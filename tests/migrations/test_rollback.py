@@ -7,15 +7,19 @@ from typing import Any
 
 import psycopg
 import pytest
+from django.apps import apps
 from django.core.management import CommandError, call_command
 from django.db import connection, connections
 from django.db.migrations.executor import MigrationExecutor
 
 from tests.migrations.rows import insert
+from tests.support.brokers.pubsub import TOPIC_URL, make_key_file
 from tests.support.databases import ALIAS, APP, Database
 from tests.support.timeouts import TIMEOUT_SECONDS
 from tests.support.waiting import wait_for
 from webhooks_app import broadcast, endpoints
+from webhooks_app.destinations import Broker
+from webhooks_app.migrations._in_use import FINDERS, Tables
 from webhooks_app.models import Endpoint, InboundEvent, OutboxEntry
 from webhooks_app.pipeline.emitting.broadcasts import BROADCAST_TYPE
 
@@ -53,13 +57,13 @@ def resolve(reference: object) -> str:
 
 @pytest.fixture
 def project(db: None, settings: Any) -> None:
-    hosts = ("hooks.customer.com", "hooks.slack.com", "sqs.eu-west-1.amazonaws.com")
+    hosts = ("hooks.customer.com", "hooks.slack.com", "sqs.eu-west-1.amazonaws.com", "pubsub.googleapis.com")
     settings.WEBHOOKS = {
         **settings.WEBHOOKS,
         "STATIC_HOSTS": dict.fromkeys(hosts, ("127.0.0.1",)),
         "ALLOW_NETWORKS": ["127.0.0.0/8"],
         "MAX_ENDPOINTS": 100,
-        "DESTINATIONS": ["redis", "sqs"],
+        "DESTINATIONS": ["pubsub", "redis", "sqs"],
         "SECRET_RESOLVER": f"{__name__}.resolve",
         "AWS_PRINCIPAL_ARN": "arn:aws:iam::210987654321:role/sender",
     }
@@ -107,6 +111,37 @@ def test_format_that_0_3_lacks_stops_a_rollback(project: None):
     message = read_refusal("0038")
     assert_reported(message, {"a format that 0.3.0": new})
     assert known not in message
+
+
+def test_batching_endpoint_stops_a_rollback(project: None):
+    other = create()
+    batching = create(batch={"max_events": 10})
+    message = read_refusal("0047")
+    assert_reported(message, {"`batch`": batching})
+    assert other not in message
+
+
+def test_pubsub_endpoint_stops_a_rollback(project: None, settings: Any):
+    other = create(QUEUE)
+    pubsub = create(TOPIC_URL, authentication={"login": {"password": make_key_file()}})
+    # The setting may already have been changed for the earlier release.
+    settings.WEBHOOKS = {**settings.WEBHOOKS, "DESTINATIONS": ["sqs"]}
+    message = read_refusal("0047")
+    assert_reported(message, {"Pub/Sub": pubsub})
+    assert other not in message
+
+
+class OwnPubSub(Broker):
+    kind = "pubsub"
+    ports = {"pubsub": 443}
+
+
+def test_projects_own_pubsub_destination_keeps_its_logins_and_can_be_rolled_back(
+    project: None, settings: Any
+):
+    settings.WEBHOOKS = {**settings.WEBHOOKS, "DESTINATIONS": [f"{__name__}.OwnPubSub"]}
+    create(TOPIC_URL, authentication={"login": {"password": "a token"}})
+    assert not any(use.ids for use in FINDERS["0048_repair_jobs"](Tables(apps, connection)))
 
 
 def test_unfinished_broadcast_stops_a_rollback(project: None):

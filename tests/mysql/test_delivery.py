@@ -2,15 +2,17 @@
 
 from collections import Counter
 from datetime import timedelta
+from io import StringIO
 
 import pytest
+from django.core.management import call_command
 from django.db import transaction
 from django.utils import timezone
 
 from tests.support.actions.builders import OPERATOR
 from tests.support.pipeline.driving import run_pipeline
 from tests.support.pipeline.factories import EndpointFactory, emit_for
-from webhooks_app import broadcast, cancel_event, emit, emit_many, remove_tenant
+from webhooks_app import broadcast, cancel_event, emit, emit_many, remove_tenant, withdraw_events
 from webhooks_app.actions.retention.erase import erase
 from webhooks_app.actions.retention.erase_outbox import release_entries
 from webhooks_app.actions.retention.prune import prune
@@ -56,6 +58,29 @@ def test_seq_increases_within_a_subject_that_several_sequences_share(receiver):
         emit_for(endpoint, using=SHOP, **options)
         run_pipeline()
     assert [event["seq"] for event in sent(receiver, endpoint)] == ["1", "2", "3", "4"]
+
+
+def test_withdrawal_does_not_wait_for_an_emitting_transaction(receiver):
+    endpoint = EndpointFactory()
+    since = timezone.now()
+    with atomic():
+        for event_type in ("card.deleted", "Card.deleted"):
+            emit(event_type, {}, tenant=endpoint.tenant_id, using=SHOP)
+    with other_transaction() as call:
+        call(emit, "card.deleted", {}, tenant="other", using=SHOP)
+        assert withdraw_events("card.*", since=since).job.done == 1
+    run_pipeline()
+    assert [event["type"] for event in sent(receiver, endpoint)] == ["Card.deleted"]
+
+
+def test_new_owners_start_above_the_floor_after_a_restore():
+    def emit_for_order(order_id):
+        with atomic():
+            return emit("order.paid", {}, tenant="acme", owner=("order", order_id), using=SHOP).sequence
+
+    emit_for_order("old")
+    call_command("webhooks_advance_sequences", by=10, stdout=StringIO())
+    assert [emit_for_order(name) for name in ("old", "new", "new")] == [12, 11, 12]
 
 
 def test_payload_filter_reads_the_body(receiver):

@@ -5,11 +5,12 @@ import ssl
 import pytest
 from h2.config import H2Configuration
 from h2.connection import H2Connection
+from h2.errors import ErrorCodes
 from h2.events import DataReceived, RequestReceived, StreamEnded
 from h2.exceptions import ProtocolError
 
 from tests.support.net.sending import HOST, LONG_TIMEOUT, LOOPBACK, SHORT_TIMEOUT, only_curl, request_to
-from tests.support.net.servers import Connection
+from tests.support.net.servers import OK, Connection, answers, breaks, hangs
 from webhooks_app.core.addresses.ssrf import Rules
 from webhooks_app.core.states import AttemptResult
 from webhooks_app.net import curl
@@ -120,3 +121,47 @@ def test_errors_are_classified(http2, transport_to, response, error):
     seconds = SHORT_TIMEOUT if error == "timeout" else LONG_TIMEOUT
     result = transport_to(server, body_timeout=0.3).post(request_to(server, total_timeout=seconds))
     assert result.error == error, result
+
+
+@pytest.fixture
+def declines(serve, authority):
+    """Start a receiver that resets each HTTP/2 stream with a code, and has another behavior for HTTP/1.1."""
+
+    def start(code, over_http1):
+        context = authority.context(HOST)
+        context.set_alpn_protocols(["h2", "http/1.1"])
+        over_http2 = speaks_http2(lambda h2, stream, _: h2.reset_stream(stream, code))
+
+        def behave(connection):
+            is_http2 = connection.socket.selected_alpn_protocol() == "h2"
+            (over_http2 if is_http2 else over_http1)(connection)
+
+        return serve(behave, context=context)
+
+    return start
+
+
+@only_curl
+@pytest.mark.parametrize("code", [ErrorCodes.REFUSED_STREAM, ErrorCodes.HTTP_1_1_REQUIRED])
+def test_declined_request_is_repeated_over_http1(declines, transport_to, dns, code):
+    dns.answers[HOST] = [("127.0.0.1",), ("10.0.0.1",)]  # The repeat must use the validated address.
+    server = declines(code, answers(OK))
+    transport = transport_to(server)
+    assert [transport.post(request_to(server)).error for _ in range(3)] == [""] * 3
+    assert (server.connections, len(server.requests)) == (2, 4)
+
+
+@only_curl
+@pytest.mark.parametrize(("over_http1", "error"), [(breaks(), "reset"), (hangs, "timeout")])
+def test_declined_request_is_repeated_once_within_its_deadline(declines, transport_to, over_http1, error):
+    server = declines(ErrorCodes.REFUSED_STREAM, over_http1)
+    seconds = 2 * SHORT_TIMEOUT if error == "timeout" else LONG_TIMEOUT
+    result = transport_to(server).post(request_to(server, total_timeout=seconds))
+    assert (result.error, server.connections) == (error, 2)
+
+
+@only_curl
+def test_request_that_may_have_been_processed_is_not_repeated(declines, transport_to):
+    server = declines(ErrorCodes.INTERNAL_ERROR, answers(OK))
+    assert transport_to(server).post(request_to(server)).error == "reset"
+    assert len(server.requests) == 1

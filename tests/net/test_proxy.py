@@ -2,6 +2,7 @@
 
 import socket
 import threading
+import time
 
 import pytest
 
@@ -111,3 +112,32 @@ def test_probe_is_postponed_if_no_thread_can_start(monkeypatch: pytest.MonkeyPat
     proxy = proxies.Proxy("http://127.0.0.1:1")
     proxy.schedule_probe()
     assert not proxy.is_unresponsive
+
+
+def test_name_of_the_proxy_is_resolved_by_the_system(through, dns):
+    _, receiver, transport = through(relay, url="http://localhost:{}")
+    assert transport.post(request_to(receiver)).ok
+    assert dns.asked == [HOST]
+
+
+def test_lookup_of_the_proxy_has_a_deadline(monkeypatch):
+    gate = threading.Event()
+    monkeypatch.setattr(socket, "getaddrinfo", lambda *_, **__: gate.wait(LONG_TIMEOUT) and [])
+    with pytest.raises(ProxyUnavailable):
+        proxies.Proxy("http://silent:3128").connect(["127.0.0.1"], 443, until=time.monotonic() + 0.05)
+    gate.set()
+
+
+@pytest.mark.parametrize(("status", "count"), [("503 Service Unavailable", 4), ("403 Forbidden", 1)])
+def test_each_address_is_tried_once_if_the_proxy_cannot_reach_it(through, dns, status, count):
+    dns.answers[HOST] = [("::1", "127.0.0.1", "127.0.0.2", "127.0.0.3")]
+    proxy, receiver, transport = through(answers(reply(status)))
+    assert transport.post(request_to(receiver)).detail == f"proxy_{status[:3]}"
+    targets = [head.split()[1] for head, _ in proxy.requests if head.startswith(b"CONNECT")]
+    assert len(targets) == len(set(targets)) == count
+    assert not any(target.startswith(b"[") for target in targets[:3]), "IPv6 comes last"
+
+
+def test_any_address_of_the_preferred_family_can_be_first():
+    addresses = ("::1", "127.0.0.1", "127.0.0.2")
+    assert {proxies.order_addresses(addresses)[0] for _ in range(64)} == set(addresses[1:])

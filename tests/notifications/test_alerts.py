@@ -50,8 +50,16 @@ def test_endpoints_of_one_customer_share_an_alert(
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("tenant_id", ["2", "0b9f3c1e-7a52-4d6b-9c3e-5f1a2b3c4d5e"])
+def test_customer_without_a_name_is_called_a_customer(receiver, pass_by, tenant_id):
+    webhooks(1, receiver, tenant_id=tenant_id)
+    pass_by(20, step=5)
+    assert mail.outbox[0].subject == f"Customer {tenant_id}'s server returned 500 Internal Server Error."
+
+
+@pytest.mark.slow
 def test_widespread_outage_sends_few_messages(receiver: Receiver, pass_by: Callable[..., None]) -> None:
-    """This simulates an outage of the sender's own network."""
+    """This simulates an outage of a hosting provider."""
     for number in range(6):
         webhooks(1, receiver, tenant_id=f"customer-{number}")
         pass_by(2)

@@ -20,6 +20,7 @@ from tests.support.api.rows import subscription
 from tests.support.commands import run
 from tests.support.timeouts import TIMEOUT_SECONDS
 from webhooks_app.actions.endpoints.lifecycle import disable
+from webhooks_app.conf.definition import Settings
 from webhooks_app.db import transactions
 from webhooks_app.ids import new_id
 from webhooks_app.models import (
@@ -474,7 +475,7 @@ def test_unreadable_outbox_does_not_hide_the_quarantined_events_of_another(monke
     def fail(*_):
         raise OperationalError
 
-    monkeypatch.setattr(flow, "get_aliases", lambda: ["second", "default"])
+    monkeypatch.setattr(Settings, "database_aliases", ("second", "default"))
     make_event()
     OutboxEntry.objects.update(dispatched_at=None, set_aside_at=timezone.now())
     with connections["second"].execute_wrapper(fail):

@@ -13,6 +13,9 @@ from dataclasses import dataclass, field
 import pytest
 from django.db import connection, transaction
 
+from tests.support.connect.fixtures import _reset_process_state, tables
+from tests.support.connect.model_events import connect, events
+from tests.support.connect.models import Line, Order
 from tests.support.pipeline.counting import count_work
 from tests.support.pipeline.delays import later
 from tests.support.pipeline.driving import ALIAS, committed, send_group
@@ -28,6 +31,8 @@ from webhooks_app.pipeline.sending.in_flight import prepare_sending
 from webhooks_app.pipeline.sending.send import ConfigCache
 from webhooks_app.worker import inline
 from webhooks_app.worker.polling import poll_database
+
+__all__ = ["_reset_process_state", "tables"]
 
 pytestmark = [pytest.mark.pg, committed]
 
@@ -226,3 +231,25 @@ def test_work_per_delivery_does_not_grow(build_workload, deliver, receiver, conf
         if large[stage, name] > cost * MAX_GROWTH + (EXTRA_ROWS if name == "rows" else 0)
     }
     assert growth == {}
+
+
+@pytest.mark.parametrize("wrap", [list, lambda rows: {"sheets": [rows]}])
+@pytest.mark.parametrize("options", [{}, {"tenant": "order.name", "only_if_changed": True}])
+@pytest.mark.parametrize("is_own", [False, True])
+def test_work_per_save_does_not_grow_with_attributes(tables, wrap, options, is_own):
+    order = Order.objects.create(name="acme")
+    connect(lambda line: line.name, Line, **options)
+    Line.objects.create(order=order)
+    costs = []
+    for size in (0, 100, 1_000, 10_000):
+        line = Line(order=order)
+        holder = line if is_own else order
+        holder.rows = wrap([dict.fromkeys("abcdefghij", number) for number in range(size)])
+        costs.append(work := Counter())
+        with count_work(work):
+            line.save()
+    empty, small, *larger = costs
+    assert len(events()) == 5
+    assert small["lines"] < empty["lines"] * 4
+    assert all(work["lines"] <= empty["lines"] * MAX_GROWTH for work in larger)
+    assert {work["statements"] for work in costs} == {empty["statements"]}

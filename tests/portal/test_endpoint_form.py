@@ -158,6 +158,8 @@ def test_oauth_and_certificates_are_edited_independently(editor: Editor) -> None
         **before,
         "oauth": {**before["oauth"], "scope": "a b", "auth_method": "client_secret_post"},
     }
+    assert editor.save(oauth_resource="urn:api").authentication["oauth"]["resource"] == "urn:api"
+    assert editor.save(oauth_scope="a").authentication["oauth"]["resource"] == "urn:api"
     assert summary_links(editor.edit(oauth_token_url=OTHER_URL)) == ["oauth_client_secret"]
     assert editor.save(auth_method="", client_certificate="", ca_certificates="").authentication is None
 

@@ -67,3 +67,13 @@ def test_empty_selection_is_rejected_together_with_the_url(portal):
 def test_staff_can_add_an_endpoint_for_dead_letters_only(admin_client):
     Editor(admin_client, is_admin=True).add(events_typed="")
     assert Endpoint.objects.get().events == []
+
+
+def test_examples_are_shown_inside_the_form(portal):
+    event_type("order.refunded", example={"reason": "<damaged>"})
+    event_type("user.secret", permission="users:read", example={"hint": "first pet"})
+    page = portal.client.get("/portal/add/").text
+    form = page[page.index('id="events"') : page.rindex("</form>")]
+    assert "&lt;damaged&gt;" in form
+    assert "first pet" not in page
+    assert "/portal/events/" not in form

@@ -6,9 +6,10 @@ from typing import Any
 import pytest
 from django.test import Client
 from django.utils import translation
+from django.utils.translation import trans_real
 
 from tests.support.api import rows
-from tests.support.pages.portal import ROOT, Enter, all_states, paths
+from tests.support.pages.portal import ROOT, Enter, all_states, paths, text_of
 from webhooks_app import event_types
 from webhooks_app.event_types import event_type
 
@@ -160,3 +161,35 @@ def test_local_url_gets_advice_for_customers(
     assert "DEV_RECEIVERS" not in page
     assert "enable DEV_RECEIVERS" in caplog.text
     assert_errors_are_translated(jo, f"{ROOT}add/", values, "url")
+
+
+@pytest.mark.parametrize("code", ["fr", "he", "pt-br"])
+def test_language_without_a_catalog_is_not_mixed_with_english(visitor, code):
+    """Django's own catalogs translate words such as "Search", and the names of months."""
+    jo = visitor("jo@acme")
+    endpoint, *_ = all_states()
+    for path in (f"{ROOT}deliveries/", f"{ROOT}{endpoint.public_id}/settings/", f"{ROOT}whk_missing/"):
+        with translation.override(code):
+            page = text_of(jo.get(path))
+            assert translation.get_language() == code
+        assert page == text_of(jo.get(path))
+
+
+def test_layout_keeps_the_sites_language(visitor, settings, tmp_path):
+    folder = tmp_path / "webhooks_app" / "portal"
+    folder.mkdir(parents=True)
+    (folder / "layout.html").write_text('{% load i18n %}{% translate "Search" %}{{ portal.content }}')
+    settings.TEMPLATES = [{**settings.TEMPLATES[0], "DIRS": [tmp_path]}]
+    rows.delivery(rows.endpoint("acme"))
+    with translation.override("fr"):
+        page = visitor("jo@acme").get(f"{ROOT}deliveries/").text
+    assert page.startswith("Rechercher")
+    assert page.count("Rechercher") == 1
+
+
+def test_projects_own_catalog_is_used(visitor, monkeypatch):
+    """The catalog need not translate the message that names its language."""
+    with translation.override("fr"):
+        catalog = trans_real.catalog()._catalog._catalogs[0]
+        monkeypatch.setitem(catalog, "All times are in %(zone)s.", "Fuseau horaire : %(zone)s.")
+        assert "Fuseau horaire : UTC." in visitor("jo@acme").get(ROOT).text

@@ -8,7 +8,7 @@ from django.urls import reverse_lazy, set_script_prefix
 
 from tests.support.api import rows
 from webhooks_app import create_portal_link
-from webhooks_app.actions.access.portal_pages import PAGE_NAMES, resolve_page
+from webhooks_app.actions.access.portal_pages import PAGE_NAMES
 from webhooks_app.exceptions import InvalidRequest
 from webhooks_app.models import ApiKey
 from webhooks_app.portal.urls import urlpatterns
@@ -78,7 +78,10 @@ def test_page_grants_no_access(visitor):
 def test_site_under_a_script_prefix():
     set_script_prefix("/shop/")
     try:
-        assert resolve_page("events") == resolve_page("/shop/portal/events/") == "/shop/portal/events/"
+        for page in ("events", "/shop/portal/events/"):
+            url = create_portal_link("acme", page=page).url
+            assert url.startswith("/shop/portal/enter/")
+            assert Client().get(url.removeprefix("/shop"))["Location"] == "/shop/portal/events/"
     finally:
         set_script_prefix("/")
 

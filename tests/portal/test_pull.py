@@ -20,6 +20,8 @@ from webhooks_app.actions.endpoints.pull import find_token_endpoint
 from webhooks_app.models import Attempt, Delivery, Endpoint, EndpointState
 from webhooks_app.worker import inline
 
+from .browsing import read_forms
+
 
 @pytest.fixture(autouse=True)
 def _pull_endpoints(settings, _resolver):
@@ -39,11 +41,29 @@ def send(count):
 
 def test_option_is_hidden_unless_the_project_opts_in(visitor, settings):
     customer = visitor("jo@acme")
-    assert "?pull=1" in customer.get("/portal/add/").text
+    assert "Add a pull endpoint" in customer.get("/portal/add/").text
     settings.WEBHOOKS = {**settings.WEBHOOKS, "PULL_ENDPOINTS": False}
     page = customer.get("/portal/add/?pull=1").text
     assert "pull endpoint" not in page
     assert 'name="url"' in page
+
+
+@pytest.mark.parametrize("query", ["", "?pull=1"])
+@pytest.mark.parametrize("url", ["/portal/add/", "/admin/webhooks_app/endpoint/add/"])
+def test_switching_the_kind_of_endpoint_keeps_the_input(visitor, admin_client, url, query):
+    client = admin_client if "admin" in url else visitor("jo@acme")
+    typed = {"url": "https://x.hooks.test/in", "description": "Order sync", "events": ["*"]}
+    page = client.post(url + query, {**typed, "tenant_id": "acme", "switch_to": "pull"})
+    assert page.context["form"].is_pull
+    assert not page.context["form"].errors
+    [*_, back] = (form for form in read_forms(page.text, url) if form.values.get("switch_to") == "url")
+    page = client.post(url + query, back.values)
+    assert not Endpoint.objects.exists()
+
+    # Pressing Enter activates the first button.
+    first, *_ = (form for form in read_forms(page.text, url) if "description" in form.values)
+    client.post(url + query, first.values)
+    assert Endpoint.objects.values("tenant_id", *typed).get() == {**typed, "tenant_id": "acme"}
 
 
 def test_customer_manages_a_pull_endpoint(visitor):

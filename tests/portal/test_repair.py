@@ -2,99 +2,36 @@
 
 import re
 from datetime import timedelta
-from html import unescape
 
 import pytest
-from django.db import transaction
 from django.utils import timezone
 
+from tests.portal.repairing import (
+    backdate,
+    create,
+    fail,
+    follow,
+    list_received,
+    miss,
+    portal,
+    press,
+    send,
+    work,
+)
 from tests.support.actions.fixtures import network
 from tests.support.actions.receiving import receiver
-from tests.support.pages.admin import fields_of, list_url, page_url
+from tests.support.pages.admin import fields_of, list_url, missed_url, page_url, verb_url
 from tests.support.pages.portal import text_of
 from tests.support.pages.rows import OPERATOR
-from webhooks_app import create_endpoint, emit, endpoints
+from webhooks_app import endpoints
 from webhooks_app.actions.deliveries.attempt import resend
 from webhooks_app.actions.endpoints.lifecycle import disable, enable
-from webhooks_app.models import Delivery, Endpoint, Event, Job
+from webhooks_app.models import Delivery, Job
 from webhooks_app.worker import inline
 
-__all__ = ["network", "receiver"]
+__all__ = ["create", "network", "portal", "receiver"]
 
 CUSTOMER_PAGE = "/admin/webhooks_app/endpoint/customer/?tenant=acme"
-
-
-@pytest.fixture
-def portal(visitor):
-    return visitor("jo@acme")
-
-
-@pytest.fixture
-def create(db, receiver, network):
-    network(REQUIRE_HTTPS=False, EXTRA_PORTS=[receiver.port])
-
-    def run(**options):
-        url = f"http://hooks.customer.com:{receiver.port}/in"
-        overrides = {"waits": [8 * 3600]}
-        return create_endpoint(
-            url, ["order.*"], tenant="acme", policy_overrides=overrides, **options
-        ).endpoint
-
-    return run
-
-
-def send(count, **options):
-    with transaction.atomic():
-        ids = [emit("order.paid", {}, tenant="acme", **options).id for _ in range(count)]
-    inline.run()
-    return ids
-
-
-def work():
-    inline.run_jobs()
-    inline.run()
-
-
-def fail(receiver, count, **options):
-    """Emit events whose first attempt fails, then fix the receiver."""
-    receiver.status = 500
-    ids = send(count, **options)
-    receiver.status = 200
-    return ids
-
-
-def miss(endpoint, count):
-    disable(OPERATOR, endpoint)
-    ids = send(count)
-    enable(OPERATOR, endpoint)
-    return ids
-
-
-def backdate(age):
-    """Make the endpoint and its events older."""
-    at = timezone.now() - age
-    Endpoint.objects.update(created_at=at - timedelta(days=1))
-    Event.objects.update(occurred_at=at)
-    Delivery.objects.update(occurred_at=at)
-
-
-def press(client, page, label):
-    """Submit the form of the first button with this label, and return the next page."""
-    form = next(
-        form for form in re.findall("(?s)<form.*?</form>", page.text) if re.search(f">{label} ?<", form)
-    )
-    action = re.search(r'action="([^"]*)"', form)
-    return client.post(action[1] if action else page.wsgi_request.path, fields_of(form), follow=True)
-
-
-def follow(client, page, label):
-    return client.get(unescape(re.search(rf'href="([^"]*)"[^>]*>{label}\b', page.text)[1]))
-
-
-def list_received(receiver):
-    """Return the IDs of the events that the receiver accepted, except tests."""
-    orders = {post.event_id for post in receiver.posts if b"order.paid" in post.body}
-    return sorted(event_id for _, event_id in receiver.accepted if event_id in orders)
 
 
 @pytest.mark.slow
@@ -282,3 +219,43 @@ def test_test_event_is_found_by_the_ids_that_the_receiver_logged(create, receive
         assert "View test event" not in visitor("jo@birch").get("/portal/deliveries/", {"q": text}).text
         page = follow(admin_client, admin_client.get(list_url("delivery"), {"q": text}), "View test event")
         assert page.context["original"].public_id == attempt.public_id
+
+
+def test_offer_counts_the_events_behind_an_ordered_retry(create, receiver, portal, admin_client):
+    endpoint = create(ordering="fifo")
+    fail(receiver, 4)
+    counts = "1 event is waiting for a later retry. 3 other events are pending."
+    text = text_of(portal.post(f"/portal/{endpoint.public_id}/test/", follow=True))
+    assert f"{counts} This endpoint receives events in order" in text
+    assert "is ready" not in text
+    assert counts in text_of(admin_client.get(page_url("endpoint", endpoint.pk)))
+
+
+def test_each_recover_button_sends_different_events(create, receiver, portal, admin_client):
+    endpoint = create()
+    fail(receiver, 2)
+    backdate(timedelta(hours=5))
+    fail(receiver, 1)
+    endpoints.test(endpoint)
+    for page in (
+        portal.get(f"/portal/{endpoint.public_id}/recover/"),
+        admin_client.get(verb_url(endpoint.pk, "recover")),
+    ):
+        assert sorted(re.findall(r"Recover (\d+)", text_of(page))) == ["1", "3"]
+        assert re.search(r'wh-main">Recover 3\b', page.text)
+
+
+def test_lists_name_an_event_by_its_owner(create, receiver, portal, admin_client):
+    endpoint = create()
+    disable(OPERATOR, endpoint)
+    send(1, owner=("order", 159))
+    enable(OPERATOR, endpoint)
+    settings_path = f"/portal/{endpoint.public_id}/settings/"
+    for page in (
+        portal.get(f"/portal/{endpoint.public_id}/missed/"),
+        portal.post(settings_path, fields_of(portal.get(settings_path).text, preview_filter="1")),
+        admin_client.get(CUSTOMER_PAGE),
+        admin_client.get(missed_url(endpoint.pk)),
+        admin_client.get(list_url("event")),
+    ):
+        assert "order.paid order/159" in text_of(page), page.wsgi_request.path

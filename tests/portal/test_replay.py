@@ -51,7 +51,8 @@ def test_portal_replays_the_counted_events_once(visitor: Visitor, endpoint: Endp
     add_delivery(endpoint)
     confirmation = dict(re.findall(r'name="(\w+)" value="([^"]*)"', page))
     assert visitor("jo@acme!").post(url, confirmation).status_code == 403
-    assert visitor("jo@birch").post(url, confirmation).status_code == 404
+    assert visitor("jo@birch").post(url, confirmation).status_code == 403
+    assert visitor("jo@birch").post(url, {**confirmation, "webhooks_account": ""}).status_code == 404
     assert client.post(url, confirmation).status_code == 302
     assert count_pending() == 4
     assert "already been submitted" in client.post(url, confirmation).text

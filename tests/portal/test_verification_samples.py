@@ -22,7 +22,7 @@ from webhooks_app.core.signing import SCHEMES
 from webhooks_app.models import Endpoint
 from webhooks_app.worker import inline
 
-from .editing import Editor, configure, portal, receiver, sent_headers
+from .editing import Editor, configure, create, portal, receiver, sent_headers
 
 __all__ = ["portal", "receiver"]
 
@@ -75,6 +75,28 @@ class Main {
 }
 SAMPLE""",
     ),
+}
+
+
+# Programs that pass BODY, which repeats an event, to a sample for batches and print each handled ID.
+BATCH_PROGRAMS = {
+    "JavaScript": "SAMPLE\nawait receiveBatch(BODY, new Set(), (event) => console.log(event.id));",
+    "Ruby": 'SAMPLE\nreceive_batch(BODY, []) { |event| puts event["id"] }',
+    "PHP": '<?php\nSAMPLE\n$ids = [];\nreceiveBatch(BODY, $ids, fn ($event) => print($event["id"] . " "));',
+    "Go": """package main
+SAMPLE
+func main() {
+    ReceiveBatch([]byte(BODY), map[string]bool{}, func(event Event) error { println(event.ID); return nil })
+}""",
+    # Java has no JSON parser, so its sample takes parsed events.
+    "Java": """IMPORTS
+class Main {
+    public static void main(String[] args) {
+        List<Map<String, Object>> events = List.of(Map.of("id", "a"), Map.of("id", "b"), Map.of("id", "a"));
+        Batches.receive(events, new java.util.HashSet<>(), event -> System.out.println(event.get("id")));
+    }
+}
+SAMPLE""",
 }
 
 
@@ -143,8 +165,26 @@ def test_samples_in_other_languages(portal, receiver, tmp_path_factory, language
         pytest.skip(f"not run, optional: samples in {language}")
     key, code, request = rotate_and_send(portal, receiver, scheme, language)
     pairs = "|".join(part for header in request.headers.items() for part in header)
-    imports = "".join(re.findall(r"(?m)^import .*;\n", code))
     literals = {"BODY": request.body.decode(), "KEY": key, "PAIRS": pairs}
+    assert run_sample(tmp_path_factory, command, name, program, code, literals) == ["true", "false"]
+
+
+@pytest.mark.once
+@pytest.mark.parametrize("language", BATCH_PROGRAMS)
+def test_batch_samples_handle_each_event_once(portal, tmp_path_factory, language):
+    command, name, _ = (["node"], "sample.mjs", "") if language == "JavaScript" else PROGRAMS[language]
+    if shutil.which(command[0]) is None:
+        pytest.skip(f"not run, optional: samples in {language}")
+    create(batch={"max_events": 100})
+    samples = portal.client.get("/portal/security/").text.partition("<h3>Batches<")[2]
+    code = read_blocks(samples.partition(f"<summary>{language}<")[2])[0]
+    literals = {"BODY": json.dumps([{"id": key, "type": "order.paid", "data": {"n": 1}} for key in "aba"])}
+    assert run_sample(tmp_path_factory, command, name, BATCH_PROGRAMS[language], code, literals) == ["a", "b"]
+
+
+def run_sample(tmp_path_factory, command, name, program, code, literals):
+    """Run a program that contains a sample, and return the words that it prints."""
+    imports = "".join(re.findall(r"(?m)^import .*;\n", code))
     values = {mark: json.dumps(value, ensure_ascii=False) for mark, value in literals.items()}
     values |= {"IMPORTS": imports, "SAMPLE": code.replace(imports, "")}
     path = tmp_path_factory.mktemp("sample") / name
@@ -152,7 +192,7 @@ def test_samples_in_other_languages(portal, receiver, tmp_path_factory, language
     cache = str(tmp_path_factory.getbasetemp() / "go")
     environment = {**os.environ, "GOCACHE": cache, "GOFLAGS": "-mod=mod", "LANG": "C.UTF-8"}
     done = subprocess.run([*command, path], capture_output=True, text=True, timeout=240, env=environment)
-    assert (done.stdout + done.stderr).split() == ["true", "false"]
+    return (done.stdout + done.stderr).split()
 
 
 def test_scheme_changes_without_revealing_the_current_secret(portal: Editor, receiver: Receiver) -> None:

@@ -20,6 +20,7 @@ OTHER_FOLDERS = {
     "manual",
     "mysql",
     "project",
+    "real_servers",
     "structure",
     "week",
 }

@@ -75,6 +75,32 @@ def test_without_root_the_command_is_printed(
     assert "sudo apt-get install postgresql" in capsys.readouterr().out
 
 
+@pytest.mark.parametrize("own_policy", [None, "exit 0"])
+def test_installation_starts_no_services_and_keeps_the_machines_policy(own_policy, monkeypatch, tmp_path):
+    policy = tmp_path / "policy-rc.d"
+    monkeypatch.setattr(packages, "SERVICE_POLICY", policy)
+    monkeypatch.setattr(packages, "CONFIGURATION", tmp_path)
+    if own_policy:
+        policy.write_text(own_policy)
+    with packages.services_forbidden():
+        assert (own_policy or "exit 101") in policy.read_text()
+    assert (policy.read_text() if policy.exists() else None) == own_policy
+
+
+def test_installation_enables_no_services_for_the_next_boot(monkeypatch, tmp_path):
+    def enable(name):
+        for link in (f"systemd/system/multi-user.target.wants/{name}.service", f"rc2.d/S01{name}"):
+            (tmp_path / link).parent.mkdir(parents=True, exist_ok=True)
+            (tmp_path / link).symlink_to(f"../{name}")
+
+    monkeypatch.setattr(packages, "SERVICE_POLICY", tmp_path / "policy-rc.d")
+    monkeypatch.setattr(packages, "CONFIGURATION", tmp_path)
+    enable("ssh")
+    with packages.services_forbidden():
+        enable("nginx")
+    assert {path.name for path in tmp_path.rglob("*") if path.is_symlink()} == {"ssh.service", "S01ssh"}
+
+
 def test_every_test_selection_matches_a_path():
     assert [
         each for each in (*runner.SQLITE_TESTS, *runner.FAST_TESTS) if not runner.expand_paths([each])

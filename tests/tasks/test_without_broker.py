@@ -116,3 +116,64 @@ print(threading.enumerate())
         assert select.select([broker], [], [], 0)[0] == []
     assert len(receiver.accepted) == 1
     assert [name for name in ("worker", "jobs", "publisher") if f"webhooks-{name}" in output] == []
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("queue", ["inline", "notify", "poll"])
+def test_project_without_celery_does_not_import_it(project: Path, receiver: Receiver, queue: str):
+    script = f"""
+import django, os, signal, sys, threading, time
+django.setup()
+from django.core.management import call_command
+from webhooks_app import beat_schedule
+from webhooks_app.models import Delivery
+from webhooks_app.ops.doctor import wake_ups
+call_command("check")
+{EMIT.format(port=receiver.port)}
+def stop_when_delivered():
+    while not Delivery.objects.filter(endpoint__tenant_id="t{receiver.port}", state="delivered").exists():
+        time.sleep(0.1)
+    while signal.getsignal(signal.SIGTERM) == signal.SIG_DFL:
+        time.sleep(0.1)
+    os.kill(os.getpid(), signal.SIGTERM)
+threading.Thread(target=stop_when_delivered, daemon=True).start()
+call_command("webhooks_run")
+call_command("webhooks_run", once=True)
+print(*(finding.message for finding in wake_ups.check_wake_ups()))
+assert not {{"billiard", "celery", "kombu"}} & sys.modules.keys()
+"""
+    output = run(project, "-c", script, queue=queue)
+    assert len(receiver.accepted) == 1
+    assert ("SQLite has no notifications, so webhooks_run polls" in output) == (queue == "notify")
+
+
+@pytest.mark.slow
+def test_celery_app_has_the_tasks_whatever_the_queue(project: Path):
+    script = "import celery, django; app = celery.Celery(); django.setup(); print(*app.tasks)"
+    assert "webhooks_app.fan_out" in run(project, "-c", script, queue="poll")
+
+
+@pytest.mark.slow
+def test_celery_app_that_is_created_later_has_the_tasks(project: Path):
+    script = """
+import django
+from django.conf import settings
+settings.CELERY_TIMEZONE = "UTC"
+django.setup()
+import celery
+print(*celery.Celery().tasks)
+"""
+    assert "webhooks_app.fan_out" in run(project, "-c", script, queue="poll")
+
+
+@pytest.mark.slow
+def test_settings_can_change_after_setup(project: Path):
+    script = """
+import django
+django.setup()
+from django.conf import settings
+from webhooks_app import conf
+settings.WEBHOOKS["QUEUE"] = "inline"
+print(f"QUEUE={conf.current().QUEUE}")
+"""
+    assert "QUEUE=inline" in run(project, "-c", script, queue="poll")

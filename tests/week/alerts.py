@@ -5,13 +5,14 @@ from collections import Counter
 from datetime import timedelta
 
 from tests.week.book import MISSED, RETRYING, WAITING
+from tests.week.schedule import FIRST_FAULT_AT
 from tests.week.stalls import STALL_PERIOD
 
 # Alerts about receivers never delay an alert about a stall. Only an earlier one about the same problem does.
 MIN_UPDATE_INTERVAL = timedelta(minutes=5)
 # An alert about failed deliveries is repeated after a day, so it can arrive that long after a failure.
 MAX_FAILURE_AGE = timedelta(days=2)
-STALL_HEADLINE = re.compile(r"(Deliveries|Outbox \w+|Operational events|Pruning): (resolved)?")
+STALL_HEADLINE = re.compile(r"(Deliveries|Outbox \w+|Operational events|Network|Pruning): (resolved)?")
 # The phrases that contain a number of events, and the states that each one counts.
 COUNT_PHRASES = {
     re.compile(r"(\d+) events? waiting"): (WAITING, RETRYING),
@@ -20,6 +21,7 @@ COUNT_PHRASES = {
 }
 # This number covers only the deliveries that have failed for one reason since the previous alert.
 RECENTLY_FAILED_PHRASE = re.compile(r"(\d+) events? could not be delivered")
+OUR_CAUSES = re.compile("Our own network was down|The events expired before they could be sent")
 
 
 class AlertChecker:
@@ -59,6 +61,8 @@ class AlertChecker:
 
     def _check_failure_alert(self, paragraph, books, now):
         assert books, f"A false alert: {paragraph}"
+        if now - self._installation.clock.start < FIRST_FAULT_AT:
+            assert OUR_CAUSES.search(paragraph), f"A receiver is blamed: {paragraph}"
         assert all(now - book.failed_at <= MAX_FAILURE_AGE for book in books), f"A false alert: {paragraph}"
         if _is_shortened(paragraph):
             return

@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 
 from tests.week.customers import TENANTS
+from tests.week.receiver import UNREACHED
 from tests.week.schedule import Kind
 
 WAITING = "waiting"
@@ -71,13 +72,15 @@ class Book:
         self.letter_book = None
         self.is_enabled = True
         self.accepted_count = 0
+        self.unreached_count = 0
         self.progress_at = LONG_AGO
         self.failed_at = LONG_AGO
         self.last_request = None
         self._troubles = troubles
         self._unrenderable_ids = unrenderable_ids if "format" in hook.options else set()
         self._forwarded_ids = set()
-        self._failure_times = []
+        self._failure_times = []  # Without the failures that our own network has caused.
+        self._failure_count = 0
         self._successes_needed = 0
         self._served_since = LONG_AGO
 
@@ -207,13 +210,20 @@ class Book:
         rules = self.hook.rules
         if request.status == 200:
             self._failure_times.clear()
+            self._failure_count = 0
             self._successes_needed = max(0, self._successes_needed - 1)
             return
         self.failed_at = request.at
+        self._failure_count += 1
+        if self.may_have_open_breaker or (
+            rules.failures_to_open and self._failure_count >= rules.failures_to_open
+        ):
+            self._successes_needed = rules.successes_to_close
+        if request.status == UNREACHED:
+            self.unreached_count += 1
+            return
         self._failure_times.append(request.at)
         count = len(self._failure_times)
-        if self.may_have_open_breaker or (rules.failures_to_open and count >= rules.failures_to_open):
-            self._successes_needed = rules.successes_to_close
         min_count, min_span = self.hook.disable_after
         has_failed_long = count >= min_count and request.at - self._failure_times[0] >= min_span
         if (request.status == 410 and rules.gone_disables) or (
@@ -282,6 +292,7 @@ class Book:
     def enable(self):
         self.is_enabled = True
         self._failure_times.clear()
+        self._failure_count = 0
         self._successes_needed = 0
 
     def recover(self, now, order):

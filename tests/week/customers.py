@@ -103,7 +103,7 @@ TENANTS = {
         Tenant("cargo"),
         # This tenant never recovers or dismisses anything, so its missed events reach the end of retention.
         Tenant("dormant", retention_days=2, recovers=False),
-        # Nothing of this tenant ever fails.
+        # This tenant's receivers never fail.
         Tenant("steady"),
     )
 }
@@ -111,7 +111,7 @@ HOOKS = {
     hook.name: hook
     for hook in (
         Hook("acme-strict", "acme", "strict"),
-        Hook("acme-subject", "acme", ordering="subject", disable_after=(6, timedelta(hours=3))),
+        Hook("acme-subject", "acme", ordering="subject", disable_after=(4, timedelta(hours=3))),
         Hook("books-letters", "books", is_subscribed=False),
         Hook(
             "books-fifo", "books", "quick", "fifo", dead_letter_to="books-letters", options={"format": "shop"}

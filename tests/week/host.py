@@ -7,8 +7,10 @@ from webhooks_app import Actor
 from webhooks_app.extensions import BodyFormat, Content
 
 TENANT_HEADER = "Week-Tenant"
+OWNER_DOMAIN = "owners.example"
 SETTINGS = {
     "ACTOR_RESOLVER": f"{__name__}.resolve_actor",
+    "OWNER_EMAILS": f"{__name__}.get_owner_emails",
     "TENANCY": f"{__name__}.Tenancy",
     "SECRET_RESOLVER": f"{__name__}.resolve_secret",
     "BODY_FORMATS": [f"{__name__}.ShopFormat"],
@@ -39,6 +41,10 @@ class Tenancy:
 def resolve_actor(request):
     tenant = request.headers.get(TENANT_HEADER)
     return tenant and Actor("user", tenant, "tenant", tenant, permissions={"webhooks:manage"})
+
+
+def get_owner_emails(endpoint):
+    return [f"{endpoint.external_id}@{OWNER_DOMAIN}"]
 
 
 def resolve_secret(reference):

@@ -5,6 +5,7 @@ from collections import Counter
 from tests.week.alerts import AlertChecker
 from tests.week.book import MISSED, RETRYING, STATES, WAITING
 from tests.week.customers import OUTBOXES, PULL_IDLE_PERIOD
+from tests.week.receiver import UNREACHED
 from tests.week.schedule import Kind
 from tests.week.stalls import StallTracker
 
@@ -39,6 +40,7 @@ class Invariants:
         self._check_metric_stalls(readings.metrics, readings.doctor_failures, stalled_names)
         if self._installation.has_workers:
             self._check_heartbeats(readings.heartbeats, stalls)
+        self._check_owner_emails(readings.emailed)
         self.alerts.check(readings.alerts, stalls, now)
         assert readings.metrics["webhook_sweep_repairs_total",] == 0, "The sweep had to repair a poll time."
 
@@ -69,6 +71,13 @@ class Invariants:
             assert all(heartbeats), "A heartbeat was missed."
             self.comparisons["heartbeat despite pruning"] += "pruning" in stalls.certain
             self.comparisons.update(f"heartbeat despite {kind}" for kind, _ in self._installation.troubles)
+
+    def _check_owner_emails(self, names):
+        """An owner is emailed only if the receiver itself has failed, or if its consumer has stopped."""
+        requests = self._installation.receiver.requests
+        at_fault = {request.hook for request in requests if request.status not in (200, UNREACHED)}
+        assert names <= {*at_fault, "steady-pull"}, f"Owners were blamed: {sorted(names - at_fault)}"
+        self.comparisons["owner emails"] += len(names)
 
     def _check_api_counts(self, health):
         for name, response in health.items():

@@ -93,6 +93,14 @@ class PageChecker:
         # Only a worker notices that a suspension has ended.
         if book.has(Kind.SUSPENSION) or not self._installation.has_workers:
             statuses.add("Suspended")
+        waits_in_order = book.hook.ordering == "fifo" and book.get_pending()
+        if (
+            "Suspended" in statuses
+            or waits_in_order
+            or book.may_have_open_breaker
+            or book.has(Kind.SUSPENSION_LOOKUP_ERROR, Kind.PARTNER_LOOKUP_ERROR)
+        ):
+            statuses.add("Not ready")
         if book.hook.is_pull and cutoff + STALL_PERIOD - self._installation.polled_at >= PULL_IDLE_PERIOD:
             return {"Not polled"} if self._installation.has_workers else {"Not polled", "Working"}
         if book.last_request is None:

@@ -9,6 +9,7 @@ from django.core.management import CommandError, call_command
 from prometheus_client.parser import text_string_to_metric_families
 
 from tests.support.api.client import ROOT
+from tests.week.host import OWNER_DOMAIN
 
 
 @dataclass(frozen=True)
@@ -20,6 +21,7 @@ class Readings:
         metrics: The value of each series, by a tuple of its name and its label values.
         doctor_failures: The message of each failed check, by its subject.
         alerts: The paragraphs of the alerts that were sent since the previous reading.
+        emailed: The endpoints whose owners were emailed since the previous reading.
         heartbeats: Whether each heartbeat that was due since the previous reading was sent.
     """
 
@@ -27,6 +29,7 @@ class Readings:
     metrics: dict[tuple[str, ...], float]
     doctor_failures: dict[str, str]
     alerts: list[str]
+    emailed: set[str]
     heartbeats: list[bool]
 
 
@@ -36,7 +39,7 @@ def take_readings(installation, names):
     health = {name: _get(api, f"/webhooks/{installation.ids[name]}/health").json() for name in names}
     heartbeats = installation.heartbeats
     installation.heartbeats = []
-    return Readings(health, _read_metrics(api), _run_doctor(), _take_alerts(), heartbeats)
+    return Readings(health, _read_metrics(api), _run_doctor(), *_take_emails(), heartbeats)
 
 
 def _get(api, path):
@@ -64,7 +67,15 @@ def _run_doctor():
     return dict(line.split(": ", 1) for line in lines)
 
 
-def _take_alerts():
-    paragraphs = [paragraph for message in mail.outbox for paragraph in message.body.split("\n\n")]
+def _take_emails():
+    """Return the paragraphs of the alerts, and the endpoints whose owners were emailed."""
+    paragraphs = []
+    emailed = set()
+    for message in mail.outbox:
+        name, _, domain = message.to[0].partition("@")
+        if domain == OWNER_DOMAIN:
+            emailed.add(name)
+        else:
+            paragraphs += message.body.split("\n\n")
     mail.outbox.clear()
-    return paragraphs
+    return paragraphs, emailed

@@ -5,10 +5,14 @@ from typing import NamedTuple
 
 from tests.support.pipeline.receiver import headers_of, reply
 from tests.week.customers import HOOKS
-from tests.week.schedule import Kind
+from tests.week.schedule import Kind, Trouble
+from webhooks_app.core.states import AttemptResult
 from webhooks_app.destinations import Broker, stored
 
 NAMES_BY_URL = {hook.url: hook.name for hook in HOOKS.values()}
+# The status of a request that never reached its receiver.
+UNREACHED = 0
+DNS_FAILURE = AttemptResult(error="dns", detail="temporary")
 
 
 class Request(NamedTuple):
@@ -30,12 +34,11 @@ class Bucket(Broker):
 
     def send(self, place, records, results, budget):
         for index, record in enumerate(records):
-            self.receiver.store(place.target.host.partition(".")[0], record.id)
-            results[index] = stored({})
+            results[index] = self.receiver.store(place.target.host.partition(".")[0], record.id)
 
 
 class Receiver:
-    """Responds with 200, unless the endpoint has an outage or is gone."""
+    """Responds with 200, unless the endpoint has an outage or is gone, or our network is down."""
 
     def __init__(self, clock, troubles):
         self.requests = []
@@ -45,7 +48,9 @@ class Receiver:
     def post(self, request):
         name = NAMES_BY_URL[request.url]
         status = 200
-        if (Kind.GONE, name) in self._troubles:
+        if Trouble(Kind.NETWORK) in self._troubles:
+            status = UNREACHED
+        elif (Kind.GONE, name) in self._troubles:
             status = 410
         elif (Kind.OUTAGE, name) in self._troubles:
             status = 500
@@ -53,10 +58,12 @@ class Receiver:
         self.requests.append(
             Request(name, event_id, b"webhook.ping" in request.body, status, self._clock.now())
         )
-        return reply(status)
+        return DNS_FAILURE if status == UNREACHED else reply(status)
 
     def store(self, name, event_id):
-        self.requests.append(Request(name, event_id, False, 200, self._clock.now()))
+        status = UNREACHED if Trouble(Kind.NETWORK) in self._troubles else 200
+        self.requests.append(Request(name, event_id, False, status, self._clock.now()))
+        return DNS_FAILURE if status == UNREACHED else stored({})
 
     def close(self):
         """Implement the transport interface."""

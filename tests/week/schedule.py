@@ -1,12 +1,12 @@
 """Decide from a seed what goes wrong during the week, and at which times the simulation takes a step."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import timedelta
 from enum import StrEnum, auto
 from typing import NamedTuple
 
 WEEK = timedelta(days=7)
-# Nothing fails on the first day. The last day leaves time for the retries and the recoveries.
+# Only our own network fails on the first day. The last day leaves time for the retries and the recoveries.
 FIRST_FAULT_AT = timedelta(days=1)
 LAST_FAULT_AT = timedelta(days=6)
 # Every trouble is observed when it starts, and again when it must have been reported.
@@ -30,6 +30,7 @@ class Kind(StrEnum):
     MISSING_BEAT = auto()
     DEPLOYMENTS = auto()  # The workers and beat restart every few minutes, and beat loses its schedule file.
     MAINTENANCE = auto()  # A table lock blocks the workers for a few minutes.
+    NETWORK = auto()  # Our own DNS fails, so that no request reaches a receiver.
 
 
 class Trouble(NamedTuple):
@@ -59,13 +60,18 @@ TARGETS = {
     Trouble(Kind.STOPPED_WORKERS): (1, 4),
     Trouble(Kind.MISSING_BEAT): (28, 36),
 }
-# These are not faults, so they also happen on the first day, which must pass without an alert.
+# These are not faults, so they also happen on the first day, and must cause no alert.
 HARMLESS = (
     Trouble(Kind.PAUSE, "cargo-vault"),
     Trouble(Kind.SUSPENSION, "books"),
     Trouble(Kind.LOST_MESSAGES),
 )
 MAINTENANCE_DURATION = timedelta(seconds=200)
+# These are the steps of the network's outage, which ends at the last. It is long enough, and has enough
+# failures, to disable `acme-subject`.
+NETWORK_STEPS = tuple(timedelta(minutes=minutes) for minutes in (60, 100, 180, 260, 300))
+# The endpoints must have worked before the outage, and they work off their retries after it.
+STEPS_AROUND_NETWORK = tuple(timedelta(minutes=minutes) for minutes in (20, 340))
 
 
 @dataclass(frozen=True)
@@ -95,6 +101,8 @@ def build_schedule(random, *, slot, max_gap, rounds):
         return Episode(trouble, start, start + duration)
 
     episodes = [place(trouble, (1, 6), slot, FIRST_FAULT_AT) for trouble in HARMLESS]
+    # The network's outage stops the heartbeat, so it must not cover all steps of a harmless trouble.
+    episodes = [replace(episode, end=max(episode.end, NETWORK_STEPS[-1] + slot)) for episode in episodes]
     # Each of these spans several steps. The second deployments overlap the faults.
     episodes += [
         Episode(Trouble(Kind.DEPLOYMENTS), timedelta(hours=7), timedelta(hours=23)),
@@ -111,4 +119,6 @@ def build_schedule(random, *, slot, max_gap, rounds):
     episodes.append(
         Episode(Trouble(Kind.STOPPED_CONSUMER, "steady-pull"), timedelta(days=2), timedelta(days=4))
     )
+    episodes.append(Episode(Trouble(Kind.NETWORK), NETWORK_STEPS[0], NETWORK_STEPS[-1]))
+    steps |= {*NETWORK_STEPS, *STEPS_AROUND_NETWORK}
     return Schedule(episodes, sorted(steps))

@@ -1,20 +1,24 @@
 """Derive from the ledger which work has stalled.
 
-A stall has a name: an endpoint's name, `outbox` and a database alias, `operational events`, `sweep` or
-`pruning`.
+A stall has a name: an endpoint's name, `outbox` and a database alias, `operational events`, `sweep`,
+`network` or `pruning`.
 """
 
 from dataclasses import dataclass
 from datetime import datetime, timedelta
+from itertools import takewhile
 
 from tests.week.book import LONG_AGO, MISSED
-from tests.week.customers import OUTBOXES
+from tests.week.customers import HOOKS, OUTBOXES
 from tests.week.installation import PRUNE_INTERVAL
+from tests.week.receiver import UNREACHED
 from tests.week.schedule import Kind
 
 STALL_PERIOD = timedelta(minutes=15)
 # The doctor fails earlier for events that wait in an outbox.
 OUTBOX_FAILURE_DELAY = timedelta(minutes=5)
+NETWORK_FAILURE_DELAY = timedelta(minutes=5)
+MIN_UNREACHED_TENANTS = 3
 
 
 @dataclass(frozen=True)
@@ -45,6 +49,8 @@ class StallTracker:
         starts["operational events"] = [self._partners_known_at + OUTBOX_FAILURE_DELAY - STALL_PERIOD], []
         if not self._installation.has_workers:
             starts["sweep"] = [LONG_AGO], [self._swept_at]
+        times = self._find_network_outage()
+        starts["network"] = [at + NETWORK_FAILURE_DELAY - STALL_PERIOD for at in times], times
         prune_due_at = self._installation.pruned_at + PRUNE_INTERVAL
         starts["pruning"] = [prune_due_at - timedelta(minutes=1)], [prune_due_at + timedelta(minutes=1)]
         cutoff = now - STALL_PERIOD
@@ -52,6 +58,19 @@ class StallTracker:
             {name for name, (earliest, _) in starts.items() if min(earliest, default=now) <= cutoff},
             {name: min(latest) for name, (_, latest) in starts.items() if min(latest, default=now) <= cutoff},
         )
+
+    def _find_network_outage(self):
+        """Return the times of the requests since the last response, if enough working tenants missed them."""
+        requests = [
+            request for request in self._installation.receiver.requests if not HOOKS[request.hook].is_pull
+        ]
+        unreached = list(takewhile(lambda request: request.status == UNREACHED, reversed(requests)))
+        tenants = {
+            HOOKS[request.hook].tenant
+            for request in unreached
+            if self._ledger.books[request.hook].accepted_count
+        }
+        return [request.at for request in unreached] if len(tenants) >= MIN_UNREACHED_TENANTS else []
 
     def _track(self, now):
         if self._installation.has_workers:

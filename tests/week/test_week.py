@@ -19,12 +19,14 @@ def run_and_check(week):
             assert not book.get_undelivered()
     # The week must have reached the assertions that matter.
     assert set(+week.actions) == {"enable", "recover", "dismiss"}
-    assert set(+week.invariants.alerts.seen) >= {"deliveries", "pruning", "counts"}
+    assert set(+week.invariants.alerts.seen) >= {"deliveries", "network", "pruning", "counts"}
+    fragile = week.ledger.books["acme-subject"]
+    assert fragile.unreached_count >= fragile.hook.disable_after[0]
     assert set(+week.pages.seen) >= {"missed", "retrying", "waiting", "Working", "Failing", "Delayed"}
     debounced = week.ledger.books["steady-latest"]
     assert min(debounced.superseded_count, debounced.delayed_count, week.cancelled_count) > 0
     comparisons = week.invariants.comparisons
-    assert set(+comparisons) >= {"not_polled", "suspended", "buffered", "no heartbeat"}
+    assert set(+comparisons) >= {"not_polled", "suspended", "buffered", "no heartbeat", "owner emails"}
     for trouble in ("deployments", "maintenance", "suspension", "pruning"):
         assert comparisons[f"heartbeat despite {trouble}"], trouble
     assert comparisons["range"] < comparisons["exact"] / 20

@@ -1,4 +1,4 @@
-"""The book of an endpoint that gets delayed events or debounces. Nothing else of its tenant ever fails."""
+"""The book of an endpoint that gets delayed events or debounces. Its receiver never fails."""
 
 from dataclasses import replace
 from datetime import timedelta
@@ -37,6 +37,8 @@ class TimedBook(Book):
     def receive(self, request):
         known = [*(entry.event for entry in self.entries.values()), *self.scheduled.values()]
         event = next((event for event in known if event.id == request.event_id), None)
+        if (entry := self.entries.get(request.event_id)) and entry.has_failed:
+            event = None  # Its wait ended with the first attempt.
         if event and event.deliver_at:
             self.delayed_count += 1
         elif event and self._quiet_seconds and event.subject:

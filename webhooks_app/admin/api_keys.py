@@ -16,9 +16,9 @@ from ..core.ids import parse_id
 from ..exceptions import ActionError
 from ..models import ApiKey, Endpoint
 from ..pages.forms import SplitTimestampField, add_action_errors
-from . import display
 from .base import ReadOnlyAdmin, WebhooksAdmin, get_selected_rows, run_for_each, staff_actor
 from .columns import get_stored_text, time_column
+from .customer_names import find_customers
 from .forms import ActionForm
 from .pages import render_model_form, render_secret_page
 
@@ -97,7 +97,7 @@ class ApiKeyAdmin(ReadOnlyAdmin):
 
     list_display = ("id_display", "name", "owner", "environment", "last_used", "revoked")
     list_filter = (KindFilter,)
-    search_help_text = "Search by key, link, tenant or partner ID, or by name."
+    search_help_text = "Search by key, link, tenant or partner ID, or by the key's or customer's name."
     actions = ("revoke_selected",)
     fields = (
         "id_display",
@@ -124,7 +124,8 @@ class ApiKeyAdmin(ReadOnlyAdmin):
             return queryset.filter(public_id=term)
         if term.lower().startswith(f"{LINK_PREFIX}_"):
             return queryset.filter(public_id__iexact=term)
-        return queryset.filter(Q(scope_id__iexact=term) | Q(name__icontains=term))
+        is_named_customer = Q(scope=ApiKey.Scope.TENANT, scope_id__in=find_customers(term))
+        return queryset.filter(Q(scope_id__iexact=term) | Q(name__icontains=term) | is_named_customer)
 
     # Unlike the other read-only models, API keys can be added.
     has_add_permission = WebhooksAdmin.has_add_permission
@@ -149,12 +150,15 @@ class ApiKeyAdmin(ReadOnlyAdmin):
                 return render_secret_page(self, request, created.api_key, label="API key", secret=created.key)
         return render_model_form(self, request, form, ((None, {"fields": FIELDS}),))
 
+    def get_tenant_id(self, row: ApiKey) -> str | None:
+        """Return the key's tenant, if it has one."""
+        return get_stored_text(row, "scope_id") if row.scope == ApiKey.Scope.TENANT else None
+
     @admin.display(description="access to")
     def owner(self, key: ApiKey) -> str:
         """Return whose data the key can access."""
         if key.scope == ApiKey.Scope.TENANT:
-            link = display.customer_link(self.admin_site, get_stored_text(key, "scope_id"))
-            return format_html("Customer {}", link)
+            return format_html("Customer {}", self.customer(key))
         return f"Partner {key.scope_id}" if key.scope == ApiKey.Scope.PARTNER else "All tenants (platform)"
 
     @admin.display(description="permissions")

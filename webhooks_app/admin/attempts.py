@@ -60,7 +60,7 @@ class AttemptAdmin(ExportAdmin):
         make_recent_filter("status", STATUS_LABELS.items()),
         make_recent_filter("trigger", TRIGGER_LABELS.items()),
     )
-    search_help_text = "Search by attempt, delivery, endpoint or event ID."
+    search_help_text = "Search by attempt, batch, delivery, endpoint or event ID."
     fields = (
         "id_display",
         "status_name",
@@ -126,6 +126,8 @@ class AttemptAdmin(ExportAdmin):
         tests = queryset.filter(delivery__isnull=True, event_id=term)
         if parse_id("evt", term) is not None and tests.exists():
             return tests, False
+        if (batch_id := parse_id("bat", term)) is not None:
+            return queryset.filter(batch_id=UUID(int=batch_id)), False
         query = run_search(request, queryset.db, term)
         if query.events is None and query.delivery_ids is None:
             endpoints = Endpoint.objects.using(queryset.db).filter(query.endpoint_condition)

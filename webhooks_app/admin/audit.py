@@ -1,11 +1,13 @@
 """Admin for the audit log."""
 
 from collections.abc import Collection
+from contextlib import suppress
 from typing import Any
 
 from django.contrib import admin
 from django.contrib.auth import get_user_model
-from django.db.models import QuerySet
+from django.core.exceptions import ValidationError
+from django.db.models import Q, QuerySet
 from django.http import HttpRequest
 from django.utils.text import capfirst
 
@@ -16,6 +18,7 @@ from ..models import AuditEntry, Endpoint
 from ..pages import texts
 from .base import ReadOnlyAdmin
 from .columns import text_column, time_column
+from .customer_names import find_customers
 from .event_search import filter_by_scope
 
 STAFF_ACTOR_KIND = "staff"
@@ -27,6 +30,9 @@ ACTION_LABELS = {
     "webhook.recovery_begun": "Recovery started",
     "webhook.hastening_begun": "Pending deliveries resent",
     "webhook.missed_dismissed": "Missed events dismissed",
+    "installation.recovery_begun": "Recovery of all endpoints started",
+    "installation.copy_isolated": "Copy of the database isolated",
+    "events.withdrawal_begun": "Withdrawal of events started",
     "webhook.replayed": "Events replayed",
 }
 _WORDS = {"webhook": "endpoint", "api": "API", "cancelled": "canceled"}
@@ -48,11 +54,16 @@ def describe_actor(entry: AuditEntry) -> str:
 def attach_staff_names(entries: Collection[Any]) -> None:
     """Set `staff_name` on the entries whose actor is a staff user."""
     by_staff = [entry for entry in entries if entry.actor_kind == STAFF_ACTOR_KIND]
-    user_ids = {entry.actor_id for entry in by_staff if entry.actor_id.isdecimal()}
-    users = get_user_model()._default_manager.in_bulk(list(user_ids))
-    names = {str(user_id): str(user) for user_id, user in users.items()}
+    user_model = get_user_model()
+    primary_keys = {}
     for entry in by_staff:
-        entry.staff_name = names.get(entry.actor_id)
+        # ACTOR_RESOLVER can return staff users who have no row, with any ID.
+        with suppress(ValidationError):
+            primary_keys[entry.actor_id] = user_model._meta.pk.clean(entry.actor_id, None)
+    users = user_model._default_manager.in_bulk(primary_keys.values())
+    for entry in by_staff:
+        user = users.get(primary_keys.get(entry.actor_id))
+        entry.staff_name = None if user is None else str(user)
 
 
 class AuditEntryAdmin(ReadOnlyAdmin):
@@ -61,7 +72,7 @@ class AuditEntryAdmin(ReadOnlyAdmin):
     hide_from_menu = True
     list_display = ("time", "action_display", "target", "customer", "partner_display", "actor_display")
     change_list_template = "admin/webhooks_app/audit_change_list.html"
-    search_help_text = "Search by entry, endpoint or API key ID, or by tenant:ID."
+    search_help_text = "Search by entry, endpoint or API key ID, by customer name or by tenant:ID."
     fields = (
         "id_display",
         "time",
@@ -86,13 +97,13 @@ class AuditEntryAdmin(ReadOnlyAdmin):
         return entry
 
     def search(self, queryset: QuerySet[AuditEntry], term: str) -> QuerySet[AuditEntry]:
-        """Search by entry, endpoint or API key ID, or by `tenant:ID`."""
+        """Search by entry, endpoint or API key ID, by customer name or by `tenant:ID`."""
         if (matches := filter_by_scope(queryset, term, "tenant")) is not None:
             return matches
         for prefix, target_type in TARGET_TYPES_BY_PREFIX.items():
             if parse_id(prefix, term) is not None:
                 return queryset.filter(target_type=target_type, target_id=term)
-        return queryset.filter(public_id=term)
+        return queryset.filter(Q(public_id=term) | Q(tenant_id__in=find_customers(term)))
 
     def get_changelist_instance(self, request: HttpRequest) -> Any:
         """Add staff users' names to the rows. For a search by endpoint ID, also add that endpoint."""

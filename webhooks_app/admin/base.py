@@ -36,6 +36,7 @@ from ..models import Attempt
 from ..pages import texts
 from . import display
 from .columns import CommonColumns
+from .customer_names import CustomerNames
 from .language import english_view
 
 if TYPE_CHECKING or not apps.is_installed("unfold"):
@@ -190,6 +191,7 @@ class BoundedChangeList(ChangeList):
     Otherwise, `scanned_rows` is None.
     """
 
+    model_admin: "WebhooksAdmin"
     scanned_rows: int | None = None
     # If this is false, RecentFilters apply to all rows.
     limits_scan = True
@@ -198,6 +200,9 @@ class BoundedChangeList(ChangeList):
         """Load the current page and escape unprintable characters."""
         super().get_results(request)
         self.result_list = [make_printable(row) for row in self.result_list]
+        customer_names = CustomerNames(self.result_list, self.model_admin.get_tenant_id)
+        for row in self.result_list:
+            row.customer_names = customer_names
         self.search_warnings = getattr(request, "search_warnings", ())
         self.test_attempt = getattr(request, "test_attempt", None)
 

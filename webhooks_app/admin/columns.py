@@ -6,6 +6,7 @@ from django.contrib import admin
 
 from ..pages import texts
 from . import display
+from .customer_names import CustomerNames
 
 
 def text_column(field: str, label: str) -> Any:
@@ -61,7 +62,17 @@ class CommonColumns:
     expires = time_column("expires_at", "expires")
     finished = time_column("finished_at", "finished")
 
+    def get_tenant_id(self, row: Any) -> str | None:
+        """Return the ID of the row's tenant, if it has one."""
+        tenant_id: str | None = get_stored_text(row, "tenant_id")
+        return tenant_id
+
+    def get_customer_name(self, row: Any) -> str:
+        """Return the name of the row's tenant, or "" if it has none."""
+        names = getattr(row, "customer_names", None) or CustomerNames([row], self.get_tenant_id)
+        return names.get(row)
+
     @admin.display(description="customer")
     def customer(self, row: Any) -> str:
         """Return a link to the customer page of the row's tenant."""
-        return display.customer_link(self.admin_site, get_stored_text(row, "tenant_id"))
+        return display.customer_link(self.admin_site, self.get_tenant_id(row), self.get_customer_name(row))

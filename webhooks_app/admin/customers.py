@@ -32,7 +32,7 @@ def render_customer_list(model_admin: WebhooksAdmin, request: HttpRequest) -> Ht
     groups = endpoints.order_by("tenant_id").values("tenant_id").annotate(endpoints=Count("pk"))
     found = list(groups[: PAGE_SIZE + 1])
     names = load_tenant_names([group["tenant_id"] for group in found])
-    rows = [{**group, "name": str(names.get(group["tenant_id"]) or "")} for group in found[:PAGE_SIZE]]
+    rows = [{**group, "name": names.get(group["tenant_id"], "")} for group in found[:PAGE_SIZE]]
     after = rows[-1]["tenant_id"] if len(found) > PAGE_SIZE else None
     return render(
         model_admin, request, "customers", None, title="Customers", rows=rows, term=term, after=after
@@ -61,7 +61,7 @@ def _find_named_tenants(model_admin: WebhooksAdmin, request: HttpRequest, text: 
         if tenant_ids.filter(tenant_id=spelling).exists():
             return [spelling]
     names = load_tenant_names(find_tenants(endpoints.db, term, PAGE_SIZE))
-    named_ids = [tenant_id for tenant_id, name in names.items() if str(name).casefold() == term.casefold()]
+    named_ids = [tenant_id for tenant_id, name in names.items() if name.casefold() == term.casefold()]
     return list(tenant_ids.filter(Q(tenant_id__iexact=term) | Q(tenant_id__in=named_ids))[:2])
 
 

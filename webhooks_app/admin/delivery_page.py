@@ -89,7 +89,7 @@ def build_delivery_context(context: RequestContext, delivery: Delivery) -> dict[
         "attempts": attempt_details,
         "cause": cause,
         "preview": request_display
-        and request_display.preview(attempts, may_sign=may_resend and not unsendable_reason),
+        and request_display.preview(actor, attempts, may_sign=may_resend and not unsendable_reason),
         "resend_error": resend_error if may_replay else "",
         "is_delivered": delivery.state == DELIVERED,
         "is_missing": delivery.state != DELIVERED,
@@ -133,6 +133,7 @@ def _collect_ids(
     for attempt in latest_attempts:
         ids |= {
             "Last attempt": attempt.public_id,
+            "Batch": attempt.batch_public_id or "",
             "Sent to": attempt.target_ip or "",
             "Trace": attempt.trace_id or "",
         }

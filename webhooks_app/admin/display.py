@@ -23,6 +23,8 @@ JOB_NAMES: Final[dict[str, str]] = {
     Job.Kind.ERASE: "Erase",
     Job.Kind.HASTEN: "Resend now",
     Job.Kind.BROADCAST: "Broadcast",
+    Job.Kind.WITHDRAW: "Withdraw events",
+    Job.Kind.RECOVER_ALL: "Recover everyone",
 }
 
 
@@ -64,11 +66,11 @@ def customer_url(site: AdminSite, tenant_id: str) -> str:
     return f"{admin_url(site, 'endpoint_customer')}?{urlencode({'tenant': tenant_id})}"
 
 
-def customer_link(site: AdminSite, tenant_id: str | None) -> str:
+def customer_link(site: AdminSite, tenant_id: str | None, name: str = "") -> str:
     """Return a link to a tenant's customer page, or a placeholder if there is no tenant."""
     if not tenant_id:
         return texts.EMPTY_VALUE
-    return format_html('<a href="{}">{}</a>', customer_url(site, tenant_id), make_readable(tenant_id))
+    return format_html('<a href="{}">{}</a>', customer_url(site, tenant_id), make_readable(name or tenant_id))
 
 
 def render_exact_body(body: bytes | memoryview | None) -> str:

@@ -25,6 +25,7 @@ from ..pages.endpoint_form.delivery import SigningField, build_keep_secret_field
 from ..pages.forms import TimestampField, TrimMixin, add_action_errors
 from ..pages.recovery import build_missed_rows, list_recovery_presets, start_recovery
 from .base import WebhooksAdmin, may_read_events, staff_actor
+from .customer_names import CustomerNames
 from .pages import Action, NewToken, Preset, render
 from .replay import REPLAY
 
@@ -235,6 +236,7 @@ def render_missed_page(model_admin: WebhooksAdmin, request: HttpRequest, endpoin
         possessive="Their",
         may_view_attempts=request.user.has_perm("webhooks_app.view_attempt"),
     )
+    names = CustomerNames(rows, lambda row: row.event.tenant_id)
     return render(
         model_admin,
         request,
@@ -242,7 +244,7 @@ def render_missed_page(model_admin: WebhooksAdmin, request: HttpRequest, endpoin
         endpoint,
         title="Missed events",
         form=form,
-        rows=rows,
+        rows=[{**row._asdict(), "customer_name": names.get(row)} for row in rows],
         next_page=missed_events.cursor and urlencode({**time_range, "cursor": missed_events.cursor}),
         is_first_page="cursor" not in request.GET,
         window=urlencode(time_range),

@@ -21,6 +21,7 @@ from ..db.keyset import InArray
 from ..models import Delivery, Endpoint, Event, Partner, Tenant
 from ..tenancy import find_tenants
 from .base import MAX_SCANNED_ROWS, may_read_events, staff_actor
+from .customer_names import find_customers
 
 # The maximum number of tenants that one name can match.
 MAX_MATCHED_TENANTS: Final = 10
@@ -122,6 +123,7 @@ def filter_by_scope(rows: QuerySet[Any], term: str, *scopes: str) -> QuerySet[An
 
     The search ignores case, but a case-insensitive query on `rows` could not use an index. The exact
     spellings of the ID are therefore looked up first, in the smaller endpoint and tenant or partner tables.
+    If no tenant has the ID, it is taken as a name.
     """
     scope, colon, name = map(trim, term.partition(":"))
     scope = scope.lower()
@@ -133,6 +135,8 @@ def filter_by_scope(rows: QuerySet[Any], term: str, *scopes: str) -> QuerySet[An
         *endpoints.values_list(column, flat=True).distinct(),
         *model.objects.using(rows.db).filter(pk__iexact=name).values_list("pk", flat=True),
     }
+    if scope == "tenant" and not known_spellings:
+        known_spellings = set(find_customers(name)) if name else set()
     return rows.filter(
         **{f"{column}__in": [name] if name in known_spellings else {name, name.lower(), *known_spellings}}
     )

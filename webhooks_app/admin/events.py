@@ -24,7 +24,7 @@ from ..db import transactions
 from ..db.outbox import is_outbox_available
 from ..models import Delivery, Event, OutboxEntry
 from ..pages import texts
-from ..tenancy import load_tenant_names
+from ..pages.deliveries import get_event_title
 from . import display, event_search
 from .base import ConditionFilter, ReadOnlyAdmin, get_selected_rows, match_prefix, run_for_each, staff_actor
 from .columns import text_column, time_column
@@ -89,17 +89,18 @@ class EventAdmin(ReadOnlyAdmin):
         return queryset.filter(pk__in=deliveries.values("event_id")), False
 
     def get_changelist_instance(self, request: HttpRequest) -> Any:
-        """Add each event's customer name to the changelist."""
+        """Add each event's title and customer name to the changelist."""
         changelist: Any = super().get_changelist_instance(request)
         changelist.now = transactions.db_now(self.alias(request))
-        events = changelist.result_list
-        tenant_names = load_tenant_names({each.tenant_id for each in events if each.tenant_id is not None})
-        customers = [
-            tenant_names.get(each.tenant_id) or each.tenant_id or each.partner_id or "" for each in events
-        ]
         changelist.rows = [
-            {"event": event, "customer": make_readable(str(customer))}
-            for event, customer in zip(events, customers, strict=True)
+            {
+                "event": event,
+                "title": get_event_title(event),
+                "customer": make_readable(
+                    self.get_customer_name(event) or event.tenant_id or event.partner_id or ""
+                ),
+            }
+            for event in changelist.result_list
         ]
         return changelist
 

@@ -3,7 +3,7 @@
 from typing import Any
 
 from django.contrib import admin
-from django.db.models import QuerySet
+from django.db.models import Q, QuerySet
 from django.http import HttpRequest
 
 from .. import conf
@@ -22,6 +22,7 @@ from .base import (
     run_for_each,
 )
 from .columns import text_column, time_column
+from .customer_names import find_customers
 from .event_search import filter_by_scope
 
 MAX_SELECTED = 1_000
@@ -59,7 +60,7 @@ class InboundEventAdmin(ReadOnlyAdmin):
         "error",
     )
     list_filter = (make_recent_filter("state", InboundEvent.State.choices), ProviderFilter)
-    search_help_text = "Search by the provider's event ID, or by tenant:ID."
+    search_help_text = "Search by the provider's event ID, by customer name or by tenant:ID."
     actions = ("process_selected", "erase_selected")
     fields = (
         "event_id_display",
@@ -95,10 +96,10 @@ class InboundEventAdmin(ReadOnlyAdmin):
         return super().get_queryset(request).defer("body", "headers")
 
     def search(self, queryset: QuerySet[InboundEvent], term: str) -> QuerySet[InboundEvent]:
-        """Search by the provider's event ID or by `tenant:ID`."""
+        """Search by the provider's event ID, by customer name or by `tenant:ID`."""
         if (matches := filter_by_scope(queryset, term, "tenant")) is not None:
             return matches.exclude(tenant_id="")
-        return queryset.filter(event_id=term)
+        return queryset.filter(Q(event_id=term) | Q(tenant_id__in=find_customers(term)))
 
     @admin.display(description="headers")
     def headers_display(self, event: InboundEvent) -> str:

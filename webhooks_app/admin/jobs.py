@@ -1,11 +1,12 @@
 """Admin for background jobs, such as recoveries and bulk retries."""
 
+from functools import partial
 from typing import Any
 
 from django.contrib import admin
 from django.db.models import QuerySet
 from django.http import HttpRequest, HttpResponse
-from django.urls import URLPattern
+from django.urls import URLPattern, path
 
 from ..actions.jobs.broadcast import resume_broadcast
 from ..actions.jobs.job import cancel_job
@@ -14,6 +15,8 @@ from ..pages import texts
 from ..pages.jobs import build_progress_context
 from ..pages.live import live_view
 from ..tenancy import attach_owner_names
+from ..worker.jobs import run_until_finished
+from . import repairs
 from .base import ReadOnlyAdmin, get_selected_rows, get_visible_endpoint, make_recent_filter, run_for_each
 from .columns import json_column, time_column
 from .display import JOB_NAMES
@@ -42,7 +45,7 @@ class JobAdmin(ReadOnlyAdmin):
         make_recent_filter("kind", JOB_NAMES.items()),
     )
     search_help_text = "Search by job ID."
-    actions = ("cancel_selected", "resume_selected")
+    actions = ("cancel_selected", "resume_selected", "continue_selected")
     fields = (
         "id_display",
         "kind_name",
@@ -78,11 +81,14 @@ class JobAdmin(ReadOnlyAdmin):
         return super().get_queryset(request).prefetch_related("endpoint")
 
     def get_urls(self) -> list[URLPattern]:
-        """Let the page of a job update itself."""
+        """Let the page of a job update itself, and add the pages that start a job for all customers."""
         patterns: list[URLPattern] = super().get_urls()
         for pattern in patterns:
             if pattern.name == "webhooks_app_job_change":
                 pattern.callback = live_view(pattern.callback)
+        for name, form_class in repairs.FORMS.items():
+            view = self.admin_site.admin_view(partial(repairs.handle_repair_page, self, form_class))
+            patterns.insert(0, path(f"{name}/", view, name=f"webhooks_app_job_{name}"))
         return patterns
 
     def render_change_form(
@@ -96,7 +102,8 @@ class JobAdmin(ReadOnlyAdmin):
             context["subtitle"] = texts.get_display_name(endpoint)
         elif job.kind == Job.Kind.BROADCAST:
             context["subtitle"] = job.params.get("type")
-        context |= build_progress_context(request, job)
+        context |= build_progress_context(request, job) | repairs.build_result_context(job)
+        context["may_withdraw"] = self.has_withdraw_permission(request)
         return super().render_change_form(request, context, *args, **kwargs)
 
     def get_fieldsets(self, request: HttpRequest, obj: Any = None) -> Any:
@@ -127,3 +134,13 @@ class JobAdmin(ReadOnlyAdmin):
     def resume_selected(self, request: HttpRequest, queryset: QuerySet[Any]) -> None:
         """Continue the selected broadcasts with the tenants that they have not reached."""
         run_for_each(request, get_selected_rows(request, queryset, MAX_SELECTED_JOBS), resume_broadcast)
+
+    def has_withdraw_permission(self, request: HttpRequest) -> bool:
+        """Return whether the user can withdraw events."""
+        return repairs.may_repair(request, repairs.WithdrawalForm)
+
+    @admin.action(description="Continue a withdrawal without a worker", permissions=["withdraw"])
+    def continue_selected(self, request: HttpRequest, queryset: QuerySet[Any]) -> None:
+        """Run the oldest unfinished withdrawal of the selection for a limited time."""
+        if job := queryset.filter(kind=Job.Kind.WITHDRAW, finished_at=None).order_by("pk").first():
+            repairs.report_unfinished(request, run_until_finished(job, max_seconds=repairs.MAX_RUN_SECONDS))

@@ -17,6 +17,7 @@ from ..pages.permissions import may_read_responses
 from ..pages.webhook import OUTCOMES, build_day_chart, get_success_rate
 from . import display
 from .base import staff_actor
+from .repairs import list_repair_links
 from .setup import get_setup
 from .status_texts import summarize_endpoints
 
@@ -33,6 +34,7 @@ def build_overview_context(context: RequestContext) -> dict[str, Any]:
         "may_read_responses": may_read_responses(staff_actor(context["request"])),
         "may_add": context["request"].user.has_perm("webhooks_app.add_endpoint"),
         "may_see_jobs": context["request"].user.has_perm("webhooks_app.view_job"),
+        "repair_links": list_repair_links(site, context["request"]),
         "tables": _get_changelist_links(site, context["request"]),
     }
 

@@ -5,16 +5,17 @@ from urllib.parse import urljoin
 
 from django.core.exceptions import PermissionDenied
 from django.http import HttpRequest, HttpResponse
-from django.urls import NoReverseMatch
 
 from .. import conf
 from ..actions.access.actor import WEBHOOKS_MANAGE, WEBHOOKS_READ, WEBHOOKS_REPLAY
-from ..actions.access.portal_links import MAX_LIFETIME_SECONDS, create_link
-from ..exceptions import ActionError
+from ..actions.access.portal_links import MAX_LIFETIME_SECONDS
+from ..actions.access.portal_pages import create_link_to_page
+from ..exceptions import ActionError, ConfigurationError
 from ..pages.endpoint_form.base import Data, Fields, SectionedForm, Values
 from ..pages.endpoint_form.fields import SelectField
-from ..routing import reverse_url
+from ..routing import PORTAL, is_included
 from .base import WebhooksAdmin, staff_actor
+from .customer_names import get_name_or_id
 from .endpoint_sections import OwnerSection
 from .pages import render
 
@@ -49,19 +50,12 @@ class LinkForm(SectionedForm):
     basic_section_classes = (LinkSection,)
 
 
-def _build_url(request: HttpRequest, token: str) -> str:
-    site_url = conf.current().SITE_URL or request.build_absolute_uri("/")
-    return urljoin(site_url, reverse_url("webhooks_portal:enter", [token], request=request))
-
-
 def render_portal_link_page(model_admin: WebhooksAdmin, request: HttpRequest) -> HttpResponse:
     """Show the form, or create a link and show it once."""
     if not model_admin.has_change_permission(request):
         raise PermissionDenied
     title = "Create portal link"
-    try:
-        _build_url(request, "token")
-    except NoReverseMatch:  # The project does not include the portal's URLs, so show no form.
+    if not is_included(PORTAL):
         return render(model_admin, request, "portal_link", None, title=title)
     form = LinkForm(request.POST if request.method == "POST" else None)
     if not form.is_bound:
@@ -73,13 +67,22 @@ def render_portal_link_page(model_admin: WebhooksAdmin, request: HttpRequest) ->
             values["tenant_id"] = request.GET["tenant_id"]
         actor = replace(staff_actor(request), environment=values.pop("environment") or "live")
         try:
-            link = create_link(actor, **values)
+            link, path = create_link_to_page(actor, request, **values)
         except ActionError as error:
             form.add_action_error(error)
+        except ConfigurationError as error:
+            form.add_error(None, str(error))
         else:
-            url = _build_url(request, link.token)
+            url = urljoin(conf.current().SITE_URL or request.build_absolute_uri("/"), path)
             # Render inside the view, where sensitive_variables() hides the link from error reports.
             return render(
-                model_admin, request, "portal_link", None, title="Portal link", link=link.row, url=url
+                model_admin,
+                request,
+                "portal_link",
+                None,
+                title="Portal link",
+                link=link.row,
+                url=url,
+                customer_name=get_name_or_id(values.get("tenant_id") or ""),
             ).render()
     return render(model_admin, request, "portal_link", None, title=title, form=form)

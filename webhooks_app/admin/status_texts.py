@@ -52,10 +52,5 @@ def _summarize_issues(overview: Overview) -> str:
 def _summarize_health(overview: Overview) -> str:
     if not overview.webhooks:
         return "No endpoints yet"
-    if overview.unconfirmed or overview.delays_deliveries:
-        return "No other endpoints are failing" if overview.others else "No endpoints are failing"
-    if overview.others:
-        return "All other endpoints are working"
-    if overview.webhooks == 1:
-        return "1 endpoint is working"
-    return f"All {format_number(overview.webhooks)} endpoints are working"
+    # The overview's counts cannot show that an endpoint works, because they include those that are not ready.
+    return "No other endpoints are failing" if overview.others else "No endpoints are failing"

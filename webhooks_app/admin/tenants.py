@@ -21,11 +21,13 @@ from .. import conf
 from ..actions.access import audit
 from ..actions.access.quotas import load_quotas
 from ..actions.endpoints.lifecycle import disable_former_partner_endpoints
+from ..core.text.readable import make_readable
 from ..models import ApiKey, Endpoint, Partner, Tenant
 from ..pages import texts
 from ..pages.forms import SplitTimestampField, TrimMixin
 from . import display
 from .base import WebhooksAdmin, may_read_events, staff_actor
+from .customer_names import find_customers
 from .pages import handle_action_page
 from .tenant_removal import REMOVAL_PERMISSIONS, REMOVE
 
@@ -166,7 +168,7 @@ class TenantAdmin(OwnerAdmin):
     )
     fields = ("id", "partner", "retention_days", "suspended_at")
     raw_id_fields = ("partner",)
-    search_help_text = "Search by ID or ID prefix, or by partner ID."
+    search_help_text = "Search by name, ID or ID prefix, or by partner ID."
     actions = ("remove_selected",)
     change_list_template = "admin/webhooks_app/tenant_change_list.html"
 
@@ -190,11 +192,16 @@ class TenantAdmin(OwnerAdmin):
             raise PermissionDenied
         return handle_action_page(self, request, REMOVE, initial={"tenant": request.GET.get("tenant")})
 
+    def get_tenant_id(self, row: Tenant) -> str:
+        """Return the tenant's own ID."""
+        return row.pk
+
     @admin.display(description="customer page")
     def customer_page(self, tenant: Tenant) -> str:
         """Return a link to the tenant's customer page."""
         url = display.customer_url(self.admin_site, tenant.pk)
-        return format_html('<a href="{}">Endpoints and activity</a>', url)
+        name = self.get_customer_name(tenant)
+        return format_html('<a href="{}">{}</a>', url, make_readable(name or "Endpoints and activity"))
 
     @admin.action(description="Remove keys, endpoints and payloads", permissions=["remove"])
     def remove_selected(self, request: HttpRequest, queryset: QuerySet[Any]) -> HttpResponse | None:
@@ -207,8 +214,9 @@ class TenantAdmin(OwnerAdmin):
         return redirect(f"{url}?{urlencode({'tenant': tenant_ids[0]})}")
 
     def search(self, queryset: QuerySet[Tenant], term: str) -> QuerySet[Tenant]:
-        """Search by tenant ID prefix or partner ID."""
-        return queryset.filter(Q(id__istartswith=term) | Q(partner__id__iexact=term))
+        """Search by name, tenant ID prefix or partner ID."""
+        matches_tenant = Q(id__istartswith=term) | Q(id__in=find_customers(term))
+        return queryset.filter(matches_tenant | Q(partner__id__iexact=term))
 
     def get_readonly_fields(self, request: HttpRequest, obj: Any = None) -> tuple[str, ...]:
         """Make the partner read-only unless the user can view events.

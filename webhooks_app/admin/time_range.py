@@ -15,6 +15,7 @@ from ..core.text.times import is_age
 from ..db.transactions import db_now
 from ..models import Delivery, Endpoint, Event
 from ..pages.periods import PeriodForm
+from .customer_names import get_name_or_id
 from .delivery_list import RANGE_PARAMETERS, build_time_filter, get_time_column
 from .exports import is_export
 
@@ -71,6 +72,11 @@ class RangeFilter(admin.ListFilter):
             params.pop(name, None)
         self.form = RangeForm(request.GET)
         self.tenant_id = request.GET.get("tenant", "")
+
+    @property
+    def customer_name(self) -> str:
+        """The name of the selected tenant, or else its ID."""
+        return get_name_or_id(self.tenant_id)
 
     def has_output(self) -> bool:
         """Return True, because Django ignores a filter without output."""

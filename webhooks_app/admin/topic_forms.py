@@ -8,7 +8,7 @@ from django.http import QueryDict
 from ..models import Endpoint
 from ..pages.endpoint_form.base import Data, Fields, Section, SectionedForm, Values
 from ..pages.endpoint_form.credentials import CertificatesSection, LoginSection
-from ..pages.endpoint_form.fields import PublicTextField, SelectField, TextField
+from ..pages.endpoint_form.fields import PublicTextField, SelectField, TextField, get_reference_help
 from ..pages.endpoint_form.secrets import move_private_key
 from ..topics.base import EARLIEST, LATEST
 from .forms import MergingForm, TenantInput
@@ -76,6 +76,10 @@ class TopicLoginSection(LoginSection):
     """
 
     is_available = True
+
+    def get_password_help(self) -> str:
+        """Return the help text without the part about Pub/Sub, which cannot be read as a topic."""
+        return get_reference_help()
 
 
 class SubscriptionForm(SectionedForm):

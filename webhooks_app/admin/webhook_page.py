@@ -12,6 +12,7 @@ from django.utils.timezone import get_current_timezone_name, localtime
 
 from .. import conf
 from ..actions.access.actor import Actor, find_missing_permissions
+from ..actions.endpoints.url_verification import is_unverified
 from ..core.errors.causes import FixedBy
 from ..core.text.readable import make_readable
 from ..core.text.untrusted import escape_unprintable
@@ -22,6 +23,7 @@ from ..ops.report import PERIODS, Report, build_report, list_recent_undelivered
 from ..ops.undelivered.account import Account, Ledger
 from ..pages import texts
 from ..pages.permissions import may_read_responses
+from ..pages.readiness import explain_unready
 from ..pages.recovery import build_recovery_offer
 from ..pages.webhook import (
     build_metrics_context,
@@ -53,6 +55,7 @@ def _describe_heading(context: RequestContext, account: Account, tab: str) -> di
         "owner": owner,
         "name": name,
         "endpoint_status": get_account_status(account).value,
+        "unready_reason": explain_unready(account),
         "tabs": _build_tabs(
             display.current_site(context["request"]), staff_actor(context["request"]), endpoint
         ),
@@ -101,6 +104,7 @@ def build_webhook_context(context: RequestContext, endpoint: Endpoint) -> dict[s
         "now": report.now,
         "state": endpoint.state,
         "disabled_reason": describe_disabled_reason(endpoint),
+        "needs_test": is_unverified(endpoint.state),
         "waiting_reason": get_waiting_reason(report.account),
         "periods": PERIODS,
         "period": period,

@@ -119,7 +119,7 @@ def list_types(actor: Actor, params: Json) -> dict[str, Any]:
     events = [
         {
             "name": event_type.name,
-            "description": event_type.description,
+            "description": event_type.description and str(event_type.description),
             "delivery": ["webhook"],
             "inputSchema": ARGUMENTS_SCHEMA,
             "payloadSchema": build_published_schema(event_type.schema, event_type.personal)

@@ -16,6 +16,7 @@ from rest_framework.request import Request
 from ..actions.access.actor import Actor, staff_actor
 from ..actions.access.api_keys import authenticate
 from ..actions.access.callers import resolve_actor
+from ..routing import is_foreign_prefix
 from .admin_sites import has_admin_access
 from .exceptions import ApiError
 
@@ -81,6 +82,12 @@ class KeyAuthentication(_Authentication):
         actor = authenticate(key)
         if actor is None:
             raise AuthenticationFailed("The API key is unknown, expired or revoked.")
+        if is_foreign_prefix(request, actor.scope, actor.scope_id):
+            raise ApiError(
+                "permission_denied",
+                "This URL belongs to another account than the API key.",
+                fix="Use the URL of the key's account, or a key of this account.",
+            )
         return AnonymousUser(), actor
 
 

@@ -3,10 +3,9 @@
 from collections.abc import Callable
 from typing import Final
 
-from django.http import HttpResponseBase
-from django.urls import URLPattern, path, re_path
+from django.urls import URLPattern, re_path
 
-View = Callable[..., HttpResponseBase]
+from ..routing import View, pass_own_arguments, route
 
 # The first matching path is used. `api/urls.py` has the view for each name.
 ROUTES_BY_NAME: Final = {
@@ -98,6 +97,6 @@ def build_patterns(get_view: Callable[[str], View]) -> list[URLPattern]:
     """Return the URL patterns with the view for each name. The last pattern catches unknown paths."""
     routes = ROUTES_BY_NAME | ROUTES_BY_ALIAS
     return [
-        *(path(route, get_view(name), name=name) for name, route in routes.items()),
-        re_path(r"^v1(?:/.*)?$", get_view("route-not-found"), name="route-not-found"),
+        *(route(pattern, get_view(name), name=name) for name, pattern in routes.items()),
+        re_path(r"^v1(?:/.*)?$", pass_own_arguments(get_view("route-not-found")), name="route-not-found"),
     ]

@@ -13,7 +13,7 @@ from copy import copy
 from typing import Any, Final
 
 from django.http import HttpRequest, QueryDict
-from django.urls import get_script_prefix, resolve
+from django.urls import resolve
 from rest_framework.response import Response
 
 from ..models import IdempotencyRecord
@@ -90,9 +90,9 @@ def _refetch_resource(
     subrequest.method, subrequest.GET = "GET", QueryDict()
     subrequest.META = {**request.META, "REQUEST_METHOD": "GET", "QUERY_STRING": "", "CONTENT_LENGTH": "0"}
     subrequest.META.pop("HTTP_IF_NONE_MATCH", None)
-    subrequest.path = record.headers["Content-Location"]
-    subrequest.path_info = "/" + subrequest.path.removeprefix(get_script_prefix())
-    match = resolve(subrequest.path_info)
+    # The subrequest keeps the request's path, from which the project reads the arguments of its prefix.
+    resource = record.headers["Content-Location"].rpartition("/v1/")[2]
+    match = resolve(f"/v1/{resource}", urlconf="webhooks_app.urls")
     response: Response = match.func(subrequest, *match.args, **match.kwargs)
     if response.status_code != 200:
         return response

@@ -6,8 +6,8 @@ from django.views.decorators.csrf import csrf_exempt
 from django.views.decorators.http import require_safe
 from rest_framework.routers import SimpleRouter
 
-from ..routing import reverse_url
-from .routes import ROUTES_BY_ALIAS, View, build_patterns
+from ..routing import View, reverse_url
+from .routes import ROUTES_BY_ALIAS, build_patterns
 from .views.audit import AuditViewSet
 from .views.base import RouteNotFound
 from .views.broadcasts import BroadcastViewSet

@@ -11,7 +11,7 @@ from django.core.checks import CheckMessage, register
 
 from .. import conf
 from ..scrubbing import protect_error_reports
-from . import connected_models, databases, integrations, network, values, workers
+from . import connected_models, databases, integrations, network, urls, values, workers
 from .messages import build_message
 
 TAG = "webhooks"
@@ -22,6 +22,7 @@ _CHECKS = (
     *workers.CHECKS,
     *integrations.CHECKS,
     *connected_models.CHECKS,
+    *urls.CHECKS,
 )
 
 

@@ -10,7 +10,7 @@ from django.urls import get_resolver
 
 from .. import conf
 from ..connect.bindings import Binding, registry
-from ..connect.serializers import build_default_context, is_drf_serializer
+from ..connect.serializers import is_drf_serializer, list_view_names
 from ..db.routers import SUPPORTED_VENDORS
 from .messages import build_message
 
@@ -74,15 +74,12 @@ def _check_serializer(binding: Binding, settings: conf.Settings) -> Iterator[_Pr
     if not is_drf_serializer(serializer) or callable(context):
         return
     try:
-        fields = list(
-            _walk_fields(serializer(context=build_default_context() if context is None else context))
-        )
+        view_names = list_view_names(binding.build_serializer())
     except (ImproperlyConfigured, AssertionError) as error:  # DRF raises these for an invalid declaration.
         yield f"the serializer cannot be built: {error}", "Correct the serializer, or its context."
         return
     except Exception:  # The serializer's fields depend on the instance or on the database.
         return
-    view_names = {field.view_name for field in fields if getattr(field, "view_name", None)}
     if view_names and context is None and settings.SITE_URL is None:
         yield "the serializer's hyperlinks will be relative.", 'Set WEBHOOKS["SITE_URL"].'
     if view_names and context is not None and "request" not in context:
@@ -93,14 +90,6 @@ def _check_serializer(binding: Binding, settings: conf.Settings) -> Iterator[_Pr
                 f'the serializer links to the view "{name}", which is not in the URLconf.',
                 "Correct the field's view_name, including its namespace.",
             )
-
-
-def _walk_fields(field: Any) -> Iterator[Any]:
-    yield field
-    nested = [getattr(field, name, None) for name in ("child", "child_relation")]
-    for child in (*nested, *getattr(field, "fields", {}).values()):
-        if child is not None and not child.write_only:
-            yield from _walk_fields(child)
 
 
 CHECKS = (check_connected_models,)

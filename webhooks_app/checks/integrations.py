@@ -14,8 +14,8 @@ from .messages import build_message
 
 # The methods that the object named by each setting must have.
 _REQUIRED_METHODS = {
-    "TENANCY": ("partner_of", "is_suspended", "retention_days"),
     "ACTOR_RESOLVER": ("__call__",),
+    "URL_ARGUMENTS": ("__call__",),
     "OWNER_EMAILS": ("__call__",),
     "SECRET_RESOLVER": ("__call__",),
     "PAYLOAD_CONVERTER": ("__call__",),
@@ -34,6 +34,23 @@ def check_dotted_paths(settings: conf.Settings) -> Iterator[CheckMessage]:
                 f'WEBHOOKS["{setting_name}"] is "{path}", which {error}.',
                 f"Set it to the dotted path of a {expected}.",
             )
+
+
+def check_tenancy(settings: conf.Settings) -> Iterator[CheckMessage]:
+    if settings.TENANCY is None:
+        return
+    from ..tenancy import BACKEND_METHODS, NAMING_METHODS, provides_only_names
+
+    error = _find_import_error(settings.TENANCY, ())
+    if not error and not provides_only_names(settings.TENANCY):
+        error = _find_import_error(settings.TENANCY, BACKEND_METHODS)
+    if error:
+        yield build_message(
+            "E012",
+            f'WEBHOOKS["TENANCY"] is "{settings.TENANCY}", which {error}.',
+            f"Set it to the dotted path of a class with {', '.join(BACKEND_METHODS)}, "
+            f"or with only {' and '.join(NAMING_METHODS)}.",
+        )
 
 
 def check_destinations(settings: conf.Settings) -> Iterator[CheckMessage]:
@@ -145,6 +162,7 @@ def check_inbound_providers(settings: conf.Settings) -> Iterator[CheckMessage]:
 
 
 CHECKS = (
+    check_tenancy,
     check_dotted_paths,
     check_destinations,
     check_client_versions,

@@ -1,6 +1,6 @@
 """Checks of keys, policies, redaction rules and retired settings."""
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 
 from django.conf import settings as django_settings
 from django.core.checks import CheckMessage
@@ -59,22 +59,28 @@ def check_default_policy(settings: conf.Settings) -> Iterator[CheckMessage]:
         )
 
 
-def check_portal_choices(settings: conf.Settings) -> Iterator[CheckMessage]:
+def check_chosen_names(settings: conf.Settings) -> Iterator[CheckMessage]:
+    """Report unknown names among the portal's choices and the policies' defaults."""
     from ..destinations.extensions import load_formats, load_schemes
 
-    known_names = {
-        "PORTAL_FORMATS": [*load_formats(settings.BODY_FORMATS).items],
-        "PORTAL_SCHEMES": [*load_schemes(settings.SIGNATURE_SCHEMES).items],
-        "PORTAL_POLICIES": [*PRESETS, *settings.POLICIES],
-    }
-    for key, known in known_names.items():
-        for name in getattr(settings, key) or ():
-            if name not in known:
-                yield build_message(
-                    "E009",
-                    f'WEBHOOKS["{key}"] contains "{name}", which does not exist.',
-                    f"Known names: {', '.join(known)}.",
-                )
+    formats = load_formats(settings.BODY_FORMATS).items
+    schemes = load_schemes(settings.SIGNATURE_SCHEMES).items
+    yield from _check_names('["PORTAL_FORMATS"]', settings.PORTAL_FORMATS, formats)
+    yield from _check_names('["PORTAL_SCHEMES"]', settings.PORTAL_SCHEMES, schemes)
+    yield from _check_names('["PORTAL_POLICIES"]', settings.PORTAL_POLICIES, [*PRESETS, *settings.POLICIES])
+    for name, policy in settings.POLICIES.items():
+        yield from _check_names(f'["POLICIES"]["{name}"]["default_format"]', [policy.default_format], formats)
+        yield from _check_names(f'["POLICIES"]["{name}"]["default_signing"]', policy.default_signing, schemes)
+
+
+def _check_names(keys: str, names: Iterable[str] | None, known: Collection[str]) -> Iterator[CheckMessage]:
+    for name in names or ():
+        if name not in known:
+            yield build_message(
+                "E009",
+                f'WEBHOOKS{keys} contains "{name}", which does not exist.',
+                f"Known names: {', '.join(known)}.",
+            )
 
 
 def check_clamped_policies(settings: conf.Settings) -> Iterator[CheckMessage]:
@@ -123,7 +129,7 @@ CHECKS = (
     check_retired_settings,
     check_blank_names,
     check_default_policy,
-    check_portal_choices,
+    check_chosen_names,
     check_clamped_policies,
     check_url_proof,
     check_redaction,

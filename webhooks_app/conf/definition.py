@@ -5,6 +5,8 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from django.conf import settings as django_settings
+from django.utils import translation
+from django.utils.functional import Promise
 
 from ..core.http.content_policy import Directives, parse_directives
 from ..core.http.user_agent import format_user_agent
@@ -17,7 +19,7 @@ from ..core.secrets.inbound import ProviderAccount, parse_accounts
 from . import parsers as parse
 from .development import derive_keys, is_development, is_test_run
 
-QUEUES = ("celery", "inline", "poll")
+QUEUES = ("celery", "inline", "notify", "poll")
 PORTAL_OPTIONS = (
     "headers",
     "basic",
@@ -26,6 +28,7 @@ PORTAL_OPTIONS = (
     "certificates",
     "rate_limit",
     "debounce",
+    "batch",
     "format",
     "signing",
     "policy",
@@ -122,6 +125,10 @@ class Settings:
     URL_CHANGE: str = field(default="keep", metadata=_parsed_by(parse.choice(*URL_CHANGES)))
     TENANCY: str | None = field(default=None, metadata=_parsed_by(parse.optional(parse.string)))
     ACTOR_RESOLVER: str | None = field(default=None, metadata=_parsed_by(parse.optional(parse.string)))
+    URL_ARGUMENTS: str | None = field(
+        default=None,
+        metadata=_parsed_by(parse.optional(parse.string), "Write the dotted path of a function."),
+    )
     DEV_RECEIVERS: bool = field(default=False, metadata=_parsed_by(parse.boolean))
     REQUIRE_HTTPS: bool = field(default=True, metadata=_parsed_by(parse.boolean))
     EXTRA_PORTS: tuple[int, ...] = field(
@@ -193,8 +200,9 @@ class Settings:
         default=None,
         metadata=_parsed_by(parse.optional(parse.url("https", "http")), 'Write "https://www.example.com".'),
     )
-    PRODUCT_NAME: str | None = field(
-        default=None, metadata=_parsed_by(parse.optional(parse.display_name), 'Write "Acme Pay".')
+    PRODUCT_NAME: str | Promise | None = field(
+        default=None,
+        metadata=_parsed_by(parse.optional(parse.lazy_or(parse.display_name)), 'Write "Acme Pay".'),
     )
     SHA256_HEADER: str = field(
         default="X-Hub-Signature-256",
@@ -224,7 +232,7 @@ class Settings:
     )
     # The advanced endpoint options that customers can edit in the portal.
     PORTAL_OPTIONS: tuple[str, ...] = field(
-        default=tuple(option for option in PORTAL_OPTIONS if option != "debounce"),
+        default=tuple(option for option in PORTAL_OPTIONS if option not in ("debounce", "batch")),
         metadata=_parsed_by(parse.list_of(parse.choice(*PORTAL_OPTIONS)), 'Write ["headers", "bearer"].'),
     )
     # The choices that the portal offers. None offers all except those for migrations and agents.
@@ -237,8 +245,8 @@ class Settings:
     PORTAL_POLICIES: tuple[str, ...] | None = field(
         default=None, metadata=_parsed_by(parse.optional(parse.names), 'Write ["standard", "quick"].')
     )
-    PORTAL_BACK_URL: str | None = field(
-        default=None, metadata=_parsed_by(parse.optional(parse.link), 'Write "/account/".')
+    PORTAL_BACK_URL: str | Promise | None = field(
+        default=None, metadata=_parsed_by(parse.optional(parse.lazy_or(parse.link)), 'Write "/account/".')
     )
     # Additions to the portal's content security policy. None leaves the policy to the project's middleware.
     PORTAL_CSP: Directives | None = field(
@@ -288,6 +296,11 @@ class Settings:
     )
 
     @property
+    def database_aliases(self) -> tuple[str, ...]:
+        """The aliases of the delivery and outbox databases, without duplicates."""
+        return tuple(dict.fromkeys((self.DATABASE, *self.OUTBOX_DATABASES)))
+
+    @property
     def event_source(self) -> str:
         """The CloudEvents `source` attribute for endpoints that do not set their own."""
         return self.CE_SOURCE or self.SITE_URL or "/webhooks"
@@ -295,6 +308,10 @@ class Settings:
     @property
     def user_agent(self) -> str | None:
         """The User-Agent header that names the product, or None if the product has no name."""
+        if isinstance(self.PRODUCT_NAME, Promise):
+            # Receivers can filter by the header, so it must not depend on the language.
+            with translation.override(None):
+                return format_user_agent(str(self.PRODUCT_NAME))
         return self.PRODUCT_NAME and format_user_agent(self.PRODUCT_NAME)
 
     @property

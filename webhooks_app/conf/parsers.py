@@ -14,6 +14,7 @@ from urllib.parse import urlsplit
 
 from django.core.exceptions import ValidationError
 from django.core.validators import validate_email
+from django.utils.functional import Promise
 
 from ..core.addresses.ssrf import Refused, Rules, parse_url
 from ..core.events.payload import DROP, HASH
@@ -86,6 +87,11 @@ def choice(*names: str) -> Callable[[Any], str]:
 
 def optional(parser: Callable[[Any], Any]) -> Callable[[Any], Any]:
     return lambda value: None if value is None else parser(value)
+
+
+def lazy_or(parser: Callable[[Any], Any]) -> Callable[[Any], Any]:
+    """Return a parser that keeps a lazy string, which cannot be evaluated while Django starts."""
+    return lambda value: value if isinstance(value, Promise) else parser(value)
 
 
 def list_of(parser: Callable[[Any], Any]) -> Callable[[Any], tuple[Any, ...]]:

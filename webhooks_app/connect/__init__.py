@@ -19,13 +19,22 @@ from django.db.models import Model
 
 from .. import conf
 from ..core.matching.subscriptions import EVENT_TYPE, EVENT_TYPE_RULE, RESERVED_TYPE_PREFIX
-from ..event_types.connected import is_generated_type, register_connected_type
+from ..event_types.connected import describe_by_field_names, is_generated_type, register_connected_type
 from ..events import emit
 from ..exceptions import ConfigurationError
 from . import receivers, relations
 from .bindings import ACTIONS, CREATED, UPDATED, Binding
 from .bindings import registry as _connected
-from .serializers import SerializerContext, build_default_context, is_drf_serializer, read_path, serialize_row
+from .serializers import (
+    SerializerContext,
+    adapt_pydantic_schema,
+    build_default_context,
+    is_drf_serializer,
+    is_ninja_schema,
+    is_pydantic_schema,
+    read_path,
+    serialize_row,
+)
 
 __all__ = ["connect_model"]
 
@@ -51,6 +60,7 @@ def connect_model(
     include_many_to_many: bool | None = None,
     include_set_null: bool = False,
     register_types: bool = False,
+    use_loaded_relations: bool = False,
     **values: Value,
 ) -> None:
     """Emit an event whenever a row of `model` is created, updated or deleted.
@@ -61,7 +71,8 @@ def connect_model(
 
     Args:
         events: The event type for each of "created", "updated" and "deleted" that should emit one.
-        serializer: A DRF serializer class, or a function that takes the instance and returns the data.
+        serializer: A DRF serializer class, a Pydantic or django-ninja schema, or a function that takes the
+            instance and returns the data.
         related: Accessor names of relations whose rows are part of the data, such as "lines" or
             "lines__options". A change to such a row counts as an update.
         context: The context of a DRF serializer, or a function that takes the instance and returns it. By
@@ -78,7 +89,9 @@ def connect_model(
         include_many_to_many: Whether a change to a many-to-many field counts as an update.
         include_set_null: Whether a foreign key that `on_delete` changes counts as an update.
         register_types: Whether to register the event types, with the schema and an example of a DRF
-            serializer. `event_type()` takes precedence.
+            serializer or Pydantic schema. `event_type()` takes precedence.
+        use_loaded_relations: Whether a save's event uses the related objects that the instance has loaded,
+            even if they are outdated or have unsaved changes. The relations in `related` are still read.
         values: Further arguments of `emit()`, such as `tenant` and `owner`. Each is an attribute path
             ("customer.organization_id") or a function that takes the instance.
 
@@ -108,10 +121,11 @@ def connect_model(
     def is_included(option: bool | None) -> bool:
         return settings.IMPLICIT_MODEL_EVENTS if option is None else option
 
+    serialize = adapt_pydantic_schema(serializer) if is_pydantic_schema(serializer) else serializer
     binding = Binding(
         model,
         dict(events),
-        partial(serialize_row, serializer, (lambda _: build_default_context()) if absolute_urls else context),
+        partial(serialize_row, serialize, (lambda _: build_default_context()) if absolute_urls else context),
         {
             name: partial(read_path, value) if isinstance(value, str) else value
             for name, value in values.items()
@@ -123,7 +137,8 @@ def connect_model(
         only_if_changed=compared,
         include_previous=include_previous,
         skip_unsubscribed=skip_unsubscribed,
-        declared={"serializer": serializer, "context": context, **values},
+        use_loaded_relations=use_loaded_relations,
+        declared={"serializer": serializer, "context": context, "absolute_urls": absolute_urls, **values},
     )
     _register_types(binding, is_requested=register_types)
     _connected[model] = binding
@@ -139,7 +154,10 @@ def connect_model(
 
 def _register_types(binding: Binding, *, is_requested: bool) -> None:
     """Register the binding's types on request, and update those that another connection has registered."""
+    serializer = binding.declared["serializer"]
     for name in dict.fromkeys(binding.events.values()):
+        if is_ninja_schema(serializer):
+            describe_by_field_names(name, serializer)
         if is_requested or is_generated_type(name):
             _register_type(name, binding)
 
@@ -148,19 +166,18 @@ def _register_type(name: str, binding: Binding) -> None:
     """Register one of a new binding's types, with a schema that fits every connection that emits it."""
     for emitter in (*_connected.values(), binding):
         if name in emitter.events.values():
-            has_schema = is_drf_serializer(emitter.declared["serializer"])
+            serializer = emitter.declared["serializer"]
+            has_schema = is_drf_serializer(serializer) or is_pydantic_schema(serializer)
             register_connected_type(
                 name,
-                partial(_build_serializer, emitter) if has_schema else None,
+                partial(_build_schema_source, emitter) if has_schema else None,
                 has_previous=emitter.include_previous and name == emitter.events.get(UPDATED),
             )
 
 
-def _build_serializer(binding: Binding) -> Any:
-    context = binding.declared["context"]
-    return binding.declared["serializer"](
-        context=dict(context) if isinstance(context, Mapping) else build_default_context()
-    )
+def _build_schema_source(binding: Binding) -> Any:
+    serializer = binding.declared["serializer"]
+    return serializer if is_pydantic_schema(serializer) else binding.build_serializer()
 
 
 def _validate(model: type[Model], events: Mapping[str, str], values: Mapping[str, Value]) -> None:
@@ -185,10 +202,12 @@ def _validate_functions(
 ) -> None:
     name = model.__name__
     if not callable(serializer):
-        raise ConfigurationError(f"The serializer of {name} must be a DRF serializer class or a function.")
+        raise ConfigurationError(
+            f"The serializer of {name} must be a DRF serializer class, a Pydantic schema or a function."
+        )
     if context is not None and not is_drf_serializer(serializer):
         raise ConfigurationError(
-            f"The context of {name} has no effect, because its serializer is a function."
+            f"The context of {name} has no effect, because only a DRF serializer takes one."
         )
     if not (context is None or callable(context) or isinstance(context, Mapping)):
         raise ConfigurationError(f"The context of {name} must be a dictionary or a function.")

@@ -10,16 +10,19 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final, cast
 
-from django.core.exceptions import ObjectDoesNotExist
-from django.db.models import ForeignObjectRel, Model
+from django.db.models import ForeignKey, Model
 from django.db.models.base import ModelState
 
 # The maximum number of loaded relations to follow. A loop that links each row to the previous one loads a
-# chain of any length, and each step costs a query.
-MAX_RELATION_DEPTH: Final = 4
+# chain of any length.
+_MAX_RELATION_DEPTH: Final = 4
+# The maximum number of values to visit in one attribute. The job of an import can hold all its input, and is
+# saved or referred to for each row.
+_MAX_VISITED_VALUES: Final = 200
 _DJANGO_STATE_ATTRIBUTES: Final = frozenset(dir(ModelState))
-_PREFETCH_CACHE: Final = "_prefetched_objects_cache"
-_CONTAINERS: Final = (dict, list, set, tuple)
+# The attributes in which django-parler and django-modelcluster keep a substitute for a relation's rows.
+_PACKAGE_CACHES: Final = ("_translations_cache", "_cluster_related_objects")
+_CACHES: Final = ("_prefetched_objects_cache", *_PACKAGE_CACHES)
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,28 +30,23 @@ class Attributes:
     """The attributes of an instance at one moment.
 
     Attributes:
+        keys: The value of each foreign key that was not empty.
         names: The names of everything that the instance had, or None if there was no instance.
-        related: The attributes of the related objects that the instance had loaded, by accessor name.
+        related: The related objects that the instance had loaded, by accessor name.
         state: The attributes of `instance._state`, where some field trackers are kept.
     """
 
-    pk: Any = None
     values: Mapping[str, Any] = field(default_factory=dict)
-    related: Mapping[str, "Attributes"] = field(default_factory=dict)
+    related: Mapping[str, "LoadedObject"] = field(default_factory=dict)
     names: frozenset[str] | None = None
     state: Mapping[str, Any] = field(default_factory=dict)
+    keys: Mapping[Any, Any] = field(default_factory=dict)
 
-    def __bool__(self) -> bool:
-        return bool(self.values or self.related or self.state)
-
-    def copy_to(self, row: Model) -> None:
-        """Set the attributes on `row`, and on each related object that is still the same one."""
+    def copy_to(self, row: Model) -> bool:
+        """Set the instance's own attributes on `row`, and return whether there are any."""
         vars(row).update(self.values)
         vars(row._state).update(self.state)
-        for name, attributes in self.related.items():
-            related_row = get_related(row, name)
-            if related_row is not None and has_pk(related_row, attributes.pk):
-                attributes.copy_to(related_row)
+        return bool(self.values or self.state)
 
     def take_others_from(self, row: Model) -> dict[str, Any]:
         """Remove and return the attributes that only `row` has, because it was loaded instead of created.
@@ -62,43 +60,70 @@ class Attributes:
         return {name: vars(row).pop(name) for name in others if name not in annotations}
 
 
+@dataclass(frozen=True, slots=True)
+class LoadedObject:
+    """A related object that an instance had loaded, with its primary key and attributes at that moment."""
+
+    instance: Model
+    pk: Any
+    attributes: Attributes
+
+    def get_instance_with_pk(self) -> Model:
+        """Return the object, or a copy if a deletion has since cleared its key or a loaded object's."""
+        is_cleared = self.instance.pk is None and self.pk is not None
+        copies = {
+            name: instance
+            for name, loaded in self.attributes.related.items()
+            if (instance := loaded.get_instance_with_pk()) is not loaded.instance
+        }
+        if not (is_cleared or copies):
+            return self.instance
+        twin = _copy_instance(self.instance)
+        twin._state = copy.copy(twin._state)
+        twin._state.fields_cache = twin._state.fields_cache | copies
+        if is_cleared:
+            twin.pk = self.pk
+        return twin
+
+
 NO_ATTRIBUTES: Final = Attributes()
 
 
 def capture_attributes(instance: Model | None, path: tuple[int, ...] = ()) -> Attributes:
     """Return the current attributes of `instance`. `path` identifies the instances that lead to it."""
-    if instance is None or id(instance) in path or len(path) > MAX_RELATION_DEPTH:
+    if instance is None:
         return NO_ATTRIBUTES
-    values = {
-        name: value
-        for name, value in _list_attributes(instance)
-        if not _holds_related_rows(instance, name, value)
-    }
+    values = dict(_list_attributes(instance))
     related = {
-        name: attributes
-        for name, related_object in get_loaded_relations(instance).items()
-        if (attributes := capture_attributes(related_object, (*path, id(instance))))
+        name: LoadedObject(loaded, loaded.pk, capture_attributes(loaded, (*path, id(instance))))
+        for name, loaded in _get_loaded_relations(instance).items()
+        if len(path) < _MAX_RELATION_DEPTH and loaded is not instance and id(loaded) not in path
     }
     state = {
         name: value
         for name, value in vars(instance._state).items()
         if name not in _DJANGO_STATE_ATTRIBUTES and not name.startswith("webhooks_")
     }
+    keys = {
+        column: key
+        for column in instance._meta.concrete_fields
+        if isinstance(column, ForeignKey) and (key := vars(instance).get(column.attname)) is not None
+    }
     return Attributes(
-        instance.pk,
-        _freeze_attributes(instance, values) if values else {},
+        _freeze_attributes(instance, values, is_related=bool(path)) if values else {},
         related,
         frozenset(vars(instance)),
-        _freeze_attributes(instance, state) if state else {},
+        _freeze_attributes(instance, state, is_related=bool(path)) if state else {},
+        keys,
     )
 
 
 def has_related_rows_in_memory(instance: Model) -> bool:
     """Return whether a package keeps related rows on `instance`, which its `save()` may be about to store."""
-    return any(_holds_related_rows(instance, name, value) for name, value in _list_attributes(instance))
+    return any(vars(instance).get(name) for name in _PACKAGE_CACHES)
 
 
-def get_loaded_relations(instance: Model) -> dict[str, Model]:
+def _get_loaded_relations(instance: Model) -> dict[str, Model]:
     """Return the objects that the foreign keys and one-to-one relations have loaded, by accessor name."""
     # A lazy object, such as `request.user`, returns methods that are bound to the real instance.
     return {
@@ -106,19 +131,6 @@ def get_loaded_relations(instance: Model) -> dict[str, Model]:
         for name, loaded in instance._state.fields_cache.items()
         if isinstance(loaded, Model)
     }
-
-
-def get_related(row: Model, name: str) -> Model | None:
-    """Return the object that a foreign key or one-to-one relation leads to, or None if there is none."""
-    try:
-        return getattr(row, name, None)
-    except ObjectDoesNotExist:
-        return None
-
-
-def has_pk(row: Model, pk: Any) -> bool:
-    """Return whether a stored row has this primary key, which may be a UUID or a number as a string."""
-    return bool(row.pk == pk or str(row.pk) == pk)
 
 
 def _list_attributes(instance: Model) -> Iterator[tuple[str, Any]]:
@@ -132,61 +144,35 @@ def _list_attributes(instance: Model) -> Iterator[tuple[str, Any]]:
 
 @functools.cache
 def _get_django_attributes(model: Any) -> frozenset[str]:
-    return frozenset({"_state", _PREFETCH_CACHE, *(field.attname for field in model._meta.concrete_fields)})
+    return frozenset({"_state", *_CACHES, *(field.attname for field in model._meta.concrete_fields)})
 
 
-def _holds_related_rows(instance: Model, name: str, value: Any) -> bool:
-    """Return whether an attribute is a private substitute for the stored rows of a relation.
-
-    django-parler and django-modelcluster, like Django's own prefetch cache, use a dictionary with the rows of
-    each relation. Any other private collection counts if it has a related row that was never saved.
-    """
-    if not name.startswith("_") or not issubclass(type(value), _CONTAINERS) or not value:
-        return False
-    relations = _get_relations_to_many(instance)
-    items = list(_flatten(value))
-    rows = [item for item in items if issubclass(type(item), tuple(relations.values()))]
-    if any(row._state.adding for row in rows):
-        return True
-    return (
-        isinstance(value, dict)
-        and all(key in relations or key in relations.values() for key in value)
-        and all(issubclass(type(item), Model) or not item for item in items)
-    )
+def _copy_instance(instance: Model) -> Model:
+    twin = object.__new__(type(instance))
+    vars(twin).update(vars(instance))
+    return twin
 
 
-def _get_relations_to_many(instance: Model) -> dict[Any, Any]:
-    """Return the related model for the accessor name of each relation that leads to many rows."""
-    return {
-        relation.get_accessor_name() if isinstance(relation, ForeignObjectRel) else relation.name: model
-        for relation in instance._meta.get_fields()
-        if (relation.one_to_many or relation.many_to_many) and (model := relation.related_model)
-    }
-
-
-def _flatten(value: Any, depth: int = 3) -> Iterator[Any]:
-    if depth and issubclass(type(value), _CONTAINERS):
-        for item in value.values() if isinstance(value, dict) else value:
-            yield from _flatten(item, depth - 1)
-    else:
-        yield value
-
-
-def _freeze_attributes(instance: Model, values: Mapping[str, Any]) -> dict[str, Any]:
+def _freeze_attributes(instance: Model, values: Mapping[str, Any], *, is_related: bool) -> dict[str, Any]:
     """Copy the values that would otherwise change with the instance.
 
     A field tracker is reset when the save ends, but the row can be serialized after that. Collections are
-    therefore copied, and so are objects that refer to the instance. Other objects are shared.
+    therefore copied, and so are objects that refer to the instance. Other objects are shared. So are the
+    items of a large collection, and the collection itself if `instance` is a related object.
     """
-    twin = object.__new__(type(instance))
-    vars(twin).update(vars(instance))
+    twin = _copy_instance(instance)
     copies: dict[int, Any] = {id(instance): twin}
+    remaining = _MAX_VISITED_VALUES
 
     def freeze(value: Any) -> Any:
+        nonlocal remaining
         if id(value) in copies:
             return copies[id(value)]
         kind = type(value)  # isinstance() would evaluate a lazy object, such as `request.user`.
         if issubclass(kind, dict | list | set) and kind.__module__ in ("builtins", "collections"):
+            if len(value) > remaining:
+                return value if is_related else copy.copy(value)
+            remaining -= len(value)
             frozen = copies[id(value)] = copy.copy(value)
             if not isinstance(value, set):
                 for key, item in value.items() if isinstance(value, dict) else enumerate(value):
@@ -198,7 +184,10 @@ def _freeze_attributes(instance: Model, values: Mapping[str, Any]) -> dict[str, 
             return frozen
         return value
 
-    frozen_values = {name: freeze(value) for name, value in values.items()}
+    frozen_values = {}
+    for name, value in values.items():
+        remaining = _MAX_VISITED_VALUES
+        frozen_values[name] = freeze(value)
     vars(twin).update(frozen_values)
     return frozen_values
 

@@ -1,6 +1,6 @@
 """The registry of connected models."""
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Hashable, Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final, cast
 
@@ -8,6 +8,8 @@ from django.db.models import Model
 
 from ..event_types.connected import connections
 from .relations import Watch, get_concrete_model
+from .schemas import get_schema
+from .serializers import build_default_context, build_serializer
 
 CREATED: Final = "created"
 UPDATED: Final = "updated"
@@ -33,7 +35,8 @@ class Binding:
     only_if_changed: bool | tuple[str, ...] = False
     include_previous: bool = False
     skip_unsubscribed: bool = False
-    # The `serializer` and `context` arguments and the attribute paths as they were passed, for system checks.
+    use_loaded_relations: bool = False
+    # The arguments for the serializer and for `emit()` as they were passed, for schemas and system checks.
     declared: Mapping[str, Any] = field(default_factory=dict)
     watches: list[Watch] = field(default_factory=list)
 
@@ -68,6 +71,15 @@ class Binding:
         value = getattr(instance, pk.attname)
         # A key with a `db_default` is an expression until the row is inserted.
         return None if hasattr(value, "resolve_expression") else pk.to_python(value)
+
+    def build_serializer(self) -> Any:
+        """Return the DRF serializer without an instance, so that its fields can be inspected."""
+        context = build_default_context() if self.declared["absolute_urls"] else self.declared["context"]
+        return build_serializer(self.declared["serializer"], context)
+
+    def identify_row(self, pk: Any, using: str) -> Hashable:
+        """Return a key for the row that `pk` now names in this binding's table."""
+        return self, pk, get_schema(self.model, using)
 
 
 registry = cast("dict[type[Model], Binding]", connections)

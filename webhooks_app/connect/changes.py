@@ -13,19 +13,19 @@ from itertools import takewhile
 from typing import Any
 
 from django.db import DEFAULT_DB_ALIAS, connections, transaction
-from django.db.models import Model
 
 from .bindings import CREATED, Binding
 from .history import TransactionHistory, finally_unless_rolled_back
 from .recording import Change, record_change
 from .relations import get_concrete_model
+from .schemas import activate_tenant, get_active_tenant, get_schema
 
 # None marks the point up to which a row's changes have been recorded.
 _queues: TransactionHistory[Change | None] = TransactionHistory()
-# For each connection in a `defer_model_events()` block, the changed rows in the order of their first change.
-_deferred: ContextVar[dict[Any, dict[tuple[Binding, Any], None]] | None] = ContextVar(
-    "webhooks_deferred", default=None
-)
+# The changed rows in the order of their first change, each with the tenant that was active for its last.
+_DeferredRows = dict[tuple[Binding, Any, str | None], Any]
+# The rows of each connection that is in a `defer_model_events()` block.
+_deferred: ContextVar[dict[Any, _DeferredRows] | None] = ContextVar("webhooks_deferred", default=None)
 
 
 @contextmanager
@@ -52,12 +52,13 @@ def defer(using: str) -> Iterator[None]:
     if is_deferring(using):
         yield
         return
-    rows: dict[tuple[Binding, Any], None] = {}
+    rows: _DeferredRows = {}
 
     def record_rows() -> None:
         if not transaction.get_rollback(using):
-            for binding, pk in rows:
-                _record_all(_merge_saves(_take(binding, pk, using)), using)
+            for (binding, pk, _), tenant in rows.items():
+                with activate_tenant(tenant, using):
+                    _record_all(_merge_saves(_take(binding, pk, using)), using)
 
     token = _deferred.set({**(_deferred.get() or {}), connections[using]: rows})
     with finally_unless_rolled_back(using, record_rows):
@@ -67,16 +68,17 @@ def defer(using: str) -> Iterator[None]:
             _deferred.reset(token)
 
 
-def _get_deferred_rows(using: str) -> dict[tuple[Binding, Any], None] | None:
+def _get_deferred_rows(using: str) -> _DeferredRows | None:
     deferred = _deferred.get()
     return deferred.get(connections[using]) if deferred else None
 
 
 def enqueue(change: Change, using: str) -> None:
     """Queue a change. The caller must call `flush()` for its row in the same transaction."""
-    _queues.add(using, _build_key(change.binding, change.pk), change)
+    _queues.add(using, _build_key(change.binding, change.pk, using), change)
     if (rows := _get_deferred_rows(using)) is not None:
-        rows[change.binding, change.pk] = None
+        schema = get_schema(change.binding.model, using)
+        rows[change.binding, change.pk, schema] = get_active_tenant(using)
 
 
 def is_deferring(using: str) -> bool:
@@ -84,16 +86,10 @@ def is_deferring(using: str) -> bool:
     return _get_deferred_rows(using) is not None
 
 
-def flush(binding: Binding, pk: Any, using: str, row: Model | None = None) -> bool:
-    """Record the queued changes of a row, unless they are deferred. Return whether any were recorded.
-
-    `row` is a new instance of the stored row, if the caller has one.
-    """
+def flush(binding: Binding, pk: Any, using: str) -> bool:
+    """Record the queued changes of a row, unless they are deferred. Return whether any were recorded."""
     changes = [] if is_deferring(using) else _take(binding, pk, using)
-    if len(changes) == 1:
-        record_change(changes[0], using, row)
-    else:
-        _record_all(changes, using)
+    _record_all(changes, using)
     return bool(changes)
 
 
@@ -103,12 +99,12 @@ def flush_before_deletion(binding: Binding, pk: Any, using: str) -> None:
     _record_all(_merge_saves(changes) if is_deferring(using) else changes, using)
 
 
-def _build_key(binding: Binding, pk: Any) -> Hashable:
-    return get_concrete_model(binding.model), pk
+def _build_key(binding: Binding, pk: Any, using: str) -> Hashable:
+    return get_concrete_model(binding.model), pk, get_schema(binding.model, using)
 
 
 def _take(binding: Binding, pk: Any, using: str) -> list[Change]:
-    key = _build_key(binding, pk)
+    key = _build_key(binding, pk, using)
     changes = [change for change in takewhile(bool, _queues.newest_first(using, key)) if change]
     if changes:
         _queues.add(using, key, None)

@@ -1,38 +1,25 @@
-"""Get a new instance of a stored row."""
+"""Get a new instance of a stored row.
 
-from collections.abc import Mapping
-from datetime import date, datetime, time, timedelta
-from decimal import Decimal
-from typing import Any, Final
-from uuid import UUID
+Every save reads its row. Building a queryset for that makes a plain save about a third more expensive, so the
+statement is compiled once where that gives the same result.
+"""
 
-from django.db import connections, models
-from django.db.models import Manager, Model, QuerySet
+from functools import cache
+from typing import Any, NamedTuple
+
+from django.apps import apps
+from django.db import connections
+from django.db.models import Field, Manager, Model, QuerySet
+from django.db.models.expressions import RawSQL
 
 from ..db.routers import read_from
 
-# The Python type that each field class stores unchanged. Subclasses are excluded, because they can convert
-# values.
-_STORED_TYPES: Final[Mapping[type, type]] = {
-    field_class: value_type
-    for value_type, field_classes in {
-        str: (models.CharField, models.TextField, models.EmailField, models.SlugField, models.URLField),
-        int: (
-            *(models.AutoField, models.BigAutoField, models.SmallAutoField),
-            *(models.IntegerField, models.BigIntegerField, models.SmallIntegerField),
-            *(models.PositiveIntegerField, models.PositiveBigIntegerField, models.PositiveSmallIntegerField),
-        ),
-        bool: (models.BooleanField,),
-        float: (models.FloatField,),
-        Decimal: (models.DecimalField,),
-        UUID: (models.UUIDField,),
-        date: (models.DateField,),
-        datetime: (models.DateTimeField,),
-        time: (models.TimeField,),
-        timedelta: (models.DurationField,),
-    }.items()
-    for field_class in field_classes
-}
+
+class _Statement(NamedTuple):
+    """The SQL that reads a row by its primary key, and the expressions that it selects."""
+
+    sql: str
+    columns: list[Any]
 
 
 def load_row(model: type[Model], pk: Any, using: str, *, lock: bool = False) -> Model | None:
@@ -40,9 +27,11 @@ def load_row(model: type[Model], pk: Any, using: str, *, lock: bool = False) -> 
     if lock:
         lock_row(model, pk, using)
     with read_from(using):  # A manager can make further queries, for example to find a subclass.
+        if _has_fixed_statement(model) and (statement := _compile_statement(model, using)):
+            return _run_statement(statement, model, pk, using)
         # A project's base manager can hide rows.
         for rows in (model._base_manager.using(using), QuerySet(model, using=using)):
-            for instance in rows.filter(pk=pk).order_by():
+            for instance in rows.filter(pk=pk).order_by()[:1]:
                 return instance
     return None
 
@@ -54,31 +43,33 @@ def lock_row(model: type[Model], pk: Any, using: str) -> None:
         list(rows.select_for_update(no_key=True).values_list("pk"))
 
 
-def build_row(model: type[Model], written: Mapping[str, Any], using: str) -> Model | None:
-    """Return what `load_row()` would return after a full save of `written`, or None if that is uncertain.
+def _has_fixed_statement(model: type[Model]) -> bool:
+    """Return whether the query for a row is always the same, and nothing needs to observe its queryset.
 
-    This avoids a query, which would make a plain save about 50% more expensive.
+    django-zeal lets an instance follow its relations only if it comes from a queryset with a limit of one.
     """
-    fields = model._meta.concrete_fields
-    if type(model._base_manager) is not Manager or not all(
-        field.attname in written and _is_stored_unchanged(field, written[field.attname], using)
-        for field in fields
-    ):
+    has_plain_key = type(model._meta.pk).__module__ == Field.__module__
+    return has_plain_key and type(model._base_manager) is Manager and not apps.is_installed("zeal")
+
+
+@cache
+def _compile_statement(model: Any, using: str) -> _Statement | None:
+    """Return None if the query has other parameters than the primary key."""
+    rows: QuerySet[Model] = QuerySet(model).filter(pk=RawSQL("%s", [None])).order_by()
+    compiler = rows.query.get_compiler(using)
+    sql, parameters = compiler.as_sql()
+    return _Statement(sql, [column for column, *_ in compiler.select]) if len(parameters) == 1 else None
+
+
+def _run_statement(statement: _Statement, model: type[Model], pk: Any, using: str) -> Model | None:
+    connection: Any = connections[using]
+    with connection.cursor() as cursor:
+        cursor.execute(statement.sql, [model._meta.pk.get_db_prep_value(pk, connection)])
+        row = cursor.fetchone()
+    if row is None:
         return None
-    names = [field.attname for field in fields]
-    with read_from(using):  # The model's `__init__()` can follow a relation.
-        return model.from_db(using, names, [written[name] for name in names])
-
-
-def _is_stored_unchanged(field: Any, value: Any, using: str) -> bool:
-    while type(field) in (models.ForeignKey, models.OneToOneField):
-        field = field.target_field
-    if value is None:
-        return type(field) in _STORED_TYPES
-    if type(value) is not _STORED_TYPES.get(type(field)):
-        return False
-    if isinstance(value, Decimal):
-        return bool(value.as_tuple().exponent == -field.decimal_places)
-    if isinstance(value, datetime):
-        return bool(value.tzinfo == connections[using].timezone)
-    return True
+    values = list(row)
+    for index, column in enumerate(statement.columns):
+        for convert in (*connection.ops.get_db_converters(column), *column.get_db_converters(connection)):
+            values[index] = convert(values[index], column, connection)
+    return model.from_db(using, [field.attname for field in model._meta.concrete_fields], values)

@@ -13,10 +13,11 @@ from django.db.models import Model, Q
 from django.db.models.signals import m2m_changed, post_delete, post_save, pre_delete, pre_save
 
 from . import changes, hooks
+from .announcements import Announcement
 from .attributes import has_related_rows_in_memory
 from .bindings import CREATED, DELETED, UPDATED, Binding, get_bindings, get_watches
 from .deletions import take_deletion_snapshot
-from .history import ensure_transaction, finally_unless_rolled_back, is_in_transaction
+from .history import ensure_transaction, finally_unless_rolled_back
 from .instances import lock_row
 from .overrides import defer_until_save_returns, track_override
 from .recording import Change, finish_deletions, prepare_change, record_deletion, start_deletion
@@ -29,8 +30,8 @@ _IS_FIXTURE: Final = "webhooks_is_fixture"
 _AFFECTED_BY_UNLINK: Final = "webhooks_affected_by_unlink"
 # What `pre_delete` found for each `instance._state`. A package can send that signal without `post_delete`,
 # so these values are not stored on the instance, which could then no longer be pickled.
-_affected_by_deletion: WeakKeyDictionary[Any, list[Change]] = WeakKeyDictionary()
-_announced_deletions: WeakKeyDictionary[Any, Snapshot] = WeakKeyDictionary()
+_affected_by_deletion: WeakKeyDictionary[Any, tuple[Announcement, list[Change]]] = WeakKeyDictionary()
+_announced_deletions: WeakKeyDictionary[Any, tuple[Announcement, Any, Snapshot]] = WeakKeyDictionary()
 
 
 def watch_model(binding: Binding) -> None:
@@ -93,8 +94,6 @@ def _around_write(
         return write(*args, **kwargs)
     using = _get_database(instance, kwargs)
     bindings = get_own_bindings(model, instance)
-    if any(binding.reacts_to(UPDATED) for binding in bindings):
-        _announced_deletions.pop(instance._state, None)  # The deletion is a soft one, which the save reports.
     if not _may_emit(model, instance, using, kwargs):
         with track_save(bindings, instance, using):
             return write(*args, **kwargs)
@@ -152,39 +151,54 @@ def _track_relations(watches: list[tuple[Binding, Watch]], instance: Model, usin
         yield
 
 
-def _get_deletion_binding(instance: Model) -> Binding | None:
-    """Django sends the deletion signals once for each table of an instance."""
+def _is_sent_by_django(instance: Model, details: dict[str, Any]) -> bool:
+    """Django sends a deletion signal with `origin`, in an atomic block that it opens without a savepoint."""
+    blocks = connections[_get_database(instance, details)].atomic_blocks
+    return "origin" in details and bool(blocks) and not blocks[-1].savepoint
+
+
+def _get_deletion_binding(instance: Model, details: dict[str, Any]) -> Binding | None:
+    """Django sends the deletion signals once for each table of an instance, and a project only once."""
     table = get_concrete_model(type(instance))
     bindings = get_bindings(type(instance))
-    return next((binding for binding in bindings if get_concrete_model(binding.model) is table), None)
+    if _is_sent_by_django(instance, details):
+        bindings = [binding for binding in bindings if get_concrete_model(binding.model) is table]
+    return next(iter(bindings), None)
 
 
 def _on_pre_delete(sender: type[Model], instance: Model, **details: Any) -> None:
-    binding = _get_deletion_binding(instance)
+    binding = _get_deletion_binding(instance, details)
     if binding is None:
         return
     using = _get_database(instance, details)
     _announced_deletions.pop(instance._state, None)
-    if "origin" in details and is_in_transaction(using):
+    if _is_sent_by_django(instance, details):
         changes.flush_before_deletion(binding, binding.get_pk(instance), using)
         start_deletion(binding, instance, using, batch=(sender, id(details["origin"])))
     elif DELETED in binding.events:
-        # The signal is not Django's. It counts only if `post_delete` follows, and no save has reported it.
+        # The signal is not Django's. It counts only if `post_delete` follows.
+        pk = binding.get_pk(instance)
         with ensure_transaction(using):
-            changes.flush_before_deletion(binding, binding.get_pk(instance), using)
-            _announced_deletions[instance._state] = take_deletion_snapshot(binding, instance, using)
+            changes.flush_before_deletion(binding, pk, using)
+            snapshot = take_deletion_snapshot(binding, instance, using)
+        _announced_deletions[instance._state] = (Announcement(using), pk, snapshot)
 
 
-def _on_post_delete(sender: type[Model], instance: Model, origin: Any = None, **details: Any) -> None:
-    binding = _get_deletion_binding(instance)
+def _on_post_delete(sender: type[Model], instance: Model, **details: Any) -> None:
+    binding = _get_deletion_binding(instance, details)
     if binding is None:
         return
     using = _get_database(instance, details)
     announced = _announced_deletions.pop(instance._state, None)
-    finish_deletions(binding, binding.get_pk(instance), using, batch=(sender, id(origin)))
-    if announced is not None:
-        with ensure_transaction(using):
-            record_deletion(binding, binding.get_pk(instance), announced, using)
+    finish_deletions(binding, binding.get_pk(instance), using, batch=(sender, id(details.get("origin"))))
+    if announced is None:
+        return
+    announcement, pk, snapshot = announced
+    with ensure_transaction(using):
+        changes.flush_before_deletion(binding, pk, using)
+        # The save of a soft deletion emits the event if the row no longer meets the condition.
+        if not announcement.precedes_deleted_event(binding, pk):
+            record_deletion(binding, pk, snapshot, using)
 
 
 def _mark_fixture(instance: Model, *, raw: bool = False, **_: Any) -> None:
@@ -206,13 +220,23 @@ def _on_related_pre_delete(sender: type[Model], instance: Model, **details: Any)
     with ensure_transaction(using):
         affected = _lock_and_find_affected(watches, instance, using)
         _prepare_changes(affected, using)
-    _affected_by_deletion[instance._state] = affected
+    _affected_by_deletion[instance._state] = (Announcement(using), affected)
 
 
 def _on_related_post_delete(instance: Model, **details: Any) -> None:
+    if instance._state not in _affected_by_deletion:
+        return
     using = _get_database(instance, details)
+    announcement, affected = _affected_by_deletion.pop(instance._state)
+    if not _is_sent_by_django(instance, details):
+        # The rows that a soft deletion has cascaded to are still stored.
+        affected = [
+            change
+            for change in affected
+            if not announcement.precedes_deleted_event(change.binding, change.pk)
+        ]
     with ensure_transaction(using):
-        _record_changes(_affected_by_deletion.pop(instance._state, ()), using)
+        _record_changes(affected, using)
 
 
 def _on_m2m_changed(sender: type[Model], instance: Model, action: str, **details: Any) -> None:

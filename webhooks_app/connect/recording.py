@@ -26,14 +26,17 @@ from ..events import record_drafts
 from ..ids import new_id
 from ..pipeline.emitting.emit import Draft, replace_data, serialize
 from ..pipeline.emitting.sequences import base_model
+from .announcements import log_deleted_event
 from .attributes import NO_ATTRIBUTES, Attributes, capture_attributes
 from .bindings import CREATED, DELETED, UPDATED, Binding
 from .deletions import take_deletion_snapshot
 from .history import TransactionHistory
 from .instances import load_row
 from .relations import get_concrete_model
+from .schemas import get_schema
 from .snapshots import (
     EXCLUDED,
+    Occasion,
     Snapshot,
     is_unchanged,
     suppress_serializer_errors,
@@ -92,16 +95,18 @@ class _Entry:
     # Whether a relation changed after the data was serialized. This applies only to an event that is written
     # after the commit, which then serializes the row again.
     is_stale: bool = False
-    is_save: bool = False
+    occasion: Occasion = Occasion.OTHER
     # Whether Django is deleting the row. The snapshot is then that of the event that is still to be written.
     is_deleting: bool = False
+    # Whether the deletion has ended. After a soft deletion, the row is still stored.
+    is_deleted: bool = False
 
     def take_new_snapshot(self, using: str) -> Snapshot:
         row = load_row(self.binding.model, self.pk, using)
         if row is None or self.type is None:
             return EXCLUDED
         return take_snapshot(
-            self.binding, row, using, [self.type], attributes=self.attributes, is_save=self.is_save
+            self.binding, row, using, [self.type], attributes=self.attributes, occasion=self.occasion
         )
 
 
@@ -131,19 +136,19 @@ _failures: TransactionHistory[_Failure] = TransactionHistory()
 _deletion_batches: TransactionHistory[_Entry] = TransactionHistory()
 
 
-def _build_row_key(binding: Binding, pk: Any) -> Hashable:
+def _build_row_key(binding: Binding, pk: Any, using: str) -> Hashable:
     """Return a key that identifies a row regardless of the class through which it was loaded."""
-    return base_model(binding.model), pk
+    return base_model(binding.model), pk, get_schema(binding.model, using)
 
 
 def _remember(entry: _Entry, using: str) -> None:
-    _history.add(using, _build_row_key(entry.binding, entry.pk), entry)
+    _history.add(using, _build_row_key(entry.binding, entry.pk, using), entry)
 
 
 def _find_last_entry(binding: Binding, pk: Any, using: str, *, any_table: bool = False) -> _Entry | None:
     """With `any_table`, include the events that a parent or child model emitted in place of `binding`."""
     table = get_concrete_model(binding.model)
-    for entry in _history.newest_first(using, _build_row_key(binding, pk)):
+    for entry in _history.newest_first(using, _build_row_key(binding, pk, using)):
         if get_concrete_model(entry.binding.model) is table:
             return entry
         if any_table and entry.type in binding.events.values():
@@ -162,28 +167,30 @@ def prepare_change(binding: Binding, pk: Any, using: str, instance: Model | None
     # The write may be the one that repairs the row. It then counts as a change.
     with suppress_serializer_errors():
         event_types = binding.events.values()
-        snapshot = take_snapshot(binding, row, using, event_types, attributes=attributes, is_save=False)
+        snapshot = take_snapshot(
+            binding, row, using, event_types, attributes=attributes, occasion=Occasion.OTHER
+        )
         _remember(_Entry(binding, pk, snapshot), using)
 
 
-def record_change(change: Change, using: str, row: Model | None = None) -> None:
-    """Emit or update the event for a change. `row` is a new instance of the stored row, if available.
+def record_change(change: Change, using: str) -> None:
+    """Emit or update the event for a change.
 
     A project does not expect its serializer to run for a change that it did not list in `related`, for
     example halfway through `set()`. An error from the serializer does not make such a change fail. The error
     is logged on commit, unless the row was serialized successfully later in the transaction.
     """
     try:
-        _record_change(change, using, row)
+        _record_change(change, using)
     except Exception as error:
         if change.tolerated_as is None or isinstance(error, DatabaseError | InterfaceError):
             raise
         failure = _Failure(change, error)
-        _failures.add(using, (change.binding, change.pk), failure)
+        _failures.add(using, change.binding.identify_row(change.pk, using), failure)
         transaction.on_commit(failure.report, using=using)
 
 
-def _record_change(change: Change, using: str, row: Model | None) -> None:
+def _record_change(change: Change, using: str) -> None:
     binding = change.binding
     last = _find_last_entry(binding, change.pk, using, any_table=change.is_indirect)
     if last and last.is_deleting:
@@ -196,8 +203,7 @@ def _record_change(change: Change, using: str, row: Model | None) -> None:
         return
     if not binding.reacts_to(change.action):
         return
-    if row is None:
-        row = load_row(binding.model, change.pk, using, lock=change.is_indirect)
+    row = load_row(binding.model, change.pk, using, lock=change.is_indirect)
     if row is not None:
         known = last.snapshot if last and binding.compares_states else None
         before = EXCLUDED if change.action == CREATED else known
@@ -206,7 +212,9 @@ def _record_change(change: Change, using: str, row: Model | None) -> None:
 
 def _needs_recheck(binding: Binding, last: _Entry | None) -> bool:
     """Return False if the save emitted nothing for a reason that later writes cannot alter."""
-    return last is not None and (binding.compares_states if last.type is None else last.event_id is not None)
+    if last is None or last.is_deleted:
+        return False
+    return binding.compares_states if last.type is None else last.event_id is not None
 
 
 def _write_transition(change: Change, row: Model, before: Snapshot | None, using: str) -> None:
@@ -215,12 +223,12 @@ def _write_transition(change: Change, row: Model, before: Snapshot | None, using
     is_new = before is not None and not before.is_included
     action = CREATED if is_new and CREATED in binding.events else change.action
     event_type = binding.events.get(action)
-    is_save = not change.is_indirect
+    occasion = Occasion.OTHER if change.is_indirect else Occasion.SAVE
     attributes = change.capture_attributes()
     event_types = [event_type] if event_type else []
-    snapshot = take_snapshot(binding, row, using, event_types, attributes=attributes, is_save=is_save)
+    snapshot = take_snapshot(binding, row, using, event_types, attributes=attributes, occasion=occasion)
     old_draft = before.draft if before else None
-    entry = _Entry(binding, change.pk, snapshot, None, attributes, before, is_save=is_save)
+    entry = _Entry(binding, change.pk, snapshot, None, attributes, before, occasion=occasion)
     if snapshot.draft is not None:
         if not change.is_explicit and is_unchanged(binding, before, snapshot):
             return
@@ -232,6 +240,7 @@ def _write_transition(change: Change, row: Model, before: Snapshot | None, using
         # The row no longer meets the condition, so the event has the last data that did.
         draft = replace(old_draft, type=binding.events[DELETED], event_id=None, occurred_at=timezone.now())
         _write_event(_Entry(binding, change.pk, EXCLUDED), draft, using)
+        log_deleted_event(binding, change.pk, using)
     if not binding.compares_states:
         entry.snapshot = Snapshot(is_included=True)  # A long transaction must not accumulate all its data.
     if binding.compares_states or binding.watches or not change.is_final:
@@ -248,7 +257,7 @@ def start_deletion(binding: Binding, instance: Model, using: str, batch: Hashabl
     if last and last.is_deleting:
         return
     entry = _Entry(binding, pk, EXCLUDED, binding.events.get(DELETED), is_deleting=True)
-    newest = next(_history.newest_first(using, _build_row_key(binding, pk)), None)
+    newest = next(_history.newest_first(using, _build_row_key(binding, pk, using)), None)
     # A child model and its parent can be connected to the same event type.
     if entry.type and not (newest and newest.is_deleting and newest.type == entry.type):
         entry.snapshot = take_deletion_snapshot(binding, instance, using)
@@ -268,17 +277,20 @@ def finish_deletions(binding: Binding, pk: Any, using: str, batch: Hashable) -> 
 
 def record_deletion(binding: Binding, pk: Any, snapshot: Snapshot, using: str) -> None:
     """Write the event of a row that was deleted without Django's `delete()`."""
+    if snapshot.draft is not None and "occurred_at" not in binding.getters:
+        snapshot.draft.occurred_at = timezone.now()  # It follows the event of a soft deletion's save.
     _finish_deletion(_Entry(binding, pk, snapshot, binding.events.get(DELETED)), using)
 
 
 def _finish_deletion(entry: _Entry, using: str) -> None:
     if entry.snapshot.draft is not None:
         _write_event(entry, entry.snapshot.draft, using)
-    _remember(_Entry(entry.binding, entry.pk, EXCLUDED), using)
+        log_deleted_event(entry.binding, entry.pk, using)
+    _remember(_Entry(entry.binding, entry.pk, EXCLUDED, is_deleted=True), using)
 
 
 def _resolve_failures(entry: _Entry, using: str) -> None:
-    for failure in _failures.newest_first(using, (entry.binding, entry.pk)):
+    for failure in _failures.newest_first(using, entry.binding.identify_row(entry.pk, using)):
         failure.is_resolved = True
 
 

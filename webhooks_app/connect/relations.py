@@ -119,6 +119,14 @@ def get_concrete_model(model: type[Model]) -> type[Model]:
     return model._meta.concrete_model or model
 
 
+def can_outlive_related_rows(model: type[Model]) -> bool:
+    """Return whether a foreign key of `model`, such as a generic one, can name a row that was deleted."""
+    return any(field.many_to_one for field in model._meta.private_fields) or any(
+        isinstance(field, ForeignKey) and field.remote_field.on_delete is models.DO_NOTHING
+        for field in model._meta.fields
+    )
+
+
 def watch_many_to_many(model: type[Model], register: Callable[[list[Watch]], None]) -> None:
     """Call `register` with the watches for each many-to-many field of `model`, once its models are loaded."""
 

@@ -7,16 +7,19 @@ from contextvars import ContextVar
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from django.db import connections, router, transaction
+from django.db import router, transaction
 from django.db.models import Model, QuerySet
 from django.db.models.signals import post_save
 
+from ..db.routers import read_from
 from . import changes, hooks
 from .bindings import CREATED, UPDATED, Binding, get_bindings, select_bindings
 from .history import ensure_transaction, finally_unless_rolled_back, is_in_transaction
-from .instances import build_row, lock_row
+from .instances import lock_row
 from .recording import Change, record_change
-from .relations import get_concrete_model
+from .relations import can_outlive_related_rows, get_concrete_model
+from .schemas import get_schema
+from .snapshots import suppress_serializer_errors
 
 logger = logging.getLogger("webhooks_app.pipeline")
 
@@ -30,31 +33,25 @@ class _Save:
         queued: The changes that the save has queued.
         unqueued: The changes that the save records without the queue.
         postponed: The row's relation changes during the save. They are recorded with the save, or after it.
-        written: The values that the save wrote, from that write until the next query.
         awaits_signal: Whether the row has been written, and Django's `post_save` signal has yet to arrive.
-        is_recorded: Whether the events have been written, and no query has run since.
+        is_recorded: Whether the events have been written, and no signal receiver runs after that.
     """
 
     instance: Model
     using: str
+    schema: str | None
     actions: dict[type[Model], str] = field(default_factory=dict)
     queued: list[Change] = field(default_factory=list)
     unqueued: list[Change] = field(default_factory=list)
     postponed: list[Change] = field(default_factory=list)
-    written: dict[str, Any] = field(default_factory=dict)
     awaits_signal: bool = False
     is_recorded: bool = False
 
     def is_saving(self, change: Change, using: str) -> bool:
         binding = change.binding
         is_same_table = using == self.using and isinstance(self.instance, get_concrete_model(binding.model))
-        return is_same_table and binding.get_pk(self.instance) == change.pk
-
-    def notice_query(self, execute: Callable[..., Any], *args: Any) -> Any:
-        """Run a query, which may change the row or its relations."""
-        self.written = {}
-        self.is_recorded = False
-        return execute(*args)
+        is_same_schema = get_schema(binding.model, using) == self.schema
+        return is_same_table and is_same_schema and binding.get_pk(self.instance) == change.pk
 
 
 _saves_in_progress: ContextVar[tuple[_Save, ...]] = ContextVar("webhooks_saves", default=())
@@ -94,12 +91,11 @@ def track_save(bindings: list[Binding], instance: Model, using: str) -> Iterator
     if not bindings:
         yield
         return
-    save = _Save(instance, using)
+    save = _Save(instance, using, get_schema(bindings[0].model, using))
     token = _saves_in_progress.set((*_saves_in_progress.get(), save))
     with finally_unless_rolled_back(using, lambda: _finish_save(save)):
         try:
-            with connections[using].execute_wrapper(save.notice_query):
-                yield
+            yield
         finally:
             _saves_in_progress.reset(token)
 
@@ -119,8 +115,6 @@ def around_table_write(
     save.actions[table] = UPDATED if was_updated else CREATED
     if table is not get_concrete_model(type(instance)):
         return was_updated
-    update_fields = args[5] if args[5:] else kwargs.get("update_fields")
-    save.written = dict(vars(instance)) if update_fields is None else {}
     save.awaits_signal = True
     writes = [(binding, save.actions[get_concrete_model(binding.model)]) for binding in bindings]
     is_undisturbed = _is_undisturbed(save)
@@ -166,13 +160,20 @@ def on_post_save(instance: Model, using: str | None = None, **details: Any) -> N
         return  # A receiver has forwarded the signal, for example from a proxy to its concrete model.
     save.awaits_signal = False
     for change in save.unqueued:
-        record_change(change, save.using, build_row(change.binding.model, save.written, save.using))
-    is_recorded = True
+        record_change(change, save.using)
+    is_recorded = hooks.list_receivers(post_save, type(instance))[-1:] == [on_post_save]
     for change in save.queued:
+        _load_tenant_if_deferred(change.binding, instance, save.using)
         change.capture_attributes()
-        row = build_row(change.binding.model, save.written, save.using)
-        is_recorded &= changes.flush(change.binding, change.pk, save.using, row)
+        is_recorded &= changes.flush(change.binding, change.pk, save.using)
     save.is_recorded = is_recorded
+
+
+def _load_tenant_if_deferred(binding: Binding, instance: Model, using: str) -> None:
+    """Load the objects that lead to a row's tenant, if they can be deleted before the row is serialized."""
+    if changes.is_deferring(using) and binding.has_tenant and can_outlive_related_rows(binding.model):
+        with suppress_serializer_errors(), read_from(using):  # A later write can complete the row.
+            binding.getters["tenant"](instance)
 
 
 def _record_announced_save(instance: Model, action: str, using: str | None) -> None:
@@ -185,8 +186,9 @@ def _record_announced_save(instance: Model, action: str, using: str | None) -> N
                 binding.model._meta.label,
             )
             continue
-        change.capture_attributes()
         using = using or router.db_for_write(type(instance), instance=instance)
+        _load_tenant_if_deferred(binding, instance, using)
+        change.capture_attributes()
         with ensure_transaction(using):
             lock_row(binding.model, change.pk, using)
             changes.enqueue(change, using)
@@ -195,7 +197,7 @@ def _record_announced_save(instance: Model, action: str, using: str | None) -> N
 
 def _finish_save(save: _Save) -> None:
     if not save.is_recorded and not changes.is_deferring(save.using):
-        # A receiver that ran after the event was written may have called `update()`.
+        # A receiver that ran after the event was written may have called `update()` or cleared a cache.
         for change in save.queued:
             recheck = replace(
                 change,

@@ -1,12 +1,13 @@
 """Turn the `serializer`, `context` and attribute path arguments of `connect_model()` into functions."""
 
 import json
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from datetime import datetime
+from inspect import signature
 from io import IOBase
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
-from typing import Any, Final
+from typing import Any, Final, cast
 from urllib.parse import urljoin, urlsplit
 
 from django.core.exceptions import ObjectDoesNotExist
@@ -15,7 +16,7 @@ from django.db import DatabaseError, InterfaceError
 from django.http import HttpRequest
 from django.utils.functional import Promise
 
-from ..conf import current
+from .. import conf
 from ..core.json.structures import is_structure
 
 SerializerContext = Mapping[str, Any] | Callable[[Any], Mapping[str, Any]]
@@ -46,12 +47,66 @@ def build_default_context() -> dict[str, Any]:
     """Return the context that a DRF view would pass for an anonymous request to SITE_URL."""
     from rest_framework.request import Request  # Importing this reads the project's DRF settings.
 
-    return {"request": Request(_SiteRequest(current().SITE_URL)), "format": None, "view": None}
+    # `current()` would raise an error at startup, before the system checks can list the invalid settings.
+    settings, _ = conf.load()
+    return {"request": Request(_SiteRequest(settings.SITE_URL)), "format": None, "view": None}
 
 
 def is_drf_serializer(serializer: object) -> bool:
     """Return whether `serializer` is a DRF serializer rather than a function."""
     return hasattr(serializer, "to_representation")
+
+
+def is_pydantic_schema(serializer: Any) -> bool:
+    """Return whether `serializer` is a Pydantic model that, unlike a function, cannot take the instance."""
+    if not (isinstance(serializer, type) and hasattr(serializer, "model_validate")):
+        return False
+    try:
+        signature(cast("Any", serializer).__init__).bind("self", "instance")
+    except TypeError:
+        return True
+    return False
+
+
+def is_ninja_schema(serializer: Any) -> bool:
+    """Return whether `serializer` is a django-ninja schema, whose aliases name the attributes to read."""
+    return is_pydantic_schema(serializer) and any(
+        cls.__module__ == "ninja.schema" for cls in serializer.__mro__
+    )
+
+
+def adapt_pydantic_schema(schema: Any) -> Callable[[Any], Any]:
+    """Return a function that serializes an instance with a Pydantic or django-ninja schema."""
+    if is_ninja_schema(schema):
+        return lambda instance: schema.model_validate(instance).model_dump(mode="json", by_alias=False)
+    return lambda instance: schema.model_validate(instance, from_attributes=True)
+
+
+def build_serializer(serializer: Callable[..., Any], context: SerializerContext | None) -> Any:
+    """Return a DRF serializer without an instance, with the context that its events get if that is known."""
+    if isinstance(context, Mapping):
+        return serializer(context=dict(context))
+    if context is None:
+        with suppress(Exception):
+            plain = serializer()
+            if not list_view_names(plain):  # A hyperlink fails without a request.
+                return plain
+    return serializer(context=build_default_context())
+
+
+def list_view_names(serializer: Any) -> set[str]:
+    """Return the views that a DRF serializer links to. This builds all its fields."""
+    return {field.view_name for field in _walk_fields(serializer) if getattr(field, "view_name", None)}
+
+
+def _walk_fields(field: Any, parents: tuple[type, ...] = ()) -> Iterator[Any]:
+    yield field
+    if hasattr(field, "fields") and type(field) in parents:  # A serializer can contain itself.
+        return
+    nested = [getattr(field, name, None) for name in ("child", "child_relation")]
+    for child in (*nested, *getattr(field, "fields", {}).values()):
+        if child is not None and not child.write_only:
+            yield from _walk_fields(child, (*parents, type(field)))
 
 
 def serialize_row(serializer: Callable[..., Any], context: SerializerContext | None, instance: Any) -> Any:

@@ -3,6 +3,7 @@
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
+from enum import Enum, auto
 from typing import Any, Final
 
 from django.db import DatabaseError, InterfaceError
@@ -21,11 +22,21 @@ from ..subscribers import is_draft_subscribed
 from .attributes import Attributes
 from .bindings import Binding
 from .instances import load_row
+from .loaded import Overlay
 from .relations import get_concrete_model
+from .schemas import get_schema
 
 # The arguments of `emit()` that apply only to saves and deletions. Projects derive them from columns such as
 # a version number or a modification time, and a relation change does not update those columns.
 _SAVE_ARGUMENTS: Final = ("event_id", "occurred_at")
+
+
+class Occasion(Enum):
+    """Why a row is serialized. `OTHER` is a relation change, or the state before a write."""
+
+    SAVE = auto()
+    DELETION = auto()
+    OTHER = auto()
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,21 +64,26 @@ def take_snapshot(
     event_types: Collection[str],
     *,
     attributes: Attributes,
-    is_save: bool,
+    occasion: Occasion,
 ) -> Snapshot:
     """Copy `attributes` to a stored row, and serialize it for an event that has one of `event_types`."""
+    overlay = Overlay(
+        is_deletion=occasion is Occasion.DELETION,
+        is_save=occasion is Occasion.SAVE,
+        prefers_loaded=occasion is Occasion.SAVE and binding.use_loaded_relations,
+    )
     with read_from(using):
-        attributes.copy_to(row)
+        overlay.apply(row, attributes, binding.related)
         snapshot = None
         if others := attributes.take_others_from(row):
             with suppress_serializer_errors():  # The serializer may require one of them.
-                snapshot = _serialize(binding, row, using, event_types, is_save=is_save)
+                snapshot = _serialize(binding, row, using, event_types, occasion=occasion)
             vars(row).update(others)
-        snapshot = snapshot or _serialize(binding, row, using, event_types, is_save=is_save)
+        snapshot = snapshot or _serialize(binding, row, using, event_types, occasion=occasion)
         if snapshot.draft is None or not binding.only_if_changed:
             return snapshot
         snapshot.draft.data = stored_data = _to_json(snapshot.draft.data)
-        if attributes:
+        if overlay.is_used:
             with suppress_serializer_errors():  # The serializer may require an attribute.
                 stored_data = _to_json(
                     binding.serializer(load_row(binding.model, binding.get_pk(row), using))
@@ -87,7 +103,7 @@ def suppress_serializer_errors() -> Iterator[None]:
 
 
 def _serialize(
-    binding: Binding, row: Model, using: str, event_types: Collection[str], *, is_save: bool
+    binding: Binding, row: Model, using: str, event_types: Collection[str], *, occasion: Occasion
 ) -> Snapshot:
     if binding.condition is not None and not binding.condition(row):
         return EXCLUDED
@@ -96,12 +112,13 @@ def _serialize(
     values = {
         name: getter(row)
         for name, getter in binding.getters.items()
-        if is_save or name not in _SAVE_ARGUMENTS
+        if occasion is not Occasion.OTHER or name not in _SAVE_ARGUMENTS
     }
     draft = prepare({"type": next(iter(event_types)), "data": None, **values}, using)
-    draft.row_key = get_row_key(
-        using, get_concrete_model(binding.model)._meta.label_lower, binding.get_pk(row)
-    )
+    table = get_concrete_model(binding.model)._meta.label_lower
+    if schema := get_schema(binding.model, using):
+        table = f"{schema}.{table}"
+    draft.row_key = get_row_key(using, table, binding.get_pk(row))
     if binding.skip_unsubscribed and not _may_be_subscribed(draft, event_types, using):
         return Snapshot(is_included=True)
     draft.data = binding.serializer(row)

@@ -15,6 +15,7 @@ REQUIREMENTS: Final = {
     "otel": "opentelemetry-api>=1.20,<2",
     "postgres": "psycopg[binary]>=3.1.8,<4",
     "prometheus": "prometheus-client>=0.15,<1",
+    "pubsub": "pyjwt>=2.8,<3",
     "rfc9421": "http-message-signatures>=3,<4",
     "schemas": "jsonschema-rs>=0.30,<1",
 }
@@ -24,6 +25,7 @@ EXTRA_BY_KIND: Final = {
     "kafka": "kafka",
     "kinesis": "aws",
     "nats": "nats",
+    "pubsub": "pubsub",
     "s3": "aws",
     "sns": "aws",
     "sqs": "aws",

@@ -12,9 +12,9 @@ from typing import Final
 from .matching.subscriptions import ATTEMPT_EXHAUSTED
 
 CROCKFORD: Final = "0123456789ABCDEFGHJKMNPQRSTVWXYZ"
-# Events, endpoints, deliveries, attempts, API keys, audit entries, portal links, jobs, requests and topic
-# subscriptions.
-PREFIXES: Final = frozenset({"evt", "whk", "dlv", "att", "key", "aud", "ptl", "job", "req", "sub"})
+# Events, endpoints, deliveries, attempts, API keys, audit entries, portal links, jobs, requests, topic
+# subscriptions and batches.
+PREFIXES: Final = frozenset({"evt", "whk", "dlv", "att", "key", "aud", "ptl", "job", "req", "sub", "bat"})
 EVENT_ID: Final = re.compile(r"[A-Za-z0-9_-]{1,64}")
 
 # 26 characters can hold 130 bits. Two bits of the first character are unused, so it is never above 7.

@@ -1,6 +1,11 @@
 """The validation error that core modules raise, and shared validators."""
 
+from typing import TYPE_CHECKING
+
 from .text.texts import translatable
+
+if TYPE_CHECKING:
+    from django.utils.functional import Promise
 
 
 class InvalidValue(ValueError):
@@ -12,10 +17,11 @@ class InvalidValue(ValueError):
         nearest: The closest valid value, if there is one.
     """
 
-    def __init__(self, path: str, message: str, *, nearest: object = None) -> None:
+    def __init__(self, path: str, message: "str | Promise", *, nearest: object = None) -> None:
         super().__init__(path, message)
         self.path = path
-        self.message = message
+        # A project's destination can pass a lazy translation.
+        self.message = message if isinstance(message, str) else str(message)
         self.nearest = nearest
 
     def __str__(self) -> str:

@@ -48,5 +48,8 @@ _import_attribute = build_getattr(
 )
 
 
-def __getattr__(name: str) -> Any:
-    return import_module(".memory", __name__) if name == "memory" else _import_attribute(name)
+# Type checkers would accept any name in a module that has `__getattr__`.
+if not TYPE_CHECKING:
+
+    def __getattr__(name: str) -> Any:
+        return import_module(".memory", __name__) if name == "memory" else _import_attribute(name)

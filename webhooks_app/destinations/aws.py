@@ -10,8 +10,7 @@ import re
 from base64 import b64encode
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextvars import ContextVar
-from dataclasses import replace
-from functools import lru_cache
+from functools import lru_cache, partial
 from json import dumps
 from typing import Any, ClassVar, Final
 
@@ -22,41 +21,26 @@ from botocore.credentials import Credentials, ReadOnlyCredentials
 from botocore.exceptions import ClientError
 from botocore.session import Session
 
-from ..conf import current
 from ..core.errors.services.aws import COMMON_ERRORS, classify_error
 from ..core.errors.services.table import ErrorTable
 from ..core.events.relay import OCTET_STREAM, is_json
 from ..core.formats.cloudevents import STRUCTURED
 from ..core.http.headers import TRANSPORT_HEADERS
-from ..core.retries.retry import PERMANENT_ERRORS
 from ..core.states import AttemptResult
 from ..core.text.texts import translatable
 from ..core.validation import InvalidValue
-from ..net.request import Request
 from ..net.responses import Failure
 from ..net.sockets import Budget
-from . import https
 from .aws_roles import get_role_credentials, is_assuming_role, loader
-from .broker import Broker, Place, Record, refused
+from .broker import Place, Record
+from .http_broker import HTTPBroker, RequestError, send_request
 from .lookups import CredentialError
 
-# This is enough for the largest expected response, which lists the positions of 200 Kinesis records.
-MAX_RESPONSE_BYTES: Final = 120_000
 # A region in a host name, such as `sqs.eu-west-1.amazonaws.com`.
 _REGION: Final = re.compile(r"[a-z]{2,4}(?:-[a-z]+)+-[0-9]{1,3}")
 _DEFAULT_REGION: Final = "us-east-1"
 # botocore's User-Agent would reveal details of this machine to third parties.
 _OMITTED_HEADERS: Final = TRANSPORT_HEADERS | {"user-agent"}
-
-
-class NoResponseError(Exception):
-    """The service did not respond."""
-
-    def __init__(self, result: AttemptResult) -> None:
-        super().__init__(result.error)
-        self.failure = Failure(result.error, result.detail)
-
-
 _MESSAGE_TEXT: Final = re.compile(r"[\t\n\r -\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]+")
 
 
@@ -93,7 +77,7 @@ def get_media_type(record: Record) -> str:
     return record.media_type if is_unchanged else "application/json"
 
 
-class AWS(Broker):
+class AWS(HTTPBroker):
     """An AWS service that accepts a batch of events in one request."""
 
     # The service name in botocore.
@@ -128,7 +112,7 @@ class AWS(Broker):
         client = _get_client(self.service, _get_region(place), self.endpoint(place))
         token = _current_request.set((place, budget, credentials))
         try:
-            self._send(client, place, dict(enumerate(records)), results)
+            self.send_or_split(partial(self.put, client, place), dict(enumerate(records)), results)
         finally:
             _current_request.reset(token)
 
@@ -136,16 +120,9 @@ class AWS(Broker):
         """Send one request and return the result for each record."""
         raise NotImplementedError
 
-    def endpoint(self, place: Place) -> str:
-        """Return the URL of the service."""
-        scheme = "https" if self.is_encrypted(place) else "http"
-        return replace(place.target, scheme=scheme, path="").url
-
     def failure(self, error: Exception) -> Failure | None:
         """Classify an error that affects the whole request."""
-        if isinstance(error, NoResponseError):
-            return error.failure
-        return self.classify_response(error) if isinstance(error, ClientError) else None
+        return self.classify_response(error) if isinstance(error, ClientError) else super().failure(error)
 
     def classify_response(self, error: ClientError) -> Failure:
         """Classify the service's response to a whole request."""
@@ -165,32 +142,8 @@ class AWS(Broker):
             is_emulated = not self.is_encrypted(place)
             return get_role_credentials(place, seconds=budget.seconds_left() / 2, is_emulated=is_emulated)
         if not (place.login.username and place.login.password):
-            raise NoResponseError(refused("unauthorized", "no login"))
+            raise RequestError("unauthorized", "no login")
         return Credentials(place.login.username, place.login.password)
-
-    def _send(
-        self, client: Any, place: Place, records: Mapping[int, Record], results: dict[int, AttemptResult]
-    ) -> None:
-        try:
-            batch_results = self.put(client, place, list(records.values()))
-        except ClientError as error:
-            failure = self.classify_response(error)
-            if failure.error not in PERMANENT_ERRORS:
-                raise
-            if len(records) == 1:
-                results.update(dict.fromkeys(records, refused(*failure)))
-                return
-            for half in _split_in_half(records):
-                self._send(client, place, half, results)
-        else:
-            # Building the dict first prevents a partial update if the lengths differ.
-            results.update(dict(zip(records, batch_results, strict=True)))
-
-
-def _split_in_half(records: Mapping[int, Record]) -> Iterator[dict[int, Record]]:
-    items = list(records.items())
-    yield dict(items[: len(items) // 2])
-    yield dict(items[len(items) // 2 :])
 
 
 def _get_region(place: Place) -> str:
@@ -204,31 +157,15 @@ _current_request: ContextVar[tuple[Place, Budget, Credentials]] = ContextVar("we
 
 
 def _send_request(request: Any, **_: object) -> AWSResponse:
-    """Send a request that botocore has signed, and return the response. Raises NoResponseError."""
+    """Send a request that botocore has signed, and return the response. Raises RequestError."""
     place, budget, _credentials = _current_request.get()
     headers = [
         (name, _to_text(value))
         for name, value in request.headers.items()
         if name.lower() not in _OMITTED_HEADERS
     ]
-    if user_agent := current().user_agent:
-        headers.append(("User-Agent", user_agent))
-    result = https.transport().post(
-        Request(
-            url=request.url,
-            method=request.method,
-            headers=tuple(headers),
-            body=_to_bytes(request.body),
-            connect_timeout=place.connect_timeout,
-            total_timeout=budget.seconds_left(),
-            reply_bytes=MAX_RESPONSE_BYTES,
-            owner=place.owner,
-            certificates=place.certificates,
-        )
-    )
-    budget.peer = result.target_ip
-    if result.http_status is None:
-        raise NoResponseError(result)
+    body = _to_bytes(request.body)
+    result = send_request(place, budget, request.url, method=request.method, headers=headers, body=body)
     return AWSResponse(request.url, result.http_status, dict(result.headers), _Body(result.body))
 
 

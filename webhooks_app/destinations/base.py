@@ -4,6 +4,7 @@ from collections.abc import Callable, Generator
 from dataclasses import dataclass
 from typing import Any, TypeAlias, TypeVar
 
+from ..core.batches import Membership
 from ..core.formats import Content
 from ..core.states import AttemptResult
 from ..db.pooling import release_connections
@@ -63,6 +64,8 @@ class Message:
         traceparent: The trace context of the attempt's span, if any.
         key: The ordering key. Brokers put events with the same key in the same partition or group.
         unique: The deduplication ID for brokers. If it is empty, the event ID is used.
+        is_ordered: Whether the delivery belongs to an ordering group.
+        is_array: The content is an array of events, and `event_id` is the ID of that batch.
     """
 
     event_id: str
@@ -74,6 +77,8 @@ class Message:
     traceparent: str | None = None
     key: str = ""
     unique: str = ""
+    is_ordered: bool = False
+    is_array: bool = False
 
 
 @dataclass(slots=True)
@@ -86,6 +91,7 @@ class SentRequest:
         summary: The details that are needed to show an HTTP request's headers later. See
             `core.http.request_summary`.
         traceparent: The span of the request, if it was traced.
+        membership: The event's place in the request, if the body was an array.
     """
 
     result: AttemptResult
@@ -93,3 +99,4 @@ class SentRequest:
     body_sha256: bytes | None = None
     summary: str | None = None
     traceparent: str | None = None
+    membership: Membership | None = None

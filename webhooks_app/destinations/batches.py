@@ -1,4 +1,4 @@
-"""Sign events, send them to brokers in batches, and return a result for each event."""
+"""Sign events, send them in batches, and return a result for each event."""
 
 import hashlib
 import logging
@@ -23,7 +23,7 @@ from ..net.local_faults import reject_green_sockets
 from ..net.responses import Failure, classify_network_error, raise_local_fault
 from ..net.sockets import Budget
 from ..net.streams import build_budget
-from . import https
+from . import arrays, https
 from .base import BlockingCall, Message, SentRequest, Steps, run_steps
 from .broker import Broker, Place, Record, parse_path_and_query, refused
 from .config import EndpointConfig
@@ -58,7 +58,7 @@ def build_place(config: EndpointConfig, broker: Broker) -> Place:
 
 def send(config: EndpointConfig, message: Message) -> SentRequest:
     """Send one message to an HTTP or broker endpoint and wait for the result."""
-    if get_broker(config.url) is None:
+    if config.batch is None and get_broker(config.url) is None:
         return https.send(config, message)
     (sent,) = run_steps(exchange(config, [message]), https.transport().post)
     return sent or SentRequest(AttemptResult(error="unavailable"))
@@ -71,7 +71,7 @@ def exchange(
     start_deadline: float = math.inf,
     in_order: bool = False,
 ) -> Steps[list[SentRequest | None]]:
-    """Send messages to an endpoint's broker in batches, and return a result for each message.
+    """Send messages to an endpoint in batches, and return a result for each message.
 
     All batches share the endpoint's request timeout. No batch starts after half of that timeout has elapsed,
     because a late batch might fail merely for lack of time. The result of an unsent message is None.
@@ -80,6 +80,14 @@ def exchange(
         start_deadline: A `time.monotonic()` deadline. OutOfResources is raised if no thread is free by then.
         in_order: Whether to stop after a batch that contains a failure.
     """
+    if config.batch is not None:
+        return (yield from arrays.exchange(config, messages))
+    return (yield from _exchange_with_broker(config, messages, start_deadline, in_order=in_order))
+
+
+def _exchange_with_broker(
+    config: EndpointConfig, messages: Sequence[Message], start_deadline: float, *, in_order: bool
+) -> Steps[list[SentRequest | None]]:
     if config.error_code:
         return [SentRequest(AttemptResult(error=config.error_code)) for _ in messages]
     broker = get_broker(config.url)
@@ -159,6 +167,7 @@ def _build_record(config: EndpointConfig, message: Message) -> Record:
         attributes=attributes,
         headers=(*https.build_webhook_headers(config, message, signatures), *other_headers, *config.headers),
         unique=message.unique or message.event_id,
+        ordered_key=message.key if message.is_ordered else "",
     )
 
 
@@ -166,7 +175,8 @@ def _split_into_batches(broker: Broker, records: Sequence[Record]) -> Iterator[l
     """Split records according to the broker's limits. An oversized record is sent as its own batch."""
     batch, size = list[Record](), 0
     for record in records:
-        if batch and (len(batch) == broker.most_events or size + len(record.body) > broker.most_bytes):
+        is_full = len(batch) == broker.most_events or size + len(record.body) > broker.most_bytes
+        if batch and (is_full or (broker.one_key_per_batch and batch[0].ordered_key != record.ordered_key)):
             yield batch
             batch, size = [], 0
         batch.append(record)

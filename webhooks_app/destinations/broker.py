@@ -78,6 +78,7 @@ class Record:
         headers: The webhook headers, including the ID, the timestamp, signatures and custom headers.
         unique: A deduplication ID. It stays the same for automatic retries, and changes for a resend or a
             replay.
+        ordered_key: The same as `key` if the endpoint's `ordering` applies to the event. Otherwise empty.
     """
 
     id: str
@@ -88,6 +89,7 @@ class Record:
     attributes: Mapping[str, str]
     headers: Sequence[tuple[str, str]]
     unique: str
+    ordered_key: str = ""
 
     def named(self, pattern: str) -> str:
         """Replace `$type` and `$key` in a pattern such as `orders.$type` with this event's values."""
@@ -112,6 +114,8 @@ class Broker:
     # The maximum number of events, and the maximum total size of their bodies, in one call to `send()`.
     most_events: ClassVar[int] = 200
     most_bytes: ClassVar[int] = 4_194_304
+    # Whether all events in one call to `send()` must have the same `ordered_key`.
+    one_key_per_batch: ClassVar[bool] = False
     # How many seconds to buffer events before sending up to `most_events` of them together. With 0, events
     # are sent immediately. If the value is not 0, an endpoint can override it in its URL, as in `?every=30`.
     every: ClassVar[int] = 0

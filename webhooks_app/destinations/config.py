@@ -9,6 +9,7 @@ from json import loads
 from typing import Any, Final, NamedTuple
 
 from .. import conf
+from ..core.batches import BATCH_FORMATS, BatchOptions, read_batch_options
 from ..core.chat.responses import ChatTarget, find_chat_target
 from ..core.chat.urls import find_url_tokens, is_masked, request_confirmation
 from ..core.events.versions import read_pinned_versions
@@ -89,10 +90,12 @@ class EndpointConfig:
     # The real URL, if it contains a token that is hidden in `url`, as with chat services.
     secret_url: str = field(default="", repr=False)
     chat: ChatTarget | None = None
+    # Set if this HTTP endpoint receives arrays of events.
+    batch: BatchOptions | None = None
 
     @property
     def is_http(self) -> bool:
-        """Whether this is an HTTP endpoint, which receives one event per request."""
+        """Whether this is an HTTP endpoint."""
         return self.url.startswith("http")
 
     @property
@@ -140,6 +143,7 @@ class _EndpointRow(NamedTuple):
     formats: Any
     authentication: Any
     metadata: Any
+    batch: Any
 
 
 class _SecretRow(NamedTuple):
@@ -149,7 +153,9 @@ class _SecretRow(NamedTuple):
     expires_at: datetime | None
 
 
-_JSON_FIELDS: Final = frozenset({"policy_overrides", "headers", "formats", "authentication", "metadata"})
+_JSON_FIELDS: Final = frozenset(
+    {"policy_overrides", "headers", "formats", "authentication", "metadata", "batch"}
+)
 # Every pull runs this query, and the ORM would take longer to build it than the database takes to run it.
 _CONFIGS_SQL: Final = f"""SELECT {", ".join(f"e.{name}" for name in _EndpointRow._fields)},
 s.version, s.scheme, s.sealed, s.expires_at FROM webhooks_app_endpoint e
@@ -224,6 +230,7 @@ def _build_config(endpoint: Any, secrets: list[Any]) -> EndpointConfig:
         error_code = "secret_unavailable"
     except (AttributeError, KeyError, TypeError, ValueError):
         error_code = "invalid_url"  # Malformed stored JSON must affect only this endpoint.
+    batch = read_batch_options(endpoint.batch) if endpoint.url.startswith("http") else None
     format_history = tuple(_parse_format_history(endpoint))
     format_name = _find_format_options(format_history, math.inf).format
     return EndpointConfig(
@@ -238,6 +245,7 @@ def _build_config(endpoint: Any, secrets: list[Any]) -> EndpointConfig:
         error_code=error_code or ("" if keys else "secret_unavailable"),
         format_history=format_history,
         chat=find_chat_target(credentials.get("secret_url", endpoint.url), format_name),
+        batch=batch,
         owner=format_owner(endpoint.tenant_id, endpoint.partner_id),
         info=_build_info(endpoint),
         secret_scope=_get_secret_scope(endpoint, keys, secret_values, credentials),
@@ -275,7 +283,8 @@ def decrypt_authentication(public_id: str, stored: dict[str, Any]) -> dict[str, 
         credentials["certificate_expires_at"] = datetime.fromisoformat(certificate["expires_at"]).timestamp()
     if oauth_client:
         secret = decrypt_credential(public_id, "client_secret", oauth_client["sealed"])
-        options = {name: oauth_client.get(name, "") for name in ("scope", "audience", "auth_method")}
+        names = ("scope", "audience", "resource", "auth_method")
+        options = {name: oauth_client.get(name, "") for name in names}
         credentials["oauth"] = Client(oauth_client["token_url"], oauth_client["client_id"], secret, **options)
     if login := stored.get("login"):
         password = decrypt_credential(public_id, "password", login["sealed"])
@@ -302,10 +311,15 @@ def _parse_format_history(endpoint: Any) -> Iterator[tuple[float, FormatOptions]
         # If the current format is a chat format, it also applies to deliveries that were created earlier,
         # because a chat service rejects all other formats.
         name = history[0]["format"] if history[0]["format"] in CHAT_FORMATS else entry["format"]
+        source = entry["source"]
+        # Likewise, an old event can be replayed to an endpoint that has since started to expect arrays.
+        if endpoint.batch and name not in BATCH_FORMATS:
+            name = history[0]["format"]
+            source = history[0]["source"]
         body_format = get_formats().get(name)
         options = FormatOptions(
             format=name,
-            source=entry["source"],
+            source=source,
             payload=entry["payload_mode"],
             fields=frozenset(entry["fields"]),
             acknowledged=frozenset(history[0]["acknowledged_fields"]),

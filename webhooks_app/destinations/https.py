@@ -42,6 +42,8 @@ Headers = tuple[tuple[str, str], ...]
 HEADER_ERRORS = (CredentialError, ExtensionError, SigningError, InvalidValue)
 # The errors that can result from a rejected client certificate.
 _CERTIFICATE_REJECTION_ERRORS = frozenset({"tls", "reset", "status_4xx"})
+# These headers would have a different value for each event of a batch.
+_SINGLE_EVENT_HEADERS = frozenset({header_names.DELIVERY_ID, header_names.ATTEMPT, header_names.EVENT_TYPE})
 
 
 def send(config: EndpointConfig, message: Message) -> SentRequest:
@@ -244,7 +246,7 @@ def build_request_headers(config: EndpointConfig, message: Message, signatures: 
 
 def build_webhook_headers(config: EndpointConfig, message: Message, signatures: Headers) -> Headers:
     """Return the metadata and signature headers, which are the same for HTTP endpoints and brokers."""
-    return (
+    headers = (
         (header_names.ID, message.event_id),
         (header_names.TIMESTAMP, str(message.timestamp)),
         *signatures,
@@ -254,6 +256,9 @@ def build_webhook_headers(config: EndpointConfig, message: Message, signatures: 
         (header_names.EVENT_TYPE, message.event_type),
         *(((header_names.TRACEPARENT, message.traceparent),) if message.traceparent else ()),
     )
+    if message.is_array:
+        return tuple(header for header in headers if header[0] not in _SINGLE_EVENT_HEADERS)
+    return headers
 
 
 _transport = PerProcess(lambda: build_transport(get_net_options()))

@@ -13,6 +13,7 @@ from urllib.parse import parse_qsl
 from django.utils.module_loading import import_string
 
 from ..conf import current
+from ..core.batches import BatchOptions
 from ..net.request import NetOptions
 from .broker import Broker
 
@@ -31,6 +32,7 @@ KINDS: Final[Mapping[str, str]] = {
     "eventbridge": f"{_PACKAGE}.aws_services.EventBridge",
     "kinesis": f"{_PACKAGE}.aws_services.Kinesis",
     "s3": f"{_PACKAGE}.s3.S3",
+    "pubsub": f"{_PACKAGE}.pubsub.PubSub",
 }
 
 
@@ -67,23 +69,33 @@ def get_destination_type(url: str) -> str:
     return HTTPS if broker is None else broker.kind
 
 
+def uses_key_file(url: str) -> bool:
+    """Return whether the password for a URL is the key file of a Google Cloud service account."""
+    return getattr(get_broker(url), "uses_key_file", False)
+
+
 class BatchLimits(NamedTuple):
     """How a destination batches events. This is all that the scheduler knows about a destination's type.
 
     Attributes:
         max_size: The maximum number of events per request.
         buffer_seconds: How long to collect events for a batch, or None to send them immediately.
-        is_atomic: The destination stores a batch as a whole, so a retry must contain the same events.
+        is_atomic: The destination accepts or rejects a batch as a whole.
+        is_array: The batch is an HTTP request, which is halved after a failure. Any other atomic batch is
+            stored as a whole, so a retry must contain the same events.
     """
 
     max_size: int = 1
     buffer_seconds: int | None = None
     is_atomic: bool = False
+    is_array: bool = False
 
 
 @lru_cache(maxsize=4_096)
-def get_batch_limits(url: str) -> BatchLimits:
-    """Return the batching rules of the destination at a URL."""
+def get_batch_limits(url: str, batch: BatchOptions | None = None) -> BatchLimits:
+    """Return the batching rules of an endpoint with this URL and `batch` field."""
+    if batch is not None and url.startswith("http"):
+        return BatchLimits(batch.max_events, batch.max_seconds, is_atomic=True, is_array=True)
     broker = None if url.startswith("http") else get_broker(url)
     if broker is None:
         return BatchLimits()

@@ -37,8 +37,16 @@ _MAX_CACHE_ENTRIES: Final = 4_096
 _RETRY_DELAY_SECONDS: Final = 5.0
 # A token request can use half of a delivery's timeout, which is at most 300 seconds.
 _ABANDON_SECONDS: Final = 160.0
-# After a 401 response, the request is retried with a new token only if this much time remains.
+# The statuses with which receivers reject an invalid token. RFC 6750 specifies 401, but some use 403.
+_REJECTION_STATUSES: Final = (401, 403)
+# After a rejection, the request is retried with a new token only if this much time remains.
 _MIN_RETRY_SECONDS: Final = 1.0
+# Token servers have quotas, so if new tokens do not help, a rejected token must reach an age before it is
+# replaced. That age doubles from the first of these values to the second.
+_MIN_REPLACEMENT_AGE_SECONDS: Final = 5.0
+_MAX_REPLACEMENT_AGE_SECONDS: Final = 3_600.0
+# How many tokens are replaced without that delay, depending on whether the receiver has accepted them before.
+_IMMEDIATE_REPLACEMENTS: Final = {True: 3, False: 1}
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,6 +62,8 @@ class Client:
     auth_method: str = ""
     # A token can be bound to the client certificate (RFC 8705), so this field is part of the cache key.
     certificates: Certificates | None = None
+    # The API for which the token is requested (RFC 8707).
+    resource: str = ""
 
 
 class _Variant(NamedTuple):
@@ -77,14 +87,23 @@ class Token:
     expires_at: float
     # How long the worker was interrupted while it requested the token.
     interrupted_ms: int = 0
+    issued_at: float = -math.inf
+    # The URLs that have accepted the token.
+    accepted_by: set[str] = field(default_factory=set, repr=False)
 
 
 # The result of a token request. OutOfResources means that a local problem interrupted the request.
 _Outcome = Token | AttemptResult | OutOfResources
 
 _tokens: ExpiringCache[Client, Token] = ExpiringCache(max_entries=_MAX_CACHE_ENTRIES)
+# The token that was last discarded after a 403 response. That status can concern one event instead of the
+# token, so the token is still sent if the token server does not provide another.
+_fallback_tokens: ExpiringCache[Client, Token] = ExpiringCache(max_entries=_MAX_CACHE_ENTRIES)
 # The variant that last produced a token, which is tried first.
 _working_variants: ExpiringCache[Client, _Variant] = ExpiringCache(max_entries=_MAX_CACHE_ENTRIES)
+# How many tokens were replaced since a new token last helped. The key has the client, the receiver's URL and
+# whether the receiver had accepted those tokens.
+_replacements: ExpiringCache[tuple[Client, str, bool], int] = ExpiringCache(max_entries=_MAX_CACHE_ENTRIES)
 # Each client's token request in flight, or its recent failure.
 _requests: SharedLookups[Client, _Outcome] = SharedLookups(
     max_entries=_MAX_CACHE_ENTRIES, abandon_seconds=_ABANDON_SECONDS
@@ -99,28 +118,68 @@ def send_with_token(request: Request, client: Client) -> Steps[AttemptResult]:
     """
     if request.certificates is not None:
         client = replace(client, certificates=request.certificates)
-    deadline, cached = monotonic() + request.total_timeout, _tokens.get(client)
-    token = yield from _get_token(request, client, deadline)
+    deadline = monotonic() + request.total_timeout
+    cached = _tokens.get(client)
+    token = yield from _get_token_or_fallback(request, client, deadline)
     if isinstance(token, AttemptResult):
         return token
-    result: AttemptResult = yield _add_token(request, token, deadline)
-    latest = _tokens.get(client)
-    # Retrying is pointless if the receiver rejected a token that was issued during this attempt and is still
-    # the newest. In all other cases, the token may have been revoked, and a different token can succeed.
-    should_retry = latest is None or latest.value != token or latest is cached
-    if result.http_status == 401 and should_retry and deadline - monotonic() > _MIN_RETRY_SECONDS:
-        if latest is not None and latest.value == token:
-            _tokens.delete(client)
+    result: AttemptResult = yield _add_token(request, token.value, deadline)
+    if (
+        result.http_status in _REJECTION_STATUSES
+        and deadline - monotonic() > _MIN_RETRY_SECONDS
+        and _discard_token(client, token, request.url, is_new=token is not cached)
+    ):
+        if result.http_status == 403:
+            _fallback_tokens.set(client, token, _MAX_LIFETIME_SECONDS)
         token = yield from _get_token(request, client, deadline)
         if isinstance(token, AttemptResult):
             return token
-        result = yield _add_token(request, token, deadline)
+        result = yield _add_token(request, token.value, deadline)
+        if result.ok:
+            for was_accepted in (True, False):
+                _replacements.delete((client, request.url, was_accepted))
+    if result.ok:
+        token.accepted_by.add(request.url)
     if result.http_status == 401:
         return replace(result, error="token_unavailable", detail="token_refused")
     return result
 
 
-def _get_token(request: Request, client: Client, deadline: float) -> Steps[str | AttemptResult]:
+def _discard_token(client: Client, token: Token, url: str, *, is_new: bool) -> bool:
+    """Discard a token that `url` has rejected, if another may succeed. Return whether to try another.
+
+    `is_new` means that the token was issued during this attempt, so it is unlikely to have been revoked.
+    """
+    if _tokens.get(client) is not token:  # Another delivery has already discarded it.
+        return True
+    if is_new:
+        return False
+    was_accepted = url in token.accepted_by
+    count = _replacements.get((client, url, was_accepted)) or 0
+    if monotonic() - token.issued_at < _get_replacement_age(count - _IMMEDIATE_REPLACEMENTS[was_accepted]):
+        return False
+    _replacements.set((client, url, was_accepted), count + 1, _MAX_LIFETIME_SECONDS)
+    _tokens.delete(client)
+    return True
+
+
+def _get_replacement_age(delayed_count: int) -> float:
+    """Return the minimum age of a token, given the number of replacements beyond the immediate ones."""
+    if delayed_count < 0:
+        return 0.0
+    return min(_MIN_REPLACEMENT_AGE_SECONDS * 2.0 ** min(delayed_count, 32), _MAX_REPLACEMENT_AGE_SECONDS)
+
+
+def _get_token_or_fallback(request: Request, client: Client, deadline: float) -> Steps[Token | AttemptResult]:
+    """Return a token as `_get_token()` does, or an unexpired fallback if the token server fails."""
+    outcome = yield from _get_token(request, client, deadline)
+    if isinstance(outcome, Token) or outcome.error != "token_unavailable":
+        return outcome
+    fallback = _fallback_tokens.get(client)
+    return fallback if fallback is not None and monotonic() < fallback.expires_at else outcome
+
+
+def _get_token(request: Request, client: Client, deadline: float) -> Steps[Token | AttemptResult]:
     """Return a token, or a failed result if none is available.
 
     One delivery requests the token. The others keep using the old token while it is valid, and otherwise
@@ -129,7 +188,7 @@ def _get_token(request: Request, client: Client, deadline: float) -> Steps[str |
     cached = _tokens.get(client)
     now = monotonic()
     if cached is not None and now < cached.renew_at:
-        return cached.value
+        return cached
     if cached is not None and now >= cached.expires_at:
         cached = None
     outcome: _Outcome | None = None
@@ -147,9 +206,9 @@ def _get_token(request: Request, client: Client, deadline: float) -> Steps[str |
             return AttemptResult(
                 error="internal_error", detail=INTERRUPTION_DETAIL, interrupted_ms=outcome.interrupted_ms
             )
-        return outcome.value
+        return outcome
     if cached is not None:
-        return cached.value
+        return cached
     if isinstance(outcome, OutOfResources):
         raise outcome
     waited_ms = round((monotonic() - now) * 1000)
@@ -192,7 +251,7 @@ def _request_token(request: Request, client: Client, deadline: float) -> Steps[T
             untried_variants = [
                 each for each in untried_variants if each.certificates != variant.certificates
             ]
-        elif outcome.detail == "invalid_scope":  # The server has accepted the credentials.
+        elif outcome.detail in ("invalid_scope", "invalid_target"):  # The credentials were accepted.
             return outcome
         elif result.http_status in (400, 401, 403, 422) or outcome.detail == "invalid_client":
             untried_variants = [each for each in untried_variants if each.login != variant.login]
@@ -237,7 +296,7 @@ def _add_token(request: Request, token: str, deadline: float) -> Request:
 
 def _build_token_request(request: Request, client: Client, variant: _Variant, seconds: float) -> Request:
     """Return the request for a token, authenticated as in RFC 6749, section 2.3.1."""
-    optional = {"scope": client.scope, "audience": client.audience}
+    optional = {"scope": client.scope, "audience": client.audience, "resource": client.resource}
     form = {"grant_type": "client_credentials", **{name: value for name, value in optional.items() if value}}
     headers = [
         ("Content-Type", "application/x-www-form-urlencoded"),
@@ -271,7 +330,7 @@ def _parse_token(result: AttemptResult, client: Client) -> Token | AttemptResult
     if result.ok and is_bearer and isinstance(value, str) and _TOKEN.fullmatch(value):
         lifetime, now = _parse_lifetime(data.get("expires_in")), monotonic()
         # Renew the token after 80% of its lifetime, and stop using it shortly before it expires.
-        return Token(value, now + lifetime * 0.8, now + lifetime * 0.95, result.interrupted_ms)
+        return Token(value, now + lifetime * 0.8, now + lifetime * 0.95, result.interrupted_ms, issued_at=now)
     if oauth_error := get_error_detail(data.get("error"), client.client_secret):
         detail = oauth_error
     elif result.ok:

@@ -23,6 +23,7 @@ from ..core.secrets.references import (
 from ..core.signing import SigningKey
 from ..core.signing.keys import Secret, SecretError, parse_shared_secret
 from .extensions import get_schemes
+from .kinds import uses_key_file
 from .lookups import CredentialCache, CredentialError
 
 logger = logging.getLogger("webhooks_app.destinations")
@@ -76,6 +77,8 @@ class Resolver:
             return text
         prefix, reference = parse_stored_reference(text, self.scope, purpose, self.url)
         value, pattern = prefix + cache.get(reference, self.deadline), _PATTERN_BY_PURPOSE.get(purpose)
+        if purpose == "password" and uses_key_file(self.url):
+            pattern = None  # A key file has several lines, and its destination validates it.
         # The secret must not be empty or too long, and must be valid for its purpose.
         if not len(prefix) < len(value) <= MAX_CREDENTIAL_LENGTH or (
             pattern and not pattern.fullmatch(value)

@@ -13,6 +13,8 @@ from dataclasses import dataclass, field
 from functools import cached_property
 from typing import Any
 
+from django.utils.functional import Promise
+
 from ..core.events.versions import SCHEMA_VERSION
 from ..core.matching.subscriptions import (
     ALL_EVENTS_PATTERN,
@@ -47,9 +49,9 @@ class EventType:
 
     name: str
     permission: str | None = None
-    description: str = ""
+    description: str | Promise = ""
     example: Any = field(default=None, hash=False)
-    title: str = ""
+    title: str | Promise = ""
     version: int = 1
     schema: Schema | None = field(default=None, hash=False)
     personal: tuple[str, ...] = ()
@@ -91,15 +93,15 @@ def event_type(
     name: str,
     *,
     permission: str | None = None,
-    description: str = "",
+    description: str | Promise = "",
     example: Any = None,
-    title: str = "",
+    title: str | Promise = "",
     version: int = 1,
     schema: Any = None,
     personal: Collection[str] = (),
     previous_schemas: Mapping[int, Any] | None = None,
 ) -> EventType:
-    """Register an event type and return it.
+    """Register an event type and return it. Its title and all descriptions can be lazy translations.
 
     Args:
         name: The type as passed to `emit()`, such as `order.paid`.

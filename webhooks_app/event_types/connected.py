@@ -8,8 +8,8 @@ from ..core.events.changed_fields import PREVIOUS
 from ..core.schemas.examples import build_example
 from ..core.schemas.refs import normalize
 from ..exceptions import ConfigurationError
-from . import EventType, event_types, get_event_type, register_generated_type
-from .schemas import build_schema, compile_schema
+from . import EventType, event_type, event_types, get_event_type, register_generated_type
+from .schemas import build_schema, compile_schema, types_without_aliases
 
 
 class Connection(Protocol):
@@ -28,6 +28,11 @@ class Connection(Protocol):
 connections: dict[Any, Connection] = {}
 
 
+def list_model_event_types() -> set[str]:
+    """Return the names of the types that the connections emit."""
+    return {name for connection in connections.values() for name in connection.events.values()}
+
+
 def list_offered_types(*, is_platform: bool) -> list[EventType]:
     """Return the registered types and those of the connections that can reach a scope, sorted by name."""
     offered = {
@@ -44,6 +49,26 @@ def is_generated_type(name: str) -> bool:
     """Return whether `connect_model()` has registered the type."""
     definition = get_event_type(name)
     return definition is not None and definition.is_generated
+
+
+def describe_by_field_names(name: str, model: Any) -> None:
+    """Make a type's schema use the field names of a pydantic model, even if it is already registered."""
+    types_without_aliases.append((name, model))
+    existing = get_event_type(name)
+    if existing is None or existing.is_generated or existing.schema_source is not model:
+        return
+    register_generated_type(replace(existing, is_generated=True))  # `event_type()` replaces only these.
+    event_type(
+        name,
+        permission=existing.permission,
+        description=existing.description,
+        example=existing.example,
+        title=existing.title,
+        version=existing.version,
+        schema=model,
+        personal=existing.personal,
+        previous_schemas=existing.previous_schemas,
+    )
 
 
 def register_connected_type(

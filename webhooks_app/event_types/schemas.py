@@ -19,6 +19,8 @@ Schema: TypeAlias = Mapping[str, Any]
 
 # Matches a reference that is a URI, as opposed to a fragment such as "#/$defs/Line".
 _URI_REFERENCE: Final = re.compile(r'"\$(?:ref|dynamicRef)": "[^#]')
+# The event types whose data has a pydantic model's field names instead of its aliases, each with that model.
+types_without_aliases: list[tuple[str, Any]] = []
 
 
 class Validator(Protocol):
@@ -70,7 +72,8 @@ def _convert_source(name: str, source: Any, *, is_dataclass: bool) -> Schema:
     if is_dataclass:
         return build_dataclass_schema(type(source) if dataclasses.is_dataclass(type(source)) else source)
     if hasattr(source, "model_json_schema"):
-        return dict(source.model_json_schema(mode="serialization"))
+        options = {"by_alias": False} if (name, source) in types_without_aliases else {}
+        return dict(source.model_json_schema(mode="serialization", **options))
     if hasattr(source, "to_representation"):
         from .serializers import build_serializer_schema
 

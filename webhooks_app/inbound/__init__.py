@@ -10,7 +10,7 @@ from ..core.lazy_exports import build_getattr
 
 if TYPE_CHECKING:
     from ..core.proofs.verification import Received, VerificationError
-    from .decorators import WebhookMixin, webhook
+    from .decorators import WebhookMixin, WebhookRequest, webhook
     from .handlers import InboundWebhook, webhook_handler
     from .proofs import PROOFS, Proof
     from .verification import receipt_for, verify
@@ -22,23 +22,28 @@ __all__ = [
     "Received",
     "VerificationError",
     "WebhookMixin",
+    "WebhookRequest",
     "receipt_for",
     "verify",
     "webhook",
     "webhook_handler",
 ]
-__getattr__ = build_getattr(
-    __name__,
-    {
-        "Received": "..core.proofs.verification",
-        "VerificationError": "..core.proofs.verification",
-        "WebhookMixin": ".decorators",
-        "webhook": ".decorators",
-        "InboundWebhook": ".handlers",
-        "webhook_handler": ".handlers",
-        "PROOFS": ".proofs",
-        "Proof": ".proofs",
-        "receipt_for": ".verification",
-        "verify": ".verification",
-    },
-)
+
+# Type checkers would accept any name in a module that has `__getattr__`.
+if not TYPE_CHECKING:
+    __getattr__ = build_getattr(
+        __name__,
+        {
+            "Received": "..core.proofs.verification",
+            "VerificationError": "..core.proofs.verification",
+            "WebhookMixin": ".decorators",
+            "WebhookRequest": ".decorators",
+            "webhook": ".decorators",
+            "InboundWebhook": ".handlers",
+            "webhook_handler": ".handlers",
+            "PROOFS": ".proofs",
+            "Proof": ".proofs",
+            "receipt_for": ".verification",
+            "verify": ".verification",
+        },
+    )

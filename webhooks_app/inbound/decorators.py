@@ -14,7 +14,8 @@ from django.http import HttpRequest, HttpResponse, JsonResponse
 from django.views.decorators.debug import sensitive_variables
 
 from ..conf import current
-from ..core.proofs.verification import STANDARD, VerificationError, check_keys
+from ..core.batches import list_received_events
+from ..core.proofs.verification import STANDARD, Received, VerificationError, check_keys
 from ..models import ReceivedEvent
 from .verification import verify
 from .view_names import SourceName, build_default_name, build_explicit_name, get_view_instance
@@ -25,7 +26,21 @@ Source = str | Callable[[HttpRequest], str | Awaitable[str]]
 View = Callable[..., Any]
 
 
-def webhook(keys: Keys, *, source: Source | None = None, **options: Any) -> Callable[[View], View]:
+class WebhookRequest(HttpRequest):
+    """The type of the request in a view that receives webhooks. Use it only in annotations.
+
+    Attributes:
+        event: The parsed body, or the current event of a batch.
+        webhook: The result of the verification.
+    """
+
+    event: Any
+    webhook: Received
+
+
+def webhook(
+    keys: Keys, *, source: Source | None = None, batch: bool = False, **options: Any
+) -> Callable[[View], View]:
     """Decorate a synchronous or asynchronous view that receives webhooks.
 
     The parsed body is available as `request.event`. A request with an invalid signature gets a 401 response,
@@ -40,13 +55,15 @@ def webhook(keys: Keys, *, source: Source | None = None, **options: Any) -> Call
         source: The name under which event IDs are recorded, or a function that returns it for a request.
             By default, each view has its own name. If `keys` is a function, the default name also depends
             on the arguments captured from the URL.
+        batch: Accept an array of events, and recognize duplicates by each event's `id`. The view is called
+            for each new event in a transaction of its own, until it fails for one.
         options: Passed to `verify()`, for example `schemes`.
     """
     if not callable(keys):
         check_keys(keys, options.get("schemes", STANDARD))
 
     def decorate(view: View) -> View:
-        return _WebhookView(view, view, keys, source, options).as_view()
+        return _WebhookView(view, view, keys, source, options, batch).as_view()
 
     return decorate
 
@@ -56,6 +73,7 @@ class WebhookMixin:
 
     webhook_keys: ClassVar[Any] = ()
     webhook_source: ClassVar[Any] = None
+    webhook_batch: ClassVar[bool] = False
     webhook_options: ClassVar[dict[str, Any]] = {}
     authentication_classes: ClassVar[Any] = ()
     permission_classes: ClassVar[Any] = ()
@@ -69,7 +87,7 @@ class WebhookMixin:
         """Handle the event if its signature is valid and it is not a duplicate."""
         view = super().dispatch  # type: ignore[misc]
         webhook_view = _WebhookView(
-            view, type(self), self.webhook_keys, self.webhook_source, self.webhook_options
+            view, type(self), self.webhook_keys, self.webhook_source, self.webhook_options, self.webhook_batch
         )
         return webhook_view.as_view()(request, *args, **kwargs)
 
@@ -82,6 +100,7 @@ class _WebhookView:
     keys: Keys
     source: Source | None
     options: dict[str, Any]
+    accepts_batches: bool
 
     def as_view(self) -> View:
         def receive(request: HttpRequest, *args: Any, **kwargs: Any) -> Any:
@@ -104,14 +123,27 @@ class _WebhookView:
             request.webhook = verify(
                 request.body, request.headers, _resolve_option(self.keys, request), **options
             )
-            request.event = _parse_body(request.body)
+            events = self._list_events(request)
         except VerificationError as error:
             return JsonResponse({"code": error.code, "detail": str(error)}, status=401)
         alias = current().DATABASE
-        with transaction.atomic(using=alias):
-            if not _record_event(alias, self._source_name(request, args, kwargs), request.webhook.id):
-                return HttpResponse()
-            return self._call_view(alias, partial(self.view, request, *args, **kwargs))
+        response = HttpResponse()
+        for event_id, event in events:
+            request.event = event
+            with transaction.atomic(using=alias):
+                if _record_event(alias, self._source_name(request, args, kwargs), event_id):
+                    response = self._call_view(alias, partial(self.view, request, *args, **kwargs))
+            if not 200 <= response.status_code < 300:
+                break
+        return response
+
+    def _list_events(self, request: Any) -> list[tuple[str, Any]]:
+        """Return the events of a verified request, each with the ID to record."""
+        body = _parse_body(request.body)
+        events = list_received_events(body) if self.accepts_batches else [(request.webhook.id, body)]
+        if events is None:
+            raise VerificationError("invalid_body", 'each event must be an object with an "id"')
+        return events
 
     def _source_name(self, request: HttpRequest, args: tuple[Any, ...], kwargs: dict[str, Any]) -> SourceName:
         if self.source:

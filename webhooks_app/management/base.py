@@ -1,22 +1,22 @@
 """Shared code for management commands: error reporting, time options and running jobs."""
 
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 from datetime import datetime
 from typing import Any
 
-from django.core.management.base import BaseCommand, CommandError
+from django.core.management.base import BaseCommand, CommandError, OutputWrapper
 from django.db import DatabaseError
 from django.utils import timezone
 
-from .. import conf
-from ..actions.jobs.job import ACTIVE_STATES
 from ..core.text.times import parse_time
 from ..core.validation import InvalidValue
 from ..db.transactions import UNMIGRATED_MESSAGE, is_missing_schema_error
-from ..exceptions import ActionError, ConfigurationError
+from ..exceptions import ActionError, ConfigurationError, InvalidRequest
 from ..models import Job
 from ..scrubbing import protect_error_reports
-from ..worker.jobs import run_batch
+from ..worker.jobs import run_until_finished
 
 
 class AppCommand(BaseCommand):
@@ -58,20 +58,37 @@ def parse_time_option(name: str, text: str | None) -> datetime | None:
         raise CommandError(f"--{name}: {error.message}") from None
 
 
-# How often to poll a job that another worker has claimed.
-JOB_POLL_SECONDS = 0.5
+@contextmanager
+def name_options(**options_by_argument: str) -> Iterator[None]:
+    """Make validation errors name the command's options. By default, an option has its argument's name."""
+    try:
+        yield
+    except InvalidRequest as error:
+        messages = (
+            f"--{options_by_argument.get(path, path)} {message}" if path else message
+            for path, message in error.errors
+        )
+        raise CommandError("; ".join(messages)) from error
 
 
-def run_job(job: Job) -> Job:
+PROGRESS_INTERVAL_SECONDS = 2.0
+
+
+def run_job(job: Job, *, progress: OutputWrapper | None = None) -> Job:
     """Run a job in this process until it finishes, and return it. Workers can run parts of the job too.
 
-    Raise CommandError unless the job succeeds.
+    The job's progress is written to the stream `progress`. Raise CommandError unless the job succeeds.
     """
-    alias = conf.current().DATABASE
-    while job.state in ACTIVE_STATES:
-        if not run_batch(alias, job.pk):
-            time.sleep(JOB_POLL_SECONDS)
-        job.refresh_from_db(using=alias)
+    next_report_at = 0.0
+
+    def report(job: Job) -> None:
+        nonlocal next_report_at
+        if progress is not None and (job.finished_at or time.monotonic() >= next_report_at):
+            # `str` replaces the red style of stderr.
+            progress.write(f"Job {job.public_id}: {job.done + job.skipped} of {job.total}", style_func=str)
+            next_report_at = time.monotonic() + PROGRESS_INTERVAL_SECONDS
+
+    run_until_finished(job, progress=report)
     if job.state != Job.State.SUCCEEDED:
         raise CommandError(f"Job {job.public_id} {job.state}: {job.error}")
     return job

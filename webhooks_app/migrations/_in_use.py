@@ -22,6 +22,7 @@ from ..core.secrets.references import is_stored_reference
 from ..core.signing.keys import TextSecret
 from ..db.mysql.schema import is_outbox
 from ..destinations.encryption import CREDENTIAL_FIELDS, decrypt_credential, decrypt_header, decrypt_secret
+from ..destinations.kinds import KINDS, load_brokers
 from ..event_types import get_schema_versions
 
 APP_LABEL: Final = "webhooks_app"
@@ -267,6 +268,20 @@ def _find_broadcasts(tables: Tables) -> Iterator[Use]:
     yield Use("Broadcasts that have not finished", ids)
 
 
+def _find_repair_jobs(tables: Tables) -> Iterator[Use]:
+    unfinished = Q(kind__in=["withdraw", "recover_all"], state__in=["queued", "running"])
+    ids = tables.read_ids("job", "public_id", unfinished)
+    yield Use("Withdrawals and recoveries of all endpoints that have not finished", ids)
+
+
+def _find_unknown_to_0_5(tables: Tables) -> Iterator[Use]:
+    yield from _find_repair_jobs(tables)
+    # Version 0.5.0 fails these deliveries as `invalid_url`, unless the project's own class sends them.
+    own_classes = tuple(name for name in conf.load()[0].DESTINATIONS if name not in KINDS)
+    if all(broker.kind != "pubsub" for broker in load_brokers(own_classes).values()):
+        yield Use("Google Pub/Sub endpoints", tables.find_endpoints("kind", lambda kind: kind == "pubsub"))
+
+
 def _find_delayed_events(tables: Tables) -> Iterator[Use]:
     """Version 0.3.0 would send an outbox entry immediately, and would never send a waiting delivery."""
     waiting = Q(state="pending", priority=4)
@@ -296,4 +311,5 @@ FINDERS: Final[Mapping[str, Callable[[Tables], Iterator[Use]]]] = {
     "0039_progress": _find_unknown_to_0_3,
     "0044_broadcasts": _find_broadcasts,
     "0045_delays": _find_delayed_events,
+    "0048_repair_jobs": _find_unknown_to_0_5,
 }

@@ -80,6 +80,7 @@ class Delivery(models.Model):
     dead_letter = models.TextField(
         null=True, help_text="For a dead letter, where and why the original delivery failed, as JSON."
     )
+    # At an HTTP endpoint, this identifies the half of a failed batch that the delivery is retried with.
     batch = models.UUIDField(
         null=True, help_text="The lease that batched it for object storage. A batch is retried together."
     )
@@ -246,6 +247,10 @@ class Attempt(TolerantJsonModel):
         null=True, help_text="The signed timestamp, the method and the names of the custom headers."
     )
     trace_id = models.CharField("trace ID", max_length=32, null=True)
+    # These three are set if the request's body was an array. See `core.batches.Membership`.
+    batch_id = models.UUIDField(null=True)
+    batch_size = models.SmallIntegerField(null=True)
+    batch_position = models.SmallIntegerField(null=True)
     reply_headers = models.JSONField(default=list)
     reply_body = models.BinaryField(default=b"")
     next_attempt_at = models.DateTimeField(null=True)
@@ -257,6 +262,9 @@ class Attempt(TolerantJsonModel):
         ]
         indexes = [
             models.Index(fields=["endpoint", "id"], name="webhooks_attempt_endpoint"),
+            models.Index(
+                fields=["batch_id"], name="webhooks_attempt_batch", condition=Q(batch_id__isnull=False)
+            ),
         ]
 
     def __str__(self) -> str:
@@ -266,6 +274,11 @@ class Attempt(TolerantJsonModel):
     def public_id(self) -> str:
         """The `att_` ID, as sent in the `webhook-delivery-id` header."""
         return format_id("att", self.id.int)
+
+    @property
+    def batch_public_id(self) -> str | None:
+        """The `bat_` ID that was sent in the `webhook-id` header, if the body was an array."""
+        return None if self.batch_id is None else format_id("bat", self.batch_id.int)
 
 
 class Receipt(models.Model):

@@ -9,6 +9,7 @@ from django.db.models import Q
 from django.utils.translation import gettext
 
 from .. import conf
+from ..core.batches import read_batch
 from ..core.events.versions import PinnedVersions, read_pinned_versions
 from ..core.json import stored_json
 from ..core.matching.debounce import read_debounce
@@ -33,10 +34,13 @@ class Endpoint(TolerantJsonModel):
         "headers": stored_json.read_headers,
         "rate_limit": stored_json.read_rate,
         "debounce": read_debounce,
+        "batch": read_batch,
         "formats": stored_json.read_optional_formats,
         "authentication": stored_json.read_authentication,
     }
 
+    # The reverse relation of `EndpointState.endpoint`, which type checkers do not find without a plugin.
+    state: "EndpointState"
     # The display name of the tenant or partner, set by `tenancy.attach_owner_names`.
     owner_name = ""
     # Whether another endpoint in the same list would have the same name, set by `mark_namesakes`.
@@ -96,6 +100,7 @@ class Endpoint(TolerantJsonModel):
         max_length=8, choices=Ordering, default=Ordering.NONE, db_default=Ordering.NONE.value
     )
     debounce = models.JSONField(null=True, blank=True)
+    batch = models.JSONField(null=True, blank=True)
     rate_limit = models.JSONField(
         null=True, blank=True, help_text='{"per_second": n, "burst": n}, or null for no limit.'
     )

@@ -138,7 +138,8 @@ class OwnerSequence(models.Model):
     """The last sequence number that was assigned to the events of an `owner` passed to `emit()`.
 
     Each tenant has its own counters, so two tenants that use the same owner ID see no gaps in their
-    sequences. Events without a tenant use an empty `tenant_id`.
+    sequences. Events without a tenant use an empty `tenant_id`. A row with an empty `kind` is not a counter.
+    See `pipeline.emitting.sequences.FLOOR_KEY`.
     """
 
     pk = models.CompositePrimaryKey("tenant_id", "kind", "owner_id")

@@ -20,6 +20,8 @@ class Job(TolerantJsonModel):
         # change.
         HASTEN = "hasten"
         BROADCAST = "broadcast"
+        WITHDRAW = "withdraw"
+        RECOVER_ALL = "recover_all"
 
     class State(models.TextChoices):
         QUEUED = "queued"

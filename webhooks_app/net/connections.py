@@ -28,7 +28,7 @@ from urllib3.poolmanager import PoolManager
 from ..core.addresses.ssrf import Target
 from . import guard, sockets
 from .prepared import GuardedRequest
-from .proxy import choose_address, get_proxy
+from .proxy import get_proxy
 from .request import Certificates, NetOptions
 from .sockets import GuardedSocket, open_connection
 from .tls import GuardedTLSSocket, get_client_context
@@ -64,6 +64,8 @@ class StrictResponse(http.client.HTTPResponse):
 
     def _read_status(self) -> tuple[str, int, str]:
         """Skip interim responses, except for 100 and 101, which http.client handles itself."""
+        if self.fp.peek(1):
+            sockets.get_budget().has_response = True
         while True:
             version, status, reason = self._read_status_line()
             if not 102 <= status <= 199:
@@ -106,8 +108,8 @@ class GuardedConnection(HTTPConnection):
         self._connect_deadline = min(monotonic() + budget.connect_timeout, budget.deadline)
         try:
             if budget.options.proxy:
-                proxy, address = get_proxy(budget.options.proxy), choose_address(addresses)
-                connection = proxy.connect(address, self.port, until=self._connect_deadline)
+                proxy = get_proxy(budget.options.proxy)
+                connection = proxy.connect(addresses, self.port, until=self._connect_deadline)
             else:
                 connection = open_connection(addresses, self.port, until=self._connect_deadline)
         except TimeoutError as error:

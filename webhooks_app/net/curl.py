@@ -32,7 +32,7 @@ from .expiry import Deadlines
 from .guard import LookupResult, ResolutionError
 from .interruptions import MAX_UNOBSERVED_SECONDS, InterruptionClock, measure_interruption
 from .local_faults import report_local_fault
-from .proxy import choose_address, format_host, get_proxy
+from .proxy import get_proxy, order_addresses
 from .request import BadRequestError, NetOptions, Request, prepare_headers
 from .responses import Failure
 from .transfer import HostState, ResultCallback, Transfer
@@ -252,7 +252,6 @@ class Loop:
             pycurl.UPLOAD_BUFFERSIZE: 16_384,  # libcurl's minimum. Each request has its own buffer.
             pycurl.SSLVERSION: pycurl.SSLVERSION_TLSv1_2,
             pycurl.SSL_CIPHER_LIST: tls.CIPHERS,
-            pycurl.HTTP_VERSION: pycurl.CURL_HTTP_VERSION_2TLS,
             **(
                 {pycurl.MAXAGE_CONN: max_age_seconds, pycurl.MAXLIFETIME_CONN: max_age_seconds}
                 if max_age_seconds
@@ -287,9 +286,7 @@ class Loop:
         if transfer.serial != serial or transfer.is_added:
             return  # The request is no longer waiting for this lookup.
         try:
-            transfer.addresses = tuple(
-                guard.validate_lookup(transfer.target.host, lookup.result(), self._options)
-            )
+            addresses = guard.validate_lookup(transfer.target.host, lookup.result(), self._options)
         except Refused as blocked:
             self._fail(transfer, Failure(blocked.code, blocked.rule))
         except ResolutionError as error:
@@ -297,44 +294,22 @@ class Loop:
         except OutOfResources as error:
             self._fail(transfer, error)
         else:
+            transfer.addresses = order_addresses(addresses) if self._options.proxy else tuple(addresses)
             self._send(transfer)
 
     def _send(self, transfer: Transfer) -> None:
         """Pass a request to libcurl, which reuses a connection or connects to the validated addresses."""
+        host = self._get_host(transfer)
         try:
-            self._configure_handle(transfer)
+            transfer.configure_handle()
         except (pycurl.error, ValueError):  # An invalid request must not stop the loop.
             self._fail(transfer, Failure("invalid_url", "refused_by_libcurl"))
+            self._evict_idle_host(host)
             return
-        self._get_host(transfer).active_requests += 1
+        host.active_requests += 1
         self._active_transfers.add(transfer)
         transfer.is_added = True
         self._multi.add_handle(transfer.handle)
-
-    def _configure_handle(self, transfer: Transfer) -> None:
-        """Set the libcurl options for the request."""
-        request, target, setopt = transfer.request, transfer.target, transfer.handle.setopt
-        if transfer.addresses:
-            addresses = ",".join(format_host(each) for each in transfer.addresses)
-            setopt(pycurl.RESOLVE, [f"{target.host}:{target.port}:{addresses}"])
-            if self._options.proxy:
-                self._get_host(transfer).tunnel_address = choose_address(transfer.addresses)
-        # Setting options takes time, and consecutive requests usually have the same values.
-        settings = (request.url, request.method, request.connect_timeout, transfer.is_retry)
-        if transfer.applied_settings != settings:
-            transfer.applied_settings = settings
-            setopt(pycurl.URL, target.url)
-            setopt(pycurl.CUSTOMREQUEST, request.method)
-            setopt(pycurl.FRESH_CONNECT, int(transfer.is_retry))
-            setopt(pycurl.CONNECTTIMEOUT_MS, int(request.connect_timeout * 1000) or 1)
-        if self._options.proxy:
-            # Reused connections need this too, because libcurl matches them by tunnel address.
-            address = f"{format_host(transfer.host.tunnel_address)}:{target.port}"
-            setopt(pycurl.CONNECT_TO, [f"{target.host}:{target.port}:{address}"])
-        if request.certificates is not None:
-            transfer.set_certificates(request.certificates)
-        setopt(pycurl.HTTPHEADER, transfer.header_lines)
-        setopt(pycurl.POSTFIELDS, request.body)
 
     def _fail(self, transfer: Transfer, failure: Failure | OutOfResources) -> None:
         """Fail an unsent request during the next `run()`."""
@@ -406,20 +381,17 @@ class Loop:
                 self._finish_transfer(self._transfers[handle], code, message)
 
     def _finish_transfer(self, transfer: Transfer, code: int, message: str) -> None:
-        # If the request was meant to reuse a connection and could not, restart it with a DNS lookup.
-        if (
-            code
-            and (transfer.needs_connection or transfer.was_connection_stale(code))
-            and not transfer.addresses
-        ):
+        if code and transfer.is_added and transfer.failure is None and transfer.prepare_restart(code):
             if monotonic() < transfer.deadline:
                 self._remove_handle(transfer)
-                transfer.is_retry = transfer.was_sent
                 transfer.reset_for_retry()
-                self._resolve_host(transfer)
+                if transfer.addresses:
+                    self._send(transfer)
+                else:
+                    self._resolve_host(transfer)
                 return
             transfer.was_delayed = True
-            transfer.failure = transfer.failure or Failure("connect", "connect_timeout")
+            transfer.failure = Failure("connect", "connect_timeout")
         try:
             result = transfer.result(code, message)
         except Exception:  # An internal error must not stop the loop.
@@ -429,8 +401,10 @@ class Loop:
             if transfer.target.scheme == "https":
                 # The value 3 is libcurl's constant CURL_HTTP_VERSION_2_0.
                 transfer.host.is_multiplexed = transfer.handle.getinfo(pycurl.INFO_HTTP_VERSION) >= 3
-                # An HTTP/2 socket stays in use, so each completed request resets its event count.
-                if transfer.host.is_multiplexed and not code:
+                if transfer.is_downgraded and transfer.status:
+                    transfer.host.needs_http1 = True
+                # An HTTP/2 socket stays in use, so each response resets its event count, however it ends.
+                if transfer.host.is_multiplexed:
                     self._event_counts.pop(transfer.handle.getinfo(pycurl.ACTIVESOCKET), None)
             self._remove_handle(transfer)
         transfer.serial += 1

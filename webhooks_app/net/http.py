@@ -109,7 +109,7 @@ class HttpTransport:
         """Return whether a reused connection was closed before any part of the response arrived."""
         return (
             budget.reused
-            and budget.bytes_received == 0
+            and not budget.has_response
             and classify_network_error(error, budget).error == "reset"
         )
 

@@ -6,8 +6,10 @@ does not count against their endpoints.
 """
 
 import logging
+import random
 import socket
 from base64 import b64encode
+from collections.abc import Sequence
 from contextlib import closing, suppress
 from functools import lru_cache
 from ipaddress import ip_address
@@ -17,14 +19,27 @@ from typing import Final
 from urllib.parse import unquote, urlsplit
 
 from ..exceptions import OutOfResources, ProxyUnavailable
+from ..runtime.cache import Lookup, SharedLookups
 from ..runtime.logs import LogLimiter
-from . import guard
+from .local_faults import report_local_fault
 from .sockets import GuardedSocket, open_connection
 
 logger = logging.getLogger("webhooks_app.net")
 
 MAX_HEADER_BYTES: Final = 8_192
 PROBE_TIMEOUT_SECONDS, PROBE_INTERVAL_SECONDS = 1.0, 5.0
+LOGIN_TIMEOUT_SECONDS: Final = 3.0
+# The statuses with which a proxy reports that it cannot reach an address.
+UNREACHABLE_STATUSES: Final = range(500, 600)
+# The standard status is 407, but Tinyproxy responds to a wrong password with 401.
+_LOGIN_STATUSES: Final = (401, 407)
+# This name never resolves (RFC 6761 6.4), so a request for a tunnel to it tests only the login.
+_UNRESOLVABLE_HOST: Final = "webhooks-doctor.invalid"
+_ADDRESS_CACHE_SECONDS: Final = 5.0
+# With less time, no further address is tried, because a timeout could be mistaken for a failure of the proxy.
+MIN_TUNNEL_SECONDS: Final = 0.5
+
+_lookups: SharedLookups[str, tuple[str, ...]] = SharedLookups(max_entries=4, abandon_seconds=30.0)
 
 
 class TunnelRefused(Exception):
@@ -34,6 +49,7 @@ class TunnelRefused(Exception):
     """
 
     def __init__(self, status: int) -> None:
+        self.status = status
         self.detail = f"proxy_{status}"
         super().__init__(self.detail)
 
@@ -53,8 +69,8 @@ class Proxy:
         self._probed_at = -PROBE_INTERVAL_SECONDS
         self._log_limiter = LogLimiter()
 
-    def connect(self, address: str, port: int, *, until: float) -> GuardedSocket:
-        """Open a tunnel to an address. `until` is a `time.monotonic()` deadline.
+    def connect(self, addresses: Sequence[str], port: int, *, until: float) -> GuardedSocket:
+        """Open a tunnel to an address that the proxy can reach. `until` is a `time.monotonic()` deadline.
 
         Raises:
             TunnelRefused: The proxy declined to connect to the address, or failed to.
@@ -62,16 +78,22 @@ class Proxy:
             TimeoutError: The proxy is running, but the receiver does not respond.
         """
         self.schedule_probe()
+        *addresses, last_address = order_addresses(addresses)
+        for address in addresses:
+            try:
+                return self._open_tunnel(address, port, until)
+            except TunnelRefused as error:
+                if error.status not in UNREACHABLE_STATUSES or until - monotonic() < MIN_TUNNEL_SECONDS:
+                    raise
+        return self._open_tunnel(last_address, port, until)
+
+    def _open_tunnel(self, address: str, port: int, until: float) -> GuardedSocket:
         try:
-            connection = open_connection(self._resolve_host(), self.port, until=until)
+            connection = self._open_connection(until)
         except OSError:
             raise self.report_unavailable() from None
         try:
-            authority = f"{format_host(address)}:{port}"
-            connection.sendall(
-                f"CONNECT {authority} HTTP/1.1\r\nHost: {authority}\r\n{self._auth_header}\r\n".encode()
-            )
-            self.check_status(_read_status(connection, until))
+            self.check_status(self._request_tunnel(connection, address, port, until))
         except TimeoutError:
             connection.close()
             if self.is_unresponsive:
@@ -86,9 +108,16 @@ class Proxy:
         connection.peer = address
         return connection
 
+    def _request_tunnel(self, connection: GuardedSocket, host: str, port: int, until: float) -> int:
+        authority = f"{format_host(host)}:{port}"
+        connection.sendall(
+            f"CONNECT {authority} HTTP/1.1\r\nHost: {authority}\r\n{self._auth_header}\r\n".encode()
+        )
+        return _read_status(connection, until)
+
     def check_status(self, status: int) -> None:
         """Check the status of a CONNECT response (0 if invalid). Raises TunnelRefused or ProxyUnavailable."""
-        if status == 403 or 500 <= status <= 599:
+        if status == 403 or status in UNREACHABLE_STATUSES:
             raise TunnelRefused(status)
         if not 200 <= status <= 299:
             raise self.report_unavailable(
@@ -119,9 +148,7 @@ class Proxy:
         """
         request = f"OPTIONS * HTTP/1.1\r\nHost: {format_host(self.host)}\r\nConnection: close\r\n\r\n"
         try:
-            with closing(
-                open_connection(self._resolve_host(), self.port, until=monotonic() + PROBE_TIMEOUT_SECONDS)
-            ) as connection:
+            with closing(self._open_connection(monotonic() + PROBE_TIMEOUT_SECONDS)) as connection:
                 connection.sendall(request.encode())
                 connection.recv(1)
             self.is_unresponsive = False
@@ -133,15 +160,44 @@ class Proxy:
             pass
         return self.is_unresponsive
 
-    def _resolve_host(self) -> tuple[str, ...]:
+    def check_login_rejected(self) -> bool:
+        """Return True if the proxy rejects the login in its URL, or requires one that the URL lacks."""
+        until = monotonic() + LOGIN_TIMEOUT_SECONDS
+        with suppress(OSError, OutOfResources), closing(self._open_connection(until)) as connection:
+            return self._request_tunnel(connection, _UNRESOLVABLE_HOST, 443, until) in _LOGIN_STATUSES
+        return False
+
+    def _open_connection(self, until: float) -> GuardedSocket:
+        return open_connection(_resolve_trusted_host(self.host, until), self.port, until=until)
+
+
+def _resolve_trusted_host(host: str, until: float) -> tuple[str, ...]:
+    """Resolve a name as other programs do, with search domains and the hosts file. Raises OSError.
+
+    The system's resolver has no timeout, so it runs in a thread.
+    """
+    with suppress(ValueError):
+        return (str(ip_address(host)),)
+    lookup, is_new = _lookups.join(host)
+    if is_new:
         try:
-            return (str(ip_address(self.host)),)
-        except ValueError:
-            pass
-        try:
-            return guard.look_up(self.host, PROBE_TIMEOUT_SECONDS)
-        except guard.ResolutionError as error:
-            raise OSError("the proxy's host name does not resolve") from error
+            Thread(target=_look_up, args=(host, lookup), name="webhooks-proxy", daemon=True).start()
+        except RuntimeError as error:
+            lookup.finish(())
+            raise report_local_fault(error) from error
+    addresses = lookup.wait(until - monotonic())
+    if not addresses:
+        raise OSError("the proxy's host name does not resolve")
+    return addresses
+
+
+def _look_up(host: str, lookup: Lookup[tuple[str, ...]]) -> None:
+    try:
+        records = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
+    except (OSError, UnicodeError):
+        lookup.finish(())
+    else:
+        lookup.finish(tuple(str(address[0]) for *_, address in records), cache_seconds=_ADDRESS_CACHE_SECONDS)
 
 
 @lru_cache(maxsize=4)
@@ -155,9 +211,13 @@ def format_host(host: str) -> str:
     return f"[{host}]" if ":" in host else host
 
 
-def choose_address(addresses: tuple[str, ...] | list[str]) -> str:
-    """Choose the address to send to the proxy. IPv4 is preferred because some proxies lack IPv6."""
-    return min(addresses, key=lambda address: ":" in address)
+def order_addresses(addresses: Sequence[str]) -> tuple[str, ...]:
+    """Return a host's addresses in the order in which the proxy is asked for them.
+
+    IPv4 comes first because some proxies lack IPv6. The order is otherwise random, so that an address that
+    never responds does not make every attempt time out.
+    """
+    return tuple(sorted(addresses, key=lambda address: (":" in address, random.random())))
 
 
 def _read_status(connection: socket.socket, until: float) -> int:

@@ -58,6 +58,8 @@ class Budget:
         phase: The step that the attempt has reached, from DNS to BODY.
         peer: The IP address of the server, once a connection is open.
         reused: Whether the request was sent on a connection that an earlier attempt opened.
+        has_response: Whether any part of the response has arrived. TLS messages are not a part of it.
+        tls_cpu_seconds: The CPU time that OpenSSL has used for the data after the first handshake.
         outer_exception: The exception that the caller was handling when the attempt started, if any.
         was_delayed: Whether the process was interrupted before the request had been sent.
     """
@@ -65,9 +67,9 @@ class Budget:
     __slots__ = (
         "_interruption_offset",
         "bytes_left",
-        "bytes_received",
         "connect_timeout",
         "deadline",
+        "has_response",
         "headers",
         "options",
         "outer_exception",
@@ -78,6 +80,7 @@ class Budget:
         "requires_new_connection",
         "reused",
         "started",
+        "tls_cpu_seconds",
         "total_timeout",
         "was_delayed",
     )
@@ -90,7 +93,8 @@ class Budget:
         self.total_timeout = request.total_timeout
         self.owner = request.owner
         self.bytes_left = options.max_response_bytes
-        self.bytes_received = 0
+        self.has_response = False
+        self.tls_cpu_seconds = 0.0
         self.path = "/"
         self.headers: dict[str, str] = {}
         self.phase = DNS
@@ -129,7 +133,6 @@ class Budget:
 
     def charge_bytes(self, received: int) -> None:
         """Charge the budget for received bytes. Raises TooMuchData."""
-        self.bytes_received += received
         self._spend(max(received, MIN_CHARGE_BYTES))
 
     def charge_overhead(self) -> None:

@@ -13,7 +13,7 @@ from typing import Final
 
 from ..core.addresses.ssrf import Target
 from . import guard, sockets
-from .proxy import choose_address, get_proxy
+from .proxy import get_proxy
 from .request import Certificates, NetOptions, Request
 from .sockets import Budget, GuardedSocket, open_connection
 from .tls import GuardedTLSSocket, get_client_context
@@ -106,7 +106,7 @@ def _connect(
     budget.phase = sockets.CONNECT
     until = min(monotonic() + budget.connect_timeout, budget.deadline)
     if options.proxy:
-        stream = get_proxy(options.proxy).connect(choose_address(addresses), target.port, until=until)
+        stream = get_proxy(options.proxy).connect(addresses, target.port, until=until)
     else:
         stream = open_connection(addresses, target.port, until=until)
     budget.peer = stream.peer

@@ -5,13 +5,15 @@ the socket, it would read protocol messages indefinitely, regardless of those li
 from and writes to memory buffers.
 
 If a server makes its handshake expensive to process, all new handshakes for the endpoint owner (the tenant,
-the partner or the platform) are blocked temporarily.
+the partner or the platform) are blocked temporarily. The limits also apply to a second handshake on the same
+connection, which a server starts if a request's path has its own TLS settings.
 """
 
 import os
 import ssl
 from collections.abc import Callable
 from functools import lru_cache
+from math import inf
 from tempfile import NamedTemporaryFile
 from threading import Lock
 from time import monotonic
@@ -25,7 +27,11 @@ from .sockets import DeadlineExceeded, GuardedSocket
 
 # The limit for the data that a server sends during a handshake. A long certificate chain is about 10 kB.
 MAX_HANDSHAKE_BYTES = 16_384
+# A server that asks for a client certificate lists the CAs that it accepts. The public ones need about 15 kB.
+MAX_CA_NAMES_BYTES = 16_384
 _CHUNK_BYTES = 16_384
+# A second handshake is known to be over only when the next record of data is complete (RFC 5246 6.2.3).
+_MAX_RECORD_BYTES = 18_437
 
 # A normal handshake uses a few milliseconds of CPU time. If a handshake exceeds the limit, the endpoint
 # owner's handshakes are blocked for the CPU time that was used, multiplied by PENALTY_FACTOR.
@@ -45,6 +51,10 @@ class HandshakeRefused(ssl.SSLError):
         self.reason = reason
 
 
+class _MutualContext(ssl.SSLContext):
+    """A context that has a client certificate."""
+
+
 class _HandshakeThrottle:
     """Makes an endpoint owner's handshakes run one at a time, and blocks them after an expensive one."""
 
@@ -53,6 +63,10 @@ class _HandshakeThrottle:
     def __init__(self) -> None:
         self.lock = Lock()
         self.blocked_until = 0.0
+
+    def penalize(self, cpu_seconds: float) -> None:
+        """Block new handshakes. Penalties add up, because open connections can each incur one."""
+        self.blocked_until = max(self.blocked_until, monotonic()) + cpu_seconds * PENALTY_FACTOR
 
 
 def _create_throttles() -> Callable[[str], _HandshakeThrottle]:
@@ -71,10 +85,17 @@ class GuardedTLSSocket(GuardedSocket):
         self._tls = context.wrap_bio(self._incoming, self._outgoing, server_hostname=host)
         super().__init__(plain.family, plain.type, plain.proto, fileno=plain.detach())
         self.peer = plain.peer
+        self._allows_second_handshake = context.post_handshake_auth
+        self._has_certificate = isinstance(context, _MutualContext)
+
+    @property
+    def _max_handshake_bytes(self) -> int:
+        return MAX_HANDSHAKE_BYTES + (MAX_CA_NAMES_BYTES if self._has_certificate else 0)
 
     def do_handshake(self, until: float, *, owner: str) -> None:
         """Perform the handshake by a `time.monotonic()` deadline. Raises OSError, including ssl.SSLError."""
-        throttle, bytes_left = _throttles.get()(owner), MAX_HANDSHAKE_BYTES
+        throttle = _throttles.get()(owner)
+        bytes_left = self._max_handshake_bytes
         while not self._advance_handshake(throttle, until):
             data = bytearray(_CHUNK_BYTES)
             self.settimeout(_get_remaining_seconds(until))
@@ -101,25 +122,48 @@ class GuardedTLSSocket(GuardedSocket):
                 finally:
                     cpu_seconds = timer.read() - cpu_time_before
                     if cpu_seconds > MAX_HANDSHAKE_CPU_SECONDS:
-                        throttle.blocked_until = monotonic() + cpu_seconds * PENALTY_FACTOR
+                        throttle.penalize(cpu_seconds)
         finally:
             throttle.lock.release()
             self._flush()
 
     def recv_into(self, buffer: Any, nbytes: int = 0, flags: int = 0) -> int:
         """Read decrypted data. The encrypted bytes are charged to the budget."""
+        handshake_bytes_left = inf
         while True:
             try:
-                size = int(self._tls.read(nbytes or len(buffer), buffer))
+                size = self._decrypt(buffer, nbytes or len(buffer))
                 if self.budget is not None:
                     self.budget.charge_overhead()  # A single socket read can contain hundreds of TLS records.
                 return size
             except ssl.SSLWantReadError:
+                if self._outgoing.pending:  # OpenSSL is responding to a handshake message.
+                    max_bytes = self._max_handshake_bytes + _MAX_RECORD_BYTES
+                    handshake_bytes_left = min(handshake_bytes_left, max_bytes)
                 self._flush()
             except ssl.SSLEOFError:
                 return 0
-            data = bytearray(_CHUNK_BYTES)
-            self._buffer_incoming(data, super().recv_into(data))
+            if handshake_bytes_left <= 0:
+                raise HandshakeRefused("handshake_too_large")
+            data = bytearray(int(min(_CHUNK_BYTES, handshake_bytes_left)))
+            size = super().recv_into(data)
+            handshake_bytes_left -= size
+            self._buffer_incoming(data, size)
+
+    def _decrypt(self, buffer: Any, size: int) -> int:
+        """Decrypt buffered data, and limit the CPU time of any handshake messages among it."""
+        budget = self.budget
+        if budget is None or not self._allows_second_handshake:
+            return int(self._tls.read(size, buffer))
+        with CpuTimer() as timer:
+            cpu_time_before = timer.read()
+            try:
+                return int(self._tls.read(size, buffer))
+            finally:
+                budget.tls_cpu_seconds += timer.read() - cpu_time_before
+                if budget.tls_cpu_seconds > MAX_HANDSHAKE_CPU_SECONDS:
+                    _throttles.get()(budget.owner).penalize(budget.tls_cpu_seconds)
+                    raise HandshakeRefused("handshake_too_costly")
 
     def send(self, data: Any, flags: int = 0) -> int:
         """Write all data within the budget and return its length."""
@@ -191,13 +235,21 @@ def get_client_context(
     OutOfResources if the bundle cannot be read or the client certificate cannot be written.
     """
     certificates = certificates or Certificates()
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context_class = _MutualContext if certificates.own else ssl.SSLContext
+    context = context_class(ssl.PROTOCOL_TLS_CLIENT)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
-    context.options |= ssl.OP_NO_COMPRESSION | ssl.OP_NO_RENEGOTIATION
+    context.options |= ssl.OP_NO_COMPRESSION
+    # As in libcurl, a trusted intermediate certificate does not need its root.
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     context.set_ciphers(CIPHERS)
     context.hostname_checks_common_name = False
     if protocols:
         context.set_alpn_protocols(list(protocols))
+        # A web server can ask for a client certificate once it knows the path. TLS 1.2 renegotiates for that.
+        # Even without a certificate, this is needed if the path has an optional one or its own ciphers.
+        context.post_handshake_auth = True
+    else:
+        context.options |= ssl.OP_NO_RENEGOTIATION
     if certificates.own:
         _load_client_certificate(context, certificates)
     if certificates.trusted:

@@ -16,7 +16,7 @@ from ..core.text.untrusted import MAX_SEARCH_BYTES, get_secret_fragments
 from ..exceptions import OutOfResources
 from .interruptions import InterruptionClock, measure_interruption
 from .local_faults import RESOURCE_ERRNOS, is_out_of_ports, report_local_fault
-from .proxy import Proxy, TunnelRefused
+from .proxy import UNREACHABLE_STATUSES, Proxy, TunnelRefused, format_host
 from .request import Certificates, NetOptions, Request
 from .responses import (
     CERTIFICATE_ERRORS,
@@ -60,14 +60,16 @@ class HostState:
         connections: The number of open connections.
         active_requests: The number of requests that libcurl is sending to the host.
         is_multiplexed: Whether the host uses HTTP/2, so that one connection can carry all requests.
+        needs_http1: The host rejected a request over HTTP/2, and then responded to it over HTTP/1.1.
         tunnel_address: The IP address that the proxy was last asked to connect to.
     """
 
-    __slots__ = ("active_requests", "connections", "is_multiplexed", "key", "tunnel_address")
+    __slots__ = ("active_requests", "connections", "is_multiplexed", "key", "needs_http1", "tunnel_address")
 
     def __init__(self, key: Hashable) -> None:
         self.key = key
         self.connections, self.active_requests, self.is_multiplexed, self.tunnel_address = 0, 0, False, ""
+        self.needs_http1 = False
 
     @property
     def has_free_connection(self) -> bool:
@@ -81,14 +83,17 @@ class Transfer:
     Attributes:
         addresses: The addresses validated for this request. Empty if the DNS lookup was skipped because a
             connection was expected to be reused.
-        needs_connection: No connection could be reused, so the request must restart with a DNS lookup.
+        needs_connection: libcurl was denied a connection, either because no address has been validated or
+            because it was about to repeat the request.
         on_headers: Called when the response headers are complete.
         applied_settings: The option values that are already set on the handle.
         serial: A counter that increases when a request starts or finishes. A deadline or DNS result that
             carries an older value belongs to an earlier request, and is ignored.
         is_added: The handle has been added to the multi handle, so libcurl is processing the request.
         on_result: Called with the result of the request.
-        is_retry: The request is being sent for the second time, on a new connection.
+        is_retry: The request is being sent again, on a new connection.
+        is_downgraded: The request is being sent again over HTTP/1.1.
+        tunnel_address: The IP address at the other end of the proxy's tunnel.
         was_delayed: The loop was interrupted before the request had been sent completely.
         was_sent: The request has been sent. While this is true, libcurl's automatic retries are aborted,
             because libcurl would otherwise resend the request on every idle connection.
@@ -109,6 +114,7 @@ class Transfer:
         "host",
         "interruption_offset",
         "is_added",
+        "is_downgraded",
         "is_retry",
         "is_truncated",
         "max_body_bytes",
@@ -121,6 +127,7 @@ class Transfer:
         "started",
         "status",
         "target",
+        "tunnel_address",
         "was_delayed",
         "was_sent",
     )
@@ -136,7 +143,7 @@ class Transfer:
         self.target: Target
         self.host: HostState
         self.header_lines: list[str] = []
-        self.applied_settings: tuple[str, str, float, bool] | None = None
+        self.applied_settings: tuple[str, str, float, bool, int] | None = None
 
     def begin(self, request: Request, on_result: ResultCallback, options: NetOptions) -> None:
         """Initialize the state for a new request."""
@@ -149,18 +156,70 @@ class Transfer:
         self.interruption_offset = self.clock.read()
         self.was_delayed = False
         self.is_retry = False
+        self.is_downgraded = False
+        self.addresses: tuple[str, ...] = ()
+        self.tunnel_address = ""
         self.reset_for_retry()
+
+    def prepare_restart(self, code: int) -> bool:
+        """Return whether to start again after libcurl's error `code`, and if so, choose how.
+
+        - An unsent request gets a DNS lookup if it had none, or the next address that a proxy could reach.
+        - A request whose reused connection was closed is repeated on a new connection.
+        - On a new connection, libcurl asks to repeat a request only if an HTTP/2 server has declined to
+          process it (RFC 9113 8.7). The request is then repeated once over HTTP/1.1.
+        """
+        if not self.was_sent:
+            if self.proxy and self.handle.getinfo(pycurl.HTTP_CONNECTCODE) in UNREACHABLE_STATUSES:
+                self.addresses = self.addresses[1:]
+                return bool(self.addresses)
+            return self.needs_connection
+        if self.status or self.is_downgraded:
+            return False
+        if self.is_retry or self.handle.getinfo(pycurl.NUM_CONNECTS):
+            self.is_downgraded = self.needs_connection
+            self.is_retry = True
+            return self.is_downgraded
+        self.is_retry = self.needs_connection or code in _DISCONNECT_ERRORS
+        return self.is_retry
 
     def reset_for_retry(self) -> None:
         """Clear the response so that the request can be sent again before its original deadline."""
         self.was_sent = False
-        self.addresses: tuple[str, ...] = ()
         self.status, self.headers_complete, self.is_truncated, self.needs_connection = 0, False, False, False
         self.headers: list[tuple[str, str]] = []
         self.body = bytearray()
         self.failure: Failure | OutOfResources | None = None
 
-    def set_certificates(self, certificates: Certificates) -> None:
+    def configure_handle(self) -> None:
+        """Set the libcurl options for the request."""
+        request, target, host, setopt = self.request, self.target, self.host, self.handle.setopt
+        if self.addresses:
+            addresses = ",".join(map(format_host, self.addresses))
+            setopt(pycurl.RESOLVE, [f"{target.host}:{target.port}:{addresses}"])
+            host.tunnel_address = self.addresses[0]
+        uses_http1 = self.is_downgraded or host.needs_http1
+        version = pycurl.CURL_HTTP_VERSION_1_1 if uses_http1 else pycurl.CURL_HTTP_VERSION_2TLS
+        # Setting options takes time, and consecutive requests usually have the same values.
+        settings = (request.url, request.method, request.connect_timeout, self.is_retry, version)
+        if self.applied_settings != settings:
+            self.applied_settings = settings
+            setopt(pycurl.URL, target.url)
+            setopt(pycurl.CUSTOMREQUEST, request.method)
+            setopt(pycurl.FRESH_CONNECT, int(self.is_retry))
+            setopt(pycurl.HTTP_VERSION, version)
+            setopt(pycurl.CONNECTTIMEOUT_MS, int(request.connect_timeout * 1000) or 1)
+        if self.proxy:
+            # Reused connections need this too, because libcurl matches them by tunnel address.
+            self.tunnel_address = host.tunnel_address
+            address = f"{format_host(self.tunnel_address)}:{target.port}"
+            setopt(pycurl.CONNECT_TO, [f"{target.host}:{target.port}:{address}"])
+        if request.certificates is not None:
+            self._set_certificates(request.certificates)
+        setopt(pycurl.HTTPHEADER, self.header_lines)
+        setopt(pycurl.POSTFIELDS, request.body)
+
+    def _set_certificates(self, certificates: Certificates) -> None:
         """Set the endpoint's client certificate and trusted CA certificates."""
         if certificates.own:
             self.handle.setopt(pycurl.SSLCERT_BLOB, certificates.own)
@@ -172,6 +231,7 @@ class Transfer:
     def before_sending(self, *_: object) -> int:
         """Allow libcurl to send the request once before its deadline, and abort its automatic retries."""
         if self.was_sent:
+            self.needs_connection = True
             return pycurl.PREREQFUNC_ABORT
         self.was_delayed = bool(measure_interruption(self.clock, self.interruption_offset))
         if monotonic() >= self.deadline:  # The lease may have expired, so another worker may be sending.
@@ -229,8 +289,8 @@ class Transfer:
         ip = host.decode() if isinstance(host, bytes) else host
         # With a proxy, `ip` is not checked, because it is the proxy's address and comes from the settings.
         # The address that the proxy connects to has already been validated.
-        if not self.addresses or (self.proxy is None and ip not in self.addresses):
-            self.needs_connection = not self.addresses
+        self.needs_connection = self.was_sent or not self.addresses
+        if self.needs_connection or (self.proxy is None and ip not in self.addresses):
             return pycurl.SOCKET_BAD
         if self.proxy is not None:
             self.proxy.schedule_probe()
@@ -239,10 +299,6 @@ class Transfer:
         except OSError as error:
             self.failure = report_local_fault(error) if error.errno in RESOURCE_ERRNOS else None
             return pycurl.SOCKET_BAD
-
-    def was_connection_stale(self, code: int) -> bool:
-        """Return whether a reused connection was closed before any part of the response arrived."""
-        return code in _DISCONNECT_ERRORS and not self.status and not self.handle.getinfo(pycurl.NUM_CONNECTS)
 
     def result(self, code: int, message: str) -> AttemptResult | OutOfResources:
         """Return the attempt's result. `code` is libcurl's error code, or 0 on success."""
@@ -265,7 +321,7 @@ class Transfer:
             return self.failure
         peer = self.handle.getinfo(pycurl.PRIMARY_IP) or None if self.is_added else None
         if peer and self.proxy:
-            peer = self.host.tunnel_address
+            peer = self.tunnel_address
         # Incomplete headers are a failure, with one exception. If a valid final status was followed by
         # malformed headers, the status determines the outcome, because the receiver has handled the event.
         if not self.headers_complete and not (
@@ -305,6 +361,8 @@ class Transfer:
 
     def _classify_error(self, code: int, message: str) -> Failure:
         """Classify a libcurl error according to the phase in which it occurred. Raises OutOfResources."""
+        if self.was_sent and self.needs_connection:  # `code` is the result of blocking libcurl's repeat.
+            return Failure("reset", "closed")
         if self._is_local_fault(code):
             raise report_local_fault(message)
         getinfo, phase, lowercase_message = self.handle.getinfo, self._get_phase(), message.lower()

@@ -12,14 +12,16 @@ import logging
 import math
 import time
 from collections.abc import Callable
-from datetime import datetime
+from datetime import datetime, timedelta
 from typing import Final
 
 from django.db.models import F, Q, QuerySet
 
+from ..actions.isolate import is_isolated_copy
 from ..conf import current
 from ..core.monitoring.email_recipients import RETRY_PERIOD
 from ..core.monitoring.incidents import EndpointCondition, Stage, get_due_stage
+from ..core.monitoring.network import OutagePeriod
 from ..db import transactions
 from ..models import Endpoint, Incident
 from ..models.endpoint import FAILING
@@ -30,6 +32,7 @@ from ..ops.health import Health
 from ..ops.holds import DISABLED, NOT_POLLED, build_suspended_filter, is_active
 from ..ops.overview import AUTO_DISABLED, is_auto_disabled
 from ..ops.sample import get_latest_failure
+from ..pipeline.record.outages import are_failures_excused, load_period
 from .messages import build_message, load_contact
 
 logger = logging.getLogger("webhooks_app.alerts")
@@ -45,11 +48,14 @@ def send_owner_emails(
     """Send each email that is due, until `should_stop()` is true. Workers can call this concurrently.
 
     `max_seconds` limits the time for sending. The search does not count, or incidents with nothing due could
-    use up every run.
+    use up every run. No email is sent during an outage of the sender's network.
     """
-    if not current().OWNER_EMAILS:
+    if not current().OWNER_EMAILS or is_isolated_copy():
         return
     alias = current().DATABASE
+    if are_failures_excused(alias):
+        return
+    outage = load_period(alias)
     now = transactions.db_now(alias)
     Incident.objects.filter(endpoint__deleted_at__isnull=False).delete()
     sending_seconds = 0.0
@@ -58,7 +64,7 @@ def send_owner_emails(
             return
         started_at = time.monotonic()
         try:
-            if not _process_endpoint(alias, endpoint, now):
+            if not _process_endpoint(alias, endpoint, now, outage):
                 continue
         except Exception as error:  # Log only the type. An email backend's error can contain a password.
             logger.warning(
@@ -89,7 +95,7 @@ def _select_candidates(alias: str, now: datetime) -> QuerySet[Endpoint]:
     return rows.select_related("state", "incident").order_by(unclaimed_first, "pk")
 
 
-def _process_endpoint(alias: str, endpoint: Endpoint, now: datetime) -> bool:
+def _process_endpoint(alias: str, endpoint: Endpoint, now: datetime, outage: OutagePeriod | None) -> bool:
     """If an email is due for an endpoint, store its incident and send the email. Otherwise return False."""
     state = endpoint.state
     stored_incident: Incident | None = getattr(endpoint, "incident", None)
@@ -99,15 +105,15 @@ def _process_endpoint(alias: str, endpoint: Endpoint, now: datetime) -> bool:
     # A stored incident can be unreported, for example because its first email could not be sent. If no email
     # is due any longer, the incident is obsolete. Continue, so that `_claim_and_send()` deletes it.
     is_unreported = stored_incident is not None and not stored_incident.notified_stage
-    if not is_unreported and _find_due_stage(alias, incident, now) is None:
+    if not is_unreported and _find_due_stage(alias, incident, now, outage) is None:
         return False
     if stored_incident is None:
         Incident.objects.using(alias).bulk_create([incident], ignore_conflicts=True)
-    _claim_and_send(alias, endpoint.pk)
+    _claim_and_send(alias, endpoint.pk, outage)
     return True
 
 
-def _claim_and_send(alias: str, endpoint_id: int) -> None:
+def _claim_and_send(alias: str, endpoint_id: int, outage: OutagePeriod | None) -> None:
     """Send the email that is due for an endpoint's incident, unless another worker has claimed it."""
     now = transactions.db_now(alias)
     incident_rows, claimed_until = Incident.objects.using(alias).filter(pk=endpoint_id), now + CLAIM_DURATION
@@ -118,7 +124,7 @@ def _claim_and_send(alias: str, endpoint_id: int) -> None:
     claimed_rows = incident_rows.filter(claimed_until=claimed_until)
     # Read the rows again, because another worker may have sent this stage before the claim.
     incident = claimed_rows.select_related("endpoint__state").get()
-    if stage := _find_due_stage(alias, incident, now):
+    if stage := _find_due_stage(alias, incident, now, outage):
         try:
             _send(alias, incident, stage)
         except Exception as error:
@@ -157,19 +163,26 @@ def _send(alias: str, incident: Incident, stage: Stage) -> None:
         send_email(build_message(incident, stage, contact, failure), incident.endpoint)
 
 
-def _find_due_stage(alias: str, incident: Incident, now: datetime) -> Stage | None:
+def _find_due_stage(
+    alias: str, incident: Incident, now: datetime, outage: OutagePeriod | None
+) -> Stage | None:
     endpoint, state = incident.endpoint, incident.endpoint.state
     suspended = Endpoint.objects.using(alias).filter(build_suspended_filter(alias), pk=endpoint.pk)
     is_failing = state.is_failing and is_active(endpoint) and not suspended.exists()
+    # An email describes the latest failure, so that must not be one of an outage of the sender's network.
+    if outage and state.last_failure_at and outage.includes(state.last_failure_at):
+        is_failing = False
     is_working = not state.is_failing and not DISABLED.is_met(endpoint)
     condition = EndpointCondition(
-        failing_since=_get_latest(state.first_failure_at, state.tested_at) if is_failing else None,
+        failing_since=_get_latest(state.first_failure_at, state.failing_from, state.tested_at)
+        if is_failing
+        else None,
         disable_progress=Health(alias, endpoint, now).disable_progress or 0.0,
         auto_disabled_at=state.disabled_at if is_auto_disabled(endpoint) else None,
         working_at=_get_latest(state.last_success_at, state.tested_at, state.polled_at)
         if is_working
         else None,
-        is_not_polled=NOT_POLLED.is_met(endpoint),
+        is_not_polled=_is_not_polled(endpoint, now, outage),
     )
     return get_due_stage(
         condition,
@@ -178,6 +191,15 @@ def _find_due_stage(alias: str, incident: Incident, now: datetime) -> Stage | No
         notified_at=incident.notified_at,
         now=now,
     )
+
+
+def _is_not_polled(endpoint: Endpoint, now: datetime, outage: OutagePeriod | None) -> bool:
+    """Return whether no consumer polls the endpoint, apart from an outage that may have kept it away."""
+    if not NOT_POLLED.is_met(endpoint):
+        return False
+    idle_since = _get_latest(endpoint.state.polled_at, endpoint.state.progress_at) or endpoint.created_at
+    excused = outage.get_duration_after(idle_since) if outage else None
+    return not excused or now - idle_since - excused >= timedelta(minutes=current().PULL_IDLE_MINUTES)
 
 
 def _get_latest(*timestamps: datetime | None) -> datetime | None:

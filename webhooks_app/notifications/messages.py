@@ -14,7 +14,6 @@ from django.conf import settings
 from django.core.mail import EmailMultiAlternatives
 from django.template import Context, Engine, TemplateDoesNotExist
 from django.template.loader import render_to_string
-from django.urls import NoReverseMatch
 from django.utils import translation
 from django.utils.functional import Promise
 from django.utils.module_loading import import_string
@@ -30,7 +29,7 @@ from ..models import Endpoint, Incident
 from ..ops.undelivered.account import load_account
 from ..pages.texts import get_endpoint_names, translated
 from ..pages.webhook import describe_disabled_reason
-from ..routing import reverse_url
+from ..routing import find_portal_path
 from . import OwnerContact
 
 logger = logging.getLogger("webhooks_app.alerts")
@@ -111,13 +110,16 @@ def _build_portal_url(endpoint: Endpoint, recover_since: datetime | None) -> str
     if not site_url or endpoint.scope == "platform":
         return ""
     try:
-        path = reverse_url(
-            f"webhooks_portal:{'recover' if recover_since else 'webhook'}", [endpoint.public_id]
-        )
-    except NoReverseMatch:
+        home = find_portal_path(endpoint.scope, endpoint.tenant_id or endpoint.partner_id)
+    except Exception:  # The project's function can raise anything, and the owner must still be told.
+        logger.exception("Could not build the link to the portal, so an owner's email has none.")
         return ""
-    query = "?" + urlencode({"since": recover_since.isoformat(timespec="seconds")}) if recover_since else ""
-    return urljoin(site_url, path) + query
+    if home is None:
+        return ""
+    url = urljoin(site_url, f"{home}{endpoint.public_id}/")
+    if recover_since is None:
+        return url
+    return f"{url}recover/?" + urlencode({"since": recover_since.isoformat(timespec="seconds")})
 
 
 def _render_text(name: str, context: dict[str, Any]) -> str:

@@ -17,6 +17,7 @@ from ..db.locks import NOTIFICATIONS_COMPLETED
 from ..models import PipelineLock
 from ..ops.alerts.sending import send_alerts
 from ..ops.heartbeat import send_heartbeat
+from ..ops.outages import track_outage
 from ..ops.undelivered.downtime import delete_settled_downtimes
 from ..worker.background import BackgroundThread, hold_per_process
 from ..worker.services import Service, Start
@@ -41,15 +42,18 @@ def send_notifications(should_stop: Callable[[], bool] = lambda: False) -> None:
 
 
 def _send_messages(should_stop: Callable[[], bool]) -> None:
-    """Send the alerts and the owner emails that are due."""
+    """Track outages of the network, and send the alerts and the owner emails that are due."""
     alias = current().DATABASE
     locks = PipelineLock.objects.all()
     # The row is created first, so that the doctor also notices if no run ever completes.
     locks.get_or_create(name=NOTIFICATIONS_COMPLETED, defaults={"value": _read_unix_time(alias)})
     try:
-        send_alerts()
-    finally:
-        send_owner_emails(should_stop, max_seconds=MAX_EMAIL_SECONDS)
+        track_outage(alias)
+    finally:  # An error in one step must not prevent the later ones.
+        try:
+            send_alerts()
+        finally:
+            send_owner_emails(should_stop, max_seconds=MAX_EMAIL_SECONDS)
     locks.filter(name=NOTIFICATIONS_COMPLETED).update(value=_read_unix_time(alias))
     delete_settled_downtimes(alias)
 

@@ -1,5 +1,6 @@
 """Derive an endpoint's health from its state row, recent attempts and backlog."""
 
+import re
 from datetime import datetime
 from enum import StrEnum
 from functools import cached_property
@@ -17,6 +18,8 @@ from .undelivered.account import Account, load_account
 
 # The API's `lag` reports at most this many deliveries.
 MAX_LAG = 1_000
+# A number or a UUID, which does not read as a name.
+_OPAQUE_ID = re.compile(r"\d+|[0-9a-fA-F-]{32,36}")
 
 
 class Lag(NamedTuple):
@@ -72,7 +75,14 @@ def format_owner_possessive(endpoint: Endpoint) -> str:
 
     Call `attach_owner_names()` on the endpoint first.
     """
-    return f"{make_readable(endpoint.owner_name)}'s" if endpoint.owner_name else "The receiver's"
+    return format_possessive(make_readable(endpoint.owner_name), unnamed="Their")
+
+
+def format_possessive(owner_name: str, *, unnamed: str) -> str:
+    """Return "Acme's" for a name, or `unnamed` for an ID that does not read as a name."""
+    if _OPAQUE_ID.fullmatch(owner_name):
+        return unnamed
+    return f"{owner_name}'s" if owner_name else "The receiver's"
 
 
 class Health:

@@ -12,7 +12,7 @@ from django.utils.text import capfirst
 
 from ..conf import current
 from .alerts.channels import call_operator_url
-from .doctor import Finding, Level, flow, run_check
+from .doctor import Finding, Level, flow, network, run_check
 from .doctor.deliveries import check_stalls
 from .doctor.finding import Check
 
@@ -23,6 +23,7 @@ _CHECKS: Final[tuple[tuple[str, Check], ...]] = (
     (flow.SWEEP_SUBJECT, partial(flow.check_sweep, max_age=flow.DELAY_FAILURE_THRESHOLD)),
     ("outbox", flow.check_outbox),
     ("deliveries", check_stalls),
+    (network.SUBJECT, network.check_network),
 )
 
 

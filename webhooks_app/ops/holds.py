@@ -16,6 +16,7 @@ from typing import Final
 
 from django.db.models import Q
 
+from ..core.batches import read_batch_options
 from ..core.json import stored_json
 from ..core.monitoring.progress import Reason
 from ..core.pull import NOT_POLLED as NOT_POLLED_WARNING
@@ -133,5 +134,6 @@ def get_send_time(endpoint: Endpoint, due_at: datetime) -> datetime:
     state = endpoint.state
     pause_ends = [datetime.fromtimestamp(end, UTC) for _, end in stored_json.read_spans(state.held_spans)]
     ends = [state.hold_until, state.probe_at, state.disabled_at, *pause_ends]
-    buffer_end = due_at + timedelta(seconds=get_batch_limits(endpoint.url).buffer_seconds or 0)
+    limits = get_batch_limits(endpoint.url, read_batch_options(endpoint.batch))
+    buffer_end = due_at + timedelta(seconds=limits.buffer_seconds or 0)
     return max([buffer_end, *filter(None, ends)])

@@ -15,7 +15,7 @@ from ..conf import current
 from ..core.errors.causes import Cause
 from ..db import transactions
 from ..models import Endpoint, EndpointState, Job, Statistic
-from ..models.endpoint import FAILING, IGNORED, WORKED
+from ..models.endpoint import FAILING, IGNORED
 from ..pipeline.statistics.totals import get_combined_statistics
 from ..tenancy import attach_owner_names
 from .doctor import run_check
@@ -31,6 +31,7 @@ from .doctor.flow import (
     check_quarantine,
     check_sweep,
 )
+from .doctor.network import check_network
 from .doctor.pruning import SUBJECT as PRUNING_SUBJECT
 from .doctor.pruning import check_pruning
 from .failures import count_failures, count_recovered
@@ -105,8 +106,6 @@ class Overview:
     failing: int
     auto_disabled: int
     stalled: int
-    # The number of active endpoints that have accepted nothing since they were added or last failed.
-    unconfirmed: int
     # The number of endpoints for each of `build_other_filters()` that matches any.
     others: Mapping[str, int]
     # The first few of the `issue_count` endpoints that need attention.
@@ -145,7 +144,6 @@ def build_overview(alias: str) -> Overview:
         all=Count("pk"),
         failing=Count("pk", filter=build_failing_filter(alias)),
         auto_disabled=Count("pk", filter=REPORTABLE_DISABLED),
-        unconfirmed=Count("pk", filter=ACTIVE & ~FAILING) - Count("pk", filter=ACTIVE & ~FAILING & WORKED),
         **{name: Count("pk", filter=condition) for name, condition in other_filters.items()},
         next_poll_at=Min("state__next_at"),
     )
@@ -162,7 +160,6 @@ def build_overview(alias: str) -> Overview:
         failing=counts["failing"],
         auto_disabled=counts["auto_disabled"],
         stalled=len(stalls),
-        unconfirmed=counts["unconfirmed"],
         others={name: counts[name] for name in other_filters if counts[name]},
         issues=issues,
         issue_count=issue_count,
@@ -172,6 +169,7 @@ def build_overview(alias: str) -> Overview:
         jobs=jobs,
         findings=[
             *check_sweep(now),
+            *check_network(),
             *check_outbox(),
             *run_check("outbox", check_quarantine),
             *check_inbound(),

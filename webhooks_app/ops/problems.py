@@ -15,7 +15,7 @@ from ..conf import current
 from ..core.monitoring.alerts import ALERT_DELAY, AffectedObject, AlertSection
 from .alerts.cases import track_cases
 from .alerts.channels import admin_url
-from .doctor import environment, flow, pruning, run_check
+from .doctor import environment, flow, network, pruning, run_check
 from .doctor.deliveries import check_stalls
 from .doctor.finding import Check, Finding, Level
 from .subscriptions import FailingSubscription, find_failing_subscriptions
@@ -26,6 +26,7 @@ PROGRESS_CHECKS: Final[Mapping[str, Check]] = {
     "sweep": flow.check_sweep,
     "outbox": flow.check_outbox,
     "deliveries": check_stalls,
+    "network": network.check_network,
     "jobs": flow.check_jobs,
     "inbound": flow.check_inbound,
     "pruning": pruning.check_pruning,
@@ -40,8 +41,10 @@ _STORED_NAMES: Final[Mapping[Check, str]] = {
 }
 # The cause for a periodic sweep that has stopped, as earlier releases stored it.
 _SWEEP_CAUSE: Final = "check_tick tick"
+DELIVERIES_CAUSE: Final = "check_deliveries deliveries"
+_NETWORK_CAUSE: Final = f"check_network {network.SUBJECT}"
 # The alerts about these problems are repeated daily.
-STALL_CAUSES: Final = frozenset({"check_deliveries deliveries", "check_jobs jobs"})
+STALL_CAUSES: Final = frozenset({DELIVERIES_CAUSE, "check_jobs jobs"})
 _TOPICS_CAUSE: Final = "check_topics topic subscriptions"
 _MAX_CAUSE_LENGTH: Final = 80
 
@@ -125,7 +128,8 @@ def _describe_subscriptions(subscriptions: Sequence[FailingSubscription]) -> Ale
 def describe_resolved(cause: str) -> AlertSection:
     """Describe a problem that `find_problems()` no longer returns."""
     subject = flow.SWEEP_SUBJECT if cause == _SWEEP_CAUSE else cause.partition(" ")[2]
-    return AlertSection(f"{capfirst(subject)}: resolved.")
+    advice = network.RECOVERY_ADVICE if cause == _NETWORK_CAUSE else ""
+    return AlertSection(f"{capfirst(subject)}: resolved.", advice)
 
 
 def _describe(finding: Finding) -> AlertSection:

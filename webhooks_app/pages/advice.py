@@ -64,6 +64,9 @@ FIELD_LINKS: Final[Mapping[str, tuple[FieldLink, ...]]] = {
     **dict.fromkeys(
         ("unauthorized", "no_login", "login_too_long"), (FieldLink("username", _("Edit the credentials")),)
     ),
+    **dict.fromkeys(
+        ("key_file_invalid", "key_rejected"), (FieldLink("password", _("Edit the credentials")),)
+    ),
     "wait_denied": (_URL,),
     "no_receipt": (FieldLink("receipts", _("Stop requiring receipts"), "receipts"), _POLICY),
     "window_exceeded": (_RATE_LIMIT, _POLICY),

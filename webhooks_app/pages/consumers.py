@@ -10,7 +10,7 @@ from django.urls import NoReverseMatch
 from .. import conf
 from ..actions.endpoints.keys import get_current_schemes
 from ..models import Endpoint
-from ..routing import reverse_url
+from ..routing import get_url_arguments, load_url_arguments, reverse_url, use_url_language
 
 _EXTENSIONS: Final = {"Python": "py", "curl": "sh"}
 
@@ -18,8 +18,14 @@ _EXTENSIONS: Final = {"Python": "py", "curl": "sh"}
 def build_consumer_context(request: HttpRequest, endpoint: Endpoint) -> dict[str, Any]:
     """Return the context of `consumer_samples.html`. There are no samples if the REST API is not routed."""
     settings = conf.current()
+    # The API's prefix can have other arguments than the portal's.
+    owner_arguments = load_url_arguments(endpoint.scope, endpoint.tenant_id or endpoint.partner_id)
+    arguments = {**get_url_arguments(request), **(owner_arguments or {})}
     try:
-        path = reverse_url("webhooks_app:webhook-detail", [endpoint.public_id], request=request)
+        with use_url_language(request):
+            path = reverse_url(
+                "webhooks_app:webhook-detail", [endpoint.public_id], request=request, arguments=arguments
+            )
     except NoReverseMatch:
         return {}
     context = {

@@ -6,9 +6,12 @@ from itertools import accumulate
 from json import dumps
 from typing import Any, Final
 
+from django.utils.translation import get_language
+
 from ..core.events.type_names import group_title, url_name
 from ..core.text.trimming import trim
 from ..event_types import EventType
+from ..event_types.translation import translate_event_types
 from .event_schemas import data_schema, envelope_example
 from .schema_tables import field_rows, render_description
 
@@ -19,8 +22,9 @@ _MAX_LINES: Final = 3_000
 def search_event_types(types: Sequence[EventType], term: str, selected_name: str) -> list[EventType]:
     """Return the type named `selected_name`, or otherwise the types that contain `term`.
 
-    The search covers names, titles and descriptions.
+    The search covers names, titles and descriptions. The result is in the active language.
     """
+    types = translate_event_types(types, get_language())
     if selected_name:
         return [each for each in types if each.name == selected_name]
     term = trim(term).lower()
@@ -49,7 +53,7 @@ def describe_event_type(event_type: EventType) -> dict[str, Any]:
 def _build_summary(event_type: EventType) -> dict[str, Any]:
     return {
         "type": event_type,
-        "description": render_description(event_type.description),
+        "description": render_description(str(event_type.description)),
         "url_name": url_name(event_type.name),
     }
 

@@ -20,7 +20,13 @@ from ..models import Delivery, Endpoint, Event, Job
 from ..ops.health import EndpointStatus, get_account_status
 from ..ops.undelivered.account import Account, load_account
 from ..ops.undelivered.counts import find_first_failed_time
-from .deliveries import STATUS_LABELS, fetch_last_attempts, get_display_status, summarize_response
+from .deliveries import (
+    STATUS_LABELS,
+    fetch_last_attempts,
+    get_display_status,
+    get_event_title,
+    summarize_response,
+)
 
 # The statuses in which nothing is known to keep events from being delivered.
 _READY_STATUSES: Final = {EndpointStatus.WORKING, EndpointStatus.UNCONFIRMED, EndpointStatus.NEW}
@@ -33,12 +39,15 @@ class RecoveryOffer:
     Attributes:
         total: The number of events, including `retries`.
         retries: The number of events that would otherwise wait for a later retry.
+        other_pending: The number of pending events that the recovery does not count, if it includes retries.
+            At an ordered endpoint, they wait behind those retries.
         is_ready: Whether the endpoint is expected to accept the events.
     """
 
     since: datetime
     total: int
     retries: int
+    other_pending: int
     is_ready: bool
     advice: str
 
@@ -60,7 +69,8 @@ def build_recovery_offer(account: Account) -> RecoveryOffer | None:
         advice = gettext("The endpoint is working again. Missed events are sent only if you recover them.")
     else:
         advice = gettext("Recover missed events when the endpoint is working.")
-    return RecoveryOffer(since, total, retries, is_ready, advice)
+    other_pending = max(0, account.pending - account.later_retries) if retries else 0
+    return RecoveryOffer(since, total, retries, other_pending, is_ready, advice)
 
 
 def start_recovery(
@@ -82,7 +92,7 @@ def find_history_start(endpoint: Endpoint) -> datetime:
 class RecoveryPreset(NamedTuple):
     """A time range that ends now, and the number of events that a recovery of it sends.
 
-    The primary preset is the first one that includes all missed events and later retries.
+    The primary preset includes all missed events and later retries.
     """
 
     label: str
@@ -110,8 +120,10 @@ def list_recovery_presets(
         (gettext("Since the first missed event"), account.missed_since),
         (gettext("Since the first undelivered event"), account.recovery_since),
     ]
-    if endpoint.state.dismissed_at:
-        starts.append((gettext("All missed events, including dismissed ones"), find_history_start(endpoint)))
+    history_start = (
+        find_history_start(endpoint).replace(microsecond=0) if endpoint.state.dismissed_at else None
+    )
+    starts.append((gettext("All missed events, including dismissed ones"), history_start))
     for label, hours in ((gettext("Last hour"), 1), (gettext("Last 24 hours"), 24)):
         since = now - timedelta(hours=hours)
         starts.append(
@@ -128,7 +140,19 @@ def list_recovery_presets(
         return []
     latest_start = account.recovery_since or now
     primary = next((since for since, total in totals.items() if total and since <= latest_start), None)
-    return [RecoveryPreset(labels[since], since, total, since == primary) for since, total in totals.items()]
+    # Ranges with the same total have the same events, so only one of them is offered: the one that mentions
+    # dismissed events, or else the primary one, or else the longest.
+    start_by_total: dict[int, datetime] = {}
+    for start in (history_start, primary, *sorted(totals)):
+        if start is not None and start in totals:
+            start_by_total.setdefault(totals[start], start)
+    return [
+        RecoveryPreset(
+            labels[since], since, total, is_primary=primary is not None and total == totals[primary]
+        )
+        for since, total in totals.items()
+        if since == start_by_total[total]
+    ]
 
 
 def _estimate_failure_start(endpoint: Endpoint) -> datetime | None:
@@ -140,7 +164,8 @@ def _estimate_failure_start(endpoint: Endpoint) -> datetime | None:
 class MissedRow(NamedTuple):
     """A missed event. `delivery` is None and `state` is "" if the event was never queued.
 
-    `subject` is "" unless the user may read it. `response` says why the delivery failed.
+    `subject` is the event's title, or "" unless the user may read it. `response` says why the delivery
+    failed.
     """
 
     event: Event
@@ -162,7 +187,7 @@ def build_missed_rows(
     last_attempts = fetch_last_attempts(deliveries) if may_view_attempts else {}
     rows = []
     for row in missed:
-        subject = (row.event.subject or "") if row.event.pk in readable_ids else ""
+        subject = get_event_title(row.event) if row.event.pk in readable_ids else ""
         state = response = ""
         if row.delivery:
             state = str(STATUS_LABELS[get_display_status(row.delivery)])

@@ -16,6 +16,9 @@ from django.utils.safestring import SafeString
 from django.utils.translation import gettext
 
 from .. import conf
+from ..actions.access.actor import Actor
+from ..actions.access.visible import find_unreadable_responses
+from ..core.batches import join_contents
 from ..core.extensions import ExtensionError
 from ..core.formats import Content, add_attributes
 from ..core.formats.traits import get_traits
@@ -32,6 +35,7 @@ from ..destinations.references import resolve_config
 from ..exceptions import OutOfResources
 from ..models import Attempt, Delivery, Endpoint
 from ..pipeline.events.payloads import read_payloads
+from ..pipeline.work import Payload
 from . import texts
 
 MASK: Final = "********"
@@ -41,12 +45,17 @@ Header = tuple[str, str | None]
 
 @dataclass(frozen=True, slots=True)
 class RequestPreview:
-    """A delivery's body and curl command, each with a note. `command` is "" if it cannot be offered."""
+    """A delivery's body and curl command, each with a note. `command` is "" if it cannot be offered.
+
+    If the event was sent in an array, `batch_body` is that array, unless it cannot be shown.
+    """
 
     body: SafeString | str
     body_note: str = ""
     command: str = ""
     command_note: str = ""
+    batch_body: SafeString | str = ""
+    batch_note: str = ""
 
 
 class RequestDisplay:
@@ -59,7 +68,9 @@ class RequestDisplay:
     def __init__(self, endpoint: Endpoint, delivery: Delivery | None, *, show_settings: bool = True) -> None:
         self._endpoint, self._delivery, self._show_settings = endpoint, delivery, show_settings
         self._config = load_config(conf.current().DATABASE, endpoint)
-        self._content = _render_content(self._config, delivery) if delivery else None
+        self._content = (
+            _render_contents(self._config, [delivery], with_cancelled=True)[0] if delivery else None
+        )
 
     def format_head(self, attempt: Attempt) -> str:
         """Return the request line and the headers, with secrets masked."""
@@ -92,7 +103,7 @@ class RequestDisplay:
             return gettext("The endpoint was edited after this attempt, so custom header values are hidden.")
         return ""
 
-    def preview(self, attempts: Sequence[Attempt], *, may_sign: bool) -> RequestPreview | None:
+    def preview(self, actor: Actor, attempts: Sequence[Attempt], *, may_sign: bool) -> RequestPreview | None:
         """Return the body and the curl command, or None if the event is no longer stored.
 
         Args:
@@ -105,13 +116,19 @@ class RequestDisplay:
         attempt = next((each for each in attempts if each.body_sha256), None)
         if attempt is None or not self._config.is_http:
             return preview
-        is_same_body = bytes(attempt.body_sha256 or b"") == hashlib.sha256(self._content.body).digest()
+        is_same_body = _has_digest(self._content, attempt)
         if not is_same_body:
             note = gettext("The payload rules have changed. This is the body that would be sent now.")
             preview = replace(preview, body_note=note)
+        message = self._build_message(attempt, self._get_summary(attempt))
+        if attempt.batch_id is not None:
+            array = self._rebuild_array(actor, attempt)
+            preview = _add_batch(preview, attempt, array)
+            if array is None:
+                return preview
+            message = replace(message, content=array)
         if not self._show_settings or self._endpoint.deleted_at:
             return preview
-        message = self._build_message(attempt, self._get_summary(attempt))
         if may_sign and (command := self._build_signed_command(message)):
             note = gettext(
                 "Most servers accept this signature for five minutes. Reload the page for a new one."
@@ -127,6 +144,23 @@ class RequestDisplay:
         )
         command = self._build_command(message, _parse_signatures(attempt))
         return replace(preview, command=command, command_note=note)
+
+    def _rebuild_array(self, actor: Actor, attempt: Attempt) -> Content | None:
+        """Return the body of a batch, or None if any of its events has changed, is gone or is hidden."""
+        rows = Attempt.objects.filter(batch_id=attempt.batch_id, created_at=attempt.created_at)
+        members = list(rows.select_related("delivery").order_by("batch_position"))
+        deliveries = [member.delivery for member in members if member.delivery]
+        if len(deliveries) != attempt.batch_size or find_unreadable_responses(actor, members):
+            return None
+        # An erased event still has a body if its outbox was unreachable during the erasure.
+        rendered = _render_contents(self._config, deliveries, with_cancelled=False)
+        contents = []
+        for member, content in zip(members, rendered, strict=True):
+            # An intermediate failure has no digest.
+            if content is None or (member.body_sha256 and not _has_digest(content, member)):
+                return None
+            contents.append(content)
+        return join_contents(contents)
 
     def _build_signed_command(self, message: Message) -> str:
         message = replace(message, timestamp=int(timezone.now().timestamp()))
@@ -181,10 +215,13 @@ class RequestDisplay:
             )
         # If the body is not available, the media type is known only for the default format, `envelope`.
         placeholder_content = Content(b"") if self._endpoint.format == "envelope" else Content(b"", "")
+        content = self._content or placeholder_content
+        is_array = attempt.batch_id is not None
         return Message(
-            event_id=message_id,
+            event_id=attempt.batch_public_id or message_id,
             event_type=attempt.event_type,
-            content=self._content or placeholder_content,
+            content=join_contents([content]) if is_array else content,
+            is_array=is_array,
             attempt_id=attempt.public_id,
             number=attempt.number,
             timestamp=summary.timestamp,
@@ -217,11 +254,32 @@ def _parse_signatures(attempt: Attempt) -> https.Headers:
     return tuple((name, value) for name, _, value in lines)
 
 
-def _render_content(config: EndpointConfig, delivery: Delivery) -> Content | None:
-    """Return the body with only the fields that the endpoint may receive, or None if it is not stored."""
-    payload = read_payloads(conf.current().DATABASE, [delivery.event_id], with_cancelled=True).get(
-        delivery.event_id
+def _has_digest(content: Content, attempt: Attempt) -> bool:
+    return bytes(attempt.body_sha256 or b"") == hashlib.sha256(content.body).digest()
+
+
+def _add_batch(preview: RequestPreview, attempt: Attempt, array: Content | None) -> RequestPreview:
+    note = gettext("This event was number {position} of {count} in a batch.").format(
+        position=(attempt.batch_position or 0) + 1, count=attempt.batch_size
     )
+    if array is None:
+        reason = gettext(
+            "The whole request cannot be shown, because one of its events is unavailable or has changed."
+        )
+        return replace(preview, batch_note=f"{note} {reason}")
+    return replace(preview, batch_note=note, batch_body=texts.render_body(array.body))
+
+
+def _render_contents(
+    config: EndpointConfig, deliveries: Sequence[Delivery], *, with_cancelled: bool
+) -> list[Content | None]:
+    """Return each body with only the fields that the endpoint may receive, or None if it is not stored."""
+    event_ids = [delivery.event_id for delivery in deliveries]
+    payloads = read_payloads(conf.current().DATABASE, event_ids, with_cancelled=with_cancelled)
+    return [_render_content(config, delivery, payloads.get(delivery.event_id)) for delivery in deliveries]
+
+
+def _render_content(config: EndpointConfig, delivery: Delivery, payload: Payload | None) -> Content | None:
     if payload is None:
         return None
     try:

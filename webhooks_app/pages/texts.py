@@ -17,6 +17,7 @@ from ..core.json.numbers import ExactEncoder, loads_exact
 from ..core.text.readable import make_block_readable, make_readable
 from ..core.text.texts import Text
 from ..models import Endpoint
+from ..tenancy import load_tenant_names
 
 EMPTY_VALUE = "-"
 ID_SUFFIX_LENGTH = 5
@@ -121,8 +122,15 @@ def format_date(at: datetime, template: str) -> str:
 
 
 def get_display_name(row: Any) -> str:
-    """Return "owner · label" for an endpoint, or the string form of any other object."""
-    return " · ".join(filter(None, get_endpoint_names(row))) if isinstance(row, Endpoint) else str(row)
+    """Return "owner · label" for an endpoint, or the string form of any other object.
+
+    For a list of endpoints, call `attach_owner_names()` first, which needs only one lookup.
+    """
+    if not isinstance(row, Endpoint):
+        return str(row)
+    if row.tenant_id and not row.owner_name:
+        row.owner_name = load_tenant_names({row.tenant_id}).get(row.tenant_id, row.tenant_id)
+    return " · ".join(filter(None, get_endpoint_names(row)))
 
 
 class EndpointNames(NamedTuple):

@@ -7,6 +7,7 @@ from typing import Final, NamedTuple
 
 from django.template import TemplateDoesNotExist
 from django.template.loader import select_template
+from django.utils.translation import gettext
 
 from .. import conf
 from .endpoint_form.delivery import get_scheme_label
@@ -32,9 +33,15 @@ class Sample(NamedTuple):
     install_command: str = ""
 
 
-def build_samples(schemes: Iterable[str]) -> dict[str, dict[str, Sample]]:
-    """Return the code samples for signature schemes, as `{scheme label: {programming language: sample}}`."""
-    return {get_scheme_label(scheme): _render_snippets(scheme) for scheme in schemes}
+def build_samples(schemes: Iterable[str], *, has_batches: bool = False) -> dict[str, dict[str, Sample]]:
+    """Return the code samples for signature schemes, as `{scheme label: {programming language: sample}}`.
+
+    `has_batches` adds the samples that handle an array of events.
+    """
+    samples = {get_scheme_label(scheme): _render_snippets(scheme) for scheme in schemes}
+    if has_batches:
+        samples[gettext("Batches")] = _render_snippets("batch")
+    return samples
 
 
 def _render_snippets(scheme: str) -> dict[str, Sample]:

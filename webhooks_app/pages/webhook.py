@@ -32,7 +32,7 @@ from ..ops.undelivered.account import Account
 from ..ops.undelivered.counts import MAX_COUNTED
 from . import texts
 from .charts import Chart, build_chart, build_latency_curves
-from .deliveries import get_hold_reason
+from .readiness import explain_unready, list_obstacles
 from .texts import isolate_bidi, translated
 
 MAX_LISTED_TYPES: Final = 3
@@ -67,15 +67,15 @@ def describe_disabled_reason(endpoint: Endpoint) -> str | Promise:
 
 
 def get_waiting_reason(account: Account) -> str:
-    """Return why an endpoint's pending deliveries are held or delayed, or "" if they are not.
+    """Return why an endpoint receives no events or receives them late, or "" if there is no such reason.
 
     Also return "" for a stalled, disabled or paused endpoint, because another banner explains that.
     """
-    if not account.pending or account.stall or not is_active(account.endpoint):
+    if account.stall or not is_active(account.endpoint):
         return ""
-    if hold_reason := get_hold_reason(account.endpoint, account.now):
-        return hold_reason
-    if account.limited_by:
+    if obstacles := list_obstacles(account):
+        return " ".join(obstacles)
+    if account.pending and account.limited_by:
         explanation = gettext("The events are sent automatically as the limit allows.")
         return f"{_RATE_LIMIT_MESSAGES[account.limited_by]} {explanation}"
     return ""
@@ -277,12 +277,21 @@ class EndpointRow:
     delivered: int
     retried: int
     failed: int
+    unready_reason: str
 
 
 def build_endpoint_rows(
-    endpoints: Sequence[Endpoint], now: datetime, *, possessive: str = "Their", partner_id: str | None = None
+    endpoints: Sequence[Endpoint],
+    now: datetime,
+    *,
+    possessive: str = "Their",
+    partner_id: str | None = None,
+    owner_reason: str = "",
 ) -> list[EndpointRow]:
-    """Build the rows of the endpoint list. `possessive` starts a failure message, such as "Your"."""
+    """Build the rows of the endpoint list.
+
+    `possessive` starts a failure message, such as "Your". See `explain_unready()` for `owner_reason`.
+    """
     summaries = summarize_endpoints(
         conf.current().DATABASE, endpoints, now, possessive=possessive, partner_id=partner_id
     )
@@ -292,6 +301,7 @@ def build_endpoint_rows(
             each,
             build_chart([("", *counts) for counts in _count_by_hour(each, hour_starts)]),
             *_count_outcomes(each.day),
+            unready_reason=explain_unready(each.account, owner_reason),
         )
         for each in summaries
     ]

@@ -12,6 +12,7 @@ import threading
 import time
 from collections.abc import Callable
 from datetime import timedelta
+from functools import partial
 from typing import Any, Protocol
 
 from django.conf import settings as django_settings
@@ -20,6 +21,7 @@ from django.db import transaction
 from ..conf import current
 from ..db.reconnect import Outage
 from ..runtime.process import PerProcess
+from .notifier import NotifyQueue
 
 logger = logging.getLogger("webhooks_app.pipeline")
 
@@ -32,8 +34,10 @@ ALERT = "webhooks_app.alert"
 
 # The minimum time between two messages. It is about the time between a busy worker's passes.
 MIN_INTERVAL_SECONDS = 0.04
-# The lowest reasonable value of Celery's `max_tasks_per_child`. Each emitting process sends up to 25 wake-up
-# messages per second, and each message counts as a task.
+# Redis expires keys with a precision of one millisecond.
+_EXPIRY_MARGIN_SECONDS = 0.002
+# The lowest reasonable value of Celery's `max_tasks_per_child`. A pool gets up to 25 wake-up messages per
+# second, and each message counts as a task.
 MIN_TASKS_PER_CHILD = 1_000
 EXIT_TIMEOUT_SECONDS = 0.5
 # After a failure, the publisher thread retries after RETRY_SECONDS, and then backs off. If no thread can run,
@@ -42,10 +46,12 @@ RETRY_SECONDS, PAUSE_SECONDS = 1.0, 5.0
 # A wake-up message expires after this time, because workers have polled in the meantime.
 MESSAGE_TTL_SECONDS = 60.0
 # Without these timeouts, an unresponsive Redis server would block the publisher indefinitely.
-_REDIS_TIMEOUTS = {"socket_connect_timeout": 0.3, "socket_timeout": 0.3, "retry_on_timeout": False}
+_SOCKET_TIMEOUTS = {"socket_connect_timeout": 0.3, "socket_timeout": 0.3}
+_REDIS_TIMEOUTS = {**_SOCKET_TIMEOUTS, "retry_on_timeout": False}
 # The timeout for each read from and write to RabbitMQ.
 AMQP_TIMEOUT_SECONDS = 5.0
 _AMQP_TRANSPORTS = ("amqp", "amqps", "pyamqp")
+_THREAD_NAME = "webhooks-publisher"
 
 
 class Queue(Protocol):
@@ -72,13 +78,15 @@ class CeleryQueue:
         from celery import current_app
 
         settings = current()
-        bulk_queue = settings.BULK_QUEUE_NAME if task == RUN_JOBS else None
+        queue = (settings.BULK_QUEUE_NAME if task == RUN_JOBS else None) or settings.QUEUE_NAME
         try:
             if self._producer is None:
                 self._producer = current_app.amqp.Producer(_connect(current_app), auto_declare=False)
+            if _is_sent_by_another_process(self._producer.connection, f"{task}:{queue}"):
+                return
             current_app.send_task(
                 task,
-                queue=bulk_queue or settings.QUEUE_NAME,
+                queue=queue,
                 expires=MESSAGE_TTL_SECONDS,
                 ignore_result=True,
                 retry=False,
@@ -98,13 +106,33 @@ class CeleryQueue:
                 logger.debug("Could not close the broker connection.", exc_info=True)
 
 
+def _is_sent_by_another_process(connection: Any, key: str) -> bool:
+    """Return whether another process takes its turn to publish during this call. Only Redis can tell.
+
+    A turn is a key that expires after the minimum interval. The turn that is found first may have woken the
+    worker before the caller's commit, so only the next one counts. Only the publisher thread waits for it.
+    """
+    if connection.transport.driver_type != "redis" or threading.current_thread().name != _THREAD_NAME:
+        return False
+    client = connection.default_channel.client
+    take_turn = partial(client.set, key, "", nx=True, px=round(MIN_INTERVAL_SECONDS * 1000))
+    try:
+        if take_turn():
+            return False
+        time.sleep(MIN_INTERVAL_SECONDS + _EXPIRY_MARGIN_SECONDS)
+        return not take_turn()
+    except connection.channel_errors:  # For example, the server's access rules do not allow this key.
+        return False
+
+
 def _create_connection(app: Any) -> Any:
     options = dict(app.conf.broker_transport_options or {})
     default_connection = app.connection_for_write()
     if default_connection.transport_cls in ("redis", "rediss"):
         options = {**options, **_REDIS_TIMEOUTS}
     elif default_connection.transport_cls == "sentinel":
-        sentinel_options = {**_REDIS_TIMEOUTS, **(options.get("sentinel_kwargs") or {})}
+        # By default, redis-py retries a Sentinel that is down for seconds before it asks the next one.
+        sentinel_options = {**_SOCKET_TIMEOUTS, "retry": None, **(options.get("sentinel_kwargs") or {})}
         options = {**options, **_REDIS_TIMEOUTS, "sentinel_kwargs": sentinel_options}
     elif default_connection.transport_cls in _AMQP_TRANSPORTS:
         # Without confirmations, messages would disappear into a silent connection without an error.
@@ -188,7 +216,7 @@ class PollQueue:
         """Discard the message."""
 
 
-_QUEUES: dict[str, Callable[[], Queue]] = {"celery": CeleryQueue, "poll": PollQueue}
+_QUEUES: dict[str, Callable[[], Queue]] = {"celery": CeleryQueue, "notify": NotifyQueue, "poll": PollQueue}
 
 
 def register_queue(name: str, factory: Callable[[], Queue]) -> None:
@@ -210,12 +238,15 @@ class Publisher:
         self._thread: threading.Thread | None = None
         self._paused_until = 0.0
 
-    def wake(self, task: str) -> None:
-        """Queue a wake-up message.
+    def wake(self, task: str, alias: str | None = None) -> None:
+        """Queue a wake-up message for work in the database `alias`, which defaults to the app's.
 
         Broker errors are logged instead of raised. The call waits for the broker only if the process cannot
         run a publisher thread.
         """
+        if isinstance(self._queue, NotifyQueue):
+            self._queue.publish(task, alias)
+            return
         if getattr(self._queue, "is_synchronous", False):
             self._queue.publish(task)
             return
@@ -249,7 +280,7 @@ class Publisher:
         if self._thread is None and can_run_threads():
             with self._lock:
                 if self._thread is None:
-                    thread = threading.Thread(target=self._run, name="webhooks-publisher", daemon=True)
+                    thread = threading.Thread(target=self._run, name=_THREAD_NAME, daemon=True)
                     try:
                         thread.start()
                     except RuntimeError:  # The thread limit is reached or the interpreter is exiting.
@@ -314,14 +345,14 @@ def reset() -> None:
     _publisher.present = None
 
 
-def wake(task: str = FAN_OUT) -> None:
+def wake(task: str = FAN_OUT, alias: str | None = None) -> None:
     """Notify the workers of new events or due deliveries, or of new jobs if `task` is RUN_JOBS."""
-    publisher().wake(task)
+    publisher().wake(task, alias)
 
 
 def wake_on_commit(alias: str, task: str = FAN_OUT) -> None:
     """Call `wake()` when the transaction on `alias` commits, or immediately outside a transaction."""
-    transaction.on_commit(lambda: wake(task), using=alias, robust=True)
+    transaction.on_commit(lambda: wake(task, alias), using=alias, robust=True)
 
 
 def _flush_at_exit() -> None:

@@ -11,7 +11,8 @@ The steps are fan-out (`fan_out.batch`), claiming (`lease.claim`), sending (`sen
 - Request slot: the capacity for one concurrent request in a worker process.
 - Send group: the deliveries that one request slot sends.
 - Ordering group: deliveries that must be sent in order. The `lane` column holds the key of the group.
-- Atomic batch: a send group that the destination, such as object storage, stores as a whole.
+- Atomic batch: a send group that the destination accepts as a whole: an object in storage, or an HTTP
+  request whose body is an array.
 - Priority: live deliveries are for new events, retries follow a failed attempt, and bulk deliveries come from
   jobs such as a recovery. Deliveries in an ordering group have a priority of their own.
 - Probe: a request that tests the receiver while the circuit breaker holds the other deliveries.
@@ -32,6 +33,7 @@ from math import inf
 from typing import Any, Final, TypeAlias
 from uuid import UUID
 
+from ..core.batches import Membership
 from ..core.events.payload import Rules
 from ..core.formats import ENVELOPE, Content, Event, FormatOptions
 from ..core.ids import attempt_id, delivery_id
@@ -155,6 +157,8 @@ SendGroup: TypeAlias = tuple[ClaimedDelivery, ...]
 # After this time, the rest of a send group is released and claimed again, so that endpoint changes take
 # effect.
 MAX_GROUP_SECONDS: Final = 1.0
+# A delivery is suspected of crashing workers after this many consecutive leases expired.
+ISOLATE_AFTER_EXPIRED_LEASES: Final = 2
 # The maximum total size of the bodies in one batch, which are all in memory at the same time.
 MAX_BATCH_BYTES: Final = 16_777_216
 
@@ -294,6 +298,7 @@ class SendResult:
 
     `url` is the URL to show in the attempt. It is kept here because the endpoint can change during the
     request. `is_unrenderable` means that the event's own data caused an error. See `unrenderable`.
+    `lacks_proxy` means that no request was sent because the outbound proxy is unavailable.
     """
 
     delivery: ClaimedDelivery
@@ -302,6 +307,18 @@ class SendResult:
     finished_at: datetime
     url: str = ""
     is_unrenderable: bool = False
+    lacks_proxy: bool = False
+
+    @property
+    def membership(self) -> Membership | None:
+        """The event's place in the request, if the body was an array."""
+        return None if self.sent is None else self.sent.membership
+
+    @property
+    def is_shared(self) -> bool:
+        """Whether the request also contained other events."""
+        membership = self.membership
+        return membership is not None and membership.size > 1
 
     @property
     def is_operational(self) -> bool:

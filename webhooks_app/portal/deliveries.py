@@ -294,7 +294,7 @@ def detail(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
     (row,) = build_delivery_rows(actor, [delivery], last_attempts)
     unsendable_reason = explain_unsendable_event(actor, delivery)
     may_sign = not unsendable_reason and actor.may(WEBHOOKS_REPLAY) and actor.may(WEBHOOKS_SECRETS)
-    preview = request_display.preview(attempts, may_sign=may_sign) if row.is_readable else None
+    preview = request_display.preview(actor, attempts, may_sign=may_sign) if row.is_readable else None
     cause = get_latest_cause(details) or fallback_cause
     now = timezone.now()
     return render(

@@ -1,12 +1,14 @@
 """Link sessions, which let another site embed the portal without a Django login.
 
-Opening a single-use portal link starts a link session. The session's cookie has three parts, separated by
-dots: the session's secret, a language code, which can be empty, and a digest of the link.
+Opening a single-use portal link starts a link session. The session's cookie has four parts, separated by
+dots: the session's secret, a language code, which can be empty, a digest of the link, and the browser's
+secret. That secret is kept from one session to the next, so that open forms stay valid (see `form_marks`).
 """
 
 import hashlib
 import hmac
 import re
+import secrets
 from contextlib import AbstractContextManager, nullcontext
 from typing import Final, NamedTuple
 
@@ -17,8 +19,8 @@ from django.utils.translation import get_supported_language_variant, override
 from ..actions.access.actor import Actor
 from ..actions.access.portal_links import SESSION_COOKIE, find_session_link, get_session_actor
 from ..pages.live import REFRESH_HEADER
-from ..routing import reverse_url
-from .visit import get_visit
+from ..routing import is_foreign_prefix, reverse_url
+from .visit import Account, get_visit
 
 COOKIE: Final = SESSION_COOKIE
 # This cookie is set when a browser that has a link session opens a link for a different account. All of the
@@ -29,24 +31,18 @@ COOKIE_MAX_AGE_SECONDS: Final = 7 * 24 * 3600
 # A link session's CSRF token is hexadecimal. Django's tokens have the same length but use all letters and
 # digits, so this pattern distinguishes the two.
 _LINK_CSRF_TOKEN: Final = re.compile(r"[0-9a-f]{64}")
-
-
-class LinkAccount(NamedTuple):
-    """The tenant or partner that a link opens, and its environment."""
-
-    scope: str
-    id: str | None
-    environment: str | None
+_BROWSER_SECRET: Final = re.compile(r"[0-9a-f]{32}")
 
 
 class _SessionCookie(NamedTuple):
     secret: str = ""
     language: str = ""
     link_digest: str = ""
+    browser_secret: str = ""
 
 
 def _read_cookie(request: HttpRequest) -> _SessionCookie:
-    return _SessionCookie(*request.COOKIES.get(COOKIE, "").split(".", 2))
+    return _SessionCookie(*request.COOKIES.get(COOKIE, "").split(".", 3))
 
 
 def _digest_link(token: str) -> str:
@@ -55,7 +51,11 @@ def _digest_link(token: str) -> str:
 
 def store_session(request: HttpRequest, response: HttpResponse, *, secret: str, token: str) -> None:
     """Give the browser the session that a link has started, in the language that the link requests."""
-    cookie = _SessionCookie(secret, match_language(request.GET.get("lang", "")), _digest_link(token))
+    browser_secret = _read_cookie(request).browser_secret
+    if not _BROWSER_SECRET.fullmatch(browser_secret):
+        browser_secret = secrets.token_hex(16)
+    language = match_language(request.GET.get("lang", ""))
+    cookie = _SessionCookie(secret, language, _digest_link(token), browser_secret)
     set_cookie(request, response, COOKIE, ".".join(cookie), max_age=COOKIE_MAX_AGE_SECONDS)
 
 
@@ -69,10 +69,10 @@ def has_opened_link(request: HttpRequest, token: str) -> bool:
     return _read_cookie(request).link_digest == _digest_link(token)
 
 
-def find_account(secret: str) -> LinkAccount | None:
+def find_account(secret: str) -> Account | None:
     """Return the account of an active or expired link session."""
     link = find_session_link(secret) if secret else None
-    return LinkAccount(link.scope, link.scope_id, link.environment) if link else None
+    return Account(link.scope, link.scope_id, link.environment) if link else None
 
 
 def is_link_form(request: HttpRequest) -> bool:
@@ -103,8 +103,15 @@ def get_link_actor(request: HttpRequest) -> Actor | None:
     """Return the actor of the link session, or None if no session is active. Also set `Visit.has_link`."""
     secret = get_session_secret(request)
     actor = get_session_actor(secret) if secret else None
+    if actor is not None and is_foreign_prefix(request, actor.scope, actor.scope_id):
+        actor = None
     get_visit(request).has_link = actor is not None
     return actor
+
+
+def get_browser_secret(request: HttpRequest) -> str:
+    """Return the secret that this browser's link sessions share. Cookies of earlier releases have none."""
+    return _read_cookie(request).browser_secret
 
 
 def get_csrf_token(request: HttpRequest) -> str:

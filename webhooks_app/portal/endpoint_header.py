@@ -12,6 +12,7 @@ from ..models import Endpoint
 from ..ops.health import get_account_status
 from ..ops.undelivered.account import Account, Ledger
 from ..pages import texts
+from ..pages.readiness import explain_unready
 
 
 def load_endpoint_account(actor: Actor, endpoint: Endpoint, *, expects_counts: bool = False) -> Account:
@@ -30,6 +31,7 @@ def build_header_context(account: Account, tab: str) -> dict[str, Any]:
         "endpoint": account.endpoint,
         "name": texts.get_endpoint_names(account.endpoint).label,
         "endpoint_status": get_account_status(account).value,
+        "unready_reason": explain_unready(account),
         "needs_test": is_unverified(account.endpoint.state),
         "tab": tab,
     }

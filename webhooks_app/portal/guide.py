@@ -89,11 +89,12 @@ def security(request: HttpRequest, actor: Actor) -> HttpResponse:
     schemes_in_use = " ".join(
         with_current_secret.order_by().values_list("secrets__scheme", flat=True).distinct()
     ).split()
+    has_batches = visible_endpoints(actor).filter(batch__isnull=False).exists()
     default_schemes = conf.policies()[conf.current().DEFAULT_POLICY].default_signing
     return render(
         request,
         "security",
-        samples=build_samples(sorted(set(schemes_in_use)) or default_schemes),
+        samples=build_samples(sorted(set(schemes_in_use)) or default_schemes, has_batches=has_batches),
         addresses=conf.current().SOURCE_ADDRESSES,
         keys=[(texts.get_endpoint_names(row).label, row.key) for row in public_key_rows],
     )

@@ -10,10 +10,10 @@ from django.http import HttpRequest
 
 from .. import conf
 from ..actions.access.actor import Actor
-from ..actions.access.callers import hash_caller
 from ..db import transactions
 from ..exceptions import ActionError, Conflict
 from ..models import IdempotencyRecord
+from .visit import get_account
 
 # The hidden input that holds a random token, which is new each time a page is rendered.
 FIELD_NAME: Final = "once"
@@ -32,7 +32,8 @@ def submit_once(request: HttpRequest, actor: Actor) -> Iterator[None]:
         return
     now = transactions.db_now(alias)
     row = IdempotencyRecord(
-        caller=hash_caller(actor),
+        # The actor's ID can change when the session is renewed, which the form outlives.
+        caller=get_account(actor).digest,
         key=f"portal:{token}",
         method="POST",
         path=request.path[:512],

@@ -1,14 +1,16 @@
-"""Form input that is kept from an expired link session until the same account opens a new link.
+"""Form input that is kept from an earlier link session until the same account opens a new link.
 
 The draft is stored in a signed cookie, because Django's session is not available in a cross-site iframe.
 """
 
+from contextlib import suppress
 from typing import Final, NamedTuple
 
 from django.core import signing
 from django.http import HttpRequest, HttpResponse
 
 from . import embedding
+from .visit import Account
 
 COOKIE: Final = "webhooks_portal_draft"
 MAX_AGE_SECONDS: Final = 24 * 3600
@@ -23,25 +25,22 @@ class LinkDraft(NamedTuple):
     form: str
 
 
-def sign_draft(draft: LinkDraft, account: embedding.LinkAccount) -> str:
+def sign_draft(draft: LinkDraft, account_digest: str) -> str:
     """Return a cookie value that is valid only for this account, or "" if the draft is too large."""
-    value = signing.dumps(draft, salt=_get_salt(account), compress=True)
+    value = signing.dumps(draft, salt=f"{COOKIE}:{account_digest}", compress=True)
     return value if len(value) <= MAX_COOKIE_LENGTH else ""
 
 
-def load_draft(request: HttpRequest, account: embedding.LinkAccount) -> LinkDraft | None:
+def load_draft(request: HttpRequest, account: Account) -> LinkDraft | None:
     """Return the browser's draft, unless it has expired or belongs to another account."""
-    try:
-        value = request.COOKIES.get(COOKIE, "")
-        return LinkDraft(*signing.loads(value, salt=_get_salt(account), max_age=MAX_AGE_SECONDS))
-    except signing.BadSignature:
-        return None
+    # Earlier releases signed their drafts with the second salt.
+    for salt in (account.digest, f"{account.scope}:{account.environment}:{account.id}"):
+        with suppress(signing.BadSignature):
+            value = request.COOKIES.get(COOKIE, "")
+            return LinkDraft(*signing.loads(value, salt=f"{COOKIE}:{salt}", max_age=MAX_AGE_SECONDS))
+    return None
 
 
 def store_draft(request: HttpRequest, response: HttpResponse, value: str) -> None:
     """Store a signed draft in the browser. An empty value deletes the draft."""
     embedding.set_cookie(request, response, COOKIE, value, max_age=MAX_AGE_SECONDS if value else 0)
-
-
-def _get_salt(account: embedding.LinkAccount) -> str:
-    return f"{COOKIE}:{account.scope}:{account.environment}:{account.id}"

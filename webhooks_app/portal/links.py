@@ -7,6 +7,7 @@ rejected cookie would look like an ended session, and the embedding site would r
 """
 
 from typing import Final
+from urllib.parse import unquote, urlsplit
 
 from django.db import transaction
 from django.http import HttpRequest, HttpResponse
@@ -17,14 +18,17 @@ from django.views.decorators.cache import never_cache
 from django.views.decorators.http import require_GET
 
 from .. import conf
+from ..actions.access.actor import Actor
 from ..actions.access.callers import resolve_actor
 from ..actions.access.portal_links import MAX_LIFETIME_SECONDS, redeem_link
 from ..actions.access.portal_pages import resolve_page
 from ..core.validation import InvalidValue
-from ..routing import reverse_url
+from ..routing import is_foreign_prefix, reverse_url
 from . import embedding, link_drafts
 from .headers import add_security_headers
 from .page import portal_view, render_cookie_missing, render_session_expired
+from .resuming import find_resumed_page
+from .visit import Account, get_account
 
 # The query parameter of the cookie test. `portal.js` uses it to repeat a failed test.
 _COOKIE_TEST: Final = "cookie_test"
@@ -48,8 +52,7 @@ def _open_link(request: HttpRequest, token: str) -> HttpResponse:
     if has_cookie or is_cookie_test:
         actor = embedding.get_link_actor(request)
         if actor is not None:
-            account = embedding.LinkAccount(actor.scope, actor.scope_id, actor.environment)
-            return redirect(_get_start_url(request, account))
+            return redirect(_get_start_url(request, get_account(actor), actor))
     language = embedding.match_language(request.GET.get("lang", ""))
     with override(language) if language else embedding.override_language(request):
         if is_cookie_test and not has_cookie:
@@ -59,8 +62,11 @@ def _open_link(request: HttpRequest, token: str) -> HttpResponse:
 
 def _start_session(request: HttpRequest, secret: str, token: str) -> HttpResponse:
     account = embedding.find_account(secret)
-    if account is None:
-        return render_session_expired(request)
+    if account is None or is_foreign_prefix(request, account.scope, account.id):
+        response = render_session_expired(request)
+        # The link stays valid at its own URL.
+        transaction.set_rollback(True, using=conf.current().DATABASE)
+        return response
     if embedding.is_framed(request) and resolve_actor(request) is None:
         response = redirect(_get_cookie_test_url(request))
     else:
@@ -77,18 +83,20 @@ def _get_cookie_test_url(request: HttpRequest) -> str:
     return f"{escape_uri_path(request.path)}?{query.urlencode()}"
 
 
-def _get_start_url(request: HttpRequest, account: embedding.LinkAccount) -> str:
-    """Return the URL of the page in `next`, or else of the account's unsaved form or the endpoint list."""
+def _get_start_url(request: HttpRequest, account: Account, link_actor: Actor | None = None) -> str:
+    """Return the URL of the frame's last page, the page in `next`, an unsaved form or the endpoint list."""
     home_url = reverse_url("webhooks_portal:webhooks", request=request)
     # A Django login takes precedence over a link. Warn the user if the link is for another account.
     actor = resolve_actor(request)
     if actor and (actor.scope, actor.scope_id) != (account.scope, account.id):
         return f"{home_url}?done=link_ignored"
+    visitor = actor or link_actor
+    resumed_url = find_resumed_page(request, visitor, home_url) if visitor else ""
     try:
-        page_url = resolve_page(request.GET.get("next", ""), request)
+        page_url = resumed_url or resolve_page(request.GET.get("next", ""), home_url)
     except InvalidValue:
         return f"{home_url}?done=page_ignored"
     draft = None if actor else link_drafts.load_draft(request, account)
-    if draft and page_url in (home_url, draft_url := escape_uri_path(draft.path)):
-        return f"{draft_url}?done=restored"
+    if draft and (page_url == home_url or unquote(urlsplit(page_url).path) == draft.path):
+        return f"{escape_uri_path(draft.path)}?done=restored"
     return page_url

@@ -13,20 +13,24 @@ from ..actions.deliveries.attempt import TEST_EVENT_TYPE
 from ..actions.endpoints.keys import NewKeys
 from ..actions.endpoints.register import register_endpoint
 from ..actions.endpoints.secrets import rotate_secret
+from ..actions.endpoints.url_verification import is_unverified
 from ..core.errors.causes import Cause
 from ..core.formats.chat import CHAT_FORMATS
 from ..exceptions import ActionError, InvalidRequest
 from ..models import Attempt, Endpoint
+from ..ops.health import get_account_status
 from ..pages import texts
 from ..pages.attempts import describe_attempt
 from ..pages.consumers import build_consumer_context
+from ..pages.readiness import explain_unready, is_ready
 from ..pages.verification import build_samples
+from ..pages.webhook import get_waiting_reason
 from ..routing import reverse_url
 from .endpoint_header import load_endpoint_account
 from .errors import describe_error
 from .forms import RotateForm, build_endpoint_form
 from .idempotency import submit_once
-from .page import customer_view, render
+from .page import customer_view, is_delayed, render
 
 # In a signature test, these status codes show that the receiver rejected the invalid signature.
 REJECTION_STATUSES: Final = range(400, 500)
@@ -97,7 +101,7 @@ def _show_keys(
         request,
         "secret",
         **context,
-        samples=build_samples(keys.schemes),
+        samples=build_samples(keys.schemes, has_batches=bool(endpoint.batch)),
         is_chat=endpoint.format in CHAT_FORMATS,
         is_new=is_new,
     )
@@ -128,8 +132,25 @@ def show_test_result(request: HttpRequest, actor: Actor, id: str) -> HttpRespons
         is_example=attempt.event_type != TEST_EVENT_TYPE,
         is_rejected=status in REJECTION_STATUSES,
         is_accepted=not attempt.error,
-        account=None if attempt.error or endpoint.deleted_at else load_endpoint_account(actor, endpoint),
+        **({} if attempt.error or is_forged else _describe_next_step(actor, endpoint)),
     )
+
+
+def _describe_next_step(actor: Actor, endpoint: Endpoint) -> dict[str, Any]:
+    """Return the context of the banners that lead from a successful test to an endpoint that gets events."""
+    if endpoint.deleted_at:
+        return {}
+    account = load_endpoint_account(actor, endpoint)
+    return {
+        "account": account,
+        "now": account.now,
+        "is_ready": is_ready(account) and not is_delayed(),
+        "endpoint_status": get_account_status(account).value,
+        "needs_test": is_unverified(endpoint.state),
+        "cause": account.diagnose("Your"),
+        "waiting_reason": get_waiting_reason(account),
+        "unready_reason": explain_unready(account),
+    }
 
 
 class _Verdict(NamedTuple):

@@ -6,6 +6,7 @@ from functools import wraps
 from http import HTTPStatus
 from secrets import token_urlsafe
 from typing import Any, Final
+from urllib.parse import quote
 
 from django.conf import settings
 from django.contrib.auth.decorators import login_not_required
@@ -15,10 +16,10 @@ from django.http import HttpRequest, HttpResponse
 from django.shortcuts import render as render_template
 from django.urls import NoReverseMatch
 from django.utils import timezone
-from django.utils.translation import get_language_info, gettext, pgettext
+from django.utils.translation import get_language_info, gettext
 from django.utils.translation import gettext_lazy as _
 from django.views.decorators.cache import never_cache
-from django.views.decorators.csrf import csrf_exempt, csrf_protect
+from django.views.decorators.csrf import csrf_exempt, csrf_protect, requires_csrf_token
 from django.views.decorators.debug import sensitive_post_parameters, sensitive_variables
 
 from .. import conf
@@ -38,13 +39,20 @@ from ..ops.doctor.flow import check_sweep
 from ..pages.live import is_refresh, keep_session_expiry
 from ..pages.permissions import may_read_responses
 from ..pages.texts import isolate_bidi
-from ..routing import reverse_url
+from ..routing import get_url_arguments, reverse_url, use_url_language
 from ..tenancy import load_tenant_names
-from . import embedding, link_drafts
-from .drafts import get_unsaved_input, require_login, sign_link_draft
+from . import embedding, form_marks, link_drafts
+from .drafts import (
+    encode_rejected_form,
+    get_unsaved_input,
+    require_login,
+    sign_link_draft,
+    store_rejected_form,
+)
 from .errors import describe_error
 from .headers import add_security_headers
-from .visit import get_visit
+from .language import get_page_language, use_page_language
+from .visit import get_account, get_visit
 
 logger = logging.getLogger("webhooks_app.portal")
 
@@ -60,7 +68,7 @@ _ERROR_STATUSES: Final[dict[type[ActionError], int]] = {
 # Messages shown after an action, keyed by the `done` query parameter.
 RESULT_MESSAGES: Final = {
     "paused": _("Endpoint paused. Events are held until you resume it."),
-    "resumed": _("Endpoint resumed. Held events are being sent."),
+    "resumed": _("Endpoint resumed."),
     "off": _("Endpoint disabled. No events are sent until you enable it."),
     "on": _("Endpoint enabled."),
     "dismissed": _("The missed events were dismissed. You can still recover them."),
@@ -111,15 +119,16 @@ def customer_view(view: View) -> View:
 
     @wraps(view)
     def call_view(request: HttpRequest, actor: Actor | None, *args: Any, **kwargs: Any) -> HttpResponse:
-        try:
-            if actor is None or actor.scope == "platform":
-                return _reject_non_customer(request, actor)
-            require(actor, WEBHOOKS_READ)
-            get_visit(request).actor = actor
-            _enforce_rate_limit(request, actor)
-            return view(request, actor, *args, **kwargs)
-        except ActionError as error:
-            return render_error(request, error)
+        with use_page_language(request):
+            try:
+                if actor is None or actor.scope == "platform":
+                    return _reject_non_customer(request, actor)
+                require(actor, WEBHOOKS_READ)
+                get_visit(request).actor = actor
+                _enforce_rate_limit(request, actor, kwargs.get("verb", ""))
+                return view(request, actor, *args, **kwargs)
+            except ActionError as error:
+                return render_error(request, error)
 
     def authenticate(request: HttpRequest, *args: Any, **kwargs: Any) -> HttpResponse:
         # A login takes precedence, so that an attacker's link cannot switch a user to another account.
@@ -133,12 +142,10 @@ def customer_view(view: View) -> View:
             return _reject_signed_out(request)
         if link_actor is not None:
             with embedding.override_language(request):
-                return _call_with_link(call_view, request, link_actor, *args, **kwargs)
-        if actor is not None and embedding.is_link_form(request):
-            return _render_session_changed(request, actor)
-        return csrf_protect(call_view)(request, actor, *args, **kwargs)
+                return _call_with_link(request, call_view, link_actor, *args, **kwargs)
+        return _call_with_login(request, call_view, actor, *args, **kwargs)
 
-    # Link sessions use their own CSRF token. For other users, `authenticate()` applies `csrf_protect()`.
+    # Link sessions use their own CSRF token. For other users, `_call_with_login()` applies Django's check.
     @csrf_exempt
     @never_cache
     @wraps(view)
@@ -165,20 +172,37 @@ def _reject_signed_out(request: HttpRequest) -> HttpResponse:
     return require_login(request)
 
 
+# The decorator loads the current CSRF secret, even if the project has no `CsrfViewMiddleware`.
+@requires_csrf_token
+def _call_with_login(
+    request: HttpRequest, view: View, actor: Actor | None, *args: Any, **kwargs: Any
+) -> HttpResponse:
+    """Call a view for ACTOR_RESOLVER's actor. A form must be for its account, from any session."""
+    if form_marks.is_for_another_account(request.POST, actor):
+        return _render_session_changed(request, actor)
+    if actor is not None and embedding.is_link_form(request):
+        if not form_marks.is_signed_for_browser(request):
+            return _render_session_changed(request, actor)
+        form_marks.renew_csrf_token(request)
+    elif actor is not None and form_marks.is_signed_for_user(request, actor):
+        form_marks.renew_csrf_token(request)
+    return csrf_protect(view)(request, actor, *args, **kwargs)
+
+
 def _call_with_link(
-    view: View, request: HttpRequest, actor: Actor, *args: Any, **kwargs: Any
+    request: HttpRequest, view: View, actor: Actor, *args: Any, **kwargs: Any
 ) -> HttpResponse:
     """Call a view in a link session. Check the CSRF token first, and restore any draft of the page's form."""
-    if request.method == "POST" and not embedding.has_valid_csrf_token(request):
+    account = get_account(actor)
+    if request.method == "POST" and not form_marks.is_valid_link_form(request, account):
         return _render_session_changed(request, actor)
-    draft = link_drafts.load_draft(
-        request, embedding.LinkAccount(actor.scope, actor.scope_id, actor.environment)
-    )
-    if request.method != "GET" or draft is None or draft.path != request.path:
+    draft = link_drafts.load_draft(request, account)
+    if draft is None or draft.path != request.path:
         return view(request, actor, *args, **kwargs)
-    get_visit(request).draft_form = draft.form
+    if request.method == "GET":
+        get_visit(request).draft_form = draft.form
     response = view(request, actor, *args, **kwargs)
-    # Delete the draft, which the page now displays.
+    # Delete the draft, which the page now displays or the submitted form replaces.
     link_drafts.store_draft(request, response, "")
     return response
 
@@ -201,11 +225,11 @@ def _reject_non_customer(request: HttpRequest, actor: Actor | None) -> HttpRespo
     return render(request, "error", status=403, message=message, fix=hint if show_hint else fix)
 
 
-def _enforce_rate_limit(request: HttpRequest, actor: Actor) -> None:
+def _enforce_rate_limit(request: HttpRequest, actor: Actor, verb: str) -> None:
     """Apply the REST API's rate limits. POST requests and exports also count as expensive operations."""
     match = request.resolver_match
     operation = (
-        f"portal {match.url_name} {match.kwargs.get('verb', '')}"
+        f"portal {match.url_name} {verb}"
         if match and (request.method == "POST" or match.url_name == "export")
         else ""
     )
@@ -269,34 +293,58 @@ def _get_login_url(request: HttpRequest, next_url: str) -> str:
         return ""
 
 
-def _render_session_changed(request: HttpRequest, actor: Actor) -> HttpResponse:
-    """Reject a form that was loaded in an earlier session.
-
-    That session may have belonged to another account, so saving the form could change the wrong account.
-    """
-    get_visit(request).actor = actor
-    return render(request, "session_changed", status=403, unsaved_input=get_unsaved_input(request))
+def _render_session_changed(request: HttpRequest, actor: Actor | None) -> HttpResponse:
+    """Reject a form that may have been shown for another account, and keep its input for that account."""
+    if actor is not None and actor.scope != "platform":
+        get_visit(request).actor = actor
+    draft = encode_rejected_form(request)
+    response = render(
+        request,
+        "session_changed",
+        status=403,
+        unsaved_input=get_unsaved_input(request),
+        has_draft=bool(draft),
+    )
+    if draft:
+        store_rejected_form(request, response, draft)
+    return response
 
 
 def render(request: HttpRequest, template_name: str, /, *, status: int = 200, **context: Any) -> HttpResponse:
     """Render a portal template with the shared context. Projects can override the templates."""
+    with use_page_language(request):
+        template = f"webhooks_app/portal/{template_name}.html"
+        response = render_template(
+            request, template, _build_context(request, status) | context, status=status
+        )
+    if actor := get_visit(request).actor:
+        form_marks.mark_forms(request, response, actor)
+    return response
+
+
+def _build_context(request: HttpRequest, status: int) -> dict[str, Any]:
     match = request.resolver_match
-    actor = get_visit(request).actor
+    visit = get_visit(request)
+    actor = visit.actor
+    language = get_page_language()
     account_name = _get_account_name(actor) if actor else ""
     notice, is_warning = _get_notice(request, account_name, status)
     product_name = conf.current().PRODUCT_NAME
     is_framed = embedding.is_framed(request)
     common = {
         "zone": timezone.get_current_timezone_name(),
-        **_get_language_context(),
+        "lang": language,
+        "is_rtl": get_language_info(language)["bidi"],
+        "site_language": visit.site_language,
         # This is a function, so the check runs only if a template uses it.
         "is_delayed": is_delayed,
         **(_get_permission_flags(actor) if actor else {}),
         "account_name": account_name,
-        "product_name": isolate_bidi(product_name) if product_name else "",
+        "account_digest": get_account(actor).digest if actor else "",
+        "product_name": isolate_bidi(str(product_name)) if product_name else "",
         "is_framed": is_framed,
         # In a frame, the link would open the site inside itself.
-        "back_url": "" if is_framed else conf.current().PORTAL_BACK_URL,
+        "back_url": "" if is_framed else _get_back_url(request),
         "notice": notice,
         "notice_is_warning": is_warning,
         # Projects that copied base.html from version 0.2.0 of this package use the next two names.
@@ -306,10 +354,18 @@ def render(request: HttpRequest, template_name: str, /, *, status: int = 200, **
         "once": token_urlsafe(12),
         "menu": _MENU_ITEM_BY_URL_NAME.get(match.url_name or "", "webhooks") if match else "",
     }
-    if get_visit(request).has_link:
+    if visit.has_link:
         common["csrf_token"] = embedding.get_csrf_token(request)
-    template = f"webhooks_app/portal/{template_name}.html"
-    return render_template(request, template, {**common, **context}, status=status)
+    return common
+
+
+def _get_back_url(request: HttpRequest) -> str:
+    """Return PORTAL_BACK_URL, with the arguments of the portal's prefix in place of their `{names}`."""
+    with use_url_language(request):
+        url = str(conf.current().PORTAL_BACK_URL or "")
+    for name, value in get_url_arguments(request).items():
+        url = url.replace(f"{{{name}}}", quote(str(value), safe=""))
+    return url
 
 
 def _get_account_name(actor: Actor) -> str:
@@ -329,13 +385,6 @@ def _get_notice(request: HttpRequest, account_name: str, status: int) -> tuple[s
         warning = gettext("A link switched this browser to another account. All tabs now use {account}.")
         return f"{message} {warning.format(account=account_name)}".strip(), True
     return message, result_key in WARNING_RESULTS
-
-
-def _get_language_context() -> dict[str, Any]:
-    """Return the page's language and direction. Languages without a catalog fall back to English."""
-    # Each catalog translates this message to its own language code.
-    code = pgettext("language of the page", "en")
-    return {"lang": code, "is_rtl": get_language_info(code)["bidi"]}
 
 
 def is_delayed() -> bool:

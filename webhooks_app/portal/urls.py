@@ -1,32 +1,31 @@
 """The portal's URLconf. Use `path("webhooks/portal/", include("webhooks_app.portal.urls"))`."""
 
-from django.urls import path
-
+from ..routing import route
 from . import consumer, deliveries, guide, links, onboarding, recovery, replay, webhooks
 
 __all__ = ["app_name", "urlpatterns"]
 
 app_name = "webhooks_portal"
 urlpatterns = [
-    path("", webhooks.index, name="webhooks"),
-    path("add/", onboarding.add_endpoint, name="add"),
-    path("deliveries/", deliveries.index, name="deliveries"),
-    path("export/<slug:table>.<slug:file_format>", deliveries.export, name="export"),
-    path("deliveries/<str:id>/", deliveries.detail, name="delivery"),
-    path("deliveries/<str:id>/resend/", deliveries.resend_delivery, name="resend"),
-    path("events/", guide.events, name="events"),
-    path("events/example/", guide.send_example, name="example"),
-    path("security/", guide.security, name="security"),
-    path("addresses.json", guide.addresses, name="addresses"),
-    path("enter/<str:token>/", links.use_link, name="enter"),
-    path("tests/<str:id>/", onboarding.show_test_result, name="tested"),
-    path("recoveries/<str:id>/", recovery.progress, name="recovery"),
-    path("<str:id>/", webhooks.detail, name="webhook"),
-    path("<str:id>/settings/", webhooks.settings, name="settings"),
-    path("<str:id>/secret/", onboarding.rotate_endpoint_secret, name="secret"),
-    path("<str:id>/consumer/", consumer.show_consumer, name="consumer"),
-    path("<str:id>/recover/", recovery.recover_events, name="recover"),
-    path("<str:id>/replay/", replay.replay_period, name="replay"),
-    path("<str:id>/missed/", recovery.missed_events, name="missed"),
-    path("<str:id>/<slug:verb>/", webhooks.run_action, name="act"),
+    route("", webhooks.index, name="webhooks"),
+    route("add/", onboarding.add_endpoint, name="add"),
+    route("deliveries/", deliveries.index, name="deliveries"),
+    route("export/<slug:table>.<slug:file_format>", deliveries.export, name="export"),
+    route("deliveries/<str:id>/", deliveries.detail, name="delivery"),
+    route("deliveries/<str:id>/resend/", deliveries.resend_delivery, name="resend"),
+    route("events/", guide.events, name="events"),
+    route("events/example/", guide.send_example, name="example"),
+    route("security/", guide.security, name="security"),
+    route("addresses.json", guide.addresses, name="addresses"),
+    route("enter/<str:token>/", links.use_link, name="enter"),
+    route("tests/<str:id>/", onboarding.show_test_result, name="tested"),
+    route("recoveries/<str:id>/", recovery.progress, name="recovery"),
+    route("<str:id>/", webhooks.detail, name="webhook"),
+    route("<str:id>/settings/", webhooks.settings, name="settings"),
+    route("<str:id>/secret/", onboarding.rotate_endpoint_secret, name="secret"),
+    route("<str:id>/consumer/", consumer.show_consumer, name="consumer"),
+    route("<str:id>/recover/", recovery.recover_events, name="recover"),
+    route("<str:id>/replay/", replay.replay_period, name="replay"),
+    route("<str:id>/missed/", recovery.missed_events, name="missed"),
+    route("<str:id>/<slug:verb>/", webhooks.run_action, name="act"),
 ]

@@ -1,12 +1,33 @@
 """What authentication has found out about a portal request, for the code that renders its page."""
 
+import hashlib
+import json
 from dataclasses import dataclass
+from typing import NamedTuple
 
 from django.http import HttpRequest
 
 from ..actions.access.actor import Actor
 
 _ATTRIBUTE = "_webhooks_visit"
+
+
+class Account(NamedTuple):
+    """The tenant or partner that a page shows, and the environment in which it creates endpoints."""
+
+    scope: str
+    id: str | None
+    environment: str
+
+    @property
+    def digest(self) -> str:
+        """A value that identifies the account in a page."""
+        return hashlib.sha256(json.dumps(self).encode()).hexdigest()[:32]
+
+
+def get_account(actor: Actor) -> Account:
+    """Return the account for which an actor works."""
+    return Account(actor.scope, actor.scope_id, actor.environment or "live")
 
 
 @dataclass(slots=True)
@@ -17,11 +38,13 @@ class Visit:
         actor: The tenant or partner whose page is shown, or None if the visitor has not been accepted.
         has_link: Whether the visitor has an active link session.
         draft_form: The URL-encoded input that was kept for this page from an expired link session.
+        site_language: The visitor's language, if the portal lacks it and has activated another.
     """
 
     actor: Actor | None = None
     has_link: bool = False
     draft_form: str | None = None
+    site_language: str | None = None
 
 
 def get_visit(request: HttpRequest) -> Visit:

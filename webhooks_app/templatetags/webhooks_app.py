@@ -126,6 +126,14 @@ def disabled_reason(endpoint: Endpoint) -> str:
 
 
 @register.filter
+def unready_reason(account: "Account") -> str:
+    """Return why a listed endpoint that seems healthy will not receive the next event, or ""."""
+    from ..pages.readiness import explain_unready
+
+    return explain_unready(account, owner_reason="")
+
+
+@register.filter
 def status_detail(summary: "EndpointSummary", now: datetime) -> str:
     """Return the line below an endpoint's status in the admin's lists."""
     from ..admin.status_texts import describe_endpoint_status
@@ -195,7 +203,7 @@ def translated(text: str) -> str:
 
 @register.simple_tag(takes_context=True)
 def portal_url(context: template.Context, name: str, *args: Any) -> str:
-    """Return the path of a portal page, whichever namespace the project includes the portal under."""
+    """Return the path of a portal page, with the namespaces and URL arguments of the current request."""
     return reverse_url(f"webhooks_portal:{name}", args, request=getattr(context, "request", None))
 
 

@@ -8,6 +8,7 @@ from django import template
 from django.template.context import RequestContext
 from django.template.loader import render_to_string
 from django.utils.safestring import SafeString
+from django.utils.translation import get_language, override
 
 from .. import conf
 
@@ -33,4 +34,6 @@ def portal_layout(context: RequestContext, **parts: SafeString) -> str:
         "is_rtl": context.get("is_rtl", False),
     }
     name = "document" if is_framed else "layout"
-    return render_to_string(f"webhooks_app/portal/{name}.html", {"portal": portal}, context.request)
+    # The project's layout can have a language that the portal lacks.
+    with override(context.get("site_language") or get_language()):
+        return render_to_string(f"webhooks_app/portal/{name}.html", {"portal": portal}, context.request)

@@ -13,7 +13,16 @@ if TYPE_CHECKING:
     from .base import Beginning, Reader, Record, Source, TopicError
 
 __all__ = ["Beginning", "InvalidValue", "Reader", "Record", "Source", "TopicError"]
-__getattr__ = build_getattr(
-    __name__,
-    {"Beginning": ".base", "Reader": ".base", "Record": ".base", "Source": ".base", "TopicError": ".base"},
-)
+
+# Type checkers would accept any name in a module that has `__getattr__`.
+if not TYPE_CHECKING:
+    __getattr__ = build_getattr(
+        __name__,
+        {
+            "Beginning": ".base",
+            "Reader": ".base",
+            "Record": ".base",
+            "Source": ".base",
+            "TopicError": ".base",
+        },
+    )

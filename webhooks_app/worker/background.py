@@ -9,6 +9,7 @@ from django.db import connections
 
 from ..db.deadlines import supervise_connections
 from ..db.reconnect import Outage, close_broken_connections
+from ..db.rejected_writes import describe_error
 from ..runtime.process import PerProcess
 from ..scrubbing import protect_error_reports
 
@@ -57,7 +58,7 @@ class BackgroundThread:
                 self._poll()
             except Exception as error:  # The next poll retries.
                 message = "The %s thread failed while polling for work (%s). It will retry."
-                logger.error(message, self.name, type(error).__name__, exc_info=outage.get_exc_info(error))
+                logger.error(message, self.name, describe_error(error), exc_info=outage.get_exc_info(error))
                 connections.close_all()
                 self._stopping.wait(outage.record_failure())
             else:

@@ -19,6 +19,7 @@ from ..pipeline.sending.in_flight import prepare_sending
 from ..pipeline.sending.send import ConfigCache, post
 from ..pipeline.work import Lease
 from ..scrubbing import protect_error_reports
+from ..tenancy import has_tenancy_backend
 from . import jobs
 
 REQUEST_SLOTS = 1_000
@@ -64,7 +65,7 @@ def fan_out() -> int:
     """Fan out all pending events and return their number."""
     alias, events = current().DATABASE, 0
     clear_backoffs()  # No loop comes back later for postponed work.
-    if current().TENANCY is not None:
+    if has_tenancy_backend():
         resolve_partners(alias)
     for source in (*current().OUTBOX_DATABASES, None):
         with skip_if_unavailable(source or alias):

@@ -1,6 +1,7 @@
 """Run background jobs in batches, round-robin by owner. Each batch has its own short transaction."""
 
 import logging
+import math
 import time
 from collections.abc import Callable, Mapping
 from datetime import timedelta
@@ -19,8 +20,10 @@ from ..actions.jobs.job import (
     clear_erasure_criteria,
 )
 from ..actions.jobs.recover import RecoverSteps
+from ..actions.jobs.recover_all import RecoverAllSteps
 from ..actions.jobs.retry_now import RetryNowSteps
 from ..actions.jobs.rows import ClaimLostError, finish_job, lock_job, save_progress
+from ..actions.jobs.withdraw import WithdrawSteps
 from ..actions.retention.erase import EraseSteps
 from ..conf import current
 from ..core.retries.retry import backoff
@@ -40,6 +43,8 @@ logger = logging.getLogger("webhooks_app.jobs")
 # waits this long.
 CLAIM_SECONDS = 60.0
 MAX_JOBS_PER_ROUND = 1_000
+# How often `run_until_finished()` polls a job that another worker has claimed.
+CLAIMED_POLL_SECONDS = 0.5
 # How long after its creation a job is retried after temporary errors.
 RETRY_PERIOD = timedelta(days=3)
 
@@ -49,6 +54,8 @@ STEPS: Mapping[str, JobSteps] = {
     Job.Kind.ERASE: EraseSteps(),
     Job.Kind.HASTEN: RetryNowSteps(),
     Job.Kind.BROADCAST: BroadcastSteps(),
+    Job.Kind.WITHDRAW: WithdrawSteps(),
+    Job.Kind.RECOVER_ALL: RecoverAllSteps(),
 }
 
 
@@ -77,6 +84,26 @@ def run_jobs(
         if not has_claimed:  # A locked job stays in the list.
             break
     return has_run
+
+
+def run_until_finished(
+    job: Job, *, progress: Callable[[Job], object] | None = None, max_seconds: float = math.inf
+) -> Job:
+    """Run one job in this thread, and return it with its new state. Workers can run parts of the job too.
+
+    Args:
+        progress: called with the job after each batch.
+        max_seconds: the time after which no further batch is started.
+    """
+    alias = current().DATABASE
+    deadline = time.monotonic() + max_seconds
+    while job.state in ACTIVE_STATES and time.monotonic() < deadline:
+        if not run_batch(alias, job.pk):
+            time.sleep(CLAIMED_POLL_SECONDS)
+        job.refresh_from_db(using=alias)
+        if progress is not None:
+            progress(job)
+    return job
 
 
 def _get_next_jobs(alias: str) -> list[int]:

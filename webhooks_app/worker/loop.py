@@ -19,6 +19,7 @@ from ..conf import current
 from ..db.deadlines import get_confirmed_wait_time
 from ..db.reconnect import Outage, close_broken_connections, needs_new_process
 from ..db.recovery import Recovery
+from ..db.rejected_writes import describe_error, remember_rejection
 from ..db.transactions import close_if_broken
 from ..destinations.network import get_net_options
 from ..models.delivery import BULK
@@ -201,7 +202,8 @@ class Worker:
             close_if_broken(self.alias, error)
         close_broken_connections()
         message = "Unexpected error in the delivery worker (%s). The worker continues."
-        logger.error(message, type(error).__name__, exc_info=outage.get_exc_info(error))
+        logger.error(message, describe_error(error), exc_info=outage.get_exc_info(error))
+        remember_rejection(self.alias, error)
         outage.record_failure()
         self._schedule.request_pass()
 

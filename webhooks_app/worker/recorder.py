@@ -7,6 +7,7 @@ from collections.abc import Iterator, Sequence
 
 from django.db import InterfaceError, InternalError, OperationalError
 
+from ..db.rejected_writes import describe_error, remember_rejection
 from ..db.transactions import close_if_broken, is_lock_timeout
 from ..pipeline.record.endpoints import Recorded
 from ..pipeline.scheduling.admission import EndpointSnapshot
@@ -77,8 +78,9 @@ class Recorder:
             if len(leases) > 1 and is_lock_timeout(error):  # The lock may concern only one of the leases.
                 return [report for in_flight in leases for report in self._record_or_postpone([in_flight])]
             logger.warning(
-                "Could not record delivery results (%s). The worker retries.", type(error).__name__
+                "Could not record delivery results (%s). The worker retries.", describe_error(error)
             )
+            remember_rejection(self._alias, error)
             for in_flight in leases:
                 _retry_later(in_flight)
             return [Recorded(in_flight.lease) for in_flight in leases]

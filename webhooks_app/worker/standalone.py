@@ -6,6 +6,7 @@ import time
 from collections.abc import Callable, Sequence
 from datetime import timedelta
 
+from django.db import connections
 from django.db.models import Q
 
 from ..beat import PRUNE_INTERVAL_SECONDS
@@ -14,6 +15,8 @@ from ..db.transactions import db_now
 from ..models import InboundEvent
 from ..pipeline import publisher
 from . import inbound, jobs, loop
+from .background import hold_per_process
+from .listener import Listener
 from .pool import create_private_state
 from .services import Service, Start, build_pruning_service, list_delivery_services, list_job_services
 from .supervisor import Supervisor
@@ -34,21 +37,57 @@ class LocalQueue:
                 thread.wake()
 
 
-def run(stop: threading.Event, *, interval: float, extra_services: Sequence[Service] = ()) -> bool:
+def run(
+    stop: threading.Event,
+    *,
+    interval: float,
+    listening_interval: float | None = None,
+    extra_services: Sequence[Service] = (),
+) -> bool:
     """Deliver events, run jobs and prune until `stop` is set.
 
     Return whether all work finished during the shutdown.
 
-    `interval` is the number of seconds between polls. Other processes cannot wake this one.
+    Args:
+        interval: the number of seconds between polls.
+        listening_interval: replaces `interval` while notifications from every database can wake this process.
     """
+    aliases = current().database_aliases
+    listeners = [
+        Service(
+            hold_per_process(Listener), Start.EVERY_PROCESS, {"alias": alias, "on_task": LocalQueue().publish}
+        )
+        for alias in aliases
+        if current().QUEUE == "notify" and connections[alias].vendor == "postgresql"
+    ]
+    relies_on_listeners = listening_interval is not None and len(listeners) == len(aliases)
+    job_options = {} if relies_on_listeners else {"interval": POLL_SECONDS}
     supervisor = _start(
-        *list_delivery_services(is_enabled=True, poll_seconds=interval),
-        *list_job_services(is_enabled=True, interval=POLL_SECONDS),
+        *list_delivery_services(
+            is_enabled=True, poll_seconds=listening_interval if relies_on_listeners else interval
+        ),
+        *list_job_services(is_enabled=True, **job_options),
         build_pruning_service(is_enabled=True, schedule=timedelta(seconds=PRUNE_INTERVAL_SECONDS)),
+        *listeners,
         *extra_services,
     )
+    if relies_on_listeners:
+        _stand_in_for_listeners(listeners, stop, interval)
     stop.wait()
     return supervisor.drain()
+
+
+def _stand_in_for_listeners(listeners: Sequence[Service], stop: threading.Event, interval: float) -> None:
+    """Until `stop` is set, wake the threads at their usual intervals whenever a listener is not listening."""
+    jobs_due_at = 0.0
+    while not stop.wait(interval):
+        threads = [service.holder.present for service in listeners]
+        if all(thread is not None and thread.is_listening for thread in threads):
+            continue
+        LocalQueue().publish(publisher.FAN_OUT)
+        if time.monotonic() >= jobs_due_at:
+            jobs_due_at = time.monotonic() + POLL_SECONDS
+            LocalQueue().publish(publisher.RUN_JOBS)
 
 
 def run_until_idle(should_stop: Callable[[], bool], *, interval: float) -> tuple[bool, bool]:

@@ -14,6 +14,7 @@ from ..db.locks import SWEEP_LOCK, set_lock_value, try_lock
 from ..db.transactions import Tx, run_transaction
 from ..models import EndpointState
 from ..pipeline.lease.claim import read_endpoints
+from ..pipeline.record.outages import are_failures_excused
 from ..pipeline.reporting import announce
 from ..pipeline.reporting.operational_events import filter_unresolved_events, resolve_partners, write_changes
 from ..pipeline.scheduling.repair import repair_poll_times
@@ -102,7 +103,7 @@ def _issue_warnings(tx: Tx, now: datetime) -> list[HealthChange]:
         {"now": now, "limit": MAX_WARNINGS_PER_SWEEP},
     )
     endpoint_ids = [endpoint_id for (endpoint_id,) in tx.fetchall()]
-    if not endpoint_ids:
+    if not endpoint_ids or are_failures_excused(tx.alias):
         return []
     # Locked endpoints are left for a later sweep.
     states, changes = lock_states(replace(tx, skip_locked=True), endpoint_ids), list[HealthChange]()

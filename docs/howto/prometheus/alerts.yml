@@ -85,6 +85,14 @@ groups:
           summary: Due work is making no progress
           description: Run webhooks_doctor to find the cause.
 
+      - alert: WebhookNetworkDown
+        expr: webhook_stalled{work="network"} > 0
+        for: 5m
+        labels: {severity: page}
+        annotations:
+          summary: No customer's host responds to webhook requests
+          description: Check the workers' DNS, firewall, NAT gateway and proxy. Run webhooks_doctor for the totals.
+
       - alert: WebhookPruningStalled
         expr: webhook_stalled{work="pruning"} > 0
         for: 5m

@@ -2,9 +2,15 @@
 
 import inspect
 
-from . import steps_0_1, steps_0_2, steps_0_3, steps_0_4
+from . import steps_0_1, steps_0_2, steps_0_3, steps_0_4, steps_0_5
 
-MODULES = {(0, 1, 0): steps_0_1, (0, 2, 0): steps_0_2, (0, 3, 0): steps_0_3, (0, 4, 0): steps_0_4}
+MODULES = {
+    (0, 1, 0): steps_0_1,
+    (0, 2, 0): steps_0_2,
+    (0, 3, 0): steps_0_3,
+    (0, 4, 0): steps_0_4,
+    (0, 5, 0): steps_0_5,
+}
 
 
 def list_steps(version=None):

@@ -48,6 +48,8 @@ class Case:
         connect: Does what the manual tells a project to do in addition to calling `connect_model()`.
         needs_primary: Whether the package fails with a replica even without `connect_model()`. Only the
             reads of the serializer, the condition and the tenant are then routed to the replica.
+        arguments: Further arguments of `connect_model()`, which take precedence over a variant's.
+        has_mirror: Whether statement 2 applies. If not, the comparison with the releases checks the events.
     """
 
     model: type[models.Model]
@@ -65,6 +67,8 @@ class Case:
     prepare: Callable[[], object] = lambda: None
     connect: Callable[[], object] = lambda: None
     needs_primary: bool = False
+    arguments: Mapping[str, Any] = field(default_factory=dict)
+    has_mirror: bool = True
 
 
 def save(row, update_fields=None, **values):

@@ -29,7 +29,10 @@ def mask(text):
 
 @cache
 def list_tables():
-    return [name for name in connection.introspection.table_names() if not name.startswith(IGNORED_PREFIXES)]
+    """Return the names of the project's tables in all schemas."""
+    with connection.cursor() as cursor:
+        cursor.execute("SELECT schemaname, relname FROM pg_stat_user_tables")
+        return [f"{schema}.{name}" for schema, name in cursor if not name.startswith(IGNORED_PREFIXES)]
 
 
 def dump():

@@ -5,6 +5,7 @@ from dataclasses import dataclass
 from decimal import Decimal
 
 from django.core.cache.backends.locmem import LocMemCache
+from django.db import connections
 from django.db.models import signals
 
 
@@ -55,6 +56,13 @@ class ReplicaRouter:
 
     def allow_relation(self, first, second, **hints):
         return True if state.has_replica else None
+
+
+class SharedPlanRouter:
+    """Keeps one model out of the tenants' schemas, as django-tenants does for an app that is only shared."""
+
+    def allow_migrate(self, db, app_label, model_name=None, **hints):
+        return connections[db].schema_name == "public" if model_name == "plan" else None
 
 
 class OutboxOnlyRouter:

@@ -1,21 +1,20 @@
 """Run a case in each variant, and collect the faults."""
 
 from collections import defaultdict
-from dataclasses import replace
 from functools import cache, partial
-from itertools import chain
 
 from . import statements
-from .recording import record_case
-from .variants import OPTIONS, record_variant
+from .recording import record_case, summarize_records
+from .variants import get_options, is_compared, record_variant
 
 
 class Report:
-    """The faults of one case, grouped by step and statement."""
+    """The faults of one case, grouped by step and statement, and the results of its operations."""
 
     def __init__(self, case):
         self.case = case
         self.faults = defaultdict(dict)
+        self.results = {}
         self.step_count = 0
 
     def add(self, variant, faults):
@@ -57,18 +56,19 @@ def find_faults(case, variants):
 def _check_variant(report, variant, record_unconnected):
     name, mode, all_details = variant
     case = report.case
-    options = OPTIONS[name]
-    if not case.related or case.tenant != "org":  # There is no relation to leave out, or the tenant needs it.
-        options = replace(options, columns_only=False)
+    options = get_options(case, variant)
     unconnected = record_unconnected(())
     plain = record_variant(case, options, mode)
-    faults = chain(
-        _check_each(statements.compare_outcomes, unconnected, plain),
-        _check_each(partial(statements.check_mirror, options), plain),
-        _check_each(partial(statements.check_data_was_stored, options), unconnected, plain),
-        _check_each(partial(statements.check_unchanged_rows, options), unconnected, plain),
-        _check_each(statements.check_notes, plain),
-    )
+    if is_compared(variant):
+        report.results |= summarize_records(case, variant, plain)
+    faults = [
+        *_check_each(statements.compare_outcomes, unconnected, plain),
+        *_check_each(statements.check_notes, plain),
+    ]
+    if case.has_mirror:
+        faults += _check_each(partial(statements.check_mirror, options), plain)
+        faults += _check_each(partial(statements.check_data_was_stored, options), unconnected, plain)
+        faults += _check_each(partial(statements.check_unchanged_rows, options), unconnected, plain)
     report.add(f"{name}, {mode}", faults)
 
     def compare(details):

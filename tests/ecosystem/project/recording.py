@@ -14,6 +14,8 @@ from django.core.serializers.json import DjangoJSONEncoder
 from django.db import connection, transaction
 from django.db.models import Model, QuerySet
 
+from tests.ecosystem.comparison import FAILED, Operation, format_event
+
 from . import database
 from .details import state, switch_on
 from .usual import list_scenarios
@@ -45,6 +47,7 @@ class Step:
 
     Attributes:
         outcome: The return value or the exception.
+        exception: The name of the exception's class, if the operation raised one.
         stored: The contents of all tables and files afterward.
         rows: The connected rows afterward.
         versions: Every version of those rows that existed during the operation, if that was recorded.
@@ -53,6 +56,7 @@ class Step:
 
     name: str
     outcome: str
+    exception: str | None
     traceback: str
     stored: list[str]
     rows: list[Version]
@@ -77,6 +81,8 @@ def serialize_stored(case, row):
 
 def read_versions(case):
     """Serialize new instances of all rows, without the app."""
+    if not case.has_mirror:
+        return []
     versions = []
     with switch_on("is_observing"):
         for row in QuerySet(case.model, using="default").order_by("pk"):
@@ -116,21 +122,25 @@ class Recorder:
             raises: The exception that the operation is meant to raise.
             notes: What `Case.annotate` must have returned for the operation's last event.
         """
+        assert name not in (step.name for step in self.steps), f"Two steps are named {name!r}."
         self.versions = read_versions(self.case) if self.records_versions else []
         log = BufferingHandler(capacity=1000)
         log.setLevel(logging.WARNING)
         state.has_emitted = False
         result = None
+        exception = None
         failure = ""
         try:
             result = self._run(operation, log)
             outcome = f"returned {describe(result)}"
         except Exception as error:
             outcome = f"raised {describe(error)}"
+            exception = type(error).__name__
             failure = "" if isinstance(error, raises) else traceback.format_exc(limit=-5, chain=False)
         step = Step(
             name=name,
             outcome=outcome,
+            exception=exception,
             traceback=failure,
             stored=database.dump(),
             rows=read_versions(self.case),
@@ -178,3 +188,19 @@ def record_case(case, mode, *, records_versions=False):
             scenario(recorder.run_step)
         records[name] = recorder.steps
     return records
+
+
+def summarize_records(case, variant, records):
+    """Return the events and the exception of each operation, in the form that `comparison.py` compares."""
+    return {
+        Operation(f"{case.model.__name__}.{scenario}", variant.name, step.name): _summarize_step(step)
+        for scenario, steps in records.items()
+        for step in steps
+    }
+
+
+def _summarize_step(step):
+    parts = [format_event(event.action, event.tenant, event.data) for event in step.events]
+    if step.exception:
+        parts.append(f"{FAILED if step.traceback else 'raised'} {step.exception}")
+    return database.mask("; ".join(parts))

@@ -8,6 +8,8 @@ import environ
 from tests.ecosystem.packages import PACKAGES
 
 PACKAGE = os.environ["PACKAGE"]
+# The released version that is being recorded, or "" for the working tree.
+RELEASE = os.environ["RELEASE"]
 _package_settings = dict(PACKAGES[PACKAGE])
 
 INSTALLED_APPS = [
@@ -46,7 +48,7 @@ TEMPLATES = [
     }
 ]
 
-_database = environ.Env().db()
+_database = environ.Env().db(engine=_package_settings.pop("DATABASE_ENGINE", None))
 # The replica is a second, read-only connection. It has no lag, but cannot see an open transaction.
 DATABASES = {
     "default": _database,

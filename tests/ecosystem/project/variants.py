@@ -2,10 +2,11 @@
 
 import multiprocessing
 from concurrent.futures import ProcessPoolExecutor
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import product
 from typing import NamedTuple
 
+from django.conf import settings
 from django.db import connections
 
 from tests.ecosystem.cases.models import module
@@ -54,6 +55,18 @@ DEFAULT_VARIANTS = [
 ]
 
 
+def get_options(case, variant):
+    options = OPTIONS[variant.name]
+    if not case.related or case.tenant != "org":  # There is no relation to leave out, or the tenant needs it.
+        return replace(options, columns_only=False)
+    return options
+
+
+def is_compared(variant):
+    """Return whether the releases were recorded with the options and the mode of a variant."""
+    return any((variant.name, variant.mode) == (name, mode) for name, mode, _ in DEFAULT_VARIANTS)
+
+
 def serialize(case, options, row):
     data = serialize_columns(row) if options.columns_only else serialize_stored(case, row)
     return {**data, "notes": case.annotate(row)} if case.annotate else data
@@ -61,16 +74,19 @@ def serialize(case, options, row):
 
 def connect(case, options):
     as_callback = switch_on("is_in_callback")
-    connect_model(
-        case.model,
-        events={action: f"row.{action}" for action in ("created", "updated", "deleted")},
-        serializer=as_callback(lambda row: serialize(case, options, row)),
-        related=() if options.columns_only else case.related,
-        tenant=case.tenant,
-        condition=as_callback(case.condition) if options.condition else None,
-        only_if_changed=options.only_if_changed,
-        include_previous=options.only_if_changed,
-    )
+    arguments = {
+        "events": {action: f"row.{action}" for action in ("created", "updated", "deleted")},
+        "serializer": as_callback(lambda row: serialize(case, options, row)),
+        "related": () if options.columns_only else case.related,
+        "tenant": case.tenant,
+        "condition": as_callback(case.condition) if options.condition else None,
+        "only_if_changed": options.only_if_changed,
+        "include_previous": options.only_if_changed,
+        **case.arguments,
+    }
+    if settings.RELEASE in ("0.4.0", "0.5.0"):
+        arguments.pop("use_loaded_relations", None)
+    connect_model(case.model, **arguments)
     case.connect()
     state.is_connected = True
 

@@ -2,6 +2,7 @@
 
 import random
 from collections import defaultdict
+from types import SimpleNamespace
 from typing import NamedTuple
 
 import pytest
@@ -17,6 +18,7 @@ from webhooks_app.actions.endpoints import debounce
 from webhooks_app.actions.endpoints.lifecycle import disable, enable, pause, resume
 from webhooks_app.actions.endpoints.update import update_endpoint
 from webhooks_app.actions.jobs.recover import recover
+from webhooks_app.event_types.connected import connections
 from webhooks_app.models import Delivery, EndpointState, Event, OutboxEntry
 from webhooks_app.pipeline.delays import release
 from webhooks_app.pipeline.statistics.totals import DEAD, read_totals
@@ -111,14 +113,30 @@ def test_longest_wait_starts_at_emission(receiver, wait, clock):
     assert receiver.ids() == [newest.id]
 
 
-@pytest.mark.parametrize("unknown", [0, 1], ids=["older", "newer"])
-def test_event_of_an_earlier_release_is_sent(receiver, wait, unknown):
-    """Such an event does not say whether it is about a row, or about which."""
+@pytest.mark.parametrize("unknown", [[0], [1], [0, 1]], ids=["older", "newer", "both"])
+@pytest.mark.parametrize("is_model_event", [False, True])
+def test_event_of_an_earlier_release_is_debounced_unless_it_may_be_about_a_row(
+    receiver, wait, monkeypatch, unknown, is_model_event
+):
+    connection = SimpleNamespace(events={"updated": "order.updated" if is_model_event else "user.updated"})
+    monkeypatch.setitem(connections, "model", connection)
     make_endpoint()
-    event_ids = [ref.id for ref in emit_for("a", 2, owner=("order", "1"))]
-    OutboxEntry.objects.filter(event_id=event_ids[unknown]).update(row_key=None)
+    event_ids = [ref.id for ref in emit_for("a", 2, type="order.updated", owner=("order", "1"))]
+    OutboxEntry.objects.filter(event_id__in=[event_ids[index] for index in unknown]).update(row_key=None)
     wait(seconds=31)
-    assert receiver.ids() == event_ids
+    assert receiver.ids() == (event_ids if is_model_event else event_ids[1:])
+
+
+@pytest.mark.parametrize("action", ["updated", "deleted"])
+def test_recovery_skips_an_obsolete_event_of_an_earlier_release(receiver, wait, action):
+    endpoint = make_endpoint()
+    miss(endpoint, subject=None, owner=("order", "1"))
+    newer = publish(action, subject=None, owner=("order", "1"))
+    wait(seconds=31)
+    Event.objects.update(row_key=None)
+    recover_all(endpoint)
+    wait(seconds=31)
+    assert receiver.ids() == [newer]
 
 
 def test_sequence_numbers_outrank_clocks(receiver, wait):

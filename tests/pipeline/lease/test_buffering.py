@@ -352,3 +352,17 @@ def test_object_consumes_rate_tokens_by_size(configure: Callable[..., None]):
     waiting(endpoint, 2 * MAXIMUM, data={"text": "x" * 60_000})
     run_pipeline()
     assert len(memory.records_in("heap")) == MAXIMUM
+
+
+@pytest.mark.parametrize("policy", ["standard", "strict", "exponential"])
+@pytest.mark.parametrize("every", [0, SECONDS])
+def test_failed_batch_is_one_failure(monkeypatch: pytest.MonkeyPatch, policy: str, every: int):
+    """With `every=0`, the destination is a broker that does not buffer."""
+    monkeypatch.setattr(BufferingDestination, "most_events", 50)
+    monkeypatch.setattr(BufferingDestination, "every", every)
+    written_to(monkeypatch, False)
+    endpoint = buffering_endpoint(policy=policy, state__latency_ms=5, state__window=50)
+    waiting(endpoint, 50)
+    assert [each.succeeded for each in attempt(endpoint).attempts] == [False] * 50
+    state = EndpointState.objects.get(pk=endpoint.pk)
+    assert (state.consecutive_failures, state.breaker) == (1, "closed")

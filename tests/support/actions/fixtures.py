@@ -33,7 +33,7 @@ def network(settings: Any) -> Callable[..., None]:
 def wakes(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     """The wake-up messages published after commits."""
     published: list[str] = []
-    monkeypatch.setattr(publisher, "wake", lambda task=publisher.FAN_OUT: published.append(task))
+    monkeypatch.setattr(publisher, "wake", lambda task=publisher.FAN_OUT, alias=None: published.append(task))
     return published
 
 

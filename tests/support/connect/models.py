@@ -55,6 +55,18 @@ class Gift(Order):
         pass
 
 
+class Note(Base):
+    """It can outlive its order."""
+
+    order = models.ForeignKey(Order, models.DO_NOTHING, db_constraint=False, related_name="+")
+
+
+class Remark(Base):
+    """It can outlive its line, and that line's order."""
+
+    line = models.ForeignKey(Line, models.DO_NOTHING, db_constraint=False, related_name="+")
+
+
 class RushOrder(Order):
     class Meta(Base.Meta):
         proxy = True
@@ -104,30 +116,31 @@ class Tracker:
 
 
 class Page(Base):
-    """Like translated and clustered models, it keeps its sections in memory and stores them after its row."""
+    """Like a django-modelcluster model, it keeps its sections in memory and stores them after its row."""
 
     is_live = models.BooleanField(default=True)
 
     def __init__(self, *args, **kwargs):
-        self._relations = {}
+        self._cluster_related_objects = {}
         super().__init__(*args, **kwargs)
 
     def save(self, *args, update_fields=None, **kwargs):
         if self.name == "with defaults":
             self.texts = ["default"]
         super().save(*args, update_fields=update_fields, **kwargs)
-        if update_fields is None and "sections" in self._relations:
+        if update_fields is None and "sections" in self._cluster_related_objects:
             self.sections.all().delete()
-            for section in self._relations["sections"]:
+            for section in self._cluster_related_objects["sections"]:
                 self.sections.create(name=section.name)
 
     @property
     def texts(self):
-        return sorted(section.name for section in self._relations.get("sections", self.sections.all()))
+        sections = self._cluster_related_objects.get("sections", self.sections.all())
+        return sorted(section.name for section in sections)
 
     @texts.setter
     def texts(self, names):
-        self._relations["sections"] = [Section(name=name) for name in names]
+        self._cluster_related_objects["sections"] = [Section(name=name) for name in names]
 
 
 class Section(Base):

@@ -27,7 +27,7 @@ class Wakes:
         self._lock = threading.Lock()
         self._kept: list[str] = []
 
-    def wake(self, task: str) -> None:
+    def wake(self, task: str, alias=None) -> None:
         with self._lock:
             self._kept.append(task)
 
@@ -41,7 +41,7 @@ class Wakes:
 class Working(Wakes):
     """A fake publisher that wakes this process's worker directly, once that worker has started."""
 
-    def wake(self, task: str) -> None:
+    def wake(self, task: str, alias=None) -> None:
         super().wake(task)
         if task == publisher.FAN_OUT and loop.running.present is not None:
             loop.worker().wake()

@@ -19,10 +19,12 @@ REST_PATHS = (
     "tests/destinations/test_aws.py",
     "tests/destinations/test_kafka",
     "tests/destinations/test_nats",
+    "tests/destinations/test_pubsub_emulator.py",
     "tests/destinations/test_rabbitmq.py",
     "tests/destinations/test_redis_streams.py",
     "tests/destinations/test_s3.py",
     "tests/mysql/",
+    "tests/real_servers/",
     "tests/topics/",
     # Upgrades.
     "tests/compat/test_behavior.py",

@@ -11,6 +11,8 @@ from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field
 from typing import Any, Final
 
+from django.utils.functional import Promise
+
 from ...core.ids import stringify_id
 from ...exceptions import InvalidActor, PermissionDenied
 from ...scrubbing import protect_error_reports
@@ -61,7 +63,7 @@ class Actor:
     environment: str | None = None
     permissions: AbstractSet[str] = frozenset()
     request_id: str = ""
-    account_name: str | None = field(default=None, compare=False)
+    account_name: str | Promise | None = field(default=None, compare=False)
 
     def __post_init__(self) -> None:
         """Raise InvalidActor for values that cannot be stored or that would grant unintended access."""

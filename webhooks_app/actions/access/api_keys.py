@@ -4,16 +4,18 @@ import hashlib
 import re
 import secrets
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import Any
 
-from django.db import transaction
+from django.db import DatabaseError, transaction
 from django.db.models import OuterRef, Q, QuerySet, Subquery
 
 from ... import conf
 from ...core.validation import InvalidValue
 from ...db import transactions
+from ...db.callbacks import savepoint_if_atomic
 from ...ids import new_id
 from ...models import ApiKey, AuditEntry
 from ..endpoints import fields
@@ -133,7 +135,9 @@ def authenticate(key: str, *, request_id: str = "") -> Actor | None:
     if row is None:
         return None
     if row.last_used_at is None or row.last_used_at < now - LAST_USED_UPDATE_INTERVAL:
-        ApiKey.objects.filter(pk=row.pk).update(last_used_at=now)
+        # Reads and metrics must keep working while the database rejects writes.
+        with suppress(DatabaseError), savepoint_if_atomic(alias):
+            ApiKey.objects.filter(pk=row.pk).update(last_used_at=now)
     return build_key_actor(row, request_id=request_id)
 
 

@@ -12,6 +12,8 @@ from uuid import uuid4
 from django.db import Error
 
 from ... import conf
+from ...db.callbacks import savepoint_if_atomic
+from ...db.rejected_writes import get_rejection
 from ...db.transactions import db_now
 from ...exceptions import TooManyRequests
 from ...models import RateBucket
@@ -34,7 +36,18 @@ class ExportSlot:
         self._rows = RateBucket.objects.all()
 
     def acquire(self) -> None:
-        """Acquire or renew the slot. Raise TooManyRequests (`exports`) if no slot is available."""
+        """Acquire or renew the slot. Raise TooManyRequests (`exports`) if no slot is available.
+
+        While the database rejects writes, exports run without a slot, because reads must keep working.
+        """
+        try:
+            with savepoint_if_atomic(self._rows.db):
+                self._claim()
+        except Error as error:
+            if not get_rejection(error):
+                raise
+
+    def _claim(self) -> None:
         now, limit = db_now(self._rows.db), conf.current().MAX_CONCURRENT_EXPORTS
         active = self._rows.filter(key__startswith=_PREFIX, updated_at__gt=now - IDLE_TIMEOUT)
         if active.filter(key=self._key).update(updated_at=now):
@@ -48,5 +61,5 @@ class ExportSlot:
 
     def release(self) -> None:
         """Release the slot. If the database is unavailable, the slot expires instead."""
-        with suppress(Error):
+        with suppress(Error), savepoint_if_atomic(self._rows.db):
             self._rows.filter(key=self._key).delete()

@@ -6,17 +6,21 @@ that only opens the portal, so links are listed and revoked like API keys.
 A link and its session depend on the link's creator. If an API key created the link, they work only while that
 key has access to the link's tenant or partner. If a staff user created the link, they work only while that
 user is active.
+
+A *personal* link is one that the project's code has created for one of its users. The audit log names that
+user as the link's creator, and as the actor of its session.
 """
 
 import secrets
 from collections.abc import Sequence
 from dataclasses import dataclass, field
-from datetime import timedelta
-from typing import Final, cast
+from datetime import datetime, timedelta
+from typing import Any, Final
 
 from django.contrib.auth import get_user_model
 from django.core.exceptions import ObjectDoesNotExist, ValidationError
 from django.db import transaction
+from django.db.models import Exists, OuterRef, QuerySet
 
 from ... import conf
 from ...core.ids import parse_id
@@ -26,8 +30,8 @@ from ...core.validation import InvalidValue
 from ...db import transactions
 from ...exceptions import NotFound
 from ...ids import new_id
-from ...models import ApiKey
-from ..endpoints.fields import ErrorCollector
+from ...models import ApiKey, AuditEntry
+from ..endpoints.fields import MAX_ID_LENGTH, ErrorCollector, clean_text
 from ..endpoints.owner import resolve_owner
 from ..endpoints.trimming import log_padded_id
 from . import audit
@@ -56,6 +60,8 @@ MAX_LIFETIME_SECONDS: Final = 3600
 # A link's name in the list of API keys. If the link has an account name, that follows after a colon.
 _NAME: Final = "Portal"
 MAX_ACCOUNT_NAME_LENGTH: Final = 90
+# The kind of actor that the user of a personal link is.
+_USER_KIND: Final = "user"
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,6 +80,7 @@ def create_link(
     permissions: Sequence[str] = (WEBHOOKS_READ,),
     expires_in: int = MAX_LIFETIME_SECONDS,
     account_name: str | None = None,
+    user_id: str | None = None,
 ) -> Link:
     """Create a portal link for a tenant or partner. By default, it is for the actor's own tenant or partner.
 
@@ -82,6 +89,7 @@ def create_link(
         expires_in: The lifetime of the link and its session in seconds, at most an hour. It is shortened if
             the actor's API key expires sooner.
         account_name: The name that the portal shows for the tenant or partner. A long name is shortened.
+        user_id: Makes the link personal. It is not verified, so only the project's own code may pass it.
 
     Raises:
         InvalidRequest: One or more values are invalid.
@@ -99,6 +107,8 @@ def create_link(
     ):
         errors.add("expires_in", f"must be a whole number from 60 to {MAX_LIFETIME_SECONDS}")
     errors.check(_check_permissions, actor, permissions)
+    if user_id is not None:
+        errors.check(_check_user_id, user_id)
     link_name = errors.check(_build_name, account_name)
     scope = next((name for name in ("tenant", "partner") if owner.get(f"{name}_id")), "")
     if owner and not scope:
@@ -128,9 +138,19 @@ def create_link(
             expires_at=expires_at,
         )
         details = {"scope": row.scope, "permissions": row.permissions}
-        audit.record(actor, "portal_link.created", row, details=details, now=now)
+        entry = audit.record(actor, "portal_link.created", row, details=details, now=now)
+        if user_id is not None:
+            # The entry is recorded for `actor` first, so that the tenant's storage quota cannot block a link.
+            entry.actor_kind = _USER_KIND
+            entry.actor_id = user_id
+            entry.details["personal"] = True
+            entry.save(update_fields=["actor_kind", "actor_id", "details"])
     log_padded_id(scope, row.scope_id)
     return Link(row, token)
+
+
+def _check_user_id(user_id: object) -> None:
+    clean_text("user", user_id, at_most=MAX_ID_LENGTH)
 
 
 def _build_name(account_name: object) -> str:
@@ -172,6 +192,31 @@ def revoke_link(actor: Actor, public_id: str) -> None:
             audit.record(actor, "portal_link.revoked", row, now=now)
 
 
+def revoke_personal_links(actor: Actor, user_id: str) -> int:
+    """Revoke a user's personal links, end their sessions, and return their number.
+
+    Raises:
+        InvalidRequest: The ID is invalid.
+    """
+    errors = ErrorCollector()
+    errors.check(_check_user_id, user_id)
+    errors.raise_if_any()
+    links = _select_links(transactions.db_now(conf.current().DATABASE))
+    public_ids = list(links.filter(creator_id=user_id, is_personal=True).values_list("public_id", flat=True))
+    for public_id in public_ids:
+        revoke_link(actor, public_id)
+    return len(public_ids)
+
+
+def _select_links(now: datetime) -> QuerySet[Any]:
+    """Return the active links, annotated with their creator and with `is_personal`."""
+    personal_entries = AuditEntry.objects.filter(
+        target_type="api_key", target_id=OuterRef("public_id"), details__has_key="personal"
+    )
+    links: QuerySet[Any] = select_active_links(now).annotate(is_personal=Exists(personal_entries))
+    return links
+
+
 def _is_in_scope(actor: Actor, row: ApiKey) -> bool:
     """Return whether the link's owner and environment are within the actor's scope."""
     if actor.environment not in (None, row.environment):
@@ -184,10 +229,10 @@ def _is_in_scope(actor: Actor, row: ApiKey) -> bool:
     return True
 
 
-def _find_valid_link(credential: str) -> ApiKey | None:
+def _find_valid_link(credential: str) -> Any:
     """Return the link for a token or session secret, unless the link or its creator has lost access."""
     now = transactions.db_now(conf.current().DATABASE)
-    link = select_active_links(now).filter(sha256=hash_token(credential)).first()
+    link = _select_links(now).filter(sha256=hash_token(credential)).first()
     if link is None or link.creator_id is None:
         return None
     # Revoking a key also revokes its links, but that misses a link that the key is creating at that moment. A
@@ -198,7 +243,7 @@ def _find_valid_link(credential: str) -> ApiKey | None:
             return None
     if link.creator_kind == "staff" and not _is_active_user(link.creator_id):
         return None
-    return cast(ApiKey, link)
+    return link
 
 
 def _is_active_user(user_id: str) -> bool:
@@ -234,8 +279,8 @@ def get_session_actor(secret: str) -> Actor | None:
     if row is None:
         return None
     return Actor(
-        "portal",
-        row.public_id,
+        _USER_KIND if row.is_personal else "portal",
+        row.creator_id if row.is_personal else row.public_id,
         row.scope,
         row.scope_id,
         environment=row.environment,

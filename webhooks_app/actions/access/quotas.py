@@ -29,6 +29,7 @@ from ...core.addresses.ssrf import Target
 from ...core.retries.rate import Rate, count_tokens
 from ...db import transactions
 from ...db.pooling import wait_without_connections
+from ...db.rejected_writes import get_rejection
 from ...db.transactions import open_cursor
 from ...destinations.network import check_endpoint_url, get_net_options
 from ...exceptions import InvalidRequest, QuotaExceeded, TooManyRequests
@@ -194,12 +195,15 @@ def limit_slow_operation(actor: Actor, seconds: float) -> Iterator[None]:
 
 
 @contextmanager
-def _limit_waiting(actor: Actor, seconds: float) -> Iterator[None]:
+def _limit_waiting(actor: Actor, seconds: float, *, is_read: bool = False) -> Iterator[None]:
     if _is_project_code(actor):
         # The project controls the concurrency of its own code. Simultaneous signups must not be throttled.
         yield
         return
-    with _slots.take(actor, conf.current().MAX_WAITING_REQUESTS), _charge_wait_time(actor, seconds):
+    with (
+        _slots.take(actor, conf.current().MAX_WAITING_REQUESTS),
+        _charge_wait_time(actor, seconds, is_read=is_read),
+    ):
         yield
 
 
@@ -226,7 +230,7 @@ def limit_query_time(actor: Actor, error_field: str) -> Iterator[None]:
     Use this outside a transaction. If a query times out, raise InvalidRequest and report the error for the
     field `error_field`.
     """
-    with _limit_waiting(actor, SEARCH_TIMEOUT_SECONDS):
+    with _limit_waiting(actor, SEARCH_TIMEOUT_SECONDS, is_read=True):
         try:
             with transactions.statement_timeout(conf.current().DATABASE, SEARCH_TIMEOUT_SECONDS):
                 yield
@@ -250,15 +254,26 @@ def validate_url(actor: Actor, url: object) -> Target:
 
 
 @contextmanager
-def _charge_wait_time(actor: Actor, seconds: float) -> Iterator[None]:
-    """Deduct `seconds` from the owner's wait budget in advance, and refund the unused time afterward."""
+def _charge_wait_time(actor: Actor, seconds: float, *, is_read: bool) -> Iterator[None]:
+    """Deduct `seconds` from the owner's wait budget in advance, and refund the unused time afterward.
+
+    A read is not charged while the database rejects writes. Its other limits still apply.
+    """
     owner = get_budget_owner(actor)
     if owner is None:
         yield
         return
     key = f"waiting:{owner}"
-    with transaction.atomic(using=conf.current().DATABASE):
-        remaining_tokens, _ = _deduct_tokens(key, WAIT_BUDGET, seconds)
+    try:
+        with transaction.atomic(using=conf.current().DATABASE):
+            remaining_tokens, _ = _deduct_tokens(key, WAIT_BUDGET, seconds)
+    except Error as error:
+        if not (is_read and get_rejection(error)):
+            raise
+        remaining_tokens = None
+    if remaining_tokens is None:
+        yield
+        return
     if remaining_tokens < 0:
         raise TooManyRequests(
             "your recent requests spent too much time waiting for receivers, DNS servers or the database",

@@ -310,5 +310,7 @@ def _populate_attempt(attempt: Attempt, config: EndpointConfig, message: Message
     attempt.url, attempt.target_ip = config.display_url, result.target_ip
     attempt.body_sha256, attempt.signature = sent.body_sha256, sent.signature
     attempt.request_summary = sent.summary
+    if sent.membership is not None:
+        attempt.batch_id, attempt.batch_size, attempt.batch_position = sent.membership
     max_body_bytes = None if conf.current().KEEP_ALL_RESPONSES else TRUNCATED_BODY_BYTES
     attempt.reply_headers, attempt.reply_body = list(result.headers), result.body[:max_body_bytes]

@@ -64,29 +64,29 @@ def filter_missed(
     time_range: TimeRange,
     *,
     states: Collection[str],
-    between: tuple[int, int] | None = None,
     due_after: datetime | None = None,
+    only_failed: Q | None = None,
+    only_unqueued: Q | None = None,
 ) -> QuerySet[Event]:
     """Filter `rows` to the events that the endpoint missed.
 
     Args:
         states: The delivery states that count as missed. A delivery never counts if it once succeeded or was
             withdrawn.
-        between: `(low, high)`, to scan only the events with `low < pk <= high`.
         due_after: Also include pending deliveries whose last attempt failed and whose next retry is after
             this time.
+        only_failed: A further condition for the deliveries in `states`.
+        only_unqueued: A further condition for the events that have no delivery.
     """
     has_failed = Q(state__in=[str(state) for state in states], first_delivered_at__isnull=True)
-    has_failed &= ~Q(last_error__in=WITHDRAWAL_REASONS)
+    has_failed &= ~Q(last_error__in=WITHDRAWAL_REASONS) & (only_failed or Q())
     if due_after is not None:
         has_failed |= Q(state=PENDING, due_at__gt=due_after) & ~Q(last_error="")
-    if between is not None:
-        rows = rows.filter(pk__gt=between[0], pk__lte=between[1])
     rows = rows.filter(time_range.build_event_filter())
     deliveries = _select_delivery(rows.db, endpoint)
     # An event with a delivery is missed if that delivery matches `has_failed`. An event without a delivery is
     # missed if it has been fanned out and is not a replay copy.
-    is_original = Q(replay_of__isnull=True, fanned_out_at__isnull=False)
+    is_original = Q(replay_of__isnull=True, fanned_out_at__isnull=False) & (only_unqueued or Q())
     rows = rows.alias(
         is_missed=Coalesce(
             Subquery(deliveries.values_list(_as_integer(has_failed))[:1]), _as_integer(is_original)

@@ -54,10 +54,9 @@ def build_query(
             query = replace(query, endpoint_condition=query.endpoint_condition & Q(public_id=public_id))
         elif (delivery_id := parse_delivery_id(public_id)) is not None:
             query = query.with_deliveries(frozenset([delivery_id]))
-        elif (attempt_id := parse_id("att", public_id)) is not None:
-            attempt = attempts.filter(pk=UUID(int=attempt_id))
-            ids = frozenset(filter(None, attempt.values_list("delivery_id", flat=True)))
-            query = query.with_deliveries(ids) if ids else _point_to_test(query, _find_test(attempt))
+        elif (found := _select_attempts(attempts, public_id)) is not None:
+            ids = frozenset(filter(None, found.values_list("delivery_id", flat=True)))
+            query = query.with_deliveries(ids) if ids else _point_to_test(query, _find_test(found))
         else:
             event_words.append(word)
     if words and not event_words:
@@ -66,6 +65,14 @@ def build_query(
     if len(event_words) == 1 and not events.ids and events.candidates is None:
         return _look_up_request_id(replace(query, events=events), endpoints, attempts, event_words[0])
     return replace(query, events=events, warnings=(*query.warnings, *events.warnings))
+
+
+def _select_attempts(attempts: QuerySet[Attempt], public_id: str) -> QuerySet[Attempt] | None:
+    """Return the attempts with this attempt ID or batch ID, or None if it is neither."""
+    for prefix, column in (("att", "pk"), ("bat", "batch_id")):
+        if (value := parse_id(prefix, public_id)) is not None:
+            return attempts.filter(**{column: UUID(int=value)})
+    return None
 
 
 def _look_up_request_id(

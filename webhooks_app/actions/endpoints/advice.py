@@ -14,6 +14,7 @@ from ...core.signing.keys import PLACEHOLDER_KEY, Secret, TextSecret
 from ...core.text.texts import translatable
 from ...core.validation import InvalidValue
 from ...destinations.encryption import decrypt_credential
+from ...destinations.kinds import get_broker
 from ...destinations.policy import get_endpoint_policy
 from ...event_types import event_types
 from ...event_types.connected import list_offered_types
@@ -42,6 +43,7 @@ def collect_warnings(alias: str, endpoint: Endpoint, key: Key | None) -> tuple[s
         *get_secret_warnings(key),
         *get_policy_warnings(endpoint),
         *get_chat_warnings(_read_url(endpoint), endpoint.format),
+        *get_authentication_warnings(endpoint),
     )
 
 
@@ -58,6 +60,8 @@ def collect_update_warnings(endpoint: Endpoint, changed: Collection[str]) -> lis
         warnings += get_policy_warnings(endpoint)
     if "url" in changed or "format" in changed:
         warnings += get_chat_warnings(_read_url(endpoint), endpoint.format)
+    if "url" in changed or "authentication" in changed:
+        warnings += get_authentication_warnings(endpoint)
     if "url" in changed and has_duplicate_url(endpoint, _read_url(endpoint)):
         warnings.append(SAME_URL_WARNING)
     return warnings
@@ -69,6 +73,13 @@ def _read_url(endpoint: Endpoint) -> str:
         with suppress(EncryptionError):
             return decrypt_credential(endpoint.public_id, "url", endpoint.sealed_url)
     return endpoint.url
+
+
+def get_authentication_warnings(endpoint: Endpoint) -> list[str]:
+    """Return a warning if an endpoint has OAuth credentials that its destination does not use."""
+    if (endpoint.authentication or {}).get("oauth") and get_broker(endpoint.url) is not None:
+        return [translatable("OAuth applies only to HTTP endpoints, so this endpoint does not use it.")]
+    return []
 
 
 def get_policy_warnings(endpoint: Endpoint) -> list[str]:

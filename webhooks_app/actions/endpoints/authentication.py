@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 from ... import conf
 from ...core.addresses.ssrf import CREDENTIALS_IN_URL
 from ...core.secrets.encryption import EncryptionError
+from ...core.secrets.service_accounts import parse_key_file
 from ...core.text.texts import translatable
 from ...core.text.untrusted import sanitize_name
 from ...core.validation import InvalidValue, check_choice
@@ -73,6 +74,32 @@ def clean_authentication(
         # The caller's external ID is passed on unchecked. `roles.attach_external_id()` checks it later.
         result |= {"role_arn": clean_role_arn(parts["role_arn"]), "external_id": parts.get("external_id")}
     return result or None
+
+
+def normalize_key_file(data: object, stored: StoredCredentials | None) -> object:
+    """Return the `authentication` field of a Pub/Sub endpoint in the form that other brokers accept.
+
+    The password becomes a key file on one line, and the username is always that file's email address. Raise
+    InvalidValue for a missing or wrong key file. `clean_authentication()` reports other malformed input.
+    """
+    data = {} if data is None else data
+    if not isinstance(data, Mapping):
+        return data
+    login = data.get("login")
+    if not isinstance(login, Mapping | None):
+        return data
+    path = f"{FIELD}/login/password"
+    stored_login = (stored or {}).get("login", {})
+    if login is None or not ("password" in login or stored_login):
+        raise InvalidValue(path, translatable("is required; paste the service account's JSON key file"))
+    if "password" not in login:
+        changes = {"username": stored_login.get("username")}
+    elif is_reference(login["password"]):
+        changes = {"username": None}
+    else:
+        account = parse_key_file(path, login["password"])
+        changes = {"username": account.email, "password": account.text}
+    return {**data, "login": {**login, **changes}}
 
 
 def redact_authentication(stored: StoredCredentials | None) -> dict[str, Any] | None:
@@ -250,11 +277,11 @@ def _serialize_certificates(certificates: Collection["Certificate"]) -> str:
 
 def _clean_oauth(public_id: str, data: object, existing: StoredCredentials) -> dict[str, Any]:
     path = f"{FIELD}/oauth"
-    optional = ("client_secret", "scope", "audience", "auth_method")
+    optional = ("client_secret", "scope", "audience", "resource", "auth_method")
     data = _clean_object(path, data, required=("token_url", "client_id"), optional=optional)
     url = _clean_text(f"{path}/token_url", data["token_url"], max_length=2_048)
     result = {"token_url": url, "client_id": _clean_text(f"{path}/client_id", data["client_id"])}
-    for name in ("scope", "audience"):
+    for name in ("scope", "audience", "resource"):
         if data.get(name) is not None:
             result[name] = _clean_text(f"{path}/{name}", data[name])
     if data.get("auth_method") is not None:

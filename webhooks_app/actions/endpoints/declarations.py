@@ -9,6 +9,7 @@ from functools import partial
 from typing import Any, Final
 
 from ... import conf
+from ...core.batches import clean_batch
 from ...core.events.envelope import format_timestamp
 from ...core.filters.conditions import clean_filter
 from ...core.matching.channels import clean_channels
@@ -16,10 +17,10 @@ from ...core.matching.debounce import clean_debounce
 from ...core.matching.subscriptions import FIFO
 from ...core.retries.policies import Policy
 from ...core.text import cells
-from ...destinations.kinds import HTTPS, get_destination_type
+from ...destinations.kinds import HTTPS, get_destination_type, uses_key_file
 from ...models import Endpoint
 from . import fields, formats
-from .authentication import clean_authentication
+from .authentication import clean_authentication, normalize_key_file
 from .fields import ErrorCollector
 from .headers import clean_headers, get_header_names
 from .owner import clean_dead_letter_to
@@ -130,6 +131,7 @@ FIELDS: Final[Mapping[str, Field]] = {
     ),
     "rate_limit": Field(parse=cells.parse_json, clean=fields.clean_rate_limit),
     "debounce": Field(parse=cells.parse_json, clean=clean_debounce),
+    "batch": Field(parse=cells.parse_json, clean=clean_batch),
     "expires_at": Field(
         parse=cells.parse_datetime,
         clean=fields.clean_expires_at,
@@ -197,6 +199,7 @@ def clean_fields(values: Values, endpoint: Endpoint, errors: ErrorCollector) -> 
 
     An invalid field adds an error and has the value None. The values must be consistent with `endpoint`.
     """
+    values = _apply_key_file(values, endpoint, errors)
     cleaned = {}
     for name, field in FIELDS.items():
         if name in values and field.clean:
@@ -219,6 +222,16 @@ def clean_fields(values: Values, endpoint: Endpoint, errors: ErrorCollector) -> 
                 "max_in_flight", "must be 1 when ordering is fifo; set it to 1 or choose another ordering"
             )
     return cleaned
+
+
+def _apply_key_file(values: Values, endpoint: Endpoint, errors: ErrorCollector) -> Values:
+    """Require a key file if the endpoint's URL needs one, and return the values with the file normalized."""
+    url = values.get("url", endpoint.url)
+    if not (values.keys() & {"url", "authentication"} and isinstance(url, str) and uses_key_file(url)):
+        return values
+    stored = endpoint.authentication
+    authentication = errors.check(normalize_key_file, values.get("authentication", stored), stored)
+    return {**values, "authentication": authentication} if "authentication" in values else values
 
 
 def build_audit_details(columns: Values) -> dict[str, Any]:

@@ -76,7 +76,7 @@ def enable(actor: Actor, endpoint: Endpoint) -> Endpoint:
     return current
 
 
-def _has_partner_changed(alias: str, endpoint: Endpoint) -> bool:
+def has_partner_changed(alias: str, endpoint: Endpoint) -> bool:
     """Return whether the tenant has left the partner that configured the endpoint."""
     partner_id = endpoint.chosen_by_partner
     return partner_id is not None and partner_id != load_partner_id(alias, endpoint.tenant_id or "")
@@ -84,7 +84,7 @@ def _has_partner_changed(alias: str, endpoint: Endpoint) -> bool:
 
 def _prepare_takeover(actor: Actor, endpoint: Endpoint) -> dict[str, Any]:
     """Return the column updates that transfer a former partner's endpoint to the actor, if any are needed."""
-    if not _has_partner_changed(conf.current().DATABASE, endpoint):
+    if not has_partner_changed(conf.current().DATABASE, endpoint):
         return {}
     require_event_access(actor, endpoint.events)
     # This query is slow, but holding the locks delays no deliveries, because the endpoint is disabled.
@@ -150,7 +150,7 @@ def disable_former_partner_endpoints(actor: Actor, tenant_ids: Collection[str]) 
     alias = conf.current().DATABASE
     rows = Endpoint.objects.filter(deleted_at__isnull=True, chosen_by_partner__isnull=False)
     candidates = rows.filter(tenant_id__in=tenant_ids).order_by("pk")
-    affected = [endpoint for endpoint in candidates if _has_partner_changed(alias, endpoint)]
+    affected = [endpoint for endpoint in candidates if has_partner_changed(alias, endpoint)]
     for endpoint in affected:
         with suppress(NotFound):  # The endpoint was deleted concurrently.
             disable(actor, endpoint, reason=PARTNER_CHANGED.value)

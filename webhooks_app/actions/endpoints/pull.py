@@ -24,7 +24,7 @@ TOKEN_BYTES: Final = 32
 # The `kind` of the actor that a token represents. It has no permissions.
 CONSUMER: Final = "pull_token"
 
-_REQUEST_OPTIONS: Final = ("url", "authentication", "receipts", "rate_limit")
+_REQUEST_OPTIONS: Final = ("url", "authentication", "receipts", "rate_limit", "batch")
 # The fields that a consumer's request needs. `from_db()` expects them in the model's order.
 _CONSUMER_FIELDS: Final = [
     field.attname

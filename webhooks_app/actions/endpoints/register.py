@@ -26,6 +26,7 @@ from ..access.visible import require_event_access
 from ..jobs.recover import count_from_earliest, replay_from_earliest
 from . import advice, chat, keys, pull
 from .authentication import check_login_supported, check_token_url
+from .batches import check_batch
 from .declarations import CREATION_FIELDS, clean_fields, derive_defaults, get_base_policy, trim_fields
 from .fields import ErrorCollector, clean_environment
 from .formats import apply_format_history, check_personal_fields
@@ -113,6 +114,8 @@ def register_endpoint(
         url = ""
     else:
         target = _check_destination(actor, values, columns, errors)
+    if target is not None:
+        errors.check(check_batch, columns, endpoint, url)
     errors.raise_if_any()
     require_event_access(actor, columns["events"])
     _set_columns(actor, endpoint, url, columns)

@@ -22,6 +22,7 @@ from ..access.visible import find_forbidden_pending_types, require_event_access
 from ..deliveries.cancel import select_pending
 from ..jobs.retry_now import make_retries_due
 from . import advice, authentication, chat
+from .batches import check_batch
 from .change import CLOSED_BREAKER, INITIAL_HEALTH, change_endpoint, change_state, start_generation
 from .debounce import apply_debounce_change
 from .declarations import FIELDS, build_audit_details, clean_fields, trim_fields
@@ -114,7 +115,7 @@ POLICY_FIELDS = frozenset({"policy", "policy_overrides"})
 # the URL.
 RECIPIENT_FIELDS = frozenset({"headers", "authentication"})
 # Changing these fields can allow waiting deliveries to be sent.
-ADMISSION_FIELDS = POLICY_FIELDS | {"max_in_flight", "rate_limit"}
+ADMISSION_FIELDS = POLICY_FIELDS | {"max_in_flight", "rate_limit", "batch"}
 
 
 class UrlChange(NamedTuple):
@@ -254,6 +255,8 @@ def _check_consistency(
     errors.check(check_personal_fields, columns, endpoint)
     if endpoint.pull:
         check_pull_options(columns, errors)
+    else:
+        errors.check(check_batch, columns, endpoint, url)
     if columns.get("receipts"):
         errors.check(partial(check_receipts, enabled=True), get_current_schemes(endpoint.secrets.all()))
         if any(is_placeholder(endpoint, key) for key in endpoint.secrets.filter(expires_at=None)):

@@ -8,15 +8,16 @@ Workers serve endpoints in the order in which they became due. The job therefore
 as the workers take them. It counts only its own deliveries, so that other traffic cannot stop it.
 """
 
+import json
 import logging
 import sys
 import time
 from collections import Counter
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime, timedelta
-from typing import Final
+from typing import Any, Final
 
 from django.db import DatabaseError, InterfaceError, transaction
 from django.db.models import Max, QuerySet
@@ -162,26 +163,49 @@ def _requeue_if_failed(actor: Actor, job: Job) -> bool:
     return True
 
 
+# Selects broadcasts by the parameters of their jobs.
+BroadcastTest = Callable[[Mapping[str, Any]], bool]
+
+
 def discard_broadcasts(channel: str) -> None:
     """Cancel the broadcasts to a channel that still store their payload, and remove the payload."""
-    _store_waiting_jobs(channel)
-    stored = Job.objects.filter(kind=Job.Kind.BROADCAST, payload__isnull=False)
-    job_ids = [job.pk for job in stored.defer("payload") if channel in split_channels(job.params["channels"])]
-    now = transactions.db_now(conf.current().DATABASE)
-    stored.filter(pk__in=job_ids).update(
+    cancel_broadcasts(lambda params: channel in split_channels(params["channels"]))
+
+
+def cancel_broadcasts(is_selected: BroadcastTest) -> None:
+    """Cancel the selected broadcasts that can still run or be resumed, and remove their payload."""
+    alias = conf.current().DATABASE
+    # Fan-out could otherwise start the jobs that are still in an outbox.
+    for entry in _find_waiting_entries(is_selected):
+        with transaction.atomic(using=alias):
+            store_job_of_entry(entry)
+    now = transactions.db_now(alias)
+    _select_unfinished().filter(public_id__in=_find_stored_ids(is_selected)).update(
         state=Job.State.CANCELLED, payload=None, cancel_requested_at=now, finished_at=now, claimed_until=None
     )
 
 
-def _store_waiting_jobs(channel: str) -> None:
-    """Store the jobs that are still in an outbox, which fan-out could otherwise start after the erasure."""
+def find_unfinished_broadcasts(is_selected: BroadcastTest) -> list[str]:
+    """Return the job IDs of the broadcasts that `cancel_broadcasts()` would cancel."""
+    waiting_ids = {entry.event_id for entry in _find_waiting_entries(is_selected)}
+    return sorted(waiting_ids.union(_find_stored_ids(is_selected)))
+
+
+def _select_unfinished() -> QuerySet[Job]:
+    return Job.objects.filter(kind=Job.Kind.BROADCAST, payload__isnull=False)
+
+
+def _find_stored_ids(is_selected: BroadcastTest) -> list[str]:
+    return [job.public_id for job in _select_unfinished().defer("payload") if is_selected(job.params)]
+
+
+def _find_waiting_entries(is_selected: BroadcastTest) -> list[OutboxEntry]:
     settings = conf.current()
+    entries: list[OutboxEntry] = []
     for outbox_alias in set(settings.OUTBOX_DATABASES) - {settings.DATABASE}:
-        with suppress(OutboxUnreachable):  # The erasure's job reports this.
-            for entry in run_on_outbox(outbox_alias, lambda tx: list(select_job_entries(tx.alias))):
-                if channel in split_channels(entry.channels):
-                    with transaction.atomic(using=settings.DATABASE):
-                        store_job_of_entry(entry)
+        with suppress(OutboxUnreachable):  # The caller's job reports this.
+            entries += run_on_outbox(outbox_alias, lambda tx: list(select_job_entries(tx.alias)))
+    return [entry for entry in entries if is_selected(json.loads(str(entry.attributes))["params"])]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -27,6 +27,7 @@ from ..access.actor import (
     CHANGE_JOB,
     WEBHOOKS_REPLAY,
     Actor,
+    operator,
     require,
     require_django_permissions,
     require_operator,
@@ -47,16 +48,16 @@ def cancel_job(actor: Actor, job: Job) -> Job:
         Conflict: The job has already succeeded or failed (`job_ended`).
         NotFound: The job does not exist or is outside the actor's scope.
         PermissionDenied: The actor lacks `webhooks:replay`, or is restricted to one environment while the job
-            covers both. To cancel an erasure, the actor must be an operator, and a staff user also needs the
-            Django permission `change_job`.
+            covers both. To cancel an erasure or a withdrawal, the actor must be an operator, and a staff user
+            also needs the Django permission `change_job`.
     """
     require(actor, WEBHOOKS_REPLAY)
     alias = conf.current().DATABASE
     current = get_job(actor, job.public_id)
-    is_erasure = current.kind == Job.Kind.ERASE
-    if is_erasure or (current.environment is None and actor.environment is not None):
+    is_protected = current.kind in (Job.Kind.ERASE, Job.Kind.WITHDRAW)
+    if is_protected or (current.environment is None and actor.environment is not None):
         require_operator(actor)
-    if is_erasure:
+    if is_protected:
         require_django_permissions(actor, {CHANGE_JOB})
     with transaction.atomic(using=alias):
         now = transactions.db_now(alias)
@@ -117,6 +118,11 @@ def get_job_endpoint(alias: str, job: Job) -> Endpoint | None:
     """Return the job's endpoint, or None if it has none or the endpoint is deleted."""
     rows = Endpoint.objects.using(alias).filter(deleted_at__isnull=True)
     return rows.filter(pk=job.endpoint_id or 0).first()
+
+
+def get_job_operator(job: Job) -> Actor:
+    """Return the actor of a job that only an operator can start, for the audit entries of its batches."""
+    return operator(job.actor_kind, job.actor_id, request_id=job.request_id)
 
 
 def create_job(

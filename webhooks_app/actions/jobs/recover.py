@@ -6,8 +6,7 @@ enabled, and queues only the events that the endpoint missed while it was disabl
 In this module, `error_field` is the request field for which an error is reported if too many events match.
 """
 
-from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager
+from collections.abc import Iterable
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Any
@@ -163,24 +162,6 @@ def count_recoverable(
     return _prepare_selection(actor, endpoint, since=since, until=until, error_field="since").total
 
 
-@contextmanager
-def open_recovery_counter(
-    actor: Actor, endpoint: Endpoint
-) -> Iterator[Callable[[datetime, datetime | None], int]]:
-    """Yield a function that counts like `count_recoverable()`, given `since` and `until`.
-
-    All counts share one permission check and one call to `limit_query_time()`.
-    """
-    require(actor, WEBHOOKS_REPLAY)
-    current, eligible = _load_enabled_endpoint(actor, endpoint)
-
-    def count(since: datetime, until: datetime | None) -> int:
-        return _count_missed(eligible, current, TimeRange.clamp_to_retention(eligible, since, until), "since")
-
-    with limit_query_time(actor, "since"):
-        yield count
-
-
 def count_recoverable_since(
     actor: Actor, endpoint: Endpoint, start_times: Iterable[datetime]
 ) -> dict[datetime, int]:
@@ -240,7 +221,8 @@ def _prepare_selection(
     error_field: str,
     total: int | None = None,
 ) -> _Selection:
-    current, eligible = _load_enabled_endpoint(actor, endpoint)
+    current = get_endpoint(actor, endpoint.public_id)
+    eligible = _get_recoverable_events(actor, current)
     # `until` does not default to now, because an emitter's clock may be ahead. The job's `last` parameter
     # excludes events that are recorded later.
     time_range = TimeRange.clamp_to_retention(eligible, since, until)
@@ -248,11 +230,6 @@ def _prepare_selection(
         with limit_query_time(actor, error_field):
             total = _count_missed(eligible, current, time_range, error_field)
     return _Selection(current, time_range, total)
-
-
-def _load_enabled_endpoint(actor: Actor, endpoint: Endpoint) -> tuple[Endpoint, EligibleEvents]:
-    current = get_endpoint(actor, endpoint.public_id)
-    return current, _get_recoverable_events(actor, current)
 
 
 def _get_recoverable_events(actor: Actor, endpoint: Endpoint) -> EligibleEvents:
@@ -305,6 +282,22 @@ def _start_recovery(actor: Actor, selection: _Selection, **extra_params: str) ->
     )
 
 
+def find_missed_batch(
+    eligible: EligibleEvents, endpoint: Endpoint, missed: QuerySet[Event], *, after: int, last: int
+) -> JobBatch:
+    """Return the next batch of a result of `filter_missed()`, among the events with `after < pk <= last`."""
+    rows = annotate_delivery_pk(missed, endpoint).only(*EVENT_COLUMNS).order_by("pk")
+
+    def read(low: int, high: int, limit: int) -> list[Event]:
+        return list(rows.filter(pk__gt=low, pk__lte=high)[:limit])
+
+    found = scan_key_ranges(read, lambda event: event.pk, after=after, last=last, limit=BATCH_SIZE)
+    eligible.prefetch(event.pk for event in found.rows)
+    matching = [event for event in found.rows if not eligible.is_filtered_out(event.pk)]
+    accepted = [event for event in matching if eligible.accepts(event)]
+    return JobBatch(accepted, found.cursor, found.cursor >= last, len(matching) - len(accepted))
+
+
 class RecoverSteps:
     """Runs a recovery job, scanning events by primary key, which is their recording order."""
 
@@ -329,26 +322,14 @@ class RecoverSteps:
         rows = eligible.select_unexpired().filter(
             has_payload(), _build_disabled_filter(endpoint, disabled_at) if disabled_at else Q()
         )
-        states = CATCH_UP_STATES if disabled_at else RECOVERABLE_STATES
-
-        def read(low: int, high: int, limit: int) -> list[Event]:
-            found = filter_missed(
-                rows,
-                endpoint,
-                time_range,
-                states=states,
-                between=(low, high),
-                due_after=eligible.now + MIN_RETRY_DELAY,
-            )
-            return list(annotate_delivery_pk(found, endpoint).only(*EVENT_COLUMNS).order_by("pk")[:limit])
-
-        found = scan_key_ranges(
-            read, lambda event: event.pk, after=job.cursor, last=last_event_pk, limit=BATCH_SIZE
+        missed = filter_missed(
+            rows,
+            endpoint,
+            time_range,
+            states=CATCH_UP_STATES if disabled_at else RECOVERABLE_STATES,
+            due_after=eligible.now + MIN_RETRY_DELAY,
         )
-        eligible.prefetch(event.pk for event in found.rows)
-        matching = [event for event in found.rows if not eligible.is_filtered_out(event.pk)]
-        accepted = [event for event in matching if eligible.accepts(event)]
-        return JobBatch(accepted, found.cursor, found.cursor >= last_event_pk, len(matching) - len(accepted))
+        return find_missed_batch(eligible, endpoint, missed, after=job.cursor, last=last_event_pk)
 
     def process_batch(self, tx: Tx, job: Job, batch: JobBatch, now: datetime) -> BatchResult:
         """Queue a batch. If the endpoint is disabled, stop the job. If it is deleted, skip the batch."""

@@ -118,5 +118,10 @@ def _erase_attempt_data(tx: Tx, delivery_ids: Sequence[int]) -> None:
     """Clear responses, which can echo the payload, and digests, which can confirm a guess of it."""
     selected = InArray(F("delivery_id"), delivery_ids)
     attempts = Attempt.objects.using(tx.alias).filter(selected)
+    # The signature of a batch covers all of its events, and is stored with each of them.
+    if batch_ids := set(attempts.filter(batch_size__gt=1).values_list("batch_id", flat=True)):
+        Attempt.objects.using(tx.alias).filter(batch_id__in=batch_ids).exclude(signature="").update(
+            signature=""
+        )
     attempts.update(reply_body=b"", reply_headers=[], body_sha256=None, signature="")
     Evidence.objects.using(tx.alias).filter(selected, salt__isnull=False).update(salt=None)

@@ -47,6 +47,9 @@ class OAuth(StrictSerializer):
     audience = Text(
         max_length=MAX_TEXT_LENGTH, help_text="The `audience` to request, if the server needs one."
     )
+    resource = Text(
+        max_length=MAX_TEXT_LENGTH, help_text="The `resource` (RFC 8707) to request, if the server needs one."
+    )
     auth_method = Choice(
         choices=AUTH_METHODS,
         help_text="Whether the client secret is sent in the Authorization header or in the form body. By "
@@ -112,6 +115,7 @@ class OAuthShown(serializers.Serializer):
     client_id = serializers.CharField()
     scope = serializers.CharField(required=False)
     audience = serializers.CharField(required=False)
+    resource = serializers.CharField(required=False)
     auth_method = serializers.CharField(required=False)
 
 

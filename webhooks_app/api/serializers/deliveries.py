@@ -141,7 +141,9 @@ class Reply(serializers.Serializer):
 class Sent(serializers.Serializer):
     """A record of the request that was sent."""
 
-    body_sha256 = serializers.CharField(allow_null=True, help_text="The SHA-256 of the body, in hex.")
+    body_sha256 = serializers.CharField(
+        allow_null=True, help_text="The SHA-256 of the body, in hex. In a batch, it covers only this event."
+    )
     signature = serializers.CharField(
         allow_null=True,
         help_text="The value of `webhook-signature`. Other signature headers follow on separate lines. A "
@@ -166,6 +168,12 @@ class Attempt(serializers.Serializer):
     event_id = serializers.CharField()
     event_type = serializers.CharField()
     number = serializers.IntegerField(help_text="The attempt's number within its delivery.")
+    batch_id = serializers.CharField(
+        source="batch_public_id",
+        allow_null=True,
+        help_text="Sent as the header `webhook-id` if the body was an array of events. Otherwise null.",
+    )
+    batch_size = serializers.IntegerField(allow_null=True, help_text="The number of events in that array.")
     trigger = serializers.ChoiceField(choices=AttemptRow.Trigger.values)
     status = serializers.ChoiceField(choices=AttemptRow.Status.values)
     error = TextOrNull(help_text="Why the attempt failed. Null if it succeeded.")

@@ -142,7 +142,7 @@ class Event(serializers.Serializer):
     recorded_at = Timestamp()
     expires_at = Timestamp(allow_null=True)
     deliver_at = Timestamp(allow_null=True, help_text="Null unless the event was delayed.")
-    cancelled_at = Timestamp(allow_null=True, help_text="Null unless the delayed event was canceled.")
+    cancelled_at = Timestamp(allow_null=True, help_text="Null unless the event was canceled or withdrawn.")
 
     def get_channels(self, event: EventRow) -> list[str]:
         """Return the channels as a list."""

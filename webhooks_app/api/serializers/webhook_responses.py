@@ -50,6 +50,13 @@ class DebounceShown(serializers.Serializer):
     max_seconds = serializers.IntegerField()
 
 
+class BatchShown(serializers.Serializer):
+    """How many events a request can contain, and how long they wait for each other."""
+
+    max_events = serializers.IntegerField()
+    max_seconds = serializers.IntegerField()
+
+
 class Webhook(serializers.Serializer):
     """A URL that events are sent to."""
 
@@ -80,6 +87,7 @@ class Webhook(serializers.Serializer):
     ordering = serializers.ChoiceField(choices=Endpoint.Ordering.values)
     rate_limit = RateLimitShown(allow_null=True)
     debounce = DebounceShown(allow_null=True)
+    batch = BatchShown(allow_null=True)
     signing = serializers.SerializerMethodField(help_text="The signature schemes, the newest first.")
     format = ConfiguredChoice(get_formats)
     api_version = serializers.CharField(allow_null=True, help_text="The pinned API version, or null.")

@@ -14,6 +14,7 @@ from ...actions.endpoints.fields import (
     METHODS,
 )
 from ...actions.endpoints.formats import MAX_ACKNOWLEDGED, MAX_FIELDS, MAX_PATH_LENGTH, PAYLOAD_MODES
+from ...core import batches
 from ...core.formats.cloudevents import SOURCE
 from ...core.http.headers import MAX_HEADERS, MAX_NAME_LENGTH, MAX_VALUE_LENGTH, NAME, VALUE
 from ...core.matching.debounce import MAX_SECONDS as MAX_DEBOUNCE_SECONDS
@@ -102,6 +103,20 @@ class Debounce(StrictSerializer):
     )
 
 
+class Batch(StrictSerializer):
+    """Send several events per request, as a JSON array."""
+
+    required_fields = ("max_events",)
+    max_events = Integer(
+        min_value=1, max_value=batches.MAX_EVENTS, help_text="The maximum number of events in a request."
+    )
+    max_seconds = Integer(
+        min_value=0,
+        max_value=batches.MAX_SECONDS,
+        help_text=f"How long an event waits for its batch to fill. Default: {batches.DEFAULT_SECONDS}.",
+    )
+
+
 class WebhookInput(StrictSerializer):
     """The fields shared by create and update requests."""
 
@@ -175,6 +190,11 @@ class WebhookInput(StrictSerializer):
     debounce = Debounce(
         allow_null=True,
         help_text="Send only the newest event of each type and subject. Null sends every event.",
+    )
+    batch = Batch(
+        allow_null=True,
+        help_text="Make the body of every request an array of events. A change also applies to pending "
+        "deliveries. Null sends one event per request.",
     )
     format = ConfiguredChoice(
         get_formats,

@@ -67,6 +67,8 @@ class BaseView(APIView):
     def dispatch(self, request: HttpRequest, *args: Any, **kwargs: Any) -> HttpResponseBase:
         """Handle the request in English. API messages are for developers and must not vary by locale."""
         request.request_id = new_id("req")  # type: ignore[attr-defined]
+        # The project's own texts, such as the descriptions of event types, use the reader's language.
+        self.language = translation.get_language()
         with translation.override("en"):
             response: HttpResponseBase = super().dispatch(request, *args, **kwargs)
         return response

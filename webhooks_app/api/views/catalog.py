@@ -17,6 +17,7 @@ from ... import __version__
 from ...core.events.type_names import from_url_name
 from ...core.schemas.refs import Schema, unique_name
 from ...event_types import EventType, event_types, get_event_type
+from ...event_types.translation import translate_event_types
 from ...pages.event_catalog import describe_event_type, group_event_types
 from ...pages.event_schemas import HEADERS, OPERATIONAL_TYPES, envelope_example, envelope_schemas
 from ..exceptions import ApiError
@@ -29,7 +30,9 @@ class AsyncApi(PublicView):
 
     def get(self, request: Request) -> HttpResponse:
         """Return the document for the registered event types."""
-        return self.respond(_render_asyncapi(event_types()), "application/json")
+        return self.respond(
+            _render_asyncapi(translate_event_types(event_types(), self.language)), "application/json"
+        )
 
 
 class EventDataSchema(PublicView):
@@ -59,7 +62,7 @@ class EventCatalog(PublicView):
             raise ApiError("not_found")
         scripts = (static("webhooks_app/copy.js"), static("webhooks_app/search.js"))
         page = _render_page(
-            (selected,) if selected else event_types(),
+            translate_event_types([selected] if selected else event_types(), self.language),
             static("webhooks_app/docs.css"),
             scripts,
             is_single=bool(name),
@@ -75,7 +78,7 @@ def _render_schema(event_type: EventType, version: int) -> bytes:
     return rendered
 
 
-@lru_cache(maxsize=2)
+@lru_cache(maxsize=8)
 def _render_asyncapi(types: EventTypes) -> bytes:
     components: dict[str, Any] = {}
     messages, used_keys = {}, {event_type.name for event_type in (*types, *OPERATIONAL_TYPES)}

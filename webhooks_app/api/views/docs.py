@@ -16,6 +16,7 @@ from django.utils.encoding import escape_uri_path
 from rest_framework.request import Request
 
 from ...event_types import EventType, event_types
+from ...event_types.translation import translate_event_types
 from ...pages.event_schemas import build_webhooks_section
 from ..reference import add_reference_content
 from ..renderers import ApiRenderer, digest, is_unchanged
@@ -59,7 +60,9 @@ class OpenApi(PublicView):
     def get(self, request: Request) -> HttpResponse:
         """Return the document with the API's mount path as its server URL."""
         return self.respond(
-            _render_mounted_openapi(event_types(), _get_mount_path(request, _OPENAPI_PATH)),
+            _render_mounted_openapi(
+                translate_event_types(event_types(), self.language), _get_mount_path(request, _OPENAPI_PATH)
+            ),
             "application/json",
         )
 
@@ -92,7 +95,7 @@ def _render_mounted_openapi(types: EventTypes, mount_path: str) -> bytes:
     )
 
 
-@lru_cache(maxsize=2)
+@lru_cache(maxsize=8)
 def _render_openapi(types: EventTypes, *, has_mount_path: bool) -> bytes:
     rendered: bytes = ApiRenderer().render(_document(types, has_mount_path=has_mount_path))
     return rendered

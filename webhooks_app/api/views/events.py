@@ -22,6 +22,7 @@ from ...core.json.numbers import loads_exact
 from ...db.keyset import limit_scan
 from ...db.outbox import skip_if_unavailable
 from ...event_types import event_types
+from ...event_types.translation import translate_event_types
 from ...exceptions import NotFound
 from ...models import Event, OutboxEntry
 from ...pipeline.emitting.broadcasts import BROADCAST_TYPE
@@ -227,7 +228,7 @@ class EventTypeViewSet(ApiViewSet):
     @Operation("listEventTypes", response=serializers.EventTypes)
     def list(self, request: Request) -> Response:
         """List event types."""
-        return self.respond({"data": event_types()})
+        return self.respond({"data": translate_event_types(event_types(), self.language)})
 
 
 def plan_event_scan(actor: Actor, filters: dict[str, Any]) -> tuple[QuerySet[Event], tuple[str, ...]]:

@@ -2,17 +2,15 @@
 
 from urllib.parse import urlsplit
 
-from django.urls import NoReverseMatch
 from drf_spectacular.utils import extend_schema
 from rest_framework.request import Request
 from rest_framework.response import Response
 
 from ... import conf
 from ...actions.access.actor import VIEW_PERMISSIONS
-from ...actions.access.portal_links import create_link, revoke_link
-from ...actions.access.portal_pages import build_link_query
-from ...actions.endpoints.fields import ErrorCollector
-from ...routing import reverse_url
+from ...actions.access.portal_links import revoke_link
+from ...actions.access.portal_pages import create_link_to_page
+from ...routing import PORTAL, is_included
 from ..exceptions import ApiError
 from ..schema import Operation
 from ..serializers import portal as serializers
@@ -39,23 +37,16 @@ class PortalLinkViewSet(ApiViewSet):
         The link can be opened once. Until the link expires, it gives access to the webhooks of the tenant or
         partner. Embed it in your page with `<webhook-portal src="…">`.
         """
-        try:
-            path = reverse_url("webhooks_portal:enter", ["TOKEN"], request=request)
-        except NoReverseMatch:
+        if not is_included(PORTAL):
             raise ApiError(
                 "misconfigured",
                 "The portal is not included in this site's URLconf.",
                 fix='Add path("webhooks/portal/", include("webhooks_app.portal.urls")).',
-            ) from None
-        options = dict(self.validated_data())
-        errors = ErrorCollector()
-        query = errors.check(build_link_query, options.pop("page", None), request)
-        errors.raise_if_any()
-        link = create_link(self.actor, **options)
+            )
+        link, path = create_link_to_page(self.actor, request, **self.validated_data())
         site_url = conf.current().SITE_URL or request.build_absolute_uri("/")
         site = urlsplit(site_url)
-        url = f"{site.scheme}://{site.netloc}{path.replace('TOKEN', link.token)}{query}"
-        return self.respond(link.row, link=url)
+        return self.respond(link.row, link=f"{site.scheme}://{site.netloc}{path}")
 
     @Operation(
         "deletePortalLink",

@@ -22,14 +22,20 @@ from .base import ApiViewSet
 class PullTokenAuthentication(KeyAuthentication):
     """Authenticate the token of the endpoint in the URL, which becomes `endpoint`."""
 
+    endpoint_id: str
     endpoint: Endpoint
+
+    def authenticate(self, request: Request) -> UserAndActor | None:
+        """Take the endpoint's ID from the view, because the project's prefix can also have an `id`."""
+        self.endpoint_id = request.parser_context["kwargs"]["id"]
+        return super().authenticate(request)
 
     def identify(self, request: HttpRequest) -> UserAndActor | None:
         """Look the token up by its hash."""
         token = get_bearer_token(request) or ""
-        if not token.startswith(TOKEN_PREFIX) or request.resolver_match is None:
+        if not token.startswith(TOKEN_PREFIX):
             return None
-        endpoint = find_token_endpoint(request.resolver_match.kwargs["id"], token)
+        endpoint = find_token_endpoint(self.endpoint_id, token)
         if endpoint is None:
             raise ApiError(
                 "unauthenticated",

@@ -15,6 +15,11 @@ NO_LOGIN: Final = "no_login"
 LOGIN_TOO_LONG: Final = "login_too_long"
 WAIT_DENIED: Final = "wait_denied"
 CLOCK_SKEW: Final = "clock_skew"
+KEY_FILE_INVALID: Final = "key_file_invalid"
+KEY_REJECTED: Final = "key_rejected"
+PUBLISH_DENIED: Final = "publish_denied"
+API_DISABLED: Final = "api_disabled"
+SCHEMA_MISMATCH: Final = "schema_mismatch"
 
 # The message and the fix for each pair of error code and detail. The endpoint owner must fix these errors.
 BROKER_ERRORS: Final[Mapping[tuple[str, str], tuple[Text, Text]]] = {
@@ -39,6 +44,26 @@ BROKER_ERRORS: Final[Mapping[tuple[str, str], tuple[Text, Text]]] = {
         translatable(
             "Grant the user the +wait permission, or remove the replicas option from the endpoint's URL."
         ),
+    ),
+    ("unauthorized", KEY_FILE_INVALID): (
+        translatable("The endpoint's password is not the key file of a service account."),
+        translatable("Use the whole JSON key file as the password."),
+    ),
+    ("unauthorized", KEY_REJECTED): (
+        translatable("Google rejected the service account's key, or our clock is wrong."),
+        translatable("Check that the account and its key exist and are enabled, or enter a new key file."),
+    ),
+    ("unauthorized", PUBLISH_DENIED): (
+        translatable("The service account is not allowed to publish to the topic."),
+        translatable("Grant it the Pub/Sub Publisher role on the topic, and check the project in the URL."),
+    ),
+    ("unauthorized", API_DISABLED): (
+        translatable("The Pub/Sub API is not enabled in the Google Cloud project."),
+        translatable("Enable the API in the project that the service account belongs to."),
+    ),
+    ("refused", SCHEMA_MISMATCH): (
+        translatable("The event does not match the topic's schema."),
+        translatable("Change or remove the topic's schema, and then resend the event."),
     ),
     **dict.fromkeys(
         (("unavailable", "UNSUPPORTED_FOR_MESSAGE_FORMAT"), ("unavailable", "UNSUPPORTED_COMPRESSION_TYPE")),

@@ -5,11 +5,14 @@ import re
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from functools import cached_property
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from ..events.relay import DATA_ENCODING, NO_DATA, OCTET_STREAM, restore_bytes
 from ..events.versions import PinnedVersions
 from ..extensions import NO_ENDPOINT, EndpointInfo
+
+if TYPE_CHECKING:
+    from django.utils.functional import Promise
 
 JSON: Final = "application/json"
 _JSON_STRING: Final = rb'"(?:[^"\\]|\\.)*"'
@@ -182,7 +185,7 @@ class BodyFormat:
 
     Attributes:
         name: The value of an endpoint's `format` field.
-        label: The name to show in forms.
+        label: The name to show in forms, which can be a lazy translation.
         uses_endpoint: Whether `render()` reads `options.endpoint`. If not, endpoints share a rendered body.
         marks_replays: Whether the rendered content includes the original event's ID when the event is a
             replay with a new ID. If not, the ID is sent in the `webhook-replay-of` header.
@@ -190,7 +193,7 @@ class BodyFormat:
     """
 
     name: str = ""
-    label: str = ""
+    label: "str | Promise" = ""
     uses_endpoint: bool = True
     marks_replays: bool = False
     has_secret_url: bool = False

@@ -10,7 +10,7 @@ event supersedes only those about its own row.
 import hashlib
 import json
 import re
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import Any, Final
@@ -84,6 +84,16 @@ def get_row_key(database: str, table: str, pk: object) -> str:
 def get_scope_key(scope: str, scope_id: str | None) -> str:
     """Return the value that replaces the row key in the events that a tenant or partner creates."""
     return _hash([scope, scope_id])
+
+
+def infer_row_key(stored_key: str | None, event_type: str, model_event_types: Collection[str]) -> str | None:
+    """Return the row key to compare. Releases before 0.5.0 stored none.
+
+    Such an event counts as one from `emit()`, unless a connected model has its type. Its row is then unknown.
+    """
+    if stored_key is None and event_type not in model_event_types:
+        return ""
+    return stored_key
 
 
 def _hash(parts: Sequence[str | None]) -> str:

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from enum import Enum, auto
 from html import escape
-from typing import Final, Protocol
+from typing import Final, NamedTuple, Protocol
 
 from ..errors.causes import Cause, FixedBy
 from ..states import EXPIRED, WINDOW_EXCEEDED
@@ -24,7 +24,7 @@ ALERT_DELAY: Final = timedelta(minutes=15)
 ALERT_REPEAT_INTERVAL: Final = timedelta(days=1)
 # The minimum time between two alerts about one problem of the installation that keeps spreading.
 MIN_UPDATE_INTERVAL: Final = timedelta(minutes=5)
-# The maximum number of causes per message. The remaining causes are reported in the next message.
+# The maximum number of causes that a message describes. It summarizes the other causes of receivers.
 MAX_CAUSES_PER_MESSAGE: Final = 10
 MAX_SUBJECT_LENGTH: Final = 150
 # The maximum number of endpoints that a message lists. The paragraphs share this number equally, so two
@@ -187,6 +187,33 @@ def describe_recovery(owner_name: str, since: str, count_phrase: str) -> AlertSe
     if count_phrase:
         details = f"The endpoints missed {count_phrase}. Start a recovery to send the missed events."
     return AlertSection(f"{owner_name}: endpoints have been working again since {since}.", details)
+
+
+class ReceiverTotals(NamedTuple):
+    """The number of endpoints that can cause alerts, and how many of them have a problem."""
+
+    endpoints: int
+    failing: int
+    failing_owners: int
+    disabled: int
+
+
+def describe_totals(
+    totals: ReceiverTotals, *, failed_deliveries: int, omitted_problems: int, omitted_endings: int
+) -> AlertSection:
+    """Describe all receivers together, and count the alerts for which the message has no room."""
+    facts = [f"{totals.failing:,} of {totals.endpoints:,} endpoints are failing."]
+    if totals.disabled:
+        facts.append(f"Disabled automatically: {totals.disabled:,}.")
+    if failed_deliveries:
+        facts.append(f"Deliveries that have failed permanently: {failed_deliveries:,}.")
+    details = []
+    if omitted_problems:
+        details.append(f"New problems that this message does not describe: {omitted_problems:,}.")
+    if omitted_endings:
+        details.append(f"Ended problems that this message does not describe: {omitted_endings:,}.")
+    details.append("The admin's overview leads to all endpoints that need attention.")
+    return AlertSection(" ".join(facts), " ".join(details))
 
 
 def _describe_fix(cause: Cause) -> str:

@@ -24,6 +24,11 @@ Deadlines:
   Retry-After prevents another attempt. At the other three deadlines, the delivery becomes ``expired``.
 - ``check_deadlines`` returns the final state of a delivery that was held past its deadline.
 
+Batches:
+
+- If a failed request also contained other events, it may not be this event's fault. A failure that would
+  finish the delivery instead makes it due again shortly, in a smaller batch, and does not advance ``step``.
+
 Instructions in the receiver's ``webhook-delivery`` response header, which is called the control header:
 
 - ``abort-message`` applies to one delivery and does not affect the endpoint's health.
@@ -84,7 +89,10 @@ AttemptStatus = Literal["succeeded", "awaiting_receipt", "failed", "dead"]
 HOLD_STATUSES = frozenset({TOO_MANY_REQUESTS, 503})
 # These statuses reject the syntax, size, media type or content of a single message.
 MESSAGE_ERROR_STATUSES = frozenset({400, 413, 415, 422})
-# The shortest hold. This is also the length of the hold after a 429 response without Retry-After.
+# Some rate limiters, such as nginx's, respond with 503. Unlike a receiver that is down, they keep accepting
+# some requests, so a 503 response within this time of a success is treated like a 429.
+RATE_LIMITER_SUCCESS_PERIOD = timedelta(seconds=5)
+# The shortest hold. This is also the length of the hold after a rate limiter's response without Retry-After.
 MIN_HOLD_SECONDS = 1.0
 # The last attempt is due this long before the deadline. If the policy's `window` or `time_to_live` is under
 # ten minutes, the margin is a tenth of that period instead.
@@ -126,6 +134,8 @@ class DeliveryContext:
         receipt_seconds: The seconds that the receiver has to confirm a success with a signed receipt. None if
             no receipt is required.
         is_unrenderable: True if the event could not be rendered, although another event of the endpoint can.
+        last_success_at: When the endpoint last accepted an event, if it ever has.
+        is_shared: True if the request also contained other events.
     """
 
     trigger: Trigger
@@ -139,6 +149,8 @@ class DeliveryContext:
     accepts_other_events: bool = False
     receipt_seconds: float | None = None
     is_unrenderable: bool = False
+    last_success_at: datetime | None = None
+    is_shared: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -157,6 +169,7 @@ class Outcome:
             post), ``consumer`` (requested by the receiver), or None.
         health: Whether the attempt counts as a success or a failure for the endpoint's health, or ``none`` if
             the attempt does not count.
+        must_split: The delivery would have finished if it had been sent alone, so its batch must be halved.
     """
 
     state: str
@@ -168,6 +181,7 @@ class Outcome:
     hold_until: datetime | None = None
     disable: str | None = None
     health: Health = "none"
+    must_split: bool = False
 
 
 def decide(
@@ -184,11 +198,16 @@ def decide(
     )
     error = "receipt_missing" if outcome.attempt_status == "awaiting_receipt" else result.error
     outcome = replace(outcome, error="aborted_by_consumer" if control == ABORT else error)
+    if outcome.attempt_status == "dead" and delivery.is_shared and not delivery.is_unrenderable:
+        outcome = replace(_retry_in_smaller_batch(policy, delivery, now, retry_after), error=error)
     if delivery.trigger == "test":
         return outcome
+    should_hold = is_rate_limited(result, delivery.last_success_at, now) or (
+        retry_after is not None and result.http_status in HOLD_STATUSES
+    )
     return replace(
         outcome,
-        hold_until=_get_hold_end(policy, result, outcome.due_at, now=now, retry_after=retry_after),
+        hold_until=_get_hold_end(policy, outcome.due_at, now, retry_after) if should_hold else None,
         disable=_get_disable_reason(policy, result, control),
         health=_classify_health(delivery, result, control),
     )
@@ -200,6 +219,12 @@ def get_success_outcome(step: int, deferrals: int) -> Outcome:
     return Outcome(
         state=DELIVERED, attempt_status="succeeded", step=step, deferrals=deferrals, health="success"
     )
+
+
+def is_rate_limited(result: AttemptResult, last_success_at: datetime | None, now: datetime) -> bool:
+    """Return whether a response means that the receiver works, but gets too many requests."""
+    is_working = last_success_at is not None and now - last_success_at < RATE_LIMITER_SUCCESS_PERIOD
+    return result.http_status == TOO_MANY_REQUESTS or (is_working and result.http_status in HOLD_STATUSES)
 
 
 def is_render_error(result: AttemptResult) -> bool:
@@ -283,6 +308,16 @@ def _decide_delivery(
         wait=get_retry_delay(policy, delivery.step, jitter),
         retry_after=retry_after,
     )
+
+
+def _retry_in_smaller_batch(
+    policy: Policy, delivery: DeliveryContext, now: datetime, retry_after: float | None
+) -> Outcome:
+    deadline = min(
+        _get_expiry(policy, delivery), _get_period_end(delivery, policy.window, held=delivery.held)
+    )
+    due_at = min(now + timedelta(seconds=retry_after or MIN_WAIT_SECONDS), deadline)
+    return replace(_keep_schedule(delivery, PENDING, "failed"), due_at=due_at, must_split=True)
 
 
 def _await_receipt(
@@ -380,22 +415,13 @@ def _get_retry_after(policy: Policy, result: AttemptResult, now: datetime) -> fl
 
 
 def _get_hold_end(
-    policy: Policy,
-    result: AttemptResult,
-    due_at: datetime | None,
-    *,
-    now: datetime,
-    retry_after: float | None,
-) -> datetime | None:
-    """Return when requests to the endpoint can resume, or None if the response causes no hold.
+    policy: Policy, due_at: datetime | None, now: datetime, retry_after: float | None
+) -> datetime:
+    """Return when requests to the endpoint can resume.
 
     A hold lasts at most as long as the policy's longest retry delay, so that one response cannot block the
     endpoint indefinitely.
     """
-    if result.http_status not in HOLD_STATUSES or (
-        retry_after is None and result.http_status != TOO_MANY_REQUESTS
-    ):
-        return None
     seconds = min(retry_after or 0.0, policy.longest_wait)
     if due_at is not None:
         # The hold must not delay this delivery's own last attempt.

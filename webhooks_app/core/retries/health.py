@@ -36,7 +36,8 @@ class FailureStreak:
 
     ``failing_from`` is the start of the period that counts toward automatic disabling. It is normally the
     time of the first failure. If the ``AutoDisable`` rule sets ``start_within``, a long gap between two
-    failures can restart the period.
+    failures can restart the period. An outage of the sender's network is removed from this period and from
+    ``consecutive``, which can therefore be 0 although ``first_failure_at`` is set.
     """
 
     consecutive: int = 0
@@ -59,7 +60,7 @@ class FailureStreak:
 
     def _get_next_failing_from(self, at: datetime, rule: AutoDisable | None) -> datetime:
         start = self.failing_from or self.first_failure_at
-        if start is None:
+        if start is None or not self.consecutive:
             return at
         last_failure_at = self.last_failure_at or start
         if (

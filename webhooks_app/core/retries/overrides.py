@@ -98,8 +98,7 @@ def parse_bounds(values: Mapping[str, object]) -> Bounds:
 
 # The lowest and the highest HTTP status that a policy can list.
 STATUSES = (300, 599)
-SIGNING = ("v1", "v1a", "sha256", "svix", "django-webhook")
-FORMATS = ("envelope", "cloudevents", "cloudevents-binary", "raw", "django-webhook")
+MAX_SCHEMES = 20
 MAX_IN_FLIGHT = 1000
 MIN_PERIOD_SECONDS = 0.1
 MAX_WARNINGS = 5
@@ -156,9 +155,16 @@ def _check_statuses(path: str, value: object, bounds: Bounds) -> frozenset[int]:
     )
 
 
+def _check_name(path: str, value: object, bounds: Bounds) -> str:
+    """Validate the name of a format or scheme. A system check finds out whether a class has that name."""
+    if not isinstance(value, str) or not value:
+        raise InvalidValue(path, 'must be a name, such as "envelope" for a format or "v1" for a scheme')
+    return value
+
+
 def _check_signing(path: str, value: object, bounds: Bounds) -> tuple[str, ...]:
-    items = check_list(path, value, len(SIGNING))
-    schemes = tuple(check_choice(f"{path}/{index}", scheme, SIGNING) for index, scheme in enumerate(items))
+    items = check_list(path, value, MAX_SCHEMES)
+    schemes = tuple(_check_name(f"{path}/{index}", scheme, bounds) for index, scheme in enumerate(items))
     if not schemes or len(set(schemes)) != len(schemes):
         raise InvalidValue(path, "must name at least one scheme, without duplicates")
     return schemes
@@ -199,7 +205,7 @@ OVERRIDES: dict[str, Check] = {
 # The validators of the defaults for new endpoints. Only a custom policy can set these fields.
 DEFAULTS: dict[str, Check] = {
     "default_signing": _check_signing,
-    "default_format": _one_of(*FORMATS),
+    "default_format": _check_name,
     "default_ordering": _one_of(*ORDERINGS),
     "default_max_in_flight": _between(1, MAX_IN_FLIGHT, check_integer),
 }

@@ -157,7 +157,12 @@ def compute_jitter(policy: Policy, *, delivery: str, step: int, chance: float) -
         return chance
     if policy.jitter_kind == "none":
         return 0.5
-    digest = hashlib.sha256(f"{delivery}:{step}".encode("utf-8", "surrogatepass")).digest()
+    return hash_fraction(f"{delivery}:{step}")
+
+
+def hash_fraction(text: str) -> float:
+    """Return a uniformly distributed number in [0, 1) that depends only on the text."""
+    digest = hashlib.sha256(text.encode("utf-8", "surrogatepass")).digest()
     return (int.from_bytes(digest[:8], "big") >> 11) / 2**53
 
 

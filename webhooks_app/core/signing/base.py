@@ -3,10 +3,13 @@
 import re
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from ..extensions import NO_ENDPOINT, EndpointInfo
 from .keys import SECRET, Key
+
+if TYPE_CHECKING:
+    from django.utils.functional import Promise
 
 Headers = tuple[tuple[str, str], ...]
 
@@ -83,14 +86,14 @@ class SignatureScheme:
 
     Attributes:
         name: The value to list in an endpoint's `signing` field.
-        label: The name to show in forms.
+        label: The name to show in forms, which can be a lazy translation.
         key_type: `secret`, `ed25519` or `es256`.
         accepts_text_secret: Whether the secret can be any text, instead of `whsec_` and base64.
         requires_key: If false, an imported endpoint may have no secret, and `sign()` then gets no keys.
     """
 
     name: str = ""
-    label: str = ""
+    label: "str | Promise" = ""
     key_type: str = SECRET
     accepts_text_secret: bool = True
     requires_key: bool = True

@@ -6,8 +6,7 @@ from django.core.management.base import CommandError, CommandParser
 
 from ...actions.access.actor import operator
 from ...actions.retention.erase import count_erasable, erase
-from ...exceptions import InvalidRequest
-from ..base import DatabaseCommand, run_job
+from ..base import DatabaseCommand, name_options, run_job
 
 ACTOR = operator("command", "webhooks_erase")
 OPTION_BY_FILTER = {
@@ -38,13 +37,10 @@ class Command(DatabaseCommand):
         filters = {field: options[option] for field, option in OPTION_BY_FILTER.items()}
         if all(value is None for value in filters.values()):
             raise CommandError("Specify at least one of --tenant, --identity, --subject and --channel.")
-        try:
+        with name_options(**OPTION_BY_FILTER):
             if not yes:
                 count = count_erasable(ACTOR, **filters)
                 self.stdout.write(f"{count} events have payloads; run again with --yes to erase the payloads")
                 return
             job = erase(ACTOR, **filters)
-        except InvalidRequest as error:
-            messages = (f"--{OPTION_BY_FILTER.get(path, path)} {message}" for path, message in error.errors)
-            raise CommandError("; ".join(messages)) from error
         self.stdout.write(f"{run_job(job).done} payloads removed")

@@ -1,5 +1,6 @@
 """`webhooks_receiver`: a local receiver that verifies and prints webhooks during development."""
 
+import json
 from collections.abc import Callable, Mapping
 from functools import partial
 from http import HTTPStatus
@@ -11,7 +12,9 @@ from django.core.management.base import CommandError, CommandParser
 from django.db import connections
 
 from ... import conf
+from ...core.batches import list_received_events
 from ...core.http.headers import ENDPOINT_ID
+from ...core.ids import parse_id
 from ...core.proofs import verification
 from ...core.secrets.encryption import EncryptionError
 from ...core.secrets.references import is_stored_reference
@@ -48,6 +51,7 @@ class Command(DatabaseCommand):
         if not 200 <= status <= 599:
             raise CommandError("--status must be an HTTP status from 200 to 599.")
         self.secret, self.status = secret, status
+        self.accepted_keys: set[str] = set()
         try:
             if secret:
                 verification.check_keys(secret, verification.STANDARD)
@@ -84,10 +88,23 @@ class Command(DatabaseCommand):
         except (verification.VerificationError, SecretError, EncryptionError) as error:
             self._print(f"{method} {path} 401 Rejected: {error}")
             return HTTPStatus.UNAUTHORIZED
-        self._print(
-            f"{method} {path} {self.status} Signature verified: {received.id}", body.decode(errors="replace")
-        )
+        is_batch = parse_id("bat", received.id) is not None
+        lines = self._describe_batch(body) if is_batch else [body.decode(errors="replace")]
+        self._print(f"{method} {path} {self.status} Signature verified: {received.id}", *lines)
         return self.status
+
+    def _describe_batch(self, body: bytes) -> list[str]:
+        """Return a line for each event. An event that has been accepted is printed only once."""
+        events = list_received_events(json.loads(body)) or []
+        lines = [
+            f"Duplicate: {event['id']}"
+            if key in self.accepted_keys
+            else json.dumps(event, ensure_ascii=False)
+            for key, event in events
+        ]
+        if self.status < HTTPStatus.MULTIPLE_CHOICES:
+            self.accepted_keys.update(key for key, _ in events)
+        return lines
 
     def _print(self, *lines: str) -> None:
         self.stdout.write("\n".join(map(escape_unprintable, lines)))

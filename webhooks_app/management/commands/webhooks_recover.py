@@ -1,6 +1,7 @@
-"""`webhooks_recover`: queue the events that an endpoint has missed."""
+"""`webhooks_recover`: queue the events that one endpoint or all endpoints have missed."""
 
 from datetime import datetime
+from functools import partial
 from typing import Any
 
 from django.core.management.base import CommandError, CommandParser
@@ -8,21 +9,29 @@ from django.core.management.base import CommandError, CommandParser
 from ...actions.access.actor import operator
 from ...actions.access.visible import get_endpoint
 from ...actions.jobs.recover import recover, replay_from_earliest
+from ...actions.jobs.recover_all import preview_recovery, read_recovery, start_recovery
 from ...core.text.trimming import trim
 from ...models import Job
-from ..base import TIME_OPTION_HELP, DatabaseCommand, parse_time_option, run_job
+from ..base import TIME_OPTION_HELP, DatabaseCommand, name_options, parse_time_option, run_job
 
 ACTOR = operator("command", "webhooks_recover")
 
 
 class Command(DatabaseCommand):
-    """Prints the number of queued deliveries to stdout, or the job ID with --background."""
+    """Prints the number of queued deliveries to stdout, or the job ID with --background.
+
+    With --all, it prints its counts first, and acts only with --yes.
+    """
 
     help = "Queue an endpoint's failed deliveries and the matching events that were never sent to it."
 
     def add_arguments(self, parser: CommandParser) -> None:
         """Add the webhook ID and the time range options."""
-        parser.add_argument("webhook", type=trim, help="The endpoint ID (whk_…).")
+        target_options = parser.add_mutually_exclusive_group(required=True)
+        target_options.add_argument("webhook", nargs="?", type=trim, help="The endpoint ID (whk_…).")
+        target_options.add_argument(
+            "--all", action="store_true", help="Recover all endpoints instead of one."
+        )
         start_options = parser.add_mutually_exclusive_group(required=True)
         start_options.add_argument("--since", help=f"The start of the time range: {TIME_OPTION_HELP}.")
         start_options.add_argument(
@@ -34,10 +43,25 @@ class Command(DatabaseCommand):
         parser.add_argument(
             "--background", action="store_true", help="Print the job ID and let the workers run the job."
         )
+        parser.add_argument(
+            "--enable",
+            action="store_true",
+            help="With --all, also enable the endpoints that were disabled as failing in the time range.",
+        )
+        parser.add_argument(
+            "--yes", action="store_true", help="With --all, queue the events. The default is a dry run."
+        )
 
     def handle(self, *args: Any, background: bool, **options: Any) -> None:
         """Create the job, and run it unless --background is set."""
         since, until = (parse_time_option(name, options[name]) for name in ("since", "until"))
+        if options["all"]:
+            if since is None or until is not None:
+                raise CommandError("--all requires --since, and does not take --until or --earliest.")
+            self._recover_all(since, enable=options["enable"], yes=options["yes"], background=background)
+            return
+        if options["enable"] or options["yes"]:
+            raise CommandError("--enable and --yes require --all.")
         job = self._create_job(options["webhook"], since, until)
         self.stdout.write(job.public_id if background else str(run_job(job).done))
 
@@ -48,3 +72,23 @@ class Command(DatabaseCommand):
         if until is not None:
             raise CommandError("--until requires --since.")
         return replay_from_earliest(ACTOR, endpoint)
+
+    def _recover_all(self, since: datetime, *, enable: bool, yes: bool, background: bool) -> None:
+        with name_options():
+            counts = preview_recovery(ACTOR, since=since, enable=enable)
+        # With --background, the job ID is the only output on stdout.
+        write = partial(self.stderr.write, style_func=str) if yes and background else self.stdout.write
+        write(f"Deliveries to queue since {since.isoformat()}: {counts.deliveries}")
+        write(f"Endpoints with events to recover: {counts.endpoints}")
+        write(f"Endpoints to enable: {counts.enabled}")
+        write(f"Endpoints that were disabled as failing and stay disabled: {counts.still_disabled}")
+        if not yes:
+            write("Run again with --yes to queue the events.")
+            return
+        job = start_recovery(ACTOR, since=since, enable=enable, total=counts.deliveries)
+        if background:
+            self.stdout.write(job.public_id)
+            return
+        result = read_recovery(run_job(job, progress=self.stderr))
+        write(f"Deliveries queued: {result.deliveries}")
+        write(f"Endpoints enabled: {result.enabled}")

@@ -14,6 +14,7 @@ from ...models import Endpoint
 from ...notifications.thread import list_notification_services, send_notifications
 from ...pipeline.fan_out.entries import has_pending_entries
 from ...worker import pruning, standalone
+from ...worker.loop import DEFAULT_POLL_SECONDS
 from ...worker.process import dedicate_connection
 from ..base import DatabaseCommand
 
@@ -38,7 +39,8 @@ class Command(DatabaseCommand):
         parser.add_argument(
             "--interval",
             type=float,
-            help=f"Seconds between polls. Default: POLL_INTERVAL_SECONDS or {DEFAULT_INTERVAL_SECONDS}.",
+            help=f"Seconds between polls. Default: POLL_INTERVAL_SECONDS or {DEFAULT_INTERVAL_SECONDS}, "
+            f"or {DEFAULT_POLL_SECONDS} while notifications arrive.",
         )
         parser.add_argument("--once", action="store_true", help="Do the work that is due, then exit.")
         parser.add_argument(
@@ -57,7 +59,10 @@ class Command(DatabaseCommand):
     ) -> None:
         """Run until a signal arrives, then wait for in-flight requests to be recorded."""
         if interval is None:
-            interval = current().POLL_INTERVAL_SECONDS or DEFAULT_INTERVAL_SECONDS
+            interval = current().POLL_INTERVAL_SECONDS
+        listening_interval = DEFAULT_POLL_SECONDS if interval is None else None
+        if interval is None:
+            interval = DEFAULT_INTERVAL_SECONDS
         if not 0.01 <= interval <= 60:
             raise CommandError("--interval must be between 0.01 and 60 seconds")
         if max_seconds is not None and not once:
@@ -73,7 +78,9 @@ class Command(DatabaseCommand):
             return
         self.stderr.write("Delivering webhooks; stop with Ctrl-C or SIGTERM.")
         notifications = list_notification_services(is_enabled=True)
-        if not standalone.run(stop, interval=interval, extra_services=notifications):
+        if not standalone.run(
+            stop, interval=interval, listening_interval=listening_interval, extra_services=notifications
+        ):
             raise CommandError(UNFINISHED_MESSAGE)
 
     def _check_schema(self, *, once: bool) -> None:

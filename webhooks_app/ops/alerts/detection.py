@@ -6,7 +6,7 @@ text is built from the current rows just before the alert is sent.
 """
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Any, Final
@@ -16,14 +16,16 @@ from django.utils.timezone import localtime
 
 from ...core.errors.causes import Cause, explain_failure
 from ...core.monitoring import alerts
-from ...core.monitoring.alerts import ALERT_DELAY, AffectedObject, AlertAction, AlertSection
+from ...core.monitoring.alerts import ALERT_DELAY, AffectedObject, AlertAction, AlertSection, ReceiverTotals
+from ...core.monitoring.network import NO_RESPONSE_ERRORS, OUTAGE_CAUSE
 from ...core.states import AttemptResult
 from ...core.text.readable import make_readable
 from ...core.text.untrusted import sanitize_name
 from ...models import Alert, Delivery, Endpoint
 from ...models.endpoint import FAILING, IGNORED
+from ...pipeline.record.outages import load_period
 from ...tenancy import load_tenant_names
-from ..health import EndpointStatus, get_endpoint_status
+from ..health import EndpointStatus, format_possessive, get_endpoint_status
 from ..holds import DISABLED
 from ..overview import DAY, REPORTABLE_DISABLED, build_failing_filter, is_auto_disabled
 from ..problems import describe_resolved, find_problems
@@ -51,11 +53,12 @@ DetectedAlerts = dict[tuple[str | None, str | None, str], Alert]
 
 
 def detect_alerts(
-    alias: str, now: datetime, failed_after: datetime, failed_until: datetime
+    alias: str, now: datetime, failed_after: datetime, failed_until: datetime, *, is_excused: bool = False
 ) -> DetectedAlerts:
     """Return unsaved alerts for the problems that exist at `now` and for recently failed deliveries.
 
-    Only the deliveries that failed between `failed_after` and `failed_until` are counted.
+    Only the deliveries that failed between `failed_after` and `failed_until` are counted. With `is_excused`,
+    failing endpoints are left out, because the sender's network is down.
     """
     detected: DetectedAlerts = {}
 
@@ -65,7 +68,8 @@ def detect_alerts(
         alert.since = min(alert.since, since)
         return alert
 
-    groups = _get_failing_endpoints(alias, now).values_list("tenant_id", "partner_id", "state__last_error")
+    failing = Endpoint.objects.none() if is_excused else _get_failing_endpoints(alias, now)
+    groups = failing.values_list("tenant_id", "partner_id", "state__last_error")
     for tenant_id, partner_id, error, since in groups.annotate(Min("state__first_failure_at")):
         get_or_add_alert(tenant_id, partner_id, alerts.get_failure_kind(error), since).failing_at = now
     for tenant_id, partner_id, error, state, since, count in _count_failed_deliveries(
@@ -89,6 +93,7 @@ def _get_monitored_endpoints(alias: str) -> QuerySet[Endpoint]:
 def _get_failing_endpoints(alias: str, now: datetime) -> QuerySet[Endpoint]:
     return _get_monitored_endpoints(alias).filter(
         build_failing_filter(alias),
+        ~Q(state__failing_from__gt=now - ALERT_DELAY),  # This leaves out an outage of the sender's network.
         state__consecutive_failures__gte=MIN_CONSECUTIVE_FAILURES,
         state__first_failure_at__lte=now - ALERT_DELAY,
         state__last_failure_at__gt=now - MAX_FAILURE_AGE,
@@ -136,6 +141,18 @@ def describe_alert(alias: str, alert: Alert, action: AlertAction, now: datetime)
     if action is AlertAction.REPORT_RECOVERY:
         builder.add_disabled_endpoints()
     return builder.sections
+
+
+def count_receiver_problems(alias: str) -> ReceiverTotals:
+    """Count the failing and the automatically disabled endpoints, as the admin's overview does."""
+    endpoints = _get_monitored_endpoints(alias)
+    failing = endpoints.filter(build_failing_filter(alias))
+    return ReceiverTotals(
+        endpoints=endpoints.count(),
+        failing=failing.count(),
+        failing_owners=failing.order_by().values("tenant_id", "partner_id").distinct().count(),
+        disabled=endpoints.filter(REPORTABLE_DISABLED).count(),
+    )
 
 
 class _SectionBuilder:
@@ -224,6 +241,8 @@ class _SectionBuilder:
             explanation = _explain_failure_kind(
                 self.alias, alert.cause, self.owner_name, (still_affected or endpoints)[0]
             )
+            if _is_caused_by_outage(self.alias, alert.cause, last_failed_at.values()):
+                explanation = OUTAGE_CAUSE
             section = alerts.describe_failed_deliveries(
                 self.heading,
                 explanation,
@@ -240,6 +259,13 @@ class _SectionBuilder:
     def _add_section(self, section: AlertSection, endpoints: Sequence[Endpoint]) -> None:
         self.sections.append(replace(section, affected=[_describe_endpoint(each) for each in endpoints]))
         self.unlisted_endpoints = self.unlisted_endpoints.exclude(pk__in=[each.pk for each in endpoints])
+
+
+def _is_caused_by_outage(alias: str, kind: str, failure_times: Iterable[datetime]) -> bool:
+    if not alerts.get_error_codes(kind) & NO_RESPONSE_ERRORS:
+        return False
+    outage = load_period(alias)
+    return outage is not None and all(map(outage.includes, failure_times))
 
 
 def _has_worked_since(endpoint: Endpoint, failed_at: datetime) -> bool:
@@ -269,10 +295,11 @@ def _explain_failure_kind(alias: str, kind: str, owner_name: str, endpoint: Endp
     result = (
         latest_failure if latest_failure.error in alerts.get_error_codes(kind) else AttemptResult(error=kind)
     )
+    # The message is the alert's subject, so it must identify even an owner without a name.
+    owner_kind = "Customer" if endpoint.tenant_id else "Partner"
+    possessive = format_possessive(owner_name, unnamed=f"{owner_kind} {owner_name}'s")
     # Omit the host name. A spam filter could reject the whole email because of one listed domain.
-    explanation = explain_failure(
-        result, possessive=f"{owner_name}'s" if owner_name else "The receiver's", url=endpoint.url
-    )
+    explanation = explain_failure(result, possessive=possessive, url=endpoint.url)
     return explanation or Cause(kind, "", "")
 
 

@@ -24,10 +24,17 @@ from ...core.monitoring import alerts
 from ...core.monitoring.alerts import MAX_CAUSES_PER_MESSAGE, AlertAction, AlertSection
 from ...db import transactions
 from ...models import Alert, PipelineLock
+from ...pipeline.record.outages import are_failures_excused, has_proxy_failed_since, load_period
 from ..overview import DAY
-from ..problems import STALL_CAUSES
+from ..problems import DELIVERIES_CAUSE, STALL_CAUSES
 from .channels import get_channels
-from .detection import COMMIT_GRACE_PERIOD, DetectedAlerts, describe_alert, detect_alerts
+from .detection import (
+    COMMIT_GRACE_PERIOD,
+    DetectedAlerts,
+    count_receiver_problems,
+    describe_alert,
+    detect_alerts,
+)
 from .emails import retry_deferred_emails
 
 logger = logging.getLogger("webhooks_app.alerts")
@@ -35,8 +42,8 @@ logger = logging.getLogger("webhooks_app.alerts")
 # A claim must last longer than the channels' timeouts. If sending fails, the alert is retried after this
 # time.
 CLAIM_DURATION: Final = timedelta(minutes=5)
-# The minimum time between messages about receivers. A local network outage would otherwise cause new alerts
-# every minute. Alerts about the installation neither wait for this pause nor start it.
+# The minimum time between messages about receivers. A hosting provider's outage would otherwise cause new
+# alerts every minute. Alerts about the installation neither wait for this pause nor start it.
 MIN_MESSAGE_INTERVAL: Final = timedelta(minutes=15)
 
 
@@ -50,13 +57,24 @@ def send_alerts() -> None:
         retry_deferred_emails(to_owners=False)
     for channel, send in get_channels().items():
         now = transactions.db_now(alias)
-        # Alerts that do not fit in this message are sent after their claims expire.
-        claimed = order_alerts(_claim_due_alerts(alias, channel, now))[:MAX_CAUSES_PER_MESSAGE]
-        due = list(_describe_alerts(alias, claimed, now))
-        if sections := [section for _, _, paragraphs in due for section in paragraphs]:
+        claimed = order_alerts(_claim_due_alerts(alias, channel, now))
+        due = list(_describe_alerts(alias, claimed[:MAX_CAUSES_PER_MESSAGE], now))
+        sections = [section for _, _, paragraphs in due for section in paragraphs]
+        # Alerts about the installation that do not fit in this message are sent after their claims expire.
+        omitted = [
+            (alert, action)
+            for alert, action in claimed[MAX_CAUSES_PER_MESSAGE:]
+            if not _is_about_installation(alert)
+        ]
+        if totals := _summarize(alias, due, omitted):
+            sections.append(totals)
+            due += [(alert, action, [totals]) for alert, action in omitted]
+        if sections:
+            is_summary = totals is not None and omitted and not _is_about_installation(claimed[0][0])
+            subject = alerts.format_subject(sections[-1:] if is_summary else sections)
             links = {each.url for section in sections for each in section.affected}
             try:
-                send(alerts.format_subject(sections), alerts.format_body(sections), links)
+                send(subject, alerts.format_body(sections), links)
             except Exception as error:  # Log only the type. An email backend's error can contain a password.
                 logger.warning(
                     "Could not send an alert by %s (%s). It will be retried.", channel, type(error).__name__
@@ -71,6 +89,30 @@ def send_alerts() -> None:
 
 def _is_about_installation(alert: Alert) -> bool:
     return alert.cause.startswith("check_")
+
+
+def _summarize(
+    alias: str,
+    described: Sequence[tuple[Alert, AlertAction, list[AlertSection]]],
+    omitted: Sequence[tuple[Alert, AlertAction]],
+) -> AlertSection | None:
+    """Return the totals for a message about receivers, if one message cannot describe all that fail."""
+    reported = [
+        alert for alert, _, paragraphs in described if paragraphs and not _is_about_installation(alert)
+    ]
+    reported += [alert for alert, _ in omitted]
+    if not reported:
+        return None
+    totals = count_receiver_problems(alias)
+    if not omitted and totals.failing_owners <= MAX_CAUSES_PER_MESSAGE:
+        return None
+    actions = Counter(action for _, action in omitted)
+    return alerts.describe_totals(
+        totals,
+        failed_deliveries=sum(alert.lost for alert in reported),
+        omitted_problems=actions[AlertAction.REPORT_FAILURE],
+        omitted_endings=actions[AlertAction.REPORT_RECOVERY],
+    )
 
 
 def _describe_alerts(
@@ -107,13 +149,18 @@ def _claim_due_alerts(alias: str, channel: str, now: datetime) -> list[tuple[Ale
     if next_checkpoint <= checkpoint:
         return []
     failed_after = max(datetime.fromtimestamp(checkpoint, UTC), now - DAY)
-    detected = detect_alerts(alias, now, failed_after, datetime.fromtimestamp(next_checkpoint, UTC))
+    failed_until = datetime.fromtimestamp(next_checkpoint, UTC)
+    is_excused = are_failures_excused(alias)
+    detected = detect_alerts(alias, now, failed_after, failed_until, is_excused=is_excused)
     with transaction.atomic(using=alias):
         # Only the worker that advances the checkpoint stores its results, so each failure is counted once.
         has_advanced = locks.filter(name=lock_name, value=checkpoint).update(value=next_checkpoint)
         due = _store_alerts(alias, channel, detected, now) if has_advanced else []
-        if locks.filter(name=f"{lock_name}:rest", value__gt=now.timestamp()).exists():
+        if is_excused or locks.filter(name=f"{lock_name}:rest", value__gt=now.timestamp()).exists():
             due = [(alert, action) for alert, action in due if _is_about_installation(alert)]
+        # Without the proxy, one endpoint after another stalls. The alert about the network covers them all.
+        if is_excused and (outage := load_period(alias)) and has_proxy_failed_since(alias, outage.since):
+            due = [(alert, action) for alert, action in due if alert.cause != DELIVERIES_CAUSE]
         for alert, _ in due:
             alert.claimed_until = now + CLAIM_DURATION
             alert.save(using=alias)

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from django.db import DatabaseError
 
 from ...conf import load
-from . import database, deliveries, environment, flow, notifications, pruning, versions
+from . import database, deliveries, environment, flow, network, notifications, pruning, versions, wake_ups
 from .finding import Check, Finding, Level, failed
 
 __all__ = ["Finding", "Level", "run_check", "run_diagnostics"]
@@ -13,11 +13,14 @@ __all__ = ["Finding", "Level", "run_check", "run_diagnostics"]
 # Root causes come first, because an early failure often explains later ones.
 CHECKS: tuple[tuple[str, Check], ...] = (
     ("databases", database.check_databases),
+    ("databases", database.check_writes),
     ("broker", environment.check_broker),
+    (wake_ups.SUBJECT, wake_ups.check_wake_ups),
     ("master keys", environment.check_master_keys),
     ("clock", database.check_clock),
     ("transport", environment.check_transport),
     ("DNS", environment.check_dns),
+    (network.SUBJECT, network.check_network),
     ("SSRF protection", environment.check_ssrf_protection),
     ("headers", environment.check_headers),
     ("payload versions", versions.check_pinned_versions),

@@ -11,6 +11,7 @@ from django.utils import timezone
 
 from ...conf import current
 from ...db import transactions
+from ...db.rejected_writes import READ_ONLY, find_rejection, is_read_only
 from .finding import Finding, failed, ok, warning
 from .mysql import inspect_mysql
 
@@ -22,16 +23,14 @@ CLOCK_SKEW_WARNING_THRESHOLD = timedelta(seconds=2)
 # before the clocks are that far apart.
 CLOCK_SKEW_FAILURE_THRESHOLD = timedelta(seconds=60)
 
-
-def get_aliases() -> list[str]:
-    """Return the aliases of the delivery and outbox databases, without duplicates."""
-    settings = current()
-    return list(dict.fromkeys((settings.DATABASE, *settings.OUTBOX_DATABASES)))
+REJECTED_WRITES_FIX = (
+    "Free up disk space, and make the database writable. The workers then continue without a restart."
+)
 
 
 def check_databases() -> Iterator[Finding]:
     """Connect to each database and check its version, options and migrations."""
-    for alias in get_aliases():
+    for alias in current().database_aliases:
         subject = f"database {alias}"
         connection = connections[alias]
         try:
@@ -47,6 +46,13 @@ def check_databases() -> Iterator[Finding]:
         yield _check_migrations(subject, connection)
 
 
+def check_writes() -> Iterator[Finding]:
+    """Fail if the delivery database is not read-only, but has rejected a worker's write."""
+    alias = current().DATABASE
+    if (name := find_rejection(alias)) not in (None, READ_ONLY):
+        yield failed(f"database {alias}", f"rejects writes ({name})", REJECTED_WRITES_FIX)
+
+
 def _report_unsupported(subject: str, connection: Any) -> Iterator[Finding]:
     yield failed(
         subject,
@@ -60,6 +66,9 @@ def _inspect_postgresql(subject: str, connection: Any) -> Iterator[Finding]:
         cursor.execute("SELECT current_setting('transaction_isolation'), pg_is_in_recovery()")
         isolation, is_replica = cursor.fetchone()
     yield from check_postgresql(subject, divmod(connection.pg_version, 10_000), isolation, replica=is_replica)
+    if not is_replica and is_read_only(connection.alias):
+        fix = f"{REJECTED_WRITES_FIX} Check default_transaction_read_only for the database and the role."
+        yield failed(subject, "rejects writes, because it is read-only", fix)
 
 
 def check_postgresql(

@@ -2,6 +2,7 @@
 
 from collections import Counter
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from datetime import datetime
 from typing import Final
 
@@ -9,10 +10,12 @@ from django.utils.timezone import localtime
 
 from ...conf import current
 from ...db import transactions
+from ...db.rejected_writes import find_rejection
 from ...models import Endpoint
 from ..undelivered.backlog import find_oldest_due
 from ..undelivered.rate_limits import find_limiting_rate
 from ..undelivered.stalls import MAX_STALLS, Stall, find_stalls
+from .database import REJECTED_WRITES_FIX
 from .finding import AffectedEndpoint, Finding, Level, ok, warning
 from .flow import DELAY_WARNING_THRESHOLD, format_worker_hint
 
@@ -42,6 +45,9 @@ def check_stalls() -> Iterator[Finding]:
 
 def describe_stalls(stalls: Sequence[Stall], now: datetime) -> Finding:
     """Return the finding for some stalls, which must be ordered longest first."""
+    if rejection := find_rejection(current().DATABASE):
+        error = f"the database rejects writes ({rejection})"
+        stalls = [replace(stall, error=stall.error or error) for stall in stalls]
     first = stalls[0]
     more = "at least " if len(stalls) >= MAX_STALLS else ""
     names = first.endpoint.public_id + (f" and {more}{len(stalls) - 1:,} more" if stalls[1:] else "")
@@ -49,6 +55,8 @@ def describe_stalls(stalls: Sequence[Stall], now: datetime) -> Finding:
     minutes = (now - first.since).total_seconds() // 60
     message = f"no progress for {minutes:.0f} min at {names}, because {'; '.join(causes)}"
     fixes = ["Search the workers' log for the error. The receivers do not need to change anything."]
+    if rejection:
+        fixes.insert(0, REJECTED_WRITES_FIX)
     if not all(stall.error for stall in stalls):
         fixes.append(
             f"Restart a worker that is stuck, or start one. {format_worker_hint(current().QUEUE_NAME)}"

@@ -72,8 +72,10 @@ def check_master_keys() -> Iterator[Finding]:
             f"including one for {undecryptable[0][0]}"
         )
         fix = (
-            "Add the key that encrypted them to the end of MASTER_KEYS. If they were created in development "
-            "without a master key, run webhooks_reseal once with DEBUG = True."
+            "If this database is a copy of production, never give it production's key: run "
+            "webhooks_isolate_copy. Otherwise, restore the missing key to the end of MASTER_KEYS. For a lost "
+            "key, follow the manual's page on incidents. If the values were created in development without a "
+            "master key, run webhooks_reseal once with DEBUG = True."
         )
         cases = [f"{public_id} {name}" for public_id, name in undecryptable]
         yield failed("master keys", message, fix, cases=cases)
@@ -156,10 +158,13 @@ def check_transport() -> Iterator[Finding]:
         yield ok("transport", "requests")
     if options.proxy is None:
         return
-    is_unresponsive = get_proxy(options.proxy).check_unresponsive()
-    if is_unresponsive:
+    proxy = get_proxy(options.proxy)
+    if proxy.check_unresponsive():
         fix = "Start the proxy, or correct PROXY_URL. Events are delayed but not lost."
         yield failed("proxy", "the proxy at PROXY_URL is not responding", fix)
+    elif proxy.check_login_rejected():
+        fix = "Correct the username and password in PROXY_URL. Events are delayed but not lost."
+        yield failed("proxy", "the proxy at PROXY_URL rejects the login", fix)
     else:
         yield ok("proxy", "reachable")
 

@@ -16,6 +16,7 @@ from ...core.monitoring.progress import STALL_PERIOD, get_stall_start
 from ...core.text.untrusted import escape_unprintable
 from ...db import transactions
 from ...db.locks import INBOUND_PROGRESS, SWEEP_LOCK, read_lock_value
+from ...db.rejected_writes import find_rejection
 from ...models import (
     Endpoint,
     EndpointState,
@@ -30,7 +31,7 @@ from ...pipeline import publisher
 from ...pipeline.fan_out.entries import get_oldest_pending_time
 from ..holds import DISABLED
 from ..rejections import REJECTION_FIX, find_rejections
-from .database import get_aliases
+from .database import REJECTED_WRITES_FIX
 from .finding import Finding, Level, failed, ok, warning
 
 DELAY_WARNING_THRESHOLD = timedelta(seconds=30)
@@ -46,7 +47,9 @@ SWEEP_SUBJECT = "periodic sweep"
 
 
 def format_worker_hint(queue: str) -> str:
-    """Return instructions for starting a worker on the queue."""
+    """Return instructions for starting a worker on the queue, unless no worker could make progress."""
+    if name := find_rejection(current().DATABASE):
+        return f"The database rejects writes ({name}). {REJECTED_WRITES_FIX}"
     if current().QUEUE != "celery" or publisher.is_eager():
         return "Run 'manage.py webhooks_run'."
     return (
@@ -80,16 +83,18 @@ def _check_event_age(subject: str, alias: str, oldest: datetime | None) -> Findi
         return ok(subject, "no events are waiting")
     age = transactions.db_now(alias) - oldest
     message = f"the oldest waiting event was recorded {age.total_seconds():.0f} s ago"
+    if age <= DELAY_WARNING_THRESHOLD:
+        return ok(subject, message)
     fix = f"{_format_delivery_worker_hint()} If workers are already running, search their log for errors."
     if age > DELAY_FAILURE_THRESHOLD:
         # While workers reduce a backlog, its oldest event changes, but it remains one case.
         return failed(subject, message, fix, since=oldest, cases=["backlog"])
-    return warning(subject, message, fix) if age > DELAY_WARNING_THRESHOLD else ok(subject, message)
+    return warning(subject, message, fix)
 
 
 def check_quarantine() -> Iterator[Finding]:
     """Check for outbox entries that were quarantined after three failed fan-outs."""
-    for alias in get_aliases():
+    for alias in current().database_aliases:
         rows = OutboxEntry.objects.using(alias).filter(dispatched_at=None, set_aside_at__isnull=False)
         try:
             count, newest_at = rows.aggregate(Count("pk"), Max("set_aside_at")).values()

@@ -2,6 +2,7 @@
 
 from collections import Counter
 from collections.abc import Sequence
+from dataclasses import replace
 from datetime import datetime
 from functools import cached_property
 from typing import Final
@@ -9,10 +10,12 @@ from urllib.parse import urlsplit
 
 from ...actions.deliveries.eligible import EligibleEvents
 from ...core.errors.causes import Cause, FixedBy, explain_failure
+from ...core.monitoring.network import NO_RESPONSE_ERRORS, OUTAGE_CAUSE, OutagePeriod
 from ...core.monitoring.progress import FIXED_BY, NOT_POLLED_CAUSE, STALL_PERIOD, UNKNOWN_STALL, Reason
 from ...core.retries.policies import DAY
 from ...core.states import AttemptResult
 from ...models import Downtime, Endpoint
+from ...pipeline.record.outages import load_current_period
 from ...pipeline.scheduling.states import EPOCH
 from ...tenancy import Retention, load_retention
 from ..holds import DISABLED, NOT_POLLED, PAUSED, PULLED, RETRY_AFTER, Hold, find_holds, is_active
@@ -70,6 +73,11 @@ class Ledger:
     def latest_failures(self) -> dict[int, AttemptResult]:
         """The latest failed attempt of each endpoint that has not succeeded since, by endpoint ID."""
         return get_latest_failures(self.alias, [row for row in self._endpoints if _has_last_failure(row)])
+
+    @cached_property
+    def outage(self) -> OutagePeriod | None:
+        """The period of the latest outage of the sender's network."""
+        return load_current_period(self.alias, self.now)
 
     @cached_property
     def recoverable_failures(self) -> Counter[int]:
@@ -285,7 +293,14 @@ class Account:
     def _explain_last_failure(self, possessive: str) -> Cause | None:
         url = self.endpoint.url
         failure = self._ledger.latest_failures[self.endpoint.pk]
+        if failure.error in NO_RESPONSE_ERRORS and self._has_failed_in_outage():
+            return replace(UNKNOWN_STALL, code=OUTAGE_CAUSE.code)
         return explain_failure(failure, possessive=possessive, host=urlsplit(url).hostname or "", url=url)
+
+    def _has_failed_in_outage(self) -> bool:
+        failed_at = self.endpoint.state.last_failure_at
+        outage = self._ledger.outage
+        return failed_at is not None and outage is not None and outage.includes(failed_at)
 
     @property
     def reason(self) -> Reason | None:

@@ -59,7 +59,7 @@ def find_oldest_due(
     is_unleased = Q(lease_until__isnull=True) | Q(lease_until__lt=now)
     rows = endpoints.annotate(**build_first_due_queries(is_unleased, Q(due_at__lte=now)))
     late = []
-    for endpoint in rows.select_related("state").only("public_id", "url", "state"):
+    for endpoint in rows.select_related("state").only("public_id", "url", "batch", "state"):
         due_at = min(filter(None, (getattr(endpoint, name) for name in FIRST_DUE_TIMES)), default=None)
         if due_at and (send_at := get_send_time(endpoint, due_at)) <= now:
             late.append((send_at, endpoint.public_id))

@@ -11,7 +11,6 @@ from typing import Any, Final
 
 from django.db.models import Case, Exists, OuterRef, Q, QuerySet, Subquery, When
 
-from ...conf import current
 from ...core.errors.brokers import CLOCK_DETAILS
 from ...core.errors.causes import Cause, explain_failure
 from ...core.monitoring.progress import STALL_PERIOD, TENANCY_STALL, UNKNOWN_STALL, get_stall_start
@@ -25,6 +24,7 @@ from ...pipeline.record.write import UNAVAILABLE_BODY_DELAY
 from ...tenancy import (
     build_suspension_filter,
     has_left_partner,
+    has_tenancy_backend,
     is_suspended,
     is_tenancy_backend_error,
     resolve_retention_days,
@@ -174,7 +174,7 @@ def _load_faults(alias: str, endpoints: list[Any]) -> dict[int, AttemptResult]:
 
 def _explain(alias: str, endpoint: Endpoint, since: datetime, fault: AttemptResult | None) -> Stall | None:
     """Return the stall with its cause, or None if the TENANCY class has suspended the endpoint's owner."""
-    if current().TENANCY is not None:
+    if has_tenancy_backend():
         try:
             # Workers make the same calls before they send.
             with savepoint_if_atomic(alias):

@@ -5,9 +5,8 @@ from typing import Final, NamedTuple
 
 from django.db.models import Count, Exists, F, OuterRef, Q, QuerySet
 
-from ...conf import current
 from ...models import Delivery, Downtime, Endpoint
-from ...tenancy import MIN_RETENTION, load_retention
+from ...tenancy import MIN_RETENTION, has_tenancy_backend, load_retention
 from ..holds import DISABLED
 from .account import load_accounts
 from .counts import COUNTED_FROM, MISSED_DELIVERY, count_all_pending
@@ -39,7 +38,7 @@ def count_undelivered(alias: str, now: datetime, *, count_unqueued: bool = False
             MAX_TENANT_LOOKUPS.
     """
     pending, retrying = count_all_pending(alias, now, MAX_COUNTED)
-    max_tenants = None if count_unqueued or current().TENANCY is None else MAX_TENANT_LOOKUPS
+    max_tenants = None if count_unqueued or not has_tenancy_backend() else MAX_TENANT_LOOKUPS
     failed, has_more_failed = _count_failed(alias, now, max_tenants)
     endpoints = _select_with_downtime(alias)
     if count_unqueued:

@@ -99,7 +99,7 @@ class AuthenticationSection(CredentialsSection):
     part = "oauth"
     keys_by_field = {
         f"oauth_{key}": key
-        for key in ("token_url", "client_id", "client_secret", "scope", "audience", "auth_method")
+        for key in ("token_url", "client_id", "client_secret", "scope", "audience", "resource", "auth_method")
     }
 
     @cached_property
@@ -135,6 +135,7 @@ class AuthenticationSection(CredentialsSection):
             ),
             "oauth_scope": TextField(_("Scope (optional)"), _("Separate several scopes with spaces.")),
             "oauth_audience": TextField(_("Audience (optional)")),
+            "oauth_resource": TextField(_("Resource (optional)")),
             "oauth_auth_method": SelectField(
                 _("Send the client credentials"),
                 {

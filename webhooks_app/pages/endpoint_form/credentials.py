@@ -138,14 +138,24 @@ class LoginSection(CredentialsSection):
         if not self.is_available:
             return {}
         fields: Fields = {
-            "username": TextField(_("Username or key ID")),
+            "username": PublicTextField(_("Username or key ID")),
             "password": SecretField(
-                _("Password or secret key"), get_reference_help(), is_stored=bool(self.stored), strip=False
+                _("Password or secret key"),
+                self.get_password_help(),
+                is_stored=bool(self.stored),
+                strip=False,
             ),
         }
         if self.stored:
             fields["remove_login"] = forms.BooleanField(label=_("Remove these credentials"), required=False)
         return fields
+
+    def get_password_help(self) -> str:
+        """Return the help text of the password field."""
+        if "pubsub" not in conf.current().DESTINATIONS:
+            return get_reference_help()
+        text = _("For Google Pub/Sub, paste the service account's JSON key file. No username is needed.")
+        return f"{text} {get_reference_help()}".rstrip()
 
     @property
     def summary(self) -> str:

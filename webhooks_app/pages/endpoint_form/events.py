@@ -1,9 +1,10 @@
 """The section for the event types that an endpoint subscribes to."""
 
+import json
 import re
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
-from functools import cached_property
+from functools import cache, cached_property
 from typing import TYPE_CHECKING, Any, Final
 
 from django import forms
@@ -104,9 +105,23 @@ class EventsSection(Section):
         return {"selected": sum(choice.is_sent for choice in types), "total": len(types)}
 
     @property
+    def examples(self) -> list[tuple[str, str]]:
+        """The name and the example data of each event type that has an example."""
+        return [
+            (event_type.name, _format_example(event_type))
+            for event_type in self.offered_types
+            if event_type.example is not None
+        ]
+
+    @property
     def has_search(self) -> bool:
         """Whether there are enough event types to show a search field."""
         return len(self.offered_types) >= MIN_TYPES_FOR_SEARCH
+
+
+@cache
+def _format_example(event_type: EventType) -> str:
+    return json.dumps(event_type.example, indent=2, ensure_ascii=False)
 
 
 def group_event_choices(
@@ -130,7 +145,7 @@ def _build_group(
     choices = [
         Choice(
             event_type.name,
-            event_type.title or event_type.description,
+            str(event_type.title or event_type.description or ""),
             is_chosen=event_type.name in chosen,
             is_sent=event_type.name not in unsent,
             is_registered=True,

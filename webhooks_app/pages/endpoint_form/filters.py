@@ -16,6 +16,7 @@ from ...core.json import strict_json
 from ...core.text.trimming import trim
 from ...core.validation import InvalidValue
 from ...exceptions import ActionError
+from ..deliveries import get_event_title
 from ..texts import translated
 from .base import Data, Fields, Section, Values
 from .fields import LinesField, TextField
@@ -130,7 +131,15 @@ class FiltersSection(Section):
         except ActionError as error:
             return {"errors": [capfirst(translated(error.message))]}
         return {
-            "rows": [row._replace(reasons=list(map(translated, row.reasons))) for row in rows],
+            "rows": [
+                {
+                    "event": row.event,
+                    "title": get_event_title(row.event),
+                    "matches": row.matches,
+                    "reasons": list(map(translated, row.reasons)),
+                }
+                for row in rows
+            ],
             "matched": sum(row.matches for row in rows),
             "warnings": list(map(translated, warnings)),
         }

@@ -19,6 +19,7 @@ from ...exceptions import ActionError
 from .authentication import AuthenticationSection, move_url_credentials
 from .base import Section, SectionedForm, Values
 from .basics import DestinationSection
+from .batches import BatchSection
 from .credentials import CertificatesSection, LoginSection, RoleSection, get_public_credentials
 from .debounce import DebounceSection
 from .delivery import FormatSection, RateLimitSection, SigningSection
@@ -26,8 +27,10 @@ from .events import EventsSection
 from .filters import PREVIEW_PARAMETER, FiltersSection, InvalidFilter
 from .headers import HeadersSection, split_pasted_headers
 from .retries import RetriesSection
-from .secrets import move_private_key
+from .secrets import move_private_key, remove_secrets
 
+# The name of the buttons that show the form again for the other kind of endpoint, "pull" or "url".
+SWITCH_PARAMETER: Final = "switch_to"
 BASIC_SECTIONS: Final[Sequence[type[Section]]] = (DestinationSection, EventsSection)
 ADVANCED_SECTIONS: Final[Sequence[type[Section]]] = (
     AuthenticationSection,
@@ -38,17 +41,24 @@ ADVANCED_SECTIONS: Final[Sequence[type[Section]]] = (
     CertificatesSection,
     RateLimitSection,
     DebounceSection,
+    BatchSection,
     FormatSection,
     SigningSection,
     RetriesSection,
 )
 
 
+def _is_for_pull(submitted: QueryDict, *, default: bool) -> bool:
+    if SWITCH_PARAMETER in submitted:
+        return submitted[SWITCH_PARAMETER] == "pull"
+    return "pull" in submitted or (default and "url" not in submitted)
+
+
 class EndpointForm(SectionedForm):
     """Produces the arguments of `register_endpoint()` or `update_endpoint()`.
 
     Args:
-        draft: Input that was kept when the user's session expired. An unbound form displays it.
+        draft: Input that was kept from an earlier submission. An unbound form displays it.
         wants_pull: Whether the user has asked to add a pull endpoint.
     """
 
@@ -69,12 +79,15 @@ class EndpointForm(SectionedForm):
             data = data.copy()
             split_pasted_headers(data)
             move_private_key(data)
+        if data is not None and SWITCH_PARAMETER in data:
+            draft = remove_secrets(data)
+            data = None
         self.actor, self.draft = actor, draft
         # The event types that the user cannot subscribe to.
         self.hidden = get_forbidden_types(actor)
         instance = kwargs.get("instance")
         self.offers_pull = instance is None and conf.current().PULL_ENDPOINTS
-        wants_pull = wants_pull or "pull" in (data or draft or ())
+        wants_pull = _is_for_pull(data or draft or QueryDict(), default=wants_pull)
         self.is_pull = instance.pull if instance else self.offers_pull and wants_pull
         super().__init__(data, **kwargs)
         if data is not None and "basic_password" in self.fields:
@@ -91,7 +104,7 @@ class EndpointForm(SectionedForm):
             )
         for name, field in self.fields.items():
             # Always restore checkboxes that can start selected, because a draft omits the cleared ones.
-            if draft is not None and (name in draft or name in {"events", "retarget_pending"}):
+            if draft is not None and (name in draft or name in {"events", "enabled", "retarget_pending"}):
                 value = field.widget.value_from_datadict(draft, self.files, name)
                 if field.has_changed(self.get_initial_for_field(field, name), value):
                     self.restored_fields.append(name)

@@ -9,9 +9,10 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from ...core.matching.debounce import Decision, Member, decide_members, get_debounce_key
+from ...core.matching.debounce import Decision, Member, decide_members, get_debounce_key, infer_row_key
 from ...core.states import FINAL_STATES, PENDING, SUPERSEDED, WITHDRAWAL_REASONS
 from ...db.transactions import Tx
+from ...event_types.connected import list_model_event_types
 from ...models import Delivery
 from ...models.delivery import DELAYED
 from ..deliveries.ending import withdraw
@@ -253,10 +254,12 @@ def _decide(rows: Sequence[_Row], max_seconds: int, now: datetime) -> Decision:
 
 def _parse_rows(tx: Tx, raw_rows: Sequence[Any]) -> list[_Row]:
     rows = []
+    model_event_types = list_model_event_types()
     for values in map(list, raw_rows):
         for index in _TIME_INDEXES:
             values[index] = tx.dialect.parse_datetime(values[index])
-        rows.append(_Row._make(values))
+        row = _Row._make(values)
+        rows.append(row._replace(row_key=infer_row_key(row.row_key, row.type, model_event_types)))
     return rows
 
 

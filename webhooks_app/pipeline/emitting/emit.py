@@ -16,6 +16,7 @@ from typing import Any
 from django.core.serializers.json import DjangoJSONEncoder
 from django.db import connections, transaction
 from django.db.models import Model, QuerySet
+from django.utils.functional import Promise
 
 from ...conf import Settings
 from ...core.events import envelope
@@ -37,7 +38,7 @@ from ...models import OutboxEntry
 from ...runtime.logs import LogLimiter
 from ...tenancy import MIN_RETENTION, RetentionLookup
 from .deduplication import EventKey, StoredEvent, describe_reuse, resolve_ids
-from .sequences import CounterKey, SequenceOwner, allocate, create_counters, equivalent_kinds
+from .sequences import FLOOR_SQL, CounterKey, SequenceOwner, allocate, create_counters, equivalent_kinds
 
 logger = logging.getLogger("webhooks_app.pipeline")
 
@@ -141,7 +142,7 @@ def _build_draft(values: Mapping[str, Any], days: RetentionLookup, now: datetime
         identity_id=_clean_reference("identity", values.get("identity")),
         owner=_clean_owner(owner),
         owner_kinds=equivalent_kinds(owner._meta.model) if isinstance(owner, Model) else (),
-        subject=_clean_reference("subject", values.get("subject")),
+        subject=_clean_subject(values.get("subject")),
         channels=_clean_channels(values.get("channels")),
         event_id=_clean_event_id(values.get("event_id")),
         occurred_at=_clean_occurred_at(values.get("occurred_at"), tenant_id, days, now),
@@ -167,6 +168,10 @@ def _clean_type(value: object) -> str:
     if value.startswith(RESERVED_TYPE_PREFIX):
         raise InvalidEvent("type", "must not start with 'webhook.', which is reserved for operational events")
     return value
+
+
+def _clean_subject(value: object) -> str | None:
+    return _clean_reference("subject", str(value) if isinstance(value, Promise) else value)
 
 
 def _clean_reference(name: str, value: object) -> str | None:
@@ -364,7 +369,8 @@ def replace_data(alias: str, event_id: str, draft: Draft, settings: Settings) ->
 # Allocate the sequence number, add it to the body and insert the row in one statement. Two statements would
 # take another round trip and a quarter more of the caller's CPU time.
 _INSERT_ONE = f"""WITH drawn AS (INSERT INTO webhooks_app_ownersequence AS o (tenant_id, kind, owner_id, last)
-VALUES %(counter)s ON CONFLICT (tenant_id, kind, owner_id) DO UPDATE SET last = o.last + 1 RETURNING last)
+VALUES %(counter)s ON CONFLICT (tenant_id, kind, owner_id)
+DO UPDATE SET last = GREATEST(o.last + 1, excluded.last) RETURNING last)
 INSERT INTO webhooks_app_outboxentry ({", ".join(_COLUMNS)})
 SELECT {", ".join(f"%({column})s" for column in _COLUMNS)} FROM drawn RETURNING sequence"""
 
@@ -373,9 +379,8 @@ def _append_one(tx: Tx, draft: Draft, counter: CounterKey, settings: Settings) -
     event_id = new_id("evt")
     body = Fragment("%s || convert_to(last::text, 'UTF8') || %s", serialize(event_id, draft, settings))
     row = _build_row(event_id, draft, body, number=Fragment("last"), settings=settings)
-    tx.execute(
-        _INSERT_ONE, dict(zip(_COLUMNS, row, strict=True), counter=Fragment("(%s, %s, %s, 1)", counter))
-    )
+    new_counter = Fragment(f"(%s, %s, %s, {FLOOR_SQL} + 1)", counter)
+    tx.execute(_INSERT_ONE, dict(zip(_COLUMNS, row, strict=True), counter=new_counter))
     (sequence,) = tx.fetchone()
     return EventRef(event_id, sequence, True)
 

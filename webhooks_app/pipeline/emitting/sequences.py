@@ -9,20 +9,27 @@ from collections import Counter
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
-from django.db.models import Model
+from django.db import transaction
+from django.db.models import F, Model
 
 from ...db.dialect import Fragment
 from ...db.transactions import Tx
+from ...models import OwnerSequence
 
 # The tenant ("" for none), the owner kind and the owner ID.
 CounterKey = tuple[str, str, str]
+# No owner has this key. Its row exists only after a restore, and every new number is above its value, because
+# the owners that first appeared after the backup have used numbers but have no counter.
+FLOOR_KEY: Final[CounterKey] = ("", "", "")
+FLOOR_SQL: Final = """COALESCE((SELECT f.last FROM webhooks_app_ownersequence f
+WHERE f.tenant_id = '' AND f.kind = '' AND f.owner_id = ''), 0)"""
 
 # SQLite accepts 32,766 parameters per statement.
 _ROWS_PER_STATEMENT: Final = 8_000
 _KEY_TYPES: Final = {"tenant_id": "text", "kind": "text", "owner_id": "text"}
-_INCREMENT: Final = """INSERT INTO webhooks_app_ownersequence AS o (tenant_id, kind, owner_id, last)
+_INCREMENT: Final = f"""INSERT INTO webhooks_app_ownersequence AS o (tenant_id, kind, owner_id, last)
 VALUES %(rows)s ON CONFLICT (tenant_id, kind, owner_id) DO UPDATE SET last = o.last + excluded.last
-RETURNING tenant_id, kind, owner_id, last"""
+RETURNING tenant_id, kind, owner_id, last, {FLOOR_SQL}"""
 _READ: Final = """SELECT tenant_id, kind, owner_id, o.last
 FROM %(keys)s JOIN webhooks_app_ownersequence o USING (tenant_id, kind, owner_id)"""
 # The statements for MySQL, which has no RETURNING.
@@ -89,15 +96,16 @@ def allocate(tx: Tx, owners: Sequence[SequenceOwner | None]) -> list[int | None]
     key_groups = [owner.equivalent_keys() for owner in owners if owner and owner.kinds]
     # Always lock the base model's counter, by adding 0 if necessary. All classes of an owner share that lock.
     stored = _increment(tx, {base: 0 for base, *_ in key_groups} | counts)
+    floor = stored.pop(FLOOR_KEY, 0)
     last = {key: number - counts[key] for key, number in stored.items()}
     last |= _read(tx, {key for key_group in key_groups for key in key_group} - last.keys())
     numbers: list[int | None] = []
     for owner in owners:
         if owner:
             highest = max(last.get(key, 0) for key in (owner.key, *owner.equivalent_keys()))
-            last[owner.key] = max(highest + 1, owner.minimum)
+            last[owner.key] = max(highest + 1, floor + 1, owner.minimum)
         numbers.append(last[owner.key] if owner else None)
-    # Raise the counters whose numbers skipped ahead to a minimum or to another class's counter.
+    # Raise the counters whose numbers skipped ahead to a minimum, the floor or another class's counter.
     _increment(tx, {key: last[key] - number for key, number in stored.items() if last[key] > number})
     return numbers
 
@@ -120,11 +128,23 @@ def create_counters(tx: Tx, owners: Sequence[SequenceOwner | None]) -> None:
 def raise_counters(tx: Tx, minimums: Mapping[CounterKey, int]) -> None:
     """Raise each counter to its minimum. A counter that is already higher keeps its value."""
     stored = _increment(tx, dict.fromkeys(minimums, 0))
-    _increment(tx, {key: minimums[key] - number for key, number in stored.items() if number < minimums[key]})
+    _increment(tx, {key: number - stored[key] for key, number in minimums.items() if stored[key] < number})
+
+
+def advance_counters(alias: str, margin: int) -> int:
+    """Add a margin to the floor and to every counter of an outbox, and return the number of counters."""
+    counters = OwnerSequence.objects.using(alias)
+    tenant_id, kind, owner_id = FLOOR_KEY
+    with transaction.atomic(using=alias):
+        counters.get_or_create(tenant_id=tenant_id, kind=kind, owner_id=owner_id, defaults={"last": 0})
+        return counters.update(last=F("last") + margin) - 1
 
 
 def _increment(tx: Tx, amounts: Mapping[CounterKey, int]) -> dict[CounterKey, int]:
-    """Add to the counters and return their new values. Locking them in key order prevents deadlocks."""
+    """Add to the counters, and return their new values and the floor.
+
+    Locking them in key order prevents deadlocks.
+    """
     return _upsert(tx, amounts) if tx.dialect.supports_returning else _increment_and_read(tx, amounts)
 
 
@@ -134,15 +154,19 @@ def _upsert(tx: Tx, amounts: Mapping[CounterKey, int]) -> dict[CounterKey, int]:
     for keys in _sorted_chunks(amounts):
         rows = Fragment.repeat("(%s, %s, %s, %s)", [(*key, amounts[key]) for key in keys])
         if tx.dialect.supports_returning:
-            values |= _fetch(tx, _INCREMENT, rows=rows)
+            for tenant_id, kind, owner_id, last, floor in tx.query(_INCREMENT, {"rows": rows}):
+                values[FLOOR_KEY] = floor
+                values[tenant_id, kind, owner_id] = last
         else:
             tx.execute(_UPSERT, {"rows": rows})
     return values
 
 
 def _increment_and_read(tx: Tx, amounts: Mapping[CounterKey, int]) -> dict[CounterKey, int]:
+    if not amounts:
+        return {}
     _upsert(tx, amounts)
-    values = read_counters(tx, amounts)
+    values = read_counters(tx, {*amounts, FLOOR_KEY})
     # Under REPEATABLE READ, a plain read returns the current value only for rows that this transaction has
     # changed. The others are read individually, because a locking read of several rows can scan the table.
     for key, amount in amounts.items():

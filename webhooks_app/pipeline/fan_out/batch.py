@@ -22,6 +22,7 @@ from ...conf import current
 from ...db import transactions
 from ...db.locks import get_fan_out_lock_name, request_lock, try_lock
 from ...db.transactions import Tx, close_if_broken, open_cursor, run_transaction
+from ...tenancy import has_tenancy_backend
 from ..delays.cancellation import apply_cancellations
 from ..emitting import broadcasts
 from ..emitting.deduplication import rename_collisions
@@ -402,7 +403,7 @@ def _classify_entries(
 
 def _look_up_partners(tx: Tx, outbox_alias: str, entries: Sequence[Entry]) -> dict[str | None, str | None]:
     """Return the partner, or None, of each tenant. A tenant is omitted if its lookup fails."""
-    if tx.alias == outbox_alias and current().TENANCY is None:
+    if tx.alias == outbox_alias and not has_tenancy_backend():
         return {entry.tenant_id: entry.partner_id for entry in entries}
     tenants = {entry.tenant_id for entry in entries if entry.tenant_id is not None}
     backoff = get_scheduler_state().backoffs.partner_lookups

@@ -179,7 +179,7 @@ def find_candidates(
     if lanes:
         _add_ordered_groups(tx, candidates, list(lanes), endpoints, now=now, unsendable=unsendable)
     for endpoint_id in [
-        endpoint_id for endpoint_id in candidates.by_endpoint if endpoints[endpoint_id].atomic_batches
+        endpoint_id for endpoint_id in candidates.by_endpoint if endpoints[endpoint_id].stores_batches
     ]:
         _restore_batch(tx, candidates, endpoints[endpoint_id], now)
     if unsendable:

@@ -14,13 +14,11 @@ from typing import TypeVar
 from ...models.delivery import BULK
 from ..scheduling.admission import MAX_LEASE_SIZE, MAX_REQUESTS_PER_ENDPOINT, Capacity, EndpointSnapshot
 from ..scheduling.limits import Buckets
-from ..work import MAX_GROUP_SECONDS, SendGroup
+from ..work import ISOLATE_AFTER_EXPIRED_LEASES, MAX_GROUP_SECONDS, SendGroup
 from .buffering import build_batch, is_buffering
 from .candidates import MAX_FINISHED_PER_LEASE, Candidates
 from .probes import build_ping
 
-# A delivery becomes a suspect after this many consecutive leases expired.
-ISOLATE_AFTER_EXPIRED_LEASES = 2
 # If workers died repeatedly while sending a batch, the next batch is smaller by this factor.
 SUSPECT_BATCH_DIVISOR = 8
 # The delay between an endpoint's leases of bulk deliveries while the worker also has new events to send.

@@ -11,9 +11,11 @@ and the read can still share a round trip, because each statement of a batch has
 from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 from datetime import datetime, timedelta
+from json import loads
 from typing import NamedTuple
 
 from ...conf import node_name
+from ...core.batches import read_batch_options
 from ...core.json import stored_json
 from ...core.pull import PULL, adapt_policy
 from ...core.retries.breaker import begin_probe
@@ -46,7 +48,7 @@ from ..scheduling.states import (
     wait_for_states,
 )
 from ..work import HealthChange, Lease, SendGroup
-from .buffering import MAX_BUFFERS_PER_LEASE, assign_batch, find_excess_buffers, is_buffering
+from .buffering import assign_batch, find_excess_buffers, is_buffering
 from .candidates import Candidates, find_candidates
 from .choice import Choice, choose_groups, get_read_limits
 
@@ -59,7 +61,7 @@ PARTNER_CHANGED = EndpointState.DisabledReason.PARTNER_CHANGED.value
 _ENDPOINTS = """SELECT e.id, e.public_id, e.tenant_id, e.partner_id, t.partner_id, e.chosen_by_partner,
 e.deleted_at IS NOT NULL, t.suspended_at IS NOT NULL OR p.suspended_at IS NOT NULL, e.ordering,
 e.max_in_flight, e.revision, e.policy, e.policy_overrides, t.retention_days, e.rate_limit, e.url,
-e.kind, e.receipts IS TRUE FROM
+e.kind, e.receipts IS TRUE, e.batch FROM
 webhooks_app_endpoint e LEFT JOIN webhooks_app_tenant t ON t.id = e.tenant_id
 LEFT JOIN webhooks_app_partner p ON p.id = COALESCE(e.partner_id, t.partner_id) WHERE {ids}"""
 _CLAIM = """UPDATE webhooks_app_delivery SET lease_token = %(token)s, lease_until = %(until)s,
@@ -86,6 +88,7 @@ class _EndpointRow(NamedTuple):
     url: str
     kind: str
     receipts: bool
+    batch: str | None
 
 
 class _Tenancy(NamedTuple):
@@ -159,7 +162,7 @@ def _build_snapshot(
     state: EndpointState, row: _EndpointRow, tenancy: _Tenancy, now: datetime
 ) -> EndpointSnapshot:
     claims, active_claims = state.claims or {}, get_active_claims(state, now)
-    batching = get_batch_limits(row.url)
+    batching = get_batch_limits(row.url, read_batch_options(loads(row.batch)) if row.batch else None)
     policy = resolve_policy(row.policy, row.overrides)
     is_pull = row.kind == PULL
     return EndpointSnapshot(
@@ -185,6 +188,7 @@ def _build_snapshot(
         max_batch_size=batching.max_size,
         buffer_seconds=batching.buffer_seconds,
         atomic_batches=batching.is_atomic,
+        sends_arrays=batching.is_array,
         rate=None if row.rate is None else resolve_rate(row.rate),
         shared_limits=get_shared_limits(row.tenant_id, row.partner_id, row.url, unproven=state.is_unproven),
     )
@@ -249,8 +253,9 @@ def claim_due(
     lease.endpoints = {endpoint.endpoint_id: endpoint for endpoint in endpoints}
     offset = lease.token.int % 1000 / 1000  # A random number in [0, 1).
     read_limits = get_read_limits(endpoints, now, capacity)
-    max_buffered = len(endpoints) if poll_all else MAX_BUFFERS_PER_LEASE
-    deferred_ids = find_excess_buffers(max_buffered, [lease.endpoints[key] for key in read_limits], offset)
+    deferred_ids = (
+        [] if poll_all else find_excess_buffers([lease.endpoints[key] for key in read_limits], offset)
+    )
     for key in deferred_ids:
         del read_limits[key]
     candidates = find_candidates(tx, read_limits, lease.endpoints, now)
@@ -333,7 +338,7 @@ def _count_demand(
 def _write_claims(tx: Tx, lease: Lease, groups: Sequence[SendGroup], now: datetime) -> None:
     """Claim the rows of the chosen send groups, and add the groups to the lease."""
     groups = [
-        assign_batch(tx, group, lease.token)
+        assign_batch(tx, lease.endpoints[group[0].endpoint_id], group, lease.token)
         if lease.endpoints[group[0].endpoint_id].atomic_batches
         else group
         for group in groups

@@ -10,7 +10,8 @@ To keep a failing receiver from filling the disk, the amount that is stored depe
 - Any other attempt stores the start of the response.
 
 The KEEP_ALL_RESPONSES setting stores every response instead. Responses count toward the storage quota of the
-endpoint's owner, and are not stored once the quota is used up.
+endpoint's owner, and are not stored once the quota is used up. Of the response to an HTTP request with
+several events, only the status is stored.
 """
 
 import json
@@ -50,6 +51,8 @@ _TYPES = get_column_types(
     http_status, duration_ms, url, target_ip, body_sha256, signature, request_summary, reply_headers,
     reply_body, next_attempt_at, created_at, trace_id""",
 )
+_BATCH_TYPES = {**_TYPES, **get_column_types(Attempt, "batch_id, batch_size, batch_position")}
+_NO_MEMBERSHIP: Final = (None, None, None)
 
 _IS_STORED_INTERMEDIATE: Final = f"""delivery_id IN %(delivery_ids)s AND number > {DETAILED_ATTEMPTS}
 AND status = 'failed' AND "trigger" <> 'manual' AND (length(reply_body) > 0 OR reply_headers <> '[]')"""
@@ -81,14 +84,16 @@ def insert_attempts(tx: Tx, evaluated: Sequence[EvaluatedAttempt], now: datetime
         for attempt in evaluated
         if _get_quota_key(attempt) in exhausted_quota_keys
     }
+    has_arrays = any(attempt.send_result.membership for attempt in evaluated)
     rows = [
         _build_row(attempt, _NO_RESPONSE if attempt.delivery.endpoint_id in over_quota else response)
+        + ((attempt.send_result.membership or _NO_MEMBERSHIP) if has_arrays else ())
         for attempt, response in attempts_with_responses
         if not (_is_intermediate_failure(attempt) and attempt.delivery.endpoint_id in over_quota)
     ]
     _clear_intermediate_responses(tx, [key for key in replaced_sizes if replacing[key] not in over_quota])
     if rows:
-        tx.insert("webhooks_app_attempt", _TYPES, rows)
+        tx.insert("webhooks_app_attempt", _BATCH_TYPES if has_arrays else _TYPES, rows)
     return over_quota
 
 
@@ -151,6 +156,8 @@ def _is_intermediate_failure(attempt: EvaluatedAttempt) -> bool:
 
 
 def _get_stored_response(attempt: EvaluatedAttempt, *, keep_all: bool) -> StoredResponse:
+    if attempt.send_result.is_shared:  # It could quote another event after that event is erased.
+        return _NO_RESPONSE
     if keep_all:
         return _as_json(attempt.result.headers), attempt.result.body
     if _is_intermediate_failure(attempt) and not current().KEEP_LATEST_RESPONSE:

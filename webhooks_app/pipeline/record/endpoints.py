@@ -17,7 +17,7 @@ from ..scheduling.poll_times import get_next_poll_time, release_claim
 from ..scheduling.scheduler_state import get_scheduler_state
 from ..scheduling.states import EPOCH, States
 from ..work import ClaimedDelivery, FailedDelivery, HealthChange, Lease, SendResult
-from .outcomes import EvaluatedAttempt, apply_outcomes
+from .outcomes import EvaluatedAttempt, OutageCheck, apply_outcomes
 
 
 @dataclass(slots=True)
@@ -66,8 +66,9 @@ _RESUMING_CHANGES = ("webhook.breaker_closed", "webhook.breaker_half_opened")
 
 def update_endpoints(states: States, reports: Sequence[Recorded]) -> None:
     """Apply the outcomes of each lease to the endpoints, set their next poll times, and save them."""
+    outage = OutageCheck(states.tx.alias)
     for recorded in reports:
-        _apply_results(states, recorded)
+        _apply_results(states, recorded, outage)
     # This is a separate loop, because a failure in one lease can make an endpoint of another lease due, for
     # example through a dead letter.
     for recorded in reports:
@@ -82,7 +83,7 @@ def update_endpoints(states: States, reports: Sequence[Recorded]) -> None:
     record_secret_use(states.tx, [healthy[endpoint_id] for endpoint_id in sorted(healthy)], states.now)
 
 
-def _apply_results(states: States, recorded: Recorded) -> None:
+def _apply_results(states: States, recorded: Recorded, outage: OutageCheck) -> None:
     tx, now, lease, attempts = states.tx, states.now, recorded.lease, recorded.attempts
     deliveries = recorded.deliveries
     for endpoint_id, outcomes in _group_by_endpoint(attempts).items():
@@ -90,7 +91,7 @@ def _apply_results(states: States, recorded: Recorded) -> None:
         _update_counters(state, outcomes, now)
         _track_progress(state, outcomes, now)
         probing = state.probe_token == lease.token
-        recorded.changes += apply_outcomes(state, endpoint, outcomes, probing=probing, now=now)
+        recorded.changes += apply_outcomes(state, endpoint, outcomes, probing=probing, now=now, outage=outage)
     _finish_probes(states, recorded, [delivery for delivery in deliveries if delivery.trigger == "probe"])
     recorded.failed = [
         FailedDelivery.from_claimed(

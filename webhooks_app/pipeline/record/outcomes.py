@@ -4,14 +4,20 @@ The rules are in `core.retries.decide`, `core.retries.breaker` and `core.retries
 endpoint's policy. See `pipeline.work` for terms such as probe and generation.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
+from functools import cached_property
+from itertools import groupby
+from uuid import UUID
 
 from ...conf import current
+from ...core.batches import align_jitter, should_split
 from ...core.ids import delivery_id
+from ...core.matching.subscriptions import FIFO
+from ...core.monitoring.network import RESPONSE_ERRORS
 from ...core.retries.breaker import CLOSED, OPEN, BreakerSnapshot, apply_attempt, get_probe_retry_time
-from ...core.retries.decide import DeliveryContext, Outcome, decide, get_success_outcome
+from ...core.retries.decide import DeliveryContext, Outcome, decide, get_success_outcome, is_rate_limited
 from ...core.retries.health import (
     INITIAL_CONCURRENCY,
     TOO_MANY_REQUESTS,
@@ -23,12 +29,13 @@ from ...core.retries.health import (
     is_new_redirect,
     should_disable,
 )
-from ...core.retries.retry import compute_jitter, parse_control_header
-from ...core.states import AttemptResult
+from ...core.retries.retry import compute_jitter, hash_fraction, is_sender_fault, parse_control_header
+from ...core.states import PENDING, AttemptResult
 from ...models import EndpointState
 from ..scheduling.admission import EndpointSnapshot
-from ..scheduling.states import mark_disabled
+from ..scheduling.states import EPOCH, mark_disabled
 from ..work import ClaimedDelivery, HealthChange, Lease, SendResult, get_retention_deadline
+from .outages import are_failures_excused, is_unsettled
 
 # When a delivery to a multi-tenant endpoint fails, the receiver may be rejecting only some events. The
 # receiver is assumed to accept other events if its last success was within this period.
@@ -79,6 +86,19 @@ class EvaluatedAttempt:
         return self.outcome.attempt_status == "awaiting_receipt"
 
     @property
+    def retry_batch(self) -> UUID | None:
+        """The half of its request that the delivery is retried with, or None if the request is not split."""
+        membership = self.send_result.membership
+        if membership is None or self.outcome.state != PENDING or self.delivery.trigger == "manual":
+            return None
+        may_be_member_fault = not is_sender_fault(self.result.error, self.result.detail) and should_split(
+            is_busy=self.responsiveness == "busy",
+            is_fifo=self.endpoint.ordering == FIFO,
+            consecutive_failures=self.endpoint.state.consecutive_failures,
+        )
+        return membership.get_half() if self.outcome.must_split or may_be_member_fault else None
+
+    @property
     def is_probe(self) -> bool:
         """Whether the outcome can change an open circuit breaker."""
         return self.delivery.trigger == "probe"
@@ -110,18 +130,25 @@ def evaluate_result(lease: Lease, send_result: SendResult, *, random_value: floa
         accepts_other_events=_accepts_other_events(endpoint, send_result.finished_at),
         receipt_seconds=receipt_seconds,
         is_unrenderable=send_result.is_unrenderable,
+        last_success_at=endpoint.state.last_success_at,
+        is_shared=send_result.is_shared,
     )
     jitter = random_value
-    if policy.jitter_kind == "delivery" and not (delivery.is_ping or endpoint.atomic_batches):
+    if endpoint.sends_arrays:
+        phase = hash_fraction(endpoint.public_id)
+        jitter = align_jitter(
+            policy, step=delivery.step, failed_at=send_result.finished_at.timestamp(), phase=phase
+        )
+    elif policy.jitter_kind == "delivery" and not (delivery.is_ping or endpoint.atomic_batches):
         public_id = delivery_id(delivery.id, datetime.fromtimestamp(delivery.created, UTC))
         jitter = compute_jitter(policy, delivery=public_id, step=delivery.step, chance=random_value)
     outcome = decide(policy, context, result, now=send_result.finished_at, jitter=jitter)
     due_at = outcome.due_at
     if due_at is None and outcome.attempt_status != "awaiting_receipt":
         due_at = _get_probe_retry_time(send_result, endpoint)
-    return EvaluatedAttempt(
-        lease, delivery, send_result, outcome, result, classify_responsiveness(result), due_at
-    )
+    is_busy = is_rate_limited(result, context.last_success_at, send_result.finished_at)
+    responsiveness = "busy" if is_busy else classify_responsiveness(result)
+    return EvaluatedAttempt(lease, delivery, send_result, outcome, result, responsiveness, due_at)
 
 
 def _accepts_other_events(endpoint: EndpointSnapshot, now: datetime) -> bool:
@@ -148,6 +175,26 @@ def _to_datetime(seconds: float) -> datetime:
 _BREAKER_CHANGE_KINDS = {CLOSED: "webhook.breaker_closed", OPEN: "webhook.breaker_opened"}
 
 
+class OutageCheck:
+    """Whether an outage of the sender's network excuses a failure. Each query runs at most once."""
+
+    def __init__(self, alias: str) -> None:
+        self._alias = alias
+
+    def excuses(self, error: str) -> bool:
+        """Return whether a failure with this error must not disable its endpoint."""
+        # A response shows that the network works, but the failures before it can still include an outage.
+        return self._is_unsettled if error in RESPONSE_ERRORS else self._are_failures_excused
+
+    @cached_property
+    def _is_unsettled(self) -> bool:
+        return is_unsettled(self._alias)
+
+    @cached_property
+    def _are_failures_excused(self) -> bool:
+        return are_failures_excused(self._alias)
+
+
 def apply_outcomes(
     state: EndpointState,
     endpoint: EndpointSnapshot,
@@ -155,6 +202,7 @@ def apply_outcomes(
     *,
     probing: bool,
     now: datetime,
+    outage: OutageCheck,
 ) -> list[HealthChange]:
     """Apply outcomes to the endpoint's locked state row in order, and return the health changes to report.
 
@@ -163,17 +211,35 @@ def apply_outcomes(
     # Ignore results from an earlier generation, such as requests that were claimed before the endpoint was
     # enabled again or its URL changed.
     current_outcomes = [attempt for attempt in outcomes if attempt.delivery.generation == state.generation]
-    updater = _HealthUpdater(state, endpoint, probing=probing, now=now)
+    updater = _HealthUpdater(state, endpoint, probing=probing, now=now, outage=outage)
     if current_outcomes:
         updater.apply(current_outcomes)
     return updater.changes
+
+
+def _merge_failures(outcomes: Sequence[EvaluatedAttempt]) -> Iterator[EvaluatedAttempt]:
+    """Yield the outcomes with a batch's identical failures only once, because one request is one failure."""
+    for (_, _, health), run in groupby(
+        outcomes,
+        key=lambda attempt: (attempt.send_result.finished_at, attempt.result.error, attempt.outcome.health),
+    ):
+        if health == "failure":
+            yield max(run, key=lambda attempt: attempt.outcome.hold_until or EPOCH)
+        else:
+            yield from run
 
 
 class _HealthUpdater:
     """Updates one endpoint's state row and collects the resulting health changes."""
 
     def __init__(
-        self, state: EndpointState, endpoint: EndpointSnapshot, *, probing: bool, now: datetime
+        self,
+        state: EndpointState,
+        endpoint: EndpointSnapshot,
+        *,
+        probing: bool,
+        now: datetime,
+        outage: OutageCheck,
     ) -> None:
         self.changes: list[HealthChange] = []
         self._state = state
@@ -181,6 +247,7 @@ class _HealthUpdater:
         self._policy = endpoint.policy
         self._probing = probing
         self._now = now
+        self._outage = outage
 
     def apply(self, outcomes: Sequence[EvaluatedAttempt]) -> None:
         """Apply outcomes of the endpoint's current generation."""
@@ -192,7 +259,7 @@ class _HealthUpdater:
         )
         disabling_attempt = next((attempt for attempt in outcomes if attempt.outcome.disable), None)
         is_healthy = False
-        for attempt in outcomes:
+        for attempt in _merge_failures(outcomes) if self._endpoint.sends_batches else outcomes:
             is_success = attempt.outcome.health == "success" and attempt.outcome.hold_until is None
             if is_success and is_healthy:
                 continue  # Another success would change nothing.
@@ -212,6 +279,7 @@ class _HealthUpdater:
                     is_failure
                     and disabling_attempt is None
                     and should_disable(self._policy, state.health, self._now)
+                    and not self._outage.excuses(attempt.outcome.error)
                 ):
                     self._disable(attempt, "failing")
             until = attempt.outcome.hold_until
@@ -224,7 +292,7 @@ class _HealthUpdater:
         """Return whether this is another 429 response while the endpoint is already on hold.
 
         The 429 responses to concurrent requests count as one failure. Otherwise, sending a backlog would open
-        the circuit breaker repeatedly.
+        the circuit breaker repeatedly. Each 503 response counts, because it can be the start of an outage.
         """
         hold_until = self._state.hold_until
         on_hold = hold_until is not None and attempt.send_result.finished_at < hold_until

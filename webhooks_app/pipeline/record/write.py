@@ -12,11 +12,14 @@ from datetime import datetime, timedelta
 from itertools import chain
 from random import random
 from typing import Any, NamedTuple
+from uuid import UUID
 
 from ...core.states import PENDING
+from ...db.marks import set_mark
 from ...db.transactions import Tx, run_transaction
 from ...models.delivery import KEEP_FAILURE_TIME, Delivery
 from ..delays.waiting import delay_cancelled
+from ..lease.buffering import mark_members
 from ..scheduling.limits import refund_tokens
 from ..scheduling.scheduler_state import get_scheduler_state
 from ..scheduling.states import States, request_states
@@ -24,6 +27,7 @@ from ..work import Lease, SendResult
 from .attempts import count_attempts, insert_attempts
 from .endpoints import Recorded, update_endpoints
 from .evidence import append_evidence
+from .outages import PROXY_MARK
 from .outcomes import EvaluatedAttempt, evaluate_result
 from .receipts import apply_stored_receipts, fail_unconfirmed_attempts
 
@@ -108,13 +112,26 @@ def _write_updated(
     ]
     update_endpoints(states, reports)
     attempts = [each for recorded in reports for each in recorded.attempts]
+    _split_failed_batches(tx, attempts)
     fail_unconfirmed_attempts(tx, attempts)
     over_quota = insert_attempts(tx, attempts, states.now)
     append_evidence(tx, attempts, states.now)
     count_attempts(tx, attempts, states.now, over_quota=over_quota)
     for recorded in reports:
         recorded.failed += apply_stored_receipts(tx, recorded.attempts, states.now)
+    if any(send_result.lacks_proxy for recorded in reports for send_result in recorded.unsent):
+        set_mark(tx, PROXY_MARK, states.now)
     return reports
+
+
+def _split_failed_batches(tx: Tx, attempts: Sequence[EvaluatedAttempt]) -> None:
+    """Mark the halves of failed HTTP batches, so that they are retried separately."""
+    halves: dict[UUID, list[int]] = {}
+    for attempt in attempts:
+        if attempt.endpoint.sends_arrays and (half := attempt.retry_batch):
+            halves.setdefault(half, []).append(attempt.delivery.id)
+    for half, delivery_ids in halves.items():
+        mark_members(tx, delivery_ids, half)
 
 
 def _build_report(states: States, results: LeaseResults, updated_ids: Collection[int]) -> Recorded:

@@ -176,6 +176,8 @@ def _build_calls(outbox_alias: str, events: Sequence[PlannedEvent]) -> Iterator[
         entry = each.item.entry
         if entry is None or not each.finished:
             continue
+        if entry.cancelled_at and not entry.deliver_at:  # The event was withdrawn.
+            continue
         event = FannedOut(
             event_id=entry.event_id,
             type=entry.type,

@@ -91,7 +91,7 @@ def exchange(config: EndpointConfig, message: Message, parent: str | None) -> St
 def exchange_batch(
     config: EndpointConfig, messages: Sequence[Message], parents: Sequence[str | None], **limits: Any
 ) -> Steps[list[SentRequest | None]]:
-    """Send a batch to a broker, with one span for each message."""
+    """Send a batch, with one span for each message."""
     spans = [
         _start_attempt_span(config, message, parent, kind="PRODUCER")
         for message, parent in zip(messages, parents, strict=True)

@@ -55,10 +55,10 @@ class EndpointSnapshot:
         has_expired_claim: a claim expired, usually because its worker died.
         wants_receipts: a delivery succeeds only when the receiver sends a signed receipt.
         is_pull: consumers claim the deliveries instead of workers.
-        max_batch_size: the maximum number of events per request. Always 1 for HTTP endpoints.
+        max_batch_size: the maximum number of events per request.
         buffer_seconds: how long to buffer events for a batch, or None if the destination does not buffer.
-        atomic_batches: the destination stores a batch as a whole. Such a batch counts as one request, is
-            never split, and is retried with the same deliveries.
+        atomic_batches: the destination accepts a batch as a whole. Such a batch counts as one request.
+        sends_arrays: the atomic batches are HTTP requests, which are halved after a failure.
         rate: the endpoint's own rate limit.
         shared_limits: the rate limits shared with other endpoints, by bucket key.
     """
@@ -85,6 +85,7 @@ class EndpointSnapshot:
     max_batch_size: int = 1
     buffer_seconds: int | None = None
     atomic_batches: bool = False
+    sends_arrays: bool = False
     rate: Rate | None = None
     shared_limits: Mapping[str, Rate] = field(default_factory=dict)
 
@@ -111,6 +112,16 @@ class EndpointSnapshot:
     def is_paused_or_suspended(self) -> bool:
         """Whether the endpoint is paused or suspended. That time does not count toward the retry window."""
         return self.suspended or self.state.paused_at is not None
+
+    @property
+    def sends_batches(self) -> bool:
+        """Whether one request can contain several events."""
+        return self.max_batch_size > 1 and not self.is_pull
+
+    @property
+    def stores_batches(self) -> bool:
+        """Whether a batch must be retried with the same deliveries, because it may have been stored."""
+        return self.atomic_batches and not self.sends_arrays
 
     def count_requests(self, delivery_count: int) -> int:
         """Return a send group's request count for limits: one per delivery, or one for an atomic batch."""

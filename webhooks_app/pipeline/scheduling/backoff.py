@@ -9,7 +9,6 @@ import time
 from collections.abc import Callable, Collection, Hashable, Iterable
 from typing import Generic, NamedTuple, TypeVar
 
-from ...conf import current
 from ...core.retries.retry import backoff
 from ...db import transactions
 from ...db.callbacks import savepoint_if_atomic
@@ -18,6 +17,7 @@ from ...db.transactions import Tx
 from ...tenancy import (
     ask_backend_for_partner,
     get_tenancy_backend,
+    has_tenancy_backend,
     is_tenancy_backend_error,
     load_partner_ids,
 )
@@ -71,7 +71,7 @@ class Backoff(Generic[K]):
         The lookups run in a savepoint, so that a failed query in the TENANCY class does not abort the
         transaction on `alias`.
         """
-        if current().TENANCY is None:
+        if not has_tenancy_backend():
             return {key: lookup(key) for key in keys}
         remaining, results = list(set(keys) - self.postponed()), dict[K, V]()
         while remaining:
@@ -97,7 +97,7 @@ class Backoff(Generic[K]):
 
 def look_up_partners(tx: Tx, tenant_ids: Collection[str], delays: Backoff[str]) -> dict[str, str | None]:
     """Return the partner, or None, of each tenant. A tenant is omitted if its lookup fails."""
-    if current().TENANCY is None:
+    if not has_tenancy_backend():
         return {**dict.fromkeys(tenant_ids), **load_partner_ids(tx, tenant_ids)}
     return delays.look_up(
         tx.alias, tenant_ids, lambda tenant_id: ask_backend_for_partner(get_tenancy_backend(), tenant_id)

@@ -10,10 +10,11 @@ from math import inf
 
 from django.db import DataError, IntegrityError, InterfaceError, OperationalError
 
+from ...core.batches import MAX_ARRAY_BYTES
 from ...db.transactions import run_transaction
 from ...destinations.base import SentRequest, Steps
 from ...destinations.config import EndpointConfig, load_configs
-from ...exceptions import OutOfResources
+from ...exceptions import OutOfResources, ProxyUnavailable
 from ..events.payloads import build_payloads, read_payloads
 from ..events.unrenderable import mark_unrenderable
 from ..lease.probes import build_ping_payloads
@@ -84,7 +85,7 @@ class InFlight:
             config = configs.get(group[0].endpoint_id)
             if config is not None:
                 self.configs[group[0].endpoint_id] = config
-            if config is None or config.is_http:
+            if config is None or (config.is_http and config.batch is None):
                 yield self.send(group, config, stopping)
             else:
                 yield self._send_batch(group, config, stopping)
@@ -92,7 +93,7 @@ class InFlight:
     def _send_batch(
         self, group: SendGroup, config: EndpointConfig, stopping: Callable[[], bool]
     ) -> Steps[None]:
-        """Send a group to a broker.
+        """Send a group in batches.
 
         The results of all rounds are passed to `finish()` together. Otherwise, an atomic batch could be
         recorded, and then retried, in parts.
@@ -129,10 +130,11 @@ class InFlight:
         payload = self._payloads.get(delivery.event_id)
         try:
             return (yield from send_delivery(self.lease, delivery, config, payload, stopping=stopping()))
-        except OutOfResources:
+        except OutOfResources as error:
             # The worker is out of resources, which is not the receiver's failure. Omitting the payload makes
             # the delivery due again after a short delay.
-            return SendResult(delivery, None, None, self.lease.now(time.monotonic()))
+            now = self.lease.now(time.monotonic())
+            return SendResult(delivery, None, None, now, lacks_proxy=isinstance(error, ProxyUnavailable))
         except Exception as error:  # Without a result, the request slot would never be released.
             logger.error("Internal error while sending a request: %s", type(error).__name__)
             return build_lost_result(self.lease, delivery, payload)
@@ -291,7 +293,7 @@ def _strip_response(send_result: SendResult) -> SendResult:
     if send_result.sent is None:
         return send_result
     result = replace(send_result.sent.result, headers=(), body=b"", detail="unrecordable", target_ip=None)
-    return replace(send_result, sent=SentRequest(result))
+    return replace(send_result, sent=SentRequest(result, membership=send_result.membership))
 
 
 def prepare_sending(
@@ -337,6 +339,8 @@ def load_payloads(alias: str, lease: Lease) -> dict[int, Payload]:
 
 
 def _get_memory_limit(endpoint: EndpointSnapshot) -> float:
+    if endpoint.sends_arrays:
+        return MAX_ARRAY_BYTES
     if endpoint.atomic_batches:
         return inf  # The batch was limited in size when it was claimed, and must not be split.
     return MAX_BATCH_BYTES if endpoint.max_batch_size > 1 else MAX_WAITING_BYTES

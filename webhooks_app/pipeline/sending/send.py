@@ -128,6 +128,7 @@ def prepare_message(
         number=delivery.number,
         timestamp=int(now),
         key=_get_ordering_key(delivery, config, payload),
+        is_ordered=delivery.lane is not None,
     )
     if delivery.trigger == "manual":  # The broker must not discard a manual attempt as a duplicate.
         message.unique = f"{message.event_id}/{message.attempt_id}"

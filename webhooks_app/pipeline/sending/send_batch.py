@@ -1,4 +1,4 @@
-"""Send a group of deliveries to a broker or to object storage, in batches instead of one request each."""
+"""Send a group of deliveries in batches instead of one request each."""
 
 import logging
 import time
@@ -8,7 +8,7 @@ from ...conf import current
 from ...destinations import batches
 from ...destinations.base import SentRequest, Steps
 from ...destinations.config import EndpointConfig
-from ...exceptions import OutOfResources
+from ...exceptions import OutOfResources, ProxyUnavailable
 from ..reporting import tracing
 from ..work import ClaimedDelivery, Lease, Payload, SendGroup, SendResult
 from .send import (
@@ -88,9 +88,10 @@ def _send_round(
         results = yield from _send_batch(
             lease, deliveries, config, payloads, stopping=stopping(), in_order=in_order
         )
-    except OutOfResources:
+    except OutOfResources as error:
         now = lease.now(time.monotonic())
-        results = [SendResult(delivery, None, None, now) for delivery in deliveries]
+        lacks_proxy = isinstance(error, ProxyUnavailable)
+        results = [SendResult(delivery, None, None, now, lacks_proxy=lacks_proxy) for delivery in deliveries]
     except Exception as error:
         logger.error("Internal error while sending a batch: %s", type(error).__name__)
         results = [
@@ -110,7 +111,7 @@ def _send_batch(
     stopping: bool,
     in_order: bool,
 ) -> Steps[list[SendResult]]:
-    """Send one endpoint's deliveries to its broker as a batch, under the rules of `send_delivery()`.
+    """Send one endpoint's deliveries as a batch, under the rules of `send_delivery()`.
 
     With `in_order`, nothing is sent after a failure.
 

@@ -1,5 +1,5 @@
 // Focuses the errors of a rejected form. In an iframe, also applies the parent's theme, and reports the page's
-// height, the place that the user must see and the state of the session to the parent.
+// address and height, the place that the user must see and the state of the session to the parent.
 // The script runs before the first paint, but must also work if a copy of base.html defers it.
 (() => {
   const SESSION_CHECK_MS = 15000;
@@ -89,7 +89,8 @@
   addEventListener("DOMContentLoaded", () => {
     const state = getState();
     new ResizeObserver(() => report()).observe(document.body);
-    post(state === "ended" ? { webhookPortalEnded: true } : { webhookPortalState: state });
+    const details = state === "ended" ? { webhookPortalEnded: true } : { webhookPortalState: state };
+    post({ ...details, webhookPortalAddress: location.pathname + location.search });
     if (state === "active") watchSession();
   });
   addEventListener("load", () => {

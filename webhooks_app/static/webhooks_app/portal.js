@@ -1,11 +1,14 @@
 // <webhook-portal src="…"> embeds the portal in an iframe that resizes to fit its content.
 // Attributes: label, lang, page, theme (light, dark or auto), accent, on-accent, bg, fg, link, radius, font.
-// The element fires "ended" once when the session ends. Set src to a new portal link to continue.
+// The element fires "ended" once when the session ends. Set src to a new portal link to continue on the same page.
+// It fires "blocked" once if the browser rejects the session's cookie. Open a new link in its own tab instead.
 // docs/howto/portal.md describes the frame's states.
 const NAMES = ["theme", "accent", "on-accent", "bg", "fg", "link", "radius", "font"];
 // The space to show above and below the place that the portal asks to reveal, in pixels.
 const SPACE_ABOVE = 48;
 const SPACE_BELOW = 480;
+// A link carries two encoded addresses, and servers limit the length of a URL.
+const MAX_ADDRESS_LENGTH = 1000;
 
 // Scrolls the embedding page as little as possible, so that the frame is visible from `top` on. Scrolling a
 // marker into view also works inside scrolling containers, and respects scroll-padding for sticky headers.
@@ -40,6 +43,10 @@ customElements.define("webhook-portal", class extends HTMLElement {
   #state = "starting";
   #frame = null;
   #isFirstPage = true;
+  // The frame's last two addresses, newest first. The newest can be the target of a button instead of a page.
+  #addresses = [];
+  // The page that the embedding site has asked for.
+  #startPage = null;
 
   attributeChangedCallback(name, oldValue, value) {
     if (value === oldValue) return;
@@ -47,6 +54,8 @@ customElements.define("webhook-portal", class extends HTMLElement {
       this.#sendAppearance();
       return;
     }
+    // A link that replaces an active session is not a renewal.
+    if (this.#state === "active") this.#addresses = [];
     this.#state = "starting";
     this.#close();
     this.#openSoon();
@@ -75,6 +84,9 @@ customElements.define("webhook-portal", class extends HTMLElement {
     url.searchParams.set("framed", "1");
     if (this.lang) url.searchParams.set("lang", this.lang);
     if (this.getAttribute("page")) url.searchParams.set("next", this.getAttribute("page"));
+    if (url.searchParams.get("next") !== this.#startPage) this.#addresses = [];
+    this.#startPage = url.searchParams.get("next");
+    for (const address of this.#addresses) url.searchParams.append("resume", address);
     if (this.#state === "no-cookie") url.searchParams.set("cookie_test", "1");
     const frame = document.createElement("iframe");
     const appearance = this.#getAppearance();
@@ -108,17 +120,27 @@ customElements.define("webhook-portal", class extends HTMLElement {
     this.#frame.contentWindow?.postMessage({ webhookPortalLook: appearance }, "*");
   }
 
+  #remember(address) {
+    const [path] = address.split("?");
+    if (path === new URL(this.#frame.src).pathname) return;
+    const latest = encodeURIComponent(address).length > MAX_ADDRESS_LENGTH ? path : address;
+    this.#addresses = [...new Set([latest, ...this.#addresses])].slice(0, 2);
+  }
+
   #setState(reported) {
     // A new link can replace a cookie that was deleted, but not one that the browser rejects.
     const wasDeleted = reported === "no-cookie" && ["active", "ended"].includes(this.#state);
     const previous = this.#state;
     this.#state = wasDeleted ? "ended" : reported;
-    if (this.#state === "ended" && previous !== "ended") this.dispatchEvent(new Event("ended"));
+    if (this.#state === previous) return;
+    if (this.#state === "ended") this.dispatchEvent(new Event("ended"));
+    else if (this.#state === "no-cookie") this.dispatchEvent(new Event("blocked"));
   }
 
   #handleMessage = ({ source, origin, data }) => {
     const frame = this.#frame;
     if (!frame || source !== frame.contentWindow || origin !== new URL(frame.src).origin) return;
+    if (typeof data?.webhookPortalAddress === "string") this.#remember(data.webhookPortalAddress);
     if (data?.webhookPortalEnded) this.#setState("ended");
     if (data?.webhookPortalState) this.#setState(data.webhookPortalState);
     if (!(data?.webhookPortal > 0)) return;

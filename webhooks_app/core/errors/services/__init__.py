@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from typing import Final
 
-from . import aws, kafka, nats, rabbitmq, redis
+from . import aws, kafka, nats, pubsub, rabbitmq, redis
 from .table import ErrorTable, ServiceError
 
 _TABLES_BY_SCHEME: Final[Mapping[str, ErrorTable]] = {
@@ -13,6 +13,7 @@ _TABLES_BY_SCHEME: Final[Mapping[str, ErrorTable]] = {
     "kafka": kafka.ERRORS,
     "kinesis": aws.KINESIS_ERRORS,
     "nats": nats.ERRORS,
+    "pubsub": pubsub.ERRORS,
     "redis": redis.ERRORS,
     "rediss": redis.ERRORS,
     "s3": aws.S3_ERRORS,

@@ -1,7 +1,7 @@
 """A project with django-tenants and psycopg2. Every request is served from a tenant's schema."""
 
 from .base import *  # noqa: F403
-from .base import DATABASES, INSTALLED_APPS, MIDDLEWARE, env
+from .base import DATABASES, INSTALLED_APPS, MIDDLEWARE, WEBHOOKS, env
 
 INSTALLED_APPS = ["django_tenants", "customers", *INSTALLED_APPS]
 SHARED_APPS = [app for app in INSTALLED_APPS if app != "shop"]
@@ -11,3 +11,4 @@ TENANT_DOMAIN_MODEL = "customers.Domain"
 MIDDLEWARE = ["django_tenants.middleware.main.TenantMainMiddleware", *MIDDLEWARE]
 DATABASES["default"]["ENGINE"] = "django_tenants.postgresql_backend"
 DATABASE_ROUTERS = ["django_tenants.routers.TenantSyncRouter"]
+WEBHOOKS["QUEUE"] = "notify"

@@ -1,0 +1,68 @@
+"""Run the fast tests and the admin's tests on the newest Python and Django: `python -m scripts.newest`.
+
+It uses the newest combination in `noxfile.py` that installs. An interpreter can come from PATH or pyenv, or
+from conda-forge if micromamba is installed.
+"""
+
+import os
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+from noxfile import VERSIONS
+from scripts.test import PARALLEL, ROOT
+
+INSTALL_TIMEOUT_SECONDS = 600
+SELECTIONS = (("--fast",), ("-q", *PARALLEL, "tests/admin"))
+
+
+def succeeds(*command: str | Path, path: str | None = None) -> bool:
+    """Run a step of the installation, and return whether it succeeded in time."""
+    environment = {**os.environ, "PATH": path or os.environ["PATH"]}
+    try:
+        result = subprocess.run(command, cwd=ROOT, env=environment, timeout=INSTALL_TIMEOUT_SECONDS)
+    except (OSError, subprocess.TimeoutExpired):
+        return False
+    return result.returncode == 0
+
+
+def find_python(version: str) -> Path | None:
+    """Return an interpreter of this version, and install it if that is necessary and possible."""
+    name = f"python{version}"
+    prefix = ROOT / ".nox" / name
+    pyenv = Path(os.environ.get("PYENV_ROOT", Path.home() / ".pyenv"))
+    candidates = [*pyenv.glob(f"versions/{version}.*/bin/{name}"), prefix / "bin" / name]
+    if on_path := shutil.which(name):
+        candidates.append(Path(on_path))
+    for candidate in candidates:
+        # A shim of pyenv exists even if its version is not selected.
+        if succeeds(candidate, "-c", "import ensurepip"):
+            return candidate
+    options = ("--quiet", "--yes", "--override-channels", "--channel", "conda-forge")
+    if succeeds("micromamba", "create", *options, "--prefix", prefix, f"python={version}"):
+        return prefix / "bin" / name
+    return None
+
+
+def main() -> int:
+    """Run the tests and return the exit code."""
+    for version, django in reversed(VERSIONS):
+        python = find_python(version)
+        path = f"{python.parent}{os.pathsep}{os.environ['PATH']}" if python else None
+        nox = (sys.executable, "-m", "nox", "--session", "tests", "--python", version)
+        if path is None or not succeeds(*nox, "--error-on-missing-interpreters", "--install-only", path=path):
+            print(f"NOT RUN: Python {version} with Django {django} could not be installed", flush=True)
+            continue
+        print(f"== Python {version} with Django {django} ==", flush=True)
+        environment = {**os.environ, "PATH": path}
+        codes = [
+            subprocess.run([*nox, "-R", "--", *selection], cwd=ROOT, env=environment).returncode
+            for selection in SELECTIONS
+        ]
+        return int(any(codes))
+    return 1
+
+
+if __name__ == "__main__":
+    sys.exit(main())

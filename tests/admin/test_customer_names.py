@@ -1,0 +1,158 @@
+"""Staff see and find customers by name, also with a TENANCY class that does nothing else."""
+
+from types import SimpleNamespace
+from uuid import uuid4
+
+import pytest
+from django.contrib.auth import get_user_model
+from django.db import models, transaction
+from django.utils.translation import gettext_lazy
+
+from tests.support.pages import rows
+from tests.support.pages.admin import list_url, listed, missed_url, page_url, settings_url, verb_url
+from tests.support.pages.portal import text_of
+from webhooks_app import conf, emit
+from webhooks_app.actions.access.api_keys import create_api_key
+from webhooks_app.admin import audit
+from webhooks_app.checks.integrations import check_tenancy
+from webhooks_app.models import AuditEntry, Delivery, Event, Partner, Tenant
+from webhooks_app.tenancy import load_retention, load_retention_days
+from webhooks_app.worker import inline
+
+NAMES = {2: gettext_lazy("Birch Ltd"), 3: "Cedar"}
+
+
+class Names:
+    lookups = 0
+
+    def names_of(self, tenant_ids):
+        Names.lookups += 1
+        return {pk: name for pk, name in NAMES.items() if str(pk) in tenant_ids}
+
+    def find_tenants(self, text):
+        return [pk for pk, name in NAMES.items() if text.lower() in name.lower()]
+
+
+class BrokenNames(Names):
+    def __init__(self):
+        raise RuntimeError("The directory is down.")
+
+
+class NamesAndPartners(Names):
+    def partner_of(self, tenant_id):
+        return None
+
+
+class Nothing:
+    pass
+
+
+@pytest.fixture(autouse=True)
+def names(settings, network):
+    settings.WEBHOOKS = {**settings.WEBHOOKS, "TENANCY": f"{__name__}.Names"}
+
+
+@pytest.fixture
+def delivery(db):
+    """Create each kind of row for both customers. Return Birch's failed delivery."""
+    for tenant_id in ("3", "2"):
+        Tenant.objects.create(id=tenant_id)
+        create_api_key(
+            rows.OPERATOR, name="Sync", scope="tenant", scope_id=tenant_id, permissions=["webhooks:read"]
+        )
+        rows.inbound(tenant_id=tenant_id)
+        endpoint = rows.endpoint(tenant_id=tenant_id)
+        event = rows.event(tenant_id=tenant_id, occurred_at=endpoint.created_at)
+        delivery = rows.delivery(endpoint, event, state="exhausted", attempts=1, last_error="status_5xx")
+        rows.attempt(delivery)
+    return delivery
+
+
+@pytest.mark.parametrize(
+    "model", ["endpoint", "delivery", "event", "auditentry", "apikey", "inboundevent", "tenant"]
+)
+def test_list_shows_and_finds_the_name(boss, delivery, model):
+    Names.lookups = 0
+    text = text_of(boss.get(list_url(model)))
+    assert "Birch Ltd" in text
+    assert "Cedar" in text
+    assert Names.lookups == 1
+    text = text_of(boss.get(list_url(model), {"q": "birch"}))
+    assert "Birch Ltd" in text
+    assert "Cedar" not in text
+
+
+@pytest.mark.parametrize("model", ["event", "auditentry", "inboundevent"])
+def test_tenant_prefix_accepts_a_name(boss, delivery, model):
+    assert listed(boss, model, q="tenant:birch") == listed(boss, model, q="tenant:2") != []
+
+
+def test_pages_show_the_name(boss, delivery):
+    for url in (
+        "/admin/webhooks_app/endpoint/customer/?tenant=2",
+        f"{list_url('delivery')}?tenant=2&q=nothing",
+        page_url("delivery", delivery.pk),
+        page_url("event", delivery.event_id),
+        page_url("endpoint", delivery.endpoint_id),
+        list_url("attempt"),
+        missed_url(delivery.endpoint_id),
+        settings_url(delivery.endpoint_id),
+        verb_url(delivery.endpoint_id, "recover"),
+    ):
+        text = text_of(boss.get(url))
+        assert "Birch Ltd" in text, url
+        assert " 2 · " not in text, url
+
+
+@pytest.mark.parametrize("tenant_id", ["7", "0b0e6d1c-9a3f-4c56-8f0a-1d2e3f4a5b6c"])
+def test_id_without_a_name_is_not_used_as_a_name(boss, tenant_id):
+    endpoint = rows.endpoint(tenant_id=tenant_id)
+    delivery = rows.delivery(endpoint, state="exhausted", attempts=1, last_error="status_5xx")
+    rows.attempt(delivery)
+    assert "Their server returned 500" in text_of(boss.get(page_url("delivery", delivery.pk)))
+
+
+@pytest.mark.parametrize("class_name", ["Names", "BrokenNames"])
+def test_tenant_table_still_applies(db, settings, class_name):
+    settings.WEBHOOKS = {**settings.WEBHOOKS, "TENANCY": f"{__name__}.{class_name}"}
+    Tenant.objects.create(id="2", partner=Partner.objects.create(id="umbrella"), retention_days=7)
+    partner_endpoint = rows.endpoint(tenant_id=None, partner_id="umbrella")
+    with transaction.atomic():
+        emit("order.paid", {}, tenant=2)
+    inline.fan_out()
+    assert Event.objects.get().partner_id == "umbrella"
+    assert Delivery.objects.get().endpoint == partner_endpoint
+    assert load_retention("default").days("2") == load_retention_days("default", "2") == 7
+
+
+@pytest.mark.parametrize(
+    ("class_name", "errors"), [("Names", []), ("NamesAndPartners", ["E012"]), ("Nothing", ["E012"])]
+)
+def test_class_needs_all_other_methods_or_none(settings, class_name, errors):
+    settings.WEBHOOKS = {**settings.WEBHOOKS, "TENANCY": f"{__name__}.{class_name}"}
+    assert [message.id[-4:] for message in check_tenancy(conf.current())] == errors
+
+
+def test_audit_log_names_staff_whose_primary_key_is_a_uuid(monkeypatch):
+    user_id = uuid4()
+    user_model = SimpleNamespace(
+        _meta=SimpleNamespace(pk=models.UUIDField()),
+        _default_manager=SimpleNamespace(in_bulk=lambda ids: {pk: "dana" for pk in ids if pk == user_id}),
+    )
+    monkeypatch.setattr(audit, "get_user_model", lambda: user_model)
+    entries = [AuditEntry(actor_kind="staff", actor_id=text) for text in (str(user_id), user_id.hex, "sso-7")]
+    audit.attach_staff_names(entries)
+    assert [audit.describe_actor(entry) for entry in entries] == ["dana", "dana", "staff sso-7"]
+
+
+def test_audit_log_shows_the_id_of_staff_without_a_row(boss):
+    user = get_user_model().objects.get()
+    for actor_id in (str(user.pk), "sso-7", "9" * 30):
+        rows.endpoint()
+        AuditEntry.objects.filter(actor_kind="command").update(actor_kind="staff", actor_id=actor_id)
+    entries = boss.get(list_url("auditentry")).context["cl"].result_list
+    assert [audit.describe_actor(entry) for entry in entries] == [
+        f"staff {'9' * 30}",
+        "staff sso-7",
+        str(user),
+    ]

@@ -1,0 +1,88 @@
+"""The pages that withdraw events and recover everyone. `tests/browser` follows them from start to end."""
+
+from datetime import timedelta
+
+import pytest
+from django.urls import reverse
+
+from tests.support.actions.builders import make_delivery, make_endpoint, make_event
+from webhooks_app.actions.access.actor import VIEW_PERMISSIONS
+from webhooks_app.admin import repairs
+from webhooks_app.models import Event, Job
+
+pytestmark = pytest.mark.django_db
+
+WITHDRAW = "admin:webhooks_app_job_withdraw"
+RECOVER = "admin:webhooks_app_job_recover_all"
+SELECTION = {"types": "order.paid, card.*", "since": "2h"}
+
+
+@pytest.mark.parametrize(
+    ("permissions", "allowed"),
+    [
+        (VIEW_PERMISSIONS | {"add_event"}, []),
+        ({"change_endpoint", "add_event"}, []),
+        (VIEW_PERMISSIONS | {"change_endpoint"}, [RECOVER]),
+        (VIEW_PERMISSIONS | {"change_endpoint", "add_event"}, [RECOVER, WITHDRAW]),
+    ],
+)
+def test_permissions(staff, permissions, allowed):
+    make_delivery(make_endpoint(), state="exhausted")
+    client = staff(*permissions)
+    overview = client.get(reverse("admin:app_list", args=["webhooks_app"])).text
+    for name in (RECOVER, WITHDRAW):
+        response = client.post(reverse(name), {**SELECTION, "confirmed": "yes"})
+        assert response.status_code == (302 if name in allowed else 403)
+        assert (reverse(name) in overview) == (name in allowed)
+    assert Job.objects.count() == len(allowed)
+
+
+@pytest.mark.parametrize(
+    ("name", "values", "field"),
+    [
+        (WITHDRAW, {"types": ""}, "types"),
+        (WITHDRAW, {"types": " , "}, "types"),
+        (WITHDRAW, {"types": "*"}, "types"),
+        (WITHDRAW, {"since": ""}, "since"),
+        (WITHDRAW, {"until": "3h"}, "until"),
+        (WITHDRAW, {"tenant": " "}, "__all__"),
+        (RECOVER, {"since": ""}, "since"),
+        (RECOVER, {"since": "2999-01-01"}, "since"),
+    ],
+)
+def test_an_invalid_selection_is_an_error(boss, name, values, field):
+    make_event()
+    response = boss.post(reverse(name), {**SELECTION, **values, "confirmed": "yes"})
+    assert list(response.context["form"].errors) == [field]
+    assert not Job.objects.exists()
+
+
+def test_the_confirmation_covers_only_what_was_counted(boss):
+    for tenant_id in ("items", "<b>x</b>"):
+        make_delivery(make_endpoint(tenant_id=tenant_id), state="delivered")
+    counted = boss.post(reverse(WITHDRAW), SELECTION)
+    assert "2 events selected" in counted.text
+    assert "&lt;b&gt;x" in counted.text
+    assert not Job.objects.exists()
+    later = make_event(age=timedelta(seconds=-1))
+
+    confirmation = {**counted.context["form"].confirmed_values, "confirmed": "yes"}
+    result = boss.post(reverse(WITHDRAW), confirmation, follow=True)
+
+    assert "Already delivered: 2" in result.text
+    assert Event.objects.get(cancelled_at=None) == later
+
+
+def test_a_long_withdrawal_can_be_continued_without_a_worker(boss, monkeypatch):
+    make_event()
+    with monkeypatch.context() as patch:
+        patch.setattr(repairs, "MAX_RUN_SECONDS", 0)
+        page = boss.post(reverse(WITHDRAW), {**SELECTION, "confirmed": "yes"}, follow=True).text
+    assert "The withdrawal has not finished" in page
+    assert 'value="continue_selected"' in page
+
+    action = {"action": "continue_selected", "_selected_action": Job.objects.get().pk}
+    boss.post(reverse("admin:webhooks_app_job_changelist"), action)
+
+    assert Job.objects.get().state == "succeeded"
+    assert Event.objects.get().cancelled_at

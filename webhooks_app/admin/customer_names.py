@@ -1,0 +1,35 @@
+"""Show and search for customers by the names that the TENANCY class provides."""
+
+from collections.abc import Callable, Mapping, Sequence
+from functools import cached_property
+from typing import Any, Final
+
+from ..tenancy import find_tenants_by_name, load_tenant_names
+
+MAX_MATCHED_CUSTOMERS: Final = 50
+
+
+class CustomerNames:
+    """The names of the tenants of a page's rows. They are loaded together when the first one is read."""
+
+    def __init__(self, rows: Sequence[Any], get_tenant_id: Callable[[Any], str | None]) -> None:
+        self._rows = rows
+        self._get_tenant_id = get_tenant_id
+
+    @cached_property
+    def _names(self) -> Mapping[str, str]:
+        return load_tenant_names({tenant_id for row in self._rows if (tenant_id := self._get_tenant_id(row))})
+
+    def get(self, row: Any) -> str:
+        """Return the name of a row's tenant, or "" if it has none."""
+        return self._names.get(self._get_tenant_id(row) or "", "")
+
+
+def get_name_or_id(tenant_id: str) -> str:
+    """Return a tenant's name, or its ID if it has no name."""
+    return tenant_id and load_tenant_names({tenant_id}).get(tenant_id, tenant_id)
+
+
+def find_customers(name: str) -> list[str]:
+    """Return the IDs of the tenants whose names match a search."""
+    return find_tenants_by_name(name, MAX_MATCHED_CUSTOMERS)

@@ -1,0 +1,49 @@
+"""Wake `webhooks_run` with a PostgreSQL notification, if QUEUE is "notify".
+
+The notification is sent after the commit, on the connection that has committed. Workers also poll, so it may
+be lost. `worker.listener` receives it.
+"""
+
+import logging
+import math
+import time
+from typing import Final
+
+from django.db import connections
+
+from ..conf import current
+from ..db.notify import can_notify, notify
+from ..runtime.logs import LogLimiter
+
+logger = logging.getLogger("webhooks_app.pipeline")
+
+CHANNEL: Final = "webhooks_app"
+# A process sends no further notification for this long after one, because the listener then wakes the
+# worker a second time. That falls within the worker's pause, and so costs no additional pass.
+MERGE_SECONDS: Final = 0.02
+
+
+class NotifyQueue:
+    """Notifies from the calling thread, so that a web process needs no further connection."""
+
+    def __init__(self) -> None:
+        self._sent_at: dict[tuple[str, str], float] = {}
+        self._log_limiter = LogLimiter()
+
+    def publish(self, task: str, alias: str | None = None) -> None:
+        """Notify the workers through the database `alias`. An error is logged instead of raised."""
+        alias = alias or current().DATABASE
+        now = time.monotonic()
+        if now < self._sent_at.get((alias, task), -math.inf) + MERGE_SECONDS:
+            return
+        try:
+            if can_notify(connections[alias]):
+                self._sent_at[alias, task] = now
+                notify(connections[alias], CHANNEL, task)
+        except Exception as error:  # The caller's work is committed.
+            if self._log_limiter.allow(alias):
+                logger.warning(
+                    "Could not notify the workers through database %s (%s). "
+                    "They will find pending work when they next poll the database.",
+                    *(alias, type(error).__name__),
+                )

@@ -1,0 +1,167 @@
+"""Recognize an outage of the sender's network in the endpoints' state rows.
+
+`core.monitoring.network` has the rule. `ops.outages` records the period of an outage, and afterward removes
+it from the endpoints' failures.
+"""
+
+from collections import Counter
+from dataclasses import dataclass, replace
+from datetime import datetime
+from typing import Final, NamedTuple
+from urllib.parse import urlsplit
+
+from django.db.models import Exists, F, Max, OuterRef, Q, QuerySet
+from django.db.models.functions import Coalesce
+
+from ...core.monitoring.network import (
+    MAX_ONSET_SPREAD,
+    MIN_CUSTOMERS,
+    NO_RESPONSE_ERRORS,
+    RESPONSE_ERRORS,
+    OutagePeriod,
+)
+from ...core.pull import PULL
+from ...db.marks import read_marks
+from ...models import AuditEntry, Endpoint, EndpointState, PipelineLock
+
+# The marks of the latest outage's period.
+SINCE_MARK: Final = "network:since"
+UNTIL_MARK: Final = "network:until"
+# The latest response that has been observed. A state row forgets an error response at the next failure.
+RESPONSE_MARK: Final = "network:responded"
+# When the proxy last prevented a request. No attempt or failure is recorded in that case.
+PROXY_MARK: Final = "network:proxy"
+# The value of this row is ONGOING during an outage. After it, the value is the lowest ID of an endpoint whose
+# failures may still include the period, and finally SETTLED.
+PROGRESS_LOCK: Final = "network"
+ONGOING: Final = -1
+SETTLED: Final = 0
+
+PROXY_ERROR: Final = "proxy unavailable"
+
+
+@dataclass(frozen=True, slots=True)
+class Outage:
+    """The evidence that the network is down. `errors` counts the previously working endpoints by error."""
+
+    since: datetime
+    responded_at: datetime
+    customer_count: int
+    errors: Counter[str]
+
+
+def select_customer_endpoints(alias: str) -> QuerySet[Endpoint]:
+    """Return the endpoints of tenants and partners to which workers send requests."""
+    return Endpoint.objects.using(alias).exclude(tenant_id=None, partner_id=None).exclude(kind=PULL)
+
+
+def find_last_response(alias: str) -> datetime | None:
+    """Return when a customer's host last responded, with any status."""
+    times = select_customer_endpoints(alias).aggregate(
+        success=Max("state__last_success_at"),
+        test=Max("state__tested_at"),
+        error=Max("state__last_failure_at", filter=Q(state__last_error__in=RESPONSE_ERRORS)),
+    )
+    return max(filter(None, [*times.values(), *read_marks(alias, RESPONSE_MARK).values()]), default=None)
+
+
+def find_outage(alias: str) -> Outage | None:
+    """Return the evidence if the network is down now, however briefly."""
+    responded_at = find_last_response(alias)
+    if responded_at is None:
+        return None
+    customers = set()
+    hosts = set()
+    starts = []
+    errors: Counter[str] = Counter()
+    for endpoint in _list_silent(alias, responded_at):
+        customers.add((endpoint.tenant_id, endpoint.partner_id))
+        hosts.add(urlsplit(endpoint.url).netloc.rpartition("@")[2].lower())
+        starts.append(endpoint.stopped_at)
+        has_failed = endpoint.failed_at is not None and endpoint.failed_at > responded_at
+        errors[endpoint.error if has_failed else PROXY_ERROR] += 1
+    if min(len(customers), len(hosts)) < MIN_CUSTOMERS:
+        return None
+    return Outage(min(starts), responded_at, len(customers), errors)
+
+
+class _SilentEndpoint(NamedTuple):
+    tenant_id: str | None
+    partner_id: str | None
+    url: str
+    error: str
+    failed_at: datetime | None
+    worked_at: datetime
+    stopped_at: datetime
+
+
+def _list_silent(alias: str, responded_at: datetime) -> list[_SilentEndpoint]:
+    """Return the endpoints that worked until the network failed, and have been tried in vain since."""
+    onset = responded_at - MAX_ONSET_SPREAD
+    has_just_stopped = Q(stopped_at__gt=onset)
+    silent = _read_silent(alias, responded_at, has_just_stopped)
+    if not any(endpoint.worked_at > onset for endpoint in silent):
+        return silent
+    # A host that responded last has stopped too. If its response ended an outage, the network returned only
+    # briefly, and the endpoints that failed in that outage may have had no chance to respond.
+    period = load_period(alias)
+    if period is None or period.until < onset:
+        return silent
+    return _read_silent(alias, responded_at, has_just_stopped | Q(state__failing_from__gte=period.since))
+
+
+def _read_silent(alias: str, responded_at: datetime, has_stopped: Q) -> list[_SilentEndpoint]:
+    is_silent = Q(state__last_error__in=NO_RESPONSE_ERRORS, state__last_failure_at__gt=responded_at)
+    if has_proxy_failed_since(alias, responded_at):
+        is_silent |= Q(state__blocked_at__isnull=False)
+    rows = select_customer_endpoints(alias).annotate(
+        error=F("state__last_error"),
+        failed_at=F("state__last_failure_at"),
+        worked_at=Coalesce("state__last_success_at", "state__tested_at"),
+        stopped_at=Coalesce("state__first_failure_at", "state__blocked_at"),
+    )
+    # Enabling a dead endpoint resets its failures, so it would seem to have just stopped.
+    enablings = AuditEntry.objects.filter(
+        target_type="webhook",
+        target_id=OuterRef("public_id"),
+        action="webhook.enabled",
+        created_at__gt=OuterRef("worked_at"),
+        details__disabled_reason=EndpointState.DisabledReason.FAILING,
+    )
+    rows = rows.filter(
+        is_silent,
+        has_stopped,
+        ~Exists(enablings),
+        worked_at__isnull=False,
+        state__enabled=True,
+        deleted_at=None,
+        environment=Endpoint.Environment.LIVE,
+    )
+    return [_SilentEndpoint(*row) for row in rows.values_list(*_SilentEndpoint._fields)]
+
+
+def has_proxy_failed_since(alias: str, since: datetime) -> bool:
+    """Return whether the proxy has prevented a request after this time."""
+    return read_marks(alias, PROXY_MARK).get(PROXY_MARK, since) > since
+
+
+def load_period(alias: str) -> OutagePeriod | None:
+    """Return the period of the latest recorded outage."""
+    marks = read_marks(alias, SINCE_MARK, UNTIL_MARK)
+    return OutagePeriod(marks[SINCE_MARK], marks[UNTIL_MARK]) if marks else None
+
+
+def load_current_period(alias: str, now: datetime) -> OutagePeriod | None:
+    """Return the period of the latest recorded outage, which extends to `now` until it is settled."""
+    period = load_period(alias)
+    return replace(period, until=now) if period and is_unsettled(alias) else period
+
+
+def is_unsettled(alias: str) -> bool:
+    """Return whether a recorded outage lasts, or has not been removed from all endpoints' failures yet."""
+    return PipelineLock.objects.using(alias).filter(name=PROGRESS_LOCK).exclude(value=SETTLED).exists()
+
+
+def are_failures_excused(alias: str) -> bool:
+    """Return whether an outage postpones everything that treats failures as the receivers' fault."""
+    return is_unsettled(alias) or find_outage(alias) is not None

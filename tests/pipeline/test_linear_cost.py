@@ -8,6 +8,7 @@ which can hide growth.
 """
 
 from collections import Counter, defaultdict
+from contextlib import closing
 from dataclasses import dataclass, field
 
 import pytest
@@ -63,6 +64,7 @@ def _prefer_indexes(transactional_db):
         pytest.skip("not run, optional: counting rows (PostgreSQL 15)")
     with connection.cursor() as cursor:
         cursor.execute("SET enable_seqscan = off; SET enable_mergejoin = off; SET enable_hashjoin = off")
+        cursor.execute("SET enable_indexonlyscan = off")  # `count_work()` cannot count their rows.
     yield
     connection.close()
 
@@ -231,6 +233,19 @@ def test_work_per_delivery_does_not_grow(build_workload, deliver, receiver, conf
         if large[stage, name] > cost * MAX_GROWTH + (EXTRA_ROWS if name == "rows" else 0)
     }
     assert growth == {}
+
+
+def test_another_transaction_does_not_change_the_count(configure):
+    configure(PULL_ENDPOINTS=True)
+    with closing(connection.copy()) as other:
+        other.set_autocommit(False)
+        other.cursor().execute("SELECT pg_current_xact_id()")
+        endpoint = waiting_deliveries(BATCH_SIZE, PULL).endpoints[0]
+        inline.fan_out()
+        Delivery.objects.update(due_at=later(days=1))  # Each update leaves a dead index entry.
+        with count_work(work := Counter()):
+            pending = Delivery.objects.filter(endpoint=endpoint, state="pending").count()
+    assert work["rows"] == pending == BATCH_SIZE
 
 
 @pytest.mark.parametrize("wrap", [list, lambda rows: {"sheets": [rows]}])

@@ -10,8 +10,10 @@ from django.db import connection
 import webhooks_app
 
 APP_DIRECTORY = str(Path(webhooks_app.__file__).parent)
-# The rows of sequential scans and the entries of index scans.
-ROWS_READ = """SELECT sum(pg_stat_get_tuples_returned(c.oid))
+# The live rows of index, bitmap and sequential scans. Dead index entries are not counted, because an open
+# transaction in any database of the server, such as another test's, keeps them from being removed.
+ROWS_READ = """SELECT sum(pg_stat_get_tuples_fetched(c.oid)
++ CASE c.relkind WHEN 'r' THEN pg_stat_get_tuples_returned(c.oid) ELSE 0 END)
 FROM pg_class c LEFT JOIN pg_index i ON i.indexrelid = c.oid
 WHERE c.relkind IN ('r', 'i')
 AND starts_with(COALESCE(i.indrelid, c.oid)::regclass::text, 'webhooks_app_')"""
@@ -28,7 +30,8 @@ def count_rows_read():
 def count_work(work: Counter):
     """Add the block's SQL statements, rows read and executed lines of the app to `work`.
 
-    This requires PostgreSQL 15 or later, and must not run inside a transaction.
+    This requires PostgreSQL 15 or later, and must not run inside a transaction. Turn off index-only scans,
+    because their rows are not counted.
     """
 
     def count_statement(execute, sql, params, many, context):

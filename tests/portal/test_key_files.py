@@ -132,6 +132,13 @@ def test_key_file_is_required(url, server):
     )
 
 
+def test_key_file_for_another_destination_is_rejected_with_the_cause(server):
+    rest_url = f"{server.origin}/v1/projects/p/topics/orders:publish"
+    assert read_errors(create, rest_url, make_key_file()) == [
+        (PATH, "is a Google Cloud key file, which only an endpoint with a pubsub:// URL accepts")
+    ]
+
+
 def test_key_file_is_not_kept_for_another_host(url):
     endpoint = create(url, make_key_file())
     [(_, message)] = read_errors(endpoints.update, endpoint.public_id, url=url.replace("//", "//other."))

@@ -312,6 +312,7 @@ def _clean_login(public_id: str, data: object, existing: StoredCredentials) -> d
         username = _clean_text(f"{path}/username", username, max_length=MAX_CREDENTIAL_LENGTH)
     result = {"username": username}
     if "password" in data:
+        _reject_key_file(f"{path}/password", data["password"])
         password = _clean_credential(f"{path}/password", data["password"])
         result["sealed"] = encrypt_credential(public_id, "password", password)
     elif "sealed" not in existing:
@@ -321,6 +322,14 @@ def _clean_login(public_id: str, data: object, existing: StoredCredentials) -> d
     else:
         result["sealed"] = existing["sealed"]
     return result
+
+
+def _reject_key_file(path: str, password: object) -> None:
+    """Explain why a downloaded key file is not a valid password. `normalize_key_file()` joins its lines."""
+    if isinstance(password, str) and '"service_account"' in password and not password.isprintable():
+        raise InvalidValue(
+            path, "is a Google Cloud key file, which only an endpoint with a pubsub:// URL accepts"
+        )
 
 
 def _clean_credential(path: str, value: object) -> str:

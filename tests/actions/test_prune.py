@@ -1,6 +1,5 @@
 """Pruning rules, per-tenant retention, and resuming after an interruption."""
 
-import time
 from datetime import timedelta
 from itertools import count
 
@@ -18,6 +17,7 @@ from tests.support.actions.builders import (
     make_event,
     together,
 )
+from tests.support.clocks import replace_time_function
 from webhooks_app.actions.endpoints.lifecycle import delete_endpoint
 from webhooks_app.actions.retention import prune_rows
 from webhooks_app.actions.retention.prune import PruneResult, prune
@@ -219,7 +219,7 @@ def test_pruning_stops_at_its_deadline_and_resumes(monkeypatch):
     for _ in range(5):
         ended(row, event_age=40, end_age=39)
     seconds = count()
-    monkeypatch.setattr(time, "monotonic", lambda: next(seconds))
+    replace_time_function(monkeypatch, "monotonic", lambda: next(seconds))
     first = prune(batch=1, max_seconds=3)
     assert not first.finished
     assert 0 < first.deliveries < 5
@@ -313,7 +313,7 @@ def test_retained_rows_do_not_starve_other_pruning(monkeypatch: pytest.MonkeyPat
     while Delivery.objects.filter(pk=old.pk).exists():
         runs += 1
         seconds = count()
-        monkeypatch.setattr(time, "monotonic", lambda seconds=seconds: next(seconds))
+        replace_time_function(monkeypatch, "monotonic", lambda seconds=seconds: next(seconds))
         assert not prune(batch=1, max_seconds=15).finished
         assert not Event.objects.filter(pk=payload.pk).exists(), "in the first run"
         assert runs < 5

@@ -11,6 +11,7 @@ import pytest
 from tests.api.listing import walk
 from tests.support.api import rows
 from tests.support.api.client import Api, errors
+from tests.support.clocks import replace_time_function
 from webhooks_app.actions.deliveries import newest
 from webhooks_app.api.pagination import KeysetPagination
 from webhooks_app.db import keyset
@@ -216,9 +217,9 @@ def test_cursor_expires_after_a_day(mine: Api, monkeypatch: pytest.MonkeyPatch) 
         rows.endpoint()
     cursor = mine.get("/webhooks", {"limit": 1}).json()["next_cursor"]
     now = time.time()
-    monkeypatch.setattr(time, "time", lambda: now + 24 * 3600 - 60)
+    replace_time_function(monkeypatch, "time", lambda: now + 24 * 3600 - 60)
     assert mine.get("/webhooks", {"limit": 1, "cursor": cursor}).status_code == 200
-    monkeypatch.setattr(time, "time", lambda: now + 24 * 3600 + 60)
+    replace_time_function(monkeypatch, "time", lambda: now + 24 * 3600 + 60)
     response = mine.get("/webhooks", {"limit": 1, "cursor": cursor})
     assert (response.status_code, response.json()["code"]) == (410, "cursor_expired")
     # Another caller's cursor is reported as invalid, regardless of its age.

@@ -9,6 +9,7 @@ from typing import NoReturn
 
 import pytest
 
+from tests.support.clocks import replace_time_function
 from tests.support.timeouts import TIMEOUT_SECONDS
 from webhooks_app import ids
 from webhooks_app.core.ids import attempt_id, parse_id
@@ -53,7 +54,7 @@ def test_ids_increase_and_are_unique() -> None:
 def test_ids_increase_when_the_clock_stalls_or_steps_back(monkeypatch: pytest.MonkeyPatch) -> None:
     now = time.time_ns()
     steps = iter([now, now, now - 10**9, now - 10**9, now, now + 10**7])
-    monkeypatch.setattr("webhooks_app.ids.time.time_ns", lambda: next(steps))
+    replace_time_function(monkeypatch, "time_ns", lambda: next(steps))
     new_ids = [ids.new_ulid_int() for _ in range(6)]
     assert new_ids == sorted(set(new_ids))
 
@@ -82,7 +83,7 @@ def test_forked_processes_share_no_id() -> None:
 
 def test_forked_child_does_not_continue_the_parent_sequence(monkeypatch: pytest.MonkeyPatch) -> None:
     now = time.time_ns() + 10**9
-    monkeypatch.setattr("webhooks_app.ids.time.time_ns", lambda: now)
+    replace_time_function(monkeypatch, "time_ns", lambda: now)
     ids.new_ulid_int()
     new_ids = _in_children(3, lambda: ids.new_id("evt"))
     new_ids.append(ids.new_id("evt"))

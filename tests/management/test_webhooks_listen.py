@@ -10,6 +10,7 @@ from django.core.management import CommandError, call_command
 from django.db import transaction
 
 from tests.support.actions.builders import OPERATOR
+from tests.support.clocks import replace_time_function
 from tests.support.net.servers import OK, Connection, Server
 from webhooks_app import emit
 from webhooks_app.actions.access.api_keys import create_api_key
@@ -37,7 +38,7 @@ def test_new_events_are_forwarded(live_server: Any, monkeypatch: pytest.MonkeyPa
             emit("order.paid" if next(polls) else "user.made", {"n": 1}, tenant="acme")
         inline.fan_out()
 
-    monkeypatch.setattr(webhooks_listen.time, "sleep", between)
+    replace_time_function(monkeypatch, "sleep", between)
     to = f"http://127.0.0.1:{receiver.port}/in"
     options = {"api": f"{live_server.url}/webhooks", "key": new_key.key, "secret": SECRET}
     call_command("webhooks_listen", to, events="order.*", count=2, stdout=out, **options)

@@ -7,9 +7,9 @@ import pytest
 from django.utils import timezone
 
 from tests.support.actions.builders import make_attempt, make_delivery, make_endpoint, make_event
+from tests.support.clocks import replace_time_function
 from tests.support.commands import run
 from webhooks_app.core.states import EXHAUSTED
-from webhooks_app.management.commands import webhooks_prune
 from webhooks_app.models import Delivery
 
 pytestmark = pytest.mark.django_db
@@ -37,13 +37,13 @@ def test_prints_deleted_counts(old_deliveries):
 
 def test_reports_progress(old_deliveries, monkeypatch):
     seconds = count(step=10)
-    monkeypatch.setattr(webhooks_prune.time, "monotonic", lambda: next(seconds))
+    replace_time_function(monkeypatch, "monotonic", lambda: next(seconds))
     assert "2 deliveries" in run("webhooks_prune", "--batch", "1").err
 
 
 def test_reports_reaching_the_time_limit(old_deliveries, monkeypatch):
     seconds = count()
-    monkeypatch.setattr(webhooks_prune.time, "monotonic", lambda: next(seconds))
+    replace_time_function(monkeypatch, "monotonic", lambda: next(seconds))
     result = run("webhooks_prune", "--batch", "1", "--max-seconds", "1")
     assert result.code == 3
     assert "Run the command again" in result.fault

@@ -4,6 +4,7 @@ from datetime import timedelta
 
 import pytest
 
+from tests.support.clocks import replace_time_function
 from tests.support.pipeline.driving import (
     attempt,
     attempts_of,
@@ -185,8 +186,8 @@ def test_nothing_is_sent_if_lease_could_expire_before_response(
     (delivery,) = waiting(endpoint)
     lease = claim(endpoint)
     spare = lease.until - lease.claimed_at - timedelta(seconds=15 + sending.SPARE_SECONDS)
-    monkeypatch.setattr(
-        sending.time, "monotonic", lambda: lease.monotonic_start + spare.total_seconds() + 0.1
+    replace_time_function(
+        monkeypatch, "monotonic", lambda: lease.monotonic_start + spare.total_seconds() + 0.1
     )
     recorded = send(lease)()
     assert (recorded.released, recorded.attempts, recorded.has_more) == (1, [], True)

@@ -2,8 +2,8 @@
 
 import pytest
 
+from tests.support.clocks import replace_time_function
 from webhooks_app.pipeline.scheduling.admission import MAX_LEASE_SIZE
-from webhooks_app.worker import throttle as paces
 from webhooks_app.worker.throttle import (
     DELAY_FACTOR,
     LIVE_PERIOD_SECONDS,
@@ -17,7 +17,7 @@ from webhooks_app.worker.throttle import (
 def now(monkeypatch: pytest.MonkeyPatch) -> list[float]:
     """Freeze the process clock. Set the first item of the returned list to change the time."""
     held = [1_000.0]
-    monkeypatch.setattr(paces.time, "monotonic", lambda: held[0])
+    replace_time_function(monkeypatch, "monotonic", lambda: held[0])
     return held
 
 

@@ -12,6 +12,7 @@ import standardwebhooks
 import svix.webhooks
 from django.utils import timezone
 
+from tests.support.clocks import replace_time_function
 from tests.support.pipeline.driving import attempt, attempts_of, claim, run_pipeline, send, waiting
 from tests.support.pipeline.factories import OLD_SECRET, SECRET, EndpointFactory, SecretFactory, emit_for
 from tests.support.pipeline.fixtures import Clock
@@ -111,7 +112,7 @@ def test_timestamp_is_send_time_not_claim_time(receiver: Receiver, monkeypatch: 
     endpoint = EndpointFactory()
     waiting(endpoint)
     lease = claim(endpoint)
-    monkeypatch.setattr(sending.time, "monotonic", lambda: lease.monotonic_start + 9)
+    replace_time_function(monkeypatch, "monotonic", lambda: lease.monotonic_start + 9)
     send(lease)
     stamped = int(headers_of(receiver.requests[0])["webhook-timestamp"])
     assert stamped == int((lease.claimed_at + timedelta(seconds=9)).timestamp())
@@ -327,7 +328,7 @@ def test_decrypted_secrets_are_evicted_after_a_minute(monkeypatch: pytest.Monkey
     configs, endpoint = ConfigCache(), EndpointFactory()
     configs.add(load_configs("default", [endpoint.pk]))
     later = sending.time.monotonic() + 61
-    monkeypatch.setattr(sending.time, "monotonic", lambda: later)
+    replace_time_function(monkeypatch, "monotonic", lambda: later)
     configs.evict_expired()
     assert configs.get(endpoint.pk) is None
 

@@ -6,6 +6,7 @@ from typing import Any
 import pytest
 
 from tests.support.actions.builders import OPERATOR
+from tests.support.clocks import replace_time_function
 from tests.support.pipeline.driving import committed, in_threads
 from tests.support.pipeline.factories import EndpointFactory
 from webhooks_app.actions.endpoints.lifecycle import disable, enable
@@ -132,7 +133,7 @@ def test_minutes_are_not_merged_before_aggregation(monkeypatch: pytest.MonkeyPat
         return update_totals(alias)
 
     monkeypatch.setattr(statistics, "update_totals", add_slowly)
-    monkeypatch.setattr("time.monotonic", lambda: clock[0])
+    replace_time_function(monkeypatch, "monotonic", lambda: clock[0])
     assert not prune(now=NOON + 10 * HOUR, max_seconds=50).finished
     monkeypatch.undo()
     everything_added()

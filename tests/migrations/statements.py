@@ -26,6 +26,7 @@ _HARMLESS = [
     r"CREATE (?:UNIQUE )?INDEX CONCURRENTLY .*",
     r"DROP INDEX CONCURRENTLY .*",
     r"(?:CREATE|DROP) STATISTICS [^;]*",  # These block neither reads nor writes.
+    r"LOCK TABLE [^;]* IN SHARE UPDATE EXCLUSIVE MODE",  # Nor does this.
     # These columns were varchar, which has the same storage format.
     r'ALTER TABLE \S+ ALTER COLUMN "(?:signature|scheme)" TYPE text USING "\w+"::text',
     r'DELETE FROM "django_migrations" .*',

@@ -42,6 +42,7 @@ class AddTransactionId(AddField):
             for change in changes[has_column(schema_editor, model, self.name) :]:
                 briefly(
                     schema_editor,
+                    [model._meta.db_table],
                     lambda change=change: schema_editor.execute(f"ALTER TABLE {table} {change}"),
                 )
 
@@ -50,7 +51,11 @@ def leave_room(apps, schema_editor):
     """Leave half of each new page free, so that claiming a delivery can update it within the same page."""
     table = "webhooks_app_delivery"
     if schema_editor.connection.vendor == "postgresql" and table in routed_tables(apps, schema_editor):
-        briefly(schema_editor, lambda: schema_editor.execute(f"ALTER TABLE {table} SET (fillfactor = 50)"))
+        briefly(
+            schema_editor,
+            [table],
+            lambda: schema_editor.execute(f"ALTER TABLE {table} SET (fillfactor = 50)"),
+        )
 
 
 def replaced(old, new, owner, **options):

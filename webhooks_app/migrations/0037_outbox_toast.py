@@ -38,7 +38,7 @@ def _alter_table(apps, schema_editor, *changes):
             schema_editor.execute(f"ALTER TABLE {TABLE} {change}")
 
     if schema_editor.connection.vendor == "postgresql" and TABLE in routed_tables(apps, schema_editor):
-        briefly(schema_editor, alter)
+        briefly(schema_editor, [TABLE], alter)
 
 
 def drop_like_indexes(apps, schema_editor):

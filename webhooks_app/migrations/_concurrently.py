@@ -22,9 +22,12 @@ LOCK_NOT_AVAILABLE = "55P03"
 TRIES_PER_WARNING = 10
 logger = logging.getLogger("webhooks_app.migrations")
 
+_OUTLAST_DEADLOCK_TIMEOUT = """SELECT set_config('lock_timeout', (setting::bigint + 1000)::text, true)
+FROM pg_settings WHERE name = 'deadlock_timeout'"""
 
-def briefly(schema_editor, change):
-    """Call `change`, which needs an exclusive lock, with a short lock timeout until it succeeds.
+
+def briefly(schema_editor, tables, change):
+    """Call `change`, which needs exclusive locks on `tables`, with a short lock timeout until it succeeds.
 
     Each try is one transaction, so that the timeout also holds behind a transaction pooler.
     """
@@ -32,9 +35,14 @@ def briefly(schema_editor, change):
     if connection.vendor != "postgresql" or connection.in_atomic_block or schema_editor.collect_sql:
         change()
         return
+    names = ", ".join(map(schema_editor.quote_name, tables))
     for tries in itertools.count(1):
         try:
             with transaction.atomic(using=connection.alias), connection.cursor() as cursor:
+                # PostgreSQL cancels autovacuum only for a session that has waited for `deadlock_timeout`.
+                # Waiting that long is harmless in this mode, which blocks neither reads nor writes.
+                cursor.execute(_OUTLAST_DEADLOCK_TIMEOUT)
+                cursor.execute(f"LOCK TABLE {names} IN SHARE UPDATE EXCLUSIVE MODE")
                 cursor.execute("SET LOCAL lock_timeout = '200ms'")
                 change()
             return
@@ -44,6 +52,12 @@ def briefly(schema_editor, change):
         if tries % TRIES_PER_WARNING == 0:
             logger.warning("The migration is waiting for a long transaction to end. See pg_stat_activity.")
         time.sleep(1)
+
+
+def _list_locked_tables(model, fields):
+    """Return the tables that adding or dropping columns locks. A foreign key also locks its target."""
+    targets = [field.related_model for field in fields if field.is_relation and field.db_constraint]
+    return sorted({locked._meta.db_table for locked in (model, *targets)})
 
 
 def routed_tables(apps, schema_editor):
@@ -108,7 +122,8 @@ class CreateModel(migrations.CreateModel):
         if not self.allow_migrate_model(connection.alias, model):
             return
         if schema_editor.collect_sql or model._meta.db_table in connection.introspection.table_names():
-            briefly(schema_editor, lambda: schema_editor.delete_model(model))
+            tables = _list_locked_tables(model, model._meta.fields)
+            briefly(schema_editor, tables, lambda: schema_editor.delete_model(model))
 
 
 class AddField(migrations.AddField):
@@ -118,9 +133,11 @@ class AddField(migrations.AddField):
         model = to_state.apps.get_model(app_label, self.model_name)
         if not self.allow_migrate_model(schema_editor.connection.alias, model):
             return
-        if not has_column(schema_editor, model, model._meta.get_field(self.name).column):
+        field = model._meta.get_field(self.name)
+        if not has_column(schema_editor, model, field.column):
             forwards = super().database_forwards
-            briefly(schema_editor, lambda: forwards(app_label, schema_editor, from_state, to_state))
+            tables = _list_locked_tables(model, [field])
+            briefly(schema_editor, tables, lambda: forwards(app_label, schema_editor, from_state, to_state))
 
     def database_backwards(self, app_label, schema_editor, from_state, to_state):
         model = from_state.apps.get_model(app_label, self.model_name)
@@ -139,7 +156,7 @@ class AddField(migrations.AddField):
         if schema_editor.collect_sql:
             schema_editor.remove_field(model, field)
         elif has_column(schema_editor, model, field.column):
-            briefly(schema_editor, drop)
+            briefly(schema_editor, _list_locked_tables(model, [field]), drop)
 
 
 class AlterField(migrations.AlterField):
@@ -149,7 +166,8 @@ class AlterField(migrations.AlterField):
         model = to_state.apps.get_model(app_label, self.model_name)
         if self.allow_migrate_model(schema_editor.connection.alias, model):
             forwards = super().database_forwards
-            briefly(schema_editor, lambda: forwards(app_label, schema_editor, from_state, to_state))
+            tables = [model._meta.db_table]
+            briefly(schema_editor, tables, lambda: forwards(app_label, schema_editor, from_state, to_state))
 
     def database_backwards(self, app_label, schema_editor, from_state, to_state):
         pass

@@ -18,7 +18,7 @@ from django.utils import timezone
 import webhooks_app
 from tests.support.net.receiver import Receiver
 
-from . import event_origins, waiting_work
+from . import batches_and_repairs, event_origins, waiting_work
 from .client import Api, create_key, emit_order
 
 
@@ -64,6 +64,7 @@ VERSION = os.environ["COMPAT_VERSION"]
 IS_COMPLETE = VERSION not in SCENARIOS
 HAS_WAITING_WORK = IS_COMPLETE and VERSION != "0.3.0"
 HAS_EVENT_ORIGINS = HAS_WAITING_WORK and VERSION != "0.4.0"
+HAS_REPAIRS = HAS_EVENT_ORIGINS and VERSION != "0.5.0"
 
 
 def get_inline() -> Any:
@@ -146,11 +147,13 @@ def fill(receiver: Any) -> dict[str, Any]:
         waiting = waiting_work.fill_database(project)
     if HAS_EVENT_ORIGINS:
         origins = event_origins.fill_database(project)
+    if HAS_REPAIRS:
+        repairs = batches_and_repairs.fill_database(project, receiver)
     receiver.status = 500
     project.act("paused", "pause")
     project.emit("retrying", "recovering", "fifo", "paused")
     project.deliver()
-    assert Delivery.objects.filter(state="exhausted").count() == 1
+    assert Delivery.objects.filter(state="exhausted", endpoint__tenant_id__in=project.endpoints).count() == 1
     project.act("recovering", "recover", since=(timezone.now() - timedelta(hours=1)).isoformat())
     project.endpoints["rotated"]["keys"].append(project.act("rotated", "rotate-secret")["secret"])
     # Each endpoint gets a delivery that was never attempted, and an event that is still in the outbox.
@@ -166,6 +169,8 @@ def fill(receiver: Any) -> dict[str, Any]:
         waiting_work.fill_outbox()
     if HAS_EVENT_ORIGINS:
         event_origins.fill_outbox()
+    if HAS_REPAIRS:
+        batches_and_repairs.fill_outbox()
     return {
         "filled_at": timezone.now().isoformat(),
         "key": project.key,
@@ -173,6 +178,7 @@ def fill(receiver: Any) -> dict[str, Any]:
         "endpoints": project.endpoints,
         **({"waiting": waiting} if HAS_WAITING_WORK else {}),
         **({"origins": origins} if HAS_EVENT_ORIGINS else {}),
+        **({"repairs": repairs} if HAS_REPAIRS else {}),
     }
 
 

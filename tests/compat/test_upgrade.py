@@ -24,6 +24,7 @@ WORKER_TIMEOUT = 120
 CASES = [f"{version}/{vendor}" for version in RELEASES for vendor in ("sqlite", "postgresql")]
 since_0_4 = pytest.mark.parametrize("upgrade", CASES[CASES.index("0.4.0/sqlite") :], indirect=True)
 since_0_5 = pytest.mark.parametrize("upgrade", CASES[CASES.index("0.5.0/sqlite") :], indirect=True)
+since_0_6 = pytest.mark.parametrize("upgrade", CASES[CASES.index("0.6.0/sqlite") :], indirect=True)
 
 
 @pytest.fixture(scope="module", params=CASES)
@@ -217,3 +218,50 @@ def test_tenant_can_cancel_only_the_event_that_it_created(upgrade):
 def test_erased_event_is_not_missed(upgrade):
     assert [row["subject"] for row in upgrade.before["event"] if row["erased_at"]] == ["erased"]
     assert upgrade.resumed_origins["missed"] == 1
+
+
+@since_0_6
+def test_halves_of_a_failed_batch_arrive_separately_and_before_later_events(upgrade):
+    batches = [
+        [event["data"]["name"] for event in json.loads(body)] for _, body in upgrade.requests["batched"]
+    ]
+    assert batches[0] == ["halved-0", "halved-1"]
+    expected = [f"{place}-{number}" for place in ("halved", "outbox") for number in range(4)]
+    assert [name for batch in batches for name in batch] == expected
+
+
+@since_0_6
+def test_deliveries_are_found_by_their_batch_id(upgrade):
+    assert upgrade.repaired["batch"] == [f"batched-delivered-{number}" for number in range(4)]
+
+
+@since_0_6
+def test_withdrawal_finishes(upgrade):
+    def list_withdrawn(tables):
+        return [
+            bool(row["cancelled_at"]) for row in tables["outboxentry"] if row["tenant_id"] == "withdrawing"
+        ]
+
+    assert list_withdrawn(upgrade.before) == [False, False]
+    assert list_withdrawn(upgrade.final) == [True, True]
+
+
+@since_0_6
+def test_recovery_of_all_endpoints_finishes_without_the_withdrawn_event(upgrade):
+    assert list_names(upgrade, "repaired") == ["failed"]
+    assert not upgrade.requests["withdrawn"]
+
+
+@since_0_6
+def test_new_owner_starts_above_the_advanced_sequences(upgrade):
+    assert upgrade.repaired["first sequence"] == 1_000_001
+
+
+@since_0_6
+def test_portal_link_keeps_its_user(upgrade):
+    assert upgrade.repaired["revoked links"] == 1
+
+
+@since_0_6
+def test_oauth_credentials_keep_their_resource(upgrade):
+    assert upgrade.repaired["resource"] == "urn:orders"

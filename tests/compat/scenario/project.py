@@ -25,7 +25,7 @@ PATTERNS = {
     r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{3}Z": "<time>",
     r"(?<=hooks\.customer\.com:)\d+": "<port>",
     r"(?<=django-webhooks-app/)[\d.]+": "<version>",
-    r"\b(att|req|aud|key|dlv|job)_[0-9A-Z]{26}": r"<\1>",
+    r"\b(att|req|aud|key|dlv|job|bat)_[0-9A-Z]{26}": r"<\1>",
 }
 
 

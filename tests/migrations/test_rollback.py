@@ -131,6 +131,27 @@ def test_pubsub_endpoint_stops_a_rollback(project: None, settings: Any):
     assert other not in message
 
 
+def test_oauth_resource_stops_a_rollback(project: None):
+    oauth = {"token_url": URL, "client_id": "shop", "client_secret": "hush"}
+    other = create(authentication={"oauth": oauth})
+    with_resource = create(authentication={"oauth": {**oauth, "resource": "urn:orders"}})
+    message = read_refusal("0047")
+    assert_reported(message, {"OAuth `resource`": with_resource})
+    assert other not in message
+
+
+@pytest.mark.parametrize("is_copy", [True, False])
+@pytest.mark.parametrize("owner_emails", [f"{__name__}.resolve", None])
+def test_isolated_copy_stops_a_rollback_if_it_would_email_owners(
+    project: None, settings: Any, is_copy: bool, owner_emails: str | None
+):
+    if is_copy:
+        call_command("webhooks_isolate_copy", confirm=connection.settings_dict["NAME"])
+    create(batch={"max_events": 10})  # This keeps the suite's database from being rolled back.
+    settings.WEBHOOKS = {**settings.WEBHOOKS, "OWNER_EMAILS": owner_emails}
+    assert ("OWNER_EMAILS" in read_refusal("0047")) == bool(is_copy and owner_emails)
+
+
 class OwnPubSub(Broker):
     kind = "pubsub"
     ports = {"pubsub": 443}

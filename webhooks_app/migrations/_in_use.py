@@ -274,8 +274,18 @@ def _find_repair_jobs(tables: Tables) -> Iterator[Use]:
     yield Use("Withdrawals and recoveries of all endpoints that have not finished", ids)
 
 
+def _has_oauth_resource(authentication: Any) -> bool:
+    oauth = stored_json.read_object(authentication).get("oauth")
+    return bool(stored_json.read_object(oauth).get("resource"))
+
+
 def _find_unknown_to_0_5(tables: Tables) -> Iterator[Use]:
     yield from _find_repair_jobs(tables)
+    yield Use(
+        "Endpoints with an OAuth `resource`", tables.find_endpoints("authentication", _has_oauth_resource)
+    )
+    if conf.load()[0].OWNER_EMAILS and tables.read_ids("pipelinelock", "name", Q(name="isolated_copy")):
+        yield Use("Settings with which this isolated copy would email real customers", ["OWNER_EMAILS"])
     # Version 0.5.0 fails these deliveries as `invalid_url`, unless the project's own class sends them.
     own_classes = tuple(name for name in conf.load()[0].DESTINATIONS if name not in KINDS)
     if all(broker.kind != "pubsub" for broker in load_brokers(own_classes).values()):

@@ -298,6 +298,14 @@ def test_problems_are_reported_at_startup(settings, options, message):
     assert any(message in warning for warning in warnings_at_startup())
 
 
+@pytest.mark.parametrize("argument", ["tenant", "environment"])
+@pytest.mark.parametrize(("path", "count"), [("coupon.name", 0), ("coupon.nmae", 1)])
+def test_condition_removes_only_the_warning_about_an_empty_value(settings, argument, path, count):
+    settings.WEBHOOKS = {**settings.WEBHOOKS, "REQUIRE_TENANT": argument == "tenant"}
+    connect(name_and_total, condition=lambda order: order.coupon_id is not None, **{argument: path})
+    assert len(warnings_at_startup()) == count
+
+
 @pytest.mark.parametrize(
     "options",
     [

@@ -44,6 +44,8 @@ def _check_paths(binding: Binding, settings: conf.Settings) -> Iterator[_Problem
     for argument in binding.getters:
         if isinstance(path := binding.declared[argument], str):
             is_required = argument == "environment" or (argument == "tenant" and settings.REQUIRE_TENANT)
+            if binding.condition is not None:  # It can exclude the rows that have no value.
+                is_required = False
             yield from _check_path(binding.model, f'{argument}="{path}"', path, is_required=is_required)
 
 

@@ -1,12 +1,13 @@
 """Decide what a new instance gets for the relations that the project's instance had loaded.
 
 A relation gives its stored row, with the class and the attributes of the loaded object. If no row is stored,
-it gives the loaded object. The decision is made when the relation is first read, so that the other relations
-cost no query.
+the loaded object can be its *substitute*. The decision is made when the relation is first read, so that the
+other relations cost no query.
 """
 
 from collections.abc import Callable, Collection
 from dataclasses import dataclass
+from enum import Flag, auto
 from functools import partial
 from typing import Any
 
@@ -16,6 +17,19 @@ from django.db.models import ForeignObject, Model, QuerySet
 from .attributes import Attributes, LoadedObject
 from .instances import load_row
 from .relations import get_concrete_model
+
+
+class Substitute(Flag):
+    """The kinds of loaded objects that can take the place of a missing row."""
+
+    NONE = 0
+    # The deleted object of a reverse one-to-one relation.
+    DELETED = auto()
+    # The unsaved object of a reverse one-to-one relation in `related`. Its own save will report it.
+    WATCHED = auto()
+    OTHER = auto()
+    UNWANTED = DELETED | WATCHED
+    ALL = UNWANTED | OTHER
 
 
 class _LazyCache(dict[str, Any]):
@@ -51,13 +65,17 @@ class Overlay:
     Attributes:
         is_deletion: Whether the row is about to be deleted.
         is_save: Whether the row has just been saved. Only then can an unsaved object belong to it.
-        prefers_loaded: Whether a loaded object is used even if its row is stored.
+        prefers_loaded: Whether a save uses a loaded object even if its row is stored.
+        hidden: The substitutes whose relations stay empty.
+        substitutes: The substitutes that have been read so far.
         is_used: Whether anything has been added so far.
     """
 
     is_deletion: bool = False
     is_save: bool = False
     prefers_loaded: bool = False
+    hidden: Substitute = Substitute.NONE
+    substitutes: Substitute = Substitute.NONE
     is_used: bool = False
 
     def apply(self, row: Model, attributes: Attributes, related: Collection[str]) -> None:
@@ -77,12 +95,14 @@ class Overlay:
     def _fill_relation(self, row: Model, name: str, loaded: LoadedObject, related: Collection[str]) -> None:
         instance = loaded.get_instance_with_pk()
         nested = [path.partition("__")[2] for path in related if path.partition("__")[0] == name]
-        if self.prefers_loaded and not nested and _leads_to(row, name, instance):
+        if self.is_save and self.prefers_loaded and not nested and _leads_to(row, name, instance):
             self._set_related(row, name, instance)
             return
         stored = _get_related(row, name)
         if stored is None:
-            if self._replaces_missing_row(row, name, loaded, is_watched=bool(nested)):
+            kind = self._classify_substitute(row, name, loaded, is_watched=bool(nested))
+            if kind & ~self.hidden:
+                self.substitutes |= kind
                 self._set_related(row, name, instance)
         # If the overlay is applied again, the relation can already hold the project's own object.
         elif stored._state is not instance._state and _is_same_row(stored, instance):
@@ -91,21 +111,27 @@ class Overlay:
                 self._set_related(row, name, stored)
             self.apply(stored, loaded.attributes, nested)
 
-    def _replaces_missing_row(self, row: Model, name: str, loaded: LoadedObject, *, is_watched: bool) -> bool:
-        """Return False for a relation that was changed or cleared, because it can determine the tenant."""
+    def _classify_substitute(
+        self, row: Model, name: str, loaded: LoadedObject, *, is_watched: bool
+    ) -> Substitute:
+        """Return NONE for a relation that was changed or cleared, because it can determine the tenant."""
         is_unsaved = loaded.instance._state.adding
         if is_unsaved and not self.is_save:
-            return False
+            return Substitute.NONE
         if self.is_deletion:
-            return not _exists(type(loaded.instance), "pk", loaded.pk)
-        if _get_forward_field(row, name) is not None:
-            return _leads_to(row, name, loaded.get_instance_with_pk())
-        # Receivers must learn that a reverse one-to-one relation in `related` has lost its row.
-        if is_unsaved or is_watched:
-            return is_unsaved
-        if _exists(type(loaded.instance), "pk", loaded.pk):
-            return self.is_save and _is_assigned_to(row, name, loaded.instance)
-        return True
+            belongs_to_row = not _exists(type(loaded.instance), "pk", loaded.pk)
+        elif _get_forward_field(row, name) is not None:
+            belongs_to_row = _leads_to(row, name, loaded.get_instance_with_pk())
+        elif is_unsaved:
+            return Substitute.WATCHED if is_watched else Substitute.OTHER
+        elif is_watched:
+            # Receivers must learn that a reverse one-to-one relation in `related` has lost its row.
+            return Substitute.NONE
+        elif _exists(type(loaded.instance), "pk", loaded.pk):
+            belongs_to_row = self.is_save and _is_assigned_to(row, name, loaded.instance)
+        else:
+            return Substitute.OTHER if self.prefers_loaded else Substitute.DELETED
+        return Substitute.OTHER if belongs_to_row else Substitute.NONE
 
     def _set_related(self, row: Model, name: str, instance: Model) -> None:
         row._state.fields_cache[name] = instance

@@ -2,7 +2,7 @@
 
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from enum import Enum, auto
 from typing import Any, Final
 
@@ -17,12 +17,13 @@ from ..core.matching.debounce import get_row_key
 from ..db.routers import read_from
 from ..events import prepare
 from ..exceptions import InvalidEvent
-from ..pipeline.emitting.emit import Draft, to_json_value
+from ..ids import new_id
+from ..pipeline.emitting.emit import Draft, serialize, to_json_value
 from ..subscribers import is_draft_subscribed
 from .attributes import Attributes
 from .bindings import Binding
 from .instances import load_row
-from .loaded import Overlay
+from .loaded import Overlay, Substitute
 from .relations import get_concrete_model
 from .schemas import get_schema
 
@@ -66,29 +67,123 @@ def take_snapshot(
     attributes: Attributes,
     occasion: Occasion,
 ) -> Snapshot:
-    """Copy `attributes` to a stored row, and serialize it for an event that has one of `event_types`."""
-    overlay = Overlay(
-        is_deletion=occasion is Occasion.DELETION,
-        is_save=occasion is Occasion.SAVE,
-        prefers_loaded=occasion is Occasion.SAVE and binding.use_loaded_relations,
-    )
+    """Copy `attributes` to a stored row, and serialize it for an event that has one of `event_types`.
+
+    If a substitute for a missing row was read, and is unwanted or makes the event fail, the row is serialized
+    again without it. The first result stands if the project's code needs the substitute.
+    """
+    reader = _Reader(binding, using, event_types, attributes, occasion)
     with read_from(using):
-        overlay.apply(row, attributes, binding.related)
+        if occasion is Occasion.DELETION:
+            return reader.read(row)
+        try:
+            snapshot = reader.read(row)
+        except (DatabaseError, InterfaceError):
+            raise
+        except Exception:
+            if repaired := reader.read_without(row, Substitute.UNWANTED, Substitute.ALL):
+                return repaired
+            raise
+        return reader.correct(row, snapshot) if reader.substitutes else snapshot
+
+
+@dataclass(slots=True)
+class _Reader:
+    """Runs the project's condition, argument functions and serializer for one snapshot.
+
+    Attributes:
+        substitutes: The substitutes that these functions have read.
+        arguments: The arguments of `emit()` that have a value. They are kept when a substitute is hidden, so
+            that the event has the same recipients.
+    """
+
+    binding: Binding
+    using: str
+    event_types: Collection[str]
+    attributes: Attributes
+    occasion: Occasion
+    substitutes: Substitute = Substitute.NONE
+    arguments: dict[str, Any] = field(default_factory=dict)
+
+    def correct(self, row: Model, snapshot: Snapshot) -> Snapshot:
+        """Return the snapshot to use, given one that was taken with substitutes."""
+        if not snapshot.is_included:
+            # A row is not sent if an object that is about to be saved makes it private.
+            return self.read_without(row, Substitute.DELETED) or snapshot
+        snapshot = self.read_without(row, Substitute.UNWANTED) or snapshot
+        if _is_rejected(snapshot):
+            return self.read_without(row, Substitute.ALL) or snapshot
+        if self.binding.has_tenant and "tenant" not in self.arguments:
+            stored = self.read_without(row, Substitute.ALL)
+            if stored and "tenant" in self.arguments:
+                return stored
+        return snapshot
+
+    def read_without(self, row: Model, *choices: Substitute) -> Snapshot | None:
+        """Hide each choice of substitutes in turn, and return the first valid snapshot."""
+        for hidden in choices:
+            if not hidden & self.substitutes:
+                continue
+            # The earlier instance can have cached values that came from a substitute.
+            new_row = load_row(self.binding.model, self.binding.get_pk(row), self.using)
+            if new_row is not None:
+                with suppress_serializer_errors():
+                    snapshot = self.read(new_row, hidden)
+                    if not _is_rejected(snapshot):
+                        return snapshot
+        return None
+
+    def read(self, row: Model, hidden: Substitute = Substitute.NONE) -> Snapshot:
+        """Take a snapshot in which the relations of the `hidden` substitutes are empty."""
+        binding = self.binding
+        overlay = Overlay(
+            is_deletion=self.occasion is Occasion.DELETION,
+            is_save=self.occasion is Occasion.SAVE,
+            prefers_loaded=binding.use_loaded_relations,
+            hidden=hidden,
+        )
+        overlay.apply(row, self.attributes, binding.related)
+        kept = self.arguments
         snapshot = None
-        if others := attributes.take_others_from(row):
+        if others := self.attributes.take_others_from(row):
             with suppress_serializer_errors():  # The serializer may require one of them.
-                snapshot = _serialize(binding, row, using, event_types, occasion=occasion)
+                snapshot = self._serialize(row, kept)
             vars(row).update(others)
-        snapshot = snapshot or _serialize(binding, row, using, event_types, occasion=occasion)
+        try:
+            snapshot = snapshot or self._serialize(row, kept)
+        finally:
+            self.substitutes |= overlay.substitutes
         if snapshot.draft is None or not binding.only_if_changed:
             return snapshot
         snapshot.draft.data = stored_data = _to_json(snapshot.draft.data)
         if overlay.is_used:
             with suppress_serializer_errors():  # The serializer may require an attribute.
                 stored_data = _to_json(
-                    binding.serializer(load_row(binding.model, binding.get_pk(row), using))
+                    binding.serializer(load_row(binding.model, binding.get_pk(row), self.using))
                 )
         return replace(snapshot, stored_data=stored_data)
+
+    def _serialize(self, row: Model, kept: dict[str, Any]) -> Snapshot:
+        binding = self.binding
+        if binding.condition is not None and not binding.condition(row):
+            return EXCLUDED
+        if not self.event_types:
+            return Snapshot(is_included=True)
+        values = {
+            name: kept[name] if name in kept else getter(row)
+            for name, getter in binding.getters.items()
+            if self.occasion is not Occasion.OTHER or name not in _SAVE_ARGUMENTS
+        }
+        draft = prepare({"type": next(iter(self.event_types)), "data": None, **values}, self.using)
+        self.arguments = {name: value for name, value in values.items() if value is not None}
+        table = get_concrete_model(binding.model)._meta.label_lower
+        if schema := get_schema(binding.model, self.using):
+            table = f"{schema}.{table}"
+        draft.row_key = get_row_key(self.using, table, binding.get_pk(row))
+        if binding.skip_unsubscribed and not _may_be_subscribed(draft, self.event_types, self.using):
+            return Snapshot(is_included=True)
+        draft.data = binding.serializer(row)
+        return Snapshot(True, draft)
 
 
 @contextmanager
@@ -102,27 +197,15 @@ def suppress_serializer_errors() -> Iterator[None]:
         return
 
 
-def _serialize(
-    binding: Binding, row: Model, using: str, event_types: Collection[str], *, occasion: Occasion
-) -> Snapshot:
-    if binding.condition is not None and not binding.condition(row):
-        return EXCLUDED
-    if not event_types:
-        return Snapshot(is_included=True)
-    values = {
-        name: getter(row)
-        for name, getter in binding.getters.items()
-        if occasion is not Occasion.OTHER or name not in _SAVE_ARGUMENTS
-    }
-    draft = prepare({"type": next(iter(event_types)), "data": None, **values}, using)
-    table = get_concrete_model(binding.model)._meta.label_lower
-    if schema := get_schema(binding.model, using):
-        table = f"{schema}.{table}"
-    draft.row_key = get_row_key(using, table, binding.get_pk(row))
-    if binding.skip_unsubscribed and not _may_be_subscribed(draft, event_types, using):
-        return Snapshot(is_included=True)
-    draft.data = binding.serializer(row)
-    return Snapshot(True, draft)
+def _is_rejected(snapshot: Snapshot) -> bool:
+    """Return whether strict validation would make the event fail."""
+    if snapshot.draft is None or current().VALIDATE_EVENTS != "error":
+        return False
+    try:
+        serialize(new_id("evt"), snapshot.draft, current())
+    except InvalidEvent:
+        return True
+    return False
 
 
 def _may_be_subscribed(draft: Draft, event_types: Collection[str], using: str) -> bool:

@@ -26,7 +26,7 @@ class PageAdmin(admin.ModelAdmin):
 
 
 class Situation:
-    """A customer and its related object. `parent` has the relation, and `other_parent` is a second such row."""
+    """A customer and its related object. `parent` is the row that has the relation."""
 
     def __init__(self, cell):
         self.cell = cell

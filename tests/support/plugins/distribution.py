@@ -16,6 +16,7 @@ TOGETHER = (
     "tests/structure/test_image.py",
     "tests/project/test_demo.py",
     "tests/compat/",
+    "tests/connect/test_grid.py",
     "tests/ecosystem/",
     "tests/hosts/",
     "tests/mysql/",

@@ -1,0 +1,113 @@
+"""Each cell of the grid meets three requirements. If they conflict, the earlier one wins.
+
+1. An operation that succeeded in 0.5.0 or 0.6.0 does not raise, and its event does not lose its tenant.
+2. A save's event shows a reverse one-to-one relation as it is stored, if the loaded object was deleted or the
+   relation is in `related`. `use_loaded_relations` keeps its meaning.
+3. Every other cell has the outcome that it had in 0.6.0.
+
+The tests run a sample. Set GRID=full to run every cell, which takes a few minutes.
+"""
+
+import os
+import random
+
+import pytest
+
+from tests.connect.grid.cells import CELLS, REVERSE_ONE_TO_ONE, Cell
+from tests.connect.grid.records import read_record, run_cells
+
+pytestmark = [pytest.mark.slow, pytest.mark.once]
+
+SAMPLE_SIZE = 800
+EMPTY = {"name": "new", "related": None}
+STORED = {"name": "new", "related": {"id": 1, "name": "new", "items": []}}
+REPORTED_FAULTS = {
+    Cell("reverse one-to-one", *values): events
+    for *values, events in [
+        ("saved afterwards", "create", "admin", "children", ("related",), [["created", "acme", STORED]]),
+        ("saved afterwards", "create", "atomic", "children", ("related",), [["created", "acme", STORED]]),
+        ("saved afterwards", "create", "admin", "children", (), [["created", "acme", EMPTY]]),
+        ("deleted", "update", "autocommit", "serializer", (), [["updated", "acme", EMPTY]]),
+        ("deleted", "update", "autocommit", "children", (), [["updated", "acme", EMPTY]]),
+        ("deleted", "update", "autocommit", "condition", (), []),
+        ("unsaved", "create", "admin", "serializer", ("related",), [["created", "acme", EMPTY]]),
+    ]
+}
+
+
+@pytest.fixture(scope="module")
+def outcomes():
+    if os.environ.get("GRID") == "full":
+        return run_cells(CELLS)
+    return run_cells([*REPORTED_FAULTS, *random.Random(0).sample(CELLS, SAMPLE_SIZE)])
+
+
+@pytest.fixture(scope="module")
+def v0_5():
+    return read_record("0.5.0")
+
+
+@pytest.fixture(scope="module")
+def v0_6():
+    return read_record("0.6.0")
+
+
+def prefers_loaded(cell):
+    """Such a cell has no counterpart in 0.5.0, which lacks the option."""
+    return "use_loaded_relations" in cell.options and "related" not in cell.options
+
+
+def must_show_stored_row(cell):
+    """A strict serializer cannot show an empty relation, and the "tenant" reader does not show any."""
+    return (
+        cell.relation in REVERSE_ONE_TO_ONE
+        and cell.operation != "delete"
+        and cell.reader not in ("strict serializer", "tenant")
+        and (cell.state.startswith("deleted") or "related" in cell.options)
+        and not prefers_loaded(cell)
+    )
+
+
+def list_data(outcome):
+    return [(action, data) for action, _, data in outcome.events]
+
+
+def list_tenants(outcome):
+    return [tenant for _, tenant, _ in outcome.events]
+
+
+@pytest.mark.parametrize("cell", REPORTED_FAULTS, ids=lambda cell: ", ".join([*cell[1:-1], *cell.options]))
+def test_reported_fault(outcomes, cell):
+    assert outcomes[cell] == (None, REPORTED_FAULTS[cell])
+
+
+def test_operation_still_succeeds_and_keeps_its_tenant(outcomes, v0_5, v0_6):
+    for cell, outcome in outcomes.items():
+        for old in [v0_6[cell]] if prefers_loaded(cell) else [v0_5[cell], v0_6[cell]]:
+            if old.error is None:
+                assert outcome.error is None, cell
+                if old.events and outcome.events:
+                    assert set(list_tenants(old)) - {None} <= set(list_tenants(outcome)), cell
+                    assert list_tenants(outcome).count(None) <= list_tenants(old).count(None), cell
+
+
+def test_reverse_one_to_one_relation_is_shown_as_stored(outcomes, v0_5, v0_6):
+    """0.5.0 always read the stored row. The source of the tenant must not affect the data."""
+    for cell in filter(must_show_stored_row, outcomes):
+        if v0_5[cell].error and v0_6[cell].error:
+            assert outcomes[cell] == v0_6[cell], cell
+            continue
+        with_fixed_tenant = cell._replace(reader=cell.reader.rpartition(" and ")[2])
+        # A change of the tenant needs an event of its own, so the number of events can differ.
+        allowed = [list_data(v0_5[twin]) for twin in (cell, with_fixed_tenant) if not v0_5[twin].error]
+        assert list_data(outcomes[cell]) in allowed, cell
+
+
+def test_other_cells_are_unchanged(outcomes, v0_5, v0_6):
+    for cell, outcome in outcomes.items():
+        if must_show_stored_row(cell):
+            continue
+        if v0_6[cell].error and not v0_5[cell].error and not prefers_loaded(cell):
+            assert list_data(outcome) == list_data(v0_5[cell]), cell
+        else:
+            assert outcome == v0_6[cell], cell

@@ -200,6 +200,12 @@ def is_included(app_name: str) -> bool:
     return bool(_find_instances(get_resolver(get_urlconf()), app_name))
 
 
+def find_portal_arguments() -> set[str]:
+    """Return the names of the arguments in all of the portal's prefixes."""
+    instances = _find_instances(get_resolver(get_urlconf()), PORTAL)
+    return {name for instance in instances for name in instance.argument_names}
+
+
 def load_url_arguments(scope: str, scope_id: str | None) -> Arguments | None:
     """Return what the URL_ARGUMENTS function returns for a tenant or partner, or {} if there is no function.
 
@@ -247,8 +253,13 @@ def is_foreign_prefix(request: HttpRequest, scope: str, scope_id: str | None) ->
     prefix = _get_prefix(request)
     if prefix is None or not prefix.arguments:
         return False
-    own_arguments = load_url_arguments(scope, scope_id)
-    if not own_arguments:
+    return differs_from_prefix(request, load_url_arguments(scope, scope_id) or {})
+
+
+def differs_from_prefix(request: HttpRequest, own_arguments: Arguments) -> bool:
+    """Return whether the request's prefix has another value for one of these arguments."""
+    prefix = _get_prefix(request)
+    if prefix is None or not own_arguments:
         return False
     app_name = str(prefix.resolver.app_name)
     name = f"{app_name}:{_PLAIN_ROUTES[app_name]}"

@@ -23,6 +23,7 @@ PATTERNS = [
     if isinstance(each, URLPattern) and hasattr(each.callback, "cls") and "^" not in str(each.pattern)
 ]
 POSTS = [call for call in ALL if call.method == "POST"]
+NOT_STORED = {"matchWebhooks", "getAwsTrustPolicy", "pullEvents", "acknowledgeEvents", "previewWebhookFilter"}
 
 
 def named(call: Call) -> str:
@@ -74,7 +75,7 @@ def test_a_repeated_request_acts_once(entitled: Api, ids: dict[str, str], call: 
     first = send(entitled, call, ids, **KEY)
     after = rows.snapshot()
     second = send(entitled, call, ids, **KEY)
-    if call.operation in ("matchWebhooks", "getAwsTrustPolicy", "pullEvents", "acknowledgeEvents"):
+    if call.operation in NOT_STORED:
         assert (second.content, rows.snapshot()) == (first.content, after)
         assert not IdempotencyRecord.objects.exists(), "These operations store no response."
         return

@@ -164,7 +164,7 @@ class TestLinksWithoutAPage:
         form = admin_client.post("/admin/webhooks_app/endpoint/portal-link/", {"tenant_id": "t-alpha"})
         for url in (
             create_portal_link("t-alpha", page="events/", request=request).url,
-            service.post("/orgs/beta/api/v1/portal-links", body, "application/json").json()["link"],
+            service.post("/orgs/alpha/api/v1/portal-links", body, "application/json").json()["link"],
             form.context["url"] + "?next=events/",
         ):
             assert url.startswith("https://shop.example/orgs/alpha/portal/enter/")

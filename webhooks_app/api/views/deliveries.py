@@ -43,6 +43,7 @@ from ...core.states import UNDELIVERED_STATES
 from ...db.keyset import Key, limit_scan_per_owner
 from ...models import Attempt, Event, Job
 from ...pages.exports import select_attempts, stream_export
+from ..account_prefix import check_tenants
 from ..schema import Operation
 from ..serializers import deliveries as serializers
 from .base import ApiViewSet
@@ -165,6 +166,8 @@ class DeliveryViewSet(ApiViewSet):
         """
         filters = self.validated_data()
         endpoint = get_endpoint(self.actor, filters.pop("webhook_id")) if "webhook_id" in filters else None
+        if endpoint is None:  # The job would cover the caller's whole scope.
+            check_tenants(request, {"webhook_id": None})
         return self.respond(bulk_retry(self.actor, endpoint=endpoint, **filters))
 
 

@@ -1,5 +1,6 @@
 """Views for /v1/events and /v1/event-types."""
 
+from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 from django.db.models import QuerySet
@@ -28,6 +29,7 @@ from ...models import Event, OutboxEntry
 from ...pipeline.emitting.broadcasts import BROADCAST_TYPE
 from ...tenancy import load_partner_id
 from .. import cloudevents
+from ..account_prefix import check_tenants
 from ..ingest import IngestResult, ingest, ingest_many
 from ..parsers import get_media_type
 from ..schema import Operation
@@ -110,15 +112,19 @@ class EventViewSet(ApiViewSet):
         if cloudevents.is_batch(request.META):
             self._throttle_batch(self.get_parsed_body())
             events = cloudevents.CloudEventList().run_validation(self.get_parsed_body())
+            self._check_tenants(events, "{index}/tenantid")
             recorded = ingest_many(self.actor, events, names=cloudevents.FIELD_NAMES)
             self._set_quota_headers(recorded)
             data = serializers.EventsAccepted({"data": recorded.refs}).data
             return Response(data, status=self.operation.status)
         if self._is_binary_cloudevent() or get_media_type(request.META) == cloudevents.STRUCTURED_MEDIA_TYPE:
             event = cloudevents.CloudEvent().run_validation(self.get_parsed_body())
+            self._check_tenants([event], "tenantid")
             recorded = ingest(self.actor, event, cloudevents.FIELD_NAMES)
         else:
-            recorded = ingest(self.actor, self.validated_data())
+            event = self.validated_data()
+            self._check_tenants([event], "tenant_id")
+            recorded = ingest(self.actor, event)
         self._set_quota_headers(recorded)
         return self.respond(recorded.refs[0])
 
@@ -133,6 +139,10 @@ class EventViewSet(ApiViewSet):
 
     def _is_binary_cloudevent(self) -> bool:
         return self.action == "create" and cloudevents.is_binary(self.request.META)
+
+    def _check_tenants(self, events: Sequence[Mapping[str, Any]], path: str) -> None:
+        tenant_ids = {path.format(index=index): event.get("tenant_id") for index, event in enumerate(events)}
+        check_tenants(self.request, tenant_ids)
 
     def _throttle_batch(self, events: Any) -> None:
         """Count a batch as several requests toward the rate limit, before validating its events."""
@@ -166,7 +176,9 @@ class EventViewSet(ApiViewSet):
         """
         body = self.get_parsed_body()
         self._throttle_batch(body.get("events") if isinstance(body, dict) else None)
-        recorded = ingest_many(self.actor, self.validated_data()["events"], path_prefix="events/")
+        events = self.validated_data()["events"]
+        self._check_tenants(events, "events/{index}/tenant_id")
+        recorded = ingest_many(self.actor, events, path_prefix="events/")
         self._set_quota_headers(recorded)
         return self.respond({"data": recorded.refs})
 

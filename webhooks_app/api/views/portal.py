@@ -11,6 +11,7 @@ from ...actions.access.actor import VIEW_PERMISSIONS
 from ...actions.access.portal_links import revoke_link
 from ...actions.access.portal_pages import create_link_to_page
 from ...routing import PORTAL, is_included
+from ..account_prefix import check_owner
 from ..exceptions import ApiError
 from ..schema import Operation
 from ..serializers import portal as serializers
@@ -43,7 +44,9 @@ class PortalLinkViewSet(ApiViewSet):
                 "The portal is not included in this site's URLconf.",
                 fix='Add path("webhooks/portal/", include("webhooks_app.portal.urls")).',
             )
-        link, path = create_link_to_page(self.actor, request, **self.validated_data())
+        values = self.validated_data()
+        check_owner(request, values)
+        link, path = create_link_to_page(self.actor, request, **values)
         site_url = conf.current().SITE_URL or request.build_absolute_uri("/")
         site = urlsplit(site_url)
         return self.respond(link.row, link=f"{site.scheme}://{site.netloc}{path}")

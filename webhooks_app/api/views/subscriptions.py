@@ -6,6 +6,7 @@ from rest_framework.response import Response
 
 from ...routing import reverse_url
 from ...topics import subscriptions
+from ..account_prefix import check_owner
 from ..schema import Operation
 from ..serializers import subscriptions as serializers
 from ..serializers.fields import PageQuery
@@ -35,7 +36,11 @@ class SubscriptionViewSet(ApiViewSet):
         Workers start reading the topic and convert its records to events, which are delivered like any other
         event. Requires an API key with platform scope.
         """
-        subscription = subscriptions.create_subscription(self.actor, **self.validated_data())
+        values = self.validated_data()
+        asks_for_wider_scope = values.get("tenant_attribute") or values.get("tenant_id", "") is None
+        if self.actor.scope == "platform" and not asks_for_wider_scope:
+            check_owner(request, values)
+        subscription = subscriptions.create_subscription(self.actor, **values)
         self.headers["Location"] = reverse_url(
             "webhooks_app:subscription-detail", [subscription.public_id], request=request
         )

@@ -6,6 +6,7 @@ from rest_framework.response import Response
 
 from ...actions.access.actor import WEBHOOKS_READ
 from ...actions.endpoints.trust_policy import get_trust_policy
+from ..account_prefix import check_owner
 from ..schema import Operation
 from ..serializers.authentication import TrustPolicy, TrustPolicyRequest
 from .base import ApiViewSet
@@ -28,4 +29,6 @@ class TrustPolicyView(ApiViewSet):
         Create an IAM role with this trust policy, and set its ARN as a webhook's `authentication.role_arn`.
         The first request generates the policy's `external_id`, and later requests return the same ID.
         """
-        return self.respond(get_trust_policy(self.actor, **self.validated_data()))
+        values = self.validated_data()
+        check_owner(request, values)
+        return self.respond(get_trust_policy(self.actor, **values))

@@ -29,6 +29,7 @@ from ...models import Endpoint, EndpointSecret, EndpointState
 from ...ops.health import Health
 from ...routing import reverse_url
 from ...tenancy import load_partner_id
+from ..account_prefix import check_owner
 from ..exceptions import ApiError
 from ..ingest import resolve_environment, resolve_tenant
 from ..renderers import ApiRenderer, digest, is_unchanged, parse_etag_header
@@ -73,6 +74,7 @@ class WebhookViewSet(ApiViewSet):
         on. With `from: earliest`, it also receives the past events that are still stored.
         """
         values = self.validated_data()
+        check_owner(request, values)
         values["earliest"] = values.pop("from", None) == serializers.EARLIEST
         result = register_endpoint(self.actor, values)
         self.headers["ETag"] = compute_etag(result.endpoint)
@@ -192,6 +194,7 @@ class WebhookViewSet(ApiViewSet):
         response=FilterPreview,
         errors=("webhook_not_found",),
         is_expensive=True,
+        stores_response=False,  # The response quotes payloads.
     )
     @action(detail=True, methods=["post"], url_path="preview-filter")
     def preview_filter(self, request: Request, id: str) -> Response:

@@ -1,0 +1,136 @@
+"""Ensure that what a partner or the platform creates under an account's URL belongs to that account.
+
+URL_ARGUMENTS maps an account to its URL, and has no inverse. The caller must therefore name the owner, and
+the function's results for a few accounts show which of a prefix's arguments name an account.
+"""
+
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from typing import Any, Final
+
+from django.core.exceptions import ValidationError
+from rest_framework.request import Request
+
+from .. import conf, routing
+from ..actions.access.actor import Actor
+from ..core.prefixes import find_account_arguments
+from ..db.callbacks import savepoint_if_atomic
+from ..exceptions import InvalidRequest
+from ..models import Endpoint, Partner, Tenant
+from ..tenancy import load_partner_id
+from .exceptions import MAX_ERRORS
+
+# A function that only formats an ID has a result for these, even if the app has stored no account yet.
+_PLACEHOLDER_IDS: Final = ("0", "1")
+_MAX_SAMPLED_ROWS: Final = 5
+_MISSING: Final = "is required, because this URL belongs to an account"
+_FOREIGN: Final = "does not belong to the account in this URL"
+_FIX: Final = (
+    "Set the field for this URL's account. To act for others, use their URL or one without an account."
+)
+
+
+def check_owner(request: Request, values: Mapping[str, Any]) -> None:
+    """Raise InvalidRequest unless a body's `tenant_id` or `partner_id` fits the URL.
+
+    Under a tenant's URL, `partner_id` is an explicit request for a wider scope.
+    """
+    partner_id = values.get("partner_id")
+    if partner_id is None:
+        check_tenants(request, {"tenant_id": values.get("tenant_id")})
+    elif request.auth.scope == "platform" or request.auth.scope_id == partner_id:
+        prefix = _AccountPrefix(request, partner_id=partner_id)
+        if prefix.partner_names and not prefix.tenant_names and not prefix.is_of_partner(partner_id):
+            raise InvalidRequest([("partner_id", _FOREIGN)], fix=_FIX)
+
+
+def check_tenants(request: Request, tenant_ids: Mapping[str, str | None]) -> None:
+    """Raise InvalidRequest unless each tenant belongs to the URL's account, if the URL has one.
+
+    The keys are the paths of the fields in the request. None stands for an omitted field.
+    """
+    actor: Actor = request.auth
+    prefix = _AccountPrefix(request, next(iter(tenant_ids.values()), None), actor.scope_id)
+    if not (prefix.tenant_names or prefix.partner_names) or prefix.is_of_partner(actor.scope_id):
+        return
+    accepted_ids = {
+        tenant_id for tenant_id in set(tenant_ids.values()) if tenant_id and prefix.accepts(tenant_id)
+    }
+    errors = [
+        (path, _FOREIGN if tenant_id else _MISSING)
+        for path, tenant_id in tenant_ids.items()
+        if tenant_id not in accepted_ids
+    ]
+    if errors:
+        raise InvalidRequest(errors[:MAX_ERRORS], fix=_FIX)
+
+
+class _AccountPrefix:
+    """The names of the arguments in a request's prefix that identify a tenant or a partner.
+
+    There are none for a tenant's own request, which cannot create anything for another account.
+    """
+
+    def __init__(self, request: Request, tenant_id: str | None = None, partner_id: str | None = None) -> None:
+        self.request = request
+        self.tenant_names: set[str] = set()
+        self.partner_names: set[str] = set()
+        names = set(routing.get_url_arguments(request))
+        if not names or request.auth.scope == "tenant" or conf.current().URL_ARGUMENTS is None:
+            return
+        self.tenant_names, self.partner_names = find_account_arguments(
+            names,
+            tenants=_sample_arguments("tenant", tenant_id),
+            partners=_sample_arguments("partner", partner_id),
+            portal_names=routing.find_portal_arguments(),
+        )
+
+    def is_of_partner(self, partner_id: str | None) -> bool:
+        return self._matches("partner", partner_id, self.partner_names | self.tenant_names)
+
+    def accepts(self, tenant_id: str) -> bool:
+        if self._matches("tenant", tenant_id, self.tenant_names):
+            return True
+        partner_id = load_partner_id(conf.current().DATABASE, tenant_id)
+        if self.request.auth.scope_id not in (None, partner_id):
+            return True  # The action rejects another partner's tenant, without revealing whose URL this is.
+        return self.is_of_partner(partner_id)
+
+    def _matches(self, scope: str, scope_id: str | None, names: set[str]) -> bool:
+        try:
+            arguments = routing.load_url_arguments(scope, scope_id) or {}
+        except (LookupError, ValueError, ValidationError):  # The ID is not one of the project's.
+            return False
+        if not names or not names <= arguments.keys():
+            return False
+        return not routing.differs_from_prefix(self.request, {name: arguments[name] for name in names})
+
+
+def _sample_arguments(scope: str, known_id: str | None) -> list[routing.Arguments]:
+    """Return the arguments for the placeholders, and for up to two real accounts whose URLs differ."""
+    placeholders = [found for scope_id in _PLACEHOLDER_IDS if (found := _try_arguments(scope, scope_id))]
+    samples: list[routing.Arguments] = []
+    for scope_id in _iter_account_ids(scope, known_id):
+        arguments = _try_arguments(scope, scope_id)
+        if arguments and arguments not in placeholders + samples:
+            samples.append(arguments)
+        if len(samples) == 2:
+            break
+    return placeholders + samples
+
+
+def _iter_account_ids(scope: str, known_id: str | None) -> Iterator[str | None]:
+    yield known_id
+    column = f"{scope}_id"
+    endpoints = Endpoint.objects.filter(**{f"{column}__isnull": False}, deleted_at=None)
+    yield from endpoints.order_by(column).values_list(column, flat=True).distinct()[:_MAX_SAMPLED_ROWS]
+    model = Tenant if scope == "tenant" else Partner
+    yield from model.objects.order_by("pk").values_list("pk", flat=True)[:_MAX_SAMPLED_ROWS]
+
+
+def _try_arguments(scope: str, scope_id: str | None) -> routing.Arguments:
+    # A request must not fail because of an account that it does not concern.
+    with suppress(Exception), savepoint_if_atomic(conf.current().DATABASE):
+        arguments = routing.load_url_arguments(scope, scope_id) or {}
+        return {name: value for name, value in arguments.items() if value not in (None, "")}
+    return {}

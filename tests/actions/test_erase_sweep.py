@@ -9,13 +9,20 @@ from typing import Any
 
 import pytest
 from django.db import connections, transaction
+from django.urls import include, path
 from django.utils import timezone
 
 from tests.support.actions.builders import OPERATOR, make_endpoint
 from tests.support.actions.erasing import gone_on
+from tests.support.api import rows
+from tests.support.api.client import Api
+from tests.support.api.every import ALL, HOSTS
 from tests.support.pipeline.driving import claim, committed_in_both, in_threads, record_with_retries, send
 from tests.support.pipeline.receiver import Receiver, reply
 from tests.support.timeouts import TIMEOUT_SECONDS
+from webhooks_app import tenants
+from webhooks_app.actions.access.actor import PERMISSIONS
+from webhooks_app.actions.access.api_keys import create_api_key
 from webhooks_app.actions.deliveries.attempt import resend
 from webhooks_app.actions.deliveries.replay import replay
 from webhooks_app.actions.jobs.job import ACTIVE_STATES
@@ -24,9 +31,10 @@ from webhooks_app.actions.retention import erase as erase_module
 from webhooks_app.actions.retention import erase_outbox
 from webhooks_app.actions.retention.erase import erase
 from webhooks_app.destinations import https
+from webhooks_app.endpoints import create_pull
 from webhooks_app.events import emit
 from webhooks_app.exceptions import ActionError
-from webhooks_app.models import Delivery, Endpoint, Event, Job, OutboxEntry
+from webhooks_app.models import Delivery, Endpoint, Event, IdempotencyRecord, Job, OutboxEntry
 from webhooks_app.net.request import Request
 from webhooks_app.worker import inline
 from webhooks_app.worker.jobs import run_jobs
@@ -184,3 +192,73 @@ def check_afterwards(receiver: Echoing, endpoints: list[Endpoint]) -> None:
     assert find_in_databases(PAYLOAD) == set()
     assert "default.webhooks_app_outboxentry.body" in find_in_databases(OTHERS)
     assert Event.objects.filter(identity_id="bob", outbox_id__isnull=False).count() == 3
+
+
+@pytest.mark.slow
+def test_no_api_operation_keeps_a_copy(receiver: Echoing, network: Callable[..., None], settings: Any):
+    settings.MIDDLEWARE = []  # These tests run without Django's own apps.
+    settings.ROOT_URLCONF = (
+        path("portal/", include("webhooks_app.portal.urls")),
+        path("webhooks/", include("webhooks_app.urls")),
+    )
+    endpoint = make_endpoint()
+    network(PULL_ENDPOINTS=True, TOPIC_SOURCES=["redis"], STATIC_HOSTS=HOSTS, ALLOW_NETWORKS=["127.0.0.0/8"])
+    pull = create_pull(["*"], tenant="acme").endpoint
+    api = Api(create_api_key(OPERATOR, scope="platform", permissions=PERMISSIONS).key)
+    event = {"type": "order.paid", "data": {"text": PAYLOAD}, "tenant_id": "acme", "identity_id": "ann"}
+    emitted(2)
+    inline.fan_out()
+    deliver([endpoint])
+    delayed = api.post("/events", {**event, "deliver_at": (timezone.now() + DAY).isoformat()})
+    ids = {
+        "webhooks": endpoint.public_id,
+        "events": delayed.json()["id"],
+        "deliveries": Delivery.objects.get(endpoint=endpoint, state="pending").public_id,
+        "jobs": rows.job(endpoint).public_id,
+        **dict.fromkeys(("pullEvents", "acknowledgeEvents", "rotatePullToken"), pull.public_id),
+    }
+    # The other operations use the examples in the OpenAPI document.
+    bodies = {
+        "acknowledgeEvents": {"ids": [Delivery.objects.filter(endpoint=pull)[0].public_id]},
+        "createEvent": event,
+        "createEvents": {"events": [event]},
+        "createPortalLink": {"tenant_id": "acme"},
+        "previewWebhookFilter": {"filter": {"data.text": "x"}},
+        "recoverWebhook": {"since": "1h"},
+        "replayWebhook": {"since": "1h"},
+    }
+    revealing = set()
+    for call in ALL:
+        if call.method == "POST" and call.media_type == "application/json":
+            route = call.path.format(id=ids.get(call.operation, ids.get(call.noun)))
+            response = api.post(
+                route, bodies.get(call.operation, call.body), HTTP_IDEMPOTENCY_KEY=call.operation
+            )
+            assert response.status_code < 300, (call.operation, response.text)
+            if PAYLOAD in response.text:
+                revealing.add(call.operation)
+    assert revealing >= {"previewWebhookFilter", "pullEvents", "resendDelivery"}
+    assert "default.webhooks_app_idempotencyrecord.body" not in find_in_databases(PAYLOAD)
+    record_count = IdempotencyRecord.objects.count()
+
+    gone_on(erase(OPERATOR, tenant_id="acme", identity_id="ann"))
+
+    assert find_in_databases(PAYLOAD) == set()
+    assert IdempotencyRecord.objects.count() == record_count > 0
+
+
+@pytest.mark.parametrize(
+    "start",
+    [lambda: erase(OPERATOR, identity_id="ann"), lambda: tenants.remove_tenant("acme")],
+    ids=["erase", "remove"],
+)
+def test_preview_that_an_earlier_release_stored_is_erased(start: Callable[[], object]):
+    IdempotencyRecord.objects.create(
+        path=f"/o/acme/api/v1/webhooks/{make_endpoint().public_id}/preview-filter",
+        body=PAYLOAD.encode(),
+        started_at=timezone.now(),
+        expires_at=timezone.now() + DAY,
+    )
+    start()
+    inline.run_jobs()
+    assert find_in_databases(PAYLOAD) == set()

@@ -83,8 +83,21 @@ def test_list_shows_and_finds_the_name(boss, delivery, model):
 
 
 @pytest.mark.parametrize("model", ["event", "auditentry", "inboundevent"])
-def test_tenant_prefix_accepts_a_name(boss, delivery, model):
-    assert listed(boss, model, q="tenant:birch") == listed(boss, model, q="tenant:2") != []
+def test_tenant_prefix_selects_exactly_that_id(boss, delivery, model):
+    rows.endpoint(tenant_id="acme")
+    rows.event(tenant_id="acme")
+    rows.inbound(tenant_id="acme")
+    assert listed(boss, model, q="tenant:2") == listed(boss, model, q="birch") != []
+    assert len(listed(boss, model, q="Tenant: acme")) == 1
+    for term in ("tenant:birch", "tenant:ACME", "tenant:acm", "tenant:"):
+        assert listed(boss, model, q=term) == []
+
+
+def test_tenant_id_is_not_part_of_another_tenants_name(boss, monkeypatch):
+    monkeypatch.setitem(NAMES, 12, "Studio 71")
+    rows.inbound(tenant_id="12")
+    own = rows.inbound(tenant_id="7")
+    assert listed(boss, "inboundevent", q="tenant:7") == [own.pk]
 
 
 def test_pages_show_the_name(boss, delivery):

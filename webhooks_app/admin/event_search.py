@@ -18,10 +18,9 @@ from ..actions.deliveries.search import MAX_INDEX_MATCHES, EventMatches, match_w
 from ..core.text.search import has_digit, split_words
 from ..core.text.trimming import trim
 from ..db.keyset import InArray
-from ..models import Delivery, Endpoint, Event, Partner, Tenant
+from ..models import Delivery, Endpoint, Event
 from ..tenancy import find_tenants
 from .base import MAX_SCANNED_ROWS, may_read_events, staff_actor
-from .customer_names import find_customers
 
 # The maximum number of tenants that one name can match.
 MAX_MATCHED_TENANTS: Final = 10
@@ -121,25 +120,13 @@ def resolve_tenants(alias: str, name: str) -> list[str]:
 def filter_by_scope(rows: QuerySet[Any], term: str, *scopes: str) -> QuerySet[Any] | None:
     """Apply a search such as `tenant:acme`. Return None if the term starts with none of the scopes.
 
-    The search ignores case, but a case-insensitive query on `rows` could not use an index. The exact
-    spellings of the ID are therefore looked up first, in the smaller endpoint and tenant or partner tables.
-    If no tenant has the ID, it is taken as a name.
+    The ID must match exactly, because an action on the results must not reach another customer.
     """
     scope, colon, name = map(trim, term.partition(":"))
     scope = scope.lower()
     if not colon or scope not in scopes:
         return None
-    column, model = f"{scope}_id", Tenant if scope == "tenant" else Partner
-    endpoints = Endpoint.objects.using(rows.db).filter(**{f"{column}__iexact": name})
-    known_spellings = {
-        *endpoints.values_list(column, flat=True).distinct(),
-        *model.objects.using(rows.db).filter(pk__iexact=name).values_list("pk", flat=True),
-    }
-    if scope == "tenant" and not known_spellings:
-        known_spellings = set(find_customers(name)) if name else set()
-    return rows.filter(
-        **{f"{column}__in": [name] if name in known_spellings else {name, name.lower(), *known_spellings}}
-    )
+    return rows.filter(**{f"{scope}_id": name})
 
 
 def _scan(

@@ -1,4 +1,4 @@
-"""Keep secrets out of the reports that the Sentry SDK sends.
+"""Keep secrets out of the reports that the Sentry SDK sends, and out of Django's (see `cookies`).
 
 Sentry ignores Django's ``sensitive_variables``. Masking ``repr()`` is not enough either, because secrets pass
 through Django, DRF and HTTP libraries as plain strings. The app therefore filters the finished reports.
@@ -14,6 +14,8 @@ from functools import cache
 from typing import Any
 
 from django.core.signals import request_started
+
+from .cookies import hide_portal_cookies
 
 
 def protect_error_reports() -> None:
@@ -99,3 +101,4 @@ def _on_request_started(**kwargs: Any) -> None:
 
 
 request_started.connect(_on_request_started)
+request_started.connect(hide_portal_cookies)

@@ -3,12 +3,15 @@
 from datetime import timedelta
 
 import pytest
+from django.db.models import Q
 from django.urls import reverse
+from django.utils import timezone
 
 from tests.support.actions.builders import make_delivery, make_endpoint, make_event
 from webhooks_app.actions.access.actor import VIEW_PERMISSIONS
 from webhooks_app.admin import repairs
-from webhooks_app.models import Event, Job
+from webhooks_app.admin.endpoints import EndpointAdmin
+from webhooks_app.models import Endpoint, Event, Job
 
 pytestmark = pytest.mark.django_db
 
@@ -35,6 +38,34 @@ def test_permissions(staff, permissions, allowed):
         assert response.status_code == (302 if name in allowed else 403)
         assert (reverse(name) in overview) == (name in allowed)
     assert Job.objects.count() == len(allowed)
+
+
+@pytest.mark.parametrize(
+    ("shown", "is_superuser", "is_allowed"),
+    [
+        (Q(tenant_id="birch"), False, False),
+        (Q(pk__in=[]), False, False),
+        (Q(tenant_id="birch"), True, True),
+        (Q(deleted_at=None), False, True),
+    ],
+)
+def test_staff_must_see_every_endpoint(staff, boss, monkeypatch, shown, is_superuser, is_allowed):
+    for tenant_id in ("acme", "birch", "gone"):
+        make_delivery(make_endpoint(tenant_id=tenant_id), state="exhausted")
+    Endpoint.objects.filter(tenant_id="gone").update(deleted_at=timezone.now())
+    get_queryset = EndpointAdmin.get_queryset
+    monkeypatch.setattr(EndpointAdmin, "get_queryset", lambda *args: get_queryset(*args).filter(shown))
+    client = boss if is_superuser else staff(*VIEW_PERMISSIONS, "change_endpoint", "add_event")
+    overview = client.get(reverse("admin:app_list", args=["webhooks_app"])).text
+    for name in (RECOVER, WITHDRAW):
+        response = client.post(reverse(name), {**SELECTION, "confirmed": "yes"})
+        assert response.status_code == (302 if is_allowed else 403)
+        assert (reverse(name) in overview) == is_allowed
+    assert Job.objects.exists() == is_allowed
+    boss.post(reverse(RECOVER), {**SELECTION, "confirmed": "yes"})
+    assert (
+        "continue_selected" in client.get(reverse("admin:webhooks_app_job_changelist")).text
+    ) == is_allowed
 
 
 @pytest.mark.parametrize(

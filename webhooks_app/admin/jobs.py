@@ -137,7 +137,7 @@ class JobAdmin(ReadOnlyAdmin):
 
     def has_withdraw_permission(self, request: HttpRequest) -> bool:
         """Return whether the user can withdraw events."""
-        return repairs.may_repair(request, repairs.WithdrawalForm)
+        return repairs.may_repair(self.admin_site, request, repairs.WithdrawalForm)
 
     @admin.action(description="Continue a withdrawal without a worker", permissions=["withdraw"])
     def continue_selected(self, request: HttpRequest, queryset: QuerySet[Any]) -> None:

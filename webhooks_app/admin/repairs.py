@@ -8,6 +8,7 @@ from django import forms
 from django.contrib import messages
 from django.contrib.admin import AdminSite
 from django.core.exceptions import PermissionDenied
+from django.db.models import Exists, OuterRef
 from django.http import HttpRequest, HttpResponse
 from django.shortcuts import redirect
 from django.urls import reverse
@@ -24,7 +25,7 @@ from ..actions.jobs.withdraw import (
     read_withdrawal,
     start_withdrawal,
 )
-from ..models import Job
+from ..models import Endpoint, Job
 from ..pages.forms import TimestampField, TrimMixin, add_action_errors
 from ..tenancy import load_tenant_names
 from ..worker.jobs import run_until_finished
@@ -146,24 +147,27 @@ def list_repair_links(site: AdminSite, request: HttpRequest) -> list[tuple[str, 
     return [
         (form_class.title, display.admin_url(site, f"job_{name}"))
         for name, form_class in FORMS.items()
-        if may_repair(request, form_class)
+        if may_repair(site, request, form_class)
     ]
 
 
-def may_repair(request: HttpRequest, form_class: type[RepairForm]) -> bool:
-    """Return whether the user may run an operation."""
+def may_repair(site: AdminSite, request: HttpRequest, form_class: type[RepairForm]) -> bool:
+    """Return whether the user may run an operation, which affects every endpoint."""
     try:
         require_all_customers(staff_actor(request), form_class.permission)
     except exceptions.PermissionDenied:
         return False
-    return True
+    if getattr(request.user, "is_superuser", False) or not site.is_registered(Endpoint):
+        return True
+    shown = site.get_model_admin(Endpoint).get_queryset(request).filter(pk=OuterRef("pk"))
+    return not Endpoint.objects.using(shown.db).filter(~Exists(shown), deleted_at=None).exists()
 
 
 def handle_repair_page(
     model_admin: WebhooksAdmin, form_class: type[RepairForm], request: HttpRequest
 ) -> HttpResponse:
     """Show the form, then the counts, and start the job when the user confirms them."""
-    if not may_repair(request, form_class):
+    if not may_repair(model_admin.admin_site, request, form_class):
         raise PermissionDenied
     form = form_class(request.POST if request.method == "POST" else None)
     context = {

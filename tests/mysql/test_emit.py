@@ -10,8 +10,10 @@ import pytest
 from django.core.management import CommandError, call_command
 from django.db import DatabaseError, OperationalError, connections
 from django.utils import timezone
+from hypothesis import given, settings
 
 from tests.support.connect.models import Gift, Order, Tag
+from tests.support.emit_arguments import ARGUMENTS, read_stored_rows
 from tests.support.pipeline.driving import in_threads, run_pipeline
 from tests.support.pipeline.factories import EndpointFactory, emit_for
 from tests.support.timeouts import TIMEOUT_SECONDS
@@ -256,3 +258,10 @@ def test_copied_sequences_continue(monkeypatch):
     assert numbers == [11, 3, 4, 5, 6, 7]
     with pytest.raises(CommandError, match='"second" is not in'):
         call_command("webhooks_copy_sequences", "second", SHOP)
+
+
+@settings(max_examples=30)
+@given(ARGUMENTS)
+def test_every_function_stores_the_plain_values(arguments):
+    rows, expected = read_stored_rows(SHOP, arguments)
+    assert rows == dict.fromkeys(rows, expected)

@@ -16,7 +16,7 @@ from ..core.filters.conditions import MAX_DEPTH
 from ..core.ids import stringify_id
 from ..core.json.strict_json import UnserializableValue
 from ..exceptions import InvalidEvent, InvalidRequest
-from ..pipeline.emitting.emit import resolve_channels, to_json_value
+from ..pipeline.emitting.emit import resolve_channels, to_json_value, warn_about_enum_name
 from .access.actor import operator
 
 Reference: TypeAlias = str | int | UUID | Model
@@ -31,6 +31,7 @@ def resolve_id_argument(argument: str, value: object) -> str | None:
         if value.pk is None or value._state.adding:
             raise InvalidRequest([(argument, "is an unsaved model instance; save it first")])
         return str(value.pk)
+    warn_about_enum_name(value)
     text = stringify_id(value)
     if text is None or isinstance(text, str):
         return text

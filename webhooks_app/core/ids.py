@@ -186,7 +186,18 @@ def _to_milliseconds(at: datetime) -> int:
     return milliseconds
 
 
+def to_plain_text(text: str) -> str:
+    """Return the characters of a string. `str()` and f-strings give the name of a `(str, Enum)` member."""
+    # A lazy object can pass `isinstance()` without being a string.
+    return str.__str__(text) if issubclass(type(text), str) else str(text)
+
+
 def stringify_id(value: object) -> object:
-    """Convert an integer or a UUID to a string. Return other values unchanged."""
+    """Convert a string of any class, an integer or a UUID to a plain string. Return other values unchanged.
+
+    A member of an `(int, Enum)` class becomes its name, because endpoints are stored under such names.
+    """
+    if isinstance(value, str):
+        return to_plain_text(value)
     is_convertible = isinstance(value, int | uuid.UUID) and not isinstance(value, bool)
     return str(value) if is_convertible else value

@@ -5,6 +5,7 @@ from datetime import datetime
 from json import dumps, loads
 from typing import Any
 
+from ...core.ids import stringify_id
 from .base import Dialect, Fragment, Row, Table, list_placeholders
 
 
@@ -23,6 +24,8 @@ def format_array_literal(column_type: str, values: Iterable[Any]) -> str:
 
 
 def _format_text(value: str) -> str:
+    if type(value) is not str:  # A subclass can format itself as other text.
+        value = str(stringify_id(value))
     if "\\" in value or '"' in value:
         value = value.replace("\\", "\\\\").replace('"', '\\"')
     return f'"{value}"'

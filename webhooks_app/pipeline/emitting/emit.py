@@ -11,6 +11,7 @@ from collections.abc import Mapping, Sequence, Set
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
+from enum import Enum
 from typing import Any
 
 from django.core.serializers.json import DjangoJSONEncoder
@@ -20,7 +21,7 @@ from django.utils.functional import Promise
 
 from ...conf import Settings
 from ...core.events import envelope
-from ...core.ids import IdError, check_event_id, stringify_id
+from ...core.ids import IdError, check_event_id, stringify_id, to_plain_text
 from ...core.json.strict_json import UnserializableValue
 from ...core.matching.channels import clean_channels, join_channels
 from ...core.matching.ordering import SUBJECT_KIND
@@ -167,7 +168,7 @@ def _clean_type(value: object) -> str:
         raise InvalidEvent("type", EVENT_TYPE_RULE)
     if value.startswith(RESERVED_TYPE_PREFIX):
         raise InvalidEvent("type", "must not start with 'webhook.', which is reserved for operational events")
-    return value
+    return to_plain_text(value)
 
 
 def _clean_subject(value: object) -> str | None:
@@ -178,6 +179,7 @@ def _clean_reference(name: str, value: object) -> str | None:
     """Convert a string, a number, a UUID or a saved model instance to a validated ID string."""
     if value is None:
         return None
+    warn_about_enum_name(value)
     value = _get_saved_pk(name, value) if isinstance(value, Model) else stringify_id(value)
     limit = _MAX_LENGTHS[name]
     if not isinstance(value, str) or not 0 < len(value) <= limit:
@@ -193,6 +195,20 @@ def _clean_reference(name: str, value: object) -> str | None:
             *(name, value, trim(value)),
         )
     return value
+
+
+def warn_about_enum_name(value: object) -> None:
+    """Log a warning if an ID is an enum member that stands for its name. See `stringify_id()`."""
+    if not (isinstance(value, Enum) and isinstance(value, int)):
+        return
+    name = str(value)
+    number = str(int(value))
+    if name != number and _warnings.allow(f"enum={name}"):
+        logger.warning(
+            "An enum member is used as the ID %a, which does not match %a. "
+            "Pass str(member) to keep that ID, or member.value to use the number.",
+            *(name, number),
+        )
 
 
 def _clean_channels(value: object) -> str | None:
@@ -212,6 +228,8 @@ def resolve_channels(value: object) -> object:
         value = sorted(value, key=str)
     if not isinstance(value, list | tuple | QuerySet):
         return value
+    for item in value:
+        warn_about_enum_name(item)
     return [_get_saved_pk("channels", item) if isinstance(item, Model) else item for item in value]
 
 
@@ -308,7 +326,7 @@ def _require_aware(name: str, value: object) -> datetime:
 def _clean_environment(value: object) -> str:
     if value not in ENVIRONMENTS:
         raise InvalidEvent("environment", f"must be one of {', '.join(ENVIRONMENTS)}")
-    return str(value)
+    return str(stringify_id(value))
 
 
 @dataclass(frozen=True, slots=True)
@@ -453,9 +471,20 @@ def serialize(event_id: str, draft: Draft, settings: Settings) -> tuple[bytes, b
             "An event of type %s exceeds %d bytes (%d). Some receivers reject large requests.",
             *(draft.type, settings.WARN_BODY_BYTES, size),
         )
+    if _looks_like_json_text(draft.data) and _warnings.allow(f"text={draft.type}"):
+        logger.warning(
+            "The data of an event of type %s looks like JSON text. It is sent as one string, so REDACT and "
+            "filters do not apply to its fields. Pass a dict or a list instead.",
+            draft.type,
+        )
     if settings.VALIDATE_EVENTS != "off":
         _check_schema(draft, parts[1], is_strict=settings.VALIDATE_EVENTS == "error")
     return parts
+
+
+def _looks_like_json_text(data: object) -> bool:
+    text = data.strip() if isinstance(data, str) else ""
+    return text.startswith(("{", "[")) and text.endswith(("}", "]"))
 
 
 def _check_schema(draft: Draft, after: bytes, *, is_strict: bool) -> None:

@@ -10,6 +10,7 @@ Run `python -m scripts.services` to see which servers are installed. Add package
 import shutil
 import sys
 from collections.abc import Sequence
+from pathlib import Path
 
 from scripts import packages
 from scripts.servers import mariadb, nats, pgbouncer, postgres, rabbitmq, redis
@@ -25,6 +26,7 @@ from scripts.servers.redis import Redis
 
 __all__ = [
     "PACKAGES",
+    "UWSGI_PLUGINS",
     "Kafka",
     "MariaDB",
     "MySQL",
@@ -53,7 +55,9 @@ PACKAGES = {
     "apache2-bin": "Apache",
     "haproxy": "HAProxy",
     "squid": "Squid",
+    "uwsgi-plugin-python3": "uWSGI",
 }
+UWSGI_PLUGINS = Path("/usr/lib/uwsgi/plugins")
 
 
 def missing() -> list[str]:
@@ -70,6 +74,7 @@ def missing() -> list[str]:
         "apache2-bin": find_daemon("apache2"),
         "haproxy": find_daemon("haproxy"),
         "squid": find_daemon("squid"),
+        "uwsgi-plugin-python3": next(UWSGI_PLUGINS.glob("python3*_plugin.so"), None),
     }
     return [package for package, program in programs.items() if program is None]
 

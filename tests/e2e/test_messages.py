@@ -3,7 +3,6 @@
 import base64
 import json
 import re
-import threading
 import time
 from functools import partial
 from types import SimpleNamespace
@@ -81,20 +80,6 @@ def test_message_is_published_if_redis_rejects_the_turn(stage, queues, monkeypat
     monkeypatch.setattr(redis.Redis, "set", reject)
     wake_concurrently(queues)
     assert len(raw_messages(stage)) == len(queues)
-
-
-def test_caller_does_not_wait_for_a_turn_if_no_thread_can_start(stage, queues, monkeypatch):
-    def reject(_):
-        raise RuntimeError("can't start new thread")
-
-    sender = publisher.Publisher(queues[0])
-    waits = []
-    with monkeypatch.context() as patch:
-        patch.setattr(threading.Thread, "start", reject)
-        patch.setattr(publisher, "time", SimpleNamespace(monotonic=time.monotonic, sleep=waits.append))
-        for _ in range(3):
-            sender.wake(publisher.FAN_OUT)
-    assert (waits, len(raw_messages(stage))) == ([], 3)
 
 
 @pytest.mark.parametrize("pool", ["prefork", "solo"])

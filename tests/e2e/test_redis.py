@@ -4,45 +4,19 @@ Tests that kill Redis restart their workers automatically. Celery 5.7 exits with
 if it loses the broker while it holds unacknowledged messages.
 """
 
-import threading
-from unittest.mock import Mock
-
 import pytest
-import redis
 
 from tests.e2e.broker import Broker
 from tests.e2e.invariants import check
 from tests.e2e.stage import QUICK
 from tests.support.net.receiver import Reply
-from webhooks_app.pipeline import publisher
 
 from .broker_outages import emit_without_waiting
-
-# The longest time for which an unresponsive broker may block a caller.
-MAX_EMIT_SECONDS = 0.5
 
 
 @pytest.fixture
 def redis_stage(make_stage, own_redis):
     return make_stage(Broker(own_redis.url))
-
-
-def record_waits(monkeypatch):
-    """Return a list that receives the seconds of each expired socket timeout and each retry delay."""
-    waits = []
-    read_response = redis.Connection.read_response
-
-    def read(connection, *args, **kwargs):
-        try:
-            return read_response(connection, *args, **kwargs)
-        except redis.TimeoutError:
-            if threading.current_thread() is threading.main_thread():
-                waits.append(connection.socket_timeout)
-            raise
-
-    monkeypatch.setattr(redis.Connection, "read_response", read)
-    monkeypatch.setattr("kombu.utils.functional.sleep", waits.append)
-    return waits
 
 
 def test_redis_stops_while_emitting(redis_stage, own_redis):
@@ -123,24 +97,3 @@ def test_redis_restarts_without_data(redis_stage, own_redis):
     assert worker.running
     report = check(stage.receiver.posts, events, endpoints=1)
     assert (report.attempts, report.unrecorded_requests) == (30, 0)
-
-
-@pytest.mark.parametrize("state", ["down", "frozen"])
-def test_process_without_threads_blocks_only_once(redis_stage, own_redis, state, monkeypatch):
-    """Under uWSGI without threads, the caller publishes. It blocks for at most half a second, only once."""
-    monkeypatch.setattr(publisher, "can_run_threads", lambda: False)
-    redis_stage.endpoint()
-    redis_stage.until(lambda: redis_stage.emit(1) and publisher.publisher().flush(0), "the broker works")
-    queue = publisher.publisher()._queue
-    queue.publish = Mock(wraps=queue.publish)
-    waits = record_waits(monkeypatch)
-    if state == "down":
-        own_redis.kill()
-    else:
-        own_redis.freeze()
-    redis_stage.emit(3)
-    if state == "frozen":
-        own_redis.thaw()
-        assert waits
-    assert queue.publish.call_count == 1
-    assert sum(waits) < MAX_EMIT_SECONDS

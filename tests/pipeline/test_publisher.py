@@ -116,47 +116,18 @@ def test_unavailable_broker_is_retried_only_after_delay(broker: Broker, monkeypa
     assert min(after - before for before, after in pairwise(tries)) >= 0.1
 
 
-def test_without_threads_caller_publishes_and_backs_off_from_unavailable_broker(
-    broker: Broker, monkeypatch: pytest.MonkeyPatch, until: Callable[..., None]
-):
-    monkeypatch.setattr(publisher, "can_run_threads", lambda: False)
-    monkeypatch.setattr(publisher, "PAUSE_SECONDS", 0.2)
-    mine = Publisher(broker)
-    mine.wake(FAN_OUT)
-    assert broker.published == [FAN_OUT]
-    assert broker.threads == [threading.current_thread().name]
-    broker.error = ConnectionError()
-    for _ in range(50):
-        mine.wake(FAN_OUT)
-    assert len(broker.times) >= 2
-    broker.error = None
-    until(lambda: mine.wake(FAN_OUT) or len(broker.published) > 1)
-    assert min(after - before for before, after in pairwise(broker.times[1:])) >= 0.2
-
-
-def test_caller_publishes_until_thread_can_be_started(broker: Broker, monkeypatch: pytest.MonkeyPatch):
+def test_message_waits_until_thread_can_be_started(broker: Broker, monkeypatch: pytest.MonkeyPatch):
     def none_left(_: threading.Thread) -> None:
         raise RuntimeError("can't start new thread")
 
     mine = Publisher(broker)
     with monkeypatch.context() as patch:
         patch.setattr(threading.Thread, "start", none_left)
-        mine.wake(FAN_OUT)
+        mine.wake(RUN_JOBS)
     mine.wake(FAN_OUT)
     assert mine.flush(TIMEOUT_SECONDS)
-    assert broker.threads == [threading.current_thread().name, "webhooks-publisher"]
-
-
-@pytest.mark.parametrize(
-    ("options", "functions"), [(None, True), ({}, False), ({"enable-threads": True}, True), ({"x": 1}, False)]
-)
-def test_uwsgi_needs_threads_enabled(
-    options: dict[str, object] | None, functions: bool, monkeypatch: pytest.MonkeyPatch
-):
-    monkeypatch.delitem(sys.modules, "uwsgi", raising=False)
-    if options is not None:
-        monkeypatch.setitem(sys.modules, "uwsgi", type("uwsgi", (), {"opt": options}))
-    assert publisher.can_run_threads() is functions
+    assert broker.published == [RUN_JOBS, FAN_OUT]
+    assert set(broker.threads) == {"webhooks-publisher"}
 
 
 @committed

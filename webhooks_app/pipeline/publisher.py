@@ -40,9 +40,8 @@ _EXPIRY_MARGIN_SECONDS = 0.002
 # second, and each message counts as a task.
 MIN_TASKS_PER_CHILD = 1_000
 EXIT_TIMEOUT_SECONDS = 0.5
-# After a failure, the publisher thread retries after RETRY_SECONDS, and then backs off. If no thread can run,
-# callers stop publishing for PAUSE_SECONDS instead.
-RETRY_SECONDS, PAUSE_SECONDS = 1.0, 5.0
+# After a failure, the publisher thread retries after RETRY_SECONDS, and then backs off.
+RETRY_SECONDS = 1.0
 # A wake-up message expires after this time, because workers have polled in the meantime.
 MESSAGE_TTL_SECONDS = 60.0
 # Without these timeouts, an unresponsive Redis server would block the publisher indefinitely.
@@ -110,9 +109,9 @@ def _is_sent_by_another_process(connection: Any, key: str) -> bool:
     """Return whether another process takes its turn to publish during this call. Only Redis can tell.
 
     A turn is a key that expires after the minimum interval. The turn that is found first may have woken the
-    worker before the caller's commit, so only the next one counts. Only the publisher thread waits for it.
+    worker before the caller's commit, so only the next one counts.
     """
-    if connection.transport.driver_type != "redis" or threading.current_thread().name != _THREAD_NAME:
+    if connection.transport.driver_type != "redis":
         return False
     client = connection.default_channel.client
     take_turn = partial(client.set, key, "", nx=True, px=round(MIN_INTERVAL_SECONDS * 1000))
@@ -236,13 +235,12 @@ class Publisher:
         self._idle = threading.Event()
         self._idle.set()
         self._thread: threading.Thread | None = None
-        self._paused_until = 0.0
 
     def wake(self, task: str, alias: str | None = None) -> None:
         """Queue a wake-up message for work in the database `alias`, which defaults to the app's.
 
-        Broker errors are logged instead of raised. The call waits for the broker only if the process cannot
-        run a publisher thread.
+        The call never waits for the broker, whose errors are logged instead of raised. If the publisher
+        thread cannot run, the workers find the work when they poll.
         """
         if isinstance(self._queue, NotifyQueue):
             self._queue.publish(task, alias)
@@ -257,10 +255,9 @@ class Publisher:
         with self._lock:
             self._waiting[task] = None
             self._idle.clear()
-        if self._has_thread():
-            self._wakeup.set()
-        elif time.monotonic() >= self._paused_until and not self._publish():
-            self._paused_until = time.monotonic() + PAUSE_SECONDS
+            if self._thread is None:
+                self._start_thread()
+        self._wakeup.set()
 
     def run_eagerly(self, task: str) -> None:
         """Do the task's work in the calling thread. As with a worker, an error does not reach the caller."""
@@ -276,17 +273,13 @@ class Publisher:
         """Wait up to `seconds` for the queued messages, and return whether all were published."""
         return self._idle.wait(seconds)
 
-    def _has_thread(self) -> bool:
-        if self._thread is None and can_run_threads():
-            with self._lock:
-                if self._thread is None:
-                    thread = threading.Thread(target=self._run, name=_THREAD_NAME, daemon=True)
-                    try:
-                        thread.start()
-                    except RuntimeError:  # The thread limit is reached or the interpreter is exiting.
-                        return False
-                    self._thread = thread
-        return self._thread is not None
+    def _start_thread(self) -> None:
+        thread = threading.Thread(target=self._run, name=_THREAD_NAME, daemon=True)
+        try:
+            thread.start()
+        except RuntimeError:  # The thread limit is reached or the interpreter is exiting.
+            return
+        self._thread = thread
 
     def _run(self) -> None:
         outage = Outage(min_delay=RETRY_SECONDS)
@@ -319,12 +312,6 @@ class Publisher:
             if not self._waiting:
                 self._idle.set()
         return True
-
-
-def can_run_threads() -> bool:
-    """Return whether background threads run in this process. uWSGI requires --enable-threads."""
-    uwsgi = sys.modules.get("uwsgi")
-    return uwsgi is None or bool(getattr(uwsgi, "opt", {}).get("enable-threads"))
 
 
 _publisher = PerProcess(lambda: Publisher(_QUEUES[current().QUEUE]()))

@@ -4,11 +4,13 @@ import threading
 from asyncio import CancelledError
 from collections.abc import Callable, Iterator
 from datetime import timedelta
+from enum import Enum
 from typing import Any
 
 import pytest
 from django.db import connection
 from django.test import override_settings
+from django.utils.functional import lazystr
 
 from tests.support.pipeline.fixtures import Clock
 from tests.support.plans import explained
@@ -82,6 +84,34 @@ def test_event_without_a_handler_is_ignored() -> None:
     processing.process_due()
     event.refresh_from_db()
     assert event.state == State.IGNORED
+
+
+@pytest.mark.parametrize(
+    "arguments",
+    [
+        ("stripe", ["invoice.paid", "invoice.voided"]),
+        ("stripe", "invoice.paid", ("invoice.voided",)),
+        ("stripe", None),
+        ("stripe", b"invoice.paid"),
+        ("stripe", Enum("Type", {"PAID": "invoice.paid"}).PAID),
+    ],
+)
+def test_type_that_is_not_a_string_is_rejected(arguments: Any) -> None:
+    with pytest.raises(ConfigurationError, match="separate string"):
+        webhook_handler(*arguments)
+
+
+@pytest.mark.django_db
+def test_wrong_provider_causes_a_warning_and_leaves_other_handlers_working(caplog: Any) -> None:
+    name = Enum("Name", {"STRIPE": "stripe", "PAID": "invoice.paid"}, type=str)
+    seen: list[object] = []
+    for provider in (None, ["stripe", "github"], name.STRIPE, lazystr("stripe")):
+        webhook_handler(provider, name.PAID)(lambda webhook, provider=provider: seen.append(provider))
+    assert caplog.text.count("will never be called") == 2
+    assert handlers.get_handled_providers() == {"stripe"}
+    received()
+    processing.process_due()
+    assert seen == ["stripe", "stripe"]
 
 
 def test_async_handler_is_rejected() -> None:

@@ -2,6 +2,7 @@
 
 import glob
 import json
+import logging
 import re
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
@@ -12,11 +13,14 @@ from typing import Any
 
 from django.core.files.uploadedfile import SimpleUploadedFile
 from django.utils import timezone
+from django.utils.functional import Promise
 
 from ..exceptions import ConfigurationError
 from .forms import has_form_body, parse_files, parse_form
 from .legacy import BATCH
 from .proofs import Proof, get_proof
+
+logger = logging.getLogger("webhooks_app.inbound")
 
 # The key of the signed query string in `InboundEvent.headers`. The colon prevents a clash with a real header.
 QUERY_KEY = ":query"
@@ -112,8 +116,18 @@ def webhook_handler(provider: str, *types: str) -> Callable[[Handler], Handler]:
         types: Event types or patterns, such as `invoice.paid` or `invoice.*`. By default, all types match.
 
     Raises:
-        ConfigurationError: The function is asynchronous.
+        ConfigurationError: A type is not a string, or the function is asynchronous.
     """
+    for pattern in types:
+        if not isinstance(pattern, str):
+            raise ConfigurationError(
+                f"webhook_handler: {pattern!r} is not an event type; pass each type as a separate string, "
+                "as in webhook_handler(provider, *types)"
+            )
+    if not isinstance(provider, str | Promise):
+        # An error would stop a project whose other handlers work.
+        logger.warning("A handler will never be called, because its provider %r is not a string.", provider)
+        return lambda handler: handler
 
     def register(handler: Handler) -> Handler:
         if iscoroutinefunction(handler):

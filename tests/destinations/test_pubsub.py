@@ -176,6 +176,14 @@ producer payload_too_large | INVALID_ARGUMENT | Request payload size exceeds the
 """
 
 
+def test_failed_precondition_is_explained_with_its_three_causes(server):
+    url = server.topic_url("orders")
+    server.on(PUBLISH, reject(400, "FAILED_PRECONDITION"))
+    fix = explain_failure(send_one(url, login=login()), url=url).fix
+    for phrase in ("billing", "encryption key", "host of an allowed region"):
+        assert phrase in fix
+
+
 def test_errors_are_classified(server):
     url = server.topic_url("orders")
     for case in parse_cases(CASES):

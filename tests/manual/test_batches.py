@@ -139,6 +139,9 @@ def test_recovery_page_does_not_advise_deduplicating_by_the_header(visitor):
     page = text_of(visitor("jo@acme").get(f"{ROOT}{endpoint.public_id}/recover/"))
     assert "Use each event's id to detect duplicates" in html.unescape(page)
     assert "webhook-id" not in page
+    assert "CloudEvent" not in page
+    endpoints.update(endpoint, format="cloudevents")
+    assert "only within its source" in text_of(visitor("al@acme").get(f"{ROOT}{endpoint.public_id}/recover/"))
 
 
 def preview_first(actor):

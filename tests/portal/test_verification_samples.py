@@ -6,6 +6,7 @@ import os
 import re
 import shutil
 import subprocess
+import sys
 from html import unescape
 from pathlib import Path
 from types import SimpleNamespace
@@ -78,8 +79,23 @@ SAMPLE""",
 }
 
 
-# Programs that pass BODY, which repeats an event, to a sample for batches and print each handled ID.
+# Two envelopes, and CloudEvents that differ in only their source or their ID.
+BATCH = [
+    {"id": "a"},
+    {"id": "b"},
+    {"source": "/orders", "id": "1001"},
+    {"source": "/invoices", "id": "1001"},
+    {"source": "/orders", "id": "1002"},
+    {"source": "/orders1", "id": "001"},
+]
+BATCH_COMMANDS = {
+    "Python": ([sys.executable], "sample.py"),
+    "JavaScript": (["node"], "sample.mjs"),
+    **{language: (command, name) for language, (command, name, _) in PROGRAMS.items()},
+}
+# Programs that pass BODY, which repeats each event, to a sample for batches and print each handled ID.
 BATCH_PROGRAMS = {
+    "Python": 'SAMPLE\nreceive_batch(BODY, set(), lambda event: print(event["id"]))',
     "JavaScript": "SAMPLE\nawait receiveBatch(BODY, new Set(), (event) => console.log(event.id));",
     "Ruby": 'SAMPLE\nreceive_batch(BODY, []) { |event| puts event["id"] }',
     "PHP": '<?php\nSAMPLE\n$ids = [];\nreceiveBatch(BODY, $ids, fn ($event) => print($event["id"] . " "));',
@@ -92,7 +108,7 @@ func main() {
     "Java": """IMPORTS
 class Main {
     public static void main(String[] args) {
-        List<Map<String, Object>> events = List.of(Map.of("id", "a"), Map.of("id", "b"), Map.of("id", "a"));
+        List<Map<String, Object>> events = List.of(MAPS);
         Batches.receive(events, new java.util.HashSet<>(), event -> System.out.println(event.get("id")));
     }
 }
@@ -172,14 +188,18 @@ def test_samples_in_other_languages(portal, receiver, tmp_path_factory, language
 @pytest.mark.once
 @pytest.mark.parametrize("language", BATCH_PROGRAMS)
 def test_batch_samples_handle_each_event_once(portal, tmp_path_factory, language):
-    command, name, _ = (["node"], "sample.mjs", "") if language == "JavaScript" else PROGRAMS[language]
+    command, name = BATCH_COMMANDS[language]
     if shutil.which(command[0]) is None:
         pytest.skip(f"not run, optional: samples in {language}")
     create(batch={"max_events": 100})
     samples = portal.client.get("/portal/security/").text.partition("<h3>Batches<")[2]
     code = read_blocks(samples.partition(f"<summary>{language}<")[2])[0]
-    literals = {"BODY": json.dumps([{"id": key, "type": "order.paid", "data": {"n": 1}} for key in "aba"])}
-    assert run_sample(tmp_path_factory, command, name, BATCH_PROGRAMS[language], code, literals) == ["a", "b"]
+    events = BATCH * 2
+    literals = {"BODY": json.dumps([{**event, "type": "order.paid", "data": {"n": 1}} for event in events])}
+    maps = [f"Map.of({json.dumps(event, separators=(',', ',')).strip('{}')})" for event in events]
+    program = BATCH_PROGRAMS[language].replace("MAPS", ", ".join(maps))
+    handled = run_sample(tmp_path_factory, command, name, program, code, literals)
+    assert handled == [event["id"] for event in BATCH]
 
 
 def run_sample(tmp_path_factory, command, name, program, code, literals):

@@ -61,6 +61,14 @@ BROKER_ERRORS: Final[Mapping[tuple[str, str], tuple[Text, Text]]] = {
         translatable("The Pub/Sub API is not enabled in the Google Cloud project."),
         translatable("Enable the API in the project that the service account belongs to."),
     ),
+    ("unavailable", "FAILED_PRECONDITION"): (
+        translatable("A setting of the topic or its Google Cloud project prevents publishing."),
+        translatable(
+            "Check that billing is enabled and that the topic's encryption key is available. If the topic is "
+            "restricted to some regions, use the host of an allowed region, such as "
+            "europe-west1-pubsub.googleapis.com."
+        ),
+    ),
     ("refused", SCHEMA_MISMATCH): (
         translatable("The event does not match the topic's schema."),
         translatable("Change or remove the topic's schema, and then resend the event."),

@@ -385,6 +385,19 @@ def test_no_email_describes_a_failure_of_the_outage(operation, customers, respon
     assert not operation.emailed
 
 
+def test_outage_while_a_consumer_keeps_acknowledging(operation, customers, respond, network):
+    network(PULL_ENDPOINTS=True)
+    pull = public.create_pull(["order.*"], tenant="acme").endpoint
+    respond(customers, DNS)
+    for _ in range(3):
+        operation.run(20, step=20, busy=[*customers, pull])
+        [message] = public.pull(pull)
+        assert public.ack(pull, [message.id])
+    operation.run(1)
+    assert operation.is_reported()
+    assert (operation.emailed, operation.disabled_ids) == ([], set())
+
+
 def test_period_does_not_count_as_time_without_polls(operation, customers, respond, network):
     network(PULL_ENDPOINTS=True, PULL_IDLE_MINUTES=HOUR)
     public.create_pull(["order.*"], tenant="acme")

@@ -11,7 +11,9 @@ from typing import NamedTuple
 import pytest
 from django.contrib.auth.models import User
 from django.db import connection, transaction
+from django.shortcuts import get_object_or_404
 from django.test import Client
+from django.test.utils import CaptureQueriesContext
 from django.urls import include, path
 
 from tests.support.api import rows
@@ -33,8 +35,8 @@ PROJECTS = {
     None: {"o/slug-a": None},
     "format_tenant": {"o/slug-a": {"a"}, "v/2": None, "r/slug-p": None},
     "look_up_account": {"o/slug-a": {"a"}, "v/2": None, "r/slug-p": {"p", "a", "b"}},
-    "add_version": {"v/1/o/slug-a": {"a"}, "v/2/o/slug-a": {"a"}, "v/1": None},
-    "return_version": {"v/1": None},
+    "add_edition": {"v/1/o/slug-a": {"a"}, "v/2/o/slug-a": {"a"}, "v/1": None},
+    "return_edition": {"v/1": None},
 }
 # Every caller meets one function, and the two wider scopes meet every function.
 CELLS = [
@@ -57,7 +59,15 @@ urlpatterns = [
     *(
         path(f"{prefix}/api/", include("webhooks_app.urls", namespace=f"api-{number}"))
         for number, prefix in enumerate(
-            ["plain", "o/<org>", "r/<reseller>", "v/<int:version>", "v/<int:version>/o/<org>"]
+            [
+                "plain",
+                "o/<org>",
+                "r/<reseller>",
+                "v/<int:edition>",
+                "v/<int:edition>/o/<org>",
+                "n/<version>",
+                "n/<api_version>/o/<org>",
+            ]
         )
     ),
 ]
@@ -73,12 +83,12 @@ def look_up_account(tenant_id, partner_id):
     return {"reseller": {"p": "slug-p", "q": "slug-q"}[partner_id]}
 
 
-def add_version(tenant_id, partner_id):
-    return {**look_up_account(tenant_id, partner_id), "version": "1"}
+def add_edition(tenant_id, partner_id):
+    return {**look_up_account(tenant_id, partner_id), "edition": "1"}
 
 
-def return_version(tenant_id, partner_id):
-    return {"version": 1}
+def return_edition(tenant_id, partner_id):
+    return {"edition": 1}
 
 
 def share_argument(tenant_id, partner_id):
@@ -87,6 +97,10 @@ def share_argument(tenant_id, partner_id):
 
 def return_default(tenant_id, partner_id):
     return {"org": {"a": "slug-a"}.get(tenant_id)}
+
+
+def look_up_or_404(tenant_id, partner_id):
+    return {"org": f"slug-{get_object_or_404(Tenant, pk=tenant_id).pk}", "version": 1, "api_version": 1}
 
 
 def fail(tenant_id, partner_id):
@@ -257,8 +271,9 @@ def test_tenants_and_partners_can_share_an_argument(configure, log_in):
         assert post(client, "/o/slug-p/api/v1/webhooks", WEBHOOK | owner).status_code == status, owner
 
 
-def test_batch_names_each_event_of_another_account(configure, log_in):
-    configure("look_up_account")
+@pytest.mark.parametrize("function", ["look_up_account", "look_up_or_404"])
+def test_batch_names_each_event_of_another_account(configure, log_in, function):
+    configure(function)
     owners = [{"tenant_id": "a"}, {"tenant_id": "b"}, {}, {"tenant_id": "unknown"}]
     events = [{"type": "order.paid", "data": {}, **owner} for owner in owners]
     response = post(log_in("platform"), "/o/slug-a/api/v1/events/batch", {"events": events})
@@ -266,11 +281,52 @@ def test_batch_names_each_event_of_another_account(configure, log_in):
     assert paths == ["events/1/tenant_id", "events/2/tenant_id", "events/3/tenant_id"]
 
 
-@pytest.mark.parametrize("scope", [{"tenant_id": None}, {"tenant_attribute": "tenantid"}])
-def test_subscription_can_ask_for_a_wider_scope(configure, log_in, scope):
+@pytest.mark.parametrize(
+    ("scope", "status"), [({"tenant_id": None}, 400), ({"tenant_attribute": "tenantid"}, 201)]
+)
+def test_subscription_can_ask_for_a_wider_scope(configure, log_in, scope, status):
     configure("format_tenant")
     body = {"url": "rediss://redis.example.com/orders", "from": "earliest", **scope}
-    assert post(log_in("platform"), "/o/slug-a/api/v1/subscriptions", body).status_code == 201
+    assert post(log_in("platform"), "/o/slug-a/api/v1/subscriptions", body).status_code == status
+
+
+@pytest.mark.parametrize("caller", ["member", "partner:p", "platform"])
+def test_header_gives_the_outcome_of_a_url_without_an_account(configure, log_in, caller):
+    configure("format_tenant")
+    client = log_in(caller)
+    client.defaults["HTTP_IGNORE_URL_ACCOUNT"] = "true"
+    for call in (call for call in POSTS if "{id}" not in call.path):
+        for owner in ({}, {"tenant_id": "c"}):
+            body = set_owner(call.body, owner)
+            plain = try_request(client, f"/plain/api/v1{call.path}", body, call.media_type)
+            assert try_request(client, f"/o/slug-a/api/v1{call.path}", body, call.media_type) == plain
+
+
+def test_error_names_the_header_which_grants_no_access(configure, log_in):
+    configure("format_tenant")
+    url = "/o/slug-a/api/v1/webhooks"
+    response = post(log_in("staff"), url, WEBHOOK, ignore_url_account="false")
+    assert "Ignore-URL-Account: true" in response.json()["fix"]
+    assert post(log_in("tenant:b"), url, WEBHOOK, ignore_url_account="true").status_code == 403
+
+
+@pytest.mark.parametrize(
+    ("prefix", "owner", "lookup_count"),
+    [("o/slug-a", {"tenant_id": "a"}, 1), ("n/2/o/slug-a", {"tenant_id": "a"}, 1), ("n/2", {}, 0)],
+)
+def test_ordinary_event_looks_up_no_other_account(configure, log_in, prefix, owner, lookup_count):
+    configure("look_up_or_404")
+    Tenant.objects.exclude(pk="a").delete()
+    client = log_in("platform")
+    event = {"type": "order.paid", "data": {}, **owner}
+
+    def count_queries(prefix):
+        with CaptureQueriesContext(connection) as queries:
+            assert post(client, f"/{prefix}/api/v1/events", event).status_code == 202
+        return sum(query["sql"].startswith("SELECT") for query in queries)
+
+    count_queries("plain")  # The first request fills caches.
+    assert count_queries(prefix) == count_queries("plain") + lookup_count
 
 
 def test_bulk_retry_can_name_an_endpoint(configure, log_in):

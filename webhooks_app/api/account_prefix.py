@@ -9,11 +9,12 @@ from contextlib import suppress
 from typing import Any, Final
 
 from django.core.exceptions import ValidationError
+from django.http import Http404
 from rest_framework.request import Request
 
 from .. import conf, routing
 from ..actions.access.actor import Actor
-from ..core.prefixes import find_account_arguments
+from ..core.prefixes import exclude_versions, find_account_arguments
 from ..db.callbacks import savepoint_if_atomic
 from ..exceptions import InvalidRequest
 from ..models import Endpoint, Partner, Tenant
@@ -23,10 +24,13 @@ from .exceptions import MAX_ERRORS
 # A function that only formats an ID has a result for these, even if the app has stored no account yet.
 _PLACEHOLDER_IDS: Final = ("0", "1")
 _MAX_SAMPLED_ROWS: Final = 5
+# Generated clients can send null for an unset field, so a null owner cannot stand for a wider scope.
+_IGNORE_HEADER: Final = "Ignore-URL-Account"
 _MISSING: Final = "is required, because this URL belongs to an account"
 _FOREIGN: Final = "does not belong to the account in this URL"
 _FIX: Final = (
-    "Set the field for this URL's account. To act for others, use their URL or one without an account."
+    "Set the field for this URL's account. To act for other accounts, or for all that you can access, "
+    f"send the header `{_IGNORE_HEADER}: true`."
 )
 
 
@@ -50,12 +54,17 @@ def check_tenants(request: Request, tenant_ids: Mapping[str, str | None]) -> Non
     The keys are the paths of the fields in the request. None stands for an omitted field.
     """
     actor: Actor = request.auth
-    prefix = _AccountPrefix(request, next(iter(tenant_ids.values()), None), actor.scope_id)
+    names = _get_checked_names(request)
+    if not names:
+        return
+    distinct_ids = set(tenant_ids.values())
+    first_id = next(iter(tenant_ids.values()), None)
+    if len(distinct_ids) == 1 and _fits_prefix(request, _try_arguments("tenant", first_id), names):
+        return  # This is the tenant's own URL, whichever of the arguments name it.
+    prefix = _AccountPrefix(request, first_id, actor.scope_id)
     if not (prefix.tenant_names or prefix.partner_names) or prefix.is_of_partner(actor.scope_id):
         return
-    accepted_ids = {
-        tenant_id for tenant_id in set(tenant_ids.values()) if tenant_id and prefix.accepts(tenant_id)
-    }
+    accepted_ids = {tenant_id for tenant_id in distinct_ids if tenant_id and prefix.accepts(tenant_id)}
     errors = [
         (path, _FOREIGN if tenant_id else _MISSING)
         for path, tenant_id in tenant_ids.items()
@@ -65,18 +74,31 @@ def check_tenants(request: Request, tenant_ids: Mapping[str, str | None]) -> Non
         raise InvalidRequest(errors[:MAX_ERRORS], fix=_FIX)
 
 
-class _AccountPrefix:
-    """The names of the arguments in a request's prefix that identify a tenant or a partner.
+def _get_checked_names(request: Request) -> set[str]:
+    """Return the prefix's arguments that can name an account, unless the request needs no check."""
+    # A tenant cannot create anything for another account.
+    if request.auth.scope == "tenant" or conf.current().URL_ARGUMENTS is None:
+        return set()
+    if request.headers.get(_IGNORE_HEADER, "").lower() == "true":
+        return set()
+    return exclude_versions(routing.get_url_arguments(request))
 
-    There are none for a tenant's own request, which cannot create anything for another account.
-    """
+
+def _fits_prefix(request: Request, arguments: routing.Arguments, names: set[str]) -> bool:
+    if not names or not names <= arguments.keys():
+        return False
+    return not routing.differs_from_prefix(request, {name: arguments[name] for name in names})
+
+
+class _AccountPrefix:
+    """The names of the arguments in a request's prefix that identify a tenant or a partner."""
 
     def __init__(self, request: Request, tenant_id: str | None = None, partner_id: str | None = None) -> None:
         self.request = request
         self.tenant_names: set[str] = set()
         self.partner_names: set[str] = set()
-        names = set(routing.get_url_arguments(request))
-        if not names or request.auth.scope == "tenant" or conf.current().URL_ARGUMENTS is None:
+        names = _get_checked_names(request)
+        if not names:
             return
         self.tenant_names, self.partner_names = find_account_arguments(
             names,
@@ -99,24 +121,22 @@ class _AccountPrefix:
     def _matches(self, scope: str, scope_id: str | None, names: set[str]) -> bool:
         try:
             arguments = routing.load_url_arguments(scope, scope_id) or {}
-        except (LookupError, ValueError, ValidationError):  # The ID is not one of the project's.
+        except (Http404, LookupError, ValueError, ValidationError):  # The ID is not one of the project's.
             return False
-        if not names or not names <= arguments.keys():
-            return False
-        return not routing.differs_from_prefix(self.request, {name: arguments[name] for name in names})
+        return _fits_prefix(self.request, arguments, names)
 
 
 def _sample_arguments(scope: str, known_id: str | None) -> list[routing.Arguments]:
-    """Return the arguments for the placeholders, and for up to two real accounts whose URLs differ."""
-    placeholders = [found for scope_id in _PLACEHOLDER_IDS if (found := _try_arguments(scope, scope_id))]
+    """Return the arguments for two accounts whose URLs differ. If there are fewer, add the placeholders."""
     samples: list[routing.Arguments] = []
     for scope_id in _iter_account_ids(scope, known_id):
         arguments = _try_arguments(scope, scope_id)
-        if arguments and arguments not in placeholders + samples:
+        if arguments and arguments not in samples:
             samples.append(arguments)
         if len(samples) == 2:
-            break
-    return placeholders + samples
+            return samples
+    placeholders = [found for scope_id in _PLACEHOLDER_IDS if (found := _try_arguments(scope, scope_id))]
+    return placeholders + [sample for sample in samples if sample not in placeholders]
 
 
 def _iter_account_ids(scope: str, known_id: str | None) -> Iterator[str | None]:

@@ -1,9 +1,14 @@
 """Distinguish the arguments of a URL prefix that name an account from others, such as a version."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 
 # The arguments of some accounts' URLs.
 Samples = Sequence[Mapping[str, object]]
+
+
+def exclude_versions(names: Iterable[str]) -> set[str]:
+    """Return the names that can identify an account, which excludes `version` and `api_version`."""
+    return {name for name in names if name.rpartition("_")[2] != "version"}
 
 
 def find_account_arguments(

@@ -37,8 +37,7 @@ class SubscriptionViewSet(ApiViewSet):
         event. Requires an API key with platform scope.
         """
         values = self.validated_data()
-        asks_for_wider_scope = values.get("tenant_attribute") or values.get("tenant_id", "") is None
-        if self.actor.scope == "platform" and not asks_for_wider_scope:
+        if self.actor.scope == "platform" and not values.get("tenant_attribute"):
             check_owner(request, values)
         subscription = subscriptions.create_subscription(self.actor, **values)
         self.headers["Location"] = reverse_url(

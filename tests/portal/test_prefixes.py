@@ -243,8 +243,9 @@ def test_account_without_arguments_gets_the_plain_portal(configure):
     [
         (path("portal/", include(PORTAL)), None, None),
         (path("<int:pk>/portal/", include(PORTAL)), f"{__name__}.fail", None),
-        (path("<int:pk>/api/", include(API)), None, None),
-        (re_path(r"^(?:eu/)?(?P<org>(a|b)+)/api/", include(API)), None, None),
+        (path("<int:pk>/api/", include(API)), None, "receives every account's events"),
+        (path("<version>/api/", include(API)), None, None),
+        (re_path(r"^(?:eu/)?(?P<org>(a|b)+)/api/", include(API)), f"{__name__}.fail", None),
         (path("<int:pk>/portal/", include(PORTAL)), None, "has arguments (pk), but"),
         (path("<int:pk>/portal/", include(PORTAL)), "shop.missing", "cannot be imported"),
         (re_path(r"^(\d+)/api/", include(API)), None, "has a group without a name"),

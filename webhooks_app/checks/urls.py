@@ -9,10 +9,15 @@ from django.urls import URLResolver, get_resolver
 from django.utils.regex_helper import normalize
 
 from .. import conf
+from ..core.prefixes import exclude_versions
 from ..routing import API, PORTAL, find_argument_names
 from .messages import build_message
 
 _SUBJECTS: Final = {API: "The REST API", PORTAL: "The portal"}
+_URL_ARGUMENTS_HINT: Final = (
+    "Set it to the dotted path of a function that takes a tenant ID and a partner ID, and returns the "
+    "arguments as a dict."
+)
 
 
 def check_prefixes(settings: conf.Settings) -> Iterator[CheckMessage]:
@@ -23,6 +28,7 @@ def check_prefixes(settings: conf.Settings) -> Iterator[CheckMessage]:
     except Exception:  # Django's own checks report a URLconf that cannot be imported.
         return
     portal_arguments = []
+    api_arguments: set[str] = set()
     for chain in inclusions:
         app_name = str(chain[-1].app_name)
         regex = "".join(resolver.pattern.regex.pattern.removeprefix("^") for resolver in chain)
@@ -35,13 +41,24 @@ def check_prefixes(settings: conf.Settings) -> Iterator[CheckMessage]:
             )
         elif app_name == PORTAL:
             portal_arguments.append(find_argument_names(regex))
-    if portal_arguments and all(portal_arguments) and settings.URL_ARGUMENTS is None:
+        else:
+            api_arguments |= exclude_versions(find_argument_names(regex))
+    if settings.URL_ARGUMENTS is not None:
+        return
+    if portal_arguments and all(portal_arguments):
         yield build_message(
             "W020",
             f"The portal's URL has arguments ({', '.join(portal_arguments[0])}), but "
             'WEBHOOKS["URL_ARGUMENTS"] is not set. Portal links cannot be created, and emails have no link.',
-            "Set it to the dotted path of a function that takes a tenant ID and a partner ID, and returns "
-            "the arguments as a dict.",
+            _URL_ARGUMENTS_HINT,
+        )
+    elif api_arguments and settings.ACTOR_RESOLVER is not None:
+        yield build_message(
+            "W020",
+            f"The REST API's URL has arguments ({', '.join(sorted(api_arguments))}), but "
+            'WEBHOOKS["URL_ARGUMENTS"] is not set. If they name an account, an endpoint that staff add there '
+            "without a tenant_id receives every account's events.",
+            _URL_ARGUMENTS_HINT,
         )
 
 

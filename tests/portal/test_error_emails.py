@@ -16,7 +16,7 @@ pytestmark = pytest.mark.django_db
 
 
 class ProjectFilter(SafeExceptionReporterFilter):
-    hidden_settings = re.compile(r"(?i)basket|HTTP_COOKIE")
+    hidden_settings = re.compile(r"(?ix) basket  # The shopping basket.")
 
 
 class RecordingHandler(AdminEmailHandler):

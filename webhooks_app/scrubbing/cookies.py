@@ -8,7 +8,8 @@ from typing import Any, Final
 
 from django.views.debug import get_default_exception_reporter_filter
 
-_PORTAL_COOKIES: Final = "|^webhooks_portal(?:_draft)?$"
+# A project's own pattern can lack HTTP_COOKIE, which repeats every cookie.
+_PORTAL_COOKIES: Final = "|^(?:webhooks_portal|webhooks_portal_draft|HTTP_COOKIE)$"
 
 
 def hide_portal_cookies(**kwargs: Any) -> None:
@@ -17,6 +18,9 @@ def hide_portal_cookies(**kwargs: Any) -> None:
         report_filter: Any = get_default_exception_reporter_filter()
         hidden = report_filter.hidden_settings
         if _PORTAL_COOKIES not in hidden.pattern:
-            report_filter.hidden_settings = re.compile(hidden.pattern + _PORTAL_COOKIES, hidden.flags)
+            comment_end = "\n" if hidden.flags & re.VERBOSE else ""
+            report_filter.hidden_settings = re.compile(
+                hidden.pattern + comment_end + _PORTAL_COOKIES, hidden.flags
+            )
     except (AttributeError, ImportError):
         pass  # A filter that is missing, or is not based on Django's, must not make every request fail.

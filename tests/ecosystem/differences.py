@@ -4,7 +4,8 @@ from .comparison import VARIANTS, Difference, format_event
 
 V0_4 = ("0.4.0",)
 V0_5 = ("0.5.0",)
-BOTH = (*V0_4, *V0_5)
+V0_6 = ("0.6.0",)
+BEFORE_0_6 = (*V0_4, *V0_5)
 NO_OPTIONS, RELATED, IF_CHANGED, CONDITION = VARIANTS
 EVERY_SAVE = (NO_OPTIONS, RELATED)
 ONLY_CHANGES = (IF_CHANGED, CONDITION)
@@ -16,7 +17,7 @@ def event(action, tenant="acme", **data):
     return format_event(action, tenant, {"id": 1, "name": "first", "is_public": True, "price": "5.00"} | data)
 
 
-def list_updates(reason, steps, *rows, releases=BOTH, variants=VARIANTS):
+def list_updates(reason, steps, *rows, releases=BEFORE_0_6, variants=VARIANTS):
     """List `updated` events that no release gave. Only the variants that compare states have `_previous`."""
     differences = []
     for group in (EVERY_SAVE, ONLY_CHANGES):
@@ -73,18 +74,14 @@ DJANGO = [
 ]
 
 NOTE = {"Note.delete_softly": ["delete"]}
-DELETED_PROFILE = {"Member.move_and_delete_the_profile": ["delete the profile, then update the row"]}
-NO_STORED_ROW = "A relation without a stored row gives the loaded object. `related` leaves it empty."
 DJANGO_SAVES = [
-    Difference(V0_5, NO_STORED_ROW, DELETED_PROFILE, EVERY_SAVE),
-    *list_updates(
-        NO_STORED_ROW,
-        DELETED_PROFILE,
-        {"name": "second", "id": 2, "notes": "old", "_previous": {"name": "first"}},
-        variants=ONLY_CHANGES,
+    Difference(
+        (*V0_4, *V0_6),
+        "A deleted one-to-one object was sent as if it still existed.",
+        {"Member.move_and_delete_the_profile": ["delete the profile, then update the row"]},
     ),
     Difference(
-        BOTH,
+        BEFORE_0_6,
         "A deferred row had no tenant if the block deleted the objects that lead to it.",
         {"Activity.delete_the_team": ["defer a cascade"]},
         now=[event("created"), event("created", id=2)],
@@ -270,14 +267,14 @@ TENANTS = [
         variants=[IF_CHANGED],
     ),
     Difference(
-        BOTH,
+        BEFORE_0_6,
         SAME_ROW,
         HIDE,
         [CONDITION],
         [event("updated", **REPRICED_A), event("deleted", "b", name="in b", lines=1)],
     ),
     Difference(
-        BOTH,
+        BEFORE_0_6,
         SAME_ROW,
         {"Order.delete_in_one_schema": ["delete one row and update the other"]},
         ONLY_CHANGES,
@@ -327,7 +324,7 @@ ZEAL = [
         N_PLUS_ONE, {"Order.save_in_a_loop": ["save"]}, RENAMED, RENAMED | {"id": 2}, variants=ONLY_CHANGES
     ),
     Difference(
-        BOTH,
+        BEFORE_0_6,
         N_PLUS_ONE,
         {"Order.delete_in_a_cascade": ["delete"]},
         now=[event("deleted"), event("deleted", id=2)],

@@ -104,7 +104,7 @@ def move_and_delete_the_profile(step):
 
     Profile.objects.create(member=Member.objects.bulk_create([Member()])[0], phone="old")
     step("create the row with a stored profile", create, notes="old")
-    step("delete the profile, then update the row", update, notes="old")
+    step("delete the profile, then update the row", update, notes="no profile")
 
 
 def update_before_the_loaded_profile(step):

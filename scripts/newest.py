@@ -1,4 +1,4 @@
-"""Run the fast tests and the admin's tests on the newest Python and Django: `python -m scripts.newest`.
+"""Run a subset of the tests on the newest Python and Django: `python -m scripts.newest`.
 
 It uses the newest combination in `noxfile.py` that installs. An interpreter can come from PATH or pyenv, or
 from conda-forge if micromamba is installed.
@@ -14,7 +14,14 @@ from noxfile import VERSIONS
 from scripts.test import PARALLEL, ROOT
 
 INSTALL_TIMEOUT_SECONDS = 600
-SELECTIONS = (("--fast",), ("-q", *PARALLEL, "tests/admin"))
+# The tests of the code that depends on Django's internals.
+DJANGO_TESTS = (
+    "tests/admin",
+    "tests/compat/test_private_members.py",
+    "tests/connect",
+    "tests/portal/test_prefixes.py",
+)
+SELECTIONS = (("--fast",), ("-q", *PARALLEL, *DJANGO_TESTS))
 
 
 def succeeds(*command: str | Path, path: str | None = None) -> bool:

@@ -71,11 +71,11 @@ def compare_endpoint_counts(run: Run) -> Iterator[Result]:
 
 
 def drain_after_outage(run: Run) -> Iterator[Result]:
-    """Count the requests for a backlog after 12 simulated hours of the status 500, under `standard`."""
+    """Count the requests for a backlog after 12 simulated hours of the status 503, under `standard`."""
     events = run.size(10_000, 3_000)
     offset = timedelta()
     transport = mock.Mock()
-    transport.post.return_value = AttemptResult(error="status_5xx", http_status=500)
+    transport.post.return_value = AttemptResult(error="status_5xx", http_status=503)
     with (
         run.stage() as stage,
         mock.patch.object(https, "transport", return_value=transport),

@@ -1,14 +1,17 @@
 """A worker delivers to the servers that customers run, and its attempts agree with their logs."""
 
 import threading
+from random import Random
 
 import pytest
 
 from scripts.servers.web import Apache, HAProxy, Nginx
 from tests.support.net.receiver import Reply
+from tests.support.pipeline.arrays import ids_in
 from tests.support.pipeline.driving import committed
 from tests.support.waiting import wait_for
-from webhooks_app.models import Delivery
+from webhooks_app import endpoints
+from webhooks_app.models import Delivery, EndpointState
 from webhooks_app.net import curl
 from webhooks_app.ops.doctor import Level
 from webhooks_app.ops.doctor.environment import check_transport
@@ -113,7 +116,7 @@ LIMITER = "limit_req zone=five_per_second burst=5 nodelay;"
 
 
 @for_each(
-    Case("status 503", Nginx, LIMITER, max_in_flight=2),
+    Case("status 503", Nginx, LIMITER, max_in_flight=2, policy_overrides={"holds_on_503": True}),
     Case("status 429", Nginx, f"{LIMITER} limit_req_status 429;", max_in_flight=2),
 )
 def test_rate_limiter_slows_the_sender_down(case, start_site):
@@ -123,6 +126,36 @@ def test_rate_limiter_slows_the_sender_down(case, start_site):
     assert outcomes.keys() <= {200, int(case.name.split()[1])}
     # At full speed, little more than the burst is accepted.
     assert outcomes[200] >= 20, outcomes
+    site.compare_with_log()
+
+
+@pytest.mark.parametrize("transport", ["curl"])
+@for_each(Case("size limit", Nginx, "client_max_body_size 100k;"))
+def test_backlog_of_batches_passes_a_size_limit(case, start_site):
+    site = start_site(case)
+    site.send(1)
+    endpoints.update(site.endpoint, batch={"max_events": 100})
+    endpoints.pause(site.endpoint)
+    for _ in range(5):
+        site.emit(500, data={"text": "x" * 3_000})
+    wait_for(lambda: Delivery.objects.count() == site.event_count, seconds=PATIENCE_SECONDS)
+    endpoints.resume(site.endpoint)
+    wait_for(lambda: not Delivery.objects.filter(state="pending").exists(), seconds=PATIENCE_SECONDS)
+    received = [event_id for post in site.upstream.posts[1:] for event_id in ids_in(post)]
+    assert len(received) == len(set(received)) == 2_500
+    assert site.count_outcomes().keys() == {200, 413}
+
+
+@pytest.mark.parametrize("transport", ["curl"])
+@for_each(Case("one faulty server", Nginx, max_in_flight=100))
+def test_occasional_503_holds_no_other_event(case, start_site):
+    site = start_site(case)
+    random = Random(0)
+    site.upstream.on("hooks", lambda _: Reply(503 if random.random() < 0.1 else 200))
+    site.emit(500)
+    site.send(500)
+    assert site.count_outcomes()[503] > 80
+    assert EndpointState.objects.get().hold_until is None
     site.compare_with_log()
 
 

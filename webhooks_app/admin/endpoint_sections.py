@@ -301,6 +301,7 @@ class PolicySection(OverridesSection):
             _build_number_field("free_deferrals", "Retry-After delays that do not use an attempt"),
             _build_number_field("reply_bytes", "Response bytes to store"),
             _build_boolean_field("retry_refused", "Retry blocked addresses and invalid URLs"),
+            _build_boolean_field("holds_on_503", "Slow down after a single 503 response"),
             _build_boolean_field("honours_control", "Obey the webhook-delivery response header"),
             _build_boolean_field("gone_disables", "Disable after a 410 response"),
             _build_boolean_field("warns_redirect", "Warn about redirects"),

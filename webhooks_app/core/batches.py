@@ -16,6 +16,8 @@ from .formats import Content
 from .formats.cloudevents import STRUCTURED
 from .ids import EVENT_ID
 from .retries.policies import Policy
+from .retries.retry import BLOCKED_URL_ERRORS
+from .states import AttemptResult
 from .validation import InvalidValue
 
 MAX_EVENTS: Final = 1_000
@@ -26,9 +28,15 @@ MAX_ARRAY_BYTES: Final = 1_000_000
 # The formats whose body is a JSON object that contains the event's ID.
 BATCH_FORMATS: Final = ("envelope", "cloudevents")
 CLOUDEVENTS_BATCH: Final = "application/cloudevents-batch+json"
-# After this many consecutive failures, the receiver is assumed to be down. Isolating one event among
-# MAX_EVENTS takes about half as many.
+# The failures of a receiver that is down. With these errors, no request has reached it.
+OUTAGE_ERRORS: Final = BLOCKED_URL_ERRORS | {"dns", "connect", "tls", "token_unavailable"}
+OUTAGE_STATUSES: Final = frozenset({502, 503})
+# After this many consecutive failures, such a failure no longer halves a batch.
 OUTAGE_FAILURES: Final = 20
+# A proxy also gives those statuses if a batch overloads its server. The next failed batches therefore each
+# retry one event alone, whose success makes halving continue. The number exceeds an endpoint's concurrent
+# batches, so that their failures cannot skip the whole range.
+OUTAGE_SAMPLES: Final = 10
 
 
 class BatchOptions(NamedTuple):
@@ -126,13 +134,20 @@ def list_received_events(body: Any) -> list[tuple[str, Any]] | None:
     return events
 
 
-def should_split(*, is_busy: bool, is_fifo: bool, consecutive_failures: int) -> bool:
-    """Return whether to halve a failed batch. More requests do not help a receiver that is busy or down.
+def choose_retry_part(
+    membership: Membership, result: AttemptResult, *, is_fifo: bool, consecutive_failures: int
+) -> UUID | None:
+    """Return the part of a failed batch that a member is retried with, or None if the batch stays whole.
 
-    A FIFO endpoint retries only its first batch, so no other request could show that the receiver is up
-    again, and halving adds only a few requests.
+    More requests do not help a receiver that is down. A FIFO endpoint's batch is halved regardless, which
+    adds only a few requests, because only the first batch is retried.
     """
-    return not is_busy and (is_fifo or consecutive_failures < OUTAGE_FAILURES)
+    may_be_down = result.error in OUTAGE_ERRORS or result.http_status in OUTAGE_STATUSES
+    if is_fifo or not may_be_down or consecutive_failures < OUTAGE_FAILURES:
+        return membership.get_half()
+    if consecutive_failures < OUTAGE_FAILURES + OUTAGE_SAMPLES and membership.position == 0:
+        return membership.id
+    return None
 
 
 def align_jitter(policy: Policy, *, step: int, failed_at: float, phase: float) -> float:

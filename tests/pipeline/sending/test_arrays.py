@@ -17,7 +17,8 @@ from tests.support.pipeline.factories import EndpointFactory, emit_for
 from tests.support.pipeline.receiver import OK, TIMEOUT, headers_of, reply
 from webhooks_app import endpoints, repairs
 from webhooks_app.actions.deliveries.attempt import resend
-from webhooks_app.core.batches import MAX_ARRAY_BYTES, OUTAGE_FAILURES
+from webhooks_app.core.batches import MAX_ARRAY_BYTES, OUTAGE_FAILURES, OUTAGE_SAMPLES
+from webhooks_app.core.states import AttemptResult
 from webhooks_app.models import Attempt, Delivery, EndpointState
 from webhooks_app.pipeline.lease import buffering
 from webhooks_app.pipeline.sending.in_flight import load_payloads
@@ -161,7 +162,7 @@ def test_rate_limiter_does_not_split_a_batch(receiver, wait, drain, response):
     receiver.script(endpoint, OK, response)
     emit_for(endpoint, 10)
     wait(seconds=0)
-    assert EndpointState.objects.get().hold_until > timezone.now()
+    assert bool(EndpointState.objects.get().hold_until) == (response.http_status == 429)
     drain()
     assert sizes(receiver) == [5, 5, 5]
     assert receiver.ids()[1] == receiver.ids()[2]
@@ -177,10 +178,12 @@ def test_failed_request_is_one_failure(receiver):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("response", [reply(500), TIMEOUT])
+@pytest.mark.parametrize(
+    "response", [reply(502), reply(503), *(AttemptResult(error=error) for error in ("dns", "connect", "tls"))]
+)
 def test_outage_stops_splitting_and_its_retries_share_requests(receiver, wait, drain, response):
     endpoint = batching_endpoint(
-        state__consecutive_failures=OUTAGE_FAILURES, policy_overrides={"waits": [9_000]}
+        state__consecutive_failures=OUTAGE_FAILURES + OUTAGE_SAMPLES, policy_overrides={"waits": [9_000]}
     )
     receiver.always(endpoint, response)
     for _ in range(10):
@@ -195,7 +198,52 @@ def test_outage_stops_splitting_and_its_retries_share_requests(receiver, wait, d
         assert 8_099 <= (row.next_attempt_at - row.created_at).total_seconds() <= 9_901
 
 
-@pytest.mark.parametrize("status", [400, 500])
+@pytest.mark.parametrize(
+    ("response", "failures", "parts"),
+    [
+        (reply(502), 19, [4, 4]),
+        (reply(502), 20, [1, 7]),
+        (reply(502), 29, [1, 7]),
+        (reply(502), 30, [8]),
+        (reply(500), 30, [4, 4]),
+        (reply(504), 30, [4, 4]),
+        (reply(403), 30, [4, 4]),
+        (TIMEOUT, 30, [4, 4]),
+        (AttemptResult(error="reset"), 30, [4, 4]),
+    ],
+)
+def test_only_an_outage_keeps_a_failed_batch_whole(receiver, drain, response, failures, parts):
+    endpoint = batching_endpoint(state__consecutive_failures=failures)
+    receiver.script(endpoint, response)
+    emit_for(endpoint, 8)
+    drain()
+    assert sizes(receiver) == [8, *parts]
+
+
+@pytest.mark.parametrize(
+    ("response", "waits", "seconds"),
+    [
+        (reply(400), [600], 1),
+        (reply(413), [600], 1),
+        (reply(422), [600], 1),
+        (reply(413, retry_after="120"), [600], 120),
+        (reply(500), [600], 600),
+        (reply(500), [], 1),
+        (reply(503, retry_after="120"), [], 120),
+    ],
+)
+def test_wait_before_the_halves_are_sent(receiver, wait, response, waits, seconds):
+    endpoint = batching_endpoint(policy_overrides={"waits": waits, "jitter": 0})
+    receiver.script(endpoint, response)
+    emit_for(endpoint, 4)
+    wait(seconds=0)
+    wait(seconds=seconds - 0.5)
+    assert sizes(receiver) == [4]
+    wait(seconds=1)
+    assert sizes(receiver) == [4, 2, 2]
+
+
+@pytest.mark.parametrize("status", [400, 500, 502])
 def test_bad_event_in_a_fifo_batch_is_isolated_after_an_outage(receiver, drain, status):
     endpoint = batching_endpoint(ordering="fifo", state__consecutive_failures=OUTAGE_FAILURES)
     ids, accepted = emit_ids(endpoint, 8), []

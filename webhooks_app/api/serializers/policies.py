@@ -105,6 +105,10 @@ class PolicyOverrides(StrictSerializer):
         help_text="How many times a receiver can postpone a delivery with Retry-After without using up one "
         "of its retries."
     )
+    holds_on_503 = Boolean(
+        help_text="Whether a single 503 response just after a success slows sending down like a 429. Set "
+        "this if the receiver's rate limiter responds with 503."
+    )
     honours_control = Boolean(
         help_text="Whether to obey the `webhook-delivery` response header, with which a receiver can stop "
         "an event's retries or disable the webhook."

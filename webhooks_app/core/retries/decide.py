@@ -28,6 +28,7 @@ Batches:
 
 - If a failed request also contained other events, it may not be this event's fault. A failure that would
   finish the delivery instead makes it due again shortly, in a smaller batch, and does not advance ``step``.
+  So does a status in ``BATCH_REJECTION_STATUSES``.
 
 Instructions in the receiver's ``webhook-delivery`` response header, which is called the control header:
 
@@ -89,8 +90,10 @@ AttemptStatus = Literal["succeeded", "awaiting_receipt", "failed", "dead"]
 HOLD_STATUSES = frozenset({TOO_MANY_REQUESTS, 503})
 # These statuses reject the syntax, size, media type or content of a single message.
 MESSAGE_ERROR_STATUSES = frozenset({400, 413, 415, 422})
+# After these statuses, a smaller batch can succeed, and waiting does not help.
+BATCH_REJECTION_STATUSES = frozenset({400, 413, 422})
 # Some rate limiters, such as nginx's, respond with 503. Unlike a receiver that is down, they keep accepting
-# some requests, so a 503 response within this time of a success is treated like a 429.
+# some requests, so only a 503 response within this time of a success can come from one.
 RATE_LIMITER_SUCCESS_PERIOD = timedelta(seconds=5)
 # The shortest hold. This is also the length of the hold after a rate limiter's response without Retry-After.
 MIN_HOLD_SECONDS = 1.0
@@ -134,7 +137,6 @@ class DeliveryContext:
         receipt_seconds: The seconds that the receiver has to confirm a success with a signed receipt. None if
             no receipt is required.
         is_unrenderable: True if the event could not be rendered, although another event of the endpoint can.
-        last_success_at: When the endpoint last accepted an event, if it ever has.
         is_shared: True if the request also contained other events.
     """
 
@@ -149,7 +151,6 @@ class DeliveryContext:
     accepts_other_events: bool = False
     receipt_seconds: float | None = None
     is_unrenderable: bool = False
-    last_success_at: datetime | None = None
     is_shared: bool = False
 
 
@@ -169,7 +170,7 @@ class Outcome:
             post), ``consumer`` (requested by the receiver), or None.
         health: Whether the attempt counts as a success or a failure for the endpoint's health, or ``none`` if
             the attempt does not count.
-        must_split: The delivery would have finished if it had been sent alone, so its batch must be halved.
+        must_split: The delivery is retried without using an attempt, so its batch must be halved.
     """
 
     state: str
@@ -198,11 +199,12 @@ def decide(
     )
     error = "receipt_missing" if outcome.attempt_status == "awaiting_receipt" else result.error
     outcome = replace(outcome, error="aborted_by_consumer" if control == ABORT else error)
-    if outcome.attempt_status == "dead" and delivery.is_shared and not delivery.is_unrenderable:
+    needs_smaller_batch = outcome.attempt_status == "dead" or result.http_status in BATCH_REJECTION_STATUSES
+    if needs_smaller_batch and delivery.is_shared and not delivery.is_unrenderable:
         outcome = replace(_retry_in_smaller_batch(policy, delivery, now, retry_after), error=error)
     if delivery.trigger == "test":
         return outcome
-    should_hold = is_rate_limited(result, delivery.last_success_at, now) or (
+    should_hold = result.http_status == TOO_MANY_REQUESTS or (
         retry_after is not None and result.http_status in HOLD_STATUSES
     )
     return replace(
@@ -221,8 +223,8 @@ def get_success_outcome(step: int, deferrals: int) -> Outcome:
     )
 
 
-def is_rate_limited(result: AttemptResult, last_success_at: datetime | None, now: datetime) -> bool:
-    """Return whether a response means that the receiver works, but gets too many requests."""
+def may_be_rate_limited(result: AttemptResult, last_success_at: datetime | None, now: datetime) -> bool:
+    """Return whether a response can mean that the receiver works, but gets too many requests."""
     is_working = last_success_at is not None and now - last_success_at < RATE_LIMITER_SUCCESS_PERIOD
     return result.http_status == TOO_MANY_REQUESTS or (is_working and result.http_status in HOLD_STATUSES)
 

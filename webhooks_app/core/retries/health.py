@@ -21,6 +21,10 @@ SLOW_MS = 1000
 # While an endpoint responds slowly, its concurrency limit moves toward this value. An endpoint counts as fast
 # only if its limit is above this value. Only fast endpoints can use all of a worker process's request slots.
 SLOW_CONCURRENCY = 7
+# A 503 response indicates a rate limiter after this many consecutive failures. Concurrent failures often
+# arrive before the successes, so they must also amount to this share of the concurrent requests.
+RATE_LIMITER_FAILURES = 8
+RATE_LIMITER_FAILURE_SHARE = 2 / 3
 
 # A redirect triggers a new warning if the previous redirect was at least this long ago.
 REDIRECT_RESET_INTERVAL = timedelta(hours=24)
@@ -159,6 +163,20 @@ def classify_responsiveness(result: AttemptResult) -> Responsiveness:
     ):
         return "silent"
     return "slow" if result.duration_ms > SLOW_MS else "quick"
+
+
+def should_slow_down(policy: Policy, *, consecutive_failures: int, in_flight: int) -> bool:
+    """Return whether to treat a 503 response just after a success like a 429.
+
+    A rate limiter rejects almost all of a backlog, whereas one faulty server fails only a part. Fewer
+    failures are enough if they would soon open the circuit breaker.
+    """
+    if policy.holds_on_503:
+        return True
+    minimum = RATE_LIMITER_FAILURES
+    if policy.breaker is not None:
+        minimum = min(minimum, max(2, policy.breaker.failures // 2))
+    return consecutive_failures >= max(minimum, RATE_LIMITER_FAILURE_SHARE * in_flight)
 
 
 def get_worst_responsiveness(classifications: Iterable[Responsiveness]) -> Responsiveness:

@@ -195,6 +195,7 @@ OVERRIDES: dict[str, Check] = {
     "retry_after_on": _check_statuses,
     "retry_refused": _check_boolean,
     "free_deferrals": _between(0, "max_deferrals", check_integer),
+    "holds_on_503": _check_boolean,
     "honours_control": _check_boolean,
     "gone_disables": _check_boolean,
     "warns_redirect": _check_boolean,

@@ -85,6 +85,8 @@ class Policy:
         retry_after_on: The statuses for which Retry-After extends the delay (RFC 9110 §10.2.3).
         free_deferrals: How many times the receiver can delay a delivery with Retry-After without using up
             one of the delivery's attempts.
+        holds_on_503: Whether a single 503 response just after a success is treated like a 429, because the
+            receiver's rate limiter uses that status. Otherwise, that takes many failures in a row.
         honours_control: Whether to obey the ``webhook-delivery`` response header, with which a receiver can
             stop the retries of one event or disable its endpoint.
         gone_disables: Whether a 410 response disables the endpoint, as Standard Webhooks 1.0.0 recommends.
@@ -111,6 +113,7 @@ class Policy:
     retry_refused: bool
     retry_after_on: frozenset[int]
     free_deferrals: int = 0
+    holds_on_503: bool = False
     honours_control: bool = True
     gone_disables: bool
     warns_redirect: bool = False
@@ -245,6 +248,7 @@ QUICK = Policy(
     retry_refused=False,
     gone_disables=False,
     auto_disable=None,
+    holds_on_503=True,  # A rate limiter would otherwise use up the few retries.
     honours_control=False,
     default_signing=("sha256",),
     default_format="cloudevents",

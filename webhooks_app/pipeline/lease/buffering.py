@@ -5,7 +5,7 @@ Deliveries with the same value in the `batch` column, called members, are sent t
 - For object storage, the members are marked before their batch is first sent. After a lost response or a
   crash, the same members are sent again, so the destination replaces the stored batch with an identical
   batch. In an ordering group, they always come before all other pending deliveries.
-- For an HTTP endpoint, each half of a batch is marked after a failure. See `core.batches`.
+- For an HTTP endpoint, each part of a batch is marked after a failure. See `core.batches`.
 """
 
 from collections.abc import Sequence

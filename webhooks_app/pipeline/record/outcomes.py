@@ -12,12 +12,19 @@ from itertools import groupby
 from uuid import UUID
 
 from ...conf import current
-from ...core.batches import align_jitter, should_split
+from ...core.batches import align_jitter, choose_retry_part
 from ...core.ids import delivery_id
 from ...core.matching.subscriptions import FIFO
 from ...core.monitoring.network import RESPONSE_ERRORS
 from ...core.retries.breaker import CLOSED, OPEN, BreakerSnapshot, apply_attempt, get_probe_retry_time
-from ...core.retries.decide import DeliveryContext, Outcome, decide, get_success_outcome, is_rate_limited
+from ...core.retries.decide import (
+    MIN_HOLD_SECONDS,
+    DeliveryContext,
+    Outcome,
+    decide,
+    get_success_outcome,
+    may_be_rate_limited,
+)
 from ...core.retries.health import (
     INITIAL_CONCURRENCY,
     TOO_MANY_REQUESTS,
@@ -28,11 +35,13 @@ from ...core.retries.health import (
     get_worst_responsiveness,
     is_new_redirect,
     should_disable,
+    should_slow_down,
 )
 from ...core.retries.retry import compute_jitter, hash_fraction, is_sender_fault, parse_control_header
 from ...core.states import PENDING, AttemptResult
 from ...models import EndpointState
 from ..scheduling.admission import EndpointSnapshot
+from ..scheduling.poll_times import get_active_claims
 from ..scheduling.states import EPOCH, mark_disabled
 from ..work import ClaimedDelivery, HealthChange, Lease, SendResult, get_retention_deadline
 from .outages import are_failures_excused, is_unsettled
@@ -58,6 +67,7 @@ class EvaluatedAttempt:
     result: AttemptResult
     responsiveness: Responsiveness
     due_at: datetime | None = None
+    may_be_rate_limited: bool = False
 
     @property
     def endpoint(self) -> EndpointSnapshot:
@@ -87,16 +97,20 @@ class EvaluatedAttempt:
 
     @property
     def retry_batch(self) -> UUID | None:
-        """The half of its request that the delivery is retried with, or None if the request is not split."""
+        """The part of its request that the delivery is retried with, or None if the request is not split."""
         membership = self.send_result.membership
         if membership is None or self.outcome.state != PENDING or self.delivery.trigger == "manual":
             return None
-        may_be_member_fault = not is_sender_fault(self.result.error, self.result.detail) and should_split(
-            is_busy=self.responsiveness == "busy",
+        if self.outcome.must_split:
+            return membership.get_half()
+        if self.may_be_rate_limited or is_sender_fault(self.result.error, self.result.detail):
+            return None
+        return choose_retry_part(
+            membership,
+            self.result,
             is_fifo=self.endpoint.ordering == FIFO,
             consecutive_failures=self.endpoint.state.consecutive_failures,
         )
-        return membership.get_half() if self.outcome.must_split or may_be_member_fault else None
 
     @property
     def is_probe(self) -> bool:
@@ -130,11 +144,12 @@ def evaluate_result(lease: Lease, send_result: SendResult, *, random_value: floa
         accepts_other_events=_accepts_other_events(endpoint, send_result.finished_at),
         receipt_seconds=receipt_seconds,
         is_unrenderable=send_result.is_unrenderable,
-        last_success_at=endpoint.state.last_success_at,
         is_shared=send_result.is_shared,
     )
+    may_be_limited = may_be_rate_limited(result, endpoint.state.last_success_at, send_result.finished_at)
     jitter = random_value
-    if endpoint.sends_arrays:
+    # Retries that are due together would exceed a rate limit again, before its 503 responses cause a hold.
+    if endpoint.sends_arrays and not (may_be_limited and result.http_status == 503):
         phase = hash_fraction(endpoint.public_id)
         jitter = align_jitter(
             policy, step=delivery.step, failed_at=send_result.finished_at.timestamp(), phase=phase
@@ -146,9 +161,11 @@ def evaluate_result(lease: Lease, send_result: SendResult, *, random_value: floa
     due_at = outcome.due_at
     if due_at is None and outcome.attempt_status != "awaiting_receipt":
         due_at = _get_probe_retry_time(send_result, endpoint)
-    is_busy = is_rate_limited(result, context.last_success_at, send_result.finished_at)
+    is_busy = may_be_limited and outcome.hold_until is not None
     responsiveness = "busy" if is_busy else classify_responsiveness(result)
-    return EvaluatedAttempt(lease, delivery, send_result, outcome, result, responsiveness, due_at)
+    return EvaluatedAttempt(
+        lease, delivery, send_result, outcome, result, responsiveness, due_at, may_be_limited
+    )
 
 
 def _accepts_other_events(endpoint: EndpointSnapshot, now: datetime) -> bool:
@@ -248,6 +265,7 @@ class _HealthUpdater:
         self._probing = probing
         self._now = now
         self._outage = outage
+        self._initial_window = state.window
 
     def apply(self, outcomes: Sequence[EvaluatedAttempt]) -> None:
         """Apply outcomes of the endpoint's current generation."""
@@ -270,6 +288,7 @@ class _HealthUpdater:
             # affect the endpoint's health.
             if state.generation == generation:
                 self._update_health(attempt)
+                self._slow_down_if_limited(attempt)
                 if not (is_manual or self._is_repeated_429(attempt)):
                     self._update_breaker(attempt)
                 # Only a failure of the receiver can disable the endpoint. An internal error cannot, even if
@@ -287,6 +306,19 @@ class _HealthUpdater:
                 state.hold_until = until
         if disabling_attempt is not None:
             self._disable(disabling_attempt, disabling_attempt.outcome.disable or "")
+
+    def _slow_down_if_limited(self, attempt: EvaluatedAttempt) -> None:
+        """Treat a rate limiter's 503 like a 429. Only the locked row has concurrent requests' failures."""
+        state = self._state
+        if not attempt.may_be_rate_limited or attempt.outcome.hold_until is not None:
+            return
+        in_flight = sum(count for _, count in get_active_claims(state, self._now).values())
+        if should_slow_down(
+            self._policy, consecutive_failures=state.consecutive_failures, in_flight=in_flight
+        ):
+            until = attempt.send_result.finished_at + timedelta(seconds=MIN_HOLD_SECONDS)
+            state.hold_until = max(until, state.hold_until or EPOCH)
+            state.window = adjust_concurrency(self._initial_window, "busy", self._endpoint.max_in_flight)
 
     def _is_repeated_429(self, attempt: EvaluatedAttempt) -> bool:
         """Return whether this is another 429 response while the endpoint is already on hold.

@@ -125,13 +125,13 @@ def _write_updated(
 
 
 def _split_failed_batches(tx: Tx, attempts: Sequence[EvaluatedAttempt]) -> None:
-    """Mark the halves of failed HTTP batches, so that they are retried separately."""
-    halves: dict[UUID, list[int]] = {}
+    """Mark the parts of failed HTTP batches, so that they are retried separately."""
+    parts: dict[UUID, list[int]] = {}
     for attempt in attempts:
-        if attempt.endpoint.sends_arrays and (half := attempt.retry_batch):
-            halves.setdefault(half, []).append(attempt.delivery.id)
-    for half, delivery_ids in halves.items():
-        mark_members(tx, delivery_ids, half)
+        if attempt.endpoint.sends_arrays and (part := attempt.retry_batch):
+            parts.setdefault(part, []).append(attempt.delivery.id)
+    for part, delivery_ids in parts.items():
+        mark_members(tx, delivery_ids, part)
 
 
 def _build_report(states: States, results: LeaseResults, updated_ids: Collection[int]) -> Recorded:

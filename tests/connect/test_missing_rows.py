@@ -4,6 +4,7 @@ from functools import cached_property
 
 import pytest
 from django.db import DatabaseError, connection, transaction
+from django.db.models import Value
 from rest_framework import serializers
 
 from tests.support.connect.model_events import connect, events, updates
@@ -107,6 +108,19 @@ def test_strict_validation_gets_the_value_that_it_accepts(tables, settings, monk
     connect(lambda order: {"invoice": read_invoice(order)}, related=related)
     data = save_with_new_invoice("a")
     assert events() == [("created", {"invoice": data if related else None})]
+
+
+def test_unsaved_object_that_is_not_json_is_sent_as_empty(tables):
+    """A field with `db_default` also holds an expression until its object is saved."""
+    connect(read_invoice)
+    save_with_new_invoice(Value("a"))
+    assert events() == [("created", None)]
+
+
+def test_deleted_object_is_sent_if_the_empty_relation_is_not_json(order):
+    connect(lambda order: {"limit": 5 if hasattr(order, "invoice") else float("inf")})
+    order.save()
+    assert updates() == [{"limit": 5}]
 
 
 @pytest.mark.parametrize("has_invoice", [False, True])

@@ -198,11 +198,14 @@ def suppress_serializer_errors() -> Iterator[None]:
 
 
 def _is_rejected(snapshot: Snapshot) -> bool:
-    """Return whether strict validation would make the event fail."""
-    if snapshot.draft is None or current().VALIDATE_EVENTS != "error":
+    """Return whether the data would make the event fail."""
+    if snapshot.draft is None:
         return False
     try:
-        serialize(new_id("evt"), snapshot.draft, current())
+        if current().VALIDATE_EVENTS == "error":
+            serialize(new_id("evt"), snapshot.draft, current())
+        else:  # `serialize()` could log a schema warning about data that is not sent.
+            _to_json(snapshot.draft.data)
     except InvalidEvent:
         return True
     return False

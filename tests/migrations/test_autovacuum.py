@@ -2,6 +2,7 @@
 
 from types import SimpleNamespace
 
+import psycopg
 import pytest
 
 from tests.support.databases import reached
@@ -53,3 +54,29 @@ def test_migrations_do_not_wait_for_autovacuum_to_finish(database, monkeypatch):
         database.migrate(target)
         columns, _ = database.schema()[table]
         assert any(name == "row_key" for name, *_ in columns) == has_column
+
+
+def test_wait_for_maintenance_outlasts_the_statement_timeout_and_holds_no_snapshot(database, monkeypatch):
+    """REINDEX CONCURRENTLY waits for older snapshots, so a snapshot would cause a deadlock."""
+    database.migrate("0048")
+    database.run("SET statement_timeout = '1900ms'")
+    database.run("SET default_transaction_isolation = 'repeatable read'")
+    [(pid,)] = database.run("SELECT pg_backend_pid()")
+    snapshots = []
+
+    def record_snapshot(execute, sql, *arguments):
+        if sql.startswith("LOCK TABLE"):
+            observer.execute("SELECT backend_xmin FROM pg_stat_activity WHERE pid = %s", [pid])
+            snapshots.extend(observer.fetchone())
+        return execute(sql, *arguments)
+
+    with (
+        psycopg.connect(database.url) as maintenance,
+        psycopg.connect(database.url, autocommit=True) as session,
+        session.cursor() as observer,
+        database.connection.execute_wrapper(record_snapshot),
+    ):
+        maintenance.execute("LOCK TABLE webhooks_app_attempt IN SHARE UPDATE EXCLUSIVE MODE")
+        monkeypatch.setattr(_concurrently, "time", SimpleNamespace(sleep=lambda _: maintenance.rollback()))
+        database.migrate("0049")
+    assert set(snapshots) == {None}

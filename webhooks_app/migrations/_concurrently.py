@@ -22,8 +22,11 @@ LOCK_NOT_AVAILABLE = "55P03"
 TRIES_PER_WARNING = 10
 logger = logging.getLogger("webhooks_app.migrations")
 
-_OUTLAST_DEADLOCK_TIMEOUT = """SELECT set_config('lock_timeout', (setting::bigint + 1000)::text, true)
-FROM pg_settings WHERE name = 'deadlock_timeout'"""
+
+def _read_milliseconds(connection, setting):
+    with connection.cursor() as cursor:
+        cursor.execute("SELECT setting FROM pg_settings WHERE name = %s", [setting])
+        return int(cursor.fetchone()[0])
 
 
 def briefly(schema_editor, tables, change):
@@ -36,13 +39,18 @@ def briefly(schema_editor, tables, change):
         change()
         return
     names = ", ".join(map(schema_editor.quote_name, tables))
+    # Under REPEATABLE READ, a query in the transaction would keep its snapshot while the lock is awaited.
+    deadlock_timeout = _read_milliseconds(connection, "deadlock_timeout")
+    statement_timeout = _read_milliseconds(connection, "statement_timeout")
     for tries in itertools.count(1):
         try:
             with transaction.atomic(using=connection.alias), connection.cursor() as cursor:
                 # PostgreSQL cancels autovacuum only for a session that has waited for `deadlock_timeout`.
                 # Waiting that long is harmless in this mode, which blocks neither reads nor writes.
-                cursor.execute(_OUTLAST_DEADLOCK_TIMEOUT)
+                cursor.execute(f"SET LOCAL lock_timeout = {deadlock_timeout + 1000}")
+                cursor.execute("SET LOCAL statement_timeout = 0")
                 cursor.execute(f"LOCK TABLE {names} IN SHARE UPDATE EXCLUSIVE MODE")
+                cursor.execute(f"SET LOCAL statement_timeout = {statement_timeout}")
                 cursor.execute("SET LOCAL lock_timeout = '200ms'")
                 change()
             return

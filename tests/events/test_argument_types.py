@@ -5,6 +5,7 @@ from datetime import timedelta
 from enum import Enum, IntEnum
 
 import pytest
+from django.contrib.sessions.models import Session
 from django.utils import timezone
 from hypothesis import given, settings
 
@@ -92,3 +93,11 @@ def test_json_text_as_data_is_stored_unchanged_with_one_warning_per_type(data, w
     assert [json.loads(bytes(entry.body))["data"] for entry in OutboxEntry.objects.all()] == [data] * 4
     assert caplog.text.count("REDACT") == warnings * len(types)
     assert "a@example.com" not in caplog.text
+
+
+def test_primary_key_that_stands_for_the_name_of_an_enum_causes_a_warning(caplog):
+    row = Session.objects.create(pk=Name.ACME, expire_date=timezone.now())
+    emit("order.paid", {}, tenant=Session.objects.get())
+    assert not caplog.messages
+    emit("order.paid", {}, tenant=row)
+    assert "'Name.ACME', which does not match 'acme'" in caplog.text

@@ -199,15 +199,16 @@ def _clean_reference(name: str, value: object) -> str | None:
 
 def warn_about_enum_name(value: object) -> None:
     """Log a warning if an ID is an enum member that stands for its name. See `stringify_id()`."""
-    if not (isinstance(value, Enum) and isinstance(value, int)):
+    member = value.pk if isinstance(value, Model) else value
+    if not isinstance(member, Enum):
         return
-    name = str(value)
-    number = str(int(value))
-    if name != number and _warnings.allow(f"enum={name}"):
+    name = str(member) if isinstance(value, Model) else stringify_id(member)
+    plain = str(member.value)
+    if name not in (member, plain) and _warnings.allow(f"enum={name}"):
         logger.warning(
             "An enum member is used as the ID %a, which does not match %a. "
-            "Pass str(member) to keep that ID, or member.value to use the number.",
-            *(name, number),
+            "Pass str(member) to keep that ID, or member.value to use its value.",
+            *(name, plain),
         )
 
 

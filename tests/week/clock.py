@@ -27,11 +27,12 @@ MONOTONIC_START = 100_000_000.0
 
 
 class WeekClock(Still):
-    """Starts at the next midnight, and moves only when it is advanced."""
+    """Starts at the next midnight by default, and moves only when it is advanced."""
 
-    def __init__(self):
+    def __init__(self, start=None):
         super().__init__()
-        self.start = timezone.now().replace(hour=0, minute=0, second=0, microsecond=0) + timedelta(days=1)
+        midnight = timezone.now().replace(hour=0, minute=0, second=0, microsecond=0) + timedelta(days=1)
+        self.start = start or midnight
         self(self.start)
 
     def now(self):

@@ -416,3 +416,13 @@ def test_formats_are_not_mixed_and_an_old_format_is_replaced(receiver, wait):
         ("application/cloudevents-batch+json", new_ids + old_ids),
     ]
     assert all(event["source"] for event in json.loads(receiver.requests[-1].body))
+
+
+def test_retries_after_a_limiters_503_are_not_due_together(receiver, wait):
+    endpoint = batching_endpoint(2, policy_overrides={"waits": [9_000]})
+    receiver.script(endpoint, OK, *[reply(503)] * 5)
+    emit_for(endpoint, 12)
+    wait(seconds=0)
+    due_times = sorted(Delivery.objects.filter(state="pending").values_list("due_at", flat=True))
+    assert len(due_times) == 10
+    assert due_times[-1] - due_times[0] > timedelta(seconds=10)

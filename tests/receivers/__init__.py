@@ -1,0 +1,1 @@
+"""A grid of receivers, traffic and endpoints, which is judged by the receivers' logs."""

@@ -30,7 +30,7 @@ test-rest: $(STAMP) ## Run the other tests: brokers, web servers, MySQL, host pr
 test-all: $(STAMP) ## Run both test and test-rest
 	@$(RUN) -m scripts.test --all $(ARGS)
 
-test-newest: $(STAMP) ## Run test-fast and the admin's tests on the newest Python and Django that install
+test-newest: $(STAMP) ## Run test-fast and the tests that depend on Django's internals on the newest Python and Django
 	@$(RUN) -m scripts.newest
 
 browser: $(STAMP) ## Test the admin and portal in Chromium (PICTURES=1 updates the screenshots)

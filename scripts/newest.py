@@ -19,6 +19,7 @@ DJANGO_TESTS = (
     "tests/admin",
     "tests/compat/test_private_members.py",
     "tests/connect",
+    "tests/portal/test_error_emails.py",
     "tests/portal/test_prefixes.py",
 )
 SELECTIONS = (("--fast",), ("-q", *PARALLEL, *DJANGO_TESTS))

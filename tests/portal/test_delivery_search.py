@@ -134,10 +134,11 @@ def test_empty_pages_are_skipped(
     assert "Refresh" not in timed_out
 
 
-def test_admin_tenant_prefix_ignores_case(admin_client: Client, orders: Any) -> None:
+def test_admin_tenant_prefix_ignores_case_but_its_id_does_not(admin_client: Client, orders: Any) -> None:
     for model in ("event", "auditentry"):
         (expected,) = listed(admin_client, model, q="tenant:Birch")
-        assert listed(admin_client, model, q="Tenant: bIRCH") == [expected]
+        assert listed(admin_client, model, q="Tenant: Birch") == [expected]
+        assert listed(admin_client, model, q="tenant:bIRCH") == []
 
 
 def test_api_has_exact_filters(visitor: Visitor, orders: dict[str, Delivery]) -> None:

@@ -21,6 +21,7 @@ OTHER_FOLDERS = {
     "mysql",
     "project",
     "real_servers",
+    "receivers",
     "structure",
     "week",
 }

@@ -91,10 +91,10 @@ def list_situations():
     receivers = [(receiver, failure) for receiver, failures in FAILURES.items() for failure in failures]
     rows = [(*receiver, *rest) for receiver, *rest in product(receivers, TRAFFIC, ORDERINGS, POLICIES)]
     cells = []
-    for row in _cover_triples(rows):
+    for receiver, *rest in _cover_triples(rows):
         # With fewer than ten events, some batches would have no bad one.
-        batch_size = 10 if row[0] == "tenth_bad" else 8
-        cells.append(Cell(*row, events=25 * batch_size, batch_size=batch_size))
+        batch_size = 10 if receiver == "tenth_bad" else 8
+        cells.append(Cell(receiver, *rest, events=25 * batch_size, batch_size=batch_size))
     return sorted(cells)
 
 

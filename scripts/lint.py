@@ -5,6 +5,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -72,20 +73,29 @@ STEPS = (
 
 def run_step(step: Step) -> bool:
     """Run a step, print its result and duration, and return whether it passed."""
-    print(f"-- {step.title}", flush=True)
     started = time.monotonic()
     program = Path(sys.executable).with_name(step.command[0])
     process = subprocess.run(
-        [str(program), *step.command[1:]], cwd=ROOT, env={**os.environ, **step.environment}, check=False
+        [str(program), *step.command[1:]],
+        cwd=ROOT,
+        env={**os.environ, **step.environment},
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        text=True,
+        check=False,
     )
     status = "FAILED" if process.returncode else "ok"
-    print(f"   {status} ({time.monotonic() - started:.1f} s)", flush=True)
+    seconds = time.monotonic() - started
+    # A single write keeps the output of concurrent steps apart.
+    print(f"-- {step.title}\n{process.stdout}   {status} ({seconds:.1f} s)\n", end="", flush=True)
     return not process.returncode
 
 
 def main() -> int:
     """Run every step and return the exit code."""
-    failed = [step.title for step in STEPS if not run_step(step)]
+    with ThreadPoolExecutor(os.cpu_count()) as pool:
+        results = list(pool.map(run_step, STEPS))
+    failed = [step.title for step, has_passed in zip(STEPS, results, strict=True) if not has_passed]
     print(
         f"lint: {len(STEPS) - len(failed)} of {len(STEPS)} passed",
         *(f"FAILED: {t}" for t in failed),

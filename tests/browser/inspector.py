@@ -63,8 +63,6 @@ class Inspector:
         page.on("console", self._on_console)
         page.on("pageerror", lambda error: self._record(f"an error: {error}"))
         page.on("request", self._on_request)
-        if AXE.exists():
-            page.add_init_script(AXE.read_text())
         PICTURES.mkdir(parents=True, exist_ok=True)
 
     def check(self, name: str) -> None:
@@ -100,6 +98,8 @@ class Inspector:
             if overflow := frame.evaluate(MEASURE_OVERFLOW):
                 yield f"scrolls sideways by {overflow} px"
             if AXE.exists():
+                if not frame.evaluate("'axe' in window"):
+                    frame.evaluate(AXE.read_text())
                 yield from frame.evaluate(RUN_AXE, [SCHEMES[scheme], list(DJANGO_VIOLATIONS)])
 
     def _on_console(self, message: ConsoleMessage) -> None:

@@ -4,7 +4,8 @@ import gzip
 import re
 import sqlite3
 import subprocess
-from contextlib import closing
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
 from datetime import datetime, timedelta
 from pathlib import Path
 from typing import Any
@@ -12,6 +13,7 @@ from typing import Any
 import psycopg
 
 from scripts.servers.postgres import find_bin
+from tests.support.databases import made
 
 TIMESTAMP = re.compile(r"\d{4}-\d\d-\d\d([ T])\d\d:\d\d:\d\d")
 
@@ -46,6 +48,18 @@ def restore(url: str, path: Path, *, shift: timedelta, port: int) -> None:
     sql = re.sub(r"(?<=hooks\.customer\.com:)\d+", str(port), sql)
     with connect(url) as connection:
         (connection.executescript if url.startswith("sqlite") else connection.execute)(sql)
+
+
+@contextmanager
+def copied(url: str) -> Iterator[str]:
+    """Copy a database that is not in use, and yield the URL of the copy."""
+    if url.startswith("sqlite"):
+        with connect(url) as source, connect(f"{url}-copy") as target:
+            source.backup(target)
+        yield f"{url}-copy"
+    else:
+        with made(url, template=url.rpartition("/")[2]) as copy_url:
+            yield copy_url
 
 
 def read_tables(url: str) -> dict[str, list[dict[str, Any]]]:

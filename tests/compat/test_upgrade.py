@@ -15,7 +15,7 @@ from tests.support.databases import made
 from tests.support.net.receiver import Receiver
 from webhooks_app.receiving import verify
 
-from .dumps import read_tables, restore
+from .dumps import copied, read_tables, restore
 from .releases import DATA, RELEASES, ROOT, environment, run_module
 
 # The scheduled retries are due after this time.
@@ -43,16 +43,20 @@ def upgrade(request, tmp_path_factory):
         before = read_tables(url)
         run_module("django", "migrate", **project)
         after = read_tables(url)
+        copy_url = stack.enter_context(copied(url))
         results = json.loads(run_module("tests.compat.resume", str(manifest_path), **project))
         run_worker(project)
         if "waiting" in manifest:
             arguments = "tests.compat.waiting_work", json.dumps(manifest["waiting"]["pull"])
             results["pulled"] = json.loads(run_module(*arguments, **project))
+        requests = receiver.requests_by_name  # The copy's worker sends the same events again.
+        complaints = run_module("tests.compat.first_start", database_url=copy_url, port=receiver.port)
         return SimpleNamespace(
             before=before,
             after=after,
             final=read_tables(url),
-            requests=receiver.requests_by_name,
+            requests=requests,
+            complaints=complaints,
             **manifest,
             **results,
         )
@@ -124,6 +128,10 @@ def test_requests_keep_their_format_data_and_custom_headers(upgrade):
             data = payload["data"] if endpoint["format"] in ("envelope", "cloudevents") else payload
             assert data == {"customer": "Zoë", "tenant": name}
             assert all(headers[header["name"].lower()] == header["value"] for header in endpoint["headers"])
+
+
+def test_doctor_passes_before_the_first_pruning(upgrade):
+    assert upgrade.complaints == ""
 
 
 def test_sequences_continue(upgrade):

@@ -113,11 +113,11 @@ def reached(url: str, **options: Any) -> Iterator[Database]:
 
 
 @contextlib.contextmanager
-def made(server_url: str) -> Iterator[str]:
-    """Make an empty database on a PostgreSQL server and yield its URL."""
+def made(server_url: str, template: str = "template1") -> Iterator[str]:
+    """Make a database on a PostgreSQL server and yield its URL. The default template is empty."""
     base, name = server_url.rpartition("/")[0], f"migrating_{secrets.token_hex(6)}"
     with psycopg.connect(f"{base}/postgres", autocommit=True) as admin:
-        admin.execute(f"CREATE DATABASE {name}")
+        admin.execute(f"CREATE DATABASE {name} TEMPLATE {template}")
         try:
             yield f"{base}/{name}"
         finally:

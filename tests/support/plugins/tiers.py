@@ -29,7 +29,6 @@ REST_PATHS = (
     "tests/topics/",
     # Upgrades.
     "tests/compat/test_behavior.py",
-    "tests/compat/test_doctor.py",
     "tests/compat/test_topic_positions.py",
     "tests/compat/test_upgrade.py",
     "tests/migrations/",

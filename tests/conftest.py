@@ -14,6 +14,7 @@ from tests.support.plugins import network
 
 pytest_plugins = [
     "tests.support.plugins.table_bloat",
+    "tests.support.plugins.permissions",
     "tests.support.plugins.distribution",
     "tests.support.plugins.servers",
     "tests.support.plugins.node_verifier",
@@ -69,7 +70,7 @@ def loaded_urlconf() -> object:
 
 
 @pytest.fixture(scope="session")
-def django_db_setup(django_db_setup: None, django_db_blocker: Any) -> Iterator[None]:
+def django_db_setup(django_db_setup: None, kept_permissions: None, django_db_blocker: Any) -> Iterator[None]:
     """Close connections that test threads left open, because PostgreSQL cannot drop a database in use."""
     yield
     connections.close_all()

@@ -177,7 +177,8 @@ def test_later_receiver_that_clears_a_cache(tables, listen, block, only_if_chang
     assert events() == [("updated", "b")]
 
 
-def test_column_that_a_trigger_sets(tables):
+@pytest.fixture
+def incrementing_trigger(tables):
     increment = "UPDATE connect_order SET total = total + 1 WHERE id = NEW.id"
     trigger = "CREATE TRIGGER increment AFTER UPDATE OF name ON connect_order FOR EACH ROW"
     with connection.cursor() as cursor:
@@ -189,6 +190,13 @@ def test_column_that_a_trigger_sets(tables):
             cursor.execute(f"{trigger} EXECUTE FUNCTION pg_temp.increment()")
         else:
             cursor.execute(f"{trigger} BEGIN {increment}; END")
+    yield
+    with connection.cursor() as cursor:
+        table = " ON connect_order" if connection.vendor == "postgresql" else ""
+        cursor.execute(f"DROP TRIGGER increment{table}")
+
+
+def test_column_that_a_trigger_sets(incrementing_trigger):
     order = Order.objects.create()
     connect(lambda order: order.total)
     order.save()

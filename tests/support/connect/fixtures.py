@@ -4,6 +4,7 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
+from django.core.management.color import no_style
 from django.db import connection
 
 from tests.support.connect.models import registry
@@ -35,14 +36,22 @@ def listen() -> Iterator[Any]:
         signal.disconnect(function, sender=sender)
 
 
-@pytest.fixture
-def tables(transactional_db: Any) -> Iterator[None]:
+@pytest.fixture(scope="module")
+def table_names(django_db_setup: None, django_db_blocker: Any) -> Iterator[list[str]]:
     """Create the tables of `tests.support.connect.models`."""
     models = [model for model in registry.get_models() if not model._meta.proxy]
-    with connection.schema_editor() as editor:
+    with django_db_blocker.unblock(), connection.schema_editor() as editor:
         for model in models:
             editor.create_model(model)
-    yield
-    with connection.schema_editor() as editor:
+    yield sorted({model._meta.db_table for model in registry.get_models(include_auto_created=True)})
+    with django_db_blocker.unblock(), connection.schema_editor() as editor:
         for model in reversed(models):
             editor.delete_model(model)
+
+
+@pytest.fixture
+def tables(table_names: list[str], transactional_db: Any) -> Iterator[None]:
+    """Empty the tables after the test, because Django's flush knows only the installed apps."""
+    yield
+    statements = connection.ops.sql_flush(no_style(), table_names, reset_sequences=True)
+    connection.ops.execute_sql_flush(statements)

@@ -203,6 +203,7 @@ def test_no_api_operation_keeps_a_copy(receiver: Echoing, network: Callable[...,
     )
     endpoint = make_endpoint()
     network(PULL_ENDPOINTS=True, TOPIC_SOURCES=["redis"], STATIC_HOSTS=HOSTS, ALLOW_NETWORKS=["127.0.0.0/8"])
+    network(PULL_ACK_SECONDS=5)  # The erasure waits for the events that were pulled.
     pull = create_pull(["*"], tenant="acme").endpoint
     api = Api(create_api_key(OPERATOR, scope="platform", permissions=PERMISSIONS).key)
     event = {"type": "order.paid", "data": {"text": PAYLOAD}, "tenant_id": "acme", "identity_id": "ann"}

@@ -301,6 +301,7 @@ def test_subscription_can_ask_for_a_wider_scope(configure, log_in, scope, status
 
 
 @pytest.mark.parametrize("caller", ["member", "partner:p", "platform"])
+@pytest.mark.slow
 def test_header_gives_the_outcome_of_a_url_without_an_account(configure, log_in, caller):
     configure("format_tenant")
     client = log_in(caller)

@@ -38,6 +38,7 @@ def read_statuses(client, endpoint):
 
 @pytest.mark.parametrize("status", ["New", "Working", "Failing"])
 @pytest.mark.parametrize("source", ["tenant", "partner", "class"])
+@pytest.mark.slow
 def test_suspension_is_shown_before_the_next_event(simulation, client, settings, status, source):
     endpoint = simulation.subscribe("standard")
     if status == "Failing":
@@ -77,6 +78,7 @@ def test_endpoint_without_event_types_is_not_ready_anywhere(simulation, client):
 
 
 @pytest.mark.parametrize("has_expired", [True, False])
+@pytest.mark.slow
 def test_enable_is_offered_only_if_it_works(simulation, client, has_expired):
     endpoint = simulation.subscribe("strict")
     simulation.consumer.answer(REJECTED)
@@ -113,6 +115,7 @@ def test_delivered_batch_leads_to_its_size_if_it_was_rejected(simulation, client
     ("status", "size", "may_be_too_large"),
     [(413, 4, True), (400, 4, True), (504, 4, True), (404, 4, False), (413, 1, False), (413, None, False)],
 )
+@pytest.mark.slow
 def test_rejected_batch_leads_to_its_size(
     simulation, client, settings, is_offered, status, size, may_be_too_large
 ):

@@ -32,6 +32,7 @@ TIME = re.compile(r"\d{4}-\d\d-\d\d[ T]\d\d(?::\d\d)+(?: ?(?:[A-Z]+|[-+]\d\d(?::
         ("Asia/Kolkata", None, "no progress"),
     ],
 )
+@pytest.mark.slow
 def test_printed_times_are_accepted(settings, configure, receiver, clock, wait, zone, response, problem):
     settings.TIME_ZONE = zone
     configure(

@@ -38,6 +38,7 @@ def list_withdrawn():
 
 @pytest.mark.parametrize("emitted", [False, True])
 @pytest.mark.parametrize("until", [None, "15m"])
+@pytest.mark.slow
 def test_the_printed_command_withdraws_what_was_counted(wait, emitted, until):
     """The count is at minute 40, and the period runs from minute 5 to minute 25 or has no end."""
     endpoints.pause(make_endpoint())

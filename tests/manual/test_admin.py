@@ -55,6 +55,7 @@ def endpoint(receiver, deliver):
 
 
 @pytest.mark.parametrize("button", ["Recover 1", "Recover this period"])
+@pytest.mark.slow
 def test_support_request_is_answered(endpoint, deliver, button):
     client = log_in(re.search(r"With the \[(\w+) role\]", PAGE)[1])
     search = reverse("admin:webhooks_app_endpoint_search")

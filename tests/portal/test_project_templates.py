@@ -86,6 +86,7 @@ def test_quoted_markup_gains_no_quotes(open_page):
 
 @pytest.mark.parametrize("override", OVERRIDES)
 @pytest.mark.parametrize("action", ["", "../add/", f"{PORTAL}add/", f"http://testserver{PORTAL}add/"])
+@pytest.mark.slow
 def test_form_for_the_portal_is_protected(client, open_page, override, action):
     others = '<script src="/site.js"></script><form action="/fr/account/"></form>'
     markup = f'<form method="post" action="{action}">{TOKEN_INPUT}<button name="own"></button></form>'

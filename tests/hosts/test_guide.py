@@ -153,6 +153,11 @@ def pay_order(project: NewProject, account_name: str = "Acme") -> None:
     project.shell(f"from shop.models import Account\n{select_account}\n{PAY_ORDER}")
 
 
+def has_swept(project: NewProject) -> bool:
+    code = "from webhooks_app.ops.doctor.flow import check_sweep\nprint(next(check_sweep()).level.name)"
+    return project.shell(code) == "OK"
+
+
 def assert_order_events_arrive(project: NewProject, receiver: Receiver, secret: str) -> None:
     project.wait_for(lambda: len(receiver.at("orders")) >= 3)
     events = [Webhook(secret).verify(post.body, post.headers) for post in receiver.at("orders")]
@@ -278,6 +283,8 @@ def test_development_steps_work_on_a_laptop(laptop: NewProject, servers: ExitSta
     laptop.wait_for(lambda: local_receiver.log.read_text().count("204 Signature verified") == 3)
     assert "order.paid" in customer.get(f"{PORTAL}deliveries/").text
     assert "No endpoints are failing" in log_in_staff(laptop).get("/admin/webhooks_app/").text
+    # The doctor fails until the worker's first sweep, a few seconds after it starts.
+    laptop.wait_for(lambda: has_swept(laptop))
     assert re.search(r"transport\W+requests\n", laptop.manage("webhooks_doctor"))
     os.kill(laptop.worker.pid, signal.SIGINT)
     laptop.wait_for(lambda: not laptop.worker.running)

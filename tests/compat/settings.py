@@ -1,7 +1,6 @@
 """Settings of a project that runs unchanged on every release."""
 
 import base64
-import gc
 import os
 import sys
 from importlib.util import find_spec
@@ -11,7 +10,6 @@ import environ
 from tests.support.plugins import network
 
 network.install()
-gc.set_threshold(20_000)  # Frequent collections slow down imports and migrations.
 # An editable install would supply today's modules wherever an older release has none.
 sys.meta_path[:] = [finder for finder in sys.meta_path if "__editable__" not in finder.__module__]
 

@@ -1,5 +1,6 @@
 """Installs missing Debian packages, or prints the install command when not running as root."""
 
+import fcntl
 import os
 import shutil
 import subprocess
@@ -42,12 +43,16 @@ def services_forbidden() -> Iterator[None]:
 def install(packages: Sequence[str]) -> bool:
     """Install packages with apt-get and return whether it succeeded. Without root, only print the command."""
     command = f"apt-get install {' '.join(packages)}"
-    if os.geteuid() != 0 or shutil.which("apt-get") is None:
+    apt = shutil.which("apt-get")
+    if os.geteuid() != 0 or apt is None:
         print(f"missing: {', '.join(packages)}. Install with: sudo {command}", flush=True)
         return False
     print(f"installing with apt-get: {', '.join(packages)}", flush=True)
-    with services_forbidden():  # The tests start their own servers.
-        return _run_apt(packages, command)
+    with Path(apt).open("rb") as lock:
+        # Several test processes can need a package at once, and apt-get fails instead of waiting.
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        with services_forbidden():  # The tests start their own servers.
+            return _run_apt(packages, command)
 
 
 def _run_apt(packages: Sequence[str], command: str) -> bool:

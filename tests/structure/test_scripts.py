@@ -1,8 +1,10 @@
 """The scripts that the Makefile runs."""
 
+import os
 import re
 import sys
 from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -100,6 +102,18 @@ def test_installation_enables_no_services_for_the_next_boot(monkeypatch, tmp_pat
     with packages.services_forbidden():
         enable("nginx")
     assert {path.name for path in tmp_path.rglob("*") if path.is_symlink()} == {"ssh.service", "S01ssh"}
+
+
+def test_concurrent_installations_wait_for_each_other(monkeypatch, tmp_path):
+    apt = tmp_path / "apt-get"
+    apt.write_text('#!/bin/sh\nmkdir "$0.lock" && sleep 0.1 && rmdir "$0.lock"\n')
+    apt.chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path), prepend=os.pathsep)
+    monkeypatch.setattr("os.geteuid", lambda: 0)
+    monkeypatch.setattr(packages, "SERVICE_POLICY", tmp_path / "policy-rc.d")
+    monkeypatch.setattr(packages, "CONFIGURATION", tmp_path)
+    with ThreadPoolExecutor(2) as pool:
+        assert list(pool.map(packages.install, [["chromium"], ["chromium"]])) == [True, True]
 
 
 def test_every_test_selection_matches_a_path():

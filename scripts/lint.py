@@ -73,6 +73,7 @@ STEPS = (
 
 def run_step(step: Step) -> bool:
     """Run a step, print its result and duration, and return whether it passed."""
+    print(f"-- {step.title}\n", end="", flush=True)
     started = time.monotonic()
     program = Path(sys.executable).with_name(step.command[0])
     process = subprocess.run(
@@ -87,7 +88,7 @@ def run_step(step: Step) -> bool:
     status = "FAILED" if process.returncode else "ok"
     seconds = time.monotonic() - started
     # A single write keeps the output of concurrent steps apart.
-    print(f"-- {step.title}\n{process.stdout}   {status} ({seconds:.1f} s)\n", end="", flush=True)
+    print(f"{process.stdout}   {step.title}: {status} ({seconds:.1f} s)\n", end="", flush=True)
     return not process.returncode
 
 

@@ -70,8 +70,11 @@ def loaded_urlconf() -> object:
 
 
 @pytest.fixture(scope="session")
-def django_db_setup(django_db_setup: None, kept_permissions: None, django_db_blocker: Any) -> Iterator[None]:
+def django_db_setup(
+    django_db_setup: None, django_db_blocker: Any, request: pytest.FixtureRequest
+) -> Iterator[None]:
     """Close connections that test threads left open, because PostgreSQL cannot drop a database in use."""
+    request.getfixturevalue("kept_permissions")  # It must start after the databases are created.
     yield
     connections.close_all()
     for connection in connections.all():

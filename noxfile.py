@@ -21,7 +21,9 @@ def tests(session: nox.Session, django: str) -> None:
     constraints = session.cache_dir / "constraints.txt"
     constraints.write_text("\n".join(pin for pin in pins if not pin.startswith("Django==")))
     requirements = nox.project.dependency_groups(nox.project.load_toml("pyproject.toml"), "test")
-    session.install("-e", ".[postgres]", f"Django~={django}.0", *requirements, "-c", str(constraints))
+    # The test runner caches the bytecode of the few modules that it imports.
+    options = ["--no-compile", "-c", str(constraints)]
+    session.install("-e", ".[postgres]", f"Django~={django}.0", *requirements, *options)
     session.run("python", "-m", "scripts.test", *(session.posargs or PYTEST_ARGUMENTS))
 
 

@@ -34,7 +34,7 @@ test-newest: $(STAMP) ## Run test-fast and the tests that depend on Django's int
 	@$(RUN) -m scripts.newest
 
 browser: $(STAMP) ## Test the admin and portal in Chromium (PICTURES=1 updates the screenshots)
-	@$(RUN) -m scripts.test -m browser tests/browser $(ARGS)
+	@$(RUN) -m scripts.test -m browser -n 2 --dist loadgroup tests/browser $(ARGS)
 	@$(if $(PICTURES),cp data/browser/howto-*.png docs/howto/pictures/)
 
 chaos: $(STAMP) ## Kill, freeze and restart workers and servers under load (takes about 20 minutes)

@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from pathlib import Path
 
-from playwright.sync_api import ConsoleMessage, Page, Request
+from playwright.sync_api import ConsoleMessage, Frame, Page, Request
 
 ROOT = Path(__file__).parents[2]
 AXE = ROOT / "tests" / "node" / "node_modules" / "axe-core" / "axe.min.js"
@@ -52,6 +52,15 @@ RUN_AXE = """async ([rules, others]) => {
 }"""
 
 
+def find_violations(frame: Frame, scheme: str) -> list[str]:
+    """Return the frame's accessibility violations, if axe-core is installed."""
+    if not AXE.exists():
+        return []
+    if not frame.evaluate("'axe' in window"):
+        frame.evaluate(AXE.read_text())
+    return frame.evaluate(RUN_AXE, [SCHEMES[scheme], list(DJANGO_VIOLATIONS)])
+
+
 class Inspector:
     """Checks the pages in one browser tab and collects their problems."""
 
@@ -63,8 +72,6 @@ class Inspector:
         page.on("console", self._on_console)
         page.on("pageerror", lambda error: self._record(f"an error: {error}"))
         page.on("request", self._on_request)
-        if AXE.exists():
-            page.add_init_script(AXE.read_text())
         PICTURES.mkdir(parents=True, exist_ok=True)
 
     def check(self, name: str) -> None:
@@ -99,8 +106,7 @@ class Inspector:
             frame.evaluate(CANCEL_ANIMATIONS)
             if overflow := frame.evaluate(MEASURE_OVERFLOW):
                 yield f"scrolls sideways by {overflow} px"
-            if AXE.exists():
-                yield from frame.evaluate(RUN_AXE, [SCHEMES[scheme], list(DJANGO_VIOLATIONS)])
+            yield from find_violations(frame, scheme)
 
     def _on_console(self, message: ConsoleMessage) -> None:
         if not message.location["url"].endswith("/favicon.ico"):  # The favicon is the project's concern.

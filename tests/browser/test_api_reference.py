@@ -2,7 +2,7 @@
 
 from playwright.sync_api import expect
 
-from tests.browser.inspector import AXE, MEASURE_OVERFLOW, PICTURES, RUN_AXE, SCHEMES, WIDTHS
+from tests.browser.inspector import MEASURE_OVERFLOW, PICTURES, WIDTHS, find_violations
 from tests.support.api.client import ROOT
 from tests.support.timeouts import TIMEOUT_SECONDS
 
@@ -19,8 +19,7 @@ def test_operation_has_a_curl_example(inspector):
         operation.evaluate("element => element.scrollIntoView()")
         (PICTURES / f"api-reference_{width}.png").write_bytes(page.screenshot())
         assert page.evaluate(MEASURE_OVERFLOW) == 0
-    if AXE.exists():
-        inspector.problems += page.evaluate(RUN_AXE, [SCHEMES["light"], []])
+    inspector.problems += find_violations(page.main_frame, "light")
 
 
 def test_error_response_links_to_its_description(inspector, client):

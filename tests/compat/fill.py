@@ -18,7 +18,7 @@ from django.utils import timezone
 import webhooks_app
 from tests.support.net.receiver import Receiver
 
-from . import batches_and_repairs, event_origins, waiting_work
+from . import batches_and_repairs, emission_times, event_origins, waiting_work
 from .client import Api, create_key, emit_order
 
 
@@ -65,6 +65,7 @@ IS_COMPLETE = VERSION not in SCENARIOS
 HAS_WAITING_WORK = IS_COMPLETE and VERSION != "0.3.0"
 HAS_EVENT_ORIGINS = HAS_WAITING_WORK and VERSION != "0.4.0"
 HAS_REPAIRS = HAS_EVENT_ORIGINS and VERSION != "0.5.0"
+HAS_EMISSION_TIMES = HAS_REPAIRS and VERSION != "0.6.0"
 
 
 def get_inline() -> Any:
@@ -128,6 +129,23 @@ def fill_sources(api: Api) -> None:
     assert has_read()
 
 
+def fill_outbox() -> None:
+    """Store the work of later releases that no worker has seen."""
+    if IS_COMPLETE:
+        # The filter and the channel must exclude these events.
+        with transaction.atomic():
+            for tenant in ("filter", "channels"):
+                webhooks_app.emit("order.paid", {"customer": "Ann"}, tenant=tenant)
+    if HAS_WAITING_WORK:
+        waiting_work.fill_outbox()
+    if HAS_EVENT_ORIGINS:
+        event_origins.fill_outbox()
+    if HAS_REPAIRS:
+        batches_and_repairs.fill_outbox()
+    if HAS_EMISSION_TIMES:
+        emission_times.fill_outbox()
+
+
 def fill(receiver: Any) -> dict[str, Any]:
     from webhooks_app.models import Delivery
 
@@ -150,6 +168,8 @@ def fill(receiver: Any) -> dict[str, Any]:
     if HAS_REPAIRS:
         repairs = batches_and_repairs.fill_database(project, receiver)
     receiver.status = 500
+    if HAS_EMISSION_TIMES:
+        emissions = emission_times.fill_database(project)
     project.act("paused", "pause")
     project.emit("retrying", "recovering", "fifo", "paused")
     project.deliver()
@@ -160,17 +180,7 @@ def fill(receiver: Any) -> dict[str, Any]:
     project.emit(*project.endpoints)
     get_inline().fan_out()
     project.emit(*project.endpoints)
-    if IS_COMPLETE:
-        # The filter and the channel must exclude these events.
-        with transaction.atomic():
-            for tenant in ("filter", "channels"):
-                webhooks_app.emit("order.paid", {"customer": "Ann"}, tenant=tenant)
-    if HAS_WAITING_WORK:
-        waiting_work.fill_outbox()
-    if HAS_EVENT_ORIGINS:
-        event_origins.fill_outbox()
-    if HAS_REPAIRS:
-        batches_and_repairs.fill_outbox()
+    fill_outbox()
     return {
         "filled_at": timezone.now().isoformat(),
         "key": project.key,
@@ -179,6 +189,7 @@ def fill(receiver: Any) -> dict[str, Any]:
         **({"waiting": waiting} if HAS_WAITING_WORK else {}),
         **({"origins": origins} if HAS_EVENT_ORIGINS else {}),
         **({"repairs": repairs} if HAS_REPAIRS else {}),
+        **({"emissions": emissions} if HAS_EMISSION_TIMES else {}),
     }
 
 

@@ -25,6 +25,7 @@ CASES = [f"{version}/{vendor}" for version in RELEASES for vendor in ("sqlite", 
 since_0_4 = pytest.mark.parametrize("upgrade", CASES[CASES.index("0.4.0/sqlite") :], indirect=True)
 since_0_5 = pytest.mark.parametrize("upgrade", CASES[CASES.index("0.5.0/sqlite") :], indirect=True)
 since_0_6 = pytest.mark.parametrize("upgrade", CASES[CASES.index("0.6.0/sqlite") :], indirect=True)
+since_0_7 = pytest.mark.parametrize("upgrade", CASES[CASES.index("0.7.0/sqlite") :], indirect=True)
 
 
 @pytest.fixture(scope="module", params=CASES)
@@ -277,3 +278,23 @@ def test_portal_link_keeps_its_user(upgrade):
 @since_0_6
 def test_oauth_credentials_keep_their_resource(upgrade):
     assert upgrade.repaired["resource"] == "urn:orders"
+
+
+@since_0_7
+def test_withdrawal_by_the_time_of_emission_finishes(upgrade):
+    def list_withdrawn(tables):
+        rows = [row for row in tables["outboxentry"] if row["tenant_id"] == "imported"]
+        return [row["event_id"] for row in rows if row["cancelled_at"]]
+
+    assert list_withdrawn(upgrade.before) == []
+    assert list_withdrawn(upgrade.final) == ["imported-selected"]
+
+
+@since_0_7
+def test_recovery_by_the_time_of_emission_finds_the_backdated_event(upgrade):
+    assert list_names(upgrade, "backdated") == ["failed"]
+
+
+@since_0_7
+def test_endpoint_keeps_holding_on_503(upgrade):
+    assert upgrade.overrides == {"holds_on_503": True}

@@ -4,10 +4,14 @@ import fcntl
 import os
 import shutil
 import subprocess
+import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
+from typing import IO
 
+# The deadline of each installation, because a download can hang.
+INSTALL_TIMEOUT_SECONDS = 900
 # Debian's packages ask this script whether they may start their services. The exit code 101 forbids it.
 SERVICE_POLICY = Path("/usr/sbin/policy-rc.d")
 CONFIGURATION = Path("/etc")
@@ -48,14 +52,37 @@ def install(packages: Sequence[str]) -> bool:
         print(f"missing: {', '.join(packages)}. Install with: sudo {command}", flush=True)
         return False
     print(f"installing with apt-get: {', '.join(packages)}", flush=True)
+    deadline = time.monotonic() + INSTALL_TIMEOUT_SECONDS
     with Path(apt).open("rb") as lock:
         # Several test processes can need a package at once, and apt-get fails instead of waiting.
-        fcntl.flock(lock, fcntl.LOCK_EX)
-        with services_forbidden():  # The tests start their own servers.
-            return _run_apt(packages, command)
+        if not _acquire_lock(lock, deadline):
+            print(describe_timeout("another installation"), flush=True)
+            return False
+        try:
+            with services_forbidden():  # The tests start their own servers.
+                return _run_apt(packages, command, deadline)
+        except subprocess.TimeoutExpired:
+            print(describe_timeout(command), flush=True)
+            return False
 
 
-def _run_apt(packages: Sequence[str], command: str) -> bool:
+def describe_timeout(installation: str) -> str:
+    """Return the message for an installation that missed its deadline."""
+    return f"{installation} did not finish within {INSTALL_TIMEOUT_SECONDS} seconds"
+
+
+def _acquire_lock(file: IO[bytes], deadline: float) -> bool:
+    while time.monotonic() < deadline:
+        try:
+            fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            time.sleep(0.1)
+        else:
+            return True
+    return False
+
+
+def _run_apt(packages: Sequence[str], command: str, deadline: float) -> bool:
     # Without systemd, RUNLEVEL=1 keeps services from starting even if the machine's policy allows them.
     environment = {**os.environ, "DEBIAN_FRONTEND": "noninteractive", "RUNLEVEL": "1"}
     for arguments in (["update"], ["install", "-y", "--no-install-recommends", *packages]):
@@ -66,6 +93,7 @@ def _run_apt(packages: Sequence[str], command: str) -> bool:
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
             text=True,
+            timeout=deadline - time.monotonic(),
         )
         if result.returncode:
             print(f"{command} failed:\n{result.stdout[-2000:]}", flush=True)

@@ -35,9 +35,19 @@ PIP = ["-m", "pip", "--disable-pip-version-check", "--quiet"]
 
 
 def run(command: Sequence[str | Path], *, cwd: Path = ROOT) -> None:
-    """Run a command silently. If it fails, print its output and exit."""
+    """Run a command silently. If it fails or takes too long, print the cause and exit."""
     arguments = [str(part) for part in command]
-    result = subprocess.run(arguments, cwd=cwd, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
+    try:
+        result = subprocess.run(
+            arguments,
+            cwd=cwd,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            text=True,
+            timeout=packages.INSTALL_TIMEOUT_SECONDS,
+        )
+    except subprocess.TimeoutExpired:
+        sys.exit(packages.describe_timeout(" ".join(arguments)))
     if result.returncode:
         sys.exit(f"failed ({result.returncode}): {' '.join(arguments)}\n{result.stdout}")
 

@@ -1,7 +1,6 @@
 """Fixtures for testing the admin and the portal in Chromium."""
 
 import os
-import shutil
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -13,7 +12,7 @@ from django.core.servers.basehttp import WSGIRequestHandler
 from django.test import override_settings
 from playwright.sync_api import Browser, expect, sync_playwright
 
-from scripts import packages
+from tests.browser.chromium import require_chromium
 from tests.browser.inspector import AXE, Inspector
 from tests.browser.operator import NAME, PASSWORD, Operator
 from tests.browser.scene import Scene
@@ -21,7 +20,6 @@ from tests.support.net.receiver import Receiver
 from tests.support.timeouts import TIMEOUT_SECONDS
 from tests.support.waiting import finishing_requests
 
-PROGRAMS = ("chromium", "chromium-browser", "google-chrome")
 MANIFEST_STORAGES = {
     "staticfiles": {"BACKEND": "django.contrib.staticfiles.storage.ManifestStaticFilesStorage"}
 }
@@ -40,17 +38,10 @@ def pytest_terminal_summary(terminalreporter: Any) -> None:
         terminalreporter.write_line("Accessibility checks were not run: axe-core requires Node.js and npm.")
 
 
-def find_browser() -> str | None:
-    """Return the path of the browser, or None if it is not installed."""
-    return next(filter(None, map(shutil.which, PROGRAMS)), None)
-
-
 @pytest.fixture(scope="session")
 def browser() -> Iterator[Browser]:
     """Launch the system's Chromium, installing it first if that is allowed."""
-    program = find_browser() or (packages.install(["chromium"]) and find_browser())
-    if not program:
-        pytest.skip("not run, optional: the admin in a real browser (package chromium)")
+    program = require_chromium()
     expect.set_options(timeout=TIMEOUT_SECONDS * 1000)
     with pytest.MonkeyPatch.context() as patch, sync_playwright() as playwright:
         # Playwright runs an event loop in this thread, so Django treats the test as asynchronous code.

@@ -7,7 +7,7 @@ import pytest
 from django.utils import timezone
 from playwright.sync_api import expect
 
-from tests.browser.conftest import find_browser
+from tests.browser.chromium import find_browser
 from tests.browser.hosting import serve_sites, write_preferences
 from tests.browser.inspector import Inspector
 from tests.portal.layouts import TEMPLATES, use_templates

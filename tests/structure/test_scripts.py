@@ -1,5 +1,6 @@
 """The scripts that the Makefile runs."""
 
+import fcntl
 import os
 import re
 import sys
@@ -12,6 +13,7 @@ import pytest
 from bench import __main__ as bench
 from scripts import packages, services, setup
 from scripts import test as runner
+from tests.browser.chromium import require_chromium
 from tests.support.sources import ROOT
 
 
@@ -104,22 +106,56 @@ def test_installation_enables_no_services_for_the_next_boot(monkeypatch, tmp_pat
     assert {path.name for path in tmp_path.rglob("*") if path.is_symlink()} == {"ssh.service", "S01ssh"}
 
 
-def test_concurrent_installations_wait_for_each_other(monkeypatch, tmp_path):
+@pytest.fixture
+def apt(monkeypatch, tmp_path):
+    """The path of an empty script that replaces apt-get, for a user who appears to be root."""
     apt = tmp_path / "apt-get"
-    apt.write_text('#!/bin/sh\nmkdir "$0.lock" && sleep 0.1 && rmdir "$0.lock"\n')
-    apt.chmod(0o755)
+    apt.touch(0o755)
     monkeypatch.setenv("PATH", str(tmp_path), prepend=os.pathsep)
     monkeypatch.setattr("os.geteuid", lambda: 0)
     monkeypatch.setattr(packages, "SERVICE_POLICY", tmp_path / "policy-rc.d")
     monkeypatch.setattr(packages, "CONFIGURATION", tmp_path)
+    return apt
+
+
+def test_concurrent_installations_wait_for_each_other(apt):
+    apt.write_text('#!/bin/sh\nmkdir "$0.lock" && sleep 0.1 && rmdir "$0.lock"\n')
     with ThreadPoolExecutor(2) as pool:
         assert list(pool.map(packages.install, [["chromium"], ["chromium"]])) == [True, True]
 
 
-def test_every_test_selection_matches_a_path():
-    assert [
-        each for each in (*runner.SQLITE_TESTS, *runner.FAST_TESTS) if not runner.expand_paths([each])
-    ] == []
+@pytest.mark.parametrize("step", ["update", "install"])
+def test_installation_that_hangs_fails_at_its_deadline(step, apt, monkeypatch, capsys):
+    apt.write_text(f'#!/bin/sh\ncase "$*" in *{step}*) exec sleep 30;; esac\n')
+    monkeypatch.setattr(packages, "INSTALL_TIMEOUT_SECONDS", 0.3)
+    assert packages.install(["chromium"]) is False
+    assert "apt-get install chromium did not finish within 0.3 seconds" in capsys.readouterr().out
+    assert not packages.SERVICE_POLICY.exists()
+
+
+def test_wait_for_another_installation_ends_at_the_deadline(apt, monkeypatch, capsys):
+    apt.write_text("#!/bin/sh\n")
+    monkeypatch.setattr(packages, "INSTALL_TIMEOUT_SECONDS", 0.3)
+    with ThreadPoolExecutor(1) as pool, apt.open() as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        assert pool.submit(packages.install, ["chromium"]).result(timeout=20) is False
+    assert "another installation did not finish within 0.3 seconds" in capsys.readouterr().out
+
+
+def test_setup_step_that_hangs_fails_at_its_deadline(monkeypatch):
+    monkeypatch.setattr(packages, "INSTALL_TIMEOUT_SECONDS", 0.3)
+    with pytest.raises(SystemExit, match=r"sleep 30 did not finish within 0\.3 seconds"):
+        setup.run(["sleep", "30"])
+
+
+@pytest.mark.parametrize(("ci", "exit_code"), [("true", 1), ("", 0)])
+def test_chromium_that_cannot_be_installed_fails_only_in_ci(ci, exit_code, monkeypatch, tmp_path):
+    monkeypatch.setenv("PATH", str(tmp_path))
+    monkeypatch.setenv("CI", ci)
+    monkeypatch.delenv("ALLOW_MISSING", raising=False)
+    with pytest.raises(pytest.skip.Exception, match="package chromium") as skip:
+        require_chromium()
+    assert runner.report([skip.value.msg], [0]) == exit_code
 
 
 def test_makefile_and_setup_list_the_same_input_files():

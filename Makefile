@@ -3,7 +3,8 @@
 
 SHELL := /bin/bash
 .DEFAULT_GOAL := help
-.PHONY: help demo test-fast test test-rest test-all test-newest browser chaos bench lint matrix docs clean setup
+.PHONY: help demo test-fast test test-ci test-rest test-all test-newest release-check browser chaos
+.PHONY: bench lint matrix docs clean setup
 
 VERSION_CHECK = import sys; sys.exit(sys.version_info < (3, 11))
 PYTHON ?= $(shell for each in python3 python3.14 python3.13 python3.12 python3.11; do \
@@ -13,7 +14,7 @@ STAMP := .venv/webhooks-setup
 DEMO_STAMP := .venv/webhooks-demo-setup
 
 help: ## List the targets
-	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  make \1\t\2/p' Makefile | expand -t 18
+	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  make \1\t\2/p' Makefile | expand -t 22
 
 demo: $(DEMO_STAMP) ## Run an example shop with a worker and receivers (ONCE=1 exits at the end)
 	@$(RUN) manage.py webhooks_demo $(if $(ONCE),--once)
@@ -21,10 +22,16 @@ demo: $(DEMO_STAMP) ## Run an example shop with a worker and receivers (ONCE=1 e
 test-fast: $(STAMP) ## Test the rules and the delivery pipeline, without servers
 	@$(RUN) -m scripts.test --fast $(ARGS)
 
-test: $(STAMP) ## Run the everyday tests with PostgreSQL and Redis (ARGS="tests/core -k retry" selects any tests)
+test: $(STAMP) ## Test every package in a few minutes (ARGS="tests/core -k retry" selects any tests)
 	@$(RUN) -m scripts.test $(ARGS)
 
-test-rest: $(STAMP) ## Run the other tests: brokers, web servers, MySQL, host projects, upgrades, slow tests and SQLite
+test-ci: $(STAMP) ## Run what CI adds to make test: the other everyday tests and the guards
+	@$(RUN) -m scripts.test --ci $(ARGS)
+
+release-check: $(STAMP) ## Run every test (PARTS="workers upgrades" selects parts)
+	@$(RUN) -m scripts.release_check $(PARTS)
+
+test-rest: $(STAMP) ## Run the tests that test, browser and chaos leave out, and repeat some on SQLite
 	@$(RUN) -m scripts.test --rest $(ARGS)
 
 test-all: $(STAMP) ## Run both test and test-rest
@@ -34,12 +41,11 @@ test-newest: $(STAMP) ## Run test-fast and the tests that depend on Django's int
 	@$(RUN) -m scripts.newest
 
 browser: $(STAMP) ## Test the admin and portal in Chromium (PICTURES=1 updates the screenshots)
-	@$(RUN) -m scripts.test -m browser -n 2 --dist loadgroup tests/browser $(ARGS)
+	@$(RUN) -m scripts.test --part=browser $(ARGS)
 	@$(if $(PICTURES),cp data/browser/howto-*.png docs/howto/pictures/)
 
 chaos: $(STAMP) ## Kill, freeze and restart workers and servers under load (takes about 20 minutes)
-	@$(RUN) -m scripts.services postgresql redis-server rabbitmq-server nats-server
-	@$(RUN) -m scripts.test -m chaos -n 2 --dist loadgroup $(ARGS)
+	@$(RUN) -m scripts.test --part=chaos $(ARGS)
 
 bench: $(STAMP) ## Run the benchmarks and print JSON results (QUICK=1 runs a short subset)
 	@$(RUN) -m bench $(if $(QUICK),--quick) $(ARGS)

@@ -11,9 +11,9 @@ import sys
 from pathlib import Path
 
 from noxfile import VERSIONS
-from scripts.test import PARALLEL, ROOT
+from scripts.packages import INSTALL_TIMEOUT_SECONDS
+from scripts.suites import PARALLEL, ROOT
 
-INSTALL_TIMEOUT_SECONDS = 600
 # The tests of the code that depends on Django's internals.
 DJANGO_TESTS = (
     "tests/admin",

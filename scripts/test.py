@@ -1,8 +1,8 @@
-"""The test runner: `python -m scripts.test [--fast | --rest | --all] [pytest arguments]`.
+"""The test runner: `python -m scripts.test [OPTION] [pytest arguments]`.
 
-Without an option, it runs the everyday tests on PostgreSQL, or whichever tests the pytest arguments select.
-`--rest` runs the other tests and repeats the database tests on SQLite, and `--all` does both. `--fast` runs a
-subset that needs no servers. Each test's duration and outcome are written to `build/tests`.
+Without arguments, it runs the tests of `make test`. An option from `OPTIONS` chooses other suites, which
+`scripts/suites.py` defines. Without an option, pytest arguments select from all tests. Each test's duration
+and outcome are written to `build/tests`.
 
 Tests that need a missing program are skipped and listed at the end. With CI=true, a missing server fails
 the run.
@@ -15,63 +15,31 @@ import re
 import shutil
 import subprocess
 import sys
-import tempfile
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
-from typing import IO
+from fnmatch import fnmatchcase
 
-from scripts import packages
+from scripts import packages, suites
 from scripts.results import RESULTS_VARIABLE, Run, read_results, summarize
 from scripts.services import PACKAGES, Postgres, Redis, Server, install_missing
+from scripts.suites import ALL_SERVERS, GUARDS, ON_SQLITE, ROOT, Suite
 
-ROOT = Path(__file__).resolve().parent.parent
+OPTIONS = {
+    "--fast": (suites.FAST,),
+    "--ci": suites.CI,
+    "--rest": (suites.REST, suites.SQLITE),
+    "--all": (suites.QUICK, suites.REST, suites.SQLITE),
+    **{f"--part={name}": (suite,) for name, suite in suites.PARTS.items()},
+}
 RESULTS = ROOT / "build" / "tests"
 NO_TESTS = 5  # pytest's exit code when it collects no tests.
 # Prefixes of the skip reasons for missing programs. An optional skip never fails the run.
 REQUIRED, OPTIONAL = "not run: ", "not run, optional: "
-PARALLEL = ("-n", str(min(3, (os.cpu_count() or 1) + 1)), "--dist", "loadgroup")
 # Always cache bytecode, because hundreds of processes import the same modules.
 NO_BYTECODE_VARIABLE = "PYTHONDONTWRITEBYTECODE"
 # All test processes in a run share one hash seed, which changes between runs.
 HASH_SEED = {"PYTHONHASHSEED": os.environ.get("PYTHONHASHSEED", str(random.randrange(1, 2**32)))}
-ON_SQLITE = {"TEST_DATABASE_URL": ""}
-# `tests/support/plugins/tiers.py` decides which tests have the `rest` marker.
-EVERYDAY_MARKS = "not rest and not chaos and not browser"
-REST_MARKS = "rest and not chaos and not browser"
-SQLITE_MARKS = "not pg and not e2e and not chaos and not wheel and not hosts and not once"
-# The tests of the layers that contain SQL. Higher layers behave the same on every database.
-SQLITE_TESTS = (
-    "tests/actions",
-    "tests/admin/test_lists.py",
-    "tests/api/test_idempotency.py",
-    "tests/api/test_lists.py",
-    "tests/api/test_pages.py",
-    "tests/db",
-    "tests/events/test_emit*.py",
-    "tests/management",
-    "tests/mysql/test_delivery.py",
-    "tests/notifications",
-    "tests/ops",
-    "tests/pipeline",
-    "tests/worker",
-)
-FAST_MARKS = f"{EVERYDAY_MARKS} and not pg"
-FAST_TESTS = (
-    "tests/actions/test_erase.py",
-    "tests/actions/test_run_jobs.py",
-    "tests/core",
-    "tests/events/test_emit.py",
-    "tests/pipeline/delays/test_debouncing.py",
-    "tests/pipeline/delays/test_delayed_events.py",
-    "tests/pipeline/deliveries/test_ordering.py",
-    "tests/pipeline/fan_out",
-    "tests/pipeline/lease/test_expiry.py",
-    "tests/pipeline/pull/test_pull.py",
-    "tests/pipeline/record/test_breaker.py",
-    "tests/pipeline/sending/test_signing.py",
-)
 # The Debian package of each program that runs a sample from the documentation. These tests are optional.
 LANGUAGES = {"php-cli": "php", "ruby": "ruby", "golang-go": "go"}
 # A skip reason names the Debian packages that it needs, as in "(packages nodejs and npm)".
@@ -94,10 +62,8 @@ def servers(names: Sequence[str]) -> Iterator[dict[str, str]]:
         yield {variable: server.url for variable, server in selected}
 
 
-def pytest(
-    name: str, arguments: Sequence[str], variables: Mapping[str, str], out: IO[bytes] | None = None
-) -> Run:
-    """Run pytest, and write its output to `out`. The results are kept in a file named after the run."""
+def pytest(name: str, arguments: Sequence[str], variables: Mapping[str, str]) -> Run:
+    """Run pytest. The results are kept in a file named after the run."""
     RESULTS.mkdir(parents=True, exist_ok=True)
     path = RESULTS / f"{name}.tsv"
     path.write_text("")
@@ -106,39 +72,15 @@ def pytest(
     # This script's summary replaces pytest's, which has a line for each failure and skip.
     command = [sys.executable, "-m", "pytest", "-rN", *arguments]
     started = time.monotonic()
-    process = subprocess.run(command, cwd=ROOT, env=environment, stdout=out, stderr=out, check=False)
+    process = subprocess.run(command, cwd=ROOT, env=environment, check=False)
     return Run(name, process.returncode, time.monotonic() - started, read_results(path))
 
 
-def expand_paths(patterns: Sequence[str]) -> list[str]:
-    """Return the test files and directories that match the glob patterns."""
-    return sorted(str(path.relative_to(ROOT)) for pattern in patterns for path in ROOT.glob(pattern))
-
-
-def run_fast(arguments: Sequence[str]) -> Run:
-    """Run the rules and the delivery pipeline on SQLite."""
-    options = ["-q", "-n", "auto", "--maxprocesses", "4", "-m", FAST_MARKS]
-    return pytest("fast", [*options, *expand_paths(FAST_TESTS), *arguments], ON_SQLITE)
-
-
-def run_everyday(arguments: Sequence[str], urls: Mapping[str, str]) -> Run:
-    """Run the tests that need at most PostgreSQL and Redis and are not slow."""
-    return pytest("everyday", ["-q", *PARALLEL, "-m", EVERYDAY_MARKS, *arguments], urls)
-
-
-def run_rest(arguments: Sequence[str], urls: Mapping[str, str]) -> list[Run]:
-    """Run the other tests, while another process repeats the database tests on SQLite."""
-    rest = ["-q", *PARALLEL, "-m", REST_MARKS, *arguments]
-    if not urls["TEST_DATABASE_URL"]:
-        return [pytest("rest", rest, urls)]
-    repeat = ["-q", "-m", SQLITE_MARKS, *expand_paths(SQLITE_TESTS), *arguments]
-    with tempfile.TemporaryFile() as out, ThreadPoolExecutor() as pool:
-        on_sqlite = pool.submit(pytest, "sqlite", repeat, {**urls, **ON_SQLITE}, out)
-        runs = [pytest("rest", rest, urls), on_sqlite.result()]
-        print("== database tests on SQLite ==", flush=True)
-        out.seek(0)
-        print(out.read().decode(errors="replace"), flush=True)
-    return runs
+def run_suite(suite: Suite, arguments: Sequence[str], urls: Mapping[str, str]) -> Run:
+    """Run a suite with additional pytest arguments."""
+    print(f"== {suite.name} ==", flush=True)
+    options = ["-q", *suite.processes, *suite.build_selection(), *arguments]
+    return pytest(suite.name, options, {**urls, **suite.variables})
 
 
 def install_languages() -> list[str]:
@@ -149,28 +91,33 @@ def install_languages() -> list[str]:
     return [f"{OPTIONAL}samples for {LANGUAGES[package]} (package {package})" for package in missing]
 
 
-def run_with_servers(option: str, arguments: Sequence[str]) -> tuple[list[Run], list[str]]:
-    """Install and start what the tests need. Return the runs, and a skip reason for each missing server."""
-    has_rest = option in {"--rest", "--all"}
-    is_selection = not option and bool(arguments)
-    # For a selection, fixtures start the other servers on demand.
-    required = list(PACKAGES) if has_rest else ["postgresql"] if is_selection else list(SERVERS)
-    missing = install_missing(required)
+def run_with_servers(selected: Sequence[Suite], arguments: Sequence[str]) -> tuple[list[Run], list[str]]:
+    """Install and start what the tests need. Return the runs, and a skip reason for each missing server.
+
+    Without suites, the arguments select the tests, and fixtures start the servers other than PostgreSQL.
+    """
+    required = {server for suite in selected for server in suite.servers} if selected else {"postgresql"}
+    missing = install_missing(sorted(required))
     reasons = [f"{REQUIRED}{PACKAGES[package]} is not installed (package {package})" for package in missing]
-    if has_rest:
+    if required == set(ALL_SERVERS):
         reasons += install_languages()
     if "postgresql" in missing:
         print("== on SQLite, because PostgreSQL is not installed ==", flush=True)
-    runs = []
     with servers([name for name in SERVERS if name in required and name not in missing]) as started:
         urls = {**ON_SQLITE, **started}
-        if is_selection:
-            runs.append(pytest("selection", arguments, urls))
-        elif option != "--rest":
-            runs.append(run_everyday(arguments, urls))
-        if has_rest:
-            runs += run_rest(arguments, urls)
-    return runs, reasons
+        if not selected:
+            return [pytest("selection", arguments, urls)], reasons
+        return [run_suite(suite, arguments, urls) for suite in selected], reasons
+
+
+def find_missing_guards(runs: Sequence[Run]) -> list[str]:
+    """Return a reason for each guard of which no test ran, as would happen after renaming it."""
+    tests = [result.test for run in runs for result in run.results if result.outcome != "skipped"]
+    return [
+        f"{REQUIRED}the guard {guard}"
+        for guard in GUARDS
+        if not any(fnmatchcase(test, guard) for test in tests)
+    ]
 
 
 def is_ci() -> bool:
@@ -198,9 +145,14 @@ def report(not_run: Sequence[str], codes: Sequence[int]) -> int:
 
 def main(arguments: Sequence[str]) -> int:
     """Run the tests and return the exit code."""
-    option = arguments[0] if arguments and arguments[0] in {"--fast", "--rest", "--all"} else ""
-    arguments = arguments[1:] if option else arguments
-    runs, reasons = ([run_fast(arguments)], []) if option == "--fast" else run_with_servers(option, arguments)
+    if not arguments:
+        runs, reasons = run_with_servers([suites.QUICK], [])
+    elif arguments[0] in OPTIONS:
+        runs, reasons = run_with_servers(OPTIONS[arguments[0]], arguments[1:])
+    else:
+        runs, reasons = run_with_servers([], arguments)
+    if list(arguments) == ["--ci"]:
+        reasons += find_missing_guards(runs)
     reasons += [
         result.reason for run in runs for result in run.results if result.reason.startswith("not run")
     ]

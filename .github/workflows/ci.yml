@@ -17,9 +17,9 @@ concurrency:
 
 jobs:
   checks:
-    name: Lint and all tests
+    name: Lint, everyday tests and guards
     runs-on: ubuntu-latest
-    timeout-minutes: 90
+    timeout-minutes: 45
     container:
       image: python:3.11-bookworm
       # Without an init process, the servers that tests kill would remain as zombies.
@@ -37,6 +37,43 @@ jobs:
       - name: Install the programs of optional tests
         run: apt-get update && apt-get install --yes --no-install-recommends faketime jq
       - run: .ci/run
+
+  release-check:
+    name: Release check (${{ matrix.part }})
+    runs-on: ubuntu-latest
+    timeout-minutes: 45
+    strategy:
+      fail-fast: false
+      matrix:
+        part:
+          - everyday
+          - pipeline
+          - workers
+          - destinations
+          - interfaces
+          - projects
+          - upgrades
+          - browser
+          - chaos
+          - sqlite
+          - grids
+          - newest
+    container:
+      image: python:3.11-bookworm
+      options: --init --shm-size 1g
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          fetch-depth: 0
+          persist-credentials: false
+      - name: Let git read the checkout, which another user owns
+        run: git config --system --add safe.directory "$GITHUB_WORKSPACE"
+      - uses: actions/setup-node@v5
+        with:
+          node-version: 22
+      - name: Install the programs of optional tests
+        run: apt-get update && apt-get install --yes --no-install-recommends faketime jq
+      - run: make release-check PARTS=${{ matrix.part }}
 
   matrix:
     name: Python ${{ matrix.python }}

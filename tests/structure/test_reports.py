@@ -1,4 +1,4 @@
-"""What a test run reports, and which target runs a test."""
+"""What a test run reports, and which tests are everyday tests."""
 
 import os
 import subprocess

@@ -1,13 +1,10 @@
-"""Divide the tests between `make test` and `make test-rest`.
+"""Add the markers `rest`, `quick` and `guard`, by which `scripts/suites.py` selects tests."""
 
-`make test` runs a test unless it is slow or needs more than PostgreSQL and Redis. Such a test gets the `rest`
-marker here. The two targets select `not rest` and `rest`, so every test belongs to exactly one of them,
-except for those of `make browser` and `make chaos`.
-"""
+from fnmatch import fnmatchcase
 
 import pytest
 
-from scripts.test import SERVERS
+from scripts.suites import EVERYDAY_SERVERS, GUARDS, QUICK_PATHS, WORKER_TEST
 
 REST_MARKERS = {"hosts", "long", "wheel", "e2e"}
 # The beginnings of paths. These tests, like those with one of the markers, also keep the real clock.
@@ -40,14 +37,21 @@ REST_PATHS = (
 
 
 def pytest_configure(config):
-    """Register the marker."""
+    """Register the markers."""
     config.addinivalue_line("markers", "rest: slow, or needs more than PostgreSQL and Redis; see tiers.py")
+    config.addinivalue_line("markers", "quick: run by make test; see scripts/suites.py")
+    config.addinivalue_line("markers", "guard: run by CI even if it is slow; see scripts/suites.py")
 
 
 def pytest_itemcollected(item):
     """Mark a test before pytest applies `-m`."""
-    if item.get_closest_marker("slow") or waits_in_real_time(item):
+    is_rest = item.get_closest_marker("slow") or waits_in_real_time(item)
+    if is_rest:
         item.add_marker(pytest.mark.rest)
+    if item.nodeid == WORKER_TEST or (item.nodeid.startswith(QUICK_PATHS) and not is_rest):
+        item.add_marker(pytest.mark.quick)
+    if any(fnmatchcase(item.nodeid, guard) for guard in GUARDS):
+        item.add_marker(pytest.mark.guard)
 
 
 def waits_in_real_time(item):
@@ -56,4 +60,5 @@ def waits_in_real_time(item):
 
 
 def _is_rest_marker(marker):
-    return marker.name in REST_MARKERS or (marker.name == "requires" and marker.args[0] not in SERVERS)
+    needs_other_server = marker.name == "requires" and marker.args[0] not in EVERYDAY_SERVERS
+    return needs_other_server or marker.name in REST_MARKERS

@@ -1,0 +1,35 @@
+"""Run every test, or some parts of the release check: `python -m scripts.release_check [PART ...]`."""
+
+import subprocess
+import sys
+import time
+from collections.abc import Sequence
+
+from scripts.suites import PARTS, ROOT
+
+# The arguments of `python -m` for each part.
+COMMANDS = {
+    **{name: ("scripts.test", f"--part={name}") for name in PARTS},
+    "newest": ("scripts.newest",),
+}
+
+
+def main(names: Sequence[str]) -> int:
+    """Run the parts, even after one has failed, and return the exit code."""
+    if unknown := [name for name in names if name not in COMMANDS]:
+        print(f"Unknown part {unknown[0]!r}. The parts are: {' '.join(COMMANDS)}", file=sys.stderr)
+        return 2
+    summary = []
+    has_failed = False
+    for name in names or COMMANDS:
+        print(f"=== {name} ===", flush=True)
+        started = time.monotonic()
+        code = subprocess.run([sys.executable, "-m", *COMMANDS[name]], cwd=ROOT, check=False).returncode
+        has_failed |= code != 0
+        summary.append(f"{name}: {'FAILED' if code else 'ok'}, {time.monotonic() - started:.0f} s")
+    print("=== release check ===", *summary, sep="\n", flush=True)
+    return int(has_failed)
+
+
+if __name__ == "__main__":
+    sys.exit(main(sys.argv[1:]))

@@ -1,0 +1,274 @@
+"""Which tests each command runs. `CONTRIBUTING.md` describes the three sizes.
+
+`tests/support/plugins/tiers.py` adds the markers that the suites select: `rest` for a test that is slow or
+needs more than PostgreSQL and Redis, `quick` for those of `make test`, and `guard` for those in `GUARDS`.
+The tests without `rest`, `chaos` or `browser` are the *everyday* tests.
+"""
+
+import os
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+
+from packaging.version import Version
+
+from scripts.services import PACKAGES
+
+ROOT = Path(__file__).resolve().parent.parent
+PARALLEL = ("-n", str(min(3, (os.cpu_count() or 1) + 1)), "--dist", "loadgroup")
+TWO_PROCESSES = ("-n", "2", "--dist", "loadgroup")
+ON_SQLITE = {"TEST_DATABASE_URL": ""}
+EVERYDAY_SERVERS = ("postgresql", "redis-server")
+ALL_SERVERS = tuple(PACKAGES)
+ORDINARY = "not chaos and not browser"
+
+# `make test` runs the everyday tests in these paths. They are the folders that take only seconds, the main
+# tests of each delivery stage, and the files that add the most covered lines per second.
+QUICK_PATHS = (
+    "tests/actions/test_broadcast_outboxes.py",
+    "tests/actions/test_filter_warnings.py",
+    "tests/actions/test_register_endpoint.py",
+    "tests/actions/test_remove_tenant.py",
+    "tests/actions/test_scope.py",
+    "tests/admin/test_customer_page.py",
+    "tests/admin/test_operator_tasks.py",
+    "tests/admin/test_recovery.py",
+    "tests/admin/test_repairs.py",
+    "tests/admin/test_tenancy.py",
+    "tests/api/test_account_prefixes.py",
+    "tests/api/test_channels_and_filters.py",
+    "tests/api/test_events.py",
+    "tests/api/test_project_urls.py",
+    "tests/api/test_recovery.py",
+    "tests/api/test_scope_of_events.py",
+    "tests/api/test_secret_headers.py",
+    "tests/api/test_webhooks.py",
+    "tests/bench/",
+    "tests/checks/",
+    "tests/compat/test_private_members.py",
+    "tests/conf/",
+    "tests/conformance/test_chat.py",
+    "tests/conformance/test_evidence.py",
+    "tests/conformance/test_holds.py",
+    "tests/conformance/test_integration_examples.py",
+    "tests/conformance/test_mcp.py",
+    "tests/conformance/test_official_verifiers.py",
+    "tests/conformance/test_page_statuses.py",
+    "tests/conformance/test_payload_versions.py",
+    "tests/conformance/test_quarantine.py",
+    "tests/conformance/test_readable_text.py",
+    "tests/conformance/test_relay.py",
+    "tests/conformance/test_stalls.py",
+    "tests/conformance/test_wire.py",
+    "tests/connect/test_debounced_rows.py",
+    "tests/connect/test_django_webhook_models.py",
+    "tests/connect/test_model_options.py",
+    "tests/connect/test_model_rule.py",
+    "tests/core/",
+    "tests/db/",
+    "tests/destinations/",
+    "tests/event_types/",
+    "tests/events/",
+    "tests/importing/",
+    "tests/inbound/",
+    "tests/management/",
+    "tests/manual/test_batches.py",
+    "tests/manual/test_portal.py",
+    "tests/net/",
+    "tests/notifications/test_alert_channels.py",
+    "tests/notifications/test_email_recipients.py",
+    "tests/ops/test_doctor.py",
+    "tests/ops/test_rejected_writes.py",
+    "tests/pipeline/deliveries/test_dead_letters.py",
+    "tests/pipeline/deliveries/test_ordering.py",
+    "tests/pipeline/emitting/",
+    "tests/pipeline/events/",
+    "tests/pipeline/fan_out/",
+    "tests/pipeline/lease/test_admission.py",
+    "tests/pipeline/lease/test_expiry.py",
+    "tests/pipeline/record/test_breaker.py",
+    "tests/pipeline/reporting/",
+    "tests/pipeline/sending/test_signing.py",
+    "tests/pipeline/statistics/",
+    "tests/pipeline/test_accounting.py",
+    "tests/pipeline/test_loopback.py",
+    "tests/portal/test_connected_types.py",
+    "tests/portal/test_delivery_search.py",
+    "tests/portal/test_export.py",
+    "tests/portal/test_filter_form.py",
+    "tests/portal/test_frame_states.py",
+    "tests/portal/test_pages.py",
+    "tests/portal/test_pull.py",
+    "tests/portal/test_replay.py",
+    "tests/project/",
+    "tests/runtime/",
+    "tests/scrubbing/",
+    "tests/structure/",
+    "tests/tasks/",
+    "tests/testing/",
+    "tests/worker/test_errors.py",
+    "tests/worker/test_libcurl.py",
+)
+# `make test` also runs this test, in which real workers deliver events.
+WORKER_TEST = "tests/e2e/test_run_command.py::test_two_processes_deliver_each_event_once"
+
+_RELEASES = sorted(Version(folder.name) for folder in ROOT.glob("tests/compat/data/*/"))
+# The slow tests that CI runs, because a fault there would affect every user. Each is a pattern of test IDs.
+GUARDS = (
+    # The interface of every release, and the behavior of the newest.
+    "tests/compat/test_interface.py::*",
+    f"tests/compat/test_behavior.py::*{_RELEASES[-1]}-*",
+    # Upgrades of the oldest and the newest release.
+    f"tests/compat/test_upgrade.py::*{_RELEASES[0]}/*",
+    f"tests/compat/test_upgrade.py::*{_RELEASES[-1]}/*",
+    # Celery and `webhooks_run` on PostgreSQL, and killed workers.
+    "tests/e2e/test_smoke.py::*",
+    "tests/e2e/test_run_command.py::*",
+    "tests/e2e/test_kill.py::*",
+    # A real worker on SQLite. `SQLITE_GUARDS` has the rest of the pipeline.
+    "tests/e2e/test_sqlite.py::*",
+    # The wheel, and the README's steps in a new project.
+    "tests/structure/test_wheel.py::*",
+    # A journey through the admin, and one through the portal.
+    "tests/browser/test_journey.py::*",
+    "tests/browser/test_portal.py::test_customer_sets_up_and_troubleshoots_an_endpoint",
+)
+
+# The delivery pipeline, from emitting to recording.
+PIPELINE_PATHS = (
+    "tests/actions/test_erase.py",
+    "tests/actions/test_run_jobs.py",
+    "tests/events/test_emit.py",
+    "tests/pipeline/delays/test_debouncing.py",
+    "tests/pipeline/delays/test_delayed_events.py",
+    "tests/pipeline/deliveries/test_ordering.py",
+    "tests/pipeline/fan_out",
+    "tests/pipeline/lease/test_expiry.py",
+    "tests/pipeline/pull/test_pull.py",
+    "tests/pipeline/record/test_breaker.py",
+    "tests/pipeline/sending/test_signing.py",
+)
+# The tests of the layers that contain SQL. Higher layers behave the same on every database.
+SQL_PATHS = (
+    "tests/actions",
+    "tests/admin/test_lists.py",
+    "tests/api/test_idempotency.py",
+    "tests/api/test_lists.py",
+    "tests/api/test_pages.py",
+    "tests/db",
+    "tests/events/test_emit*.py",
+    "tests/management",
+    "tests/mysql/test_delivery.py",
+    "tests/notifications",
+    "tests/ops",
+    "tests/pipeline",
+    "tests/worker",
+)
+# The release check divides the `rest` tests by their folder in `tests`.
+FOLDERS = {
+    "pipeline": (
+        "combinations",
+        "core",
+        "db",
+        "events",
+        "outages",
+        "pipeline",
+        "receivers",
+        "runtime",
+        "week",
+    ),
+    "workers": ("bench", "e2e", "project", "tasks", "worker"),
+    "destinations": ("destinations", "net", "real_servers", "topics"),
+    "interfaces": (
+        "actions",
+        "admin",
+        "api",
+        "checks",
+        "conf",
+        "conformance",
+        "event_types",
+        "importing",
+        "inbound",
+        "management",
+        "manual",
+        "notifications",
+        "ops",
+        "portal",
+        "scrubbing",
+        "testing",
+    ),
+    "projects": ("connect", "ecosystem", "hosts", "mysql", "structure"),
+    "upgrades": ("compat", "migrations"),
+}
+
+
+@dataclass(frozen=True)
+class Suite:
+    """The tests of one pytest process, and what they need.
+
+    Attributes:
+        marks: A marker expression, as for pytest's `-m`.
+        paths: Glob patterns of files and folders, or test IDs. The default is all tests.
+        servers: The Debian packages of the servers to install.
+    """
+
+    name: str
+    marks: str
+    paths: Sequence[str] = ()
+    servers: Sequence[str] = EVERYDAY_SERVERS
+    processes: Sequence[str] = PARALLEL
+    variables: Mapping[str, str] = field(default_factory=dict)
+
+    def build_selection(self) -> list[str]:
+        """Return the pytest arguments that select the tests."""
+        return ["-m", self.marks, *(path for pattern in self.paths for path in expand_path(pattern))]
+
+
+def expand_path(pattern: str) -> list[str]:
+    """Return the paths that match a glob pattern. If none do, return the pattern, which pytest reports."""
+    return sorted(str(path.relative_to(ROOT)) for path in ROOT.glob(pattern)) or [pattern]
+
+
+FAST = Suite(
+    "fast",
+    f"not rest and not pg and {ORDINARY}",
+    ("tests/core", *PIPELINE_PATHS),
+    servers=(),
+    processes=("-n", "auto", "--maxprocesses", "4"),
+    variables=ON_SQLITE,
+)
+QUICK = Suite("quick", f"quick and {ORDINARY}", (*QUICK_PATHS, WORKER_TEST))
+REST = Suite("rest", f"not quick and {ORDINARY}", servers=ALL_SERVERS)
+SQLITE = Suite(
+    "sqlite",
+    "not pg and not e2e and not chaos and not wheel and not hosts and not once",
+    SQL_PATHS,
+    servers=ALL_SERVERS,
+    variables=ON_SQLITE,
+)
+BROWSER = Suite("browser", "browser", ("tests/browser",), servers=("postgresql",), processes=TWO_PROCESSES)
+CHAOS = Suite("chaos", "chaos", servers=ALL_SERVERS, processes=TWO_PROCESSES)
+SQLITE_GUARDS = replace(FAST, name="sqlite-guards", paths=PIPELINE_PATHS)
+# What CI runs after `make test`.
+CI = (
+    Suite("everyday-and-guards", f"(guard or not rest) and not quick and {ORDINARY}"),
+    SQLITE_GUARDS,
+    replace(BROWSER, name="browser-guards", marks="browser and guard"),
+)
+
+# These parts of the release check contain each test exactly once.
+DISJOINT_PARTS = (
+    Suite("everyday", f"not rest and {ORDINARY}"),
+    *(
+        Suite(name, f"rest and {ORDINARY}", [f"tests/{folder}" for folder in folders], servers=ALL_SERVERS)
+        for name, folders in FOLDERS.items()
+    ),
+    BROWSER,
+    CHAOS,
+)
+# These parts repeat some tests under other conditions, as `scripts.newest` does.
+REPEATING_PARTS = (
+    SQLITE,
+    Suite("grids", ORDINARY, ("tests/*/test_grid.py",), variables={"GRID": "full"}),
+)
+PARTS = {suite.name: suite for suite in (*DISJOINT_PARTS, *REPEATING_PARTS)}

@@ -1,0 +1,113 @@
+"""Every test belongs to a part of the release check, and the smaller suites keep what they promise."""
+
+import re
+import subprocess
+import sys
+from collections import Counter
+from fnmatch import fnmatchcase
+
+import pytest
+import yaml
+
+from scripts import release_check, suites
+from scripts import test as runner
+from scripts.results import Result, Run
+from tests.compat.releases import RELEASES
+from tests.support.sources import ROOT
+
+PACKAGES = {path.parent.name for path in ROOT.glob("webhooks_app/*/__init__.py")}
+
+
+def collect(*arguments):
+    """Return the IDs of the tests that pytest would run with these arguments."""
+    command = [sys.executable, "-m", "pytest", "--collect-only", "-q", "-p", "no:randomly", *arguments]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=600, check=False)
+    assert done.returncode == 0, done.stdout[-2000:] + done.stderr
+    return [line for line in done.stdout.splitlines() if line.startswith("tests/") and "::" in line]
+
+
+@pytest.mark.long
+def test_each_test_belongs_to_exactly_one_part():
+    everything = collect("-m", "")
+    counts = Counter(test for part in suites.DISJOINT_PARTS for test in collect(*part.build_selection()))
+    assert len(everything) > 10_000
+    assert {test: counts[test] for test in everything if counts[test] != 1} == {}
+
+
+def test_each_folder_of_tests_belongs_to_one_part():
+    """This is the quick counterpart of the previous test. Two folders mark all their tests."""
+    folders = {path.relative_to(ROOT).parts[1] for path in ROOT.glob("tests/**/test_*.py")}
+    assigned = [folder for names in suites.FOLDERS.values() for folder in names]
+    assert sorted([*assigned, "browser", "chaos"]) == sorted(folders)
+
+
+def test_every_selected_path_exists():
+    patterns = {path for selected in runner.OPTIONS.values() for suite in selected for path in suite.paths}
+    files = {pattern.partition("::")[0] for pattern in (*patterns, *suites.GUARDS)}
+    assert [pattern for pattern in files if not any(ROOT.glob(pattern))] == []
+
+
+def test_make_test_has_tests_of_every_package():
+    folders = {path.name for path in (ROOT / "tests").iterdir()}
+    selected = {path.split("/")[1] for path in suites.QUICK_PATHS}
+    # All tests in these folders need other servers or many seconds.
+    assert (PACKAGES & folders) - selected == {"migrations", "topics"}
+
+
+def test_guards_upgrade_the_oldest_and_the_newest_release():
+    def is_guarded(version):
+        test = f"tests/compat/test_upgrade.py::test_sequences_continue[{version}/postgresql]"
+        return any(fnmatchcase(test, guard) for guard in suites.GUARDS)
+
+    oldest, *_, newest = RELEASES
+    assert list(filter(is_guarded, RELEASES)) == [oldest, newest]
+
+
+@pytest.mark.parametrize(("outcome", "exit_code"), [("passed", 0), ("skipped", 1), (None, 1)])
+def test_ci_fails_if_a_guard_does_not_run(outcome, exit_code, monkeypatch):
+    first, *others = [guard.replace("*", "") for guard in suites.GUARDS]
+    results = [Result(1, "passed", test) for test in others]
+    if outcome:
+        results.append(Result(1, outcome, first))
+    monkeypatch.setenv("CI", "true")
+    monkeypatch.delenv("ALLOW_MISSING", raising=False)
+    monkeypatch.setattr(runner, "run_with_servers", lambda *_: ([Run("guards", 0, 1, results)], []))
+    assert runner.main(["--ci"]) == exit_code
+
+
+def test_release_check_continues_after_a_failed_part_and_fails(monkeypatch, capfd):
+    monkeypatch.setattr(release_check, "COMMANDS", {"first": ("absent_module",), "second": ("platform",)})
+    assert release_check.main([]) == 1
+    assert re.search(r"first: FAILED, \d+ s\nsecond: ok, \d+ s\n$", capfd.readouterr().out)
+    assert release_check.main(["second"]) == 0
+
+
+def test_release_check_rejects_an_unknown_part_before_it_runs_any(capfd):
+    assert release_check.main(["everyday", "choas"]) == 2
+    output = capfd.readouterr()
+    assert output.out == ""
+    assert output.err.startswith("Unknown part 'choas'. The parts are: everyday ")
+
+
+def test_workflow_runs_every_part():
+    job = yaml.safe_load((ROOT / ".github/workflows/ci.yml").read_text())["jobs"]["release-check"]
+    assert job["strategy"]["matrix"]["part"] == list(release_check.COMMANDS)
+    assert job["steps"][-1]["run"] == "make release-check PARTS=${{ matrix.part }}"
+
+
+def read_table(heading):
+    """Return the names in each cell of the table in `CONTRIBUTING.md` whose first column has this heading."""
+    text = (ROOT / "CONTRIBUTING.md").read_text()
+    rows = text[text.index(f"| {heading} |") :].partition("\n\n")[0].splitlines()[2:]
+    return [[re.findall("`(.+?)`", cell) for cell in row.strip("|").split("|")] for row in rows]
+
+
+def test_contributing_describes_every_part():
+    assert [name for names, *_ in read_table("Part") for name in names] == list(release_check.COMMANDS)
+
+
+def test_contributing_names_the_parts_for_every_package():
+    rows = read_table("After a change to")
+    changed = {name for names, _ in rows for name in names}
+    assert {f"{package}/" for package in PACKAGES} <= changed
+    assert all(parts and set(parts) <= set(release_check.COMMANDS) for _, parts in rows)

@@ -33,3 +33,14 @@ def test_periods_are_copied_from_the_audit_log_once():
         migration.copy_downtimes(apps, SimpleNamespace(connection=connection))
     assert list(periods.all()) == recorded
     assert load_account("default", endpoints.get(endpoint), timezone.now()).missed == 3
+
+
+@pytest.mark.django_db
+def test_period_of_an_endpoint_that_was_added_disabled_starts_at_its_creation():
+    endpoint = make_endpoint(enabled=False)
+    make_event(age=timedelta())
+    endpoints.update(endpoint, enabled=True)
+    Downtime.objects.all().delete()
+    migration.copy_downtimes(apps, SimpleNamespace(connection=connection))
+    assert Downtime.objects.count() == 1
+    assert load_account("default", endpoints.get(endpoint), timezone.now()).missed == 1

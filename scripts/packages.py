@@ -3,6 +3,7 @@
 import fcntl
 import os
 import shutil
+import signal
 import subprocess
 import time
 from collections.abc import Iterator, Sequence
@@ -86,16 +87,29 @@ def _run_apt(packages: Sequence[str], command: str, deadline: float) -> bool:
     # Without systemd, RUNLEVEL=1 keeps services from starting even if the machine's policy allows them.
     environment = {**os.environ, "DEBIAN_FRONTEND": "noninteractive", "RUNLEVEL": "1"}
     for arguments in (["update"], ["install", "-y", "--no-install-recommends", *packages]):
-        result = subprocess.run(
+        with subprocess.Popen(
             ["apt-get", "-qq", "-o", "Dpkg::Use-Pty=0", *arguments],
             env=environment,
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
             text=True,
-            timeout=deadline - time.monotonic(),
-        )
-        if result.returncode:
-            print(f"{command} failed:\n{result.stdout[-2000:]}", flush=True)
+            start_new_session=True,
+        ) as process:
+            output = _read_output(process, deadline)
+        if process.returncode:
+            print(f"{command} failed:\n{output[-2000:]}", flush=True)
             return False
     return True
+
+
+def _read_output(process: subprocess.Popen[str], deadline: float) -> str:
+    """Wait for apt-get, or stop its whole process group, because a remaining dpkg could start services."""
+    try:
+        return process.communicate(timeout=deadline - time.monotonic())[0]
+    except subprocess.TimeoutExpired:
+        os.killpg(process.pid, signal.SIGKILL)
+        raise
+    except KeyboardInterrupt:
+        os.killpg(process.pid, signal.SIGINT)
+        raise

@@ -3,6 +3,7 @@
 import fcntl
 import os
 import re
+import subprocess
 import sys
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -126,11 +127,13 @@ def test_concurrent_installations_wait_for_each_other(apt):
 
 @pytest.mark.parametrize("step", ["update", "install"])
 def test_installation_that_hangs_fails_at_its_deadline(step, apt, monkeypatch, capsys):
-    apt.write_text(f'#!/bin/sh\ncase "$*" in *{step}*) exec sleep 30;; esac\n')
+    apt.write_text(f'#!/bin/sh\ncase "$*" in *{step}*) flock "$0.dpkg" sleep 90;; esac\n')
     monkeypatch.setattr(packages, "INSTALL_TIMEOUT_SECONDS", 0.3)
     assert packages.install(["chromium"]) is False
     assert "apt-get install chromium did not finish within 0.3 seconds" in capsys.readouterr().out
     assert not packages.SERVICE_POLICY.exists()
+    # The lock is free only if the script's child processes have ended too.
+    subprocess.run(["flock", "--wait", "20", f"{apt}.dpkg", "true"], check=True)
 
 
 def test_wait_for_another_installation_ends_at_the_deadline(apt, monkeypatch, capsys):

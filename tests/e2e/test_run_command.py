@@ -1,7 +1,5 @@
 """`webhooks_run` runs the whole pipeline in one process, without Celery or a broker."""
 
-import pytest
-
 from tests.e2e.invariants import check
 from tests.e2e.stage import SHORT_LEASE
 from tests.support.net.receiver import Reply
@@ -32,7 +30,6 @@ def test_sigterm_waits_for_open_requests(stage):
     assert (report.posts, report.attempts) == (4, 4)
 
 
-@pytest.mark.chaos
 def test_replacement_process_continues_after_kill(stage):
     stage.receiver.on("a", Reply(delay=0.4))
     stage.endpoint(policy_overrides=SHORT_LEASE)

@@ -13,6 +13,7 @@ from pathlib import Path
 from noxfile import VERSIONS
 from scripts.packages import INSTALL_TIMEOUT_SECONDS
 from scripts.suites import PARALLEL, ROOT
+from scripts.test import is_ci
 
 # The tests of the code that depends on Django's internals.
 DJANGO_TESTS = (
@@ -55,7 +56,8 @@ def find_python(version: str) -> Path | None:
 
 def main() -> int:
     """Run the tests and return the exit code."""
-    for version, django in reversed(VERSIONS):
+    # The other tests already run on the oldest versions, so CI does not fall back to them.
+    for version, django in reversed(VERSIONS[1:] if is_ci() else VERSIONS):
         python = find_python(version)
         path = f"{python.parent}{os.pathsep}{os.environ['PATH']}" if python else None
         nox = (sys.executable, "-m", "nox", "--session", "tests", "--python", version)

@@ -1,5 +1,6 @@
 """Run every test, or some parts of the release check: `python -m scripts.release_check [PART ...]`."""
 
+import os
 import subprocess
 import sys
 import time
@@ -19,12 +20,15 @@ def main(names: Sequence[str]) -> int:
     if unknown := [name for name in names if name not in COMMANDS]:
         print(f"Unknown part {unknown[0]!r}. The parts are: {' '.join(COMMANDS)}", file=sys.stderr)
         return 2
+    # A missing server or browser is a failure instead of a skip.
+    environment = {**os.environ, "CI": "true"}
     summary = []
     has_failed = False
     for name in names or COMMANDS:
         print(f"=== {name} ===", flush=True)
         started = time.monotonic()
-        code = subprocess.run([sys.executable, "-m", *COMMANDS[name]], cwd=ROOT, check=False).returncode
+        command = [sys.executable, "-m", *COMMANDS[name]]
+        code = subprocess.run(command, cwd=ROOT, env=environment, check=False).returncode
         has_failed |= code != 0
         summary.append(f"{name}: {'FAILED' if code else 'ok'}, {time.monotonic() - started:.0f} s")
     print("=== release check ===", *summary, sep="\n", flush=True)

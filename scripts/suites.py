@@ -114,6 +114,7 @@ WORKER_TEST = "tests/e2e/test_run_command.py::test_two_processes_deliver_each_ev
 
 _RELEASES = sorted(Version(folder.name) for folder in ROOT.glob("tests/compat/data/*/"))
 # The slow tests that CI runs, because a fault there would affect every user. Each is a pattern of test IDs.
+# Cases with the `chaos` marker are left out.
 GUARDS = (
     # The interface of every release, and the behavior of the newest.
     "tests/compat/test_interface.py::*",
@@ -210,12 +211,14 @@ class Suite:
         marks: A marker expression, as for pytest's `-m`.
         paths: Glob patterns of files and folders, or test IDs. The default is all tests.
         servers: The Debian packages of the servers to install.
+        needs_languages: Whether its tests run the manual's samples in other programming languages.
     """
 
     name: str
     marks: str
     paths: Sequence[str] = ()
     servers: Sequence[str] = EVERYDAY_SERVERS
+    needs_languages: bool = False
     processes: Sequence[str] = PARALLEL
     variables: Mapping[str, str] = field(default_factory=dict)
 
@@ -238,7 +241,8 @@ FAST = Suite(
     variables=ON_SQLITE,
 )
 QUICK = Suite("quick", f"quick and {ORDINARY}", (*QUICK_PATHS, WORKER_TEST))
-REST = Suite("rest", f"not quick and {ORDINARY}", servers=ALL_SERVERS)
+ALL = Suite("all", ORDINARY, servers=ALL_SERVERS, needs_languages=True)
+REST = replace(ALL, name="rest", marks=f"not quick and {ORDINARY}")
 SQLITE = Suite(
     "sqlite",
     "not pg and not e2e and not chaos and not wheel and not hosts and not once",
@@ -247,7 +251,9 @@ SQLITE = Suite(
     variables=ON_SQLITE,
 )
 BROWSER = Suite("browser", "browser", ("tests/browser",), servers=("postgresql",), processes=TWO_PROCESSES)
-CHAOS = Suite("chaos", "chaos", servers=ALL_SERVERS, processes=TWO_PROCESSES)
+CHAOS = Suite(
+    "chaos", "chaos", servers=(*EVERYDAY_SERVERS, "rabbitmq-server", "nats-server"), processes=TWO_PROCESSES
+)
 SQLITE_GUARDS = replace(FAST, name="sqlite-guards", paths=PIPELINE_PATHS)
 # What CI runs after `make test`.
 CI = (
@@ -260,7 +266,13 @@ CI = (
 DISJOINT_PARTS = (
     Suite("everyday", f"not rest and {ORDINARY}"),
     *(
-        Suite(name, f"rest and {ORDINARY}", [f"tests/{folder}" for folder in folders], servers=ALL_SERVERS)
+        Suite(
+            name,
+            f"rest and {ORDINARY}",
+            [f"tests/{folder}" for folder in folders],
+            servers=ALL_SERVERS,
+            needs_languages="portal" in folders,
+        )
         for name, folders in FOLDERS.items()
     ),
     BROWSER,

@@ -4,8 +4,8 @@ Without arguments, it runs the tests of `make test`. An option from `OPTIONS` ch
 `scripts/suites.py` defines. Without an option, pytest arguments select from all tests. Each test's duration
 and outcome are written to `build/tests`.
 
-Tests that need a missing program are skipped and listed at the end. With CI=true, a missing server fails
-the run.
+Tests that need a missing program are skipped and listed at the end. With CI=true, a missing server, browser
+or guard fails the run.
 """
 
 import contextlib
@@ -23,13 +23,13 @@ from fnmatch import fnmatchcase
 from scripts import packages, suites
 from scripts.results import RESULTS_VARIABLE, Run, read_results, summarize
 from scripts.services import PACKAGES, Postgres, Redis, Server, install_missing
-from scripts.suites import ALL_SERVERS, GUARDS, ON_SQLITE, ROOT, Suite
+from scripts.suites import GUARDS, ON_SQLITE, ROOT, Suite
 
 OPTIONS = {
     "--fast": (suites.FAST,),
     "--ci": suites.CI,
     "--rest": (suites.REST, suites.SQLITE),
-    "--all": (suites.QUICK, suites.REST, suites.SQLITE),
+    "--all": (suites.ALL, suites.SQLITE),
     **{f"--part={name}": (suite,) for name, suite in suites.PARTS.items()},
 }
 RESULTS = ROOT / "build" / "tests"
@@ -99,10 +99,11 @@ def run_with_servers(selected: Sequence[Suite], arguments: Sequence[str]) -> tup
     required = {server for suite in selected for server in suite.servers} if selected else {"postgresql"}
     missing = install_missing(sorted(required))
     reasons = [f"{REQUIRED}{PACKAGES[package]} is not installed (package {package})" for package in missing]
-    if required == set(ALL_SERVERS):
+    if any(suite.needs_languages for suite in selected):
         reasons += install_languages()
     if "postgresql" in missing:
         print("== on SQLite, because PostgreSQL is not installed ==", flush=True)
+        selected = [suite for suite in selected if suite is not suites.SQLITE] or selected
     with servers([name for name in SERVERS if name in required and name not in missing]) as started:
         urls = {**ON_SQLITE, **started}
         if not selected:
@@ -153,6 +154,9 @@ def main(arguments: Sequence[str]) -> int:
         runs, reasons = run_with_servers([], arguments)
     if list(arguments) == ["--ci"]:
         reasons += find_missing_guards(runs)
+    elif len(arguments) > 1:
+        # The arguments can select tests from only some of the suites.
+        runs = [run for run in runs if run.exit_code != NO_TESTS] or runs
     reasons += [
         result.reason for run in runs for result in run.results if result.reason.startswith("not run")
     ]

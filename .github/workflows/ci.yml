@@ -73,6 +73,12 @@ jobs:
           node-version: 22
       - name: Install the programs of optional tests
         run: apt-get update && apt-get install --yes --no-install-recommends faketime jq
+      - name: Install newer Pythons beside the oldest
+        if: matrix.part == 'projects' || matrix.part == 'newest'
+        run: |
+          pip install uv
+          uv python install 3.14 3.15
+          echo "$HOME/.local/bin" >> "$GITHUB_PATH"
       - run: make release-check PARTS=${{ matrix.part }}
 
   matrix:

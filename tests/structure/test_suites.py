@@ -9,7 +9,8 @@ from fnmatch import fnmatchcase
 import pytest
 import yaml
 
-from scripts import release_check, suites
+from noxfile import VERSIONS
+from scripts import newest, release_check, suites
 from scripts import test as runner
 from scripts.results import Result, Run
 from tests.compat.releases import RELEASES
@@ -59,8 +60,8 @@ def test_guards_upgrade_the_oldest_and_the_newest_release():
         test = f"tests/compat/test_upgrade.py::test_sequences_continue[{version}/postgresql]"
         return any(fnmatchcase(test, guard) for guard in suites.GUARDS)
 
-    oldest, *_, newest = RELEASES
-    assert list(filter(is_guarded, RELEASES)) == [oldest, newest]
+    first, *_, last = RELEASES
+    assert list(filter(is_guarded, RELEASES)) == [first, last]
 
 
 @pytest.mark.parametrize(("outcome", "exit_code"), [("passed", 0), ("skipped", 1), (None, 1)])
@@ -73,6 +74,28 @@ def test_ci_fails_if_a_guard_does_not_run(outcome, exit_code, monkeypatch):
     monkeypatch.delenv("ALLOW_MISSING", raising=False)
     monkeypatch.setattr(runner, "run_with_servers", lambda *_: ([Run("guards", 0, 1, results)], []))
     assert runner.main(["--ci"]) == exit_code
+
+
+@pytest.mark.parametrize(("codes", "expected"), [([0, 5], 0), ([5, 5], 5), ([5, 1], 1)])
+def test_arguments_can_select_tests_from_only_one_suite(codes, expected, monkeypatch):
+    runs = [Run("suite", code, 1, []) for code in codes]
+    monkeypatch.setattr(runner, "run_with_servers", lambda *_: (runs, []))
+    assert runner.main(["--ci", "-k", "lease"]) == expected
+
+
+def test_release_check_treats_required_skips_as_failures(monkeypatch):
+    monkeypatch.delenv("CI", raising=False)
+    check = ("timeit", "-n1", "-r1", "import os; assert os.environ['CI'] == 'true'")
+    monkeypatch.setattr(release_check, "COMMANDS", {"part": check})
+    assert release_check.main([]) == 0
+
+
+def test_newest_does_not_fall_back_to_the_oldest_python_in_ci(monkeypatch):
+    tried = []
+    monkeypatch.setenv("CI", "true")
+    monkeypatch.setattr(newest, "find_python", tried.append)
+    assert newest.main() == 1
+    assert tried == [python for python, _ in VERSIONS][:0:-1]
 
 
 def test_release_check_continues_after_a_failed_part_and_fails(monkeypatch, capfd):

@@ -17,7 +17,7 @@ from webhooks_app.admin import base
 from webhooks_app.admin.deliveries import STATUS_LABELS
 from webhooks_app.core.states import ERRORS, State
 from webhooks_app.models import Delivery, EndpointState
-from webhooks_app.pages.deliveries import ERROR_LABELS, FILTER_LABELS
+from webhooks_app.pages.deliveries import ERROR_LABELS, STATUS_STYLES
 
 pytestmark = pytest.mark.django_db
 
@@ -63,10 +63,12 @@ def test_each_state_has_a_label_and_a_filter(boss: Client) -> None:
         "cancelled": [ends.pop("cancelled")],
         "failed": list(ends.values()),
     }
-    assert found.keys() == FILTER_LABELS.keys()
+    assert found.keys() == STATUS_STYLES.keys()
     for state, keys in found.items():
         assert sorted(listed(boss, "delivery", state=state)) == sorted(keys), state
-        assert {row.state for row in shown(boss, state=state)} == {"retrying" if state == "held" else state}
+        # Only the delivery to the disabled endpoint is labeled as held, because it gets no retry.
+        labels = {"retrying", "held"} if state in {"retrying", "held"} else {state}
+        assert {row.state for row in shown(boss, state=state)} == labels
 
 
 def test_last_response_has_a_readable_label(boss: Client, staff: Callable[..., Client]) -> None:

@@ -88,7 +88,7 @@ def test_empty_selection_cannot_be_confirmed(boss: Client) -> None:
         ({}, {}, ""),
         ({"state": "retrying"}, {"status": "failed"}, ""),
         ({"state": "failed"}, {}, ""),
-        ({"state": "held"}, {}, "sent automatically"),
+        ({"state": "held"}, {}, "cannot be recovered in bulk"),
         ({"state": "failed", "period": "24h"}, {}, "period filter does not apply"),
         ({"state": "cancelled"}, {"status": "cancelled"}, ""),
         ({"state": "delivered"}, {}, "Delivered events cannot be recovered"),

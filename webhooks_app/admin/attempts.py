@@ -90,7 +90,7 @@ class AttemptAdmin(ExportAdmin):
 
     error_code = text_column("error", "error code")
     address = text_column("target_ip", "IP address")
-    next_attempt = time_column("next_attempt_at", "next attempt")
+    next_attempt = time_column("next_attempt_at", "retry due")
 
     def get_queryset(self, request: HttpRequest) -> QuerySet[Attempt]:
         """Return attempts with their endpoints. The changelist defers the large columns."""

@@ -152,7 +152,7 @@ class DeliveryAdmin(ExportAdmin):
     )
 
     step_display = text_column("step", "position in the retry schedule")
-    due = time_column("due_at", "next attempt")
+    due = time_column("due_at", "due")
     leased_until = time_column("lease_until", "claimed by a worker until")
     first_delivered = time_column("first_delivered_at", "first delivered")
 
@@ -321,7 +321,7 @@ def _get_retry_initial(request: HttpRequest) -> dict[str, Any]:
     elif state in {"held", "waiting"}:
         messages.warning(
             request,
-            "Held and waiting deliveries are sent automatically. Choose another state below.",
+            "Held and waiting deliveries cannot be recovered in bulk. Choose another state below.",
         )
     if any(request.GET.get(name) for name in ("period", *RANGE_PARAMETERS)):
         messages.warning(request, "The list's period filter does not apply here. Set the time range below.")

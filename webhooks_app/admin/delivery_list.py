@@ -19,7 +19,6 @@ from ..ops.holds import SUSPENDED, is_active
 from ..ops.outages import FailureExplainer
 from ..pages.deliveries import (
     ERROR_LABELS,
-    FILTER_LABELS,
     STATUS_LABELS,
     STATUS_STYLES,
     build_status_filter,
@@ -63,7 +62,7 @@ class StateFilter(RecentFilter):
 
     def lookups(self, request: HttpRequest, model_admin: Any) -> list[tuple[str, str]]:
         """Return the names of the states."""
-        return [(name, str(label)) for name, label in FILTER_LABELS.items()]
+        return [(name, str(label)) for name, label in STATUS_LABELS.items()]
 
     def queryset(self, request: HttpRequest, queryset: QuerySet[Any]) -> QuerySet[Any]:
         """For the failed and canceled filters, select all deliveries that finished without success.
@@ -156,6 +155,7 @@ class DeliveryRow:
         state: The display status, which is a key of STATUS_LABELS.
         response: A summary of the latest response, or the reason why the delivery is held.
         at: The time from the column that `get_time_column()` selects.
+        is_held: Whether the delivery is pending, but cannot be sent at the moment.
     """
 
     delivery: Delivery
@@ -165,6 +165,7 @@ class DeliveryRow:
     state: str
     response: str
     at: datetime
+    is_held: bool
 
     @property
     def is_resendable(self) -> bool:
@@ -180,6 +181,12 @@ class DeliveryRow:
         may_send = is_active(endpoint) and not SUSPENDED.is_met(endpoint)
         is_subscribed = any(matches(pattern, event.type) for pattern in endpoint.events)
         return is_stored and may_send and is_subscribed and self.delivery.state != EXPIRED
+
+    @property
+    def shows_next_attempt(self) -> bool:
+        """Whether an attempt is expected at the delivery's due time, after a failure or a delay."""
+        is_scheduled = self.state == "retrying" or self.delivery.is_delayed
+        return is_scheduled and self.delivery.due_at is not None and not self.is_held
 
     @property
     def state_label(self) -> str:
@@ -206,7 +213,19 @@ def build_delivery_rows(request: HttpRequest, deliveries: Sequence[Delivery]) ->
         event_title = event and ((may_read and get_event_title(event)) or event.public_id)
         state = get_display_status(delivery)
         last_attempt = last_attempts.get(delivery.pk)
-        response = explain_hold(delivery) or summarize_response(delivery, last_attempt, explainer)
+        hold_reason = explain_hold(delivery)
+        response = hold_reason or summarize_response(delivery, last_attempt, explainer)
         displayed_at = getattr(delivery, time_column) or delivery.created_at
-        rows.append(DeliveryRow(delivery, endpoint, event, event_title or "", state, response, displayed_at))
+        rows.append(
+            DeliveryRow(
+                delivery,
+                endpoint,
+                event,
+                event_title or "",
+                state,
+                response,
+                displayed_at,
+                is_held=bool(hold_reason),
+            )
+        )
     return rows

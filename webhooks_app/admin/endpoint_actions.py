@@ -87,11 +87,15 @@ def _disable(actor: Actor, endpoint: Endpoint, values: dict[str, Any]) -> str:
 
 def _pause(actor: Actor, endpoint: Endpoint, values: dict[str, Any]) -> str:
     pause(actor, endpoint)
+    if not endpoint.state.enabled:
+        return "The endpoint is paused, and stays disabled."
     return "The endpoint is paused. Its events are held until you resume it."
 
 
 def _resume(actor: Actor, endpoint: Endpoint, values: dict[str, Any]) -> str:
     resume(actor, endpoint)
+    if not endpoint.state.enabled:
+        return "The endpoint was resumed, but stays disabled."
     return "The endpoint was resumed. Held events and new events will be sent."
 
 
@@ -135,7 +139,7 @@ ACTIONS = {
     ),
     "resume": Action(
         title="Resume",
-        text="Sends the held events and resumes normal delivery.",
+        text="Sends the held events and resumes normal delivery, unless the endpoint is disabled.",
         button="Resume",
         run=_resume,
     ),

@@ -135,7 +135,8 @@ def _draft_owner_message(endpoint: Endpoint, report: Report, time_zone: str) -> 
         return ""
     local_since, host = localtime(failing_since), escape_unprintable(texts.host(endpoint.url))
     missed = report.account.missed
-    status = f"Missed events so far: {missed:,}." if missed else "We are still retrying."
+    progress = "We are still retrying." if endpoint.state.enabled else "The endpoint is disabled."
+    status = f"Missed events so far: {missed:,}." if missed else progress
     return (
         f"Our webhooks to {host} have been failing "
         f"since {local_since.day} {local_since:%b %H:%M} ({time_zone}). "

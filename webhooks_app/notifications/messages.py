@@ -28,7 +28,7 @@ from ..db.transactions import db_now
 from ..models import Endpoint, Incident
 from ..ops.undelivered.account import load_account
 from ..pages.texts import get_endpoint_names, translated
-from ..pages.webhook import describe_disabled_reason
+from ..pages.webhook import describe_disabled_reason, format_capped_count
 from ..routing import find_portal_path
 from . import OwnerContact
 
@@ -90,6 +90,7 @@ def build_message(
             "has_more_missed": account.has_more_missed,
             "has_later_retries": account.recoverable_retries > 0,
             "pending_count": account.pending,
+            "pending_text": format_capped_count(account.pending),
             "has_more_pending": account.has_more_pending,
         }
         message = EmailMultiAlternatives(

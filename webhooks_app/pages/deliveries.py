@@ -1,8 +1,8 @@
 """Display statuses and response summaries for deliveries.
 
 A display status is a simplified state for users. Pending deliveries are shown as waiting or retrying, by the
-rule of `ops.undelivered`. A delivery that finished without success is shown as failed, unless it was
-canceled.
+rule of `ops.undelivered`, or as held if their endpoint is disabled, because no attempt follows then. A
+delivery that finished without success is shown as failed, unless it was canceled.
 """
 
 from collections.abc import Collection, Mapping
@@ -38,6 +38,7 @@ STATUS_STYLES = {
     "waiting": "new",
     "delivered": "good",
     "cancelled": "off",
+    "held": "hold",
 }
 STATUS_LABELS = {
     "failed": _("Failed"),
@@ -45,9 +46,9 @@ STATUS_LABELS = {
     "waiting": _("Waiting"),
     "delivered": _("Delivered"),
     "cancelled": _("Canceled"),
+    # As a filter, this selects all the waiting and retrying deliveries that cannot be sent at the moment.
+    "held": _("Held"),
 }
-# The filter "held" selects the waiting and retrying deliveries that cannot be sent at the moment.
-FILTER_LABELS = {**STATUS_LABELS, "held": _("Held")}
 # Short labels for error codes. `core.errors.causes` has the full explanations.
 ERROR_LABELS = {
     "status_5xx": _("Server error (5xx)"),
@@ -81,7 +82,7 @@ ERROR_LABELS = {
 }
 # The holds that the pages explain for each delivery. The wait of a pull endpoint needs no explanation.
 HOLD_MESSAGES = {
-    holds.DISABLED: _("The endpoint is disabled."),
+    holds.DISABLED: _("This event will be missed unless the endpoint is enabled first."),
     holds.PAUSED: _("The endpoint is paused."),
     holds.SUSPENDED: _("The customer is suspended."),
     holds.BREAKER: _("Deliveries are on hold after repeated failures."),
@@ -97,6 +98,8 @@ WITHDRAWAL_LABELS = {
 def get_display_status(delivery: Delivery) -> str:
     """Return the display status of a delivery, such as "retrying"."""
     if delivery.state == PENDING:
+        if hasattr(delivery, "endpoint") and holds.DISABLED.is_met(delivery.endpoint):
+            return "held"
         return "retrying" if is_retrying(delivery) else "waiting"
     return delivery.state if delivery.state in {DELIVERED, CANCELLED} else "failed"
 
@@ -120,8 +123,11 @@ def get_hold_reason(endpoint: Endpoint, now: datetime) -> str:
 
 def explain_hold(delivery: Delivery) -> str:
     """Return why a pending delivery cannot be sent at the moment, or "" if it can or has finished."""
-    is_pending = delivery.state == PENDING and hasattr(delivery, "endpoint")
-    return get_hold_reason(delivery.endpoint, timezone.now()) if is_pending else ""
+    if delivery.state != PENDING or not hasattr(delivery, "endpoint"):
+        return ""
+    if delivery.endpoint.deleted_at:
+        return gettext("The endpoint was deleted.")
+    return get_hold_reason(delivery.endpoint, timezone.now())
 
 
 def explain_timing(delivery: Delivery) -> str:

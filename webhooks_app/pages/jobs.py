@@ -18,7 +18,8 @@ def build_progress_context(
     """Return the token `live`, which is "" once nothing is left to wait for, and a finished job's results.
 
     The results are `recovered`, which has the outcomes of a recovery, the endpoint's `account`, and the
-    number of events that are `remaining` after the job's own deliveries have finished.
+    number of events that are `remaining` after the job's own deliveries have finished. If the endpoint is
+    disabled, `held` is the number of the job's deliveries that are pending.
     """
     if job.finished_at is None:
         return {"recovered": None, "live": watch_job(request, job)}
@@ -28,7 +29,8 @@ def build_progress_context(
     token = watch_endpoints(request, [job.endpoint.pk])
     outcomes = count_recovery_outcomes(alias, job)
     if outcomes is not None and (outcomes.waiting or outcomes.retrying):
-        return {"recovered": outcomes, "live": token}
+        held = 0 if job.endpoint.state.enabled else outcomes.waiting + outcomes.retrying
+        return {"recovered": outcomes, "live": token, "held": held}
     if job.state != Job.State.SUCCEEDED or job.endpoint.deleted_at:
         return {"recovered": outcomes, "live": ""}
     account = load_account(alias, job.endpoint, timezone.now(), partner_id=partner_id)
@@ -45,4 +47,4 @@ def _count_remaining(account: Account, job: Job) -> int:
     oldest_at = account.oldest_pending_at
     if oldest_at is None or oldest_at > job.created_at or account.later_retries:
         return 0
-    return account.pending
+    return account.pending if account.endpoint.state.enabled else 0

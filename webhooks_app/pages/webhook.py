@@ -24,7 +24,7 @@ from ..core.text.untrusted import escape_unprintable
 from ..destinations.policy import get_endpoint_policy
 from ..models import Endpoint, EndpointState
 from ..models.statistic import Statistic
-from ..ops.holds import is_active
+from ..ops.holds import DISABLED, is_active
 from ..ops.overview import DAY, EndpointSummary, Overview, summarize_endpoints
 from ..ops.report import Period, Report
 from ..ops.statistics import Metrics, sum_metrics
@@ -120,10 +120,13 @@ def format_capped_count(number: int) -> str:
 
 def summarize_undelivered(*accounts: Account) -> str:
     """Return a summary such as "3 missed, 66 retrying", or "" if everything was delivered."""
+    disabled = [account for account in accounts if DISABLED.is_met(account.endpoint)]
+    enabled = [account for account in accounts if not DISABLED.is_met(account.endpoint)]
     counts = {
         gettext("{count} missed"): sum(account.missed for account in accounts),
-        gettext("{count} retrying"): sum(account.retrying for account in accounts),
-        gettext("{count} waiting"): sum(account.waiting for account in accounts),
+        gettext("{count} held"): sum(account.pending for account in disabled),
+        gettext("{count} retrying"): sum(account.retrying for account in enabled),
+        gettext("{count} waiting"): sum(account.waiting for account in enabled),
     }
     return ", ".join(text.format(count=format_capped_count(count)) for text, count in counts.items() if count)
 

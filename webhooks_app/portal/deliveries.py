@@ -40,7 +40,6 @@ from ..ops.outages import FailureExplainer
 from ..pages import texts
 from ..pages.attempts import describe_attempt, get_latest_cause, get_response_excerpt
 from ..pages.deliveries import (
-    FILTER_LABELS,
     STATUS_LABELS,
     STATUS_STYLES,
     abbreviate_response,
@@ -182,6 +181,7 @@ def render_list(
     state = form.cleaned_data.get("state", "")
     query = {name: request.GET[name] for name in form.fields if name != "state" and request.GET.get(name)}
     next_page_query = page.cursor and urlencode({**query, "state": state, "before": page.cursor})
+    offers_held = state == "held" or (endpoint is not None and not endpoint.state.enabled)
     response = render(
         request,
         template_name,
@@ -191,7 +191,7 @@ def render_list(
         live=live if page.is_cheap and "q" not in query else "",
         form=form,
         rows=build_delivery_rows(actor, page.deliveries, fetch_last_attempts(page.deliveries)),
-        states=FILTER_LABELS if state == "held" else STATUS_LABELS,
+        states={key: label for key, label in STATUS_LABELS.items() if key != "held" or offers_held},
         state=state,
         ages=AGE_LABELS,
         types=[event_type.name for event_type in get_offered_types(actor, endpoint)],

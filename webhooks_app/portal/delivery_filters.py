@@ -11,7 +11,7 @@ from ..actions.access.visible import get_endpoint, visible_endpoints
 from ..actions.deliveries.listing import DeliverySelection
 from ..core.text.search import MAX_SEARCH_LENGTH
 from ..models import Attempt, Endpoint
-from ..pages.deliveries import FILTER_LABELS, build_status_filter
+from ..pages.deliveries import STATUS_LABELS, build_status_filter
 from ..pages.forms import TimestampField
 from ..pages.periods import PeriodForm, build_type_field
 from ..pages.texts import translated
@@ -23,7 +23,7 @@ class DeliveryFilterForm(PeriodForm):
     q = forms.CharField(label=_("Search"), required=False, max_length=MAX_SEARCH_LENGTH)
     webhook = forms.CharField(label=_("Endpoint"), required=False)
     type = build_type_field()
-    state = forms.ChoiceField(label=_("Status"), required=False, choices=FILTER_LABELS)
+    state = forms.ChoiceField(label=_("Status"), required=False, choices=STATUS_LABELS)
     # The Activity tab links to this filter, because a delivery can fail days after it was created.
     finished_since = TimestampField(label=_("Finished since"), required=False)
 

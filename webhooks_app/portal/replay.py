@@ -19,7 +19,7 @@ from ..core.text.texts import translatable
 from ..exceptions import ActionError, Conflict, InvalidRequest
 from ..models import Endpoint
 from ..pages import texts
-from ..pages.deliveries import FILTER_LABELS
+from ..pages.deliveries import STATUS_LABELS
 from ..pages.forms import add_action_errors
 from ..pages.periods import REPLAY_STATUS_CHOICES, ReplayForm, get_replay_arguments
 from ..pages.resending import describe_skipped
@@ -51,7 +51,7 @@ def _get_ignored_filters(request: HttpRequest) -> list[tuple[object, object]]:
     state = request.GET.get("state", "")
     filters = [
         (_("Search"), request.GET.get("q", "").strip()),
-        (_("Status"), "" if state in _STATUS_BY_STATE else FILTER_LABELS.get(state, "")),
+        (_("Status"), "" if state in _STATUS_BY_STATE else STATUS_LABELS.get(state, "")),
         (_("Finished since"), request.GET.get("finished_since", "").strip()),
     ]
     return [(label, value) for label, value in filters if value]

@@ -27,6 +27,7 @@ __all__ = [
     "endpoints",
     "event_type",
     "has_subscribers",
+    "list_outcomes",
     "on_event",
     "recover_all",
     "remove_tenant",
@@ -48,6 +49,7 @@ if TYPE_CHECKING:
     from .endpoints import create_endpoint
     from .event_types import event_type
     from .events import EventRef, aemit, aemit_many, cancel_event, emit, emit_many
+    from .outcomes import list_outcomes
     from .pipeline.reporting.listeners import FannedOut, on_event
     from .portal_links import create_portal_link, revoke_portal_link, revoke_portal_links
     from .repairs import recover_all, withdraw_events
@@ -75,6 +77,7 @@ _MODULE_BY_NAME = {
     "emit_model_events": "connect.bulk",
     "event_type": "event_types",
     "has_subscribers": "subscribers",
+    "list_outcomes": "outcomes",
     "on_event": "pipeline.reporting.listeners",
     "recover_all": "repairs",
     "remove_tenant": "tenants",

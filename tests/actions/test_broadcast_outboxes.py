@@ -12,9 +12,9 @@ from django.utils import timezone
 from tests.support.actions.builders import OPERATOR, make_endpoint, together
 from tests.support.actions.jobs import counts, finished
 from webhooks_app import broadcast, emit
+from webhooks_app.actions.deliveries.outbox_events import find_event
 from webhooks_app.actions.jobs.job import cancel_job
 from webhooks_app.actions.retention.erase import erase
-from webhooks_app.api.views.events import find_event
 from webhooks_app.exceptions import InvalidEvent, NotFound, OutboxError
 from webhooks_app.models import AuditEntry, Event, Job, OutboxEntry
 from webhooks_app.pipeline import publisher

@@ -51,6 +51,7 @@ NEEDS = {
     "getWebhookStatus": {"view_endpoint"},
     "listWebhookSecrets": {"view_endpoint"},
     "getEventEvidence": {"view_event"},
+    "listEventOutcomes": {"view_delivery", "view_endpoint", "view_event"},
     "getAwsTrustPolicy": {"view_endpoint"},
     "getStats": {"view_endpoint"},
     "rotateWebhookSecret": {"change_endpoint", "view_event"},

@@ -47,6 +47,7 @@ PUBLIC = {
     "webhooks_app.models": None,
     "webhooks_app.net.replies": "Failure",
     "webhooks_app.net.streams": "connect encrypt",
+    "webhooks_app.outcomes": None,
     "webhooks_app.portal.urls": "app_name urlpatterns",
     "webhooks_app.portal_links": None,
     "webhooks_app.receiving": None,

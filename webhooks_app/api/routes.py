@@ -14,6 +14,7 @@ ROUTES_BY_NAME: Final = {
     "event-detail": "v1/events/<str:id>",
     "event-cancel": "v1/events/<str:id>/cancel",
     "event-evidence": "v1/events/<str:id>/evidence",
+    "event-outcomes": "v1/events/<str:id>/outcomes",
     "broadcast-list": "v1/broadcasts",
     "event-type-list": "v1/event-types",
     "webhook-list": "v1/webhooks",

@@ -41,9 +41,9 @@ def not_found(code: str) -> NotFound:
     return NotFound(f"there is no such {_OBJECT_NAMES[code]}", code=code)
 
 
-def visible_endpoints(actor: Actor) -> QuerySet[Endpoint]:
-    """Return the actor's endpoints, excluding deleted ones. A partner also sees its tenants' endpoints."""
-    rows = Endpoint.objects.filter(_build_scope_filter(actor), deleted_at__isnull=True)
+def visible_endpoints(actor: Actor, *, with_deleted: bool = False) -> QuerySet[Endpoint]:
+    """Return the actor's endpoints, by default without deleted ones. A partner also sees its tenants'."""
+    rows = Endpoint.objects.filter(_build_scope_filter(actor), Q() if with_deleted else Q(deleted_at=None))
     return rows if actor.environment is None else rows.filter(environment=actor.environment)
 
 

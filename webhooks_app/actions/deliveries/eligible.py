@@ -135,6 +135,10 @@ class EligibleEvents:
         is_visible = self._partner_id in (None, event.partner_id)
         return is_visible and is_subscribed(self._subscription, _build_event_attributes(event))
 
+    def find_mismatch(self, event: Event) -> str | None:
+        """Return the first setting by which the endpoint does not subscribe to the event, or None."""
+        return _find_unmet_filter(self._subscription, _build_event_attributes(event))
+
     def prefetch(self, event_pks: Iterable[int]) -> None:
         """Apply the payload filter to these events in bulk, so that `matches()` needs no query for each."""
         if self.payload_filter is not None:
@@ -219,7 +223,7 @@ def has_payload(prefix: str = "") -> Q:
 
 def is_payload_removed(event: Event) -> bool:
     """Return whether the event's payload has been erased or pruned."""
-    return event.body is None and event.outbox_alias is None
+    return event.outbox_alias is None and event.body is None
 
 
 MAX_MATCHES = 1_000
@@ -253,18 +257,17 @@ def match_event(actor: Actor, event: EventAttributes) -> list[Match]:
 
 
 def _find_mismatch(endpoint: Endpoint, event: EventAttributes) -> str | None:
-    subscription = build_subscription(endpoint)
-    mismatch = next(
-        (
-            name
-            for name, partial_subscription in _apply_filters_cumulatively(subscription, event)
-            if not is_subscribed(partial_subscription, event)
-        ),
-        None,
-    )
+    mismatch = _find_unmet_filter(build_subscription(endpoint), event)
     if mismatch is None and not endpoint.state.enabled:
         return "disabled"
     return mismatch
+
+
+def _find_unmet_filter(subscription: Subscription, event: EventAttributes) -> str | None:
+    for name, partial_subscription in _apply_filters_cumulatively(subscription, event):
+        if not is_subscribed(partial_subscription, event):
+            return name
+    return None
 
 
 def _apply_filters_cumulatively(

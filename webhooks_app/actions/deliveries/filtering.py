@@ -1,13 +1,22 @@
 """Test stored events against an endpoint's payload filter."""
 
 from collections.abc import Iterator, Sequence
+from itertools import islice
+from typing import Final
 
 from django.db import OperationalError
 
+from ...core.filters.conditions import parse_filter
+from ...core.filters.reasons import explain_mismatch
 from ...core.formats import Event
+from ...core.validation import InvalidValue
+from ...event_types import get_event_type
 from ...exceptions import ActionError
-from ...pipeline.events.filters import PAYLOADS_PER_QUERY, FilterInput, PayloadFilter
+from ...models import Endpoint
+from ...pipeline.events.filters import PAYLOADS_PER_QUERY, FilterInput, PayloadFilter, read_filter_options
 from ...pipeline.events.payloads import read_payloads
+
+MAX_REASONS: Final = 5
 
 
 class PayloadsUnavailable(ActionError, OperationalError):
@@ -46,3 +55,17 @@ def load_filter_inputs(alias: str, event_pks: Sequence[int]) -> Iterator[tuple[i
             if payload.body is not None:
                 event = Event(payload.body, replay=payload.replay, attributes=payload.attributes)
                 yield pk, FilterInput(event)
+
+
+def explain_rejection(endpoint: Endpoint, event_type: str, event: FilterInput) -> list[str]:
+    """Describe the first conditions of the endpoint's payload filter that the event does not meet."""
+    view = event.get_view(read_filter_options(endpoint.formats))
+    if view is None:
+        return []
+    try:
+        root = parse_filter(endpoint.filter)
+    except InvalidValue:  # A stored filter is invalid only if its row was edited directly.
+        return []
+    # Personal values are hidden even if the endpoint opts in to them, because reading this is not audited.
+    definition = get_event_type(event_type)
+    return list(islice(explain_mismatch(root, view, definition.personal if definition else ()), MAX_REASONS))

@@ -1,26 +1,20 @@
 """Show which recent events an endpoint would receive with settings that have not been saved."""
 
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import suppress
 from copy import copy
-from itertools import islice
 from typing import Any, Final, NamedTuple
 
 from ... import conf
-from ...core.filters.conditions import parse_filter
-from ...core.filters.reasons import explain_mismatch
 from ...core.matching.channels import split_channels
 from ...core.text.texts import translatable
-from ...core.validation import InvalidValue
 from ...db import transactions
-from ...event_types import get_event_type
 from ...models import Endpoint, Event
-from ...pipeline.events.filters import FilterInput, read_filter_options
+from ...pipeline.events.filters import FilterInput
 from ..access.actor import WEBHOOKS_MANAGE, Actor, require
 from ..access.quotas import limit_query_time
 from ..access.visible import get_endpoint, get_forbidden_types, require_event_access
 from ..deliveries.eligible import EligibleEvents, get_partner_id, has_payload
-from ..deliveries.filtering import load_filter_inputs
+from ..deliveries.filtering import explain_rejection, load_filter_inputs
 from .declarations import FIELDS
 from .fields import ErrorCollector
 from .filter_advice import get_filter_warnings
@@ -28,7 +22,6 @@ from .formats import apply_format_history
 from .owner import resolve_owner
 
 MAX_EVENTS: Final = 20
-MAX_REASONS: Final = 5
 MAX_SCANNED_EVENTS: Final = 5_000
 _FIELDS: Final = (
     "events",
@@ -96,15 +89,8 @@ def _explain(draft: Endpoint, event: Event, rejected: FilterInput | None) -> Ite
     """Yield the reasons why an event does not match. `rejected` is set if the payload filter rejects it."""
     if draft.channels is not None and set(draft.channels).isdisjoint(split_channels(event.channels)):
         yield translatable("The event has none of the selected channels.")
-    if rejected is None or (view := rejected.build_view(read_filter_options(draft.formats))) is None:
-        return
-    with suppress(InvalidValue):  # A stored filter is invalid only if its row was edited directly.
-        # Personal values are hidden even if the draft opts in to them, because a preview is not audited.
-        definition = get_event_type(event.type)
-        reasons = explain_mismatch(
-            parse_filter(draft.filter), view, definition.personal if definition else ()
-        )
-        yield from islice(reasons, MAX_REASONS)
+    if rejected is not None:
+        yield from explain_rejection(draft, event.type, rejected)
 
 
 def _build_draft(actor: Actor, endpoint: Endpoint | None, values: Mapping[str, Any]) -> Endpoint:

@@ -11,39 +11,31 @@ from rest_framework.response import Response
 
 from ... import conf
 from ...actions.access.actor import EVENTS_WRITE, Actor
-from ...actions.access.visible import get_event, require_event_type_permissions, visible_events
+from ...actions.access.visible import visible_endpoints, visible_events
 from ...actions.deliveries.cancel_event import cancel_delayed_event
 from ...actions.deliveries.event_body import load_body
 from ...actions.deliveries.evidence import export_evidence
-from ...actions.deliveries.filtering import PayloadsUnavailable
+from ...actions.deliveries.outbox_events import find_event
+from ...actions.deliveries.outcomes import STAFF_PERMISSIONS, list_outcomes
 from ...actions.deliveries.search import find_exact_matches, match_owner_kind
 from ...core.events.envelope import max_input_bytes
-from ...core.ids import EVENT_ID
 from ...core.json.numbers import loads_exact
-from ...db.keyset import limit_scan
-from ...db.outbox import skip_if_unavailable
+from ...db.keyset import Key, limit_scan
 from ...event_types import event_types
 from ...event_types.translation import translate_event_types
-from ...exceptions import NotFound
-from ...models import Event, OutboxEntry
-from ...pipeline.emitting.broadcasts import BROADCAST_TYPE
-from ...tenancy import load_partner_id
+from ...models import Event
 from .. import cloudevents
 from ..account_prefix import check_tenants
 from ..ingest import IngestResult, ingest, ingest_many
 from ..parsers import get_media_type
 from ..schema import Operation
 from ..serializers import events as serializers
+from ..serializers.fields import PageQuery
+from ..serializers.outcomes import Outcome
 from ..throttling import BYTES_PER_REQUEST, EVENTS_PER_REQUEST, CallerThrottle
 from .base import ApiViewSet
 
 MAX_BATCH_BYTES: Final = 5 * 1024 * 1024
-# The columns that OutboxEntry and Event have in common.
-_SHARED_COLUMNS: Final = (
-    *("type", "tenant_id", "identity_id", "owner_kind", "owner_id", "sequence", "subject"),
-    *("environment", "occurred_at", "recorded_at", "expires_at", "body", "channels"),
-    *("deliver_at", "cancelled_at", "row_key"),
-)
 
 
 @extend_schema(tags=["Events"])
@@ -232,6 +224,31 @@ class EventViewSet(ApiViewSet):
         event = find_event(self.actor, id)
         return self.respond(export_evidence(self.actor, event))
 
+    @Operation(
+        "listEventOutcomes",
+        staff_permissions=STAFF_PERMISSIONS,
+        query=PageQuery,
+        response=Outcome,
+        errors=("event_not_found",),
+    )
+    @action(detail=True)
+    def outcomes(self, request: Request, id: str) -> Response:
+        """List what became of an event.
+
+        Returns the event's delivery to each of your webhooks whose scope covers it, or the reason why there
+        is none. The tenant's webhooks come first, then the partner's and the platform's, each newest first.
+        """
+        event = find_event(self.actor, id)
+        # The API has no deleted webhooks, even for staff.
+        among = visible_endpoints(self.actor) if self.actor.is_operator else None
+
+        def read_page(last_key: Key | None, limit: int) -> tuple[Any, Key | None]:
+            cursor = last_key[0] if last_key else None
+            page = list_outcomes(self.actor, [event], among=among, cursor=cursor, limit=limit)
+            return page.rows, None if page.cursor is None else [page.cursor]
+
+        return self.respond_with_page(self.paginator.paginate(read_page, request, self))
+
 
 @extend_schema(tags=["Events"])
 class EventTypeViewSet(ApiViewSet):
@@ -267,61 +284,3 @@ def plan_event_scan(actor: Actor, filters: dict[str, Any]) -> tuple[QuerySet[Eve
         scanned_rows = scanned_rows.filter(environment=actor.environment)
     time_filters = {name: value for name, value in filters.items() if name.startswith("occurred_at")}
     return scanned_rows.filter(**time_filters), ("occurred_at", "pk")
-
-
-def find_event(actor: Actor, public_id: str) -> Event:
-    """Return an event, even if it is still in the outbox.
-
-    `emit()` stores an event in the outbox. The Event row exists only after fan-out, which is the step that
-    creates the event's deliveries.
-
-    Raises:
-        NotFound: The event does not exist or is outside the caller's scope (`event_not_found`).
-        PermissionDenied: The caller lacks the permission that the event type requires.
-        PayloadsUnavailable: The event may be in an outbox database that is unavailable.
-    """
-    try:
-        event = get_event(actor, public_id)
-    except NotFound:
-        outbox_event = _find_outbox_event(public_id)
-        if outbox_event is None or not _is_visible(actor, outbox_event):
-            raise
-        if not Event.objects.filter(public_id=public_id).exists():
-            require_event_type_permissions(actor, [outbox_event.type])
-            return outbox_event
-        # The Event row exists, although the first lookup did not find it. Either fan-out has just created the
-        # row, or the event is outside the caller's scope because its tenant has changed partners. A second
-        # lookup distinguishes these cases.
-        event = get_event(actor, public_id)
-    require_event_type_permissions(actor, [event.type])
-    return event
-
-
-def _find_outbox_event(public_id: str) -> Event | None:
-    """Return an unsaved Event built from its outbox entry, or None if there is no entry."""
-    if not EVENT_ID.fullmatch(public_id):
-        return None
-    unread_aliases = set(conf.current().OUTBOX_DATABASES)
-    for alias in conf.current().OUTBOX_DATABASES:
-        entry = None
-        with skip_if_unavailable(alias):
-            entry = OutboxEntry.objects.using(alias).filter(event_id=public_id).first()
-            unread_aliases.remove(alias)
-        if entry is not None and entry.type != BROADCAST_TYPE:
-            tenant_id = entry.tenant_id
-            partner_id = None if tenant_id is None else load_partner_id(conf.current().DATABASE, tenant_id)
-            values = {name: getattr(entry, name) for name in _SHARED_COLUMNS}
-            return Event(public_id=entry.event_id, partner_id=partner_id, outbox_alias=alias, **values)
-    if unread_aliases:
-        raise PayloadsUnavailable("a database that may have this event is temporarily unavailable")
-    return None
-
-
-def _is_visible(actor: Actor, event: Event) -> bool:
-    """Apply the rules of `visible_events()` to an unsaved event. Unknown scopes are denied."""
-    if actor.environment not in (None, event.environment):
-        return False
-    if actor.scope == "platform":
-        return True
-    owner_id = {"tenant": event.tenant_id, "partner": event.partner_id}.get(actor.scope)
-    return owner_id is not None and owner_id == actor.scope_id

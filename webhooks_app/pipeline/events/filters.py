@@ -65,15 +65,18 @@ class FilterInput:
         If that data cannot be built, the event counts as matching. Its delivery then reports the error and is
         retried, so the event is not lost and other endpoints are not affected.
         """
-        options = payload_filter.options
-        try:
-            view = self._views[options]
-        except KeyError:
-            view = self._views[options] = self.build_view(options)
+        view = self.get_view(payload_filter.options)
         return view is None or payload_filter.predicate(view)
 
-    def build_view(self, options: FormatOptions) -> Values | None:
+    def get_view(self, options: FormatOptions) -> Values | None:
         """Return the values that a filter sees with these options, or None if they cannot be built."""
+        try:
+            return self._views[options]
+        except KeyError:
+            view = self._views[options] = self._build_view(options)
+            return view
+
+    def _build_view(self, options: FormatOptions) -> Values | None:
         try:
             event = get_visible_event(self._event.type, self._event, options, {})
             return Values(

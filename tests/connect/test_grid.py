@@ -1,6 +1,7 @@
 """Each cell of the grid meets three requirements. If they conflict, the earlier one wins.
 
 1. An operation that succeeded in 0.5.0 or 0.6.0 does not raise, and its event does not lose its tenant.
+   Nor does a deletion that succeeded in 0.4.0 raise.
 2. A save's event shows a reverse one-to-one relation as it is stored, if the loaded object was deleted or the
    relation is in `related`. `use_loaded_relations` keeps its meaning.
 3. Every other cell has the outcome that it had in 0.6.0.
@@ -20,6 +21,8 @@ pytestmark = [pytest.mark.slow, pytest.mark.once]
 
 SAMPLE_SIZE = 800
 EMPTY = {"name": "new", "related": None}
+OLD_EMPTY = {"name": "old", "related": None}
+CREATED = ["created", "acme", {"name": "new"}]
 STORED = {"name": "new", "related": {"id": 1, "name": "new", "items": []}}
 REPORTED_FAULTS = {
     Cell("reverse one-to-one", *values): events
@@ -31,6 +34,12 @@ REPORTED_FAULTS = {
         ("deleted", "update", "autocommit", "children", (), [["updated", "acme", EMPTY]]),
         ("deleted", "update", "autocommit", "condition", (), []),
         ("unsaved", "create", "admin", "serializer", ("related",), [["created", "acme", EMPTY]]),
+        ("deleted", "delete", "autocommit", "children", (), [["deleted", "acme", OLD_EMPTY]]),
+        ("deleted", "delete", "autocommit", "linked children", (), [["deleted", "acme", OLD_EMPTY]]),
+        ("deleted", "delete", "autocommit", "tenant and children", (), [["deleted", "stored", OLD_EMPTY]]),
+        ("deleted", "update", "autocommit", "closing condition", (), [["deleted", "acme", {"name": "old"}]]),
+        ("saved afterwards", "create", "admin", "condition with attribute", ("related",), [CREATED]),
+        ("saved afterwards", "create", "atomic", "condition with attribute", ("related",), [CREATED]),
     ]
 }
 
@@ -40,6 +49,11 @@ def outcomes():
     if os.environ.get("GRID") == "full":
         return run_cells(CELLS)
     return run_cells([*REPORTED_FAULTS, *random.Random(0).sample(CELLS, SAMPLE_SIZE)])
+
+
+@pytest.fixture(scope="module")
+def v0_4():
+    return read_record("0.4.0")
 
 
 @pytest.fixture(scope="module")
@@ -58,14 +72,24 @@ def prefers_loaded(cell):
 
 
 def must_show_stored_row(cell):
-    """A strict serializer cannot show an empty relation, and the "tenant" reader does not show any."""
+    """A strict serializer cannot show an empty relation, and the other excluded readers do not show any."""
     return (
         cell.relation in REVERSE_ONE_TO_ONE
         and cell.operation != "delete"
-        and cell.reader not in ("strict serializer", "tenant")
+        and cell.reader not in ("strict serializer", "tenant", "closing condition")
         and (cell.state.startswith("deleted") or "related" in cell.options)
         and not prefers_loaded(cell)
     )
+
+
+def loses_attributes(cell):
+    """A save's attributes reach a later event only in the same transaction, which is a documented limit."""
+    is_completed_later = cell.state == "saved afterwards" and cell.caller == "autocommit"
+    return is_completed_later and "attribute" in cell.reader and "related" in cell.options
+
+
+def must_delete_as_in_0_4(cell, v0_4, v0_6):
+    return cell.operation == "delete" and v0_6[cell].error and not v0_4[cell].error
 
 
 def list_data(outcome):
@@ -86,7 +110,7 @@ def test_operation_still_succeeds_and_keeps_its_tenant(outcomes, v0_5, v0_6):
         for old in [v0_6[cell]] if prefers_loaded(cell) else [v0_5[cell], v0_6[cell]]:
             if old.error is None:
                 assert outcome.error is None, cell
-                if old.events and outcome.events:
+                if old.events and outcome.events and not loses_attributes(cell):
                     assert set(list_tenants(old)) - {None} <= set(list_tenants(outcome)), cell
                     assert list_tenants(outcome).count(None) <= list_tenants(old).count(None), cell
 
@@ -103,9 +127,16 @@ def test_reverse_one_to_one_relation_is_shown_as_stored(outcomes, v0_5, v0_6):
         assert list_data(outcomes[cell]) in allowed, cell
 
 
-def test_other_cells_are_unchanged(outcomes, v0_5, v0_6):
+def test_deletion_omits_a_deleted_object_whose_children_are_read(outcomes, v0_4, v0_6):
     for cell, outcome in outcomes.items():
-        if must_show_stored_row(cell):
+        if must_delete_as_in_0_4(cell, v0_4, v0_6):
+            assert outcome.error is None, cell
+            assert list_data(outcome)[-1] == list_data(v0_4[cell])[-1] == ("deleted", OLD_EMPTY), cell
+
+
+def test_other_cells_are_unchanged(outcomes, v0_4, v0_5, v0_6):
+    for cell, outcome in outcomes.items():
+        if must_show_stored_row(cell) or must_delete_as_in_0_4(cell, v0_4, v0_6):
             continue
         if v0_6[cell].error and not v0_5[cell].error and not prefers_loaded(cell):
             assert list_data(outcome) == list_data(v0_5[cell]), cell

@@ -2,11 +2,12 @@
 
 import copy
 from contextlib import nullcontext
+from functools import cached_property
 
 import pytest
 from django.db import connection, transaction
 from django.db.models import prefetch_related_objects
-from django.db.models.signals import post_delete
+from django.db.models.signals import post_delete, post_save
 from django.test.utils import CaptureQueriesContext
 
 from tests.support.connect.model_events import connect, events, updates
@@ -284,3 +285,73 @@ def test_large_collection_of_the_row_keeps_the_items_that_it_had_at_the_save(tab
         order.save()
         order.rows.clear()
     assert events() == [("created", 1_000)]
+
+
+def is_open(order):
+    return hasattr(order, "invoice") and order.name != "closed"
+
+
+@blocks
+@pytest.mark.parametrize("names", [["closed"], ["closed", "closed"], ["a", "b", "closed", "closed"]])
+def test_row_that_loses_its_object_and_is_closed_is_deleted_once(tables, block, names):
+    order = Order.objects.create(name="a")
+    Invoice.objects.create(order=order)
+    connect(lambda order: order.pk, condition=is_open)
+    with block():
+        order.invoice.delete()
+        for name in names:
+            order.name = name
+            order.save()
+    assert events() == [("deleted", order.pk)]
+
+
+@blocks
+def test_row_that_only_loses_its_object_is_not_deleted_at_each_save(tables, block):
+    order = Order.objects.create(name="a")
+    Invoice.objects.create(order=order)
+    connect(lambda order: order.pk, condition=is_open)
+    with block():
+        order.invoice.delete()
+        order.save()
+        order.save()
+    assert events() == []
+
+
+@pytest.mark.parametrize("has_receiver", [False, True])
+def test_save_that_waits_for_its_object_keeps_its_arguments(tables, listen, has_receiver):
+    connect(
+        read_invoice,
+        condition=is_open,
+        related=["invoice", "lines"],
+        tenant=lambda order: getattr(order, "account", None),
+        event_id=lambda order: f"order-{order.pk}",
+    )
+    if has_receiver:
+        listen(post_save, Order, lambda **_: None)
+    order = Order(pk=7)
+    order.account = "acme"
+    invoice = Invoice(order=order, name="a")
+    with transaction.atomic():
+        order.save()
+        Line.objects.create(order_id=7)
+        invoice.save()
+    assert events() == [("created", "a")]
+    assert OutboxEntry.objects.values_list("tenant_id", "event_id").get() == ("acme", "order-7")
+
+
+def test_deletion_prefers_a_cached_value_to_an_empty_relation(tables, monkeypatch):
+    def list_history(order):
+        if hasattr(order, "invoice") and order.invoice.pk is None:
+            raise ValueError("A deleted invoice has no children.")
+        return [read_invoice(order)]
+
+    history = cached_property(list_history)
+    history.__set_name__(Order, "history")
+    monkeypatch.setattr(Order, "history", history, raising=False)
+    order = Order.objects.create()
+    Invoice.objects.create(order=order, name="a")
+    connect(lambda order: order.history)
+    assert order.history == ["a"]
+    order.invoice.delete()
+    order.delete()
+    assert events() == [("deleted", ["a"])]

@@ -17,10 +17,18 @@ def take_deletion_snapshot(binding: Binding, instance: Model, using: str) -> Sna
         return EXCLUDED
     attributes = capture_attributes(instance)
     event_types = [binding.events[DELETED]]
-    with suppress_serializer_errors():
+    with suppress_serializer_errors():  # The instance's caches are better than an empty relation.
         return take_snapshot(
-            binding, row, using, event_types, attributes=attributes, occasion=Occasion.DELETION
+            binding,
+            row,
+            using,
+            event_types,
+            attributes=attributes,
+            occasion=Occasion.DELETION,
+            can_hide=False,
         )
+    # The first instance has cached the deleted objects, which could then no longer be hidden.
+    row = load_row(binding.model, binding.get_pk(instance), using) or row
     vars(row).update(_get_files_and_caches(instance))
     return take_snapshot(binding, row, using, event_types, attributes=attributes, occasion=Occasion.DELETION)
 

@@ -203,6 +203,9 @@ def _record_change(change: Change, using: str) -> None:
         return
     if not binding.reacts_to(change.action):
         return
+    if change.is_indirect and last and last.snapshot.awaits_object:
+        # The row's own save could not emit its event yet, so this change completes that save.
+        change = replace(change, is_indirect=False, instance=None, attributes=last.attributes)
     row = load_row(binding.model, change.pk, using, lock=change.is_indirect)
     if row is not None:
         known = last.snapshot if last and binding.compares_states else None
@@ -228,6 +231,8 @@ def _write_transition(change: Change, row: Model, before: Snapshot | None, using
     event_types = [event_type] if event_type else []
     snapshot = take_snapshot(binding, row, using, event_types, attributes=attributes, occasion=occasion)
     old_draft = before.draft if before else None
+    if before and before.with_deleted_object and not (snapshot.is_included or snapshot.with_deleted_object):
+        old_draft = before.with_deleted_object.draft  # The row now fails the condition with the object too.
     entry = _Entry(binding, change.pk, snapshot, None, attributes, before, occasion=occasion)
     if snapshot.draft is not None:
         if not change.is_explicit and is_unchanged(binding, before, snapshot):

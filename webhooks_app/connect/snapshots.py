@@ -48,11 +48,16 @@ class Snapshot:
         draft: The event. It is None if the row fails the condition or has no subscribers.
         stored_data: With `only_if_changed`, the data without the project's attributes. An attribute can
             have its new value before the write, and would then hide the change.
+        with_deleted_object: For a row that fails the condition only because its loaded object was deleted,
+            the snapshot with that object. Receivers were not notified of that deletion.
+        awaits_object: Whether the row fails the condition while an unsaved object in `related` is hidden.
     """
 
     is_included: bool
     draft: Draft | None = None
     stored_data: Any = None
+    with_deleted_object: "Snapshot | None" = None
+    awaits_object: bool = False
 
 
 EXCLUDED: Final = Snapshot(is_included=False)
@@ -66,15 +71,17 @@ def take_snapshot(
     *,
     attributes: Attributes,
     occasion: Occasion,
+    can_hide: bool = True,
 ) -> Snapshot:
     """Copy `attributes` to a stored row, and serialize it for an event that has one of `event_types`.
 
     If a substitute for a missing row was read, and is unwanted or makes the event fail, the row is serialized
-    again without it. The first result stands if the project's code needs the substitute.
+    again without it. The first result stands if the project's code needs the substitute. A deletion hides a
+    substitute only after an exception.
     """
     reader = _Reader(binding, using, event_types, attributes, occasion)
     with read_from(using):
-        if occasion is Occasion.DELETION:
+        if not can_hide:
             return reader.read(row)
         try:
             snapshot = reader.read(row)
@@ -84,7 +91,9 @@ def take_snapshot(
             if repaired := reader.read_without(row, Substitute.UNWANTED, Substitute.ALL):
                 return repaired
             raise
-        return reader.correct(row, snapshot) if reader.substitutes else snapshot
+        if occasion is Occasion.DELETION or not reader.substitutes:
+            return snapshot
+        return reader.correct(row, snapshot)
 
 
 @dataclass(slots=True)
@@ -110,7 +119,10 @@ class _Reader:
         if not snapshot.is_included:
             # A row is not sent if an object that is about to be saved makes it private.
             return self.read_without(row, Substitute.DELETED) or snapshot
-        snapshot = self.read_without(row, Substitute.UNWANTED) or snapshot
+        first = snapshot
+        snapshot = self.read_without(row, Substitute.UNWANTED) or first
+        if not snapshot.is_included and Substitute.DELETED in self.substitutes and not _is_rejected(first):
+            snapshot = replace(snapshot, with_deleted_object=first)
         if _is_rejected(snapshot):
             return self.read_without(row, Substitute.ALL) or snapshot
         if self.binding.has_tenant and "tenant" not in self.arguments:
@@ -129,6 +141,8 @@ class _Reader:
             if new_row is not None:
                 with suppress_serializer_errors():
                     snapshot = self.read(new_row, hidden)
+                    if not snapshot.is_included and Substitute.WATCHED in hidden & self.substitutes:
+                        return replace(snapshot, awaits_object=True)
                     if not _is_rejected(snapshot):
                         return snapshot
         return None

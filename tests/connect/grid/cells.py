@@ -29,8 +29,16 @@ STATES = (
     "moved here",
 )
 READERS = ("serializer", "children", "tenant", "condition")
-# A strict reader raises an exception if the relation is empty.
-FURTHER_READERS = ("strict serializer", "strict tenant and serializer", "tenant and children")
+# A strict reader raises an exception if the relation is empty. Linked children are many-to-many. A closing
+# condition also fails after the cell's save. An attribute is set by the view, and has the tenant.
+FURTHER_READERS = (
+    "strict serializer",
+    "strict tenant and serializer",
+    "tenant and children",
+    "linked children",
+    "closing condition",
+    "condition with attribute",
+)
 OPTIONS = [
     names
     for count in range(4)

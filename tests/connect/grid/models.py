@@ -48,8 +48,13 @@ class Customer(Named):
     notes = GenericRelation(Note)
 
 
+class Feature(Named):
+    pass
+
+
 class Subscription(Named):
     parent = models.OneToOneField(Customer, models.CASCADE)
+    features = models.ManyToManyField(Feature)
 
 
 class Order(Named):

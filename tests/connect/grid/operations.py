@@ -18,6 +18,11 @@ class PageAdmin(admin.ModelAdmin):
     """It does not redirect, because it is not in the URLconf."""
 
     fields = ("name",)
+    attributes = ()
+
+    def save_model(self, request, obj, form, change):
+        vars(obj).update(self.attributes)
+        super().save_model(request, obj, form, change)
 
     def response_add(self, *_):
         return HttpResponse(status=204)
@@ -32,6 +37,7 @@ class Situation:
         self.cell = cell
         self.accessor = RELATIONS[cell.relation].rpartition("__")[2]
         self.model = apps.get_model("grid", self.accessor.removesuffix("s"))
+        self.attributes = {"account": "acme"} if "attribute" in cell.reader else {}
         self.customer = Customer(name="old")
         self.parent = self.customer
         if self.model is Discount:
@@ -50,6 +56,8 @@ class Situation:
             elif cell.relation not in FORWARD:
                 self.link(self.other_parent)
             self.related.items.create(name="item")
+            if cell.reader == "linked children":
+                self.related.features.create(name="feature")
 
     def assign(self, parent):
         """Relate the object to `parent` in memory."""
@@ -68,6 +76,7 @@ class Situation:
     def run_directly(self):
         self._load()
         self._change_related()
+        vars(self.customer).update(self.attributes)
         if self.cell.operation == "delete":
             self.customer.delete()
             return
@@ -129,6 +138,7 @@ class Situation:
         """Submit the page of `row`, with at most one inline form."""
         base = GenericTabularInline if self.model in (Note, Source) else admin.TabularInline
         page = PageAdmin(type(row), admin.site)
+        page.attributes = self.attributes
         page.inlines = [type("Inline", (base,), {"model": inline_model, "fields": [field]})]
         ((formset, _),) = page.get_formsets_with_inlines(build_request({}))
         prefix = formset.get_default_prefix()

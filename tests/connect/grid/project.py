@@ -28,15 +28,25 @@ def read_related(cell, customer):
 
 def serialize(cell, customer):
     data = {"name": customer.name}
-    if cell.reader in ("tenant", "condition"):
+    if cell.reader == "tenant" or "condition" in cell.reader:
         return data
     related = read_related(cell, customer)
     if related is None and cell.reader != "strict serializer":
         return data | {"related": None}
     data["related"] = {"id": related.pk, "name": related.name}
     if "children" in cell.reader:
-        data["related"]["items"] = [item.name for item in related.items.all()]
+        data["related"]["items"] = [item.name for item in getattr(related, get_children(cell)).all()]
     return data
+
+
+def get_children(cell):
+    return "features" if cell.reader == "linked children" else "items"
+
+
+def is_public(cell, customer):
+    if read_related(cell, customer) is None:
+        return False
+    return cell.reader != "closing condition" or customer.name == "old"
 
 
 def build_arguments(cell):
@@ -44,10 +54,12 @@ def build_arguments(cell):
     # A release runs the cell without an option that it does not have.
     arguments = {name: True for name in cell.options if name in signature(connect_model).parameters}
     if "related" in cell.options:
-        arguments["related"] = [f"{path}__items" if "children" in cell.reader else path]
-    if cell.reader == "condition":
-        arguments["condition"] = lambda customer: read_related(cell, customer) is not None
-    if "tenant" not in cell.reader:
+        arguments["related"] = [f"{path}__{get_children(cell)}" if "children" in cell.reader else path]
+    if "condition" in cell.reader:
+        arguments["condition"] = partial(is_public, cell)
+    if "attribute" in cell.reader:
+        arguments["tenant"] = lambda customer: getattr(customer, "account", None)
+    elif "tenant" not in cell.reader:
         arguments["tenant"] = lambda _: "acme"
     elif "strict" in cell.reader:
         arguments["tenant"] = lambda customer: read_related(cell, customer).name

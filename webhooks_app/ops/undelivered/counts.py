@@ -74,19 +74,24 @@ _PENDING_SQL: Final = " UNION ALL ".join(
     ORDER BY d.due_at, d.id LIMIT %(limit)s) AS priority_{priority}"""
     for priority in Delivery.Priority.values
 )
-# SQLite uses a partial index only if the query repeats its condition exactly.
-_IS_FAILED_SQL: Final = f"""d.first_delivered_at IS NULL
-AND d.state IN ({", ".join(f"'{state}'" for state in FAILED_STATES)})"""
+# An endpoint's deliveries that failed after a time, as a range of `webhooks_delivery_missed`. SQLite uses a
+# partial index only if the query repeats its condition exactly, and starts at the first lower bound. The pair
+# of columns keeps PostgreSQL from using the index on `finished_at`, in which it would read the failures of
+# all endpoints. Without the second lower bound, it expects a shorter range in `webhooks_delivery_dead`.
+FAILED_AFTER_SQL: Final = f"""d.first_delivered_at IS NULL
+AND d.state IN ({", ".join(f"'{state}'" for state in FAILED_STATES)})
+AND (d.endpoint_id, d.finished_at) > ({{id}}, {{after}})
+AND d.endpoint_id >= {{id}} AND d.endpoint_id <= {{id}}"""
+# If PostgreSQL expects fewer rows than a limit, it reads and sorts all of them. For a limit that it cannot
+# see, it prefers the index that is already in order.
+HIDDEN_LIMIT_SQL: Final = "LIMIT (SELECT %(limit)s)"
 # The `deliver_at` of the event of the delivery `d`, or NULL. A debounced delivery has `delayed_until` too.
 _DELIVER_AT_SQL: Final = "CASE WHEN d.debounce_key IS NULL THEN d.delayed_until END"
 # A delayed event is counted for a retention period from its due time, even though its payload is gone
 # earlier. Otherwise, an event that fails at the end of its retention period would never be reported.
-# The pair of columns keeps PostgreSQL from using the index on `finished_at`, in which it would read the
-# failures of all endpoints.
-_FAILED_SQL: Final = f"""SELECT occurred_at FROM webhooks_app_delivery d WHERE {_IS_FAILED_SQL}
-AND (d.endpoint_id, d.finished_at) > ({{id}}, {{dismissed_at}}) AND d.endpoint_id <= {{id}}
+_FAILED_SQL: Final = f"""SELECT occurred_at FROM webhooks_app_delivery d WHERE {FAILED_AFTER_SQL}
 AND (d.occurred_at > %(cutoff)s OR {_DELIVER_AT_SQL} > %(cutoff)s)
-ORDER BY d.endpoint_id, d.finished_at LIMIT %(limit)s"""
+ORDER BY d.endpoint_id, d.finished_at {HIDDEN_LIMIT_SQL}"""
 _COUNTS_SQL: Final = f"""SELECT %(id)s, pending.*, failed.*,
 EXISTS (SELECT 1 FROM webhooks_app_downtime t WHERE t.endpoint_id = %(id)s)
 FROM (SELECT count(*) AS total, count(*) FILTER (WHERE is_retrying) AS retrying,
@@ -94,7 +99,7 @@ FROM (SELECT count(*) AS total, count(*) FILTER (WHERE is_retrying) AS retrying,
  min(retry_occurred_at) AS oldest_retry_at
  FROM ({_PENDING_SQL}) AS found) AS pending,
 (SELECT count(*) AS total, min(occurred_at) AS oldest_at
- FROM ({_FAILED_SQL.format(id="%(id)s", dismissed_at="%(dismissed_at)s")}) AS found) AS failed"""
+ FROM ({_FAILED_SQL.format(id="%(id)s", after="%(dismissed_at)s")}) AS found) AS failed"""
 _COLUMN_TYPES: Final = {"id": "bigint", "dismissed_at": "timestamptz", "cutoff": "timestamptz"}
 
 
@@ -167,12 +172,11 @@ WHERE s.endpoint_id IN %(endpoint_ids)s AND (SELECT 1 FROM webhooks_app_delivery
  WHERE d.endpoint_id = s.endpoint_id AND d.state = '{PENDING}'
  ORDER BY d.priority, d.due_at, d.id LIMIT 1) IS NOT NULL"""
 _NEWEST_FAILED_SQL: Final = f"""SELECT id FROM (SELECT d.id, d.occurred_at, d.event_id
- FROM webhooks_app_delivery d WHERE {_IS_FAILED_SQL}
- AND (d.endpoint_id, d.finished_at) > (%(id)s, %(finished_after)s) AND d.endpoint_id <= %(id)s
- AND CASE WHEN d.occurred_at >= %(since)s THEN d.occurred_at ELSE {_DELIVER_AT_SQL} END
- BETWEEN %(since)s AND %(end)s
- ORDER BY d.endpoint_id DESC, d.finished_at DESC LIMIT %(max_read)s) AS failed
-ORDER BY occurred_at DESC, event_id DESC LIMIT %(limit)s"""
+ FROM webhooks_app_delivery d WHERE {FAILED_AFTER_SQL.format(id="%(id)s", after="%(finished_after)s")}
+ AND CASE WHEN d.occurred_at >= %(since)s THEN d.occurred_at <= %(end)s
+ ELSE {_DELIVER_AT_SQL} BETWEEN %(since)s AND %(end)s END
+ ORDER BY d.endpoint_id DESC, d.finished_at DESC {HIDDEN_LIMIT_SQL}) AS failed
+ORDER BY occurred_at DESC, event_id DESC LIMIT %(max_listed)s"""
 _FIRST_FAILED_SQL: Final = f"""SELECT t.occurred_at FROM webhooks_app_delivery t
 WHERE t.endpoint_id >= %(endpoint_id)s AND t.endpoint_id <= %(endpoint_id)s AND {DEAD_CONDITION_SQL}
 ORDER BY t.endpoint_id, t.event_id LIMIT 1"""
@@ -196,8 +200,8 @@ def list_newest_failed(
         "finished_after": since - MAX_FUTURE_OFFSET,
         "since": since,
         "end": until - timedelta.resolution if until else NEVER,
-        "max_read": MAX_COUNTED,
-        "limit": limit,
+        "limit": MAX_COUNTED,
+        "max_listed": limit,
     }
     with open_cursor(alias) as tx:
         ids = [pk for (pk,) in tx.query(_NEWEST_FAILED_SQL, params)]
@@ -216,7 +220,7 @@ def find_first_failed_time(alias: str, endpoint_id: int) -> datetime | None:
 _REPORTED_ENDPOINTS_SQL: Final = f"""SELECT v.id FROM (SELECT endpoint_id AS id,
  CASE WHEN dismissed_at > ignored_at THEN dismissed_at ELSE COALESCE(ignored_at, dismissed_at, %(epoch)s) END
  AS dismissed_at FROM webhooks_app_endpointstate) AS v
-WHERE ({_FAILED_SQL.format(id="v.id", dismissed_at="v.dismissed_at")}) IS NOT NULL
+WHERE ({_FAILED_SQL.format(id="v.id", after="v.dismissed_at")}) IS NOT NULL
 OR EXISTS (SELECT 1 FROM webhooks_app_downtime t
  WHERE t.endpoint_id = v.id AND t.until > v.dismissed_at AND t.until > %(cutoff)s)"""
 

@@ -10,7 +10,7 @@ from typing import Final
 
 from ...actions.deliveries.eligible import EligibleEvents
 from ...actions.jobs.recover import MIN_RETRY_DELAY
-from ...core.states import FAILED_STATES, PENDING
+from ...core.states import PENDING
 from ...db.transactions import open_cursor
 from ...models import Delivery, Endpoint, Event
 from ...pipeline.scheduling.states import EPOCH
@@ -19,9 +19,8 @@ from .downtime import MATCHED_COLUMNS
 
 # The same deliveries as the count of failed deliveries, through the same index.
 _FAILURES_SQL: Final = f"""SELECT d.event_id FROM webhooks_app_delivery d
-WHERE d.first_delivered_at IS NULL AND d.state IN ({", ".join(f"'{state}'" for state in FAILED_STATES)})
-AND (d.endpoint_id, d.finished_at) > (%(endpoint_id)s, %(dismissed_at)s) AND d.endpoint_id <= %(endpoint_id)s
-AND d.occurred_at > %(cutoff)s ORDER BY d.endpoint_id, d.finished_at LIMIT %(limit)s"""
+WHERE {counts.FAILED_AFTER_SQL.format(id="%(endpoint_id)s", after="%(dismissed_at)s")}
+AND d.occurred_at > %(cutoff)s ORDER BY d.endpoint_id, d.finished_at {counts.HIDDEN_LIMIT_SQL}"""
 _RETRIES_SQL: Final = " UNION ALL ".join(
     f"""SELECT * FROM (SELECT d.event_id FROM webhooks_app_delivery d
     WHERE d.endpoint_id = %(endpoint_id)s AND d.state = '{PENDING}' AND d.priority = {priority}

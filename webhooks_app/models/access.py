@@ -4,9 +4,14 @@ from datetime import timedelta
 
 from django.db import models
 from django.db.models import Q
+from django.db.models.expressions import RawSQL
 
 from ..core.json import stored_json
 from .tolerant_json import TolerantJsonModel
+
+# A filter for the idempotency records of filter previews, which releases up to 0.6.0 stored. SQLite would not
+# use the partial index if the pattern were a parameter, as it is with `endswith`.
+STORED_PREVIEW = Q(RawSQL("path LIKE '%%/preview-filter'", (), models.BooleanField()))
 
 
 class ApiKey(TolerantJsonModel):
@@ -141,6 +146,7 @@ class IdempotencyRecord(TolerantJsonModel):
         ]
         indexes = [
             models.Index(fields=["expires_at"], name="webhooks_idempotency_expiry"),
+            models.Index(fields=["id"], name="webhooks_idempotency_preview", condition=STORED_PREVIEW),
         ]
 
     def __str__(self) -> str:

@@ -17,6 +17,7 @@ from ...core.validation import InvalidValue
 from ...db.key_ranges import scan_key_ranges
 from ...db.transactions import Tx
 from ...models import Delivery, Event, IdempotencyRecord, Job, RefusedRecord
+from ...models.access import STORED_PREVIEW
 from ...models.search_key import match_exactly
 from ..access.actor import Actor, require_operator
 from ..deliveries.eligible import has_payload
@@ -82,9 +83,8 @@ def erase(
     criteria = _drop_unset(tenant_id=tenant_id, identity_id=identity_id, subject=subject, channel=channel)
     if channel is not None and len(criteria) == 1:  # A broadcast has no tenant, identity or subject.
         discard_broadcasts(channel)
-    # Releases up to 0.6.0 stored filter previews, which quote payloads and are no longer read. No index finds
-    # them, so they are not left to the job, whose statements have a time limit.
-    IdempotencyRecord.objects.filter(path__endswith="/preview-filter").delete()
+    # Stored filter previews quote payloads, and are no longer read.
+    IdempotencyRecord.objects.filter(STORED_PREVIEW).delete()
     return jobs.create_job(
         actor,
         Job.Kind.ERASE,

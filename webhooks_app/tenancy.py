@@ -244,12 +244,19 @@ def find_tenants(alias: str, text: str, limit: int) -> list[str]:
 
 
 def find_tenants_by_name(text: str, limit: int) -> list[str]:
-    """Search for tenants through the TENANCY class. Return an empty list if it has no search."""
-    method = _get_naming_method("find_tenants")
-    found = () if method is None else method(text)
-    if isinstance(found, QuerySet):  # Iterating over it would load all of its rows.
-        found = found[:limit]
-    return [str(stringify_id(tenant_id)) for tenant_id in islice(found, limit)]
+    """Search for tenants through the TENANCY class. A missing or failing search finds nothing."""
+    try:
+        method = _get_naming_method("find_tenants")
+        if method is None:
+            return []
+        with savepoint_if_atomic(current().DATABASE):
+            found = method(text)
+            if isinstance(found, QuerySet):  # Iterating over it would load all of its rows.
+                found = found[:limit]
+            return [str(stringify_id(tenant_id)) for tenant_id in islice(found, limit)]
+    except Exception:
+        logger.exception("Could not search for tenants by name.")
+        return []
 
 
 RetentionLookup = Callable[[str | None], int]
@@ -296,7 +303,8 @@ def load_retention(alias: str, *, keep_on_error: bool = False) -> Retention:
 
 def _resolve_days_or_keep_data(tenant_id: str | None) -> int:
     try:
-        return resolve_retention_days(tenant_id)
+        with savepoint_if_atomic(current().DATABASE):
+            return resolve_retention_days(tenant_id)
     except Exception:
         logger.exception("Could not look up the retention period of tenant %r. Its data is kept.", tenant_id)
         return UNKNOWN_RETENTION_DAYS

@@ -1,8 +1,9 @@
 """An endpoint's status on the pages, and why it will not receive the next event."""
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import nullcontext
-from typing import Final, NamedTuple
+from functools import wraps
+from typing import Final, NamedTuple, ParamSpec
 
 from django.utils.translation import gettext
 
@@ -18,6 +19,7 @@ from ..ops.undelivered.account import Account
 from ..tenancy import has_tenancy_backend, is_suspended, is_tenancy_backend_error, load_partner_id
 from .deliveries import HOLD_MESSAGES, get_hold_reason
 
+P = ParamSpec("P")
 _HEALTHY_STATUSES: Final = {EndpointStatus.WORKING, EndpointStatus.NEW}
 
 
@@ -69,21 +71,32 @@ def list_obstacles(account: Account, owner_reason: str | None = None) -> list[st
     return list(dict.fromkeys(filter(None, reasons)))
 
 
+def explain_tenancy_errors(explain: Callable[P, str]) -> Callable[P, str]:
+    """Decorate a function that explains an obstacle, so that it reports a failing TENANCY class as one."""
+
+    @wraps(explain)
+    def wrapper(*args: P.args, **kwargs: P.kwargs) -> str:
+        try:
+            with savepoint_if_atomic(conf.current().DATABASE) if has_tenancy_backend() else nullcontext():
+                return explain(*args, **kwargs)
+        except Exception as error:
+            if is_tenancy_backend_error(error):
+                return gettext(
+                    "Deliveries are delayed because of a problem on our side. No events have been lost."
+                )
+            raise
+
+    return wrapper
+
+
+@explain_tenancy_errors
 def _explain_owner(endpoint: Endpoint) -> str:
     """Ask about the owner as a worker does. The state row reflects the answer only after the next event."""
     alias = conf.current().DATABASE
     partner_id = endpoint.chosen_by_partner
-    try:
-        with savepoint_if_atomic(alias) if has_tenancy_backend() else nullcontext():
-            is_suspended(endpoint.tenant_id, endpoint.partner_id)  # Find out whether the class fails.
-            if partner_id and endpoint.tenant_id and partner_id != load_partner_id(alias, endpoint.tenant_id):
-                return gettext("The endpoint was set up by a partner that no longer manages the account.")
-    except Exception as error:
-        if is_tenancy_backend_error(error):
-            return gettext(
-                "Deliveries are delayed because of a problem on our side. No events have been lost."
-            )
-        raise
+    is_suspended(endpoint.tenant_id, endpoint.partner_id)  # Find out whether the class fails.
+    if partner_id and endpoint.tenant_id and partner_id != load_partner_id(alias, endpoint.tenant_id):
+        return gettext("The endpoint was set up by a partner that no longer manages the account.")
     return ""
 
 

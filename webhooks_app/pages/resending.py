@@ -17,6 +17,7 @@ from ..models import Delivery
 from ..ops.holds import DISABLED
 from ..tenancy import check_not_suspended
 from .deliveries import STATUS_LABELS, WITHDRAWAL_LABELS
+from .readiness import explain_tenancy_errors
 
 # The labels that the admin and the portal show for the API's `status` values. In the API, "dead" means
 # finished without being delivered, and "failed" means still being retried.
@@ -35,6 +36,7 @@ SKIP_REASON_LABELS: Final = {
 }
 
 
+@explain_tenancy_errors
 def explain_unsendable_event(actor: Actor, delivery: Delivery) -> str:
     """Return why the actor cannot send a delivery's event again, or "" if the event can be sent."""
     if not hasattr(delivery, "endpoint") or delivery.endpoint.deleted_at:
@@ -56,6 +58,7 @@ def explain_unsendable_event(actor: Actor, delivery: Delivery) -> str:
     return ""
 
 
+@explain_tenancy_errors
 def explain_unavailable_endpoint(delivery: Delivery) -> str:
     """Return why a delivery's endpoint accepts no resends at the moment, or "" if it does."""
     try:

@@ -28,6 +28,7 @@ from ...db import transactions
 from ...db.keyset import build_range_filter
 from ...exceptions import InvalidRequest
 from ...models import Delivery, Endpoint, Event
+from ...tenancy import load_retention
 from ..access.actor import WEBHOOKS_READ, Actor, require
 from ..access.quotas import limit_query_time
 from ..access.visible import get_endpoint_without_state
@@ -192,7 +193,9 @@ def list_missed_events(
     errors.raise_if_any()
     alias = conf.current().DATABASE
     current = get_endpoint_without_state(actor, endpoint.public_id)
-    eligible = EligibleEvents(alias, current, transactions.db_now(alias), partner_id=get_partner_id(actor))
+    now = transactions.db_now(alias)
+    retention = load_retention(alias, keep_on_error=True)
+    eligible = EligibleEvents(alias, current, now, partner_id=get_partner_id(actor), retention=retention)
     time_range, position = TimeRange.clamp_to_retention(eligible, since, until), _parse_cursor(cursor)
     with limit_query_time(actor, "since"):
         found, next_position = _find_page(current, eligible, time_range, position, limit=limit)

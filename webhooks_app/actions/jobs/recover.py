@@ -20,6 +20,7 @@ from ...db.key_ranges import scan_key_ranges
 from ...db.transactions import Tx
 from ...models import Delivery, Endpoint, Event, Job
 from ...pipeline.deliveries.requeue import QueueItem
+from ...tenancy import load_retention
 from ..access.actor import WEBHOOKS_REPLAY, Actor, require
 from ..access.quotas import limit_query_time
 from ..access.visible import get_endpoint, not_found, require_event_type_permissions, visible_endpoints
@@ -237,7 +238,9 @@ def _get_recoverable_events(actor: Actor, endpoint: Endpoint) -> EligibleEvents:
     alias = conf.current().DATABASE
     require_event_type_permissions(actor, endpoint.events)
     check_enabled(endpoint.state)
-    return EligibleEvents(alias, endpoint, transactions.db_now(alias), partner_id=get_partner_id(actor))
+    now = transactions.db_now(alias)
+    retention = load_retention(alias, keep_on_error=True)  # The job looks it up again before it sends.
+    return EligibleEvents(alias, endpoint, now, partner_id=get_partner_id(actor), retention=retention)
 
 
 def _count_missed(

@@ -114,3 +114,15 @@ def test_cause_does_not_echo_response_content(status: int, location: str, server
 def test_redirect_after_a_post_warns_that_the_event_may_have_been_processed(status: int) -> None:
     assert "may already have processed the event" in cause_for(status=status).fix
     assert "must respond with a 2xx status" in cause_for(status=status).fix
+
+
+@pytest.mark.parametrize(
+    ("error", "detail", "terms"),
+    [
+        ("tls", "failed", ["TLS 1.3", "ECDHE", "SHA-1", "certificate authority"]),
+        ("ssrf_blocked", "R9", ["public internet", "DNS records", "AAAA"]),
+    ],
+)
+def test_advice_names_the_rules_that_a_working_server_can_break(error, detail, terms):
+    fix = explain_failure(AttemptResult(error=error, detail=detail), possessive="Your").fix
+    assert [term for term in terms if term not in fix] == []

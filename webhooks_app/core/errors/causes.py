@@ -343,7 +343,10 @@ def _explain_tls(result: AttemptResult, possessive: str, host: str) -> Cause:
     return Cause(
         "tls",
         translatable("{possessive} server has a TLS or certificate error.", possessive=possessive),
-        translatable("Use TLS 1.2 or 1.3 with a certificate from a public certificate authority."),
+        translatable(
+            "Use a certificate from a public certificate authority, and either TLS 1.3 or TLS 1.2 with an "
+            "ECDHE cipher that does not use SHA-1."
+        ),
     )
 
 
@@ -417,7 +420,10 @@ _EXPLAINERS: Final[Mapping[str, Callable[..., Cause]]] = {
         _make_explainer(
             "not_public",
             translatable("The endpoint's URL is not public."),
-            translatable("Use a URL on the public internet."),
+            translatable(
+                "Use a URL on the public internet, and check that all of its DNS records (A and AAAA) have "
+                "public addresses."
+            ),
         ),
     ),
     **dict.fromkeys(

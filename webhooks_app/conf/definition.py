@@ -131,9 +131,7 @@ class Settings:
     )
     DEV_RECEIVERS: bool = field(default=False, metadata=_parsed_by(parse.boolean))
     REQUIRE_HTTPS: bool = field(default=True, metadata=_parsed_by(parse.boolean))
-    EXTRA_PORTS: tuple[int, ...] = field(
-        default=(), metadata=_parsed_by(parse.list_of(parse.integer(1, 65_535)))
-    )
+    EXTRA_PORTS: tuple[int, ...] = field(default=(), metadata=_parsed_by(parse.ports))
     ALLOW_NETWORKS: tuple[str, ...] = field(default=(), metadata=_parsed_by(parse.list_of(parse.network)))
     ALLOW_HOSTS: tuple[str, ...] = field(
         default=(),

@@ -16,6 +16,7 @@ from django.core.exceptions import ValidationError
 from django.core.validators import validate_email
 from django.utils.functional import Promise
 
+from ..core.addresses.ports import Ports
 from ..core.addresses.ssrf import Refused, Rules, parse_url
 from ..core.events.payload import DROP, HASH
 from ..core.formats.cloudevents import SOURCE
@@ -103,6 +104,10 @@ def list_of(parser: Callable[[Any], Any]) -> Callable[[Any], tuple[Any, ...]]:
         return tuple(parser(item) for item in value if not is_blank(item))
 
     return parse
+
+
+def ports(value: Any) -> Ports:
+    return Ports(list_of(integer(1, 65_535))(value))
 
 
 def names(value: Any) -> tuple[str, ...]:

@@ -13,6 +13,7 @@ from urllib.parse import parse_qsl
 from django.utils.module_loading import import_string
 
 from ..conf import current
+from ..core.addresses.ports import prepend_ports
 from ..core.batches import BatchOptions
 from ..net.request import NetOptions
 from .broker import Broker
@@ -121,7 +122,9 @@ def get_broker_options(broker: Broker, options: NetOptions) -> NetOptions:
     # `rules.ports` is a range if every port is allowed. Otherwise, it starts with the HTTPS port 443, which
     # is replaced here with the broker's ports. The remaining ports, such as those in EXTRA_PORTS, stay
     # allowed.
-    ports = rules.ports if isinstance(rules.ports, range) else (*broker_ports, *rules.ports[1:])
+    ports = (
+        rules.ports if isinstance(rules.ports, range) else prepend_ports(broker_ports, rules.ports, skip=1)
+    )
     default_ports = tuple(broker.ports.items())
     rules = replace(
         rules, schemes=schemes, ports=ports, default_ports=default_ports, max_hosts=broker.max_hosts

@@ -4,6 +4,7 @@ import logging
 from urllib.parse import urlsplit
 
 from ..conf import Settings, current, deny_patterns
+from ..core.addresses.ports import prepend_ports
 from ..core.addresses.ssrf import Refused, Rules, Target
 from ..core.text.texts import translatable
 from ..core.validation import InvalidValue
@@ -130,7 +131,7 @@ def parse_stored_url(url: str) -> Target | None:
 def _build_rules(settings: Settings) -> Rules:
     allows_local_receivers = settings.allows_insecure_urls and settings.DEV_RECEIVERS
     allows_http = allows_local_receivers or (settings.allows_insecure_urls and not settings.REQUIRE_HTTPS)
-    ports = (443, *((80,) if allows_http else ()), *settings.EXTRA_PORTS)
+    ports = prepend_ports((443, 80) if allows_http else (443,), settings.EXTRA_PORTS)
     return Rules(
         schemes=("https", "http") if allows_http else ("https",),
         ports=range(1, 65_536) if allows_local_receivers else ports,

@@ -3,6 +3,7 @@
 x-app: &app
   # Each service gets its own tag, because parallel builds of one tag can fail. The images share their layers.
   build: .
+  # As PID 1, a worker would ignore a SIGTERM that arrives while it starts.
   init: true
   restart: unless-stopped
   # Lets a worker finish its open requests. Raise it if your policies use longer timeouts than the presets.

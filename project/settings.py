@@ -124,6 +124,9 @@ SILENCED_SYSTEM_CHECKS = ["security.W005", "security.W021"]
 CELERY_BROKER_URL = env.str("CELERY_BROKER_URL", default="filesystem://")
 CELERY_TASK_IGNORE_RESULT = True
 CELERY_BROKER_CONNECTION_RETRY_ON_STARTUP = True
+# Without these, a worker exits when Redis fails over, or when the broker stays down for long.
+CELERY_BROKER_CHANNEL_ERROR_RETRY = True
+CELERY_BROKER_CONNECTION_MAX_RETRIES = None
 # Do not prefetch wake-up messages that an idle process could handle.
 CELERY_WORKER_PREFETCH_MULTIPLIER = 1
 CELERY_BEAT_SCHEDULE = beat_schedule()

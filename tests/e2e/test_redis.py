@@ -4,11 +4,15 @@ Tests that kill Redis restart their workers automatically. Celery 5.7 exits with
 if it loses the broker while it holds unacknowledged messages.
 """
 
+import socket
+
 import pytest
 
+from scripts.servers.processes import ask
 from tests.e2e.broker import Broker
 from tests.e2e.invariants import check
 from tests.e2e.stage import QUICK
+from tests.support.manual import find_example
 from tests.support.net.receiver import Reply
 
 from .broker_outages import emit_without_waiting
@@ -61,6 +65,38 @@ def test_redis_is_frozen(redis_stage, own_redis):
     stage.settle()
     assert worker.running
     assert check(stage.receiver.posts, events + more, endpoints=1).unrecorded_requests == 0
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("has_settings", [True, False])
+def test_redis_becomes_a_replica(redis_stage, own_redis, has_settings):
+    """This happens in a managed failover. With the manual's settings, the same worker keeps delivering."""
+    stage = redis_stage
+    if has_settings:
+        names = {"WEBHOOKS": {}}
+        find_example("howto/integrate.md", "CELERY_BROKER_CHANNEL_ERROR_RETRY").run(names)
+        stage.choice.celery |= {
+            name.removeprefix("CELERY_"): value for name, value in names.items() if name.startswith("CELERY_")
+        }
+    stage.endpoint()
+    worker = stage.worker(concurrency=1)
+    stage.tick()
+    events = stage.emit(2)
+    stage.until(lambda: stage.receiver.count("a") == 2, "the broker works")
+    # The primary is a port of this test that never responds.
+    with socket.create_server(("127.0.0.1", 0)) as primary:
+        ask(own_redis.port, b"REPLICAOF 127.0.0.1 %d\r\n" % primary.getsockname()[1])
+        if not has_settings:
+            stage.until(lambda: not worker.running, "the worker exits")
+            return
+        stage.until(lambda: "Connection to broker lost" in worker.log.read_text(), "the worker notices")
+        events += emit_without_waiting(stage, 5)
+        stage.until(lambda: stage.receiver.count("a") == 7, "events arrive during the failover")
+        ask(own_redis.port, b"REPLICAOF NO ONE\r\n")
+    events += stage.emit(2)
+    stage.settle()
+    assert worker.running
+    assert check(stage.receiver.posts, events, endpoints=1).unrecorded_requests == 0
 
 
 def test_redis_is_flushed(redis_stage, own_redis):

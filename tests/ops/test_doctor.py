@@ -226,6 +226,38 @@ def test_reachable_broker(network):
     assert findings_for("broker")[0].message == "reachable"
 
 
+CHANNEL_RETRY = "broker_channel_error_retry"
+MAX_RETRIES = "broker_connection_max_retries"
+
+
+@pytest.mark.parametrize(
+    ("queue", "url", "options", "missing"),
+    [
+        ("celery", "redis://", {}, [MAX_RETRIES, CHANNEL_RETRY]),
+        ("celery", "sentinel://", {MAX_RETRIES: None}, [CHANNEL_RETRY]),
+        ("celery", "redis://", {CHANNEL_RETRY: True, MAX_RETRIES: 0}, [MAX_RETRIES]),
+        ("celery", "redis://", {CHANNEL_RETRY: True, MAX_RETRIES: None}, []),
+        ("celery", "amqp://", {}, [MAX_RETRIES]),
+        ("celery", "amqp://", {MAX_RETRIES: None}, []),
+        ("celery", "redis://", {"broker_connection_retry": False}, []),
+        ("celery", "redis://", {"task_always_eager": True}, []),
+        ("celery", "memory://", {}, []),
+        ("poll", "redis://", {}, []),
+        ("notify", "redis://", {}, []),
+        ("inline", "redis://", {}, []),
+    ],
+)
+def test_celery_settings_that_let_a_worker_exit(network, settings, monkeypatch, queue, url, options, missing):
+    network(QUEUE=queue)
+    monkeypatch.setenv("CELERY_BROKER_URL", url)
+    monkeypatch.setattr(publisher, "ping", lambda timeout: None)
+    for name, value in options.items():
+        setattr(settings, f"CELERY_{name.upper()}", value)
+    problems = [finding for finding in environment.check_broker() if finding.level is not Level.OK]
+    assert [finding.level for finding in problems] == [Level.WARNING] * bool(missing)
+    assert [name for finding in problems for name in re.findall(r"broker_\w+", finding.fix)] == missing
+
+
 def test_unreachable_broker(network, monkeypatch):
     network(QUEUE="celery")
     monkeypatch.setenv("CELERY_BROKER_URL", "redis://:pr0d@127.0.0.1:1/0")

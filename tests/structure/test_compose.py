@@ -14,6 +14,7 @@ import yaml
 
 from scripts.lint import PRODUCTION
 from tests.structure.compose import build_environment
+from tests.support.manual import find_example
 from tests.support.sources import ROOT
 
 FILES = ("docker-compose.yml", "docker-compose.production.yml")
@@ -67,6 +68,14 @@ def test_processes_wait_for_servers_and_migrations(services: dict[str, Any], nam
         "redis": "service_healthy",
         "migrate": "service_completed_successfully",
     }
+
+
+def test_no_worker_has_pid_1(services: dict[str, Any]):
+    production = _load("docker-compose.production.yml")["services"]
+    for name in APP_SERVICES:
+        assert {**services[name], **production[name]}["init"] is True, name
+    pod = yaml.safe_load(find_example("howto/production.md", "livenessProbe").source)["spec"]
+    assert pod["shareProcessNamespace"] is True
 
 
 def test_worker_serves_the_queue(services: dict[str, Any]):

@@ -185,6 +185,22 @@ def ping(timeout: float) -> None:
         connection.close()
 
 
+def list_missing_retry_settings() -> list[str]:
+    """Return the Celery settings that a worker still needs in order to outlast a broker's outage."""
+    from celery import current_app
+
+    conf = current_app.conf
+    with current_app.connection_for_read() as connection:
+        broker_type = connection.transport.driver_type
+    if broker_type not in ("redis", "amqp") or not conf.broker_connection_retry:
+        return []  # There is no connection to lose, or the project wants its workers to exit.
+    missing = [] if conf.broker_connection_max_retries is None else ["broker_connection_max_retries = None"]
+    # A Redis server that has become a replica responds with an error that Celery counts as a channel error.
+    if broker_type == "redis" and not conf.broker_channel_error_retry:
+        missing.append("broker_channel_error_retry = True")
+    return missing
+
+
 def get_scheduled_tasks() -> frozenset[str] | None:
     """Return the task names in the Celery beat schedule, or None if the schedule is in the database."""
     from celery import current_app

@@ -137,6 +137,13 @@ def check_broker() -> Iterator[Finding]:
         yield failed("broker", f"cannot be reached ({type(errors[0]).__name__})", fix)
     else:
         yield ok("broker", "reachable")
+        if missing := publisher.list_missing_retry_settings():
+            message = "an outage of the broker can end the Celery workers, which stops deliveries"
+            fix = (
+                f"Set {' and '.join(missing)} in your Celery configuration. In Django's settings, such names "
+                "are usually in uppercase and start with CELERY_."
+            )
+            yield warning("broker", message, fix)
 
 
 def _ping_broker(errors: list[Exception], finished: threading.Event) -> None:

@@ -128,9 +128,10 @@ def list_failures(monkeypatch, client, pages, **headers):
     """Read each page in a transaction, as with ATOMIC_REQUESTS, and describe the failures."""
     client.raise_request_exception = False
     failures = set()
-    for url, methods in pages.items():
-        for method in methods:
-            monkeypatch.setattr(Tenancy, "failing", method)
+    # `retention_days` comes last, because payloads stay unavailable for a while after it has failed.
+    for method in (*NAMING_METHODS, "partner_of", "is_suspended", "retention_days"):
+        monkeypatch.setattr(Tenancy, "failing", method)
+        for url in [url for url, methods in pages.items() if method in methods]:
             with transaction.atomic():
                 status, _ = read(client, url, **headers)
                 transaction.set_rollback(True)

@@ -130,6 +130,15 @@ def test_backdated_event_is_not_older_than_the_endpoint():
     assert reason_at(endpoint, publish(occurred_at=timezone.now() - timedelta(days=2))) == ("channel", False)
 
 
+def test_endpoint_that_fan_out_saw_is_judged_by_its_settings():
+    """An endpoint gets the earlier events of the transaction that creates it, if it subscribes to them."""
+    event_id = record()
+    endpoint = add(types=["invoice.*"])
+    inline.fan_out()
+    assert reason_at(endpoint, event_id) == ("event_type", False)
+    assert reason_at(add(types=["invoice.*"]), event_id) == ("added_later", False)
+
+
 def test_withdrawn_event_is_not_missed():
     working, disabled = add(), add(enabled=False)
     event_id = publish()

@@ -342,7 +342,9 @@ def test_event_search_reads_a_bounded_number_of_rows(boss: Client, term: str) ->
         cursor.execute("ANALYZE webhooks_app_event")
     with explained(analyze=True) as plans:
         found = listed(boss, "event", q=term)
-    plans.statements = plans.statements[-1:]  # The earlier queries count and scan a bounded range.
+    # The earlier queries count and scan a bounded range. The later ones read the outcomes of the page.
+    pages = [index for index, (sql, _) in enumerate(plans.statements) if '."fan_out_cursor" FROM' in sql]
+    plans.statements = plans.statements[pages[0] :]
     assert plans.most_read("webhooks_app_event") == len(found) > 0
 
 

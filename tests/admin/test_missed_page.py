@@ -167,5 +167,5 @@ def test_query_count_does_not_depend_on_event_count(boss: Client, django_assert_
         failed_delivery(row)
         missed_event()
     boss.get(url)
-    with django_assert_max_num_queries(17):  # Two save and restore the test transaction's timeouts.
+    with django_assert_max_num_queries(21):  # Two save and restore the test transaction's timeouts.
         boss.get(url)

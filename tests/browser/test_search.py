@@ -83,7 +83,7 @@ def test_operator_finds_an_order_and_copies_its_request(
     page.context.grant_permissions(["clipboard-read", "clipboard-write"])
     page.goto("/admin/webhooks_app/delivery/?q=Acme+4711")
     inspector.check("search-admin-results")
-    page.get_by_role("link", name="order.paid").click()
+    page.locator("#result_list").get_by_role("link", name="order.paid").click()
     page.get_by_text("Copy as curl").click()
     page.get_by_role("button", name="Copy").click()
     expect(page.get_by_role("button", name="Copied")).to_be_visible()

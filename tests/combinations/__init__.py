@@ -9,7 +9,7 @@ API, the pages, the metrics, the emails and the results of jobs agree on the out
 - `ledger` has a `book` for each endpoint, which derives each event's outcome from what the test did and what
   the receiver saw.
 - `shop` has the steps of the project, and `owners` has those of the endpoints' owners.
-- `invariants` and `reports` compare what the app says with the ledger.
+- `invariants`, `outcomes` and `reports` compare what the app says with the ledger.
 - `simulation` draws the steps from a seed and runs them.
 
 To add a kind of step, write a method in `shop` or `owners`, and list it in `simulation`.

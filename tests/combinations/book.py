@@ -140,6 +140,7 @@ class Book:
         self.disabled_as_failing_at = None
         self.is_paused = False
         self.failed_at = None
+        self.passed_while_disabled = set()
         self._seen = seen
 
     @property

@@ -46,6 +46,8 @@ class Ledger:
         for event in list(events):
             self.outbox.remove(event)
             for book in self.books.values():
+                if not book.is_enabled:
+                    book.passed_while_disabled.add(event)
                 if book.hook.matches(event):
                     book.add(event)
 

@@ -8,6 +8,7 @@ from tests.combinations.book import PENDING
 from tests.combinations.customers import HOOKS, RETENTION, SLOT
 from tests.combinations.ledger import Ledger
 from tests.combinations.operators import Operator
+from tests.combinations.outcomes import OutcomeChecker
 from tests.combinations.owners import Owners
 from tests.combinations.reports import ReportChecker
 from tests.combinations.shop import Shop
@@ -60,6 +61,7 @@ class Simulation:
         self._operator = Operator(installation, self.ledger, self._random)
         self._operator_steps = operator_steps
         self._counts = invariants.CountChecker(installation, self.ledger)
+        self._outcomes = OutcomeChecker(installation, self.ledger, seed)
         self._reports = ReportChecker(installation, self.ledger)
 
     def run(self, rounds):
@@ -137,6 +139,7 @@ class Simulation:
             if book in served:
                 invariants.check_nothing_is_overdue(book, ledger.now)
         self._counts.check()
+        self._outcomes.check()
         self._check_broadcast()
         self._reports.check_page()
         self._reports.check_emails()

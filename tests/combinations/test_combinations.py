@@ -35,6 +35,10 @@ SITUATIONS = {
     "pending in the portal",
     "missed in an email",
     "alert",
+    "outcome: delivery",
+    "outcome: not_fanned_out",
+    "outcome: disabled",
+    "outcome: event_type",
 }
 
 

@@ -417,11 +417,11 @@ def test_missed_events_show_the_reason(customer_client: Client) -> None:
     endpoint, now = rows.endpoint(tenant_id="acme", events=["order.*"]), timezone.now()
     lost = rows.delivery(endpoint, rows.event("acme", occurred_at=now), occurred_at=now)
     Delivery.objects.filter(pk=lost.pk).update(state="exhausted", last_error="timeout", finished_at=now)
-    never = rows.event("acme", occurred_at=now, fanned_out_at=now)
+    never = rows.event("acme", occurred_at=now, recorded_at=now, fanned_out_at=now)
     page = text_of(customer_client.get(f"{ROOT}{endpoint.public_id}/missed/"))
     assert "Your server did not respond in time" in page
     assert never.public_id in page
-    assert "Not sent because the endpoint was disabled" in page
+    assert "No reason is known." in page
 
 
 def test_every_error_code_has_a_portal_message() -> None:

@@ -4,6 +4,7 @@ The ModelAdmins read from the delivery database, which is the one that the DATAB
 """
 
 from collections.abc import Callable, Collection, Mapping, Sequence
+from copy import copy
 from functools import cached_property, reduce
 from typing import TYPE_CHECKING, Any, ClassVar
 
@@ -181,6 +182,13 @@ def make_printable(row: Any) -> Any:
             stored_texts.setdefault(field.attname, value)
             row.__dict__[field.attname] = make_readable(value)
     return row
+
+
+def restore_texts(row: Any) -> Any:
+    """Return a copy of a model instance with the values that it had before `make_printable()`."""
+    original = copy(row)
+    original.__dict__.update(getattr(row, "stored_texts", {}))
+    return original
 
 
 class BoundedChangeList(ChangeList):

@@ -192,6 +192,8 @@ def _add_rows(
     except ActionError as error:
         return replace(missed, error=error.full_message)
     rows = build_missed_rows(
+        staff_actor(request),
+        missed.account.endpoint,
         events[:MAX_LISTED_ROWS],
         {row.event.pk for row in events} if may_read_events(request) else (),
         possessive="Their",

@@ -5,6 +5,7 @@ if they were delivered. A bulk retry is a background job that restarts the retry
 deliveries that match a form.
 """
 
+from functools import partial
 from itertools import groupby
 from typing import Any
 
@@ -46,6 +47,7 @@ from .delivery_list import (
 )
 from .event_search import filter_deliveries, run_search
 from .exports import ExportAdmin, is_export
+from .matching_events import build_matching_events
 from .pages import Action, handle_action_page
 from .replay import format_skipped
 from .time_range import RangeFilter
@@ -214,6 +216,9 @@ class DeliveryAdmin(ExportAdmin):
             for name, value in changelist.params.items()
             if name not in ("period", *RANGE_PARAMETERS)
         }
+        # Only the template calls this function, so actions and exports do not pay for it.
+        tenant_id = changelist.range.tenant_id if changelist.range else ""
+        changelist.matching_events = partial(build_matching_events, request, tenant_id=tenant_id)
         term = trim(changelist.query)
         if parse_id("whk", term) is not None and request.user.has_perm("webhooks_app.view_endpoint"):
             changelist.endpoint = Endpoint.objects.using(self.alias(request)).filter(public_id=term).first()

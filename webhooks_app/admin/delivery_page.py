@@ -24,9 +24,11 @@ from ..pages.resending import explain_unavailable_endpoint, explain_unsendable_e
 from ..pages.sent_requests import RequestDisplay
 from ..pages.texts import render_time
 from ..tenancy import attach_owner_names
+from . import display
 from .base import get_visible_endpoint, may_read_events, staff_actor
 from .deliveries import RESEND_PERMISSIONS
 from .delivery_list import DeliveryRow, build_delivery_rows
+from .outcomes import may_view_outcomes
 
 # A retry schedule has at most 30 attempts, but manual resends can add more.
 MAX_LISTED_ATTEMPTS = 50
@@ -79,6 +81,11 @@ def build_delivery_context(context: RequestContext, delivery: Delivery) -> dict[
         "outcome": _describe_outcome(row, hold_reason, cause.message if cause else "", now),
         "row": row,
         "others": related_rows,
+        "event_url": display.admin_url(
+            display.current_site(request), "event_change", event.replay_of or event.pk
+        )
+        if event and may_view_outcomes(request)
+        else "",
         # The title is the event's subject or sequence owner. If the row shows only the event's ID, the title
         # is the event's type.
         "title": event.type

@@ -235,6 +235,8 @@ def render_missed_page(model_admin: WebhooksAdmin, request: HttpRequest, endpoin
             add_action_errors(form, error)
     time_range = {name: request.GET[name] for name in form.fields if request.GET.get(name)}
     rows = build_missed_rows(
+        staff_actor(request),
+        endpoint,
         missed_events.rows,
         {row.event.pk for row in missed_events.rows} if may_read_events(request) else (),
         possessive="Their",

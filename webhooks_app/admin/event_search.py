@@ -4,11 +4,11 @@ The portal and the API continue a scan on the next page. A changelist cannot, so
 the newest events.
 """
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from functools import partial
 from heapq import nlargest
 from itertools import chain
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from django.db.models import F, Q, QuerySet
 from django.http import HttpRequest
@@ -31,9 +31,21 @@ MAX_MATCHES_PER_FIELD: Final = 250
 FIRST_SCAN_ROWS: Final = 5_000
 
 
+class EventSearch(NamedTuple):
+    """A search for events, the tenants that its words name, and the primary keys of its matches."""
+
+    text: str
+    tenants: Mapping[str, Sequence[str]]
+    ids: Sequence[int]
+
+
 def run_search(request: HttpRequest, alias: str, text: str) -> DeliveryQuery:
-    """Interpret a search, and keep its warnings for the changelist. The `ids` of its events are set."""
-    query = build_query(Endpoint.objects.using(alias).all(), text, partial(_find_events, request, alias))
+    """Interpret a search, and keep its warnings and events for the changelist. Its events' `ids` are set."""
+    tenants: dict[str, list[str]] = {}
+    find_events = partial(_find_events, request, alias, tenants)
+    query = build_query(Endpoint.objects.using(alias).all(), text, find_events)
+    if query.events is not None and query.delivery_ids is None:
+        request.event_search = EventSearch(text, tenants, query.events.ids or ())  # type: ignore[attr-defined]
     request.search_warnings = query.warnings  # type: ignore[attr-defined]
     request.test_attempt = query.test_attempt  # type: ignore[attr-defined]
     return query
@@ -54,18 +66,20 @@ def filter_deliveries(
     return rows
 
 
-def _find_events(request: HttpRequest, alias: str, text: str) -> EventMatches:
+def _find_events(request: HttpRequest, alias: str, tenants: dict[str, list[str]], text: str) -> EventMatches:
     """Return the events in which every word matches one of the fields or names the tenant.
 
     Separate queries, each with its own limit, find the newest matches in different fields. With one shared
     limit, many events with the subject "acme" could push the events of the tenant "acme" out of the results.
+
+    The tenants that the words name are added to `tenants`.
     """
     words = split_words(text)
     if not words or not may_read_events(request):
         matches = search_events(staff_actor(request), text)
         return EventMatches(matches.rows, matches.ids or [])
     rows = Event.objects.using(alias).all()
-    tenants = {name: resolve_tenants(alias, name) for name in {text, *words}}
+    tenants.update({name: resolve_tenants(alias, name) for name in {text, *words}})
     matches = search_events(staff_actor(request), text, tenants)
     all_matches = matches.rows
     # The indexes find subjects and owners. They miss a tenant's events unless a number narrows the search.

@@ -5,18 +5,21 @@ marks the entry as dispatched. An entry that cannot be fanned out is quarantined
 it. The field `set_aside_at` holds the time at which it was quarantined.
 """
 
+from functools import partial
 from typing import Any
 from urllib.parse import parse_qs, urlencode
 
 from django.contrib import admin, messages
+from django.core.exceptions import PermissionDenied
 from django.db.models import Q, QuerySet
-from django.http import HttpRequest, HttpResponse, HttpResponseRedirect
-from django.urls import reverse
+from django.http import Http404, HttpRequest, HttpResponse, HttpResponseRedirect
+from django.urls import URLPattern, path, reverse
 
 from .. import conf
 from ..actions.deliveries.cancel_event import cancel_delayed_event
 from ..actions.deliveries.event_body import load_body
 from ..actions.deliveries.filtering import PayloadsUnavailable
+from ..actions.deliveries.outbox_events import search_outboxes
 from ..actions.retention.erase_outbox import release_entries
 from ..core.text.readable import make_readable
 from ..core.text.trimming import trim
@@ -26,20 +29,47 @@ from ..models import Delivery, Event, OutboxEntry
 from ..pages import texts
 from ..pages.deliveries import get_event_title
 from . import display, event_search
-from .base import ConditionFilter, ReadOnlyAdmin, get_selected_rows, match_prefix, run_for_each, staff_actor
+from .base import (
+    ConditionFilter,
+    ReadOnlyAdmin,
+    get_selected_rows,
+    match_prefix,
+    restore_texts,
+    run_for_each,
+    staff_actor,
+)
 from .columns import text_column, time_column
+from .matching_events import build_matching_events
+from .outcomes import build_outcome_table, may_view_outcomes, summarize_events
+from .pages import render
 
 SCOPES = ("tenant", "partner")
 MAX_RELEASED_ENTRIES = 1_000
 MAX_CANCELED_EVENTS = 100
 # A project's subclass can show these model fields directly.
 _PAYLOAD_COLUMNS = ("identity_id", "owner_kind", "owner_id")
+# The fields of an event's page that are left out if their column is empty.
+_OPTIONAL_COLUMNS = {
+    "subject": "subject",
+    "customer": "tenant_id",
+    "partner_display": "partner_id",
+    "identity_display": "identity_id",
+    "channels_display": "channels",
+    "owner": "owner_id",
+    "sequence_number": "sequence",
+    "queued": "fanned_out_at",
+    "scheduled": "deliver_at",
+    "canceled": "cancelled_at",
+    "expires": "expires_at",
+    "original_link": "replay_of",
+}
 
 
 class EventAdmin(ReadOnlyAdmin):
     """Shows events and their payloads."""
 
     change_list_template = "admin/webhooks_app/event_change_list.html"
+    change_form_template = "admin/webhooks_app/event_change_form.html"
     search_help_text = "Order, customer or event type"
     actions = ("cancel_selected",)
     fields = (
@@ -66,13 +96,55 @@ class EventAdmin(ReadOnlyAdmin):
 
     channels_display = text_column("channels", "channels")
     sequence_number = text_column("sequence", "sequence number")
-    queued = time_column("fanned_out_at", "deliveries created")
+    queued = time_column("fanned_out_at", "fanned out")
     scheduled = time_column("deliver_at", "scheduled for")
     canceled = time_column("cancelled_at", "canceled")
 
     def get_queryset(self, request: HttpRequest) -> QuerySet[Event]:
         """Return the rows without their bodies, which `body_display` reads."""
         return super().get_queryset(request).defer("body")
+
+    def get_fields(self, request: HttpRequest, obj: Any = None) -> Any:
+        """Leave out the empty fields, and the link to deliveries that do not exist or cannot be viewed."""
+        fields = super().get_fields(request, obj)
+        if obj is None:
+            return fields
+        empty = [name for name, column in _OPTIONAL_COLUMNS.items() if getattr(obj, column) in (None, "")]
+        if not request.user.has_perm("webhooks_app.view_delivery") or not obj.deliveries.exists():
+            empty.append("deliveries_link")
+        return [line for line in fields if line not in empty]
+
+    def render_change_form(
+        self, request: HttpRequest, context: dict[str, Any], *args: Any, **kwargs: Any
+    ) -> HttpResponse:
+        """Add the table of outcomes. It needs the stored texts, which `get_object()` has escaped."""
+        context["outcomes"] = build_outcome_table(request, restore_texts(context["original"]))
+        return super().render_change_form(request, context, *args, **kwargs)
+
+    def get_urls(self) -> list[URLPattern]:
+        """Add the page of an event that is still in an outbox."""
+        view = self.admin_site.admin_view(self.waiting_view)
+        return [
+            path("waiting/<slug:event_id>/", view, name="webhooks_app_event_waiting"),
+            *super().get_urls(),
+        ]
+
+    def waiting_view(self, request: HttpRequest, event_id: str) -> HttpResponse:
+        """Show the outcomes of an event in an outbox, or open its own page if it has been fanned out."""
+        is_restricted = self.get_queryset(request).query.has_filters()
+        if is_restricted or not self.has_view_permission(request) or not may_view_outcomes(request):
+            raise PermissionDenied
+        waiting, _ = search_outboxes(staff_actor(request), event_id)
+        event = next((event for event in waiting if event.public_id == event_id), None)
+        if event is None:
+            stored = self.get_queryset(request).filter(public_id=event_id).first()
+            if stored is None:
+                raise Http404("There is no such event.")
+            return HttpResponseRedirect(display.admin_url(self.admin_site, "event_change", stored.pk))
+        outcomes = build_outcome_table(request, event)
+        return render(
+            self, request, "waiting_event", None, title="Event", subtitle=str(event), outcomes=outcomes
+        )
 
     def get_search_results(
         self, request: HttpRequest, queryset: QuerySet[Event], search_term: str
@@ -89,12 +161,18 @@ class EventAdmin(ReadOnlyAdmin):
         return queryset.filter(pk__in=deliveries.values("event_id")), False
 
     def get_changelist_instance(self, request: HttpRequest) -> Any:
-        """Add each event's title and customer name to the changelist."""
+        """Add each event's title and customer name to the changelist and, for a search, its outcomes."""
         changelist: Any = super().get_changelist_instance(request)
         changelist.now = transactions.db_now(self.alias(request))
+        changelist.matching_events = partial(build_matching_events, request, only_waiting=True)
+        summaries = {}
+        if changelist.query and may_view_outcomes(request):
+            events = list(map(restore_texts, changelist.result_list))
+            summaries = {summary.event.pk: summary for summary in summarize_events(request, events)}
         changelist.rows = [
             {
                 "event": event,
+                "summary": summaries.get(event.pk),
                 "title": get_event_title(event),
                 "customer": make_readable(
                     self.get_customer_name(event) or event.tenant_id or event.partner_id or ""

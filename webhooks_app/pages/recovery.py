@@ -12,6 +12,7 @@ from .. import conf
 from ..actions.access.actor import WEBHOOKS_MANAGE, Actor
 from ..actions.deliveries.eligible import get_partner_id
 from ..actions.deliveries.missed import MissedEvent
+from ..actions.deliveries.reasons import ReasonFinder
 from ..actions.endpoints.lifecycle import end_outdated_hold
 from ..actions.jobs.recover import count_recoverable_since, recover
 from ..core.monitoring.incidents import ATTEMPT_DELAY
@@ -28,6 +29,7 @@ from .deliveries import (
     get_event_title,
     summarize_response,
 )
+from .outcomes import describe_reason
 
 # The statuses in which nothing is known to keep events from being delivered.
 _READY_STATUSES: Final = {EndpointStatus.WORKING, EndpointStatus.UNCONFIRMED, EndpointStatus.NEW}
@@ -166,7 +168,7 @@ class MissedRow(NamedTuple):
     """A missed event. `delivery` is None and `state` is "" if the event was never queued.
 
     `subject` is the event's title, or "" unless the user may read it. `response` says why the delivery
-    failed.
+    failed, or why there is none.
     """
 
     event: Event
@@ -177,6 +179,8 @@ class MissedRow(NamedTuple):
 
 
 def build_missed_rows(
+    actor: Actor,
+    endpoint: Endpoint,
     missed: Sequence[MissedEvent],
     readable_ids: Container[int],
     *,
@@ -187,13 +191,16 @@ def build_missed_rows(
     deliveries = [row.delivery for row in missed if row.delivery]
     last_attempts = fetch_last_attempts(deliveries) if may_view_attempts else {}
     explainer = FailureExplainer()
+    finder = ReasonFinder(actor, [row.event for row in missed if row.delivery is None], [endpoint])
     rows = []
     for row in missed:
         subject = get_event_title(row.event) if row.event.pk in readable_ids else ""
-        state = response = ""
+        state = ""
         if row.delivery:
             state = str(STATUS_LABELS[get_display_status(row.delivery)])
             last_attempt = last_attempts.get(row.delivery.pk)
             response = summarize_response(row.delivery, last_attempt, explainer, possessive=possessive)
+        else:
+            response = describe_reason(finder.explain(row.event, endpoint))
         rows.append(MissedRow(row.event, subject, row.delivery, state, response))
     return rows

@@ -58,6 +58,7 @@ from .delivery_filters import DeliveryFilterForm
 from .idempotency import submit_once
 from .page import customer_view, render
 from .replay import replay_selected
+from .unsent import build_unsent_context
 
 PAGE_SIZE: Final = 25
 MAX_ATTEMPTS_SHOWN: Final = 50
@@ -174,7 +175,12 @@ def render_list(
     """Render a page with the deliveries that match the form, to one endpoint or to all of the actor's."""
     page = _Page([], "", is_cheap=False)
     if form.is_valid():
-        page = _fetch_page(form.select(actor, endpoint), request.GET.get("before", ""))
+        selection = form.select(actor, endpoint)
+        page = _fetch_page(selection, request.GET.get("before", ""))
+        if not page.deliveries or "before" not in request.GET:
+            context |= build_unsent_context(
+                request, actor, form, selection, has_deliveries=bool(page.deliveries)
+            )
     if endpoint:
         for delivery in page.deliveries:
             delivery.endpoint = endpoint

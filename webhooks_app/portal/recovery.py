@@ -88,7 +88,7 @@ def missed_events(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
         request,
         "missed",
         **build_header_context(account, "missed"),
-        rows=build_missed_rows(page.rows, readable_ids, possessive="Your"),
+        rows=build_missed_rows(actor, endpoint, page.rows, readable_ids, possessive="Your"),
         older=page.cursor,
         includes_earlier=includes_earlier,
         now=timezone.now(),

@@ -9,6 +9,7 @@ from django.db import OperationalError
 from ...core.filters.conditions import parse_filter
 from ...core.filters.reasons import explain_mismatch
 from ...core.formats import Event
+from ...core.text.texts import Text
 from ...core.validation import InvalidValue
 from ...event_types import get_event_type
 from ...exceptions import ActionError
@@ -57,7 +58,7 @@ def load_filter_inputs(alias: str, event_pks: Sequence[int]) -> Iterator[tuple[i
                 yield pk, FilterInput(event)
 
 
-def explain_rejection(endpoint: Endpoint, event_type: str, event: FilterInput) -> list[str]:
+def explain_rejection(endpoint: Endpoint, event_type: str, event: FilterInput) -> list[Text]:
     """Describe the first conditions of the endpoint's payload filter that the event does not meet."""
     view = event.get_view(read_filter_options(endpoint.formats))
     if view is None:

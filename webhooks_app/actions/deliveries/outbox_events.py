@@ -1,19 +1,34 @@
 """Find events that may still be in an outbox. Such an event is returned as an unsaved `Event`."""
 
-from collections.abc import Collection
+from collections.abc import Collection, Mapping, Sequence
+from itertools import chain
+from operator import attrgetter
 from typing import Final
+
+from django.db.models import F, Q, QuerySet
 
 from ... import conf
 from ...core.ids import EVENT_ID
+from ...core.text.search import list_id_spellings, split_words, unwrap_ids
 from ...db.outbox import skip_if_unavailable
+from ...db.transactions import open_cursor
 from ...exceptions import NotFound
 from ...models import Event, OutboxEntry
 from ...pipeline.emitting.broadcasts import BROADCAST_TYPE
-from ...tenancy import load_partner_id
-from ..access.actor import Actor
-from ..access.visible import get_event, require_event_type_permissions
+from ...tenancy import is_tenancy_backend_error, load_partner_id, load_partner_ids
+from ..access.actor import VIEW_EVENT, Actor, find_missing_permissions
+from ..access.visible import (
+    get_event,
+    get_forbidden_types,
+    get_visible_owners,
+    require_event_type_permissions,
+)
 from .filtering import PayloadsUnavailable
+from .search import match_words
 
+# An outbox has no search index. A search reads this many pending entries, and as many quarantined ones.
+MAX_SEARCHED_ENTRIES: Final = 1_000
+MAX_FOUND_ENTRIES: Final = 100
 # The columns that OutboxEntry and Event have in common, apart from the body.
 _SHARED_COLUMNS: Final = (
     *("type", "tenant_id", "identity_id", "owner_kind", "owner_id", "sequence", "subject"),
@@ -93,3 +108,56 @@ def find_quarantined_ids(events: Collection[Event]) -> set[str]:
         with skip_if_unavailable(alias):
             quarantined_ids.update(entries.values_list("event_id", flat=True))
     return quarantined_ids
+
+
+def search_outboxes(
+    actor: Actor, text: str, tenants: Mapping[str, Sequence[str]] | None = None
+) -> tuple[list[Event], bool]:
+    """Return the readable events that match a search and have no Event row, newest first.
+
+    The second item is whether some entries were not searched. See `search_events()` for the arguments.
+    """
+    words = split_words(unwrap_ids(text))
+    if not words or find_missing_permissions(actor, [VIEW_EVENT]):
+        return [], False
+    event_ids = list(filter(EVENT_ID.fullmatch, list_id_spellings(words[0]))) if len(words) == 1 else []
+    condition = match_words(words, tenants) | Q(event_id__in=event_ids)
+    condition &= ~Q(type__in=[BROADCAST_TYPE, *get_forbidden_types(actor)])
+    own_tenant_ids = get_visible_owners(actor).get("tenant_id")
+    scopes = [Q() if own_tenant_ids is None else Q(tenant_id__in=own_tenant_ids)]
+    # If a word names a tenant, another tenant's backlog must not use up the limit.
+    scopes += [Q(tenant_id__in=set(chain(*tenants.values())))] if tenants else []
+    found: list[tuple[str, OutboxEntry]] = []
+    is_truncated = False
+    for alias in conf.current().OUTBOX_DATABASES:
+        entries = OutboxEntry.objects.using(alias)
+        with skip_if_unavailable(alias):
+            scans = [keys for scope in scopes for keys in _scan_waiting(entries.filter(scope))]
+            is_truncated = is_truncated or any(len(keys) == MAX_SEARCHED_ENTRIES for keys in scans)
+            searched = entries.filter(Q(pk__in=set(chain(*scans))) | Q(event_id__in=event_ids))
+            rows = searched.alias(public_id=F("event_id")).filter(condition).defer("body")
+            found += [(alias, entry) for entry in rows.order_by("-occurred_at")[:MAX_FOUND_ENTRIES]]
+    events = [event for event in _build_unstored_events(found) if is_event_visible(actor, event)]
+    return sorted(events, key=attrgetter("occurred_at"), reverse=True), is_truncated
+
+
+def _scan_waiting(entries: QuerySet[OutboxEntry]) -> list[list[int]]:
+    """Return the keys of pending entries and of quarantined ones, each in the order of a partial index."""
+    pending = entries.filter(dispatched_at=None, set_aside_at=None).order_by("-tenant_id", "-pk")
+    quarantined = entries.filter(set_aside_at__isnull=False).order_by("-pk")
+    return [list(rows.values_list("pk", flat=True)[:MAX_SEARCHED_ENTRIES]) for rows in (pending, quarantined)]
+
+
+def _build_unstored_events(found: Sequence[tuple[str, OutboxEntry]]) -> list[Event]:
+    """Build the events of the entries that have no Event row. Each entry follows its database's alias."""
+    stored = Event.objects.filter(public_id__in=[entry.event_id for _, entry in found])
+    stored_ids = set(stored.values_list("public_id", flat=True))
+    unstored = [(alias, entry) for alias, entry in found if entry.event_id not in stored_ids]
+    try:
+        with open_cursor(conf.current().DATABASE) as tx:
+            partners = load_partner_ids(tx, {entry.tenant_id for _, entry in unstored if entry.tenant_id})
+    except Exception as error:  # The failure of this lookup can be the reason why the events wait.
+        if not is_tenancy_backend_error(error):
+            raise
+        partners = {}
+    return [_build_event(alias, entry, partners.get(entry.tenant_id or "")) for alias, entry in unstored]

@@ -12,6 +12,7 @@ from enum import StrEnum
 from functools import cached_property
 
 from ... import conf
+from ...core.text.texts import Text
 from ...db import transactions
 from ...destinations.payload import is_sent_as_stored
 from ...models import Delivery, Downtime, Endpoint, Event
@@ -69,9 +70,17 @@ class Outcome:
     delivery: Delivery | None = None
     reason: Reason | None = None
     by_current_settings: bool = False
-    conditions: Sequence[str] = ()
+    conditions: Sequence[Text] = ()
     is_missed: bool = False
     is_recoverable: bool = False
+
+
+def _may_have_changed(endpoint: Endpoint, event: Event) -> bool:
+    """Return whether fan-out may have seen other settings than the current ones, or none."""
+    if endpoint.updated_at == endpoint.created_at:
+        return event.fanned_out_at is None or endpoint.created_at > event.fanned_out_at
+    # A large fan-out takes several batches, so it can have read the endpoint before `fanned_out_at`.
+    return endpoint.updated_at >= event.recorded_at
 
 
 class ReasonFinder:
@@ -92,10 +101,9 @@ class ReasonFinder:
             return Outcome(event, endpoint, reason=reason)
         eligible = self._eligible[endpoint.pk]
         mismatch = self._check_settings(event, eligible)
-        # A large fan-out takes several batches, so it can have read the endpoint before `fanned_out_at`.
-        has_changed = endpoint.updated_at >= event.recorded_at
+        has_changed = _may_have_changed(endpoint, event)
         reason = self._choose_reason(event, endpoint, mismatch, has_changed=has_changed)
-        conditions: Sequence[str] = ()
+        conditions: Sequence[Text] = ()
         if reason is Reason.FILTER and self._payloads:
             conditions = explain_rejection(endpoint, event.type, self._payloads[event.pk])
             # The project's privacy rules decide what a filter sees, and they have no history either.
@@ -148,10 +156,10 @@ class ReasonFinder:
             return mismatch
         if self._may_have_pruned_delivery(event, endpoint):
             return mismatch if mismatch is Reason.PAYLOAD_REMOVED else Reason.PAST_RETENTION
-        if endpoint.created_at > event.recorded_at:
-            return Reason.ADDED_LATER
         if self._was_disabled(event, endpoint):
             return Reason.DISABLED
+        if endpoint.created_at > event.recorded_at:
+            return Reason.ADDED_LATER
         return mismatch or (Reason.EVENT_CANCELLED if event.cancelled_at else Reason.UNKNOWN)
 
     def _was_disabled(self, event: Event, endpoint: Endpoint) -> bool:

@@ -1,0 +1,168 @@
+"""What became of events: the table on an event's page, and the summaries in the results of a search."""
+
+from collections import Counter
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Any, Final, NamedTuple
+
+from django.db.models import QuerySet
+from django.http import Http404, HttpRequest
+from django.utils import timezone
+from django.utils.http import urlencode
+
+from ..actions.access.actor import find_missing_permissions
+from ..actions.deliveries.outcomes import STAFF_PERMISSIONS, list_outcomes
+from ..actions.deliveries.reasons import Outcome, Reason
+from ..core.states import DELIVERED
+from ..exceptions import InvalidRequest
+from ..models import Endpoint, Event
+from ..ops.outages import FailureExplainer
+from ..pages import texts
+from ..pages.deliveries import (
+    STATUS_LABELS,
+    STATUS_STYLES,
+    explain_hold,
+    fetch_last_attempts,
+    get_display_status,
+    get_event_title,
+    summarize_response,
+)
+from ..pages.outcomes import build_event_period, choose_step, describe_reason
+from ..tenancy import attach_owner_names, load_tenant_names
+from . import display
+from .base import staff_actor
+
+PAGE_SIZE: Final = 50
+MAX_NAMED_ENDPOINTS: Final = 3
+
+
+class Status(NamedTuple):
+    """The label and the CSS style of a status pill."""
+
+    label: str
+    style: str
+
+
+_MISSED: Final = Status("Missed", "bad")
+_NO_DELIVERY: Final = Status("No delivery", "off")
+
+
+def may_view_outcomes(request: HttpRequest) -> bool:
+    """Return whether the user can view events, endpoints and deliveries."""
+    return not find_missing_permissions(staff_actor(request), STAFF_PERMISSIONS)
+
+
+def _select_endpoints(request: HttpRequest) -> QuerySet[Endpoint]:
+    """Return the queryset of the project's EndpointAdmin, as a customer's page uses it."""
+    return display.current_site(request).get_model_admin(Endpoint).get_queryset(request)
+
+
+def _get_status(outcome: Outcome) -> Status:
+    delivery = outcome.delivery
+    if delivery is None:
+        return _MISSED if outcome.is_missed else _NO_DELIVERY
+    # An event stays delivered, whatever becomes of its replay.
+    state = DELIVERED if delivery.first_delivered_at else get_display_status(delivery)
+    return Status(str(STATUS_LABELS[state]), STATUS_STYLES[state])
+
+
+def build_outcome_table(request: HttpRequest, event: Event) -> dict[str, Any] | None:
+    """Return the context of the table, or None if the user cannot view it."""
+    if not may_view_outcomes(request):
+        return None
+    cursor = request.GET.get("cursor") or None
+    try:
+        page = list_outcomes(
+            staff_actor(request), [event], among=_select_endpoints(request), cursor=cursor, limit=PAGE_SIZE
+        )
+    except InvalidRequest:
+        raise Http404("There is no such page.") from None
+    attach_owner_names(outcome.endpoint for outcome in page.rows)
+    deliveries = [outcome.delivery for outcome in page.rows if outcome.delivery]
+    last_attempts = (
+        fetch_last_attempts(deliveries) if request.user.has_perm("webhooks_app.view_attempt") else {}
+    )
+    explainer = FailureExplainer()
+    rows = []
+    for outcome in page.rows:
+        text = describe_reason(outcome)
+        if delivery := outcome.delivery:
+            last_attempt = last_attempts.get(delivery.pk)
+            text = explain_hold(delivery) or summarize_response(delivery, last_attempt, explainer)
+        links = _build_links(request, outcome)
+        rows.append({"outcome": outcome, "status": _get_status(outcome), "text": text, "links": links})
+    title = get_event_title(event)
+    return {"event": event, "title": title, "rows": rows, "next_cursor": page.cursor, "now": timezone.now()}
+
+
+def _build_links(request: HttpRequest, outcome: Outcome) -> dict[str, str]:
+    """Return the URLs of the steps that help and that the user can take, by label."""
+    site = display.current_site(request)
+    endpoint_pk = outcome.endpoint.pk
+    step = choose_step(outcome)
+    may_change = request.user.has_perm("webhooks_app.change_endpoint")
+    links = {}
+    if outcome.delivery:  # Its page has the attempts, and the buttons to resend and replay it.
+        links["View delivery"] = display.admin_url(site, "delivery_change", outcome.delivery.pk)
+    if step == "settings":
+        links["Settings"] = f"{display.admin_url(site, 'endpoint_change', endpoint_pk)}?tab=settings"
+    elif step == "enable" and may_change:
+        links["Enable"] = display.admin_url(site, "endpoint_verb", endpoint_pk, "enable")
+    elif step == "recover" and may_change:
+        url = display.admin_url(site, "endpoint_verb", endpoint_pk, "recover")
+        links["Recover"] = f"{url}?{urlencode(build_event_period(outcome.event))}"
+    elif outcome.reason is Reason.QUARANTINED and request.user.has_perm("webhooks_app.view_outboxentry"):
+        query = urlencode({"q": outcome.event.public_id, "database": outcome.event.outbox_alias or ""})
+        links["Outbox entry"] = f"{display.admin_url(site, 'outboxentry_changelist')}?{query}"
+    return links
+
+
+@dataclass(frozen=True, slots=True)
+class EventSummary:
+    """An event's outcomes in one row. Without `is_complete`, some endpoints were not checked."""
+
+    event: Event
+    url: str
+    customer: str
+    outcomes: Sequence[Outcome]
+    is_complete: bool
+
+    @property
+    def title(self) -> str:
+        """The event's subject, sequence owner or ID."""
+        return get_event_title(self.event) or self.event.public_id
+
+    @property
+    def counts(self) -> list[tuple[Status, int]]:
+        """The number of endpoints with each status."""
+        return sorted(Counter(map(_get_status, self.outcomes)).items())
+
+    @property
+    def common_reason(self) -> str:
+        """Why there is no delivery, if the reason is the same at every endpoint."""
+        reasons = set(map(describe_reason, self.outcomes))
+        return reasons.pop() if len(reasons) == 1 and self.is_complete else ""
+
+    @property
+    def missed_by(self) -> list[str]:
+        """The names of the first endpoints that missed the event."""
+        missed = [outcome.endpoint for outcome in self.outcomes if outcome.is_missed]
+        names = [texts.get_endpoint_names(endpoint).label for endpoint in missed[:MAX_NAMED_ENDPOINTS]]
+        return [*names, "…"] if len(missed) > len(names) else names
+
+
+def summarize_events(request: HttpRequest, events: Sequence[Event]) -> list[EventSummary]:
+    """Return a summary of each event. The user must pass `may_view_outcomes()`."""
+    if not events:
+        return []
+    site = display.current_site(request)
+    page = list_outcomes(staff_actor(request), events, among=_select_endpoints(request))
+    names = load_tenant_names({event.tenant_id for event in events if event.tenant_id})
+    summaries = []
+    for event in events:
+        view = ("event_change", event.pk) if event.pk else ("event_waiting", event.public_id)
+        customer = names.get(event.tenant_id or "") or event.tenant_id or event.partner_id or ""
+        outcomes = [outcome for outcome in page.rows if outcome.event is event]
+        url = display.admin_url(site, *view)
+        summaries.append(EventSummary(event, url, customer, outcomes, is_complete=page.cursor is None))
+    return summaries

@@ -1,0 +1,70 @@
+"""Texts for the reasons why an endpoint has no delivery of an event, and the step that helps."""
+
+from datetime import timedelta
+from typing import Final
+
+from django.utils.timezone import localtime
+from django.utils.translation import gettext
+from django.utils.translation import gettext_lazy as _
+
+from ..actions.deliveries.reasons import MISMATCHES, Outcome, Reason
+from ..core.states import EVENT_ERASED
+from ..core.text.readable import make_readable
+from ..core.text.texts import Text
+from ..models import Event
+from .deliveries import WITHDRAWAL_LABELS
+from .texts import translated
+
+REASON_MESSAGES: Final = {
+    Reason.NOT_FANNED_OUT: _("The event is waiting to be processed."),
+    Reason.QUARANTINED: _("The event is quarantined, because it could not be processed."),
+    Reason.EVENT_CANCELLED: _("The event was canceled or withdrawn."),
+    Reason.EVENT_ERASED: WITHDRAWAL_LABELS[EVENT_ERASED],
+    Reason.ADDED_LATER: _("The endpoint was added after the event."),
+    Reason.DISABLED: _("The endpoint was disabled at the time."),
+    Reason.SCOPE: _("The endpoint receives only the events of the partner that configured it."),
+    Reason.ENVIRONMENT: _("The endpoint is in another environment."),
+    Reason.EVENT_TYPE: _("The endpoint does not subscribe to this event type."),
+    Reason.IDENTITY: _("The endpoint does not subscribe to the event's identity."),
+    Reason.CHANNEL: _("The endpoint subscribes to none of the event's channels."),
+    Reason.FILTER: _("The endpoint's filter excludes the event."),
+    Reason.PAYLOAD_REMOVED: _("The payload was erased or pruned, so the filter cannot be checked."),
+    Reason.PAYLOAD_UNAVAILABLE: _("The payload is temporarily unavailable, so the filter cannot be checked."),
+    Reason.PAST_RETENTION: _("The event is past its retention period, so a delivery may have been deleted."),
+    Reason.UNKNOWN: _("No reason is known."),
+}
+
+
+def describe_reason(outcome: Outcome) -> str:
+    """Return why there is no delivery, or "" if there is one."""
+    if outcome.reason is None:
+        return ""
+    sentences = [str(REASON_MESSAGES[outcome.reason]), *map(_describe_condition, outcome.conditions)]
+    if outcome.by_current_settings:
+        sentences.append(gettext("This is by the current settings, which may have changed since the event."))
+    return " ".join(sentences)
+
+
+def _describe_condition(condition: Text) -> str:
+    """Translate the text, and escape the misleading characters in the filter's and the event's values."""
+    parts = {name: make_readable(str(part)) for name, part in condition.parts.items()}
+    return translated(condition.with_params(**parts))
+
+
+def choose_step(outcome: Outcome) -> str:
+    """Return the step that helps at the endpoint: "enable", "recover", "settings" or "" for none."""
+    endpoint = outcome.endpoint
+    if endpoint.deleted_at is not None:
+        return ""
+    if outcome.reason in MISMATCHES:
+        # Neither an endpoint's environment nor its scope is a setting that can be edited.
+        return "" if outcome.reason in (Reason.ENVIRONMENT, Reason.SCOPE) else "settings"
+    if not endpoint.state.enabled and (outcome.is_recoverable or outcome.is_missed):
+        return "enable"
+    return "recover" if outcome.is_recoverable else ""
+
+
+def build_event_period(event: Event) -> dict[str, str]:
+    """Return the form values of the second in which the event occurred."""
+    times = {"since": event.occurred_at, "until": event.occurred_at + timedelta(seconds=1)}
+    return {name: f"{localtime(at):%Y-%m-%dT%H:%M:%S}" for name, at in times.items()}

@@ -179,7 +179,7 @@ FOLDERS = {
         "week",
     ),
     "workers": ("bench", "e2e", "project", "tasks", "worker"),
-    "destinations": ("destinations", "net", "real_servers", "topics"),
+    "destinations": ("destinations", "net", "real_servers", "topics", "transports"),
     "interfaces": (
         "actions",
         "admin",
@@ -281,6 +281,6 @@ DISJOINT_PARTS = (
 # These parts repeat some tests under other conditions, as `scripts.newest` does.
 REPEATING_PARTS = (
     SQLITE,
-    Suite("grids", ORDINARY, ("tests/*/test_grid.py",), variables={"GRID": "full"}),
+    Suite("grids", ORDINARY, ("tests/*/test_grid.py",), servers=ALL_SERVERS, variables={"GRID": "full"}),
 )
 PARTS = {suite.name: suite for suite in (*DISJOINT_PARTS, *REPEATING_PARTS)}

@@ -94,7 +94,7 @@ class Nginx(WebServer):
         return f"""
             daemon off;
             pid nginx.pid;
-            events {{}}
+            events {{ worker_connections 4096; }}
             http {{
                 {" ".join(f"{module}_temp_path {module};" for module in modules)}
                 log_format requests

@@ -29,15 +29,20 @@ class TestSlowResponse:
         "behaviour",
         [
             drips(b"HTTP/1.1 200 OK and on and on"),
-            drips(b"X-A: b\r\n", first=b"HTTP/1.1 200 OK\r\n"),
             drips(b"HTTP/1.1 100 Continue\r\n\r\n"),
         ],
-        ids=["status line", "headers", "interim answers"],
+        ids=["status line", "interim answers"],
     )
     def test_before_the_status(self, serve, transport_to, behaviour):
         server = serve(behaviour)
         result = post(transport_to(server), server, total_timeout=SHORT_TIMEOUT)
         assert (result.error, result.detail, result.http_status) == ("timeout", "wait", None)
+
+    @pytest.mark.slow
+    def test_in_the_headers_of_a_success(self, serve, transport_to):
+        server = serve(drips(b"X-A: b\r\n", first=b"HTTP/1.1 200 OK\r\n"))
+        result = post(transport_to(server), server, total_timeout=SHORT_TIMEOUT)
+        assert (result.error, result.http_status, result.detail) == ("", 200, "body_timeout")
 
     @pytest.mark.slow
     def test_in_the_body_of_a_success(self, serve, transport_to):
@@ -93,21 +98,22 @@ class TestOversizedResponse:
         assert server.connections == 2
 
     @pytest.mark.parametrize(
-        ("head", "block"),
+        ("head", "block", "error", "status"),
         [
-            (b"HTTP/1.1 200 OK\r\n", b"X-A: " + b"a" * 1000 + b"\r\n"),
-            (b"HTTP/1.1 200 OK\r\nX-A: ", b"a" * 65536),
-            (b"HTTP/1.1 ", b"a" * 65536),
-            (b"", b"HTTP/1.1 100 Continue\r\n\r\n" * 100),
-            (b"", b"\x00" * 65536),
+            (b"HTTP/1.1 200 OK\r\n", b"X-A: " + b"a" * 1000 + b"\r\n", "", 200),
+            (b"HTTP/1.1 500 No\r\nX-A: ", b"a" * 65536, "status_5xx", 500),
+            (b"HTTP/1.1 ", b"a" * 65536, "invalid_response", None),
+            (b"", b"HTTP/1.1 100 Continue\r\n\r\n" * 100, "invalid_response", None),
+            (b"", b"\x00" * 65536, "invalid_response", None),
         ],
         ids=["headers", "header line", "status line", "interim answers", "zeros"],
     )
-    def test_endless_headers(self, serve, transport_to, head, block):
+    def test_endless_headers(self, serve, transport_to, head, block, error, status):
         server = serve(pours(head, block))
         result = post(transport_to(server), server)
-        assert (result.error, result.http_status) == ("invalid_response", None)
-        assert result.detail in {"too_large", "too_many_headers", "line_too_long", "bad_status"}
+        assert (result.error, result.http_status) == (error, status)
+        reasons = {"too_large", "too_many_headers", "line_too_long", "bad_status"}
+        assert result.detail.removeprefix("body_") in reasons
 
     def test_endless_chunk_extension_after_a_success(self, serve, transport_to):
         server = serve(pours(CHUNKED + b"5;", b"e" * 65536))
@@ -182,7 +188,7 @@ class TestDisconnect:
         [
             (b"", False, "closed"),
             (b"", True, "reset"),
-            (b"HTTP/1.1 200 OK\r\nX-A:", True, "reset"),
+            (b"HTTP/1.1 103 Early Hints\r\nX-A:", True, "reset"),
         ],
     )
     def test_before_the_status(self, serve, transport_to, partial, reset, detail):
@@ -190,6 +196,14 @@ class TestDisconnect:
         result = post(transport_to(server), server)
         assert (result.error, result.detail, result.http_status) == ("reset", detail, None)
         assert (server.connections, len(server.requests)) == (1, 1)
+
+    @pytest.mark.parametrize("reset", [False, True])
+    @pytest.mark.parametrize(("status", "error"), [(200, ""), (429, "status_4xx"), (500, "status_5xx")])
+    def test_within_the_headers(self, serve, transport_to, status, error, reset):
+        server = serve(breaks(f"HTTP/1.1 {status} Status\r\nX-A: a\r\nX-B:".encode(), reset=reset))
+        result = post(transport_to(server), server)
+        assert (result.error, result.http_status) == (error, status)
+        assert len(server.requests) == 1
 
     def test_before_the_request_is_read(self, serve, transport_to):
         server = serve(lambda connection: connection.reset())
@@ -302,7 +316,8 @@ class TestResponseHeaders:
     def test_oversized_headers(self, serve, transport_to, rows, detail):
         server = serve(answers(reply("200 OK", b"ok", *rows)))
         result = post(transport_to(server), server)
-        assert (result.error, result.detail) == ("invalid_response", detail)
+        assert (result.error, result.http_status, result.detail) == ("", 200, f"body_{detail}")
+        assert not result.body_complete
 
     def test_bytes_in_retry_after(self, serve, transport_to):
         server = serve(answers(reply("429 Slow", b"", "Retry-After: \xff\xfe", "X-A: a\x01b\x7f\x85c")))

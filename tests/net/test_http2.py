@@ -1,16 +1,17 @@
 """With HTTP/2, libcurl multiplexes requests on one connection and the same limits apply."""
 
 import ssl
+import threading
+from contextlib import closing
+from functools import partial
 
 import pytest
-from h2.config import H2Configuration
-from h2.connection import H2Connection
 from h2.errors import ErrorCodes
-from h2.events import DataReceived, RequestReceived, StreamEnded
-from h2.exceptions import ProtocolError
+from h2.settings import SettingCodes
 
+from tests.support.net.http2 import speaks_http2
 from tests.support.net.sending import HOST, LONG_TIMEOUT, LOOPBACK, SHORT_TIMEOUT, only_curl, request_to
-from tests.support.net.servers import OK, Connection, answers, breaks, hangs
+from tests.support.net.servers import OK, answers, breaks, hangs, reply
 from webhooks_app.core.addresses.ssrf import Rules
 from webhooks_app.core.states import AttemptResult
 from webhooks_app.net import curl
@@ -18,35 +19,6 @@ from webhooks_app.net.curl import Loop
 from webhooks_app.net.request import NetOptions
 
 HEADERS = [(":status", "200"), ("x-version", "2")]
-
-
-def speaks_http2(response):
-    """Call `answer(connection, stream_id, request)` for each complete request."""
-
-    def behave(connection: Connection) -> None:
-        h2 = H2Connection(H2Configuration(client_side=False, header_encoding="utf-8"))
-        h2.initiate_connection()
-        requests: dict[int, list] = {}
-        while True:
-            connection.write(h2.data_to_send())
-            data = connection.socket.recv(65536)
-            if not data:
-                return
-            try:
-                events = h2.receive_data(data)
-            except ProtocolError:  # The callback has closed the connection.
-                return
-            for event in events:
-                if isinstance(event, RequestReceived):
-                    requests[event.stream_id] = [dict(event.headers), b""]
-                elif isinstance(event, DataReceived):
-                    requests[event.stream_id][1] += event.data
-                    h2.acknowledge_received_data(event.flow_controlled_length, event.stream_id)
-                elif isinstance(event, StreamEnded):
-                    connection.server.requests.append(tuple(requests[event.stream_id]))
-                    response(h2, event.stream_id, requests[event.stream_id])
-
-    return behave
 
 
 def echo(h2, stream_id, request) -> None:
@@ -124,21 +96,28 @@ def test_errors_are_classified(http2, transport_to, response, error):
 
 
 @pytest.fixture
-def declines(serve, authority):
-    """Start a receiver that resets each HTTP/2 stream with a code, and has another behavior for HTTP/1.1."""
+def two_protocols(serve, authority):
+    """Start a receiver with a response for HTTP/2, and a behavior for HTTP/1.1."""
 
-    def start(code, over_http1):
+    def start(over_http2, over_http1):
         context = authority.context(HOST)
         context.set_alpn_protocols(["h2", "http/1.1"])
-        over_http2 = speaks_http2(lambda h2, stream, _: h2.reset_stream(stream, code))
 
         def behave(connection):
             is_http2 = connection.socket.selected_alpn_protocol() == "h2"
-            (over_http2 if is_http2 else over_http1)(connection)
+            (speaks_http2(over_http2) if is_http2 else over_http1)(connection)
 
         return serve(behave, context=context)
 
     return start
+
+
+@pytest.fixture
+def declines(two_protocols):
+    """Start a receiver that resets each HTTP/2 stream with a code, and has another behavior for HTTP/1.1."""
+    return lambda code, over_http1: two_protocols(
+        lambda h2, stream, _: h2.reset_stream(stream, code), over_http1
+    )
 
 
 @only_curl
@@ -165,3 +144,72 @@ def test_request_that_may_have_been_processed_is_not_repeated(declines, transpor
     server = declines(ErrorCodes.INTERNAL_ERROR, answers(OK))
     assert transport_to(server).post(request_to(server)).error == "reset"
     assert len(server.requests) == 1
+
+
+@only_curl
+@pytest.mark.parametrize(
+    ("status", "header"),
+    [
+        (200, ("upgrade", "h2,h2c")),
+        (200, ("connection", "keep-alive")),
+        (200, ("transfer-encoding", "chunked")),
+        (200, ("X-Capital", "a")),
+        (200, ("content-length", "x")),
+        (200, ("content-length", "5")),
+        (204, ("content-length", "5")),
+        (429, ("keep-alive", "timeout=5")),
+    ],
+)
+def test_invalid_header_keeps_the_status_and_ends_the_use_of_http2(
+    two_protocols, transport_to, status, header
+):
+    server = two_protocols(
+        lambda h2, stream, _: h2.send_headers(stream, [(":status", str(status)), header], end_stream=True),
+        answers(reply("429 Slow", b"", "Retry-After: 7", "Connection: close")),
+    )
+    transport = transport_to(server)
+    assert transport.post(request_to(server)).http_status == status
+    assert [transport.post(request_to(server)).header("retry-after") for _ in range(3)] == ["7"] * 3
+    assert len(server.requests) == 4
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_reading", [True, False])
+def test_timeout_does_not_disturb_a_working_connection(serve, authority, is_reading):
+    """The server sends nothing until the first request has timed out. It may also have stopped reading."""
+    timed_out = threading.Event()
+
+    def respond(h2, stream, request):
+        path = request[0][":path"]
+        if path == "/first":
+            h2.increment_flow_control_window(2**30)
+            h2.update_settings({SettingCodes.INITIAL_WINDOW_SIZE: 2**30})
+        if path == ("/large" if is_reading else "/hangs"):
+            timed_out.wait(LONG_TIMEOUT)
+        if path != "/hangs":
+            h2.send_headers(stream, HEADERS, end_stream=True)
+
+    context = authority.context(HOST)
+    context.set_alpn_protocols(["h2"])
+    server = serve(speaks_http2(respond), context=context, receive_buffer=65_536)
+    rules = Rules(schemes=("https",), ports=(server.port,), allow_networks=LOOPBACK)
+    results = {}
+    with closing(Loop(NetOptions(rules=rules, ca_bundle=str(authority.bundle)))) as loop:
+
+        def start(path, **changes):
+            loop.start(request_to(server, path, **changes), partial(results.__setitem__, path))
+
+        def wait_for(path):
+            while path not in results:
+                loop.run(1.0)
+
+        start("/first", total_timeout=4.0)
+        wait_for("/first")
+        start("/hangs", total_timeout=4.0)
+        start("/large", body=bytes(2_000_000))
+        wait_for("/hangs")
+        loop.run(0.5)
+        timed_out.set()
+        wait_for("/large")
+    assert [result.error for result in results.values()] == ["", "timeout", ""]
+    assert (server.connections, len(server.requests)) == (1, 3)

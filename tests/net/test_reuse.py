@@ -145,7 +145,7 @@ class TestStale:
         server = serve(behave)
         transport = transport_to(server)
         assert transport.post(request_to(server)).ok
-        assert transport.post(request_to(server)).error == "reset"
+        assert transport.post(request_to(server)).detail == "body_reset"
         assert server.connections == 1
 
     def test_a_fresh_connection_is_not_replaced(self, serve, transport_to):

@@ -2,18 +2,22 @@
 
 import base64
 import datetime
+import os
 import ssl
 import subprocess
+import time
 import warnings
+from contextlib import closing
+from functools import partial
 from types import SimpleNamespace
 
 import pytest
 
-from tests.support.net.sending import HOST, SHORT_TIMEOUT, only_requests, request_to
-from tests.support.net.servers import OK, Server, answers, drips_tls_record, hangs
+from tests.support.net.sending import HOST, LOOPBACK, SHORT_TIMEOUT, only_curl, only_requests, request_to
+from tests.support.net.servers import OK, Server, answers, answers_once, drips_tls_record, hangs
 from webhooks_app.core.addresses.ssrf import Rules
 from webhooks_app.exceptions import OutOfResources
-from webhooks_app.net import tls
+from webhooks_app.net import curl, curl_options, tls
 from webhooks_app.net.request import Certificates, NetOptions
 from webhooks_app.net.transport import build_transport
 
@@ -215,6 +219,31 @@ class TestHostileHandshakes:
         assert transport.post(https(good, owner="tenant:a")).detail == "handshake_too_costly"
         assert transport.post(https(good, owner="tenant:b")).ok
 
+    @pytest.mark.slow
+    def test_only_the_expensive_handshake_in_a_crowd_is_charged(self, serve, authority, dns, monkeypatch):
+        monkeypatch.setattr(tls, "MAX_HANDSHAKE_CPU_SECONDS", 0.025)
+        dns.answers[HOST] = [("127.0.0.1", "127.0.0.2")]
+        slow = serve(handshake_with(SLOW_CERTIFICATE))
+        good = serve(answers(OK), context=authority.context(HOST))
+        good.listener.listen(256)
+        rules = Rules(schemes=("https",), ports=(slow.port, good.port), allow_networks=LOOPBACK)
+        results = {}
+
+        def send(servers):
+            for owner, server in servers.items():
+                loop.start(https(server, owner=owner), partial(results.__setitem__, owner))
+            loop.run(0)
+            time.sleep(0.25)  # libcurl's timers for the second address expire.
+            while loop.open:
+                loop.run(1.0)
+
+        with closing(curl.Loop(NetOptions(rules=rules, ca_bundle=str(authority.bundle)))) as loop:
+            owners = [f"tenant:{number}" for number in range(200)]
+            send(dict.fromkeys(owners, good) | {"tenant:100": slow})
+            assert [owner for owner in owners if results[owner].detail] == ["tenant:100"]
+            send({"tenant:100": slow})
+        assert results["tenant:100"].detail == "handshake_too_costly"
+
     def test_endless_handshake_messages(self, serve, transport_to):
         def behave(connection):
             connection.socket.recv(65536)
@@ -248,7 +277,7 @@ def test_response_in_a_thousand_records(serve, transport_to, authority):
 
     server = serve(behave, context=authority.context(HOST))
     result = transport_to(server).post(https(server))
-    assert (result.error, result.detail) == ("invalid_response", "too_large")
+    assert (result.http_status, result.detail) == (200, "body_too_large")
 
 
 @pytest.mark.slow
@@ -284,3 +313,50 @@ class TestBundle:
 
     def test_bundle_is_loaded_once(self, authority):
         assert tls.get_client_context(str(authority.bundle)) is tls.get_client_context(str(authority.bundle))
+
+
+@only_curl
+class TestBundleCache:
+    """The server's CA is replaced in the bundle, so a request succeeds only with the cached certificates."""
+
+    @pytest.fixture
+    def post(self, serve, transport_to, authority, bundle):
+        # A new server cannot resume a TLS session, which would skip the verification.
+        servers = [serve(answers_once(OK), context=authority.context(HOST)) for _ in range(2)]
+        transport = transport_to(*servers, ca_bundle=str(bundle))
+        return lambda: transport.post(https(servers.pop()))
+
+    @pytest.fixture
+    def bundle(self, authority, tmp_path):
+        path = tmp_path / "bundle.pem"
+        path.write_bytes(authority.trusted.cert_pem.bytes().ljust(4096))
+        return path
+
+    @pytest.fixture
+    def change_bundle_secretly(self, authority, bundle):
+        def change():
+            status = bundle.stat()
+            bundle.write_bytes(authority.unknown.cert_pem.bytes().ljust(4096))
+            os.utime(bundle, ns=(status.st_atime_ns, status.st_mtime_ns))
+
+        return change
+
+    def test_bundle_is_not_read_again_after_a_quiet_period(self, post, change_bundle_secretly, monkeypatch):
+        assert post().ok
+        change_bundle_secretly()
+        for module in ("curl", "transfer"):
+            monkeypatch.setattr(f"webhooks_app.net.{module}.monotonic", lambda: time.monotonic() + 3_000)
+        assert post().ok
+
+    def test_changed_file_takes_effect_in_an_idle_loop(self, post, authority, bundle):
+        assert post().ok
+        bundle.write_bytes(authority.unknown.cert_pem.bytes())
+        assert post().detail == "unknown_ca"
+
+    @pytest.mark.slow
+    def test_cache_expires_in_a_loop_that_is_never_idle(self, post, change_bundle_secretly, monkeypatch):
+        monkeypatch.setattr(curl_options, "CA_CACHE_SECONDS", 1)
+        assert post().ok
+        change_bundle_secretly()
+        time.sleep(1.1)
+        assert post().detail == "unknown_ca"

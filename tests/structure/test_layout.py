@@ -24,6 +24,7 @@ OTHER_FOLDERS = {
     "outages",
     "receivers",
     "structure",
+    "transports",
     "week",
 }
 

@@ -68,6 +68,8 @@ class StrictResponse(http.client.HTTPResponse):
             sockets.get_budget().has_response = True
         while True:
             version, status, reason = self._read_status_line()
+            if status >= 200:
+                sockets.get_budget().status = status
             if not 102 <= status <= 199:
                 return version, status, reason
             # Skip the headers of an interim response (RFC 9110 15.2). They count toward the budget.

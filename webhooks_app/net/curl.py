@@ -23,18 +23,18 @@ from weakref import finalize
 import pycurl
 
 from ..core.addresses.ssrf import Refused, Target
-from ..core.states import AttemptResult
 from ..exceptions import OutOfResources
 from ..runtime.cpu_time import CpuTimer
-from ..runtime.process import PerProcess, protect_from_forks
+from ..runtime.process import protect_from_forks
 from . import guard, tls, watchdog
+from .curl_options import CA_CACHE_SECONDS, get_bundle_version, set_fixed_options
 from .expiry import Deadlines
 from .guard import LookupResult, ResolutionError
 from .interruptions import MAX_UNOBSERVED_SECONDS, InterruptionClock, measure_interruption
-from .local_faults import report_local_fault
 from .proxy import get_proxy, order_addresses
 from .request import BadRequestError, NetOptions, Request, prepare_headers
 from .responses import Failure
+from .silence import check_silence
 from .transfer import HostState, ResultCallback, Transfer
 
 logger = logging.getLogger("webhooks_app.net")
@@ -47,8 +47,7 @@ _EPOLL_MASKS: Final = {
     pycurl.POLL_OUT: select.EPOLLOUT,
     pycurl.POLL_INOUT: select.EPOLLIN | select.EPOLLOUT,
 }
-# pycurl has no constant for this option.
-_SUPPRESS_CONNECT_HEADERS: Final = 265
+_MAX_HTTP1_HOSTS: Final = 4_096
 # The maximum number of epoll events on a socket during one response or handshake. Every event costs CPU time,
 # even if it carries little data.
 MAX_SOCKET_EVENTS: Final = 1_024
@@ -80,6 +79,9 @@ class Loop:
         self._headers_received: list[Transfer] = []
         self._active_transfers: set[Transfer] = set()
         self._hosts: dict[Hashable, HostState] = {}
+        # The hosts and ports whose HTTP/2 responses libcurl rejects, oldest first. They are sent HTTP/1.1,
+        # so that their headers can be read. Unlike a `HostState`, an entry outlasts the host's connections.
+        self._http1_hosts: dict[tuple[str, int], None] = {}
         self._socket_origins: dict[int, SocketOrigin] = {}
         # The number of events on each socket during its current request.
         self._event_counts: defaultdict[int, int] = defaultdict(int)
@@ -105,28 +107,38 @@ class Loop:
             finalize(self, each.close).atexit = False
         self._poll.register(self._wakeup_reader.fileno(), select.EPOLLIN)
         self._timer_at: float | None = None
-        # For the watchdog: the socket that libcurl is processing, the thread's CPU timer and its start value.
+        # For the watchdog: the socket that libcurl is processing, the thread's CPU timer, and the timer's
+        # value when libcurl began its current step.
         self.active_socket: tuple[int, CpuTimer, float] | None = None
+        # The subject and the CPU time of each step that libcurl has completed for the active socket's event.
+        self._steps: list[tuple[Transfer | int, float]] = []
         watchdog.watch_loop(self)
         protect_from_forks(self)
-        self._multi, self._multi_created_at = self._new_multi(), monotonic()
+        self._multi = self._new_multi()
 
     def _new_multi(self) -> pycurl.CurlMulti:
+        self._multi_expires_at = monotonic() + CA_CACHE_SECONDS
+        self._bundle_version = get_bundle_version(self._options)
         multi = pycurl.CurlMulti()
         multi.setopt(pycurl.M_SOCKETFUNCTION, self._watch_socket)
         multi.setopt(pycurl.M_TIMERFUNCTION, self._set_timer)
         multi.setopt(pycurl.M_MAXCONNECTS, self._options.pools * self._options.per_host)
         return multi
 
+    def _renew_multi(self) -> None:
+        """Replace an idle multi handle if its caches of the CA bundle and of host addresses are outdated."""
+        if monotonic() < self._multi_expires_at and get_bundle_version(self._options) == self._bundle_version:
+            return
+        # libcurl does not call the close-socket callback for the idle connections, so their state is cleared.
+        self._multi.close()
+        for state in (self._hosts, self._socket_origins, self._registered_masks):
+            state.clear()
+        self._multi = self._new_multi()
+
     def start(self, request: Request, on_result: ResultCallback) -> None:
         """Start a request. `run()` calls `on_result` with the result."""
-        if not self.open and monotonic() - self._multi_created_at > self._options.conn_max_age:
-            # Replace the multi handle to close its idle connections, which would otherwise stay open. libcurl
-            # does not call the close-socket callback for them, so their state is cleared here.
-            self._multi.close()
-            for state in (self._hosts, self._socket_origins, self._registered_masks):
-                state.clear()
-            self._multi, self._multi_created_at = self._new_multi(), monotonic()
+        if not self.open:
+            self._renew_multi()
         transfer = self._idle_transfers.pop() if self._idle_transfers else self._new_transfer()
         transfer.begin(request, on_result, self._options)
         self._deadlines.add(transfer, transfer.deadline)
@@ -218,6 +230,8 @@ class Loop:
         """Get or create the state of the request's host, and assign it to the transfer."""
         key = transfer.target.host, transfer.target.port, transfer.request.certificates
         host = transfer.host = self._hosts.get(key) or self._hosts.setdefault(key, HostState(key))
+        if key[:2] in self._http1_hosts:
+            host.needs_http1 = True
         return host
 
     def _evict_idle_host(self, host: HostState) -> None:
@@ -233,40 +247,17 @@ class Loop:
             self._headers_received.append, get_proxy(options.proxy) if options.proxy else None, self._clock
         )
         self._transfers[transfer.handle] = transfer
-        max_age_seconds, bundle = int(options.conn_max_age), tls.get_ca_bundle(options.ca_bundle)
-        fixed_options: dict[int, Any] = {
+        set_fixed_options(transfer.handle, options)
+        callbacks: dict[int, Any] = {
             pycurl.HEADERFUNCTION: transfer.on_header_line,
             pycurl.WRITEFUNCTION: transfer.on_body_chunk,
             pycurl.OPENSOCKETFUNCTION: partial(self._open_socket, transfer),
             **({pycurl.CLOSESOCKETFUNCTION: self._close_socket} if USE_CLOSE_CALLBACK else {}),
             pycurl.PREREQFUNCTION: transfer.before_sending,
-            pycurl.NOSIGNAL: 1,
-            pycurl.POST: 1,
-            pycurl.PATH_AS_IS: 1,
-            pycurl.FOLLOWLOCATION: 0,
-            pycurl.PROXY: options.proxy or "",
-            pycurl.NOPROXY: "",
-            pycurl.HTTPPROXYTUNNEL: 1 if options.proxy else 0,
-            _SUPPRESS_CONNECT_HEADERS: 1,
-            pycurl.HTTP_CONTENT_DECODING: 0,
-            pycurl.UPLOAD_BUFFERSIZE: 16_384,  # libcurl's minimum. Each request has its own buffer.
-            pycurl.SSLVERSION: pycurl.SSLVERSION_TLSv1_2,
-            pycurl.SSL_CIPHER_LIST: tls.CIPHERS,
-            **(
-                {pycurl.MAXAGE_CONN: max_age_seconds, pycurl.MAXLIFETIME_CONN: max_age_seconds}
-                if max_age_seconds
-                else {pycurl.FORBID_REUSE: 1}
-            ),
+            pycurl.XFERINFOFUNCTION: partial(self._record_step, transfer),
         }
-        for option, value in fixed_options.items():
-            transfer.handle.setopt(option, value)
-        # CAINFO takes a file, and CAPATH takes a directory. The unused option must be unset, or libcurl would
-        # also trust its built-in certificate authorities.
-        used_option, unused_option = pycurl.CAINFO, pycurl.CAPATH
-        if os.path.isdir(bundle):
-            used_option, unused_option = unused_option, used_option
-        transfer.handle.unsetopt(unused_option)
-        transfer.handle.setopt(used_option, bundle)
+        for option, callback in callbacks.items():
+            transfer.handle.setopt(option, callback)
         return transfer
 
     def _resolve_host(self, transfer: Transfer) -> None:
@@ -338,16 +329,45 @@ class Loop:
                 self._abort_connection(fd, origin, "too_large")
                 continue
             self.active_socket = fd, timer, cpu_time
+            self._steps.clear()
             self._multi.socket_action(fd, ready)
             self.active_socket = None
-            previous_cpu_time, cpu_time = cpu_time, timer.read()
-            if cpu_time - previous_cpu_time > tls.MAX_HANDSHAKE_CPU_SECONDS:
+            previous_cpu_time = cpu_time
+            cpu_time = timer.read()
+            cpu_seconds = cpu_time - previous_cpu_time
+            if cpu_seconds > tls.MAX_HANDSHAKE_CPU_SECONDS:
+                cpu_seconds -= self._sum_unrelated_steps(fd, origin)
+            if cpu_seconds > tls.MAX_HANDSHAKE_CPU_SECONDS:
                 self._abort_connection(
-                    fd,
-                    origin,
-                    "too_costly",
-                    block_seconds=(cpu_time - previous_cpu_time) * tls.PENALTY_FACTOR,
+                    fd, origin, "too_costly", block_seconds=cpu_seconds * tls.PENALTY_FACTOR
                 )
+
+    def _record_step(self, subject: Transfer | int, *_: int) -> None:
+        """Note the CPU time of the step that libcurl has just completed for a transfer or a socket.
+
+        libcurl calls the progress callback after each step of a transfer that is connected or has failed, and
+        the socket callback after it has started a handshake.
+        """
+        if self.active_socket is not None:
+            fd, timer, started_at = self.active_socket
+            cpu_time = timer.read()
+            self._steps.append((subject, cpu_time - started_at))
+            self.active_socket = fd, timer, cpu_time
+
+    def _sum_unrelated_steps(self, fd: int, origin: SocketOrigin | None) -> float:
+        """Return the CPU time that libcurl has spent on other connections during a socket's event.
+
+        libcurl also advances every transfer whose timer has expired, which can start hundreds of handshakes.
+        """
+        opener, serial, _ = origin or (None, 0, None)
+
+        def get_socket(subject: Transfer | int) -> int:
+            if isinstance(subject, int):
+                return subject
+            is_opener = subject is opener and subject.serial == serial
+            return fd if is_opener else int(subject.handle.getinfo(pycurl.ACTIVESOCKET))
+
+        return sum(seconds for subject, seconds in self._steps if get_socket(subject) != fd)
 
     def _abort_connection(
         self, fd: int, origin: SocketOrigin | None, reason: str, *, block_seconds: float = 0.0
@@ -399,13 +419,7 @@ class Loop:
             result = OutOfResources()
         if transfer.is_added:
             if transfer.target.scheme == "https":
-                # The value 3 is libcurl's constant CURL_HTTP_VERSION_2_0.
-                transfer.host.is_multiplexed = transfer.handle.getinfo(pycurl.INFO_HTTP_VERSION) >= 3
-                if transfer.is_downgraded and transfer.status:
-                    transfer.host.needs_http1 = True
-                # An HTTP/2 socket stays in use, so each response resets its event count, however it ends.
-                if transfer.host.is_multiplexed:
-                    self._event_counts.pop(transfer.handle.getinfo(pycurl.ACTIVESOCKET), None)
+                self._update_protocol(transfer, code)
             self._remove_handle(transfer)
         transfer.serial += 1
         self.open -= 1
@@ -415,6 +429,22 @@ class Loop:
             del self._transfers[transfer.handle]
             transfer.handle.close()
         transfer.on_result(result)
+
+    def _update_protocol(self, transfer: Transfer, code: int) -> None:
+        """Note what a finished request shows about its host's support for HTTP/2."""
+        host = transfer.host
+        # The value 3 is libcurl's constant CURL_HTTP_VERSION_2_0.
+        host.is_multiplexed = transfer.handle.getinfo(pycurl.INFO_HTTP_VERSION) >= 3
+        if transfer.is_downgraded and transfer.status:
+            host.needs_http1 = True
+        if not host.is_multiplexed:
+            return
+        # An HTTP/2 socket stays in use, so each response resets its event count, however it ends.
+        self._event_counts.pop(transfer.handle.getinfo(pycurl.ACTIVESOCKET), None)
+        if transfer.has_invalid_headers(code):
+            self._http1_hosts[transfer.target.host, transfer.target.port] = None
+            if len(self._http1_hosts) > _MAX_HTTP1_HOSTS:
+                del self._http1_hosts[next(iter(self._http1_hosts))]
 
     def _remove_handle(self, transfer: Transfer) -> None:
         self._multi.remove_handle(transfer.handle)
@@ -452,6 +482,7 @@ class Loop:
 
     def _watch_socket(self, action: int, fd: int, multi: Any, data: Any) -> None:
         """Update a socket's epoll registration. This is libcurl's socket callback."""
+        self._record_step(fd)
         if action == pycurl.POLL_REMOVE:
             self._event_counts.pop(fd, None)
             self._requested_masks.pop(fd, None)
@@ -476,42 +507,15 @@ class Loop:
                 transfer.failure = Failure("dns", "dns_timeout")
             elif now < transfer.deadline:
                 continue  # This deadline was for a DNS lookup that has completed.
-            self._finish_transfer(transfer, pycurl.E_OPERATION_TIMEDOUT, "")
+            self._time_out(transfer)
 
-
-class CurlTransport:
-    """A blocking transport. Each thread of each process has its own loop."""
-
-    def __init__(self, options: NetOptions) -> None:
-        self._options = options
-        self._thread_state = PerProcess(threading.local)
-
-    def post(self, request: Request) -> AttemptResult:
-        """Send one request. Network errors are returned in the result.
-
-        Raises OutOfResources if a local problem prevents the request from being sent.
-        """
-        loop, results = self._get_loop(), list[AttemptResult | OutOfResources]()
-        loop.start(request, results.append)
-        while not results:
-            loop.run(1.0)
-        if isinstance(results[0], OutOfResources):
-            self.close()  # Closing the idle connections may free the missing resource.
-            raise results[0]
-        return results[0]
-
-    def close(self) -> None:
-        """Close the idle connections of this thread. The transport stays usable."""
-        loop = self._thread_state.get().__dict__.pop("loop", None)
-        if loop is not None:
-            loop.close()
-
-    def _get_loop(self) -> Loop:
-        state = self._thread_state.get().__dict__
-        if "loop" not in state:
-            try:
-                state["loop"] = Loop(self._options)
-            except (OSError, RuntimeError, pycurl.error) as error:  # A loop needs descriptors and a thread.
-                raise report_local_fault(error) from error
-        loop: Loop = state["loop"]
-        return loop
+    def _time_out(self, transfer: Transfer) -> None:
+        """End an overdue request, and keep later ones off its connection if that may be dead."""
+        fd = transfer.handle.getinfo(pycurl.ACTIVESOCKET) if transfer.is_added else -1
+        origin = self._socket_origins.get(fd)
+        is_silent = origin is not None and check_silence(fd, transfer.request.total_timeout / 2)
+        is_current = is_silent and transfer.generation == transfer.host.generation
+        self._finish_transfer(transfer, pycurl.E_OPERATION_TIMEDOUT, "")
+        if origin is not None and is_current and fd in self._socket_origins:  # Only HTTP/2 keeps it open.
+            _, _, host = origin
+            host.generation += 1

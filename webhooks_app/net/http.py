@@ -21,7 +21,14 @@ from . import guard
 from .connections import GuardedAdapter
 from .prepared import GuardedRequest, prepare_request
 from .request import NetOptions, Request
-from .responses import classify_network_error, raise_local_fault, read_body, sanitize_headers
+from .responses import (
+    Failure,
+    classify_network_error,
+    describe_body_error,
+    raise_local_fault,
+    read_body,
+    sanitize_headers,
+)
 from .sockets import BODY, WAIT, Budget, current_budget
 
 _URL_CACHE_SIZE = 4_096
@@ -55,10 +62,7 @@ class HttpTransport:
             except OutOfResources:
                 self.close()  # Closing the idle connections may free the missing resource.
                 raise
-            error_code, detail = classify_network_error(error, budget)
-            result = AttemptResult(
-                error=error_code, detail=detail, duration_ms=budget.duration_ms(), target_ip=budget.peer
-            )
+            result = _build_broken_result(classify_network_error(error, budget), budget)
         finally:
             current_budget.reset(token)
         return discount_interruption(
@@ -112,6 +116,25 @@ class HttpTransport:
             and not budget.has_response
             and classify_network_error(error, budget).error == "reset"
         )
+
+
+def _build_broken_result(failure: Failure, budget: Budget) -> AttemptResult:
+    """Return the result of an attempt that got no complete headers. A final status determines the outcome."""
+    if not budget.status:
+        return AttemptResult(
+            error=failure.error,
+            detail=failure.detail,
+            duration_ms=budget.duration_ms(),
+            target_ip=budget.peer,
+        )
+    return AttemptResult(
+        error=get_status_error(budget.status),
+        http_status=budget.status,
+        detail=describe_body_error(failure),
+        duration_ms=budget.duration_ms(),
+        target_ip=budget.peer,
+        body_complete=False,
+    )
 
 
 @lru_cache(maxsize=64)

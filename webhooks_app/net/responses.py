@@ -274,8 +274,7 @@ def read_body(response: Any, budget: Budget, max_bytes: int, secrets: Sequence[S
             response, data, max(max_bytes, MAX_SEARCH_BYTES) if max_bytes and secrets else max_bytes, budget
         )
     except Exception as error:
-        failure = classify_network_error(error, budget)
-        error_detail = f"body_{failure.detail if failure.error == 'invalid_response' else failure.error}"
+        error_detail = describe_body_error(classify_network_error(error, budget))
     finally:
         if not is_complete:
             response.close()
@@ -288,6 +287,11 @@ def read_body(response: Any, budget: Budget, max_bytes: int, secrets: Sequence[S
         is_compressed="content-encoding" in response.headers,
         error_detail=error_detail,
     )
+
+
+def describe_body_error(failure: Failure) -> str:
+    """Return the error detail for a response that `failure` has ended after its status."""
+    return f"body_{failure.detail if failure.error == 'invalid_response' else failure.error}"
 
 
 def sanitize_body(

@@ -62,6 +62,7 @@ class Budget:
         peer: The IP address of the server, once a connection is open.
         reused: Whether the request was sent on a connection that an earlier attempt opened.
         has_response: Whether any part of the response has arrived. TLS messages are not a part of it.
+        status: The response's final status, or 0 until that has arrived.
         tls_cpu_seconds: The CPU time that OpenSSL has used for the data after the first handshake.
         outer_exception: The exception that the caller was handling when the attempt started, if any.
         was_delayed: Whether the process was interrupted before the request had been sent.
@@ -83,6 +84,7 @@ class Budget:
         "requires_new_connection",
         "reused",
         "started",
+        "status",
         "tls_cpu_seconds",
         "total_timeout",
         "was_delayed",
@@ -97,6 +99,7 @@ class Budget:
         self.owner = request.owner
         self.bytes_left = options.max_response_bytes
         self.has_response = False
+        self.status = 0
         self.tls_cpu_seconds = 0.0
         self.path = "/"
         self.headers: dict[str, str] = {}

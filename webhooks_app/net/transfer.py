@@ -14,6 +14,7 @@ from ..core.retries.retry import get_status_error
 from ..core.states import AttemptResult
 from ..core.text.untrusted import MAX_SEARCH_BYTES, get_secret_fragments
 from ..exceptions import OutOfResources
+from . import tls
 from .interruptions import InterruptionClock, measure_interruption
 from .local_faults import RESOURCE_ERRNOS, is_out_of_ports, report_local_fault
 from .proxy import UNREACHABLE_STATUSES, Proxy, TunnelRefused, format_host
@@ -35,7 +36,10 @@ MAX_HEADERS: Final = 100
 MAX_LINE_BYTES: Final = 65_536
 _STATUS_LINE = re.compile(rb"HTTP/(?:1\.[0-9]|2|3) ([1-9][0-9]{2})(?: [^\r\n]*)?\r?\n")
 # pycurl has no constants for these error codes.
-_WEIRD_SERVER_REPLY, _STREAM_RESET, _TOO_LARGE = 8, 92, 100
+_STREAM_RESET: Final = 92
+_TOO_LARGE: Final = 100
+# Far more than the timeouts that can follow each other during a connection's life.
+_GENERATIONS: Final = 256
 _DISCONNECT_ERRORS: Final = frozenset(
     {
         pycurl.E_GOT_NOTHING,
@@ -60,16 +64,28 @@ class HostState:
         connections: The number of open connections.
         active_requests: The number of requests that libcurl is sending to the host.
         is_multiplexed: Whether the host uses HTTP/2, so that one connection can carry all requests.
-        needs_http1: The host rejected a request over HTTP/2, and then responded to it over HTTP/1.1.
+        needs_http1: The host rejected a request over HTTP/2 and then responded to it over HTTP/1.1, or has
+            sent headers that HTTP/2 forbids.
+        generation: A request reuses only the connections that were opened with the current value. It
+            increases when a connection falls silent, as one does if a proxy's own connection is dead.
         tunnel_address: The IP address that the proxy was last asked to connect to.
     """
 
-    __slots__ = ("active_requests", "connections", "is_multiplexed", "key", "needs_http1", "tunnel_address")
+    __slots__ = (
+        "active_requests",
+        "connections",
+        "generation",
+        "is_multiplexed",
+        "key",
+        "needs_http1",
+        "tunnel_address",
+    )
 
     def __init__(self, key: Hashable) -> None:
         self.key = key
         self.connections, self.active_requests, self.is_multiplexed, self.tunnel_address = 0, 0, False, ""
         self.needs_http1 = False
+        self.generation = 0
 
     @property
     def has_free_connection(self) -> bool:
@@ -85,6 +101,7 @@ class Transfer:
             connection was expected to be reused.
         needs_connection: libcurl was denied a connection, either because no address has been validated or
             because it was about to repeat the request.
+        generation: The host's generation when the request was passed to libcurl.
         on_headers: Called when the response headers are complete.
         applied_settings: The option values that are already set on the handle.
         serial: A counter that increases when a request starts or finishes. A deadline or DNS result that
@@ -107,6 +124,7 @@ class Transfer:
         "clock",
         "deadline",
         "failure",
+        "generation",
         "handle",
         "header_lines",
         "headers",
@@ -143,7 +161,8 @@ class Transfer:
         self.target: Target
         self.host: HostState
         self.header_lines: list[str] = []
-        self.applied_settings: tuple[str, str, float, bool, int] | None = None
+        self.applied_settings: tuple[str, str, float, bool, int, int] | None = None
+        self.generation = 0
 
     def begin(self, request: Request, on_result: ResultCallback, options: NetOptions) -> None:
         """Initialize the state for a new request."""
@@ -200,14 +219,25 @@ class Transfer:
             host.tunnel_address = self.addresses[0]
         uses_http1 = self.is_downgraded or host.needs_http1
         version = pycurl.CURL_HTTP_VERSION_1_1 if uses_http1 else pycurl.CURL_HTTP_VERSION_2TLS
+        self.generation = host.generation
         # Setting options takes time, and consecutive requests usually have the same values.
-        settings = (request.url, request.method, request.connect_timeout, self.is_retry, version)
+        settings = (
+            request.url,
+            request.method,
+            request.connect_timeout,
+            self.is_retry,
+            version,
+            self.generation,
+        )
         if self.applied_settings != settings:
             self.applied_settings = settings
             setopt(pycurl.URL, target.url)
             setopt(pycurl.CUSTOMREQUEST, request.method)
             setopt(pycurl.FRESH_CONNECT, int(self.is_retry))
             setopt(pycurl.HTTP_VERSION, version)
+            # libcurl has no call that retires a connection, but reuses one only if its TLS options are the
+            # same. OpenSSL ignores the additional separators.
+            setopt(pycurl.SSL_CIPHER_LIST, tls.CIPHERS + ":" * (self.generation % _GENERATIONS))
             setopt(pycurl.CONNECTTIMEOUT_MS, int(request.connect_timeout * 1000) or 1)
         if self.proxy:
             # Reused connections need this too, because libcurl matches them by tunnel address.
@@ -316,17 +346,18 @@ class Transfer:
         """Whether only the response is outstanding."""
         return self.is_added and self._get_phase() == "wait"
 
+    def has_invalid_headers(self, code: int) -> bool:
+        """Return whether libcurl's error `code` ended an HTTP/2 response within its headers."""
+        return bool(self.status) and not self.headers_complete and code in (_STREAM_RESET, pycurl.E_HTTP2)
+
     def _build_result(self, code: int, message: str) -> AttemptResult | OutOfResources:
         if isinstance(self.failure, OutOfResources):
             return self.failure
         peer = self.handle.getinfo(pycurl.PRIMARY_IP) or None if self.is_added else None
         if peer and self.proxy:
             peer = self.tunnel_address
-        # Incomplete headers are a failure, with one exception. If a valid final status was followed by
-        # malformed headers, the status determines the outcome, because the receiver has handled the event.
-        if not self.headers_complete and not (
-            self.status >= 200 and code == _WEIRD_SERVER_REPLY and self.failure is None
-        ):
+        # A final status shows that the receiver has handled the event, whatever follows it.
+        if not self.headers_complete and self.status < 200:
             try:
                 error, detail = self.failure or self._classify_error(code, message)
             except OutOfResources as failure:
@@ -337,11 +368,11 @@ class Transfer:
             self.body,
             self.request.reply_bytes,
             secrets,
-            is_complete=not code and not self.is_truncated,
+            is_complete=self.headers_complete and not code and not self.is_truncated,
             is_compressed=bool(secrets)
             and any(name.lower() == "content-encoding" for name, _ in self.headers),
             error_detail=f"body_{self._describe_body_error(code, message)}"
-            if code and not self.is_truncated
+            if (code or not self.headers_complete) and not self.is_truncated
             else "",
         )
         return AttemptResult(
@@ -425,6 +456,8 @@ class Transfer:
             return self.failure.detail
         if code == pycurl.E_OPERATION_TIMEDOUT:
             return "timeout"
+        if code == _TOO_LARGE:
+            return "too_large"
         return "reset" if "reset" in message.lower() else "incomplete"
 
 

@@ -76,7 +76,7 @@ def build_transport(options: NetOptions) -> Transport:
     if "https" in options.rules.schemes:
         get_client_context(options.ca_bundle)
     if uses_curl(options):
-        from .curl import CurlTransport
+        from .curl_transport import CurlTransport
 
         return CurlTransport(options)
     from .http import HttpTransport

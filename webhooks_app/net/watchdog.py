@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from .curl import Loop
 
 # OpenSSL keeps reading for as long as a server sends handshake messages, which blocks the whole loop. The
-# watchdog thread shuts down a socket once libcurl has spent MAX_BLOCKED_SECONDS of CPU time on one event.
+# watchdog thread shuts down a socket once libcurl has spent MAX_BLOCKED_SECONDS of CPU time on one step.
 # Elapsed time would also count the pauses of a busy machine, for which the receiver is not to blame.
 MAX_BLOCKED_SECONDS, CHECK_INTERVAL_SECONDS = 0.25, 0.125
 

@@ -9,7 +9,7 @@ import pytest
 from tests.support.interruptions import ignore_interruptions
 from webhooks_app.core.addresses.ssrf import Rules
 from webhooks_app.net import guard
-from webhooks_app.net.curl import CurlTransport
+from webhooks_app.net.curl_transport import CurlTransport
 from webhooks_app.net.guard import LookupResult
 from webhooks_app.net.http import HttpTransport
 from webhooks_app.net.request import NetOptions

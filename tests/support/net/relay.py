@@ -1,9 +1,21 @@
 """A TCP relay that can stop forwarding while it still acknowledges packets, like a hung proxy."""
 
 import contextlib
+import ctypes
 import socket
+import struct
 import threading
 from urllib.parse import urlsplit
+
+_SO_ATTACH_FILTER = 26
+# A BPF program of one instruction, "return 0".
+_DROP_EVERYTHING = ctypes.create_string_buffer(struct.pack("HBBI", 6, 0, 0, 0))
+
+
+def drop_packets(connection):
+    """Make Linux discard all packets for a socket, as if its machine had disappeared."""
+    program = struct.pack("HP", 1, ctypes.addressof(_DROP_EVERYTHING))
+    connection.setsockopt(socket.SOL_SOCKET, _SO_ATTACH_FILTER, program)
 
 
 class Relay:
@@ -28,6 +40,17 @@ class Relay:
         self._forwards_new_connections = not new_connections
         for gate in self._gates:
             gate.clear()
+
+    def drop_packets(self):
+        """Stop acknowledging packets on the open connections."""
+        for client in self._sockets[::2]:
+            drop_packets(client)
+
+    def disconnect(self):
+        """Close the open connections."""
+        for stream in list(self._sockets):
+            with contextlib.suppress(OSError):
+                stream.shutdown(socket.SHUT_RDWR)
 
     def resume(self):
         self._forwards_new_connections = True

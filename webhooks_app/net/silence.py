@@ -1,0 +1,30 @@
+"""Ask Linux whether an open TCP connection still works.
+
+A timeout ends only one stream of an HTTP/2 connection, and libcurl keeps using the connection.
+"""
+
+import os
+import socket
+import struct
+from contextlib import suppress
+from typing import Final
+
+# `tcpi_retransmits`, `tcpi_last_data_recv` and `tcpi_last_ack_recv` in `struct tcp_info` (linux/tcp.h).
+_TCP_INFO: Final = struct.Struct("2xB49xII")
+# One retransmission can follow from a single lost packet.
+_MIN_RETRANSMISSIONS: Final = 2
+
+
+def check_silence(fd: int, seconds: float) -> bool:
+    """Return whether no data has arrived for `seconds`, and shut the connection down if it is dead.
+
+    It is dead if the other machine has also stopped acknowledging packets. A server that is slow to read or
+    to respond still acknowledges them.
+    """
+    with suppress(OSError), socket.socket(fileno=os.dup(fd)) as connection:
+        info = connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO.size)
+        retransmissions, ms_since_data, ms_since_acknowledgment = _TCP_INFO.unpack(info)
+        if retransmissions >= _MIN_RETRANSMISSIONS and ms_since_acknowledgment > seconds * 1000:
+            connection.shutdown(socket.SHUT_RDWR)
+        return bool(ms_since_data > seconds * 1000)
+    return False

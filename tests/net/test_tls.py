@@ -240,7 +240,7 @@ class TestHostileHandshakes:
         with closing(curl.Loop(NetOptions(rules=rules, ca_bundle=str(authority.bundle)))) as loop:
             owners = [f"tenant:{number}" for number in range(200)]
             send(dict.fromkeys(owners, good) | {"tenant:100": slow})
-            assert [owner for owner in owners if results[owner].detail] == ["tenant:100"]
+            assert {results[owner].detail for owner in owners if owner != "tenant:100"} == {""}
             send({"tenant:100": slow})
         assert results["tenant:100"].detail == "handshake_too_costly"
 

@@ -111,7 +111,7 @@ class Loop:
         # value when libcurl began its current step.
         self.active_socket: tuple[int, CpuTimer, float] | None = None
         # The subject and the CPU time of each step that libcurl has completed for the active socket's event.
-        self._steps: list[tuple[Transfer | int, float]] = []
+        self.steps: list[tuple[Transfer | int, float]] = []
         watchdog.watch_loop(self)
         protect_from_forks(self)
         self._multi = self._new_multi()
@@ -253,8 +253,7 @@ class Loop:
             pycurl.WRITEFUNCTION: transfer.on_body_chunk,
             pycurl.OPENSOCKETFUNCTION: partial(self._open_socket, transfer),
             **({pycurl.CLOSESOCKETFUNCTION: self._close_socket} if USE_CLOSE_CALLBACK else {}),
-            pycurl.PREREQFUNCTION: transfer.before_sending,
-            pycurl.XFERINFOFUNCTION: partial(self._record_step, transfer),
+            pycurl.PREREQFUNCTION: partial(self._before_sending, transfer),
         }
         for option, callback in callbacks.items():
             transfer.handle.setopt(option, callback)
@@ -329,7 +328,7 @@ class Loop:
                 self._abort_connection(fd, origin, "too_large")
                 continue
             self.active_socket = fd, timer, cpu_time
-            self._steps.clear()
+            self.steps.clear()
             self._multi.socket_action(fd, ready)
             self.active_socket = None
             previous_cpu_time = cpu_time
@@ -342,16 +341,19 @@ class Loop:
                     fd, origin, "too_costly", block_seconds=cpu_seconds * tls.PENALTY_FACTOR
                 )
 
-    def _record_step(self, subject: Transfer | int, *_: int) -> None:
-        """Note the CPU time of the step that libcurl has just completed for a transfer or a socket.
+    def _before_sending(self, transfer: Transfer, *_: object) -> int:
+        self._record_step(transfer)
+        return transfer.before_sending()
 
-        libcurl calls the progress callback after each step of a transfer that is connected or has failed, and
-        the socket callback after it has started a handshake.
+    def _record_step(self, subject: Transfer | int) -> None:
+        """Note the CPU time since libcurl's last callback, which it has spent on a transfer or a socket.
+
+        It calls back when a handshake has started, finished or failed, and before it sends each request.
         """
         if self.active_socket is not None:
             fd, timer, started_at = self.active_socket
             cpu_time = timer.read()
-            self._steps.append((subject, cpu_time - started_at))
+            self.steps.append((subject, cpu_time - started_at))
             self.active_socket = fd, timer, cpu_time
 
     def _sum_unrelated_steps(self, fd: int, origin: SocketOrigin | None) -> float:
@@ -367,7 +369,7 @@ class Loop:
             is_opener = subject is opener and subject.serial == serial
             return fd if is_opener else int(subject.handle.getinfo(pycurl.ACTIVESOCKET))
 
-        return sum(seconds for subject, seconds in self._steps if get_socket(subject) != fd)
+        return sum(seconds for subject, seconds in self.steps if get_socket(subject) != fd)
 
     def _abort_connection(
         self, fd: int, origin: SocketOrigin | None, reason: str, *, block_seconds: float = 0.0

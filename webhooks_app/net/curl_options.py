@@ -20,7 +20,6 @@ def set_fixed_options(handle: pycurl.Curl, options: NetOptions) -> None:
     max_age_seconds = int(options.conn_max_age)
     fixed_options: dict[int, Any] = {
         pycurl.NOSIGNAL: 1,
-        pycurl.NOPROGRESS: 0,
         pycurl.POST: 1,
         pycurl.PATH_AS_IS: 1,
         pycurl.FOLLOWLOCATION: 0,

@@ -258,7 +258,7 @@ class Transfer:
             self.handle.unsetopt(pycurl.CAPATH)  # Otherwise, the directory would also be trusted.
             self.handle.setopt(pycurl.CAINFO_BLOB, certificates.trusted)
 
-    def before_sending(self, *_: object) -> int:
+    def before_sending(self) -> int:
         """Allow libcurl to send the request once before its deadline, and abort its automatic retries."""
         if self.was_sent:
             self.needs_connection = True

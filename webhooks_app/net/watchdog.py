@@ -18,7 +18,10 @@ if TYPE_CHECKING:
 # OpenSSL keeps reading for as long as a server sends handshake messages, which blocks the whole loop. The
 # watchdog thread shuts down a socket once libcurl has spent MAX_BLOCKED_SECONDS of CPU time on one step.
 # Elapsed time would also count the pauses of a busy machine, for which the receiver is not to blame.
-MAX_BLOCKED_SECONDS, CHECK_INTERVAL_SECONDS = 0.25, 0.125
+MAX_BLOCKED_SECONDS = 0.25
+# After an event's first step, libcurl may be working on another connection than the socket's.
+MAX_LATER_STEP_SECONDS = 1.0
+CHECK_INTERVAL_SECONDS = 0.125
 
 
 class _Watchdog:
@@ -61,8 +64,9 @@ class _Watchdog:
             if active_socket is None:
                 continue
             fd, timer, started_at = active_socket
+            max_seconds = MAX_LATER_STEP_SECONDS if loop.steps else MAX_BLOCKED_SECONDS
             with suppress(OSError):  # The loop's thread may have exited, or closed the socket.
-                is_blocked = timer.read() - started_at > MAX_BLOCKED_SECONDS
+                is_blocked = timer.read() - started_at > max_seconds
                 if is_blocked and loop.active_socket is active_socket:
                     with socket.socket(fileno=os.dup(fd)) as connection:
                         connection.shutdown(socket.SHUT_RDWR)

@@ -19,7 +19,7 @@ from tests.support.timeouts import TIMEOUT_SECONDS
 from webhooks_app.core.addresses.ssrf import Rules
 from webhooks_app.core.states import AttemptResult
 from webhooks_app.exceptions import OutOfResources
-from webhooks_app.net import connections, sockets, transfer
+from webhooks_app.net import connections, guard, sockets, transfer
 from webhooks_app.net.connections import GuardedAdapter
 from webhooks_app.net.curl import Loop
 from webhooks_app.net.request import NetOptions
@@ -270,6 +270,24 @@ class TestBounds:
         gc.collect()
         assert closed.wait(TIMEOUT_SECONDS)
         assert len(transport._adapter.get().poolmanager.pools) == 1
+
+    def test_host_can_be_added_during_an_eviction(self):
+        """A garbage collection can let another thread run between any two allocations."""
+        options = NetOptions()
+        pools = connections.GuardedPools(options)
+        added = []
+
+        def add_host(*_):
+            added.append(key := ("https", f"h{len(added)}.customer.com", 443, None))
+            pools._last_used_at[key] = time.monotonic()
+
+        for _ in range(5_000):
+            add_host()
+        gc.callbacks.append(add_host)
+        try:
+            assert pools.get_pool(guard.validate_url(f"https://{HOST}/", options)).host == HOST
+        finally:
+            gc.callbacks.remove(add_host)
 
     def test_close(self, serve, transport_to):
         closed = threading.Event()

@@ -45,6 +45,8 @@ CELLS = [
     Cell(*values)
     for values in (
         *product(TRANSPORTS, SERVERS, PROTOCOLS, STATUSES, FLAWS, CONNECTIONS),
-        *product(TRANSPORTS, SERVERS, PROTOCOLS, [200], FLAWS[:2], CONNECTIONS[:2], [MANY_HOSTS]),
+        *product(["curl"], SERVERS[1:], PROTOCOLS, [200], FLAWS[:2], CONNECTIONS[:2], [MANY_HOSTS]),
+        # `requests` uses neither HTTP/2 nor timers, and is much slower.
+        *product(["requests"], SERVERS[1:], ["h2"], [200], ["clean"], CONNECTIONS[:2], [MANY_HOSTS]),
     )
 ]

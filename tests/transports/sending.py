@@ -4,7 +4,6 @@ import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
-from functools import partial
 from queue import Empty, SimpleQueue
 
 from tests.support.net.relay import Relay
@@ -42,15 +41,11 @@ class Sender(ExitStack):
     def start(self, request, on_result):
         self.open += 1
 
-        def finish(result):
-            self._finished.put(partial(on_result, result))
-
         if self._loop:
-            self._loop.start(request, finish)
+            self._loop.start(request, lambda result: self._finished.put(lambda: on_result(result)))
         else:
-            self._threads.submit(self._transport.post, request).add_done_callback(
-                lambda future: finish(future.exception() or future.result())
-            )
+            future = self._threads.submit(self._transport.post, request)
+            future.add_done_callback(lambda _: self._finished.put(lambda: on_result(future.result())))
 
     def run(self, seconds):
         if self._loop:

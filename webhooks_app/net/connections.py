@@ -290,7 +290,8 @@ class GuardedPools(PoolManager):
     def _evict_unused_pools(self, now: float) -> None:
         self._next_eviction_at = now + _EVICTION_INTERVAL_SECONDS
         cutoff = now - self._options.conn_max_age
-        for key, last_used_at in list(self._last_used_at.items()):
+        # `list()` is not atomic, because a garbage collection during it can let another thread add a key.
+        for key, last_used_at in self._last_used_at.copy().items():
             if last_used_at < cutoff:
                 self._last_used_at.pop(key, None)
                 self.pools.pop(key, None)  # type: ignore[call-overload]

@@ -9,6 +9,7 @@ from queue import Empty, SimpleQueue
 from tests.support.net.relay import Relay
 from tests.support.net.sending import LONG_TIMEOUT, LOOPBACK, request_to
 from webhooks_app.core.addresses.ssrf import Rules
+from webhooks_app.core.states import AttemptResult
 from webhooks_app.net.request import NetOptions
 from webhooks_app.net.transport import build_loop, build_transport
 
@@ -41,11 +42,16 @@ class Sender(ExitStack):
     def start(self, request, on_result):
         self.open += 1
 
+        def finish(result):
+            if isinstance(result, Exception):
+                result = AttemptResult(error="internal_error", detail=type(result).__name__)
+            self._finished.put(lambda: on_result(result))
+
         if self._loop:
-            self._loop.start(request, lambda result: self._finished.put(lambda: on_result(result)))
+            self._loop.start(request, finish)
         else:
             future = self._threads.submit(self._transport.post, request)
-            future.add_done_callback(lambda _: self._finished.put(lambda: on_result(future.result())))
+            future.add_done_callback(lambda _: finish(future.exception() or future.result()))
 
     def run(self, seconds):
         if self._loop:

@@ -56,7 +56,8 @@ class ReportChecker:
             if shown > len(offered):  # The button of a working endpoint also sends the later retries.
                 offered += [entry for entry in book.select(PENDING) if entry.is_retrying(now)]
             self._compare("recoverable in the portal", book, shown, offered)
-        shown = _find_number(r">\s*Retrying\s*<b>(\d+)", page) + _find_number(r"<b>\((\d+) due", page)
+        label = "Retrying" if book.is_enabled else "Held"
+        shown = _find_number(rf">\s*{label}\s*<b>(\d+)", page) + _find_number(r"<b>\((\d+) due", page)
         lowest, highest = book.count_pending(now)
         assert lowest <= shown <= highest, (
             f"{book.hook.name} has {shown} pending in the portal, but the ledger has {lowest}-{highest}."

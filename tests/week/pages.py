@@ -67,6 +67,12 @@ class PageChecker:
 
     def _compare(self, book, place, html, counts):
         name = book.hook.name
+        if not book.is_enabled and RETRYING in counts:
+            assert counts[RETRYING] == counts[WAITING] == 0, f"{name} is promised attempts on {place}."
+            held = _find_number(r">Held <b>(\d+)", html) or _find_number(r"(\d+) held\b", html)
+            lowest, highest = book.count(RETRYING, WAITING)
+            assert lowest <= held <= highest, f"{name} has {held} held on {place}, not {lowest} to {highest}."
+            counts = {MISSED: counts[MISSED]}
         for state, count in counts.items():
             lowest, highest = book.count(state)
             assert lowest <= count <= highest, (

@@ -75,8 +75,10 @@ def connect(customer, address, credentials):
     for label, value in {"Address": address, **credentials}.items():
         page.get_by_label(label, exact=True).fill(value)
     page.keyboard.press("Enter")
-    customer.reads("Copy the secret")
-    customer.reads(f"Events will be sent to {Endpoint.objects.latest('pk').url}")
+    customer.reads("Events will be sent to")
+    endpoint = Endpoint.objects.latest("pk")
+    is_unsigned = endpoint.kind in ("eventbridge", "kinesis", "s3")
+    customer.reads("not signed" if is_unsigned else "Copy the secret", endpoint.url)
     customer.presses("Send test event")
     customer.reads("Test event delivered")
 

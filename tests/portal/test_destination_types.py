@@ -1,21 +1,24 @@
 """A customer chooses a destination type, without JavaScript."""
 
+import re
 from html import unescape
 
 import pytest
 
 from tests.support.brokers.pubsub import make_key_file
 from tests.support.pages.admin import fields_of
+from webhooks_app import endpoints
 from webhooks_app.destinations import Broker
 from webhooks_app.destinations.aws_services import SQS
 from webhooks_app.destinations.encryption import decrypt_credential
 from webhooks_app.destinations.kinds import KINDS
 from webhooks_app.models import Endpoint
+from webhooks_app.portal.destination_types import get_destination_types
 
-from .editing import URL, configure, portal, summary_links
+from .editing import URL, Editor, configure, editor, portal, summary_links
 from .layouts import override_templates
 
-__all__ = ["portal"]
+__all__ = ["editor", "portal"]
 
 ADD = "/portal/add/"
 ARN = "arn:aws:sqs:eu-west-1:123456789012:orders"
@@ -222,3 +225,80 @@ def test_project_without_destinations_has_no_choice(portal, settings):
     page = portal.client.get(ADD, {"kind": "sqs"})
     assert "Destination type" not in page.text
     assert "kind" not in fields_of(page.text)
+
+
+BROKERS = [kind for kind in KINDS if kind != "memory"]
+UNSIGNED = {"eventbridge", "kinesis", "s3"}
+HTTP_ONLY = re.compile(
+    r'name="(?:method|auth_method|batch)"|value="(?:slack|teams|discord|a2a|mcp|rfc9421)"'
+    r'|Microsoft Teams|placeholder="https://"|starts with https'
+)
+
+
+def add_example(portal, kind, **values):
+    login = {"password": make_key_file()} if kind == "pubsub" else LOGIN
+    return add(portal, kind, url=get_destination_types()[kind].example, **login, **values)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", BROKERS)
+def test_pages_offer_only_what_applies(portal, admin_client, kind):
+    assert HTTP_ONLY.search(portal.client.get(ADD).text)
+    form = portal.client.get(ADD, {"kind": kind}).text
+    created = add_example(portal, kind).text
+    endpoint = Endpoint.objects.get()
+    settings_page = portal.client.get(portal.url).text
+    admin = Editor(admin_client, is_admin=True)
+    for page in (form, settings_page, admin_client.get(admin.url).text):
+        assert HTTP_ONLY.findall(page) == []
+        assert ('name="header_0_name"' in page) == (kind not in UNSIGNED)
+        assert ('name="role_arn"' in page) == (kind in UNSIGNED | {"sqs", "sns"})
+    is_signed = kind not in UNSIGNED
+    assert ('name="signing"' in form) == ("whsec_" in created) == is_signed
+    assert ("Rotate secret" in settings_page) == is_signed
+    assert f"Example: {endpoint.url}" in unescape(settings_page)
+    assert portal.save().revision == admin.save().revision == endpoint.revision
+
+
+@pytest.mark.parametrize("kind", ["redis", "kinesis"])
+def test_saving_keeps_values_that_do_not_apply(editor, portal, kind):
+    add_example(portal, kind)
+    headers = [{"name": "X-Team", "value": "a"}, {"name": "Authorization", "value": "Bearer hush"}]
+    before = endpoints.update(Endpoint.objects.get(), method="PUT", format="slack", headers=headers)
+    saved = editor.save(description="Renamed")
+    assert (saved.method, saved.format, saved.headers) == ("PUT", "slack", before.headers)
+    assert editor.save(header_0_name="", header_0_value="").headers == before.headers[1:]
+
+
+def test_move_to_https_accepts_http_fields(portal):
+    add_example(portal, "redis")
+    assert portal.save(url=URL, remove_login="on", method="PUT").method == "PUT"
+
+
+@pytest.mark.parametrize(
+    ("url", "format_name", "is_signed"),
+    [
+        (f"sqs://{QUEUE}", "cloudevents", True),
+        (f"sqs://{QUEUE}", "cloudevents-binary", False),
+        ("rediss://redis.example.com/orders", "cloudevents-binary", True),
+        ("s3://minio.example.com/events", "envelope", False),
+    ],
+)
+def test_secret_is_shown_only_for_signed_messages(editor, url, format_name, is_signed):
+    response = editor.add(url=url, format=format_name, **LOGIN)
+    assert Endpoint.objects.get().format == format_name
+    assert ("whsec_" in response.text) == is_signed
+
+
+@pytest.mark.parametrize(
+    ("kind", "url", "ending"),
+    [
+        ("redis", "redis://redis.example.com/orders", "must start with rediss:// and a host"),
+        ("rabbitmq", "amqp://a.example.com/?queue=orders", "must start with amqps:// and a host"),
+        ("sqs", f"sqs+http://{QUEUE}", "must start with sqs:// and a host"),
+        ("redis", "rediss://localhost:1234/orders", "enter a public address"),
+    ],
+)
+def test_url_error_has_advice_for_a_broker(portal, kind, url, ending):
+    (error,) = add(portal, kind, url=url, **LOGIN).context["form"].errors["url"]
+    assert error.endswith(ending)

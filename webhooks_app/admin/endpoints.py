@@ -8,6 +8,7 @@ from django.contrib import admin, messages
 from django.core.exceptions import PermissionDenied
 from django.db.models import Case, Count, Q, QuerySet, When
 from django.http import Http404, HttpRequest, HttpResponse
+from django.shortcuts import redirect
 from django.urls import path
 from django.urls.resolvers import URLPattern
 
@@ -18,6 +19,7 @@ from ..actions.endpoints.register import register_endpoint
 from ..actions.endpoints.update import update_endpoint
 from ..core.ids import parse_id
 from ..db import transactions
+from ..destinations.kinds import is_signed
 from ..exceptions import ActionError
 from ..models import Endpoint
 from ..models.endpoint import FAILING, WORKED
@@ -26,6 +28,7 @@ from ..ops.overview import build_other_filters, needs_attention
 from ..pages import texts
 from ..pages.webhook import build_endpoint_rows
 from ..tenancy import attach_owner_names, build_bulk_suspension_filter, find_tenants
+from . import display
 from .base import (
     MAX_COUNTED_ROWS,
     ConditionFilter,
@@ -200,6 +203,9 @@ class EndpointAdmin(EndpointColumns, WebhooksAdmin):
                     messages.info(request, f"Endpoints with the same URL: {', '.join(registered.same_url)}")
                 for warning in registered.warnings:
                     messages.warning(request, warning)
+                if not is_signed(endpoint.url, endpoint.format):
+                    messages.success(request, "The endpoint was added. Its messages are not signed.")
+                    return redirect(display.admin_url(self.admin_site, "endpoint_change", endpoint.pk))
                 return render_keys_page(
                     self, request, endpoint, registered.keys, pull_token=registered.pull_token
                 )

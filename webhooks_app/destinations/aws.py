@@ -88,6 +88,7 @@ class AWS(HTTPBroker):
     example: ClassVar[str]
     options: ClassVar[Collection[str]] = ("region",)
     supports_roles: ClassVar = True
+    supports_binary_mode = False
 
     def check(self, path: str, options: Mapping[str, str]) -> None:
         """Validate the resource path and the region. Raises InvalidValue."""

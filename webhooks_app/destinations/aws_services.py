@@ -152,6 +152,7 @@ class EventBridge(AWS):
     errors = EVENTBRIDGE_ERRORS
     ports = {"events": 443, "events+http": 80}
     plain = ("events+http",)
+    sends_headers = False
     most_events = 10
     most_bytes = 1_000_000
     path = re.compile(r"[\w.-]{1,256}|arn:[\w-]+:events:[\w-]+:\d+:event-bus/[\w.-]{1,256}", re.ASCII)
@@ -222,6 +223,7 @@ class Kinesis(AWS):
     errors = KINESIS_ERRORS
     ports = {"kinesis": 443, "kinesis+http": 80}
     plain = ("kinesis+http",)
+    sends_headers = False
     path = re.compile(r"[\w.-]{1,128}", re.ASCII)
     example = "orders"
 

@@ -119,6 +119,10 @@ class Broker:
     # How many seconds to buffer events before sending up to `most_events` of them together. With 0, events
     # are sent immediately. If the value is not 0, an endpoint can override it in its URL, as in `?every=30`.
     every: ClassVar[int] = 0
+    # Whether messages carry `Record.headers`, which include the signatures.
+    sends_headers: ClassVar[bool] = True
+    # Whether they also do so in CloudEvents binary mode, where the attributes become headers.
+    supports_binary_mode: ClassVar[bool] = True
 
     def check(self, path: str, options: Mapping[str, str]) -> None:
         """Validate the path and the query of a URL. Raises `InvalidValue("url", reason)`."""

@@ -70,6 +70,14 @@ def get_destination_type(url: str) -> str:
     return HTTPS if broker is None else broker.kind
 
 
+def is_signed(url: str, format_name: str) -> bool:
+    """Return whether the messages to a URL carry their signatures, if they have this payload format."""
+    broker = get_broker(url)
+    if broker is None:
+        return True
+    return broker.sends_headers and (broker.supports_binary_mode or format_name != "cloudevents-binary")
+
+
 def uses_key_file(url: str) -> bool:
     """Return whether the password for a URL is the key file of a Google Cloud service account."""
     return getattr(get_broker(url), "uses_key_file", False)

@@ -75,7 +75,9 @@ def check_endpoint_url(url: object, *, by_customer: bool = False) -> Target:
         seed_host = error.seed_host
         reason = f"{error.message}{_format_setting_hint(error.setting)}"
         customer_message = (
-            _NOT_PUBLIC if error.rule in _CONFIDENTIAL_RULES else _format_customer_message(error)
+            _NOT_PUBLIC
+            if error.rule in _CONFIDENTIAL_RULES
+            else _format_customer_message(error, is_http=broker is None)
         )
     except ResolutionError as error:
         seed_host = error.seed_host
@@ -100,8 +102,10 @@ def _format_setting_hint(setting: str) -> str:
     return f"; see the {setting} setting" if setting else ""
 
 
-def _format_customer_message(error: Refused) -> str:
+def _format_customer_message(error: Refused, *, is_http: bool) -> str:
     """Return the message for a customer. It never names a setting, which a customer cannot change."""
+    if error.setting == "DEV_RECEIVERS" and not is_http:
+        return translatable("{reason}; enter a public address", reason=error.message)
     if error.setting == "DEV_RECEIVERS":
         return translatable(
             "{reason}; enter a public HTTPS URL, or use a tunnel to reach your own computer",

@@ -35,6 +35,7 @@ class S3(AWS):
     errors = S3_ERRORS
     ports = {"s3": 443, "s3+http": 80}
     plain = ("s3+http",)
+    sends_headers = False
     most_events = 1_000
     most_bytes = 16_777_216
     every = 60

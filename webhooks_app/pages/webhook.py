@@ -21,6 +21,7 @@ from ..core.matching.subscriptions import ALL_EVENTS_PATTERN
 from ..core.retries.retry_plan import plan_retries
 from ..core.states import AttemptResult
 from ..core.text.untrusted import escape_unprintable
+from ..destinations.kinds import is_signed
 from ..destinations.policy import get_endpoint_policy
 from ..models import Endpoint, EndpointState
 from ..models.statistic import Statistic
@@ -219,6 +220,7 @@ def summarize_configuration(account: Account, now: datetime) -> dict[str, str]:
         endpoint.format if endpoint.payload_mode == "thin" else f"{endpoint.format}, {endpoint.payload_mode}"
     )
     batch_size = endpoint.batch["max_events"] if endpoint.batch else None
+    schemes = get_current_schemes(endpoint.secrets.all()) if is_signed(endpoint.url, endpoint.format) else ()
     options = {
         gettext("Channels"): ", ".join(map(isolate_bidi, endpoint.channels or ())),
         gettext("Payload filter"): gettext("Only matching events are sent") if endpoint.filter else "",
@@ -230,8 +232,7 @@ def summarize_configuration(account: Account, now: datetime) -> dict[str, str]:
         gettext("Subscribed events"): summarize_event_types(endpoint.events),
         **{label: text for label, text in options.items() if text},
         gettext("Payload format"): payload_format,
-        gettext("Signature scheme"): ", ".join(get_current_schemes(endpoint.secrets.all()))
-        or texts.EMPTY_VALUE,
+        gettext("Signature scheme"): ", ".join(schemes) or texts.EMPTY_VALUE,
         gettext("Attempts"): attempts_text,
     }
 

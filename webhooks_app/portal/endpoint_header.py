@@ -8,6 +8,7 @@ from .. import conf
 from ..actions.access.actor import Actor
 from ..actions.deliveries.eligible import get_partner_id
 from ..actions.endpoints.url_verification import is_unverified
+from ..destinations.kinds import is_signed
 from ..models import Endpoint
 from ..ops.undelivered.account import Account, Ledger
 from ..pages import texts
@@ -31,5 +32,6 @@ def build_header_context(account: Account, tab: str) -> dict[str, Any]:
         "name": texts.get_endpoint_names(account.endpoint).label,
         **get_page_status(account)._asdict(),
         "needs_test": is_unverified(account.endpoint.state),
+        "is_unsigned": not is_signed(account.endpoint.url, account.endpoint.format),
         "tab": tab,
     }

@@ -17,7 +17,7 @@ from ..destinations.kinds import get_broker
 from ..models import Endpoint
 from ..pages.endpoint_form.base import Section, SectionedForm, Values
 from ..pages.endpoint_form.basics import DestinationSection
-from ..pages.endpoint_form.credentials import CertificatesSection, LoginSection, RoleSection
+from ..pages.endpoint_form.credentials import CLOUD_KINDS, CertificatesSection, LoginSection, RoleSection
 from ..pages.endpoint_form.delivery import (
     FormatSection,
     SigningField,
@@ -37,7 +37,6 @@ from .drafts import pop_draft
 
 _RARE_SECTIONS: Final = (CertificatesSection, FormatSection, SigningSection, RetriesSection)
 _BROKER_SECTIONS: Final = (LoginSection, RoleSection)
-_CLOUD_KINDS: Final = {"sqs", "sns", "eventbridge", "kinesis", "pubsub"}
 # A URL that has a queue's or project's name in place of the provider's host.
 _NAME_AS_HOST: Final = re.compile(r"\w+://[\w-]+(?:[/?]|\Z)")
 _HTTP_OPTIONS: Final = {"basic", "bearer", "oauth", "batch"}
@@ -62,26 +61,31 @@ class CustomerEndpointForm(EndpointForm):
             data = move_login(data)
         # An existing endpoint keeps all fields, because its URL can change to any other type.
         if self.chosen_type and kwargs.get("instance") is None:
+            self.broker = self.chosen_type.broker
             credentials = (TypedLoginSection, RoleSection) if self.is_aws else (TypedLoginSection,)
             self.basic_section_classes = (TypeSection, DestinationSection, *credentials, EventsSection)
             self.advanced_section_classes = tuple(
                 cls for cls in self.advanced_section_classes if cls not in _BROKER_SECTIONS
             )
             kwargs["options"] = set(kwargs["options"]) - _HTTP_OPTIONS
-            if self.chosen_type.kind in _CLOUD_KINDS:
+            if self.chosen_type.kind in CLOUD_KINDS:
                 kwargs["options"].discard("certificates")
         super().__init__(data, **kwargs)
         self.initial[TYPE_FIELD] = type_name if self.chosen_type else ""
-        if self.chosen_type and not (self.is_pull or self.instance):
+        chosen = self.chosen_type
+        if chosen and chosen.broker is self.broker and not self.is_pull:
             field = self.fields["url"]
             field.label = _("Address")
-            field.help_text = _("Example: {address}").format(address=self.chosen_type.example)
-            del field.widget.attrs["placeholder"]
+            # The settings do not convert every kind of address, so their example is a URL.
+            example = convert_address(chosen.kind, chosen.example) if self.instance else chosen.example
+            field.help_text = _("Example: {address}").format(address=example)
 
     def is_listed(self, section: Section) -> bool:
         """Hide the broker credentials of a new HTTPS endpoint. A project's template can still show them."""
         is_unused = not (self.instance or section.is_submitted or get_broker(self.data.get("url", "")))
-        return not (self.destination_types and isinstance(section, _BROKER_SECTIONS) and is_unused)
+        if self.destination_types and isinstance(section, _BROKER_SECTIONS) and is_unused:
+            return False
+        return super().is_listed(section)
 
     def clean_url(self) -> str:
         """Convert an address of the chosen type to its URL."""
@@ -96,7 +100,7 @@ class CustomerEndpointForm(EndpointForm):
             url = convert_address(chosen.kind, text)
         except InvalidValue as error:
             raise forms.ValidationError(capfirst(translated(error.message))) from None
-        if get_broker(url) is not chosen.broker or (chosen.kind in _CLOUD_KINDS and _NAME_AS_HOST.match(url)):
+        if get_broker(url) is not chosen.broker or (chosen.kind in CLOUD_KINDS and _NAME_AS_HOST.match(url)):
             raise forms.ValidationError(_("This is not an address for {type}.").format(type=chosen.label))
         return url
 
@@ -139,7 +143,7 @@ class RotateForm(SectionedForm):
         super().__init__(request.POST or None, focus=request.GET.get("field", ""))
         self.initial["signing"] = get_current_schemes(load_active_keys(endpoint))
         cast(SigningField, self.fields["signing"]).restrict(
-            get_portal_offer().schemes, self.initial["signing"]
+            get_portal_offer().restrict_to(get_broker(endpoint.url)).schemes, self.initial["signing"]
         )
         if "signing" not in conf.current().PORTAL_OPTIONS:
             self.fields = {"overlap": self.fields["overlap"]}

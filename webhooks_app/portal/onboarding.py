@@ -16,6 +16,7 @@ from ..actions.endpoints.secrets import rotate_secret
 from ..actions.endpoints.url_verification import is_unverified
 from ..core.errors.causes import Cause
 from ..core.formats.chat import CHAT_FORMATS
+from ..destinations.kinds import is_signed
 from ..exceptions import ActionError, InvalidRequest
 from ..models import Attempt, Endpoint
 from ..pages import texts
@@ -104,6 +105,7 @@ def _show_keys(
         samples=build_samples(keys.schemes, has_batches=bool(endpoint.batch)),
         is_chat=endpoint.format in CHAT_FORMATS,
         is_new=is_new,
+        is_unsigned=not is_signed(endpoint.url, endpoint.format),
     )
 
 

@@ -275,7 +275,9 @@ def _split_scheme(url: str, rules: Rules) -> tuple[str, str]:
         # DEV_RECEIVERS could allow http, and DESTINATIONS could allow any other scheme. No setting allows a
         # URL without a scheme.
         setting = {"http": "DEV_RECEIVERS", "": ""}.get(match[1].lower() if match else "", "DESTINATIONS")
-        raise Refused("R1", message, setting=setting)
+        # If these are a broker's rules, the broker is already enabled, and one of its schemes is the fix.
+        is_broker = rules.schemes and "https" not in rules.schemes
+        raise Refused("R1", message, setting="" if is_broker else setting)
     return match[1].lower(), url[match.end() :]
 
 

@@ -17,6 +17,7 @@ from ...actions.endpoints.references import is_reference
 from ...core.secrets.encryption import EncryptionError
 from ...core.secrets.references import MARKER
 from ...core.text.trimming import trim
+from ...destinations.broker import Broker
 from ...destinations.encryption import decrypt_header
 from ...exceptions import ConfigurationError
 from .base import Data, Fields, SectionedForm, Values
@@ -101,6 +102,10 @@ class AuthenticationSection(CredentialsSection):
         f"oauth_{key}": key
         for key in ("token_url", "client_id", "client_secret", "scope", "audience", "resource", "auth_method")
     }
+
+    def applies_to(self, broker: Broker) -> bool:
+        """Return False, because a broker has a login instead."""
+        return False
 
     @cached_property
     def _stored_method(self) -> str:

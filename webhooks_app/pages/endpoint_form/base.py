@@ -13,6 +13,7 @@ from django.http import QueryDict
 from django.utils.text import capfirst
 
 from ...conf.definition import PORTAL_OPTIONS
+from ...destinations.broker import Broker
 from ...exceptions import ActionError, InvalidRequest
 from ..forms import TrimMixin
 from ..texts import translated
@@ -71,6 +72,10 @@ class Section:
         """
         values.update({name: data[name] for name in self.fields})
 
+    def applies_to(self, broker: Broker) -> bool:
+        """Return whether the section's settings have an effect on a broker's messages."""
+        return True
+
     @property
     def summary(self) -> str:
         """A short description of the saved settings, which is visible while the section is collapsed."""
@@ -114,6 +119,8 @@ class SectionedForm(TrimMixin, forms.Form):
     rare_section_classes: ClassVar[Sequence[type[Section]]] = ()
     # Whether the form is for a pull endpoint.
     is_pull = False
+    # The destination type that the form is for, unless that is HTTP or not known yet.
+    broker: Broker | None = None
 
     def __init__(
         self,
@@ -126,7 +133,7 @@ class SectionedForm(TrimMixin, forms.Form):
     ) -> None:
         super().__init__(data, auto_id="%s", label_suffix="")
         self.instance, self.options, self.focus = instance, options, focus
-        self.offer = offer or Offer()
+        self.offer = (offer or Offer()).restrict_to(self.broker)
         # Maps the paths in an action's errors to field names.
         self.error_fields: dict[str, str] = {}
         # The names of the fields that display a draft, which is input that was kept when a session expired.
@@ -138,6 +145,7 @@ class SectionedForm(TrimMixin, forms.Form):
         self.rare_sections = self._add_sections(self.rare_section_classes)
         self.sections = [*self.basic_sections, *self.advanced_sections, *self.rare_sections]
         self.advanced_sections = list(filter(self.is_listed, self.advanced_sections))
+        self.rare_sections = list(filter(self.is_listed, self.rare_sections))
         if not self.advanced_sections:
             self.advanced_sections = self.rare_sections
             self.rare_sections = []
@@ -154,8 +162,13 @@ class SectionedForm(TrimMixin, forms.Form):
         return sections
 
     def is_listed(self, section: Section) -> bool:
-        """Return whether to display an advanced section. The form accepts its fields in either case."""
-        return True
+        """Return whether to display an advanced section. The form accepts its fields in either case.
+
+        A section that does not apply to the broker is shown only if it is in use or a link leads to it.
+        """
+        if self.broker is None or section.applies_to(self.broker):
+            return True
+        return bool(section.summary) or section.is_submitted or self.focus in section.fields
 
     @property
     def is_advanced_open(self) -> bool:

@@ -29,6 +29,9 @@ class DestinationSection(Section):
             {"inputmode": "url", "aria-describedby": "url-note", "dir": "ltr", "placeholder": "https://"}
         )
         help_text += ". " + _("Slack, Microsoft Teams and Discord webhook URLs also work.")
+        if broker := self.form.broker:
+            help_text = _("A URL that starts with {scheme}").format(scheme=f"{next(iter(broker.ports))}://")
+            del widget.attrs["placeholder"]
         # A chat service's URL is a credential, so it is not displayed again after a submission.
         field_class = SecretField if has_secret_url(self.form.data) else PublicTextField
         return {

@@ -3,6 +3,7 @@
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
+from ...destinations.broker import Broker
 from .base import Data, Fields, Section, Values
 from .fields import NumberField, simplify_number
 
@@ -13,6 +14,10 @@ class BatchSection(Section):
     title = gettext_lazy("Batches")
     option = "batch"
     needs_url = True
+
+    def applies_to(self, broker: Broker) -> bool:
+        """Return False, because only an HTTP request can contain an array."""
+        return False
 
     def get_fields(self) -> Fields:
         """Return the fields."""

@@ -2,7 +2,7 @@
 
 import json
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any, ClassVar
+from typing import TYPE_CHECKING, Any, ClassVar, Final
 
 from django import forms
 from django.utils.translation import gettext as _
@@ -11,11 +11,14 @@ from django.utils.translation import gettext_lazy
 from ... import conf
 from ...actions.endpoints.authentication import redact_authentication
 from ...actions.endpoints.trust_policy import get_trust_policy
+from ...destinations.broker import Broker
 from .base import Data, Fields, Section, Values
 from .fields import PublicTextField, SecretField, TextField, get_reference_help
 
 if TYPE_CHECKING:
     from .form import EndpointForm
+
+CLOUD_KINDS: Final = {"sqs", "sns", "eventbridge", "kinesis", "pubsub"}
 
 
 def get_public_credentials(instance: Any) -> dict[str, Any]:
@@ -67,6 +70,10 @@ class CertificatesSection(CredentialsSection):
     option = "certificates"
     part = "client_certificate"
     keys_by_field = {"client_certificate": "certificate", "private_key": "key"}
+
+    def applies_to(self, broker: Broker) -> bool:
+        """Return whether the broker can be a customer's own server."""
+        return broker.kind not in CLOUD_KINDS
 
     def get_fields(self) -> Fields:
         """Return the fields."""
@@ -152,7 +159,8 @@ class LoginSection(CredentialsSection):
 
     def get_password_help(self) -> str:
         """Return the help text of the password field."""
-        if "pubsub" not in conf.current().DESTINATIONS:
+        broker = self.form.broker
+        if "pubsub" not in conf.current().DESTINATIONS or (broker and broker.kind != "pubsub"):
             return get_reference_help()
         text = _("For Google Pub/Sub, paste the service account's JSON key file. No username is needed.")
         return f"{text} {get_reference_help()}".rstrip()
@@ -179,6 +187,10 @@ class RoleSection(CredentialsSection):
     template_name = "webhooks_app/forms/role.html"
     part = "role_arn"
     form: "EndpointForm"
+
+    def applies_to(self, broker: Broker) -> bool:
+        """Return whether the broker is an AWS service."""
+        return getattr(broker, "supports_roles", False)
 
     def get_fields(self) -> Fields:
         """Return the fields."""

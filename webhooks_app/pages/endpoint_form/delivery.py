@@ -10,6 +10,7 @@ from django.utils.translation import gettext_lazy
 from ...actions.endpoints.fields import METHODS
 from ...actions.endpoints.keys import clean_signing
 from ...core.validation import InvalidValue
+from ...destinations.broker import Broker
 from ...destinations.extensions import get_formats, get_schemes
 from .base import Data, Fields, Section, Values
 from .fields import NumberField, SecretField, SelectField, simplify_number
@@ -93,6 +94,10 @@ class SigningSection(Section):
     title = gettext_lazy("Signature")
     option = "signing"
 
+    def applies_to(self, broker: Broker) -> bool:
+        """Return whether the broker's messages are signed."""
+        return broker.sends_headers
+
     def get_fields(self) -> Fields:
         """Return the fields."""
         if self.instance:
@@ -119,7 +124,7 @@ class FormatSection(Section):
             name: _FORMAT_LABELS.get(name, get_formats()[name].label)
             for name in select_offered(get_formats(), self.form.offer.formats, in_use)
         }
-        return {
+        fields: Fields = {
             "format": SelectField(
                 _("Payload format"),
                 formats if self.instance else {"": _("Automatic"), **formats},
@@ -133,11 +138,15 @@ class FormatSection(Section):
                 current=self.instance.api_version if self.instance else "",
             ),
         }
+        if self.form.broker:
+            del fields["method"]
+        return fields
 
     @property
     def summary(self) -> str:
         """The saved method and format."""
-        return f"{self.instance.method}, {self.instance.format}" if self.instance else ""
+        names = [name for name in ("method", "format") if name in self.fields]
+        return ", ".join(getattr(self.instance, name) for name in names) if self.instance else ""
 
     def apply(self, data: Data, values: Values) -> None:
         """Set the selected values. If no format is selected, the action chooses one."""

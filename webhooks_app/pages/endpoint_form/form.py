@@ -13,7 +13,9 @@ from ...actions.access.visible import get_forbidden_types
 from ...actions.endpoints.authentication import check_credentials_resubmitted
 from ...actions.endpoints.headers import redact_headers
 from ...core.chat.urls import detect_chat_format, is_secret_url
+from ...core.text.trimming import trim
 from ...core.validation import InvalidValue
+from ...destinations.kinds import get_broker
 from ...destinations.network import parse_stored_url
 from ...exceptions import ActionError
 from .authentication import AuthenticationSection, move_url_credentials
@@ -89,6 +91,10 @@ class EndpointForm(SectionedForm):
         self.offers_pull = instance is None and conf.current().PULL_ENDPOINTS
         wants_pull = _is_for_pull(data or draft or QueryDict(), default=wants_pull)
         self.is_pull = instance.pull if instance else self.offers_pull and wants_pull
+        if instance is not None:
+            # The URL can change to another type. A mistyped one keeps the saved type.
+            url = trim(data.get("url", "")) if data else ""
+            self.broker = get_broker(url) or (None if url.startswith("http") else get_broker(instance.url))
         super().__init__(data, **kwargs)
         if data is not None and "basic_password" in self.fields:
             move_url_credentials(data)

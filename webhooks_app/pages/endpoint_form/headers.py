@@ -12,6 +12,7 @@ from django.utils.translation import gettext_lazy
 from ...actions.endpoints.headers import redact_headers
 from ...core.http.headers import MAX_HEADERS
 from ...core.text.trimming import trim
+from ...destinations.broker import Broker
 from .authentication import get_stored_method, is_authorization
 from .base import Data, Fields, Section, Values
 from .fields import SecretField, TextField
@@ -64,6 +65,10 @@ class HeadersSection(Section):
         if get_stored_method(self.form) in ("basic", "bearer"):
             headers = [header for header in headers if not is_authorization(header)]
         return {header["name"].lower(): header for header in headers}
+
+    def applies_to(self, broker: Broker) -> bool:
+        """Return whether the broker's messages have headers."""
+        return broker.sends_headers
 
     def get_fields(self) -> Fields:
         """Return the fields of all rows."""

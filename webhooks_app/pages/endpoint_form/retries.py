@@ -138,7 +138,7 @@ class RetriesSection(OverridesSection):
                 current=self.instance.policy if self.instance else "",
                 initial=conf.current().DEFAULT_POLICY,
                 help_text=""
-                if self.instance
+                if self.instance or self.form.broker
                 else _("The policy also sets the default payload format and signature scheme."),
             ),
             "retry_delays": OverrideField(

@@ -11,14 +11,20 @@ from .. import conf
 from ..actions.access.actor import Actor
 from ..actions.access.visible import get_endpoint, get_offered_types, visible_endpoints
 from ..actions.deliveries.attempt import send_test
+from ..core.formats.chat import CHAT_FORMATS
 from ..core.matching.subscriptions import find_uncovered_patterns
+from ..core.retries.policies import DAY
 from ..core.text.trimming import trim
+from ..destinations.kinds import HTTPS
+from ..models import Endpoint
 from ..models.endpoint import mark_namesakes
 from ..pages import texts
 from ..pages.endpoint_form.events import MIN_TYPES_FOR_SEARCH
 from ..pages.event_catalog import group_event_types, search_event_types
+from ..pages.response_rules import list_response_rules
 from ..pages.verification import build_samples
 from ..routing import reverse_url
+from ..tenancy import load_retention
 from .page import customer_view, portal_view, render
 
 MAX_ENDPOINTS_LISTED: Final = 50
@@ -72,7 +78,7 @@ def send_example(request: HttpRequest, actor: Actor) -> HttpResponse:
 
 @customer_view
 def security(request: HttpRequest, actor: Actor) -> HttpResponse:
-    """Show how to verify signatures, and list the source IP addresses."""
+    """Show how to verify signatures and respond to requests, and list the source IP addresses."""
     with_public_key = (
         visible_endpoints(actor)
         .only(*texts.ENDPOINT_NAME_FIELDS)
@@ -97,7 +103,26 @@ def security(request: HttpRequest, actor: Actor) -> HttpResponse:
         samples=build_samples(sorted(set(schemes_in_use)) or default_schemes, has_batches=has_batches),
         addresses=conf.current().SOURCE_ADDRESSES,
         keys=[(texts.get_endpoint_names(row).label, row.key) for row in public_key_rows],
+        response_rules=_group_response_rules(actor),
     )
+
+
+def _group_response_rules(actor: Actor) -> dict[tuple[str, ...], list[str]]:
+    """Return the names of the HTTP endpoints by their rules, or else the rules of a new endpoint."""
+    retention = load_retention(conf.current().DATABASE, keep_on_error=True)
+    rows = list(visible_endpoints(actor).filter(kind=HTTPS).order_by("-pk")[:MAX_ENDPOINTS_LISTED])
+    mark_namesakes(rows)
+    groups: dict[tuple[str, ...], list[str]] = {}
+    for row in rows:
+        if row.format not in CHAT_FORMATS:
+            rules = list_response_rules(row, retention.days(row.tenant_id) * DAY)
+            groups.setdefault(rules, []).append(texts.get_endpoint_names(row).label)
+    if groups:
+        return groups
+    policy = conf.policies()[conf.current().DEFAULT_POLICY]
+    new_endpoint = Endpoint(policy=policy.name, ordering=policy.default_ordering)
+    tenant_id = actor.scope_id if actor.scope == "tenant" else None
+    return {list_response_rules(new_endpoint, retention.days(tenant_id) * DAY): []}
 
 
 @portal_view

@@ -400,7 +400,8 @@ def test(
 ) -> Attempt:
     """Send one test event immediately and return the attempt, whether or not it succeeded.
 
-    The call waits for the receiver up to the policy's timeout, so avoid it inside a transaction.
+    The call waits for the receiver up to the policy's timeout, so avoid it inside a transaction. An HTTP
+    request has the header `webhook-test: true`.
 
     Args:
         event_type: A registered event type whose example is sent instead of `webhook.test`.

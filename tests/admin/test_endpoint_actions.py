@@ -32,7 +32,8 @@ def test_send_test_reports_the_result(boss: Client) -> None:
     # No server is listening on the local HTTPS port.
     [attempt] = Attempt.objects.all()
     assert (attempt.trigger, attempt.error) == ("test", "connect")
-    assert page_messages(response) == [f"Test failed: no response after {attempt.duration_ms} ms (connect)."]
+    [message] = page_messages(response)
+    assert message.startswith(f"Test failed: no response after {attempt.duration_ms} ms (connect). <a ")
     assert LogEntry.objects.get().change_message == "Send test event"
 
 

@@ -6,6 +6,7 @@ from uuid import UUID
 from django.contrib import admin
 from django.db.models import Q, QuerySet
 from django.http import HttpRequest
+from django.utils.html import format_html
 
 from ..actions.deliveries.periods import Period
 from ..core.ids import parse_id
@@ -14,6 +15,7 @@ from ..core.text.trimming import trim
 from ..models import Attempt, Delivery, Endpoint
 from ..pages import texts
 from ..pages.attempts import describe_attempt
+from ..pages.sent_requests import RequestDisplay
 from ..tenancy import attach_owner_names
 from . import display
 from .base import make_recent_filter
@@ -81,12 +83,19 @@ class AttemptAdmin(ExportAdmin):
         "trace_id",
         "digest",
         "signature",
+        "test_body_display",
         "reply_headers_display",
         "reply_body_display",
     )
     # These fields can reveal the payload. A receiver can echo the payload in its response, and a short
     # payload can be guessed from its digest or signature.
-    payload_fields = ("digest", "signature", "reply_headers_display", "reply_body_display")
+    payload_fields = (
+        "digest",
+        "signature",
+        "test_body_display",
+        "reply_headers_display",
+        "reply_body_display",
+    )
 
     error_code = text_column("error", "error code")
     address = text_column("target_ip", "IP address")
@@ -100,6 +109,11 @@ class AttemptAdmin(ExportAdmin):
         return (
             rows.defer("reply_body", "reply_headers", "signature", "body_sha256") if is_changelist else rows
         )
+
+    def get_fields(self, request: HttpRequest, obj: Attempt | None = None) -> Any:
+        """Show the request's body only for a test. A delivery's page has that of any other attempt."""
+        hidden = () if obj and obj.is_test and hasattr(obj, "endpoint") else ("test_body_display",)
+        return [line for line in super().get_fields(request, obj) if line not in hidden]
 
     def get_list_display(self, request: HttpRequest) -> tuple[str, ...]:
         """Show the endpoint's name instead of its ID if the user can view endpoints."""
@@ -198,6 +212,12 @@ class AttemptAdmin(ExportAdmin):
     def digest(self, attempt: Attempt) -> str:
         """Return the digest of the bytes that were sent."""
         return bytes(attempt.body_sha256).hex() if attempt.body_sha256 else texts.EMPTY_VALUE
+
+    @admin.display(description="request body")
+    def test_body_display(self, attempt: Attempt) -> str:
+        """Return the body of a test event."""
+        preview = RequestDisplay(attempt.endpoint, None).preview_test(attempt)
+        return format_html("{}{}", preview.body, preview.body_note) if preview else texts.EMPTY_VALUE
 
     @admin.display(description="response headers")
     def reply_headers_display(self, attempt: Attempt) -> str:

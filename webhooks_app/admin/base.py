@@ -20,6 +20,7 @@ from django.db.models import Q, QuerySet
 from django.http import Http404, HttpRequest, HttpResponse, HttpResponseRedirect
 from django.template.defaultfilters import pluralize
 from django.urls import URLPattern
+from django.utils.html import format_html
 from django.utils.http import url_has_allowed_host_and_scheme
 from django.utils.module_loading import import_string
 from django.utils.text import capfirst
@@ -110,7 +111,11 @@ def report_attempt(request: HttpRequest, prefix: str, attempt: Attempt) -> None:
         return
     has_succeeded = attempt.status == Attempt.Status.SUCCEEDED
     add_message = messages.success if has_succeeded else messages.error
-    add_message(request, f"{prefix} {display.format_attempt_result(attempt)}.")
+    message = f"{prefix} {display.format_attempt_result(attempt)}."
+    if attempt.is_test and request.user.has_perm("webhooks_app.view_attempt"):
+        link = display.link(display.current_site(request), "attempt", attempt.pk, "View the test")
+        message = format_html("{} {}", message, link)
+    add_message(request, message)
 
 
 class CappedPaginator(Paginator):  # type: ignore[type-arg]

@@ -66,6 +66,7 @@ class Message:
         unique: The deduplication ID for brokers. If it is empty, the event ID is used.
         is_ordered: Whether the delivery belongs to an ordering group.
         is_array: The content is an array of events, and `event_id` is the ID of that batch.
+        is_test: The event is a test or an example, which an HTTP request says in a header.
     """
 
     event_id: str
@@ -79,6 +80,7 @@ class Message:
     unique: str = ""
     is_ordered: bool = False
     is_array: bool = False
+    is_test: bool = False
 
 
 @dataclass(slots=True)

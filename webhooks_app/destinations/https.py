@@ -44,6 +44,7 @@ HEADER_ERRORS = (CredentialError, ExtensionError, SigningError, InvalidValue)
 _CERTIFICATE_REJECTION_ERRORS = frozenset({"tls", "reset", "status_4xx"})
 # These headers would have a different value for each event of a batch.
 _SINGLE_EVENT_HEADERS = frozenset({header_names.DELIVERY_ID, header_names.ATTEMPT, header_names.EVENT_TYPE})
+_TEST_HEADER = (header_names.TEST, "true")
 
 
 def send(config: EndpointConfig, message: Message) -> SentRequest:
@@ -75,8 +76,10 @@ def exchange(config: EndpointConfig, message: Message) -> Steps[SentRequest]:
         result = _truncate_body(interpret_response(config.chat, result), config.policy.reply_bytes)
     if message.timestamp >= config.certificate_expires_at and result.error in _CERTIFICATE_REJECTION_ERRORS:
         result = replace(result, detail="client_certificate_expired")
-    custom_names = [name for name, _ in config.headers]
-    summary = format_summary(message.timestamp, config.method, custom_names, message.traceparent)
+    names = [name for name, _ in config.headers]
+    if message.is_test:
+        names.append(header_names.TEST)
+    summary = format_summary(message.timestamp, config.method, names, message.traceparent)
     return SentRequest(result, serialize_signatures(signatures), digest, summary)
 
 
@@ -173,7 +176,7 @@ def get_origin() -> str:
 
 
 def send_handshake(config: EndpointConfig) -> AttemptResult:
-    """Send the OPTIONS request of the CloudEvents validation handshake."""
+    """Send the OPTIONS request of the CloudEvents validation handshake, which is part of a test."""
     try:
         config = run_steps(resolve_config(config, time.time()), transport().post)
     except CredentialError as error:
@@ -181,6 +184,7 @@ def send_handshake(config: EndpointConfig) -> AttemptResult:
     headers = (
         ("User-Agent", current().user_agent or USER_AGENT),
         (header_names.ORIGIN, get_origin()),
+        _TEST_HEADER,
         *config.headers,
     )
     return run_steps(_send_request(config, "OPTIONS", headers, b""), transport().post)
@@ -236,6 +240,8 @@ def build_request_headers(config: EndpointConfig, message: Message, signatures: 
         *(((header_names.ORIGIN, get_origin()),) if current().URL_PROOF == "handshake" else ()),
         *message.content.headers,
     )
+    if message.is_test:  # A project's own format or scheme may have a header with this name.
+        headers = (*(header for header in headers if header[0].lower() != header_names.TEST), _TEST_HEADER)
     if not config.headers:
         return headers
     return (

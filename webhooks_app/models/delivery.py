@@ -276,6 +276,11 @@ class Attempt(TolerantJsonModel):
         return format_id("att", self.id.int)
 
     @property
+    def is_test(self) -> bool:
+        """Whether the attempt sent a test event or an example."""
+        return self.trigger in (self.Trigger.TEST, self.Trigger.FORGED)
+
+    @property
     def batch_public_id(self) -> str | None:
         """The `bat_` ID that was sent in the `webhook-id` header, if the body was an array."""
         return None if self.batch_id is None else format_id("bat", self.batch_id.int)

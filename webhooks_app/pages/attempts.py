@@ -13,7 +13,7 @@ from ..models import Attempt
 from ..ops.outages import FailureExplainer
 from . import texts
 from .deliveries import ERROR_LABELS
-from .sent_requests import RequestDisplay
+from .sent_requests import RequestDisplay, RequestPreview
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,8 +27,9 @@ class AttemptDetails:
         body: The response's body.
         request: The request line and the request's headers.
         request_note: How `request` can differ from the request that was sent.
+        test_preview: The request's body, if the attempt is a test.
 
-    The last four attributes are empty unless the user may read the event.
+    The last five attributes are empty unless the user may read the event.
     """
 
     attempt: Attempt
@@ -38,6 +39,7 @@ class AttemptDetails:
     body: SafeString | str = ""
     request: str = ""
     request_note: str = ""
+    test_preview: RequestPreview | None = None
 
 
 def get_latest_cause(attempts: Sequence[AttemptDetails]) -> Cause | None:
@@ -112,4 +114,5 @@ def describe_attempt(
         body=texts.render_body(attempt.reply_body) if attempt.reply_body else "",
         request=request_display.format_head(attempt),
         request_note=request_display.describe_omissions(attempt),
+        test_preview=request_display.preview_test(attempt),
     )

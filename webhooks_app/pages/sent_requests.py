@@ -9,15 +9,17 @@ import json
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from datetime import timedelta
-from typing import Final
+from typing import Any, Final
 
 from django.utils import timezone
 from django.utils.safestring import SafeString
-from django.utils.translation import gettext
+from django.utils.translation import gettext, gettext_lazy
 
 from .. import conf
 from ..actions.access.actor import Actor
 from ..actions.access.visible import find_unreadable_responses
+from ..actions.deliveries.attempt import TEST_EVENT_DATA, TEST_EVENT_TYPE, render_test_content
+from ..actions.endpoints import url_verification
 from ..core.batches import join_contents
 from ..core.extensions import ExtensionError
 from ..core.formats import Content, add_attributes
@@ -30,8 +32,10 @@ from ..core.text.untrusted import escape_unprintable
 from ..destinations import https
 from ..destinations.base import Message, run_steps
 from ..destinations.config import EndpointConfig, load_config
+from ..destinations.kinds import is_signed
 from ..destinations.lookups import CredentialError
 from ..destinations.references import resolve_config
+from ..event_types import get_event_type
 from ..exceptions import OutOfResources
 from ..models import Attempt, Delivery, Endpoint
 from ..pipeline.events.payloads import read_payloads
@@ -39,6 +43,13 @@ from ..pipeline.work import Payload
 from . import texts
 
 MASK: Final = "********"
+_CHANGED_BODY_NOTE: Final = gettext_lazy(
+    "The payload rules have changed. This is the body that would be sent now."
+)
+_BUILT_IN_TEST_DATA: Final = {
+    TEST_EVENT_TYPE: TEST_EVENT_DATA,
+    url_verification.EVENT_TYPE: {"challenge": MASK},
+}
 # A header's name and value. The value is None if it is secret or unknown.
 Header = tuple[str, str | None]
 
@@ -75,6 +86,8 @@ class RequestDisplay:
     def format_head(self, attempt: Attempt) -> str:
         """Return the request line and the headers, with secrets masked."""
         summary = self._get_summary(attempt)
+        if not is_signed(attempt.url, self._endpoint.format):
+            return escape_unprintable(texts.host(attempt.url))
         message, signatures = self._build_message(attempt, summary), _parse_signatures(attempt)
         headers: Sequence[Header]
         if self._config.is_http:
@@ -94,6 +107,8 @@ class RequestDisplay:
 
     def describe_omissions(self, attempt: Attempt) -> str:
         """Return how `format_head()` can differ from the request that was sent, or "" if it does not."""
+        if not is_signed(attempt.url, self._endpoint.format):
+            return ""
         summary = parse_summary(attempt.request_summary)
         if summary is None:
             return gettext("These headers were not recorded. They are estimated from the current settings.")
@@ -118,8 +133,7 @@ class RequestDisplay:
             return preview
         is_same_body = _has_digest(self._content, attempt)
         if not is_same_body:
-            note = gettext("The payload rules have changed. This is the body that would be sent now.")
-            preview = replace(preview, body_note=note)
+            preview = replace(preview, body_note=str(_CHANGED_BODY_NOTE))
         message = self._build_message(attempt, self._get_summary(attempt))
         if attempt.batch_id is not None:
             array = self._rebuild_array(actor, attempt)
@@ -144,6 +158,31 @@ class RequestDisplay:
         )
         command = self._build_command(message, _parse_signatures(attempt))
         return replace(preview, command=command, command_note=note)
+
+    def preview_test(self, attempt: Attempt) -> RequestPreview | None:
+        """Return the body of a test. None for any other attempt, and if the body cannot be rebuilt."""
+        content = self._render_test(attempt)
+        if content is None:
+            return None
+        note = "" if _has_digest(content, attempt) else str(_CHANGED_BODY_NOTE)
+        if note and attempt.event_type == url_verification.EVENT_TYPE:
+            note = gettext("The challenge is a random value that is not stored.")
+        body = content.body if attempt.batch_id is None else join_contents([content]).body
+        return RequestPreview(texts.render_body(body), note)
+
+    def _render_test(self, attempt: Attempt) -> Content | None:
+        if not (attempt.is_test and attempt.body_sha256):
+            return None
+        # A project can register a built-in type too, and give it an example of its own.
+        name = attempt.event_type
+        candidates: list[Any] = [_BUILT_IN_TEST_DATA[name]] if name in _BUILT_IN_TEST_DATA else []
+        if registered_type := get_event_type(name):
+            candidates.append(registered_type.example or {})
+        try:
+            contents = [render_test_content(self._config, attempt, data) for data in candidates]
+        except (ExtensionError, ValueError):
+            return None
+        return max(contents, key=lambda content: _has_digest(content, attempt), default=None)
 
     def _rebuild_array(self, actor: Actor, attempt: Attempt) -> Content | None:
         """Return the body of a batch, or None if any of its events has changed, is gone or is hidden."""
@@ -215,7 +254,7 @@ class RequestDisplay:
             )
         # If the body is not available, the media type is known only for the default format, `envelope`.
         placeholder_content = Content(b"") if self._endpoint.format == "envelope" else Content(b"", "")
-        content = self._content or placeholder_content
+        content = self._content or self._render_test(attempt) or placeholder_content
         is_array = attempt.batch_id is not None
         return Message(
             event_id=attempt.batch_public_id or message_id,
@@ -226,6 +265,7 @@ class RequestDisplay:
             number=attempt.number,
             timestamp=summary.timestamp,
             traceparent=summary.traceparent,
+            is_test=summary.is_test,
         )
 
     def _list_custom_headers(self, header_names: Sequence[str], *, are_values_known: bool) -> list[Header]:

@@ -163,6 +163,8 @@ def send_test(
     verification. The receiver must either echo a random value (`challenge`) or allow the requests in its
     response to OPTIONS (`handshake`).
 
+    An HTTP request has the header `webhook-test: true`.
+
     At a pull endpoint, the event is queued like any other, and the attempt only records that.
 
     The call blocks for up to the policy's total timeout, at most a minute. Call it outside a transaction.
@@ -217,7 +219,7 @@ def send_test(
     )
     if challenge:
         type_and_data = url_verification.EVENT_TYPE, {"challenge": challenge}
-    config, message = _prepare_test(current, config, attempt, type_and_data)
+    config, message = _prepare_test(config, attempt, type_and_data)
     check_quota(actor)
     with limit_slow_operation(actor, RESERVED_SECONDS):
         max_stored_bytes = config.policy.reply_bytes
@@ -239,7 +241,7 @@ def send_test(
                 sent.result, challenge, event_id=message.event_id, stored_bytes=max_stored_bytes
             ),
         )
-    _populate_attempt(attempt, config, message, sent)
+    _populate_attempt(attempt, config, sent)
     is_success = not attempt.error and not forged
     with transaction.atomic(using=alias):
         attempt.save(using=alias, force_insert=True)
@@ -284,26 +286,35 @@ def _queue_test(actor: Actor, attempt: Attempt, *, is_default: bool) -> Attempt:
     return attempt
 
 
+def render_test_content(config: EndpointConfig, attempt: Attempt, data: Any) -> Content:
+    """Render a test's event. It is not stored, so pages also call this to show it. Raises ExtensionError."""
+    event_type = attempt.event_type
+    endpoint = attempt.endpoint
+    now = attempt.created_at
+    body = build_operational_body(attempt.event_id, event_type, data, tenant_id=endpoint.tenant_id, at=now)
+    event = Event(body, environment=endpoint.environment, attributes=add_schema_version(event_type))
+    return render_content(event_type, event, config.format_options_at(now.timestamp()), {})
+
+
 def _prepare_test(
-    endpoint: Endpoint, config: EndpointConfig, attempt: Attempt, type_and_data: tuple[str, Any]
+    config: EndpointConfig, attempt: Attempt, type_and_data: tuple[str, Any]
 ) -> tuple[EndpointConfig, Message]:
-    """Return the configuration and the message for a test event, which is not stored in the outbox."""
-    event_id, (event_type, data), now = new_id("evt"), type_and_data, attempt.created_at
-    body = build_operational_body(event_id, event_type, data, tenant_id=endpoint.tenant_id, at=now)
-    event, format_options = (
-        Event(body, environment=endpoint.environment, attributes=add_schema_version(event_type)),
-        config.format_options_at(now.timestamp()),
-    )
+    """Give the attempt its event, which is not stored in the outbox. Return the configuration and message."""
+    attempt.event_id = new_id("evt")
+    attempt.event_type, data = type_and_data
     try:
-        content = render_content(event_type, event, format_options, {})
+        content = render_test_content(config, attempt, data)
     except ExtensionError as error:
         config, content = replace(config, error_code=error.result.error), Content(b"")
-    return config, Message(event_id, event_type, content, attempt.public_id, 1, int(now.timestamp()))
+    sent_at = int(attempt.created_at.timestamp())
+    message = Message(
+        attempt.event_id, attempt.event_type, content, attempt.public_id, 1, sent_at, is_test=True
+    )
+    return config, message
 
 
-def _populate_attempt(attempt: Attempt, config: EndpointConfig, message: Message, sent: SentRequest) -> None:
+def _populate_attempt(attempt: Attempt, config: EndpointConfig, sent: SentRequest) -> None:
     result = sent.result
-    attempt.event_id, attempt.event_type = message.event_id, message.event_type
     attempt.status = Attempt.Status.SUCCEEDED if result.ok else Attempt.Status.FAILED
     attempt.error, attempt.detail = result.error, result.detail
     attempt.http_status, attempt.duration_ms = result.http_status, result.duration_ms

@@ -1,11 +1,14 @@
 """A compact record of the parts of an HTTP request that cannot be reconstructed later.
 
 The summary `1766665406 PUT X-Team Authorization` holds the signed timestamp, the method and the names of two
-custom headers. A summary never contains the value of a custom header.
+custom headers. A summary never contains the value of a custom header. If the request was marked as a test,
+the names include `webhook-test`, which no custom header can have.
 """
 
 from collections.abc import Iterable
 from typing import Final, NamedTuple
+
+from .headers import TEST
 
 # This character precedes the trace context. It is unambiguous because header names cannot contain it.
 _TRACE_PREFIX: Final = "="
@@ -18,6 +21,7 @@ class RequestSummary(NamedTuple):
     method: str
     header_names: tuple[str, ...] = ()
     traceparent: str | None = None
+    is_test: bool = False
 
 
 def format_summary(timestamp: int, method: str, header_names: Iterable[str], traceparent: str | None) -> str:
@@ -31,6 +35,7 @@ def parse_summary(text: str | None) -> RequestSummary | None:
     fields, _, traceparent = (text or "").partition(_TRACE_PREFIX)
     try:
         timestamp, method, *header_names = fields.split()
-        return RequestSummary(int(timestamp), method, tuple(header_names), traceparent or None)
+        custom_names = tuple(name for name in header_names if name != TEST)
+        return RequestSummary(int(timestamp), method, custom_names, traceparent or None, TEST in header_names)
     except ValueError:
         return None

@@ -103,6 +103,22 @@ def test_admin_shows_and_releases_entries(admin_client):
     assert entries.get(set_aside_at=None).pk == key
 
 
+@pytest.mark.django_db(databases="__all__")
+def test_admin_search_finds_events_in_the_outbox(admin_client):
+    EndpointFactory(tenant_id="acme")
+    (quarantined,) = emit_for("acme", using=SHOP, owner=("order", 1001))
+    emit_for("acme", using=SHOP, subject="Order 1002")
+    entries.filter(event_id=quarantined.id).update(set_aside_at=timezone.now())
+    cases = {
+        "acme order/1001": "is quarantined",
+        quarantined.id: "is quarantined",
+        "order 1002": "is waiting",
+    }
+    for text, reason in cases.items():
+        page = admin_client.get("/admin/webhooks_app/delivery/", {"q": text}).text
+        assert (page.count("No delivery: 1"), f"The event {reason}" in page) == (1, True), text
+
+
 @committed
 def test_rollback_stops_until_the_events_in_mysql_are_sent(receiver):
     executor = MigrationExecutor(connections["default"])

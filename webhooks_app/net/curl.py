@@ -34,7 +34,7 @@ from .interruptions import MAX_UNOBSERVED_SECONDS, InterruptionClock, measure_in
 from .proxy import get_proxy, order_addresses
 from .request import BadRequestError, NetOptions, Request, prepare_headers
 from .responses import Failure
-from .silence import check_silence
+from .silence import check_silence, get_local_port
 from .transfer import HostState, ResultCallback, Transfer
 
 logger = logging.getLogger("webhooks_app.net")
@@ -83,6 +83,7 @@ class Loop:
         # so that their headers can be read. Unlike a `HostState`, an entry outlasts the host's connections.
         self._http1_hosts: dict[tuple[str, int], None] = {}
         self._socket_origins: dict[int, SocketOrigin] = {}
+        self._local_ports: dict[int, int] = {}  # By socket. `_find_socket()` adds the entries.
         # The number of events on each socket during its current request.
         self._event_counts: defaultdict[int, int] = defaultdict(int)
         # If a TLS handshake uses too much CPU time, all endpoints of the same owner (a tenant, a partner or
@@ -435,8 +436,9 @@ class Loop:
     def _update_protocol(self, transfer: Transfer, code: int) -> None:
         """Note what a finished request shows about its host's support for HTTP/2."""
         host = transfer.host
-        # The value 3 is libcurl's constant CURL_HTTP_VERSION_2_0.
-        host.is_multiplexed = transfer.handle.getinfo(pycurl.INFO_HTTP_VERSION) >= 3
+        if transfer.status:
+            # The value 3 is libcurl's constant CURL_HTTP_VERSION_2_0.
+            host.is_multiplexed = transfer.handle.getinfo(pycurl.INFO_HTTP_VERSION) >= 3
         if transfer.is_downgraded and transfer.status:
             host.needs_http1 = True
         if not host.is_multiplexed:
@@ -476,6 +478,7 @@ class Loop:
 
     def _untrack_socket(self, fd: int) -> None:
         self._registered_masks.pop(fd, None)
+        self._local_ports.pop(fd, None)
         origin = self._socket_origins.pop(fd, None)
         if origin is not None:
             _, _, host = origin
@@ -509,15 +512,26 @@ class Loop:
                 transfer.failure = Failure("dns", "dns_timeout")
             elif now < transfer.deadline:
                 continue  # This deadline was for a DNS lookup that has completed.
-            self._time_out(transfer)
+            elif transfer.host.is_multiplexed:
+                self._check_connection(transfer)
+            self._finish_transfer(transfer, pycurl.E_OPERATION_TIMEDOUT, "")
 
-    def _time_out(self, transfer: Transfer) -> None:
-        """End an overdue request, and keep later ones off its connection if that may be dead."""
-        fd = transfer.handle.getinfo(pycurl.ACTIVESOCKET) if transfer.is_added else -1
-        origin = self._socket_origins.get(fd)
-        is_silent = origin is not None and check_silence(fd, transfer.request.total_timeout / 2)
-        is_current = is_silent and transfer.generation == transfer.host.generation
-        self._finish_transfer(transfer, pycurl.E_OPERATION_TIMEDOUT, "")
-        if origin is not None and is_current and fd in self._socket_origins:  # Only HTTP/2 keeps it open.
-            _, _, host = origin
+    def _check_connection(self, transfer: Transfer) -> None:
+        """Keep later requests off the HTTP/2 connection of an overdue one, if it may be dead."""
+        host = transfer.host
+        fd = self._find_socket(transfer)
+        is_silent = fd is not None and check_silence(fd, transfer.request.total_timeout / 2)
+        if is_silent and transfer.generation == host.generation:
             host.generation += 1
+
+    def _find_socket(self, transfer: Transfer) -> int | None:
+        """Return the socket of an active request. libcurl's ACTIVESOCKET does so only from version 8.22."""
+        port = transfer.handle.getinfo(pycurl.LOCAL_PORT)
+        for fd in self._requested_masks:
+            _, _, host = self._socket_origins.get(fd) or (None, 0, None)
+            if host is transfer.host:
+                if fd not in self._local_ports:
+                    self._local_ports[fd] = get_local_port(fd)
+                if self._local_ports[fd] == port:
+                    return fd
+        return None

@@ -15,6 +15,13 @@ _TCP_INFO: Final = struct.Struct("2xB49xII")
 _MIN_RETRANSMISSIONS: Final = 2
 
 
+def get_local_port(fd: int) -> int:
+    """Return the local port of an open socket, or 0 if there is no descriptor to ask with."""
+    with suppress(OSError), socket.socket(fileno=os.dup(fd)) as connection:
+        return int(connection.getsockname()[1])
+    return 0
+
+
 def check_silence(fd: int, seconds: float) -> bool:
     """Return whether no data has arrived for `seconds`, and shut the connection down if it is dead.
 

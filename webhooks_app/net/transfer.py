@@ -63,7 +63,7 @@ class HostState:
     Attributes:
         connections: The number of open connections.
         active_requests: The number of requests that libcurl is sending to the host.
-        is_multiplexed: Whether the host uses HTTP/2, so that one connection can carry all requests.
+        is_multiplexed: Whether the last response used HTTP/2, so that one connection can carry all requests.
         needs_http1: The host rejected a request over HTTP/2 and then responded to it over HTTP/1.1, or has
             sent headers that HTTP/2 forbids.
         generation: A request reuses only the connections that were opened with the current value. It

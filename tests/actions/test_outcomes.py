@@ -25,6 +25,7 @@ from webhooks_app.actions.deliveries import filtering
 from webhooks_app.actions.retention.erase import erase
 from webhooks_app.exceptions import InvalidRequest, NotFound, PermissionDenied
 from webhooks_app.models import Delivery, Downtime, Event, Partner, Tenant
+from webhooks_app.pages.outcomes import choose_step, describe_reason
 from webhooks_app.pipeline.fan_out import batch, match
 from webhooks_app.worker import inline
 
@@ -123,6 +124,22 @@ def test_time_of_fan_out_decides_whether_the_endpoint_was_disabled():
 def test_disabled_endpoint_did_not_miss_what_it_does_not_subscribe_to():
     endpoint = add(types=["invoice.*"], enabled=False)
     assert reason_at(endpoint, publish()) == ("event_type", False)
+
+
+def test_enabling_does_not_hide_that_the_endpoint_would_not_get_the_event():
+    filtered = add(filter=LARGE, enabled=False)
+    testing = add(environment="test", enabled=False)
+    event_id = publish()
+    for endpoint in (filtered, testing):
+        endpoints.update(endpoint, enabled=True)
+    outcome = outcome_at(filtered, event_id)
+    assert describe_reason(outcome) == (
+        "The endpoint was disabled at the time. The endpoint's current settings exclude the event too."
+    )
+    assert choose_step(outcome) == "settings"
+    assert (
+        reason_at(testing, event_id) == reason_at(add(environment="test"), event_id) == ("environment", False)
+    )
 
 
 def test_backdated_event_is_not_older_than_the_endpoint():

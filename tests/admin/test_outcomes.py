@@ -6,7 +6,7 @@ from html import unescape
 
 import pytest
 from django.contrib import admin
-from django.db import connection
+from django.db import OperationalError, connection, connections
 from django.test.utils import CaptureQueriesContext
 from django.urls import reverse
 from django.utils import timezone
@@ -18,8 +18,10 @@ from tests.support.plans import explained
 from webhooks_app import endpoints
 from webhooks_app.actions.deliveries import outbox_events
 from webhooks_app.admin import outcomes
+from webhooks_app.db import outbox
 from webhooks_app.models import Delivery, Endpoint, Event
 from webhooks_app.pages.outcomes import REASON_MESSAGES
+from webhooks_app.runtime.process import PerProcess
 from webhooks_app.worker import inline
 
 pytestmark = pytest.mark.django_db
@@ -123,10 +125,58 @@ def test_rows_link_to_the_step_that_helps(support, staff):
     assert table_of(staff(*VIEW).get(url))["Disabled"]["links"] == {}
     support.post(verb_url(disabled.pk, "enable"))
     recover_url = table_of(support.get(url))["Disabled"]["links"]["Recover"]
+    assert not support.get(recover_url).context["presets"]
     support.post(recover_url, fields_of(support.get(recover_url).text, confirmed="1"))
     inline.run_jobs()
     assert table_of(support.get(url))["Disabled"]["status"].label == "Waiting"
     assert Delivery.objects.filter(endpoint=disabled).count() == 1
+
+
+def test_enable_is_not_offered_where_it_cannot_help(support, settings):
+    soon = timezone.now() + timedelta(minutes=1)
+    add(description="Disabled", enabled=False)
+    add(description="Expired", enabled=False, expires_at=soon)
+    settings.WEBHOOKS = {**settings.WEBHOOKS, "URL_PROOF": "challenge"}
+    add(description="Unverified")
+    lasting = event_url(publish())
+    expiring = event_url(publish(1002, expires_at=soon))
+    for model in (Endpoint, Event):
+        model.objects.filter(expires_at=soon).update(expires_at=timezone.now() - timedelta(seconds=1))
+    assert [name for name, row in table_of(support.get(lasting)).items() if row["links"]] == ["Disabled"]
+    assert not any(row["links"] for row in table_of(support.get(expiring)).values())
+
+
+def test_project_can_override_the_template_of_an_event(support, settings, tmp_path):
+    template = tmp_path / "admin/webhooks_app/event/change_form.html"
+    template.parent.mkdir(parents=True)
+    template.write_text("The shop's page")
+    settings.TEMPLATES = [{**settings.TEMPLATES[0], "DIRS": [str(tmp_path)]}]
+    assert support.get(event_url(publish())).text == "The shop's page"
+
+
+@pytest.mark.django_db(databases=["default", "second"])
+@pytest.mark.parametrize(("hangs", "expected_tries"), [(True, [1, 0]), (False, [3, 3])])
+def test_search_names_an_unavailable_outbox_and_waits_for_it_once(
+    support, settings, monkeypatch, hangs, expected_tries
+):
+    settings.WEBHOOKS = {**settings.WEBHOOKS, "OUTBOX_DATABASES": ["default", "second"]}
+    monkeypatch.setattr(outbox, "_skipped_until", PerProcess(dict))
+    monkeypatch.setattr(outbox, "SLOW_FAILURE_SECONDS", -1 if hangs else 3_600)
+    add(filter=LARGE)
+    publish(using="second")
+    tries = []
+
+    def fail(*_):
+        tries[-1] += 1
+        raise OperationalError("connection timeout expired")
+
+    with connections["second"].execute_wrapper(fail):
+        for _ in range(2):
+            tries.append(0)
+            text = text_of(support.get(list_url("delivery"), {"q": "acme 1001"}))
+            assert "An outbox is unavailable" in text
+            assert "The payload is temporarily unavailable" in text
+    assert tries == expected_tries
 
 
 def test_page_has_no_empty_fields_and_claims_no_deliveries(support):

@@ -163,7 +163,7 @@ def check_outcome(history, order, hook, outcome):
     elif order in history.waiting:
         assert outcome.reason == "not_fanned_out"
     elif obstacles is None:
-        assert outcome.reason == "added_later"
+        assert outcome.reason == ("added_later" if hook.settings.environment == "live" else "environment")
     elif outcome.by_current_settings:
         assert hook.changed > order.number
         assert obstacles <= MISMATCHES, "Another reason is certain."

@@ -115,6 +115,24 @@ def test_steps(visitor):
     assert [delivery.endpoint for delivery in Delivery.objects.all()] == [added]
 
 
+def test_filter_is_not_shown_if_the_portal_does_not_offer_filters(visitor, settings):
+    settings.WEBHOOKS = {**settings.WEBHOOKS, "PORTAL_OPTIONS": ["headers"]}
+    endpoint = add(filter=LARGE)
+    publish()
+    response = search(visitor("jo@acme"), "1001")
+    assert reasons(response) == ["The endpoint's filter excludes the event."]
+    assert "data.total" not in response.text
+    assert f"{endpoint.public_id}/settings/" not in response.text
+
+
+def test_limited_link_is_told_what_its_search_omits():
+    add(filter=LARGE)
+    publish()
+    client, _ = enter(create_portal_link("acme").url)
+    for text in ("1001", "1002"):
+        assert "filters out are not listed" in text_of(search(client, text))
+
+
 @pytest.mark.parametrize("create", [record, publish])
 def test_sensitive_type_is_not_found(visitor, monkeypatch, create):
     monkeypatch.setattr(event_types, "_types", dict(event_types._types))

@@ -69,7 +69,11 @@ class EventAdmin(ReadOnlyAdmin):
     """Shows events and their payloads."""
 
     change_list_template = "admin/webhooks_app/event_change_list.html"
-    change_form_template = "admin/webhooks_app/event_change_form.html"
+    # The first is Django's standard name, under which a project can have its own template.
+    change_form_template = (
+        "admin/webhooks_app/event/change_form.html",
+        "admin/webhooks_app/event_change_form.html",
+    )
     search_help_text = "Order, customer or event type"
     actions = ("cancel_selected",)
     fields = (

@@ -4,7 +4,9 @@ from typing import Any, Final
 
 from django.http import HttpRequest
 
+from .. import conf
 from ..actions.deliveries.outbox_events import MAX_SEARCHED_ENTRIES, search_outboxes
+from ..db.outbox import is_outbox_searchable
 from ..models import Event
 from . import display
 from .base import staff_actor
@@ -52,6 +54,7 @@ def build_matching_events(
         "has_more": len(events) > len(shown),
         "only_waiting": only_waiting,
         "searched_entries": MAX_SEARCHED_ENTRIES if is_truncated else None,
+        "has_unavailable_outbox": not all(map(is_outbox_searchable, conf.current().OUTBOX_DATABASES)),
     }
 
 

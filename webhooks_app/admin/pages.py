@@ -124,7 +124,8 @@ def handle_action_page(
                 return redirect(_report_result(model_admin, request, result) or return_url)
         except ActionError as error:
             add_action_errors(form, error)
-    is_choosing = request.method == "GET" or BACK_FIELD in request.POST
+    # A link with a complete period has already chosen.
+    is_choosing = (request.method == "GET" and "until" not in request.GET) or BACK_FIELD in request.POST
     presets = action.presets(staff_actor(request), obj) if action.presets and is_choosing else []
     context = {
         "title": action.title,

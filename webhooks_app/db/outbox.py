@@ -2,15 +2,21 @@
 
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager
+from time import monotonic
 from typing import Any
 
 from django.db import InterfaceError, OperationalError, connections, transaction
 
 from ..conf import current
 from ..models import OutboxEntry
+from ..runtime.process import PerProcess
 from .transactions import Tx, close_if_broken, logger, run_transaction
 
 _IDS_PER_STATEMENT = 1_000
+# Searches skip an outbox for a while if it took this long to fail.
+SLOW_FAILURE_SECONDS = 1.0
+_SKIP_SECONDS = 60.0
+_skipped_until: PerProcess[dict[str, float]] = PerProcess(dict)
 
 
 def delete_by_id(tx: Tx, ids: Collection[int], condition: str = "TRUE", **params: Any) -> int:
@@ -65,3 +71,14 @@ def is_outbox_available(alias: str) -> bool:
         OutboxEntry.objects.using(alias).exists()
         return True
     return False
+
+
+def is_outbox_searchable(alias: str) -> bool:
+    """Return whether an outbox is available. If it hangs, the next searches do not wait for it again."""
+    started_at = monotonic()
+    if started_at < _skipped_until.get().get(alias, 0.0):
+        return False
+    is_available = is_outbox_available(alias)
+    if not is_available and monotonic() - started_at > SLOW_FAILURE_SECONDS:
+        _skipped_until.get()[alias] = monotonic() + _SKIP_SECONDS
+    return is_available

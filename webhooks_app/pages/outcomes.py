@@ -3,11 +3,12 @@
 from datetime import timedelta
 from typing import Final
 
-from django.utils.timezone import localtime
+from django.utils.timezone import localtime, now
 from django.utils.translation import gettext
 from django.utils.translation import gettext_lazy as _
 
 from ..actions.deliveries.reasons import MISMATCHES, Outcome, Reason
+from ..actions.endpoints.url_verification import is_unverified
 from ..core.states import EVENT_ERASED
 from ..core.text.readable import make_readable
 from ..core.text.texts import Text
@@ -42,6 +43,8 @@ def describe_reason(outcome: Outcome) -> str:
     sentences = [str(REASON_MESSAGES[outcome.reason]), *map(_describe_condition, outcome.conditions)]
     if outcome.by_current_settings:
         sentences.append(gettext("This is by the current settings, which may have changed since the event."))
+    elif outcome.is_excluded and outcome.reason not in MISMATCHES:
+        sentences.append(gettext("The endpoint's current settings exclude the event too."))
     return " ".join(sentences)
 
 
@@ -56,12 +59,14 @@ def choose_step(outcome: Outcome) -> str:
     endpoint = outcome.endpoint
     if endpoint.deleted_at is not None:
         return ""
-    if outcome.reason in MISMATCHES:
+    if outcome.is_excluded:
         # Neither an endpoint's environment nor its scope is a setting that can be edited.
         return "" if outcome.reason in (Reason.ENVIRONMENT, Reason.SCOPE) else "settings"
-    if not endpoint.state.enabled and (outcome.is_recoverable or outcome.is_missed):
-        return "enable"
-    return "recover" if outcome.is_recoverable else ""
+    if endpoint.state.enabled:
+        return "recover" if outcome.is_recoverable else ""
+    has_expired = endpoint.expires_at is not None and endpoint.expires_at <= now()
+    can_resend = outcome.is_missed if outcome.delivery else outcome.is_recoverable
+    return "enable" if can_resend and not has_expired and not is_unverified(endpoint.state) else ""
 
 
 def build_event_period(event: Event) -> dict[str, str]:

@@ -1,11 +1,13 @@
 """The events that a search of the deliveries has matched, but that an endpoint has no delivery of."""
 
+from dataclasses import replace
 from typing import Any, Final
 
 from django.db.models import F
 from django.http import HttpRequest
 from django.utils.http import urlencode
 
+from .. import conf
 from ..actions.access.actor import WEBHOOKS_MANAGE, Actor
 from ..actions.access.visible import visible_events
 from ..actions.deliveries.listing import DeliverySelection
@@ -46,23 +48,25 @@ def build_unsent_context(
     events = _find_stored(actor, selection, MAX_SCANNED_EVENTS if "*" in text else RECENT_EVENTS)
     if not has_deliveries:
         events = _find_waiting(actor, form) + events
+    # A link cannot use the REST API, and this one cannot edit endpoints. It may see only the events that the
+    # page of missed events lists, so it is not told about any others.
+    is_limited = get_visit(request).has_link and not actor.may(WEBHOOKS_MANAGE)
     if not events:
-        return {}
+        return {"omits_excluded_events": is_limited}
     among = (
         selection.endpoints.filter(pk=selection.endpoint_id) if selection.endpoint_id else selection.endpoints
     )
     page = list_outcomes(actor, events[:MAX_CHECKED_EVENTS], among=among)
     outcomes = [row for row in page.rows if row.delivery is None and (row.is_missed or not has_deliveries)]
     is_cut = len(events) > MAX_CHECKED_EVENTS or page.cursor is not None
-    # A link cannot use the REST API, and this one cannot preview filters. It may see only the events that
-    # the page of missed events lists, so it is not told about any others.
-    if get_visit(request).has_link and not actor.may(WEBHOOKS_MANAGE):
+    if is_limited:
         outcomes = [outcome for outcome in outcomes if outcome.is_recoverable]
         is_cut = False
     mark_namesakes(outcome.endpoint for outcome in page.rows)
     return {
         "unsent": [_build_row(outcome) for outcome in outcomes[:MAX_ROWS]],
         "has_more_unsent": is_cut or len(outcomes) > MAX_ROWS,
+        "omits_excluded_events": is_limited,
     }
 
 
@@ -97,6 +101,12 @@ def _build_row(outcome: Outcome) -> dict[str, Any]:
     # The recovery page offers the missed events. Any other event is sent by a replay of its period.
     if step == "recover" and outcome.reason is not Reason.DISABLED:
         step = "replay"
+    is_hidden = (
+        outcome.reason in (Reason.FILTER, Reason.CHANNEL) and "filters" not in conf.current().PORTAL_OPTIONS
+    )
+    if is_hidden or outcome.reason is Reason.IDENTITY:  # The portal's form does not have this setting.
+        outcome = replace(outcome, conditions=())
+        step = ""
     return {
         "event": event,
         "title": get_event_title(event) or event.public_id,

@@ -10,7 +10,7 @@ from django.db.models import F, Q, QuerySet
 from ... import conf
 from ...core.ids import EVENT_ID
 from ...core.text.search import list_id_spellings, split_words, unwrap_ids
-from ...db.outbox import skip_if_unavailable
+from ...db.outbox import is_outbox_searchable, skip_if_unavailable
 from ...db.transactions import open_cursor
 from ...exceptions import NotFound
 from ...models import Event, OutboxEntry
@@ -99,10 +99,15 @@ def is_event_visible(actor: Actor, event: Event) -> bool:
     return owner_id is not None and owner_id == actor.scope_id
 
 
+def list_outboxes(events: Collection[Event]) -> set[str]:
+    """Return the aliases of the configured outboxes that have these events' entries."""
+    return set(conf.current().OUTBOX_DATABASES).intersection(event.outbox_alias for event in events)
+
+
 def find_quarantined_ids(events: Collection[Event]) -> set[str]:
     """Return the IDs of the events whose outbox entries are quarantined."""
     quarantined_ids: set[str] = set()
-    for alias in conf.current().OUTBOX_DATABASES:
+    for alias in filter(is_outbox_searchable, list_outboxes(events)):
         ids = [event.public_id for event in events if event.outbox_alias == alias]
         entries = OutboxEntry.objects.using(alias).filter(event_id__in=ids, set_aside_at__isnull=False)
         with skip_if_unavailable(alias):
@@ -129,7 +134,7 @@ def search_outboxes(
     scopes += [Q(tenant_id__in=set(chain(*tenants.values())))] if tenants else []
     found: list[tuple[str, OutboxEntry]] = []
     is_truncated = False
-    for alias in conf.current().OUTBOX_DATABASES:
+    for alias in filter(is_outbox_searchable, conf.current().OUTBOX_DATABASES):
         entries = OutboxEntry.objects.using(alias)
         with skip_if_unavailable(alias):
             scans = [keys for scope in scopes for keys in _scan_waiting(entries.filter(scope))]

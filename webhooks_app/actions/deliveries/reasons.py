@@ -14,6 +14,7 @@ from functools import cached_property
 from ... import conf
 from ...core.text.texts import Text
 from ...db import transactions
+from ...db.outbox import is_outbox_searchable
 from ...destinations.payload import is_sent_as_stored
 from ...models import Delivery, Downtime, Endpoint, Event
 from ...pipeline.events.filters import FilterInput
@@ -21,7 +22,7 @@ from ...tenancy import MIN_RETENTION, Retention, load_retention
 from ..access.actor import Actor
 from .eligible import EligibleEvents, has_payload
 from .filtering import PayloadsUnavailable, explain_rejection, load_filter_inputs
-from .outbox_events import find_quarantined_ids
+from .outbox_events import find_quarantined_ids, list_outboxes
 from .search import get_readable_event_ids
 
 
@@ -61,6 +62,7 @@ class Outcome:
         delivery: The delivery of the event, or of a replay with a new ID.
         by_current_settings: Whether the reason is based on settings that may have changed since the event.
         conditions: The conditions of the endpoint's filter that the event does not meet.
+        is_excluded: Whether the endpoint's current settings exclude the event, whatever the reason is.
         is_missed: Whether the delivery has failed, or the endpoint was disabled and accepts the event.
         is_recoverable: Whether the event has no delivery, and a recovery would send it.
     """
@@ -71,6 +73,7 @@ class Outcome:
     reason: Reason | None = None
     by_current_settings: bool = False
     conditions: Sequence[Text] = ()
+    is_excluded: bool = False
     is_missed: bool = False
     is_recoverable: bool = False
 
@@ -101,7 +104,8 @@ class ReasonFinder:
             return Outcome(event, endpoint, reason=reason)
         eligible = self._eligible[endpoint.pk]
         mismatch = self._check_settings(event, eligible)
-        has_changed = _may_have_changed(endpoint, event)
+        # An endpoint's environment cannot be edited.
+        has_changed = mismatch is not Reason.ENVIRONMENT and _may_have_changed(endpoint, event)
         reason = self._choose_reason(event, endpoint, mismatch, has_changed=has_changed)
         conditions: Sequence[Text] = ()
         if reason is Reason.FILTER and self._payloads:
@@ -115,6 +119,7 @@ class ReasonFinder:
             reason=reason,
             by_current_settings=has_changed and reason in MISMATCHES,
             conditions=conditions,
+            is_excluded=mismatch in MISMATCHES,
             is_missed=is_wanted and reason is Reason.DISABLED,
             is_recoverable=is_wanted and eligible.is_available(event) and event.pk not in self._pruned_pks,
         )
@@ -217,6 +222,8 @@ class ReasonFinder:
     @cached_property
     def _payloads(self) -> Mapping[int, FilterInput] | None:
         """The payloads that are still stored, by primary key, or None if they are unavailable."""
+        if not all(map(is_outbox_searchable, list_outboxes(self._events))):
+            return None
         try:
             return dict(load_filter_inputs(self._alias, sorted(self._readable_pks)))
         except PayloadsUnavailable:

@@ -236,7 +236,7 @@ def test_missed_events_start_when_the_endpoint_was_added(simulation, client):
     endpoint = simulation.subscribe("standard")
     url = portal_url(endpoint, "missed")
     assert "No missed events" in client.get(url).text
-    assert client.get(url, {"earlier": 1}).text.count("did not exist yet") == 3
+    assert client.get(url, {"earlier": 1}).text.count("was added after the event") == 3
 
 
 def test_resumed_endpoint_is_not_called_suspended_before_a_worker_sees_it(simulation, client):

@@ -98,22 +98,21 @@ class TestOversizedResponse:
         assert server.connections == 2
 
     @pytest.mark.parametrize(
-        ("head", "block", "error", "status"),
+        ("head", "block"),
         [
-            (b"HTTP/1.1 200 OK\r\n", b"X-A: " + b"a" * 1000 + b"\r\n", "", 200),
-            (b"HTTP/1.1 500 No\r\nX-A: ", b"a" * 65536, "status_5xx", 500),
-            (b"HTTP/1.1 ", b"a" * 65536, "invalid_response", None),
-            (b"", b"HTTP/1.1 100 Continue\r\n\r\n" * 100, "invalid_response", None),
-            (b"", b"\x00" * 65536, "invalid_response", None),
+            (b"HTTP/1.1 200 OK\r\n", b"X-A: " + b"a" * 1000 + b"\r\n"),
+            (b"HTTP/1.1 200 OK\r\nX-A: ", b"a" * 65536),
+            (b"HTTP/1.1 ", b"a" * 65536),
+            (b"", b"HTTP/1.1 100 Continue\r\n\r\n" * 100),
+            (b"", b"\x00" * 65536),
         ],
         ids=["headers", "header line", "status line", "interim answers", "zeros"],
     )
-    def test_endless_headers(self, serve, transport_to, head, block, error, status):
+    def test_endless_headers(self, serve, transport_to, head, block):
         server = serve(pours(head, block))
         result = post(transport_to(server), server)
-        assert (result.error, result.http_status) == (error, status)
-        reasons = {"too_large", "too_many_headers", "line_too_long", "bad_status"}
-        assert result.detail.removeprefix("body_") in reasons
+        assert (result.error, result.http_status) == ("invalid_response", None)
+        assert result.detail in {"too_large", "too_many_headers", "line_too_long", "bad_status"}
 
     def test_endless_chunk_extension_after_a_success(self, serve, transport_to):
         server = serve(pours(CHUNKED + b"5;", b"e" * 65536))
@@ -287,7 +286,8 @@ class TestMalformedResponse:
         assert (result.error, result.http_status, result.body, result.body_complete) == ("", 200, b"ok", True)
 
     @pytest.mark.parametrize(
-        "row", ["Content-Length: -5", "Content-Length: x", "X-A: a\x00b", "not a header"]
+        "row",
+        ["Content-Length: -5", "Content-Length: x", "Content-Length: 2, 3", "X-A: a\x00b", "not a header"],
     )
     def test_malformed_header_does_not_change_the_outcome(self, serve, transport_to, row):
         """The transports parse it differently, but the receiver has accepted the event in either case."""
@@ -316,8 +316,7 @@ class TestResponseHeaders:
     def test_oversized_headers(self, serve, transport_to, rows, detail):
         server = serve(answers(reply("200 OK", b"ok", *rows)))
         result = post(transport_to(server), server)
-        assert (result.error, result.http_status, result.detail) == ("", 200, f"body_{detail}")
-        assert not result.body_complete
+        assert (result.error, result.detail) == ("invalid_response", detail)
 
     def test_bytes_in_retry_after(self, serve, transport_to):
         server = serve(answers(reply("429 Slow", b"", "Retry-After: \xff\xfe", "X-A: a\x01b\x7f\x85c")))

@@ -277,7 +277,7 @@ def test_response_in_a_thousand_records(serve, transport_to, authority):
 
     server = serve(behave, context=authority.context(HOST))
     result = transport_to(server).post(https(server))
-    assert (result.http_status, result.detail) == (200, "body_too_large")
+    assert (result.error, result.detail) == ("invalid_response", "too_large")
 
 
 @pytest.mark.slow

@@ -15,12 +15,13 @@ GUARDED_NAMES = {
     "db/batching.py": {"poll", "POLLIN", "POLLOUT"},
     "liveness.py": {"lockf", "F_LOCK", "F_TEST", "fchmod"},
     "net/curl.py": {"epoll", "EPOLLIN", "EPOLLOUT", "clock_gettime", "pthread_getcpuclockid"},
+    "net/silence.py": {"TCP_INFO"},
     "runtime/process.py": {"register_at_fork"},
     "worker/process.py": {"getrlimit", "setrlimit", "RLIMIT_NOFILE", "RLIM_INFINITY"},
 }
 # On Windows, a socket is not a file descriptor, and an open temporary file cannot be opened again.
 UNIX_ONLY_USES = re.compile(r"os\.dup\(|NamedTemporaryFile|%-[dHIjmMS]\b")
-LINUX_ONLY_FILES = {"net/curl.py", "net/watchdog.py"}
+LINUX_ONLY_FILES = {"net/curl.py", "net/silence.py", "net/watchdog.py"}
 
 
 def list_used_names(source):

@@ -32,6 +32,7 @@ from .responses import (
 from .sockets import BODY, WAIT, Budget, current_budget
 
 _URL_CACHE_SIZE = 4_096
+_LIMIT_DETAILS = frozenset({"too_large", "too_many_headers", "line_too_long"})
 
 
 class HttpTransport:
@@ -119,8 +120,11 @@ class HttpTransport:
 
 
 def _build_broken_result(failure: Failure, budget: Budget) -> AttemptResult:
-    """Return the result of an attempt that got no complete headers. A final status determines the outcome."""
-    if not budget.status:
+    """Return the result of an attempt that got no complete headers.
+
+    A final status determines the outcome, unless the headers exceed a limit.
+    """
+    if not budget.status or failure.detail in _LIMIT_DETAILS:
         return AttemptResult(
             error=failure.error,
             detail=failure.detail,

@@ -356,8 +356,10 @@ class Transfer:
         peer = self.handle.getinfo(pycurl.PRIMARY_IP) or None if self.is_added else None
         if peer and self.proxy:
             peer = self.tunnel_address
-        # A final status shows that the receiver has handled the event, whatever follows it.
-        if not self.headers_complete and self.status < 200:
+        # A final status shows that the receiver has handled the event. It determines the outcome even if the
+        # headers after it are invalid or incomplete, but not if they exceed a limit.
+        exceeds_limit = self.failure is not None or code in (_TOO_LARGE, pycurl.E_OUT_OF_MEMORY)
+        if not self.headers_complete and (self.status < 200 or exceeds_limit):
             try:
                 error, detail = self.failure or self._classify_error(code, message)
             except OutOfResources as failure:
@@ -456,8 +458,6 @@ class Transfer:
             return self.failure.detail
         if code == pycurl.E_OPERATION_TIMEDOUT:
             return "timeout"
-        if code == _TOO_LARGE:
-            return "too_large"
         return "reset" if "reset" in message.lower() else "incomplete"
 
 

@@ -17,7 +17,7 @@ OTHER_STATUSES = {
     rf"admin:webhooks_app_({READ_ONLY_MODELS})_(add|delete)": 403,
     r"admin:webhooks_app_(apikey|topicsubscription)_delete": 403,
     r"api:receipts|portal:(resend|example)": 405,
-    r"api:docs-redirect|admin:webhooks_app_endpoint_search": 302,
+    r"api:docs-redirect|admin:webhooks_app_(endpoint_search|event_waiting)": 302,
     r"portal:consumer": 404,  # Only a pull endpoint has this page.
 }
 # The routes that need an extra.

@@ -43,6 +43,8 @@ def values(area, name, parameter):
         return [first(name.split("_")[2]).pk]
     if parameter == "id":
         return [first(ID_MODELS.get(name.split("-")[0], "Endpoint")).public_id]
+    if parameter == "event_id":
+        return [first("Event").public_id]
     verbs = list(ACTIONS) if area == "admin" else ["delete"]
     exports = {"table": ["attempts"], "file_format": ["csv"]}
     return {**exports, "app_label": ["webhooks_app"], "name": ["order.paid"], "verb": verbs}[parameter]

@@ -273,9 +273,9 @@ def test_caller_sees_only_its_own_endpoints(create):
     assert listed(event_id, actor=partner()) == [own, test, partners]
     assert listed(event_id, actor=tenant()) == listed(event_id, tenant="acme") == [own, test]
     assert listed(event_id, actor=tenant(environment="live")) == [own]
-    for stranger in (tenant("birch"), partner("other"), tenant(environment="test")):
+    for other_actor in (tenant("birch"), partner("other"), tenant(environment="test")):
         with pytest.raises(NotFound):
-            list_outcomes(event_id, actor=stranger)
+            list_outcomes(event_id, actor=other_actor)
     with pytest.raises(NotFound):
         list_outcomes(event_id, tenant="birch")
 

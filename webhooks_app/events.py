@@ -25,7 +25,8 @@ from .models import OutboxEntry
 from .pipeline import publisher
 from .pipeline.delays.cancellation import request_cancellation
 from .pipeline.emitting.deduplication import resolve_ids
-from .pipeline.emitting.emit import Draft, EventRef, append_to_outbox, build_draft, build_event_key
+from .pipeline.emitting.emit import Draft, EventRef, append_to_outbox
+from .pipeline.emitting.validation import build_draft, build_event_key
 from .pipeline.reporting import tracing
 from .scrubbing import protect_error_reports
 from .tenancy import RetentionLookup, load_retention_days

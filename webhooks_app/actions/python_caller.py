@@ -16,7 +16,8 @@ from ..core.filters.conditions import MAX_DEPTH
 from ..core.ids import stringify_id
 from ..core.json.strict_json import UnserializableValue
 from ..exceptions import InvalidEvent, InvalidRequest
-from ..pipeline.emitting.emit import resolve_channels, to_json_value, warn_about_enum_name
+from ..pipeline.emitting.emit import to_json_value
+from ..pipeline.emitting.validation import resolve_channels, warn_about_enum_name
 from .access.actor import operator
 
 Reference: TypeAlias = str | int | UUID | Model

@@ -21,7 +21,8 @@ from ..core.validation import InvalidValue
 from ..event_types import get_event_type
 from ..events import prepare_many
 from ..models import TopicSubscription
-from ..pipeline.emitting.emit import MAX_FUTURE_OFFSET, MAX_SUBJECT_LENGTH, Draft
+from ..pipeline.emitting.emit import Draft
+from ..pipeline.emitting.validation import MAX_FUTURE_OFFSET, MAX_SUBJECT_LENGTH
 from ..tenancy import MIN_RETENTION, RetentionLookup, load_retention_days
 from .base import Record
 

@@ -16,7 +16,7 @@ from ...core.states import FAILED_STATES, PENDING
 from ...db.dialect import get_dialect
 from ...db.transactions import open_cursor
 from ...models import Delivery, Endpoint
-from ...pipeline.emitting.emit import MAX_FUTURE_OFFSET
+from ...pipeline.emitting.validation import MAX_FUTURE_OFFSET
 from ...pipeline.scheduling.states import EPOCH
 
 # An endpoint's counts stop at this number.

@@ -15,7 +15,7 @@ from ...actions.deliveries.filtering import PayloadsUnavailable
 from ...actions.jobs.recover import MAX_FAN_OUT_DURATION
 from ...db import transactions
 from ...models import Delivery, Downtime, Endpoint, Event
-from ...pipeline.emitting.emit import MAX_FUTURE_OFFSET
+from ...pipeline.emitting.validation import MAX_FUTURE_OFFSET
 from ...pipeline.scheduling.states import EPOCH
 from ...tenancy import load_retention
 from ..holds import DISABLED

@@ -85,14 +85,16 @@ _MODULE_BY_NAME = {
     "withdraw_events": "repairs",
     "revoke_portal_links": "portal_links",
 }
+# The modules that a project can use as attributes after `import webhooks_app`.
+_SUBMODULES = ("connect", "destinations", "endpoints", "events", "signals", "subscribers")
 # The functions that a project calls in `AppConfig.ready()`, and whose modules import the models.
 _CALLED_IN_READY = ("connect_django_webhook_models", "connect_model", "on_event")
 
 
 def _get_attribute(name: str) -> Any:
     """Import a public name on first use, because Django imports this module before models can be loaded."""
-    if name == "endpoints":
-        return import_module(".endpoints", __name__)
+    if name in _SUBMODULES:
+        return import_module(f".{name}", __name__)
     if name not in _MODULE_BY_NAME:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     if name in _CALLED_IN_READY and not import_module("django.apps").apps.apps_ready:

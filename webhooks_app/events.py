@@ -27,7 +27,7 @@ from .pipeline.delays.cancellation import request_cancellation
 from .pipeline.emitting.deduplication import resolve_ids
 from .pipeline.emitting.emit import Draft, EventRef, append_to_outbox
 from .pipeline.emitting.validation import build_draft, build_event_key
-from .pipeline.reporting import tracing
+from .pipeline.reporting.spans import trace_emit
 from .scrubbing import protect_error_reports
 from .tenancy import RetentionLookup, load_retention_days
 
@@ -298,7 +298,7 @@ def record_drafts(drafts: list[Draft], using: str | None) -> list[EventRef]:
     """Write validated drafts to the outbox, and wake the workers when the transaction commits."""
     settings = current()
     alias = get_outbox_alias(using)
-    tracing_context = tracing.trace_emit(drafts) if settings.TRACING else nullcontext(drafts)
+    tracing_context = trace_emit(drafts) if settings.TRACING else nullcontext(drafts)
     with join_transaction(alias, "emit"), tracing_context as traced_drafts:
         refs = append_to_outbox(alias, traced_drafts, settings)
         publisher.wake_on_commit(alias)

@@ -4,13 +4,13 @@ from collections.abc import Collection
 
 from django.db.models import Q
 
-from .actions.deliveries.eligible import build_subscription
 from .conf import current
 from .core.matching.channels import split_channels
 from .core.matching.subscriptions import EventAttributes, is_subscribed
 from .events import Reference, prepare
 from .models import Endpoint
 from .pipeline.emitting.emit import Draft
+from .pipeline.events.subscriptions import build_subscription
 from .pipeline.reporting.listeners import has_listener
 from .tenancy import load_partner_id
 

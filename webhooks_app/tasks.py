@@ -31,10 +31,10 @@ from .pipeline.publisher import (
     TICK,
 )
 from .scrubbing import protect_error_reports
-from .worker.pool import PoolState, create_private_state, create_shared_state, open_shared_state
-from .worker.schedule import SharedTimes
 
 if TYPE_CHECKING:
+    from .worker.pool import PoolState
+    from .worker.schedule import SharedTimes
     from .worker.services import Service
 
 logger = logging.getLogger("webhooks_app.pipeline")
@@ -50,10 +50,10 @@ _POOL_PROCESS_UID = "webhooks_app.begin"
 class _CeleryWorker:
     """The Celery worker that this process belongs to. Forked pool processes inherit this on purpose."""
 
-    pool: PoolState | None = None
+    pool: "PoolState | None" = None
 
     @property
-    def times(self) -> SharedTimes | None:
+    def times(self) -> "SharedTimes | None":
         """The schedule that the pool's delivery loops share."""
         return None if self.pool is None else self.pool.times
 
@@ -229,6 +229,7 @@ def _start_threads(*, delivers: bool, runs_jobs: bool) -> None:
     """Start the supervisor, which starts the other threads."""
     if not (delivers or runs_jobs):
         return
+    from .worker.pool import create_private_state
     from .worker.supervisor import supervisor
 
     _worker.pool = _worker.pool or create_private_state()
@@ -255,6 +256,8 @@ def start_main_process(instance: Any, **_: Any) -> None:
 
     Celery sends this signal before it starts the pool or connects to the broker.
     """
+    from .worker.pool import create_private_state, create_shared_state
+
     delivers, runs_jobs = _get_roles(instance.app)
     if not issubclass(instance.pool_cls, prefork.TaskPool):
         _worker.pool = _worker.pool or create_private_state()
@@ -311,6 +314,8 @@ class _EmptyPoolReporter(bootsteps.StartStopStep):  # type: ignore[misc]
 @signals.worker_process_init.connect(dispatch_uid=_POOL_PROCESS_UID)
 def start_pool_process(**_: Any) -> None:
     """Start the threads in a new pool process, because the process may never receive a wake-up message."""
+    from .worker.pool import open_shared_state
+
     if spawned_pool := open_shared_state():  # A spawned process does not know the worker's -Q option.
         _worker.pool = spawned_pool
         _start_threads(delivers=_worker.pool.delivers, runs_jobs=_worker.pool.runs_jobs)

@@ -159,7 +159,7 @@ def test_valid_variations_have_no_messages(webhooks: dict[str, Any], settings: d
 def test_unavailable_libcurl_transport_is_reported(
     transport: str, missing: str, expected: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(checks.network, "get_curl_problem", lambda: missing)
+    monkeypatch.setattr("webhooks_app.net.transport.get_curl_problem", lambda: missing)
     assert ids({"TRANSPORT": transport}) == expected
 
 

@@ -4,6 +4,7 @@ import os
 import subprocess
 import sys
 from graphlib import TopologicalSorter
+from importlib import import_module
 from pathlib import Path
 
 import grimp
@@ -13,6 +14,28 @@ import webhooks_app
 from tests.support.sources import ROOT
 
 HEAVY = ("celery", "cryptography", "django", "requests", "rest_framework")
+SENDING = ("destinations", "net", "worker", "pipeline.lease", "pipeline.sending", "pipeline.record")
+MAX_EMITTING_MODULES = 150
+WEB_PROCESS = """
+import sys, django
+from django.conf import settings
+from django.db import connection, transaction
+settings.configure(
+    SECRET_KEY="secret",
+    INSTALLED_APPS=["django.contrib.auth", "django.contrib.contenttypes", "webhooks_app", *{apps}],
+    DATABASES=dict(default=dict(ENGINE="django.db.backends.sqlite3", NAME=":memory:")),
+    WEBHOOKS={options},
+)
+django.setup()
+from webhooks_app import emit
+from webhooks_app.models import OutboxEntry
+with connection.schema_editor() as editor:
+    editor.create_model(OutboxEntry)
+with transaction.atomic():
+    emit("order.paid", dict(id=1), tenant="acme")
+assert OutboxEntry.objects.count() == 1
+print(*(name for name in sys.modules if name.partition(".")[0] == "webhooks_app"))
+"""
 
 
 def _python(code: str, **environment: str) -> subprocess.CompletedProcess[str]:
@@ -25,6 +48,17 @@ def _python(code: str, **environment: str) -> subprocess.CompletedProcess[str]:
         text=True,
         check=False,
     )
+
+
+def _list_modules_after_emit(*apps: str, **options: object) -> list[str]:
+    done = _python(WEB_PROCESS.format(apps=apps, options=options), CELERY_BROKER_URL="memory://")
+    assert (done.returncode, done.stderr) == (0, "")
+    return done.stdout.split()
+
+
+def _select_modules(modules: list[str], *packages: str) -> list[str]:
+    prefixes = tuple(f"webhooks_app.{package}." for package in packages)
+    return [name for name in modules if f"{name}.".startswith(prefixes)]
 
 
 def test_import_contracts_hold():
@@ -46,9 +80,34 @@ def test_root_import_needs_no_heavy_libraries_or_settings():
     assert (done.stdout.strip(), done.stderr) == ("[]", "")
 
 
+@pytest.mark.parametrize(
+    "queue",
+    ["celery", pytest.param("notify", marks=pytest.mark.slow), pytest.param("poll", marks=pytest.mark.slow)],
+)
+def test_emitting_does_not_import_sending(queue: str):
+    modules = _list_modules_after_emit(QUEUE=queue, TRACING=True)
+    assert ("webhooks_app.tasks" in modules) == (queue == "celery")
+    assert "webhooks_app.checks" in modules
+    assert _select_modules(modules, *SENDING) == []
+    assert len(modules) <= MAX_EMITTING_MODULES
+
+
+def test_admin_does_not_import_the_worker():
+    modules = _list_modules_after_emit("django.contrib.admin", QUEUE="poll")
+    assert "webhooks_app.admin" in modules
+    assert _select_modules(modules, "worker") == []
+
+
 @pytest.mark.parametrize("name", webhooks_app.__all__)
 def test_public_name_loads(name: str):
     assert getattr(webhooks_app, name) is not None
+
+
+@pytest.mark.parametrize("name", ["connect", "destinations", "events", "signals", "subscribers"])
+def test_module_is_an_attribute_without_an_import(name: str, monkeypatch: pytest.MonkeyPatch):
+    module = import_module(f"webhooks_app.{name}")
+    monkeypatch.delattr(webhooks_app, name)
+    assert getattr(webhooks_app, name) is module
 
 
 def test_unknown_name_is_an_attribute_error():

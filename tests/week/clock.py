@@ -21,7 +21,7 @@ TIMED_MODULES = (
     "webhooks_app.worker.throttle",
 )
 # These modules keep a time for the life of the process, so a simulated time would affect later tests.
-UNTIMED_MODULES = ("webhooks_app.pipeline.reporting.announce", "webhooks_app.pipeline.reporting.tracing")
+UNTIMED_MODULES = ("webhooks_app.pipeline.reporting.announce", "webhooks_app.pipeline.reporting.spans")
 # Later than any machine's real monotonic clock, with which a batch's simulated deadline is compared.
 MONOTONIC_START = 100_000_000.0
 

@@ -15,7 +15,6 @@ from ..pages import texts
 from ..pages.jobs import build_progress_context
 from ..pages.live import live_view
 from ..tenancy import attach_owner_names
-from ..worker.jobs import run_until_finished
 from . import repairs
 from .base import ReadOnlyAdmin, get_selected_rows, get_visible_endpoint, make_recent_filter, run_for_each
 from .columns import json_column, time_column
@@ -143,4 +142,4 @@ class JobAdmin(ReadOnlyAdmin):
     def continue_selected(self, request: HttpRequest, queryset: QuerySet[Any]) -> None:
         """Run the oldest unfinished withdrawal of the selection for a limited time."""
         if job := queryset.filter(kind=Job.Kind.WITHDRAW, finished_at=None).order_by("pk").first():
-            repairs.report_unfinished(request, run_until_finished(job, max_seconds=repairs.MAX_RUN_SECONDS))
+            repairs.report_unfinished(request, repairs.run_briefly(job))

@@ -29,7 +29,6 @@ from ..actions.retention.erase_outbox import read_latest_database_time
 from ..models import Endpoint, Job
 from ..pages.forms import TimestampField, TrimMixin, add_action_errors
 from ..tenancy import load_tenant_names
-from ..worker.jobs import run_until_finished
 from . import display
 from .base import WebhooksAdmin, staff_actor
 from .forms import TenantInput
@@ -106,7 +105,7 @@ class WithdrawalForm(RepairForm):
 
     def start(self, actor: Actor) -> Job:
         """Create the job and run it for a limited time."""
-        return run_until_finished(start_withdrawal(actor, self._get_selection()), max_seconds=MAX_RUN_SECONDS)
+        return run_briefly(start_withdrawal(actor, self._get_selection()))
 
     def _get_selection(self) -> Selection:
         values = self.cleaned_data
@@ -212,6 +211,13 @@ def _build_withdrawal_context(withdrawal: Withdrawal) -> dict[str, Any]:
     names = load_tenant_names({tenant_id for tenant_id in counts if tenant_id is not None})
     rows = [(tenant_id, tenant_id and names.get(tenant_id), count) for tenant_id, count in counts.items()]
     return {"withdrawal": withdrawal, "delivered_by_tenant": rows}
+
+
+def run_briefly(job: Job) -> Job:
+    """Run a job in this request for a limited time. No other part of the admin needs the worker's code."""
+    from ..worker.jobs import run_until_finished
+
+    return run_until_finished(job, max_seconds=MAX_RUN_SECONDS)
 
 
 def report_unfinished(request: HttpRequest, job: Job) -> None:

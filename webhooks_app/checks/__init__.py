@@ -1,6 +1,7 @@
 """System checks for configuration mistakes that can be detected without a database connection.
 
 `docs/reference/checks.md` has a section for each ID. `webhooks_doctor` checks the running installation.
+Every process imports this package, so a check imports any sending code only when it runs.
 """
 
 from collections.abc import Sequence

@@ -1,7 +1,7 @@
 """Checks of the arguments of `connect_model()` that need the URLconf and all models."""
 
-from collections.abc import Iterator
-from typing import Any
+from collections.abc import Iterable, Iterator
+from typing import TYPE_CHECKING, Any, cast
 
 from django.core.checks import CheckMessage
 from django.core.exceptions import FieldDoesNotExist, ImproperlyConfigured
@@ -9,23 +9,25 @@ from django.db import connections, router
 from django.urls import get_resolver
 
 from .. import conf
-from ..connect.bindings import Binding, registry
-from ..connect.serializers import is_drf_serializer, list_view_names
 from ..db.routers import SUPPORTED_VENDORS
+from ..event_types import connected
 from .messages import build_message
+
+if TYPE_CHECKING:
+    from ..connect.bindings import Binding
 
 # The problem and the hint.
 _Problem = tuple[str, str]
 
 
 def check_connected_models(settings: conf.Settings) -> Iterator[CheckMessage]:
-    for binding in registry.values():
+    for binding in cast("Iterable[Binding]", connected.connections.values()):
         for find_problems in (_check_database, _check_paths, _check_serializer):
             for problem, hint in find_problems(binding, settings):
                 yield build_message("W018", f"connect_model({binding.model._meta.label}): {problem}", hint)
 
 
-def _check_database(binding: Binding, settings: conf.Settings) -> Iterator[_Problem]:
+def _check_database(binding: "Binding", settings: conf.Settings) -> Iterator[_Problem]:
     try:
         alias = router.db_for_write(binding.model)
     except Exception:  # A router can depend on the current request or tenant.
@@ -38,7 +40,7 @@ def _check_database(binding: Binding, settings: conf.Settings) -> Iterator[_Prob
         )
 
 
-def _check_paths(binding: Binding, settings: conf.Settings) -> Iterator[_Problem]:
+def _check_paths(binding: "Binding", settings: conf.Settings) -> Iterator[_Problem]:
     if settings.REQUIRE_TENANT and "tenant" not in binding.getters:
         yield "saves will fail, because REQUIRE_TENANT is enabled.", "Pass the tenant argument."
     for argument in binding.getters:
@@ -70,7 +72,9 @@ def _check_path(model: Any, argument: str, path: str, *, is_required: bool) -> I
             return
 
 
-def _check_serializer(binding: Binding, settings: conf.Settings) -> Iterator[_Problem]:
+def _check_serializer(binding: "Binding", settings: conf.Settings) -> Iterator[_Problem]:
+    from ..connect.serializers import is_drf_serializer, list_view_names
+
     serializer = binding.declared["serializer"]
     context = binding.declared["context"]
     if not is_drf_serializer(serializer) or callable(context):

@@ -29,7 +29,7 @@ from webhooks_app.events import emit
 from webhooks_app.exceptions import InvalidEvent
 from webhooks_app.models import Attempt, Delivery, OutboxEntry
 from webhooks_app.pipeline.fan_out import batch
-from webhooks_app.pipeline.reporting import tracing
+from webhooks_app.pipeline.reporting.spans import _tracer
 from webhooks_app.worker import inline
 from webhooks_app.worker.loop import Worker
 
@@ -222,7 +222,7 @@ def breaks(monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[[], None]]:
     yield lambda: monkeypatch.setattr(EXPORTER, "export", fail)
     yield lambda: monkeypatch.setattr(PROCESSOR, "on_end", fail)
     yield lambda: monkeypatch.setattr(PROCESSOR, "on_start", fail)
-    tracing._tracer.cache_clear()
+    _tracer.cache_clear()
     yield lambda: monkeypatch.setitem(sys.modules, "opentelemetry", None)
 
 

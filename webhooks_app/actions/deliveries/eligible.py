@@ -23,6 +23,7 @@ from ...core.matching.subscriptions import (
 from ...db.channels import has_any_channel
 from ...models import Endpoint, Event
 from ...pipeline.events.filters import load_filter
+from ...pipeline.events.subscriptions import build_subscription
 from ...tenancy import Retention, load_retention
 from ..access.actor import WEBHOOKS_READ, Actor, require
 from ..access.visible import visible_endpoints
@@ -183,22 +184,6 @@ def _build_type_filter(patterns: Sequence[str]) -> Q:
         if pattern.endswith("*"):
             condition |= Q(type__startswith=pattern[:-1])
     return condition
-
-
-def build_subscription(endpoint: Endpoint) -> Subscription:
-    """Return the endpoint's scope and filters in the form used for event matching."""
-    identities = endpoint.identity_ids
-    return Subscription(
-        scope=endpoint.scope,  # type: ignore[arg-type]
-        tenant_id=endpoint.tenant_id,
-        partner_id=endpoint.partner_id,
-        environment=endpoint.environment,
-        events=tuple(endpoint.events),
-        identity_ids=None if identities is None else tuple(identities),
-        endpoint_id=str(endpoint.pk),
-        chosen_by_partner=endpoint.chosen_by_partner,
-        channels=None if endpoint.channels is None else frozenset(endpoint.channels),
-    )
 
 
 def _build_event_attributes(event: Event) -> EventAttributes:

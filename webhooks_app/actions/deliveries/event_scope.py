@@ -16,10 +16,10 @@ from ...core.states import PENDING
 from ...exceptions import PermissionDenied
 from ...models import Delivery, Endpoint, Event, OutboxEntry
 from ...pipeline.emitting.emit import Draft
+from ...pipeline.events.subscriptions import build_subscription
 from ...tenancy import load_partner_id
 from ..access.actor import Actor
 from ..access.visible import visible_endpoints
-from .eligible import build_subscription
 
 
 def get_creator_key(actor: Actor) -> str:

@@ -44,11 +44,11 @@ from ...pipeline.emitting.broadcasts import (
 )
 from ...pipeline.emitting.emit import Draft, serialize
 from ...pipeline.events.filters import FilterInput, load_filter
+from ...pipeline.events.subscriptions import build_subscription
 from ...pipeline.fan_out.batch import fan_out_as_bulk
 from ...pipeline.scheduling.limits import SHARED_REFILL_SECONDS
 from ..access import audit
 from ..access.actor import Actor, require_django_permissions, require_operator
-from ..deliveries.eligible import build_subscription
 from ..retention.erase_outbox import OutboxUnreachable, run_on_outbox
 from .job import BatchResult, JobBatch, parse_time_param
 from .rows import save_params

@@ -30,7 +30,7 @@ from ...db.outbox import skip_if_unavailable
 from ...db.transactions import Tx
 from ...exceptions import Conflict, InvalidRequest
 from ...models import Delivery, Event, Job, OutboxEntry
-from ...pipeline.delays.cancellation import withdraw_entries, withdraw_events
+from ...pipeline.delays.withdrawal import withdraw_entries, withdraw_events
 from ..access import audit
 from ..access.actor import EVENTS_WRITE, MAX_ID_LENGTH, Actor
 from ..deliveries.periods import Period

@@ -7,13 +7,13 @@ from typing import Final
 from django.db import Error
 from django.db.models import Min, QuerySet
 
-from ...actions.deliveries.eligible import build_subscription
 from ...conf import current
 from ...core.matching.channels import split_channels
 from ...core.matching.subscriptions import EventAttributes, is_subscribed
 from ...core.monitoring.progress import STALL_PERIOD
 from ...db.callbacks import savepoint_if_atomic
 from ...models import Endpoint, OutboxEntry
+from ...pipeline.events.subscriptions import build_subscription
 from ...pipeline.fan_out.entries import MAX_FAILURES, inspect_outbox
 from ...tenancy import is_tenancy_backend_error, load_partner_id
 

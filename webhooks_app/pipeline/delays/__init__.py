@@ -1,4 +1,4 @@
 """Deliveries that wait for their event's `deliver_at` or for debouncing.
 
-`waiting` starts the wait, and `release` or `cancellation` ends it.
+`waiting` starts the wait, and `release` or `withdrawal` ends it. `cancellation` requests the latter.
 """

@@ -50,7 +50,7 @@ _django_default = DjangoJSONEncoder().default
 class Draft:
     """An event whose values, except `data`, have been validated.
 
-    `event_id` is None if an ID is to be generated. `traceparent` is set by `tracing`, not by the caller.
+    `event_id` is None if an ID is to be generated. `traceparent` is set by `spans`, not by the caller.
     `path` is the event's position in a list, which is used as a prefix for error paths.
     """
 

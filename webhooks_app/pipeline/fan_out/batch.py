@@ -23,7 +23,7 @@ from ...db import transactions
 from ...db.locks import get_fan_out_lock_name, request_lock, try_lock
 from ...db.transactions import Tx, close_if_broken, open_cursor, run_transaction
 from ...tenancy import has_tenancy_backend
-from ..delays.cancellation import apply_cancellations
+from ..delays.withdrawal import apply_cancellations
 from ..emitting import broadcasts
 from ..emitting.deduplication import rename_collisions
 from ..emitting.quotas import ROW_BYTES, charge_deliveries, get_quota_key, read_remaining

@@ -12,7 +12,7 @@ import threading
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
 
 from django.db import connections
 
@@ -23,7 +23,9 @@ from ...db.reconnect import close_broken_connections
 from ...exceptions import ConfigurationError
 from ...models import OutboxEntry
 from ...runtime.process import PerProcess
-from ..fan_out.match import PlannedEvent
+
+if TYPE_CHECKING:
+    from ..fan_out.match import PlannedEvent
 
 logger = logging.getLogger("webhooks_app.listeners")
 
@@ -159,19 +161,19 @@ def _call(listener: Listener, event: FannedOut) -> None:
         _log_failure(event, type(error).__name__, error)
 
 
-def queue_calls(outbox_alias: str, events: Sequence[PlannedEvent]) -> None:
+def queue_calls(outbox_alias: str, events: Sequence["PlannedEvent"]) -> None:
     """Queue the listener calls for events whose fan-out has committed. This never blocks or raises."""
     for call in _build_calls(outbox_alias, events):
         _put(*call)
 
 
-def run_calls(outbox_alias: str, events: Sequence[PlannedEvent]) -> None:
+def run_calls(outbox_alias: str, events: Sequence["PlannedEvent"]) -> None:
     """Call the listeners in the current thread, for events whose fan-out has committed."""
     for call in _build_calls(outbox_alias, events):
         _call(*call)
 
 
-def _build_calls(outbox_alias: str, events: Sequence[PlannedEvent]) -> Iterator[tuple[Listener, FannedOut]]:
+def _build_calls(outbox_alias: str, events: Sequence["PlannedEvent"]) -> Iterator[tuple[Listener, FannedOut]]:
     for each in events if _listeners else ():
         entry = each.item.entry
         if entry is None or not each.finished:

@@ -1,60 +1,29 @@
-"""Create OpenTelemetry spans for events. No other module imports OpenTelemetry.
+"""Trace the work of a worker: fan-outs, attempts and failed deliveries. See `spans`."""
 
-Callers check the TRACING setting first, so OpenTelemetry is not imported while it is off. The outbox entry
-stores the `traceparent` of its `emit()` call, so spans in other processes join the same trace. Errors from
-tracers and exporters are logged and do not affect deliveries.
-"""
-
-import logging
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
 from datetime import datetime
-from functools import cache, lru_cache
+from functools import lru_cache
 from typing import TYPE_CHECKING, Any
 from urllib.parse import urlsplit
 
 from django.db.models import OuterRef, Subquery
 from django.db.models.functions import Coalesce
 
-from ... import __version__
 from ...conf import current
 from ...core.addresses.ssrf import split_seed_urls
-from ...core.http.headers import TRACEPARENT
 from ...core.states import CANCELLED
 from ...db.outbox import skip_if_unavailable
 from ...destinations import batches, https
 from ...destinations.base import Message, SentRequest, Steps
 from ...destinations.config import EndpointConfig
 from ...models import Event, OutboxEntry
-from ...runtime.logs import LogLimiter
+from .spans import Attributes, SafeSpan, suppress_errors
 
 if TYPE_CHECKING:
-    from opentelemetry.context import Context
-    from opentelemetry.trace import Span, Tracer
-
-    from ..emitting.emit import Draft
     from ..fan_out.entries import Entry
     from ..work import FailedDelivery
-
-logger = logging.getLogger("webhooks_app.pipeline")
-
-Attributes = Mapping[str, str | float]
-
-
-@contextmanager
-def trace_emit(drafts: Sequence["Draft"]) -> Iterator[Sequence["Draft"]]:
-    """Open a span for an `emit()` call, and yield the drafts with its `traceparent`."""
-    attributes: dict[str, str | int] = {"webhook.events": len(drafts)}
-    if len({each.type for each in drafts}) == 1:
-        attributes["webhook.event_type"] = drafts[0].type
-    span = _Span("webhook.emit", "PRODUCER", attributes)
-    try:
-        yield [replace(each, traceparent=span.traceparent) for each in drafts]
-    except Exception as error:
-        span.end(type(error).__name__)
-        raise
-    span.end()
 
 
 def trace_fan_out(
@@ -66,7 +35,7 @@ def trace_fan_out(
         "webhook.event_type": entry.type,
         "webhook.deliveries": deliveries,
     }
-    _Span("webhook.fan_out", "CONSUMER", attributes, parent=entry.traceparent, started_ns=started_ns).end(
+    SafeSpan("webhook.fan_out", "CONSUMER", attributes, parent=entry.traceparent, started_ns=started_ns).end(
         error
     )
 
@@ -120,7 +89,7 @@ def _start_attempt_span(
     *,
     kind: str,
     extra: Attributes | None = None,
-) -> "_Span":
+) -> SafeSpan:
     """Start the span of one attempt."""
     attributes: Attributes = {
         **_get_server_attributes(config.url),
@@ -131,7 +100,7 @@ def _start_attempt_span(
         "webhook.event_type": message.event_type,
         "webhook.attempt": message.number,
     }
-    return _Span("webhook.attempt", kind, attributes, parent=parent)
+    return SafeSpan("webhook.attempt", kind, attributes, parent=parent)
 
 
 def trace_failures(
@@ -146,7 +115,7 @@ def trace_failures(
     """
     failed = [each for each in deliveries if each.state != CANCELLED]
     origins: dict[int, tuple[str, str | None]] = {}
-    with _suppress_errors:  # If this fails, the spans are recorded without a parent.
+    with suppress_errors:  # If this fails, the spans are recorded without a parent.
         origins = _read_origins({each.event_id for each in failed})
     for each in failed:
         event_type, parent = origins.get(each.event_id, ("", None))
@@ -158,7 +127,7 @@ def trace_failures(
             "webhook.state": each.state,
             "webhook.event_age_seconds": round(max(0.0, now.timestamp() - each.occurred), 3),
         }
-        _Span("webhook.given_up", "INTERNAL", attributes, parent=parent).end(each.error or each.state)
+        SafeSpan("webhook.given_up", "INTERNAL", attributes, parent=parent).end(each.error or each.state)
 
 
 def _read_origins(event_keys: Collection[int]) -> dict[int, tuple[str, str | None]]:
@@ -185,83 +154,11 @@ def _get_server_attributes(url: str) -> Attributes:
     return {"server.address": parts.hostname or "", "server.port": port}
 
 
-class _ErrorSuppressor:
-    """A context manager that suppresses tracing errors and logs at most one per minute."""
-
-    _log_limiter = LogLimiter()
-
-    def __enter__(self) -> None: ...
-
-    def __exit__(self, kind: object, error: BaseException | None, _: object) -> bool:
-        if isinstance(error, Exception) and self._log_limiter.allow():
-            logger.warning("Tracing failed: %s", type(error).__name__, exc_info=error)
-        return isinstance(error, Exception)
-
-
-_suppress_errors = _ErrorSuppressor()
-
-
-class _Span:
-    """A span that never raises. `traceparent` is None if no tracer is configured."""
-
-    def __init__(
-        self,
-        name: str,
-        kind: str,
-        attributes: Attributes,
-        *,
-        parent: str | None = None,
-        started_ns: int | None = None,
-    ) -> None:
-        self.traceparent: str | None = None
-        self._span: Span | None = None
-        with _suppress_errors:
-            from opentelemetry.trace import SpanKind
-
-            # Without a parent, the span joins the caller's current trace, such as that of a web request.
-            context = None if parent is None else _extract_context(parent)
-            self._span = _tracer().start_span(
-                name, context, SpanKind[kind], attributes, start_time=started_ns
-            )
-            ids = self._span.get_span_context()
-            if ids.is_valid:
-                self.traceparent = f"00-{ids.trace_id:032x}-{ids.span_id:016x}-{ids.trace_flags:02x}"
-
-    def end(self, error: str = "", attributes: Attributes | None = None) -> None:
-        """End the span, and mark it as failed if there is an error code."""
-        with _suppress_errors:
-            if self._span is None:
-                return
-            if attributes:
-                self._span.set_attributes(attributes)
-            if error:
-                from opentelemetry.trace import StatusCode
-
-                self._span.set_attribute("error.type", error)
-                self._span.set_status(StatusCode.ERROR, error)
-            self._span.end()
-
-
-@cache
-def _tracer() -> "Tracer":
-    from opentelemetry import trace
-
-    return trace.get_tracer("webhooks_app", __version__)
-
-
-@lru_cache(maxsize=1024)
-def _extract_context(traceparent: str) -> "Context":
-    """Return the context of a span in another process. An invalid `traceparent` gives an empty context."""
-    from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
-
-    return TraceContextTextMapPropagator().extract({TRACEPARENT: traceparent})
-
-
 @contextmanager
 def suppress_instrumentation() -> Iterator[None]:
     """Suppress the instrumentation of HTTP libraries, which would add a duplicate span with the full URL."""
     token: Any = None
-    with _suppress_errors:
+    with suppress_errors:
         from opentelemetry import context
 
         token = context.attach(context.set_value("suppress_instrumentation", True))

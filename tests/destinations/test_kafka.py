@@ -107,12 +107,14 @@ class TestKafka(Conformance):
 
     @pytest.mark.parametrize("denied", [[], ["127.0.0.2/32"]])
     def test_advertised_broker_is_validated(self, server: Server, settings: Any, denied: list[str]):
-        config = self.config(self.make(server, "elsewhere"), seconds=30 if denied else 4)
-        hosts = {"internal.example.com": ["127.0.0.2"]}
+        url = self.make(server, "elsewhere").replace("localhost", "seed.localhost")
+        config = self.config(url, seconds=30 if denied else 4)
+        # librdkafka can look up an advertised name itself, so that name must not need a DNS server.
+        hosts = {"localhost": ["127.0.0.2"]}
         settings.WEBHOOKS = {**settings.WEBHOOKS, "STATIC_HOSTS": hosts, "DENY_NETWORKS": denied}
         with socket.create_server(("127.0.0.2", 0)) as listener:
             listener.settimeout(0)
-            with advertised(server, "internal.example.com", listener.getsockname()[1]):
+            with advertised(server, "localhost", listener.getsockname()[1]):
                 (sent,) = send(config, [event(1)])
             if denied:
                 assert sent.result.error == "ssrf_blocked"

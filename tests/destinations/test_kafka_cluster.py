@@ -140,8 +140,7 @@ def test_no_event_is_lost_if_a_broker_stops_while_sending(cluster: Kafka):
 @pytest.mark.parametrize("expected", ["unavailable", "ssrf_blocked", "timeout", "connect"])
 def test_failure_affects_only_its_partition(cluster: Kafka, settings: Any, expected: str):
     partitions, config = find_partitions(cluster), endpoint(url(cluster.port))
-    rules = {"STATIC_HOSTS": {"internal.example.com": ["127.0.0.2"]}, "DENY_NETWORKS": ["127.0.0.2/32"]}
-    settings.WEBHOOKS = {**settings.WEBHOOKS, **rules}
+    settings.WEBHOOKS = {**settings.WEBHOOKS, "DENY_NETWORKS": ["127.0.0.2/32"]}
     with socket.socket() as listener:
         listener.bind(("127.0.0.2" if expected == "ssrf_blocked" else "127.0.0.1", 0))
         if expected != "connect":
@@ -149,7 +148,7 @@ def test_failure_affects_only_its_partition(cluster: Kafka, settings: Any, expec
         if expected == "unavailable":
             cluster.send_command("leader", "orders", 1, -1)
         else:
-            host = "internal.example.com" if expected == "ssrf_blocked" else "localhost"
+            host = "127.0.0.2" if expected == "ssrf_blocked" else "localhost"
             cluster.send_command("advertise", 2, host, listener.getsockname()[1])
         sent = send(expecting(expected, config), BATCH)
         assert errors(sent) == [expected if each == 1 else "" for each in partitions]

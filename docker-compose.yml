@@ -6,8 +6,9 @@ x-app: &app
   # As PID 1, a worker would ignore a SIGTERM that arrives while it starts.
   init: true
   restart: unless-stopped
-  # Lets a worker finish its open requests. Raise it if your policies use longer timeouts than the presets.
-  stop_grace_period: 75s
+  # A worker waits up to 75 seconds for its open requests, and then needs time to exit. If you raise
+  # max_total_timeout in POLICY_BOUNDS, add the same number of seconds.
+  stop_grace_period: 90s
   environment:
     ALLOWED_HOSTS: ${ALLOWED_HOSTS:-localhost,127.0.0.1}
     CACHE_URL: ${CACHE_URL:-rediscache://redis:6379/1}

@@ -55,9 +55,11 @@ def test_expected_services_are_defined(services: dict[str, Any]):
 
 
 def test_every_service_has_health_check_and_stop_grace_period(services: dict[str, Any]):
+    pod = yaml.safe_load(find_example("howto/production.md", "livenessProbe").source)["spec"]
+    documented = f"{pod['terminationGracePeriodSeconds']}s"
     for name, service in services.items():
         assert service["healthcheck"].get("test") or name == "migrate", name
-        assert service["stop_grace_period"] == ("75s" if name in APP_SERVICES else "30s"), name
+        assert service["stop_grace_period"] == (documented if name in APP_SERVICES else "30s"), name
 
 
 @pytest.mark.parametrize("name", ["web", "worker", "beat"])

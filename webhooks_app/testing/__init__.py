@@ -1,6 +1,7 @@
 """Test helpers that capture emitted events instead of sending them."""
 
 import json
+import logging
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -15,13 +16,16 @@ from .. import broadcasts, events
 from ..actions.access.actor import Actor
 from ..actions.jobs.broadcast import store_broadcast
 from ..actions.jobs.job import parse_time_param
-from ..conf import Settings
+from ..conf import Settings, current
+from ..connect.history import is_in_transaction
 from ..core.matching.channels import split_channels
 from ..models import Job, OutboxEntry
 from ..pipeline.delays import cancellation
 from ..pipeline.emitting.emit import Draft, EventRef, append_to_outbox
 
 __all__ = ["CapturedBroadcast", "CapturedEvent", "CapturedEvents", "captured_events"]
+
+logger = logging.getLogger("webhooks_app.testing")
 
 
 @dataclass(frozen=True, slots=True)
@@ -163,17 +167,34 @@ def _build_captured_broadcast(job: Job) -> CapturedBroadcast:
     )
 
 
+def _warn_if_outside_transaction(alias: str, drafts: Sequence[Draft]) -> None:
+    """Log a warning if only the transaction of a `TestCase` prevented an `OutboxError`."""
+    if current().REQUIRE_ATOMIC and not is_in_transaction(alias):
+        logger.warning(
+            'Only the test\'s own transaction was open on database "%s" when %s was emitted. In production, '
+            "this raises OutboxError. Wrap the change and its event in transaction.atomic(). If the test "
+            "stands in for a caller that has a transaction, wrap the call in the test.",
+            alias,
+            ", ".join(sorted({draft.type for draft in drafts})),
+        )
+
+
 @contextmanager
 def captured_events() -> Iterator[CapturedEvents]:
-    """Capture the events and broadcasts of the block. They are never sent, even after the block ends."""
+    """Capture the events and broadcasts of the block. They are never sent, even after the block ends.
+
+    The `webhooks_app.testing` logger warns about a call that would have no transaction outside the test.
+    """
     captured = CapturedEvents()
 
     def append_and_capture(alias: str, drafts: Sequence[Draft], settings: Settings) -> list[EventRef]:
+        _warn_if_outside_transaction(alias, drafts)
         refs = append_to_outbox(alias, drafts, settings)
         captured.track(alias, refs)
         return refs
 
     def store_and_capture(actor: Actor, draft: Draft, alias: str) -> tuple[Job, bool]:
+        _warn_if_outside_transaction(alias, [draft])
         job, is_created = store_broadcast(actor, draft, alias)
         if is_created:
             captured.track_broadcast(job, alias)

@@ -1,4 +1,4 @@
-"""Pytest fixtures. Add `pytest_plugins = ["webhooks_app.testing.fixtures"]` to your conftest.py."""
+"""Pytest fixtures. Import the ones that you use in your conftest.py."""
 
 from collections.abc import Iterator
 from typing import TYPE_CHECKING

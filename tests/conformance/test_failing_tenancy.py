@@ -198,6 +198,14 @@ def test_delivery_page_names_the_problem_instead_of_offering_a_resend(
         assert not RESEND_BUTTON.search(response.text)
 
 
+@pytest.mark.parametrize("debug", [False, True])
+def test_portal_names_the_failing_class_only_with_debug(endpoint, visitor, monkeypatch, settings, debug):
+    client = visitor("jo@acme")
+    monkeypatch.setattr(Tenancy, "failing", "is_suspended")
+    settings.DEBUG = debug
+    assert ("TENANCY class raised" in text_of(client.get(get_delivery_urls(endpoint)[1]))) is debug
+
+
 def test_recovery_waits_for_the_retention_period(endpoint, clock):
     now = timezone.now()
     for days in (1, 20):

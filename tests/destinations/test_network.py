@@ -60,10 +60,9 @@ def test_documented_development_setting_allows_a_local_receiver(app, settings, m
     settings.DEBUG, written = True, {"DEBUG": True, "INSTALLED_APPS": []}
     settings.ALLOWED_HOSTS = ["localhost"]
     app(ALLOW_NETWORKS=[], STATIC_HOSTS={}, DENY_HOSTS=[], TESTING=False)
-    with pytest.raises(InvalidRequest, match="enable DEV_RECEIVERS to allow receivers on this machine"):
-        check_endpoint_url(url)
-    with pytest.raises(InvalidRequest, match=r"; enter a public HTTPS URL, or use a tunnel [a-z ]+$"):
-        check_endpoint_url(url, by_customer=True)
+    for by_customer in (False, True):
+        with pytest.raises(InvalidRequest, match="enable DEV_RECEIVERS to allow receivers on this machine"):
+            check_endpoint_url(url, by_customer=by_customer)
     exec(block, written)
     app(**written["WEBHOOKS"], DENY_HOSTS=None)
     assert check_endpoint_url(url).url == url
@@ -73,6 +72,8 @@ def test_documented_development_setting_allows_a_local_receiver(app, settings, m
     with pytest.raises(InvalidRequest) as caught:
         check_endpoint_url(url)
     assert "DEV_RECEIVERS" not in str(caught.value)
+    with pytest.raises(InvalidRequest, match=r"; enter a public HTTPS URL, or use a tunnel [a-z ]+$"):
+        check_endpoint_url(url, by_customer=True)
 
 
 def test_debug_also_relaxes_the_rules(app, settings):

@@ -83,7 +83,7 @@ def test_a_healthy_installation():
 def test_a_python_that_is_slow_with_headers(monkeypatch):
     timestamps = iter([0.0, 1.0])
     monkeypatch.setattr(environment, "thread_time", lambda: next(timestamps))
-    assert "Update Python" in worst("headers").fix
+    assert "Update Python and Django" in worst("headers").fix
 
 
 def test_command_prints_findings_and_exits_with_zero():
@@ -347,6 +347,13 @@ def test_dns_check_uses_the_newest_endpoint(monkeypatch):
     make_endpoint(url="https://old.receiver.com/")
     make_endpoint(url="https://new.receiver.com/T0P?token=S3CRET")
     assert findings_for("DNS")[0].message == "new.receiver.com resolves to 1 address"
+
+
+@pytest.mark.parametrize("debug", [False, True])
+def test_blocked_loopback_names_the_setting_with_debug(settings, debug):
+    settings.DEBUG = debug
+    [finding] = findings_for("SSRF protection")
+    assert (finding.level, "DEV_RECEIVERS" in finding.message) == (Level.OK, debug)
 
 
 def test_loopback_is_allowed_only_in_development(network):

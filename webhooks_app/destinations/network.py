@@ -3,6 +3,8 @@
 import logging
 from urllib.parse import urlsplit
 
+from django.conf import settings as django_settings
+
 from ..conf import Settings, current, deny_patterns
 from ..core.addresses.ports import prepend_ports
 from ..core.addresses.ssrf import Refused, Rules, Target
@@ -57,7 +59,7 @@ def check_endpoint_url(url: object, *, by_customer: bool = False) -> Target:
     Args:
         by_customer: The caller is a tenant or a partner, who must not learn about the internal network. Use
             the same message for internal and nonexistent host names, and do not mention settings. The actual
-            reason is logged.
+            reason is logged. With DEBUG, the caller is the developer, and gets the actual reason.
 
     Raises:
         InvalidRequest: For the `url` field. The message can name a setting but never an IP address.
@@ -73,7 +75,8 @@ def check_endpoint_url(url: object, *, by_customer: bool = False) -> Target:
         raise InvalidRequest([(error.path, error.message)]) from None
     except Refused as error:
         seed_host = error.seed_host
-        reason = f"{error.message}{_format_setting_hint(error.setting)}"
+        hint = _format_setting_hint(error.setting)
+        reason = f"{error.message}{hint}" if hint else error.message
         customer_message = (
             _NOT_PUBLIC
             if error.rule in _CONFIDENTIAL_RULES
@@ -83,7 +86,7 @@ def check_endpoint_url(url: object, *, by_customer: bool = False) -> Target:
         seed_host = error.seed_host
         reason = _DNS_ERROR_MESSAGES.get(error.detail, "the host name does not resolve")
         customer_message = reason if error.detail in _DNS_ERROR_MESSAGES else _NOT_PUBLIC
-    if by_customer:
+    if by_customer and not django_settings.DEBUG:
         if customer_message != reason:
             # Log only the validated host name, because the path can contain secrets.
             host = seed_host or urlsplit(url).hostname

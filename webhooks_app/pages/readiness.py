@@ -5,6 +5,7 @@ from contextlib import nullcontext
 from functools import wraps
 from typing import Final, NamedTuple, ParamSpec
 
+from django.conf import settings
 from django.utils.translation import gettext
 
 from .. import conf
@@ -81,9 +82,10 @@ def explain_tenancy_errors(explain: Callable[P, str]) -> Callable[P, str]:
                 return explain(*args, **kwargs)
         except Exception as error:
             if is_tenancy_backend_error(error):
-                return gettext(
+                message = gettext(
                     "Deliveries are delayed because of a problem on our side. No events have been lost."
                 )
+                return f"{message} DEBUG: The TENANCY class raised {error!r}." if settings.DEBUG else message
             raise
 
     return wrapper

@@ -35,7 +35,7 @@ from ..actions.access.callers import count_requests, resolve_actor
 from ..core.text.readable import make_readable
 from ..exceptions import ActionError, Conflict, InvalidRequest, NotFound, PermissionDenied, TooManyRequests
 from ..ops.doctor.finding import Level
-from ..ops.doctor.flow import check_sweep
+from ..ops.doctor.flow import check_sweep, format_worker_hint
 from ..pages.live import is_refresh, keep_session_expiry
 from ..pages.permissions import may_read_responses
 from ..pages.texts import isolate_bidi
@@ -65,6 +65,8 @@ _ERROR_STATUSES: Final[dict[type[ActionError], int]] = {
     TooManyRequests: 429,
     InvalidRequest: 400,
 }
+# With DEBUG, this follows each explanation of a failure that only the project can fix.
+_SENDER_HINT: Final = "Look for the cause in the logs, or run 'manage.py webhooks_doctor'."
 # Messages shown after an action, keyed by the `done` query parameter.
 RESULT_MESSAGES: Final = {
     "paused": _("Endpoint paused. Events are held until you resume it."),
@@ -338,6 +340,8 @@ def _build_context(request: HttpRequest, status: int) -> dict[str, Any]:
         "site_language": visit.site_language,
         # This is a function, so the check runs only if a template uses it.
         "is_delayed": is_delayed,
+        "worker_hint": _get_worker_hint if settings.DEBUG else "",
+        "sender_hint": _SENDER_HINT if settings.DEBUG else "",
         **(_get_permission_flags(actor) if actor else {}),
         "account_name": account_name,
         "account_digest": get_account(actor).digest if actor else "",
@@ -393,6 +397,11 @@ def is_delayed() -> bool:
     The portal then shows a notice, so that customers do not look for the cause of the delay on their servers.
     """
     return any(each.level is Level.FAILED for each in check_sweep(timezone.now()))
+
+
+def _get_worker_hint() -> str:
+    """Return the doctor's instructions for starting the missing worker."""
+    return f"No worker has run recently. {format_worker_hint(conf.current().QUEUE_NAME)}"
 
 
 def _get_permission_flags(actor: Actor) -> dict[str, bool]:

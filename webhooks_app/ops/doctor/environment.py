@@ -6,6 +6,8 @@ from collections.abc import Callable, Iterator
 from time import thread_time
 from typing import Any
 
+import django
+from django.conf import settings as django_settings
 from django.core.checks import ERROR, run_checks
 from django.http import parse_cookie
 from django.utils.http import parse_header_parameters
@@ -46,16 +48,16 @@ MAX_HEADER_PARSE_SECONDS = 0.05
 
 
 def check_headers() -> Iterator[Finding]:
-    """Check for slow header parsing in this Python version (CVE-2024-7592, gh-136063)."""
+    """Check for slow header parsing in this version of Python or Django (CVE-2024-7592, gh-136063)."""
     started = thread_time()
     parse_cookie(SLOW_COOKIE)
     parse_header_parameters(SLOW_CONTENT_TYPE)
     if thread_time() - started < MAX_HEADER_PARSE_SECONDS:
         yield ok("headers", "known slow inputs are parsed quickly")
     else:
-        version = platform.python_version()
-        message = f"Python {version} parses some headers very slowly, which allows denial of service"
-        yield warning("headers", message, "Update Python to the latest patch release.")
+        versions = f"Python {platform.python_version()} with Django {django.get_version()}"
+        message = f"{versions} parses some headers very slowly, which allows denial of service"
+        yield warning("headers", message, "Update Python and Django to their latest patch releases.")
 
 
 def check_master_keys() -> Iterator[Finding]:
@@ -217,7 +219,8 @@ def check_ssrf_protection() -> Iterator[Finding]:
     if _is_allowed(lambda: check_addresses(["169.254.169.254"], rules)):
         yield failed("SSRF protection", "the metadata address 169.254.169.254 is allowed", fix)
     if not _is_allowed(lambda: check_addresses(["127.0.0.1"], rules)):
-        yield ok("SSRF protection", "127.0.0.1 is blocked")
+        hint = "; enable DEV_RECEIVERS to allow receivers on this machine" if django_settings.DEBUG else ""
+        yield ok("SSRF protection", f"127.0.0.1 is blocked{hint}")
     elif current().allows_insecure_urls:
         fix = (
             "In production, set DEBUG = False, remove DEV_RECEIVERS and TESTING from WEBHOOKS, "

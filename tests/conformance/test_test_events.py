@@ -140,7 +140,10 @@ def test_documented_view_ignores_an_example(endpoint, consumer, emit):
     scope = {"__name__": "shop.views", "Order": Mock(), "HttpResponse": HttpResponse}
     exec(code.replace("whsec_…", SECRET), scope)
     send(endpoint, event_type="order.paid")
+    send(endpoint)
+    emit({"invoice_id": 3}, type="order.invoiced")
     emit({"order_id": 7})
+    assert len(consumer.requests) == 4
     for sent in consumer.requests:
         headers = {**sent.headers, "host": "testserver"}
         request = RequestFactory().post("/", sent.body, "application/json", headers=headers)

@@ -13,7 +13,7 @@ from standardwebhooks import Webhook
 
 from scripts.services import Redis
 from tests.support import laptops
-from tests.support.manual import read_examples
+from tests.support.manual import find_example, read_examples
 from tests.support.net.receiver import Receiver
 
 from .clients import Client
@@ -39,9 +39,9 @@ EXISTING_SITE = {
         "from django.contrib.auth.views import LoginView\n"
         'urlpatterns += [path("accounts/login/", LoginView.as_view())]\n'
     ),
-    "templates/base.html": (
+    "templates/site_base.html": (
         "<title>{% block title %}{% endblock %}</title>{% block head %}{% endblock %}"
-        '<header style="color: teal">Our own header</header>{% block content %}{% endblock %}'
+        '<header style="color: teal">Our own header</header>{% block main %}{% endblock %}'
     ),
     "templates/registration/login.html": '<form method="post">{% csrf_token %}{{ form }}</form>',
 }
@@ -103,6 +103,9 @@ def project(wheel: Path, stack: ExitStack) -> NewProject:
     project.manage("startapp", "shop")
     project.append(EXISTING_SITE)
     project.add_examples()
+    # The page links to these two steps.
+    find_example("howto/portal.md", "portal/layout.html").write(project.folder)
+    project.append({"config/settings.py": find_example("howto/portal.md", "PORTAL_CSP").source})
     project.manage("makemigrations", "shop")
     assert re.findall(r"\w+\.[EW]\d+", project.run_command("migrate")) == ["webhooks_app.W001"]
     project.shell(CREATE_CUSTOMER)
@@ -111,7 +114,7 @@ def project(wheel: Path, stack: ExitStack) -> NewProject:
 
 @pytest.fixture(autouse=True)
 def restore_configuration(project: NewProject) -> Iterator[None]:
-    files = {path: path.read_text() for path in project.folder.glob("config/*.py")}
+    files = {path: path.read_text() for path in project.folder.glob("*/*.py")}
     yield
     for path, code in files.items():
         path.write_text(code)
@@ -176,6 +179,32 @@ def test_page_can_be_read_in_one_sitting():
 
 def test_test_on_the_page_passes(project: NewProject):
     assert re.search(r"Ran 1 test .*\s+OK", project.run_command("manage.py test"))
+
+
+def test_test_on_the_page_finds_a_missing_transaction(project: NewProject):
+    payments = project.folder / "shop/payments.py"
+    payments.write_text(payments.read_text().replace("with transaction.atomic():", "if True:"))
+    with pytest.raises(CommandFailed, match="Only the test's own transaction was open"):
+        project.run_command("manage.py test")
+
+
+def test_api_accepts_the_sites_tokens_and_api_keys(project: NewProject):
+    project.append({"config/settings.py": 'INSTALLED_APPS += ["rest_framework.authtoken"]'})
+    project.add_examples("with tokens")
+    project.run_command("migrate")
+    key = re.findall(r"\S{30,}", project.manage("webhooks_apikey", "create", "--scope", "tenant:1"))[0]
+    statuses = project.shell(
+        "from django.contrib.auth.models import User\n"
+        "from django.test import Client\n"
+        "from rest_framework.authtoken.models import Token\n"
+        f"token = Token.objects.create(user=User.objects.get(username={USERNAME!r}))\n"
+        "def get(account, header):\n"
+        "    headers = {'Authorization': header, 'Host': 'localhost'}\n"
+        "    return Client().get(f'/accounts/{account}/api/v1/webhooks', headers=headers).status_code\n"
+        f"print(get(1, f'Token {{token}}'), get(1, 'Bearer {key}'))\n"
+        "print(get(2, f'Token {token}'), get(1, 'Token wrong'))"
+    )
+    assert statuses.split() == ["200", "200", "401", "401"]
 
 
 def test_customer_receives_verified_webhooks(project: NewProject, servers: ExitStack):

@@ -184,7 +184,7 @@ def test_test_on_the_page_passes(project: NewProject):
 def test_test_on_the_page_finds_a_missing_transaction(project: NewProject):
     payments = project.folder / "shop/payments.py"
     payments.write_text(payments.read_text().replace("with transaction.atomic():", "if True:"))
-    with pytest.raises(CommandFailed, match="Only the test's own transaction was open"):
+    with pytest.raises(CommandFailed, match="Only the transaction of the test was open"):
         project.run_command("manage.py test")
 
 

@@ -61,4 +61,4 @@ def test_only_the_test_without_a_transaction_fails(tmp_path):
     )
     assert "2 passed, 1 error" in result.stdout, result.stdout + result.stderr
     assert re.search(r"ERROR shop/test_task\.py::test_without_transaction", result.stdout)
-    assert "Only the test's own transaction was open" in result.stdout
+    assert "Only the transaction of the test was open" in result.stdout

@@ -171,7 +171,7 @@ def _warn_if_outside_transaction(alias: str, drafts: Sequence[Draft]) -> None:
     """Log a warning if only the transaction of a `TestCase` prevented an `OutboxError`."""
     if current().REQUIRE_ATOMIC and not is_in_transaction(alias):
         logger.warning(
-            'Only the test\'s own transaction was open on database "%s" when %s was emitted. In production, '
+            'Only the transaction of the test was open on database "%s" when %s was emitted. In production, '
             "this raises OutboxError. Wrap the change and its event in transaction.atomic(). If the test "
             "stands in for a caller that has a transaction, wrap the call in the test.",
             alias,

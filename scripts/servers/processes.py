@@ -68,10 +68,10 @@ def account() -> pwd.struct_passwd | None:
 def descendants(pid: int) -> list[int]:
     """Return `pid` and its descendants. A process group would miss PostgreSQL's backends."""
     children: dict[int, list[int]] = {}
-    for stat in Path("/proc").glob("[0-9]*/stat"):
-        with contextlib.suppress(OSError):
-            parent = int(stat.read_text().rpartition(")")[2].split()[1])
-            children.setdefault(parent, []).append(int(stat.parent.name))
+    for folder in Path("/proc").glob("[0-9]*"):
+        with contextlib.suppress(OSError):  # The process has just exited.
+            parent = int((folder / "stat").read_text().rpartition(")")[2].split()[1])
+            children.setdefault(parent, []).append(int(folder.name))
     pids = [pid]
     for process_id in pids:
         pids.extend(children.get(process_id, ()))

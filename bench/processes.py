@@ -8,6 +8,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
+import certifi
 import trustme
 
 from scripts.servers.processes import Server, ask, descendants, free_port
@@ -36,7 +37,8 @@ class Receiver(PythonProcess):
         self.tls_port = free_port()
         self.ca = self.folder / "ca.pem"
         ca = trustme.CA()
-        ca.cert_pem.write_to_path(self.ca)
+        # A bundle of real size shows what a client spends on loading it.
+        self.ca.write_bytes(Path(certifi.where()).read_bytes() + ca.cert_pem.bytes())
         # TLS clients reject a wildcard directly below a top-level domain, such as *.bench.
         certificate = ca.issue_cert("receiver.bench", "*.receiver.bench")
         self._files = [self.folder / "certificate.pem", self.folder / "key.pem"]

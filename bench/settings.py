@@ -1,7 +1,7 @@
 """Django settings for the benchmark runner and its worker.
 
 `bench.servers` sets BENCH_DATABASE_URL, BENCH_BROKER_URL, BENCH_PORTS (the receiver's ports, separated by
-commas) and BENCH_CA (the CA certificate file for its HTTPS port).
+commas) and BENCH_CA (a CA bundle that includes the issuer of its certificate).
 """
 
 import base64

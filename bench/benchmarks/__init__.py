@@ -119,6 +119,7 @@ ROWS = {
     "django_webhook2": Row("peer", "compare_with_peer", by_default=False),
     "django_webhook2_20_per_s": Row("peer", "compare_one_endpoint", by_default=False),
     "systems_traffic": Row("systems", "compare_traffic", by_default=False),
+    "systems_sustained": Row("systems", "compare_sustained_rates", by_default=False),
     "systems_isolation": Row("systems", "compare_isolation", by_default=False),
     "systems_crashes": Row("systems", "compare_crashes", by_default=False),
     "soak": Row("soak", "soak", by_default=False),

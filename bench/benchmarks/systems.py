@@ -29,7 +29,10 @@ HANGING_TENANTS = 4
 OUTAGE_SECONDS = 1
 # Outpost connects to its queue at most every 5 seconds.
 RECONNECT_SECONDS = 6
-STEADY_GOALS = {"total_cpu_ms": 0.8, "wait_ms": 0.5, "p50_ms": 1.0, "p99_ms": 1.0}
+STEADY_GOALS = {"total_cpu_ms": 1.0, "wait_ms": 0.5, "p50_ms": 1.2, "p99_ms": 1.0}
+# A rate is sustained if neither the emitting processes nor 99% of the events are this late.
+MAX_LATENESS_SECONDS = 1
+RATE_STEP = 100
 
 
 def compare_traffic(run: Run) -> Iterator[Result]:
@@ -42,10 +45,22 @@ def compare_traffic(run: Run) -> Iterator[Result]:
             if name == "django_webhook2":  # It falls behind at 100 events per second on two cores.
                 return metrics | _add_prefix("at_100", _measure_steady(run, system, 100, run.size(10, 3)))
             metrics |= _add_prefix("at_100", _measure_steady(run, system, 100, run.size(20, 3)))
+            if name == "floor":  # It has no limit on its connections.
+                return metrics
             return metrics | _add_prefix("burst", _measure_burst(system, run.size(10_000, 1_000)))
 
     goals = _add_prefix("at_10", STEADY_GOALS) | _add_prefix("at_100", STEADY_GOALS) | {"burst_s": 0.7}
     yield from _compare("systems_traffic", list_systems(), measure, goals)
+
+
+def compare_sustained_rates(run: Run) -> Iterator[Result]:
+    """Raise the rate of the realistic workload until a system falls behind."""
+    for name in _list_servers_and_app():
+        with start_system(run, name, workload.list_customers()) as system:
+            per_second = 0
+            while _keeps_up(system, per_second + RATE_STEP, run.size(10, 3)):
+                per_second += RATE_STEP
+        yield Result(f"systems_sustained_{name}", {"events_per_s": per_second})
 
 
 def compare_isolation(run: Run) -> Iterator[Result]:
@@ -89,7 +104,7 @@ def compare_crashes(run: Run) -> Iterator[Result]:
 
 
 def _list_servers_and_app() -> list[str]:
-    return [name for name in list_systems() if name != "django_webhook2"]
+    return [name for name in list_systems() if name not in ("django_webhook2", "floor")]
 
 
 def _compare(
@@ -132,6 +147,15 @@ def _measure_steady(run: Run, system: System, per_second: int, seconds: int) -> 
         "requests_per_event": round(system.stage.receiver.count() / count, 2),
         "other_cores": round(used["others"] / seconds, 2),
     }
+
+
+def _keeps_up(system: System, per_second: int, seconds: int) -> bool:
+    planned = workload.plan_arrivals(per_second * seconds, per_second)
+    emissions = system.emit(share_arrivals(planned))
+    emit_times = [emission.at for emission in emissions]
+    emit_lateness = max(emit_times) - min(emit_times) - (planned[-1][0] - planned[0][0])
+    arrivals = system.receive(emissions)
+    return max(emit_lateness, _get_latency_ms(arrivals, 99) / 1000) < MAX_LATENESS_SECONDS
 
 
 def _measure_burst(system: System, count: int) -> Metrics:

@@ -53,6 +53,13 @@ class Beat(Worker):
         return "beat: Starting" in self.tail()
 
 
+class FloorWorker(StandaloneWorker):
+    """The bare worker of `bench.systems.floor`."""
+
+    def command(self) -> Sequence[str]:
+        return [sys.executable, "-m", "bench.systems.floor"]
+
+
 def list_systems() -> list[str]:
     """Return the systems in BENCH_SYSTEMS, or else all that are available."""
     available = [name for name in SETUPS if name not in PROGRAMS or os.environ.get(PROGRAMS[name])]
@@ -67,6 +74,11 @@ def list_systems() -> list[str]:
 
 def _start_standalone(stage: Stage, stack: ExitStack) -> Setup:
     worker = stack.enter_context(StandaloneWorker(stage.url, queue=STANDALONE_QUEUE))
+    return Setup("run", dict(worker.environment()), worker, stage.servers.postgres)
+
+
+def _start_floor(stage: Stage, stack: ExitStack) -> Setup:
+    worker = stack.enter_context(FloorWorker(stage.url, queue=STANDALONE_QUEUE))
     return Setup("run", dict(worker.environment()), worker, stage.servers.postgres)
 
 
@@ -118,6 +130,7 @@ SETUPS: dict[str, Callable[[Stage, ExitStack], Setup]] = {
     "run": _start_standalone,
     "svix": _start_svix,
     "outpost": _start_outpost,
+    "floor": _start_floor,
     "celery": _start_celery,
     "django_webhook2": _start_django_webhook2,
 }

@@ -26,8 +26,11 @@ from .drivers import is_direct, is_psycopg3
 # connection to PostgreSQL, without a transaction pooler.
 PREPARE_STATEMENTS = "WEBHOOKS_PREPARE_STATEMENTS"
 MAX_PREPARED_STATEMENTS = 500
-# Plans are discarded at this interval, because PostgreSQL keeps a plan after a small table has grown.
-PLAN_SECONDS = 5.0
+# PostgreSQL keeps a plan after a small table has grown, so plans are discarded at this interval.
+PLAN_SECONDS = 120.0
+# They are discarded earlier once the statements have taken this long in total. Under light traffic, planning
+# is then rare, and a plan that has become slow does not last.
+PLAN_BUSY_SECONDS = 2.0
 # The plan of a prepared statement assumes that array arguments are short. A query with longer arguments is
 # not prepared, so that PostgreSQL plans it for the actual values. The limit has room for 100 IDs.
 MAX_PREPARED_ARGUMENT_BYTES = 1_500
@@ -133,8 +136,7 @@ class BatchCursor:
         settings_sql = _set_local_sql(**settings, **_PLANNER_SETTINGS)
         self._queue += [(_BEGIN, (), _IGNORED), (settings_sql, (), _IGNORED)]
         self._is_planner_set = True
-        if self._session.can_prepare and time.monotonic() >= self._session.plans_expire_at:
-            self._session.plans_expire_at = time.monotonic() + PLAN_SECONDS
+        if self._session.can_prepare and self._session.take_plan_expiry():
             self._queue.append((_DISCARD_PLANS, (), _IGNORED))
 
     def execute(self, statement: str, params: Sequence[Any] = ()) -> None:
@@ -219,7 +221,8 @@ class _Session:
         self.driver_connection = connection.connection
         # This is None for a project's connection until `enable_prepared_statements()` has checked it.
         self.can_prepare: bool | None = connection.settings_dict.get(PREPARE_STATEMENTS)
-        self.plans_expire_at = 0.0
+        self._plans_expire_at = 0.0
+        self._busy_seconds = 0.0
         self._psycopg = connection.Database
         self._transformer = Transformer(self.driver_connection)
         self._prepared_names: dict[tuple[Any, ...], bytes] = {}
@@ -227,6 +230,14 @@ class _Session:
         self._success_statuses = {statuses.COMMAND_OK, statuses.TUPLES_OK}
         # A connection from a third-party pool can still have the statements of an earlier session.
         self._statement_numbers = count(secrets.randbits(48))
+
+    def take_plan_expiry(self) -> bool:
+        """Return whether the plans have expired. If so, the caller discards them."""
+        if time.monotonic() < self._plans_expire_at and self._busy_seconds < PLAN_BUSY_SECONDS:
+            return False
+        self._plans_expire_at = time.monotonic() + PLAN_SECONDS
+        self._busy_seconds = 0.0
+        return True
 
     def render(self, statement: str, params: Sequence[Any]) -> bytes:
         """Return the SQL that runs a statement."""
@@ -264,11 +275,13 @@ class _Session:
 
     def run(self, sql: bytes, results: Sequence[Result]) -> None:
         """Run a query string, and store the outcome of each of its statements in `results`."""
+        started_at = time.monotonic()
         try:
             responses = self._exchange(sql)
         except BaseException:  # Unread responses would make the connection unusable.
             self.driver_connection.close()
             raise
+        self._busy_seconds += time.monotonic() - started_at
         for index, result in enumerate(results):
             response = responses[index]
             if response.status not in self._success_statuses:

@@ -8,6 +8,8 @@ from datetime import datetime
 from json import loads
 from typing import Any, Final, NamedTuple
 
+from django.db import connections
+
 from .. import conf
 from ..core.batches import BATCH_FORMATS, BatchOptions, read_batch_options
 from ..core.chat.responses import ChatTarget, find_chat_target
@@ -23,7 +25,8 @@ from ..core.secrets.encryption import EncryptionError
 from ..core.secrets.references import SecretScope, is_stored_reference
 from ..core.signing import KEY_CLASSES, SigningError, SigningKey
 from ..core.signing.keys import RANDOM_BYTES, SecretError
-from ..db.transactions import open_cursor
+from ..db.dialect import get_dialect
+from ..db.transactions import fetch_rows
 from ..models import Endpoint, EndpointSecret
 from ..net.request import Certificates
 from .encryption import decrypt_credential, decrypt_header, decrypt_secret
@@ -157,23 +160,22 @@ _JSON_FIELDS: Final = frozenset(
     {"policy_overrides", "headers", "formats", "authentication", "metadata", "batch"}
 )
 # Every pull runs this query, and the ORM would take longer to build it than the database takes to run it.
+# The join repeats the IDs, or a plan that was made while the tables were small would read all secrets.
 _CONFIGS_SQL: Final = f"""SELECT {", ".join(f"e.{name}" for name in _EndpointRow._fields)},
 s.version, s.scheme, s.sealed, s.expires_at FROM webhooks_app_endpoint e
-LEFT JOIN webhooks_app_endpointsecret s ON s.endpoint_id = e.id WHERE e.id IN %(ids)s"""
+LEFT JOIN webhooks_app_endpointsecret s ON s.endpoint_id = e.id AND s.endpoint_id IN %(ids)s
+WHERE e.id IN %(ids)s"""
 
 
 def load_configs(alias: str, endpoint_ids: Collection[int]) -> dict[int, EndpointConfig]:
     """Load endpoints and their secrets in one query. IDs that no longer exist are omitted."""
-    # Do not prepare this query. A plan that was made while the tables were small would read all secrets.
-    with open_cursor(alias) as tx:
-        rows = tx.query(_CONFIGS_SQL, {"ids": endpoint_ids})
+    rows = fetch_rows(alias, _CONFIGS_SQL, {"ids": endpoint_ids})
+    dialect = get_dialect(connections[alias])
     secrets: dict[tuple[Any, ...], list[_SecretRow]] = {}
     for *columns, version, scheme, sealed, expires_at in rows:
         endpoint_secrets = secrets.setdefault(tuple(columns), [])
         if version is not None:
-            endpoint_secrets.append(
-                _SecretRow(version, scheme, sealed, tx.dialect.parse_datetime(expires_at))
-            )
+            endpoint_secrets.append(_SecretRow(version, scheme, sealed, dialect.parse_datetime(expires_at)))
     configs = {}
     for endpoint_columns, endpoint_secrets in secrets.items():
         endpoint = _parse_endpoint(endpoint_columns)

@@ -65,9 +65,12 @@ def test_only_a_persistent_direct_connection_prepares(
     assert bool(prepared) == is_prepared
 
 
-@pytest.mark.parametrize(("seconds", "count"), [(0, 3), (3600, 1)])
-def test_plans_are_discarded_at_an_interval(reconnect, monkeypatch, tmp_path, seconds, count):
+@pytest.mark.parametrize(("seconds", "busy_seconds", "count"), [(0, 60, 3), (60, 1e-6, 3), (60, 60, 1)])
+def test_plans_are_discarded_when_old_or_much_used(
+    reconnect, monkeypatch, tmp_path, seconds, busy_seconds, count
+):
     monkeypatch.setattr(batching, "PLAN_SECONDS", seconds)
+    monkeypatch.setattr(batching, "PLAN_BUSY_SECONDS", busy_seconds)
     consumer = Consumer()
     reconnect(CONN_MAX_AGE=60)
     with (tmp_path / "trace").open("wb") as file:

@@ -58,7 +58,7 @@ def check_beat_schedule(settings: conf.Settings) -> Iterator[CheckMessage]:
             f"Celery's beat schedule does not run {PRUNE}, so expired data is not deleted.",
             "Call app.conf.beat_schedule.update(webhooks_app.beat_schedule()) in celery.py, and import "
             "the Celery app in the project's __init__.py. "
-            'If you do not use Celery, set QUEUE to "poll".',
+            'If you do not use Celery, set QUEUE to "notify", and run webhooks_run.',
         )
 
 

@@ -19,7 +19,7 @@ from tests.support.plugins.servers import requires
 from webhooks_app import emit
 from webhooks_app.db.notify import Subscription
 from webhooks_app.ops.doctor import Level, wake_ups
-from webhooks_app.pipeline import notifier
+from webhooks_app.pipeline import notifier, publisher
 
 
 @pytest.fixture
@@ -46,13 +46,29 @@ def test_notification_wakes_the_worker_also_after_its_listener_is_dropped(stage)
     assert command.wait(15) == 0
 
 
-def test_event_whose_notification_is_merged_is_sent(stage, monkeypatch):
-    """The second event follows the passes for the first, and only the listener's second wake-up finds it."""
+@pytest.mark.parametrize("sender", ["a burst", "an earlier release"])
+def test_event_whose_notification_is_merged_is_sent(stage, monkeypatch, sender):
+    """The last event follows the passes for the others, and only the listener's second wake-up finds it."""
     monkeypatch.setattr(notifier, "MERGE_SECONDS", 3.0)
+    monkeypatch.setattr(notifier, "BURST_SECONDS", 3.0)
+    if sender == "an earlier release":
+        monkeypatch.setattr(publisher, "announce_events_on_commit", publisher.wake_on_commit)
     start_worker(stage, {**RARE_POLLS, "webhooks_app.worker.listener:MERGE_SECONDS": 3.0})
     wait_for_listener(stage)
-    events = deliver_one_at_a_time(stage, 2)
-    assert check(stage.receiver.posts, events, endpoints=1).posts == 2
+    events = deliver_one_at_a_time(stage)
+    assert check(stage.receiver.posts, events, endpoints=1).posts == 3
+
+
+def test_transaction_notifies_once_in_a_way_that_earlier_releases_understand(stage):
+    with psycopg.connect(stage.choice.database, autocommit=True) as listener:
+        listener.execute("LISTEN webhooks_app")
+        time.sleep(notifier.MERGE_SECONDS)
+        with transaction.atomic(using=ALIAS):
+            for _ in range(3):
+                emit("order.paid", {}, tenant="t")
+        listener.execute("NOTIFY webhooks_app, 'end'")
+        payloads = [message.payload for message in listener.notifies(timeout=10, stop_after=3)]
+    assert payloads == ["webhooks_app.new_events", "webhooks_app.fan_out", "end"]
 
 
 def test_polling_finds_an_event_without_a_notification(stage, monkeypatch):
@@ -75,7 +91,7 @@ def test_notification_follows_the_commit_on_the_callers_connection(stage):
             transaction.on_commit(lambda: before_wake_up.extend(listener.notifies(timeout=0.2)), using=ALIAS)
             emit("order.paid", {}, tenant="t")
             notifier.NotifyQueue().publish("webhooks_app.fan_out")
-        [message] = listener.notifies(timeout=10, stop_after=1)
+        [_, message] = listener.notifies(timeout=10, stop_after=2)
     assert before_wake_up == []
     assert message.pid == stage.value("SELECT pg_backend_pid()")
 

@@ -181,12 +181,12 @@ def test_a_failing_fan_out_does_not_hold_up_due_deliveries(worker, receiver, unt
 
 
 @committed
-def test_a_process_without_work_closes_its_connections_and_reopens_them(worker, receiver, until, monkeypatch):
+def test_a_process_without_work_closes_its_connections_and_reopens_them(pool, receiver, until, monkeypatch):
     closed = threading.Event()
     close_all = loop.connections.close_all
     monkeypatch.setattr(loop, "IDLE_CONNECTION_SECONDS", 0.05)
     monkeypatch.setattr(loop, "connections", SimpleNamespace(close_all=lambda: close_all() or closed.set()))
-    worker()
+    pool()
     until(closed.is_set)
     emit_for(EndpointFactory())
     until(Delivery.objects.filter(state="delivered").exists)

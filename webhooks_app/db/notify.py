@@ -14,6 +14,8 @@ from .options import override_options
 PROBE_SECONDS: Final = 2.0
 # libpq's PQTRANS_IDLE: the session is not in a transaction.
 _IDLE: Final = 0
+# Unlike the default, these selectors need no system calls to set them up. Windows has no poll().
+_Selector: Final = getattr(selectors, "PollSelector", selectors.SelectSelector)
 
 
 def can_notify(connection: Any) -> bool:
@@ -30,9 +32,9 @@ def can_notify(connection: Any) -> bool:
     )
 
 
-def notify(connection: Any, channel: str, payload: str) -> None:
-    """Notify a channel. Both strings become part of the statement, so they must not be input."""
-    execute_directly(connection, f"NOTIFY {channel}, '{payload}'")
+def notify(connection: Any, channel: str, *payloads: str) -> None:
+    """Notify a channel in one transaction. The strings become part of the SQL, so they must not be input."""
+    execute_directly(connection, "; ".join(f"NOTIFY {channel}, '{payload}'" for payload in payloads))
 
 
 class Subscription:
@@ -41,10 +43,10 @@ class Subscription:
     def __init__(self, connection: Any, channel: str) -> None:
         self._connection = connection
         self._channel = channel
-        self._payloads: set[str] = set()
+        self._payloads: list[str] = []
         connection.ensure_connection()
         if is_psycopg3(connection):  # It passes on the notifications that arrive during a statement.
-            connection.connection.add_notify_handler(lambda message: self._payloads.add(message.payload))
+            connection.connection.add_notify_handler(lambda message: self._payloads.append(message.payload))
         self.renew()
 
     def renew(self) -> None:
@@ -54,26 +56,26 @@ class Subscription:
         if self._connection.connection.info.parameter_status("default_transaction_read_only") == "on":
             raise OperationalError("The database is read-only, so no notification can arrive.")
 
-    def receive(self, seconds: float) -> set[str]:
+    def receive(self, seconds: float) -> list[str]:
         """Wait up to `seconds` for notifications, and return their payloads."""
         session = self._connection.connection
-        with self._connection.wrap_database_errors, selectors.DefaultSelector() as selector:
+        with self._connection.wrap_database_errors, _Selector() as selector:
             selector.register(session.fileno(), selectors.EVENT_READ)
             self._read(session)
             if not self._payloads and selector.select(seconds):
                 self._read(session)
         payloads = self._payloads
-        self._payloads = set()
+        self._payloads = []
         return payloads
 
     def _read(self, session: Any) -> None:
         if is_psycopg3(self._connection):
             session.pgconn.consume_input()
             while message := session.pgconn.notifies():
-                self._payloads.add(message.extra.decode(errors="replace"))
+                self._payloads.append(message.extra.decode(errors="replace"))
         else:
             session.poll()
-            self._payloads.update(message.payload for message in session.notifies)
+            self._payloads.extend(message.payload for message in session.notifies)
             session.notifies.clear()
 
 

@@ -19,8 +19,13 @@ logger = logging.getLogger("webhooks_app.pipeline")
 
 CHANNEL: Final = "webhooks_app"
 # A process sends no further notification for this long after one, because the listener then wakes the
-# worker a second time. That falls within the worker's pause, and so costs no additional pass.
+# worker a second time.
 MERGE_SECONDS: Final = 0.02
+# This payload precedes a notification that is only about new events, and after which none is left out. The
+# worker then needs neither a poll nor a second wake-up. Workers of earlier releases ignore it.
+NEW_EVENTS: Final = "webhooks_app.new_events"
+# If a process commits events at shorter intervals, it merges their notifications to save round trips.
+BURST_SECONDS: Final = 0.005
 
 
 class NotifyQueue:
@@ -28,16 +33,24 @@ class NotifyQueue:
 
     def __init__(self) -> None:
         self._sent_at: dict[tuple[str, str], float] = {}
+        self._announced_at = -math.inf
         self._log_limiter = LogLimiter()
 
-    def publish(self, task: str, alias: str | None = None) -> None:
+    def publish(self, task: str, alias: str | None = None, *, is_for_events: bool = False) -> None:
         """Notify the workers through the database `alias`. An error is logged instead of raised."""
         alias = alias or current().DATABASE
         now = time.monotonic()
+        is_separate = is_for_events and now >= self._announced_at + BURST_SECONDS
+        if is_for_events:
+            self._announced_at = now
         if now < self._sent_at.get((alias, task), -math.inf) + MERGE_SECONDS:
             return
         try:
-            if can_notify(connections[alias]):
+            if not can_notify(connections[alias]):
+                return
+            if is_separate:
+                notify(connections[alias], CHANNEL, NEW_EVENTS, task)
+            else:
                 self._sent_at[alias, task] = now
                 notify(connections[alias], CHANNEL, task)
         except Exception as error:  # The caller's work is committed.

@@ -16,12 +16,12 @@ from functools import partial
 from typing import Any, Protocol
 
 from django.conf import settings as django_settings
-from django.db import transaction
+from django.db import connections, transaction
 
 from ..conf import current
 from ..db.reconnect import Outage
 from ..runtime.process import PerProcess
-from .notifier import NotifyQueue
+from .notifier import NEW_EVENTS, NotifyQueue
 
 logger = logging.getLogger("webhooks_app.pipeline")
 
@@ -258,8 +258,10 @@ class Publisher:
         The call never waits for the broker, whose errors are logged instead of raised. If the publisher
         thread cannot run, the workers find the work when they poll.
         """
+        is_for_events = task == NEW_EVENTS
+        task = FAN_OUT if is_for_events else task
         if isinstance(self._queue, NotifyQueue):
-            self._queue.publish(task, alias)
+            self._queue.publish(task, alias, is_for_events=is_for_events)
             return
         if getattr(self._queue, "is_synchronous", False):
             self._queue.publish(task)
@@ -356,6 +358,22 @@ def wake(task: str = FAN_OUT, alias: str | None = None) -> None:
 def wake_on_commit(alias: str, task: str = FAN_OUT) -> None:
     """Call `wake()` when the transaction on `alias` commits, or immediately outside a transaction."""
     transaction.on_commit(lambda: wake(task, alias), using=alias, robust=True)
+
+
+def announce_events_on_commit(alias: str) -> None:
+    """Call `wake_on_commit()` for new events. The events of a transaction share one notification."""
+    if current().QUEUE != "notify":
+        wake_on_commit(alias)
+        return
+    connection: Any = connections[alias]
+    connection.webhooks_has_new_events = True
+
+    def announce() -> None:
+        if connection.webhooks_has_new_events:
+            connection.webhooks_has_new_events = False
+            wake(NEW_EVENTS, alias)
+
+    transaction.on_commit(announce, using=alias, robust=True)
 
 
 def _flush_at_exit() -> None:

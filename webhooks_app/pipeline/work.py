@@ -176,6 +176,7 @@ class Lease:
             expired repeatedly.
         failed: deliveries that were finished without a request.
         has_more: more deliveries are already due.
+        seconds_until_poll: the time from the claim until one of its endpoints must be polled again.
         changes: the health changes that the claim itself made.
         recorded_probe_ids: the delivery IDs of the probes that have been recorded.
         limits: the keys of the shared rate-limit buckets that tokens were taken from.
@@ -191,6 +192,7 @@ class Lease:
     failed: tuple[FailedDelivery, ...] = ()
     endpoints: Mapping[int, EndpointSnapshot] = field(default_factory=dict)
     has_more: bool = False
+    seconds_until_poll: float = inf
     changes: tuple[HealthChange, ...] = ()
     recorded_probe_ids: set[int] = field(default_factory=set)
     limits: frozenset[str] = frozenset()

@@ -1,6 +1,7 @@
 """Receive the notifications of `pipeline.notifier`, and wake the threads of `webhooks_run`."""
 
 import logging
+import math
 import time
 from collections.abc import Callable, Collection
 from typing import Final
@@ -8,9 +9,10 @@ from typing import Final
 from django.db import connections
 
 from ..db.notify import Subscription, receives_notifications
-from ..pipeline.notifier import CHANNEL, MERGE_SECONDS
+from ..pipeline.notifier import CHANNEL, MERGE_SECONDS, NEW_EVENTS
 from ..pipeline.publisher import FAN_OUT, RUN_JOBS
 from .background import BackgroundThread
+from .schedule import PAUSE_SECONDS_PER_EVENT
 
 logger = logging.getLogger("webhooks_app.pipeline")
 
@@ -66,12 +68,30 @@ class Listener(BackgroundThread):
 
     def _listen(self, subscription: Subscription) -> None:
         renew_at = time.monotonic() + RENEW_SECONDS
+        woken_at = -math.inf
+        merged_tasks: set[str] = set()
         while time.monotonic() < renew_at and not self._stopping.is_set():
-            if tasks := subscription.receive(STOP_CHECK_SECONDS) & _TASKS:
+            payloads = [] if merged_tasks else subscription.receive(STOP_CHECK_SECONDS)
+            # Under heavy traffic, the notifications are read in batches, during the worker's pause.
+            interval = MERGE_SECONDS if merged_tasks else PAUSE_SECONDS_PER_EVENT
+            if (seconds := woken_at + interval - time.monotonic()) > 0:
+                time.sleep(seconds)
+                payloads += subscription.receive(0)
+            tasks = merged_tasks | (set(payloads) & {NEW_EVENTS})
+            merged_tasks = _find_merged_tasks(payloads)
+            if tasks := tasks | merged_tasks:
                 self._wake(tasks)
-                time.sleep(MERGE_SECONDS)
-                self._wake(tasks)
+                woken_at = time.monotonic()
+        if merged_tasks:
+            time.sleep(MERGE_SECONDS)
+            self._wake(merged_tasks)
 
     def _wake(self, tasks: Collection[str]) -> None:
         for task in tasks:
             self._on_task(task)
+
+
+def _find_merged_tasks(payloads: list[str]) -> set[str]:
+    """Return the tasks whose senders leave out further notifications for MERGE_SECONDS."""
+    tasks = set(payloads) & _TASKS
+    return tasks if payloads.count(FAN_OUT) > payloads.count(NEW_EVENTS) else tasks - {FAN_OUT}

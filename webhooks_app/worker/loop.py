@@ -55,23 +55,32 @@ MAX_RETRY_SECONDS = 5.0
 # A process that leaves the passes to another process closes its connections after this time. An unused
 # connection could otherwise be dropped by a firewall without notice.
 IDLE_CONNECTION_SECONDS = 10.0
+# A process that is not part of a pool has no shared schedule to check, and waits for up to this long.
+MAX_WAIT_SECONDS = 1.0
 # One in this many request slots is reserved for tenants that have no request in flight.
 RESERVED_SLOT_DIVISOR = 16
 
 
 @dataclass(slots=True)
 class _PassResult:
-    """What a pass has found so far. A backlog is work that is due, but that the pass had no room for."""
+    """What a pass has found so far. A backlog is work that is due, but that the pass had no room for.
 
-    has_due_endpoints: bool
+    `needs_poll` is False while the pass has only sent new events, and has left nothing to do before the next
+    regular poll. `count` is the number of events or deliveries that it has handled.
+    """
+
+    has_due_endpoints: bool = False
     has_found_work: bool = False
     has_backlog: bool = False
+    needs_poll: bool = False
+    count: int = 0
 
 
 class Worker:
     """The delivery loop of a process.
 
-    Other threads may call only `wake()`, `stop()`, `drain()`, `is_stopping()` and `get_active_time()`.
+    Other threads may call only `wake()`, `announce_events()`, `stop()`, `drain()`, `is_stopping()` and
+    `get_active_time()`.
 
     Args:
         poll_seconds: overrides the setting POLL_INTERVAL_SECONDS.
@@ -92,6 +101,8 @@ class Worker:
         self._needs_new_process = False
         self._poll_seconds = min(poll_seconds or _get_poll_seconds(), SWEEP_INTERVAL_SECONDS)
         self._schedule = Schedule(shared_times or SharedTimes())
+        self._max_wait_seconds = MAX_WAIT_SECONDS if shared_times is None else CHECK_SECONDS
+        self._needs_poll = True
         self._scheduler = SchedulerState()
         self._recorder = Recorder(self.alias)
         max_requests = self.senders.max_requests
@@ -118,6 +129,11 @@ class Worker:
         """Make the worker look for work."""
         self._schedule.request_pass()
         self.senders.wake()
+
+    def announce_events(self) -> None:
+        """Make the worker fan out new events. The caller must also announce those that follow."""
+        if self._schedule.announce_events():
+            self.senders.wake()
 
     def is_stopping(self) -> bool:
         """Return whether the worker is shutting down and must not start requests."""
@@ -184,9 +200,14 @@ class Worker:
 
     def _record(self) -> set[int]:
         """Record the results that are due, and return the endpoints that can now send more."""
+        if self.is_stopping():
+            self._recorder.hurry()
         reports = self._recorder.record_due_results()
         due_ids = {endpoint_id for report in reports for endpoint_id in report.due_ids}
-        if any(report.has_poll_time or report.has_operational_events for report in reports):
+        if any(
+            report.seconds_until_poll <= self._poll_seconds or report.has_operational_events
+            for report in reports
+        ):
             self._schedule.request_pass(skip_pause=bool(due_ids))
         return due_ids
 
@@ -216,30 +237,51 @@ class Worker:
 
     def _wait(self, seconds: float) -> None:
         """Wait for a wake-up or a result. Requests continue meanwhile."""
-        self.senders.wait(min(max(0.0, seconds), CHECK_SECONDS))
+        self.senders.wait(min(max(0.0, seconds), self._max_wait_seconds))
         for endpoint, group in self._recorder.take_finished_groups():
             self._capacity.release(endpoint)
             self._bulk_in_flight -= group[0].priority == BULK
 
     def _run_pass(self, due_ids: set[int]) -> None:
-        """Poll, fan out one batch of each outbox, and claim the due deliveries."""
+        """Run a pass. If it is only for announced events, it needs no poll."""
         protect_error_reports()
+        self._disconnect_at = time.monotonic() + IDLE_CONNECTION_SECONDS
+        is_announced = self._schedule.take_announcement()
+        work = _PassResult()
+        if is_announced and not self._needs_poll and time.monotonic() < self._schedule.get_poll_time():
+            self._fan_out(self.alias, work)
+            if work.needs_poll:
+                self._schedule.request_pass(skip_pause=work.has_due_endpoints)
+                self._needs_poll = True
+        else:
+            self._poll_and_work(work, due_ids, is_announced=is_announced)
+        # Without the full pause, each announcement would repeat an attempt that has just been blocked.
+        is_blocked = work.has_backlog or (work.needs_poll and not work.count)
+        self._schedule.pause_events(math.inf if is_blocked else work.count)
+
+    def _poll_and_work(self, work: _PassResult, due_ids: set[int], *, is_announced: bool) -> None:
+        """Poll, fan out one batch of each outbox, and claim the due deliveries."""
         self._schedule.start_pass()
         if self._schedule.take_sweep(SWEEP_INTERVAL_SECONDS):
             run_sweep(self.alias)
         started_at = time.monotonic()
-        self._disconnect_at = started_at + IDLE_CONNECTION_SECONDS
         poll = self._poll()
         if poll.is_idle and self._recorder.is_empty:
             self.idle_at = started_at
-        work = _PassResult(has_due_endpoints=poll.seconds_until_due <= 0)
+        work.has_due_endpoints = poll.seconds_until_due <= 0
         for source in poll.outboxes:
-            if not self._fan_out_outages[source].seconds_left:
-                self._fan_out(source, work)
+            self._fan_out(source, work)
         if work.has_due_endpoints and self._capacity.slots > 0:
             self._claim(poll.now + timedelta(seconds=time.monotonic() - started_at), work, due_ids)
         elif work.has_due_endpoints:
             work.has_backlog = True
+        has_other_outboxes = any(alias != self.alias for alias in current().OUTBOX_DATABASES)
+        work.needs_poll |= work.has_due_endpoints
+        self._needs_poll = work.needs_poll or has_other_outboxes
+        if is_announced and not self._needs_poll:
+            idle_seconds = min(self._poll_seconds, poll.seconds_until_due)
+            self._schedule.finish_pass(has_found_work=False, has_backlog=False, idle_seconds=idle_seconds)
+            return
         # Work that this pass could not take is locked by another worker, which can fail. An outbox that it
         # could not read may hold the event that it was woken for.
         is_waiting = work.has_due_endpoints or poll.outboxes or self._outbox_outages
@@ -257,6 +299,9 @@ class Worker:
         return poll
 
     def _fan_out(self, source: str | None, work: _PassResult) -> None:
+        if self._fan_out_outages[source].seconds_left:
+            work.needs_poll = True
+            return
         # A fan-out claims only for the endpoints that its events match. If others are due, one lease covers
         # them all instead.
         claim = self._claim_during_fan_out if self._capacity.slots and not work.has_due_endpoints else None
@@ -267,11 +312,14 @@ class Worker:
                 result = fan_out_batch(self.alias, source, claim)
         except Exception as error:  # The other outboxes and the due deliveries must not wait for this one.
             self._handle_error(error, self._fan_out_outages[source])
+            work.needs_poll = True
             return
         self._fan_out_outages[source].record_success()
         if result.endpoint_ids:
             self.bulk_throttle.record_live_traffic()
         work.has_found_work |= bool(result.events or result.endpoint_ids)
+        work.count += result.events
+        work.needs_poll |= source is None or result.seconds_until_poll <= self._poll_seconds
         if result.has_lock and result.has_more:
             work.has_backlog = True
             self._schedule.request_pass(skip_pause=True)
@@ -300,6 +348,7 @@ class Worker:
             wait_for=due_ids,
         )
         work.has_found_work |= bool(lease.endpoints)
+        work.count = max(work.count, len(lease.deliveries))
         work.has_backlog |= len(lease.endpoints) == self._max_endpoints
         if len(lease.deliveries) >= MAX_LEASE_SIZE // 2:
             endpoint_count = len({group[0].endpoint_id for group in lease.groups})

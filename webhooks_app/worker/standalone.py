@@ -15,6 +15,7 @@ from ..conf import current
 from ..db.transactions import db_now
 from ..models import InboundEvent
 from ..pipeline import publisher
+from ..pipeline.notifier import NEW_EVENTS
 from . import inbound, jobs, loop
 from .background import hold_per_process
 from .listener import Listener
@@ -32,6 +33,9 @@ class LocalQueue:
 
     def publish(self, task: str) -> None:
         """Wake the threads that handle `task`."""
+        if task == NEW_EVENTS and (worker := loop.running.present):
+            worker.announce_events()
+            return
         job_threads = (jobs.thread.present, inbound.threads.present)
         for thread in job_threads if task == publisher.RUN_JOBS else (loop.running.present,):
             if thread is not None:
@@ -115,7 +119,7 @@ def run_until_idle(should_stop: Callable[[], bool], *, interval: float) -> tuple
 def _start(*services: Service) -> Supervisor:
     gc.freeze()  # Otherwise requests wait while each full collection traverses all loaded code.
     publisher.install(LocalQueue())
-    return Supervisor(services=services, pool=create_private_state())
+    return Supervisor(services=services, pool=create_private_state(), is_stopped_by_pool=False)
 
 
 def _are_handlers_idle() -> bool:

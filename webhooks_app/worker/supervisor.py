@@ -23,9 +23,16 @@ THREAD_CHECK_SECONDS: Final = 1.0
 
 
 class Supervisor:
-    """Keeps the services running until the worker shuts down, and reports the liveness of the process."""
+    """Keeps the services running until the worker shuts down, and reports the liveness of the process.
 
-    def __init__(self, *, services: Sequence[Service], pool: PoolState) -> None:
+    Args:
+        is_stopped_by_pool: a shutdown can begin with the pool's flag, before `drain()` is called.
+    """
+
+    def __init__(
+        self, *, services: Sequence[Service], pool: PoolState, is_stopped_by_pool: bool = True
+    ) -> None:
+        self._interval = STOP_CHECK_SECONDS if is_stopped_by_pool else THREAD_CHECK_SECONDS
         self._services = services
         self._pool = pool
         self._liveness = LivenessFile()
@@ -65,7 +72,7 @@ class Supervisor:
     def _run(self) -> None:
         checked_at = 0.0  # The second check follows quickly, because it confirms the leadership.
         stopped: set[object] = set()
-        while not self._closed.wait(STOP_CHECK_SECONDS):
+        while not self._closed.wait(self._interval):
             if self.is_stopping:
                 # A task that was already running can still start a thread, so this is checked repeatedly.
                 for thread in set(list_started_threads(self._services)) - stopped:

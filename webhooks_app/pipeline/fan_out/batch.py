@@ -112,6 +112,15 @@ class FanOutResult:
     lease: Lease | None = None
     planned: Sequence[PlannedEvent] = ()
 
+    @property
+    def seconds_until_poll(self) -> float:
+        """The time until there can be work that the transaction has left or created, apart from its lease."""
+        if not self.has_lock or self.has_more or self.postponed or self.cancelled_ids:
+            return 0.0
+        if self.lease is None:
+            return 0.0 if self.endpoint_ids else math.inf
+        return 0.0 if self.lease.failed or self.lease.changes else self.lease.seconds_until_poll
+
     def add(self, other: "FanOutResult") -> None:
         """Add the result of another transaction to this one."""
         self.events += other.events

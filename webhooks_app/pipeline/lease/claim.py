@@ -276,6 +276,8 @@ def claim_due(
     _write_claims(tx, lease, choice.groups, now)
     _schedule_polls(lease, read_limits, candidates, choice, buckets=buckets)
     lease.has_more |= any(endpoint.state.next_at == now for endpoint in pull_endpoints)
+    if poll_times := [state.next_at for state in states.rows.values() if state.next_at is not None]:
+        lease.seconds_until_poll = (min(poll_times) - now).total_seconds()
     states.save()
     if lease.groups and not poll_all:
         lease.payload_rows = prefetch_payloads(tx, lease.event_ids)

@@ -1,5 +1,6 @@
 """Apply recorded results to the locked state rows of their endpoints."""
 
+import math
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
@@ -28,7 +29,7 @@ class Recorded:
         unsent: the results of deliveries that were released without an attempt.
         released: how many of the unsent deliveries still belonged to the lease.
         has_operational_events: operational events are waiting for fan-out.
-        has_poll_time: an endpoint must be polled again, now or later.
+        seconds_until_poll: the time until one of the lease's endpoints must be polled again.
         due_ids: the endpoints that can send more deliveries now.
         unrecorded: results that were skipped because their endpoints' state rows are locked.
         probe_ids: the delivery IDs of the recorded probes.
@@ -41,7 +42,7 @@ class Recorded:
     failed: list[FailedDelivery] = field(default_factory=list)
     changes: list[HealthChange] = field(default_factory=list)
     has_operational_events: bool = False
-    has_poll_time: bool = False
+    seconds_until_poll: float = math.inf
     due_ids: set[int] = field(default_factory=set)
     unrecorded: list[SendResult] = field(default_factory=list)
     probe_ids: set[int] = field(default_factory=set)
@@ -215,8 +216,9 @@ def _schedule_polls(states: States, recorded: Recorded) -> None:
         release_claim(state, lease.token, freed_slots[endpoint_id])
         state.next_at = get_next_poll_time(replace(lease.endpoints[endpoint_id], state=state), states.now)
         if state.next_at is not None:
-            recorded.has_poll_time = True
-            if state.next_at <= states.now:
+            seconds = (state.next_at - states.now).total_seconds()
+            recorded.seconds_until_poll = min(recorded.seconds_until_poll, seconds)
+            if seconds <= 0:
                 recorded.due_ids.add(endpoint_id)
 
 

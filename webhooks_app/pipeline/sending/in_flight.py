@@ -19,6 +19,7 @@ from ..events.payloads import build_payloads, read_payloads
 from ..events.unrenderable import mark_unrenderable
 from ..lease.probes import build_ping_payloads
 from ..record.endpoints import Recorded
+from ..record.urgency import can_results_wait, is_awaited, is_routine
 from ..record.write import record_results, release_lease
 from ..reporting import announce
 from ..scheduling.admission import MAX_LEASE_SIZE, MAX_REQUESTS_PER_ENDPOINT, EndpointSnapshot
@@ -32,6 +33,8 @@ logger = logging.getLogger("webhooks_app.pipeline")
 RECORD_BATCH_SIZE = MAX_LEASE_SIZE
 # A result waits at most this long, so that it shares a transaction with later results.
 MAX_RECORD_DELAY_SECONDS = 0.1
+# The same for a success that changes nothing for other deliveries. See `record.urgency`.
+MAX_SUCCESS_DELAY_SECONDS = 0.9
 # A large lease keeps its process busy until no result has arrived for BUSY_SECONDS, up to MAX_BUSY_SECONDS.
 # Time spent recording does not count, unless the lease is older than MAX_BUSY_AGE_SECONDS.
 LARGE_LEASE_SIZE = MAX_REQUESTS_PER_ENDPOINT
@@ -56,6 +59,7 @@ class InFlight:
         retry_at: when to try again after recording failed, on the monotonic clock. It is 0 if recording has
             not failed.
         configs: the configurations that the deliveries are sent with, by endpoint ID.
+        can_wait: whether the results may stay unrecorded for MAX_SUCCESS_DELAY_SECONDS.
     """
 
     def __init__(self, lease: Lease, payloads: dict[int, Payload], notify: Callable[[], None]) -> None:
@@ -69,7 +73,9 @@ class InFlight:
         self.configs: dict[int, EndpointConfig] = {}
         self._lock = threading.Lock()
         self._unfinished_count = len(lease.deliveries)
-        self._is_awaited = _is_awaited(lease)
+        self._is_large = self._unfinished_count >= LARGE_LEASE_SIZE
+        self._is_awaited = is_awaited(lease)
+        self.can_wait = can_results_wait(lease)
         self._payload_references = Counter(delivery.event_id for delivery in lease.deliveries)
         self._groups_by_last_id = {group[-1].id: group for group in lease.groups}
         # Finished send groups whose request slots the worker has not released yet.
@@ -140,11 +146,15 @@ class InFlight:
             return build_lost_result(self.lease, delivery, payload)
 
     def finish(self, outcomes: Sequence[SendResult]) -> None:
-        """Store results, and notify the worker when there are enough to record.
+        """Store results, and notify the worker if they change when to record.
 
         The last result of a send group frees its request slot.
         """
+        is_urgent = self.can_wait and not all(is_routine(self.lease, outcome) for outcome in outcomes)
         with self._lock:
+            if is_urgent:
+                self.can_wait = False
+            is_first = not self._results
             self._active_at = time.monotonic()
             self.first_result_at = self.first_result_at or self._active_at
             self._results += outcomes
@@ -155,8 +165,8 @@ class InFlight:
                     self._payloads.pop(send_result.delivery.event_id, None)
                 if group := self._groups_by_last_id.pop(send_result.delivery.id, None):
                     self.finished_groups.append(group)
-            should_notify = not self._unfinished_count or len(self._results) >= RECORD_BATCH_SIZE
-        if should_notify:
+            is_complete = not self._unfinished_count or len(self._results) >= RECORD_BATCH_SIZE
+        if is_first or is_urgent or is_complete:
             self._notify()
 
     @property
@@ -169,12 +179,17 @@ class InFlight:
         """Whether any result waits to be recorded."""
         return bool(self._results)
 
+    @property
+    def result_count(self) -> int:
+        """The number of results that wait to be recorded."""
+        return len(self._results)
+
     def get_busy_time(self) -> float:
         """Return until when the process should take no further work, on the monotonic clock.
 
         Otherwise, one process could claim an endpoint's whole concurrency while other processes are idle.
         """
-        if not self._unfinished_count or len(self.lease.deliveries) < LARGE_LEASE_SIZE:
+        if not (self._unfinished_count and self._is_large):
             return -inf
         return min(self._active_at + BUSY_SECONDS, self._busy_deadline, self.sent_at + MAX_BUSY_AGE_SECONDS)
 
@@ -187,6 +202,8 @@ class InFlight:
         """Return when to record the available results. Both times are on the monotonic clock."""
         if not self._results:
             return inf
+        if self.can_wait:
+            return self.first_result_at + MAX_SUCCESS_DELAY_SECONDS
         waits_from = self.first_result_at
         if len(self._results) >= RECORD_BATCH_SIZE or (self._is_awaited and not self._unfinished_count):
             waits_from = -inf
@@ -252,20 +269,6 @@ class InFlight:
         announce.report_recorded(recorded, self.lease.now(time.monotonic()))
         if recorded.unrecorded:
             raise ResultsNotRecordedError
-
-
-def _is_awaited(lease: Lease) -> bool:
-    """Return whether other deliveries may have to wait until the lease's results are recorded.
-
-    They may if they follow it in an ordering group, or if an endpoint uses half of its concurrency limit.
-    """
-    requests = Counter(group[0].endpoint_id for group in lease.groups)
-    return any(
-        delivery.lane is not None or delivery.trigger == "probe" for delivery in lease.deliveries
-    ) or any(
-        2 * (lease.endpoints[endpoint_id].in_flight + count) >= lease.endpoints[endpoint_id].concurrency_limit
-        for endpoint_id, count in requests.items()
-    )
 
 
 def record_leases(alias: str, leases: Sequence[InFlight]) -> list[Recorded]:

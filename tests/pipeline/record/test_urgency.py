@@ -1,0 +1,122 @@
+"""A success may wait to be recorded, but only if no other delivery depends on it."""
+
+import random
+import time
+from types import SimpleNamespace
+
+import pytest
+
+from tests.support.pipeline.driving import (
+    ALIAS,
+    claim,
+    committed,
+    send_group,
+    send_without_recording,
+    waiting,
+)
+from tests.support.pipeline.factories import EndpointFactory, emit_for
+from tests.support.pipeline.receiver import OK, TIMEOUT, reply
+from tests.support.timeouts import TIMEOUT_SECONDS
+from webhooks_app.models import Delivery
+from webhooks_app.pipeline.sending import in_flight
+from webhooks_app.pipeline.sending.send import ConfigCache
+from webhooks_app.worker import inline
+from webhooks_app.worker import recorder as recorder_module
+from webhooks_app.worker.recorder import MAX_WAITING_RESULTS, Recorder
+
+pytestmark = [committed, pytest.mark.usefixtures("receiver")]
+
+
+def send_events(endpoint, count=1):
+    waiting(endpoint, count)
+    return send_without_recording(endpoint)[0]
+
+
+def get_longest_wait(sent):
+    return max(0, round(sent.get_record_time(sent.first_result_at) - sent.first_result_at, 3))
+
+
+@pytest.mark.parametrize(
+    ("fields", "count", "response", "seconds"),
+    [
+        ({}, 1, OK, 0.9),
+        ({}, 24, OK, 0.9),
+        ({}, 25, OK, 0.1),
+        ({"max_in_flight": 10}, 5, OK, 0),
+        ({"max_in_flight": 1}, 1, OK, 0),
+        ({"ordering": "fifo"}, 1, OK, 0),
+        ({"receipts": True}, 1, OK, 0.1),
+        ({"state__consecutive_failures": 1}, 1, OK, 0.1),
+        ({}, 1, reply(500), 0.1),
+        ({}, 1, reply(410), 0.1),
+        ({}, 1, TIMEOUT, 0.1),
+        ({}, 1, reply(200, duration_ms=2_000), 0.1),
+        ({"policy": "svix"}, 1, reply(200, webhook_delivery="disable"), 0.1),
+    ],
+)
+def test_how_long_a_result_waits(receiver, fields, count, response, seconds):
+    endpoint = EndpointFactory(state__window=100, **fields)
+    receiver.always(endpoint, response)
+    assert get_longest_wait(send_events(endpoint, count)) == seconds
+
+
+def test_burst_ends_the_wait_of_its_own_endpoints_successes():
+    busy = EndpointFactory(state__window=100)
+    leases = [send_events(busy), send_events(EndpointFactory(state__window=100)), send_events(busy, 30)]
+    recorder = Recorder(ALIAS)
+    for lease in leases:
+        recorder.add(lease)
+    assert list(map(get_longest_wait, leases)) == [0.1, 0.9, 0.1]
+
+
+def test_many_successes_do_not_wait():
+    recorder = Recorder(ALIAS)
+    for _ in range(5):
+        recorder.add(send_events(EndpointFactory(state__window=100), MAX_WAITING_RESULTS // 5))
+    assert len(recorder.record_due_results()) == 5
+    assert recorder.is_empty
+
+
+def test_stopping_worker_records_its_successes(worker, receiver, until, monkeypatch):
+    monkeypatch.setattr(in_flight, "MAX_SUCCESS_DELAY_SECONDS", 3_600)
+    emit_for(EndpointFactory(state__window=100), 3)
+    running = worker()
+    until(lambda: len(receiver.requests) == 3)
+    assert running.drain(TIMEOUT_SECONDS)
+    assert Delivery.objects.filter(state="delivered").count() == 3
+
+
+@pytest.mark.parametrize("workers", [1, 3])
+@pytest.mark.parametrize(
+    ("per_second", "response_seconds"), [(1, 0.1), (10, 0.9), (30, 0.1), (100, 0.4), (200, 0.0), (200, 0.2)]
+)
+def test_steady_traffic_never_waits_for_the_concurrency_limit(
+    monkeypatch, configure, per_second, response_seconds, workers
+):
+    """The workers make a pass every 100 ms of simulated time, which must claim every event so far."""
+    configure(TENANT_RATE_LIMIT=None, HOST_RATE_LIMIT=None)
+    now = time.monotonic()
+    for module in (in_flight, recorder_module):
+        monkeypatch.setattr(module, "time", SimpleNamespace(monotonic=lambda: now))
+    endpoint = EndpointFactory(state__window=100)
+    generator = random.Random(per_second)
+    recorders = [Recorder(ALIAS) for _ in range(workers)]
+    configs = ConfigCache()
+    unanswered = []
+    for step in range(20):
+        now += 0.101
+        while unanswered and unanswered[0].sent_at + response_seconds <= now:
+            sending = unanswered.pop(0)
+            for group in sending.lease.groups:
+                send_group(sending, group, configs)
+        for recorder in recorders:
+            recorder.record_due_results()
+        count = (step + 1) * per_second // 10 - step * per_second // 10
+        if count:
+            emit_for(endpoint, count)
+            inline.fan_out()
+            lease = claim(endpoint)
+            assert len(lease.groups) == count
+            unanswered.append(in_flight.prepare_sending(ALIAS, lease, configs))
+            generator.choice(recorders).add(unanswered[-1])
+    assert Delivery.objects.filter(state="delivered").exists()

@@ -4,6 +4,7 @@ import os
 import threading
 import time
 from collections.abc import Iterator
+from importlib import import_module
 from typing import Any
 
 import pytest
@@ -65,7 +66,8 @@ def celery_default_app() -> object:
 
 @pytest.fixture(scope="session", autouse=True)
 def loaded_urlconf() -> object:
-    """Import the URLconf before a test hides the auth app with `available_apps`, which would break it."""
+    """Import the URLconf and the middleware before a test hides the auth app with `available_apps`."""
+    import_module("django.contrib.auth.middleware")
     return get_resolver().url_patterns
 
 

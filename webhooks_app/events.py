@@ -301,5 +301,5 @@ def record_drafts(drafts: list[Draft], using: str | None) -> list[EventRef]:
     tracing_context = trace_emit(drafts) if settings.TRACING else nullcontext(drafts)
     with join_transaction(alias, "emit"), tracing_context as traced_drafts:
         refs = append_to_outbox(alias, traced_drafts, settings)
-        publisher.announce_events_on_commit(alias)
+        publisher.wake_for_events_on_commit(alias)
         return refs

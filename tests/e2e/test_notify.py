@@ -52,7 +52,7 @@ def test_event_whose_notification_is_merged_is_sent(stage, monkeypatch, sender):
     monkeypatch.setattr(notifier, "MERGE_SECONDS", 3.0)
     monkeypatch.setattr(notifier, "BURST_SECONDS", 3.0)
     if sender == "an earlier release":
-        monkeypatch.setattr(publisher, "announce_events_on_commit", publisher.wake_on_commit)
+        monkeypatch.setattr(publisher, "wake_for_events_on_commit", publisher.wake_on_commit)
     start_worker(stage, {**RARE_POLLS, "webhooks_app.worker.listener:MERGE_SECONDS": 3.0})
     wait_for_listener(stage)
     events = deliver_one_at_a_time(stage)

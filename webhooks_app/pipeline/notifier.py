@@ -21,8 +21,9 @@ CHANNEL: Final = "webhooks_app"
 # A process sends no further notification for this long after one, because the listener then wakes the
 # worker a second time.
 MERGE_SECONDS: Final = 0.02
-# This payload precedes a notification that is only about new events, and after which none is left out. The
-# worker then needs neither a poll nor a second wake-up. Workers of earlier releases ignore it.
+# This payload marks the notification that follows it: that one is only about new events, and its sender will
+# also notify for the next event. The worker then needs neither a poll nor a second wake-up. Workers of
+# earlier releases ignore the mark, and are woken by the notification itself.
 NEW_EVENTS: Final = "webhooks_app.new_events"
 # If a process commits events at shorter intervals, it merges their notifications to save round trips.
 BURST_SECONDS: Final = 0.005
@@ -33,22 +34,22 @@ class NotifyQueue:
 
     def __init__(self) -> None:
         self._sent_at: dict[tuple[str, str], float] = {}
-        self._announced_at = -math.inf
+        self._last_event_at = -math.inf
         self._log_limiter = LogLimiter()
 
     def publish(self, task: str, alias: str | None = None, *, is_for_events: bool = False) -> None:
         """Notify the workers through the database `alias`. An error is logged instead of raised."""
         alias = alias or current().DATABASE
         now = time.monotonic()
-        is_separate = is_for_events and now >= self._announced_at + BURST_SECONDS
+        is_outside_burst = is_for_events and now >= self._last_event_at + BURST_SECONDS
         if is_for_events:
-            self._announced_at = now
+            self._last_event_at = now
         if now < self._sent_at.get((alias, task), -math.inf) + MERGE_SECONDS:
             return
         try:
             if not can_notify(connections[alias]):
                 return
-            if is_separate:
+            if is_outside_burst:
                 notify(connections[alias], CHANNEL, NEW_EVENTS, task)
             else:
                 self._sent_at[alias, task] = now

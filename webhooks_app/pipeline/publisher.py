@@ -360,20 +360,21 @@ def wake_on_commit(alias: str, task: str = FAN_OUT) -> None:
     transaction.on_commit(lambda: wake(task, alias), using=alias, robust=True)
 
 
-def announce_events_on_commit(alias: str) -> None:
-    """Call `wake_on_commit()` for new events. The events of a transaction share one notification."""
+def wake_for_events_on_commit(alias: str) -> None:
+    """Like `wake_on_commit()`, for new events. The events of a transaction share one notification."""
     if current().QUEUE != "notify":
         wake_on_commit(alias)
         return
     connection: Any = connections[alias]
     connection.webhooks_has_new_events = True
 
-    def announce() -> None:
+    # Each call registers a callback, because a rollback to a savepoint can discard the earlier ones.
+    def wake_once() -> None:
         if connection.webhooks_has_new_events:
             connection.webhooks_has_new_events = False
             wake(NEW_EVENTS, alias)
 
-    transaction.on_commit(announce, using=alias, robust=True)
+    transaction.on_commit(wake_once, using=alias, robust=True)
 
 
 def _flush_at_exit() -> None:

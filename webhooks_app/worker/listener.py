@@ -12,11 +12,12 @@ from ..db.notify import Subscription, receives_notifications
 from ..pipeline.notifier import CHANNEL, MERGE_SECONDS, NEW_EVENTS
 from ..pipeline.publisher import FAN_OUT, RUN_JOBS
 from .background import BackgroundThread
-from .schedule import PAUSE_SECONDS_PER_EVENT
 
 logger = logging.getLogger("webhooks_app.pipeline")
 
 STOP_CHECK_SECONDS: Final = 0.5
+# Under heavy traffic, notifications are read at this interval, which is shorter than the worker's pause.
+READ_INTERVAL_SECONDS: Final = 0.007
 # The interval between statements, without which a hung server would look like an idle one.
 RENEW_SECONDS: Final = 15.0
 # How long to wait before testing again whether notifications arrive.
@@ -72,14 +73,13 @@ class Listener(BackgroundThread):
         merged_tasks: set[str] = set()
         while time.monotonic() < renew_at and not self._stopping.is_set():
             payloads = [] if merged_tasks else subscription.receive(STOP_CHECK_SECONDS)
-            # Under heavy traffic, the notifications are read in batches, during the worker's pause.
-            interval = MERGE_SECONDS if merged_tasks else PAUSE_SECONDS_PER_EVENT
+            interval = MERGE_SECONDS if merged_tasks else READ_INTERVAL_SECONDS
             if (seconds := woken_at + interval - time.monotonic()) > 0:
                 time.sleep(seconds)
                 payloads += subscription.receive(0)
-            tasks = merged_tasks | (set(payloads) & {NEW_EVENTS})
+            repeated_tasks = merged_tasks
             merged_tasks = _find_merged_tasks(payloads)
-            if tasks := tasks | merged_tasks:
+            if tasks := repeated_tasks | merged_tasks | (set(payloads) & {NEW_EVENTS}):
                 self._wake(tasks)
                 woken_at = time.monotonic()
         if merged_tasks:
@@ -92,6 +92,9 @@ class Listener(BackgroundThread):
 
 
 def _find_merged_tasks(payloads: list[str]) -> set[str]:
-    """Return the tasks whose senders leave out further notifications for MERGE_SECONDS."""
+    """Return the tasks whose senders leave out further notifications for MERGE_SECONDS.
+
+    Each NEW_EVENTS marks one FAN_OUT whose sender does not.
+    """
     tasks = set(payloads) & _TASKS
     return tasks if payloads.count(FAN_OUT) > payloads.count(NEW_EVENTS) else tasks - {FAN_OUT}

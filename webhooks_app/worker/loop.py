@@ -38,7 +38,7 @@ from . import polling
 from .background import hold_per_process
 from .process import dedicate_connections, raise_file_limit
 from .recorder import Recorder
-from .schedule import CHECK_SECONDS, Schedule, SharedTimes
+from .schedule import CHECK_SECONDS, PAUSE_SECONDS, PAUSE_SECONDS_PER_EVENT, Schedule, SharedTimes
 from .senders import CurlSenders, SenderPool, Senders
 from .sweep import run_sweep
 from .throttle import BulkThrottle
@@ -66,20 +66,21 @@ class _PassResult:
     """What a pass has found so far. A backlog is work that is due, but that the pass had no room for.
 
     `needs_poll` is False while the pass has only sent new events, and has left nothing to do before the next
-    regular poll. `count` is the number of events or deliveries that it has handled.
+    regular poll. `size` is the number of events that it has fanned out, or of deliveries that it has
+    claimed afterward if that is larger.
     """
 
     has_due_endpoints: bool = False
     has_found_work: bool = False
     has_backlog: bool = False
     needs_poll: bool = False
-    count: int = 0
+    size: int = 0
 
 
 class Worker:
     """The delivery loop of a process.
 
-    Other threads may call only `wake()`, `announce_events()`, `stop()`, `drain()`, `is_stopping()` and
+    Other threads may call only `wake()`, `wake_for_events()`, `stop()`, `drain()`, `is_stopping()` and
     `get_active_time()`.
 
     Args:
@@ -102,7 +103,8 @@ class Worker:
         self._poll_seconds = min(poll_seconds or _get_poll_seconds(), SWEEP_INTERVAL_SECONDS)
         self._schedule = Schedule(shared_times or SharedTimes())
         self._max_wait_seconds = MAX_WAIT_SECONDS if shared_times is None else CHECK_SECONDS
-        self._needs_poll = True
+        # Whether older work may be waiting, which new events must not overtake.
+        self._must_poll_first = True
         self._scheduler = SchedulerState()
         self._recorder = Recorder(self.alias)
         max_requests = self.senders.max_requests
@@ -130,9 +132,9 @@ class Worker:
         self._schedule.request_pass()
         self.senders.wake()
 
-    def announce_events(self) -> None:
-        """Make the worker fan out new events. The caller must also announce those that follow."""
-        if self._schedule.announce_events():
+    def wake_for_events(self) -> None:
+        """Make the worker fan out new events. It does not check for further ones until it is woken again."""
+        if self._schedule.request_fan_out():
             self.senders.wake()
 
     def is_stopping(self) -> bool:
@@ -243,23 +245,25 @@ class Worker:
             self._bulk_in_flight -= group[0].priority == BULK
 
     def _run_pass(self, due_ids: set[int]) -> None:
-        """Run a pass. If it is only for announced events, it needs no poll."""
+        """Run a pass. If only new events have woken the worker, it needs no poll."""
         protect_error_reports()
         self._disconnect_at = time.monotonic() + IDLE_CONNECTION_SECONDS
-        is_announced = self._schedule.take_announcement()
+        is_for_events = self._schedule.take_fan_out_request()
+        is_poll_due = self._must_poll_first or time.monotonic() >= self._schedule.get_poll_time()
         work = _PassResult()
-        if is_announced and not self._needs_poll and time.monotonic() < self._schedule.get_poll_time():
+        if is_for_events and not is_poll_due:
             self._fan_out(self.alias, work)
-            if work.needs_poll:
+            # If there were no events, another worker may have fanned them out without a free request slot.
+            if work.needs_poll or not work.size:
                 self._schedule.request_pass(skip_pause=work.has_due_endpoints)
-                self._needs_poll = True
+                self._must_poll_first = True
         else:
-            self._poll_and_work(work, due_ids, is_announced=is_announced)
-        # Without the full pause, each announcement would repeat an attempt that has just been blocked.
-        is_blocked = work.has_backlog or (work.needs_poll and not work.count)
-        self._schedule.pause_events(math.inf if is_blocked else work.count)
+            self._poll_and_work(work, due_ids, is_for_events=is_for_events)
+        # Without the full pause, each wake-up would repeat an attempt that has just been blocked.
+        is_blocked = work.has_backlog or (work.needs_poll and not work.size)
+        self._schedule.pause_fan_out(PAUSE_SECONDS if is_blocked else work.size * PAUSE_SECONDS_PER_EVENT)
 
-    def _poll_and_work(self, work: _PassResult, due_ids: set[int], *, is_announced: bool) -> None:
+    def _poll_and_work(self, work: _PassResult, due_ids: set[int], *, is_for_events: bool) -> None:
         """Poll, fan out one batch of each outbox, and claim the due deliveries."""
         self._schedule.start_pass()
         if self._schedule.take_sweep(SWEEP_INTERVAL_SECONDS):
@@ -277,8 +281,8 @@ class Worker:
             work.has_backlog = True
         has_other_outboxes = any(alias != self.alias for alias in current().OUTBOX_DATABASES)
         work.needs_poll |= work.has_due_endpoints
-        self._needs_poll = work.needs_poll or has_other_outboxes
-        if is_announced and not self._needs_poll:
+        self._must_poll_first = work.needs_poll or has_other_outboxes
+        if is_for_events and not self._must_poll_first:
             idle_seconds = min(self._poll_seconds, poll.seconds_until_due)
             self._schedule.finish_pass(has_found_work=False, has_backlog=False, idle_seconds=idle_seconds)
             return
@@ -318,7 +322,7 @@ class Worker:
         if result.endpoint_ids:
             self.bulk_throttle.record_live_traffic()
         work.has_found_work |= bool(result.events or result.endpoint_ids)
-        work.count += result.events
+        work.size += result.events
         work.needs_poll |= source is None or result.seconds_until_poll <= self._poll_seconds
         if result.has_lock and result.has_more:
             work.has_backlog = True
@@ -348,7 +352,7 @@ class Worker:
             wait_for=due_ids,
         )
         work.has_found_work |= bool(lease.endpoints)
-        work.count = max(work.count, len(lease.deliveries))
+        work.size = max(work.size, len(lease.deliveries))
         work.has_backlog |= len(lease.endpoints) == self._max_endpoints
         if len(lease.deliveries) >= MAX_LEASE_SIZE // 2:
             endpoint_count = len({group[0].endpoint_id for group in lease.groups})

@@ -37,14 +37,17 @@ class Recorder:
 
     def add(self, in_flight: InFlight) -> None:
         """Track a lease that is about to be sent."""
-        if busy_ids := find_busy_endpoints(in_flight.lease):
-            for earlier in self._leases:
+        endpoints = in_flight.lease.endpoints
+        busy_ids = find_busy_endpoints(in_flight.lease)
+        for earlier in self._leases:
+            if earlier.can_wait and not endpoints.keys().isdisjoint(earlier.lease.endpoints):
+                earlier.report_successes(endpoints)
                 if not busy_ids.isdisjoint(earlier.lease.endpoints):
                     earlier.can_wait = False
         self._leases.append(in_flight)
 
     def hurry(self) -> None:
-        """Record the available successes as soon as any other result."""
+        """Stop delaying the successes that have arrived."""
         for in_flight in self._leases:
             if in_flight.has_results:
                 in_flight.can_wait = False

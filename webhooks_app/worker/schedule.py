@@ -13,8 +13,8 @@ from typing import Final
 
 # The pause after a pass that found work. Events that arrive meanwhile share the transactions of one pass.
 PAUSE_SECONDS: Final = 0.025
-# If notifications announce every event, the pause depends on the number of events that the pass found. It is
-# short under light traffic, and grows to PAUSE_SECONDS under heavy traffic.
+# If every event wakes the worker, the pause depends on the number of events that the pass found. It is short
+# under light traffic, and grows to PAUSE_SECONDS under heavy traffic.
 PAUSE_SECONDS_PER_EVENT: Final = 0.007
 # The interval at which a process checks the shared schedule, and retries work that it could not take.
 CHECK_SECONDS: Final = 0.1
@@ -64,8 +64,8 @@ class Schedule:
         self._finished_at = 0.0
         self._requested_at = -math.inf
         self._is_urgent = False
-        self._has_announcement = False
-        self._events_paused_until = 0.0
+        self._is_fan_out_requested = False
+        self._fan_out_paused_until = 0.0
 
     def request_pass(self, *, skip_pause: bool = False) -> None:
         """Ask for a pass, from any thread. Unless `skip_pause` is set, a pass of any process will do."""
@@ -76,22 +76,24 @@ class Schedule:
         # This lets another process take over if this one is blocked.
         shared.next_pass_at = min(shared.next_pass_at, max(self._requested_at, shared.paused_until))
 
-    def announce_events(self) -> bool:
+    def request_fan_out(self) -> bool:
         """Ask for a pass that only needs to fan out, from any thread. Return False if one is already due."""
-        is_first = not self._has_announcement
-        self._has_announcement = True
+        is_first = not self._is_fan_out_requested
+        self._is_fan_out_requested = True
         return is_first
 
-    def take_announcement(self) -> bool:
-        """Return whether events have been announced. If so, the caller fans them out."""
-        if not self._has_announcement:
+    def take_fan_out_request(self) -> bool:
+        """Return whether a fan-out has been requested. If so, the caller runs it."""
+        if not self._is_fan_out_requested:
             return False
-        self._has_announcement = False
+        self._is_fan_out_requested = False
         return True
 
     def get_start_time(self) -> float:
         """Return when this process should start a pass, which can be in the past."""
-        return min(self.get_poll_time(), self._events_paused_until if self._has_announcement else math.inf)
+        return min(
+            self.get_poll_time(), self._fan_out_paused_until if self._is_fan_out_requested else math.inf
+        )
 
     def get_poll_time(self) -> float:
         """Return when this process should start a pass that polls."""
@@ -124,9 +126,9 @@ class Schedule:
         self._shared.turn = self._id
         self._shared.next_pass_at = now + (PAUSE_SECONDS if has_found_work else idle_seconds)
 
-    def pause_events(self, count: float) -> None:
-        """Start the pause for announced events, after a pass that has handled `count` events."""
-        self._events_paused_until = time.monotonic() + min(PAUSE_SECONDS, count * PAUSE_SECONDS_PER_EVENT)
+    def pause_fan_out(self, seconds: float) -> None:
+        """Delay the passes that `request_fan_out()` asks for, by at most the usual pause."""
+        self._fan_out_paused_until = time.monotonic() + min(PAUSE_SECONDS, seconds)
 
     def take_sweep(self, interval: float) -> bool:
         """Return whether the periodic sweep is due. If so, the caller runs it for the pool."""

@@ -34,7 +34,7 @@ class LocalQueue:
     def publish(self, task: str) -> None:
         """Wake the threads that handle `task`."""
         if task == NEW_EVENTS and (worker := loop.running.present):
-            worker.announce_events()
+            worker.wake_for_events()
             return
         job_threads = (jobs.thread.present, inbound.threads.present)
         for thread in job_threads if task == publisher.RUN_JOBS else (loop.running.present,):

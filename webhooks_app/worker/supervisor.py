@@ -70,7 +70,7 @@ class Supervisor:
                 service.holder.present = None
 
     def _run(self) -> None:
-        checked_at = 0.0  # The second check follows quickly, because it confirms the leadership.
+        checked_at = 0.0  # In a pool, the second check follows quickly, because it confirms the leadership.
         stopped: set[object] = set()
         while not self._closed.wait(self._interval):
             if self.is_stopping:

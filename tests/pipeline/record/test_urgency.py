@@ -17,7 +17,7 @@ from tests.support.pipeline.driving import (
 from tests.support.pipeline.factories import EndpointFactory, emit_for
 from tests.support.pipeline.receiver import OK, TIMEOUT, reply
 from tests.support.timeouts import TIMEOUT_SECONDS
-from webhooks_app.models import Delivery
+from webhooks_app.models import Delivery, EndpointState
 from webhooks_app.pipeline.sending import in_flight
 from webhooks_app.pipeline.sending.send import ConfigCache
 from webhooks_app.worker import inline
@@ -75,6 +75,36 @@ def test_many_successes_do_not_wait():
         recorder.add(send_events(EndpointFactory(state__window=100), MAX_WAITING_RESULTS // 5))
     assert len(recorder.record_due_results()) == 5
     assert recorder.is_empty
+
+
+def test_waiting_success_reveals_a_rate_limiter(receiver):
+    endpoint = EndpointFactory(state__window=100)
+    recorder = Recorder(ALIAS)
+    recorder.add(send_events(endpoint))
+    receiver.always(endpoint, reply(503))
+    recorder.add(send_events(endpoint, 20))
+    recorder.record_due_results()
+    state = EndpointState.objects.get()
+    assert (state.window, state.hold_until is not None) == (50, True)
+
+
+@pytest.mark.parametrize(
+    ("statuses", "recording_order", "failures"),
+    [
+        ((200, 500, 500), (1, 2, 0), 2),
+        ((200, 429), (1, 0), 1),
+        ((500, 200), (0, 1), 0),
+        ((500, 200, 500), (2, 0, 1), 0),
+    ],
+)
+def test_late_success_ends_only_failures_that_began_before_it(receiver, statuses, recording_order, failures):
+    endpoint = EndpointFactory(state__window=100)
+    receiver.script(endpoint, *map(reply, statuses))
+    leases = [send_events(endpoint) for _ in statuses]
+    for index in recording_order:
+        leases[index].record(ALIAS)
+    state = EndpointState.objects.get()
+    assert (state.consecutive_failures, state.window) == (failures, 50 if 429 in statuses else 100)
 
 
 def test_stopping_worker_records_its_successes(worker, receiver, until, monkeypatch):

@@ -230,9 +230,19 @@ def apply_outcomes(
     # enabled again or its URL changed.
     current_outcomes = [attempt for attempt in outcomes if attempt.delivery.generation == state.generation]
     updater = _HealthUpdater(state, endpoint, probing=probing, now=now, outage=outage)
-    if current_outcomes:
+    if not all(_is_outdated_success(attempt, state) for attempt in current_outcomes):
         updater.apply(current_outcomes)
     return updater.changes
+
+
+def _is_outdated_success(attempt: EvaluatedAttempt, state: EndpointState) -> bool:
+    """Return whether a success precedes all current failures, which another worker has recorded sooner."""
+    return (
+        attempt.succeeded
+        and not attempt.outcome.disable
+        and state.first_failure_at is not None
+        and attempt.send_result.finished_at < state.first_failure_at
+    )
 
 
 def _merge_failures(outcomes: Sequence[EvaluatedAttempt]) -> Iterator[EvaluatedAttempt]:

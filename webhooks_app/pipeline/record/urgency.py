@@ -12,7 +12,7 @@ from ..work import Lease, SendResult
 
 # Results are recorded immediately if an endpoint uses this share of its concurrency limit.
 AWAITED_SHARE = 0.5
-# Successes wait longer only below this share, so they never occupy more of the limit.
+# Successes wait longer only below this share, so they occupy no more of the limit unless it is lowered.
 BUSY_SHARE = 0.25
 
 

@@ -4,7 +4,7 @@ import logging
 import threading
 import time
 from collections import Counter, deque
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from math import inf
 
@@ -183,6 +183,15 @@ class InFlight:
     def result_count(self) -> int:
         """The number of results that wait to be recorded."""
         return len(self._results)
+
+    def report_successes(self, endpoints: Mapping[int, EndpointSnapshot]) -> None:
+        """Add the waiting successes to a later lease's snapshots, which decide what a 503 response means."""
+        with self._lock:
+            successes = list(self._results) if self.can_wait else []
+        for success in successes:
+            if endpoint := endpoints.get(success.delivery.endpoint_id):
+                state = endpoint.state
+                state.last_success_at = max(success.finished_at, state.last_success_at or success.finished_at)
 
     def get_busy_time(self) -> float:
         """Return until when the process should take no further work, on the monotonic clock.

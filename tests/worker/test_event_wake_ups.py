@@ -1,4 +1,4 @@
-"""An announced event is sent without a poll, and delays no other work."""
+"""An event that wakes the worker is sent without a poll, and delays no other work."""
 
 import math
 from datetime import timedelta
@@ -56,7 +56,7 @@ def test_events_are_sent_and_recorded_without_a_poll(idle_worker, polls, receive
     endpoint = EndpointFactory(state__window=100)
     for count in range(1, 4):
         emit_for(endpoint)
-        idle_worker.announce_events()
+        idle_worker.wake_for_events()
         until(lambda: len(receiver.requests) == count)  # noqa: B023
     until(lambda: count_delivered() == 3)
     assert polls == []
@@ -74,14 +74,14 @@ def test_events_are_sent_and_recorded_without_a_poll(idle_worker, polls, receive
 )
 def test_deliveries_that_the_fan_out_leaves_are_sent(idle_worker, until, fields, count):
     emit_for(EndpointFactory(**fields), count)
-    idle_worker.announce_events()
+    idle_worker.wake_for_events()
     until(lambda: count_delivered() == count)
 
 
 @committed
 def test_delayed_event_is_sent(idle_worker, until):
     emit_for(EndpointFactory(), deliver_at=timezone.now() + timedelta(seconds=0.5))
-    idle_worker.announce_events()
+    idle_worker.wake_for_events()
     until(count_delivered)
 
 
@@ -91,15 +91,15 @@ def test_early_retry_is_sent(idle_worker, receiver, until, configure):
     endpoint = EndpointFactory(policy="eager")
     receiver.script(endpoint, reply(500))
     emit_for(endpoint)
-    idle_worker.announce_events()
+    idle_worker.wake_for_events()
     until(count_delivered)
 
 
 @committed
-def test_ordinary_wake_up_still_polls_beside_an_announcement(idle_worker, until):
+def test_ordinary_wake_up_still_polls_beside_one_for_events(idle_worker, until):
     waiting(EndpointFactory(tenant_id="resumed"))
     emit_for(EndpointFactory(tenant_id="busy"))
-    idle_worker.announce_events()
+    idle_worker.wake_for_events()
     idle_worker.wake()
     until(lambda: count_delivered() == 2)
     assert not EndpointState.objects.exclude(next_at=None).exists()
@@ -118,7 +118,14 @@ def test_fan_out_that_could_not_run_is_repeated(idle_worker, until, monkeypatch,
 
     monkeypatch.setattr(loop, "fan_out_batch", fail_once)
     emit_for(EndpointFactory())
-    idle_worker.announce_events()
+    idle_worker.wake_for_events()
+    until(count_delivered)
+
+
+@committed
+def test_event_that_a_saturated_worker_has_fanned_out_is_sent(idle_worker, until):
+    waiting(EndpointFactory())
+    idle_worker.wake_for_events()
     until(count_delivered)
 
 
@@ -128,7 +135,7 @@ def two_outboxes(configure):
 
 
 @committed_in_both
-def test_announcement_covers_every_outbox(two_outboxes, idle_worker, until):
+def test_wake_up_covers_every_outbox(two_outboxes, idle_worker, until):
     emit_for(EndpointFactory(), using="second")
-    idle_worker.announce_events()
+    idle_worker.wake_for_events()
     until(count_delivered)

@@ -103,7 +103,9 @@ def test_public_name_loads(name: str):
     assert getattr(webhooks_app, name) is not None
 
 
-@pytest.mark.parametrize("name", ["connect", "destinations", "events", "signals", "subscribers"])
+@pytest.mark.parametrize(
+    "name", ["actions", "connect", "destinations", "events", "ids", "signals", "subscribers", "tenancy"]
+)
 def test_module_is_an_attribute_without_an_import(name: str, monkeypatch: pytest.MonkeyPatch):
     module = import_module(f"webhooks_app.{name}")
     monkeypatch.delattr(webhooks_app, name)

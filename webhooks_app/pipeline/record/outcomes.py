@@ -124,10 +124,7 @@ def evaluate_result(lease: Lease, send_result: SendResult, *, random_value: floa
         raise ValueError("A released delivery has no outcome.")
     endpoint = lease.endpoints[send_result.delivery.endpoint_id]
     delivery, result, policy = send_result.delivery, send_result.sent.result, endpoint.policy
-    receipt_seconds = (
-        current().RECEIPT_SECONDS if endpoint.wants_receipts and not send_result.is_operational else None
-    )
-    if result.ok and receipt_seconds is None and parse_control_header(result, policy) is None:
+    if is_plain_success(endpoint, send_result):
         outcome = get_success_outcome(delivery.step, delivery.deferrals)
         return EvaluatedAttempt(
             lease, delivery, send_result, outcome, result, classify_responsiveness(result)
@@ -142,7 +139,7 @@ def evaluate_result(lease: Lease, send_result: SendResult, *, random_value: floa
         replay_until=_to_datetime(get_retention_deadline(delivery, endpoint, send_result.payload)),
         state=delivery.state,
         accepts_other_events=_accepts_other_events(endpoint, send_result.finished_at),
-        receipt_seconds=receipt_seconds,
+        receipt_seconds=current().RECEIPT_SECONDS if _awaits_receipt(endpoint, send_result) else None,
         is_unrenderable=send_result.is_unrenderable,
         is_shared=send_result.is_shared,
     )
@@ -166,6 +163,20 @@ def evaluate_result(lease: Lease, send_result: SendResult, *, random_value: floa
     return EvaluatedAttempt(
         lease, delivery, send_result, outcome, result, responsiveness, due_at, may_be_limited
     )
+
+
+def is_plain_success(endpoint: EndpointSnapshot, send_result: SendResult) -> bool:
+    """Return whether a result is a success that finishes its delivery and asks for nothing else."""
+    return (
+        send_result.sent is not None
+        and send_result.sent.result.ok
+        and not _awaits_receipt(endpoint, send_result)
+        and parse_control_header(send_result.sent.result, endpoint.policy) is None
+    )
+
+
+def _awaits_receipt(endpoint: EndpointSnapshot, send_result: SendResult) -> bool:
+    return endpoint.wants_receipts and not send_result.is_operational
 
 
 def _accepts_other_events(endpoint: EndpointSnapshot, now: datetime) -> bool:

@@ -7,8 +7,8 @@ health does not reflect it.
 from collections import Counter
 
 from ...core.retries.health import classify_responsiveness
-from ...core.retries.retry import parse_control_header
 from ..work import Lease, SendResult
+from .outcomes import is_plain_success
 
 # Results are recorded immediately if an endpoint uses this share of its concurrency limit.
 AWAITED_SHARE = 0.5
@@ -49,10 +49,8 @@ def is_routine(lease: Lease, send_result: SendResult) -> bool:
     if send_result.sent is None:
         return False
     endpoint = lease.endpoints[send_result.delivery.endpoint_id]
-    result = send_result.sent.result
     return (
-        result.ok
-        and not (endpoint.wants_receipts or endpoint.state.consecutive_failures)
-        and classify_responsiveness(result) == "quick"
-        and parse_control_header(result, endpoint.policy) is None
+        is_plain_success(endpoint, send_result)
+        and not endpoint.state.consecutive_failures
+        and classify_responsiveness(send_result.sent.result) == "quick"
     )

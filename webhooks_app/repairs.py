@@ -9,6 +9,7 @@ from types import EllipsisType
 
 from .actions.access.actor import Actor
 from .actions.jobs.recover_all import Recovery, preview_recovery, read_recovery, start_recovery
+from .actions.jobs.runner import run_until_finished
 from .actions.jobs.withdraw import (
     Selection,
     Withdrawal,
@@ -19,7 +20,6 @@ from .actions.jobs.withdraw import (
 from .actions.python_caller import SYSTEM_ACTOR, Reference, owner_id, to_plain_value
 from .exceptions import ActionError
 from .models import Job
-from .worker.jobs import run_until_finished
 
 __all__ = ["Recovery", "Withdrawal", "recover_all", "withdraw_events"]
 

@@ -15,6 +15,7 @@ from tests.support.actions.jobs import counts, finished, one_batch
 from webhooks_app import broadcast, emit, endpoints, event_types, on_event, remove_tenant
 from webhooks_app.actions.jobs import broadcast as steps
 from webhooks_app.actions.jobs.job import cancel_job
+from webhooks_app.actions.jobs.runner import run_batch
 from webhooks_app.actions.retention.erase import erase
 from webhooks_app.exceptions import Conflict, EventTooLarge, InvalidEvent, OutboxError
 from webhooks_app.models import Delivery, EndpointState, Event, Job, OutboxEntry, Partner, Tenant
@@ -25,7 +26,7 @@ from webhooks_app.pipeline.fan_out import batch
 from webhooks_app.pipeline.reporting import listeners
 from webhooks_app.testing import captured_events
 from webhooks_app.worker import inline
-from webhooks_app.worker.jobs import run_batch, run_jobs
+from webhooks_app.worker.jobs import run_jobs
 
 pytestmark = pytest.mark.django_db
 commits = pytest.mark.django_db(transaction=True)

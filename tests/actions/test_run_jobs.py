@@ -19,9 +19,11 @@ from tests.support.actions.jobs import counts, finished, one_batch
 from webhooks_app.actions.access.visible import get_job
 from webhooks_app.actions.jobs import bulk_retry as bulk_retry_module
 from webhooks_app.actions.jobs import recover as recover_module
+from webhooks_app.actions.jobs import runner
 from webhooks_app.actions.jobs.bulk_retry import bulk_retry
 from webhooks_app.actions.jobs.job import cancel_job
 from webhooks_app.actions.jobs.recover import recover
+from webhooks_app.actions.jobs.runner import run_batch
 from webhooks_app.core.states import EXHAUSTED, PENDING
 from webhooks_app.exceptions import Conflict, NotFound, PermissionDenied
 from webhooks_app.models import AuditEntry, Delivery, Endpoint, Job
@@ -29,7 +31,7 @@ from webhooks_app.pipeline.deliveries import requeue
 from webhooks_app.pipeline.publisher import RUN_JOBS
 from webhooks_app.worker import jobs as run_jobs_module
 from webhooks_app.worker import loop
-from webhooks_app.worker.jobs import run_batch, run_jobs
+from webhooks_app.worker.jobs import run_jobs
 from webhooks_app.worker.throttle import MAX_DELAY_SECONDS, BulkThrottle
 
 pytestmark = pytest.mark.django_db
@@ -82,7 +84,7 @@ def test_crash_loses_only_the_current_batch(broken, monkeypatch):
     def die(*_, **__):
         raise SystemExit
 
-    targets = {"progress": (run_jobs_module, "save_progress"), "queue": (requeue, "queue")}
+    targets = {"progress": (runner, "save_progress"), "queue": (requeue, "queue")}
     with monkeypatch.context() as patch:
         patch.setattr(*targets[broken], die)
         with pytest.raises(SystemExit):

@@ -9,10 +9,10 @@ from django.utils import timezone
 
 from tests.support.actions.builders import make_delivery, make_endpoint, make_event
 from webhooks_app.actions.access.actor import VIEW_PERMISSIONS
+from webhooks_app.actions.jobs.runner import run_until_finished
 from webhooks_app.admin import repairs
 from webhooks_app.admin.endpoints import EndpointAdmin
 from webhooks_app.models import Endpoint, Event, Job
-from webhooks_app.worker.jobs import run_until_finished
 
 pytestmark = pytest.mark.django_db
 

@@ -10,7 +10,7 @@ from .run_command import run_command
 FAST_TIMINGS = {
     "webhooks_app.actions.jobs.recover:BATCH_SIZE": 10,
     "webhooks_app.worker.jobs:LOCK_SECONDS": 1.0,
-    "webhooks_app.worker.jobs:CLAIM_SECONDS": 1.0,
+    "webhooks_app.actions.jobs.runner:CLAIM_SECONDS": 1.0,
     "webhooks_app.beat:JOBS_INTERVAL_SECONDS": 0.3,
     "webhooks_app.beat:SWEEP_INTERVAL_SECONDS": 0.3,
 }

@@ -4,8 +4,8 @@ import pytest
 
 from tests.support.actions.builders import make_event
 from tests.support.commands import run
+from webhooks_app.actions.jobs import runner
 from webhooks_app.models import AuditEntry, Event, Job, OutboxEntry
-from webhooks_app.worker import jobs
 
 pytestmark = pytest.mark.django_db
 
@@ -34,9 +34,9 @@ def test_yes_waits_for_the_job():
 def test_job_claimed_by_another_worker(monkeypatch):
     make_event()
     results = [False, False]
-    turn = jobs.run_batch
-    monkeypatch.setattr(jobs, "CLAIMED_POLL_SECONDS", 0)
-    monkeypatch.setattr(jobs, "run_batch", lambda *given: results.pop() if results else turn(*given))
+    turn = runner.run_batch
+    monkeypatch.setattr(runner, "CLAIMED_POLL_SECONDS", 0)
+    monkeypatch.setattr(runner, "run_batch", lambda *given: results.pop() if results else turn(*given))
     assert run(COMMAND, "--tenant", "acme", "--yes").out == "1 payloads removed\n"
 
 

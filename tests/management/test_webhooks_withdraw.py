@@ -13,9 +13,9 @@ from tests.support.pipeline.fixtures import clock, configure, receiver, wait, wa
 from webhooks_app import broadcast, emit, endpoints, withdraw_events
 from webhooks_app.actions.deliveries.replay import replay
 from webhooks_app.actions.jobs import broadcast as broadcast_job
+from webhooks_app.actions.jobs.runner import run_batch, run_until_finished
 from webhooks_app.actions.jobs.withdraw import Selection, start_withdrawal
 from webhooks_app.models import Delivery, Event, Job, OutboxEntry
-from webhooks_app.worker.jobs import run_batch, run_until_finished
 
 __all__ = ["clock", "configure", "receiver", "wait", "wakes"]
 

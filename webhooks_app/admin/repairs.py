@@ -18,6 +18,7 @@ from .. import exceptions
 from ..actions.access.actor import APP_LABEL, EVENTS_WRITE, WEBHOOKS_REPLAY, Actor
 from ..actions.jobs.installation import require_all_customers
 from ..actions.jobs.recover_all import preview_recovery, read_recovery, start_recovery
+from ..actions.jobs.runner import run_until_finished
 from ..actions.jobs.withdraw import (
     Selection,
     Withdrawal,
@@ -214,9 +215,7 @@ def _build_withdrawal_context(withdrawal: Withdrawal) -> dict[str, Any]:
 
 
 def run_briefly(job: Job) -> Job:
-    """Run a job in this request for a limited time. No other part of the admin needs the worker's code."""
-    from ..worker.jobs import run_until_finished
-
+    """Run a job in this request for a limited time."""
     return run_until_finished(job, max_seconds=MAX_RUN_SECONDS)
 
 

@@ -13,13 +13,13 @@ from django.core.management.base import BaseCommand, CommandError, OutputWrapper
 from django.db import DatabaseError
 from django.utils import timezone
 
+from ..actions.jobs.runner import run_until_finished
 from ..core.text.times import parse_time
 from ..core.validation import InvalidValue
 from ..db.transactions import UNMIGRATED_MESSAGE, is_missing_schema_error
 from ..exceptions import ActionError, ConfigurationError, InvalidRequest
 from ..models import Job
 from ..scrubbing import protect_error_reports
-from ..worker.jobs import run_until_finished
 
 
 class AppCommand(BaseCommand):

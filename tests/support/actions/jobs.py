@@ -1,7 +1,8 @@
 """Helpers for the tests of jobs."""
 
+from webhooks_app.actions.jobs.runner import run_batch
 from webhooks_app.models import Job
-from webhooks_app.worker.jobs import run_batch, run_jobs
+from webhooks_app.worker.jobs import run_jobs
 
 
 def finished(job: Job) -> Job:

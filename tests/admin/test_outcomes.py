@@ -99,6 +99,17 @@ def test_search_shows_that_an_endpoint_missed_an_event(support, model):
     assert "Missed: 1 No delivery: 1 Waiting: 1 Missed by Warehouse" in text
 
 
+def test_deleted_endpoint_is_not_described_as_disabled(support):
+    endpoint = add()
+    event_id = publish()
+    endpoints.delete(endpoint)
+    for url in (event_url(event_id), list_url("delivery"), page_url("delivery", Delivery.objects.get().pk)):
+        text = text_of(support.get(url))
+        assert "The endpoint was deleted." in text
+        assert "The endpoint is disabled." not in text
+    assert "Missed by" not in text_of(search(support, "acme 1001"))
+
+
 def test_missed_event_is_shown_first_among_many(support):
     endpoint = add(enabled=False)
     missed_id = publish()

@@ -85,6 +85,16 @@ def test_deliveries_do_not_hide_a_missed_event(visitor):
     )
 
 
+def test_many_missed_events_do_not_bury_the_deliveries(visitor):
+    add()
+    add(enabled=False)
+    for number in range(7):
+        publish(number)
+    response = search(visitor("jo@acme"), "order.paid")
+    assert (len(response.context["rows"]), len(reasons(response))) == (7, 5)
+    assert "Narrow your search to find them. Deliveries" in text_of(response)
+
+
 def test_missed_events_have_one_reason_each(visitor):
     publish(1)
     endpoint = add(types=["invoice.*"])
@@ -94,7 +104,7 @@ def test_missed_events_have_one_reason_each(visitor):
     page = visitor("jo@acme!").get(f"{ROOT}{endpoint.public_id}/missed/?earlier=1")
     assert re.findall(r"order (\d) (.*?\.)", text_of(page)) == [
         ("3", "The endpoint was disabled at the time."),
-        ("2", "No reason is known."),
+        ("2", "Not sent because the endpoint was disabled, was not subscribed or did not exist yet."),
         ("1", "The endpoint was added after the event."),
     ]
 

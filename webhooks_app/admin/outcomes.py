@@ -145,8 +145,8 @@ class EventSummary:
 
     @property
     def missed_by(self) -> list[str]:
-        """The names of the first endpoints that missed the event."""
-        missed = [outcome.endpoint for outcome in self.outcomes if outcome.is_missed]
+        """The names of the first endpoints that missed the event, and still exist."""
+        missed = [row.endpoint for row in self.outcomes if row.is_missed and row.endpoint.deleted_at is None]
         names = [texts.get_endpoint_names(endpoint).label for endpoint in missed[:MAX_NAMED_ENDPOINTS]]
         return [*names, "…"] if len(missed) > len(names) else names
 

@@ -32,7 +32,7 @@ REASON_MESSAGES: Final = {
     Reason.PAYLOAD_REMOVED: _("The payload was erased or pruned, so the filter cannot be checked."),
     Reason.PAYLOAD_UNAVAILABLE: _("The payload is temporarily unavailable, so the filter cannot be checked."),
     Reason.PAST_RETENTION: _("The event is past its retention period, so a delivery may have been deleted."),
-    Reason.UNKNOWN: _("No reason is known."),
+    Reason.UNKNOWN: _("Not sent because the endpoint was disabled, was not subscribed or did not exist yet."),
 }
 
 

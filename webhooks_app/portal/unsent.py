@@ -27,6 +27,7 @@ from .visit import get_visit
 
 MAX_CHECKED_EVENTS: Final = 25
 MAX_ROWS: Final = 50
+MAX_ROWS_ABOVE_DELIVERIES: Final = 5
 # A search with `*` reads this many of the newest events. Any other that the indexes cannot answer reads
 # RECENT_EVENTS.
 MAX_SCANNED_EVENTS: Final = 1_000
@@ -63,9 +64,10 @@ def build_unsent_context(
         outcomes = [outcome for outcome in outcomes if outcome.is_recoverable]
         is_cut = False
     mark_namesakes(outcome.endpoint for outcome in page.rows)
+    max_rows = MAX_ROWS_ABOVE_DELIVERIES if has_deliveries else MAX_ROWS
     return {
-        "unsent": [_build_row(outcome) for outcome in outcomes[:MAX_ROWS]],
-        "has_more_unsent": is_cut or len(outcomes) > MAX_ROWS,
+        "unsent": [_build_row(outcome) for outcome in outcomes[:max_rows]],
+        "has_more_unsent": is_cut or len(outcomes) > max_rows,
         "omits_excluded_events": is_limited,
     }
 

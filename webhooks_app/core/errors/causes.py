@@ -490,14 +490,17 @@ _EXPLAINERS: Final[Mapping[str, Callable[..., Cause]]] = {
         translatable("No action is required."),
         FixedBy.NOBODY,
     ),
-    **dict.fromkeys(
-        ("endpoint_disabled", "endpoint_deleted"),
-        _make_explainer(
-            "disabled",
-            translatable("The endpoint is disabled."),
-            translatable("Enable the endpoint."),
-            FixedBy.SENDER,
-        ),
+    "endpoint_disabled": _make_explainer(
+        "disabled",
+        translatable("The endpoint is disabled."),
+        translatable("Enable the endpoint."),
+        FixedBy.SENDER,
+    ),
+    "endpoint_deleted": _make_explainer(
+        "disabled",
+        translatable("The endpoint was deleted."),
+        translatable("No action is required."),
+        FixedBy.NOBODY,
     ),
     **dict.fromkeys(
         ("secret_unavailable", "worker_lost", "internal_error"),

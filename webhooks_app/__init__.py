@@ -1,7 +1,6 @@
 """Send signed webhooks from Django through a transactional outbox."""
 
 from importlib import import_module
-from importlib.util import find_spec
 from typing import TYPE_CHECKING, Any
 
 __version__ = "0.8.0"
@@ -86,26 +85,33 @@ _MODULE_BY_NAME = {
     "withdraw_events": "repairs",
     "revoke_portal_links": "portal_links",
 }
+# The modules that a project can use as attributes after `import webhooks_app`.
+_SUBMODULES = (
+    "actions",
+    "connect",
+    "destinations",
+    "endpoints",
+    "events",
+    "ids",
+    "net",
+    "signals",
+    "subscribers",
+    "tenancy",
+    "worker",
+)
 # The functions that a project calls in `AppConfig.ready()`, and whose modules import the models.
 _CALLED_IN_READY = ("connect_django_webhook_models", "connect_model", "on_event")
 
 
 def _get_attribute(name: str) -> Any:
     """Import a public name on first use, because Django imports this module before models can be loaded."""
-    if _is_submodule(name):
+    if name in _SUBMODULES:
         return import_module(f".{name}", __name__)
     if name not in _MODULE_BY_NAME:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     if name in _CALLED_IN_READY and not import_module("django.apps").apps.apps_ready:
         return lambda *args, **kwargs: _import(name)(*args, **kwargs)
     return _import(name)
-
-
-def _is_submodule(name: str) -> bool:
-    """Return whether a name is a module, which projects use as an attribute without importing it."""
-    if name in _MODULE_BY_NAME or name.startswith("_") or not name.isidentifier():
-        return False
-    return find_spec(f"{__name__}.{name}") is not None
 
 
 def _import(name: str) -> Any:

@@ -126,3 +126,8 @@ def test_core_works_without_django():
     )
     done = _python(code)
     assert (done.stdout.strip(), done.stderr) == ("False", "")
+
+
+def test_missing_attribute_does_not_load_the_models():
+    done = _python("import webhooks_app; print(hasattr(webhooks_app, 'models'))")
+    assert (done.stdout.strip(), done.stderr) == ("False", "")

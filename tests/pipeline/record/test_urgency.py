@@ -2,10 +2,12 @@
 
 import random
 import time
+from contextlib import nullcontext
 from types import SimpleNamespace
 
 import pytest
 
+from tests.support.actions.fixtures import network
 from tests.support.pipeline.driving import (
     ALIAS,
     claim,
@@ -17,6 +19,8 @@ from tests.support.pipeline.driving import (
 from tests.support.pipeline.factories import EndpointFactory, emit_for
 from tests.support.pipeline.receiver import OK, TIMEOUT, reply
 from tests.support.timeouts import TIMEOUT_SECONDS
+from webhooks_app import endpoints
+from webhooks_app.exceptions import Conflict
 from webhooks_app.models import Delivery, EndpointState
 from webhooks_app.pipeline.sending import in_flight
 from webhooks_app.pipeline.sending.send import ConfigCache
@@ -24,7 +28,11 @@ from webhooks_app.worker import inline
 from webhooks_app.worker import recorder as recorder_module
 from webhooks_app.worker.recorder import MAX_WAITING_RESULTS, Recorder
 
+__all__ = ["network"]
+
 pytestmark = [committed, pytest.mark.usefixtures("receiver")]
+
+NEW_URL = "https://other.customer.com/in"
 
 
 def send_events(endpoint, count=1):
@@ -32,8 +40,9 @@ def send_events(endpoint, count=1):
     return send_without_recording(endpoint)[0]
 
 
-def get_longest_wait(sent):
-    return max(0, round(sent.get_record_time(sent.first_result_at) - sent.first_result_at, 3))
+def get_longest_wait(sent, quiet_seconds=0):
+    record_at = sent.get_record_time(sent.first_result_at - quiet_seconds)
+    return max(0, round(record_at - sent.first_result_at, 3))
 
 
 @pytest.mark.parametrize(
@@ -58,6 +67,44 @@ def test_how_long_a_result_waits(receiver, fields, count, response, seconds):
     endpoint = EndpointFactory(state__window=100, **fields)
     receiver.always(endpoint, response)
     assert get_longest_wait(send_events(endpoint, count)) == seconds
+
+
+@pytest.mark.parametrize(("quiet_seconds", "seconds"), [(0.5, 0.4), (0.9, 0), (60, 0)])
+def test_success_waits_only_after_a_recent_recording(quiet_seconds, seconds):
+    sent = send_events(EndpointFactory(state__window=100))
+    assert get_longest_wait(sent, quiet_seconds) == seconds
+
+
+@pytest.mark.parametrize(
+    ("response", "is_recorded", "is_changed"),
+    [(OK, True, True), (reply(500), True, False), (OK, False, False)],
+)
+def test_url_change_waits_for_an_unrecorded_success(receiver, monkeypatch, response, is_recorded, is_changed):
+    endpoint = EndpointFactory(state__window=100)
+    receiver.always(endpoint, response)
+    sent = send_events(endpoint)
+    sleeps = []
+
+    def sleep(seconds):
+        sleeps.append(seconds)
+        if is_recorded and sum(sleeps) >= in_flight.MAX_SUCCESS_DELAY_SECONDS:
+            sent.record(ALIAS)
+
+    monkeypatch.setattr(time, "sleep", sleep)
+    with nullcontext() if is_changed else pytest.raises(Conflict, match="still pending"):
+        endpoints.update(endpoint, url=NEW_URL)
+    endpoint.refresh_from_db()
+    assert (endpoint.url == NEW_URL) == is_changed
+    assert sum(sleeps) < 1.5
+
+
+def test_url_change_does_not_wait_for_a_backlog(monkeypatch):
+    endpoint = EndpointFactory(state__window=100)
+    send_events(endpoint)
+    waiting(endpoint, 1)
+    monkeypatch.setattr(time, "sleep", lambda seconds: pytest.fail("The update waited."))
+    with pytest.raises(Conflict, match="still pending"):
+        endpoints.update(endpoint, url=NEW_URL)
 
 
 def test_burst_ends_the_wait_of_its_own_endpoints_successes():
@@ -109,11 +156,15 @@ def test_late_success_ends_only_failures_that_began_before_it(receiver, statuses
 
 def test_stopping_worker_records_its_successes(worker, receiver, until, monkeypatch):
     monkeypatch.setattr(in_flight, "MAX_SUCCESS_DELAY_SECONDS", 3_600)
-    emit_for(EndpointFactory(state__window=100), 3)
+    endpoint = EndpointFactory(state__window=100)
+    emit_for(endpoint)
     running = worker()
-    until(lambda: len(receiver.requests) == 3)
+    until(lambda: Delivery.objects.filter(state="delivered").exists())
+    emit_for(endpoint, 3)
+    running.wake()
+    until(lambda: len(receiver.requests) == 4)
     assert running.drain(TIMEOUT_SECONDS)
-    assert Delivery.objects.filter(state="delivered").count() == 3
+    assert Delivery.objects.filter(state="delivered").count() == 4
 
 
 @pytest.mark.parametrize("workers", [1, 3])

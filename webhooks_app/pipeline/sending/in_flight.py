@@ -211,14 +211,16 @@ class InFlight:
         """Return when to record the available results. Both times are on the monotonic clock."""
         if not self._results:
             return inf
-        if self.can_wait:
-            return self.first_result_at + MAX_SUCCESS_DELAY_SECONDS
         waits_from = self.first_result_at
         if len(self._results) >= RECORD_BATCH_SIZE or (self._is_awaited and not self._unfinished_count):
             waits_from = -inf
         elif not self._unfinished_count:
             waits_from = min(waits_from, last_recorded_at)
-        return max(self.retry_at, waits_from + MAX_RECORD_DELAY_SECONDS)
+        record_at = max(self.retry_at, waits_from + MAX_RECORD_DELAY_SECONDS)
+        if not self.can_wait:
+            return record_at
+        # After a quiet period, no other result is likely to share the transaction.
+        return max(record_at, min(self.first_result_at, last_recorded_at) + MAX_SUCCESS_DELAY_SECONDS)
 
     def record(self, alias: str) -> Recorded:
         """Record the available results. If the database fails, they are kept for a retry.

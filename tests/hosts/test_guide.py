@@ -198,13 +198,13 @@ def test_api_accepts_the_sites_tokens_and_api_keys(project: NewProject):
         "from django.test import Client\n"
         "from rest_framework.authtoken.models import Token\n"
         f"token = Token.objects.create(user=User.objects.get(username={USERNAME!r}))\n"
-        "def get(account, header):\n"
+        "def get(account, header, path='api/v1/webhooks'):\n"
         "    headers = {'Authorization': header, 'Host': 'localhost'}\n"
-        "    return Client().get(f'/accounts/{account}/api/v1/webhooks', headers=headers).status_code\n"
+        "    return Client().get(f'/accounts/{account}/{path}', headers=headers).status_code\n"
         f"print(get(1, f'Token {{token}}'), get(1, 'Bearer {key}'))\n"
-        "print(get(2, f'Token {token}'), get(1, 'Token wrong'))"
+        "print(get(2, f'Token {token}'), get(1, 'Token wrong'), get(1, 'Token wrong', 'webhooks/'))"
     )
-    assert statuses.split() == ["200", "200", "401", "401"]
+    assert statuses.split() == ["200", "200", "401", "401", "302"]
 
 
 def test_customer_receives_verified_webhooks(project: NewProject, servers: ExitStack):

@@ -30,7 +30,7 @@ from ..pipeline.reporting import announce, listeners
 from ..pipeline.scheduling.admission import MAX_LEASE_SIZE, MAX_REQUESTS_PER_ENDPOINT, Capacity
 from ..pipeline.scheduling.scheduler_state import SchedulerState
 from ..pipeline.scheduling.states import EPOCH, StateLock
-from ..pipeline.sending.in_flight import prepare_sending
+from ..pipeline.sending.in_flight import may_delay_successes, prepare_sending
 from ..pipeline.sending.send import ConfigCache
 from ..pipeline.work import Lease
 from ..scrubbing import protect_error_reports
@@ -114,7 +114,7 @@ class Worker:
         self._must_poll_first = True
         self._scheduler = SchedulerState()
         self._recorder = Recorder(self.alias)
-        self._delays_successes = delays_successes
+        self._delays_successes = delays_successes and may_delay_successes(self.alias)
         max_requests = self.senders.max_requests
         # The capacity is updated as requests start and finish, because recounting thousands of open requests
         # would be slow. New and slow endpoints get at least one slot, or they could never prove to be fast.

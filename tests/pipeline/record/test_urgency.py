@@ -6,6 +6,7 @@ from contextlib import nullcontext
 from types import SimpleNamespace
 
 import pytest
+from django.db import connection
 
 from tests.support.actions.fixtures import network
 from tests.support.pipeline.driving import (
@@ -21,7 +22,7 @@ from tests.support.pipeline.receiver import OK, TIMEOUT, reply
 from tests.support.timeouts import TIMEOUT_SECONDS
 from webhooks_app import endpoints
 from webhooks_app.exceptions import Conflict
-from webhooks_app.models import Delivery, EndpointState
+from webhooks_app.models import Delivery, EndpointState, OutboxEntry
 from webhooks_app.pipeline.sending import in_flight
 from webhooks_app.pipeline.sending.send import ConfigCache
 from webhooks_app.worker import inline
@@ -75,6 +76,7 @@ def test_success_waits_only_after_a_recent_recording(quiet_seconds, seconds):
     assert get_longest_wait(sent, quiet_seconds) == seconds
 
 
+@pytest.mark.pg
 @pytest.mark.parametrize(
     ("response", "is_recorded", "is_changed"),
     [(OK, True, True), (reply(500), True, False), (OK, False, False)],
@@ -152,6 +154,18 @@ def test_late_success_ends_only_failures_that_began_before_it(receiver, statuses
         leases[index].record(ALIAS)
     state = EndpointState.objects.get()
     assert (state.consecutive_failures, state.window) == (failures, 50 if 429 in statuses else 100)
+
+
+@pytest.mark.skipif(connection.vendor != "sqlite", reason="only SQLite lacks row locks")
+def test_successes_do_not_wait_on_sqlite(worker, until, monkeypatch):
+    monkeypatch.setattr(in_flight, "MAX_SUCCESS_DELAY_SECONDS", 3_600)
+    endpoint = EndpointFactory(state__window=100)
+    running = worker()
+    for _ in range(2):
+        emit_for(endpoint)
+        running.wake()
+        until(lambda: Delivery.objects.filter(state="delivered").count() == OutboxEntry.objects.count())
+    assert Delivery.objects.filter(state="delivered").count() == 2
 
 
 def test_stopping_worker_records_its_successes(worker, receiver, until, monkeypatch):

@@ -15,7 +15,7 @@ from ...destinations.kinds import get_destination_type
 from ...destinations.network import parse_stored_url
 from ...exceptions import Conflict, InvalidRequest
 from ...models import Attempt, Endpoint, EndpointState
-from ...pipeline.sending.in_flight import MAX_SUCCESS_DELAY_SECONDS
+from ...pipeline.sending.in_flight import MAX_SUCCESS_DELAY_SECONDS, may_delay_successes
 from ..access import audit
 from ..access.actor import VIEW_EVENT, WEBHOOKS_MANAGE, Actor, require, require_django_permissions
 from ..access.audit import Check, locked_endpoint
@@ -220,9 +220,11 @@ def update_endpoint(
 
 def _wait_for_results(endpoint: Endpoint, changes: Mapping[str, Any], target: Target | None) -> None:
     """Wait briefly if only leased deliveries prevent a URL change, because they may have succeeded."""
-    if _get_url_change(endpoint, changes, target) is None or changes.get("retarget_pending"):
+    alias = conf.current().DATABASE
+    is_url_change = _get_url_change(endpoint, changes, target) is not None
+    if not is_url_change or changes.get("retarget_pending") or not may_delay_successes(alias):
         return
-    pending = select_pending(conf.current().DATABASE, endpoint.pk).values_list("pk")
+    pending = select_pending(alias, endpoint.pk).values_list("pk")
     for _ in range(round(MAX_RESULT_WAIT_SECONDS / RESULT_POLL_SECONDS)):
         if not pending[:1] or pending.filter(lease_until=None)[:1]:
             return

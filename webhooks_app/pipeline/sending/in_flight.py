@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from math import inf
 
-from django.db import DataError, IntegrityError, InterfaceError, OperationalError
+from django.db import DataError, IntegrityError, InterfaceError, OperationalError, connections
 
 from ...core.batches import MAX_ARRAY_BYTES
 from ...db.transactions import run_transaction
@@ -43,6 +43,11 @@ MAX_BUSY_SECONDS = 0.1
 MAX_BUSY_AGE_SECONDS = 0.25
 # The maximum total size of the bodies that wait in one send group. All tenants share the process's memory.
 MAX_WAITING_BYTES = 262_144
+
+
+def may_delay_successes(alias: str) -> bool:
+    """Return whether the database has row locks. Without them, any transaction would block a late success."""
+    return connections[alias].features.has_select_for_update
 
 
 class ResultsNotRecordedError(Exception):

@@ -20,7 +20,7 @@ def test_a_worker_that_dies_in_a_job_loses_nothing(stage):
     stage.choice.constants |= FAST_TIMINGS
     row, events = missed(stage)
     stage.tick()
-    fault = {"at": "webhooks_app.worker.jobs:save_progress", "when": "before", "do": "stop", "nth": 3}
+    fault = {"at": "webhooks_app.actions.jobs.runner:save_progress", "when": "before", "do": "stop", "nth": 3}
     first = stage.worker(concurrency=1, faults=[fault])
     stage.until(lambda: fanned_out(stage), "the events are fanned out")
     job = begin(stage, row)

@@ -38,7 +38,11 @@ PYTHON_DIRECTORIES = (
 
 WSGI = "gunicorn django.core.wsgi:get_wsgi_application() --threads 4 --bind 127.0.0.1:{port}"
 ASGI = "uvicorn django.core.asgi:get_asgi_application --factory --lifespan off --port {port}"
-CELERY = "celery -A config worker --beat -Q webhooks,celery -c 1 -l info --without-mingle"
+# The schedule stays in memory. On Python 3.13, an embedded beat occasionally fails to lock its schedule file.
+CELERY = (
+    "celery -A config worker --beat --scheduler celery.beat.Scheduler "
+    "-Q webhooks,celery -c 1 -l info --without-mingle"
+)
 POLL = "django webhooks_run"
 
 started = contextmanager(private)

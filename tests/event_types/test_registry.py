@@ -96,7 +96,9 @@ def test_schema_is_derived_from_each_supported_source(source: Any) -> None:
         ({"schema": {"const": Decimal(1)}}, "is not valid JSON"),
         ({"schema": Order, "example": {"id": 7}}, "example for order.paid does not match"),
         ({"schema": Order, "personal": ["lines.skuu"]}, "lines.skuu"),
+        ({"schema": Order, "version": 2, "previous_schemas": {1: Line}, "personal": ["skuu"]}, "skuu"),
         ({"personal": "email"}, "must be a list"),
+        ({"retired": "yes"}, "True or False"),
         ({"version": 0}, "version"),
         ({"version": True}, "version"),
     ],
@@ -112,6 +114,22 @@ def test_personal_paths_are_found_in_nested_schemas() -> None:
     event_type("order.sent", schema=OrderSerializer, personal=["lines.sku"])
     tree = {"type": "object", "properties": {"child": {"$ref": "#"}}}
     event_type("tree.grown", schema=tree, personal=["child.child.child"])
+
+
+class LoginSerializer(serializers.Serializer):
+    password = serializers.CharField(write_only=True)
+
+
+def test_personal_paths_can_belong_to_previous_schemas() -> None:
+    definition = event_type(
+        "order.paid",
+        version=3,
+        schema=Order,
+        previous_schemas={1: Line, 2: LoginSerializer},
+        personal=["sku", "password", "lines.sku"],
+    )
+    assert definition.personal == ("sku", "password", "lines.sku")
+    assert definition.current_personal == ("lines.sku",)
 
 
 @pytest.mark.django_db

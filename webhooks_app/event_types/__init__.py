@@ -63,6 +63,9 @@ class EventType:
     is_registered: bool = field(default=True, repr=False)
     # Whether `connect_model()` registered the type, so that `event_type()` can replace it.
     is_generated: bool = field(default=False, repr=False)
+    retired: bool = False
+    # The `previous_schemas` argument of `event_type()`.
+    previous_sources: Mapping[int, Any] = field(default_factory=dict, repr=False, compare=False)
 
     @cached_property
     def published_schema(self) -> Schema:
@@ -74,16 +77,28 @@ class EventType:
         """The schema in the form that the functions in `core` read. Empty without a schema."""
         return normalize(self.schema) if self.schema else {}
 
-    def declares(self, path: str) -> bool:
-        """Return whether the type declares a field.
+    @cached_property
+    def current_personal(self) -> tuple[str, ...]:
+        """The personal fields, except those that only previous schemas have."""
+        if self.schema is None or not self.previous_schemas:
+            return self.personal
+        return tuple(path for path in self.personal if _declares(self.schema, self.schema_source, path))
 
-        A serializer's write-only field is not in the schema, but the project can still put it in an event.
-        """
-        return has_path(self.schema or {}, path) or has_write_only_path(self.schema_source, path)
+    def declares(self, path: str) -> bool:
+        """Return whether any version of the type declares a field."""
+        return _declares(self.schema or {}, self.schema_source, path) or any(
+            _declares(schema, self.previous_sources.get(version), path)
+            for version, schema in self.previous_schemas.items()
+        )
 
     def find_schema_error(self, data: Any) -> SchemaViolation | None:
         """Return the first validation error in parsed JSON data, or None if the data is valid."""
         return None if self.validator is None else find_first_error(self.validator, data)
+
+
+def _declares(schema: Schema, source: Any, path: str) -> bool:
+    # A serializer's write-only field is not in the schema, but the project can still put it in an event.
+    return has_path(schema, path) or has_write_only_path(source, path)
 
 
 _types: dict[str, EventType] = {}
@@ -100,6 +115,7 @@ def event_type(
     schema: Any = None,
     personal: Collection[str] = (),
     previous_schemas: Mapping[int, Any] | None = None,
+    retired: bool = False,
 ) -> EventType:
     """Register an event type and return it. Its title and all descriptions can be lazy translations.
 
@@ -114,8 +130,11 @@ def event_type(
         version: The version of the schema. Increase it with each breaking change.
         schema: A JSON Schema (2020-12), dataclass, DRF serializer or pydantic model for the data.
         personal: Paths in the data, such as `customer.email`, that an endpoint receives only if it opts in.
+            They can include fields that only `previous_schemas` have.
         previous_schemas: The schemas of earlier versions, by version number. They remain available at their
             published URLs.
+        retired: Whether to stop offering the type to customers. It keeps its permission, personal fields,
+            schema URLs and subscriptions.
 
     Raises:
         ConfigurationError: An argument is invalid, the example or a personal path does not match the
@@ -127,6 +146,8 @@ def event_type(
         raise ConfigurationError(f"the version of {name} must be a whole number from 1 to {MAX_VERSION}")
     if isinstance(personal, str):
         raise ConfigurationError(f'the personal fields of {name} must be a list such as ["customer.email"]')
+    if not isinstance(retired, bool):
+        raise ConfigurationError(f"the retired argument of {name} must be True or False")
     json_schema = build_schema(name, schema)
     validator = None if json_schema is None else compile_schema(name, json_schema)
     definition = EventType(
@@ -140,7 +161,9 @@ def event_type(
         personal=tuple(personal),
         validator=validator,
         previous_schemas=_build_previous_schemas(name, version, previous_schemas or {}),
+        retired=retired,
         schema_source=schema,
+        previous_sources=dict(previous_schemas or {}),
     )
     _check_personal_paths(definition)
     existing = _types.get(name)
@@ -190,7 +213,7 @@ def _validate_example(name: str, example: Any, validator: Validator | None) -> A
 
 
 def _check_personal_paths(definition: EventType) -> None:
-    """Reject personal paths that the schema lacks, because a typo would expose the data."""
+    """Reject personal paths that no schema has, because a typo would expose the data."""
     if definition.schema is None:
         for path in definition.personal:
             _check_path_syntax(definition.name, path)
@@ -198,7 +221,8 @@ def _check_personal_paths(definition: EventType) -> None:
     for path in definition.personal:
         if not definition.declares(path):
             raise ConfigurationError(
-                f"the personal fields of {definition.name} include {path}, which is not in its schema"
+                f"the personal fields of {definition.name} include {path}, which is not in its schema "
+                "or its previous_schemas"
             )
 
 

@@ -67,7 +67,8 @@ def describe_by_field_names(name: str, model: Any) -> None:
         version=existing.version,
         schema=model,
         personal=existing.personal,
-        previous_schemas=existing.previous_schemas,
+        previous_schemas=existing.previous_sources,
+        retired=existing.retired,
     )
 
 

@@ -15,7 +15,6 @@ from webhooks_app.actions.access.actor import operator
 from webhooks_app.actions.jobs.bulk_retry import bulk_retry
 from webhooks_app.models import Delivery, Event
 from webhooks_app.pipeline import publisher
-from webhooks_app.pipeline.sending import in_flight
 from webhooks_app.worker import loop
 
 __all__ = ["clock", "configure", "receiver"]
@@ -62,14 +61,6 @@ def test_single_run_sends_everything_that_is_due(receiver, configure):
     job.refresh_from_db()
     assert job.state == "succeeded"
     assert loop.running.present is None
-
-
-def test_single_run_does_not_delay_successes(receiver, monkeypatch):
-    monkeypatch.setattr(in_flight, "MAX_SUCCESS_DELAY_SECONDS", 3_600)
-    endpoint = EndpointFactory(state__window=100, rate_limit={"per_second": 4, "burst": 1})
-    emit_for(endpoint, 3)
-    run_once("--max-seconds", "30")
-    assert Delivery.objects.filter(state="delivered").count() == 3
 
 
 def test_later_runs_retry_and_prune(receiver, clock):

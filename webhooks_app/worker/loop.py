@@ -30,7 +30,7 @@ from ..pipeline.reporting import announce, listeners
 from ..pipeline.scheduling.admission import MAX_LEASE_SIZE, MAX_REQUESTS_PER_ENDPOINT, Capacity
 from ..pipeline.scheduling.scheduler_state import SchedulerState
 from ..pipeline.scheduling.states import EPOCH, StateLock
-from ..pipeline.sending.in_flight import may_delay_successes, prepare_sending
+from ..pipeline.sending.in_flight import prepare_sending
 from ..pipeline.sending.send import ConfigCache
 from ..pipeline.work import Lease
 from ..scrubbing import protect_error_reports
@@ -86,20 +86,13 @@ class Worker:
     Args:
         poll_seconds: overrides the setting POLL_INTERVAL_SECONDS.
         shared_times: the schedule of the process's Celery pool.
-        delays_successes: whether successes may wait longer than other results to be recorded.
 
     Attributes:
         idle_at: when the last poll started that found nothing to do and nothing due soon, on the monotonic
             clock.
     """
 
-    def __init__(
-        self,
-        *,
-        poll_seconds: float | None = None,
-        shared_times: SharedTimes | None = None,
-        delays_successes: bool = True,
-    ) -> None:
+    def __init__(self, *, poll_seconds: float | None = None, shared_times: SharedTimes | None = None) -> None:
         self.alias = current().DATABASE
         self.senders = build_senders()
         self.configs = ConfigCache()
@@ -114,7 +107,6 @@ class Worker:
         self._must_poll_first = True
         self._scheduler = SchedulerState()
         self._recorder = Recorder(self.alias)
-        self._delays_successes = delays_successes and may_delay_successes(self.alias)
         max_requests = self.senders.max_requests
         # The capacity is updated as requests start and finish, because recounting thousands of open requests
         # would be slow. New and slow endpoints get at least one slot, or they could never prove to be fast.
@@ -210,8 +202,6 @@ class Worker:
 
     def _record(self) -> set[int]:
         """Record the results that are due, and return the endpoints that can now send more."""
-        if self.is_stopping() or not self._delays_successes:
-            self._recorder.hurry()
         reports = self._recorder.record_due_results()
         due_ids = {endpoint_id for report in reports for endpoint_id in report.due_ids}
         if any(

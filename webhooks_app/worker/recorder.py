@@ -10,7 +10,6 @@ from django.db import InterfaceError, InternalError, OperationalError
 from ..db.rejected_writes import describe_error, remember_rejection
 from ..db.transactions import close_if_broken, is_lock_timeout
 from ..pipeline.record.endpoints import Recorded
-from ..pipeline.record.urgency import find_busy_endpoints
 from ..pipeline.scheduling.admission import EndpointSnapshot
 from ..pipeline.sending.in_flight import InFlight, ResultsNotRecordedError, record_leases
 from ..pipeline.work import SendGroup
@@ -18,8 +17,6 @@ from ..pipeline.work import SendGroup
 logger = logging.getLogger("webhooks_app.pipeline")
 
 RETRY_SECONDS = 0.5
-# Successes do not wait for more results than this. A longer transaction would delay new events.
-MAX_WAITING_RESULTS = 50
 
 
 class Recorder:
@@ -37,20 +34,7 @@ class Recorder:
 
     def add(self, in_flight: InFlight) -> None:
         """Track a lease that is about to be sent."""
-        endpoints = in_flight.lease.endpoints
-        busy_ids = find_busy_endpoints(in_flight.lease)
-        for earlier in self._leases:
-            if earlier.can_wait and not endpoints.keys().isdisjoint(earlier.lease.endpoints):
-                earlier.report_successes(endpoints)
-                if not busy_ids.isdisjoint(earlier.lease.endpoints):
-                    earlier.can_wait = False
         self._leases.append(in_flight)
-
-    def hurry(self) -> None:
-        """Stop delaying the successes that have arrived."""
-        for in_flight in self._leases:
-            if in_flight.has_results:
-                in_flight.can_wait = False
 
     def take_finished_groups(self) -> Iterator[tuple[EndpointSnapshot, SendGroup]]:
         """Yield each send group that has finished since the last call, and forget the recorded leases."""
@@ -73,8 +57,6 @@ class Recorder:
 
     def record_due_results(self) -> list[Recorded]:
         """Record the available results if any are due. After an error, they are kept for a retry."""
-        if sum(in_flight.result_count for in_flight in self._leases) >= MAX_WAITING_RESULTS:
-            self.hurry()
         now = time.monotonic()
         if now < self.get_due_time():
             return []
@@ -128,7 +110,6 @@ class Recorder:
 def _retry_later(in_flight: InFlight) -> None:
     now = time.monotonic()
     if in_flight.has_results:
-        in_flight.can_wait = False
         in_flight.retry_at = now + RETRY_SECONDS
         if in_flight.lease.seconds_left(now) <= 0:
             logger.error(

@@ -105,7 +105,7 @@ def run_until_idle(should_stop: Callable[[], bool], *, interval: float) -> tuple
     settings = current()
     run_sweep(settings.DATABASE)  # The loop may exit before its first sweep.
     supervisor = _start(
-        Service(loop.running, Start.EVERY_PROCESS, {"poll_seconds": interval, "delays_successes": False}),
+        Service(loop.running, Start.EVERY_PROCESS, {"poll_seconds": interval}),
         Service(inbound.threads, Start.EVERY_PROCESS if settings.INBOUND_SECRETS else Start.NO_PROCESS),
     )
     try:

@@ -49,6 +49,31 @@ def test_each_lease_gets_its_own_attempts_and_releases_its_claim():
     check_invariants()
 
 
+@pytest.mark.parametrize(
+    ("fields", "count", "waits"),
+    [
+        ({}, 1, True),
+        ({"max_in_flight": 10}, 4, True),
+        ({"max_in_flight": 10}, 5, False),
+        ({"max_in_flight": 1}, 1, False),
+        ({"ordering": "fifo"}, 1, False),
+    ],
+)
+def test_results_wait_for_others_unless_deliveries_may_wait_for_them(fields, count, waits):
+    finished = send_events(create_endpoint(**fields), count)
+    now = finished.first_result_at
+    assert (finished.get_record_time(last_recorded_at=now) > now) == waits
+    assert finished.get_record_time(last_recorded_at=now - 1) < now
+
+
+@pytest.mark.parametrize("quiet_seconds", [0, 0.05, 0.5, 5])
+def test_a_success_waits_at_most_100_ms(quiet_seconds):
+    """Programs replay, erase or change a URL soon after a delivery, which a leased delivery prevents."""
+    finished = send_events(create_endpoint())
+    record_at = finished.get_record_time(last_recorded_at=finished.first_result_at - quiet_seconds)
+    assert round(record_at - finished.first_result_at, 3) <= 0.1
+
+
 def test_unrecorded_results_count_toward_the_concurrency_limit():
     endpoint = create_endpoint(max_in_flight=4)
     leases = [send_events(endpoint), send_events(endpoint)]
@@ -120,7 +145,6 @@ def test_a_result_that_cannot_be_recorded_does_not_hold_up_other_leases(monkeypa
     recorder = Recorder(ALIAS)
     recorder.add(invalid)
     recorder.add(valid)
-    recorder.hurry()
     recorder.record_due_results()
     assert valid.is_fully_recorded
     assert invalid.has_results
@@ -133,7 +157,6 @@ def test_a_locked_delivery_does_not_hold_up_other_leases(monkeypatch):
     recorder = Recorder(ALIAS)
     recorder.add(locked)
     recorder.add(free)
-    recorder.hurry()
     with transaction.atomic():
         Delivery.objects.select_for_update().get(pk=locked.lease.deliveries[0].id)
         in_threads(recorder.record_due_results)

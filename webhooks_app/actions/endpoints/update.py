@@ -1,6 +1,5 @@
 """Update the requested fields of an endpoint without overwriting concurrent changes to other fields."""
 
-import time
 from collections.abc import Collection, Mapping, Sequence
 from datetime import datetime
 from functools import partial
@@ -15,7 +14,6 @@ from ...destinations.kinds import get_destination_type
 from ...destinations.network import parse_stored_url
 from ...exceptions import Conflict, InvalidRequest
 from ...models import Attempt, Endpoint, EndpointState
-from ...pipeline.sending.in_flight import MAX_SUCCESS_DELAY_SECONDS, may_delay_successes
 from ..access import audit
 from ..access.actor import VIEW_EVENT, WEBHOOKS_MANAGE, Actor, require, require_django_permissions
 from ..access.audit import Check, locked_endpoint
@@ -44,9 +42,6 @@ from .pull import check_pull_options
 EXPIRED = EndpointState.DisabledReason.EXPIRED
 # The URL_CHANGE value that disables an endpoint until a test of its new URL succeeds.
 DISABLE_ON_URL_CHANGE = "disable"
-# A URL change checks this often, and for this long, whether the requests in flight have been recorded.
-RESULT_POLL_SECONDS = 0.05
-MAX_RESULT_WAIT_SECONDS = MAX_SUCCESS_DELAY_SECONDS + 0.2
 
 
 def retarget(
@@ -176,7 +171,6 @@ def update_endpoint(
     # The DNS lookup can take seconds, so it runs before the locks are taken.
     target = errors.check(validate_url, actor, changes["url"]) if "url" in changes else None
     errors.check(authentication.check_token_url, actor, changes.get(authentication.FIELD))
-    _wait_for_results(endpoint, changes, target)
     # Inspecting the pending deliveries is slow, so it also runs before the locks are taken. A delivery can be
     # created between this inspection and the lock, and another request can then unsubscribe from its type.
     # `event_types` includes the patterns that are subscribed now, so that the permission check still covers
@@ -216,19 +210,6 @@ def update_endpoint(
             make_retries_due(actor, current)
     chat.mask_attempt_urls(current, previous_url)
     return UpdateResult(current, advice.collect_update_warnings(current, changes))
-
-
-def _wait_for_results(endpoint: Endpoint, changes: Mapping[str, Any], target: Target | None) -> None:
-    """Wait briefly if only leased deliveries prevent a URL change, because they may have succeeded."""
-    alias = conf.current().DATABASE
-    is_url_change = _get_url_change(endpoint, changes, target) is not None
-    if not is_url_change or changes.get("retarget_pending") or not may_delay_successes(alias):
-        return
-    pending = select_pending(alias, endpoint.pk).values_list("pk")
-    for _ in range(round(MAX_RESULT_WAIT_SECONDS / RESULT_POLL_SECONDS)):
-        if not pending[:1] or pending.filter(lease_until=None)[:1]:
-            return
-        time.sleep(RESULT_POLL_SECONDS)
 
 
 def _stop_awaiting_receipts(endpoint: Endpoint, columns: Mapping[str, Any]) -> None:

@@ -57,7 +57,7 @@ class FailureStreak:
             return FailureStreak()
         return FailureStreak(
             consecutive=self.consecutive + 1,
-            first_failure_at=min(at, self.first_failure_at or at),
+            first_failure_at=self.first_failure_at or at,
             last_failure_at=at if self.last_failure_at is None else max(at, self.last_failure_at),
             failing_from=self._get_next_failing_from(at, rule),
         )

@@ -124,7 +124,10 @@ def evaluate_result(lease: Lease, send_result: SendResult, *, random_value: floa
         raise ValueError("A released delivery has no outcome.")
     endpoint = lease.endpoints[send_result.delivery.endpoint_id]
     delivery, result, policy = send_result.delivery, send_result.sent.result, endpoint.policy
-    if is_plain_success(endpoint, send_result):
+    receipt_seconds = (
+        current().RECEIPT_SECONDS if endpoint.wants_receipts and not send_result.is_operational else None
+    )
+    if result.ok and receipt_seconds is None and parse_control_header(result, policy) is None:
         outcome = get_success_outcome(delivery.step, delivery.deferrals)
         return EvaluatedAttempt(
             lease, delivery, send_result, outcome, result, classify_responsiveness(result)
@@ -139,7 +142,7 @@ def evaluate_result(lease: Lease, send_result: SendResult, *, random_value: floa
         replay_until=_to_datetime(get_retention_deadline(delivery, endpoint, send_result.payload)),
         state=delivery.state,
         accepts_other_events=_accepts_other_events(endpoint, send_result.finished_at),
-        receipt_seconds=current().RECEIPT_SECONDS if _awaits_receipt(endpoint, send_result) else None,
+        receipt_seconds=receipt_seconds,
         is_unrenderable=send_result.is_unrenderable,
         is_shared=send_result.is_shared,
     )
@@ -163,20 +166,6 @@ def evaluate_result(lease: Lease, send_result: SendResult, *, random_value: floa
     return EvaluatedAttempt(
         lease, delivery, send_result, outcome, result, responsiveness, due_at, may_be_limited
     )
-
-
-def is_plain_success(endpoint: EndpointSnapshot, send_result: SendResult) -> bool:
-    """Return whether a result is a success that finishes its delivery and asks for nothing else."""
-    return (
-        send_result.sent is not None
-        and send_result.sent.result.ok
-        and not _awaits_receipt(endpoint, send_result)
-        and parse_control_header(send_result.sent.result, endpoint.policy) is None
-    )
-
-
-def _awaits_receipt(endpoint: EndpointSnapshot, send_result: SendResult) -> bool:
-    return endpoint.wants_receipts and not send_result.is_operational
 
 
 def _accepts_other_events(endpoint: EndpointSnapshot, now: datetime) -> bool:
@@ -241,19 +230,9 @@ def apply_outcomes(
     # enabled again or its URL changed.
     current_outcomes = [attempt for attempt in outcomes if attempt.delivery.generation == state.generation]
     updater = _HealthUpdater(state, endpoint, probing=probing, now=now, outage=outage)
-    if not all(_is_outdated_success(attempt, state) for attempt in current_outcomes):
+    if current_outcomes:
         updater.apply(current_outcomes)
     return updater.changes
-
-
-def _is_outdated_success(attempt: EvaluatedAttempt, state: EndpointState) -> bool:
-    """Return whether a success precedes all current failures, which another worker has recorded sooner."""
-    return (
-        attempt.succeeded
-        and not attempt.outcome.disable
-        and state.first_failure_at is not None
-        and attempt.send_result.finished_at < state.first_failure_at
-    )
 
 
 def _merge_failures(outcomes: Sequence[EvaluatedAttempt]) -> Iterator[EvaluatedAttempt]:

@@ -4,11 +4,11 @@ import logging
 import threading
 import time
 from collections import Counter, deque
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from math import inf
 
-from django.db import DataError, IntegrityError, InterfaceError, OperationalError, connections
+from django.db import DataError, IntegrityError, InterfaceError, OperationalError
 
 from ...core.batches import MAX_ARRAY_BYTES
 from ...db.transactions import run_transaction
@@ -19,7 +19,6 @@ from ..events.payloads import build_payloads, read_payloads
 from ..events.unrenderable import mark_unrenderable
 from ..lease.probes import build_ping_payloads
 from ..record.endpoints import Recorded
-from ..record.urgency import can_results_wait, is_awaited, is_routine
 from ..record.write import record_results, release_lease
 from ..reporting import announce
 from ..scheduling.admission import MAX_LEASE_SIZE, MAX_REQUESTS_PER_ENDPOINT, EndpointSnapshot
@@ -33,8 +32,6 @@ logger = logging.getLogger("webhooks_app.pipeline")
 RECORD_BATCH_SIZE = MAX_LEASE_SIZE
 # A result waits at most this long, so that it shares a transaction with later results.
 MAX_RECORD_DELAY_SECONDS = 0.1
-# The same for a success that changes nothing for other deliveries. See `record.urgency`.
-MAX_SUCCESS_DELAY_SECONDS = 0.9
 # A large lease keeps its process busy until no result has arrived for BUSY_SECONDS, up to MAX_BUSY_SECONDS.
 # Time spent recording does not count, unless the lease is older than MAX_BUSY_AGE_SECONDS.
 LARGE_LEASE_SIZE = MAX_REQUESTS_PER_ENDPOINT
@@ -43,11 +40,6 @@ MAX_BUSY_SECONDS = 0.1
 MAX_BUSY_AGE_SECONDS = 0.25
 # The maximum total size of the bodies that wait in one send group. All tenants share the process's memory.
 MAX_WAITING_BYTES = 262_144
-
-
-def may_delay_successes(alias: str) -> bool:
-    """Return whether the database has row locks. Without them, any transaction would block a late success."""
-    return connections[alias].features.has_select_for_update
 
 
 class ResultsNotRecordedError(Exception):
@@ -64,7 +56,6 @@ class InFlight:
         retry_at: when to try again after recording failed, on the monotonic clock. It is 0 if recording has
             not failed.
         configs: the configurations that the deliveries are sent with, by endpoint ID.
-        can_wait: whether the results may stay unrecorded for MAX_SUCCESS_DELAY_SECONDS.
     """
 
     def __init__(self, lease: Lease, payloads: dict[int, Payload], notify: Callable[[], None]) -> None:
@@ -79,8 +70,7 @@ class InFlight:
         self._lock = threading.Lock()
         self._unfinished_count = len(lease.deliveries)
         self._is_large = self._unfinished_count >= LARGE_LEASE_SIZE
-        self._is_awaited = is_awaited(lease)
-        self.can_wait = can_results_wait(lease)
+        self._is_awaited = _is_awaited(lease)
         self._payload_references = Counter(delivery.event_id for delivery in lease.deliveries)
         self._groups_by_last_id = {group[-1].id: group for group in lease.groups}
         # Finished send groups whose request slots the worker has not released yet.
@@ -155,10 +145,7 @@ class InFlight:
 
         The last result of a send group frees its request slot.
         """
-        is_urgent = self.can_wait and not all(is_routine(self.lease, outcome) for outcome in outcomes)
         with self._lock:
-            if is_urgent:
-                self.can_wait = False
             is_first = not self._results
             self._active_at = time.monotonic()
             self.first_result_at = self.first_result_at or self._active_at
@@ -171,7 +158,7 @@ class InFlight:
                 if group := self._groups_by_last_id.pop(send_result.delivery.id, None):
                     self.finished_groups.append(group)
             is_complete = not self._unfinished_count or len(self._results) >= RECORD_BATCH_SIZE
-        if is_first or is_urgent or is_complete:
+        if is_first or is_complete:
             self._notify()
 
     @property
@@ -183,20 +170,6 @@ class InFlight:
     def has_results(self) -> bool:
         """Whether any result waits to be recorded."""
         return bool(self._results)
-
-    @property
-    def result_count(self) -> int:
-        """The number of results that wait to be recorded."""
-        return len(self._results)
-
-    def report_successes(self, endpoints: Mapping[int, EndpointSnapshot]) -> None:
-        """Add the waiting successes to a later lease's snapshots, which decide what a 503 response means."""
-        with self._lock:
-            successes = list(self._results) if self.can_wait else []
-        for success in successes:
-            if endpoint := endpoints.get(success.delivery.endpoint_id):
-                state = endpoint.state
-                state.last_success_at = max(success.finished_at, state.last_success_at or success.finished_at)
 
     def get_busy_time(self) -> float:
         """Return until when the process should take no further work, on the monotonic clock.
@@ -221,11 +194,7 @@ class InFlight:
             waits_from = -inf
         elif not self._unfinished_count:
             waits_from = min(waits_from, last_recorded_at)
-        record_at = max(self.retry_at, waits_from + MAX_RECORD_DELAY_SECONDS)
-        if not self.can_wait:
-            return record_at
-        # After a quiet period, no other result is likely to share the transaction.
-        return max(record_at, min(self.first_result_at, last_recorded_at) + MAX_SUCCESS_DELAY_SECONDS)
+        return max(self.retry_at, waits_from + MAX_RECORD_DELAY_SECONDS)
 
     def record(self, alias: str) -> Recorded:
         """Record the available results. If the database fails, they are kept for a retry.
@@ -285,6 +254,20 @@ class InFlight:
         announce.report_recorded(recorded, self.lease.now(time.monotonic()))
         if recorded.unrecorded:
             raise ResultsNotRecordedError
+
+
+def _is_awaited(lease: Lease) -> bool:
+    """Return whether other deliveries may have to wait until the lease's results are recorded.
+
+    They may if they follow it in an ordering group, or if an endpoint uses half of its concurrency limit.
+    """
+    requests = Counter(group[0].endpoint_id for group in lease.groups)
+    return any(
+        delivery.lane is not None or delivery.trigger == "probe" for delivery in lease.deliveries
+    ) or any(
+        2 * (lease.endpoints[endpoint_id].in_flight + count) >= lease.endpoints[endpoint_id].concurrency_limit
+        for endpoint_id, count in requests.items()
+    )
 
 
 def record_leases(alias: str, leases: Sequence[InFlight]) -> list[Recorded]:

@@ -3,7 +3,7 @@
 from django.core.exceptions import PermissionDenied
 from django.http import HttpRequest, HttpResponse
 
-from ..actions.access.visible import get_offered_types
+from ..actions.access.visible import get_readable_types
 from ..pages.event_catalog import group_event_types, search_event_types
 from .base import WebhooksAdmin, staff_actor
 from .pages import render
@@ -14,7 +14,7 @@ def render_event_types_page(model_admin: WebhooksAdmin, request: HttpRequest) ->
     if not (model_admin.has_view_permission(request) or model_admin.has_add_permission(request)):
         raise PermissionDenied
     term, selected_type = request.GET.get("q", ""), request.GET.get("type", "")
-    matches = search_event_types(get_offered_types(staff_actor(request)), term, selected_type)
+    matches = search_event_types(get_readable_types(staff_actor(request)), term, selected_type)
     groups = list(group_event_types(matches))
     return render(
         model_admin,

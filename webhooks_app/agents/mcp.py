@@ -43,7 +43,7 @@ from ..db import transactions
 from ..destinations import https
 from ..destinations.base import Message
 from ..destinations.config import EndpointConfig, load_configs
-from ..event_types import event_types, get_event_type
+from ..event_types import get_event_type, list_active_types
 from ..event_types.schemas import build_published_schema
 from ..exceptions import (
     ActionError,
@@ -114,7 +114,7 @@ class Refusal(ActionError):
 
 
 def list_types(actor: Actor, params: Json) -> dict[str, Any]:
-    """Handle `events/list`. The result contains all registered event types and is not paginated."""
+    """Handle `events/list`. The result contains all types that are not retired, and is not paginated."""
     protect_error_reports()
     events = [
         {
@@ -126,7 +126,7 @@ def list_types(actor: Actor, params: Json) -> dict[str, Any]:
             if event_type.schema
             else {"type": "object"},
         }
-        for event_type in event_types()
+        for event_type in list_active_types()
     ]
     return {**COMPLETE_RESULT, "events": events}
 

@@ -7,6 +7,7 @@ A personal field is a part of an event's data that is sent only to endpoints tha
 
 import json
 import logging
+import math
 from collections.abc import Collection, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -25,6 +26,7 @@ from ..core.matching.subscriptions import (
 )
 from ..core.schemas.refs import normalize
 from ..exceptions import ConfigurationError
+from ..runtime.logs import LogLimiter
 from .examples import to_serialized_value
 from .schemas import (
     Schema,
@@ -41,6 +43,8 @@ from .schemas import (
 logger = logging.getLogger("webhooks_app.pipeline")
 
 MAX_VERSION = 1_000
+
+_retired_warnings = LogLimiter(seconds=math.inf)
 
 
 @dataclass(frozen=True)
@@ -240,6 +244,22 @@ def _check_path_syntax(name: str, path: str) -> None:
 def event_types() -> tuple[EventType, ...]:
     """Return all registered event types, sorted by name."""
     return tuple(_types[name] for name in sorted(_types))
+
+
+def list_active_types() -> tuple[EventType, ...]:
+    """Return the registered event types that are not retired, sorted by name."""
+    return tuple(definition for definition in event_types() if not definition.retired)
+
+
+def is_retired(name: str) -> bool:
+    """Return whether an event type is registered as retired."""
+    return name in _types and _types[name].retired
+
+
+def warn_if_retired(name: str) -> None:
+    """Log a warning the first time that this process emits a retired type."""
+    if is_retired(name) and _retired_warnings.allow(name):
+        logger.warning("An event of the retired type %s was emitted. It is sent as usual.", name)
 
 
 def get_event_type(name: str) -> EventType | None:

@@ -248,7 +248,9 @@ class Importer:
     def _enable_or_warn_about_personal_fields(self, record: Record, endpoint: Endpoint) -> None:
         """Opt in to the personal fields of the endpoint's event types, or warn that they are omitted."""
         paths = [
-            f"{each.name}:{path}" for each in match_event_types(endpoint.events) for path in each.personal
+            f"{definition.name}:{path}"
+            for definition in match_event_types(endpoint.events)
+            for path in definition.current_personal
         ]
         if self._options.include_personal_fields:
             mode = record.fields.get("payload_mode", FAT if paths else THIN)

@@ -23,6 +23,7 @@ from ..core.states import AttemptResult
 from ..core.text.untrusted import escape_unprintable
 from ..destinations.kinds import is_signed
 from ..destinations.policy import get_endpoint_policy
+from ..event_types import is_retired
 from ..models import Endpoint, EndpointState
 from ..models.statistic import Statistic
 from ..ops.holds import DISABLED, is_active
@@ -241,10 +242,16 @@ def summarize_event_types(events: Sequence[str]) -> str:
     """Return a list of subscribed event types as text, abbreviated if it is long."""
     if ALL_EVENTS_PATTERN in events:
         return gettext("All event types")
-    listed = ", ".join(isolate_bidi(escape_unprintable(each)) for each in events[:MAX_LISTED_TYPES])
+    retired_first = sorted(events, key=is_retired, reverse=True)
+    listed = ", ".join(map(_label_event_type, retired_first[:MAX_LISTED_TYPES]))
     if len(events) > MAX_LISTED_TYPES:
         return gettext("{names} and {count} more").format(names=listed, count=len(events) - MAX_LISTED_TYPES)
     return listed or gettext("No event types")
+
+
+def _label_event_type(name: str) -> str:
+    label = isolate_bidi(escape_unprintable(name))
+    return gettext("{name} (retired)").format(name=label) if is_retired(name) else label
 
 
 def build_day_chart(overview: Overview, now: datetime) -> Chart:

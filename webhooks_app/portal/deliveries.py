@@ -22,7 +22,7 @@ from ..actions.access.visible import (
     find_unreadable_responses,
     get_delivery,
     get_endpoint,
-    get_offered_types,
+    get_readable_types,
     not_found,
     visible_endpoints,
 )
@@ -200,7 +200,7 @@ def render_list(
         states={key: label for key, label in STATUS_LABELS.items() if key != "held" or offers_held},
         state=state,
         ages=AGE_LABELS,
-        types=[event_type.name for event_type in get_offered_types(actor, endpoint)],
+        types=[event_type.name for event_type in get_readable_types(actor, endpoint)],
         now=timezone.now(),
         older=next_page_query,
         query=urlencode(query),

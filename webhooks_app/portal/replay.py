@@ -11,7 +11,7 @@ from django.shortcuts import redirect
 from django.utils.translation import gettext_lazy as _
 
 from ..actions.access.actor import WEBHOOKS_REPLAY, Actor, require
-from ..actions.access.visible import get_endpoint, get_offered_types, visible_deliveries
+from ..actions.access.visible import get_endpoint, get_readable_types, visible_deliveries
 from ..actions.deliveries.replay import SkippedEvent, check_replayable, preview_replay, replay
 from ..actions.deliveries.replay_selection import MAX_EVENTS, MAX_IDS
 from ..core.ids import parse_delivery_id
@@ -88,7 +88,7 @@ def replay_period(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
         name=texts.get_endpoint_names(endpoint).label,
         form=form,
         limit=MAX_EVENTS,
-        types=[event_type.name for event_type in get_offered_types(actor, endpoint)],
+        types=[event_type.name for event_type in get_readable_types(actor, endpoint)],
         ignored_filters=_get_ignored_filters(request),
         **confirmation,
     )

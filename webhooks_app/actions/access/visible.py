@@ -248,7 +248,12 @@ def get_forbidden_types(actor: Actor) -> list[str]:
 
 
 def get_offered_types(actor: Actor, endpoint: Endpoint | None = None) -> list[EventType]:
-    """Return the event types to list for the actor, or for one of its endpoints, sorted by name."""
+    """Return the event types to offer to the actor, or to one of its endpoints, sorted by name."""
+    return [event_type for event_type in get_readable_types(actor, endpoint) if not event_type.retired]
+
+
+def get_readable_types(actor: Actor, endpoint: Endpoint | None = None) -> list[EventType]:
+    """Return the offered event types and the retired ones, whose events can still be stored."""
     is_customers = endpoint is not None and (endpoint.tenant_id, endpoint.partner_id) != (None, None)
     offered = list_offered_types(is_platform=actor.scope == "platform" and not is_customers)
     forbidden_types = get_forbidden_types(actor)

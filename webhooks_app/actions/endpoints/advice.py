@@ -16,7 +16,7 @@ from ...core.validation import InvalidValue
 from ...destinations.encryption import decrypt_credential
 from ...destinations.kinds import get_broker
 from ...destinations.policy import get_endpoint_policy
-from ...event_types import event_types
+from ...event_types import event_types, is_retired, list_active_types
 from ...event_types.connected import list_offered_types
 from ...models import Endpoint, Event, Tenant
 from ...tenancy import get_tenancy_backend
@@ -97,19 +97,24 @@ def get_id_warnings(kind: str, ids: Sequence[str | None] | None) -> list[str]:
 
 
 def get_event_warnings(patterns: Sequence[str]) -> list[str]:
-    """Return warnings about subscribing to no events, all events or unregistered event types."""
+    """Return warnings about subscribing to no events, all events, or unregistered or retired types."""
     warnings = []
     if not patterns:
         warnings = [translatable("No event types are selected, so this endpoint receives no events.")]
     elif ALL_EVENTS_PATTERN in patterns:
         warnings = [translatable("This endpoint receives all event types, including any added later.")]
-    return [*warnings, *_find_unknown_types(patterns)]
+    retired = [
+        translatable('The event type "{name}" is retired.', name=name)
+        for name in patterns
+        if is_retired(name)
+    ]
+    return [*warnings, *retired[:MAX_WARNINGS], *_find_unknown_types(patterns)]
 
 
 def _find_unknown_types(patterns: Sequence[str]) -> list[str]:
-    registered = [each.name for each in event_types()]
-    if not registered:
+    if not event_types():
         return []
+    active = [definition.name for definition in list_active_types()]
     known = [*(offered.name for offered in list_offered_types(is_platform=True)), *OPERATIONAL_TYPES]
     warnings: list[str] = []
     for pattern in patterns:
@@ -120,7 +125,7 @@ def _find_unknown_types(patterns: Sequence[str]) -> list[str]:
             continue
         if is_prefix and any(name.startswith(pattern[:-1]) for name in known):
             continue
-        similar = get_close_matches(pattern[:-2] if is_prefix else pattern, registered, n=1)
+        similar = get_close_matches(pattern[:-2] if is_prefix else pattern, active, n=1)
         warnings.append(
             translatable(
                 'Unknown event type "{pattern}". Did you mean "{near}"?', pattern=pattern, near=similar[0]

@@ -11,7 +11,7 @@ meanings. The endpoint's owner opts in to a personal field by listing it in `ack
 A pinned endpoint has an `api_version`. It stays on its payload versions when new versions are published.
 """
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 from ... import conf
@@ -143,15 +143,16 @@ def check_personal_fields(columns: Mapping[str, Any], endpoint: Endpoint, *, is_
     }:
         message = f"must only list personal fields of registered event types; unknown field: {min(unknown)}"
         raise InvalidValue("acknowledged_fields", message)
-    if mode == THIN:
-        return
-    required_acknowledgments = [
-        f"{each.name}:{path}"
-        for each in match_event_types(events)
-        for path in each.personal
-        if mode == FAT or any(_paths_overlap(path, field) for field in selected_paths)
+    missing = [
+        name
+        for name in _list_requested_personal_fields(mode, events, selected_paths)
+        if name not in acknowledged
     ]
-    if missing := [each for each in required_acknowledgments if each not in acknowledged]:
+    if not (is_new or columns.keys() & {"payload_mode", "fields", "acknowledged_fields"}):
+        # A field that became personal after the owner opted in is withheld, and does not block other edits.
+        requested_before = _list_requested_personal_fields(mode, endpoint.events, selected_paths)
+        missing = [name for name in missing if name not in requested_before]
+    if missing:
         if is_new:
             raise InvalidValue(
                 "fields", "must not include personal fields for a new endpoint; add them in a later update"
@@ -159,6 +160,17 @@ def check_personal_fields(columns: Mapping[str, Any], endpoint: Endpoint, *, is_
         suffix = f" and {len(missing) - MAX_LISTED_FIELDS} more" if len(missing) > MAX_LISTED_FIELDS else ""
         message = f"must also name these personal fields: {', '.join(missing[:MAX_LISTED_FIELDS])}{suffix}"
         raise InvalidValue("acknowledged_fields", message)
+
+
+def _list_requested_personal_fields(mode: str, events: Sequence[str], fields: Sequence[str]) -> list[str]:
+    """Return the personal fields that these settings ask for. A wildcard does not ask for a retired type."""
+    return [
+        f"{definition.name}:{path}"
+        for definition in match_event_types(events)
+        if mode != THIN and (definition.name in events or not definition.retired)
+        for path in definition.current_personal
+        if mode == FAT or any(_paths_overlap(path, field) for field in fields)
+    ]
 
 
 def _paths_overlap(path: str, other: str) -> bool:

@@ -209,6 +209,7 @@ class EventType(serializers.Serializer):
     )
     schema = AnyField(help_text="The JSON Schema of `data`, if there is one.")
     personal = serializers.ListField(
+        source="current_personal",
         child=serializers.CharField(),
         help_text="The fields that contain personal data. They are sent only to webhooks that list them in "
         "`acknowledged_fields`.",
@@ -217,7 +218,7 @@ class EventType(serializers.Serializer):
 
 
 class EventTypes(serializers.Serializer):
-    """All registered event types, sorted by name. Unregistered types can be sent too."""
+    """The registered event types that are not retired, sorted by name. Other types can be sent too."""
 
     data = EventType(many=True)
 

@@ -16,7 +16,7 @@ from rest_framework.request import Request
 from ... import __version__
 from ...core.events.type_names import from_url_name
 from ...core.schemas.refs import Schema, unique_name
-from ...event_types import EventType, event_types, get_event_type
+from ...event_types import EventType, get_event_type, list_active_types
 from ...event_types.translation import translate_event_types
 from ...pages.event_catalog import describe_event_type, group_event_types
 from ...pages.event_schemas import HEADERS, OPERATIONAL_TYPES, envelope_example, envelope_schemas
@@ -31,7 +31,7 @@ class AsyncApi(PublicView):
     def get(self, request: Request) -> HttpResponse:
         """Return the document for the registered event types."""
         return self.respond(
-            _render_asyncapi(translate_event_types(event_types(), self.language)), "application/json"
+            _render_asyncapi(translate_event_types(list_active_types(), self.language)), "application/json"
         )
 
 
@@ -62,7 +62,7 @@ class EventCatalog(PublicView):
             raise ApiError("not_found")
         scripts = (static("webhooks_app/copy.js"), static("webhooks_app/search.js"))
         page = _render_page(
-            translate_event_types([selected] if selected else event_types(), self.language),
+            translate_event_types([selected] if selected else list_active_types(), self.language),
             static("webhooks_app/docs.css"),
             scripts,
             is_single=bool(name),

@@ -15,7 +15,7 @@ from django.template.backends.django import DjangoTemplates
 from django.utils.encoding import escape_uri_path
 from rest_framework.request import Request
 
-from ...event_types import EventType, event_types
+from ...event_types import EventType, list_active_types
 from ...event_types.translation import translate_event_types
 from ...pages.event_schemas import build_webhooks_section
 from ..reference import add_reference_content
@@ -61,7 +61,8 @@ class OpenApi(PublicView):
         """Return the document with the API's mount path as its server URL."""
         return self.respond(
             _render_mounted_openapi(
-                translate_event_types(event_types(), self.language), _get_mount_path(request, _OPENAPI_PATH)
+                translate_event_types(list_active_types(), self.language),
+                _get_mount_path(request, _OPENAPI_PATH),
             ),
             "application/json",
         )

@@ -21,7 +21,7 @@ from ...actions.deliveries.search import find_exact_matches, match_owner_kind
 from ...core.events.envelope import max_input_bytes
 from ...core.json.numbers import loads_exact
 from ...db.keyset import Key, limit_scan
-from ...event_types import event_types
+from ...event_types import list_active_types
 from ...event_types.translation import translate_event_types
 from ...models import Event
 from .. import cloudevents
@@ -257,7 +257,7 @@ class EventTypeViewSet(ApiViewSet):
     @Operation("listEventTypes", response=serializers.EventTypes)
     def list(self, request: Request) -> Response:
         """List event types."""
-        return self.respond({"data": translate_event_types(event_types(), self.language)})
+        return self.respond({"data": translate_event_types(list_active_types(), self.language)})
 
 
 def plan_event_scan(actor: Actor, filters: dict[str, Any]) -> tuple[QuerySet[Event], tuple[str, ...]]:

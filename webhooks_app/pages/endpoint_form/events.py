@@ -14,7 +14,7 @@ from ...actions.access.visible import get_offered_types
 from ...core.events.type_names import group_title
 from ...core.matching.subscriptions import ALL_EVENTS_PATTERN, find_uncovered_patterns
 from ...core.text.trimming import trim
-from ...event_types import EventType, event_types
+from ...event_types import EventType, event_types, is_retired
 from .base import Data, Fields, Section, Values
 
 if TYPE_CHECKING:
@@ -133,7 +133,12 @@ def group_event_choices(
         types_by_title.setdefault(group_title(event_type.name), []).append(event_type)
     groups = [_build_group(title, types, chosen, forbidden_types) for title, types in types_by_title.items()]
     listed = {choice.name for group in groups for choice in (group.whole, *group.choices) if choice}
-    if others := [Choice(name) for name in chosen if name not in listed and name != ALL_EVENTS_PATTERN]:
+    others = [
+        Choice(name, _("Retired") if is_retired(name) else "")
+        for name in chosen
+        if name not in listed and name != ALL_EVENTS_PATTERN
+    ]
+    if others:
         groups.append(Group(_("Other"), others))
     return sorted(groups, key=lambda group: not any(choice.is_sent for choice in group.choices))
 

@@ -24,7 +24,7 @@ from ...core.text.untrusted import sanitize_name
 from ...db.dialect import Fragment, get_column_types
 from ...db.mysql.session import roll_back_on_error
 from ...db.transactions import Tx, open_cursor
-from ...event_types import add_schema_version, get_event_type
+from ...event_types import add_schema_version, get_event_type, warn_if_retired
 from ...exceptions import EventTooLarge, InvalidEvent
 from ...ids import new_id
 from ...models import OutboxEntry
@@ -232,6 +232,7 @@ def serialize(event_id: str, draft: Draft, settings: Settings) -> tuple[bytes, b
     except envelope.PayloadError as error:
         error_class = EventTooLarge if error.code == EventTooLarge.code else InvalidEvent
         raise error_class(draft.path + error.path, error.message) from None
+    warn_if_retired(draft.type)
     size = len(parts[0]) + len(parts[1])
     if size > settings.WARN_BODY_BYTES and _warnings.allow(draft.type):
         logger.warning(

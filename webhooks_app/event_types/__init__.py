@@ -300,10 +300,16 @@ def get_required_permissions(patterns: Collection[str]) -> frozenset[str]:
     return frozenset(each.permission for each in match_event_types(patterns) if each.permission)
 
 
-def get_published_schemas() -> Mapping[str, Any]:
-    """Return the version and published schema of each event type that has a schema."""
-    return {
-        each.name: {"version": each.version, "schema": each.published_schema}
-        for each in event_types()
-        if each.schema
-    }
+def build_lock_entries() -> dict[str, dict[str, Any]]:
+    """Return the content of a lock file. See `core/schemas/lock.py`."""
+    entries = {}
+    for definition in event_types():
+        entry: dict[str, Any] = {"version": definition.version}
+        if definition.schema:
+            entry["schema"] = definition.published_schema
+        if definition.personal:
+            entry["personal"] = sorted(definition.personal)
+        if definition.permission:
+            entry["permission"] = definition.permission
+        entries[definition.name] = entry
+    return entries

@@ -1,25 +1,31 @@
-"""`webhooks_schemas`: detect breaking changes to event type schemas."""
+"""`webhooks_schemas`: detect changes to event types that break receivers or expose data."""
 
 from argparse import ArgumentParser
+from contextlib import suppress
 from json import dumps, loads
 from pathlib import Path
 from typing import Any
 
 from django.core.management.base import CommandError
 
-from ...core.schemas.changes import find_breaking_changes
-from ...event_types import get_published_schemas
+from ...core.schemas.lock import LockChanges, LockEntries, compare_with_lock
+from ...event_types import build_lock_entries
 from ..base import AppCommand
 
 DEFAULT_LOCK_FILE = "webhooks-schemas.json"
 ERROR_HEADING = "These schema changes would break receivers:"
-ERROR_HINT = "Revert them, or increase the version of the event type."
+ERROR_HINT = "Revert them, or increase the type's version. Instead of removing a type, pass retired=True."
+EXPOSURE_HEADING = "These changes could expose stored events:"
+EXPOSURE_HINT = (
+    "Keep a renamed or removed field in personal, and its schema in previous_schemas. Keep a renamed or "
+    "removed type with retired=True. If the change is intended, accept it with: webhooks_schemas lock"
+)
 
 
 class Command(AppCommand):
-    """`lock` writes the schemas to a lock file. `check` fails if they are incompatible with that file."""
+    """`lock` writes the event types to a lock file. `check` fails if they are incompatible with that file."""
 
-    help = "Write event type schemas to a lock file, or check them against it for breaking changes."
+    help = "Write the event types to a lock file, or check them for breaking changes and lost protections."
 
     def add_arguments(self, parser: ArgumentParser) -> None:
         """Add the subcommand and the lock file's path."""
@@ -34,46 +40,63 @@ class Command(AppCommand):
 
     def handle(self, *args: Any, verb: str, file: Path, **options: Any) -> None:
         """Write or check the lock file."""
-        current_schemas = loads(dumps(get_published_schemas()))
+        entries = loads(dumps(build_lock_entries()))
         if verb == "lock":
-            try:
-                file.write_text(
-                    dumps(current_schemas, indent=2, sort_keys=True, ensure_ascii=False) + "\n", "utf-8"
-                )
-            except OSError as error:
-                raise CommandError(f"{file} cannot be written: {error.strerror}") from None
-            self.stdout.write(f"Wrote {len(current_schemas)} schemas to {file}. Commit it.")
-            return
+            self._lock(file, entries)
+        else:
+            self._check(file, entries)
+
+    def _lock(self, file: Path, entries: LockEntries) -> None:
+        with suppress(CommandError):  # A missing or damaged file is replaced.
+            changes = _compare(file, _read(file), entries)
+            for change in changes.exposing:
+                self.stderr.write(f"Warning: {change}. This can expose stored events.")
+            self._suggest_pins(changes)
         try:
-            locked_schemas = loads(file.read_bytes())
-        except FileNotFoundError:
-            raise CommandError(f"{file} does not exist. Write it with: webhooks_schemas lock") from None
+            file.write_text(dumps(entries, indent=2, sort_keys=True, ensure_ascii=False) + "\n", "utf-8")
         except OSError as error:
-            raise CommandError(f"{file} cannot be read: {error.strerror}") from None
-        except ValueError:
-            raise CommandError(
-                f"{file} is not valid JSON. Write it again with: webhooks_schemas lock"
-            ) from None
-        try:
-            changes = list(_find_breaking_changes(locked_schemas, current_schemas))
-        except (AttributeError, KeyError, TypeError):
-            raise CommandError(
-                f"{file} is not a schema lock file. Write it again with: webhooks_schemas lock"
-            ) from None
-        if changes:
-            raise CommandError("\n".join([ERROR_HEADING, *(f"  {change}" for change in changes), ERROR_HINT]))
+            raise CommandError(f"{file} cannot be written: {error.strerror}") from None
+        self.stdout.write(f"Wrote {len(entries)} event types to {file}. Commit it.")
+
+    def _check(self, file: Path, entries: LockEntries) -> None:
+        locked = _read(file)
+        changes = _compare(file, locked, entries)
+        self._suggest_pins(changes)
+        lines = []
+        if changes.breaking:
+            lines += [ERROR_HEADING, *(f"  {change}" for change in changes.breaking), ERROR_HINT]
+        if changes.exposing:
+            lines += [EXPOSURE_HEADING, *(f"  {change}" for change in changes.exposing), EXPOSURE_HINT]
+        if lines:
+            raise CommandError("\n".join(lines))
         self.stdout.write("No breaking changes found.")
-        if locked_schemas != current_schemas:
+        if locked != entries:
             self.stdout.write("The lock file is out of date. Update it with: webhooks_schemas lock")
 
+    def _suggest_pins(self, changes: LockChanges) -> None:
+        for name, version in changes.superseded_versions.items():
+            self.stdout.write(
+                f"{name} has a new version. To keep its subscribers on version {version}, set "
+                "PAYLOAD_CONVERTER, and run this in production before you deploy:\n"
+                f"  webhooks_pin --all --type {name} --to {version}"
+            )
 
-def _find_breaking_changes(locked: dict[str, Any], current: dict[str, Any]) -> Any:
-    """Yield a message for each change that breaks receivers without increasing the type's version."""
-    for name, old in locked.items():
-        new = current.get(name)
-        if new is None:
-            yield f"{name} was removed or no longer has a schema"
-        elif new["version"] < old["version"]:
-            yield f"{name}: the version decreased from {old['version']} to {new['version']}"
-        elif new["version"] == old["version"]:
-            yield from (f"{name}: {change}" for change in find_breaking_changes(old["schema"], new["schema"]))
+
+def _read(file: Path) -> Any:
+    try:
+        return loads(file.read_bytes())
+    except FileNotFoundError:
+        raise CommandError(f"{file} does not exist. Write it with: webhooks_schemas lock") from None
+    except OSError as error:
+        raise CommandError(f"{file} cannot be read: {error.strerror}") from None
+    except ValueError:
+        raise CommandError(f"{file} is not valid JSON. Write it again with: webhooks_schemas lock") from None
+
+
+def _compare(file: Path, locked: Any, entries: LockEntries) -> LockChanges:
+    try:
+        return compare_with_lock(locked, entries)
+    except (AttributeError, KeyError, TypeError):
+        raise CommandError(
+            f"{file} is not a schema lock file. Write it again with: webhooks_schemas lock"
+        ) from None

@@ -24,7 +24,8 @@ from .actions.deliveries.attempt import send_test
 from .actions.deliveries.pull import acknowledge, pull_messages
 from .actions.deliveries.replay import Replayed
 from .actions.deliveries.replay import replay as replay_events
-from .actions.endpoints import fields, keys, lifecycle
+from .actions.endpoints import fields, keys, lifecycle, pins
+from .actions.endpoints.pins import PinResult
 from .actions.endpoints.pull import rotate_token as rotate_pull_token
 from .actions.endpoints.register import RegistrationResult, register_endpoint
 from .actions.endpoints.secrets import rotate_secret
@@ -51,6 +52,7 @@ from .scrubbing import protect_error_reports
 __all__ = [
     "CreateOptions",
     "EndpointWithSecret",
+    "PinResult",
     "PullEndpoint",
     "PulledMessage",
     "Replayed",
@@ -66,6 +68,8 @@ __all__ = [
     "get",
     "list",
     "pause",
+    "pin",
+    "pin_subscribers",
     "public_keys",
     "pull",
     "recover",
@@ -332,6 +336,24 @@ def update(
         updated = update_endpoint(actor, get(endpoint, actor=actor), _build_action_fields(actor, changes))
     _log_warnings(updated.endpoint, updated.warnings)
     return get(updated.endpoint, actor=actor)
+
+
+def pin(endpoint: EndpointRef, event_type: str, version: int, *, actor: Actor = SYSTEM_ACTOR) -> Endpoint:
+    """Keep an endpoint on a version of an event type, and on its present versions of all other types.
+
+    Raises:
+        InvalidRequest: The type or version is unknown, or an earlier version lacks PAYLOAD_CONVERTER.
+        PermissionDenied: The actor is not an operator.
+    """
+    pins.pin_endpoint(actor, get(endpoint, actor=actor), event_type, version)
+    return get(endpoint, actor=actor)
+
+
+def pin_subscribers(
+    event_type: str, version: int, *, dry_run: bool = False, actor: Actor = SYSTEM_ACTOR
+) -> PinResult:
+    """Like `pin()`, for the type's subscribers in all tenants. Individual and older pins are kept."""
+    return pins.pin_subscribers(actor, event_type, version, dry_run=dry_run)
 
 
 def delete(endpoint: EndpointRef, *, actor: Actor = SYSTEM_ACTOR) -> None:

@@ -23,7 +23,7 @@ from ..core.states import AttemptResult
 from ..core.text.untrusted import escape_unprintable
 from ..destinations.kinds import is_signed
 from ..destinations.policy import get_endpoint_policy
-from ..event_types import is_retired
+from ..event_types import is_retired, match_event_types
 from ..models import Endpoint, EndpointState
 from ..models.statistic import Statistic
 from ..ops.holds import DISABLED, is_active
@@ -233,9 +233,32 @@ def summarize_configuration(account: Account, now: datetime) -> dict[str, str]:
         gettext("Subscribed events"): summarize_event_types(endpoint.events),
         **{label: text for label, text in options.items() if text},
         gettext("Payload format"): payload_format,
+        **_summarize_versions(endpoint),
         gettext("Signature scheme"): ", ".join(schemes) or texts.EMPTY_VALUE,
         gettext("Attempts"): attempts_text,
     }
+
+
+def _summarize_versions(endpoint: Endpoint) -> dict[str, str]:
+    """Return the endpoint's pin, and its version of each subscribed type that has several."""
+    pinned = endpoint.pinned_versions
+    summary = {}
+    if pinned:
+        summary[gettext("Payload version")] = gettext("Pinned to {version}").format(
+            version=isolate_bidi(pinned.api)
+        )
+    versions = [
+        gettext("{name}: version {version} of {newest}").format(
+            name=isolate_bidi(definition.name),
+            version=pinned.get(definition.name).schema if pinned else definition.version,
+            newest=definition.version,
+        )
+        for definition in match_event_types(endpoint.events)
+        if definition.version > 1
+    ]
+    if versions:
+        summary[gettext("Event versions")] = "; ".join(versions)
+    return summary
 
 
 def summarize_event_types(events: Sequence[str]) -> str:

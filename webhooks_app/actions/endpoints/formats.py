@@ -15,6 +15,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from ... import conf
+from ...core.events.versions import BULK_PIN
 from ...core.formats import FORMATS
 from ...core.formats.cloudevents import SOURCE
 from ...core.validation import InvalidValue, check_choice
@@ -62,8 +63,7 @@ def clean_api_version(value: object) -> str | None:
 def check_api_version(columns: Mapping[str, Any], endpoint: Endpoint) -> None:
     """Raise InvalidValue unless `api_version` is None, `latest`, API_VERSION or the endpoint's own version.
 
-    An endpoint cannot be pinned to any other version, because the schema versions that belong to it are not
-    known.
+    The schema versions that belong to any other API version are not known. `pins.py` chooses those by type.
     """
     value = columns.get("api_version")
     version = conf.current().API_VERSION
@@ -85,7 +85,9 @@ def _pin_versions(columns: Mapping[str, Any], endpoint: Endpoint) -> dict[str, A
     if columns.get("api_version") or (becomes_snapshot and conf.current().PIN_SNAPSHOT_ENDPOINTS):
         return {"api_version": conf.current().API_VERSION, "schema_versions": get_schema_versions()}
     if endpoint.formats and endpoint.api_version and "api_version" not in columns:
-        return {"schema_versions": endpoint.formats[0].get("schema_versions")}
+        return {
+            key: value for key, value in endpoint.formats[0].items() if key in ("schema_versions", BULK_PIN)
+        }
     return {}
 
 
@@ -191,7 +193,7 @@ def apply_format_history(columns: Mapping[str, Any], endpoint: Endpoint, *, sinc
         name: result.pop(name, getattr(endpoint, name)) for name in _HISTORY_FIELDS
     }
     new_entry |= _pin_versions(columns, endpoint)
-    default_entry = {"since": 0.0} | {name: getattr(Endpoint(), name) for name in _HISTORY_FIELDS}
+    default_entry = build_default_entry()
     if new_entry["format"] not in FORMATS:
         new_entry["custom"] = True
     if new_entry["format"].startswith("cloudevents"):
@@ -202,9 +204,17 @@ def apply_format_history(columns: Mapping[str, Any], endpoint: Endpoint, *, sinc
     # An endpoint that has only ever had the default settings needs no history.
     if endpoint.formats or new_entry | {"since": 0.0} != default_entry:
         earlier_entries = endpoint.formats or ([default_entry] if since else [])
-        # Only the current acknowledgments decide which personal fields are sent, even for earlier events.
-        history = [new_entry, *({**each, "acknowledged_fields": []} for each in earlier_entries)][
-            :MAX_FORMAT_HISTORY
-        ]
-        result["formats"] = [*history[:-1], {**history[-1], "since": 0.0}]
+        result["formats"] = trim_history([new_entry, *earlier_entries])
     return result
+
+
+def build_default_entry() -> dict[str, Any]:
+    """Return the entry that stands for an empty format history."""
+    return {"since": 0.0} | {name: getattr(Endpoint(), name) for name in _HISTORY_FIELDS}
+
+
+def trim_history(entries: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
+    """Return the format history to store for these entries, which are ordered newest first."""
+    # Only the current acknowledgments decide which personal fields are sent, even for earlier events.
+    history = [entries[0], *({**entry, "acknowledged_fields": []} for entry in entries[1:MAX_FORMAT_HISTORY])]
+    return [*history[:-1], {**history[-1], "since": 0.0}]

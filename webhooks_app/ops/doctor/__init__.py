@@ -24,6 +24,7 @@ CHECKS: tuple[tuple[str, Check], ...] = (
     ("SSRF protection", environment.check_ssrf_protection),
     ("headers", environment.check_headers),
     ("payload versions", versions.check_pinned_versions),
+    ("payload versions", versions.check_unpinned_subscribers),
     ("outbox", flow.check_outbox),
     ("outbox", flow.check_quarantine),
     (flow.SWEEP_SUBJECT, flow.check_sweep),

@@ -1,13 +1,22 @@
-"""The doctor check for endpoints that are pinned to old payload versions."""
+"""The doctor checks for endpoints that may get another payload version than they expect."""
 
+import json
 from collections.abc import Iterator
 
+from django.db.models import Max
+
 from ...conf import current
-from ...event_types import match_event_types
-from ...models import Endpoint
+from ...core.events.versions import SCHEMA_VERSION
+from ...core.matching.subscriptions import matches
+from ...event_types import list_active_types, match_event_types
+from ...models import Delivery, Endpoint, Event
+from ...pipeline.events.payloads import read_payloads
 from .finding import Finding, warning
 
 MAX_LISTED_ENDPOINTS = 5
+# Events have no index on their type, so only this many of the newest are searched.
+MAX_SEARCHED_EVENTS = 100_000
+PAYLOADS_PER_QUERY = 200
 
 
 def check_pinned_versions() -> Iterator[Finding]:
@@ -36,3 +45,52 @@ def _is_outdated(endpoint: Endpoint) -> bool:
             for definition in match_event_types(endpoint.events)
         )
     )
+
+
+def check_unpinned_subscribers() -> Iterator[Finding]:
+    """Report the unpinned subscribers that have accepted an earlier version of a type, but not the current.
+
+    An endpoint stops being reported when it accepts the current version, or when its events are pruned.
+    """
+    for definition in list_active_types():
+        if definition.version == 1:
+            continue
+        affected: dict[int, list[str]] = {}
+        for public_id, version in _find_accepted_versions(definition.name):
+            if version < definition.version:
+                affected.setdefault(version, []).append(public_id)
+        for version, public_ids in sorted(affected.items()):
+            yield warning(
+                "payload versions",
+                f"unpinned endpoints that have accepted version {version} of {definition.name}, but not yet "
+                f"version {definition.version}: {len(public_ids)}, including "
+                f"{', '.join(public_ids[:MAX_LISTED_ENDPOINTS])}",
+                f"If they need the old data, run webhooks_pin --all --type {definition.name} --to {version}. "
+                "Otherwise, this warning ends when they accept the new version.",
+            )
+
+
+def _find_accepted_versions(event_type: str) -> Iterator[tuple[str, int]]:
+    """Yield each unpinned subscriber's ID, with the version of the newest event that it has accepted."""
+    newest_id = Event.objects.aggregate(newest=Max("pk"))["newest"] or 0
+    delivered = Delivery.objects.filter(
+        event__pk__gt=newest_id - MAX_SEARCHED_EVENTS,
+        event__type=event_type,
+        first_delivered_at__isnull=False,
+    )
+    event_ids = dict(delivered.order_by().values_list("endpoint_id").annotate(Max("event_id")))
+    rows = Endpoint.objects.filter(deleted_at=None).only("public_id", "events", "formats").order_by("pk")
+    subscribers = [
+        (endpoint.public_id, event_ids[endpoint.pk])
+        for endpoint in rows.iterator()
+        if endpoint.pk in event_ids
+        and endpoint.pinned_versions is None
+        and any(matches(pattern, event_type) for pattern in endpoint.events)
+    ]
+    for start in range(0, len(subscribers), PAYLOADS_PER_QUERY):
+        chunk = dict(subscribers[start : start + PAYLOADS_PER_QUERY])
+        payloads = read_payloads(current().DATABASE, set(chunk.values()))
+        for public_id, event_id in chunk.items():
+            payload = payloads.get(event_id)
+            if payload is not None and payload.body is not None:
+                yield public_id, json.loads(payload.attributes or "{}").get(SCHEMA_VERSION, 1)

@@ -124,6 +124,9 @@ class FormatSection(Section):
             name: _FORMAT_LABELS.get(name, get_formats()[name].label)
             for name in select_offered(get_formats(), self.form.offer.formats, in_use)
         }
+        versions = {"": _("Always use the newest version"), "latest": _("Pin the current version")}
+        if self.instance and self.instance.api_version:
+            versions[self.instance.api_version] = _("Keep the pinned versions")
         fields: Fields = {
             "format": SelectField(
                 _("Payload format"),
@@ -132,11 +135,7 @@ class FormatSection(Section):
                 help_text=_("A change applies only to new events.") if self.instance else "",
             ),
             "method": SelectField(_("HTTP method"), {name: name for name in METHODS}, initial="POST"),
-            "api_version": SelectField(
-                _("Payload version"),
-                {"": _("Always use the newest version"), "latest": _("Pin the current version")},
-                current=self.instance.api_version if self.instance else "",
-            ),
+            "api_version": SelectField(_("Payload version"), versions),
         }
         if self.form.broker:
             del fields["method"]

@@ -1,0 +1,233 @@
+"""An operator pins endpoints to a chosen version of an event type."""
+
+import json
+
+import pytest
+
+from tests.conformance.driving import let_due
+from tests.support.commands import confirm, run
+from tests.support.net.servers import reply
+from webhooks_app import Actor, endpoints, event_type, event_types
+from webhooks_app.actions.endpoints import pins
+from webhooks_app.exceptions import InvalidRequest, PermissionDenied
+from webhooks_app.models import AuditEntry
+from webhooks_app.ops.doctor import versions
+
+pytestmark = pytest.mark.django_db
+PIN_ALL = ("webhooks_pin", "--all", "--type", "order.paid", "--to", "1")
+
+
+def convert(name, data, source, target):
+    return {**data, "shape": target.schema}
+
+
+@pytest.fixture(autouse=True)
+def deploy(product, monkeypatch):
+    """Return a function that registers versions of order.paid and order.sent."""
+
+    def register(paid=1, sent=1, **settings):
+        monkeypatch.setattr(event_types, "_types", {})
+        event_type("order.paid", version=paid, schema={"type": "object"})
+        event_type("order.sent", version=sent, personal=["email"])
+        product(**{"PAYLOAD_CONVERTER": f"{__name__}.convert", **settings})
+
+    register(PAYLOAD_CONVERTER=None)
+    return register
+
+
+@pytest.fixture
+def create(consumer):
+    def create_endpoint(events=("order.*",), tenant="acme", **options):
+        return endpoints.create(consumer.url, events, tenant, **options).endpoint
+
+    return create_endpoint
+
+
+def read_shapes(consumer):
+    return [json.loads(request.body)["data"]["shape"] for request in consumer.requests]
+
+
+def read_pin(endpoint):
+    pinned = endpoints.get(endpoint).pinned_versions
+    return pinned and (pinned.get("order.paid").schema, pinned.get("order.sent").schema)
+
+
+@pytest.mark.parametrize("is_deployed_first", [False, True])
+@pytest.mark.parametrize("target", ["--all", "one"])
+def test_endpoint_keeps_the_old_version(deploy, create, consumer, emit, is_deployed_first, target):
+    endpoint = create()
+    if is_deployed_first:
+        deploy(paid=2)
+    preview = run("webhooks_pin", endpoint.public_id if target == "one" else target, *PIN_ALL[2:])
+    assert endpoint.public_id in preview.out
+    assert ("PAYLOAD_CONVERTER" in preview.out) is not is_deployed_first
+    assert read_pin(endpoint) is None
+    assert [confirm(preview).code for _ in range(2)] == [0, 0]
+    deploy(paid=2)
+    emit({"shape": 2})
+    assert read_shapes(consumer) == [1]
+    entry = AuditEntry.objects.get(action="webhook.updated")
+    assert (entry.actor_id, entry.target_id, entry.tenant_id) == ("webhooks_pin", endpoint.public_id, "acme")
+    assert (entry.details["event_type"], entry.details["version"]) == ("order.paid", 1)
+
+
+def test_pin_keeps_everything_else(deploy, create, consumer, emit):
+    endpoint = create()
+    other = create(tenant="globex")
+    endpoints.update(endpoint, payload_mode="fat", acknowledged_fields=["order.sent:email"], method="PUT")
+    deploy(paid=3, sent=2)
+    endpoints.pin(endpoint, "order.paid", 2)
+    deploy(paid=3, sent=3, API_VERSION="2027-01-01")
+    endpoint = endpoints.pin(endpoint, "order.paid", 1)
+    emit({"shape": 3, "email": "a@example.com"}, type="order.sent")
+    body = json.loads(consumer.requests[0].body)
+    assert (body["api_version"], body["data"]) == ("2026-10-01", {"shape": 2, "email": "a@example.com"})
+    assert (read_pin(endpoint), read_pin(other)) == ((1, 2), None)
+
+
+@pytest.mark.parametrize("is_edited", [False, True])
+def test_rejected_delivery_is_retried_in_the_earlier_version(
+    deploy, create, consumer, emit, clock, is_edited
+):
+    endpoint = create()
+    deploy(paid=2)
+    consumer.answer(reply("500 Oops"))
+    emit({"shape": 2})
+    if is_edited:
+        clock.advance(seconds=1)
+        endpoints.update(endpoint, format="raw")
+    clock.advance(seconds=1)
+    assert endpoints.pin(endpoint, "order.paid", 1).format == ("raw" if is_edited else "envelope")
+    let_due(clock)
+    assert read_shapes(consumer) == [2, 1]
+
+
+def test_endpoint_moves_forward_for_new_events(deploy, create, consumer, emit, clock):
+    endpoint = create(api_version="latest")
+    deploy(paid=3)
+    consumer.answer(reply("500 Oops"))
+    emit({"shape": 3})
+    clock.advance(seconds=1)
+    endpoints.pin(endpoint, "order.paid", 2)
+    let_due(clock)
+    emit({"shape": 3})
+    endpoints.update(endpoint, api_version=None)
+    clock.advance(seconds=1)
+    emit({"shape": 3})
+    assert read_shapes(consumer) == [1, 1, 2, 3]
+
+
+def test_all_subscribers_are_pinned_unless_they_have_a_pin(deploy, create):
+    oldest = create(api_version="latest")
+    deploy(paid=2)
+    unchanged = create(payload_mode="snapshot", fields=["shape"])
+    subscribers = [create(["*"]), create(["order.paid"], "globex"), create(enabled=False, environment="test")]
+    unrelated = create(["order.sent"])
+    endpoints.delete(create())
+    deploy(paid=3)
+    newest = create(api_version="latest")
+    expected = [subscribers, [unchanged], [oldest, newest]]
+    for dry_run in (True, False):
+        result = endpoints.pin_subscribers("order.paid", 2, dry_run=dry_run)
+        assert list(result) == [[endpoint.public_id for endpoint in group] for group in expected]
+    assert {read_pin(endpoint) for endpoint in subscribers} == {(2, 1)}
+    assert [read_pin(endpoint) for endpoint in (oldest, newest, unrelated)] == [(1, 1), (3, 1), None]
+
+
+def test_two_types_are_pinned_after_one_deployment(deploy, create):
+    plain, edited, upgraded, moved = (create() for _ in range(4))
+    deploy(paid=2, sent=2)
+    endpoints.pin_subscribers("order.paid", 1)
+    endpoints.update(edited, format="raw", api_version="2026-10-01")
+    endpoints.update(upgraded, api_version="latest")
+    endpoints.pin(moved, "order.paid", 2)
+    endpoints.pin_subscribers("order.sent", 1)
+    assert endpoints.pin_subscribers("order.paid", 1).pinned == []
+    assert [read_pin(endpoint) for endpoint in (plain, edited, upgraded, moved)] == [
+        (1, 1),
+        (1, 1),
+        (2, 2),
+        (2, 2),
+    ]
+
+
+def test_interrupted_run_is_completed_by_the_next(create, monkeypatch):
+    first, second = (create() for _ in range(2))
+    record = pins.audit.record
+
+    def fail_for_the_second(actor, action, target, **options):
+        if target == second:
+            raise KeyboardInterrupt
+        record(actor, action, target, **options)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(pins.audit, "record", fail_for_the_second)
+        with pytest.raises(KeyboardInterrupt):
+            run(*PIN_ALL, "--yes")
+    assert endpoints.pin_subscribers("order.paid", 1) == ([second.public_id], [first.public_id], [])
+
+
+def test_snapshot_endpoint_is_not_pinned_if_the_setting_is_off(deploy, create):
+    deploy(PIN_SNAPSHOT_ENDPOINTS=False)
+    endpoint = create(payload_mode="snapshot", fields=["shape"])
+    assert endpoints.pin_subscribers("order.paid", 1) == ([], [], [endpoint.public_id])
+    assert "PIN_SNAPSHOT_ENDPOINTS" in run("webhooks_pin", endpoint.public_id, *PIN_ALL[2:]).fault
+
+
+@pytest.mark.parametrize(
+    ("name", "version", "expected"),
+    [
+        *((name, 1, "not a registered event type") for name in ("order.*", "order.payed", None)),
+        *(("order.paid", version, "from 1 to 2") for version in (0, 3, "1", True, None)),
+        ("order.paid", 1, "without PAYLOAD_CONVERTER"),
+    ],
+)
+def test_invalid_pin_is_rejected(deploy, create, name, version, expected):
+    deploy(paid=2, PAYLOAD_CONVERTER=None)
+    with pytest.raises(InvalidRequest, match=expected):
+        endpoints.pin(create(), name, version)
+    with pytest.raises(InvalidRequest, match=expected):
+        endpoints.pin_subscribers(name, version)
+
+
+def test_command_names_the_invalid_argument():
+    assert run(*PIN_ALL[:-1], "2").fault.startswith("--to must be")
+    assert "no such endpoint" in run("webhooks_pin", "", *PIN_ALL[2:], "--yes").fault
+
+
+def test_only_an_operator_can_pin(create):
+    actor = Actor("user", "1", "tenant", "acme", permissions={"webhooks:manage"})
+    with pytest.raises(PermissionDenied):
+        endpoints.pin(create(), "order.paid", 1, actor=actor)
+    with pytest.raises(PermissionDenied):
+        endpoints.pin_subscribers("order.paid", 1, actor=actor)
+
+
+@pytest.mark.parametrize("name", ["order.paid", "order.sent"])
+@pytest.mark.parametrize("remedy", ["accept", "pin", "unsubscribe"])
+def test_doctor_counts_subscribers_until_they_accept_the_new_version(
+    deploy, create, consumer, emit, name, remedy
+):
+    def diagnose():
+        return [finding.message for finding in versions.check_unpinned_subscribers()]
+
+    endpoint = create()
+    create(tenant="idle")
+    emit(type=name)
+    assert diagnose() == []
+    deploy(paid=2, sent=2)
+    expected = [
+        f"unpinned endpoints that have accepted version 1 of {name}, but not yet version 2: 1, "
+        f"including {endpoint.public_id}"
+    ]
+    assert diagnose() == expected
+    consumer.answer(reply("422 Unknown field"))
+    emit(type=name)
+    assert diagnose() == expected
+    if remedy == "accept":
+        emit(type=name)
+    elif remedy == "pin":
+        endpoints.pin_subscribers(name, 1)
+    else:
+        endpoints.update(endpoint, event_types=["ping"])
+    assert diagnose() == []

@@ -1,0 +1,149 @@
+"""Pin endpoints to a chosen version of an event type.
+
+A pin covers all types and API_VERSION, so an unpinned endpoint is also pinned to their current versions.
+"""
+
+from collections.abc import Iterator
+from contextlib import suppress
+from datetime import datetime
+from typing import Final, NamedTuple
+
+from django.db.models import Min
+
+from ... import conf
+from ...core.events.versions import BULK_PIN, PinnedVersions, pin_history
+from ...core.matching.subscriptions import matches
+from ...db import transactions
+from ...event_types import EventType, get_event_type, get_schema_versions
+from ...exceptions import InvalidRequest, NotFound
+from ...models import Endpoint
+from ..access import audit
+from ..access.actor import WEBHOOKS_MANAGE, Actor, require, require_operator
+from ..access.visible import visible_endpoints
+from ..deliveries.cancel import select_pending
+from .change import change_endpoint
+from .formats import SNAPSHOT, build_default_entry, trim_history
+
+# An entry of the format history applies to the deliveries that were created strictly after its start.
+_START_MARGIN_SECONDS: Final = 0.001
+
+
+class PinResult(NamedTuple):
+    """The IDs of an event type's subscribers, by what pinning does to them."""
+
+    pinned: list[str]
+    # These were already pinned to the version.
+    unchanged: list[str]
+    # These keep another pinned version, or cannot be pinned.
+    skipped: list[str]
+
+
+def pin_endpoint(
+    actor: Actor, endpoint: Endpoint, event_type: str, version: int, *, dry_run: bool = False
+) -> None:
+    """Pin an endpoint to a version of a type, which can be older or newer than the one that it receives."""
+    definition = _check_request(actor, event_type, version)
+    with audit.locked_endpoint(actor, endpoint) as (current, _):
+        if not _can_be_pinned(current):
+            message = "a snapshot endpoint cannot be pinned while PIN_SNAPSHOT_ENDPOINTS is off"
+            raise InvalidRequest([("", message)])
+        is_unchanged = _get_pinned_version(current, event_type) == version and not _has_bulk_pin(current)
+        if not (dry_run or is_unchanged):
+            _store_pin(actor, current, definition, version, is_bulk=False)
+
+
+def pin_subscribers(actor: Actor, event_type: str, version: int, *, dry_run: bool = False) -> PinResult:
+    """Pin a type's subscribers, each in its own transaction. After an interruption, call this again."""
+    definition = _check_request(actor, event_type, version)
+    result = PinResult([], [], [])
+    for endpoint in list(_find_subscribers(actor, event_type)):
+        if _get_pinned_version(endpoint, event_type) == version:
+            result.unchanged.append(endpoint.public_id)
+        elif not _needs_bulk_pin(endpoint, event_type, version):
+            result.skipped.append(endpoint.public_id)
+        elif dry_run:
+            result.pinned.append(endpoint.public_id)
+        else:
+            # The owner can delete or pin the endpoint in the meantime.
+            with suppress(NotFound), audit.locked_endpoint(actor, endpoint) as (current, _):
+                if _needs_bulk_pin(current, event_type, version):
+                    _store_pin(actor, current, definition, version, is_bulk=True)
+                    result.pinned.append(current.public_id)
+    return result
+
+
+def _check_request(actor: Actor, event_type: str, version: int) -> EventType:
+    require_operator(actor)
+    require(actor, WEBHOOKS_MANAGE)
+    definition = get_event_type(event_type) if isinstance(event_type, str) else None
+    if definition is None:
+        raise InvalidRequest([("event_type", "is not a registered event type")])
+    if isinstance(version, bool) or not isinstance(version, int) or not 1 <= version <= definition.version:
+        message = f"must be a whole number from 1 to {definition.version}, the version of {event_type}"
+        raise InvalidRequest([("version", message)])
+    if version < definition.version and conf.current().PAYLOAD_CONVERTER is None:
+        message = f"is an earlier version of {event_type}, which cannot be sent without PAYLOAD_CONVERTER"
+        raise InvalidRequest([("version", message)])
+    return definition
+
+
+def _find_subscribers(actor: Actor, event_type: str) -> Iterator[Endpoint]:
+    for endpoint in visible_endpoints(actor).only("public_id", "events", "formats").order_by("pk").iterator():
+        if any(matches(pattern, event_type) for pattern in endpoint.events):
+            yield endpoint
+
+
+def _get_pinned_version(endpoint: Endpoint, event_type: str) -> int | None:
+    pinned = endpoint.pinned_versions
+    return None if pinned is None else pinned.get(event_type).schema
+
+
+def _can_be_pinned(endpoint: Endpoint) -> bool:
+    return endpoint.payload_mode != SNAPSHOT or conf.current().PIN_SNAPSHOT_ENDPOINTS
+
+
+def _has_bulk_pin(endpoint: Endpoint) -> bool:
+    return bool(endpoint.formats and endpoint.formats[0].get(BULK_PIN))
+
+
+def _needs_bulk_pin(endpoint: Endpoint, event_type: str, version: int) -> bool:
+    """Return whether to pin a subscriber. It never gets a newer version, or loses a pin of its own."""
+    pinned_version = _get_pinned_version(endpoint, event_type)
+    if pinned_version is None:
+        return _can_be_pinned(endpoint)
+    return _has_bulk_pin(endpoint) and pinned_version > version
+
+
+def _store_pin(
+    actor: Actor, endpoint: Endpoint, definition: EventType, version: int, *, is_bulk: bool
+) -> None:
+    settings = conf.current()
+    now = transactions.db_now(settings.DATABASE)
+    previous_version = _get_pinned_version(endpoint, definition.name) or definition.version
+    since = now.timestamp()
+    if version < previous_version:
+        # A receiver that needs an earlier version would keep rejecting its pending deliveries.
+        since = _find_backlog_start(endpoint, definition.name) or since
+    history = pin_history(
+        endpoint.formats or [build_default_entry()],
+        definition.name,
+        version,
+        since=since,
+        default=PinnedVersions(settings.API_VERSION, frozenset(get_schema_versions().items())),
+        is_bulk=is_bulk,
+    )
+    change_endpoint(settings.DATABASE, endpoint, now, {"formats": trim_history(history)})
+    details = {
+        "fields": ["api_version"],
+        "event_type": definition.name,
+        "version": version,
+        "previous_version": previous_version,
+    }
+    audit.record(actor, "webhook.updated", endpoint, details=details, now=now)
+
+
+def _find_backlog_start(endpoint: Endpoint, event_type: str) -> float | None:
+    """Return a Unix time just before the endpoint's oldest pending delivery of a type, if it has one."""
+    pending = select_pending(conf.current().DATABASE, endpoint.pk).filter(event__type=event_type)
+    oldest: datetime | None = pending.aggregate(oldest=Min("created_at"))["oldest"]
+    return None if oldest is None else oldest.timestamp() - _START_MARGIN_SECONDS

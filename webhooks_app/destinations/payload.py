@@ -9,11 +9,12 @@ from django.urls import NoReverseMatch
 from django.utils.module_loading import import_string
 
 from ..conf import Settings, current
-from ..core.events.payload import Rules, apply_rules
+from ..core.events.payload import Rules, apply_rules, withhold_after_conversion
+from ..core.events.personal import read_personal_fields, remove_personal_fields
 from ..core.events.relay import DATA_ENCODING, NO_DATA
 from ..core.events.type_names import url_name
 from ..core.events.versions import SCHEMA_VERSION, PayloadVersion
-from ..core.formats import ENVELOPE, Content, Event, FormatOptions, render
+from ..core.formats import ENVELOPE, FORMATS, Content, Event, FormatOptions, render
 from ..core.json.numbers import loads_exact
 from ..core.json.strict_json import encode
 from ..core.matching.subscriptions import RESERVED_TYPE_PREFIX, matches
@@ -34,8 +35,8 @@ def render_content(
 ) -> Content:
     """Render an event in an endpoint's format.
 
-    The current rules apply, not those from when the event was emitted. A field that has since been marked as
-    personal or redacted is therefore also withheld from retries.
+    The current rules apply, so a field that has been marked as personal or redacted since the event was
+    emitted is also withheld from retries. The fields that were personal at that time stay personal.
 
     `cache` holds the filtered versions of this event, so that endpoints with the same rules can share them.
     Raises ValueError if the stored body is not a valid event envelope.
@@ -47,6 +48,8 @@ def render_content(
         visible_event = replace(
             visible_event, schema_url=get_schema_url(event_type, version if needs_version else None)
         )
+    if options.format not in FORMATS:  # A project's format could send all attributes.
+        visible_event = replace(visible_event, attributes=remove_personal_fields(visible_event.attributes))
     return render(visible_event, options, get_format(options.format))
 
 
@@ -54,7 +57,7 @@ def get_visible_event(
     event_type: str, event: Event, options: FormatOptions, cache: dict[Rules, Event]
 ) -> Event:
     """Return the event with only the data that an endpoint may receive, in the version that it expects."""
-    rules = get_payload_rules(event_type, options, current())
+    rules = get_payload_rules(event_type, options, current(), event.attributes)
     if options.pinned is not None:
         return _convert_event(event, options.pinned.get(event_type), rules, cache)
     return _get_filtered_event(event, rules, cache)
@@ -80,10 +83,10 @@ def _convert_event(
         _log_missing_converter(source_version, target_version)
         event = _get_filtered_event(event, rules, cache)
     else:
-        # The rules for personal and redacted fields use the current field names, so they are applied before
-        # the conversion. `rules.only` lists the only fields to send if the endpoint's payload mode is
-        # `snapshot`. That list uses the field names of the endpoint's version, so it is applied after the
-        # conversion.
+        # Personal and redacted fields are removed before the conversion, which could rename them. Personal
+        # fields are also removed after it, because it could add them. `rules.only` lists the only fields to
+        # send if the endpoint's payload mode is `snapshot`. That list uses the field names of the endpoint's
+        # version, so it is applied after the conversion.
         event = _get_filtered_event(event, replace(rules, only=None), cache)
         close_broken_connections()
         # When a payload filter is evaluated, the converter runs inside the fan-out transaction. The savepoint
@@ -94,8 +97,12 @@ def _convert_event(
             )
             if data is None and event.data != b"null":
                 raise TypeError("The converter must return the data, but it returned None.")
-            event = event.with_data(encode(data))
-        event = _filter_event(event, Rules(only=rules.only))
+            converted = encode(data)
+        permitted = get_personal_fields(event.type, event.attributes) - rules.without
+        converted = withhold_after_conversion(
+            converted, event.data, withheld=rules.without, permitted=permitted
+        )
+        event = _filter_event(event.with_data(converted), Rules(only=rules.only))
     if SCHEMA_VERSION in metadata:
         event = replace(event, attributes=json.dumps({**metadata, SCHEMA_VERSION: target_version.schema}))
     return event.with_api_version(target_version.api)
@@ -112,9 +119,9 @@ def _log_missing_converter(source: PayloadVersion, target: PayloadVersion) -> No
     )
 
 
-def is_sent_as_stored(event_type: str) -> bool:
+def is_sent_as_stored(event_type: str, attributes: str | None = None) -> bool:
     """Return whether an endpoint with the default format can receive the stored body unchanged."""
-    return get_payload_rules(event_type, ENVELOPE, current()) is NO_RULES
+    return get_payload_rules(event_type, ENVELOPE, current(), attributes) is NO_RULES
 
 
 def _filter_event(event: Event, rules: Rules) -> Event:
@@ -153,21 +160,29 @@ def _get_schema_prefix() -> str:
         return ""
 
 
-def get_payload_rules(event_type: str, options: FormatOptions, settings: Settings) -> Rules:
-    """Return the rules that remove or redact fields of an event type. Usually, the result is NO_RULES."""
-    definition, is_snapshot = get_event_type(event_type), options.payload == "snapshot"
+def get_personal_fields(event_type: str, attributes: str | None) -> frozenset[str]:
+    """Return the fields that are personal now, or were when the event with these attributes was emitted."""
+    definition = get_event_type(event_type)
+    return frozenset(read_personal_fields(attributes)).union(definition.personal if definition else ())
+
+
+def get_payload_rules(
+    event_type: str, options: FormatOptions, settings: Settings, attributes: str | None = None
+) -> Rules:
+    """Return the rules that remove or redact fields of an event type. Usually, the result is NO_RULES.
+
+    Pass the `attributes` of a stored event to get the rules for that event.
+    """
+    personal = get_personal_fields(event_type, attributes)
+    is_snapshot = options.payload == "snapshot"
     has_general_rules = is_snapshot or settings.REDACT or settings.MAX_TEXT_BYTES is not None
-    if event_type.startswith(RESERVED_TYPE_PREFIX) or not (
-        has_general_rules or (definition and definition.personal)
-    ):
+    if event_type.startswith(RESERVED_TYPE_PREFIX) or not (has_general_rules or personal):
         return NO_RULES
     # "Acknowledged" fields are the personal fields that the endpoint has opted in to receive. The payload
     # mode `thin` omits all personal fields. The mode `snapshot` sends only the fields in `options.fields`.
     acknowledged = () if options.payload == "thin" else options.acknowledged
     return Rules(
-        without=frozenset(path for path in definition.personal if f"{event_type}:{path}" not in acknowledged)
-        if definition
-        else frozenset(),
+        without=frozenset(path for path in personal if f"{event_type}:{path}" not in acknowledged),
         only=options.fields if is_snapshot else None,
         redact=tuple(
             rule

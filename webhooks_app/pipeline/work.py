@@ -279,7 +279,7 @@ class Payload:
         """
         if self.body is None:
             raise ValueError("The event's body has been removed.")
-        if options is ENVELOPE and is_sent_as_stored(self.type):
+        if options is ENVELOPE and is_sent_as_stored(self.type, self.attributes):
             return Content(self.body)
         if options not in self._contents:
             event = Event(

@@ -1,6 +1,7 @@
 """Test stored events against an endpoint's payload filter."""
 
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from itertools import islice
 from typing import Final
 
@@ -8,10 +9,10 @@ from django.db import OperationalError
 
 from ...core.filters.conditions import parse_filter
 from ...core.filters.reasons import explain_mismatch
+from ...core.filters.values import Values
 from ...core.formats import Event
 from ...core.text.texts import Text
 from ...core.validation import InvalidValue
-from ...event_types import get_event_type
 from ...exceptions import ActionError
 from ...models import Endpoint
 from ...pipeline.events.filters import PAYLOADS_PER_QUERY, FilterInput, PayloadFilter, read_filter_options
@@ -58,9 +59,10 @@ def load_filter_inputs(alias: str, event_pks: Sequence[int]) -> Iterator[tuple[i
                 yield pk, FilterInput(event)
 
 
-def explain_rejection(endpoint: Endpoint, event_type: str, event: FilterInput) -> list[Text]:
+def explain_rejection(endpoint: Endpoint, event: FilterInput) -> list[Text]:
     """Describe the first conditions of the endpoint's payload filter that the event does not meet."""
-    view = event.get_view(read_filter_options(endpoint.formats))
+    options = read_filter_options(endpoint.formats)
+    view = event.get_view(options)
     if view is None:
         return []
     try:
@@ -68,5 +70,5 @@ def explain_rejection(endpoint: Endpoint, event_type: str, event: FilterInput) -
     except InvalidValue:  # A stored filter is invalid only if its row was edited directly.
         return []
     # Personal values are hidden even if the endpoint opts in to them, because reading this is not audited.
-    definition = get_event_type(event_type)
-    return list(islice(explain_mismatch(root, view, definition.personal if definition else ()), MAX_REASONS))
+    public = event.get_view(replace(options, acknowledged=frozenset())) or Values([])
+    return list(islice(explain_mismatch(root, view, event.personal_fields, public), MAX_REASONS))

@@ -109,7 +109,7 @@ class ReasonFinder:
         reason = self._choose_reason(event, endpoint, mismatch, has_changed=has_changed)
         conditions: Sequence[Text] = ()
         if reason is Reason.FILTER and self._payloads:
-            conditions = explain_rejection(endpoint, event.type, self._payloads[event.pk])
+            conditions = explain_rejection(endpoint, self._payloads[event.pk])
             # The project's privacy rules decide what a filter sees, and they have no history either.
             has_changed = has_changed or not is_sent_as_stored(event.type)
         is_wanted = mismatch is None and event.cancelled_at is None and event.erased_at is None

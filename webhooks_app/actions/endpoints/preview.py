@@ -90,7 +90,7 @@ def _explain(draft: Endpoint, event: Event, rejected: FilterInput | None) -> Ite
     if draft.channels is not None and set(draft.channels).isdisjoint(split_channels(event.channels)):
         yield translatable("The event has none of the selected channels.")
     if rejected is not None:
-        yield from explain_rejection(draft, event.type, rejected)
+        yield from explain_rejection(draft, rejected)
 
 
 def _build_draft(actor: Actor, endpoint: Endpoint | None, values: Mapping[str, Any]) -> Endpoint:

@@ -30,7 +30,6 @@ from ...core.matching.channels import split_channels
 from ...core.matching.subscriptions import EventAttributes, is_subscribed
 from ...db import transactions
 from ...db.transactions import Tx
-from ...event_types import add_schema_version
 from ...exceptions import Conflict, PermissionDenied
 from ...ids import new_id
 from ...models import Delivery, Endpoint, Event, Job, OutboxEntry
@@ -42,7 +41,7 @@ from ...pipeline.emitting.broadcasts import (
     store_job,
     store_job_of_entry,
 )
-from ...pipeline.emitting.emit import Draft, serialize
+from ...pipeline.emitting.emit import Draft, build_attributes, serialize
 from ...pipeline.events.filters import FilterInput, load_filter
 from ...pipeline.events.subscriptions import build_subscription
 from ...pipeline.fan_out.batch import fan_out_as_bulk
@@ -117,7 +116,7 @@ def _build_job(actor: Actor, draft: Draft) -> Job:
             "occurred_at": draft.occurred_at.isoformat(),
             "expires_at": draft.expires_at and draft.expires_at.isoformat(),
             "api_version": settings.API_VERSION,
-            "attributes": add_schema_version(draft.type),
+            "attributes": build_attributes(draft),
         },
         actor_kind=actor.kind,
         actor_id=actor.id,

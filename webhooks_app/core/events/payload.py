@@ -7,12 +7,12 @@ The path `a.b` matches both the nested field and a key that is literally named "
 `without` or `redact` therefore withholds both values.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from functools import lru_cache
 from typing import Any, Final
 
-from ..json.numbers import ExactEncoder, HashingEncoder, NumberParser
+from ..json.numbers import ExactEncoder, HashingEncoder, NumberParser, loads_exact
 from ..json.strict_json import encode_unchecked
 from .changed_fields import PREVIOUS
 
@@ -69,16 +69,50 @@ def apply_rules(data: bytes, rules: Rules, compute_hash: Callable[[bytes], str])
     return encode_unchecked(value, ExactEncoder) if parser.found_exact else encode_unchecked(value)
 
 
+def withhold_after_conversion(
+    converted: bytes, source: bytes, *, withheld: frozenset[str], permitted: frozenset[str]
+) -> bytes:
+    """Remove the `withheld` paths from the JSON data that a converter has built from `source`.
+
+    A field stays if it discloses nothing: it is empty, or has only values that `source` has at the
+    `permitted` paths. An opt-in therefore covers a value that the converter has moved to another name.
+    """
+    if not _may_change(converted, Rules(without=withheld)):
+        return converted
+    harmless = {b"null", b'""'}
+
+    def permit(value: Any) -> None:
+        # Two booleans are too often equal by chance.
+        harmless.update(set(_iter_scalars(value)) - {b"true", b"false"})
+
+    def withhold(value: Any) -> Any:
+        return value if harmless.issuperset(_iter_scalars(value)) else _REMOVED
+
+    if permitted:
+        _transform_paths(loads_exact(source), _add_previous_paths(permitted), permit)
+    value = _transform_paths(loads_exact(converted), _add_previous_paths(withheld), withhold)
+    return encode_unchecked(value, ExactEncoder)
+
+
+def _iter_scalars(value: Any) -> Iterator[bytes]:
+    """Yield the JSON of each value, at any depth, that is not an object or a list."""
+    if isinstance(value, dict | list):
+        for item in value.values() if isinstance(value, dict) else value:
+            yield from _iter_scalars(item)
+    else:
+        yield encode_unchecked(value, ExactEncoder)
+
+
+def _add_previous_paths(paths: frozenset[str]) -> frozenset[str]:
+    return paths | {f"{PREVIOUS}.{path}" for path in paths}
+
+
 def _extend_to_previous_values(rules: Rules) -> Rules:
     """Make each rule for a field also apply to the field's previous value."""
-
-    def extend(paths: frozenset[str]) -> frozenset[str]:
-        return paths | {f"{PREVIOUS}.{path}" for path in paths}
-
     return replace(
         rules,
-        without=extend(rules.without),
-        only=None if rules.only is None else extend(rules.only),
+        without=_add_previous_paths(rules.without),
+        only=None if rules.only is None else _add_previous_paths(rules.only),
         redact=(*rules.redact, *((f"{PREVIOUS}.{path}", action) for path, action in rules.redact)),
     )
 

@@ -13,29 +13,33 @@ _MAX_VALUE_LENGTH: Final = 80
 
 
 def explain_mismatch(
-    node: Node, event: Values, hidden: Collection[str], *, is_negated: bool = False
+    node: Node, event: Values, hidden: Collection[str], public: Values, *, is_negated: bool = False
 ) -> Iterator[Text]:
     """Yield a reason for each condition that keeps the event from matching.
 
     Args:
         hidden: The data paths whose values must not be shown.
+        public: The event without its personal data. A value that it lacks is not shown either, because a
+            converter may have moved that value out of a hidden path.
         is_negated: Whether the node is inside an odd number of `$not` operators.
     """
     if compile_node(node)(event) is not is_negated:
         return
     if isinstance(node, Condition):
-        yield _explain_condition(node, event, hidden, is_negated=is_negated)
+        yield _explain_condition(node, event, hidden, public, is_negated=is_negated)
         return
     for child in node.children:
-        yield from explain_mismatch(child, event, hidden, is_negated=is_negated ^ (node.operator == "$not"))
+        yield from explain_mismatch(
+            child, event, hidden, public, is_negated=is_negated ^ (node.operator == "$not")
+        )
 
 
 def _explain_condition(
-    condition: Condition, event: Values, hidden: Collection[str], *, is_negated: bool
+    condition: Condition, event: Values, hidden: Collection[str], public: Values, *, is_negated: bool
 ) -> Text:
     text = format_node(Group("$not", (condition,)) if is_negated else condition)
     values = event.find(condition.path)
-    if covers(hidden, condition.path):
+    if covers(hidden, condition.path) or values.scalars != public.find(condition.path).scalars:
         return translatable("{condition} is not met. Personal fields are not shown.", condition=text)
     if not values.exists:
         return translatable("{condition} is not met, because the field is missing.", condition=text)

@@ -18,6 +18,7 @@ from django.db import connections, transaction
 
 from ...conf import Settings
 from ...core.events import envelope
+from ...core.events.personal import add_personal_fields
 from ...core.json.strict_json import UnserializableValue
 from ...core.matching.ordering import SUBJECT_KIND
 from ...core.text.untrusted import sanitize_name
@@ -287,6 +288,15 @@ def to_json_value(value: object) -> Any:
     return _django_default(value)
 
 
+def build_attributes(draft: Draft) -> str | None:
+    """Return the attributes to store, with the current schema version and personal fields of the type."""
+    attributes = add_schema_version(draft.type, draft.attributes)
+    definition = get_event_type(draft.type)
+    if definition is None or not definition.personal:
+        return attributes
+    return add_personal_fields(attributes, definition.personal)
+
+
 def _join_body(parts: tuple[bytes, bytes], number: int | None) -> bytes:
     return (b"null" if number is None else b"%d" % number).join(parts)
 
@@ -310,7 +320,7 @@ def _build_row(
         draft.expires_at,
         0,
         draft.traceparent,
-        add_schema_version(draft.type, draft.attributes),
+        build_attributes(draft),
         draft.channels,
         draft.deliver_at,
         draft.row_key,

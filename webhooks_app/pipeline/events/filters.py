@@ -11,7 +11,7 @@ from ...core.filters.values import Values
 from ...core.formats import ENVELOPE, Event, FormatOptions
 from ...core.json.stored_json import read_formats
 from ...core.validation import InvalidValue
-from ...destinations.payload import get_visible_event
+from ...destinations.payload import get_personal_fields, get_visible_event
 
 logger = logging.getLogger("webhooks_app.pipeline")
 
@@ -58,6 +58,11 @@ class FilterInput:
     def __init__(self, event: Event) -> None:
         self._event = event
         self._views: dict[FormatOptions, Values | None] = {}
+
+    @property
+    def personal_fields(self) -> frozenset[str]:
+        """The fields that are personal now, or were when the event was emitted."""
+        return get_personal_fields(self._event.type, self._event.attributes)
 
     def matches(self, payload_filter: PayloadFilter) -> bool:
         """Return whether the data that the endpoint would receive passes its filter.

@@ -5,7 +5,18 @@ from collections.abc import Iterator
 from django.db import DatabaseError
 
 from ...conf import load
-from . import database, deliveries, environment, flow, network, notifications, pruning, versions, wake_ups
+from . import (
+    database,
+    deliveries,
+    environment,
+    flow,
+    network,
+    notifications,
+    privacy,
+    pruning,
+    versions,
+    wake_ups,
+)
 from .finding import Check, Finding, Level, failed
 
 __all__ = ["Finding", "Level", "run_check", "run_diagnostics"]
@@ -25,6 +36,7 @@ CHECKS: tuple[tuple[str, Check], ...] = (
     ("headers", environment.check_headers),
     ("payload versions", versions.check_pinned_versions),
     ("payload versions", versions.check_unpinned_subscribers),
+    (privacy.SUBJECT, privacy.check_opt_ins),
     ("outbox", flow.check_outbox),
     ("outbox", flow.check_quarantine),
     (flow.SWEEP_SUBJECT, flow.check_sweep),

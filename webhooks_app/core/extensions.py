@@ -8,12 +8,17 @@ from uuid import NAMESPACE_URL, UUID, uuid5
 from .states import AttemptResult
 from .text.texts import Text, translatable
 
+# The code for an event whose schema version is newer than the sending process's.
+UNKNOWN_VERSION: Final = "unknown_version"
 # The explanation for each code of an `ExtensionError`.
 RENDER_ERRORS: Final[Mapping[str, Text]] = {
     "body_format": translatable("The endpoint's body format failed on our side, so the event was not sent."),
     "payload_converter": translatable("The payload converter failed on our side, so the event was not sent."),
     "signature_scheme": translatable(
         "The endpoint's signature scheme failed on our side, so the event was not sent."
+    ),
+    UNKNOWN_VERSION: translatable(
+        "The event's payload version was not yet deployed on our side, so the event was not sent."
     ),
 }
 
@@ -41,7 +46,7 @@ NO_ENDPOINT: Final = EndpointInfo()
 class ExtensionError(ValueError):
     """A signature scheme, body format or payload converter raised an error or is no longer configured.
 
-    `code` names the extension point, and is recorded as the attempt's detail.
+    `code` names the extension point, or is `UNKNOWN_VERSION`. It is recorded as the attempt's detail.
     """
 
     def __init__(self, code: str) -> None:

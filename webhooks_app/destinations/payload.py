@@ -14,6 +14,7 @@ from ..core.events.personal import read_personal_fields, remove_personal_fields
 from ..core.events.relay import DATA_ENCODING, NO_DATA
 from ..core.events.type_names import url_name
 from ..core.events.versions import SCHEMA_VERSION, PayloadVersion
+from ..core.extensions import UNKNOWN_VERSION
 from ..core.formats import ENVELOPE, FORMATS, Content, Event, FormatOptions, render
 from ..core.json.numbers import loads_exact
 from ..core.json.strict_json import encode
@@ -23,7 +24,7 @@ from ..db.reconnect import close_broken_connections
 from ..event_types import get_event_type
 from ..routing import reverse_url
 from .encryption import get_fingerprints
-from .extensions import get_format, isolate_errors
+from .extensions import fail, get_format, isolate_errors
 
 logger = logging.getLogger("webhooks_app.destinations")
 
@@ -79,6 +80,8 @@ def _convert_event(
         return _get_filtered_event(event, rules, cache)
     if event.type.startswith(RESERVED_TYPE_PREFIX) or DATA_ENCODING in metadata or NO_DATA in metadata:
         event = _get_filtered_event(event, rules, cache)
+    elif source_version.schema != target_version.schema and _is_unknown_version(event):
+        fail(UNKNOWN_VERSION, f"This process does not know version {source_version.schema} of {event.type}.")
     elif converter is None:
         _log_missing_converter(source_version, target_version)
         event = _get_filtered_event(event, rules, cache)
@@ -106,6 +109,12 @@ def _convert_event(
     if SCHEMA_VERSION in metadata:
         event = replace(event, attributes=json.dumps({**metadata, SCHEMA_VERSION: target_version.schema}))
     return event.with_api_version(target_version.api)
+
+
+def _is_unknown_version(event: Event) -> bool:
+    """Return whether newer code emitted the event, as during a deployment or before a rollback."""
+    definition = get_event_type(event.type)
+    return definition is not None and event.metadata[SCHEMA_VERSION] > definition.version
 
 
 @lru_cache(maxsize=256)

@@ -8,6 +8,7 @@ import pytest
 from tests.support.actions.builders import make_endpoint
 from tests.support.changing_types import CHANGES, OLD, RENAMED, Code, deploy
 from webhooks_app import endpoints, event_types
+from webhooks_app.exceptions import InvalidRequest
 from webhooks_app.models import Endpoint
 from webhooks_app.ops.doctor import CHECKS, Finding, Level
 
@@ -57,4 +58,14 @@ def test_other_changes_are_not_reported(network: Any, change: str):
 def test_field_of_the_same_previous_schema_is_not_a_new_name(network: Any):
     opt_in(**SNAPSHOT)
     deploy(Code({"total": "1"}, ("total",), 2), network)
+    assert diagnose() == []
+
+
+@pytest.mark.parametrize("code", [KEEPS_OLD_NAME, CHANGES["retire type"]])
+def test_opt_in_to_an_old_name_is_optional(network: Any, code: Code):
+    deploy(code, network)
+    opt_in(acknowledged_fields=code.opt_ins[:1])
+    opt_in(acknowledged_fields=[*code.opt_ins, *OLD.opt_ins])
+    with pytest.raises(InvalidRequest, match=code.opt_ins[0]):
+        opt_in()
     assert diagnose() == []

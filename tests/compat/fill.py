@@ -66,6 +66,7 @@ HAS_WAITING_WORK = IS_COMPLETE and VERSION != "0.3.0"
 HAS_EVENT_ORIGINS = HAS_WAITING_WORK and VERSION != "0.4.0"
 HAS_REPAIRS = HAS_EVENT_ORIGINS and VERSION != "0.5.0"
 HAS_EMISSION_TIMES = HAS_REPAIRS and VERSION != "0.6.0"
+HAS_MARKED_TESTS = HAS_EMISSION_TIMES and VERSION != "0.7.0"
 
 
 def get_inline() -> Any:
@@ -167,6 +168,8 @@ def fill(receiver: Any) -> dict[str, Any]:
         origins = event_origins.fill_database(project)
     if HAS_REPAIRS:
         repairs = batches_and_repairs.fill_database(project, receiver)
+    if HAS_MARKED_TESTS:
+        project.api("POST", f"webhooks/{project.create('tested', {})['id']}/test", {})
     receiver.status = 500
     if HAS_EMISSION_TIMES:
         emissions = emission_times.fill_database(project)

@@ -13,6 +13,7 @@ from standardwebhooks import Webhook
 
 from tests.support.databases import made
 from tests.support.net.receiver import Receiver
+from webhooks_app.core.http.request_summary import parse_summary
 from webhooks_app.receiving import verify
 
 from .dumps import copied, read_tables, restore
@@ -26,6 +27,7 @@ since_0_4 = pytest.mark.parametrize("upgrade", CASES[CASES.index("0.4.0/sqlite")
 since_0_5 = pytest.mark.parametrize("upgrade", CASES[CASES.index("0.5.0/sqlite") :], indirect=True)
 since_0_6 = pytest.mark.parametrize("upgrade", CASES[CASES.index("0.6.0/sqlite") :], indirect=True)
 since_0_7 = pytest.mark.parametrize("upgrade", CASES[CASES.index("0.7.0/sqlite") :], indirect=True)
+since_0_8 = pytest.mark.parametrize("upgrade", CASES[CASES.index("0.8.0/sqlite") :], indirect=True)
 
 
 @pytest.fixture(scope="module", params=CASES)
@@ -298,3 +300,10 @@ def test_recovery_by_the_time_of_emission_finds_the_backdated_event(upgrade):
 @since_0_7
 def test_endpoint_keeps_holding_on_503(upgrade):
     assert upgrade.overrides == {"holds_on_503": True}
+
+
+@since_0_8
+def test_attempt_keeps_the_mark_of_a_test_request(upgrade):
+    [attempt] = [row for row in upgrade.final["attempt"] if row["url"].endswith("/tested")]
+    summary = parse_summary(attempt["request_summary"])
+    assert (summary.is_test, summary.header_names) == (True, ())

@@ -2,7 +2,7 @@
 
 import inspect
 
-from . import steps_0_1, steps_0_2, steps_0_3, steps_0_4, steps_0_5, steps_0_6, steps_0_7
+from . import steps_0_1, steps_0_2, steps_0_3, steps_0_4, steps_0_5, steps_0_6, steps_0_7, steps_0_8
 
 MODULES = {
     (0, 1, 0): steps_0_1,
@@ -12,6 +12,7 @@ MODULES = {
     (0, 5, 0): steps_0_5,
     (0, 6, 0): steps_0_6,
     (0, 7, 0): steps_0_7,
+    (0, 8, 0): steps_0_8,
 }
 
 

@@ -11,6 +11,7 @@ from typing import Any
 import certifi
 import trustme
 
+from bench.receiver import Job
 from scripts.servers.processes import Server, ask, descendants, free_port
 
 ROOT = Path(__file__).resolve().parent.parent
@@ -68,6 +69,10 @@ class Receiver(PythonProcess):
     def get_verified_arrivals(self, group: str) -> dict[float, float]:
         """Return when each event of a group first arrived with a valid signature, by its emit time."""
         return dict(self._control(f"verified:{group}"))
+
+    def list_jobs(self, group: str) -> list[Job]:
+        """Return the log of a group's pool, in order of arrival."""
+        return [Job(*values) for values in self._control(f"jobs:{group}")]
 
     def reset(self) -> None:
         """Reset the statistics."""

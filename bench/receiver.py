@@ -4,23 +4,27 @@
     GET  /-/count                             Return the number of requests received.
     GET  /-/stats                             Return the statistics of each group.
     GET  /-/verified:{group}                  Return when the signed events were emitted and first arrived.
+    GET  /-/jobs:{group}                      Return the log of the group's pool.
     GET  /-/reset                             Reset the statistics.
 
 A POST can have the query parameters `status`, and `idle`: the seconds after which an idle connection closes.
 With `keep`, the receiver stores a request when it responds, and verifies the signature after the measurement.
+With `workers`, the group's requests share a `Pool`. With `max_ms`, each takes a random time up to that limit.
 
 If a body contains `"t":<monotonic seconds>`, the receiver records its latency. All processes on a machine
 share the monotonic clock.
 """
 
 import asyncio
+import heapq
 import json
+import random
 import re
 import ssl
 import sys
 import time
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, NamedTuple
 from urllib.parse import parse_qsl
 
 from bench.systems.signatures import is_signed
@@ -30,6 +34,34 @@ _SENT_AT = re.compile(rb'"t": ?([0-9.]+)')
 _RESPONSE = b"HTTP/1.1 %d OK\r\nContent-Type: text/plain\r\nContent-Length: 2\r\n\r\nok"
 # The arrival time, the head and the body.
 Request = tuple[float, bytes, bytes]
+
+
+class Job(NamedTuple):
+    """One request in the log of a pool. The times are monotonic, and `emitted_at` identifies the event."""
+
+    emitted_at: float | None
+    arrived_at: float
+    started_at: float
+    finished_at: float
+
+
+class Pool:
+    """Workers with a queue. Like a web server, they still process a request whose sender has gone."""
+
+    def __init__(self) -> None:
+        self.jobs: list[Job] = []
+        self._busy_until: list[float] = []
+
+    def schedule(self, body: bytes, now: float, seconds: float, workers: int) -> Job:
+        """Assign a request that takes `seconds` to the worker that is free first."""
+        started_at = now
+        if len(self._busy_until) >= workers:
+            started_at = max(now, heapq.heappop(self._busy_until))
+        match = _SENT_AT.search(body)
+        job = Job(float(match[1]) if match else None, now, started_at, started_at + seconds)
+        heapq.heappush(self._busy_until, job.finished_at)
+        self.jobs.append(job)
+        return job
 
 
 @dataclass(slots=True)
@@ -43,6 +75,17 @@ class Group:
     latencies: list[float] = field(default_factory=list)
     unverified: list[Request] = field(default_factory=list)
     verified: dict[float, float] = field(default_factory=dict)
+    pool: Pool = field(default_factory=Pool)
+
+    def plan_delay(self, milliseconds: int, options: dict[str, str], body: bytes) -> float:
+        """Return the seconds until the response to the latest request, including its time in the queue."""
+        if "max_ms" in options:
+            milliseconds = random.Random(self.count).randint(milliseconds, int(options["max_ms"]))
+        seconds = milliseconds / 1000
+        if "workers" not in options:
+            return seconds
+        job = self.pool.schedule(body, self.last_at, seconds, int(options["workers"]))
+        return job.finished_at - job.arrived_at
 
     def verify(self) -> list[tuple[float, float]]:
         """Return when each event was emitted, and when it first arrived with a valid signature."""
@@ -95,6 +138,8 @@ class Statistics:
             self.groups = {}
         if command.startswith("verified:"):
             return self.groups.get(command.removeprefix("verified:"), Group()).verify()
+        if command.startswith("jobs:"):
+            return self.groups.get(command.removeprefix("jobs:"), Group()).pool.jobs
         if command == "count":
             return sum(group.count for group in self.groups.values())
         return {name: group.stats() for name, group in self.groups.items()}
@@ -141,12 +186,10 @@ class Connection(asyncio.Protocol):
         group = self._statistics.record(group_name, body, time.monotonic())
         options = dict(parse_qsl(path.partition("?")[2])) if "?" in path else {}
         request = (group.last_at, head, body) if "keep" in options else None
-        if argument == "0":
-            self._respond(group, options, request)
+        if delay := group.plan_delay(int(argument), options, body):
+            asyncio.get_running_loop().call_later(delay, self._respond, group, options, request)
         else:
-            asyncio.get_running_loop().call_later(
-                int(argument) / 1000, self._respond, group, options, request
-            )
+            self._respond(group, options, request)
 
     def _respond(self, group: Group, options: dict[str, str], request: Request | None) -> None:
         group.open -= 1

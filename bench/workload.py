@@ -24,12 +24,19 @@ _PAYLOADS = 200
 
 @dataclass(frozen=True, slots=True)
 class Customer:
-    """A tenant with one receiver. The receiver counts its requests under `group`."""
+    """A tenant with one receiver. The receiver counts its requests under `group`.
+
+    Attributes:
+        workers: How many of the group's requests the receiver processes concurrently. The others are queued.
+        max_response_ms: If set, each request takes a random time between `response_ms` and this.
+    """
 
     tenant: str
     group: str
     response_ms: int
     status: int = 200
+    workers: int | None = None
+    max_response_ms: int | None = None
 
     @property
     def host(self) -> str:
@@ -39,6 +46,10 @@ class Customer:
     def get_url(self, tls_port: int) -> str:
         """Return the URL of the tenant's endpoint, which has its own host name."""
         path = f"{self.group}/{self.response_ms}/?status={self.status}&idle={IDLE_TIMEOUT_SECONDS}"
+        if self.workers is not None:
+            path += f"&workers={self.workers}"
+        if self.max_response_ms is not None:
+            path += f"&max_ms={self.max_response_ms}"
         return f"https://{self.host}:{tls_port}/{path}"
 
 

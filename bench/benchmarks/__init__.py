@@ -122,6 +122,7 @@ ROWS = {
     "systems_sustained": Row("systems", "compare_sustained_rates", by_default=False),
     "systems_isolation": Row("systems", "compare_isolation", by_default=False),
     "systems_crashes": Row("systems", "compare_crashes", by_default=False),
+    "systems_capacity": Row("systems", "compare_capacity", by_default=False),
     "soak": Row("soak", "soak", by_default=False),
 }
 

@@ -7,8 +7,9 @@ import contextlib
 import time
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 
-from bench import profile, workload
+from bench import capacity, profile, workload
 from bench.benchmarks import Run
 from bench.emitters import PROCESSES, Plan, share_arrivals
 from bench.receiver import percentile
@@ -101,6 +102,30 @@ def compare_crashes(run: Run) -> Iterator[Result]:
                 metrics |= _add_prefix(part, _measure_crash(system, part, arrivals))
         targets = () if name in PROGRAMS else (at_most("worker_lost", 0), at_most("queue_lost", 0))
         yield Result(f"systems_crashes_{name}", metrics, targets)
+
+
+def compare_capacity(run: Run) -> Iterator[Result]:
+    """Send a backlog to each of several receivers with a limited capacity, after light traffic."""
+    customers = list(capacity.BACKLOGS)
+    groups = [customer.group for customer in customers]
+    light_traffic = capacity.plan_light_traffic(run.size(8, 1))
+    backlogs = capacity.plan_backlogs(percent=run.size(100, 4))
+    for name in _list_servers_and_app():
+        metrics: Metrics = {}
+        with start_system(run, name, customers) as system, ThreadPoolExecutor(len(groups)) as executor:
+            emissions = system.emit(share_arrivals(light_traffic))
+            for group in groups:
+                system.receive(emissions, group)
+            emissions = system.emit(share_arrivals(backlogs))
+            # The threads give all receivers the same deadline.
+            arrivals = list(executor.map(partial(system.find_arrivals, emissions), groups))
+            for customer, answered in zip(customers, arrivals, strict=True):
+                figures = capacity.summarize_log(system.stage.receiver.list_jobs(customer.group), customer)
+                figures["unfinished"] = len(system.select(emissions, customer.group)) - len(answered)
+                metrics |= _add_prefix(customer.group, figures)
+        limited = [f"{group}_{key}" for group in groups for key in ("duplicates", "unfinished")]
+        targets = () if name in PROGRAMS else tuple(at_most(metric, 0) for metric in limited)
+        yield Result(f"systems_capacity_{name}", metrics, targets)
 
 
 def _list_servers_and_app() -> list[str]:

@@ -1,5 +1,6 @@
 """Request parsing and statistics in the benchmark receiver."""
 
+import asyncio
 from datetime import UTC, datetime
 
 import pytest
@@ -7,6 +8,7 @@ from standardwebhooks import Webhook
 
 from bench.receiver import Connection, Group, Statistics, percentile
 from bench.systems.signatures import SECRET
+from bench.workload import Customer
 
 REQUEST = b"POST /fast/0/ HTTP/1.1\r\nHost: a\r\nContent-Length: 10\r\n\r\n" + b'{"t":1.25}'
 
@@ -96,3 +98,35 @@ def test_only_correctly_signed_events_count_as_arrived(statistics: Statistics, p
     connection.data_received(REQUEST.replace(b"/0/", b"/0/?keep=1"))
     first_arrival = statistics.groups["fast"].unverified[0][0]
     assert statistics.handle_control("verified:fast") == [(1.5, first_arrival)]
+
+
+def test_pool_queues_the_requests_that_find_no_free_worker(statistics: Statistics):
+    delays = [
+        statistics.record("pool", b"", now).plan_delay(1000, {"workers": "2"}, b"")
+        for now in (0.0, 0.0, 0.0, 0.5, 0.5, 10.0)
+    ]
+    assert delays == [1.0, 1.0, 2.0, 1.5, 2.5, 1.0]
+
+
+def test_mixed_response_times_cover_their_range(statistics: Statistics):
+    delays = [
+        statistics.record("mixed", b"", 0.0).plan_delay(1000, {"max_ms": "3000"}, b"") for _ in range(100)
+    ]
+    assert 1 <= min(delays) < 1.2
+    assert 2.8 < max(delays) <= 3
+
+
+def test_pool_keeps_working_for_a_sender_that_has_disconnected(statistics: Statistics):
+    url = Customer("t1", "pool", 60_000, workers=1).get_url(443)
+    request = REQUEST.replace(b"/fast/0/", url.partition(":443")[2].encode())
+
+    async def send_and_disconnect():
+        connection, _ = _connected(statistics)
+        connection.data_received(request)
+        connection.connection_lost(None)
+
+    for _ in range(2):
+        asyncio.run(send_and_disconnect())
+    abandoned, retry = statistics.handle_control("jobs:pool")
+    assert abandoned.emitted_at == retry.emitted_at == 1.25
+    assert retry.started_at == abandoned.finished_at == abandoned.arrived_at + 60

@@ -7,29 +7,44 @@ import sys
 
 import pytest
 
+from bench.capacity import BACKLOGS
 from tests.support.sources import ROOT
 
 SECONDS = 150
 
 
-@pytest.mark.e2e
-@pytest.mark.chaos
-def test_a_quick_run_delivers_everything_once():
+def run_quickly(name, **variables):
+    """Run a benchmark that has one result, and return its metrics."""
     environment = {key: value for key, value in os.environ.items() if not key.startswith("DJANGO_")}
     done = subprocess.run(
-        [sys.executable, "-m", "bench", "--quick", "--only", "throughput_10"],
+        [sys.executable, "-m", "bench", "--quick", "--only", name],
         cwd=ROOT,
-        env=environment,
+        env=environment | variables,
         capture_output=True,
         text=True,
         timeout=SECONDS,
     )
     assert done.returncode == 0, done.stderr
     (line,) = done.stdout.splitlines()
-    metrics = json.loads(line)
+    return json.loads(line)
+
+
+@pytest.mark.e2e
+@pytest.mark.chaos
+def test_a_quick_run_delivers_everything_once():
+    metrics = run_quickly("throughput_10")
     assert metrics["posts"] == metrics["deliveries"] == 4000
     assert metrics["cpu_us_per_delivery"] > 0
     assert metrics["baseline_cpu_us"] > 0
+
+
+@pytest.mark.e2e
+@pytest.mark.chaos
+def test_a_quick_run_measures_each_limited_receiver():
+    metrics = run_quickly("systems_capacity", BENCH_SYSTEMS="run")
+    for customer in BACKLOGS:
+        assert 0 < metrics[f"{customer.group}_capacity_share"] <= 1
+        assert metrics[f"{customer.group}_duplicates"] == metrics[f"{customer.group}_unfinished"] == 0
 
 
 def test_unknown_benchmark_name_is_rejected():

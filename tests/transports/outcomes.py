@@ -1,6 +1,7 @@
-"""Run cells in another process, and keep the outcomes of a release: `python -m tests.transports.outcomes`."""
+"""Run cells in another process, and record a release: `python -m tests.transports.outcomes [VERSION]`."""
 
 import json
+import sys
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import NamedTuple
@@ -9,9 +10,9 @@ from tests.compat.releases import ROOT, extract_release, run_module
 
 from .cells import CELLS, Cell
 
-RELEASE = "0.7.0"
-# The record leaves out the cells without a mistake.
-RECORD = Path(__file__).with_name(f"{RELEASE}.txt")
+RELEASE = "0.8.0"
+# A record leaves out the cells without a mistake.
+RECORDS = Path(__file__).parent
 
 
 class Outcome(NamedTuple):
@@ -39,8 +40,8 @@ def run_cells(cells, source=ROOT):
     return _parse(run_module("tests.transports", *map(str, cells), source=source))
 
 
-def read_record():
-    return dict.fromkeys(CELLS, FLAWLESS) | _parse(RECORD.read_text(encoding="utf-8"))
+def read_record(version=RELEASE):
+    return dict.fromkeys(CELLS, FLAWLESS) | _parse((RECORDS / f"{version}.txt").read_text(encoding="utf-8"))
 
 
 def _parse(text):
@@ -49,8 +50,9 @@ def _parse(text):
 
 
 if __name__ == "__main__":
+    version = sys.argv[1] if len(sys.argv) > 1 else RELEASE
     with TemporaryDirectory() as folder:
-        extract_release(RELEASE, Path(folder))
+        extract_release(version, Path(folder))
         outcomes = run_cells(CELLS, Path(folder))
     lines = [f"{cell} {json.dumps(outcome)}\n" for cell, outcome in outcomes.items() if outcome != FLAWLESS]
-    RECORD.write_text("".join(lines), encoding="utf-8")
+    (RECORDS / f"{version}.txt").write_text("".join(lines), encoding="utf-8")

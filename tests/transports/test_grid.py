@@ -64,8 +64,8 @@ def test_no_cell_is_worse_than_in_the_release(predictable, mistake):
     ] == []
 
 
-def test_grid_finds_the_faults_of_the_release():
-    record = read_record()
+def test_grid_finds_the_faults_of_an_earlier_release():
+    record = read_record("0.7.0")
     assert record[FORBIDDEN_HEADER].duplicates
     assert record[DEAD_CONNECTION].lost == record[HUNG_CONNECTION].lost == EVENTS_PER_HOST
     assert any("too_costly" in error for error in record[CROWD].errors)

@@ -61,7 +61,7 @@ def test_links_to_a_retired_type_keep_working(client):
 
 
 def test_staff_see_retired_types(admin_client):
-    assert "order.placed Retired" in text_of(admin_client.get(f"{list_url('endpoint')}event-types/"))
+    assert "order.placed (retired)" in text_of(admin_client.get(f"{list_url('endpoint')}event-types/"))
 
 
 def test_subscription_is_marked_and_stays_editable(editor):

@@ -21,7 +21,7 @@ PAID = {"order_id": 7, "total": "12.50", "email": "buyer@example.com"}
 
 @pytest.fixture
 def order_paid(run_example, start_app):
-    start_app(run_example("howto/event-types.md", "class ShopConfig"))
+    start_app(run_example("howto/event-types.md", "The customer has paid."))
 
 
 def test_payment_and_its_events_commit_together(run_example, shop, customer, deliver):
@@ -82,18 +82,22 @@ def test_commands_detect_a_breaking_change(order_paid, monkeypatch, tmp_path):
         call_command(*check)
 
 
-def test_converter_keeps_a_pinned_endpoint_on_its_version(run_example, deliver, monkeypatch):
+def test_converter_keeps_a_pinned_endpoint_on_its_version(order_paid, run_example, start_app, deliver):
     run_example("howto/event-types.md", "def convert")
     run_example("howto/event-types.md", "PAYLOAD_CONVERTER")
-    event_type("order.paid", schema={"type": "object"})
-    endpoints.update(EndpointFactory(tenant_id="pinned"), api_version="latest")
+    pinned = endpoints.update(EndpointFactory(tenant_id="pinned"), api_version="latest")
+    endpoints.update(pinned, payload_mode="fat", acknowledged_fields=["order.paid:email"])
     EndpointFactory(tenant_id="current")
-    monkeypatch.setattr(event_types, "_types", {})
-    event_type("order.paid", schema={"type": "object"}, version=2)
-    emit_for("pinned", data={"amount": 5})
-    assert deliver() == [("order.paid", {"total": 5})]
-    emit_for("current", data={"amount": 5})
-    assert deliver() == [("order.paid", {"amount": 5})]
+    event_types._types.clear()
+    start_app(run_example("howto/event-types.md", "OrderPaidV2"))
+    data = {"order_id": 7, "amount": "12.50", "contact": PAID["email"]}
+    emit_for("current", data=data)
+    assert deliver() == [("order.paid", {"order_id": 7, "amount": "12.50"})]
+    emit_for("pinned", data=data)
+    assert deliver() == [("order.paid", {"order_id": 7, "total": "12.50"})]
+    endpoints.update(pinned, acknowledged_fields=["order.paid:email", "order.paid:contact"])
+    emit_for("pinned", data=data)
+    assert deliver() == [("order.paid", PAID)]
 
 
 def test_endpoint_receives_a_personal_field_after_opting_in(order_paid, run_example, deliver):

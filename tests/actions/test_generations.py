@@ -72,7 +72,7 @@ COUNTS = {
 def failing_endpoint(**values: Any) -> Endpoint:
     """An endpoint whose receiver fails, and whose breaker is open."""
     row = make_endpoint(policy="exponential")
-    EndpointState.objects.update(**OPEN, **FAILING, **COUNTS, latency_ms=900, **values)
+    EndpointState.objects.update(**OPEN, **FAILING, **COUNTS, latency_ms=900, idle_latency_ms=800, **values)
     return row
 
 
@@ -119,7 +119,11 @@ def test_url_change_resets_health_and_latency():
     assert state(*CLOSED, *HEALTHY) == {**CLOSED, **HEALTHY}
     # The new URL has never succeeded.
     assert state(*COUNTS) == {**COUNTS, "last_success_at": None}
-    assert state("latency_ms", "generation") == {"latency_ms": None, "generation": 2}
+    assert state("latency_ms", "idle_latency_ms", "generation") == {
+        "latency_ms": None,
+        "idle_latency_ms": None,
+        "generation": 2,
+    }
     assert ("webhook.breaker_closed", {"reason": "timeout", "cause": "url_changed"}) in audited()
 
 

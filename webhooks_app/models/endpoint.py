@@ -345,6 +345,9 @@ class EndpointState(models.Model):
     health_warning = models.CharField(max_length=32, default="", db_default="", help_text="An error code.")
     last_error = models.CharField(max_length=32, default="", db_default="")
     latency_ms = models.PositiveIntegerField(null=True, help_text="Moving average of the response time.")
+    idle_latency_ms = models.PositiveIntegerField(
+        null=True, help_text="Moving average of the response time while no other request is open."
+    )
     breaker = models.CharField(
         max_length=9, choices=Breaker, default=Breaker.CLOSED, db_default=Breaker.CLOSED.value
     )

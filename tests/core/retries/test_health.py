@@ -1,4 +1,4 @@
-"""Adaptive concurrency, latency smoothing and automatic disabling."""
+"""Responsiveness, latency smoothing and automatic disabling."""
 
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
@@ -8,12 +8,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from webhooks_app.core.retries.health import (
-    INITIAL_CONCURRENCY,
-    SLOW_CONCURRENCY,
     FailureStreak,
     Health,
     Responsiveness,
-    adjust_concurrency,
     classify_responsiveness,
     count_due_warnings,
     get_disable_progress,
@@ -30,75 +27,27 @@ NOW = datetime(2026, 10, 22, 10, tzinfo=UTC)
 HOUR, DAY = timedelta(hours=1), timedelta(hours=24)
 
 
-@pytest.mark.parametrize(
-    ("window", "pace", "cap", "expected"),
-    [
-        (4, "quick", 100, 8),
-        (64, "quick", 100, 100),
-        (100, "quick", 100, 100),
-        (100, "silent", 100, 50),
-        (3, "silent", 100, 1),
-        (1, "silent", 100, 1),
-        (1, "quick", 1, 1),
-        (4, "quick", 2, 2),
-        (64, "silent", 2, 2),
-        (100, "busy", 100, 50),
-        (1, "busy", 100, 1),
-        (0, "quick", 10, 1),
-        (100, "slow", 100, 50),
-        (9, "slow", 100, 7),
-        (7, "slow", 100, 7),
-        (4, "slow", 100, 7),
-        (1, "slow", 100, 2),
-        (7, "slow", 3, 3),
-    ],
-)
-def test_concurrency_adjustment(window: int, pace: Responsiveness, cap: int, expected: int) -> None:
-    assert adjust_concurrency(window, pace, cap) == expected
-
-
-@given(st.integers(0, 10**6), st.sampled_from(("quick", "slow", "busy", "silent")), st.integers(1, 10**4))
-def test_concurrency_stays_between_one_and_cap(window: int, pace: Responsiveness, cap: int) -> None:
-    assert 1 <= adjust_concurrency(window, pace, cap) <= cap
-
-
-@given(st.integers(1, 1000))
-def test_slow_receiver_settles_at_concurrency_seven(window: int) -> None:
-    for _ in range(12):
-        window = adjust_concurrency(window, "slow", 1000)
-    assert window == SLOW_CONCURRENCY == 7
-
-
 def test_worst_result_in_batch_is_used() -> None:
-    assert get_worst_responsiveness(["quick", "silent", "slow"]) == "silent"
-    assert get_worst_responsiveness(["quick", "busy", "slow"]) == "busy"
-    assert get_worst_responsiveness(["quick", "slow"]) == "slow"
-    assert get_worst_responsiveness([]) == "quick"
-
-
-def test_fast_endpoint_reaches_default_cap_in_five_batches() -> None:
-    window = INITIAL_CONCURRENCY
-    assert window == 4
-    for _ in range(5):
-        window = adjust_concurrency(window, "quick", 100)
-    assert window == 100
+    assert get_worst_responsiveness(["responded", "hung", "unknown"]) == "hung"
+    assert get_worst_responsiveness(["hung", "busy", "responded"]) == "busy"
+    assert get_worst_responsiveness(["unknown", "responded"]) == "responded"
+    assert get_worst_responsiveness([]) == "responded"
 
 
 @pytest.mark.parametrize(
     ("result", "expected"),
     [
-        (AttemptResult(duration_ms=1000), "quick"),
-        (AttemptResult(duration_ms=1001), "slow"),
-        (AttemptResult(error="status_5xx", http_status=500, duration_ms=20), "quick"),
+        (AttemptResult(duration_ms=1001), "responded"),
+        (AttemptResult(error="status_5xx", http_status=500, duration_ms=20), "responded"),
         (AttemptResult(error="status_4xx", http_status=429, duration_ms=20), "busy"),
         (AttemptResult(error="status_4xx", http_status=429, duration_ms=2000), "busy"),
-        (AttemptResult(error="timeout", duration_ms=300), "silent"),
-        (AttemptResult(error="connect", detail="connect_timeout"), "silent"),
-        (AttemptResult(error="dns", detail="dns_timeout"), "silent"),
-        (AttemptResult(error="tls", detail="timeout"), "silent"),
-        (AttemptResult(error="connect", detail="refused"), "quick"),
-        (AttemptResult(error="tls", detail="expired"), "quick"),
-        (AttemptResult(error="invalid_response", detail="timeout"), "quick"),
+        (AttemptResult(error="timeout", duration_ms=300), "hung"),
+        (AttemptResult(error="connect", detail="connect_timeout"), "unreachable"),
+        (AttemptResult(error="dns", detail="dns_timeout"), "unreachable"),
+        (AttemptResult(error="tls", detail="timeout"), "unreachable"),
+        (AttemptResult(error="connect", detail="refused"), "responded"),
+        (AttemptResult(error="tls", detail="expired"), "responded"),
+        (AttemptResult(error="invalid_response", detail="timeout"), "responded"),
     ],
 )
 def test_responsiveness_classification(result: AttemptResult, expected: Responsiveness) -> None:

@@ -19,7 +19,7 @@ pytestmark = pytest.mark.django_db
 
 
 def open_endpoint(**values: object) -> Endpoint:
-    return EndpointFactory(state__window=100, **values)
+    return EndpointFactory(**{"state__window": 100, "state__latency_ms": 200, **values})
 
 
 def by_priority(endpoint: Endpoint, *counts: int) -> None:
@@ -258,6 +258,28 @@ def test_low_max_in_flight_does_not_exempt_new_endpoint_from_slot_limit(
     endpoint = EndpointFactory(max_in_flight=cap, state__latency_ms=latency_ms)
     waiting(endpoint, 6)
     assert bool(claim(endpoint, senders=10, slow_slots=0).deliveries) is not is_limited
+
+
+@pytest.mark.parametrize("window", [1, 100])
+@pytest.mark.parametrize(("latency_ms", "is_limited"), [(None, True), (1_000, False), (1_001, True)])
+def test_response_time_decides_whether_an_endpoint_is_slow(window: int, latency_ms: int, is_limited: bool):
+    endpoint = EndpointFactory(state__window=window, state__latency_ms=latency_ms)
+    waiting(endpoint)
+    assert bool(claim(endpoint, senders=10, slow_slots=0).deliveries) is not is_limited
+
+
+@pytest.mark.parametrize(("tenants", "shares"), [("a", [87]), ("abc", [87, 7, 7]), ("aa", [87, 3])])
+def test_slow_backlog_leaves_slots_for_other_slow_endpoints(tenants: str, shares: list[int]):
+    capacity = Capacity(256, 128, reserved_slots=16)
+    counts = Counter()
+    for tenant in tenants:
+        endpoint = open_endpoint(tenant_id=tenant, state__latency_ms=2_000)
+        waiting(endpoint, 8 if counts else 90)
+        while (lease := claim_deliveries(ALIAS, capacity, db_now(ALIAS), [endpoint.pk])).groups:
+            for _ in lease.groups:
+                capacity.acquire(lease.endpoints[endpoint.pk])
+            counts.update(claimed(lease))
+    assert list(counts.values()) == shares
 
 
 def test_poll_is_rescheduled_when_no_slot_is_free():

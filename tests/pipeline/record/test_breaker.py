@@ -217,7 +217,7 @@ def test_each_breaker_transition_starts_new_generation(receiver: Receiver, clock
     waiting(endpoint)
     attempt(endpoint)
     seen.append((breaker_of(endpoint), state_of(endpoint).generation, state_of(endpoint).window))
-    assert seen == [("open", 2, 4), ("open", 2, 8), ("half_open", 3, 4), ("closed", 4, 4)]
+    assert seen == [("open", 2, 4), ("open", 2, 5), ("half_open", 3, 4), ("closed", 4, 4)]
     assert changes(endpoint) == ["opened", "half_opened", "closed"]
 
 

@@ -57,27 +57,28 @@ def failing(failures: int, **ago: float) -> dict[str, Any]:
 
 def test_concurrency_limit_doubles_up_to_maximum(receiver: Receiver):
     endpoint = EndpointFactory(max_in_flight=20)
+    receiver.always(endpoint, reply(200, duration_ms=1_300))
+    waiting(endpoint, 70)
     sizes = []
     for _ in range(5):
-        waiting(endpoint, 25)
-        sizes.append(len(claim(endpoint).groups))
-        Delivery.objects.update(lease_token=None, lease_until=None)
-        EndpointState.objects.update(claims=None)
-        attempt(endpoint)
+        lease = claim(endpoint)
+        sizes.append(len(lease.groups))
+        send(lease)()
     assert sizes == [4, 8, 16, 20, 20]
 
 
-def test_timeout_halves_concurrency_limit(receiver: Receiver):
+def test_timeout_halves_concurrency_limit_unless_others_succeed(receiver: Receiver):
     endpoint = EndpointFactory(state__window=16)
     waiting(endpoint, 3)
     receiver.script(endpoint, OK, TIMEOUT)
     attempt(endpoint)
-    assert state_of(endpoint).window == 8
+    limits = [state_of(endpoint).window]
     for _ in range(5):
         waiting(endpoint)
         receiver.script(endpoint, TIMEOUT)
         attempt(endpoint)
-    assert state_of(endpoint).window == 1
+        limits.append(state_of(endpoint).window)
+    assert limits == [16, 8, 4, 2, 1, 1]
 
 
 def test_response_time_is_smoothed(receiver: Receiver):
@@ -91,10 +92,27 @@ def test_response_time_is_smoothed(receiver: Receiver):
     assert received == [100, 300, 460]
 
 
+def test_idle_response_time_leaves_out_requests_that_may_have_queued(receiver: Receiver):
+    endpoint = EndpointFactory()
+    received = []
+    for responses in (
+        [reply(200, duration_ms=100)],
+        [reply(200, duration_ms=900), reply(200, duration_ms=900)],
+        [reply(502, duration_ms=1)],
+        [reply(200, duration_ms=900)],
+        [reply(200, duration_ms=1_100)],
+    ):
+        waiting(endpoint, len(responses))
+        receiver.script(endpoint, *responses)
+        attempt(endpoint)
+        received.append(state_of(endpoint).idle_latency_ms)
+    assert received == [100, 100, 100, 100, 300]
+
+
 @pytest.mark.slow
 @pytest.mark.once
 @pytest.mark.parametrize("window", [1, 4, 100])
-@pytest.mark.parametrize("slow", [reply(200, duration_ms=1001), reply(500, duration_ms=9000)])
+@pytest.mark.parametrize("slow", [reply(200, duration_ms=6_000), reply(500, duration_ms=9_000)])
 def test_slow_responses_lead_to_concurrency_limit_of_seven(slow: Any, window: int, receiver: Receiver):
     endpoint = EndpointFactory(state__window=window)
     for _ in range(6):
@@ -102,15 +120,6 @@ def test_slow_responses_lead_to_concurrency_limit_of_seven(slow: Any, window: in
         receiver.script(endpoint, slow)
         attempt(endpoint)
     assert state_of(endpoint).window == 7
-
-
-@pytest.mark.parametrize("quick", [reply(200, duration_ms=1000), reply(500)])
-def test_fast_failure_is_not_classified_as_slow(quick: Any, receiver: Receiver):
-    endpoint = EndpointFactory()
-    waiting(endpoint)
-    receiver.script(endpoint, quick)
-    attempt(endpoint)
-    assert state_of(endpoint).window == 8
 
 
 def test_consecutive_failures_are_counted_and_reset_by_success(receiver: Receiver, clock: Clock):

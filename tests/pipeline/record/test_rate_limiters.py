@@ -13,7 +13,7 @@ pytestmark = pytest.mark.django_db
 
 def fail_after_success(receiver, clock, status, seconds, *, count=1, **values):
     """Deliver an event, and then fail others after `seconds`. Return the endpoint's state."""
-    endpoint = EndpointFactory(state__window=8, max_in_flight=64, **values)
+    endpoint = EndpointFactory(state__window=15, max_in_flight=64, **values)
     waiting(endpoint)
     attempt(endpoint)
     clock.advance(seconds=seconds)
@@ -29,7 +29,7 @@ def fail_after_success(receiver, clock, status, seconds, *, count=1, **values):
 )
 def test_policy_can_hold_after_one_503(status, seconds, is_limited, receiver, clock):
     state = fail_after_success(receiver, clock, status, seconds, policy_overrides={"holds_on_503": True})
-    assert (state.hold_until is not None, state.window) == (is_limited, 8 if is_limited else 32)
+    assert (state.hold_until is not None, state.window) == (is_limited, 8 if is_limited else 16)
     failure = Attempt.objects.get(http_status=status)
     assert 26 <= (failure.next_attempt_at - failure.created_at).total_seconds() <= 34
 
@@ -48,7 +48,7 @@ def test_policy_can_hold_after_one_503(status, seconds, is_limited, receiver, cl
 )
 def test_only_many_503_responses_slow_the_endpoint_down(policy, count, is_limited, receiver, clock):
     state = fail_after_success(receiver, clock, 503, 0, count=count, policy=policy)
-    assert (state.hold_until is not None, state.window) == (is_limited, 8 if is_limited else 32)
+    assert (state.hold_until is not None, state.window) == (is_limited, 8 if is_limited else 16)
 
 
 @pytest.mark.parametrize(("failures", "is_limited"), [(19, False), (20, True)])

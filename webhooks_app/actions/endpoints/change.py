@@ -13,7 +13,7 @@ from django.db import transaction
 from django.db.models import F
 
 from ... import conf
-from ...core.retries.health import INITIAL_CONCURRENCY
+from ...core.retries.pacing import INITIAL_CONCURRENCY
 from ...db import transactions
 from ...db.transactions import open_cursor
 from ...destinations.policy import get_endpoint_policy

@@ -14,7 +14,7 @@ from django.db.models import Max
 
 from ... import conf
 from ...core.json.stored_json import read_spans
-from ...core.retries.health import INITIAL_CONCURRENCY
+from ...core.retries.pacing import INITIAL_CONCURRENCY
 from ...core.retries.retry import add_hold_span
 from ...core.states import DEAD_LETTERED
 from ...db import transactions

@@ -71,7 +71,13 @@ def retarget(
         )
     # Clear the record of earlier successes too, so that the new URL is treated as untested until its first
     # successful response.
-    columns = {**INITIAL_HEALTH, "latency_ms": None, "last_success_at": None, "tested_at": None}
+    columns = {
+        **INITIAL_HEALTH,
+        "latency_ms": None,
+        "idle_latency_ms": None,
+        "last_success_at": None,
+        "tested_at": None,
+    }
     if conf.current().URL_CHANGE == DISABLE_ON_URL_CHANGE or conf.current().URL_PROOF != "none":
         columns |= _require_verification(actor, endpoint, state, now)
     start_generation(actor, endpoint, state, columns, cause="url_changed", now=now)

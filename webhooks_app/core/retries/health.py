@@ -1,4 +1,4 @@
-"""Endpoint health rules: adaptive concurrency, warnings and automatic disabling."""
+"""Endpoint health rules: responsiveness, warnings and automatic disabling."""
 
 from collections.abc import Iterable
 from dataclasses import dataclass
@@ -10,17 +10,13 @@ from .policies import AutoDisable, Policy
 
 # How an attempt counts toward an endpoint's health. "none" means that the attempt is ignored.
 Health = Literal["success", "failure", "none"]
-# How the receiver coped with a request. `classify_responsiveness()` defines the four values.
-Responsiveness = Literal["unknown", "quick", "slow", "busy", "silent"]
+# How the receiver coped with a request. `classify_responsiveness()` defines the values.
+Responsiveness = Literal["unknown", "responded", "hung", "busy", "unreachable"]
 
 # RFC 6585 §4
 TOO_MANY_REQUESTS = 429
-INITIAL_CONCURRENCY = 4
-# An attempt that takes longer than this is slow.
+# An endpoint whose responses take longer than this on average is slow.
 SLOW_MS = 1000
-# While an endpoint responds slowly, its concurrency limit moves toward this value. An endpoint counts as fast
-# only if its limit is above this value. Only fast endpoints can use all of a worker process's request slots.
-SLOW_CONCURRENCY = 7
 # A 503 response indicates a rate limiter after this many consecutive failures. Concurrent failures often
 # arrive before the successes, so they must also amount to this share of the concurrent requests.
 RATE_LIMITER_FAILURES = 8
@@ -29,7 +25,7 @@ RATE_LIMITER_FAILURE_SHARE = 2 / 3
 # A redirect triggers a new warning if the previous redirect was at least this long ago.
 REDIRECT_RESET_INTERVAL = timedelta(hours=24)
 
-_BEST_TO_WORST: tuple[Responsiveness, ...] = ("unknown", "quick", "slow", "busy", "silent")
+_BEST_TO_WORST: tuple[Responsiveness, ...] = ("unknown", "responded", "hung", "busy", "unreachable")
 
 _CONNECTION_ERRORS = frozenset({"dns", "tls", "connect"})
 
@@ -150,19 +146,17 @@ def smooth_latency(old_ms: int | None, sample_ms: int) -> int:
 def classify_responsiveness(result: AttemptResult) -> Responsiveness:
     """Classify an attempt for adaptive concurrency.
 
-    The result is `busy` for any 429 response, `silent` for a timeout in any phase, `slow` for an attempt that
-    took more than a second, and `quick` otherwise. It is `unknown` if the sender was interrupted during the
+    The result is `busy` for any 429 response, `hung` if the response timed out, `unreachable` if the
+    connection did, and `responded` otherwise. It is `unknown` if the sender was interrupted during the
     attempt.
     """
     if result.http_status == TOO_MANY_REQUESTS:
         return "busy"
     if result.interrupted_ms:
         return "unknown"
-    if result.error == "timeout" or (
-        result.error in _CONNECTION_ERRORS and result.detail.endswith("timeout")
-    ):
-        return "silent"
-    return "slow" if result.duration_ms > SLOW_MS else "quick"
+    if result.error in _CONNECTION_ERRORS and result.detail.endswith("timeout"):
+        return "unreachable"
+    return "hung" if result.error == "timeout" else "responded"
 
 
 def should_slow_down(policy: Policy, *, consecutive_failures: int, in_flight: int) -> bool:
@@ -180,24 +174,5 @@ def should_slow_down(policy: Policy, *, consecutive_failures: int, in_flight: in
 
 
 def get_worst_responsiveness(classifications: Iterable[Responsiveness]) -> Responsiveness:
-    """Return the worst classification in a batch of attempts, or `quick` for an empty batch."""
-    return max(classifications, key=_BEST_TO_WORST.index, default="quick")
-
-
-def adjust_concurrency(current_limit: int, responsiveness: Responsiveness, cap: int) -> int:
-    """Return the endpoint's concurrency limit after a batch of attempts.
-
-    The limit doubles after fast responses and halves after a timeout or a 429. After slow responses, it
-    converges on `SLOW_CONCURRENCY` from either direction. It is always between 1 and ``cap``, the endpoint's
-    current ``max_in_flight``.
-    """
-    if responsiveness == "unknown":
-        return max(1, min(current_limit, cap))
-    limit = current_limit // 2 if responsiveness in ("busy", "silent") else current_limit * 2
-    if responsiveness == "slow":
-        limit = (
-            max(SLOW_CONCURRENCY, current_limit // 2)
-            if current_limit > SLOW_CONCURRENCY
-            else min(SLOW_CONCURRENCY, current_limit * 2)
-        )
-    return max(1, min(limit, cap))
+    """Return the worst classification in a batch of attempts, or `responded` for an empty batch."""
+    return max(classifications, key=_BEST_TO_WORST.index, default="responded")

@@ -1,8 +1,8 @@
 """Apply recorded results to the locked state rows of their endpoints."""
 
 import math
-from collections import Counter
-from collections.abc import Sequence
+from collections import Counter, defaultdict
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta
 
@@ -19,6 +19,7 @@ from ..scheduling.scheduler_state import get_scheduler_state
 from ..scheduling.states import EPOCH, States
 from ..work import ClaimedDelivery, FailedDelivery, HealthChange, Lease, SendResult
 from .outcomes import EvaluatedAttempt, OutageCheck, apply_outcomes
+from .pacing import FinishedGroups, build_sample, update_idle_latency
 
 
 @dataclass(slots=True)
@@ -68,12 +69,13 @@ _RESUMING_CHANGES = ("webhook.breaker_closed", "webhook.breaker_half_opened")
 def update_endpoints(states: States, reports: Sequence[Recorded]) -> None:
     """Apply the outcomes of each lease to the endpoints, set their next poll times, and save them."""
     outage = OutageCheck(states.tx.alias)
+    finished = _count_finished_groups(reports)
     for recorded in reports:
-        _apply_results(states, recorded, outage)
+        _apply_results(states, recorded, finished, outage)
     # This is a separate loop, because a failure in one lease can make an endpoint of another lease due, for
     # example through a dead letter.
     for recorded in reports:
-        _schedule_polls(states, recorded)
+        _schedule_polls(states, recorded, finished)
     states.save()
     healthy = {
         each.delivery.endpoint_id: each.endpoint
@@ -84,15 +86,31 @@ def update_endpoints(states: States, reports: Sequence[Recorded]) -> None:
     record_secret_use(states.tx, [healthy[endpoint_id] for endpoint_id in sorted(healthy)], states.now)
 
 
-def _apply_results(states: States, recorded: Recorded, outage: OutageCheck) -> None:
+def _count_finished_groups(reports: Sequence[Recorded]) -> defaultdict[int, FinishedGroups]:
+    """Count the send groups that these results finish, by endpoint ID and lease token."""
+    finished: defaultdict[int, FinishedGroups] = defaultdict(Counter)
+    for recorded in reports:
+        token = recorded.lease.token.hex
+        non_last_ids = recorded.lease.non_last_ids
+        for delivery in recorded.deliveries:
+            finished[delivery.endpoint_id][token] += delivery.id not in non_last_ids
+    return finished
+
+
+def _apply_results(
+    states: States, recorded: Recorded, finished: Mapping[int, FinishedGroups], outage: OutageCheck
+) -> None:
     tx, now, lease, attempts = states.tx, states.now, recorded.lease, recorded.attempts
     deliveries = recorded.deliveries
     for endpoint_id, outcomes in _group_by_endpoint(attempts).items():
         state, endpoint = states.rows[endpoint_id], lease.endpoints[endpoint_id]
         _update_counters(state, outcomes, now)
         _track_progress(state, outcomes, now)
+        sample = build_sample(state, outcomes, finished[endpoint_id])
         probing = state.probe_token == lease.token
-        recorded.changes += apply_outcomes(state, endpoint, outcomes, probing=probing, now=now, outage=outage)
+        recorded.changes += apply_outcomes(
+            state, endpoint, outcomes, sample, probing=probing, now=now, outage=outage
+        )
     _finish_probes(states, recorded, [delivery for delivery in deliveries if delivery.trigger == "probe"])
     recorded.failed = [
         FailedDelivery.from_claimed(
@@ -145,9 +163,12 @@ def _update_counters(state: EndpointState, outcomes: Sequence[EvaluatedAttempt],
     for each in outcomes:
         is_stale = each.delivery.generation != state.generation
         if not (is_stale or each.result.interrupted_ms) and (
-            each.result.http_status is not None or each.succeeded or each.responsiveness == "silent"
+            each.result.http_status is not None
+            or each.succeeded
+            or each.responsiveness in ("hung", "unreachable")
         ):
             state.latency_ms = smooth_latency(state.latency_ms, each.result.duration_ms)
+            update_idle_latency(state, each)
         # An attempt that awaits a receipt is counted when the receipt arrives.
         if each.delivery.is_ping or each.awaits_receipt:
             continue
@@ -204,16 +225,12 @@ def _lower_due_time(state: EndpointState, at: datetime | None) -> None:
         state.due_at = at or EPOCH
 
 
-def _schedule_polls(states: States, recorded: Recorded) -> None:
+def _schedule_polls(states: States, recorded: Recorded, finished: Mapping[int, FinishedGroups]) -> None:
     """Release the claims of finished send groups, and set the next poll times."""
     lease = recorded.lease
-    non_last_ids = lease.non_last_ids
-    freed_slots = Counter(
-        delivery.endpoint_id for delivery in recorded.deliveries if delivery.id not in non_last_ids
-    )
     for endpoint_id in states.rows.keys() & lease.endpoints.keys():
         state = states.rows[endpoint_id]
-        release_claim(state, lease.token, freed_slots[endpoint_id])
+        release_claim(state, lease.token, finished[endpoint_id][lease.token.hex])
         state.next_at = get_next_poll_time(replace(lease.endpoints[endpoint_id], state=state), states.now)
         if state.next_at is not None:
             seconds = (state.next_at - states.now).total_seconds()

@@ -26,17 +26,15 @@ from ...core.retries.decide import (
     may_be_rate_limited,
 )
 from ...core.retries.health import (
-    INITIAL_CONCURRENCY,
     TOO_MANY_REQUESTS,
     Responsiveness,
-    adjust_concurrency,
     classify_responsiveness,
     get_next_warning_time,
-    get_worst_responsiveness,
     is_new_redirect,
     should_disable,
     should_slow_down,
 )
+from ...core.retries.pacing import INITIAL_CONCURRENCY, Sample, adjust_concurrency, halve_concurrency
 from ...core.retries.retry import compute_jitter, hash_fraction, is_sender_fault, parse_control_header
 from ...core.states import PENDING, AttemptResult
 from ...models import EndpointState
@@ -217,6 +215,7 @@ def apply_outcomes(
     state: EndpointState,
     endpoint: EndpointSnapshot,
     outcomes: Sequence[EvaluatedAttempt],
+    sample: Sample,
     *,
     probing: bool,
     now: datetime,
@@ -231,7 +230,7 @@ def apply_outcomes(
     current_outcomes = [attempt for attempt in outcomes if attempt.delivery.generation == state.generation]
     updater = _HealthUpdater(state, endpoint, probing=probing, now=now, outage=outage)
     if current_outcomes:
-        updater.apply(current_outcomes)
+        updater.apply(current_outcomes, sample)
     return updater.changes
 
 
@@ -268,13 +267,11 @@ class _HealthUpdater:
         self._outage = outage
         self._initial_window = state.window
 
-    def apply(self, outcomes: Sequence[EvaluatedAttempt]) -> None:
+    def apply(self, outcomes: Sequence[EvaluatedAttempt], sample: Sample) -> None:
         """Apply outcomes of the endpoint's current generation."""
         state, generation = self._state, self._state.generation
         state.window = adjust_concurrency(
-            state.window,
-            get_worst_responsiveness(attempt.responsiveness for attempt in outcomes),
-            self._endpoint.max_in_flight,
+            state.window, sample, timeout=self._policy.total_timeout, cap=self._endpoint.max_in_flight
         )
         disabling_attempt = next((attempt for attempt in outcomes if attempt.outcome.disable), None)
         is_healthy = False
@@ -319,7 +316,7 @@ class _HealthUpdater:
         ):
             until = attempt.send_result.finished_at + timedelta(seconds=MIN_HOLD_SECONDS)
             state.hold_until = max(until, state.hold_until or EPOCH)
-            state.window = adjust_concurrency(self._initial_window, "busy", self._endpoint.max_in_flight)
+            state.window = halve_concurrency(self._initial_window, self._endpoint.max_in_flight)
 
     def _is_repeated_429(self, attempt: EvaluatedAttempt) -> bool:
         """Return whether this is another 429 response while the endpoint is already on hold.

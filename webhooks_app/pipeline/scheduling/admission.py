@@ -5,14 +5,16 @@ that one slot sends. See `work` for the other terms of the pipeline.
 """
 
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Hashable, Mapping
 from dataclasses import dataclass, field, replace
 from datetime import datetime
+from typing import Any
 
 from ...core.json import stored_json
 from ...core.matching.subscriptions import FIFO
 from ...core.retries.breaker import CLOSED, Admission, get_allowed_requests
-from ...core.retries.health import SLOW_CONCURRENCY, SLOW_MS
+from ...core.retries.health import SLOW_MS
+from ...core.retries.pacing import INITIAL_CONCURRENCY, SLOW_CONCURRENCY
 from ...core.retries.policies import Policy
 from ...core.retries.rate import Rate
 from ...core.retries.retry import count_held_seconds
@@ -29,8 +31,6 @@ MAX_LEASE_SIZE = 200
 # The maximum number of concurrent batches for an endpoint that is a message broker, such as Kafka. Each batch
 # uses a thread and keeps its bodies in memory.
 MAX_BATCHES_IN_FLIGHT = 8
-# An endpoint whose concurrency limit has grown to this value no longer counts as new or slow.
-MIN_FAST_CONCURRENCY = SLOW_CONCURRENCY + 1
 # If a receiver responds within FAST_RESPONSE_MS, claiming a delivery takes longer than sending it. Each
 # request slot then claims several deliveries together and sends them in sequence.
 FAST_RESPONSE_MS, FAST_DELIVERIES_PER_SLOT = 50, 4
@@ -168,7 +168,7 @@ class EndpointSnapshot:
         """The maximum number of requests in flight. It is 1 for FIFO endpoints."""
         if self.ordering == FIFO:
             return 1
-        # `state.window` is the adaptive concurrency limit, which grows while the receiver responds quickly.
+        # `state.window` is the adaptive concurrency limit, which `core.retries.pacing` defines.
         concurrency_limit = min(self.state.window, self.max_in_flight)
         return min(concurrency_limit, MAX_BATCHES_IN_FLIGHT) if self.max_batch_size > 1 else concurrency_limit
 
@@ -179,15 +179,8 @@ class EndpointSnapshot:
 
     @property
     def is_new_or_slow(self) -> bool:
-        """Whether the endpoint is new or slow. Such endpoints share half of a process's request slots.
-
-        An endpoint is new or slow until its adaptive concurrency limit reaches `MIN_FAST_CONCURRENCY`. If
-        `max_in_flight` is below that value, the limit must reach `max_in_flight` instead, and the endpoint
-        must also have a measured response time that is not slow.
-        """
-        if self.max_in_flight < MIN_FAST_CONCURRENCY and (self.state.latency_ms is None or self.is_slow):
-            return True
-        return min(self.state.window, self.max_in_flight) < min(MIN_FAST_CONCURRENCY, self.max_in_flight)
+        """Whether the endpoint is new or slow. Such endpoints share half of a process's request slots."""
+        return self.state.latency_ms is None or self.is_slow
 
     @property
     def deliveries_per_slot(self) -> int:
@@ -221,6 +214,7 @@ class Capacity:
         used_by_owner: the slots in use, by `EndpointSnapshot.slot_owner`. A partner and all of its tenants
             count as one owner.
         slow_used_by_owner: the part of `used_by_owner` that new and slow endpoints use.
+        slow_used_by_endpoint: the same slots, by endpoint ID.
         used_by_tenant: the slots in use, by the endpoint's own tenant ID and partner ID. Each tenant of a
             partner is counted separately, and so are the partner's own endpoints.
     """
@@ -231,6 +225,7 @@ class Capacity:
     reserved_slots: int = 0
     used_by_owner: Counter[EndpointOwner] = field(default_factory=Counter)
     slow_used_by_owner: Counter[EndpointOwner] = field(default_factory=Counter)
+    slow_used_by_endpoint: Counter[int] = field(default_factory=Counter)
     used_by_tenant: Counter[EndpointOwner] = field(default_factory=Counter)
 
     def has_slot_for(self, endpoint: EndpointSnapshot) -> bool:
@@ -242,11 +237,21 @@ class Capacity:
         # A partner's tenants share the partner's slots. The reserved slots keep one tenant with hanging
         # receivers from using all of them.
         reserved = self.reserved_slots if self.used_by_tenant[endpoint.tenant_id, endpoint.partner_id] else 0
-        if endpoint.is_new_or_slow and self.slow_used_by_owner[endpoint.slot_owner] >= SLOTS_PER_FREE_SLOT * (
-            self.slow_slots - reserved
-        ):
+        if endpoint.is_new_or_slow and not self._has_slow_slot_for(endpoint, self.slow_slots - reserved):
             return False
         return self.used_by_owner[endpoint.slot_owner] < SLOTS_PER_FREE_SLOT * (self.slots - reserved)
+
+    def _has_slow_slot_for(self, endpoint: EndpointSnapshot, free_slots: int) -> bool:
+        """Return whether the endpoint may use one of the free slots of new and slow endpoints.
+
+        Beyond its first few requests, it must leave as many slots free as the other such endpoints use, and
+        enough for a new one. Slow backlogs therefore cannot take the slots that light traffic needs.
+        """
+        used = self.slow_used_by_endpoint[endpoint.endpoint_id]
+        if used >= SLOW_CONCURRENCY:
+            used_by_others = self.slow_used_by_endpoint.total() - used
+            free_slots -= used_by_others + INITIAL_CONCURRENCY
+        return self.slow_used_by_owner[endpoint.slot_owner] < SLOTS_PER_FREE_SLOT * free_slots
 
     def acquire(self, endpoint: EndpointSnapshot) -> None:
         """Mark one slot as used by the endpoint."""
@@ -256,15 +261,20 @@ class Capacity:
         if endpoint.is_new_or_slow:
             self.slow_slots -= 1
             self.slow_used_by_owner[endpoint.slot_owner] += 1
+            self.slow_used_by_endpoint[endpoint.endpoint_id] += 1
 
     def release(self, endpoint: EndpointSnapshot) -> None:
         """Free a slot that was acquired for the endpoint."""
         self.slots += 1
         tenant = endpoint.tenant_id, endpoint.partner_id
-        counts = [(self.used_by_owner, endpoint.slot_owner), (self.used_by_tenant, tenant)]
+        counts: list[tuple[Counter[Any], Hashable]] = [
+            (self.used_by_owner, endpoint.slot_owner),
+            (self.used_by_tenant, tenant),
+        ]
         if endpoint.is_new_or_slow:
             self.slow_slots += 1
             counts.append((self.slow_used_by_owner, endpoint.slot_owner))
+            counts.append((self.slow_used_by_endpoint, endpoint.endpoint_id))
         for count, key in counts:
             count[key] -= 1
             if not count[key]:
@@ -276,5 +286,6 @@ class Capacity:
             self,
             used_by_owner=self.used_by_owner.copy(),
             slow_used_by_owner=self.slow_used_by_owner.copy(),
+            slow_used_by_endpoint=self.slow_used_by_endpoint.copy(),
             used_by_tenant=self.used_by_tenant.copy(),
         )

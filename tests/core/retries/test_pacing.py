@@ -1,0 +1,88 @@
+"""The adaptive concurrency limit. `tests/receivers/pacing` checks its effect on whole backlogs."""
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from webhooks_app.core.retries.pacing import Sample, adjust_concurrency
+
+
+def sample(seconds, count=1, **values):
+    """Return the sample of a success that was the last of `count` open requests."""
+    defaults = {
+        "responsiveness": "responded",
+        "size": 1,
+        "has_success": True,
+        "seconds": seconds,
+        "open_count": count,
+        "finished_count": count,
+        "overtaken_count": 0,
+        "success_count": count,
+        "average_seconds": seconds,
+        "idle_seconds": 0.1,
+    }
+    return Sample(**defaults | values)
+
+
+def timeout(count, **values):
+    return sample(15, count, responsiveness="hung", has_success=False, **values)
+
+
+CASES = {
+    "a quick response proves only one more": (4, sample(0.01), 5),
+    "a full lease doubles the limit": (16, sample(1.3, 16, size=16), 32),
+    "the cap applies": (100, sample(0.01), 100),
+    "light traffic lowers an unproven limit": (100, sample(0.3), 17),
+    "a long queue lowers the limit": (100, sample(10, 100), 50),
+    "the first response to a burst does not": (50, sample(0.5, 50, finished_count=1, success_count=1), 50),
+    "nor does one slow request among quick ones": (50, sample(10, 50, success_count=60), 50),
+    "a single slow worker gets fewer than four": (4, sample(3, idle_seconds=3), 3),
+    "a receiver that is always slow keeps seven": (7, sample(12, 7, idle_seconds=12), 7),
+    "a queue that is as slow does not": (7, sample(12, 7), 4),
+    "hanging requests do not count": (
+        40,
+        sample(2, 31, finished_count=1, overtaken_count=30, success_count=1),
+        33,
+    ),
+    "quick failures prove nothing": (17, sample(0.002, 17, has_success=False, success_count=0), 17),
+    "slow failures show a queue": (100, sample(10, 100, has_success=False, success_count=0), 50),
+    "a series of quick requests in a slow queue": (6, sample(0.6, 6, average_seconds=4), 6),
+    "a timeout without other responses": (100, timeout(100, success_count=0), 50),
+    "a timeout among successes": (100, timeout(30, success_count=9), 100),
+    "the same if the receiver is always slow": (7, timeout(7, success_count=4, idle_seconds=6), 3),
+    "a connection's timeout among successes": (100, sample(5, 30, responsiveness="unreachable"), 50),
+    "a rate limiter": (100, sample(0.01, responsiveness="busy"), 50),
+    "the last request slot stays": (1, sample(0.01, responsiveness="busy"), 1),
+    "an interrupted sender": (40, sample(14, responsiveness="unknown"), 40),
+}
+
+
+@pytest.mark.parametrize(("limit", "observed", "expected"), CASES.values(), ids=CASES)
+def test_adjustment(limit, observed, expected):
+    assert adjust_concurrency(limit, observed, timeout=15, cap=100) == expected
+
+
+def test_longer_timeout_allows_a_longer_queue():
+    assert adjust_concurrency(100, sample(20, 40), timeout=60, cap=100) == 40
+    assert adjust_concurrency(100, sample(20, 40), timeout=30, cap=100) == 20
+
+
+counts = st.integers(0, 2_000)
+durations = st.floats(0, 300)
+samples = st.builds(
+    Sample,
+    size=st.integers(1, 50),
+    seconds=durations,
+    open_count=counts,
+    finished_count=counts,
+    overtaken_count=counts,
+    success_count=counts,
+    average_seconds=durations,
+    idle_seconds=durations,
+)
+
+
+@given(st.integers(1, 1_000), samples, st.integers(1, 300), st.integers(1, 1_000))
+def test_limit_stays_within_the_cap_and_grows_by_one_per_response(limit, observed, seconds, cap):
+    new_limit = adjust_concurrency(limit, observed, timeout=seconds, cap=cap)
+    assert 1 <= new_limit <= min(cap, limit + observed.size)

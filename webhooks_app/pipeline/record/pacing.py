@@ -1,0 +1,56 @@
+"""Measure what an endpoint completed between a claim and its results, for `core.retries.pacing`."""
+
+from collections import Counter
+from collections.abc import Sequence
+
+from ...core.retries.health import get_worst_responsiveness, smooth_latency
+from ...core.retries.pacing import Sample
+from ...models import EndpointState
+from .outcomes import EvaluatedAttempt
+
+# How many of an endpoint's send groups the current transaction records, by lease token.
+FinishedGroups = Counter[str]
+
+
+def update_idle_latency(state: EndpointState, attempt: EvaluatedAttempt) -> None:
+    """Include the response time of the first success, and of each one that cannot have been queued."""
+    claimed_state = attempt.endpoint.state
+    # After a timeout, the receiver can still be working on the abandoned requests.
+    was_idle = _count_claims(claimed_state).total() == 1 and not claimed_state.consecutive_failures
+    if attempt.result.ok and (was_idle or state.idle_latency_ms is None):
+        state.idle_latency_ms = smooth_latency(state.idle_latency_ms, attempt.result.duration_ms)
+
+
+def build_sample(
+    state: EndpointState, outcomes: Sequence[EvaluatedAttempt], finished: FinishedGroups
+) -> Sample:
+    """Measure one lease's outcomes, in the order of their responses. The row's counters must include them."""
+    lease = outcomes[0].lease
+    endpoint = outcomes[0].endpoint
+    claimed = _count_claims(endpoint.state)
+    still_open = claimed & (_count_claims(state) - finished)
+    size = len(outcomes)
+    if endpoint.sends_batches:  # The events of a request finish at the same time.
+        size = len({attempt.send_result.finished_at for attempt in outcomes})
+    events_per_request = len(outcomes) / size
+    # The counts start at the claim, which precedes the request if a send group has several in sequence.
+    seconds = max(
+        (outcomes[-1].send_result.finished_at - lease.claimed_at).total_seconds(),
+        max(attempt.result.duration_ms for attempt in outcomes) / 1000,
+    )
+    return Sample(
+        responsiveness=get_worst_responsiveness(attempt.responsiveness for attempt in outcomes),
+        size=size,
+        has_success=any(attempt.result.ok for attempt in outcomes),
+        seconds=seconds,
+        open_count=claimed.total(),
+        finished_count=max(size, claimed.total() - still_open.total()),
+        overtaken_count=still_open.total() - still_open[lease.token.hex],
+        success_count=(state.delivered - endpoint.state.delivered) / events_per_request,
+        average_seconds=(state.latency_ms or 0) / 1000,
+        idle_seconds=seconds if state.idle_latency_ms is None else state.idle_latency_ms / 1000,
+    )
+
+
+def _count_claims(state: EndpointState) -> Counter[str]:
+    return Counter({token: count for token, (_, count) in (state.claims or {}).items()})

@@ -6,6 +6,8 @@
    relation is in `related`. `use_loaded_relations` keeps its meaning.
 3. Every other cell has the outcome that it had in 0.6.0.
 
+0.8.0 meets them, so each cell is also compared with that release.
+
 The tests run a sample. Set GRID=full to run every cell, which takes a few minutes.
 """
 
@@ -103,6 +105,11 @@ def list_tenants(outcome):
 @pytest.mark.parametrize("cell", REPORTED_FAULTS, ids=lambda cell: ", ".join([*cell[1:-1], *cell.options]))
 def test_reported_fault(outcomes, cell):
     assert outcomes[cell] == (None, REPORTED_FAULTS[cell])
+
+
+def test_every_cell_has_the_outcome_of_0_8(outcomes):
+    record = read_record("0.8.0")
+    assert {cell: outcome for cell, outcome in outcomes.items() if outcome != record[cell]} == {}
 
 
 def test_operation_still_succeeds_and_keeps_its_tenant(outcomes, v0_5, v0_6):

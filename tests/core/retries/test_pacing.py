@@ -38,6 +38,7 @@ CASES = {
     "nor does one slow request among quick ones": (50, sample(10, 50, success_count=60), 50),
     "a single slow worker gets fewer than four": (4, sample(3, idle_seconds=3), 3),
     "a receiver that is always slow keeps seven": (7, sample(12, 7, idle_seconds=12), 7),
+    "and returns to seven quickly": (3, sample(12, 3, idle_seconds=12), 6),
     "a queue that is as slow does not": (7, sample(12, 7), 4),
     "hanging requests do not count": (
         40,
@@ -83,6 +84,6 @@ samples = st.builds(
 
 
 @given(st.integers(1, 1_000), samples, st.integers(1, 300), st.integers(1, 1_000))
-def test_limit_stays_within_the_cap_and_grows_by_one_per_response(limit, observed, seconds, cap):
+def test_limit_stays_within_the_cap_and_grows_gradually(limit, observed, seconds, cap):
     new_limit = adjust_concurrency(limit, observed, timeout=seconds, cap=cap)
-    assert 1 <= new_limit <= min(cap, limit + observed.size)
+    assert 1 <= new_limit <= min(cap, max(limit + observed.size, min(2 * limit, 12)))

@@ -31,7 +31,7 @@ class Sample:
         responsiveness: The worst classification of the sampled requests.
         size: The number of sampled requests.
         has_success: Whether the receiver accepted any of them.
-        seconds: The time from their claim to their last response.
+        seconds: How long the slowest of them took.
         open_count: The requests that were open when they were claimed, including themselves.
         finished_count: How many of those have finished, with any result.
         overtaken_count: How many of those were claimed earlier, and are still open.
@@ -70,13 +70,15 @@ def halve_concurrency(limit: int, cap: int) -> int:
 def adjust_concurrency(limit: int, sample: Sample, *, timeout: float, cap: int) -> int:
     """Return the endpoint's concurrency limit after a sample, between 1 and ``cap``.
 
-    The limit grows by at most one for each response, so it doubles at most once per response time.
+    The limit grows by one for each response, so it doubles once per response time. That would take too long
+    for a slow receiver that returns to SLOW_CONCURRENCY.
     """
     if sample.responsiveness == "unknown":
         new_limit = limit
     elif sample.responsiveness == "responded":
         target = max(_get_minimum(sample, timeout), _get_proven_limit(limit, sample, timeout))
-        new_limit = min(target, limit + sample.size)
+        is_recovering = limit < SLOW_CONCURRENCY and _is_slow_when_idle(sample, timeout)
+        new_limit = min(target, 2 * limit if is_recovering else limit + sample.size)
     elif sample.responsiveness == "hung" and _is_responding_to_others(sample, timeout):
         new_limit = limit
     else:

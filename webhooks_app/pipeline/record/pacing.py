@@ -29,15 +29,15 @@ def build_sample(
     endpoint = outcomes[0].endpoint
     claimed = _count_claims(endpoint.state)
     still_open = claimed & (_count_claims(state) - finished)
-    size = len(outcomes)
-    if endpoint.sends_batches:  # The events of a request finish at the same time.
+    seconds = max(attempt.result.duration_ms for attempt in outcomes) / 1000
+    if endpoint.sends_batches:
+        # A batch counts as one request, whose events finish at the same time.
         size = len({attempt.send_result.finished_at for attempt in outcomes})
+    else:
+        size = len(outcomes)
+        # The counts start at the claim, which precedes the request if a send group has several in sequence.
+        seconds = max(seconds, (outcomes[-1].send_result.finished_at - lease.claimed_at).total_seconds())
     events_per_request = len(outcomes) / size
-    # The counts start at the claim, which precedes the request if a send group has several in sequence.
-    seconds = max(
-        (outcomes[-1].send_result.finished_at - lease.claimed_at).total_seconds(),
-        max(attempt.result.duration_ms for attempt in outcomes) / 1000,
-    )
     return Sample(
         responsiveness=get_worst_responsiveness(attempt.responsiveness for attempt in outcomes),
         size=size,

@@ -41,7 +41,7 @@ def test_dead_hosts_are_not_reported_as_working_again(outcomes):
     assert outcomes[QUIET_WEEKEND].false_alerts == 1
 
 
-def test_grid_finds_the_faults_of_the_release():
-    record = read_record()
+def test_grid_finds_the_faults_of_an_earlier_release():
+    record = read_record("0.6.0")
     assert all(record[cell].wrongly_disabled == cell.customers for cell in KNOWN_FAULTS)
     assert record[QUIET_WEEKEND].false_alerts == 2

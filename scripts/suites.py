@@ -281,6 +281,6 @@ DISJOINT_PARTS = (
 # These parts repeat some tests under other conditions, as `scripts.newest` does.
 REPEATING_PARTS = (
     SQLITE,
-    Suite("grids", ORDINARY, ("tests/*/test_grid.py",), servers=ALL_SERVERS, variables={"GRID": "full"}),
+    Suite("grids", ORDINARY, ("tests/**/test_grid.py",), servers=ALL_SERVERS, variables={"GRID": "full"}),
 )
 PARTS = {suite.name: suite for suite in (*DISJOINT_PARTS, *REPEATING_PARTS)}

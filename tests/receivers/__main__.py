@@ -1,33 +1,13 @@
 """Print the outcome of each named cell: `python -m tests.receivers CELL...`."""
 
-import json
-import logging
-import os
 import sys
 
-import django
-import pytest
-from django.conf import settings
-from django.core.management import call_command
-from django.db import transaction
-
 from .cells import Cell
+from .running import print_outcomes, set_up
 
-
-def main(names):
-    os.environ.update(DJANGO_SETTINGS_MODULE="tests.compat.settings", COMPAT_DATABASE_URL="sqlite://:memory:")
-    settings.MIGRATION_MODULES = {"webhooks_app": None}
-    django.setup()
-    logging.disable(logging.WARNING)
-    call_command("migrate", run_syncdb=True, verbosity=0)
+if __name__ == "__main__":
+    set_up()
 
     from .simulation import Simulation
 
-    for name in names:
-        with pytest.MonkeyPatch.context() as monkeypatch, transaction.atomic():
-            print(name, json.dumps(Simulation(Cell.parse(name), monkeypatch).run()), flush=True)
-            transaction.set_rollback(True)
-
-
-if __name__ == "__main__":
-    main(sys.argv[1:])
+    print_outcomes(Simulation, map(Cell.parse, sys.argv[1:]))

@@ -1,6 +1,7 @@
-"""Run cells in another process, and keep the outcomes of a release: `python -m tests.receivers.outcomes`."""
+"""Run cells in another process, and record a release: `python -m tests.receivers.outcomes [VERSION]`."""
 
 import json
+import sys
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import NamedTuple
@@ -9,8 +10,8 @@ from tests.compat.releases import ROOT, extract_release, run_module
 
 from .cells import KNOWN_FAULTS, Cell, add_comparisons, list_situations
 
-RELEASE = "0.6.0"
-RECORD = Path(__file__).with_name(f"{RELEASE}.txt")
+RELEASE = "0.8.0"
+RECORDS = Path(__file__).parent
 
 
 class Outcome(NamedTuple):
@@ -33,8 +34,8 @@ def run_cells(cells):
     return _parse(_simulate(cells, ROOT))
 
 
-def read_record():
-    return _parse(RECORD.read_text(encoding="utf-8"))
+def read_record(version=RELEASE):
+    return _parse((RECORDS / f"{version}.txt").read_text(encoding="utf-8"))
 
 
 def _simulate(cells, source):
@@ -47,7 +48,8 @@ def _parse(text):
 
 
 if __name__ == "__main__":
+    version = sys.argv[1] if len(sys.argv) > 1 else RELEASE
     with TemporaryDirectory() as folder:
-        extract_release(RELEASE, Path(folder))
+        extract_release(version, Path(folder))
         text = _simulate(add_comparisons([*list_situations(), *KNOWN_FAULTS]), Path(folder))
-    RECORD.write_text(text, encoding="utf-8")
+    (RECORDS / f"{version}.txt").write_text(text, encoding="utf-8")

@@ -47,6 +47,15 @@ def test_no_cell_loses_more_than_in_the_release(outcomes):
     assert [cell for cell, outcome in outcomes.items() if outcome.lost > record[cell].lost] == []
 
 
+def test_no_cell_is_much_slower_than_in_the_release(outcomes):
+    """One more failure of the last event adds a whole retry delay, so the margin is wide."""
+    record = read_record()
+    slower = [
+        cell for cell, outcome in outcomes.items() if outcome.max_delay > 2 * record[cell].max_delay + 60
+    ]
+    assert slower == []
+
+
 def test_batches_lose_nothing_and_disable_no_endpoint(outcomes):
     assert find_harmful_batches(outcomes) == []
 
@@ -66,8 +75,8 @@ def test_limiter_with_503_causes_at_most_twice_the_failures_of_429(outcomes):
     assert max(ratios.values()) <= 2, ratios
 
 
-def test_grid_finds_the_faults_of_the_release():
-    record = read_record()
+def test_grid_finds_the_faults_of_an_earlier_release():
+    record = read_record("0.6.0")
     outcomes = {cell: record[cell] for cell in add_comparisons(list_situations())}
     assert {"size_limit", "time_limit"} <= {cell.receiver for cell in find_harmful_batches(outcomes)}
     assert find_throttled_receivers(outcomes)

@@ -1,0 +1,76 @@
+"""A receiver with workers and a queue, like Gunicorn. It finishes a request after the sender has given up."""
+
+import json
+import math
+from random import Random
+from typing import NamedTuple
+
+from tests.support.pipeline.receiver import reply
+from webhooks_app.core.states import AttemptResult
+
+from .cells import UNLIMITED
+
+
+class Entry(NamedTuple):
+    """A request that the receiver has worked on."""
+
+    events: list[int]
+    arrived_at: float
+    started_at: float
+    ended_at: float
+    is_timed_out: bool
+
+
+class Pool:
+    """The receiver of a cell.
+
+    Attributes:
+        log: The requests, apart from those that hung or that a proxy rejected.
+        hung: The events whose first request hung.
+        down_until: Until when a proxy responds with 502.
+    """
+
+    def __init__(self, cell, seed=0):
+        self.log = []
+        self.hung = set()
+        self.hang_share = 0.0
+        self.down_until = -math.inf
+        self._cell = cell
+        self._seed = seed
+        self._time_factor = 1
+        self._free_at = [0.0] * cell.workers
+
+    def change(self, time_factor, worker_factor, at):
+        self._time_factor = time_factor
+        count = round(self._cell.workers * worker_factor)
+        self._free_at = [*sorted(self._free_at, reverse=True), *[at] * count][:count]
+
+    def respond(self, request, at):
+        """Return the result of a request that arrives `at` seconds after the start."""
+        if at < self.down_until:
+            return reply(502, duration_ms=2)
+        body = json.loads(request.body)
+        events = [member["data"]["n"] for member in (body if isinstance(body, list) else [body])]
+        timeout = AttemptResult(error="timeout", duration_ms=round(1000 * request.total_timeout))
+        # An event has the same luck in every release.
+        random = Random(f"{self._seed} {events[0]}")
+        if random.random() < self.hang_share and self.hung.isdisjoint(events):
+            self.hung.update(events)
+            return timeout
+        started_at = at if self._cell.workers == UNLIMITED else max(at, min(self._free_at))
+        ended_at = started_at + self._time_factor * self._cell.draw_seconds(random)
+        if self._free_at:
+            self._free_at[self._free_at.index(min(self._free_at))] = ended_at
+        is_timed_out = ended_at - at >= request.total_timeout
+        self.log.append(Entry(events, at, started_at, ended_at, is_timed_out))
+        return timeout if is_timed_out else reply(200, duration_ms=round(1000 * (ended_at - at)))
+
+    def list_first_requests(self):
+        """Return the requests that brought a new event."""
+        seen = set()
+        entries = []
+        for entry in self.log:
+            if not seen.issuperset(entry.events):
+                entries.append(entry)
+            seen.update(entry.events)
+        return entries

@@ -1,17 +1,20 @@
 """An operator pins endpoints to a chosen version of an event type."""
 
 import json
+from datetime import timedelta
 
 import pytest
 
 from tests.conformance.driving import let_due
 from tests.support.commands import confirm, run
 from tests.support.net.servers import reply
+from tests.support.pipeline.driving import tick
 from webhooks_app import Actor, endpoints, event_type, event_types
 from webhooks_app.actions.endpoints import pins
 from webhooks_app.exceptions import InvalidRequest, PermissionDenied
 from webhooks_app.models import AuditEntry
 from webhooks_app.ops.doctor import versions
+from webhooks_app.worker import inline
 
 pytestmark = pytest.mark.django_db
 PIN_ALL = ("webhooks_pin", "--all", "--type", "order.paid", "--to", "1")
@@ -99,6 +102,19 @@ def test_rejected_delivery_is_retried_in_the_earlier_version(
     clock.advance(seconds=1)
     assert endpoints.pin(endpoint, "order.paid", 1).format == ("raw" if is_edited else "envelope")
     let_due(clock)
+    assert read_shapes(consumer) == [2, 1]
+
+
+def test_failed_delivery_is_recovered_in_the_earlier_version(deploy, create, consumer, emit, clock):
+    endpoint = create()
+    deploy(paid=2)
+    consumer.answer(reply("400 Bad Request", b"", "webhook-delivery: abort-message"))
+    emit({"shape": 2})
+    clock.advance(seconds=1)
+    endpoints.pin_subscribers("order.paid", 1)
+    endpoints.recover(endpoint, endpoint.created_at - timedelta(hours=1))
+    inline.run_jobs()
+    tick()
     assert read_shapes(consumer) == [2, 1]
 
 

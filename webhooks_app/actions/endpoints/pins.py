@@ -13,10 +13,11 @@ from django.db.models import Min
 from ... import conf
 from ...core.events.versions import BULK_PIN, PinnedVersions, pin_history
 from ...core.matching.subscriptions import matches
+from ...core.states import FAILED_STATES
 from ...db import transactions
 from ...event_types import EventType, get_event_type, get_schema_versions
 from ...exceptions import InvalidRequest, NotFound
-from ...models import Endpoint
+from ...models import Delivery, Endpoint
 from ..access import audit
 from ..access.actor import WEBHOOKS_MANAGE, Actor, require, require_operator
 from ..access.visible import visible_endpoints
@@ -122,7 +123,7 @@ def _store_pin(
     previous_version = _get_pinned_version(endpoint, definition.name) or definition.version
     since = now.timestamp()
     if version < previous_version:
-        # A receiver that needs an earlier version would keep rejecting its pending deliveries.
+        # A receiver that needs an earlier version would reject its retries and recovered deliveries again.
         since = _find_backlog_start(endpoint, definition.name) or since
     history = pin_history(
         endpoint.formats or [build_default_entry()],
@@ -143,7 +144,13 @@ def _store_pin(
 
 
 def _find_backlog_start(endpoint: Endpoint, event_type: str) -> float | None:
-    """Return a Unix time just before the endpoint's oldest pending delivery of a type, if it has one."""
-    pending = select_pending(conf.current().DATABASE, endpoint.pk).filter(event__type=event_type)
-    oldest: datetime | None = pending.aggregate(oldest=Min("created_at"))["oldest"]
+    """Return a Unix time just before the endpoint's oldest pending or failed delivery of a type, if any."""
+    alias = conf.current().DATABASE
+    failed = Delivery.objects.using(alias).filter(endpoint_id=endpoint.pk, state__in=FAILED_STATES)
+    # Each query has its own partial index.
+    starts: list[datetime | None] = [
+        rows.filter(event__type=event_type).aggregate(oldest=Min("created_at"))["oldest"]
+        for rows in (select_pending(alias, endpoint.pk), failed)
+    ]
+    oldest = min(filter(None, starts), default=None)
     return None if oldest is None else oldest.timestamp() - _START_MARGIN_SECONDS

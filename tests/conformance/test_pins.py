@@ -1,6 +1,7 @@
 """An operator pins endpoints to a chosen version of an event type."""
 
 import json
+import re
 from datetime import timedelta
 
 import pytest
@@ -247,3 +248,15 @@ def test_doctor_counts_subscribers_until_they_accept_the_new_version(
     else:
         endpoints.update(endpoint, event_types=["ping"])
     assert diagnose() == []
+
+
+def test_doctor_advice_spares_subscribers_of_the_new_version(deploy, create, emit):
+    endpoint = create()
+    emit()
+    deploy(paid=2)
+    newcomer = create(tenant="globex")
+    emit(tenant="globex")
+    [finding] = versions.check_unpinned_subscribers()
+    [command] = re.findall(r"webhooks_pin .+? --to 1", finding.fix)
+    assert run(*command.replace("WHK", endpoint.public_id).split(), "--yes").code == 0
+    assert (read_pin(endpoint), read_pin(newcomer)) == ((1, 1), None)

@@ -65,8 +65,9 @@ def check_unpinned_subscribers() -> Iterator[Finding]:
                 f"unpinned endpoints that have accepted version {version} of {definition.name}, but not yet "
                 f"version {definition.version}: {len(public_ids)}, including "
                 f"{', '.join(public_ids[:MAX_LISTED_ENDPOINTS])}",
-                f"If they need the old data, run webhooks_pin --all --type {definition.name} --to {version}. "
-                "Otherwise, this warning ends when they accept the new version.",
+                f"If one needs the old data, run webhooks_pin WHK --type {definition.name} --to {version}. "
+                "With --all, that also pins the subscribers that already use the new version. This warning "
+                "ends when an endpoint accepts the new version.",
             )
 
 

@@ -2,6 +2,7 @@
 
 import os
 from random import Random
+from statistics import geometric_mean
 
 import pytest
 
@@ -48,12 +49,13 @@ def test_no_cell_loses_more_than_in_the_release(outcomes):
 
 
 def test_no_cell_is_much_slower_than_in_the_release(outcomes):
-    """One more failure of the last event adds a whole retry delay, so the margin is wide."""
     record = read_record()
-    slower = [
-        cell for cell, outcome in outcomes.items() if outcome.max_delay > 2 * record[cell].max_delay + 60
-    ]
-    assert slower == []
+    ratios = {
+        cell: (outcome.max_delay + 10) / (record[cell].max_delay + 10) for cell, outcome in outcomes.items()
+    }
+    # One more failure of the last event adds a retry delay, which is several times as long as the one before.
+    assert [cell for cell, ratio in ratios.items() if ratio > 6] == []
+    assert geometric_mean(ratios.values()) <= 1.1
 
 
 def test_batches_lose_nothing_and_disable_no_endpoint(outcomes):

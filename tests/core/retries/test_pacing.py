@@ -18,6 +18,9 @@ def sample(seconds, count=1, **values):
         "finished_count": count,
         "overtaken_count": 0,
         "success_count": count,
+        "claimed_limit": count,
+        "consecutive_failures": 0,
+        "has_failed_recently": False,
         "average_seconds": seconds,
         "idle_seconds": 0.1,
     }
@@ -28,6 +31,14 @@ def timeout(count, **values):
     return sample(15, count, responsiveness="hung", has_success=False, **values)
 
 
+def rejection(failures, idle_seconds=1.5):
+    return sample(0.002, 40, has_success=False, consecutive_failures=failures, idle_seconds=idle_seconds)
+
+
+def after_failure(seconds, count, **values):
+    return sample(seconds, count, has_failed_recently=True, idle_seconds=1.5, **values)
+
+
 CASES = {
     "a quick response proves only one more": (4, sample(0.01), 5),
     "a full lease doubles the limit": (16, sample(1.3, 16, size=16), 32),
@@ -35,7 +46,7 @@ CASES = {
     "light traffic lowers an unproven limit": (100, sample(0.3), 17),
     "a long queue lowers the limit": (100, sample(10, 100), 50),
     "the first response to a burst does not": (50, sample(0.5, 50, finished_count=1, success_count=1), 50),
-    "nor does one slow request among quick ones": (50, sample(10, 50, success_count=60), 50),
+    "nor does one slow request among quick ones": (50, sample(10, 50, success_count=100), 50),
     "a single slow worker gets fewer than four": (4, sample(3, idle_seconds=3), 3),
     "a receiver that is always slow keeps seven": (7, sample(12, 7, idle_seconds=12), 7),
     "and returns to seven quickly": (3, sample(12, 3, idle_seconds=12), 6),
@@ -48,6 +59,15 @@ CASES = {
     "quick failures prove nothing": (17, sample(0.002, 17, has_success=False, success_count=0), 17),
     "slow failures show a queue": (100, sample(10, 100, has_success=False, success_count=0), 50),
     "a series of quick requests in a slow queue": (6, sample(0.6, 6, average_seconds=4), 6),
+    "one error of a slow receiver": (40, rejection(1), 40),
+    "three in a row": (40, rejection(3), 20),
+    "they leave it seven requests": (9, rejection(3), 7),
+    "a quick receiver keeps its limit": (40, rejection(3, idle_seconds=0.3), 40),
+    "after a failure, it grows by one": (16, after_failure(1.5, 16, size=16), 17),
+    "but only once per response time": (17, after_failure(1.5, 16), 17),
+    "and not while it has a queue": (16, after_failure(3.5, 16), 16),
+    "one server of a slow receiver has a queue": (14, sample(10, 14, success_count=30, idle_seconds=1.5), 7),
+    "a slow receiver's timeout among successes": (40, timeout(30, success_count=99, idle_seconds=1.5), 20),
     "a timeout without other responses": (100, timeout(100, success_count=0), 50),
     "a timeout among successes": (100, timeout(30, success_count=9), 100),
     "the same if the receiver is always slow": (7, timeout(7, success_count=4, idle_seconds=6), 3),
@@ -63,9 +83,13 @@ def test_adjustment(limit, observed, expected):
     assert adjust_concurrency(limit, observed, timeout=15, cap=100) == expected
 
 
-def test_longer_timeout_allows_a_longer_queue():
-    assert adjust_concurrency(100, sample(20, 40), timeout=60, cap=100) == 40
-    assert adjust_concurrency(100, sample(20, 40), timeout=30, cap=100) == 20
+@pytest.mark.parametrize(
+    ("timeout", "idle_seconds", "queue_seconds"),
+    [(15, 0.1, 5), (9, 2, 3), (60, 1, 5), (60, 8, 16), (60, 14, 20), (2, 0.8, 1.5), (3, 0.1, 1)],
+)
+def test_length_of_the_queue(timeout, idle_seconds, queue_seconds):
+    observed = sample(32, 320, idle_seconds=idle_seconds)
+    assert adjust_concurrency(1_000, observed, timeout=timeout, cap=1_000) == 10 * queue_seconds
 
 
 counts = st.integers(0, 2_000)

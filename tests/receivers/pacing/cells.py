@@ -56,13 +56,17 @@ _POOL_SECONDS = ("0.1", "0.3", "0.9", "1.4", "2", "3", "0.1..3", "1..3", "0.1,1"
 _SLOW_SECONDS = ("6", "9", "13", "2..10", "5..12", "6..16")
 
 ROWS = {
-    "steady": _alternate_processes(
-        Cell(UNLIMITED, seconds, per_second)
-        for seconds, per_second in [
-            *(("0.1", 40), ("0.6", 30), ("1.3", 12), ("1.3", 40), ("2", 1), ("2", 30), ("3", 0.5)),
-            *(("3", 15), ("4", 1), ("4", 12), ("0.1..4", 1), ("0.1..4", 20)),
-        ]
-    ),
+    "steady": [
+        *_alternate_processes(
+            Cell(UNLIMITED, seconds, per_second)
+            for seconds, per_second in [
+                *(("0.1", 40), ("0.6", 30), ("1.3", 12), ("1.3", 40), ("2", 1), ("2", 30), ("3", 0.5)),
+                *(("3", 15), ("4", 1), ("4", 12), ("0.1..4", 1), ("0.1..4", 20)),
+            ]
+        ),
+        Cell(UNLIMITED, "1.3", 12, "flaky"),
+        Cell(UNLIMITED, "0.8", 11, "short_timeout"),
+    ],
     "ramp": [
         Cell(UNLIMITED, seconds, variant=variant, processes=processes)
         for seconds in ("0.5", "0.9", "1.3", "2", "0.5..2")
@@ -97,6 +101,15 @@ ROWS = {
         *(Cell(UNLIMITED, seconds, 0.4) for seconds in _SLOW_SECONDS),
         *(Cell(workers, "6") for workers in (1, 2, 6)),
     ],
+    # The limit of 7 in 0.8.0 protected these receivers, whereas a higher one must first find their capacity.
+    "overload": _alternate_processes(
+        Cell(workers, seconds, variant=variant)
+        for workers, seconds, variant in [
+            *((16, "1.5", "rejects_500"), (10, "1.5", "rejects_503"), (10, "1.5", "rejects_429")),
+            *((40, "1..3", "rejects_502"), (4, "1.5", "gateway_5"), (4, "1.2", "gateway_10")),
+            *((4, "1.1", "round_robin"), (8, "1.1..2", "round_robin")),
+        ]
+    ),
     "neighbor": [
         Cell(UNLIMITED, "2", variant=variant, processes=processes, slots=slots)
         for variant, processes, slots in product(NEIGHBORS, (1, 2), (256, 4096))

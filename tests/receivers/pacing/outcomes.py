@@ -20,6 +20,7 @@ class Outcome(NamedTuple):
         share: The share of the receiver's capacity that a backlog used for new events, after the ramp.
         max_wait: Without a backlog, the longest wait of an event whose request did not hang.
         last_wait: The shortest wait at the end of steady traffic. It is 0 if no backlog has lasted.
+        rejections: The requests that the receiver rejected because all its workers were busy.
     """
 
     timeouts: int
@@ -27,6 +28,7 @@ class Outcome(NamedTuple):
     share: float
     max_wait: float
     last_wait: float
+    rejections: int
 
 
 def run_cells(cells):

@@ -25,14 +25,16 @@ class Pool:
     """The receiver of a cell.
 
     Attributes:
-        log: The requests, apart from those that hung or that a proxy rejected.
-        hung: The events whose first request hung.
+        log: The requests, apart from those that hung or were rejected.
+        hung: The events whose first request hung, or failed by chance.
+        rejections: How many requests were rejected because all workers were busy.
         down_until: Until when a proxy responds with 502.
     """
 
     def __init__(self, cell, seed=0):
         self.log = []
         self.hung = set()
+        self.rejections = 0
         self.hang_share = 0.0
         self.down_until = -math.inf
         self._cell = cell
@@ -56,14 +58,30 @@ class Pool:
         random = Random(f"{self._seed} {events[0]}")
         if random.random() < self.hang_share and self.hung.isdisjoint(events):
             self.hung.update(events)
-            return timeout
-        started_at = at if self._cell.workers == UNLIMITED else max(at, min(self._free_at))
-        ended_at = started_at + self._time_factor * self._cell.draw_seconds(random)
-        if self._free_at:
-            self._free_at[self._free_at.index(min(self._free_at))] = ended_at
-        is_timed_out = ended_at - at >= request.total_timeout
+            return reply(500) if self._cell.variant == "flaky" else timeout
+        kind, _, number = self._cell.variant.partition("_")
+        if kind == "rejects" and min(self._free_at) > at:
+            self.rejections += 1
+            return reply(int(number))
+        if kind == "gateway":
+            timeout = reply(504, duration_ms=1000 * int(number))
+        started_at, ended_at = self._schedule(at, self._time_factor * self._cell.draw_seconds(random))
+        duration_ms = round(1000 * (ended_at - at))
+        is_timed_out = duration_ms >= timeout.duration_ms
         self.log.append(Entry(events, at, started_at, ended_at, is_timed_out))
-        return timeout if is_timed_out else reply(200, duration_ms=round(1000 * (ended_at - at)))
+        return timeout if is_timed_out else reply(200, duration_ms=duration_ms)
+
+    def _schedule(self, at, seconds):
+        """Give a request to a worker, and return when its work starts and ends."""
+        if self._cell.workers == UNLIMITED:
+            return at, at + seconds
+        worker = self._free_at.index(min(self._free_at))
+        if self._cell.variant == "round_robin":  # Each worker has its own queue, and one is slower.
+            worker = len(self.log) % len(self._free_at)
+            seconds *= 1 if worker else 1.7
+        started_at = max(at, self._free_at[worker])
+        self._free_at[worker] = started_at + seconds
+        return started_at, started_at + seconds
 
     def list_first_requests(self):
         """Return the requests that brought a new event."""

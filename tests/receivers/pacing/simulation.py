@@ -33,6 +33,8 @@ BATCH_SIZE = 5
 OPTIONS = {
     "batches": {"batch": {"max_events": BATCH_SIZE, "max_seconds": 1}},
     "receipts": {"receipts": True},
+    "short_timeout": {"policy_overrides": {"total_timeout": 2}},
+    "gateway_10": {"policy_overrides": {"total_timeout": 60}},
     "subject": {"ordering": "subject"},
 }
 
@@ -112,8 +114,8 @@ class Simulation:
 
     def _run_steadily(self, pool):
         cell = self._cell
-        if cell.variant.startswith("hang"):
-            share = int(cell.variant.split("_")[1]) / 100
+        if cell.variant.startswith(("hang", "flaky")):
+            share = 0.02 if cell.variant == "flaky" else int(cell.variant.split("_")[1]) / 100
             self._sender.call_at(START_AT - 1, partial(setattr, pool, "hang_share", share))
         # Light traffic gets as many events as it needs to meet a series of slow responses.
         seconds = max(10, 30 * cell.mean_seconds, 60 * (cell.variant != "plain"), 100 / cell.per_second)
@@ -156,4 +158,5 @@ class Simulation:
             share=share,
             max_wait=round(max(waits.values(), default=0), 1),
             last_wait=round(min(late_waits, default=0), 1),
+            rejections=pool.rejections,
         )

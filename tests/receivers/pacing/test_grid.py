@@ -35,6 +35,13 @@ def is_no_worse(cell, outcome, released):
     )
 
 
+def backs_off(cell, outcome, released):
+    """These backlogs have 250 to 1,000 events. A proxy's timeout of five seconds is a stated limit."""
+    max_duplicates = 25 if cell.variant == "gateway_5" else 10
+    is_rarely_harmed = outcome.duplicates <= max_duplicates and outcome.rejections <= 80
+    return is_rarely_harmed and outcome.share >= 0.9 * released.share
+
+
 def is_isolated(cell, outcome, released):
     return outcome.max_wait <= (cell.mean_seconds if cell.variant == "slow_neighbor" else released.max_wait)
 
@@ -50,6 +57,7 @@ REQUIREMENTS = {
     "change": uses_capacity_without_harm,
     "hang": delays_no_other_event,
     "slow": is_no_worse,
+    "overload": backs_off,
     "neighbor": is_isolated,
     "limit": is_much_better,
 }

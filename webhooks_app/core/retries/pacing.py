@@ -7,18 +7,26 @@ receiver with spare capacity then completes more, which raises the limit again.
 
 import math
 from dataclasses import dataclass
+from datetime import timedelta
 
 from .health import SLOW_MS, Responsiveness
 
+SLOW_SECONDS = SLOW_MS / 1000
 INITIAL_CONCURRENCY = 4
 # A receiver that is slow without a queue cannot prove any limit, and gets this one.
 SLOW_CONCURRENCY = 7
 # The share of the timeout that a receiver's queue may take.
 QUEUE_SHARE = 1 / 3
-# The same for the first INITIAL_CONCURRENCY requests, so that light traffic to a slow receiver rarely waits.
+# With a long timeout, a longer queue than this could exceed the timeout of the receiver's own proxy.
+MAX_QUEUE_SECONDS = 5.0
+# The share for the first INITIAL_CONCURRENCY requests, so that light traffic to a slow receiver rarely waits.
 SHORT_QUEUE_SHARE = 3 / 4
 # Responses are becoming quicker if they take less than this share of the average.
 QUICKER_SHARE = 0.9
+# Fewer failures in a row than this often happen by chance.
+OVERLOAD_FAILURES = 3
+# A slow receiver's limit grows cautiously for this long after a failure.
+RECENT_FAILURE_PERIOD = timedelta(minutes=10)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -36,6 +44,9 @@ class Sample:
         finished_count: How many of those have finished, with any result.
         overtaken_count: How many of those were claimed earlier, and are still open.
         success_count: The endpoint's successes since the claim, including those of later requests.
+        claimed_limit: The concurrency limit when they were claimed.
+        consecutive_failures: If they all failed, the endpoint's failures in a row. Otherwise 0.
+        has_failed_recently: Whether an earlier request failed within RECENT_FAILURE_PERIOD.
         average_seconds: The endpoint's average response time.
         idle_seconds: Its average response time without a queue.
     """
@@ -48,8 +59,16 @@ class Sample:
     finished_count: int
     overtaken_count: int
     success_count: float
+    claimed_limit: int
+    consecutive_failures: int
+    has_failed_recently: bool
     average_seconds: float
     idle_seconds: float
+
+    @property
+    def is_quick_when_idle(self) -> bool:
+        """Whether the receiver responds within a second if it has no queue."""
+        return self.idle_seconds <= SLOW_SECONDS
 
     @property
     def was_overtaken(self) -> bool:
@@ -68,49 +87,85 @@ def halve_concurrency(limit: int, cap: int) -> int:
 
 
 def adjust_concurrency(limit: int, sample: Sample, *, timeout: float, cap: int) -> int:
-    """Return the endpoint's concurrency limit after a sample, between 1 and ``cap``.
-
-    The limit grows by one for each response, so it doubles once per response time. That would take too long
-    for a slow receiver that returns to SLOW_CONCURRENCY.
-    """
+    """Return the endpoint's concurrency limit after a sample, between 1 and ``cap``."""
     if sample.responsiveness == "unknown":
         new_limit = limit
     elif sample.responsiveness == "responded":
         target = max(_get_minimum(sample, timeout), _get_proven_limit(limit, sample, timeout))
-        is_recovering = limit < SLOW_CONCURRENCY and _is_slow_when_idle(sample, timeout)
-        new_limit = min(target, 2 * limit if is_recovering else limit + sample.size)
+        new_limit = min(target, _get_next_step(limit, sample, timeout))
     elif sample.responsiveness == "hung" and _is_responding_to_others(sample, timeout):
         new_limit = limit
     else:
         return halve_concurrency(limit, cap)
+    if _is_overloaded(sample):
+        new_limit = min(new_limit, max(SLOW_CONCURRENCY, limit // 2))
     return max(1, min(new_limit, cap))
 
 
 def _get_proven_limit(limit: int, sample: Sample, timeout: float) -> int:
-    queue_seconds = QUEUE_SHARE * timeout
-    # Overtaken requests are not in the queue, and may hang. They must not take the place of others.
-    proven = sample.overtaken_count + math.ceil(sample.per_second * queue_seconds)
-    if sample.seconds <= queue_seconds or sample.was_overtaken:
+    queue_seconds = _get_queue_seconds(sample, timeout)
+    is_in_time = sample.seconds <= queue_seconds
+    if sample.is_quick_when_idle:
+        # Overtaken requests may hang, and must not take the place of others.
+        proven = sample.overtaken_count + math.ceil(sample.per_second * queue_seconds)
+    elif is_in_time:
+        proven = math.ceil(sample.per_second * queue_seconds)
+    else:
+        # Each of a receiver's servers can have its own queue, which the others' successes do not shorten.
+        proven = math.ceil(sample.finished_count / sample.seconds * queue_seconds)
+    if is_in_time:
         # The first responses to a burst show a low rate, but no harm.
         proven = max(proven, min(limit, sample.open_count))
-    # A proxy's quick errors prove nothing about the server behind it.
-    may_grow = sample.has_success and not _is_draining_queue(sample)
-    return proven if may_grow else min(proven, limit)
+    if not sample.has_success:
+        # The time that an error took can be a proxy's timeout, whatever the server completes.
+        proven = max(proven, SLOW_CONCURRENCY)
+    return proven if _shows_spare_capacity(sample) else min(proven, limit)
 
 
-def _is_draining_queue(sample: Sample) -> bool:
-    """Return whether a slow queue may only have reached a series of quick requests.
+def _get_queue_seconds(sample: Sample, timeout: float) -> float:
+    """Return how long responses may take. The limit can grow only while they are quicker."""
+    # With a timeout of a few seconds, a third would starve receivers that are not slow.
+    longest = max(QUEUE_SHARE * timeout, min(1.5 * SLOW_SECONDS, SHORT_QUEUE_SHARE * timeout))
+    usual = min(QUEUE_SHARE * timeout, MAX_QUEUE_SECONDS)
+    return min(longest, max(usual, 2 * sample.idle_seconds))
 
-    Two workers can overtake one request, so only a larger number shows spare capacity.
-    """
-    was_slow = sample.average_seconds > SLOW_MS / 1000
+
+def _get_next_step(limit: int, sample: Sample, timeout: float) -> int:
+    """Return how far the limit may grow. One more for each response doubles it once per response time."""
+    if limit < SLOW_CONCURRENCY and _is_inherently_slow(sample, timeout):
+        return 2 * limit
+    if limit >= SLOW_CONCURRENCY and sample.has_failed_recently and sample.seconds > SLOW_SECONDS:
+        # The failure may have shown the receiver's capacity. Add only one request per response time, and only
+        # until a queue forms.
+        has_queue = sample.seconds > 2 * sample.idle_seconds
+        return limit + 1 if sample.claimed_limit == limit and not has_queue else limit
+    return limit + sample.size
+
+
+def _is_overloaded(sample: Sample) -> bool:
+    """Return whether a slow receiver fails as it would with too many requests."""
+    if sample.responsiveness == "hung":
+        return not sample.is_quick_when_idle
+    is_slow = max(sample.idle_seconds, sample.seconds) > SLOW_SECONDS
+    return is_slow and sample.consecutive_failures >= OVERLOAD_FAILURES
+
+
+def _shows_spare_capacity(sample: Sample) -> bool:
+    """Return whether a high rate may raise the limit."""
+    if not sample.has_success:
+        return False  # A proxy's quick errors prove nothing about the server behind it.
+    if not sample.is_quick_when_idle and 2 * sample.overtaken_count >= sample.open_count:
+        return False  # Most requests wait for a slower server, or for a lock.
+    # A slow queue may only have reached a series of quick requests. Two workers can overtake one request.
+    was_slow = sample.average_seconds > SLOW_SECONDS
     is_quicker = sample.seconds < QUICKER_SHARE * sample.average_seconds
-    return was_slow and is_quicker and sample.overtaken_count <= 1
+    return not (was_slow and is_quicker and sample.overtaken_count <= 1)
 
 
 def _get_minimum(sample: Sample, timeout: float) -> int:
     """Return SLOW_CONCURRENCY, or less if that many requests could time out at a single worker."""
-    if sample.overtaken_count or sample.was_overtaken or _is_slow_when_idle(sample, timeout):
+    has_several_workers = sample.overtaken_count > 0 or sample.was_overtaken
+    if has_several_workers or _is_inherently_slow(sample, timeout):
         return SLOW_CONCURRENCY
     return min(INITIAL_CONCURRENCY, int(sample.per_second * SHORT_QUEUE_SHARE * timeout))
 
@@ -120,9 +175,9 @@ def _is_responding_to_others(sample: Sample, timeout: float) -> bool:
 
     If a quick receiver's queue is too long, its slow successes lower the limit instead.
     """
-    return sample.was_overtaken or (sample.success_count > 0 and not _is_slow_when_idle(sample, timeout))
+    return sample.was_overtaken or (sample.success_count > 0 and not _is_inherently_slow(sample, timeout))
 
 
-def _is_slow_when_idle(sample: Sample, timeout: float) -> bool:
+def _is_inherently_slow(sample: Sample, timeout: float) -> bool:
     """Return whether a single worker could not even complete a new endpoint's first requests in time."""
     return sample.idle_seconds * INITIAL_CONCURRENCY > timeout

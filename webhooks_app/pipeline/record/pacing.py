@@ -4,7 +4,7 @@ from collections import Counter
 from collections.abc import Sequence
 
 from ...core.retries.health import get_worst_responsiveness, smooth_latency
-from ...core.retries.pacing import Sample
+from ...core.retries.pacing import RECENT_FAILURE_PERIOD, Sample
 from ...models import EndpointState
 from .outcomes import EvaluatedAttempt
 
@@ -24,7 +24,10 @@ def update_idle_latency(state: EndpointState, attempt: EvaluatedAttempt) -> None
 def build_sample(
     state: EndpointState, outcomes: Sequence[EvaluatedAttempt], finished: FinishedGroups
 ) -> Sample:
-    """Measure one lease's outcomes, in the order of their responses. The row's counters must include them."""
+    """Measure one lease's outcomes, which are in the order of their responses.
+
+    The row's counters must include them, but not its health.
+    """
     lease = outcomes[0].lease
     endpoint = outcomes[0].endpoint
     claimed = _count_claims(endpoint.state)
@@ -38,6 +41,8 @@ def build_sample(
         # The counts start at the claim, which precedes the request if a send group has several in sequence.
         seconds = max(seconds, (outcomes[-1].send_result.finished_at - lease.claimed_at).total_seconds())
     events_per_request = len(outcomes) / size
+    have_all_failed = all(attempt.outcome.health == "failure" for attempt in outcomes)
+    failed_at = state.last_failure_at
     return Sample(
         responsiveness=get_worst_responsiveness(attempt.responsiveness for attempt in outcomes),
         size=size,
@@ -47,6 +52,9 @@ def build_sample(
         finished_count=max(size, claimed.total() - still_open.total()),
         overtaken_count=still_open.total() - still_open[lease.token.hex],
         success_count=(state.delivered - endpoint.state.delivered) / events_per_request,
+        claimed_limit=endpoint.state.window,
+        consecutive_failures=state.consecutive_failures + size if have_all_failed else 0,
+        has_failed_recently=failed_at is not None and lease.claimed_at - failed_at < RECENT_FAILURE_PERIOD,
         average_seconds=(state.latency_ms or 0) / 1000,
         idle_seconds=seconds if state.idle_latency_ms is None else state.idle_latency_ms / 1000,
     )

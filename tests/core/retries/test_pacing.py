@@ -21,6 +21,7 @@ def sample(seconds, count=1, **values):
         "claimed_limit": count,
         "consecutive_failures": 0,
         "has_failed_recently": False,
+        "was_held_recently": False,
         "average_seconds": seconds,
         "idle_seconds": 0.1,
     }
@@ -66,6 +67,7 @@ CASES = {
     "after a failure, it grows by one": (16, after_failure(1.5, 16, size=16), 17),
     "but only once per response time": (17, after_failure(1.5, 16), 17),
     "and not while it has a queue": (16, after_failure(3.5, 16), 16),
+    "or after a rate limiter's pause": (16, after_failure(1.5, 16, was_held_recently=True), 16),
     "one server of a slow receiver has a queue": (14, sample(10, 14, success_count=30, idle_seconds=1.5), 7),
     "a slow receiver's timeout among successes": (40, timeout(30, success_count=99, idle_seconds=1.5), 20),
     "a timeout without other responses": (100, timeout(100, success_count=0), 50),

@@ -47,6 +47,7 @@ class Sample:
         claimed_limit: The concurrency limit when they were claimed.
         consecutive_failures: If they all failed, the endpoint's failures in a row. Otherwise 0.
         has_failed_recently: Whether an earlier request failed within RECENT_FAILURE_PERIOD.
+        was_held_recently: Whether the receiver asked for a pause in that period, as a rate limiter does.
         average_seconds: The endpoint's average response time.
         idle_seconds: Its average response time without a queue.
     """
@@ -62,6 +63,7 @@ class Sample:
     claimed_limit: int
     consecutive_failures: int
     has_failed_recently: bool
+    was_held_recently: bool
     average_seconds: float
     idle_seconds: float
 
@@ -136,9 +138,10 @@ def _get_next_step(limit: int, sample: Sample, timeout: float) -> int:
         return 2 * limit
     if limit >= SLOW_CONCURRENCY and sample.has_failed_recently and sample.seconds > SLOW_SECONDS:
         # The failure may have shown the receiver's capacity. Add only one request per response time, and only
-        # until a queue forms.
+        # until a queue forms or the receiver asks for a pause.
         has_queue = sample.seconds > 2 * sample.idle_seconds
-        return limit + 1 if sample.claimed_limit == limit and not has_queue else limit
+        may_grow = sample.claimed_limit == limit and not (has_queue or sample.was_held_recently)
+        return limit + 1 if may_grow else limit
     return limit + sample.size
 
 

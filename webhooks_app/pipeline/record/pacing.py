@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from ...core.retries.health import get_worst_responsiveness, smooth_latency
 from ...core.retries.pacing import RECENT_FAILURE_PERIOD, Sample
 from ...models import EndpointState
+from ..scheduling.states import EPOCH
 from .outcomes import EvaluatedAttempt
 
 # How many of an endpoint's send groups the current transaction records, by lease token.
@@ -42,7 +43,7 @@ def build_sample(
         seconds = max(seconds, (outcomes[-1].send_result.finished_at - lease.claimed_at).total_seconds())
     events_per_request = len(outcomes) / size
     have_all_failed = all(attempt.outcome.health == "failure" for attempt in outcomes)
-    failed_at = state.last_failure_at
+    recent_from = lease.claimed_at - RECENT_FAILURE_PERIOD
     return Sample(
         responsiveness=get_worst_responsiveness(attempt.responsiveness for attempt in outcomes),
         size=size,
@@ -54,7 +55,8 @@ def build_sample(
         success_count=(state.delivered - endpoint.state.delivered) / events_per_request,
         claimed_limit=endpoint.state.window,
         consecutive_failures=state.consecutive_failures + size if have_all_failed else 0,
-        has_failed_recently=failed_at is not None and lease.claimed_at - failed_at < RECENT_FAILURE_PERIOD,
+        has_failed_recently=(state.last_failure_at or EPOCH) > recent_from,
+        was_held_recently=(state.hold_until or EPOCH) > recent_from,
         average_seconds=(state.latency_ms or 0) / 1000,
         idle_seconds=seconds if state.idle_latency_ms is None else state.idle_latency_ms / 1000,
     )

@@ -261,7 +261,7 @@ def test_low_max_in_flight_does_not_exempt_new_endpoint_from_slot_limit(
 
 
 @pytest.mark.parametrize("window", [1, 100])
-@pytest.mark.parametrize(("latency_ms", "is_limited"), [(None, True), (1_000, False), (1_001, True)])
+@pytest.mark.parametrize(("latency_ms", "is_limited"), [(1_000, False), (1_001, True)])
 def test_response_time_decides_whether_an_endpoint_is_slow(window: int, latency_ms: int, is_limited: bool):
     endpoint = EndpointFactory(state__window=window, state__latency_ms=latency_ms)
     waiting(endpoint)

@@ -180,7 +180,10 @@ class EndpointSnapshot:
     @property
     def is_new_or_slow(self) -> bool:
         """Whether the endpoint is new or slow. Such endpoints share half of a process's request slots."""
-        return self.state.latency_ms is None or self.is_slow
+        if self.state.latency_ms is None:
+            # Earlier releases also raised the limit after quick connection errors, which ended this state.
+            return min(self.state.window, self.max_in_flight) <= SLOW_CONCURRENCY
+        return self.is_slow
 
     @property
     def deliveries_per_slot(self) -> int:

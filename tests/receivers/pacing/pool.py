@@ -1,4 +1,4 @@
-"""A receiver with workers and a queue, like Gunicorn. It finishes a request after the sender has given up."""
+"""A receiver with workers and a queue. Like Gunicorn, it still processes a request that has timed out."""
 
 import json
 import math

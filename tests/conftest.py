@@ -61,6 +61,8 @@ def celery_default_app() -> object:
 
     app.set_current()
     app.set_default()
+    # A task keeps the settings with which it was bound, so this must precede a test that overrides one.
+    app.finalize()
     return app
 
 

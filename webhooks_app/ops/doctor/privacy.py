@@ -28,7 +28,8 @@ def check_opt_ins() -> Iterator[Finding]:
         yield warning(
             SUBJECT,
             f"endpoints that opted in to an earlier field, but do not receive {field}: {listed}",
-            "If the field was renamed, ask their owners to add it to acknowledged_fields.",
+            "If the field was renamed, ask their owners to add it to acknowledged_fields. Otherwise, "
+            "remove the earlier opt-in after its events have been pruned.",
         )
 
 

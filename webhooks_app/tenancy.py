@@ -1,4 +1,4 @@
-"""Look up a tenant's partner, suspension and retention period, in the models or through the TENANCY class.
+"""Look up a tenant's partner, suspension, retention period and rate, in the models or the TENANCY class.
 
 A tenant is one of the project's customers, and a partner is a reseller that manages several tenants.
 
@@ -7,6 +7,10 @@ A TENANCY class with these three methods replaces the Tenant model. Its instance
     partner_of(tenant_id) -> str | None
     is_suspended(tenant_id, partner_id) -> bool
     retention_days(tenant_id) -> int | None
+
+A backend can also replace the rate in the Tenant model:
+
+    rate_limit_of(tenant_id) -> Mapping[str, float] | None
 
 Two more methods let staff users see and search for names instead of IDs. A class can have only these:
 
@@ -27,6 +31,8 @@ from django.utils.module_loading import import_string
 
 from .conf import current
 from .core.ids import stringify_id
+from .core.retries.rate import Rate, parse_rate
+from .core.validation import InvalidValue
 from .db.callbacks import savepoint_if_atomic
 from .db.transactions import Tx, open_cursor
 from .exceptions import Conflict
@@ -36,6 +42,7 @@ from .models.endpoint import mark_namesakes
 logger = logging.getLogger("webhooks_app.pipeline")
 
 BACKEND_METHODS = ("partner_of", "is_suspended", "retention_days")
+RATE_METHOD = "rate_limit_of"
 NAMING_METHODS = ("names_of", "find_tenants")
 _BACKEND_ERROR_NOTE = 'Raised by the class in WEBHOOKS["TENANCY"].'
 # The retention period that is used when a tenant's period cannot be looked up. It is so long that none of the
@@ -57,7 +64,7 @@ def provides_only_names(path: str) -> bool:
     """Return whether the class at `path` names tenants, and has none of the backend's methods."""
     tenancy_class = import_string(path)
     has_names = any(hasattr(tenancy_class, method) for method in NAMING_METHODS)
-    return has_names and not any(hasattr(tenancy_class, method) for method in BACKEND_METHODS)
+    return has_names and not any(hasattr(tenancy_class, method) for method in (*BACKEND_METHODS, RATE_METHOD))
 
 
 def get_tenancy_backend() -> Any:
@@ -257,6 +264,36 @@ def find_tenants_by_name(text: str, limit: int) -> list[str]:
     except Exception:
         logger.exception("Could not search for tenants by name.")
         return []
+
+
+def resolve_tenant_rate(tenant_id: str | None, stored_rate: Rate | None = None) -> Rate | None:
+    """Return the rate that replaces TENANT_RATE_LIMIT for a tenant, or None if it has no rate of its own.
+
+    `stored_rate` is from the Tenant model. It is ignored if the TENANCY class has a method for rates. An
+    invalid result counts as an error of that class, because using the default instead could lift a limit.
+    """
+    backend = get_tenancy_backend()
+    if tenant_id is None or not hasattr(backend, RATE_METHOD):
+        return stored_rate
+    value = _call_backend(backend, RATE_METHOD, tenant_id)
+    try:
+        return parse_rate(value)
+    except InvalidValue as error:
+        error.add_note(f"{RATE_METHOD}({tenant_id!r}) returned {value!r}.")
+        error.add_note(_BACKEND_ERROR_NOTE)
+        raise
+
+
+def find_tenant_rate(alias: str, tenant_id: str | None, stored_rate: Rate | None) -> Rate | None:
+    """Like `resolve_tenant_rate()`, but for a report, which continues without the rate if the class fails."""
+    try:
+        if not hasattr(get_tenancy_backend(), RATE_METHOD):
+            return stored_rate
+        with savepoint_if_atomic(alias):
+            return resolve_tenant_rate(tenant_id, stored_rate)
+    except Exception:
+        logger.exception("Could not look up the rate limit of tenant %r.", tenant_id)
+        return None
 
 
 RetentionLookup = Callable[[str | None], int]

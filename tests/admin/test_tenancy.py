@@ -33,6 +33,25 @@ def test_add_and_change(boss: Client) -> None:
 
 
 @pytest.mark.django_db
+@pytest.mark.parametrize(
+    ("rate", "burst", "stored"),
+    [
+        ("500", "2000", (500, 2000)),
+        (" 0.5 ", "", (0.5, None)),
+        ("", "", (None, None)),
+        *((rate, "", (7, None)) for rate in ("0", "-1", "nan", "inf", "100001", "5/s")),
+        ("5", "0", (7, None)),
+        ("", "10", (7, None)),
+    ],
+)
+def test_only_a_valid_rate_is_saved(boss: Client, rate: str, burst: str, stored: tuple) -> None:
+    Tenant.objects.create(id="acme", rate_per_second=7)
+    response = boss.post(page_url("tenant", "acme"), {"rate_per_second": rate, "rate_burst": burst})
+    assert response.status_code == (200 if stored == (7, None) else 302)
+    assert Tenant.objects.values_list("rate_per_second", "rate_burst").get() == stored
+
+
+@pytest.mark.django_db
 def test_duplicate_id_and_unknown_partner_are_rejected(boss: Client) -> None:
     Tenant.objects.create(id="acme", retention_days=7)
     for sent in ({"id": "acme"}, {"id": "new", "partner": "nobody"}):
@@ -61,7 +80,8 @@ def test_changes_are_audited(boss: Client) -> None:
     boss.post(page_url("tenant", "acme"), {"partner": "", "retention_days": "1"})
     boss.post("/admin/webhooks_app/tenant/acme/delete/", {"post": "yes"})
     entries = AuditEntry.objects.order_by("id").values_list("action", "target_type", "target_id", "details")
-    last = {"partner_id": None, "retention_days": 1, "suspended_at": None}
+    no_rate = {"rate_per_second": None, "rate_burst": None}
+    last = {"partner_id": None, "retention_days": 1, "suspended_at": None, **no_rate}
     assert list(entries) == [
         ("partner.added", "partner", "umbrella", {"suspended_at": None}),
         ("tenant.added", "tenant", "acme", {**last, "partner_id": "umbrella", "retention_days": 7}),

@@ -11,8 +11,11 @@ from django.test import Client
 from tests.support.api import rows
 from tests.support.api.client import Api
 from tests.support.api.fixtures import api, known_hosts, tenants
-from webhooks_app import tenancy
-from webhooks_app.models import AuditEntry
+from webhooks_app import endpoints, tenancy
+from webhooks_app.core.retries.rate import Rate
+from webhooks_app.destinations.policy import get_endpoint_policy
+from webhooks_app.exceptions import InvalidRequest
+from webhooks_app.models import AuditEntry, Tenant
 from webhooks_app.tenancy import load_partner_id, resolve_retention_days
 
 __all__ = ["api", "known_hosts", "tenants"]
@@ -20,9 +23,9 @@ __all__ = ["api", "known_hosts", "tenants"]
 pytestmark = pytest.mark.django_db
 
 COMPANIES = {
-    "1": SimpleNamespace(reseller_id="big", is_blocked=False, days=7),
-    "2": SimpleNamespace(reseller_id=None, is_blocked=True, days=None),
-    "3": SimpleNamespace(reseller_id="blocked", is_blocked=False, days=None),
+    "1": SimpleNamespace(reseller_id="big", is_blocked=False, days=7, is_large=True),
+    "2": SimpleNamespace(reseller_id=None, is_blocked=True, days=None, is_large=False),
+    "3": SimpleNamespace(reseller_id="blocked", is_blocked=False, days=None, is_large=False),
 }
 RESELLERS = {"big": SimpleNamespace(is_blocked=False), "blocked": SimpleNamespace(is_blocked=True)}
 BODY = {"url": "https://x.hooks.test/", "events": ["order.*"]}
@@ -83,3 +86,29 @@ def test_tenancy_lookups(host: None) -> None:
     requested = [("1", None), ("2", None), ("3", None), (None, "big"), (None, "blocked"), (None, None)]
     assert [tenancy.is_suspended(*each) for each in requested] == [False, True, True, False, True, False]
     assert tenancy.is_suspended("nobody", None) is False
+    assert [tenancy.resolve_tenant_rate(each) for each in ("1", "2", "nobody")] == [
+        Rate(300, 1500),
+        None,
+        None,
+    ]
+
+
+def test_tenant_gets_its_own_rate(run_example: Any) -> None:
+    run_example("howto/own-users.md", "update_or_create")
+    tenant = Tenant.objects.get(pk="acme")
+    tenant.full_clean()
+    assert (tenant.rate_per_second, tenant.rate_burst) == (300, 1500)
+
+
+def test_tenant_gets_its_own_retry_schedule(run_example: Any) -> None:
+    own = rows.endpoint("acme")
+    other = rows.endpoint("globex")
+    endpoints.update(own, policy_overrides={"total_timeout": 20})
+    with pytest.raises(InvalidRequest, match=r"691200 seconds \(see max_window in POLICY_BOUNDS\)"):
+        run_example("howto/own-users.md", "policy_overrides")
+    run_example("howto/own-users.md", "POLICY_BOUNDS")
+    run_example("howto/own-users.md", "policy_overrides")
+    policy = get_endpoint_policy(endpoints.get(own))
+    assert 13 * 86_400 < sum(policy.waits) < policy.auto_disable.span
+    assert policy.total_timeout == 20
+    assert endpoints.get(other).policy_overrides == {}

@@ -20,7 +20,7 @@ from tests.support.waiting import wait_for
 from webhooks_app import broadcast, endpoints
 from webhooks_app.destinations import Broker
 from webhooks_app.migrations._in_use import FINDERS, Tables
-from webhooks_app.models import Endpoint, InboundEvent, OutboxEntry
+from webhooks_app.models import Endpoint, InboundEvent, OutboxEntry, Tenant
 from webhooks_app.pipeline.emitting.broadcasts import BROADCAST_TYPE
 
 from .statements import collected
@@ -119,6 +119,14 @@ def test_batching_endpoint_stops_a_rollback(project: None):
     message = read_refusal("0047")
     assert_reported(message, {"`batch`": batching})
     assert other not in message
+
+
+def test_tenant_with_its_own_rate_stops_a_rollback(project: None):
+    Tenant.objects.create(id="acme", rate_per_second=2)
+    Tenant.objects.create(id="globex", retention_days=3)
+    message = read_refusal("0050")
+    assert_reported(message, {"their own rate": "acme"})
+    assert "globex" not in message
 
 
 def test_pubsub_endpoint_stops_a_rollback(project: None, settings: Any):

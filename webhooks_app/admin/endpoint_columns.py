@@ -35,7 +35,7 @@ DELIVERY_FIELDS = ("node", "lag", "counts", "last_error")
 # The keys are the values of `Health.limited_by`.
 RATE_LIMIT_LABELS = {
     "webhook": "endpoint limit",
-    "tenant": "tenant limit (TENANT_RATE_LIMIT)",
+    "tenant": "tenant limit (its own rate, or else TENANT_RATE_LIMIT)",
     "host": "host limit (HOST_RATE_LIMIT)",
     "unproven": "limit for URLs that have never succeeded (UNPROVEN_RATE_LIMIT)",
 }

@@ -163,10 +163,11 @@ class TenantAdmin(OwnerAdmin):
         "customer_page",
         "partner_display",
         "retention_days",
+        "rate_per_second",
         "suspended_at",
         "storage_used",
     )
-    fields = ("id", "partner", "retention_days", "suspended_at")
+    fields = ("id", "partner", "retention_days", "rate_per_second", "rate_burst", "suspended_at")
     raw_id_fields = ("partner",)
     search_help_text = "Search by name, ID or ID prefix, or by partner ID."
     actions = ("remove_selected",)

@@ -301,6 +301,11 @@ def _find_delayed_events(tables: Tables) -> Iterator[Use]:
     yield Use("Delayed or debounced events that are still waiting", sorted(set(ids)))
 
 
+def _find_tenant_rates(tables: Tables) -> Iterator[Use]:
+    rates = tables.read("tenant", "id", "rate_per_second")
+    yield Use("Tenants with their own rate limit", [pk for pk, rate in rates if rate is not None])
+
+
 COLUMN_TESTS: Final[Mapping[str, tuple[str, Callable[[Any], object]]]] = {
     "formats": ("a `format` or `payload_mode` other than the default", _has_format_options),
     "pull_token_sha256": ("a pull token", bool),
@@ -322,4 +327,5 @@ FINDERS: Final[Mapping[str, Callable[[Tables], Iterator[Use]]]] = {
     "0044_broadcasts": _find_broadcasts,
     "0045_delays": _find_delayed_events,
     "0048_repair_jobs": _find_unknown_to_0_5,
+    "0052_tenant_rates": _find_tenant_rates,
 }

@@ -2,11 +2,14 @@
 
 from datetime import timedelta
 
+from django.core.exceptions import ValidationError
+from django.core.validators import MaxValueValidator, MinValueValidator
 from django.db import models
 from django.db.models import Q
 from django.db.models.expressions import RawSQL
 
 from ..core.json import stored_json
+from ..core.retries.rate import MAX_BURST, MAX_PER_SECOND, MIN_PER_SECOND
 from .tolerant_json import TolerantJsonModel
 
 # A filter for the idempotency records of filter previews, which releases up to 0.6.0 stored. SQLite would not
@@ -167,14 +170,37 @@ class Partner(models.Model):
 
 
 class Tenant(models.Model):
-    """A customer of your project. `retention_days` overrides the RETENTION_DAYS setting."""
+    """A customer of your project.
+
+    `retention_days` overrides the RETENTION_DAYS setting. `rate_per_second` and `rate_burst` override
+    TENANT_RATE_LIMIT.
+    """
 
     id = models.CharField(primary_key=True, max_length=128)
     partner = models.ForeignKey(
         Partner, null=True, blank=True, on_delete=models.PROTECT, related_name="tenants"
     )
     retention_days = models.PositiveSmallIntegerField(null=True, blank=True)
+    rate_per_second = models.FloatField(
+        "requests per second",
+        null=True,
+        blank=True,
+        validators=[MinValueValidator(MIN_PER_SECOND), MaxValueValidator(MAX_PER_SECOND)],
+        help_text="The combined rate to this tenant's endpoints. Leave blank to use TENANT_RATE_LIMIT.",
+    )
+    rate_burst = models.PositiveIntegerField(
+        "burst",
+        null=True,
+        blank=True,
+        validators=[MinValueValidator(1), MaxValueValidator(int(MAX_BURST))],
+        help_text="The number of requests allowed immediately after an idle period. The default is the rate.",
+    )
     suspended_at = models.DateTimeField(null=True, blank=True)
 
     def __str__(self) -> str:
         return self.id
+
+    def clean(self) -> None:
+        """Reject a burst without a rate, because it would have no effect."""
+        if self.rate_burst is not None and self.rate_per_second is None:
+            raise ValidationError("A burst needs a number of requests per second.")

@@ -6,8 +6,10 @@ from difflib import get_close_matches
 
 from django.db.models import Q
 
+from ... import conf
 from ...core.matching.subscriptions import ALL_EVENTS_PATTERN, OPERATIONAL_TYPES, WILDCARDS
 from ...core.retries.overrides import get_clamping_warnings
+from ...core.retries.rate import clamp_rate
 from ...core.secrets.encryption import EncryptionError
 from ...core.signing import Key
 from ...core.signing.keys import PLACEHOLDER_KEY, Secret, TextSecret
@@ -19,7 +21,8 @@ from ...destinations.policy import get_endpoint_policy
 from ...event_types import event_types, is_retired, list_active_types
 from ...event_types.connected import list_offered_types
 from ...models import Endpoint, Event, Tenant
-from ...tenancy import get_tenancy_backend
+from ...pipeline.scheduling.limits import get_shared_limits
+from ...tenancy import find_tenant_rate, get_tenancy_backend
 from .chat import get_chat_warnings
 from .fields import clean_policy, clean_policy_overrides
 from .filter_advice import RELEVANT_FIELDS, get_filter_warnings
@@ -29,10 +32,16 @@ from .trimming import get_padded_id_warning
 # Limit the warnings of each kind, because searching for similar event type names is slow.
 MAX_WARNINGS = 5
 SAME_URL_WARNING = translatable("Another endpoint has the same URL, so events may arrive twice.")
+OWNER_RATE_WARNING = translatable(
+    "This rate cannot be reached, because the account's endpoints share a limit of {rate} per second."
+)
+HOST_RATE_WARNING = translatable(
+    "This rate cannot be reached, because the endpoints of this host share a limit of {rate} per second."
+)
 
 
 def collect_warnings(alias: str, endpoint: Endpoint, key: Key | None) -> tuple[str, ...]:
-    """Return all warnings for a new endpoint, using at most three small queries."""
+    """Return all warnings for a new endpoint, using a few small queries."""
     return (
         *get_event_warnings(endpoint.events),
         *get_filter_warnings(endpoint),
@@ -42,6 +51,7 @@ def collect_warnings(alias: str, endpoint: Endpoint, key: Key | None) -> tuple[s
         *get_tenant_warnings(alias, endpoint.tenant_id),
         *get_secret_warnings(key),
         *get_policy_warnings(endpoint),
+        *get_rate_warnings(alias, endpoint),
         *get_chat_warnings(_read_url(endpoint), endpoint.format),
         *get_authentication_warnings(endpoint),
     )
@@ -58,6 +68,8 @@ def collect_update_warnings(endpoint: Endpoint, changed: Collection[str]) -> lis
         warnings += get_id_warnings("identity", endpoint.identity_ids)
     if "policy" in changed or "policy_overrides" in changed:
         warnings += get_policy_warnings(endpoint)
+    if "rate_limit" in changed:
+        warnings += get_rate_warnings(conf.current().DATABASE, endpoint)
     if "url" in changed or "format" in changed:
         warnings += get_chat_warnings(_read_url(endpoint), endpoint.format)
     if "url" in changed or "authentication" in changed:
@@ -89,6 +101,23 @@ def get_policy_warnings(endpoint: Endpoint) -> list[str]:
     except InvalidValue:  # The settings have changed since the overrides were stored.
         return []
     return get_clamping_warnings(endpoint.policy_overrides, get_endpoint_policy(endpoint))
+
+
+def get_rate_warnings(alias: str, endpoint: Endpoint) -> list[str]:
+    """Return a warning if a limit that the endpoint shares with others is below its own rate limit."""
+    if not endpoint.rate_limit:
+        return []
+    tenant_id = endpoint.tenant_id
+    stored = Tenant.objects.using(alias).filter(pk=tenant_id).values_list("rate_per_second", "rate_burst")
+    tenant_rate = find_tenant_rate(alias, tenant_id, clamp_rate(*(stored.first() or (None, None))))
+    limits = get_shared_limits(
+        tenant_id, endpoint.partner_id, endpoint.url, unproven=False, tenant_rate=tenant_rate
+    )
+    key = min(limits, key=lambda name: limits[name].per_second, default=None)
+    if key is None or endpoint.rate_limit["per_second"] <= limits[key].per_second:
+        return []
+    warning = HOST_RATE_WARNING if key.startswith("host:") else OWNER_RATE_WARNING
+    return [warning.with_params(rate=f"{limits[key].per_second:g}")]
 
 
 def get_id_warnings(kind: str, ids: Sequence[str | None] | None) -> list[str]:

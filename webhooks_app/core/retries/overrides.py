@@ -6,12 +6,13 @@ To clamp a value is to replace it with the nearest value within the bounds.
 
 import math
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import MISSING, dataclass, field, fields, replace
 from typing import Any
 
 from ..matching.subscriptions import ORDERINGS
-from ..text.texts import translatable
+from ..text.texts import Text, translatable
 from ..validation import InvalidValue, check_choice, check_number
 from .policies import DAY, AutoDisable, Breaker, Policy
 
@@ -107,6 +108,19 @@ MAX_SPAN_SECONDS = 90 * DAY
 Check = Callable[[str, object, Bounds], object]
 
 
+@contextmanager
+def _naming_bounds(*names: str) -> Iterator[None]:
+    """Add the names of the bounds that set a range to the error about a value outside that range."""
+    try:
+        yield
+    except InvalidValue as error:
+        if not names or error.nearest is None:
+            raise
+        message = error.message if isinstance(error.message, Text) else Text(error.message)
+        note = f"see {' and '.join(names)} in POLICY_BOUNDS"
+        raise InvalidValue(error.path, message.with_note(note), nearest=error.nearest) from None
+
+
 def _between(
     low: float | str,
     high: float | str,
@@ -123,7 +137,8 @@ def _between(
         if allow_null and value is None:
             return None
         limits = [getattr(bounds, limit) if isinstance(limit, str) else limit for limit in (low, high)]
-        return check(path, value, *limits)
+        with _naming_bounds(*(limit for limit in (low, high) if isinstance(limit, str))):
+            return check(path, value, *limits)
 
     return validate
 
@@ -139,12 +154,16 @@ def _check_boolean(path: str, value: object, bounds: Bounds) -> bool:
 
 
 def _check_waits(path: str, value: object, bounds: Bounds) -> tuple[float, ...]:
-    items = check_list(path, value, bounds.max_attempts - 1)
-    low, high = bounds.min_wait, bounds.max_window
-    waits = tuple(check_number(f"{path}/{index}", wait, low, high) for index, wait in enumerate(items))
-    if math.fsum(waits) > bounds.max_window:
-        message = f"must add up to at most {bounds.max_window:.12g} seconds"
-        raise InvalidValue(path, message, nearest=list(waits[:-1]))
+    with _naming_bounds("max_attempts"):
+        items = check_list(path, value, bounds.max_attempts - 1)
+    low = bounds.min_wait
+    high = bounds.max_window
+    with _naming_bounds("min_wait", "max_window"):
+        waits = tuple(check_number(f"{path}/{index}", wait, low, high) for index, wait in enumerate(items))
+    with _naming_bounds("max_window"):
+        if math.fsum(waits) > bounds.max_window:
+            message = f"must add up to at most {bounds.max_window:.12g} seconds"
+            raise InvalidValue(path, message, nearest=list(waits[:-1]))
     return waits
 
 

@@ -43,6 +43,19 @@ def parse_rate(value: object) -> Rate | None:
     return Rate(checked["per_second"], checked.get("burst", max(1.0, checked["per_second"])))
 
 
+def clamp_rate(per_second: float | None, burst: float | None) -> Rate | None:
+    """Return the valid rate that is nearest to these stored numbers, or None if there is no rate.
+
+    A rate of zero, below zero or NaN becomes the lowest rate, so that a mistake cannot lift a limit.
+    """
+    if per_second is None:
+        return None
+    per_second = min(per_second, MAX_PER_SECOND) if per_second >= MIN_PER_SECOND else MIN_PER_SECOND
+    if burst is None:
+        burst = per_second
+    return Rate(per_second, min(max(1.0, burst), MAX_BURST))
+
+
 def count_tokens(rate: Rate, tokens: float | None, since: datetime | None, now: datetime) -> float:
     """Return the number of tokens in the bucket at ``now``.
 

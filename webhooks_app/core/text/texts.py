@@ -21,6 +21,13 @@ class Text(str):
         message.form, message.parts = form, parts
         return message
 
+    def with_note(self, note: str) -> "Text":
+        """Return a copy that ends with a note for developers. A page translates it without the note."""
+        message = Text(f"{self} ({note})")
+        message.form = self.form or str(self)
+        message.parts = self.parts
+        return message
+
 
 def translatable(form: str, **parts: object) -> Text:
     """Mark a message for translation and format it in English, as in `translatable("{n} left", n=5)`."""

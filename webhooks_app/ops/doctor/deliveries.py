@@ -24,7 +24,7 @@ MAX_LISTED_CAUSES: Final = 3
 
 _RATE_LIMIT_HINTS: Final = {
     "webhook": "Increase the endpoint's rate_limit if the receiver can handle more requests.",
-    "tenant": "Increase TENANT_RATE_LIMIT to allow more requests per tenant.",
+    "tenant": "Increase the tenant's own rate or, if it has none, TENANT_RATE_LIMIT.",
     "host": "Increase HOST_RATE_LIMIT if the host can handle more requests. Discord's limit is fixed.",
     "unproven": "Fix the receiver. This limit applies until a delivery to the endpoint succeeds.",
 }

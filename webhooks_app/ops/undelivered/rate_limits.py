@@ -9,19 +9,22 @@ from datetime import datetime, timedelta
 from json import dumps
 from typing import Final
 
-from django.db.models import Q
+from django.db.models import OuterRef, Q, Subquery
+from django.db.models.functions import Substr
 
 from ...conf import current
-from ...core.retries.rate import Rate
-from ...models import Endpoint, EndpointState, RateBucket
+from ...core.retries.rate import Rate, clamp_rate
+from ...models import Endpoint, EndpointState, RateBucket, Tenant
 from ...models.endpoint import UNPROVEN
 from ...pipeline.scheduling.limits import (
     REFILL_SECONDS,
     SHARED_REFILL_SECONDS,
+    TENANT_PREFIX,
     count_refill_tokens,
     get_shared_limits,
     resolve_rate,
 )
+from ...tenancy import find_tenant_rate
 
 # `webhook` is the endpoint's own limit. The other limits are shared by the endpoints of a tenant or partner,
 # the endpoints of a host, and the unproven endpoints of a host.
@@ -46,15 +49,20 @@ def load_limit_ends(alias: str, endpoints: Sequence[Endpoint]) -> dict[int, dict
 
     A time can be in the past. The endpoint's own limit comes first. Load the endpoints with their states.
     """
-    shared_limits = {
-        endpoint.pk: get_shared_limits(
-            endpoint.tenant_id, endpoint.partner_id, endpoint.url, unproven=endpoint.state.is_unproven
-        )
-        for endpoint in endpoints
-    }
-    buckets = RateBucket.objects.using(alias).in_bulk(
-        {key for limits in shared_limits.values() for key in limits}
+    keys = {key for endpoint in endpoints for key in _get_limits(endpoint)}
+    keys.update(f"{TENANT_PREFIX}{endpoint.tenant_id}" for endpoint in endpoints if endpoint.tenant_id)
+    tenants = Tenant.objects.filter(pk=Substr(OuterRef("key"), len(TENANT_PREFIX) + 1))
+    rows = RateBucket.objects.using(alias).annotate(
+        per_second=Subquery(tenants.values("rate_per_second")), burst=Subquery(tenants.values("rate_burst"))
     )
+    buckets = rows.in_bulk(keys)
+    tenant_rates: dict[str | None, Rate | None] = {}
+    for key, row in buckets.items():
+        if key.startswith(TENANT_PREFIX):
+            tenant_id = key.removeprefix(TENANT_PREFIX)
+            tenant_rates[tenant_id] = find_tenant_rate(
+                alias, tenant_id, clamp_rate(row.per_second, row.burst)
+            )
     result = {}
     for endpoint in endpoints:
         state = endpoint.state
@@ -66,7 +74,8 @@ def load_limit_ends(alias: str, endpoints: Sequence[Endpoint]) -> dict[int, dict
         ):
             level = count_refill_tokens(rate, REFILL_SECONDS)
             ends.append(("webhook", _get_refill_time(rate, state.tokens, state.tokens_at, level)))
-        for key, rate in sorted(shared_limits[endpoint.pk].items(), reverse=True):
+        shared_limits = _get_limits(endpoint, tenant_rates.get(endpoint.tenant_id))
+        for key, rate in sorted(shared_limits.items(), reverse=True):
             if bucket := buckets.get(key):
                 level = count_refill_tokens(rate, SHARED_REFILL_SECONDS) * MIN_TOKEN_FRACTION
                 # A key starts with the name of its limit.
@@ -78,6 +87,16 @@ def load_limit_ends(alias: str, endpoints: Sequence[Endpoint]) -> dict[int, dict
                 latest[name] = max(end, latest.get(name, end))
         result[endpoint.pk] = latest
     return result
+
+
+def _get_limits(endpoint: Endpoint, tenant_rate: Rate | None = None) -> dict[str, Rate]:
+    return get_shared_limits(
+        endpoint.tenant_id,
+        endpoint.partner_id,
+        endpoint.url,
+        unproven=endpoint.state.is_unproven,
+        tenant_rate=tenant_rate,
+    )
 
 
 def _get_refill_time(rate: Rate, tokens: float, counted_at: datetime, level: float) -> datetime | None:

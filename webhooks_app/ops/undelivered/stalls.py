@@ -28,6 +28,7 @@ from ...tenancy import (
     is_suspended,
     is_tenancy_backend_error,
     resolve_retention_days,
+    resolve_tenant_rate,
 )
 from .. import holds
 from ..sample import get_latest_failures
@@ -181,6 +182,7 @@ def _explain(alias: str, endpoint: Endpoint, since: datetime, fault: AttemptResu
                 if is_suspended(endpoint.tenant_id, endpoint.partner_id):
                     return None
                 resolve_retention_days(endpoint.tenant_id)
+                resolve_tenant_rate(endpoint.tenant_id)
                 has_left_partner(endpoint.tenant_id, endpoint.chosen_by_partner, None)
         except Exception as error:
             if not is_tenancy_backend_error(error):

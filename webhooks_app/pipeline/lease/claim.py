@@ -19,13 +19,20 @@ from ...core.batches import read_batch_options
 from ...core.json import stored_json
 from ...core.pull import PULL, adapt_policy
 from ...core.retries.breaker import begin_probe
+from ...core.retries.rate import Rate, clamp_rate
 from ...core.retries.retry import add_hold_span
 from ...db.transactions import Tx, run_transaction
 from ...destinations.kinds import get_batch_limits
 from ...destinations.policy import resolve_policy
 from ...ids import new_lease_token
 from ...models import EndpointState
-from ...tenancy import UNKNOWN_RETENTION_DAYS, has_left_partner, is_suspended, resolve_retention_days
+from ...tenancy import (
+    UNKNOWN_RETENTION_DAYS,
+    has_left_partner,
+    is_suspended,
+    resolve_retention_days,
+    resolve_tenant_rate,
+)
 from ..events.payloads import prefetch_payloads
 from ..pull.visits import visit_endpoints
 from ..reporting.operational_events import write_audit
@@ -61,7 +68,7 @@ PARTNER_CHANGED = EndpointState.DisabledReason.PARTNER_CHANGED.value
 _ENDPOINTS = """SELECT e.id, e.public_id, e.tenant_id, e.partner_id, t.partner_id, e.chosen_by_partner,
 e.deleted_at IS NOT NULL, t.suspended_at IS NOT NULL OR p.suspended_at IS NOT NULL, e.ordering,
 e.max_in_flight, e.revision, e.policy, e.policy_overrides, t.retention_days, e.rate_limit, e.url,
-e.kind, e.receipts IS TRUE, e.batch FROM
+e.kind, e.receipts IS TRUE, e.batch, t.rate_per_second, t.rate_burst FROM
 webhooks_app_endpoint e LEFT JOIN webhooks_app_tenant t ON t.id = e.tenant_id
 LEFT JOIN webhooks_app_partner p ON p.id = COALESCE(e.partner_id, t.partner_id) WHERE {ids}"""
 _CLAIM = """UPDATE webhooks_app_delivery SET lease_token = %(token)s, lease_until = %(until)s,
@@ -89,6 +96,8 @@ class _EndpointRow(NamedTuple):
     kind: str
     receipts: bool
     batch: str | None
+    tenant_per_second: float | None
+    tenant_burst: int | None
 
 
 class _Tenancy(NamedTuple):
@@ -98,6 +107,7 @@ class _Tenancy(NamedTuple):
     retention_days: int
     # The IDs of endpoints whose URL was configured by a partner that the tenant has left.
     partner_changed: Collection[int]
+    rate: Rate | None = None
 
 
 # Used for an owner whose lookup failed. Its deliveries wait, as they would during a suspension.
@@ -144,6 +154,9 @@ def _build_snapshots(
             is_suspended(*owner),
             resolve_retention_days(rows[0].tenant_id, rows[0].retention_days),
             partner_changed,
+            resolve_tenant_rate(
+                rows[0].tenant_id, clamp_rate(rows[0].tenant_per_second, rows[0].tenant_burst)
+            ),
         )
 
     if hold_on_error:
@@ -190,7 +203,9 @@ def _build_snapshot(
         atomic_batches=batching.is_atomic,
         sends_arrays=batching.is_array,
         rate=None if row.rate is None else resolve_rate(row.rate),
-        shared_limits=get_shared_limits(row.tenant_id, row.partner_id, row.url, unproven=state.is_unproven),
+        shared_limits=get_shared_limits(
+            row.tenant_id, row.partner_id, row.url, unproven=state.is_unproven, tenant_rate=tenancy.rate
+        ),
     )
 
 

@@ -36,6 +36,7 @@ BYTES_PER_EXTRA_TOKEN = 65_536
 # Each worker can use this fraction of a shared limit, its local allowance, without reading the bucket's row.
 # Requests to a host with little traffic therefore need no extra query.
 LOCAL_FRACTION, MAX_LOCAL_BUCKETS = 0.01, 50_000
+TENANT_PREFIX = "tenant:"
 UNPROVEN_HOST_PREFIX = "unproven:host:"
 
 
@@ -133,9 +134,19 @@ class Buckets:
         endpoint_wait = (
             self.by_endpoint[endpoint_id].wait(REFILL_SECONDS) if endpoint_id in self.by_endpoint else 0.0
         )
-        empty = [bucket for bucket in self._get_shared(endpoint_id) if bucket.tokens_left < 1]
-        waits = [(each.wait(SHARED_REFILL_SECONDS / 2), each.wait(SHARED_REFILL_SECONDS)) for each in empty]
-        return max([endpoint_wait, *(soonest + offset * (latest - soonest) for soonest, latest in waits)])
+        waits = [endpoint_wait]
+        for key in self.keys.get(endpoint_id, ()):
+            bucket = self.shared[key]
+            if bucket.tokens_left >= 1:
+                continue
+            soonest = bucket.wait(SHARED_REFILL_SECONDS / 2)
+            latest = bucket.wait(SHARED_REFILL_SECONDS)
+            if key.startswith(TENANT_PREFIX) and latest > SHARED_REFILL_SECONDS:
+                # Nothing notifies the workers when a tenant's rate is raised.
+                soonest = SHARED_REFILL_SECONDS / 2
+                latest = SHARED_REFILL_SECONDS
+            waits.append(soonest + offset * (latest - soonest))
+        return max(waits)
 
     def _get_shared(self, endpoint_id: int) -> list[Bucket]:
         return [self.shared[key] for key in self.keys.get(endpoint_id, ())]
@@ -146,14 +157,24 @@ class Buckets:
 
 
 def get_shared_limits(
-    tenant_id: str | None, partner_id: str | None, url: str, *, unproven: bool
+    tenant_id: str | None,
+    partner_id: str | None,
+    url: str,
+    *,
+    unproven: bool,
+    tenant_rate: Rate | None = None,
 ) -> dict[str, Rate]:
-    """Return the rate limits that an endpoint shares with others, by bucket key."""
-    settings, limits = current(), {}
-    owner = f"partner:{partner_id}" if tenant_id is None else f"tenant:{tenant_id}"
+    """Return the rate limits that an endpoint shares with others, by bucket key.
+
+    `tenant_rate` is the tenant's own rate, which replaces TENANT_RATE_LIMIT.
+    """
+    settings = current()
+    limits = {}
+    owner = f"partner:{partner_id}" if tenant_id is None else f"{TENANT_PREFIX}{tenant_id}"
+    owner_rate = tenant_rate or settings.TENANT_RATE_LIMIT
     is_platform = tenant_id is None and partner_id is None
-    if settings.TENANT_RATE_LIMIT is not None and not is_platform:
-        limits[owner] = settings.TENANT_RATE_LIMIT
+    if owner_rate is not None and not is_platform:
+        limits[owner] = owner_rate
     if settings.HOST_RATE_LIMIT is not None:
         host = get_host(url)
         limits[f"host:{host}"] = settings.HOST_RATE_LIMIT

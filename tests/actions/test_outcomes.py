@@ -82,6 +82,91 @@ def test_filter_names_the_condition():
     ]
 
 
+@pytest.mark.parametrize(
+    ("conditions", "expected"),
+    [
+        ({"data.total": 100}, "total is 50, but must be 100."),
+        ({"data.total": {"$ne": 50}}, "total is 50, but must not be 50."),
+        ({"data.total": {"$in": [1, "50"]}}, 'total is 50, but must be one of 1, "50".'),
+        ({"data.total": {"$nin": [1, 50]}}, "total is 50, but must not be any of 1, 50."),
+        ({"data.total": {"$gt": 50}}, "total is 50, but must be greater than 50."),
+        ({"data.total": {"$gte": 100}}, "total is 50, but must be at least 100."),
+        ({"data.total": {"$lt": 50}}, "total is 50, but must be less than 50."),
+        ({"data.total": {"$lte": 10}}, "total is 50, but must be at most 10."),
+        ({"data.type": {"$startsWith": "b"}}, 'data.type is "gift", but must start with "b".'),
+        ({"data.total": {"$exists": False}}, "total is 50, but must be absent."),
+        ({"data.a.b": {"$exists": True}}, "a.b is missing, but must be present."),
+        ({"type": "{field}"}, 'type is "order.paid", but must be "{field}".'),
+        ({"data": None}, "data is {…}, but must be null."),
+        ({"data.empty": True}, "empty is [], but must be true."),
+        ({"data.tags": "c"}, 'tags has the values "a", "b", but one of them must be "c".'),
+        ({"data.tags": {"$ne": "a"}}, 'tags has the values "a", "b", but must not be "a".'),
+        ({"data.email": "x"}, 'email must be "x". Personal fields are not shown.'),
+        ({"$not": {"data.total": 50}}, "total is 50, but must not be 50."),
+        ({"$not": {"data.total": {"$ne": 1}}}, "total is 50, but must be 1."),
+        ({"$not": {"data.total": {"$in": [1, 50]}}}, "total is 50, but must not be any of 1, 50."),
+        ({"$not": {"data.total": {"$nin": [1, 2]}}}, "total is 50, but must be one of 1, 2."),
+        ({"$not": {"data.total": {"$gt": 1}}}, "total is 50, but must not be greater than 1."),
+        ({"$not": {"data.total": {"$gte": 1}}}, "total is 50, but must not be 1 or more."),
+        ({"$not": {"data.total": {"$lt": 99}}}, "total is 50, but must not be less than 99."),
+        ({"$not": {"data.total": {"$lte": 99}}}, "total is 50, but must not be 99 or less."),
+        ({"$not": {"data.type": {"$startsWith": "g"}}}, 'data.type is "gift", but must not start with "g".'),
+        ({"$not": {"data.total": {"$exists": True}}}, "total is 50, but must be absent."),
+        ({"$not": {"data.a": {"$exists": False}}}, "a is missing, but must be present."),
+        ({"data.a": 1, "data.total": 1}, "a is missing, but must be 1. total is 50, but must be 1."),
+        (
+            {"$or": [{"data.total": 1}, {"data.a": 1}]},
+            "total is 50, but must be 1 (one of several alternatives). "
+            "a is missing, but must be 1 (one of several alternatives).",
+        ),
+        (
+            {"$not": {"data.empty": {"$ne": 1}, "data.total": 50}},
+            "empty is [], but must be 1 (one of several alternatives). "
+            "total is 50, but must not be 50 (one of several alternatives).",
+        ),
+        ({"$not": {"$or": [{"data.total": 50}, {"data.a": 1}]}}, "total is 50, but must not be 50."),
+    ],
+)
+def test_pages_show_a_condition_as_a_sentence(conditions, expected):
+    event_type("order.paid", personal=["email"])
+    endpoint = add(filter=conditions)
+    data = {"total": 50, "type": "gift", "tags": ["a", "b"], "empty": [], "email": "ann@example.com"}
+    text = describe_reason(outcome_at(endpoint, publish(data=data)))
+    assert text.startswith(f"The endpoint's filter excludes the event. {expected}")
+
+
+@pytest.mark.parametrize(
+    ("options", "personal", "is_doubtful"),
+    [
+        ({"REDACT": {"invoice.*": {"note": "drop"}}}, [], False),
+        ({"REDACT": {"order.*": {"card": "drop"}}}, [], False),
+        ({"MAX_TEXT_BYTES": 1_000}, [], False),
+        ({}, ["card"], False),
+        ({"REDACT": {"order.*": {"note": "hash"}}}, [], True),
+        ({"MAX_TEXT_BYTES": 300}, [], True),
+        ({}, ["note"], True),
+    ],
+)
+def test_unedited_filter_is_doubted_only_if_privacy_rules_alter_its_field(
+    network, options, personal, is_doubtful
+):
+    network(**options)
+    event_type("order.paid", personal=personal)
+    endpoint = add(filter={"data.note": "urgent"})
+    event_id = publish(data={"note": "€" * 200, "card": "1111"})
+    assert reason_at(endpoint, event_id) == ("filter", is_doubtful)
+
+
+def test_no_reason_is_guessed_after_a_filter_was_loosened():
+    endpoint = add(filter=LARGE)
+    event_id = publish()
+    endpoints.update(endpoint, filter=None)
+    assert describe_reason(outcome_at(endpoint, event_id)) == (
+        "No reason is known. The endpoint's settings, such as its event types or filter, may have changed "
+        "since the event."
+    )
+
+
 def test_reason_after_an_edit_is_by_the_current_settings():
     endpoint = add(types=["invoice.*"])
     event_id = publish()

@@ -252,7 +252,7 @@ def test_querysets_of_the_project_apply(support, monkeypatch):
 def test_misleading_characters_are_escaped_but_still_match(support):
     add(tenant="a\u202eb", description="<b>Filtered</b>", filter={"data.name": "x"})
     page = support.get(event_url(publish(tenant="a\u202eb", data={"name": "<script>\u202e"})))
-    assert 'The event has "<script>\\u202e"' in table_of(page)["<b>Filtered</b>"]["text"]
+    assert 'name is "<script>\\u202e"' in table_of(page)["<b>Filtered</b>"]["text"]
     assert not any(part in page.text for part in ("\u202e", "<script>", "<b>Filtered"))
     assert "No delivery: 1" in text_of(search(support, "1001", "event"))
 

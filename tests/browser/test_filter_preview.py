@@ -35,7 +35,7 @@ def test_preview_and_save(
         page.get_by_label("Payload filter").fill(f'{{"data.order": {{"{name}": 1}}}}')
         page.get_by_role("button", name="Preview with recent events").click()
         expect(page.locator("#filter-preview")).to_contain_text(result)
-    expect(page.locator("#filter-preview")).to_contain_text("is not met. The event has 1.")
+    expect(page.locator("#filter-preview")).to_contain_text("is 1, but must be")
     inspector.check(f"filters-{site}")
     with page.expect_navigation():
         page.get_by_role("button", name="Save").first.click()

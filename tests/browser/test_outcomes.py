@@ -52,7 +52,7 @@ def test_customer_finds_the_reason_and_recovers(scene, inspector):
     page.get_by_label("Search deliveries").fill("1001")
     page.get_by_role("button", name="Search", exact=True).click()
     main = page.get_by_role("main")
-    expect(main).to_contain_text("The event has 12.")
+    expect(main).to_contain_text("total is 12, but must be at least 100.")
     expect(main).to_contain_text("The endpoint was disabled at the time.")
     inspector.check("outcomes-portal")
     main.get_by_role("button", name="Enable").click()

@@ -83,15 +83,15 @@ def test_preview_says_why_events_do_not_match(editor: Editor) -> None:
     conditions = '{"data.total": {"$gte": 100}, "data.totl": 1, "data.email": "b", "type": "order.paid"}'
     text = editor.add(filter=conditions, channels="eu", preview_filter="1").text
     for expected in (
-        "The event has 5.",
-        "field is missing",
+        "total is 5, but must be at least 100.",
+        "totl is missing, but must be 1.",
         "personal field",
         "none of the",
         "mean data.total",
     ):
         assert expected in text
     assert "a@example.com" not in text
-    assert text.count("is not met") == 3
+    assert text.count(", but must be") == 2
 
 
 @pytest.mark.slow

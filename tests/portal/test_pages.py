@@ -421,7 +421,7 @@ def test_missed_events_show_the_reason(customer_client: Client) -> None:
     page = text_of(customer_client.get(f"{ROOT}{endpoint.public_id}/missed/"))
     assert "Your server did not respond in time" in page
     assert never.public_id in page
-    assert "was not subscribed or did not exist yet." in page
+    assert "may have changed since the event." in page
 
 
 def test_every_error_code_has_a_portal_message() -> None:

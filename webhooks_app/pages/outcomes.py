@@ -10,8 +10,6 @@ from django.utils.translation import gettext_lazy as _
 from ..actions.deliveries.reasons import MISMATCHES, Outcome, Reason
 from ..actions.endpoints.url_verification import is_unverified
 from ..core.states import EVENT_ERASED
-from ..core.text.readable import make_readable
-from ..core.text.texts import Text
 from ..models import Event
 from .deliveries import WITHDRAWAL_LABELS
 from .texts import translated
@@ -32,7 +30,10 @@ REASON_MESSAGES: Final = {
     Reason.PAYLOAD_REMOVED: _("The payload was erased or pruned, so the filter cannot be checked."),
     Reason.PAYLOAD_UNAVAILABLE: _("The payload is temporarily unavailable, so the filter cannot be checked."),
     Reason.PAST_RETENTION: _("The event is past its retention period, so a delivery may have been deleted."),
-    Reason.UNKNOWN: _("Not sent because the endpoint was disabled, was not subscribed or did not exist yet."),
+    Reason.UNKNOWN: _(
+        "No reason is known. The endpoint's settings, such as its event types or filter, may have changed "
+        "since the event."
+    ),
 }
 
 
@@ -40,18 +41,12 @@ def describe_reason(outcome: Outcome) -> str:
     """Return why there is no delivery, or "" if there is one."""
     if outcome.reason is None:
         return ""
-    sentences = [str(REASON_MESSAGES[outcome.reason]), *map(_describe_condition, outcome.conditions)]
+    sentences = [str(REASON_MESSAGES[outcome.reason]), *map(translated, outcome.conditions)]
     if outcome.by_current_settings:
         sentences.append(gettext("This is by the current settings, which may have changed since the event."))
     elif outcome.is_excluded and outcome.reason not in MISMATCHES:
         sentences.append(gettext("The endpoint's current settings exclude the event too."))
     return " ".join(sentences)
-
-
-def _describe_condition(condition: Text) -> str:
-    """Translate the text, and escape the misleading characters in the filter's and the event's values."""
-    parts = {name: make_readable(str(part)) for name, part in condition.parts.items()}
-    return translated(condition.with_params(**parts))
 
 
 def choose_step(outcome: Outcome) -> str:

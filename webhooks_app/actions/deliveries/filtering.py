@@ -7,12 +7,14 @@ from typing import Final
 
 from django.db import OperationalError
 
-from ...core.filters.conditions import parse_filter
-from ...core.filters.reasons import explain_mismatch
+from ... import conf
+from ...core.filters.advice import covers
+from ...core.filters.conditions import Path, parse_filter
+from ...core.filters.reasons import UnmetCondition, explain_mismatch
 from ...core.filters.values import Values
-from ...core.formats import Event
-from ...core.text.texts import Text
+from ...core.formats import ENVELOPE, Event
 from ...core.validation import InvalidValue
+from ...destinations.payload import get_payload_rules
 from ...exceptions import ActionError
 from ...models import Endpoint
 from ...pipeline.events.filters import PAYLOADS_PER_QUERY, FilterInput, PayloadFilter, read_filter_options
@@ -59,7 +61,7 @@ def load_filter_inputs(alias: str, event_pks: Sequence[int]) -> Iterator[tuple[i
                 yield pk, FilterInput(event)
 
 
-def explain_rejection(endpoint: Endpoint, event: FilterInput) -> list[Text]:
+def explain_rejection(endpoint: Endpoint, event: FilterInput) -> list[UnmetCondition]:
     """Describe the first conditions of the endpoint's payload filter that the event does not meet."""
     options = read_filter_options(endpoint.formats)
     view = event.get_view(options)
@@ -72,3 +74,14 @@ def explain_rejection(endpoint: Endpoint, event: FilterInput) -> list[Text]:
     # Personal values are hidden even if the endpoint opts in to them, because reading this is not audited.
     public = event.get_view(replace(options, acknowledged=frozenset())) or Values([])
     return list(islice(explain_mismatch(root, view, event.personal_fields, public), MAX_REASONS))
+
+
+def is_field_altered(event_type: str, event: FilterInput, path: Path) -> bool:
+    """Return whether the project's current rules withhold or redact a field, or may have truncated it."""
+    rules = get_payload_rules(event_type, ENVELOPE, conf.current())
+    if covers([*rules.without, *dict(rules.redact)], path):
+        return True
+    if rules.max_text is None or (view := event.get_view(ENVELOPE)) is None:
+        return False
+    # Truncation keeps whole characters, which have up to four bytes.
+    return any(len(text.encode(errors="replace")) + 4 > rules.max_text for text in view.find(path).strings)

@@ -12,16 +12,15 @@ from enum import StrEnum
 from functools import cached_property
 
 from ... import conf
-from ...core.text.texts import Text
+from ...core.filters.reasons import UnmetCondition
 from ...db import transactions
 from ...db.outbox import is_outbox_searchable
-from ...destinations.payload import is_sent_as_stored
 from ...models import Delivery, Downtime, Endpoint, Event
 from ...pipeline.events.filters import FilterInput
 from ...tenancy import MIN_RETENTION, Retention, load_retention
 from ..access.actor import Actor
 from .eligible import EligibleEvents, has_payload
-from .filtering import PayloadsUnavailable, explain_rejection, load_filter_inputs
+from .filtering import PayloadsUnavailable, explain_rejection, is_field_altered, load_filter_inputs
 from .outbox_events import find_quarantined_ids, list_outboxes
 from .search import get_readable_event_ids
 
@@ -72,7 +71,7 @@ class Outcome:
     delivery: Delivery | None = None
     reason: Reason | None = None
     by_current_settings: bool = False
-    conditions: Sequence[Text] = ()
+    conditions: Sequence[UnmetCondition] = ()
     is_excluded: bool = False
     is_missed: bool = False
     is_recoverable: bool = False
@@ -107,11 +106,12 @@ class ReasonFinder:
         # An endpoint's environment cannot be edited.
         has_changed = mismatch is not Reason.ENVIRONMENT and _may_have_changed(endpoint, event)
         reason = self._choose_reason(event, endpoint, mismatch, has_changed=has_changed)
-        conditions: Sequence[Text] = ()
+        conditions: Sequence[UnmetCondition] = ()
         if reason is Reason.FILTER and self._payloads:
-            conditions = explain_rejection(endpoint, self._payloads[event.pk])
+            payload = self._payloads[event.pk]
+            conditions = explain_rejection(endpoint, payload)
             # The project's privacy rules decide what a filter sees, and they have no history either.
-            has_changed = has_changed or not is_sent_as_stored(event.type)
+            has_changed |= any(is_field_altered(event.type, payload, unmet.path) for unmet in conditions)
         is_wanted = mismatch is None and event.cancelled_at is None and event.erased_at is None
         return Outcome(
             event,

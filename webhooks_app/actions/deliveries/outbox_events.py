@@ -8,7 +8,7 @@ from typing import Final
 from django.db.models import F, Q, QuerySet
 
 from ... import conf
-from ...core.ids import EVENT_ID
+from ...core.ids import EVENT_ID, parse_id
 from ...core.text.search import list_id_spellings, split_words, unwrap_ids
 from ...db.outbox import is_outbox_searchable, skip_if_unavailable
 from ...db.transactions import open_cursor
@@ -24,7 +24,7 @@ from ..access.visible import (
     require_event_type_permissions,
 )
 from .filtering import PayloadsUnavailable
-from .search import match_words
+from .search import MAX_INDEX_MATCHES, match_words, rank_match, search_events
 
 # An outbox has no search index. A search reads this many pending entries, and as many quarantined ones.
 MAX_SEARCHED_ENTRIES: Final = 1_000
@@ -120,7 +120,8 @@ def search_outboxes(
 ) -> tuple[list[Event], bool]:
     """Return the readable events that match a search and have no Event row, newest first.
 
-    The second item is whether some entries were not searched. See `search_events()` for the arguments.
+    Only the closest matches by `rank_match()` are returned, and none if a stored event is closer. The second
+    item is whether some entries were not searched. See `search_events()` for the arguments.
     """
     words = split_words(unwrap_ids(text))
     if not words or find_missing_permissions(actor, [VIEW_EVENT]):
@@ -129,40 +130,63 @@ def search_outboxes(
     condition = match_words(words, tenants) | Q(event_id__in=event_ids)
     condition &= ~Q(type__in=[BROADCAST_TYPE, *get_forbidden_types(actor)])
     own_tenant_ids = get_visible_owners(actor).get("tenant_id")
-    scopes = [Q() if own_tenant_ids is None else Q(tenant_id__in=own_tenant_ids)]
+    own_scope = Q() if own_tenant_ids is None else Q(tenant_id__in=own_tenant_ids)
     # If a word names a tenant, another tenant's backlog must not use up the limit.
-    scopes += [Q(tenant_id__in=set(chain(*tenants.values())))] if tenants else []
-    found: list[tuple[str, OutboxEntry]] = []
+    scopes = [own_scope, Q(tenant_id__in=set(chain(*tenants.values())))] if tenants else [own_scope]
+    found: list[Event] = []
     is_truncated = False
     for alias in filter(is_outbox_searchable, conf.current().OUTBOX_DATABASES):
         entries = OutboxEntry.objects.using(alias)
         with skip_if_unavailable(alias):
-            scans = [keys for scope in scopes for keys in _scan_waiting(entries.filter(scope))]
+            scans = _scan_waiting(entries, scopes)
             is_truncated = is_truncated or any(len(keys) == MAX_SEARCHED_ENTRIES for keys in scans)
             searched = entries.filter(Q(pk__in=set(chain(*scans))) | Q(event_id__in=event_ids))
-            rows = searched.alias(public_id=F("event_id")).filter(condition).defer("body")
-            found += [(alias, entry) for entry in rows.order_by("-occurred_at")[:MAX_FOUND_ENTRIES]]
-    events = [event for event in _build_unstored_events(found) if is_event_visible(actor, event)]
-    return sorted(events, key=attrgetter("occurred_at"), reverse=True), is_truncated
+            rows = searched.alias(public_id=F("event_id")).filter(own_scope, condition).defer("body")
+            found += [_build_event(alias, entry, None) for entry in rows.order_by("-pk")]
+    found.sort(key=attrgetter("occurred_at"), reverse=True)
+    found.sort(key=lambda event: rank_match(event, text))
+    events = [event for event in _load_unstored(found[:MAX_FOUND_ENTRIES]) if is_event_visible(actor, event)]
+    # A generated ID is looked up in an index, so the limit cannot hide its event.
+    is_complete = any(parse_id("evt", event_id) is not None for event_id in event_ids)
+    return _keep_closest(actor, events, text, tenants), is_truncated and not is_complete
 
 
-def _scan_waiting(entries: QuerySet[OutboxEntry]) -> list[list[int]]:
-    """Return the keys of pending entries and of quarantined ones, each in the order of a partial index."""
+def _scan_waiting(entries: QuerySet[OutboxEntry], scopes: Sequence[Q]) -> list[list[int]]:
+    """Return the keys of each scope's pending entries and of quarantined ones, in the order of an index."""
     pending = entries.filter(dispatched_at=None, set_aside_at=None).order_by("-tenant_id", "-pk")
+    # This index lacks the tenant, so a scan for one tenant's entries would have no limit.
     quarantined = entries.filter(set_aside_at__isnull=False).order_by("-pk")
-    return [list(rows.values_list("pk", flat=True)[:MAX_SEARCHED_ENTRIES]) for rows in (pending, quarantined)]
+    scans = [*map(pending.filter, scopes), quarantined]
+    return [list(rows.values_list("pk", flat=True)[:MAX_SEARCHED_ENTRIES]) for rows in scans]
 
 
-def _build_unstored_events(found: Sequence[tuple[str, OutboxEntry]]) -> list[Event]:
-    """Build the events of the entries that have no Event row. Each entry follows its database's alias."""
-    stored = Event.objects.filter(public_id__in=[entry.event_id for _, entry in found])
+def _load_unstored(events: Sequence[Event]) -> list[Event]:
+    """Return those of the unsaved events that have no Event row, and set their partners."""
+    stored = Event.objects.filter(public_id__in=[event.public_id for event in events])
     stored_ids = set(stored.values_list("public_id", flat=True))
-    unstored = [(alias, entry) for alias, entry in found if entry.event_id not in stored_ids]
+    unstored = [event for event in events if event.public_id not in stored_ids]
     try:
         with open_cursor(conf.current().DATABASE) as tx:
-            partners = load_partner_ids(tx, {entry.tenant_id for _, entry in unstored if entry.tenant_id})
+            partners = load_partner_ids(tx, {event.tenant_id for event in unstored if event.tenant_id})
     except Exception as error:  # The failure of this lookup can be the reason why the events wait.
         if not is_tenancy_backend_error(error):
             raise
         partners = {}
-    return [_build_event(alias, entry, partners.get(entry.tenant_id or "")) for alias, entry in unstored]
+    for event in unstored:
+        event.partner_id = partners.get(event.tenant_id or "")
+    return unstored
+
+
+def _keep_closest(
+    actor: Actor, events: Sequence[Event], text: str, tenants: Mapping[str, Sequence[str]] | None
+) -> list[Event]:
+    """Return the events that match as closely as any other, including the stored ones that are indexed."""
+    best_rank = min((rank_match(event, text) for event in events), default=0)
+    if best_rank:
+        matches = search_events(actor, unwrap_ids(text), tenants)
+        ids = matches.ids or []
+        if matches.candidates is not None:
+            ids = list(matches.candidates.values_list("pk", flat=True)[:MAX_INDEX_MATCHES])
+        stored = matches.rows.filter(pk__in=ids).defer("body")
+        best_rank = min([best_rank, *(rank_match(event, text) for event in stored)])
+    return [event for event in events if rank_match(event, text) == best_rank]

@@ -25,6 +25,7 @@ from ...core.text.search import (
     list_id_spellings,
     normalize_id,
     split_words,
+    unwrap_ids,
 )
 from ...core.text.texts import translatable
 from ...db.keyset import InArray
@@ -108,8 +109,7 @@ def search_events(
                 by_id = list(rows.values_list("pk", flat=True))
             return _build_matches(visible, by_id)
     condition = match_words(words, tenants)
-    # A wildcard asks for text that is not indexed, unless it follows the start of an event type.
-    if any("*" in (word[0], word[-1]) and not _EVENT_TYPE.match(word) for word in words):
+    if _has_wildcard(words):
         return EventMatches(readable.filter(condition), is_partial_text=True)
     recent_ids, has_older = _find_recent(actor, words)
     matches = _match_keys(readable, words, condition, [*recent_ids, *by_id])
@@ -125,6 +125,29 @@ def search_events(
         search=f"*{' '.join(words)}*",
     )
     return replace(matches, warnings=(warning,))
+
+
+def _has_wildcard(words: Sequence[str]) -> bool:
+    """Return whether a `*` asks for text that is not indexed. The `*` of `order.*` does not."""
+    return any("*" in (word[0], word[-1]) and not _EVENT_TYPE.match(word) for word in words)
+
+
+def rank_match(event: Event, text: str) -> int:
+    """Rank an event that matches a search, even if it is unsaved. A closer match has a lower rank.
+
+    As in the indexes, a whole number precedes the start of a number, which precedes any other part of one.
+    """
+    words = split_words(unwrap_ids(text))
+    if _has_wildcard(words) or any(event.public_id in list_id_spellings(word) for word in words):
+        return 0
+    owner = "" if event.owner_kind in (None, SUBJECT_KIND) else f"{event.owner_kind}/{event.owner_id}"
+    rank = 0
+    for word in filter(has_digit, words):
+        start = rf"(?:^[^0-9]*|(?<![^\W_])0*){re.escape(word)}"
+        for pattern in (start, rf"{start}(?![^\W_])"):
+            if not any(re.search(pattern, value, re.IGNORECASE) for value in (event.subject or "", owner)):
+                rank += 1
+    return rank
 
 
 def _find_by_id(events: QuerySet[Event], word: str) -> list[int]:

@@ -12,7 +12,7 @@ from django.urls import reverse
 from django.utils import timezone
 
 from tests.support.actions.outcomes import LARGE, add, build_every_reason, publish, quarantine, record
-from tests.support.pages.admin import fields_of, list_url, missed_url, page_url, settings_url, verb_url
+from tests.support.pages.admin import list_url, missed_url, page_url, settings_url, verb_url
 from tests.support.pages.portal import text_of
 from tests.support.plans import explained
 from webhooks_app import endpoints
@@ -69,8 +69,10 @@ def search(client, text, model="delivery", **query):
 
 
 def found_urls(response):
+    """Return the links to events, above the list and in the notes of its rows."""
     section = re.search(r'(?s)id="wh-matching-events".*?</section>', response.text)
-    return re.findall(r'class="wh-name" href="(.*?)"', section[0]) if section else []
+    urls = re.findall(r'class="wh-name" href="(.*?)"', section[0]) if section else []
+    return urls + re.findall(r'href="([^"]*)">This event at all', response.text)
 
 
 def table_of(response):
@@ -79,7 +81,9 @@ def table_of(response):
 
 @pytest.mark.slow
 def test_search_leads_to_each_reason(support):
-    for reason, (_, number, name) in build_every_reason().items():
+    cases = build_every_reason()
+    del cases["environment"]  # The admin omits other environments.
+    for reason, (_, number, name) in cases.items():
         results = support.get(
             reverse("admin:webhooks_app_endpoint_search"), {"q": f"acme {number}"}, follow=True
         )
@@ -89,14 +93,19 @@ def test_search_leads_to_each_reason(support):
         assert str(REASON_MESSAGES[reason]) in unescape(text_of(page))
 
 
-@pytest.mark.parametrize("model", ["delivery", "event"])
-def test_search_shows_that_an_endpoint_missed_an_event(support, model):
+@pytest.mark.parametrize(
+    ("model", "expected"),
+    [
+        ("delivery", "Missed by Warehouse: The endpoint was disabled at the time. Not sent to Invoices: The"),
+        ("event", "Missed: 1 No delivery: 1 Waiting: 1 Missed by Warehouse"),
+    ],
+)
+def test_search_shows_that_an_endpoint_missed_an_event(support, model, expected):
     add()
     add(description="Warehouse", enabled=False)
     add(description="Invoices", types=["invoice.*"], enabled=False)
     publish()
-    text = text_of(search(support, "acme 1001", model))
-    assert "Missed: 1 No delivery: 1 Waiting: 1 Missed by Warehouse" in text
+    assert expected in text_of(search(support, "acme 1001", model))
 
 
 def test_deleted_endpoint_is_not_described_as_disabled(support):
@@ -117,8 +126,7 @@ def test_missed_event_is_shown_first_among_many(support):
     for _ in range(6):
         publish()
     results = search(support, "1001")
-    assert found_urls(results)[0] == event_url(missed_id)
-    assert "All matching events" in results.text
+    assert found_urls(results) == [event_url(missed_id)]
     assert found_urls(search(support, "1001", tenant="birch")) == []
 
 
@@ -135,10 +143,7 @@ def test_rows_link_to_the_step_that_helps(support, staff):
     }
     assert table_of(staff(*VIEW).get(url))["Disabled"]["links"] == {}
     support.post(verb_url(disabled.pk, "enable"))
-    recover_url = table_of(support.get(url))["Disabled"]["links"]["Recover"]
-    assert not support.get(recover_url).context["presets"]
-    support.post(recover_url, fields_of(support.get(recover_url).text, confirmed="1"))
-    inline.run_jobs()
+    assert support.post(table_of(support.get(url))["Disabled"]["links"]["Send this event"]).url == url
     assert table_of(support.get(url))["Disabled"]["status"].label == "Waiting"
     assert Delivery.objects.filter(endpoint=disabled).count() == 1
 
@@ -203,7 +208,7 @@ def test_page_has_no_empty_fields_and_claims_no_deliveries(support):
         "Sequence number",
         "Occurred",
         "Recorded",
-        "Fanned out",
+        "Processed",
         "Body",
     ]
     assert "deliveries of this event" in support.get(event_url(publish(data={"total": 500}))).text
@@ -232,7 +237,9 @@ def test_outcomes_need_every_view_permission(staff, lacking):
     assert client.get(waiting_url(waiting_id)).status_code == 403
     for page in (url, *(f"{list_url(model)}?q=1001" for model in ("event", "delivery"))):
         text = client.get(page).text
-        assert not any(part in text for part in ("Warehouse", "$gte", "No delivery", waiting_id)), page
+        assert not any(part in text for part in ("Warehouse", "at least 100", "No delivery", waiting_id)), (
+            page
+        )
 
 
 def test_querysets_of_the_project_apply(support, monkeypatch):

@@ -19,6 +19,7 @@ SUPPORT = (
 def test_support_finds_each_reason_one_click_after_the_search(scene, inspector):
     page = inspector.page
     cases = build_every_reason(scene.receiver.url("acme"))
+    del cases["environment"]  # The admin omits other environments.
     inline.deliver([endpoint.pk for endpoint in endpoints.list()])
     user = User.objects.create_user(NAME, password=PASSWORD, is_staff=True)
     user.user_permissions.set(Permission.objects.filter(codename__in=SUPPORT))
@@ -30,15 +31,23 @@ def test_support_finds_each_reason_one_click_after_the_search(scene, inspector):
         page.get_by_label("Search deliveries and customers").fill(f"acme {number}")
         page.get_by_role("button", name="Search", exact=True).click()
         if reason == "disabled":
-            support.reads("Delivered: 1", "Missed by Hook disabled")
+            support.reads("Delivered", "Missed by Hook disabled")
             inspector.check("outcomes-search")
-        support.opens("order.paid")
+        support.opens("This event at all endpoints" if number in (1001, 1002) else "order.paid")
         row = page.get_by_role("row").filter(has=page.get_by_role("link", name=name, exact=True))
         expect(row).to_contain_text(str(REASON_MESSAGES[reason]))
         if reason in ("disabled", "quarantined"):
             inspector.check(f"outcomes-{reason}")
     page.goto("/admin/webhooks_app/event/?q=acme")
     inspector.check("outcomes-events")
+    page.goto("/admin/webhooks_app/delivery/?q=order.paid")
+    inspector.check("outcomes-deliveries")
+    page.goto("/admin/webhooks_app/event/?q=1001")
+    support.opens("order.paid")
+    page.get_by_role("link", name="Send this event").first.click()
+    inspector.check("outcomes-send")
+    page.get_by_role("button", name="Send", exact=True).click()
+    support.reads("The event is queued.")
 
 
 def test_customer_finds_the_reason_and_recovers(scene, inspector):

@@ -33,6 +33,7 @@ from ..tenancy import load_tenant_names
 from .audit import attach_staff_names, describe_action, describe_actor
 from .base import WebhooksAdmin, may_read_events, staff_actor
 from .pages import render
+from .setup import find_worker_problem
 from .time_range import RangeForm
 
 # The keys are values of `since`.
@@ -93,6 +94,7 @@ def render_customer_page(model_admin: WebhooksAdmin, request: HttpRequest, tenan
         "is_test_only": {account.endpoint.environment for account in accounts} == {"test"},
         "missed": sum(account.missed for account in accounts),
         "has_more_missed": any(account.has_more_missed for account in accounts),
+        "worker_problem": find_worker_problem(),
         "form": form,
         "presets": PRESETS,
         "preset": "" if request.GET.get("until") else request.GET.get("since") or DEFAULT_PRESET,

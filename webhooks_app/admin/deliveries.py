@@ -45,11 +45,12 @@ from .delivery_list import (
     build_delivery_rows,
     get_time_column,
 )
-from .event_search import filter_deliveries, run_search
+from .event_search import describe_retention, filter_deliveries, run_search
 from .exports import ExportAdmin, is_export
-from .matching_events import build_matching_events
+from .matching_events import build_matching_events, merge_with_deliveries
 from .pages import Action, handle_action_page
 from .replay import format_skipped
+from .setup import find_worker_problem
 from .time_range import RangeFilter
 
 # The maximum number of deliveries that one admin action can replay or cancel.
@@ -216,9 +217,14 @@ class DeliveryAdmin(ExportAdmin):
             for name, value in changelist.params.items()
             if name not in ("period", *RANGE_PARAMETERS)
         }
-        # Only the template calls this function, so actions and exports do not pay for it.
         tenant_id = changelist.range.tenant_id if changelist.range else ""
-        changelist.matching_events = partial(build_matching_events, request, tenant_id=tenant_id)
+        # Only the template calls these functions.
+        changelist.worker_problem = find_worker_problem
+        changelist.retention = partial(describe_retention, request, tenant_id)
+        is_shown = request.method != "POST" and not is_export(request)
+        if is_shown and (found := build_matching_events(request, tenant_id=tenant_id)):
+            changelist.matching_events = found  # A project's copy of the template may show all events.
+            changelist.undelivered_events, changelist.rows = merge_with_deliveries(found, changelist.rows)
         term = trim(changelist.query)
         if parse_id("whk", term) is not None and request.user.has_perm("webhooks_app.view_endpoint"):
             changelist.endpoint = Endpoint.objects.using(self.alias(request)).filter(public_id=term).first()

@@ -30,6 +30,7 @@ from ..pages.deliveries import (
 )
 from ..tenancy import attach_owner_names
 from .base import RecentFilter, get_visible_endpoint, may_read_events
+from .outcomes import EventSummary
 
 RANGE_PARAMETERS = ("since", "until")
 # The values of the state filter that select deliveries that finished without success. Those deliveries have
@@ -156,6 +157,7 @@ class DeliveryRow:
         response: A summary of the latest response, or the reason why the delivery is held.
         at: The time from the column that `get_time_column()` selects.
         is_held: Whether the delivery is pending, but cannot be sent at the moment.
+        summary: The event's outcomes at all endpoints, if this is its first row in the results of a search.
     """
 
     delivery: Delivery
@@ -166,6 +168,7 @@ class DeliveryRow:
     response: str
     at: datetime
     is_held: bool
+    summary: EventSummary | None = None
 
     @property
     def is_resendable(self) -> bool:

@@ -12,14 +12,16 @@ from typing import Any, Final, NamedTuple
 
 from django.db.models import F, Q, QuerySet
 from django.http import HttpRequest
+from django.template.defaultfilters import pluralize
 
+from .. import conf
 from ..actions.deliveries.query import DeliveryQuery, build_query
 from ..actions.deliveries.search import MAX_INDEX_MATCHES, EventMatches, match_words, search_events
 from ..core.text.search import has_digit, split_words
 from ..core.text.trimming import trim
 from ..db.keyset import InArray
 from ..models import Delivery, Endpoint, Event
-from ..tenancy import find_tenants
+from ..tenancy import UNKNOWN_RETENTION_DAYS, find_tenants, load_retention
 from .base import MAX_SCANNED_ROWS, may_read_events, staff_actor
 
 # The maximum number of tenants that one name can match.
@@ -49,6 +51,20 @@ def run_search(request: HttpRequest, alias: str, text: str) -> DeliveryQuery:
     request.search_warnings = query.warnings  # type: ignore[attr-defined]
     request.test_attempt = query.test_attempt  # type: ignore[attr-defined]
     return query
+
+
+def describe_retention(request: HttpRequest, tenant_id: str = "") -> str:
+    """Name the retention period of the customer that an empty list is about, or else the default one."""
+    search = getattr(request, "event_search", None)
+    tenant_ids = {tenant_id} if tenant_id or search is None else set(chain(*search.tenants.values()))
+    days = UNKNOWN_RETENTION_DAYS
+    if len(tenant_ids) == 1 and all(tenant_ids):
+        days = load_retention(conf.current().DATABASE, keep_on_error=True).days(*tenant_ids)
+    subject = "This customer's"
+    if days == UNKNOWN_RETENTION_DAYS:
+        subject = "The default"
+        days = conf.current().RETENTION_DAYS
+    return f"{subject} retention period is {days:,} day{pluralize(days)}. Older events may have been deleted."
 
 
 def filter_deliveries(

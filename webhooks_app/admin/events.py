@@ -5,10 +5,11 @@ marks the entry as dispatched. An entry that cannot be fanned out is quarantined
 it. The field `set_aside_at` holds the time at which it was quarantined.
 """
 
-from functools import partial
+from functools import cache, partial
 from typing import Any
 from urllib.parse import parse_qs, urlencode
 
+from django.apps import apps
 from django.contrib import admin, messages
 from django.core.exceptions import PermissionDenied
 from django.db.models import Q, QuerySet
@@ -25,9 +26,10 @@ from ..core.text.readable import make_readable
 from ..core.text.trimming import trim
 from ..db import transactions
 from ..db.outbox import is_outbox_available
-from ..models import Delivery, Event, OutboxEntry
+from ..models import Delivery, Endpoint, Event, OutboxEntry
 from ..pages import texts
 from ..pages.deliveries import get_event_title
+from ..tenancy import load_tenant_names
 from . import display, event_search
 from .base import (
     ConditionFilter,
@@ -41,7 +43,9 @@ from .base import (
 from .columns import text_column, time_column
 from .matching_events import build_matching_events
 from .outcomes import build_outcome_table, may_view_outcomes, summarize_events
-from .pages import render
+from .pages import Action, handle_action_page, render
+from .replay import send_event
+from .setup import find_worker_problem
 
 SCOPES = ("tenant", "partner")
 MAX_RELEASED_ENTRIES = 1_000
@@ -63,6 +67,16 @@ _OPTIONAL_COLUMNS = {
     "expires": "expires_at",
     "original_link": "replay_of",
 }
+
+
+def _format_heading(event: Event) -> str:
+    """Return a heading such as "order.paid · order 1001 · acme"."""
+    customer = event.tenant_id and (
+        load_tenant_names({event.tenant_id}).get(event.tenant_id) or event.tenant_id
+    )
+    parts = (event.type, get_event_title(event) or event.public_id, customer)
+    heading = make_readable(" · ".join(filter(None, parts)))
+    return f"{heading} (test)" if event.environment == "test" else heading
 
 
 class EventAdmin(ReadOnlyAdmin):
@@ -100,7 +114,7 @@ class EventAdmin(ReadOnlyAdmin):
 
     channels_display = text_column("channels", "channels")
     sequence_number = text_column("sequence", "sequence number")
-    queued = time_column("fanned_out_at", "fanned out")
+    queued = time_column("fanned_out_at", "processed")
     scheduled = time_column("deliver_at", "scheduled for")
     canceled = time_column("cancelled_at", "canceled")
 
@@ -121,15 +135,19 @@ class EventAdmin(ReadOnlyAdmin):
     def render_change_form(
         self, request: HttpRequest, context: dict[str, Any], *args: Any, **kwargs: Any
     ) -> HttpResponse:
-        """Add the table of outcomes. It needs the stored texts, which `get_object()` has escaped."""
-        context["outcomes"] = build_outcome_table(request, restore_texts(context["original"]))
+        """Add the heading and the outcomes. They need the stored texts, which `get_object()` has escaped."""
+        event = restore_texts(context["original"])
+        context.update(title=_format_heading(event), subtitle=None, is_unfold=apps.is_installed("unfold"))
+        context["outcomes"] = build_outcome_table(request, event)
         return super().render_change_form(request, context, *args, **kwargs)
 
     def get_urls(self) -> list[URLPattern]:
-        """Add the page of an event that is still in an outbox."""
+        """Add the page of an event that is still in an outbox, and the page that sends one event."""
         view = self.admin_site.admin_view(self.waiting_view)
+        send_view = self.admin_site.admin_view(self.send_view)
         return [
             path("waiting/<slug:event_id>/", view, name="webhooks_app_event_waiting"),
+            path("<int:object_id>/send/<int:endpoint_id>/", send_view, name="webhooks_app_event_send"),
             *super().get_urls(),
         ]
 
@@ -146,9 +164,26 @@ class EventAdmin(ReadOnlyAdmin):
                 raise Http404("There is no such event.")
             return HttpResponseRedirect(display.admin_url(self.admin_site, "event_change", stored.pk))
         outcomes = build_outcome_table(request, event)
-        return render(
-            self, request, "waiting_event", None, title="Event", subtitle=str(event), outcomes=outcomes
+        return render(self, request, "waiting_event", None, title=_format_heading(event), outcomes=outcomes)
+
+    def send_view(self, request: HttpRequest, object_id: int, endpoint_id: int) -> HttpResponse:
+        """Send an event to one endpoint that has no delivery of it."""
+        endpoint_admin = self.admin_site.get_model_admin(Endpoint)
+        event = self.get_object(request, str(object_id))
+        endpoint = endpoint_admin.get_object(request, str(endpoint_id))
+        may_view = may_view_outcomes(request) and self.has_view_permission(request, event)
+        if not may_view or not endpoint_admin.has_change_permission(request, endpoint):
+            raise PermissionDenied
+        if event is None or endpoint is None:
+            raise Http404("There is no such event or endpoint.")
+        event = restore_texts(event)
+        action = Action(
+            title="Send this event",
+            text=f"Sends only {_format_heading(event)}, and only to {texts.get_display_name(endpoint)}.",
+            button="Send",
+            run=lambda actor, *_: send_event(actor, event, endpoint),
         )
+        return handle_action_page(self, request, action, obj=event)
 
     def get_search_results(
         self, request: HttpRequest, queryset: QuerySet[Event], search_term: str
@@ -168,7 +203,9 @@ class EventAdmin(ReadOnlyAdmin):
         """Add each event's title and customer name to the changelist and, for a search, its outcomes."""
         changelist: Any = super().get_changelist_instance(request)
         changelist.now = transactions.db_now(self.alias(request))
-        changelist.matching_events = partial(build_matching_events, request, only_waiting=True)
+        changelist.matching_events = cache(partial(build_matching_events, request, only_waiting=True))
+        changelist.worker_problem = find_worker_problem
+        changelist.retention = partial(event_search.describe_retention, request)
         summaries = {}
         if changelist.query and may_view_outcomes(request):
             events = list(map(restore_texts, changelist.result_list))
@@ -184,6 +221,8 @@ class EventAdmin(ReadOnlyAdmin):
             }
             for event in changelist.result_list
         ]
+        if summaries:
+            changelist.rows.sort(key=lambda row: not row["summary"].has_problem)
         return changelist
 
     def has_cancel_permission(self, request: HttpRequest) -> bool:

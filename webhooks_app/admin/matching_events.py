@@ -1,16 +1,20 @@
 """The events that a changelist's search has matched, whether or not they have deliveries."""
 
+from collections.abc import Sequence
+from dataclasses import replace
 from typing import Any, Final
 
 from django.http import HttpRequest
 
 from .. import conf
 from ..actions.deliveries.outbox_events import MAX_SEARCHED_ENTRIES, search_outboxes
+from ..actions.deliveries.search import rank_match
 from ..db.outbox import is_outbox_searchable
 from ..models import Event
 from . import display
 from .base import staff_actor
-from .outcomes import EventSummary, may_view_outcomes, summarize_events
+from .delivery_list import DeliveryRow
+from .outcomes import PROBLEM_STYLES, may_view_outcomes, summarize_events
 
 MAX_CHECKED_EVENTS: Final = 50
 MAX_SHOWN_EVENTS: Final = 5
@@ -41,23 +45,44 @@ def build_matching_events(
     # A project's restriction of the queryset cannot be applied to the events that are not stored yet.
     if not stored.query.has_filters():
         events, is_truncated = search_outboxes(staff_actor(request), search.text, search.tenants)
-    if not only_waiting:
-        stored = stored.filter(pk__in=search.ids, replay_of=None).order_by("-pk")
-        if tenant_id:
-            events = [event for event in events if event.tenant_id == tenant_id]
-            stored = stored.filter(tenant_id=tenant_id)
-        events += stored[: MAX_CHECKED_EVENTS + 1]
-    summaries = sorted(summarize_events(request, events[:MAX_CHECKED_EVENTS]), key=_rank)
+    if tenant_id:
+        events = [event for event in events if event.tenant_id == tenant_id]
+        stored = stored.filter(tenant_id=tenant_id)
+    stored = stored.filter(pk__in=search.ids, replay_of=None).order_by("-pk")
+    newest = [] if only_waiting else list(stored[: MAX_CHECKED_EVENTS + 1])
+    checked = events[:MAX_CHECKED_EVENTS] + newest[:MAX_CHECKED_EVENTS]
+    summaries = summarize_events(request, checked)
+    summaries.sort(
+        key=lambda row: (rank_match(row.event, search.text), not row.has_problem, row.has_delivery)
+    )
     shown = summaries if only_waiting else summaries[:MAX_SHOWN_EVENTS]
     return {
         "rows": shown,
-        "has_more": len(events) > len(shown),
+        "summaries": summaries,
+        "has_more": len(events) + len(newest) > len(shown),
+        "has_unchecked": len(events) + len(newest) > len(checked),
         "only_waiting": only_waiting,
         "searched_entries": MAX_SEARCHED_ENTRIES if is_truncated else None,
         "has_unavailable_outbox": not all(map(is_outbox_searchable, conf.current().OUTBOX_DATABASES)),
     }
 
 
-def _rank(summary: EventSummary) -> tuple[bool, bool]:
-    """Put missed events first, and then those that the list of deliveries lacks."""
-    return not summary.missed_by, any(outcome.delivery for outcome in summary.outcomes)
+def merge_with_deliveries(
+    found: dict[str, Any], rows: Sequence[DeliveryRow]
+) -> tuple[dict[str, Any], list[DeliveryRow]]:
+    """Show each event once, either above a page of deliveries or with its first row on that page.
+
+    Return the context for the undelivered events that the page lacks, and the rows with problems first.
+    """
+    summaries = {summary.event.pk or summary.event.public_id: summary for summary in found["summaries"]}
+    merged = [
+        replace(row, summary=summaries.pop(row.event.replay_of or row.event.pk, None)) if row.event else row
+        for row in rows
+    ]
+    merged.sort(
+        key=lambda row: row.style not in PROBLEM_STYLES and not (row.summary and row.summary.missed_by)
+    )
+    unlisted = [summary for summary in summaries.values() if summary.missed_by or not summary.has_delivery]
+    has_more = found["has_unchecked"] or len(unlisted) > MAX_SHOWN_EVENTS
+    context = {**found, "rows": unlisted[:MAX_SHOWN_EVENTS], "has_more": has_more, "only_undelivered": True}
+    return context, merged

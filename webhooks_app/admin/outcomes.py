@@ -3,6 +3,7 @@
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass
+from itertools import filterfalse
 from typing import Any, Final, NamedTuple
 
 from django.db.models import QuerySet
@@ -27,13 +28,15 @@ from ..pages.deliveries import (
     get_event_title,
     summarize_response,
 )
-from ..pages.outcomes import build_event_period, choose_step, describe_reason
+from ..pages.outcomes import choose_step, describe_reason
 from ..tenancy import attach_owner_names, load_tenant_names
 from . import display
 from .base import staff_actor
 
 PAGE_SIZE: Final = 50
 MAX_NAMED_ENDPOINTS: Final = 3
+# The styles of the statuses that need attention.
+PROBLEM_STYLES: Final = ("bad", "warn", "hold")
 
 
 class Status(NamedTuple):
@@ -66,6 +69,23 @@ def _get_status(outcome: Outcome) -> Status:
     return Status(str(STATUS_LABELS[state]), STATUS_STYLES[state])
 
 
+def _is_own(outcome: Outcome) -> bool:
+    """Return whether the endpoint belongs to the event's customer, instead of a partner or the platform."""
+    return outcome.endpoint.tenant_id == outcome.event.tenant_id
+
+
+def _is_problem(outcome: Outcome) -> bool:
+    return outcome.reason is Reason.QUARANTINED or _get_status(outcome).style in PROBLEM_STYLES
+
+
+def _arrange(outcomes: Sequence[Outcome]) -> list[Outcome]:
+    """Put an event's problems first, and omit other environments unless the customer has only those."""
+    rows = [row for row in outcomes if row.delivery or row.endpoint.environment == row.event.environment]
+    if not any(map(_is_own, rows)):
+        rows += filter(_is_own, outcomes)
+    return sorted(rows, key=lambda row: (not _is_problem(row), not _is_own(row), row.delivery is not None))
+
+
 def build_outcome_table(request: HttpRequest, event: Event) -> dict[str, Any] | None:
     """Return the context of the table, or None if the user cannot view it."""
     if not may_view_outcomes(request):
@@ -84,7 +104,7 @@ def build_outcome_table(request: HttpRequest, event: Event) -> dict[str, Any] | 
     )
     explainer = FailureExplainer()
     rows = []
-    for outcome in page.rows:
+    for outcome in _arrange(page.rows):
         text = describe_reason(outcome)
         if delivery := outcome.delivery:
             last_attempt = last_attempts.get(delivery.pk)
@@ -109,8 +129,7 @@ def _build_links(request: HttpRequest, outcome: Outcome) -> dict[str, str]:
     elif step == "enable" and may_change:
         links["Enable"] = display.admin_url(site, "endpoint_verb", endpoint_pk, "enable")
     elif step == "recover" and may_change:
-        url = display.admin_url(site, "endpoint_verb", endpoint_pk, "recover")
-        links["Recover"] = f"{url}?{urlencode(build_event_period(outcome.event))}"
+        links["Send this event"] = display.admin_url(site, "event_send", outcome.event.pk, endpoint_pk)
     elif outcome.reason is Reason.QUARANTINED and request.user.has_perm("webhooks_app.view_outboxentry"):
         query = urlencode({"q": outcome.event.public_id, "database": outcome.event.outbox_alias or ""})
         links["Outbox entry"] = f"{display.admin_url(site, 'outboxentry_changelist')}?{query}"
@@ -134,14 +153,36 @@ class EventSummary:
 
     @property
     def counts(self) -> list[tuple[Status, int]]:
-        """The number of endpoints with each status."""
-        return sorted(Counter(map(_get_status, self.outcomes)).items())
+        """The number of the customer's endpoints with each status."""
+        return list(Counter(map(_get_status, filter(_is_own, self.outcomes))).items())
+
+    @property
+    def other_counts(self) -> list[tuple[Status, int]]:
+        """The number of the partner's and the platform's endpoints with each status."""
+        return list(Counter(map(_get_status, filterfalse(_is_own, self.outcomes))).items())
 
     @property
     def common_reason(self) -> str:
-        """Why there is no delivery, if the reason is the same at every endpoint."""
-        reasons = set(map(describe_reason, self.outcomes))
+        """Why there is no delivery, if the reason is the same at all of the customer's endpoints."""
+        reasons = set(map(describe_reason, filter(_is_own, self.outcomes)))
         return reasons.pop() if len(reasons) == 1 and self.is_complete else ""
+
+    @property
+    def unsent(self) -> list[tuple[Outcome, str]]:
+        """The outcomes without a delivery that matter to the customer, and their reasons."""
+        has_own = any(map(_is_own, self.outcomes))
+        rows = [row for row in self.outcomes if _is_own(row) or row.is_missed or not has_own]
+        return [(row, describe_reason(row)) for row in rows if row.delivery is None]
+
+    @property
+    def has_delivery(self) -> bool:
+        """Whether any endpoint has a delivery."""
+        return any(row.delivery for row in self.outcomes)
+
+    @property
+    def has_problem(self) -> bool:
+        """Whether the event is quarantined or missed, or one of its deliveries is failing or held."""
+        return any(map(_is_problem, self.outcomes))
 
     @property
     def missed_by(self) -> list[str]:
@@ -162,7 +203,7 @@ def summarize_events(request: HttpRequest, events: Sequence[Event]) -> list[Even
     for event in events:
         view = ("event_change", event.pk) if event.pk else ("event_waiting", event.public_id)
         customer = names.get(event.tenant_id or "") or event.tenant_id or event.partner_id or ""
-        outcomes = [outcome for outcome in page.rows if outcome.event is event]
+        outcomes = _arrange([outcome for outcome in page.rows if outcome.event is event])
         url = display.admin_url(site, *view)
         summaries.append(EventSummary(event, url, customer, outcomes, is_complete=page.cursor is None))
     return summaries

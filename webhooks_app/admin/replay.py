@@ -1,12 +1,14 @@
-"""The page that replays a time range, and the messages that report a replay's result."""
+"""The replays of a time range and of one event, and the messages that report a replay's result."""
 
 from collections.abc import Sequence
 from typing import Any, Final
 
 from ..actions.access.actor import Actor
+from ..actions.deliveries.outcomes import list_outcomes
 from ..actions.deliveries.replay import SkippedEvent, preview_replay, replay
-from ..actions.deliveries.replay_selection import MAX_EVENTS
-from ..models import Endpoint
+from ..actions.deliveries.replay_selection import MAX_EVENTS, SAME
+from ..exceptions import Conflict
+from ..models import Endpoint, Event
 from ..pages.periods import ReplayForm, get_replay_arguments
 from ..pages.resending import describe_skipped
 from .pages import Action
@@ -44,6 +46,17 @@ def _count_replayable(actor: Actor, endpoint: Endpoint, values: dict[str, Any]) 
 def _replay(actor: Actor, endpoint: Endpoint, values: dict[str, Any]) -> str:
     result = replay(actor, endpoint, **get_replay_arguments(values))
     return f"Queued deliveries: {result.queued}.{format_skipped(result.skipped)}"
+
+
+def send_event(actor: Actor, event: Event, endpoint: Endpoint) -> str:
+    """Queue an event that the endpoint never got. It keeps its ID, as in a recovery."""
+    outcomes = list_outcomes(actor, [event], among=Endpoint.objects.filter(pk=endpoint.pk)).rows
+    if any(outcome.delivery for outcome in outcomes):
+        return "The endpoint already has a delivery of this event."
+    result = replay(actor, endpoint, event_ids=[event.public_id], webhook_id=SAME)
+    if result.skipped:
+        raise Conflict(" ".join(describe_skipped(result.skipped)))
+    return "The event is queued."
 
 
 REPLAY = Action(

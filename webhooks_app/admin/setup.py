@@ -6,7 +6,7 @@ from .. import conf
 from ..event_types.connected import list_offered_types
 from ..models import Event, OutboxEntry, Statistic
 from ..ops.doctor.finding import Finding, Level
-from ..ops.doctor.flow import SWEEP_SUBJECT
+from ..ops.doctor.flow import SWEEP_SUBJECT, check_sweep
 from ..ops.overview import Overview
 
 
@@ -22,6 +22,11 @@ class Setup:
     worker_problem: Finding | None
     # Whether the missing worker is the only problem and no event is waiting for a worker.
     is_idle: bool
+
+
+def find_worker_problem() -> Finding | None:
+    """Return the finding that suggests that no worker is running, or None."""
+    return next((finding for finding in check_sweep() if finding.level is not Level.OK), None)
 
 
 def get_setup(overview: Overview) -> Setup | None:

@@ -58,7 +58,7 @@ from .delivery_filters import DeliveryFilterForm
 from .idempotency import submit_once
 from .page import customer_view, render
 from .replay import replay_selected
-from .unsent import build_unsent_context
+from .unsent import explain_search
 
 PAGE_SIZE: Final = 25
 MAX_ATTEMPTS_SHOWN: Final = 50
@@ -173,17 +173,14 @@ def render_list(
     **context: Any,
 ) -> HttpResponse:
     """Render a page with the deliveries that match the form, to one endpoint or to all of the actor's."""
-    page = _Page([], "", is_cheap=False)
-    if form.is_valid():
-        selection = form.select(actor, endpoint)
-        page = _fetch_page(selection, request.GET.get("before", ""))
-        if not page.deliveries or "before" not in request.GET:
-            context |= build_unsent_context(
-                request, actor, form, selection, has_deliveries=bool(page.deliveries)
-            )
+    selection = form.select(actor, endpoint) if form.is_valid() else None
+    page = _fetch_page(selection, request.GET.get("before", "")) if selection else _Page([], "", False)
     if endpoint:
         for delivery in page.deliveries:
             delivery.endpoint = endpoint
+    context["rows"] = build_delivery_rows(actor, page.deliveries, fetch_last_attempts(page.deliveries))
+    if selection and (not page.deliveries or "before" not in request.GET):
+        context |= explain_search(request, actor, form, selection, rows=context["rows"])
     state = form.cleaned_data.get("state", "")
     query = {name: request.GET[name] for name in form.fields if name != "state" and request.GET.get(name)}
     next_page_query = page.cursor and urlencode({**query, "state": state, "before": page.cursor})
@@ -196,7 +193,6 @@ def render_list(
         # A list that takes long to search is not refreshed.
         live=live if page.is_cheap and "q" not in query else "",
         form=form,
-        rows=build_delivery_rows(actor, page.deliveries, fetch_last_attempts(page.deliveries)),
         states={key: label for key, label in STATUS_LABELS.items() if key != "held" or offers_held},
         state=state,
         ages=AGE_LABELS,
@@ -217,7 +213,8 @@ def render_list(
     )
     # The first page of a text search scans only the newest deliveries. If none of them match, make the
     # browser load the next page automatically, so that the search continues with older deliveries.
-    if next_page_query and not page.deliveries and "q" in query and "before" not in request.GET:
+    is_empty = not page.deliveries and not context.get("unsent")
+    if next_page_query and is_empty and "q" in query and "before" not in request.GET:
         response["Refresh"] = f"0; url=?{next_page_query}"
     return response
 

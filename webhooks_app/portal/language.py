@@ -43,12 +43,13 @@ def use_template_language(request: HttpRequest, template_name: str) -> AbstractC
     Such a template has the project's own texts, and URLs that may exist only in the site's languages.
     """
     site_language = get_visit(request).site_language
-    if site_language and (_is_replaced(_BASE_TEMPLATE) or _is_replaced(template_name)):
+    if site_language and (is_replaced(_BASE_TEMPLATE) or is_replaced(template_name)):
         return override(site_language)
     return nullcontext()
 
 
-def _is_replaced(template_name: str) -> bool:
+def is_replaced(template_name: str) -> bool:
+    """Return whether the project overrides one of the app's templates."""
     origin = get_template(template_name).origin  # type: ignore[attr-defined]
     return Path(origin.name) != _APP_TEMPLATES / template_name
 

@@ -2,7 +2,7 @@
 
 import logging
 from collections.abc import Callable
-from functools import wraps
+from functools import partial, wraps
 from http import HTTPStatus
 from secrets import token_urlsafe
 from typing import Any, Final
@@ -16,7 +16,7 @@ from django.http import HttpRequest, HttpResponse
 from django.shortcuts import render as render_template
 from django.urls import NoReverseMatch
 from django.utils import timezone
-from django.utils.translation import get_language_info, gettext
+from django.utils.translation import get_language_info, gettext, ngettext
 from django.utils.translation import gettext_lazy as _
 from django.views.decorators.cache import never_cache
 from django.views.decorators.csrf import csrf_exempt, csrf_protect, requires_csrf_token
@@ -40,7 +40,7 @@ from ..pages.live import is_refresh, keep_session_expiry
 from ..pages.permissions import may_read_responses
 from ..pages.texts import isolate_bidi
 from ..routing import get_url_arguments, reverse_url, use_url_language
-from ..tenancy import load_tenant_names
+from ..tenancy import UNKNOWN_RETENTION_DAYS, load_retention, load_tenant_names
 from . import embedding, form_marks, link_drafts
 from .drafts import (
     encode_rejected_form,
@@ -80,6 +80,7 @@ RESULT_MESSAGES: Final = {
     "test_queued": _("The test event is waiting for your consumer."),
     "refused": _("The event was resent, but the attempt failed."),
     "replayed": _("The deliveries are queued and will be retried if they fail."),
+    "queued": _("The event is queued and will be retried if it fails."),
     "restored": _(
         "Your unsaved input was restored, except for secrets. Review it and submit the form again."
     ),
@@ -343,6 +344,7 @@ def _build_context(request: HttpRequest, status: int) -> dict[str, Any]:
         "worker_hint": _get_worker_hint if settings.DEBUG else "",
         "sender_hint": _SENDER_HINT if settings.DEBUG else "",
         **(_get_permission_flags(actor) if actor else {}),
+        "retention_note": partial(_describe_retention, actor) if actor else "",
         "account_name": account_name,
         "account_digest": get_account(actor).digest if actor else "",
         "product_name": isolate_bidi(str(product_name)) if product_name else "",
@@ -379,6 +381,18 @@ def _get_account_name(actor: Actor) -> str:
     name = isolate_bidi(make_readable(str(actor.account_name or names.get(account_id) or account_id)))
     test_label = gettext("Test")
     return f"{name} ({test_label})" if actor.environment == "test" else name
+
+
+def _describe_retention(actor: Actor) -> str:
+    """Return how long the account's events are kept, or "" if the TENANCY class fails."""
+    tenant_id = actor.scope_id if actor.scope == "tenant" else None
+    days = load_retention(conf.current().DATABASE, keep_on_error=True).days(tenant_id)
+    if days == UNKNOWN_RETENTION_DAYS:
+        return ""
+    text = ngettext("Events are kept for {count} day.", "Events are kept for {count} days.", days)
+    if tenant_id is None:
+        text += " " + gettext("A customer can have a different retention period.")
+    return text.format(count=days)
 
 
 def _get_notice(request: HttpRequest, account_name: str, status: int) -> tuple[str, bool]:

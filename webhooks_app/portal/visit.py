@@ -2,12 +2,17 @@
 
 import hashlib
 import json
-from dataclasses import dataclass
+from copy import copy
+from dataclasses import dataclass, replace
 from typing import NamedTuple
+from urllib.parse import unquote
 
 from django.http import HttpRequest
+from django.urls import get_script_prefix, resolve
 
 from ..actions.access.actor import Actor
+from ..actions.access.callers import resolve_actor
+from ..routing import API, reverse_url, use_url_language
 
 _ATTRIBUTE = "_webhooks_visit"
 
@@ -53,3 +58,19 @@ def get_visit(request: HttpRequest) -> Visit:
         setattr(request, _ATTRIBUTE, Visit())
     visit: Visit = getattr(request, _ATTRIBUTE)
     return visit
+
+
+def may_use_api(request: HttpRequest, actor: Actor) -> bool:
+    """Return whether the site has the REST API, and ACTOR_RESOLVER returns the same actor there."""
+    if get_visit(request).has_link:
+        return False
+    api_request = copy(request)
+    try:
+        with use_url_language(request):
+            api_request.path = unquote(reverse_url(f"{API}:event-list", request=request))
+            api_request.path_info = "/" + api_request.path.removeprefix(get_script_prefix())
+            api_request.resolver_match = resolve(api_request.path_info)
+        api_actor = resolve_actor(api_request)
+    except Exception:  # The site lacks such a URL, or the resolver rejects it with an error of its choice.
+        return False
+    return api_actor is not None and replace(api_actor, request_id=actor.request_id) == actor

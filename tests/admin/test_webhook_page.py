@@ -188,5 +188,5 @@ def test_query_count(
     django_assert_max_num_queries: Callable[..., object],
 ) -> None:
     state(failing, **values)
-    with django_assert_max_num_queries(18):  # This includes Django's session and user queries.
+    with django_assert_max_num_queries(19):  # This includes the session, the user and the waits.
         boss.get(page_url("endpoint", failing.pk))

@@ -50,6 +50,8 @@ METRICS = {
     "ever_matched": False,
     "backlog_seconds": 0.0,
     "limited_by": None,
+    "concurrency_hold": None,
+    "waits": None,
     "success_rate": None,
     "latency": {"p50_ms": None, "p95_ms": None, "p99_ms": None},
     "recent_errors": [],

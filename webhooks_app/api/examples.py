@@ -121,7 +121,7 @@ _FIELD_EXAMPLES: Final[Mapping[str, Any]] = {
 _NON_NULL_FIELDS: Final = {
     *("at", "disable_progress", "first_delivered_at", "last_delivery_at", "last_success_at", "latency_ms"),
     *("limited_by", "p50_ms", "p95_ms", "p99_ms", "previous_expires_at", "sequence", "started_at"),
-    *("success_rate", "total"),
+    *("success_rate", "total", "waits"),
 }
 # Optional fields that a typical response does not have. `y` is a coordinate of a P-256 public key.
 _OMITTED_FIELDS: Final = frozenset({"secret_replayed", "y"})

@@ -15,6 +15,7 @@ from ..pipeline.scheduling.poll_times import get_active_claims
 from . import holds
 from .sample import Sample, sample_attempts
 from .undelivered.account import Account, load_account
+from .waits import Waits, summarize_waits
 
 # The API's `lag` reports at most this many deliveries.
 MAX_LAG = 1_000
@@ -159,6 +160,11 @@ class Health:
     def sample(self) -> Sample:
         """A summary of recent attempts. This runs one query."""
         return sample_attempts(self._alias, self.endpoint.pk, self._now)
+
+    @cached_property
+    def waits(self) -> Waits | None:
+        """How long recent deliveries waited for their first attempt."""
+        return summarize_waits(self._alias, self.endpoint, self._now)
 
     @property
     def backlog_seconds(self) -> float:

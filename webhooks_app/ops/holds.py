@@ -151,6 +151,10 @@ def get_send_time(endpoint: Endpoint, due_at: datetime) -> datetime:
     state = endpoint.state
     pause_ends = [datetime.fromtimestamp(end, UTC) for _, end in stored_json.read_spans(state.held_spans)]
     ends = [state.hold_until, state.probe_at, state.disabled_at, *pause_ends]
+    return max([due_at + get_buffer_time(endpoint), *filter(None, ends)])
+
+
+def get_buffer_time(endpoint: Endpoint) -> timedelta:
+    """Return the longest time for which the endpoint collects events for a batch."""
     limits = get_batch_limits(endpoint.url, read_batch_options(endpoint.batch))
-    buffer_end = due_at + timedelta(seconds=limits.buffer_seconds or 0)
-    return max([buffer_end, *filter(None, ends)])
+    return timedelta(seconds=limits.buffer_seconds or 0)

@@ -23,7 +23,7 @@ MIN_SAMPLE_SIZE, MAX_SAMPLE_SIZE = 100, 1_000
 MAX_SEARCHED_ATTEMPTS = 20
 MAX_ERRORS = 10
 
-# The failures among an endpoint's recent attempts. See `_get_recent_attempts()` for the range and the order.
+# The failures among an endpoint's recent attempts. See `get_recent_attempts()` for the range and the order.
 # A receiver is expected to reject a test with an invalid signature.
 _FAILURES_SQL = f"""SELECT endpoint_id, id, error, http_status, detail, duration_ms,
 CAST(reply_headers AS text) FROM (SELECT * FROM webhooks_app_attempt
@@ -86,7 +86,7 @@ class _Failure(NamedTuple):
     reply_headers: str
 
 
-def _get_recent_attempts(alias: str, endpoint_id: int) -> QuerySet[Attempt]:
+def get_recent_attempts(alias: str, endpoint_id: int) -> QuerySet[Attempt]:
     """Return an endpoint's attempts, newest first.
 
     The endpoint ID is compared with a range, and the rows are ordered by two columns. This forces the planner
@@ -140,7 +140,7 @@ def sample_attempts(alias: str, endpoint_id: int, now: datetime) -> Sample:
     """Summarize an endpoint's recent attempts with one query of at most MAX_SAMPLE_SIZE rows."""
     rows = (
         _Row(*row)
-        for row in _get_recent_attempts(alias, endpoint_id).values_list(*_Row._fields)[:MAX_SAMPLE_SIZE]
+        for row in get_recent_attempts(alias, endpoint_id).values_list(*_Row._fields)[:MAX_SAMPLE_SIZE]
     )
     return summarize_attempts(
         _select_sample((row for row in rows if row.event_type not in NEVER_FANNED_OUT), now)

@@ -13,6 +13,7 @@ from django.utils import timezone
 from django.utils.translation import gettext
 from django.utils.translation import gettext_lazy as _
 
+from ..actions.deliveries.cancel import is_leased
 from ..core.errors.causes import format_status
 from ..core.states import (
     CANCELLED,
@@ -80,7 +81,7 @@ ERROR_LABELS = {
     "unavailable": _("Broker cannot store events"),
     "refused": _("Event rejected by the broker"),
 }
-# The holds that the pages explain for each delivery. The wait of a pull endpoint needs no explanation.
+# The holds that the pages explain for each delivery.
 HOLD_MESSAGES = {
     holds.DISABLED: _("This event will be missed unless the endpoint is enabled first."),
     holds.PAUSED: _("The endpoint is paused."),
@@ -127,7 +128,24 @@ def explain_hold(delivery: Delivery) -> str:
         return ""
     if delivery.endpoint.deleted_at:
         return gettext("The endpoint was deleted.")
-    return get_hold_reason(delivery.endpoint, timezone.now())
+    now = timezone.now()
+    return get_hold_reason(delivery.endpoint, now) or _explain_collection(delivery, now)
+
+
+def _explain_collection(delivery: Delivery, now: datetime) -> str:
+    """Explain the wait for a consumer or a batch. A delay or a failure has its own explanation."""
+    if delivery.is_delayed or is_retrying(delivery):
+        return ""
+    if delivery.endpoint.pull:
+        if is_leased(delivery, now):
+            return gettext("The consumer has not acknowledged this event yet.")
+        return gettext("The consumer has not polled for this event yet.")
+    buffer_time = holds.get_buffer_time(delivery.endpoint)
+    send_at = (delivery.started_at or delivery.created_at) + buffer_time
+    if not buffer_time or send_at <= now or delivery.attempts or is_leased(delivery, now):
+        return ""
+    until = isolate_bidi(format_timestamp(send_at, seconds=True))
+    return gettext("Events are collected for a batch until it is full, or until {time}.").format(time=until)
 
 
 def explain_timing(delivery: Delivery) -> str:

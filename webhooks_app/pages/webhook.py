@@ -80,6 +80,12 @@ def get_waiting_reason(account: Account) -> str:
     if account.pending and account.limited_by:
         explanation = gettext("The events are sent automatically as the limit allows.")
         return f"{_RATE_LIMIT_MESSAGES[account.limited_by]} {explanation}"
+    if hold := account.concurrency_hold:
+        explanation = gettext(
+            "Events are waiting because concurrent requests are limited to {limit}, and a response takes "
+            "about {duration} ms."
+        ).format(duration=texts.format_number(hold.latency_ms), limit=hold.limit)
+        return f"{explanation} {translated(hold.fix)}"
     return ""
 
 

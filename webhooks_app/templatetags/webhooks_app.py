@@ -78,6 +78,22 @@ def delivery_report(context: RequestContext, delivery: Delivery) -> dict[str, An
     return build_delivery_context(context, delivery)
 
 
+@register.inclusion_tag("webhooks_app/parts/delivery_wait.html")
+def delivery_wait(delivery: Delivery) -> dict[str, Any]:
+    """Render how long a delivery waited for its first attempt."""
+    from ..pages.waits import describe_delivery_wait
+
+    return describe_delivery_wait(delivery)
+
+
+@register.inclusion_tag("webhooks_app/parts/endpoint_waits.html")
+def endpoint_waits(account: "Account") -> dict[str, Any]:
+    """Render the typical and the longest wait of an endpoint's recent deliveries, if any was late."""
+    from ..pages.waits import describe_endpoint_waits
+
+    return describe_endpoint_waits(account.endpoint, account.now)
+
+
 @register.filter
 def count(number: int) -> str:
     """Format a number with thousands separators."""

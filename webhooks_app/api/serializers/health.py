@@ -7,6 +7,7 @@ from rest_framework import serializers
 from ...core.errors.causes import FixedBy
 from ...core.monitoring.progress import Reason
 from ...models import Endpoint, EndpointState
+from ...ops.undelivered.concurrency import FIXES
 from ...ops.undelivered.rate_limits import RATE_LIMIT_NAMES
 from .fields import TextOrNull, Timestamp
 
@@ -151,6 +152,30 @@ class Undelivered(serializers.Serializer):
     )
 
 
+class FirstAttemptWaits(serializers.Serializer):
+    """How long the new events of the last 24 hours waited for their first attempt.
+
+    A requested delay, a debounce and a batch's buffering time do not count.
+    """
+
+    deliveries = serializers.IntegerField(help_text="The number of deliveries that the figures cover.")
+    is_sample = serializers.BooleanField(
+        help_text="Whether those before the last 1,000 attempts are sampled."
+    )
+    median_seconds = serializers.FloatField()
+    longest_seconds = serializers.FloatField(source="longest.seconds")
+    longest_at = Timestamp(source="longest.until", help_text="When the longest wait ended.")
+
+
+class ConcurrencyHold(serializers.Serializer):
+    """The limit on concurrent requests that currently delays due deliveries."""
+
+    limit = serializers.IntegerField()
+    latency_ms = serializers.IntegerField(help_text="The moving average of response times.")
+    reason = serializers.ChoiceField(choices=list(FIXES), help_text="Why the limit is not higher.")
+    fix = serializers.CharField(help_text="What would help.")
+
+
 class WebhookHealth(HealthFacts):
     """The health of a webhook, with statistics of its latest attempts.
 
@@ -171,6 +196,8 @@ class WebhookHealth(HealthFacts):
         allow_null=True,
         help_text="The rate limit that currently delays due deliveries. Null if no rate limit delays them.",
     )
+    concurrency_hold = ConcurrencyHold(source="account.concurrency_hold", allow_null=True)
+    waits = FirstAttemptWaits(allow_null=True, help_text="Null if no delivery is covered.")
     success_rate = serializers.FloatField(
         source="sample.success_rate",
         allow_null=True,

@@ -2,7 +2,7 @@
 
 from collections import Counter
 from collections.abc import Sequence
-from datetime import datetime
+from datetime import datetime, timedelta
 from functools import cached_property
 from typing import Final
 from urllib.parse import urlsplit
@@ -25,12 +25,14 @@ from ..holds import (
     Hold,
     find_holds,
     find_suspended,
+    get_buffer_time,
     is_active,
 )
 from ..outages import FailureExplainer
 from ..sample import get_latest_failures
 from . import counts
 from .backlog import get_backlog_seconds
+from .concurrency import ConcurrencyHold, find_concurrency_hold
 from .downtime import MAX_PERIODS, Unqueued, count_unqueued
 from .outbox import find_stuck_events
 from .rate_limits import find_limiting_rate
@@ -290,6 +292,15 @@ class Account:
         if self.backlog_seconds <= NORMAL_DELAY_SECONDS or RETRY_AFTER in self.holds or PULLED in self.holds:
             return None
         return find_limiting_rate(self._ledger.alias, self.endpoint, self._ledger.now)
+
+    @cached_property
+    def concurrency_hold(self) -> ConcurrencyHold | None:
+        """The concurrency limit, if nothing else explains why deliveries wait."""
+        if self.holds or self.endpoint.state.is_failing:
+            return None
+        due_before = self.now - get_buffer_time(self.endpoint) - timedelta(seconds=NORMAL_DELAY_SECONDS)
+        hold = find_concurrency_hold(self._ledger.alias, self.endpoint, self.now, due_before=due_before)
+        return hold if hold and not self.limited_by else None
 
     def explain(self, possessive: str = "The receiver's") -> Cause | None:
         """Return why the endpoint is stalled or failing. An outage stays the cause until a success."""

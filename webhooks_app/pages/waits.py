@@ -1,0 +1,62 @@
+"""Texts about how long deliveries waited for their first attempt."""
+
+from datetime import datetime
+from typing import Any, Final
+
+from django.utils.translation import gettext
+
+from .. import conf
+from ..core.json.stored_json import read_spans
+from ..core.retries.retry import count_held_seconds
+from ..db.transactions import db_now
+from ..models import Delivery, Endpoint
+from ..ops.waits import Wait, measure_wait, summarize_waits
+from .policies import format_span
+
+# The pages do not point out a shorter wait, or a cause that took less time.
+LATE_SECONDS: Final = 10
+
+
+def format_wait(seconds: float) -> str:
+    """Format the length of a wait."""
+    return gettext("less than a second") if seconds < 1 else format_span(seconds)
+
+
+def describe_delivery_wait(delivery: Delivery) -> dict[str, Any]:
+    """Return the context of `parts/delivery_wait.html`."""
+    alias = conf.current().DATABASE
+    now = db_now(alias)
+    wait = measure_wait(alias, delivery, now) if hasattr(delivery, "endpoint") else None
+    if wait is None:
+        return {}
+    if delivery.attempts:
+        message = gettext("It waited {span} for its first attempt.")
+    else:
+        message = gettext("It has waited {span} for its first attempt so far.")
+    sentences = [message.format(span=format_wait(wait.seconds)), *_list_stored_causes(delivery, wait)]
+    return {"ready_at": wait.since, "text": " ".join(sentences), "now": now}
+
+
+def _list_stored_causes(delivery: Delivery, wait: Wait) -> list[str]:
+    pauses = read_spans(delivery.endpoint.state.held_spans)
+    paused_seconds = count_held_seconds(pauses, wait.since.timestamp())
+    paused_seconds -= count_held_seconds(pauses, wait.until.timestamp())
+    outbox_seconds = (delivery.created_at - wait.since).total_seconds()
+    causes = {
+        gettext("A worker picked up the event only after {span}."): outbox_seconds,
+        gettext("A pause or a suspension held it for {span}."): paused_seconds,
+    }
+    return [text.format(span=format_span(span)) for text, span in causes.items() if span >= LATE_SECONDS]
+
+
+def describe_endpoint_waits(endpoint: Endpoint, now: datetime) -> dict[str, Any]:
+    """Return the context of `parts/endpoint_waits.html`. It is empty if all waits were short."""
+    waits = summarize_waits(conf.current().DATABASE, endpoint, now)
+    if waits is None or waits.longest.seconds < LATE_SECONDS:
+        return {}
+    return {
+        "waits": waits,
+        "typical": format_wait(waits.median_seconds),
+        "longest": format_wait(waits.longest.seconds),
+        "now": now,
+    }

@@ -18,6 +18,7 @@ from tests.support.actions.builders import (
 from tests.support.pipeline.driving import due_endpoint_ids
 from webhooks_app.actions.deliveries import replay_selection
 from webhooks_app.actions.deliveries.replay import replay
+from webhooks_app.actions.deliveries.send_event import send_event
 from webhooks_app.actions.endpoints.lifecycle import delete_endpoint, disable, pause
 from webhooks_app.core.states import DELIVERED, EXHAUSTED, FINAL_STATES, PENDING
 from webhooks_app.exceptions import Conflict, InvalidRequest, NotFound, PermissionDenied
@@ -301,6 +302,15 @@ def test_out_of_scope_and_deleted_endpoints_are_not_found():
 def test_permission_is_required():
     with pytest.raises(PermissionDenied):
         by_id(make_endpoint(), make_event(), actor=tenant(permissions=frozenset({"webhooks:read"})))
+
+
+@pytest.mark.pg
+@pytest.mark.django_db(transaction=True)
+def test_concurrent_requests_send_an_unsent_event_once():
+    row = make_endpoint()
+    event = make_event()
+    assert sum(together(*[lambda: send_event(OPERATOR, row, event).queued] * 10)) == 1
+    assert Delivery.objects.count() == 1
 
 
 @pytest.mark.pg

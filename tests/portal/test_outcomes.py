@@ -194,6 +194,13 @@ def test_incomplete_search_of_the_outbox_is_reported(visitor, monkeypatch):
         assert "This search is incomplete." in search(client, text).text
 
 
+def test_unavailable_outbox_is_reported(visitor, monkeypatch):
+    add()
+    publish()
+    monkeypatch.setattr(unsent, "is_outbox_searchable", lambda alias: False)
+    assert "This search is incomplete." in search(visitor("jo@acme"), "1001").text
+
+
 def test_search_says_that_no_worker_is_running(visitor):
     add()
     record()

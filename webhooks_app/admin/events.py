@@ -44,7 +44,7 @@ from .columns import text_column, time_column
 from .matching_events import build_matching_events
 from .outcomes import build_outcome_table, may_view_outcomes, summarize_events
 from .pages import Action, handle_action_page, render
-from .replay import send_event
+from .replay import send_one_event
 from .setup import find_worker_problem
 
 SCOPES = ("tenant", "partner")
@@ -181,7 +181,7 @@ class EventAdmin(ReadOnlyAdmin):
             title="Send this event",
             text=f"Sends only {_format_heading(event)}, and only to {texts.get_display_name(endpoint)}.",
             button="Send",
-            run=lambda actor, *_: send_event(actor, event, endpoint),
+            run=lambda actor, *_: send_one_event(actor, endpoint, event),
         )
         return handle_action_page(self, request, action, obj=event)
 

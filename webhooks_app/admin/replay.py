@@ -4,9 +4,9 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from ..actions.access.actor import Actor
-from ..actions.deliveries.outcomes import list_outcomes
 from ..actions.deliveries.replay import SkippedEvent, preview_replay, replay
-from ..actions.deliveries.replay_selection import MAX_EVENTS, SAME
+from ..actions.deliveries.replay_selection import MAX_EVENTS
+from ..actions.deliveries.send_event import send_event
 from ..exceptions import Conflict
 from ..models import Endpoint, Event
 from ..pages.periods import ReplayForm, get_replay_arguments
@@ -48,15 +48,12 @@ def _replay(actor: Actor, endpoint: Endpoint, values: dict[str, Any]) -> str:
     return f"Queued deliveries: {result.queued}.{format_skipped(result.skipped)}"
 
 
-def send_event(actor: Actor, event: Event, endpoint: Endpoint) -> str:
-    """Queue an event that the endpoint never got. It keeps its ID, as in a recovery."""
-    outcomes = list_outcomes(actor, [event], among=Endpoint.objects.filter(pk=endpoint.pk)).rows
-    if any(outcome.delivery for outcome in outcomes):
-        return "The endpoint already has a delivery of this event."
-    result = replay(actor, endpoint, event_ids=[event.public_id], webhook_id=SAME)
+def send_one_event(actor: Actor, endpoint: Endpoint, event: Event) -> str:
+    """Queue an event that the endpoint never got, and return the message that reports the result."""
+    result = send_event(actor, endpoint, event)
     if result.skipped:
         raise Conflict(" ".join(describe_skipped(result.skipped)))
-    return "The event is queued."
+    return "The event is queued." if result.queued else "The endpoint already has a delivery of this event."
 
 
 REPLAY = Action(

@@ -6,18 +6,15 @@ A replay queues past events again, even if they were delivered.
 from collections.abc import Sequence
 from typing import Final
 
-from django.db import transaction
 from django.http import HttpRequest, HttpResponse, HttpResponseRedirect
 from django.shortcuts import redirect
 from django.utils.translation import gettext_lazy as _
 
-from .. import conf
 from ..actions.access.actor import WEBHOOKS_REPLAY, Actor, require
-from ..actions.access.audit import lock_endpoint
 from ..actions.access.visible import get_endpoint, get_event, get_readable_types, visible_deliveries
-from ..actions.deliveries.outcomes import list_outcomes
 from ..actions.deliveries.replay import SkippedEvent, check_replayable, preview_replay, replay
-from ..actions.deliveries.replay_selection import MAX_EVENTS, MAX_IDS, SAME
+from ..actions.deliveries.replay_selection import MAX_EVENTS, MAX_IDS
+from ..actions.deliveries.send_event import send_event
 from ..core.ids import parse_delivery_id
 from ..core.text.texts import translatable
 from ..exceptions import ActionError, Conflict, InvalidRequest
@@ -141,17 +138,13 @@ def _send_event(request: HttpRequest, actor: Actor, listed_endpoint: Endpoint | 
     require(actor, WEBHOOKS_REPLAY)
     endpoint_id, _separator, event_id = request.POST["send"].partition("/")
     event = get_event(actor, event_id)
+    result = send_event(actor, get_endpoint(actor, endpoint_id), event)
+    if result.skipped:
+        return _report_result(request, 0, result.skipped, listed_endpoint)
     query = request.GET.copy()
     query.pop("done", None)
-    with transaction.atomic(using=conf.current().DATABASE):
-        # After a double click or in a second tab, a replay would send the event twice.
-        endpoint = lock_endpoint(actor, get_endpoint(actor, endpoint_id))
-        outcomes = list_outcomes(actor, [event], among=Endpoint.objects.filter(pk=endpoint.pk))
-        if not any(outcome.delivery for outcome in outcomes.rows):
-            result = replay(actor, endpoint, event_ids=[event.public_id], webhook_id=SAME)
-            if not result.queued:
-                return _report_result(request, 0, result.skipped, listed_endpoint)
-            query["done"] = "queued"
+    if result.queued:
+        query["done"] = "queued"
     return HttpResponseRedirect(f"?{query.urlencode()}")
 
 

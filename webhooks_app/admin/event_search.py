@@ -5,6 +5,7 @@ the newest events.
 """
 
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from heapq import nlargest
 from itertools import chain
@@ -19,9 +20,10 @@ from ..actions.deliveries.query import DeliveryQuery, build_query
 from ..actions.deliveries.search import MAX_INDEX_MATCHES, EventMatches, match_words, search_events
 from ..core.text.search import has_digit, split_words
 from ..core.text.trimming import trim
+from ..db.callbacks import savepoint_if_atomic
 from ..db.keyset import InArray
 from ..models import Delivery, Endpoint, Event
-from ..tenancy import UNKNOWN_RETENTION_DAYS, find_tenants, load_retention
+from ..tenancy import find_tenants, load_retention_days
 from .base import MAX_SCANNED_ROWS, may_read_events, staff_actor
 
 # The maximum number of tenants that one name can match.
@@ -57,13 +59,10 @@ def describe_retention(request: HttpRequest, tenant_id: str = "") -> str:
     """Name the retention period of the customer that an empty list is about, or else the default one."""
     search = getattr(request, "event_search", None)
     tenant_ids = {tenant_id} if tenant_id or search is None else set(chain(*search.tenants.values()))
-    days = UNKNOWN_RETENTION_DAYS
+    subject, days = "The default", conf.current().RETENTION_DAYS
     if len(tenant_ids) == 1 and all(tenant_ids):
-        days = load_retention(conf.current().DATABASE, keep_on_error=True).days(*tenant_ids)
-    subject = "This customer's"
-    if days == UNKNOWN_RETENTION_DAYS:
-        subject = "The default"
-        days = conf.current().RETENTION_DAYS
+        with suppress(Exception), savepoint_if_atomic(conf.current().DATABASE):  # The TENANCY class can fail.
+            subject, days = "This customer's", load_retention_days(conf.current().DATABASE, *tenant_ids)
     return f"{subject} retention period is {days:,} day{pluralize(days)}. Older events may have been deleted."
 
 

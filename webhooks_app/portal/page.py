@@ -2,6 +2,7 @@
 
 import logging
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial, wraps
 from http import HTTPStatus
 from secrets import token_urlsafe
@@ -33,6 +34,7 @@ from ..actions.access.actor import (
 )
 from ..actions.access.callers import count_requests, resolve_actor
 from ..core.text.readable import make_readable
+from ..db.callbacks import savepoint_if_atomic
 from ..exceptions import ActionError, Conflict, InvalidRequest, NotFound, PermissionDenied, TooManyRequests
 from ..ops.doctor.finding import Level
 from ..ops.doctor.flow import check_sweep, format_worker_hint
@@ -40,7 +42,7 @@ from ..pages.live import is_refresh, keep_session_expiry
 from ..pages.permissions import may_read_responses
 from ..pages.texts import isolate_bidi
 from ..routing import get_url_arguments, reverse_url, use_url_language
-from ..tenancy import UNKNOWN_RETENTION_DAYS, load_retention, load_tenant_names
+from ..tenancy import load_retention_days, load_tenant_names
 from . import embedding, form_marks, link_drafts
 from .drafts import (
     encode_rejected_form,
@@ -386,13 +388,13 @@ def _get_account_name(actor: Actor) -> str:
 def _describe_retention(actor: Actor) -> str:
     """Return how long the account's events are kept, or "" if the TENANCY class fails."""
     tenant_id = actor.scope_id if actor.scope == "tenant" else None
-    days = load_retention(conf.current().DATABASE, keep_on_error=True).days(tenant_id)
-    if days == UNKNOWN_RETENTION_DAYS:
-        return ""
-    text = ngettext("Events are kept for {count} day.", "Events are kept for {count} days.", days)
-    if tenant_id is None:
-        text += " " + gettext("A customer can have a different retention period.")
-    return text.format(count=days)
+    with suppress(Exception), savepoint_if_atomic(conf.current().DATABASE):
+        days = load_retention_days(conf.current().DATABASE, tenant_id)
+        text = ngettext("Events are kept for {count} day.", "Events are kept for {count} days.", days)
+        if tenant_id is None:
+            text += " " + gettext("A customer can have a different retention period.")
+        return text.format(count=days)
+    return ""
 
 
 def _get_notice(request: HttpRequest, account_name: str, status: int) -> tuple[str, bool]:

@@ -13,6 +13,7 @@ from tests.support.actions.outcomes import LARGE, add, publish, record
 from tests.support.pages.admin import list_url, missed_url, page_url
 from tests.support.pages.portal import text_of
 from webhooks_app import endpoints
+from webhooks_app.admin import outcomes
 from webhooks_app.db.locks import SWEEP_LOCK
 from webhooks_app.models import Delivery, Endpoint, Event, Partner, PipelineLock, Tenant
 from webhooks_app.worker import inline
@@ -273,3 +274,43 @@ def test_sending_needs_permission_and_an_endpoint_that_accepts_the_event(support
     )
     assert support.post(send_url(event_id, endpoint)).status_code == 404
     assert not Delivery.objects.exists()
+
+
+@in_both_lists
+def test_site_without_customer_endpoints_gets_no_note_about_them(support, model):
+    add(tenant=...)
+    publish()
+    finish("exhausted")
+    text = search(support, "1001", model)
+    assert "has no endpoint" not in text
+    assert ("Partner and platform endpoints: Failed: 1" in text) == (model == "event")
+
+
+def test_replay_to_the_platform_does_not_deny_the_customers_endpoint(support):
+    add()
+    endpoints.replay(add(tenant=...), [publish()], webhook_id="new")
+    text = search(support, "1001", "event")
+    assert "(replay)" in text
+    assert "has no endpoint" not in text
+
+
+@in_both_lists
+def test_broad_search_explains_only_what_the_customer_lacks(support, model, monkeypatch):
+    monkeypatch.setattr(outcomes, "BROAD_SEARCH_EVENTS", 3)
+    add(description="Large", filter=LARGE)
+    add(description="Invoices", types=["invoice.*"])
+    add(tenant=...)
+    publish(1)
+    publish(2, data={"total": 500})
+    add(description="Warehouse", enabled=False)
+    publish(3, data={"total": 500})
+    text = search(support, "order.paid", model)
+    assert text.count("Invoices: The endpoint does not subscribe") == 1
+    assert "Warehouse: The endpoint was disabled" in text
+    assert "Invoices: The endpoint does not subscribe" in search(support, "order 2", model)
+
+
+def test_refusal_to_send_ends_with_one_period(support):
+    event_id = publish()
+    text = text_of(support.post(send_url(event_id, add(filter=LARGE))))
+    assert re.search(r"does not subscribe to this event[^.]*\. ", text)

@@ -12,7 +12,7 @@ from django.utils import timezone
 from django.utils.http import urlencode
 
 from ..actions.access.actor import find_missing_permissions
-from ..actions.deliveries.outcomes import STAFF_PERMISSIONS, list_outcomes
+from ..actions.deliveries.outcomes import STAFF_PERMISSIONS, is_fanned_out, list_outcomes
 from ..actions.deliveries.reasons import Outcome, Reason
 from ..core.states import DELIVERED
 from ..exceptions import InvalidRequest
@@ -35,6 +35,7 @@ from .base import staff_actor
 
 PAGE_SIZE: Final = 50
 MAX_NAMED_ENDPOINTS: Final = 3
+BROAD_SEARCH_EVENTS: Final = 25
 # The styles of the statuses that need attention.
 PROBLEM_STYLES: Final = ("bad", "warn", "hold")
 
@@ -138,13 +139,18 @@ def _build_links(request: HttpRequest, outcome: Outcome) -> dict[str, str]:
 
 @dataclass(frozen=True, slots=True)
 class EventSummary:
-    """An event's outcomes in one row. Without `is_complete`, some endpoints were not checked."""
+    """An event's outcomes in one row. Without `is_complete`, some endpoints were not checked.
+
+    `lacks_endpoint` means that the customer has no endpoint, on a site where other customers have them.
+    """
 
     event: Event
     url: str
     customer: str
     outcomes: Sequence[Outcome]
     is_complete: bool
+    is_broad: bool
+    lacks_endpoint: bool
 
     @property
     def title(self) -> str:
@@ -162,6 +168,11 @@ class EventSummary:
         return list(Counter(map(_get_status, filterfalse(_is_own, self.outcomes))).items())
 
     @property
+    def pills(self) -> list[tuple[Status, int]]:
+        """The counts to emphasize. Other owners' counts are used if the customer needs no endpoint."""
+        return self.counts or ([] if self.lacks_endpoint else self.other_counts)
+
+    @property
     def common_reason(self) -> str:
         """Why there is no delivery, if the reason is the same at all of the customer's endpoints."""
         reasons = set(map(describe_reason, filter(_is_own, self.outcomes)))
@@ -169,9 +180,14 @@ class EventSummary:
 
     @property
     def unsent(self) -> list[tuple[Outcome, str]]:
-        """The outcomes without a delivery that matter to the customer, and their reasons."""
+        """The outcomes without a delivery that matter to the customer, and their reasons.
+
+        If the customer has a delivery, a broad search explains only the endpoints that missed the event.
+        """
         has_own = any(map(_is_own, self.outcomes))
         rows = [row for row in self.outcomes if _is_own(row) or row.is_missed or not has_own]
+        if self.is_broad and any(row.delivery and (_is_own(row) or not has_own) for row in rows):
+            rows = [row for row in rows if row.is_missed]
         return [(row, describe_reason(row)) for row in rows if row.delivery is None]
 
     @property
@@ -199,11 +215,15 @@ def summarize_events(request: HttpRequest, events: Sequence[Event]) -> list[Even
     site = display.current_site(request)
     page = list_outcomes(staff_actor(request), events, among=_select_endpoints(request))
     names = load_tenant_names({event.tenant_id for event in events if event.tenant_id})
+    is_complete, is_broad = page.cursor is None, len(events) >= BROAD_SEARCH_EVENTS
+    has_customers = _select_endpoints(request).filter(deleted_at=None, tenant_id__isnull=False).exists()
     summaries = []
     for event in events:
         view = ("event_change", event.pk) if event.pk else ("event_waiting", event.public_id)
         customer = names.get(event.tenant_id or "") or event.tenant_id or event.partner_id or ""
         outcomes = _arrange([outcome for outcome in page.rows if outcome.event is event])
         url = display.admin_url(site, *view)
-        summaries.append(EventSummary(event, url, customer, outcomes, is_complete=page.cursor is None))
+        expects_own = has_customers and is_complete and bool(event.tenant_id) and is_fanned_out(event)
+        lacks_endpoint = expects_own and not any(map(_is_own, outcomes))
+        summaries.append(EventSummary(event, url, customer, outcomes, is_complete, is_broad, lacks_endpoint))
     return summaries

@@ -52,7 +52,7 @@ def send_one_event(actor: Actor, endpoint: Endpoint, event: Event) -> str:
     """Queue an event that the endpoint never got, and return the message that reports the result."""
     result = send_event(actor, endpoint, event)
     if result.skipped:
-        raise Conflict(" ".join(describe_skipped(result.skipped)))
+        raise Conflict(" ".join(describe_skipped(result.skipped)).removesuffix("."))
     return "The event is queued." if result.queued else "The endpoint already has a delivery of this event."
 
 

@@ -97,7 +97,7 @@ def _parse_cursor(cursor: object) -> Q:
 
 def _select_endpoints(actor: Actor, events: Sequence[Event], deliveries: QuerySet[Delivery]) -> QuerySet[Any]:
     """Return the actor's endpoints that have one of the deliveries, or an owner in common with an event."""
-    fanned_out = [event for event in events if _is_fanned_out(event)]
+    fanned_out = [event for event in events if is_fanned_out(event)]
     owners = Q(tenant_id__in={event.tenant_id for event in fanned_out})
     owners |= Q(partner_id__in={event.partner_id for event in fanned_out})
     if fanned_out:
@@ -109,7 +109,7 @@ def _select_endpoints(actor: Actor, events: Sequence[Event], deliveries: QuerySe
     return rows.select_related("state").annotate(rank=_RANK).order_by("-rank", "-pk")
 
 
-def _is_fanned_out(event: Event) -> bool:
+def is_fanned_out(event: Event) -> bool:
     """Return whether the event is for all of its subscribers, instead of one endpoint."""
     return event.replay_of is None and event.type not in NEVER_FANNED_OUT
 
@@ -121,7 +121,7 @@ def _is_addressed(event: Event, endpoint: Endpoint) -> bool:
         event.partner_id,
     )
     is_candidate = endpoint.deleted_at is None and endpoint.pk != event.about_endpoint_id
-    return has_owner and is_candidate and _is_fanned_out(event)
+    return has_owner and is_candidate and is_fanned_out(event)
 
 
 def _choose_deliveries(deliveries: QuerySet[Delivery]) -> Mapping[tuple[int | None, int], Delivery]:

@@ -59,10 +59,12 @@ def describe_retention(request: HttpRequest, tenant_id: str = "") -> str:
     """Name the retention period of the customer that an empty list is about, or else the default one."""
     search = getattr(request, "event_search", None)
     tenant_ids = {tenant_id} if tenant_id or search is None else set(chain(*search.tenants.values()))
-    subject, days = "The default", conf.current().RETENTION_DAYS
+    subject = "The default"
+    days = conf.current().RETENTION_DAYS
     if len(tenant_ids) == 1 and all(tenant_ids):
         with suppress(Exception), savepoint_if_atomic(conf.current().DATABASE):  # The TENANCY class can fail.
-            subject, days = "This customer's", load_retention_days(conf.current().DATABASE, *tenant_ids)
+            days = load_retention_days(conf.current().DATABASE, *tenant_ids)
+            subject = "This customer's"
     return f"{subject} retention period is {days:,} day{pluralize(days)}. Older events may have been deleted."
 
 

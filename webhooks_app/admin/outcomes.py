@@ -215,7 +215,8 @@ def summarize_events(request: HttpRequest, events: Sequence[Event]) -> list[Even
     site = display.current_site(request)
     page = list_outcomes(staff_actor(request), events, among=_select_endpoints(request))
     names = load_tenant_names({event.tenant_id for event in events if event.tenant_id})
-    is_complete, is_broad = page.cursor is None, len(events) >= BROAD_SEARCH_EVENTS
+    is_complete = page.cursor is None
+    is_broad = len(events) >= BROAD_SEARCH_EVENTS
     has_customers = _select_endpoints(request).filter(deleted_at=None, tenant_id__isnull=False).exists()
     summaries = []
     for event in events:

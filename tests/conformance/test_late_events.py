@@ -29,7 +29,9 @@ from webhooks_app.worker import inline
 SUPPORT = ("view_endpoint", "view_event", "view_delivery", "view_attempt", "change_endpoint")
 PROMPT = "It waited less than a second for its first attempt."
 LATE = "It waited 81 seconds for its first attempt."
-NO_WORKER = "A worker picked up the event only after 81 seconds."
+# An open transaction and a missing worker store the same times, so neither is blamed.
+IN_OUTBOX = "The event was queued only after 81 seconds."
+HEADING = "Some events waited before they were sent"
 BATCH = {"max_events": 10, "max_seconds": 60}
 DEBOUNCE = {"quiet_seconds": 600, "max_seconds": 3_600}
 
@@ -66,7 +68,7 @@ class Readers:
         return [*self.read_endpoint(endpoint), read(self.customer, portal_url(endpoint) + "?period=1h")]
 
     def assert_quiet(self, endpoint):
-        assert not any("sent late" in text for text in self.read_summaries(endpoint))
+        assert not any(HEADING in text for text in self.read_summaries(endpoint))
         summary = self.health(endpoint)["waits"]
         assert summary is None or summary["longest_seconds"] < 1
 
@@ -109,7 +111,7 @@ def test_time_in_the_outbox_is_shown_for_a_day(simulation, readers):
     simulation.wait(hours=1)
     simulation.emit(2)
     endpoints.test(endpoint)
-    assert readers.read_wait(late) == f"{LATE} {NO_WORKER}"
+    assert readers.read_wait(late) == f"{LATE} {IN_OUTBOX}"
     for text in readers.read_summaries(endpoint):
         assert "The longest wait for a first attempt was 81 seconds" in text
         assert "The typical wait was less than a second." in text
@@ -118,7 +120,7 @@ def test_time_in_the_outbox_is_shown_for_a_day(simulation, readers):
     assert (summary["deliveries"], summary["is_sample"], round(summary["longest_seconds"])) == (3, False, 81)
     simulation.wait(hours=23, minutes=1)
     assert readers.health(endpoint)["waits"]["deliveries"] == 2
-    assert "sent late" not in read(readers.support, admin_url(endpoint))
+    assert HEADING not in read(readers.support, admin_url(endpoint))
 
 
 def test_pause_is_named_as_the_cause(simulation, readers):
@@ -131,6 +133,21 @@ def test_pause_is_named_as_the_cause(simulation, readers):
     simulation.emit()
     assert readers.read_wait(held) == f"{LATE} A pause or a suspension held it for 81 seconds."
     assert readers.read_wait() == PROMPT
+
+
+@pytest.mark.parametrize(
+    "options", [{"ordering": "subject"}, {"rate_limit": {"per_second": 0.02}}], ids=["ordering", "rate limit"]
+)
+def test_wait_for_the_endpoints_own_settings_is_not_called_late(simulation, readers, options):
+    endpoint = endpoints.update(simulation.subscribe("standard"), **options)
+    if "ordering" in options:
+        simulation.consumer.answer(SERVER_ERROR)
+    simulation.emit(2, subject="order/1")
+    simulation.wait(seconds=81.4)
+    assert readers.read_wait() == LATE
+    for text in readers.read_endpoint(endpoint):
+        assert HEADING in text
+        assert "Pauses, rate limits and event ordering count as waiting." in text
 
 
 def test_cause_that_is_not_stored_is_not_named(simulation, readers):
@@ -158,7 +175,7 @@ def test_deliberate_wait_does_not_count(simulation, readers, kind, late_seconds,
     simulation.wait(seconds=seconds + late_seconds + 0.4)
     assert simulation.requests == 1
     if late_seconds:
-        assert readers.read_wait() == (LATE if has_worker else f"{LATE} {NO_WORKER}")
+        assert readers.read_wait() == (LATE if has_worker else f"{LATE} {IN_OUTBOX}")
     else:
         assert readers.read_wait() == PROMPT
         readers.assert_quiet(endpoint)

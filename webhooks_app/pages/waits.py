@@ -43,7 +43,7 @@ def _list_stored_causes(delivery: Delivery, wait: Wait) -> list[str]:
     paused_seconds -= count_held_seconds(pauses, wait.until.timestamp())
     outbox_seconds = (delivery.created_at - wait.since).total_seconds()
     causes = {
-        gettext("A worker picked up the event only after {span}."): outbox_seconds,
+        gettext("The event was queued only after {span}."): outbox_seconds,
         gettext("A pause or a suspension held it for {span}."): paused_seconds,
     }
     return [text.format(span=format_span(span)) for text, span in causes.items() if span >= LATE_SECONDS]

@@ -150,6 +150,13 @@ def test_sending_reads_the_rate_without_a_query_of_its_own(count_requests):
     assert all("e.max_in_flight" in sql for sql in reads)
 
 
+def test_no_rate_is_looked_up_for_an_endpoint_without_a_tenant():
+    endpoint = EndpointFactory(tenant_id=None)
+    with CaptureQueriesContext(connection) as queries:
+        endpoints.update(endpoint, rate_limit={"per_second": 5})
+    assert not any("rate_per_second" in query["sql"] for query in queries)
+
+
 @pytest.mark.parametrize(
     ("own", "host", "requested", "expected"),
     [

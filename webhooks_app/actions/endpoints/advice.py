@@ -109,7 +109,8 @@ def get_rate_warnings(alias: str, endpoint: Endpoint) -> list[str]:
         return []
     tenant_id = endpoint.tenant_id
     stored = Tenant.objects.using(alias).filter(pk=tenant_id).values_list("rate_per_second", "rate_burst")
-    tenant_rate = find_tenant_rate(alias, tenant_id, clamp_rate(*(stored.first() or (None, None))))
+    row = stored.first() if tenant_id else None
+    tenant_rate = find_tenant_rate(alias, tenant_id, clamp_rate(*row) if row else None)
     limits = get_shared_limits(
         tenant_id, endpoint.partner_id, endpoint.url, unproven=False, tenant_rate=tenant_rate
     )

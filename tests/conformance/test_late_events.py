@@ -22,7 +22,7 @@ from tests.support.pipeline.driving import claim, tick
 from tests.week import host
 from webhooks_app import endpoints
 from webhooks_app.actions.deliveries.attempt import resend
-from webhooks_app.models import Attempt, Delivery, EndpointState, OutboxEntry
+from webhooks_app.models import Attempt, Delivery, EndpointState, Event, OutboxEntry
 from webhooks_app.ops import waits
 from webhooks_app.worker import inline
 
@@ -350,7 +350,9 @@ def start_backlog(simulation, events=12, subjects=12, state=None, **options):
         for number in range(events):
             emit_event(subject=f"order/{number % subjects}")
     inline.fan_out()
-    Delivery.objects.update(due_at=F("due_at") - timedelta(seconds=30))
+    age = timedelta(seconds=30)
+    Event.objects.update(recorded_at=F("recorded_at") - age)
+    Delivery.objects.update(due_at=F("due_at") - age, created_at=F("created_at") - age)
     for _ in range(12):
         claim(endpoint)
     return endpoint
@@ -378,14 +380,15 @@ def test_concurrency_limit_is_explained(simulation, readers, options, limit, rea
     assert (hold["limit"], hold["latency_ms"], hold["reason"]) == (limit, 2_000, reason)
     assert advice in hold["fix"]
     assert (health["limited_by"], health["cause"], health["undelivered"]["reason"]) == (None, None, "queued")
-    for text in readers.read_endpoint(endpoint):
+    for text in (*readers.read_endpoint(endpoint), *readers.read_delivery()):
         assert f"concurrent requests are limited to {limit}, and a response takes about 2,000 ms." in text
         assert advice in text
 
 
 def assert_limit_is_not_blamed(readers, endpoint):
     assert readers.health(endpoint)["concurrency_hold"] is None
-    assert not any("concurrent requests" in text for text in readers.read_endpoint(endpoint))
+    pages = (*readers.read_endpoint(endpoint), *readers.read_delivery())
+    assert not any("concurrent requests" in text for text in pages)
 
 
 @pytest.mark.parametrize(

@@ -10,8 +10,10 @@ from ..core.json.stored_json import read_spans
 from ..core.retries.retry import count_held_seconds
 from ..db.transactions import db_now
 from ..models import Delivery, Endpoint
+from ..ops.undelivered.account import load_account
 from ..ops.waits import Wait, measure_wait, summarize_waits
 from .policies import format_span
+from .webhook import get_waiting_reason
 
 # The pages do not point out a shorter wait, or a cause that took less time.
 LATE_SECONDS: Final = 10
@@ -34,6 +36,10 @@ def describe_delivery_wait(delivery: Delivery) -> dict[str, Any]:
     else:
         message = gettext("It has waited {span} for its first attempt so far.")
     sentences = [message.format(span=format_wait(wait.seconds)), *_list_stored_causes(delivery, wait)]
+    if not delivery.attempts:
+        account = load_account(alias, delivery.endpoint, now)
+        if account.concurrency_hold:
+            sentences.append(get_waiting_reason(account))
     return {"ready_at": wait.since, "text": " ".join(sentences), "now": now}
 
 

@@ -189,7 +189,8 @@ def test_pages_stay_within_query_and_size_budgets(
 ) -> None:
     """A page uses at most 18 queries, including sessions and rate limits, and 60 kB after gzip.
 
-    The missed events need six more queries if the header has to check a possible stall.
+    An endpoint's page needs one more query for its waits. The missed events need six more if the header has
+    to check a possible stall, and one for the retention period if there are none.
     """
     settings.WEBHOOKS = {**settings.WEBHOOKS, "MAX_ENDPOINTS": 100}
     for number in range(60):
@@ -205,7 +206,7 @@ def test_pages_stay_within_query_and_size_budgets(
     assert {
         name: each
         for name, each in heaviest.items()
-        if each[0] > (24 if name == "missed" else 18) or each[1] > 60_000
+        if each[0] > {"webhook": 19, "missed": 25}.get(name, 18) or each[1] > 60_000
     } == {}
 
 

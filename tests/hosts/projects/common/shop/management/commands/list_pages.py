@@ -43,6 +43,8 @@ def values(area, name, parameter):
         return [first(name.split("_")[2]).pk]
     if parameter == "id":
         return [first(ID_MODELS.get(name.split("-")[0], "Endpoint")).public_id]
+    if parameter == "endpoint_id":
+        return [first("Endpoint").pk]
     if parameter == "event_id":
         return [first("Event").public_id]
     verbs = list(ACTIONS) if area == "admin" else ["delete"]

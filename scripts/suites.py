@@ -108,6 +108,7 @@ QUICK_PATHS = (
     "tests/testing/",
     "tests/worker/test_errors.py",
     "tests/worker/test_libcurl.py",
+    "tests/worker/test_steps.py",
 )
 # `make test` also runs this test, in which real workers deliver events.
 WORKER_TEST = "tests/e2e/test_run_command.py::test_two_processes_deliver_each_event_once"

@@ -7,10 +7,11 @@ immediately, and turn that wait into a handover to the test's thread.
 import threading
 
 from tests.support.timeouts import TIMEOUT_SECONDS
+from webhooks_app.core.passes import PAUSE_SECONDS
 from webhooks_app.destinations.base import run_steps
 from webhooks_app.pipeline.sending.send import post
 from webhooks_app.worker import loop
-from webhooks_app.worker.schedule import PAUSE_SECONDS, SharedTimes
+from webhooks_app.worker.schedule import SharedTimes
 
 POOL_SIZE = 2
 # The workers are quiet once these waits, in seconds, have passed without a request. The short waits cover

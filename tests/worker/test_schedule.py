@@ -14,11 +14,12 @@ from tests.support.pipeline.factories import EndpointFactory, emit_for
 from tests.support.pipeline.receiver import OK
 from tests.support.timeouts import TIMEOUT_SECONDS
 from webhooks_app import conf
+from webhooks_app.core.passes import PAUSE_SECONDS
 from webhooks_app.models import Delivery
 from webhooks_app.pipeline.sending import send
 from webhooks_app.signals import attempt_recorded
 from webhooks_app.worker import loop, polling, schedule
-from webhooks_app.worker.schedule import PAUSE_SECONDS, Schedule, SharedTimes
+from webhooks_app.worker.schedule import Schedule, SharedTimes
 
 STEP_SECONDS = 0.005
 

@@ -10,12 +10,13 @@ import math
 import threading
 import time
 from collections import defaultdict
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from datetime import datetime, timedelta
 
 from django.db import DatabaseError, InterfaceError, connections, reset_queries
 
 from ..conf import current
+from ..core.passes import CHECK_SECONDS, PassResult, plan_next_pass
 from ..db.deadlines import get_confirmed_wait_time
 from ..db.reconnect import Outage, close_broken_connections, needs_new_process
 from ..db.recovery import Recovery
@@ -38,7 +39,7 @@ from . import polling
 from .background import hold_per_process
 from .process import dedicate_connections, raise_file_limit
 from .recorder import Recorder
-from .schedule import CHECK_SECONDS, PAUSE_SECONDS, PAUSE_SECONDS_PER_EVENT, Schedule, SharedTimes
+from .schedule import Schedule, SharedTimes
 from .senders import CurlSenders, SenderPool, Senders
 from .sweep import run_sweep
 from .throttle import BulkThrottle
@@ -59,22 +60,6 @@ IDLE_CONNECTION_SECONDS = 10.0
 MAX_WAIT_SECONDS = 1.0
 # One in this many request slots is reserved for tenants that have no request in flight.
 RESERVED_SLOT_DIVISOR = 16
-
-
-@dataclass(slots=True)
-class _PassResult:
-    """What a pass has found so far. A backlog is work that is due, but that the pass had no room for.
-
-    `needs_poll` is False while the pass has only sent new events, and has left nothing to do before the next
-    regular poll. `size` is the number of events that it has fanned out, or of deliveries that it has
-    claimed afterward if that is larger.
-    """
-
-    has_due_endpoints: bool = False
-    has_found_work: bool = False
-    has_backlog: bool = False
-    needs_poll: bool = False
-    size: int = 0
 
 
 class Worker:
@@ -103,8 +88,6 @@ class Worker:
         self._poll_seconds = min(poll_seconds or _get_poll_seconds(), SWEEP_INTERVAL_SECONDS)
         self._schedule = Schedule(shared_times or SharedTimes())
         self._max_wait_seconds = MAX_WAIT_SECONDS if shared_times is None else CHECK_SECONDS
-        # Whether older work may be waiting, which new events must not overtake.
-        self._must_poll_first = True
         self._scheduler = SchedulerState()
         self._recorder = Recorder(self.alias)
         max_requests = self.senders.max_requests
@@ -246,22 +229,17 @@ class Worker:
         """Run a pass. If only new events have woken the worker, it needs no poll."""
         protect_error_reports()
         self._disconnect_at = time.monotonic() + IDLE_CONNECTION_SECONDS
-        is_for_events = self._schedule.take_fan_out_request()
-        is_poll_due = self._must_poll_first or time.monotonic() >= self._schedule.get_poll_time()
-        work = _PassResult()
-        if is_for_events and not is_poll_due:
+        work = PassResult(is_for_events=self._schedule.take_fan_out_request())
+        if work.is_for_events and not self._schedule.is_poll_due():
             self._fan_out(self.alias, work)
-            # If there were no events, another worker may have fanned them out without a free request slot.
-            if work.needs_poll or not work.size:
-                self._schedule.request_pass(skip_pause=work.has_due_endpoints)
-                self._must_poll_first = True
         else:
-            self._poll_and_work(work, due_ids, is_for_events=is_for_events)
-        # Without the full pause, each wake-up would repeat an attempt that has just been blocked.
-        is_blocked = work.has_backlog or (work.needs_poll and not work.size)
-        self._schedule.pause_fan_out(PAUSE_SECONDS if is_blocked else work.size * PAUSE_SECONDS_PER_EVENT)
+            self._poll_and_work(work, due_ids)
+        has_other_outboxes = any(alias != self.alias for alias in current().OUTBOX_DATABASES)
+        self._schedule.follow(
+            plan_next_pass(work, poll_seconds=self._poll_seconds, has_other_outboxes=has_other_outboxes)
+        )
 
-    def _poll_and_work(self, work: _PassResult, due_ids: set[int], *, is_for_events: bool) -> None:
+    def _poll_and_work(self, work: PassResult, due_ids: set[int]) -> None:
         """Poll, fan out one batch of each outbox, and claim the due deliveries."""
         self._schedule.start_pass()
         if self._schedule.take_sweep(SWEEP_INTERVAL_SECONDS):
@@ -270,6 +248,8 @@ class Worker:
         poll = self._poll()
         if poll.is_idle and self._recorder.is_empty:
             self.idle_at = started_at
+        work.seconds_until_due = poll.seconds_until_due
+        work.has_pending_outbox = bool(poll.outboxes or self._outbox_outages)
         work.has_due_endpoints = poll.seconds_until_due <= 0
         for source in poll.outboxes:
             self._fan_out(source, work)
@@ -277,21 +257,6 @@ class Worker:
             self._claim(poll.now + timedelta(seconds=time.monotonic() - started_at), work, due_ids)
         elif work.has_due_endpoints:
             work.has_backlog = True
-        has_other_outboxes = any(alias != self.alias for alias in current().OUTBOX_DATABASES)
-        work.needs_poll |= work.has_due_endpoints
-        self._must_poll_first = work.needs_poll or has_other_outboxes
-        if is_for_events and not self._must_poll_first:
-            idle_seconds = min(self._poll_seconds, poll.seconds_until_due)
-            self._schedule.finish_pass(has_found_work=False, has_backlog=False, idle_seconds=idle_seconds)
-            return
-        # Work that this pass could not take is locked by another worker, which can fail. An outbox that it
-        # could not read may hold the event that it was woken for.
-        is_waiting = work.has_due_endpoints or poll.outboxes or self._outbox_outages
-        self._schedule.finish_pass(
-            has_found_work=work.has_found_work,
-            has_backlog=work.has_backlog,
-            idle_seconds=min(self._poll_seconds, CHECK_SECONDS if is_waiting else poll.seconds_until_due),
-        )
 
     def _poll(self) -> polling.PollResult:
         poll = polling.poll_database(self.alias, self._since, self._outbox_outages)
@@ -300,7 +265,7 @@ class Worker:
         self._needs_new_process = False
         return poll
 
-    def _fan_out(self, source: str | None, work: _PassResult) -> None:
+    def _fan_out(self, source: str | None, work: PassResult) -> None:
         if self._fan_out_outages[source].seconds_left:
             work.needs_poll = True
             return
@@ -324,7 +289,7 @@ class Worker:
         work.needs_poll |= source is None or result.seconds_until_poll <= self._poll_seconds
         if result.has_lock and result.has_more:
             work.has_backlog = True
-            self._schedule.request_pass(skip_pause=True)
+            work.has_full_batch = True
         if result.lease is not None:
             self._send(result.lease, work)
         elif result.endpoint_ids:
@@ -339,7 +304,7 @@ class Worker:
             self._capacity, bulk_slots=max(0, self.bulk_throttle.bulk_limit - self._bulk_in_flight)
         )
 
-    def _claim(self, now: datetime, work: _PassResult, due_ids: set[int]) -> None:
+    def _claim(self, now: datetime, work: PassResult, due_ids: set[int]) -> None:
         """Claim due deliveries, from about as many endpoints as were needed to fill the last lease."""
         lease = claim_deliveries(
             self.alias,
@@ -359,7 +324,7 @@ class Worker:
             self._max_endpoints = min(MAX_LEASE_SIZE, 2 * self._max_endpoints)
         self._send(lease, work)
 
-    def _send(self, lease: Lease, work: _PassResult) -> None:
+    def _send(self, lease: Lease, work: PassResult) -> None:
         if lease.groups or lease.lost:
             if lease.is_live:
                 self.bulk_throttle.record_live_traffic()

@@ -11,13 +11,8 @@ import random
 import time
 from typing import Final
 
-# The pause after a pass that found work. Events that arrive meanwhile share the transactions of one pass.
-PAUSE_SECONDS: Final = 0.025
-# If every event wakes the worker, the pause depends on the number of events that the pass found. It is short
-# under light traffic, and grows to PAUSE_SECONDS under heavy traffic.
-PAUSE_SECONDS_PER_EVENT: Final = 0.007
-# The interval at which a process checks the shared schedule, and retries work that it could not take.
-CHECK_SECONDS: Final = 0.1
+from ..core.passes import PAUSE_SECONDS, NextPass
+
 # If the process that made the last pass is this late for the next one, another process makes it.
 TAKEOVER_SECONDS: Final = 0.2
 # After a pass has left a backlog, all processes of the pool make passes for this long.
@@ -64,6 +59,7 @@ class Schedule:
         self._finished_at = 0.0
         self._requested_at = -math.inf
         self._is_urgent = False
+        self._must_poll_first = True
         self._is_fan_out_requested = False
         self._fan_out_paused_until = 0.0
 
@@ -106,12 +102,29 @@ class Schedule:
             self._finished_at + PAUSE_SECONDS if time.monotonic() < shared.backlog_until else math.inf,
         )
 
+    def is_poll_due(self) -> bool:
+        """Return whether a pass that starts now must poll, even if only new events have woken the worker."""
+        return self._must_poll_first or time.monotonic() >= self.get_poll_time()
+
     def start_pass(self) -> None:
-        """Record the start of a pass."""
+        """Record the start of a pass that polls."""
         self._is_urgent = False
         self._requested_at = -math.inf
         self._shared.turn = self._id
         self._shared.started_at = self._shared.next_pass_at = time.monotonic()
+
+    def follow(self, plan: NextPass) -> None:
+        """Record the end of a pass."""
+        self._must_poll_first = plan.must_poll_first
+        self._fan_out_paused_until = time.monotonic() + plan.fan_out_pause
+        if plan.skips_pause or (plan.must_poll_first and plan.idle_seconds is None):
+            self.request_pass(skip_pause=plan.skips_pause)
+        if plan.idle_seconds is not None:
+            self.finish_pass(
+                has_found_work=plan.has_found_work,
+                has_backlog=plan.has_backlog,
+                idle_seconds=plan.idle_seconds,
+            )
 
     def finish_pass(self, *, has_found_work: bool, has_backlog: bool, idle_seconds: float) -> None:
         """Schedule the next pass: after the pause if this one found work, or else after `idle_seconds`."""
@@ -125,10 +138,6 @@ class Schedule:
         self._finished_at = now
         self._shared.turn = self._id
         self._shared.next_pass_at = now + (PAUSE_SECONDS if has_found_work else idle_seconds)
-
-    def pause_fan_out(self, seconds: float) -> None:
-        """Delay the passes that `request_fan_out()` asks for, by at most the usual pause."""
-        self._fan_out_paused_until = time.monotonic() + min(PAUSE_SECONDS, seconds)
 
     def take_sweep(self, interval: float) -> bool:
         """Return whether the periodic sweep is due. If so, the caller runs it for the pool."""

@@ -15,13 +15,14 @@ from tests.support.pipeline.driving import (
     waiting,
 )
 from tests.support.pipeline.factories import EndpointFactory, emit_for
+from webhooks_app.core.passes import PAUSE_SECONDS
 from webhooks_app.destinations.base import run_steps
 from webhooks_app.models import Delivery, EndpointState, OutboxEntry
 from webhooks_app.pipeline.fan_out import batch
 from webhooks_app.pipeline.lease.claim import claim_due
 from webhooks_app.pipeline.scheduling.admission import Capacity
 from webhooks_app.pipeline.sending.send import post
-from webhooks_app.worker import loop, schedule
+from webhooks_app.worker import loop
 
 
 class LoopSenders:
@@ -50,7 +51,7 @@ def test_stream_of_one_tenant_does_not_delay_another_tenants_retry(receiver, wor
     def fan_out_slowly(*args):
         """Take as long as the pause, as with a remote database, and keep the stream going."""
         result = real_fan_out(*args)
-        time.sleep(schedule.PAUSE_SECONDS)
+        time.sleep(PAUSE_SECONDS)
         if len(receiver.to(busy)) == 9:
             due_at = timezone.now() - timedelta(milliseconds=1)
             Delivery.objects.filter(endpoint=other).update(due_at=due_at)

@@ -17,6 +17,7 @@ from tests.support.pages.portal import text_of
 from tests.support.plans import explained
 from webhooks_app import endpoints
 from webhooks_app.actions.deliveries import outbox_events
+from webhooks_app.actions.deliveries.reasons import Reason
 from webhooks_app.admin import outcomes
 from webhooks_app.db import outbox
 from webhooks_app.models import Delivery, Endpoint, Event
@@ -77,6 +78,10 @@ def found_urls(response):
 
 def table_of(response):
     return {row["outcome"].endpoint.description: row for row in response.context["outcomes"]["rows"]}
+
+
+def test_each_reason_has_a_message():
+    assert REASON_MESSAGES.keys() == set(Reason)
 
 
 @pytest.mark.slow

@@ -27,7 +27,7 @@ PAYLOADS: Final = {
 _POLICY_DEFAULT: Final = {"": "The policy's default"}
 
 
-class OwnerSection(Section):
+class OwnerSection(Section[Endpoint]):
     """The tenant or partner, and the environment."""
 
     def get_fields(self) -> Fields:
@@ -77,7 +77,7 @@ class EndpointOwnerSection(OwnerSection):
         values.update({name: data[name] or None for name in self.fields if name != "all_tenants"})
 
 
-class EnabledSection(Section):
+class EnabledSection(Section[Endpoint]):
     """Whether the endpoint is enabled."""
 
     # Browsers do not submit an unchecked checkbox, so treat the section as submitted even without its field.
@@ -89,10 +89,10 @@ class EnabledSection(Section):
 
     def get_initial(self) -> Values:
         """Return the current state."""
-        return {"enabled": self.instance.state.enabled}
+        return {"enabled": self.edited.state.enabled}
 
 
-class PayloadSection(Section):
+class PayloadSection(Section[Endpoint]):
     """The data that the endpoint receives."""
 
     title = "Payload data"
@@ -124,7 +124,7 @@ class PayloadSection(Section):
         return fields
 
 
-class IdentitiesSection(Section):
+class IdentitiesSection(Section[Endpoint]):
     """The filter by identity, which is a user or account within a tenant."""
 
     title = "Identities"
@@ -142,7 +142,7 @@ class IdentitiesSection(Section):
 
     def get_initial(self) -> Values:
         """Return the saved filter."""
-        saved = self.instance.identity_ids
+        saved = self.edited.identity_ids
         return {"identity_ids": saved, "require_identity": saved is not None}
 
     def apply(self, data: Data, values: Values) -> None:
@@ -150,7 +150,7 @@ class IdentitiesSection(Section):
         values["identity_ids"] = data["identity_ids"] or ([] if data["require_identity"] else None)
 
 
-class MetadataSection(Section):
+class MetadataSection(Section[Endpoint]):
     """The values that match the endpoint to records in another system."""
 
     title = "External ID and metadata"
@@ -174,7 +174,7 @@ class MetadataSection(Section):
 
     def get_initial(self) -> Values:
         """Return the saved values."""
-        return {"external_id": self.instance.external_id, "metadata": list(self._stored_pairs)}
+        return {"external_id": self.edited.external_id, "metadata": list(self._stored_pairs)}
 
     def validate(self, data: Data) -> None:
         """Reject lines that are not pairs, and repeated keys."""
@@ -196,7 +196,7 @@ class MetadataSection(Section):
         return pairs
 
 
-class DeliverySection(Section):
+class DeliverySection(Section[Endpoint]):
     """Ordering, concurrency, receipts, dead letters and expiry."""
 
     title = "Ordering and delivery"
@@ -368,7 +368,7 @@ class FailureSection(OverridesSection):
 
     def get_initial(self) -> Values:
         """Return the saved overrides."""
-        saved = self.instance.policy_overrides
+        saved = self.edited.policy_overrides
         return super().get_initial() | {f"no_{group}": saved.get(group) is False for group in self._GROUPS}
 
     def apply(self, data: Data, values: Values) -> None:

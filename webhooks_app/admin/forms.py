@@ -7,7 +7,7 @@ from typing import Any
 from django import forms
 
 from .. import conf
-from ..pages.endpoint_form.base import SectionedForm, Values
+from ..pages.endpoint_form.base import M, SectionedForm, Values
 from ..pages.forms import TrimMixin
 from ..tenancy import find_tenants, load_tenant_names
 
@@ -36,7 +36,7 @@ class TenantInput(forms.TextInput):
         return {**context, "tenants": [(each, names.get(each, "")) for each in tenant_ids]}
 
 
-class MergingForm(SectionedForm):
+class MergingForm(SectionedForm[M]):
     """An edit form that does not undo changes that other users made after the page was loaded.
 
     The page carries a fingerprint (a short hash) of each setting's name and value. When the form is

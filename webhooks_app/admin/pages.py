@@ -225,7 +225,7 @@ def render(
 def render_sectioned_form(
     model_admin: WebhooksAdmin,
     request: HttpRequest,
-    form: SectionedForm,
+    form: SectionedForm[Any],
     details: Any = (),
     *,
     editable: bool = True,

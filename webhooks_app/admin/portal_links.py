@@ -11,6 +11,7 @@ from ..actions.access.actor import WEBHOOKS_MANAGE, WEBHOOKS_READ, WEBHOOKS_REPL
 from ..actions.access.portal_links import MAX_LIFETIME_SECONDS
 from ..actions.access.portal_pages import create_link_to_page
 from ..exceptions import ActionError, ConfigurationError
+from ..models import Endpoint
 from ..pages.endpoint_form.base import Data, Fields, SectionedForm, Values
 from ..pages.endpoint_form.fields import SelectField
 from ..routing import PORTAL, is_included
@@ -44,7 +45,7 @@ class LinkSection(OwnerSection):
         values["expires_in"] = int(data["expires_in"] or MAX_LIFETIME_SECONDS)
 
 
-class LinkForm(SectionedForm):
+class LinkForm(SectionedForm[Endpoint]):
     """The form for a new portal link."""
 
     basic_section_classes = (LinkSection,)

@@ -5,7 +5,7 @@ from typing import Any
 from django import forms
 from django.http import QueryDict
 
-from ..models import Endpoint
+from ..models import Endpoint, TopicSubscription
 from ..pages.endpoint_form.base import Data, Fields, Section, SectionedForm, Values
 from ..pages.endpoint_form.credentials import CertificatesSection, LoginSection
 from ..pages.endpoint_form.fields import PublicTextField, SelectField, TextField, get_reference_help
@@ -14,7 +14,7 @@ from ..topics.base import EARLIEST, LATEST
 from .forms import MergingForm, TenantInput
 
 
-class TopicSection(Section):
+class TopicSection(Section[TopicSubscription]):
     """The settings that cannot be changed after the subscription is created."""
 
     def get_fields(self) -> Fields:
@@ -41,7 +41,7 @@ class TopicSection(Section):
         self.form.error_fields["from"] = "start"
 
 
-class RecordsSection(Section):
+class RecordsSection(Section[TopicSubscription]):
     """The event type and tenant to give to the topic's records, and whether reading is enabled."""
 
     def get_fields(self) -> Fields:
@@ -82,7 +82,7 @@ class TopicLoginSection(LoginSection):
         return get_reference_help()
 
 
-class SubscriptionForm(SectionedForm):
+class SubscriptionForm(SectionedForm[TopicSubscription]):
     """The base of the add and edit forms. It accepts a client certificate and its key as one PEM file."""
 
     advanced_section_classes = (CertificatesSection,)
@@ -100,7 +100,7 @@ class CreateSubscriptionForm(SubscriptionForm):
     basic_section_classes = (TopicSection, TopicLoginSection, RecordsSection)
 
 
-class UpdateSubscriptionForm(SubscriptionForm, MergingForm):
+class UpdateSubscriptionForm(SubscriptionForm, MergingForm[TopicSubscription]):
     """The form for an existing subscription."""
 
     basic_section_classes = (RecordsSection, TopicLoginSection)

@@ -156,6 +156,7 @@ class _SecretRow(NamedTuple):
     expires_at: datetime | None
 
 
+_AnyEndpoint = Endpoint | _EndpointRow
 _JSON_FIELDS: Final = frozenset(
     {"policy_overrides", "headers", "formats", "authentication", "metadata", "batch"}
 )
@@ -195,7 +196,7 @@ def load_config(alias: str, endpoint: Endpoint) -> EndpointConfig:
     return _build_config(endpoint, _load_secrets(alias, endpoint))
 
 
-def load_keys(alias: str, endpoint: Any, now: datetime) -> list[SigningKey]:
+def load_keys(alias: str, endpoint: Endpoint, now: datetime) -> list[SigningKey]:
     """Load only an endpoint's currently valid signing keys, newest first."""
     keys = _decrypt_keys(endpoint, _load_secrets(alias, endpoint))
     return [key.signing for key in keys if key.until > now.timestamp()]
@@ -206,7 +207,7 @@ def _load_secrets(alias: str, endpoint: Endpoint) -> list[_SecretRow]:
     return list(map(_SecretRow._make, rows.values_list(*_SecretRow._fields)))
 
 
-def _build_config(endpoint: Any, secrets: list[Any]) -> EndpointConfig:
+def _build_config(endpoint: _AnyEndpoint, secrets: list[_SecretRow]) -> EndpointConfig:
     keys: tuple[Key, ...] = ()
     headers: tuple[tuple[str, str], ...] = ()
     secret_values: tuple[str, ...] = ()
@@ -256,7 +257,7 @@ def _build_config(endpoint: Any, secrets: list[Any]) -> EndpointConfig:
 
 
 def _get_secret_scope(
-    endpoint: Any, keys: Iterable[Key], secret_headers: Iterable[str], credentials: dict[str, Any]
+    endpoint: _AnyEndpoint, keys: Iterable[Key], secret_headers: Iterable[str], credentials: dict[str, Any]
 ) -> SecretScope | None:
     """Return the scope of an endpoint's secret references, or None if it has none."""
     values = [key.signing.key.text for key in keys]
@@ -303,7 +304,7 @@ def _find_format_options(history: Iterable[tuple[float, FormatOptions]], created
     return ENVELOPE
 
 
-def _parse_format_history(endpoint: Any) -> Iterator[tuple[float, FormatOptions]]:
+def _parse_format_history(endpoint: _AnyEndpoint) -> Iterator[tuple[float, FormatOptions]]:
     """Yield each format that the endpoint has had, newest first, with the Unix time when it took effect.
 
     Every format uses the endpoint's current `acknowledged_fields`, the personal fields that it may receive.
@@ -332,7 +333,7 @@ def _parse_format_history(endpoint: Any) -> Iterator[tuple[float, FormatOptions]
         yield entry["since"], options
 
 
-def _build_info(endpoint: Any) -> EndpointInfo:
+def _build_info(endpoint: _AnyEndpoint) -> EndpointInfo:
     return EndpointInfo(endpoint.public_id, endpoint.external_id, stored_json.read_object(endpoint.metadata))
 
 
@@ -347,7 +348,7 @@ def format_owner(tenant_id: str | None, partner_id: str | None) -> str:
     return "platform" if partner_id is None else f"partner:{partner_id}"
 
 
-def _decrypt_keys(endpoint: Any, secrets: list[Any]) -> Iterator[Key]:
+def _decrypt_keys(endpoint: _AnyEndpoint, secrets: list[_SecretRow]) -> Iterator[Key]:
     """Decrypt the signing keys, newest first.
 
     Only the newest key must be readable. Unreadable older keys are skipped, so that rotating the secret
@@ -361,14 +362,14 @@ def _decrypt_keys(endpoint: Any, secrets: list[Any]) -> Iterator[Key]:
                 raise
 
 
-def _decrypt_key(endpoint: Any, secret: Any) -> Key:
+def _decrypt_key(endpoint: _AnyEndpoint, secret: _SecretRow) -> Key:
     text = decrypt_secret(endpoint.public_id, secret.version, secret.sealed)
     schemes, name = tuple(secret.scheme.split()), f"{endpoint.public_id}.{secret.version}"
     until = math.inf if secret.expires_at is None else secret.expires_at.timestamp()
     return Key(SigningKey(schemes, load_key(text), name), until)
 
 
-def _read_header(endpoint: Any, header: dict[str, str]) -> tuple[str, str]:
+def _read_header(endpoint: _AnyEndpoint, header: dict[str, str]) -> tuple[str, str]:
     if header.get("secret"):
         return header["name"], decrypt_header(endpoint.public_id, header["name"], header["sealed"])
     return header["name"], header["value"]

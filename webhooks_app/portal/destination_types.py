@@ -12,6 +12,7 @@ from ..core.addresses.pasted import convert_address
 from ..destinations.broker import Broker
 from ..destinations.kinds import KINDS, get_broker_options, load_brokers
 from ..destinations.network import get_net_options
+from ..models import Endpoint
 from ..pages.endpoint_form.base import Data, Fields, Section, Values
 from ..pages.endpoint_form.credentials import LoginSection
 from ..pages.endpoint_form.fields import PublicTextField, SecretField, get_reference_help
@@ -65,7 +66,7 @@ def get_destination_types() -> dict[str, DestinationType]:
     return types
 
 
-class TypeSection(Section):
+class TypeSection(Section[Endpoint]):
     """The choice of a type, and the instructions for it."""
 
     template_name = "webhooks_app/portal/destination_types.html"

@@ -80,7 +80,7 @@ class CustomerEndpointForm(EndpointForm):
             example = convert_address(chosen.kind, chosen.example) if self.instance else chosen.example
             field.help_text = _("Example: {address}").format(address=example)
 
-    def is_listed(self, section: Section) -> bool:
+    def is_listed(self, section: Section[Endpoint]) -> bool:
         """Hide the broker credentials of a new HTTPS endpoint. A project's template can still show them."""
         is_unused = not (self.instance or section.is_submitted or get_broker(self.data.get("url", "")))
         if self.destination_types and isinstance(section, _BROKER_SECTIONS) and is_unused:
@@ -125,7 +125,7 @@ def build_endpoint_form(request: HttpRequest, actor: Actor, endpoint: Endpoint |
     )
 
 
-class RotateForm(SectionedForm):
+class RotateForm(SectionedForm[Endpoint]):
     """The options of a secret rotation. `overlap` is the number of hours until the old secret expires."""
 
     overlap = forms.TypedChoiceField(

@@ -20,6 +20,7 @@ from ...core.text.trimming import trim
 from ...destinations.broker import Broker
 from ...destinations.encryption import decrypt_header
 from ...exceptions import ConfigurationError
+from ...models import Endpoint
 from .base import Data, Fields, SectionedForm, Values
 from .credentials import CredentialsSection
 from .fields import (
@@ -44,7 +45,7 @@ def is_authorization(header: Mapping[str, Any]) -> bool:
     return bool(header["name"].lower() == "authorization")
 
 
-def get_stored_method(form: SectionedForm) -> str:
+def get_stored_method(form: SectionedForm[Endpoint]) -> str:
     """Return the endpoint's authentication method, or "" if it has none that the form offers."""
     endpoint, method = form.instance, ""
     if endpoint is None:

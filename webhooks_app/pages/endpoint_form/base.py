@@ -6,7 +6,7 @@ identifies an invalid argument by a path such as `headers/0/value`.
 """
 
 from collections.abc import Collection, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, ClassVar
+from typing import TYPE_CHECKING, Any, ClassVar, Generic, TypeVar, cast
 
 from django import forms
 from django.http import QueryDict
@@ -27,9 +27,11 @@ Data = Mapping[str, Any]
 # The arguments for an action, or a form's initial data.
 Values = dict[str, Any]
 Fields = dict[str, forms.Field]
+# The model of the object that a form edits.
+M = TypeVar("M")
 
 
-class Section:
+class Section(Generic[M]):
     """A group of fields.
 
     By default, a field reads its initial value from the model attribute of the same name, and is passed to
@@ -43,12 +45,17 @@ class Section:
     needs_url: ClassVar[bool] = False
     template_name: ClassVar[str] = "webhooks_app/forms/section.html"
 
-    def __init__(self, form: "SectionedForm") -> None:
+    def __init__(self, form: "SectionedForm[M]") -> None:
         self.form = form
         # The object being edited, or None on an add form.
         self.instance = form.instance
         is_offered = self.option is None or self.option in form.options
         self.fields = self.get_fields() if is_offered and not (self.needs_url and form.is_pull) else {}
+
+    @property
+    def edited(self) -> M:
+        """The object being edited, for methods that an add form does not call."""
+        return cast("M", self.instance)
 
     def get_fields(self) -> Fields:
         """Return the fields. A section without fields is left out of the form."""
@@ -102,7 +109,7 @@ class Section:
         return any(name in self.fields for name in names)
 
 
-class SectionedForm(TrimMixin, forms.Form):
+class SectionedForm(TrimMixin, forms.Form, Generic[M]):
     """A form that creates or updates an object through an action.
 
     Args:
@@ -113,10 +120,10 @@ class SectionedForm(TrimMixin, forms.Form):
         focus: The name of a field whose section starts expanded.
     """
 
-    basic_section_classes: Sequence[type[Section]] = ()
-    advanced_section_classes: Sequence[type[Section]] = ()
+    basic_section_classes: Sequence[type[Section[M]]] = ()
+    advanced_section_classes: Sequence[type[Section[M]]] = ()
     # Advanced sections that few users need. They are grouped under one more heading.
-    rare_section_classes: ClassVar[Sequence[type[Section]]] = ()
+    rare_section_classes: Sequence[type[Section[M]]] = ()
     # Whether the form is for a pull endpoint.
     is_pull = False
     # The destination type that the form is for, unless that is HTTP or not known yet.
@@ -126,7 +133,7 @@ class SectionedForm(TrimMixin, forms.Form):
         self,
         data: QueryDict | None = None,
         *,
-        instance: Any = None,
+        instance: M | None = None,
         options: Collection[str] = PORTAL_OPTIONS,
         offer: Offer | None = None,
         focus: str = "",
@@ -153,7 +160,7 @@ class SectionedForm(TrimMixin, forms.Form):
             if getattr(field.widget, "input_type", "") not in ("checkbox", "hidden"):
                 field.widget.attrs.setdefault("class", "wh-input")
 
-    def _add_sections(self, classes: Sequence[type[Section]]) -> list[Section]:
+    def _add_sections(self, classes: Sequence[type[Section[M]]]) -> list[Section[M]]:
         sections = [section for cls in classes if (section := cls(self)).fields]
         for section in sections:
             self.fields.update(section.fields)
@@ -161,7 +168,7 @@ class SectionedForm(TrimMixin, forms.Form):
                 self.initial.update(section.get_initial())
         return sections
 
-    def is_listed(self, section: Section) -> bool:
+    def is_listed(self, section: Section[M]) -> bool:
         """Return whether to display an advanced section. The form accepts its fields in either case.
 
         A section that does not apply to the broker is shown only if it is in use or a link leads to it.

@@ -4,12 +4,13 @@ from django import forms
 from django.utils.translation import gettext as _
 
 from ... import conf
+from ...models import Endpoint
 from .base import Fields, Section
 from .fields import PublicTextField, SecretField, TextField
 from .secrets import has_secret_url
 
 
-class DestinationSection(Section):
+class DestinationSection(Section[Endpoint]):
     """The URL and the description."""
 
     template_name = "webhooks_app/forms/destination.html"

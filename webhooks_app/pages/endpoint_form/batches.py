@@ -4,11 +4,12 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
 from ...destinations.broker import Broker
+from ...models import Endpoint
 from .base import Data, Fields, Section, Values
 from .fields import NumberField, simplify_number
 
 
-class BatchSection(Section):
+class BatchSection(Section[Endpoint]):
     """How many events a request can contain, and how long they wait for each other."""
 
     title = gettext_lazy("Batches")
@@ -37,7 +38,7 @@ class BatchSection(Section):
 
     def get_initial(self) -> Values:
         """Return the saved limits."""
-        batch = self.instance.batch
+        batch = self.edited.batch
         return {"batch": batch["max_events"], "batch_seconds": batch["max_seconds"]} if batch else {}
 
     @property

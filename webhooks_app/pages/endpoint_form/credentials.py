@@ -12,6 +12,7 @@ from ... import conf
 from ...actions.endpoints.authentication import redact_authentication
 from ...actions.endpoints.trust_policy import get_trust_policy
 from ...destinations.broker import Broker
+from ...models import Endpoint, TopicSubscription
 from .base import Data, Fields, Section, Values
 from .fields import PublicTextField, SecretField, TextField, get_reference_help
 
@@ -21,13 +22,13 @@ if TYPE_CHECKING:
 CLOUD_KINDS: Final = {"sqs", "sns", "eventbridge", "kinesis", "pubsub"}
 
 
-def get_public_credentials(instance: Any) -> dict[str, Any]:
+def get_public_credentials(instance: Endpoint | TopicSubscription | None) -> dict[str, Any]:
     """Return the parts of `authentication` that are set, without their secrets."""
     parts = redact_authentication(instance.authentication) if instance is not None else None
     return {name: value for name, value in (parts or {}).items() if value}
 
 
-class CredentialsSection(Section):
+class CredentialsSection(Section[Any]):
     """Edits one part of the `authentication` argument and leaves the other parts as they are.
 
     `authentication` is a dictionary. A part is one of its entries, such as `oauth` or `login`.

@@ -4,11 +4,12 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
 from ...core.matching.debounce import clean_debounce
+from ...models import Endpoint
 from .base import Data, Fields, Section, Values
 from .fields import NumberField, simplify_number
 
 
-class DebounceSection(Section):
+class DebounceSection(Section[Endpoint]):
     """How long events wait for a newer event of the same type and subject."""
 
     title = gettext_lazy("Debouncing")
@@ -32,7 +33,7 @@ class DebounceSection(Section):
 
     def get_initial(self) -> Values:
         """Return the saved times. The default maximum is blank, so that it changes with the quiet period."""
-        if not (debounce := self.instance.debounce):
+        if not (debounce := self.edited.debounce):
             return {}
         is_default = debounce == clean_debounce({"quiet_seconds": debounce["quiet_seconds"]})
         return {

@@ -12,6 +12,7 @@ from ...actions.endpoints.keys import clean_signing
 from ...core.validation import InvalidValue
 from ...destinations.broker import Broker
 from ...destinations.extensions import get_formats, get_schemes
+from ...models import Endpoint
 from .base import Data, Fields, Section, Values
 from .fields import NumberField, SecretField, SelectField, simplify_number
 from .offer import select_offered
@@ -88,7 +89,7 @@ def build_keep_secret_field() -> forms.BooleanField:
     )
 
 
-class SigningSection(Section):
+class SigningSection(Section[Endpoint]):
     """The signature schemes of a new endpoint. To change them later, the user must rotate the secret."""
 
     title = gettext_lazy("Signature")
@@ -111,7 +112,7 @@ class SigningSection(Section):
         values.update({name: data[name] or None for name in self.fields})
 
 
-class FormatSection(Section):
+class FormatSection(Section[Endpoint]):
     """The body format, the HTTP method and the payload version."""
 
     title = gettext_lazy("Request format")
@@ -153,7 +154,7 @@ class FormatSection(Section):
         values.setdefault("api_version", None)
 
 
-class RateLimitSection(Section):
+class RateLimitSection(Section[Endpoint]):
     """The endpoint's own rate limit."""
 
     title = gettext_lazy("Rate limit")
@@ -174,7 +175,7 @@ class RateLimitSection(Section):
 
     def get_initial(self) -> Values:
         """Return the saved limit. The default burst is shown as blank, so that it changes with the rate."""
-        if not (limit := self.instance.rate_limit):
+        if not (limit := self.edited.rate_limit):
             return {}
         rate, burst = simplify_number(limit["per_second"]), simplify_number(limit["burst"])
         return {"rate_limit": rate, "burst": None if burst == max(1, rate) else burst}

@@ -15,6 +15,7 @@ from ...core.events.type_names import group_title
 from ...core.matching.subscriptions import ALL_EVENTS_PATTERN, find_uncovered_patterns
 from ...core.text.trimming import trim
 from ...event_types import EventType, event_types, is_retired
+from ...models import Endpoint
 from .base import Data, Fields, Section, Values
 
 if TYPE_CHECKING:
@@ -57,7 +58,7 @@ class _EventsWidget(forms.Widget):
         return list(dict.fromkeys(filter(None, map(trim, text.replace(",", " ").split()))))
 
 
-class EventsSection(Section):
+class EventsSection(Section[Endpoint]):
     """The event type picker."""
 
     form: "EndpointForm"

@@ -16,6 +16,7 @@ from ...core.json import strict_json
 from ...core.text.trimming import trim
 from ...core.validation import InvalidValue
 from ...exceptions import ActionError
+from ...models import Endpoint
 from ..deliveries import get_event_title
 from ..texts import translated
 from .base import Data, Fields, Section, Values
@@ -72,7 +73,7 @@ class FilterField(TextField):
         return value if isinstance(value, str) else format_filter(value)
 
 
-class FiltersSection(Section):
+class FiltersSection(Section[Endpoint]):
     """The payload filter and the channels."""
 
     form: "EndpointForm"

@@ -18,6 +18,7 @@ from ...core.validation import InvalidValue
 from ...destinations.kinds import get_broker
 from ...destinations.network import parse_stored_url
 from ...exceptions import ActionError
+from ...models import Endpoint
 from .authentication import AuthenticationSection, move_url_credentials
 from .base import Section, SectionedForm, Values
 from .basics import DestinationSection
@@ -33,8 +34,8 @@ from .secrets import move_private_key, remove_secrets
 
 # The name of the buttons that show the form again for "pull", "url" or a destination type.
 SWITCH_PARAMETER: Final = "switch_to"
-BASIC_SECTIONS: Final[Sequence[type[Section]]] = (DestinationSection, EventsSection)
-ADVANCED_SECTIONS: Final[Sequence[type[Section]]] = (
+BASIC_SECTIONS: Final[Sequence[type[Section[Endpoint]]]] = (DestinationSection, EventsSection)
+ADVANCED_SECTIONS: Final[Sequence[type[Section[Endpoint]]]] = (
     AuthenticationSection,
     HeadersSection,
     FiltersSection,
@@ -56,7 +57,7 @@ def _is_for_pull(submitted: QueryDict, *, default: bool) -> bool:
     return "pull" in submitted or (default and "url" not in submitted)
 
 
-class EndpointForm(SectionedForm):
+class EndpointForm(SectionedForm[Endpoint]):
     """Produces the arguments of `register_endpoint()` or `update_endpoint()`.
 
     Args:
@@ -168,30 +169,30 @@ class EndpointForm(SectionedForm):
     def clean(self) -> dict[str, Any]:
         """Validate the form. If the URL has a new host, require the saved secrets to be entered again."""
         data = super().clean()
-        if "url" in self.changes and not self.errors:
+        if self.instance and "url" in self.changes and not self.errors:
             if data["retarget_pending"]:
                 self.changes["retarget_pending"] = True
             old_url, new_url = parse_stored_url(self.instance.url), parse_stored_url(data["url"])
             if new_url is not None and (old_url is None or not new_url.origins <= old_url.origins):
-                self._check_saved_secrets(self.changes)
+                self._check_saved_secrets(self.instance, self.changes)
         return data
 
-    def _check_saved_secrets(self, changes: Values) -> None:
+    def _check_saved_secrets(self, endpoint: Endpoint, changes: Values) -> None:
         """Handle the saved secrets of an endpoint whose URL is changing to a new host.
 
         `update_endpoint()` does not send saved secrets to a new host. For each secret that the user has not
         entered again, add an error to the form, or remove the secret through `changes` if the user agreed.
         """
         values = self.values()
-        headers = values.get("headers", redact_headers(self.instance.headers))
-        credentials = values.get("authentication", get_public_credentials(self.instance))
+        headers = values.get("headers", redact_headers(endpoint.headers))
+        credentials: Values = values.get("authentication", get_public_credentials(endpoint))
         for index, header in enumerate(headers):
             # A header without a value would keep its saved secret.
             if "value" not in header and self._require_or_discard_secret(f"headers/{index}/value"):
                 changes["headers"] = [each for each in changes.get("headers", headers) if each != header]
         for part, value in list(credentials.items()):
             try:
-                check_credentials_resubmitted({"authentication": {part: value}}, self.instance.authentication)
+                check_credentials_resubmitted({"authentication": {part: value}}, endpoint.authentication)
             except InvalidValue as error:
                 if self._require_or_discard_secret(error.path):
                     del credentials[part]

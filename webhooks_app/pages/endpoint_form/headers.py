@@ -13,6 +13,7 @@ from ...actions.endpoints.headers import redact_headers
 from ...core.http.headers import MAX_HEADERS
 from ...core.text.trimming import trim
 from ...destinations.broker import Broker
+from ...models import Endpoint
 from .authentication import get_stored_method, is_authorization
 from .base import Data, Fields, Section, Values
 from .fields import SecretField, TextField
@@ -50,7 +51,7 @@ class RedactedNameField(TextField):
         return self.displayed_name
 
 
-class HeadersSection(Section):
+class HeadersSection(Section[Endpoint]):
     """One row of inputs per header, followed by a blank row."""
 
     title = gettext_lazy("Custom headers")

@@ -15,6 +15,7 @@ from django.utils.translation import gettext_lazy
 from ... import conf
 from ...core.text.texts import Text
 from ...destinations.policy import get_endpoint_policy
+from ...models import Endpoint
 from ..policies import describe_retries, label_policies, load_retention_seconds
 from .base import Data, Fields, Section, Values
 from .fields import OFF_KEYWORD, SelectField, TextField, format_duration, parse_duration
@@ -74,7 +75,7 @@ class OverrideField(TextField):
         return format_duration(value) if self.parse is parse_duration else str(value)
 
 
-class OverridesSection(Section):
+class OverridesSection(Section[Endpoint]):
     """Edits the overrides that have an OverrideField and leaves the others as they are."""
 
     @property
@@ -86,7 +87,7 @@ class OverridesSection(Section):
         initial = {}
         for name, field in self._override_fields.items():
             group, _separator, key = field.path.rpartition("/")
-            parent = self.instance.policy_overrides.get(group) if group else self.instance.policy_overrides
+            parent = self.edited.policy_overrides.get(group) if group else self.edited.policy_overrides
             if isinstance(parent, dict) and key in parent:
                 initial[name] = field.to_text(parent[key])
         return initial
@@ -158,7 +159,7 @@ class RetriesSection(OverridesSection):
 
     def get_initial(self) -> Values:
         """Return the saved policy and overrides."""
-        return {**super().get_initial(), "policy": self.instance.policy}
+        return {**super().get_initial(), "policy": self.edited.policy}
 
     @property
     def summary(self) -> str:

@@ -206,11 +206,12 @@ def load_tenant_ids(alias: str, partner_id: str) -> Iterable[str | None]:
         return Tenant.objects.using(alias).filter(partner_id=partner_id).values_list("pk", flat=True)
     endpoints = Endpoint.objects.using(alias).filter(tenant_id__isnull=False, deleted_at__isnull=True)
     tenant_ids = endpoints.order_by("tenant_id").values_list("tenant_id", flat=True).distinct()
-    return [
-        tenant_id
-        for tenant_id in tenant_ids
-        if ask_backend_for_partner(backend, str(tenant_id)) == partner_id
-    ]
+    with savepoint_if_atomic(alias):
+        return [
+            tenant_id
+            for tenant_id in tenant_ids
+            if ask_backend_for_partner(backend, str(tenant_id)) == partner_id
+        ]
 
 
 def load_tenant_names(tenant_ids: Collection[str]) -> Mapping[str, str]:
@@ -339,12 +340,17 @@ def load_retention(alias: str, *, keep_on_error: bool = False) -> Retention:
 
 
 def _resolve_days_or_keep_data(tenant_id: str | None) -> int:
+    return find_retention_days(current().DATABASE, tenant_id) or UNKNOWN_RETENTION_DAYS
+
+
+def find_retention_days(alias: str, tenant_id: str | None) -> int | None:
+    """Like `load_retention_days()`, but log an exception and return None."""
     try:
-        with savepoint_if_atomic(current().DATABASE):
-            return resolve_retention_days(tenant_id)
+        with savepoint_if_atomic(alias):
+            return load_retention_days(alias, tenant_id)
     except Exception:
         logger.exception("Could not look up the retention period of tenant %r. Its data is kept.", tenant_id)
-        return UNKNOWN_RETENTION_DAYS
+        return None
 
 
 def load_retention_days(alias: str, tenant_id: str | None) -> int:

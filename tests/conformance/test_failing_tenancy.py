@@ -155,7 +155,34 @@ def test_portal(endpoint, visitor, monkeypatch, name):
     client = visitor(name)
     pages = list_pages(client, "/portal/", get_delivery_urls(endpoint)[1], *paths(endpoint).values())
     assert len(pages) > 10
-    assert list_failures(monkeypatch, client, omit_access_check(pages, name)) == set()
+    failures = list_failures(monkeypatch, client, pages)
+    # Without `partner_of()`, it is unknown what a partner may see.
+    assert {failure[1:] for failure in failures} == ({("partner_of", 503)} if "partner" in name else set())
+
+
+@pytest.mark.parametrize("method", ["get", "post"])
+def test_partner_is_told_to_try_again_and_the_error_is_logged(endpoint, visitor, monkeypatch, caplog, method):
+    client = visitor("pat@partner:agency")
+    monkeypatch.setattr(Tenancy, "failing", "partner_of")
+    response = getattr(client, method)(f"/portal/{endpoint.public_id}/settings/")
+    assert response.status_code == 503
+    assert "temporarily unavailable" in text_of(response)
+    assert endpoint.url not in response.text
+    assert "missing_accounts" not in response.text
+    assert "missing_accounts" in caplog.text
+
+
+def test_empty_search_logs_why_it_names_no_retention_period(endpoint, staff, visitor, monkeypatch, caplog):
+    monkeypatch.delattr(Tenancy, "find_tenants")
+    monkeypatch.setattr(Tenancy, "failing", "retention_days")
+    searches = {
+        f"{OVERVIEW}event/?q=acme+987654": staff,
+        "/portal/deliveries/?q=987654": visitor("jo@acme"),
+    }
+    for url, client in searches.items():
+        caplog.clear()
+        assert "10 days" not in text_of(client.get(url))
+        assert "Could not look up the retention period of tenant 'acme'" in caplog.text, url
 
 
 @pytest.mark.slow

@@ -5,7 +5,6 @@ the newest events.
 """
 
 from collections.abc import Mapping, Sequence
-from contextlib import suppress
 from functools import partial
 from heapq import nlargest
 from itertools import chain
@@ -20,10 +19,9 @@ from ..actions.deliveries.query import DeliveryQuery, build_query
 from ..actions.deliveries.search import MAX_INDEX_MATCHES, EventMatches, match_words, search_events
 from ..core.text.search import has_digit, split_words
 from ..core.text.trimming import trim
-from ..db.callbacks import savepoint_if_atomic
 from ..db.keyset import InArray
 from ..models import Delivery, Endpoint, Event
-from ..tenancy import find_tenants, load_retention_days
+from ..tenancy import find_retention_days, find_tenants
 from .base import MAX_SCANNED_ROWS, may_read_events, staff_actor
 
 # The maximum number of tenants that one name can match.
@@ -59,12 +57,10 @@ def describe_retention(request: HttpRequest, tenant_id: str = "") -> str:
     """Name the retention period of the customer that an empty list is about, or else the default one."""
     search = getattr(request, "event_search", None)
     tenant_ids = {tenant_id} if tenant_id or search is None else set(chain(*search.tenants.values()))
-    subject = "The default"
-    days = conf.current().RETENTION_DAYS
-    if len(tenant_ids) == 1 and all(tenant_ids):
-        with suppress(Exception), savepoint_if_atomic(conf.current().DATABASE):  # The TENANCY class can fail.
-            days = load_retention_days(conf.current().DATABASE, *tenant_ids)
-            subject = "This customer's"
+    has_one_tenant = len(tenant_ids) == 1 and all(tenant_ids)
+    own_days = find_retention_days(conf.current().DATABASE, *tenant_ids) if has_one_tenant else None
+    subject = "This customer's" if own_days else "The default"
+    days = own_days or conf.current().RETENTION_DAYS
     return f"{subject} retention period is {days:,} day{pluralize(days)}. Older events may have been deleted."
 
 

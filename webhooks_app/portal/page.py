@@ -2,7 +2,6 @@
 
 import logging
 from collections.abc import Callable
-from contextlib import suppress
 from functools import partial, wraps
 from http import HTTPStatus
 from secrets import token_urlsafe
@@ -34,7 +33,6 @@ from ..actions.access.actor import (
 )
 from ..actions.access.callers import count_requests, resolve_actor
 from ..core.text.readable import make_readable
-from ..db.callbacks import savepoint_if_atomic
 from ..exceptions import ActionError, Conflict, InvalidRequest, NotFound, PermissionDenied, TooManyRequests
 from ..ops.doctor.finding import Level
 from ..ops.doctor.flow import check_sweep, format_worker_hint
@@ -42,7 +40,7 @@ from ..pages.live import is_refresh, keep_session_expiry
 from ..pages.permissions import may_read_responses
 from ..pages.texts import isolate_bidi
 from ..routing import get_url_arguments, reverse_url, use_url_language
-from ..tenancy import load_retention_days, load_tenant_names
+from ..tenancy import find_retention_days, is_tenancy_backend_error, load_tenant_names
 from . import embedding, form_marks, link_drafts
 from .drafts import (
     encode_rejected_form,
@@ -132,8 +130,8 @@ def customer_view(view: View) -> View:
                 get_visit(request).actor = actor
                 _enforce_rate_limit(request, actor, kwargs.get("verb", ""))
                 return view(request, actor, *args, **kwargs)
-            except ActionError as error:
-                return render_error(request, error)
+            except Exception as error:
+                return _explain_or_raise(request, error)
 
     def authenticate(request: HttpRequest, *args: Any, **kwargs: Any) -> HttpResponse:
         # A login takes precedence, so that an attacker's link cannot switch a user to another account.
@@ -241,6 +239,16 @@ def _enforce_rate_limit(request: HttpRequest, actor: Actor, verb: str) -> None:
     limit = count_requests(actor, operation=operation, pool="-live" if is_refresh(request) else "")
     if limit and limit.is_reached:
         raise TooManyRequests("too many requests", limit=limit.bucket, retry_after=limit.reset)
+
+
+def _explain_or_raise(request: HttpRequest, error: Exception) -> HttpResponse:
+    if isinstance(error, ActionError):
+        return render_error(request, error)
+    if not is_tenancy_backend_error(error):
+        raise error
+    logger.error("A portal page is unavailable, because the TENANCY class failed.", exc_info=error)
+    message, fix = describe_error(ActionError("the account cannot be looked up", code="unavailable"))
+    return render(request, "error", status=503, message=message, fix=fix)
 
 
 def render_error(request: HttpRequest, error: ActionError) -> HttpResponse:
@@ -388,13 +396,13 @@ def _get_account_name(actor: Actor) -> str:
 def _describe_retention(actor: Actor) -> str:
     """Return how long the account's events are kept, or "" if the TENANCY class fails."""
     tenant_id = actor.scope_id if actor.scope == "tenant" else None
-    with suppress(Exception), savepoint_if_atomic(conf.current().DATABASE):
-        days = load_retention_days(conf.current().DATABASE, tenant_id)
-        text = ngettext("Events are kept for {count} day.", "Events are kept for {count} days.", days)
-        if tenant_id is None:
-            text += " " + gettext("A customer can have a different retention period.")
-        return text.format(count=days)
-    return ""
+    days = find_retention_days(conf.current().DATABASE, tenant_id)
+    if days is None:
+        return ""
+    text = ngettext("Events are kept for {count} day.", "Events are kept for {count} days.", days)
+    if tenant_id is None:
+        text += " " + gettext("A customer can have a different retention period.")
+    return text.format(count=days)
 
 
 def _get_notice(request: HttpRequest, account_name: str, status: int) -> tuple[str, bool]:

@@ -1,5 +1,6 @@
 """A private PostgreSQL server."""
 
+import os
 import shutil
 import signal
 from collections.abc import Mapping, Sequence
@@ -8,13 +9,19 @@ from pathlib import Path
 from scripts.servers.processes import Server, ServerError
 
 USER = "webhooks"
+BIN_VARIABLE = "TEST_POSTGRES_BIN"
+LOCALE_VARIABLE = "TEST_POSTGRES_LOCALE"
+# As in most installations, and unlike in the locale `C`, an ordinary index cannot find a prefix.
+DEFAULT_LOCALE = "C.UTF-8"
 NOT_DURABLE = {"fsync": "off", "synchronous_commit": "off", "full_page_writes": "off"}
 # Disable autovacuum so that statistics do not change while a test inspects query plans.
 NO_AUTOVACUUM = {"autovacuum": "off"}
 
 
 def find_bin() -> Path | None:
-    """Return the directory of the newest PostgreSQL binaries, which Debian installs outside the PATH."""
+    """Return the directory of the chosen binaries, or of the newest, which Debian keeps outside the PATH."""
+    if chosen := os.environ.get(BIN_VARIABLE):
+        return Path(chosen).resolve()
     folders = [path.parent for path in Path("/usr/lib/postgresql").glob("*/bin/initdb")]
     if folders:
         return max(folders, key=lambda folder: float(folder.parent.name))
@@ -71,7 +78,8 @@ class Postgres(Server):
         if self.data.exists():
             (self.data / "postmaster.pid").unlink(missing_ok=True)
             return
-        options = ["--auth=trust", f"--username={USER}", "--encoding=UTF8", "--no-locale", "--no-sync"]
+        locale = os.environ.get(LOCALE_VARIABLE) or DEFAULT_LOCALE
+        options = ["--auth=trust", f"--username={USER}", "--encoding=UTF8", f"--locale={locale}", "--no-sync"]
         self.run([str(self.bin / "initdb"), "-D", str(self.data), *options])
 
     def command(self) -> Sequence[str]:

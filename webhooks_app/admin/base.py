@@ -31,7 +31,7 @@ from ..actions.access.actor import APP_LABEL, VIEW_EVENT, Actor
 from ..actions.access.actor import staff_actor as build_staff_actor
 from ..core.pull import QUEUED
 from ..core.text.readable import make_readable
-from ..core.text.search import is_long_prefix, normalize_id, split_words
+from ..core.text.search import normalize_id, split_words
 from ..core.text.trimming import trim
 from ..exceptions import ActionError
 from ..models import Attempt
@@ -68,11 +68,6 @@ def get_visible_endpoint(request: HttpRequest, row: Any) -> Any:
 def may_read_events(request: HttpRequest) -> bool:
     """Return whether the user can view event payloads."""
     return f"{APP_LABEL}.{VIEW_EVENT}" in staff_actor(request).permissions
-
-
-def match_prefix(field: str, term: str) -> Q:
-    """Return a prefix match for the term, or an exact match if the term is too short."""
-    return Q(**{f"{field}__startswith" if is_long_prefix(term) else field: term})
 
 
 def get_selected_rows(request: HttpRequest, rows: QuerySet[Any], limit: int) -> list[Any]:

@@ -10,6 +10,7 @@ from heapq import nlargest
 from itertools import chain
 from typing import Any, Final, NamedTuple
 
+from django.db import connections
 from django.db.models import F, Q, QuerySet
 from django.http import HttpRequest
 from django.template.defaultfilters import pluralize
@@ -17,12 +18,13 @@ from django.template.defaultfilters import pluralize
 from .. import conf
 from ..actions.deliveries.query import DeliveryQuery, build_query
 from ..actions.deliveries.search import MAX_INDEX_MATCHES, EventMatches, match_words, search_events
-from ..core.text.search import has_digit, split_words
+from ..core.ids import parse_id
+from ..core.text.search import has_digit, is_long_prefix, split_words
 from ..core.text.trimming import trim
 from ..db.keyset import InArray
-from ..models import Delivery, Endpoint, Event
+from ..models import Delivery, Endpoint, Event, OutboxEntry
 from ..tenancy import find_retention_days, find_tenants
-from .base import MAX_SCANNED_ROWS, may_read_events, staff_actor
+from .base import MAX_COUNTED_ROWS, MAX_SCANNED_ROWS, may_read_events, staff_actor
 
 # The maximum number of tenants that one name can match.
 MAX_MATCHED_TENANTS: Final = 10
@@ -77,6 +79,27 @@ def filter_deliveries(
     if query.events is not None:
         rows = rows.filter(event__in=(query.events.ids or ()) if is_limited else query.events.rows)
     return rows
+
+
+def filter_entries(rows: QuerySet[OutboxEntry], term: str) -> QuerySet[OutboxEntry]:
+    """Return the outbox entries whose event ID starts with the term, or equals it if the term is short.
+
+    On PostgreSQL, the outbox has no index for prefixes, because it would slow down `emit()`. A dispatched
+    entry is found through its event, and the others are read from their partial indexes.
+    """
+    if not is_long_prefix(term) or parse_id("evt", term) is not None:
+        return rows.filter(event_id=term)
+    if connections[rows.db].vendor != "postgresql":
+        return rows.filter(event_id__startswith=term)
+    entries = OutboxEntry.objects.using(rows.db).values_list("pk", flat=True)
+    keys: list[int] = []
+    # These come first, so that an entry that is dispatched during the search is not missed.
+    for state in (Q(set_aside_at__isnull=False), Q(dispatched_at=None, set_aside_at=None)):
+        keys += entries.filter(state, event_id__startswith=term)[:MAX_COUNTED_ROWS]
+    events = Event.objects.using(conf.current().DATABASE).filter(public_id__startswith=term)
+    event_ids = events.order_by("-pk").values_list("public_id", flat=True)[:MAX_COUNTED_ROWS]
+    keys += entries.filter(InArray(F("event_id"), [term, *event_ids]))
+    return rows.filter(InArray(F("pk"), keys))
 
 
 def _find_events(request: HttpRequest, alias: str, tenants: dict[str, list[str]], text: str) -> EventMatches:

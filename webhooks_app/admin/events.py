@@ -35,7 +35,6 @@ from .base import (
     ConditionFilter,
     ReadOnlyAdmin,
     get_selected_rows,
-    match_prefix,
     restore_texts,
     run_for_each,
     staff_actor,
@@ -372,7 +371,7 @@ class OutboxEntryAdmin(ReadOnlyAdmin):
 
     def search(self, queryset: QuerySet[OutboxEntry], term: str) -> QuerySet[OutboxEntry]:
         """Search by event ID prefix."""
-        return queryset.filter(match_prefix("event_id", term))
+        return event_search.filter_entries(queryset, term)
 
     @admin.display(description="body")
     def body_display(self, entry: OutboxEntry) -> str:

@@ -77,6 +77,10 @@ class Event(models.Model):
                 name="webhooks_event_by_partner",
                 condition=Q(partner_id__isnull=False),
             ),
+            # On PostgreSQL, the unique index finds the start of an ID only in the locale `C`.
+            models.Index(
+                fields=["public_id"], name="webhooks_event_id_prefix", opclasses=["varchar_pattern_ops"]
+            ),
             # The next four indexes are for searches by subject or owner, such as for an order number.
             models.Index(
                 SearchKey("subject"),

@@ -19,6 +19,7 @@ DATABASE_START = datetime(2026, 1, 1, tzinfo=UTC)
 POLL_SECONDS = 1.7
 PAUSE_SECONDS = 0.025
 MAX_ITERATIONS = 1_000
+ENDPOINT = SimpleNamespace(tenant_id="a", partner_id=None, slot_owner=("a", None), is_new_or_slow=False)
 
 
 def build_lease(**fields):
@@ -87,10 +88,7 @@ class Stage:
         self.steps.append(("claim", self.now))
         self.poll_time = None
         self.on_claim()
-        endpoint = SimpleNamespace(
-            tenant_id="a", partner_id=None, slot_owner=("a", None), is_new_or_slow=False
-        )
-        return build_lease(endpoints={1: endpoint})
+        return build_lease(endpoints={1: ENDPOINT})
 
     def _record(self):
         reports, self.reports = self.reports, []
@@ -211,6 +209,39 @@ def test_poll_time_that_is_committed_late_is_found_within_the_sweep_interval(sta
     stage.poll_time = stage.database_time - timedelta(minutes=1)
     passes = [stage.run_pass(worker)[1] for _ in range(3)]
     assert passes == [["poll"], ["poll"], ["poll", "claim"]]
+
+
+def test_poll_time_that_is_committed_a_moment_late_is_found_by_the_next_poll(stage, worker):
+    stage.poll_time = stage.database_time - timedelta(seconds=0.9)
+    worker.wake()
+    assert stage.run_pass(worker) == (0, ["poll", "claim"])
+
+
+def test_lease_locks_only_as_many_endpoints_as_were_needed_to_fill_the_last(stage, worker, monkeypatch):
+    """Other workers skip the locked endpoints, so locking all of them would leave those workers idle."""
+    limits = []
+    sizes = deque([(10, 20), (1, 200), (1, 1), (1, 1)])
+
+    def claim(*args, max_endpoints, **kwargs):
+        limits.append(max_endpoints)
+        endpoint_count, size = sizes.popleft()
+        return build_lease(
+            groups=[[SimpleNamespace(endpoint_id=key)] * size for key in range(endpoint_count)]
+        )
+
+    monkeypatch.setattr(loop, "claim_deliveries", claim)
+    monkeypatch.setattr(worker, "_send", lambda *_: None)
+    while sizes:
+        stage.poll_time = stage.database_time
+        stage.run_pass(worker)
+    assert limits == [200, 10, 4, 8]
+
+
+def test_one_tenant_leaves_a_quarter_of_the_slots_to_others(worker):
+    capacity = worker.get_capacity()
+    while capacity.has_slot_for(ENDPOINT):
+        capacity.acquire(ENDPOINT)
+    assert capacity.slots == 64
 
 
 def test_busy_process_makes_no_pass(stage, worker):

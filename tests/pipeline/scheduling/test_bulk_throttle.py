@@ -6,7 +6,6 @@ from tests.support.clocks import replace_time_function
 from webhooks_app.pipeline.scheduling.admission import MAX_LEASE_SIZE
 from webhooks_app.worker.throttle import (
     DELAY_FACTOR,
-    LIVE_PERIOD_SECONDS,
     MAX_DELAY_SECONDS,
     THROTTLED_BULK_LIMIT,
     BulkThrottle,
@@ -30,12 +29,12 @@ def test_bulk_work_is_throttled_only_during_live_traffic(now: list[float]):
     assert pace.get_delay(60.0) == MAX_DELAY_SECONDS, "a rest has an end, however long the step was"
 
 
-def test_throttling_ends_after_period_without_new_events(now: list[float]):
+def test_throttling_ends_after_ten_seconds_without_new_events(now: list[float]):
     pace = BulkThrottle()
     pace.record_live_traffic()
     now[0] += 5.0
     pace.record_live_traffic()
-    now[0] += LIVE_PERIOD_SECONDS - 1
+    now[0] += 9
     assert pace.has_live_traffic
     now[0] += 2
     assert (pace.has_live_traffic, pace.bulk_limit) == (False, MAX_LEASE_SIZE)

@@ -284,6 +284,21 @@ def test_the_endpoints_of_a_tenant_share_its_bucket(configure: Configure, frozen
     assert {"tenant:acme", "tenant:globex"} <= set(RateBucket.objects.values_list("key", flat=True))
 
 
+def test_scarce_tokens_do_not_always_go_to_the_same_endpoint(
+    configure: Configure, frozen: Callable[..., None]
+):
+    configure(TENANT_RATE_LIMIT={"per_second": 1, "burst": 1})
+    endpoints = EndpointFactory.create_batch(2, tenant_id="acme", state__window=100)
+    for endpoint in endpoints:
+        backlog(endpoint, 40)
+    served = []
+    for _ in range(40):
+        served += [delivery.endpoint_id for delivery in claim(*endpoints).deliveries]
+        frozen(1)
+    assert len(served) == 40
+    assert set(served) == {endpoint.pk for endpoint in endpoints}
+
+
 def test_endpoints_without_a_tenant_have_no_tenants_bucket(configure: Configure):
     configure(TENANT_RATE_LIMIT={"per_second": 1, "burst": 1})
     endpoint = EndpointFactory(tenant_id=None, state__window=100)

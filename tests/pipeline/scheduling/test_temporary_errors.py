@@ -3,6 +3,7 @@
 from collections import Counter
 from collections.abc import Callable
 from datetime import timedelta
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -15,10 +16,11 @@ from tests.support.pipeline.driving import ALIAS, committed_in_both, waiting
 from tests.support.pipeline.factories import EndpointFactory, emit_for
 from tests.support.pipeline.fixtures import Clock
 from tests.support.pipeline.receiver import Receiver, reply
-from webhooks_app import endpoints
+from webhooks_app import endpoints, tenancy
 from webhooks_app.actions.retention.prune import prune
 from webhooks_app.models import Delivery, Event, Job, OutboxEntry
 from webhooks_app.pipeline.fan_out import batch
+from webhooks_app.pipeline.scheduling import backoff
 from webhooks_app.worker import inline, sweep
 from webhooks_app.worker.polling import poll_database
 
@@ -72,6 +74,24 @@ def work() -> None:
             batch.fan_out_operational(ALIAS) if source is None else batch.fan_out_batch(ALIAS, source)
         inline.deliver()
     pytest.fail("The worker does not become idle.")
+
+
+@pytest.mark.django_db
+def test_lookup_that_fails_slowly_takes_at_most_a_tenth_of_the_workers_time(hooks, clock, monkeypatch):
+    blocked = []
+
+    def time_out():
+        blocked.append(8)
+        clock.advance(seconds=8)
+        raise TimeoutError
+
+    monkeypatch.setattr(backoff, "time", SimpleNamespace(monotonic=lambda: clock.ahead.total_seconds()))
+    hooks["is_suspended"] = time_out
+    delays = backoff.Backoff("a test")
+    for _ in range(200):
+        delays.look_up(ALIAS, ["flaky"], lambda tenant_id: tenancy.is_suspended(tenant_id, None))
+        clock.advance(seconds=1)
+    assert blocked == [8, 8, 8]
 
 
 @pytest.mark.slow

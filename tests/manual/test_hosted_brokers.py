@@ -27,7 +27,7 @@ def _hosts(settings):
 def test_example_allows_the_port(run_example, url):
     with pytest.raises(InvalidRequest, match="EXTRA_PORTS"):
         endpoints.create(url, ["*"], tenant="acme")
-    run_example("howto/destinations/redis.md", "EXTRA_PORTS")
+    run_example("howto/destinations/README.md", "EXTRA_PORTS")
     endpoints.create(url, ["*"], tenant="acme")
     for port in (22, 8600, 20000):
         assert parse_stored_url(f"{url.rpartition(':')[0]}:{port}/orders") is None

@@ -42,11 +42,11 @@ def test_sidebar_expands_only_the_current_section(site, page):
     page.goto((site / "docs/howto/integrate.html").as_uri())
     sidebar = page.get_by_role("navigation", name="Contents")
     settings = sidebar.get_by_role("link", name="Settings")
-    expect(sidebar.get_by_role("link", name="Tutorial")).to_be_visible()
+    expect(sidebar.get_by_role("link", name="Concepts")).to_be_visible()
     expect(settings).to_be_hidden()
 
     sidebar.get_by_text("Reference", exact=True).click()
     settings.click()
     expect(page.get_by_role("heading", level=1)).to_contain_text("Settings")
     expect(settings).to_have_attribute("aria-current", "page")
-    expect(sidebar.get_by_role("link", name="Tutorial")).to_be_hidden()
+    expect(sidebar.get_by_role("link", name="Concepts")).to_be_hidden()

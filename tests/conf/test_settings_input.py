@@ -140,7 +140,7 @@ def test_untested_client_version_is_a_warning(settings, monkeypatch, setting, ki
 
 @pytest.mark.parametrize("existing", [{}, {"CELERY_BEAT_SCHEDULE": {"own": {"task": "own", "schedule": 60}}}])
 def test_documented_beat_line_schedules_expiring_tasks(existing):
-    [line] = re.findall(r"^app\.conf\..*", (ROOT / "docs/howto/integrate.md").read_text(), re.M)
+    [line] = re.findall(r"^app\.conf\..*", (ROOT / "docs/howto/celery.md").read_text(), re.M)
     expected = {*existing.get("CELERY_BEAT_SCHEDULE", ()), *webhooks_app.beat_schedule()}
     app = Celery("project", set_as_current=False, fixups=[])
     app.config_from_object(type("Settings", (), existing), namespace="CELERY")

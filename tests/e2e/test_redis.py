@@ -74,7 +74,7 @@ def test_redis_becomes_a_replica(redis_stage, own_redis, has_settings):
     stage = redis_stage
     if has_settings:
         names = {"WEBHOOKS": {}}
-        find_example("howto/integrate.md", "CELERY_BROKER_CHANNEL_ERROR_RETRY").run(names)
+        find_example("howto/celery.md", "CELERY_BROKER_CHANNEL_ERROR_RETRY").run(names)
         stage.choice.celery |= {
             name.removeprefix("CELERY_"): value for name, value in names.items() if name.startswith("CELERY_")
         }

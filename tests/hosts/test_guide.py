@@ -2,31 +2,40 @@
 
 import os
 import re
+import shlex
 import signal
+import subprocess
 from collections.abc import Iterator
+from configparser import ConfigParser
 from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
 import redis
+import yaml
 from standardwebhooks import Webhook
 
+from scripts.servers.processes import wait_until
 from scripts.services import Redis
 from tests.support import laptops
 from tests.support.manual import find_example, read_examples
 from tests.support.net.receiver import Receiver
 
 from .clients import Client
-from .host import ROOT, CommandFailed, Host, Process, locked_versions, run, started
+from .host import ROOT, TIMEOUT, CommandFailed, Host, Process, locked_versions, run, started
 
 pytestmark = [pytest.mark.hosts, pytest.mark.once]
 
 PAGE = (ROOT / "docs/howto/integrate.md").read_text("utf-8")
-BLOCKS = [(example.language, example.source) for example in read_examples("howto/integrate.md")]
+BLOCKS = [
+    (example.language, example.source)
+    for page in ("howto/integrate.md", "howto/celery.md")
+    for example in read_examples(page)
+]
 COMMANDS = [line for language, code in BLOCKS if language == "sh" for line in code.splitlines()]
 # The first line of an example names its file, and sometimes a condition: "# config/settings.py, with Celery".
 FILE_COMMENT = re.compile(r"\{?# (?P<path>[\w/]+\.\w+)(?:, (?P<condition>[\w ]+))?")
-CREATE_CUSTOMER, PAY_ORDER = (
+CREATE_CUSTOMER, PAY_ORDER, ROLL_BACK = (
     code for language, code in BLOCKS if language != "sh" and not FILE_COMMENT.match(code)
 )
 PORTAL = re.findall(r"<http://localhost:8000(/.+?)>", PAGE)[0]
@@ -152,8 +161,9 @@ def add_endpoint(customer: Client, url: str) -> str:
 
 
 def pay_order(project: NewProject, account_name: str = "Acme") -> None:
+    """Pay one order, and roll another back."""
     select_account = f"account = Account.objects.get(name={account_name!r})"
-    project.shell(f"from shop.models import Account\n{select_account}\n{PAY_ORDER}")
+    project.shell(f"from shop.models import Account\n{select_account}\n{PAY_ORDER}\n{ROLL_BACK}")
 
 
 def has_swept(project: NewProject) -> bool:
@@ -177,8 +187,31 @@ def test_page_can_be_read_in_one_sitting():
     assert len(PAGE.split()) <= 2500
 
 
+def test_sqlite_settings_keep_the_projects_options():
+    options = {"timeout": 20, "init_command": "PRAGMA synchronous=NORMAL"}
+    names = {"WEBHOOKS": {}, "DATABASES": {"default": {"OPTIONS": options}}}
+    find_example("howto/integrate.md", "journal_mode").run(names)
+    assert names["DATABASES"]["default"]["OPTIONS"] == {
+        "timeout": 20,
+        "init_command": "PRAGMA journal_mode=WAL;PRAGMA synchronous=NORMAL",
+        "transaction_mode": "IMMEDIATE",
+    }
+
+
 def test_test_on_the_page_passes(project: NewProject):
     assert re.search(r"Ran 1 test .*\s+OK", project.run_command("manage.py test"))
+
+
+def test_first_example_of_the_readme_replaces_the_function_on_the_page(project: NewProject):
+    (project.folder / "shop/payments.py").write_text(find_example("../README.md", "def mark_paid").source)
+    output = project.shell(
+        "from shop.models import Account\n"
+        "from webhooks_app.testing import captured_events\n"
+        "account = Account.objects.get(name='Acme')\n"
+        f"with captured_events() as events:\n    exec({PAY_ORDER!r})\n"
+        "print(events[-1].type, events[-1].tenant == str(account.pk))"
+    )
+    assert output == "order.paid True"
 
 
 def test_test_on_the_page_finds_a_missing_transaction(project: NewProject):
@@ -275,12 +308,70 @@ def test_production_settings_pass_the_checks(project: NewProject):
     assert (project.folder / "static/webhooks_app/portal.css").exists()
 
 
+def read_service_sample(project: NewProject, text: str) -> str:
+    """Return a sample of the production page, with the project's folder in place of its paths."""
+    source = find_example("howto/production.md", text).source
+    return re.sub("/(srv|etc)/shop|/run(?=/webhooks)", str(project.folder), source)
+
+
+def read_variables(path: str) -> dict[str, str]:
+    return dict(re.findall(r"^(\w+)=(.*)", Path(path).read_text(), re.M))
+
+
+def translate_unit(project: NewProject) -> tuple[str, dict[str, str], list[str]]:
+    unit = ConfigParser()
+    unit.read_string(read_service_sample(project, "ExecStart"))
+    service = unit["Service"]
+    command = f"cd {service['WorkingDirectory']} && exec {service['ExecStart']}"
+    return command, read_variables(service["EnvironmentFile"]), []
+
+
+def translate_pod(project: NewProject) -> tuple[str, dict[str, str], list[str]]:
+    [container] = yaml.safe_load(read_service_sample(project, "livenessProbe"))["spec"]["containers"]
+    [(name, path)] = re.findall(
+        r"generic (\w+) --from-env-file=(.+)", read_service_sample(project, "kubectl")
+    )
+    assert container["envFrom"] == [{"secretRef": {"name": name}}]
+    Path(container["volumeMounts"][0]["mountPath"]).mkdir(exist_ok=True)
+    variables = read_variables(path) | {item["name"]: item["value"] for item in container["env"]}
+    variables["PATH"] = str(project.python.parent)
+    command = f"cd {project.folder} && exec {shlex.join(container['command'])}"
+    return command, variables, container["livenessProbe"]["exec"]["command"]
+
+
+def translate_cron_job(project: NewProject) -> tuple[str, dict[str, str], list[str]]:
+    return read_service_sample(project, "* * *").removeprefix("* * * * * "), {}, []
+
+
+@pytest.mark.parametrize("translate", [translate_unit, translate_pod, translate_cron_job])
+def test_service_sample_starts_a_production_worker(project: NewProject, translate, monkeypatch):
+    """The worker gets only the variables that the sample gives it."""
+    key = project.run_command("openssl").strip()
+    variables = read_service_sample(project, "MASTER_KEY").replace("your-master-key", key)
+    (project.folder / "webhooks.env").write_text(variables)
+    monkeypatch.setitem(project.environment, "WEBHOOKS_MASTER_KEY", key)
+    project.append(EXISTING_PRODUCTION)
+    project.append({"config/settings.py": f'DATABASES["default"]["NAME"] = "{translate.__name__}.db"'})
+    project.add_examples("in production")
+    project.run_command("migrate")
+    command, variables, probe = translate(project)
+    with subprocess.Popen(["/bin/sh", "-c", command], env=variables, cwd="/") as worker:
+        try:
+            assert wait_until(lambda: worker.poll() or has_swept(project), seconds=TIMEOUT)
+            if probe:
+                run(*probe, cwd=project.folder, env=variables)
+        finally:
+            if "exec" in command:
+                worker.terminate()
+    assert worker.returncode == 0
+
+
 def test_celery_replaces_the_worker(project: NewProject, servers: ExitStack):
     broker = servers.enter_context(started(Redis))
     project.append(EXISTING_CELERY | {"config/settings.py": f"CELERY_BROKER_URL = {broker.url!r}\n"})
     project.add_examples("with Celery")
     assert re.findall(r"\w+\.[EW]\d+", project.run_command("migrate")) == ["webhooks_app.W001"]
-    project.worker = project.start_command(servers, "config worker")
+    project.worker = project.start_command(servers, "-c 2")
     beat = project.start_command(servers, "config beat", "--loglevel info")
     receiver = servers.enter_context(Receiver())
     secret = add_endpoint(log_in(project), f"{receiver.origin}/orders")

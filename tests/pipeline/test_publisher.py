@@ -424,6 +424,46 @@ def test_forked_child_gets_its_own_publisher():
     assert sorted(published) == sorted([f"published by {parent}", f"published by {child}"])
 
 
+_FORK_DURING_MESSAGE = """
+class Gated:
+    def publish(self, task):
+        with shared_lock:
+            has_started.set()
+            gate.wait()
+
+shared_lock, has_started, gate = threading.Lock(), threading.Event(), threading.Event()
+publisher.install(Gated())
+publisher.wake()
+has_started.wait()
+"""
+
+
+def test_fork_waits_for_a_message_in_progress():
+    lines = run_script(f"""
+publisher.PUBLISH_FORK_WAIT_SECONDS = 100
+{_FORK_DURING_MESSAGE}
+os.register_at_fork(before=threading.Timer(0.1, gate.set).start)
+if not os.fork():
+    os._exit(shared_lock.locked())
+publisher.wake()
+print(os.wait()[1], publisher.publisher().flush(100))
+""")
+    assert lines[0] == "0 True"
+
+
+def test_forks_do_not_wait_for_a_frozen_broker():
+    lines = run_script(f"""
+publisher.LOAD_FORK_WAIT_SECONDS = 1000
+{_FORK_DURING_MESSAGE}
+for _ in range(3):
+    os.fork() or os._exit(0)
+    os.wait()
+gate.set()
+print(publisher.publisher().flush(100))
+""")
+    assert lines[0] == "True"
+
+
 def test_last_wakeup_is_published_at_exit():
     published, _ = run_script("publisher.wake()")
     assert published.startswith("published by")

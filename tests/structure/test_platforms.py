@@ -16,6 +16,7 @@ GUARDED_NAMES = {
     "liveness.py": {"lockf", "F_LOCK", "F_TEST", "fchmod"},
     "net/curl.py": {"epoll", "EPOLLIN", "EPOLLOUT", "clock_gettime", "pthread_getcpuclockid"},
     "net/silence.py": {"TCP_INFO"},
+    "pipeline/publisher.py": {"register_at_fork"},
     "runtime/process.py": {"register_at_fork"},
     "worker/process.py": {"getrlimit", "setrlimit", "RLIMIT_NOFILE", "RLIM_INFINITY"},
 }

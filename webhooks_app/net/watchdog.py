@@ -9,7 +9,7 @@ from math import inf
 from typing import TYPE_CHECKING
 from weakref import WeakSet
 
-from ..runtime.process import PerProcess
+from ..runtime.process import PerProcess, is_uwsgi_master
 from .interruptions import process_clock
 
 if TYPE_CHECKING:
@@ -38,7 +38,7 @@ class _Watchdog:
             self._users.add(user)
             if loop is not None:
                 self._loops.add(loop)
-            if self._thread is None or not self._thread.is_alive():
+            if (self._thread is None or not self._thread.is_alive()) and not is_uwsgi_master():
                 self._thread = threading.Thread(target=self._run, name="webhooks-watchdog", daemon=True)
                 self._thread.start()
 

@@ -6,11 +6,14 @@ delay the caller. In this module, "broker" always means the Celery broker.
 """
 
 import atexit
+import codecs
 import logging
+import os
 import sys
 import threading
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from datetime import timedelta
 from functools import partial
 from typing import Any, Protocol
@@ -20,7 +23,7 @@ from django.db import connections, transaction
 
 from ..conf import current
 from ..db.reconnect import Outage
-from ..runtime.process import PerProcess
+from ..runtime.process import PerProcess, is_uwsgi_master
 from .notifier import NEW_EVENTS, NotifyQueue
 
 logger = logging.getLogger("webhooks_app.pipeline")
@@ -40,6 +43,10 @@ _EXPIRY_MARGIN_SECONDS = 0.002
 # second, and each message counts as a task.
 MIN_TASKS_PER_CHILD = 1_000
 EXIT_TIMEOUT_SECONDS = 0.5
+# The maximum times for which a fork waits, from the start of the publisher thread's step. Loading Celery
+# needs no broker, so its limit only ends a deadlock. A slower message is waiting for the broker.
+LOAD_FORK_WAIT_SECONDS = 10.0
+PUBLISH_FORK_WAIT_SECONDS = 0.1
 # After a failure, the publisher thread retries after RETRY_SECONDS, and then backs off.
 RETRY_SECONDS = 1.0
 # A wake-up message expires after this time, because workers have polled in the meantime.
@@ -103,6 +110,15 @@ class CeleryQueue:
                 producer.connection.close()
             except Exception:  # Each transport raises different errors for a broken connection.
                 logger.debug("Could not close the broker connection.", exc_info=True)
+
+
+def _load_celery() -> None:
+    """Import and initialize what the first message needs, without connecting to the broker."""
+    codecs.lookup("idna")  # The first connection imports this codec.
+    with suppress(Exception):  # Publishing reports the same error.
+        from celery import current_app as app
+
+        _ = _create_connection(app).transport, app.amqp.router, app.amqp.send_task_message, app.backend
 
 
 def _is_sent_by_another_process(connection: Any, key: str) -> bool:
@@ -251,6 +267,9 @@ class Publisher:
         self._idle = threading.Event()
         self._idle.set()
         self._thread: threading.Thread | None = None
+        # The thread holds this lock while it uses modules and locks that it shares with the project.
+        self._fork_lock = threading.RLock()
+        self._fork_deadline = 0.0
 
     def wake(self, task: str, alias: str | None = None) -> None:
         """Queue a wake-up message for work in the database `alias`, which defaults to the app's.
@@ -269,6 +288,8 @@ class Publisher:
         # This is checked on every call, because test suites change the setting at run time.
         if isinstance(self._queue, CeleryQueue) and is_eager():
             self.run_eagerly(task)
+            return
+        if self._thread is None and is_uwsgi_master():
             return
         with self._lock:
             self._waiting[task] = None
@@ -291,6 +312,17 @@ class Publisher:
         """Wait up to `seconds` for the queued messages, and return whether all were published."""
         return self._idle.wait(seconds)
 
+    def pause(self) -> None:
+        """Let the thread finish its step, so that a child inherits no held lock or half-imported module."""
+        while not self._fork_lock.acquire(timeout=0.01):
+            if time.monotonic() > self._fork_deadline:
+                return
+
+    def resume(self) -> None:
+        """Let the thread continue after a fork."""
+        with suppress(RuntimeError):  # `pause()` did not get the lock.
+            self._fork_lock.release()
+
     def _start_thread(self) -> None:
         thread = threading.Thread(target=self._run, name=_THREAD_NAME, daemon=True)
         try:
@@ -301,10 +333,17 @@ class Publisher:
 
     def _run(self) -> None:
         outage = Outage(min_delay=RETRY_SECONDS)
+        if isinstance(self._queue, CeleryQueue):
+            with self._fork_lock:
+                self._fork_deadline = time.monotonic() + LOAD_FORK_WAIT_SECONDS
+                _load_celery()
         while True:
             self._wakeup.wait()
             self._wakeup.clear()
-            if self._publish():
+            with self._fork_lock:
+                self._fork_deadline = time.monotonic() + PUBLISH_FORK_WAIT_SECONDS
+                is_published = self._publish()
+            if is_published:
                 outage.record_success()
             else:
                 time.sleep(outage.record_failure())
@@ -383,3 +422,8 @@ def _flush_at_exit() -> None:
 
 
 atexit.register(_flush_at_exit)
+if hasattr(os, "register_at_fork"):  # Windows cannot fork.
+    os.register_at_fork(
+        before=lambda: _publisher.present.pause() if _publisher.present else None,
+        after_in_parent=lambda: _publisher.present.resume() if _publisher.present else None,
+    )

@@ -5,6 +5,7 @@ forever, and an inherited connection is still in use by the parent. Keep such ob
 """
 
 import os
+import sys
 import threading
 from collections.abc import Callable, Hashable
 from contextlib import suppress
@@ -40,6 +41,12 @@ if hasattr(os, "register_at_fork"):  # Windows cannot fork.
         after_in_parent=lambda: vars(_forking_thread).clear(),
         after_in_child=lambda: _forks.append(vars(_forking_thread).pop("instances", [])),
     )
+
+
+def is_uwsgi_master() -> bool:
+    """Return whether uWSGI forks this process. It skips Python's fork hooks, so no thread may run."""
+    uwsgi: Any = sys.modules.get("uwsgi")
+    return hasattr(uwsgi, "worker_id") and not uwsgi.worker_id() and uwsgi.masterpid() in (0, os.getpid())
 
 
 def _get_process_key() -> Hashable:

@@ -1,5 +1,6 @@
 """With HTTP/2, libcurl multiplexes requests on one connection and the same limits apply."""
 
+import socket
 import ssl
 import threading
 from contextlib import closing
@@ -213,3 +214,35 @@ def test_timeout_does_not_disturb_a_working_connection(serve, authority, is_read
         wait_for("/large")
     assert [result.error for result in results.values()] == ["", "timeout", ""]
     assert (server.connections, len(server.requests)) == (1, 3)
+
+
+@pytest.mark.slow
+def test_timeout_retires_a_connection_whose_state_is_unknown(http2, authority, monkeypatch):
+    """gVisor returns zeros for the fields of TCP_INFO that describe silence."""
+    get_option = socket.socket.getsockopt
+
+    def get_empty_info(connection, level, option, *size):
+        is_info = (level, option) == (socket.IPPROTO_TCP, socket.TCP_INFO)
+        return bytes(*size) if is_info else get_option(connection, level, option, *size)
+
+    def respond(h2, stream_id, request):
+        if request[1] != b"ignored":
+            echo(h2, stream_id, request)
+
+    def send(body, seconds):
+        count = len(ended)
+        loop.start(request_to(server, body=body, total_timeout=seconds), ended.append)
+        while len(ended) == count:
+            loop.run(0.1)
+        return ended[-1].error
+
+    monkeypatch.setattr(socket.socket, "getsockopt", get_empty_info)
+    server = http2(respond)
+    rules = Rules(schemes=("https",), ports=(server.port,), allow_networks=LOOPBACK)
+    ended = list[AttemptResult]()
+    with closing(Loop(NetOptions(rules=rules, ca_bundle=str(authority.bundle)))) as loop:
+        assert send(b"first", LONG_TIMEOUT) == ""
+        loop.start(request_to(server, body=b"ignored", total_timeout=LONG_TIMEOUT), ended.append)
+        assert send(b"ignored", SHORT_TIMEOUT)
+        assert send(b"later", LONG_TIMEOUT) == ""
+        assert (server.connections, loop.open) == (2, 1)

@@ -9,8 +9,8 @@ import struct
 from contextlib import suppress
 from typing import Final
 
-# `tcpi_retransmits`, `tcpi_last_data_recv` and `tcpi_last_ack_recv` in `struct tcp_info` (linux/tcp.h).
-_TCP_INFO: Final = struct.Struct("2xB49xII")
+# `tcpi_retransmits`, `tcpi_snd_mss`, `tcpi_last_data_recv` and `tcpi_last_ack_recv` in linux/tcp.h.
+_TCP_INFO: Final = struct.Struct("2xB13xI32xII")
 # One retransmission can follow from a single lost packet.
 _MIN_RETRANSMISSIONS: Final = 2
 
@@ -30,7 +30,9 @@ def check_silence(fd: int, seconds: float) -> bool:
     """
     with suppress(OSError), socket.socket(fileno=os.dup(fd)) as connection:
         info = connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO.size)
-        retransmissions, ms_since_data, ms_since_acknowledgment = _TCP_INFO.unpack(info)
+        retransmissions, segment_bytes, ms_since_data, ms_since_acknowledgment = _TCP_INFO.unpack(info)
+        if not segment_bytes:
+            return True  # gVisor leaves all four fields at zero, so the connection may be dead.
         if retransmissions >= _MIN_RETRANSMISSIONS and ms_since_acknowledgment > seconds * 1000:
             connection.shutdown(socket.SHUT_RDWR)
         return bool(ms_since_data > seconds * 1000)

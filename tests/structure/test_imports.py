@@ -131,3 +131,39 @@ def test_core_works_without_django():
 def test_missing_attribute_does_not_load_the_models():
     done = _python("import webhooks_app; print(hasattr(webhooks_app, 'models'))")
     assert (done.stdout.strip(), done.stderr) == ("False", "")
+
+
+DOCUMENTED_MODULES = """
+import functools, importlib, os, django, webhooks_app
+from django.conf import settings
+settings.configure(
+    SECRET_KEY="secret", INSTALLED_APPS=["django.contrib.auth", "django.contrib.contenttypes", "webhooks_app"]
+)
+django.setup()
+for name in {names}:
+    if not os.fork():  # Importing one module must not provide the next.
+        try:
+            module = functools.reduce(getattr, name.split("."), webhooks_app)
+            assert module is importlib.import_module("webhooks_app." + name)
+        except Exception:
+            print(name, flush=True)
+        os._exit(0)
+    os.wait()
+"""
+# The documented modules that are, or have been, available without an import of their own.
+ATTRIBUTES = [
+    *("db.routers", "destinations", "destinations.broker", "destinations.memory", "endpoints", "events"),
+    *("exceptions", "models", "net.replies", "net.streams", "signals"),
+]
+
+
+@pytest.mark.slow
+def test_documented_modules_are_attributes_without_the_admin():
+    done = _python(DOCUMENTED_MODULES.format(names=ATTRIBUTES))
+    assert (done.stdout.split(), done.stderr) == ([], "")
+
+
+@pytest.mark.parametrize("package", ["webhooks_app", "webhooks_app.destinations", "webhooks_app.net"])
+@pytest.mark.parametrize("name", ["nothing", "no.thing", "__main__", "__pycache__", ""])
+def test_package_has_no_other_attributes(package: str, name: str):
+    assert not hasattr(import_module(package), name)

@@ -4,8 +4,7 @@ Each protocol has its own modules, which sign or encode a message and report the
 connections, and `pipeline` decides what is sent and when.
 """
 
-from importlib import import_module
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from ..core.lazy_exports import build_getattr
 
@@ -30,26 +29,22 @@ __all__ = [
     "refused",
     "stored",
 ]
-_import_attribute = build_getattr(
-    __name__,
-    {
-        "Broker": ".broker",
-        "Connection": ".broker",
-        "Connections": ".broker",
-        "Failure": "..net.responses",
-        "InvalidValue": "..core.validation",
-        "Place": ".broker",
-        "Record": ".broker",
-        "connect": "..net.streams",
-        "encrypt": "..net.streams",
-        "refused": ".broker",
-        "stored": ".broker",
-    },
-)
-
 
 # Type checkers would accept any name in a module that has `__getattr__`.
 if not TYPE_CHECKING:
-
-    def __getattr__(name: str) -> Any:
-        return import_module(".memory", __name__) if name == "memory" else _import_attribute(name)
+    __getattr__ = build_getattr(
+        __name__,
+        {
+            "Broker": ".broker",
+            "Connection": ".broker",
+            "Connections": ".broker",
+            "Failure": "..net.responses",
+            "InvalidValue": "..core.validation",
+            "Place": ".broker",
+            "Record": ".broker",
+            "connect": "..net.streams",
+            "encrypt": "..net.streams",
+            "refused": ".broker",
+            "stored": ".broker",
+        },
+    )

@@ -355,3 +355,46 @@ def test_deletion_prefers_a_cached_value_to_an_empty_relation(tables, monkeypatc
     order.invoice.delete()
     order.delete()
     assert events() == [("deleted", ["a"])]
+
+
+@blocks
+@pytest.mark.parametrize("has_receiver", [False, True])
+@pytest.mark.parametrize(
+    ("steps", "expected"),
+    [
+        ("closed lose open closed", ["deleted"]),
+        ("closed lose open open closed open closed", ["deleted"]),
+        ("lose closed open closed", ["deleted"]),
+        ("closed open lose closed", ["deleted", "created", "deleted"]),
+        ("closed open lose open closed", ["deleted", "created", "deleted"]),
+        ("closed lose open closed gain open lose closed", ["deleted", "created", "deleted"]),
+    ],
+)
+def test_row_is_deleted_again_only_after_it_was_created(tables, listen, block, has_receiver, steps, expected):
+    order = Order.objects.create(name="open")
+    Invoice.objects.create(order=order)
+    connect(lambda order: order.pk, condition=is_open)
+    if has_receiver:
+        listen(post_save, Order, lambda **_: None)
+    for step in steps.split():
+        with block():
+            if step == "lose":
+                order.invoice.delete()
+            elif step == "gain":
+                Invoice.objects.create(order=order)
+            else:
+                order.name = step
+                order.save()
+    assert [action for action, _ in events()] == expected
+
+
+def test_row_is_deleted_once_within_a_transaction(tables):
+    order = Order.objects.create(name="open")
+    Invoice.objects.create(order=order)
+    connect(lambda order: order.pk, condition=is_open)
+    with transaction.atomic():
+        order.invoice.delete()
+        for name in ["closed", "open", "closed"]:
+            order.name = name
+            order.save()
+    assert events() == [("deleted", order.pk)]

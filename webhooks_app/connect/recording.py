@@ -13,10 +13,11 @@ the app's database after the commit.
 import logging
 from collections.abc import Hashable
 from dataclasses import dataclass, replace
-from typing import Any
+from typing import Any, Final
 
 from django.db import DatabaseError, InterfaceError, connections, transaction
 from django.db.models import Model
+from django.db.models.base import ModelState
 from django.utils import timezone
 
 from ..conf import current
@@ -45,6 +46,8 @@ from .snapshots import (
 )
 
 logger = logging.getLogger("webhooks_app.pipeline")
+# An attribute of `instance._state`: the row was already excluded before it lost its loaded object.
+_WAS_EXCLUDED: Final = "webhooks_was_excluded"
 
 
 @dataclass(slots=True)
@@ -53,6 +56,7 @@ class Change:
 
     Attributes:
         instance: The instance through which the project made the change, until its attributes are captured.
+        state: The `_state` of that instance, once its attributes are captured.
         is_indirect: Whether the change updates the row's last event in this transaction, if there is one.
         is_recheck: Whether it is unknown if anything changed, because signal receivers ran after the event.
         is_explicit: Whether the project asked for the event with `emit_model_events()`.
@@ -70,11 +74,13 @@ class Change:
     is_final: bool = False
     tolerated_as: str | None = None
     attributes: Attributes = NO_ATTRIBUTES
+    state: ModelState | None = None
 
     def capture_attributes(self) -> Attributes:
         """Return the attributes that the instance had when this method was first called."""
         if self.instance is not None:
             self.attributes = capture_attributes(self.instance)
+            self.state = self.instance._state
             self.instance = None
         return self.attributes
 
@@ -170,6 +176,8 @@ def prepare_change(binding: Binding, pk: Any, using: str, instance: Model | None
         snapshot = take_snapshot(
             binding, row, using, event_types, attributes=attributes, occasion=Occasion.OTHER
         )
+        if instance is not None and vars(instance._state).get(f"{_WAS_EXCLUDED}:{binding.model._meta.label}"):
+            snapshot = replace(snapshot, with_deleted_object=None)
         _remember(_Entry(binding, pk, snapshot), using)
 
 
@@ -233,6 +241,11 @@ def _write_transition(change: Change, row: Model, before: Snapshot | None, using
     old_draft = before.draft if before else None
     if before and before.with_deleted_object and not (snapshot.is_included or snapshot.with_deleted_object):
         old_draft = before.with_deleted_object.draft  # The row now fails the condition with the object too.
+    was_excluded = bool(snapshot.with_deleted_object and is_new and before and not before.with_deleted_object)
+    if was_excluded:
+        snapshot = replace(snapshot, with_deleted_object=None)  # Receivers never get this state.
+    if change.state is not None and binding.condition is not None:
+        vars(change.state)[f"{_WAS_EXCLUDED}:{binding.model._meta.label}"] = was_excluded
     entry = _Entry(binding, change.pk, snapshot, None, attributes, before, occasion=occasion)
     if snapshot.draft is not None:
         if not change.is_explicit and is_unchanged(binding, before, snapshot):

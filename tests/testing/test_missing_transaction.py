@@ -1,6 +1,7 @@
 """`captured_events()` warns in a `TestCase` about exactly the calls that raise an error in production."""
 
 from contextlib import suppress
+from unittest import TestCase
 
 import pytest
 from asgiref.sync import async_to_sync
@@ -110,3 +111,12 @@ def test_no_warning_if_a_transaction_is_not_required(caplog, settings):
         pay()
     assert len(events) == 1
     assert not list_warnings(caplog)
+
+
+@pytest.mark.django_db
+def test_only_a_test_that_asks_for_the_logger_sees_the_warning():
+    case = TestCase()
+    with case.assertNoLogs(level="WARNING"), case.assertNoLogs("webhooks_app"), captured_events():
+        pay()
+    with case.assertLogs("webhooks_app.testing"), captured_events():
+        pay()

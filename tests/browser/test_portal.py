@@ -13,6 +13,7 @@ from tests.support.net.receiver import Reply
 from tests.support.timeouts import TIMEOUT_SECONDS
 from webhooks_app.actions.endpoints.update import update_endpoint
 from webhooks_app.models import Endpoint
+from webhooks_app.worker.sweep import run_sweep
 
 from .customer import HOME, Customer, OtherSite, catalog, other_site, script
 
@@ -81,7 +82,12 @@ def test_customer_sets_up_and_troubleshoots_an_endpoint(
     scene: Scene, inspector: Inspector, live_server: Any
 ) -> None:
     customer = Customer(inspector.page, live_server.url)
-    journey(customer, scene, lambda name: inspector.check(f"portal-{name}"))
+
+    def check(name: str) -> None:
+        inspector.check(f"portal-{name}")
+        run_sweep("default")  # After a minute without one, the pages say that no worker is running.
+
+    journey(customer, scene, check)
     for page in ("deliveries/", "events/", "security/"):
         inspector.page.goto(HOME + page)
         inspector.check(f"portal-{page.rstrip('/')}")

@@ -189,8 +189,9 @@ def load_partner_ids(tx: Tx, tenant_ids: Collection[str]) -> dict[str, str]:
     if backend is not None:
         partners = {tenant_id: ask_backend_for_partner(backend, tenant_id) for tenant_id in tenant_ids}
         return {tenant_id: partner for tenant_id, partner in partners.items() if partner is not None}
-    query = "SELECT id, partner_id FROM webhooks_app_tenant WHERE id IN %(ids)s AND partner_id IS NOT NULL"
-    return dict(tx.query(query, {"ids": tenant_ids}))
+    # With a condition on `partner_id`, a reused plan could read that column's whole index.
+    query = "SELECT id, partner_id FROM webhooks_app_tenant WHERE id IN %(ids)s"
+    return {key: partner for key, partner in tx.query(query, {"ids": tenant_ids}) if partner is not None}
 
 
 def load_partner_id(alias: str, tenant_id: str) -> str | None:

@@ -41,6 +41,13 @@ def test_in_takes_a_collection(run, words):
     assert {word for (word,) in run(lambda tx: list(tx.query(query, {"words": words})))} == words
 
 
+def test_lookup_matches_as_equality_does(run):
+    keys = "(SELECT 'a' AS name UNION ALL SELECT 'c' UNION ALL SELECT NULL) AS names"
+    query = f"SELECT name, word FROM {keys} LEFT JOIN {WORDS} ON word = LOOKUP(COALESCE(name, 'b\"'))"
+    rows = run(lambda tx: list(tx.query(query, {})))
+    assert set(rows) == {("a", "a"), ("c", None), (None, 'b"')}
+
+
 def test_datetimes_and_uuids_are_stored_as_the_orm_stores_them(run):
     waiting(EndpointFactory(), 1)
     at = datetime(2030, 1, 2, 3, 4, 5, 6, tzinfo=timezone(timedelta(hours=9)))
@@ -51,7 +58,8 @@ def test_datetimes_and_uuids_are_stored_as_the_orm_stores_them(run):
 
 
 def test_query_runs_for_each_combination_of_keys(run):
-    query = f"SELECT %(number)s, word FROM {WORDS} WHERE word >= %(first)s ORDER BY word LIMIT %(limit)s"
+    letters = "(SELECT 'a' AS word UNION ALL SELECT 'b\"') AS words"  # Every locale sorts these alike.
+    query = f"SELECT %(number)s, word FROM {letters} WHERE word >= %(first)s ORDER BY word LIMIT %(limit)s"
     firsts = ({"first": "text"}, [("a",), ("b",), ("c",)])
     rows = run(lambda tx: tx.query_for_each(query, {"limit": 1}, firsts, ({"number": "int"}, [(1,), (2,)])))
     assert sorted(rows) == [(1, "a"), (1, 'b"'), (2, "a"), (2, 'b"')]

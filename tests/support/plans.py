@@ -57,7 +57,9 @@ class Plans:
 
     def most_read(self, table: str) -> int:
         """Return the most rows that one statement read from a table. Requires `explained(analyze=True)`."""
-        reads = [sum(_read(node) for node in nodes if _table(node) == table) for _, nodes in self.statements]
+        reads = [
+            sum(count_rows(node) for node in nodes if _table(node) == table) for _, nodes in self.statements
+        ]
         return max(reads)
 
     def most_blocks(self) -> int:
@@ -71,7 +73,7 @@ class Plans:
         return max(float(top["Total Cost"]) for _, (top, *_) in self.statements)
 
 
-def _read(node: dict[str, Any]) -> int:
+def count_rows(node: dict[str, Any]) -> int:
     """Return the number of rows that a plan node read, including those it filtered out."""
     omitted = ("Rows Removed by Filter", "Rows Removed by Index Recheck")
     each = node["Actual Rows"] + sum(node.get(name, 0) for name in omitted)
@@ -82,10 +84,10 @@ def _table(node: dict[str, Any]) -> str:
     return str(node.get("Relation Name", ""))
 
 
-def _nodes(plan: dict[str, Any]) -> Iterator[dict[str, Any]]:
+def list_nodes(plan: dict[str, Any]) -> Iterator[dict[str, Any]]:
     yield plan
     for child in plan.get("Plans", ()):
-        yield from _nodes(child)
+        yield from list_nodes(child)
 
 
 @contextmanager
@@ -100,7 +102,7 @@ def explained(*, analyze: bool = False) -> Iterator[Plans]:
                 cursor.execute(how + sql, params)
                 (result,) = cursor.fetchone()
             found = result if isinstance(result, list) else json.loads(result)
-            plans.statements.append((sql, list(_nodes(found[0]["Plan"]))))
+            plans.statements.append((sql, list(list_nodes(found[0]["Plan"]))))
         return execute(sql, params, many, context)
 
     with connection.execute_wrapper(wrap):

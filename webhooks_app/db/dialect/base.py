@@ -17,6 +17,7 @@ Params: TypeAlias = Mapping[str, Any] | Sequence[Any]
 Table: TypeAlias = tuple[Mapping[str, str], Sequence[Row]]
 
 _PLACEHOLDER = re.compile(r"(?:([\w.]+) IN )?%\((\w+)\)s")
+_LOOKUP = re.compile(r"\bLOOKUP\(((?:[^()]|\([^()]*\))+)\)")
 
 
 class Fragment(NamedTuple):
@@ -32,9 +33,9 @@ class Fragment(NamedTuple):
 
 
 @lru_cache(maxsize=1024)
-def _split(statement: str) -> tuple[str, list[tuple[str | None, str, str]]]:
+def _split(statement: str, lookup_sql: str) -> tuple[str, list[tuple[str | None, str, str]]]:
     """Return the text before the first placeholder, and each one's `IN` column, name and following text."""
-    head, *rest = _PLACEHOLDER.split(statement)
+    head, *rest = _PLACEHOLDER.split(_LOOKUP.sub(lookup_sql, statement))
     return head, list(zip(rest[::3], rest[1::3], rest[2::3], strict=True))
 
 
@@ -46,6 +47,7 @@ class Dialect(ABC):
     skip_locked_sql = "SKIP LOCKED"
     # Locks the selected rows, and skips those that are already locked.
     try_lock_sql = "FOR UPDATE SKIP LOCKED"
+    lookup_sql = r"\1"  # The replacement for `LOOKUP(value)`. See `bind()`.
     has_delivery_tables = True  # False if the database can contain only the outbox.
     supports_returning = True  # Whether INSERT accepts ON CONFLICT and RETURNING.
     supports_modifying_ctes = False  # Whether a WITH clause can contain an INSERT.
@@ -66,10 +68,12 @@ class Dialect(ABC):
 
         `%(name)s` stands for a value or a `Fragment`. `column IN %(name)s` takes a collection of strings or
         integers, which may be empty. To negate it, write `NOT (column IN %(name)s)`.
+
+        In a join, `key = LOOKUP(value)` finds each row in the index on `key`, regardless of statistics.
         """
         if isinstance(params, Sequence):
             return Fragment(statement, self.adapt_values(params))
-        sql, placeholders = _split(statement)
+        sql, placeholders = _split(statement, self.lookup_sql)
         values: list[Any] = []
         for column, name, text in placeholders:
             value = self.in_condition(column, params[name]) if column else params[name]

@@ -66,6 +66,8 @@ class PostgreSQL(Dialect):
 
     now_sql = "clock_timestamp()"
     row_lock_sql = "FOR NO KEY UPDATE"
+    # For a plain `=`, the planner can read a whole index of a tiny table, and keep that plan as it grows.
+    lookup_sql = r"ANY(ARRAY[\1])"
     supports_modifying_ctes = True
     transaction_id_column = "transaction_id"
     # Add the current transaction to the snapshot's list of transactions in progress. PostgreSQL leaves it
@@ -101,7 +103,7 @@ class PostgreSQL(Dialect):
         return f"""WITH locked AS MATERIALIZED
         (SELECT {key}, {only_if} AS needs_update FROM {table} WHERE {rows} ORDER BY {key} {lock_clause}),
         updated AS (UPDATE {table} t SET {assignments} FROM locked
-        WHERE locked.needs_update AND t.{key} = locked.{key}) SELECT {key} FROM locked"""
+        WHERE locked.needs_update AND t.{key} = LOOKUP(locked.{key})) SELECT {key} FROM locked"""
 
     def filter_json_array(self, column: str, values: Collection[str]) -> Fragment:
         if len(values) <= MAX_INDIVIDUAL_LOOKUPS:

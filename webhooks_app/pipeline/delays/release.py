@@ -44,7 +44,7 @@ FROM webhooks_app_event e LEFT JOIN webhooks_app_delivery d
 ON d.endpoint_id = %(endpoint)s AND d.event_id = e.id
 WHERE e.id IN %(ids)s AND e.deliver_at IS NULL AND d.dead_letter IS NULL"""
 _SOURCE: Final = """(SELECT * FROM webhooks_app_delivery WHERE endpoint_id = %(endpoint)s AND {selection}
-LIMIT %(limit)s) d JOIN webhooks_app_event e ON e.id = d.event_id"""
+LIMIT %(limit)s) d JOIN webhooks_app_event e ON e.id = LOOKUP(d.event_id)"""
 _ROWS: Final = f"SELECT {_COLUMNS} FROM {_SOURCE}"
 _DUE: Final = _ROWS.format(
     selection=f"""state = 'pending' AND priority = {DELAYED} AND due_at <= %(now)s

@@ -46,7 +46,7 @@ def read_delay_settings(tx: Tx, endpoint_ids: Collection[int]) -> dict[int, Dela
 
 
 _EVENTS: Final = """SELECT d.id, e.deliver_at, e.tenant_id, e.subject, e.owner_kind, e.owner_id
-FROM webhooks_app_delivery d JOIN webhooks_app_event e ON e.id = d.event_id
+FROM webhooks_app_delivery d JOIN webhooks_app_event e ON e.id = LOOKUP(d.event_id)
 WHERE d.id IN %(ids)s AND d.dead_letter IS NULL"""
 _WAIT_TYPES: Final = {"delivery": "bigint", "new_key": "text", "due": "timestamptz"}
 _WAIT: Final = f"""UPDATE webhooks_app_delivery SET priority = {DELAYED}, lane = NULL,

@@ -23,7 +23,7 @@ from ..work import FailedDelivery
 _EXCLUDED_ERRORS: Final = frozenset({"event_unavailable", "endpoint_deleted"})
 
 _TARGETS_SQL: Final = """SELECT e.id, e.public_id, t.id FROM webhooks_app_endpoint e
-JOIN webhooks_app_endpoint t ON t.public_id = e.dead_letter_to AND t.deleted_at IS NULL
+JOIN webhooks_app_endpoint t ON t.public_id = LOOKUP(e.dead_letter_to) AND t.deleted_at IS NULL
 WHERE e.id IN %(ids)s"""
 
 _LETTER_TYPES: Final = {"target": "bigint", "event": "bigint", "failed": "bigint", "attributes": "text"}
@@ -32,7 +32,7 @@ _INSERT: Final = f"""INSERT INTO webhooks_app_delivery (endpoint_id, event_id, p
 occurred_at, due_at, started_at, dead_letter, delayed_until, {INITIAL_COLUMNS})
 SELECT v.target, v.event, 0, {RETRY}, d.turn, d.occurred_at, %(now)s, %(now)s, v.attributes,
 CASE WHEN d.debounce_key IS NULL THEN d.delayed_until END, {INITIAL_VALUES} FROM %(letters)s
-JOIN webhooks_app_delivery d ON d.id = v.failed
+JOIN webhooks_app_delivery d ON d.id = LOOKUP(v.failed)
 WHERE d.dead_letter IS NULL AND d.id IN %(ids)s ORDER BY v.target, v.event, v.failed
 ON CONFLICT (endpoint_id, event_id) DO NOTHING RETURNING endpoint_id, event_id, dead_letter"""
 

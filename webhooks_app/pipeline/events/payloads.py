@@ -19,13 +19,14 @@ from ..work import Payload
 StoredBody = tuple[bytes | None, str | None, str | None, bool]
 Bodies = dict[int, StoredBody]
 
+# `IS TRUE` and the ordering keep a plan for tiny tables on the primary keys.
 _PAYLOADS_SQL = """SELECT e.id, e.public_id, e.type, COALESCE(e.body, o.body), e.outbox_alias, e.outbox_id,
 e.tenant_id, (SELECT t.retention_days FROM webhooks_app_tenant t WHERE t.id = e.tenant_id),
 e.replay_of, e.replay, e.partner_id, o.traceparent, o.attributes,
 COALESCE(e.subject, e.owner_kind || '/' || e.owner_id), e.environment,
 o.cancelled_at IS NOT NULL OR e.erased_at IS NOT NULL
-FROM webhooks_app_event e LEFT JOIN webhooks_app_outboxentry o ON o.id = e.outbox_id
-AND e.outbox_alias = %(alias)s AND o.event_id = e.public_id WHERE e.id IN %(ids)s"""
+FROM webhooks_app_event e LEFT JOIN webhooks_app_outboxentry o ON o.id = LOOKUP(e.outbox_id)
+AND e.outbox_alias = %(alias)s AND (o.event_id = e.public_id) IS TRUE WHERE e.id IN %(ids)s ORDER BY e.id"""
 
 
 class _PayloadRow(NamedTuple):

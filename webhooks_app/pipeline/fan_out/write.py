@@ -177,7 +177,7 @@ def read_existing_events(tx: Tx, public_ids: Collection[str]) -> dict[str, Exist
     tx.execute(
         """SELECT public_id, id, outbox_alias, outbox_id, fanned_out_at IS NOT NULL, fan_out_cursor,
         body IS NOT NULL OR outbox_alias IS NOT NULL
-        FROM %(ids)s JOIN webhooks_app_event ON public_id = v.known""",
+        FROM %(ids)s JOIN webhooks_app_event ON public_id = LOOKUP(v.known)""",
         {"ids": tx.dialect.values_table({"known": "text"}, [(known,) for known in sorted(public_ids)])},
     )
     return {

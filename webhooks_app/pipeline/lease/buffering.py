@@ -124,8 +124,8 @@ def _get_expiry(endpoint: EndpointSnapshot, delivery: ClaimedDelivery) -> float:
 
 # The size is unknown if a body is in another database, or is built from an original event.
 _BODY_SIZES: Final = """SELECT d.id, COALESCE(length(e.body), length(o.body), %(unknown_size)s)
-FROM webhooks_app_delivery d LEFT JOIN webhooks_app_event e ON e.id = d.event_id
-LEFT JOIN webhooks_app_outboxentry o ON o.id = e.outbox_id AND e.outbox_alias = %(alias)s
+FROM webhooks_app_delivery d LEFT JOIN webhooks_app_event e ON e.id = LOOKUP(d.event_id)
+LEFT JOIN webhooks_app_outboxentry o ON o.id = LOOKUP(e.outbox_id) AND e.outbox_alias = %(alias)s
 WHERE d.id IN %(ids)s ORDER BY d.position, d.id"""
 
 

@@ -69,8 +69,8 @@ _ENDPOINTS = """SELECT e.id, e.public_id, e.tenant_id, e.partner_id, t.partner_i
 e.deleted_at IS NOT NULL, t.suspended_at IS NOT NULL OR p.suspended_at IS NOT NULL, e.ordering,
 e.max_in_flight, e.revision, e.policy, e.policy_overrides, t.retention_days, e.rate_limit, e.url,
 e.kind, e.receipts IS TRUE, e.batch, t.rate_per_second, t.rate_burst FROM
-webhooks_app_endpoint e LEFT JOIN webhooks_app_tenant t ON t.id = e.tenant_id
-LEFT JOIN webhooks_app_partner p ON p.id = COALESCE(e.partner_id, t.partner_id) WHERE {ids}"""
+webhooks_app_endpoint e LEFT JOIN webhooks_app_tenant t ON t.id = LOOKUP(e.tenant_id)
+LEFT JOIN webhooks_app_partner p ON p.id = LOOKUP(COALESCE(e.partner_id, t.partner_id)) WHERE {ids}"""
 _CLAIM = """UPDATE webhooks_app_delivery SET lease_token = %(token)s, lease_until = %(until)s,
 lapses = lapses + CASE WHEN lease_token IS NULL THEN 0 ELSE 1 END, due_at = COALESCE(due_at, %(now)s)
 WHERE id IN %(ids)s"""

@@ -134,7 +134,8 @@ def _evaluate(lease: Lease, send_result: SendResult, age: timedelta) -> Evaluate
 def _read_event_names(tx: Tx, event_ids: Collection[int]) -> dict[int, Payload]:
     """Return the events without their bodies."""
     rows = tx.query(
-        "SELECT id, public_id, type FROM webhooks_app_event WHERE id IN %(ids)s", {"ids": event_ids}
+        "SELECT id, public_id, type FROM webhooks_app_event WHERE id IN %(ids)s ORDER BY id",
+        {"ids": event_ids},
     )
     return {key: Payload(public_id, event_type, None) for key, public_id, event_type in rows}
 

@@ -137,7 +137,10 @@ def write_failure_events(tx: Tx, failed: Sequence[FailedDelivery], now: datetime
     if not failed:
         return set()
     event_ids = {delivery.event_id for delivery in failed}
-    tx.execute("SELECT id, public_id, type FROM webhooks_app_event WHERE id IN %(ids)s", {"ids": event_ids})
+    tx.execute(
+        "SELECT id, public_id, type FROM webhooks_app_event WHERE id IN %(ids)s ORDER BY id",
+        {"ids": event_ids},
+    )
     event_ids_and_types = {
         key: (public_id, type) for key, public_id, type in tx.fetchall() if type not in OPERATIONAL_TYPES
     }

@@ -318,7 +318,7 @@ def save_buckets(tx: Tx, buckets: Mapping[str, Bucket]) -> None:
     ]:
         tx.execute(
             """UPDATE webhooks_app_ratebucket SET tokens = v.tokens, updated_at = v.updated_at FROM %(rows)s
-            WHERE webhooks_app_ratebucket.key = v.key""",
+            WHERE webhooks_app_ratebucket.key = LOOKUP(v.key)""",
             {"rows": tx.dialect.values_table(_TYPES, rows)},
         )
 
@@ -342,7 +342,8 @@ def refund_tokens(
     if shared_refunds:
         tx.execute(f"{_LOCK} {tx.dialect.row_lock_sql}", {"keys": shared_refunds})
         tx.execute(
-            "UPDATE webhooks_app_ratebucket SET tokens = tokens + v.refund FROM %(rows)s WHERE key = v.name",
+            """UPDATE webhooks_app_ratebucket SET tokens = tokens + v.refund FROM %(rows)s
+            WHERE key = LOOKUP(v.name)""",
             {
                 "rows": tx.dialect.values_table(
                     {"name": "text", "refund": "int"}, sorted(shared_refunds.items())

@@ -51,7 +51,7 @@ class States:
         assignments = ", ".join(f"{column} = v.{column}" for column in columns[1:])
         self.tx.execute(
             f"""UPDATE webhooks_app_endpointstate AS s SET {assignments} FROM %(rows)s
-            WHERE s.endpoint_id = v.endpoint_id""",
+            WHERE s.endpoint_id = LOOKUP(v.endpoint_id)""",
             {"rows": self.tx.dialect.values_table({column: _TYPES[column] for column in columns}, rows)},
         )
 

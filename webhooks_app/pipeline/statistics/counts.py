@@ -34,7 +34,7 @@ LatencySample = tuple[str, bool, float]
 
 _DELIVERY_DETAILS = """SELECT d.id, (SELECT type FROM webhooks_app_event WHERE id = d.event_id), e.tenant_id,
 COALESCE(e.partner_id, (SELECT partner_id FROM webhooks_app_tenant WHERE id = e.tenant_id))
-FROM webhooks_app_delivery d LEFT JOIN webhooks_app_endpoint e ON e.id = d.endpoint_id
+FROM webhooks_app_delivery d LEFT JOIN webhooks_app_endpoint e ON e.id = LOOKUP(d.endpoint_id)
 WHERE d.id IN %(ids)s"""
 
 

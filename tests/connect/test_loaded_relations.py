@@ -398,3 +398,27 @@ def test_row_is_deleted_once_within_a_transaction(tables):
             order.name = name
             order.save()
     assert events() == [("deleted", order.pk)]
+
+
+@blocks
+def test_refreshed_row_that_another_instance_has_created_again_is_deleted(tables, block):
+    order = Order.objects.create(name="open")
+    Invoice.objects.create(order=order)
+    connect(lambda order: order.pk, condition=is_open)
+
+    def save(instance, name):
+        with block():
+            instance.name = name
+            instance.save()
+
+    save(order, "closed")
+    order.invoice.delete()
+    save(order, "open")
+    other = Order.objects.get()
+    save(other, "closed")
+    Invoice.objects.create(order=other)
+    save(other, "open")
+    order.refresh_from_db()
+    order.invoice.delete()
+    save(order, "closed")
+    assert [action for action, _ in events()] == ["deleted", "created", "deleted"]

@@ -13,11 +13,10 @@ the app's database after the commit.
 import logging
 from collections.abc import Hashable
 from dataclasses import dataclass, replace
-from typing import Any, Final
+from typing import Any
 
 from django.db import DatabaseError, InterfaceError, connections, transaction
 from django.db.models import Model
-from django.db.models.base import ModelState
 from django.utils import timezone
 
 from ..conf import current
@@ -46,8 +45,6 @@ from .snapshots import (
 )
 
 logger = logging.getLogger("webhooks_app.pipeline")
-# An attribute of `instance._state`: the row was already excluded before it lost its loaded object.
-_WAS_EXCLUDED: Final = "webhooks_was_excluded"
 
 
 @dataclass(slots=True)
@@ -56,7 +53,6 @@ class Change:
 
     Attributes:
         instance: The instance through which the project made the change, until its attributes are captured.
-        state: The `_state` of that instance, once its attributes are captured.
         is_indirect: Whether the change updates the row's last event in this transaction, if there is one.
         is_recheck: Whether it is unknown if anything changed, because signal receivers ran after the event.
         is_explicit: Whether the project asked for the event with `emit_model_events()`.
@@ -74,13 +70,11 @@ class Change:
     is_final: bool = False
     tolerated_as: str | None = None
     attributes: Attributes = NO_ATTRIBUTES
-    state: ModelState | None = None
 
     def capture_attributes(self) -> Attributes:
         """Return the attributes that the instance had when this method was first called."""
         if self.instance is not None:
             self.attributes = capture_attributes(self.instance)
-            self.state = self.instance._state
             self.instance = None
         return self.attributes
 
@@ -176,7 +170,7 @@ def prepare_change(binding: Binding, pk: Any, using: str, instance: Model | None
         snapshot = take_snapshot(
             binding, row, using, event_types, attributes=attributes, occasion=Occasion.OTHER
         )
-        if instance is not None and vars(instance._state).get(f"{_WAS_EXCLUDED}:{binding.model._meta.label}"):
+        if snapshot.with_deleted_object and attributes.has_mark(_get_exclusion_mark(binding, pk)):
             snapshot = replace(snapshot, with_deleted_object=None)
         _remember(_Entry(binding, pk, snapshot), using)
 
@@ -228,6 +222,11 @@ def _needs_recheck(binding: Binding, last: _Entry | None) -> bool:
     return binding.compares_states if last.type is None else last.event_id is not None
 
 
+def _get_exclusion_mark(binding: Binding, pk: Any) -> str:
+    """Return the mark for a row that was already excluded before it lost its loaded object."""
+    return f"webhooks_excluded:{binding.model._meta.label}:{pk}"
+
+
 def _write_transition(change: Change, row: Model, before: Snapshot | None, using: str) -> None:
     """Write the event that takes receivers from `before`, which is None if unknown, to the stored row."""
     binding = change.binding
@@ -244,8 +243,7 @@ def _write_transition(change: Change, row: Model, before: Snapshot | None, using
     was_excluded = bool(snapshot.with_deleted_object and is_new and before and not before.with_deleted_object)
     if was_excluded:
         snapshot = replace(snapshot, with_deleted_object=None)  # Receivers never get this state.
-    if change.state is not None and binding.condition is not None:
-        vars(change.state)[f"{_WAS_EXCLUDED}:{binding.model._meta.label}"] = was_excluded
+    attributes.set_mark(_get_exclusion_mark(binding, change.pk), is_set=was_excluded)
     entry = _Entry(binding, change.pk, snapshot, None, attributes, before, occasion=occasion)
     if snapshot.draft is not None:
         if not change.is_explicit and is_unchanged(binding, before, snapshot):

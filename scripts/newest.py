@@ -36,6 +36,12 @@ def succeeds(*command: str | Path, path: str | None = None) -> bool:
     return result.returncode == 0
 
 
+def install_from_conda_forge(prefix: Path, package: str) -> bool:
+    """Install a package in a new folder with micromamba, and return whether that succeeded."""
+    options = ("--quiet", "--yes", "--override-channels", "--channel", "conda-forge")
+    return succeeds("micromamba", "create", *options, "--prefix", prefix, package)
+
+
 def find_python(version: str) -> Path | None:
     """Return an interpreter of this version, and install it if that is necessary and possible."""
     name = f"python{version}"
@@ -48,8 +54,7 @@ def find_python(version: str) -> Path | None:
         # A shim of pyenv exists even if its version is not selected.
         if succeeds(candidate, "-c", "import ensurepip"):
             return candidate
-    options = ("--quiet", "--yes", "--override-channels", "--channel", "conda-forge")
-    if succeeds("micromamba", "create", *options, "--prefix", prefix, f"python={version}"):
+    if install_from_conda_forge(prefix, f"python={version}"):
         return prefix / "bin" / name
     return None
 

@@ -12,6 +12,7 @@ from scripts.suites import PARTS, ROOT
 COMMANDS = {
     **{name: ("scripts.test", f"--part={name}") for name in PARTS},
     "newest": ("scripts.newest",),
+    "postgresql": ("scripts.postgresql",),
 }
 
 

@@ -166,6 +166,25 @@ SQL_PATHS = (
     "tests/pipeline",
     "tests/worker",
 )
+# The tests whose results depend on PostgreSQL's version or locale: SQL, searches, plans and migrations.
+POSTGRESQL_PATHS = (
+    "tests/**/test_*plan.py",
+    "tests/**/test_*plans.py",
+    "tests/actions/test_outbox_search.py",
+    "tests/actions/test_prune.py",
+    "tests/db/test_database_settings.py",
+    "tests/db/test_sql_parameters.py",
+    "tests/db/test_transactions.py",
+    "tests/migrations/test_autovacuum.py",
+    "tests/migrations/test_locks.py",
+    "tests/ops/test_doctor.py",
+    "tests/pipeline/emitting/test_outbox_storage.py",
+    "tests/pipeline/fan_out/test_fairness.py",
+    "tests/pipeline/fan_out/test_fan_out.py",
+    "tests/pipeline/statistics/test_totals.py",
+    "tests/pipeline/test_round_trips.py",
+    "tests/portal/test_delivery_search.py",
+)
 # The release check divides the `rest` tests by their folder in `tests`.
 FOLDERS = {
     "pipeline": (
@@ -251,6 +270,8 @@ SQLITE = Suite(
     servers=ALL_SERVERS,
     variables=ON_SQLITE,
 )
+# `scripts.postgresql` runs this on each of its servers.
+POSTGRESQL = Suite("postgresql", ORDINARY, POSTGRESQL_PATHS, processes=TWO_PROCESSES)
 BROWSER = Suite("browser", "browser", ("tests/browser",), servers=("postgresql",), processes=TWO_PROCESSES)
 CHAOS = Suite(
     "chaos", "chaos", servers=(*EVERYDAY_SERVERS, "rabbitmq-server", "nats-server"), processes=TWO_PROCESSES

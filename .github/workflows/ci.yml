@@ -58,6 +58,7 @@ jobs:
           - sqlite
           - grids
           - newest
+          - postgresql
     container:
       image: python:3.11-bookworm
       options: --init --shm-size 1g
@@ -79,6 +80,12 @@ jobs:
           pip install uv
           uv python install 3.14 3.15
           echo "$HOME/.local/bin" >> "$GITHUB_PATH"
+      - name: Install the oldest and the newest PostgreSQL
+        if: matrix.part == 'postgresql'
+        run: |
+          apt-get install --yes --no-install-recommends postgresql-common
+          /usr/share/postgresql-common/pgdg/apt.postgresql.org.sh -y
+          apt-get install --yes --no-install-recommends postgresql-14 postgresql-18
       - run: make release-check PARTS=${{ matrix.part }}
 
   matrix:

@@ -9,6 +9,7 @@ from pathlib import Path
 from scripts.servers.processes import Server, ServerError
 
 USER = "webhooks"
+DEBIAN_FOLDER = Path("/usr/lib/postgresql")
 BIN_VARIABLE = "TEST_POSTGRES_BIN"
 LOCALE_VARIABLE = "TEST_POSTGRES_LOCALE"
 # As in most installations, and unlike in the locale `C`, an ordinary index cannot find a prefix.
@@ -22,7 +23,7 @@ def find_bin() -> Path | None:
     """Return the directory of the chosen binaries, or of the newest, which Debian keeps outside the PATH."""
     if chosen := os.environ.get(BIN_VARIABLE):
         return Path(chosen).resolve()
-    folders = [path.parent for path in Path("/usr/lib/postgresql").glob("*/bin/initdb")]
+    folders = [path.parent for path in DEBIAN_FOLDER.glob("*/bin/initdb")]
     if folders:
         return max(folders, key=lambda folder: float(folder.parent.name))
     initdb = shutil.which("initdb")

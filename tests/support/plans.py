@@ -36,8 +36,10 @@ class Plans:
         """Fail for a scan of a big table that an index condition does not bound."""
         assert self.statements
         for sql, nodes in self.statements:
+            limited = [node["Plans"][0] for node in nodes if _reads_one_index_entry(node)]
             for node in nodes:
-                assert not self._unbounded(node), f"{node['Node Type']} of {_table(node)} in {sql}"
+                is_bounded = node in limited or not self._unbounded(node)
+                assert is_bounded, f"{node['Node Type']} of {_table(node)} in {sql}"
 
     def _unbounded(self, node: dict[str, Any]) -> bool:
         if _table(node) not in BIG or node["Node Type"] in {"ModifyTable", "Bitmap Heap Scan"}:
@@ -71,6 +73,14 @@ class Plans:
     def highest_cost(self) -> float:
         """Return the highest estimated cost of a statement, which decides whether it is JIT-compiled."""
         return max(float(top["Total Cost"]) for _, (top, *_) in self.statements)
+
+
+def _reads_one_index_entry(node: dict[str, Any]) -> bool:
+    """Recognize `MAX(id)`, whose scan has no index condition on newer versions of PostgreSQL."""
+    if node["Node Type"] != "Limit" or node["Plan Rows"] != 1:
+        return False
+    scan = node["Plans"][0]
+    return scan["Node Type"] == "Index Only Scan" and "Filter" not in scan
 
 
 def count_rows(node: dict[str, Any]) -> int:

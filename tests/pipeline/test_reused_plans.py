@@ -148,6 +148,7 @@ def run_workload(receiver: Receiver, clock: Clock) -> None:
         EndpointFactory(debounce={"quiet_seconds": 5}),
         EndpointFactory(rate_limit={"per_second": 1}),
         EndpointFactory(receipts=True),
+        EndpointFactory(expires_at=later(seconds=300)),
         forwarding,
     ]
     EndpointFactory(tenant_id=None, partner_id=partner.pk)

@@ -69,7 +69,8 @@ def _sweep_endpoints(tx: Tx) -> tuple[list[int], list[HealthChange], list[Callab
 def _disable_expired(tx: Tx, now: datetime) -> list[HealthChange]:
     """Disable the endpoints that have expired."""
     tx.execute(
-        """SELECT e.id FROM webhooks_app_endpoint e JOIN webhooks_app_endpointstate s ON s.endpoint_id = e.id
+        """SELECT e.id FROM webhooks_app_endpoint e
+        JOIN webhooks_app_endpointstate s ON s.endpoint_id = LOOKUP(e.id)
         WHERE e.expires_at <= %(now)s AND s.enabled AND e.deleted_at IS NULL
         ORDER BY e.expires_at LIMIT %(limit)s""",
         {"now": now, "limit": MAX_EXPIRED_PER_SWEEP},

@@ -39,7 +39,8 @@ def attempts_on_time(stage, waits, events):
         posts = [post for post in stage.receiver.posts if post.event_id == event]
         assert [post.attempt for post in posts] == list(range(1, len(waits) + 2))
         gaps = [later.at - earlier.at for earlier, later in pairwise(posts)]
-        assert all(wait <= gap < wait + 6 for wait, gap in zip(waits, gaps, strict=True)), gaps
+        # A worker reads the database's clock, so its times are early by up to one slow round trip.
+        assert all(wait - 0.5 <= gap < wait + 6 for wait, gap in zip(waits, gaps, strict=True)), gaps
 
 
 @pytest.mark.parametrize("delay", [4, 30])

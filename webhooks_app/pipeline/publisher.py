@@ -8,7 +8,6 @@ delay the caller. In this module, "broker" always means the Celery broker.
 import atexit
 import codecs
 import logging
-import os
 import sys
 import threading
 import time
@@ -422,8 +421,4 @@ def _flush_at_exit() -> None:
 
 
 atexit.register(_flush_at_exit)
-if hasattr(os, "register_at_fork"):  # Windows cannot fork.
-    os.register_at_fork(
-        before=lambda: _publisher.present.pause() if _publisher.present else None,
-        after_in_parent=lambda: _publisher.present.resume() if _publisher.present else None,
-    )
+_publisher.call_around_forks(Publisher.pause, Publisher.resume)

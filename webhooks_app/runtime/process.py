@@ -100,6 +100,14 @@ class PerProcess(Generic[T]):
     def present(self, instance: T | None) -> None:
         self._get_slot().instance = instance
 
+    def call_around_forks(self, before: Callable[[T], None], after: Callable[[T], None]) -> None:
+        """Call these functions with the parent's instance, if it has one, whenever the process forks."""
+        if hasattr(os, "register_at_fork"):
+            os.register_at_fork(
+                before=lambda: self.present and before(self.present),
+                after_in_parent=lambda: self.present and after(self.present),
+            )
+
     def _get_slot(self) -> _Slot[T]:
         key = _get_process_key()
         return self._slots.get(key) or self._slots.setdefault(key, _Slot())

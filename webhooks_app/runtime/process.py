@@ -104,8 +104,8 @@ class PerProcess(Generic[T]):
         """Call these functions with the parent's instance, if it has one, whenever the process forks."""
         if hasattr(os, "register_at_fork"):
             os.register_at_fork(
-                before=lambda: self.present and before(self.present),
-                after_in_parent=lambda: self.present and after(self.present),
+                before=lambda: before(self.present) if self.present else None,
+                after_in_parent=lambda: after(self.present) if self.present else None,
             )
 
     def _get_slot(self) -> _Slot[T]:

@@ -1,11 +1,13 @@
-"""Deliveries per second and CPU time per delivery."""
+"""Deliveries per second and CPU time per delivery. BENCH_WORKER selects `celery`, the default, or `run`."""
 
+import os
 from collections.abc import Iterator
 from typing import Any
 
 from bench import baseline, filling
 from bench.benchmarks import Run
 from bench.results import Result, at_least, at_most
+from bench.stage import BenchError, Stage
 
 TENANT = "tenant"
 BASELINE_ROUNDS = 1_500
@@ -50,7 +52,7 @@ def measure_throughput(
     before = _baseline(run, tls=tls)
     with run.stage() as stage:
         filling.add_endpoints([(TENANT, f"{url}{number}") for number in range(endpoints)])
-        stage.start_worker()
+        _start_worker(stage)
         filling.commit_events([TENANT] * events)
         metrics = stage.measure(events * endpoints)
     after = before if run.quick else _baseline(run, tls=tls)
@@ -89,9 +91,16 @@ def _measure_many_endpoints(
                 for number, tenant in enumerate(tenants)
             ]
         )
-        stage.start_worker()
+        _start_worker(stage)
         filling.commit_events(tenants)
         return stage.measure(count)
+
+
+def _start_worker(stage: Stage) -> None:
+    name = os.environ.get("BENCH_WORKER", "celery")
+    if name not in ("celery", "run"):
+        raise BenchError(f"BENCH_WORKER is {name}; choose from: celery, run")
+    stage.start_worker(is_standalone=name == "run")
 
 
 def _baseline(run: Run, *, tls: bool) -> int:

@@ -31,8 +31,9 @@ def run_quickly(name, **variables):
 
 @pytest.mark.e2e
 @pytest.mark.chaos
-def test_a_quick_run_delivers_everything_once():
-    metrics = run_quickly("throughput_10")
+@pytest.mark.parametrize("worker", ["celery", "run"])
+def test_a_quick_run_delivers_everything_once(worker):
+    metrics = run_quickly("throughput_10", BENCH_WORKER=worker)
     assert metrics["posts"] == metrics["deliveries"] == 4000
     assert metrics["cpu_us_per_delivery"] > 0
     assert metrics["baseline_cpu_us"] > 0

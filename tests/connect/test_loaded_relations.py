@@ -357,46 +357,17 @@ def test_deletion_prefers_a_cached_value_to_an_empty_relation(tables, monkeypatc
     assert events() == [("deleted", ["a"])]
 
 
-@blocks
-@pytest.mark.parametrize("has_receiver", [False, True])
-@pytest.mark.parametrize(
-    ("steps", "expected"),
-    [
-        ("closed lose open closed", ["deleted"]),
-        ("closed lose open open closed open closed", ["deleted"]),
-        ("lose closed open closed", ["deleted"]),
-        ("closed open lose closed", ["deleted", "created", "deleted"]),
-        ("closed open lose open closed", ["deleted", "created", "deleted"]),
-        ("closed lose open closed gain open lose closed", ["deleted", "created", "deleted"]),
-    ],
-)
-def test_row_is_deleted_again_only_after_it_was_created(tables, listen, block, has_receiver, steps, expected):
+def test_retried_transaction_still_deletes_the_row(tables):
     order = Order.objects.create(name="open")
     Invoice.objects.create(order=order)
     connect(lambda order: order.pk, condition=is_open)
-    if has_receiver:
-        listen(post_save, Order, lambda **_: None)
-    for step in steps.split():
-        with block():
-            if step == "lose":
-                order.invoice.delete()
-            elif step == "gain":
-                Invoice.objects.create(order=order)
-            else:
-                order.name = step
+    for is_rolled_back in [True, False]:
+        with transaction.atomic():
+            Invoice.objects.all().delete()
+            for name in ["closed", "open"]:
+                order.name = name
                 order.save()
-    assert [action for action, _ in events()] == expected
-
-
-def test_row_is_deleted_once_within_a_transaction(tables):
-    order = Order.objects.create(name="open")
-    Invoice.objects.create(order=order)
-    connect(lambda order: order.pk, condition=is_open)
-    with transaction.atomic():
-        order.invoice.delete()
-        for name in ["closed", "open", "closed"]:
-            order.name = name
-            order.save()
+            transaction.set_rollback(is_rolled_back)
     assert events() == [("deleted", order.pk)]
 
 

@@ -48,18 +48,6 @@ class Attributes:
         vars(row._state).update(self.state)
         return bool(self.values or self.state)
 
-    def set_mark(self, name: str, *, is_set: bool) -> None:
-        """Store a fact on the loaded objects, so that it is forgotten when they are loaded again."""
-        for loaded in self.related.values():
-            if is_set:
-                vars(loaded.instance._state)[name] = True
-            else:
-                vars(loaded.instance._state).pop(name, None)
-
-    def has_mark(self, name: str) -> bool:
-        """Return whether a loaded object has a mark."""
-        return any(name in vars(loaded.instance._state) for loaded in self.related.values())
-
     def take_others_from(self, row: Model) -> dict[str, Any]:
         """Remove and return the attributes that only `row` has, because it was loaded instead of created.
 

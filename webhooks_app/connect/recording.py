@@ -170,8 +170,6 @@ def prepare_change(binding: Binding, pk: Any, using: str, instance: Model | None
         snapshot = take_snapshot(
             binding, row, using, event_types, attributes=attributes, occasion=Occasion.OTHER
         )
-        if snapshot.with_deleted_object and attributes.has_mark(_get_exclusion_mark(binding, pk)):
-            snapshot = replace(snapshot, with_deleted_object=None)
         _remember(_Entry(binding, pk, snapshot), using)
 
 
@@ -222,11 +220,6 @@ def _needs_recheck(binding: Binding, last: _Entry | None) -> bool:
     return binding.compares_states if last.type is None else last.event_id is not None
 
 
-def _get_exclusion_mark(binding: Binding, pk: Any) -> str:
-    """Return the mark for a row that was already excluded before it lost its loaded object."""
-    return f"webhooks_excluded:{binding.model._meta.label}:{pk}"
-
-
 def _write_transition(change: Change, row: Model, before: Snapshot | None, using: str) -> None:
     """Write the event that takes receivers from `before`, which is None if unknown, to the stored row."""
     binding = change.binding
@@ -240,10 +233,6 @@ def _write_transition(change: Change, row: Model, before: Snapshot | None, using
     old_draft = before.draft if before else None
     if before and before.with_deleted_object and not (snapshot.is_included or snapshot.with_deleted_object):
         old_draft = before.with_deleted_object.draft  # The row now fails the condition with the object too.
-    was_excluded = bool(snapshot.with_deleted_object and is_new and before and not before.with_deleted_object)
-    if was_excluded:
-        snapshot = replace(snapshot, with_deleted_object=None)  # Receivers never get this state.
-    attributes.set_mark(_get_exclusion_mark(binding, change.pk), is_set=was_excluded)
     entry = _Entry(binding, change.pk, snapshot, None, attributes, before, occasion=occasion)
     if snapshot.draft is not None:
         if not change.is_explicit and is_unchanged(binding, before, snapshot):

@@ -68,11 +68,6 @@ class TransactionHistory(Generic[T]):
         return self._states[connection]
 
 
-def is_in_atomic_block(using: str) -> bool:
-    """Like `is_in_transaction()`, but count the blocks of a `TestCase`, except in `captured_events()`."""
-    return connections[using].in_atomic_block
-
-
 def is_in_transaction(using: str) -> bool:
     """Return whether a history would keep a value that is added now."""
     return _identify_outermost_block(connections[using]) is not None

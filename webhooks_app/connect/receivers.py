@@ -12,7 +12,7 @@ from django.db import connections, router
 from django.db.models import Model, Q
 from django.db.models.signals import m2m_changed, post_delete, post_save, pre_delete, pre_save
 
-from . import changes, history, hooks
+from . import changes, hooks
 from .announcements import Announcement
 from .attributes import has_related_rows_in_memory
 from .bindings import CREATED, DELETED, UPDATED, Binding, get_bindings, get_watches
@@ -109,7 +109,7 @@ def _around_write(
 
 def _may_emit(model: type[Model], instance: Model, using: str, options: dict[str, Any]) -> bool:
     """Return False for a write outside a transaction that emits nothing, and therefore needs none."""
-    if history.is_in_atomic_block(using) or can_emit(
+    if connections[using].in_atomic_block or can_emit(
         get_own_bindings(model, instance), instance, using, options
     ):
         return True

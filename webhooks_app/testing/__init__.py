@@ -17,7 +17,7 @@ from ..actions.access.actor import Actor
 from ..actions.jobs.broadcast import store_broadcast
 from ..actions.jobs.job import parse_time_param
 from ..conf import Settings, current
-from ..connect import history
+from ..connect.history import is_in_transaction
 from ..core.matching.channels import split_channels
 from ..models import Job, OutboxEntry
 from ..pipeline.delays import cancellation
@@ -170,7 +170,7 @@ def _build_captured_broadcast(job: Job) -> CapturedBroadcast:
 
 def _warn_if_outside_transaction(alias: str, drafts: Sequence[Draft]) -> None:
     """Log a warning if only the transaction of a `TestCase` prevented an `OutboxError`."""
-    if current().REQUIRE_ATOMIC and not history.is_in_transaction(alias):
+    if current().REQUIRE_ATOMIC and not is_in_transaction(alias):
         logger.warning(
             'Only the transaction of the test was open on database "%s" when %s was emitted. In production, '
             "this raises OutboxError. Wrap the change and its event in transaction.atomic(). If the test "
@@ -204,8 +204,6 @@ def captured_events() -> Iterator[CapturedEvents]:
     with (
         mock.patch.object(broadcasts, "store_broadcast", store_and_capture),
         mock.patch.object(events, "append_to_outbox", append_and_capture),
-        # As in production, a save that emits no model event gets no transaction for its signal receivers.
-        mock.patch.object(history, "is_in_atomic_block", history.is_in_transaction),
         mock.patch.object(broadcasts, "publisher"),
         mock.patch.object(events, "publisher"),
         mock.patch.object(cancellation, "publisher"),

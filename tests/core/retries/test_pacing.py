@@ -51,7 +51,9 @@ CASES = {
     "a single slow worker gets fewer than four": (4, sample(3, idle_seconds=3), 3),
     "a receiver that is always slow keeps seven": (7, sample(12, 7, idle_seconds=12), 7),
     "and returns to seven quickly": (3, sample(12, 3, idle_seconds=12), 6),
-    "a queue that is as slow does not": (7, sample(12, 7), 4),
+    "a queue that is as slow does not": (7, sample(12, 7), 6),
+    "a receiver that has become slow keeps seven": (7, sample(6, 7), 7),
+    "but a queue that is as slow does not grow": (4, sample(6, 4), 4),
     "hanging requests do not count": (
         40,
         sample(2, 31, finished_count=1, overtaken_count=30, success_count=1),

@@ -93,7 +93,7 @@ def adjust_concurrency(limit: int, sample: Sample, *, timeout: float, cap: int) 
     if sample.responsiveness == "unknown":
         new_limit = limit
     elif sample.responsiveness == "responded":
-        target = max(_get_minimum(sample, timeout), _get_proven_limit(limit, sample, timeout))
+        target = max(_get_minimum(limit, sample, timeout), _get_proven_limit(limit, sample, timeout))
         new_limit = min(target, _get_next_step(limit, sample, timeout))
     elif sample.responsiveness == "hung" and _is_responding_to_others(sample, timeout):
         new_limit = limit
@@ -165,12 +165,14 @@ def _shows_spare_capacity(sample: Sample) -> bool:
     return not (was_slow and is_quicker and sample.overtaken_count <= 1)
 
 
-def _get_minimum(sample: Sample, timeout: float) -> int:
+def _get_minimum(limit: int, sample: Sample, timeout: float) -> int:
     """Return SLOW_CONCURRENCY, or less if that many requests could time out at a single worker."""
     has_several_workers = sample.overtaken_count > 0 or sample.was_overtaken
     if has_several_workers or _is_inherently_slow(sample, timeout):
         return SLOW_CONCURRENCY
-    return min(INITIAL_CONCURRENCY, int(sample.per_second * SHORT_QUEUE_SHARE * timeout))
+    # A receiver that has become slow looks like a queue, so it could not regain a limit that it has lost.
+    kept = max(INITIAL_CONCURRENCY, min(limit, SLOW_CONCURRENCY))
+    return min(kept, int(sample.per_second * SHORT_QUEUE_SHARE * timeout))
 
 
 def _is_responding_to_others(sample: Sample, timeout: float) -> bool:

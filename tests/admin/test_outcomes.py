@@ -278,6 +278,13 @@ def test_page_of_a_waiting_event_follows_its_fan_out(support):
     assert support.get(waiting_url("evt_missing")).status_code == 404
 
 
+def test_page_of_a_waiting_event_shows_its_id(support):
+    event_id = record()
+    text = text_of(support.get(waiting_url(event_id)))
+    assert "order 1001" in text
+    assert event_id in text
+
+
 def test_search_of_a_backlog_is_limited(support, monkeypatch):
     monkeypatch.setattr(outbox_events, "MAX_SEARCHED_ENTRIES", 2)
     add()

@@ -163,7 +163,9 @@ class EventAdmin(ReadOnlyAdmin):
                 raise Http404("There is no such event.")
             return HttpResponseRedirect(display.admin_url(self.admin_site, "event_change", stored.pk))
         outcomes = build_outcome_table(request, event)
-        return render(self, request, "waiting_event", None, title=_format_heading(event), outcomes=outcomes)
+        title = _format_heading(event)
+        subtitle = None if event_id in title else event_id
+        return render(self, request, "waiting_event", None, title=title, subtitle=subtitle, outcomes=outcomes)
 
     def send_view(self, request: HttpRequest, object_id: int, endpoint_id: int) -> HttpResponse:
         """Send an event to one endpoint that has no delivery of it."""

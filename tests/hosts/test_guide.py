@@ -262,6 +262,28 @@ def test_customer_receives_verified_webhooks(project: NewProject, servers: ExitS
     assert "order.paid" in customer.get(f"{PORTAL}deliveries/").text
 
 
+def test_events_are_retried_after_the_receiver_returns(project: NewProject, servers: ExitStack):
+    project.shell(CREATE_CUSTOMER.replace(USERNAME, "owner").replace('name="Acme"', 'pk=60, name="Dune"'))
+    project.worker = project.start_command(servers, "webhooks_run")
+    receiver = project.start_command(servers, "webhooks_receiver", "--port {port}")
+    project.shell(
+        "from webhooks_app import create_endpoint\n"
+        f"create_endpoint('http://localhost:{receiver.port}/', ['order.*'], tenant=60)"
+    )
+    count_attempts = (
+        "from webhooks_app.models import Attempt\n"
+        "print(Attempt.objects.filter(endpoint__tenant_id='60').count())"
+    )
+
+    receiver.kill()
+    pay_order(project, "Dune")
+    project.wait_for(lambda: project.shell(count_attempts) == "3")
+    receiver.start()
+
+    project.wait_for(lambda: receiver.log.read_text().count("204 Signature verified") == 3)
+    project.wait_for(lambda: project.shell(count_attempts) == "6")
+
+
 def test_user_has_a_role_in_each_account(project: NewProject, servers: ExitStack):
     project.shell(
         CREATE_CUSTOMER.replace(USERNAME, "member").replace('name="Acme"', 'pk=70, name="Birch"')

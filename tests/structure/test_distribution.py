@@ -81,3 +81,13 @@ def test_test_without_a_database_runs_once(request: pytest.FixtureRequest):
 
 def test_database_test_runs_on_each_backend(request: pytest.FixtureRequest, db: None):
     assert not request.node.get_closest_marker("once")
+
+
+def test_grids_that_share_their_outcomes_run_in_one_process():
+    grids = [
+        path.relative_to(ROOT).as_posix()
+        for path in ROOT.glob("tests/**/test_grid.py")
+        if 'scope="module"' in path.read_text("utf-8")
+    ]
+    assert grids
+    assert [grid for grid in grids if not grid.startswith(TOGETHER)] == []

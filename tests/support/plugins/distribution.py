@@ -21,6 +21,7 @@ TOGETHER = (
     "tests/connect/test_grid.py",
     "tests/outages/",
     "tests/receivers/",
+    "tests/transports/test_grid.py",
     "tests/ecosystem/",
     "tests/hosts/",
     "tests/mysql/",

@@ -112,13 +112,16 @@ def test_sigterm_to_every_process_of_the_worker(stage):
 def test_recycled_pool_processes(stage):
     """worker_max_tasks_per_child: a process that is replaced records its open requests first."""
     stage.choice.celery["worker_max_tasks_per_child"] = 2
-    stage.receiver.on("a", Reply(delay=0.4))
+    stage.receiver.on("a", Reply(delay=1.5))
     stage.endpoint()
     worker = stage.worker(concurrency=1)
-    stage.tick()
-    events = stage.emit(24)
     first = worker.children
+    events = stage.emit_many(24)
+    stage.until(lambda: bool(stage.receiver.posts), "a request is open")
+    # With regular ticks, a busy machine would replace every process before its first pass.
+    for _ in range(2):
+        stage.send("webhooks_app.tick")
+    stage.until(lambda: worker.children != first, "the process is replaced")
     stage.settle()
-    assert worker.children != first, "nothing was replaced"
     report = check(stage.receiver.posts, events, endpoints=1)
     assert (report.attempts, report.unrecorded_requests) == (24, 0)

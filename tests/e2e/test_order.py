@@ -34,8 +34,8 @@ def test_ordering_group_is_taken_over_after_kill(stage):
     stage.choice.constants["webhooks_app.pipeline.lease.claim:LEASE_MARGIN"] = 1.0
     stage.receiver.on("a", respond)
     endpoint = stage.endpoint(ordering="fifo", policy_overrides={**QUICK, "total_timeout": 2.0})
-    events = stage.emit_many(60)
     workers = stage.crew("one", "two")
+    events = stage.emit_many(60)
     stage.tick()
     stage.until(reached.is_set, "it is in the middle of a chain")
     before = status_of(stage, endpoint)

@@ -1,10 +1,11 @@
 """Support staff and a customer find out why an endpoint did not get an order."""
 
 from django.contrib.auth.models import Permission, User
+from django.urls import reverse
 from playwright.sync_api import expect
 
 from tests.browser.operator import NAME, PASSWORD, Operator
-from tests.support.actions.outcomes import add, build_every_reason, publish
+from tests.support.actions.outcomes import add, build_every_reason, publish, record
 from webhooks_app import create_portal_link, endpoints
 from webhooks_app.pages.outcomes import REASON_MESSAGES
 from webhooks_app.worker import inline
@@ -48,6 +49,10 @@ def test_support_finds_each_reason_one_click_after_the_search(scene, inspector):
     inspector.check("outcomes-send")
     page.get_by_role("button", name="Send", exact=True).click()
     support.reads("The event is queued.")
+    event_id = record()
+    page.goto(reverse("admin:webhooks_app_event_waiting", args=[event_id]))
+    support.reads(f"Event ID: {event_id}")
+    inspector.check("outcomes-waiting")
 
 
 def test_customer_finds_the_reason_and_recovers(scene, inspector):

@@ -164,8 +164,7 @@ class EventAdmin(ReadOnlyAdmin):
             return HttpResponseRedirect(display.admin_url(self.admin_site, "event_change", stored.pk))
         outcomes = build_outcome_table(request, event)
         title = _format_heading(event)
-        subtitle = None if event_id in title else event_id
-        return render(self, request, "waiting_event", None, title=title, subtitle=subtitle, outcomes=outcomes)
+        return render(self, request, "waiting_event", None, title=title, event_id=event_id, outcomes=outcomes)
 
     def send_view(self, request: HttpRequest, object_id: int, endpoint_id: int) -> HttpResponse:
         """Send an event to one endpoint that has no delivery of it."""

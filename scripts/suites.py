@@ -178,6 +178,8 @@ POSTGRESQL_PATHS = (
     "tests/migrations/test_autovacuum.py",
     "tests/migrations/test_locks.py",
     "tests/ops/test_doctor.py",
+    "tests/ops/test_old_snapshots.py",
+    "tests/ops/test_snapshot_holders.py",
     "tests/pipeline/emitting/test_outbox_storage.py",
     "tests/pipeline/fan_out/test_fairness.py",
     "tests/pipeline/fan_out/test_fan_out.py",

@@ -44,6 +44,7 @@ from .doctor.finding import Level
 from .doctor.notifications import get_notifications_age
 from .doctor.pruning import get_pruning_age
 from .holds import DISABLED, NOT_POLLED, PAUSED, build_suspended_filter
+from .old_snapshots import find_oldest_snapshot
 from .problems import PROGRESS_CHECKS
 from .subscriptions import find_failing_subscriptions
 from .undelivered.backlog import find_oldest_due
@@ -84,6 +85,8 @@ class DatabaseCollector(Collector):
         yield from _collect_deliveries(alias, now, undelivered)
         waiting, age, quarantined = _collect_outboxes()
         yield from (waiting, age, quarantined)
+        # An outbox without a sample is unavailable, and must not delay the scrape again.
+        yield from _collect_snapshot_ages({alias, *(sample.labels["database"] for sample in age.samples)})
         stalls = find_stalls(alias, now)
         yield _collect_endpoints(alias, stalls)
         yield _collect_stalls(alias, now, stalls)
@@ -250,6 +253,19 @@ def _collect_outboxes() -> Iterator[Metric]:
             if alias == current().DATABASE:
                 raise
     yield from (waiting, age, quarantined)
+
+
+def _collect_snapshot_ages(aliases: Iterable[str]) -> Iterator[Metric]:
+    gauge = GaugeMetricFamily(
+        "webhook_snapshot_age_transactions",
+        "Writing transactions since the oldest snapshot that keeps PostgreSQL from removing dead rows, or 0.",
+        labels=["database"],
+    )
+    for alias in sorted(aliases):
+        if snapshot := find_oldest_snapshot(alias):
+            gauge.add_metric([alias], snapshot.age_transactions)
+    if gauge.samples:
+        yield gauge
 
 
 def _collect_endpoints(alias: str, stalls: Sequence[Stall]) -> Metric:

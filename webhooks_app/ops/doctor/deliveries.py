@@ -12,6 +12,7 @@ from ...conf import current
 from ...db import transactions
 from ...db.rejected_writes import find_rejection
 from ...models import Endpoint
+from ..old_snapshots import add_snapshot_advice
 from ..undelivered.backlog import find_oldest_due
 from ..undelivered.rate_limits import find_limiting_rate
 from ..undelivered.stalls import MAX_STALLS, Stall, find_stalls
@@ -58,9 +59,8 @@ def describe_stalls(stalls: Sequence[Stall], now: datetime) -> Finding:
     if rejection:
         fixes.insert(0, REJECTED_WRITES_FIX)
     if not all(stall.error for stall in stalls):
-        fixes.append(
-            f"Restart a worker that is stuck, or start one. {format_worker_hint(current().QUEUE_NAME)}"
-        )
+        fix = f"Restart a worker that is stuck, or start one. {format_worker_hint(current().QUEUE_NAME)}"
+        fixes.append(add_snapshot_advice(fix, current().DATABASE, now))
     # The newest stalls come first, because an earlier alert has already listed the others.
     endpoints = [_describe_endpoint(stall) for stall in reversed(stalls)]
     # The finding dates from the newest stall, so that alerts can tell whether they have reported it.
@@ -94,6 +94,5 @@ def _check_overdue() -> Finding:
             SUBJECT, f"{message} because of the {limit_name} rate limit", _RATE_LIMIT_HINTS[limit_name]
         )
     hint = format_worker_hint(current().QUEUE_NAME)
-    return warning(
-        SUBJECT, message, f"{hint} If workers are already running, check their log and the receiver's speed."
-    )
+    fix = f"{hint} If workers are already running, check their log and the receiver's speed."
+    return warning(SUBJECT, message, add_snapshot_advice(fix, alias, now))

@@ -30,6 +30,7 @@ from ...models.endpoint import UNPROVEN
 from ...pipeline import publisher
 from ...pipeline.fan_out.entries import get_oldest_pending_time
 from ..holds import DISABLED
+from ..old_snapshots import add_snapshot_advice
 from ..rejections import REJECTION_FIX, find_rejections
 from .database import REJECTED_WRITES_FIX
 from .finding import Finding, Level, failed, ok, warning
@@ -81,11 +82,13 @@ def check_outbox() -> Iterator[Finding]:
 def _check_event_age(subject: str, alias: str, oldest: datetime | None) -> Finding:
     if oldest is None:
         return ok(subject, "no events are waiting")
-    age = transactions.db_now(alias) - oldest
+    now = transactions.db_now(alias)
+    age = now - oldest
     message = f"the oldest waiting event was recorded {age.total_seconds():.0f} s ago"
     if age <= DELAY_WARNING_THRESHOLD:
         return ok(subject, message)
     fix = f"{_format_delivery_worker_hint()} If workers are already running, search their log for errors."
+    fix = add_snapshot_advice(fix, alias, now)
     if age > DELAY_FAILURE_THRESHOLD:
         # While workers reduce a backlog, its oldest event changes, but it remains one case.
         return failed(subject, message, fix, since=oldest, cases=["backlog"])

@@ -18,7 +18,7 @@ from django.utils import timezone
 import webhooks_app
 from tests.support.net.receiver import Receiver
 
-from . import batches_and_repairs, emission_times, event_origins, waiting_work
+from . import batches_and_repairs, emission_times, event_origins, pins_and_personal_fields, waiting_work
 from .client import Api, create_key, emit_order
 
 
@@ -67,6 +67,7 @@ HAS_EVENT_ORIGINS = HAS_WAITING_WORK and VERSION != "0.4.0"
 HAS_REPAIRS = HAS_EVENT_ORIGINS and VERSION != "0.5.0"
 HAS_EMISSION_TIMES = HAS_REPAIRS and VERSION != "0.6.0"
 HAS_MARKED_TESTS = HAS_EMISSION_TIMES and VERSION != "0.7.0"
+HAS_PINS = HAS_MARKED_TESTS and VERSION != "0.8.0"
 
 
 def get_inline() -> Any:
@@ -145,6 +146,8 @@ def fill_outbox() -> None:
         batches_and_repairs.fill_outbox()
     if HAS_EMISSION_TIMES:
         emission_times.fill_outbox()
+    if HAS_PINS:
+        pins_and_personal_fields.fill_outbox()
 
 
 def fill(receiver: Any) -> dict[str, Any]:
@@ -173,6 +176,8 @@ def fill(receiver: Any) -> dict[str, Any]:
     receiver.status = 500
     if HAS_EMISSION_TIMES:
         emissions = emission_times.fill_database(project)
+    if HAS_PINS:
+        pins = pins_and_personal_fields.fill_database(project)
     project.act("paused", "pause")
     project.emit("retrying", "recovering", "fifo", "paused")
     project.deliver()
@@ -193,6 +198,7 @@ def fill(receiver: Any) -> dict[str, Any]:
         **({"origins": origins} if HAS_EVENT_ORIGINS else {}),
         **({"repairs": repairs} if HAS_REPAIRS else {}),
         **({"emissions": emissions} if HAS_EMISSION_TIMES else {}),
+        **({"pins": pins} if HAS_PINS else {}),
     }
 
 

@@ -12,7 +12,7 @@ from django.test import Client
 
 import webhooks_app
 
-from . import batches_and_repairs, emission_times, event_origins, waiting_work
+from . import batches_and_repairs, emission_times, event_origins, pins_and_personal_fields, waiting_work
 from .client import Api, emit_order
 
 
@@ -59,6 +59,7 @@ def resume(manifest: dict[str, Any]) -> dict[str, Any]:
         "resumed_origins": event_origins.resume(api, manifest["origins"]) if "origins" in manifest else None,
         "repaired": batches_and_repairs.resume(api, manifest["repairs"]) if "repairs" in manifest else None,
         "overrides": emission_times.resume(api, manifest["emissions"]) if "emissions" in manifest else None,
+        "repinned": pins_and_personal_fields.resume(manifest["pins"]) if "pins" in manifest else None,
         "emitted": emitted,
         "repeated": [repeated.id, repeated.created],
         "reposted": reposted,

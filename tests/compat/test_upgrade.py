@@ -28,6 +28,7 @@ since_0_5 = pytest.mark.parametrize("upgrade", CASES[CASES.index("0.5.0/sqlite")
 since_0_6 = pytest.mark.parametrize("upgrade", CASES[CASES.index("0.6.0/sqlite") :], indirect=True)
 since_0_7 = pytest.mark.parametrize("upgrade", CASES[CASES.index("0.7.0/sqlite") :], indirect=True)
 since_0_8 = pytest.mark.parametrize("upgrade", CASES[CASES.index("0.8.0/sqlite") :], indirect=True)
+since_0_9 = pytest.mark.parametrize("upgrade", CASES[CASES.index("0.9.0/sqlite") :], indirect=True)
 
 
 @pytest.fixture(scope="module", params=CASES)
@@ -307,3 +308,35 @@ def test_attempt_keeps_the_mark_of_a_test_request(upgrade):
     [attempt] = [row for row in upgrade.final["attempt"] if row["url"].endswith("/tested")]
     summary = parse_summary(attempt["request_summary"])
     assert (summary.is_test, summary.header_names) == (True, ())
+
+
+@since_0_9
+def test_stored_personal_field_is_withheld_although_its_type_is_gone(upgrade):
+    received = [json.loads(body)["data"] for _, body in upgrade.requests["withheld"]]
+    assert sorted(received, key=str) == [{"name": "outbox"}, {"name": "stored"}]
+
+
+@since_0_9
+def test_opt_in_still_covers_a_stored_personal_field(upgrade):
+    # `restore()` does not shift the Unix time of the opt-in, so in a new dump the older delivery precedes it.
+    received = [json.loads(body)["data"] for _, body in upgrade.requests["opted-in"]]
+    assert {"name": "outbox", "email": "ann@example.com"} in received
+
+
+@since_0_9
+def test_pins_keep_their_version_and_only_a_bulk_pin_follows_the_next_one(upgrade):
+    assert upgrade.repinned == {
+        "1": {"pinned": ["bulk-pin"], "unchanged": [], "skipped": ["own-pin"]},
+        "2": {"pinned": [], "unchanged": ["own-pin", "bulk-pin"], "skipped": []},
+    }
+
+
+@since_0_9
+def test_tenant_keeps_its_own_rate(upgrade):
+    [tenant] = [row for row in upgrade.final["tenant"] if row["id"] == "withheld"]
+    assert (tenant["rate_per_second"], tenant["rate_burst"]) == (2.5, 10)
+
+
+@since_0_9
+def test_endpoints_keep_their_idle_latency(upgrade):
+    assert any(row["idle_latency_ms"] is not None for row in upgrade.after["endpointstate"])

@@ -2,7 +2,17 @@
 
 import inspect
 
-from . import steps_0_1, steps_0_2, steps_0_3, steps_0_4, steps_0_5, steps_0_6, steps_0_7, steps_0_8
+from . import (
+    steps_0_1,
+    steps_0_2,
+    steps_0_3,
+    steps_0_4,
+    steps_0_5,
+    steps_0_6,
+    steps_0_7,
+    steps_0_8,
+    steps_0_9,
+)
 
 MODULES = {
     (0, 1, 0): steps_0_1,
@@ -13,6 +23,7 @@ MODULES = {
     (0, 6, 0): steps_0_6,
     (0, 7, 0): steps_0_7,
     (0, 8, 0): steps_0_8,
+    (0, 9, 0): steps_0_9,
 }
 
 

@@ -6,7 +6,7 @@
    relation is in `related`. `use_loaded_relations` keeps its meaning.
 3. Every other cell has the outcome that it had in 0.6.0.
 
-0.8.0 meets them, so each cell is also compared with that release.
+0.9.0 meets them, so each cell is also compared with that release.
 
 The tests run a sample. Set GRID=full to run every cell, which takes a few minutes.
 """
@@ -107,8 +107,8 @@ def test_reported_fault(outcomes, cell):
     assert outcomes[cell] == (None, REPORTED_FAULTS[cell])
 
 
-def test_every_cell_has_the_outcome_of_0_8(outcomes):
-    record = read_record("0.8.0")
+def test_every_cell_has_the_outcome_of_0_9(outcomes):
+    record = read_record("0.9.0")
     assert {cell: outcome for cell, outcome in outcomes.items() if outcome != record[cell]} == {}
 
 

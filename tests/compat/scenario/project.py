@@ -24,7 +24,7 @@ LATE_RETRY = {"policy_overrides": {"waits": [600]}}
 PATTERNS = {
     r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{3}Z": "<time>",
     r"(?<=hooks\.customer\.com:)\d+": "<port>",
-    r"(?<=django-webhooks-app/)[\d.]+": "<version>",
+    r"(?<=django-webhooks-app/)\d[\w.]*": "<version>",
     r"\b(att|req|aud|key|dlv|job|bat)_[0-9A-Z]{26}": r"<\1>",
 }
 

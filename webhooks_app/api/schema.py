@@ -405,7 +405,8 @@ _TAGS: Final = {
 _SETTINGS: Final = {
     "OAS_VERSION": "3.1.0",
     "TITLE": "Webhooks",
-    "VERSION": __version__,
+    # A generated client takes this version, and npm requires a semantic one.
+    "VERSION": __version__.replace(".dev", "-dev"),
     "DESCRIPTION": "Manage webhooks, send events and track their deliveries. Lists return the newest results "
     "first. Responses may get new fields and enum values at any time; clients must ignore unknown ones.",
     "TAGS": [{"name": name, "description": text} for name, text in _TAGS.items()],

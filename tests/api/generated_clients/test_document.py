@@ -1,16 +1,26 @@
 """The document and the manual avoid OpenAPI Generator's known faults. These tests need no generator."""
 
 import json
+import re
 
 import pytest
+from packaging.version import Version
 
 from tests.api.generated_clients.building import read_command
 from tests.support.api.client import ROOT
+from webhooks_app import __version__
 
 
 @pytest.fixture
 def document(client):
     return client.get(f"{ROOT}/openapi.json").json()
+
+
+def test_version_is_the_apps_in_semantic_form(document):
+    """It becomes the version of the TypeScript client, and `1.0.0.dev0` is not a valid version for npm."""
+    version = document["info"]["version"]
+    assert re.fullmatch(r"\d+\.\d+\.\d+(-[a-z0-9]+)?", version)
+    assert Version(version) == Version(__version__)
 
 
 def test_no_map_has_only_null_values(document):

@@ -35,7 +35,7 @@ def parse_arguments(arguments: Sequence[str]) -> argparse.Namespace:
         type=int,
         default=SOAK_SECONDS,
         metavar="SECONDS",
-        help="the length of the soak benchmark (default: %(default)s)",
+        help="the length of the soak and backup benchmarks (default: %(default)s)",
     )
     mode = parser.add_mutually_exclusive_group()
     mode.add_argument("--profile", action="store_true", help="sample the worker with py-spy, if installed")

@@ -74,6 +74,10 @@ class Receiver(PythonProcess):
         """Return the log of a group's pool, in order of arrival."""
         return [Job(*values) for values in self._control(f"jobs:{group}")]
 
+    def list_requests(self, group: str) -> list[tuple[float, float]]:
+        """Return the emit time and the latency of each of a group's requests, in order of arrival."""
+        return [(emitted_at, seconds) for emitted_at, seconds in self._control(f"log:{group}")]
+
     def reset(self) -> None:
         """Reset the statistics."""
         self._control("reset")

@@ -5,6 +5,7 @@
     GET  /-/stats                             Return the statistics of each group.
     GET  /-/verified:{group}                  Return when the signed events were emitted and first arrived.
     GET  /-/jobs:{group}                      Return the log of the group's pool.
+    GET  /-/log:{group}                       Return the emit time and the latency of each request.
     GET  /-/reset                             Reset the statistics.
 
 A POST can have the query parameters `status`, and `idle`: the seconds after which an idle connection closes.
@@ -72,6 +73,7 @@ class Group:
     open: int = 0
     peak: int = 0
     last_at: float = 0.0
+    emit_times: list[float] = field(default_factory=list)
     latencies: list[float] = field(default_factory=list)
     unverified: list[Request] = field(default_factory=list)
     verified: dict[float, float] = field(default_factory=dict)
@@ -129,6 +131,7 @@ class Statistics:
         group.peak = max(group.peak, group.open)
         group.last_at = now
         if match := _SENT_AT.search(body):
+            group.emit_times.append(float(match[1]))
             group.latencies.append(now - float(match[1]))
         return group
 
@@ -140,6 +143,9 @@ class Statistics:
             return self.groups.get(command.removeprefix("verified:"), Group()).verify()
         if command.startswith("jobs:"):
             return self.groups.get(command.removeprefix("jobs:"), Group()).pool.jobs
+        if command.startswith("log:"):
+            group = self.groups.get(command.removeprefix("log:"), Group())
+            return list(zip(group.emit_times, group.latencies, strict=True))
         if command == "count":
             return sum(group.count for group in self.groups.values())
         return {name: group.stats() for name, group in self.groups.items()}

@@ -41,7 +41,10 @@ class Servers:
 def start_servers() -> Iterator[Servers]:
     """Start the servers, set up Django and create the empty template database."""
     # JIT is on by default in PostgreSQL, and can make a query with a high estimated cost much slower.
-    postgres = Postgres(settings={"shared_buffers": "512MB", "max_wal_size": "4GB", "jit": "on"})
+    settings = {"shared_buffers": "512MB", "max_wal_size": "4GB", "jit": "on"}
+    # Only the sessions that ask for it have their statements timed.
+    settings |= {"shared_preload_libraries": "pg_stat_statements", "pg_stat_statements.track": "none"}
+    postgres = Postgres(settings=settings)
     with postgres, Redis() as redis, Receiver() as receiver:
         servers = Servers(postgres, redis, receiver)
         os.environ |= {

@@ -52,7 +52,7 @@ def measure_throughput(
     before = _baseline(run, tls=tls)
     with run.stage() as stage:
         filling.add_endpoints([(TENANT, f"{url}{number}") for number in range(endpoints)])
-        _start_worker(stage)
+        start_chosen_worker(stage)
         filling.commit_events([TENANT] * events)
         metrics = stage.measure(events * endpoints)
     after = before if run.quick else _baseline(run, tls=tls)
@@ -91,12 +91,13 @@ def _measure_many_endpoints(
                 for number, tenant in enumerate(tenants)
             ]
         )
-        _start_worker(stage)
+        start_chosen_worker(stage)
         filling.commit_events(tenants)
         return stage.measure(count)
 
 
-def _start_worker(stage: Stage) -> None:
+def start_chosen_worker(stage: Stage) -> None:
+    """Start the worker that BENCH_WORKER names."""
     name = os.environ.get("BENCH_WORKER", "celery")
     if name not in ("celery", "run"):
         raise BenchError(f"BENCH_WORKER is {name}; choose from: celery, run")

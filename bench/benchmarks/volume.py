@@ -1,11 +1,9 @@
 """The effect of large tables and long runs on throughput and memory."""
 
-import contextlib
 from collections.abc import Iterator
 from statistics import mean
 from typing import Any
 
-import psycopg
 from django.db import connection
 
 from bench import filling, old_rows, usage
@@ -59,33 +57,6 @@ def _measure_ten_endpoints(run: Run, template: str | None) -> dict[str, Any]:
 def _add_ten_endpoints(stage: Stage) -> list[int]:
     url = stage.receiver.endpoint("fast")
     return filling.add_endpoints([(TENANT, url)] * old_rows.DELIVERIES_PER_EVENT)
-
-
-def open_transaction_overhead(run: Run) -> Iterator[Result]:
-    """Measure a long run to five endpoints, with and without a long-running open transaction.
-
-    The open transaction prevents vacuuming, so queue queries have to scan past dead rows.
-    """
-    baseline, loaded = (
-        _measure_five_endpoints(run, open_transaction=False),
-        _measure_five_endpoints(run, open_transaction=True),
-    )
-    metrics = {**baseline, **{f"old_{key}": loaded[key] for key in baseline if "_per_" in key}}
-    metrics["speed_ratio"] = round(loaded["deliveries_per_s"] / baseline["deliveries_per_s"], 2)
-    yield Result("old_snapshot", metrics, (at_least("speed_ratio", 0.8),))
-
-
-def _measure_five_endpoints(run: Run, *, open_transaction: bool) -> dict[str, Any]:
-    events = run.size(20_000, 2_000)
-    with run.stage() as stage, contextlib.ExitStack() as stack:
-        filling.add_endpoints([(TENANT, f"{stage.receiver.endpoint('fast')}{n}") for n in range(5)])
-        stage.start_worker()
-        if open_transaction:
-            other = stack.enter_context(psycopg.connect(stage.url))
-            other.isolation_level = psycopg.IsolationLevel.REPEATABLE_READ
-            other.execute("SELECT 1")
-        filling.commit_events([TENANT] * events)
-        return stage.measure(events * 5)
 
 
 def endurance(run: Run) -> Iterator[Result]:

@@ -10,6 +10,9 @@ PAUSE_SECONDS: Final = 0.025
 PAUSE_SECONDS_PER_EVENT: Final = 0.007
 # The interval at which a process checks the shared schedule, and retries work that it could not take.
 CHECK_SECONDS: Final = 0.1
+# A safety check that has become slow takes this share of a worker's time, but runs at least once a minute.
+SAFETY_CHECK_SHARE: Final = 0.01
+MAX_SAFETY_CHECK_PAUSE_SECONDS: Final = 60.0
 
 
 @dataclass(slots=True)
@@ -81,3 +84,8 @@ def plan_next_pass(result: PassResult, *, poll_seconds: float, has_other_outboxe
     if result.has_due_endpoints or result.has_pending_outbox:
         plan = replace(plan, idle_seconds=min(poll_seconds, CHECK_SECONDS))
     return replace(plan, has_found_work=result.has_found_work, has_backlog=result.has_backlog)
+
+
+def get_check_pause(seconds: float) -> float:
+    """Return how long to wait before repeating a safety check that took `seconds`."""
+    return min(seconds / SAFETY_CHECK_SHARE, MAX_SAFETY_CHECK_PAUSE_SECONDS)

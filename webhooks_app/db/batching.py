@@ -55,6 +55,8 @@ _PLANNER_SETTINGS = {
     "enable_seqscan": "off",
     "enable_hashjoin": "off",
     "enable_mergejoin": "off",
+    # A bloated index of pending rows looks so expensive that PostgreSQL would sort an endpoint's history.
+    "enable_sort": "off",
     "jit": "off",
 }
 # The delivery pipeline locks a row and then reads the data that the lock protects. Each statement must

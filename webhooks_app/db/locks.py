@@ -72,11 +72,12 @@ def acquire_lock(tx: Tx, *, name: str) -> None:
 
 def add_to_lock_value(tx: Tx, name: str, amount: int) -> int:
     """Increase the value of a lock row and return the result. The row stays locked until the commit."""
-    # The first pass creates the row if it is missing, and the second pass then updates the row.
-    for _ in range(2):
+    table = "webhooks_app_pipelinelock"
+    condition = tx.dialect.is_busy_row_sql(table, "name", "%(name)s", lock_clause=tx.dialect.row_lock_sql)
+    # One pass may have to create the row, and another may only get its lock.
+    for _ in range(3):
         tx.execute(
-            """UPDATE webhooks_app_pipelinelock SET value = value + %(amount)s WHERE name = %(name)s
-            RETURNING value""",
+            f"UPDATE {table} SET value = value + %(amount)s WHERE {condition} RETURNING value",
             {"amount": amount, "name": name},
         )
         if row := tx.fetchone():

@@ -166,12 +166,20 @@ def open_committed_cursor(alias: str) -> Iterator[Tx]:
             yield tx
 
 
-def fetch_rows(alias: str, statement: str, params: Params = ()) -> list[Any]:
-    """Return the rows of a frequent query. On the worker's connection, the query is prepared."""
+@contextmanager
+def open_prepared_cursor(alias: str) -> Iterator[Tx]:
+    """Yield a `Tx` for one frequent query. On the worker's connection, the query is prepared."""
     connection = connections[alias]
     if supports_batching(connection) and connection.autocommit:
-        return list(Tx(alias, BatchCursor(connection), get_dialect(connection)).query(statement, params))
-    with open_cursor(alias) as tx:
+        yield Tx(alias, BatchCursor(connection), get_dialect(connection))
+    else:
+        with open_cursor(alias) as tx:
+            yield tx
+
+
+def fetch_rows(alias: str, statement: str, params: Params = ()) -> list[Any]:
+    """Return the rows of a frequent query. See `open_prepared_cursor()`."""
+    with open_prepared_cursor(alias) as tx:
         return list(tx.query(statement, params))
 
 

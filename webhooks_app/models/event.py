@@ -234,6 +234,12 @@ class OutboxEntry(models.Model):
                 name="webhooks_outbox_by_tenant",
                 condition=Q(dispatched_at__isnull=True, set_aside_at__isnull=True),
             ),
+            # See `pipeline.scheduling.bookmarks`. The second condition keeps other queries off this index.
+            models.Index(
+                fields=["transaction_id"],
+                name="webhooks_outbox_by_transaction",
+                condition=Q(dispatched_at__isnull=True, transaction_id__isnull=False),
+            ),
             models.Index(
                 fields=["id"], name="webhooks_outbox_set_aside", condition=Q(set_aside_at__isnull=False)
             ),

@@ -231,7 +231,7 @@ class Worker:
         self._disconnect_at = time.monotonic() + IDLE_CONNECTION_SECONDS
         work = PassResult(is_for_events=self._schedule.take_fan_out_request())
         if work.is_for_events and not self._schedule.is_poll_due():
-            self._fan_out(self.alias, work)
+            self._fan_out(self.alias, work, may_claim=True)
         else:
             self._poll_and_work(work, due_ids)
         has_other_outboxes = any(alias != self.alias for alias in current().OUTBOX_DATABASES)
@@ -251,12 +251,19 @@ class Worker:
         work.seconds_until_due = poll.seconds_until_due
         work.has_pending_outbox = bool(poll.outboxes or self._outbox_outages)
         work.has_due_endpoints = poll.seconds_until_due <= 0
-        for source in poll.outboxes:
-            self._fan_out(source, work)
-        if work.has_due_endpoints and self._capacity.slots > 0:
+
+        def claim() -> None:
             self._claim(poll.now + timedelta(seconds=time.monotonic() - started_at), work, due_ids)
-        elif work.has_due_endpoints:
-            work.has_backlog = True
+
+        # A fan-out claims only for the endpoints that its events match. If others are due, one lease covers
+        # them all instead. That changes the new events' poll times twice, which is slow among dead rows.
+        claims_first = work.has_due_endpoints and self._scheduler.has_many_dead_rows(self.alias)
+        if claims_first:
+            claim()
+        for source in poll.outboxes:
+            self._fan_out(source, work, may_claim=claims_first or not work.has_due_endpoints)
+        if work.has_due_endpoints and not claims_first:
+            claim()
 
     def _poll(self) -> polling.PollResult:
         poll = polling.poll_database(self.alias, self._since, self._outbox_outages)
@@ -265,13 +272,11 @@ class Worker:
         self._needs_new_process = False
         return poll
 
-    def _fan_out(self, source: str | None, work: PassResult) -> None:
+    def _fan_out(self, source: str | None, work: PassResult, *, may_claim: bool) -> None:
         if self._fan_out_outages[source].seconds_left:
             work.needs_poll = True
             return
-        # A fan-out claims only for the endpoints that its events match. If others are due, one lease covers
-        # them all instead.
-        claim = self._claim_during_fan_out if self._capacity.slots and not work.has_due_endpoints else None
+        claim = self._claim_during_fan_out if may_claim and self._capacity.slots else None
         try:
             if source is None:
                 result = fan_out_operational(self.alias)
@@ -306,6 +311,9 @@ class Worker:
 
     def _claim(self, now: datetime, work: PassResult, due_ids: set[int]) -> None:
         """Claim due deliveries, from about as many endpoints as were needed to fill the last lease."""
+        if self._capacity.slots <= 0:
+            work.has_backlog = True
+            return
         lease = claim_deliveries(
             self.alias,
             self.get_capacity(),

@@ -19,6 +19,7 @@ from ..pipeline.fan_out.entries import HAS_PENDING_SQL, has_pending_entries
 from ..pipeline.fan_out.errors import postponed_tenants
 from ..pipeline.fan_out.write import PENDING_OPERATIONAL_SQL
 from ..pipeline.scheduling.deferred_polls import HAS_DEFERRED_POLLS_SQL
+from ..pipeline.scheduling.scheduler_state import get_scheduler_state
 from ..pipeline.scheduling.states import EPOCH
 
 logger = logging.getLogger("webhooks_app.pipeline")
@@ -74,6 +75,9 @@ def poll_database(
     outages = {} if outages is None else outages
     outboxes = current().OUTBOX_DATABASES
     pending_sql = HAS_PENDING_SQL if alias in outboxes else "FALSE"
+    if bookmark := get_scheduler_state().renew_bookmark(alias):
+        since = max(since, bookmark.poll_times_since)
+        pending_sql = "TRUE" if alias in outboxes and has_pending_entries(alias) else "FALSE"
     dialect = get_dialect(connections[alias])
     [(has_pending, has_operational, next_at, database_time)] = fetch_rows(
         alias,
@@ -97,6 +101,7 @@ def _poll_outbox(outbox_alias: str, outages: dict[str, Recovery]) -> bool:
         return False
     outages.pop(outbox_alias, None)
     try:
+        get_scheduler_state().renew_bookmark(outbox_alias)
         return has_pending_entries(outbox_alias, postponed_tenants())
     except (DatabaseError, InterfaceError) as error:
         logger.warning("Outbox database %s is unavailable: %s", outbox_alias, type(error).__name__)

@@ -52,6 +52,7 @@ class Dialect(ABC):
     supports_returning = True  # Whether INSERT accepts ON CONFLICT and RETURNING.
     supports_modifying_ctes = False  # Whether a WITH clause can contain an INSERT.
     supports_recursive_scans = True  # Whether a recursive query can jump from one index key to the next.
+    keeps_dead_rows = False  # Whether an old snapshot keeps replaced row versions in the indexes.
     # The outbox table, for a statement that locks entries by their `id`.
     outbox_by_id_sql = "webhooks_app_outboxentry"
     # The outbox table, for a query that reads the index of pending entries.
@@ -139,6 +140,29 @@ class Dialect(ABC):
     def join_one_sql(self, table: str, alias: str, condition: str) -> str:
         """Return a join that looks up one row by a unique index, regardless of the table's statistics."""
         return f"JOIN {table} {alias} ON {condition}"
+
+    def busy_row_sql(self, table: str, key: str, value: str) -> str:
+        """Return the FROM clause of a query for a busy row, by its unique `key`.
+
+        A busy row is updated so often that it has thousands of versions during a backup. This method and the
+        next two find the current version without visiting the others.
+        """
+        return f"FROM {table} WHERE {key} = {value}"
+
+    def lock_busy_rows(
+        self, table: str, key: str, values: Collection[Any], *, columns: str, lock_clause: str
+    ) -> Fragment:
+        """Return a query that locks and reads busy rows in `key` order."""
+        query = f"SELECT {columns} FROM {table} WHERE {key} IN %(values)s ORDER BY {key} {lock_clause}"
+        return self.bind(query, {"values": values})
+
+    def is_busy_row_sql(self, table: str, key: str, value: str, *, lock_clause: str = "") -> str:
+        """Return the condition with which an UPDATE selects a busy row that the transaction has locked.
+
+        With a `lock_clause`, the statement locks the row itself. If it has to wait for a concurrent update,
+        it gets the lock but updates nothing, and must be repeated.
+        """
+        return f"{table}.{key} = {value}"
 
     def lock_and_update_sql(
         self, table: str, key: str, assignments: str, *, rows: str, only_if: str, lock_clause: str

@@ -69,6 +69,7 @@ class PostgreSQL(Dialect):
     # For a plain `=`, the planner can read a whole index of a tiny table, and keep that plan as it grows.
     lookup_sql = r"ANY(ARRAY[\1])"
     supports_modifying_ctes = True
+    keeps_dead_rows = True
     transaction_id_column = "transaction_id"
     # Add the current transaction to the snapshot's list of transactions in progress. PostgreSQL leaves it
     # out.
@@ -96,6 +97,24 @@ class PostgreSQL(Dialect):
 
     def join_one_sql(self, table: str, alias: str, condition: str) -> str:
         return f"CROSS JOIN LATERAL (SELECT * FROM {table} WHERE {condition} LIMIT 1) {alias}"
+
+    def busy_row_sql(self, table: str, key: str, value: str) -> str:
+        # An index lists a row's versions by their place in the table, so the current one is at or near the
+        # end. With `=`, PostgreSQL would drop the ORDER BY and scan forward.
+        return f"FROM {table} WHERE {key} BETWEEN {value} AND {value} ORDER BY {key} DESC LIMIT 1"
+
+    def lock_busy_rows(
+        self, table: str, key: str, values: Collection[Any], *, columns: str, lock_clause: str
+    ) -> Fragment:
+        column_type = "text" if any(isinstance(value, str) for value in values) else "bigint"
+        row = self.busy_row_sql(table, key, "wanted.value")
+        query = f"""SELECT found.* FROM (SELECT unnest(%s::{column_type}[]) AS value ORDER BY 1) AS wanted
+        CROSS JOIN LATERAL (SELECT {columns} {row} {lock_clause}) AS found"""
+        return Fragment(query, [format_array_literal(column_type, set(values))])
+
+    def is_busy_row_sql(self, table: str, key: str, value: str, *, lock_clause: str = "") -> str:
+        row = self.busy_row_sql(f"{table} busy", f"busy.{key}", value)
+        return f"{table}.ctid = (SELECT busy.ctid {row} {lock_clause})"
 
     def lock_and_update_sql(
         self, table: str, key: str, assignments: str, *, rows: str, only_if: str, lock_clause: str

@@ -28,6 +28,7 @@ from ..emitting import broadcasts
 from ..emitting.deduplication import rename_collisions
 from ..emitting.quotas import ROW_BYTES, charge_deliveries, get_quota_key, read_remaining
 from ..reporting import listeners, tracing
+from ..scheduling.admission import MAX_LEASE_SIZE
 from ..scheduling.backoff import look_up_partners
 from ..scheduling.deferred_polls import apply_deferred_polls
 from ..scheduling.poll_times import mark_endpoints_due
@@ -447,8 +448,9 @@ def _match_and_write(
     write = partial(write_deliveries, tx, events, subscribers, now=now)
     scheduler = get_scheduler_state()
     locking_tx = scheduler.avoid_known_locks(tx, result.endpoint_ids)
-    is_small = 0 < plan.deliveries <= MAX_IMMEDIATE_CLAIMS
-    if claim and is_small and not locking_tx.skip_locked and not partner_changed:
+    # Among dead rows, marking an endpoint as due costs more than a longer transaction.
+    max_claims = MAX_LEASE_SIZE if scheduler.has_many_dead_rows(tx.alias) else MAX_IMMEDIATE_CLAIMS
+    if claim and 0 < plan.deliveries <= max_claims and not locking_tx.skip_locked and not partner_changed:
         lock = request_states(tx, result.endpoint_ids)
         write()
         result.lease = claim(lock, now)

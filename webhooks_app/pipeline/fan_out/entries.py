@@ -16,12 +16,13 @@ from operator import attrgetter
 from typing import Any
 
 from ...conf import current
-from ...db.dialect import Dialect
+from ...db.dialect import Dialect, Fragment
 from ...db.outbox import delete_by_id
-from ...db.transactions import Tx, open_cursor, run_transaction
+from ...db.transactions import Tx, open_cursor, open_prepared_cursor, run_transaction
 from ...models import OutboxEntry
 from ...signals import entry_set_aside
 from ..reporting import tracing
+from ..scheduling.scheduler_state import get_scheduler_state
 
 logger = logging.getLogger("webhooks_app.pipeline")
 
@@ -102,6 +103,12 @@ def read_entries(tx: Tx, entry_ids: Collection[int], *, same_database: bool = Fa
 
 def has_pending_entries(alias: str, skip: Collection[str | None] = ()) -> bool:
     """Return whether any committed entry is pending, ignoring the tenants in `skip`."""
+    bookmarks = get_scheduler_state().bookmarks
+    if not skip and bookmarks.get(alias):
+        with open_prepared_cursor(alias) as tx:
+            # A whole batch is read, because the bookmark advances only if no entry is left out.
+            if (rows := bookmarks.read_pending(tx, "id", FAN_OUT_BATCH_SIZE + 1)) is not None:
+                return bool(rows)
     with open_cursor(alias) as tx:
         if skip:
             return bool(_count_by_tenant(tx, FAN_OUT_BATCH_SIZE, "", 1, skip=skip))
@@ -183,9 +190,12 @@ _NO_TENANT = "AND tenant_id IS NULL"
 # could then choose another index.
 _FOR_TENANT = "AND tenant_id BETWEEN {tenant} AND {tenant}"
 
-_NEXT_TENANT = f"""(SELECT tenant_id FROM webhooks_app_outboxentry WHERE {PENDING_SQL}
+# The parameter is the result of `Bookmarks.bound_backlog()`.
+_BACKLOG = f"webhooks_app_outboxentry WHERE {PENDING_SQL} %(bound)s"
+
+_NEXT_TENANT = f"""(SELECT tenant_id FROM {_BACKLOG}
 AND tenant_id {{comparison}} ORDER BY tenant_id LIMIT 1)"""
-_COUNT = f"""(SELECT count(*) FROM (SELECT 1 FROM webhooks_app_outboxentry WHERE {PENDING_SQL} {{condition}}
+_COUNT = f"""(SELECT count(*) FROM (SELECT 1 FROM {_BACKLOG} {{condition}}
 {_ORDER_AND_LIMIT} {{limit}}) AS counted)"""
 _COUNT_LIMIT_SUBQUERY = "(SELECT number FROM count_limit)"
 # A loose index scan, which jumps from one tenant to the next without reading the entries in between.
@@ -231,7 +241,7 @@ def inspect_outbox(alias: str) -> tuple[datetime | None, bool]:
         oldest = (
             _OLDEST_RECORDED_AT_SQL if tx.dialect.supports_recursive_scans else _FIRST_ENTRY_RECORDED_AT_SQL
         )
-        tx.execute(f"SELECT ({oldest}), ({_FIRST_QUARANTINED_ID_SQL})")
+        tx.execute(f"SELECT ({oldest}), ({_FIRST_QUARANTINED_ID_SQL})", {"bound": Fragment("")})
         recorded_at, quarantined_id = tx.fetchone()
         return tx.dialect.parse_datetime(recorded_at), quarantined_id is not None
 
@@ -272,9 +282,11 @@ def select_entries(
     """
     columns = get_columns_sql(tx.dialect, same_database=same_database)
     if after is None and not skip:
-        query = f"SELECT {columns} FROM {tx.dialect.pending_outbox_sql} WHERE {PENDING_SQL}"
-        tx.execute(f"{query} {_ORDER_AND_LIMIT} %(limit)s", {"limit": limit + 1})
-        if len(rows := tx.fetchall()) <= limit:
+        rows = get_scheduler_state().bookmarks.read_pending(tx, columns, limit + 1)
+        if rows is None:
+            query = f"SELECT {columns} FROM {tx.dialect.pending_outbox_sql} WHERE {PENDING_SQL}"
+            rows = list(tx.query(f"{query} {_ORDER_AND_LIMIT} %(limit)s", {"limit": limit + 1}))
+        if len(rows) <= limit:
             entries = [Entry(*row) for row in rows]
             return _build_selection(entries, dict.fromkeys(entry.tenant_id for entry in entries))
     return _select_fairly(tx, limit, after or "", columns, skip=skip)
@@ -309,6 +321,7 @@ def _count_by_tenant(
         tx.execute(
             _TENANT_COUNTS.format(operator=">" if after_tenant else ">="),
             {
+                "bound": get_scheduler_state().bookmarks.bound_backlog(tx),
                 "after": after_tenant,
                 "skip": [tenant for tenant in skip if tenant is not None],
                 "max_tenants": max_tenants,
@@ -361,12 +374,14 @@ def _read_shares(tx: Tx, shares: TenantCounts, columns: str) -> list[Any]:
         return [
             row for tenant, share in wanted.items() for row in _read_tenant_rows(tx, tenant, share, columns)
         ]
-    select = f"SELECT {columns} FROM webhooks_app_outboxentry WHERE {PENDING_SQL}"
+    select = f"SELECT {columns} FROM {_BACKLOG}"
+    params = {"bound": get_scheduler_state().bookmarks.bound_backlog(tx)}
     rows: list[Any] = []
     if share := wanted.pop(None, 0):
-        rows += tx.query(f"{select} {_NO_TENANT} {_ORDER_AND_LIMIT} %(share)s", {"share": share})
+        rows += tx.query(f"{select} {_NO_TENANT} {_ORDER_AND_LIMIT} %(share)s", {**params, "share": share})
     query = f"{select} {_FOR_TENANT.format(tenant='%(tenant)s')} {_ORDER_AND_LIMIT} %(share)s"
-    return rows + tx.query_for_each(query, {}, ({"tenant": "text", "share": "bigint"}, list(wanted.items())))
+    keys = ({"tenant": "text", "share": "bigint"}, list(wanted.items()))
+    return rows + tx.query_for_each(query, params, keys)
 
 
 # MySQL cannot skip index keys in a recursive query, so it reads by tenant with this statement. It sorts all

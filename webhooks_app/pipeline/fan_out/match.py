@@ -133,8 +133,8 @@ _ENDPOINTS = """SELECT e.id, e.tenant_id, e.partner_id, e.environment, e.events,
 e.chosen_by_partner, e.ordering, CASE WHEN e.created_at > %(oldest)s THEN e.created_at END,
 CASE WHEN e.created_at > %(oldest)s THEN e.snapshots END,
 e.channels, e."filter", CASE WHEN e."filter" IS NOT NULL THEN e.formats END, e.debounce
-FROM webhooks_app_endpoint e JOIN webhooks_app_endpointstate s ON s.endpoint_id = LOOKUP(e.id)
-WHERE e.deleted_at IS NULL AND s.enabled AND (e.tenant_id IN %(tenants)s OR e.partner_id IN %(partners)s
+FROM webhooks_app_endpoint e WHERE e.deleted_at IS NULL AND (SELECT enabled %(state)s)
+AND (e.tenant_id IN %(tenants)s OR e.partner_id IN %(partners)s
 OR (e.tenant_id IS NULL AND e.partner_id IS NULL))"""
 
 
@@ -238,6 +238,7 @@ def read_subscribers(
         _ENDPOINTS,
         {
             "identities": identity_ids,
+            "state": Fragment(tx.dialect.busy_row_sql("webhooks_app_endpointstate", "endpoint_id", "e.id")),
             "oldest": tx.dialect.adapt_datetime(oldest),  # The text may come from another type of database.
             "tenants": tenants,
             "partners": partners,

@@ -116,8 +116,7 @@ _UNAVAILABLE = _Tenancy(suspended=True, retention_days=UNKNOWN_RETENTION_DAYS, p
 
 def lock_endpoints(lock: StateLock) -> tuple[States, list[EndpointSnapshot]]:
     """Wait for the state rows, and read their endpoints in the same round trip."""
-    condition = lock.tx.dialect.in_subquery_sql("e.id", lock.ids_sql)
-    rows = lock.tx.query(_ENDPOINTS.format(ids=condition), lock.params)
+    rows = lock.tx.query(_ENDPOINTS.format(ids="%(endpoints)s"), {"endpoints": lock.endpoints})
     states = lock.wait()
     # The subquery can select other endpoints than the lock did, if a transaction committed in between.
     locked = [row for row in map(_EndpointRow._make, rows) if row.id in states.rows]

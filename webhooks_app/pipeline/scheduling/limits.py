@@ -12,7 +12,7 @@ limit.
 
 import re
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 from functools import lru_cache
@@ -248,26 +248,35 @@ def _take_local_tokens(
     return True
 
 
-_LOCK = "SELECT key, tokens, updated_at FROM webhooks_app_ratebucket WHERE key IN %(keys)s ORDER BY key"
+_TABLE = "webhooks_app_ratebucket"
 _TYPES = {"key": "text", "tokens": "double precision", "updated_at": "timestamptz"}
 
 
 def lock_buckets(tx: Tx, limits: Mapping[str, Rate], now: datetime) -> dict[str, Bucket]:
     """Lock the buckets in key order and return them refilled. A new bucket starts full."""
     keys = sorted(limits)
-    # Always insert first. Inserting the missing rows after locking the others could deadlock.
-    tx.insert(
-        "webhooks_app_ratebucket",
-        _TYPES,
-        [(key, limits[key].burst, now) for key in keys],
-        suffix="ON CONFLICT (key) DO NOTHING",
+    # Always insert first. Inserting the missing rows after locking the others could deadlock. ON CONFLICT
+    # alone would visit each dead version of an existing row.
+    tx.execute(
+        f"""INSERT INTO {_TABLE} (key, tokens, updated_at) SELECT * FROM %(rows)s
+        WHERE (SELECT 1 {tx.dialect.busy_row_sql(_TABLE, "key", "v.key")}) IS NULL
+        ON CONFLICT (key) DO NOTHING""",
+        {"rows": tx.dialect.values_table(_TYPES, [(key, limits[key].burst, now) for key in keys])},
     )
-    # Wait for the lock even if `tx.skip_locked` is set, because a bucket is locked only for one short
-    # transaction.
-    tx.execute(f"{_LOCK} {tx.dialect.row_lock_sql}", {"keys": keys})
+    _lock(tx, keys)
     stored = {key: (tokens, tx.dialect.parse_datetime(at)) for key, tokens, at in tx.fetchall()}
     # A bucket that was pruned between the two statements had been full for a long time.
     return {key: _refill_bucket(limits[key], *stored.get(key, (None, None)), now) for key in keys}
+
+
+def _lock(tx: Tx, keys: Collection[str]) -> None:
+    # Wait for the lock even if `tx.skip_locked` is set, because a bucket is locked only for one short
+    # transaction.
+    tx.execute(
+        *tx.dialect.lock_busy_rows(
+            _TABLE, "key", keys, columns=", ".join(_TYPES), lock_clause=tx.dialect.row_lock_sql
+        )
+    )
 
 
 def count_size_tokens(lease: Lease, sizes: Mapping[int, int]) -> Counter[int]:
@@ -312,13 +321,13 @@ def charge_bytes(tx: Tx, lease: Lease, tokens: Mapping[int, int]) -> None:
 
 
 def save_buckets(tx: Tx, buckets: Mapping[str, Bucket]) -> None:
-    """Save the shared buckets from which tokens were taken."""
+    """Save the locked buckets from which tokens were taken."""
     if rows := [
         (key, bucket.tokens - bucket.taken, bucket.at) for key, bucket in buckets.items() if bucket.taken
     ]:
         tx.execute(
-            """UPDATE webhooks_app_ratebucket SET tokens = v.tokens, updated_at = v.updated_at FROM %(rows)s
-            WHERE webhooks_app_ratebucket.key = LOOKUP(v.key)""",
+            f"""UPDATE {_TABLE} SET tokens = v.tokens, updated_at = v.updated_at FROM %(rows)s
+            WHERE {tx.dialect.is_busy_row_sql(_TABLE, "key", "v.key")}""",
             {"rows": tx.dialect.values_table(_TYPES, rows)},
         )
 
@@ -340,10 +349,10 @@ def refund_tokens(
             state.tokens += 1
         shared_refunds.update(endpoint.shared_limits.keys() & lease.limits)
     if shared_refunds:
-        tx.execute(f"{_LOCK} {tx.dialect.row_lock_sql}", {"keys": shared_refunds})
+        _lock(tx, shared_refunds)
         tx.execute(
-            """UPDATE webhooks_app_ratebucket SET tokens = tokens + v.refund FROM %(rows)s
-            WHERE key = LOOKUP(v.name)""",
+            f"""UPDATE {_TABLE} SET tokens = tokens + v.refund FROM %(rows)s
+            WHERE {tx.dialect.is_busy_row_sql(_TABLE, "key", "v.name")}""",
             {
                 "rows": tx.dialect.values_table(
                     {"name": "text", "refund": "int"}, sorted(shared_refunds.items())

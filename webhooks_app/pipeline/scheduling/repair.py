@@ -5,15 +5,18 @@ due now but no poll is scheduled soon. The pipeline never leaves a row like that
 manual change of the tables, a worker of an older release, or a bug.
 """
 
+import time
 from collections.abc import Collection
 from dataclasses import replace
 from datetime import datetime
 
+from ...core.passes import get_check_pause
 from ...db.locks import read_lock_value, set_lock_value, try_lock
 from ...db.transactions import Tx
 from ...models import Delivery, EndpointState
 from ..statistics.totals import SWEEP_REPAIRS, add_to_total
 from .poll_times import LATE_POLL_THRESHOLD, get_active_claims
+from .scheduler_state import get_scheduler_state
 from .states import EPOCH, lock_states
 
 # The name of the lock whose `value` is the last endpoint ID that was checked.
@@ -45,8 +48,14 @@ def repair_poll_times(tx: Tx, now: datetime) -> list[int]:
     """Mark the endpoints with overlooked deliveries as due, count the repairs, and return the endpoint IDs.
 
     Each call checks the next range of endpoint IDs. After the last endpoint, it starts again at the first.
+    The search visits the dead rows of delivered events, so calls are skipped while there are many.
     """
+    scheduler = get_scheduler_state()
+    started_at = time.monotonic()
+    if scheduler.has_many_dead_rows(tx.alias) and started_at < scheduler.next_repair_at:
+        return []
     suspect_ids = _find_suspects(tx, now)
+    scheduler.next_repair_at = started_at + get_check_pause(time.monotonic() - started_at)
     if not suspect_ids:
         return []
     # Locked endpoints are left for a later sweep.

@@ -15,6 +15,7 @@ from ...db.transactions import Tx
 from ..statistics.groups import GroupLimiter
 from .admission import EndpointOwner
 from .backoff import Backoff
+from .bookmarks import Bookmark, Bookmarks
 
 FAILED_FAN_OUT_DELAY_SECONDS = 5.0
 
@@ -46,6 +47,8 @@ class SchedulerState:
             that endpoint's secrets.
         locked_endpoint_ids: The endpoints whose state rows another transaction has kept locked beyond the
             lock timeout. The worker waits for them again only to record a lease that is half over.
+        bookmarks: Where the work is in each database that has many dead rows.
+        next_repair_at: The monotonic time before which a sweep among dead rows does not search for repairs.
         backoffs: The tenants and endpoint owners whose work is postponed after an error.
         statistic_group_limiter: Limits the number of distinct statistics rows that the worker writes.
     """
@@ -55,12 +58,24 @@ class SchedulerState:
     local_tokens: dict[str, tuple[float, datetime]] = field(default_factory=dict)
     secret_used_at: dict[tuple[str, int], datetime] = field(default_factory=dict)
     locked_endpoint_ids: set[int] = field(default_factory=set)
+    bookmarks: Bookmarks = field(default_factory=Bookmarks)
+    next_repair_at: float = 0.0
     backoffs: Backoffs = field(default_factory=Backoffs)
     statistic_group_limiter: GroupLimiter = field(default_factory=GroupLimiter)
 
     def activate(self) -> None:
         """Use this state for all pipeline steps that the calling thread runs."""
         _active.set(self)
+
+    def renew_bookmark(self, alias: str) -> Bookmark | None:
+        """Renew the database's bookmark if that is due, and return it. Only a worker has bookmarks."""
+        if self is not inline_state:
+            self.bookmarks.renew(alias)
+        return self.bookmarks.get(alias)
+
+    def has_many_dead_rows(self, alias: str) -> bool:
+        """Return whether dead rows slow down the database's queries, as they do during a long backup."""
+        return self.bookmarks.get(alias) is not None
 
     def avoid_known_locks(self, tx: Tx, endpoint_ids: Collection[int]) -> Tx:
         """Return `tx`, set to skip locked rows if one of these endpoints is probably still locked."""

@@ -13,16 +13,16 @@ from json import dumps
 from typing import Any
 
 from ...db import transactions
-from ...db.dialect import Dialect, get_column_types
+from ...db.dialect import Dialect, Fragment, get_column_types
 from ...db.transactions import Tx
 from ...models import EndpointState
+from .scheduler_state import get_scheduler_state
 
 _NAMES = [field.attname for field in EndpointState._meta.concrete_fields]
 _TYPES = get_column_types(EndpointState, ", ".join(_NAMES))
 _QUOTED = dict(zip(_NAMES, _TYPES, strict=True))
-# The outer query reads the clock, because PostgreSQL evaluates the inner columns before it waits for a lock.
-_LOCK = f"""SELECT s.*, {{now}} FROM (SELECT {", ".join(_TYPES)} FROM webhooks_app_endpointstate
-WHERE {{which}}) AS s"""
+_TABLE = "webhooks_app_endpointstate"
+_COLUMNS = ", ".join(_TYPES)
 # Earlier than any due time.
 EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
@@ -42,6 +42,9 @@ class States:
 
     def save(self) -> None:
         """Write the columns that have changed in any of the rows."""
+        if get_scheduler_state().has_many_dead_rows(self.tx.alias):
+            for row in self.rows.values():
+                self._keep_early_poll_time(row)
         changed = {key: names for key, row in self.rows.items() if (names := self._get_changed_fields(row))}
         if not changed:
             return
@@ -49,11 +52,22 @@ class States:
         columns = [_QUOTED[name] for name in names]
         rows = [[_encode_json(self.rows[key].__dict__[name]) for name in names] for key in sorted(changed)]
         assignments = ", ".join(f"{column} = v.{column}" for column in columns[1:])
+        condition = self.tx.dialect.is_busy_row_sql(_TABLE, "endpoint_id", "v.endpoint_id")
         self.tx.execute(
-            f"""UPDATE webhooks_app_endpointstate AS s SET {assignments} FROM %(rows)s
-            WHERE s.endpoint_id = LOOKUP(v.endpoint_id)""",
+            f"UPDATE {_TABLE} SET {assignments} FROM %(rows)s WHERE {condition}",
             {"rows": self.tx.dialect.values_table({column: _TYPES[column] for column in columns}, rows)},
         )
+
+    def _keep_early_poll_time(self, row: EndpointState) -> None:
+        """Keep a future poll time when claims change, instead of postponing or clearing it.
+
+        `next_at` is indexed. To change it, PostgreSQL checks the primary key against each dead version of the
+        row, which costs far more than the unnecessary poll.
+        """
+        before = self._original[row.endpoint_id]
+        next_at = before["next_at"]
+        if row.claims != before["claims"] and next_at and self.now < next_at <= (row.next_at or next_at):
+            row.next_at = next_at
 
     def _get_changed_fields(self, row: EndpointState) -> list[str]:
         before = self._original[row.endpoint_id]
@@ -67,12 +81,11 @@ class StateLock:
 
     A batched transaction queues statements until a result is needed, and then sends them in one round trip.
 
-    `ids_sql` is a subquery that selects the endpoint IDs of the same rows, and `params` are its parameters.
+    `endpoints` is a condition on the endpoint ID `e.id` that selects the same endpoints.
     """
 
     tx: Tx
-    ids_sql: str
-    params: Mapping[str, Any]
+    endpoints: Fragment
     _rows: Iterable[Any]
 
     def wait(self) -> States:
@@ -97,18 +110,13 @@ def lock_states(tx: Tx, endpoint_ids: Iterable[int]) -> States:
 
 def request_states(tx: Tx, endpoint_ids: Iterable[int]) -> StateLock:
     """Queue the statement that locks these endpoints' state rows, without waiting for the locks."""
-    return _request(
-        tx, f"endpoint_id IN %(ids)s ORDER BY endpoint_id {tx.lock_clause}", ids=list(endpoint_ids)
-    )
+    ids = set(endpoint_ids)
+    return _request(tx, _lock_by_id(tx, ids, _COLUMNS), tx.dialect.in_condition("e.id", ids))
 
 
 def wait_for_states(tx: Tx, endpoint_ids: Collection[int]) -> None:
     """Queue a statement that locks these endpoints' state rows without reading them."""
-    tx.execute(
-        f"""SELECT 1 FROM webhooks_app_endpointstate WHERE endpoint_id IN %(ids)s
-        ORDER BY endpoint_id {tx.lock_clause}""",
-        {"ids": endpoint_ids},
-    )
+    tx.execute(*_lock_by_id(tx, endpoint_ids, "endpoint_id"))
 
 
 def request_due_states(tx: Tx, since: datetime, until: datetime, limit: int) -> StateLock:
@@ -117,8 +125,13 @@ def request_due_states(tx: Tx, since: datetime, until: datetime, limit: int) -> 
     Skipping is safe, because the transaction that holds a row either polls the endpoint or leaves it due.
     """
     lock = f"{tx.dialect.row_lock_sql} {tx.dialect.skip_locked_sql}"
-    clause = f"next_at >= %(since)s AND next_at <= %(until)s ORDER BY next_at LIMIT %(limit)s {lock}"
-    return _request(tx, clause, since=since, until=until, limit=limit)
+    source, params = tx.dialect.bind(
+        f"""FROM {_TABLE} WHERE next_at >= %(since)s AND next_at <= %(until)s
+        ORDER BY next_at LIMIT %(limit)s {lock}""",
+        {"since": since, "until": until, "limit": limit},
+    )
+    endpoints = tx.dialect.in_subquery_sql("e.id", f"SELECT endpoint_id {source}")
+    return _request(tx, Fragment(f"SELECT {_COLUMNS} {source}", params), Fragment(endpoints, params))
 
 
 def mark_disabled(state: EndpointState, reason: str, now: datetime) -> None:
@@ -130,9 +143,17 @@ def mark_disabled(state: EndpointState, reason: str, now: datetime) -> None:
     state.generation += 1
 
 
-def _request(tx: Tx, clause: str, **params: Any) -> StateLock:
-    rows = tx.query(_LOCK.format(now=tx.dialect.now_sql, which=clause), params)
-    return StateLock(tx, f"SELECT endpoint_id FROM webhooks_app_endpointstate WHERE {clause}", params, rows)
+def _lock_by_id(tx: Tx, endpoint_ids: Collection[int], columns: str) -> Fragment:
+    return tx.dialect.lock_busy_rows(
+        _TABLE, "endpoint_id", endpoint_ids, columns=columns, lock_clause=tx.lock_clause
+    )
+
+
+def _request(tx: Tx, rows: Fragment, endpoints: Fragment) -> StateLock:
+    # The outer query reads the clock, because PostgreSQL evaluates the inner columns before it waits for a
+    # lock.
+    query = f"SELECT s.*, {tx.dialect.now_sql} FROM ({rows.sql}) AS s"
+    return StateLock(tx, endpoints, tx.query(query, rows.params))
 
 
 @cache

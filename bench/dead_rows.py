@@ -18,8 +18,9 @@ SELECT 'evt_dead' || n, 'order.paid', tenant_id, 'live', repeat('x', 64)::bytea,
 FROM traffic ORDER BY n"""
 _DISPATCH = "UPDATE webhooks_app_outboxentry SET dispatched_at = recorded_at WHERE dispatched_at IS NULL"
 _DELIVERIES = """INSERT INTO webhooks_app_delivery (endpoint_id, event_id, state, priority, attempts, step,
-deferrals, lapses, position, occurred_at, last_error, created_at, due_at)
-SELECT endpoint_id, -n, 'pending', 0, 0, 0, 0, 0, 0, event_time, '', event_time, event_time
+deferrals, lapses, position, occurred_at, last_error, created_at, due_at, turn)
+SELECT endpoint_id, -n, 'pending', 0, 0, 0, 0, 0, 0, event_time, '', event_time, event_time,
+CASE WHEN tenant_id IS NULL THEN 0 END
 FROM traffic ORDER BY n"""
 _DELIVER = """UPDATE webhooks_app_delivery SET state = 'delivered', attempts = 1, due_at = NULL,
 finished_at = created_at, first_delivered_at = created_at WHERE event_id < 0"""

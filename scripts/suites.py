@@ -183,7 +183,9 @@ POSTGRESQL_PATHS = (
     "tests/pipeline/emitting/test_outbox_storage.py",
     "tests/pipeline/fan_out/test_fairness.py",
     "tests/pipeline/fan_out/test_fan_out.py",
+    "tests/pipeline/scheduling/test_bookmarks.py",
     "tests/pipeline/statistics/test_totals.py",
+    "tests/pipeline/test_dead_rows.py",
     "tests/pipeline/test_round_trips.py",
     "tests/portal/test_delivery_search.py",
 )

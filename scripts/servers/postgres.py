@@ -60,6 +60,7 @@ class Postgres(Server):
             "port": str(self.port),
             "unix_socket_directories": str(self.folder),
             "max_connections": "200",
+            "max_prepared_transactions": "10",
             "shared_buffers": "128MB",
             "timezone": "UTC",
             "jit": "off",

@@ -46,8 +46,8 @@ LIMIT CASE WHEN %(priority)s = {DELAYED} THEN 1 ELSE %(size)s END"""
 _READ_TYPES = {"endpoint": "bigint", "since": "timestamptz", "size": "int"}
 _PRIORITIES = ({"priority": "int"}, [(priority,) for priority in Delivery.Priority.values])
 
-_ROUND_ROBIN = f"""SELECT {{columns}}, turn FROM {_QUEUE} AND turn > %(after)s AND due_at <= %(now)s
-ORDER BY turn, due_at, id LIMIT %(limit)s"""
+_ROUND_ROBIN = f"""SELECT {{columns}}, turn FROM {_QUEUE} AND turn > %(after)s
+AND due_at BETWEEN %(since)s AND %(now)s ORDER BY turn, due_at, id LIMIT %(limit)s"""
 
 _MEMBERS = """SELECT {columns}, COALESCE(due_at > %(now)s OR lease_until >= %(now)s, FALSE)
 FROM webhooks_app_delivery WHERE endpoint_id = %(endpoint)s AND batch = %(batch)s AND state = 'pending'
@@ -345,16 +345,17 @@ def _read_earliest(
 
     The query reads one row more than `read_limits` allows, which shows whether more deliveries exist.
     """
-    reads = []
-    for endpoint_id, limit in read_limits.items():
-        endpoint = endpoints[endpoint_id]
-        # The deliveries of an expired claim can be due earlier than the state row's `due_at`.
-        since = EPOCH if endpoint.has_expired_claim else endpoint.state.due_at or now
-        reads.append((endpoint_id, since, limit + 1))
+    reads = [(key, _get_first_due_time(endpoints[key], now), limit + 1) for key, limit in read_limits.items()]
     query = _EARLIEST.format(columns=_get_columns_sql(tx.dialect))
     return list(
         map(_DeliveryRow._make, tx.query_for_each(query, {"now": now}, _PRIORITIES, (_READ_TYPES, reads)))
     )
+
+
+def _get_first_due_time(endpoint: EndpointSnapshot, now: datetime) -> datetime:
+    """Return a lower bound for the due times of unclaimed deliveries, with which a query skips dead rows."""
+    # The deliveries of an expired claim can be due earlier than the state row's `due_at`.
+    return EPOCH if endpoint.has_expired_claim else endpoint.state.due_at or now
 
 
 def _read_multi_tenant(
@@ -380,19 +381,19 @@ def _read_multi_tenant(
         # One row is enough if the circuit breaker allows only a probe.
         size = 1 if endpoints[endpoint_id].get_allowed_requests(now) == "probe" else read_limits[endpoint_id]
         if count > size:
-            yield from _read_round_robin(
-                tx, (endpoint_id, priority), size, now, cursors=get_scheduler_state().tenant_cursors
-            )
+            since = _get_first_due_time(endpoints[endpoint_id], now)
+            yield from _read_round_robin(tx, (endpoint_id, priority), size, since=since, now=now)
 
 
 def _read_round_robin(
-    tx: Tx, queue_key: tuple[int, int], size: int, now: datetime, *, cursors: dict[tuple[int, int], int]
+    tx: Tx, queue_key: tuple[int, int], size: int, *, since: datetime, now: datetime
 ) -> list[_DeliveryRow]:
     """Read the due deliveries of the tenants that are next in the round-robin order.
 
     After each full round of tenants, the function returns no rows once. That lease then claims the oldest
     deliveries, regardless of their tenant.
     """
+    cursors = get_scheduler_state().tenant_cursors
     if queue_key not in cursors:
         cursors[queue_key] = -1
         return []
@@ -403,6 +404,7 @@ def _read_round_robin(
             "endpoint": endpoint_id,
             "priority": priority,
             "after": cursors.pop(queue_key),
+            "since": since,
             "now": now,
             "limit": size,
         },

@@ -9,8 +9,8 @@ transaction that had not finished in that snapshot, and an index on the entries'
 A bookmark is always applied in the statement that reads the entries. That statement therefore returns the
 same rows as it would without the bookmark, so a late commit cannot be overtaken.
 
-The exception is an old entry that becomes pending again, because it is canceled or a crash has undone its
-fan-out. It waits for the next complete read, which replaces the bookmark.
+The exception is an entry that becomes pending again and keeps its old transaction ID, for example because a
+process of an earlier release cancels it. It waits for the next complete read, which replaces the bookmark.
 """
 
 import time
@@ -24,7 +24,6 @@ from ...conf import current
 from ...core.passes import get_check_pause
 from ...db import transactions
 from ...db.dialect import Fragment, get_dialect
-from ...db.dialect.postgresql import format_array_literal
 from ...db.transactions import Tx, fetch_rows
 
 # A complete read is slow if it takes the server this long, which it does with a few thousand dead rows.
@@ -40,8 +39,8 @@ _IS_PENDING: Final = "num_nulls(dispatched_at, set_aside_at) = 2"
 _BY_TRANSACTION: Final = f"""(SELECT id FROM webhooks_app_outboxentry WHERE dispatched_at IS NULL
 AND {_IS_PENDING} AND transaction_id {{}} ORDER BY transaction_id LIMIT %(limit)s::bigint)"""
 _KNOWN_IDS: Final = f"""{_BY_TRANSACTION.format(">= %(next_transaction)s")}
-UNION ALL {_BY_TRANSACTION.format("= ANY(%(open_transactions)s::bigint[])")}
-UNION ALL SELECT id FROM webhooks_app_outboxentry WHERE id = ANY(%(entry_ids)s::bigint[]) AND {_IS_PENDING}"""
+UNION ALL {_BY_TRANSACTION.format("IN %(open_transactions)s")}
+UNION ALL SELECT id FROM webhooks_app_outboxentry WHERE id IN %(entry_ids)s AND {_IS_PENDING}"""
 _FIRST_KNOWN_ID: Final = f"LEAST(%(backlog_id)s::bigint, (SELECT min(id) FROM ({_KNOWN_IDS}) AS known))"
 # PostgreSQL omits the reader's own transaction from a snapshot.
 _SERVER: Final = """pg_postmaster_start_time() AS started_at,
@@ -55,6 +54,9 @@ WHERE dispatched_at IS NULL AND set_aside_at IS NULL AND tenant_id {} ORDER BY t
 _FIRST_PENDING_ID: Final = f"""(WITH RECURSIVE starts AS ({_TENANT_START.format(">= ''")}
 UNION ALL SELECT found.* FROM starts, LATERAL {_TENANT_START.format("> starts.tenant_id")} AS found)
 SELECT min(id) FROM (SELECT * FROM starts UNION ALL {_TENANT_START.format("IS NULL")}) AS all_starts)"""
+# Without the index, which a migration may still be building, a bookmark would read the whole outbox.
+_HAS_INDEX: Final = """(SELECT indisvalid FROM pg_index
+WHERE indexrelid = to_regclass('webhooks_outbox_by_transaction'))"""
 _FIRST_POLL_TIME: Final = "(SELECT min(next_at) FROM webhooks_app_endpointstate)"
 # OFFSET keeps the subquery separate, so that the clock is read before and after it.
 _COMPLETE_READ: Final = f"""SELECT found.*, clock_timestamp() FROM
@@ -87,8 +89,8 @@ class Bookmark:
         """Return SQL that contains `_KNOWN_IDS` with this bookmark's values."""
         params = {
             "next_transaction": self.next_transaction,
-            "open_transactions": format_array_literal("bigint", self.open_transactions),
-            "entry_ids": format_array_literal("bigint", self.entry_ids),
+            "open_transactions": self.open_transactions,
+            "entry_ids": self.entry_ids,
             "backlog_id": self.backlog_id,
             "limit": limit,
         }
@@ -117,20 +119,19 @@ class Bookmarks:
         if not get_dialect(connection).keeps_dead_rows or time.monotonic() < self._next_read_at.get(alias, 0):
             return
         settings = current()
-        is_outbox = alias in settings.OUTBOX_DATABASES
+        outbox_sql = f"{_HAS_INDEX}, {_QUARANTINED_IDS}, {_FIRST_PENDING_ID}"
         query = _COMPLETE_READ.format(
-            outbox=f"{_QUARANTINED_IDS}, {_FIRST_PENDING_ID}" if is_outbox else "NULL, NULL",
+            outbox=outbox_sql if alias in settings.OUTBOX_DATABASES else "TRUE, NULL, NULL",
             poll_time=_FIRST_POLL_TIME if alias == settings.DATABASE else "NULL",
         )
-        [(read_at, started_at, snapshot, quarantined_ids, first_id, poll_time, done_at)] = fetch_rows(
-            alias, query
-        )
+        [row] = fetch_rows(alias, query)
+        read_at, started_at, snapshot, has_index, quarantined_ids, first_id, poll_time, done_at = row
         seconds = (done_at - read_at).total_seconds()
         self._discard(alias)
         self._next_read_at[alias] = time.monotonic() + max(
             MIN_READ_INTERVAL_SECONDS, get_check_pause(seconds)
         )
-        if seconds >= SLOW_READ_SECONDS:
+        if has_index and seconds >= SLOW_READ_SECONDS:
             now = transactions.parse_db_time(read_at)
             self._by_alias[alias] = Bookmark(
                 connection.connection,

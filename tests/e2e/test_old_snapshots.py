@@ -4,6 +4,8 @@ The tests turn off the periodic complete reads, so an entry that a bookmark over
 """
 
 import contextlib
+import os
+import signal
 from urllib.parse import urlsplit
 
 import psycopg
@@ -19,8 +21,10 @@ from tests.e2e.ledger import Ledger
 from tests.e2e.run_command import run_command
 from tests.e2e.settings import ALIAS
 from tests.support.plugins.servers import private, requires
+from tests.support.waiting import wait_for
 from webhooks_app.db.locks import acquire_lock, get_fan_out_lock_name
 from webhooks_app.db.transactions import open_cursor
+from webhooks_app.pipeline.scheduling import bookmarks
 
 pytestmark = pytest.mark.long
 
@@ -147,3 +151,17 @@ def test_worker_moves_to_a_copy_with_pending_entries(
     ledger.deliver(5)
     check_ledger(stage, ledger)
     check(stage.receiver.posts, ledger.commits, endpoints=2)
+
+
+def test_crash_recovery_changes_the_history_that_a_bookmark_records(own_postgres):
+    """A crash can undo fan-outs. It keeps the server's start time, and a pooler keeps the connection."""
+    query = f"SELECT history FROM (SELECT {bookmarks._SERVER}) AS server"
+    before = own_postgres.sql(query)
+    with contextlib.closing(psycopg.connect(own_postgres.url)) as connection:
+        os.kill(connection.info.backend_pid, signal.SIGKILL)
+
+    def has_changed():
+        with contextlib.suppress(psycopg.OperationalError), psycopg.connect(own_postgres.url) as connection:
+            return connection.execute(query).fetchone() != (before,)
+
+    wait_for(has_changed)

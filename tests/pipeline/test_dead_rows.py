@@ -208,6 +208,21 @@ def test_nothing_changes_while_complete_reads_are_quick(monkeypatch):
         assert not EndpointState.objects.filter(next_at__isnull=False).exists()
 
 
+def test_worker_notices_dead_rows_only_after_it_has_had_work(monkeypatch):
+    monkeypatch.setattr(bookmarks, "SLOW_READ_SECONDS", math.inf)
+    monkeypatch.setattr(bookmarks, "MIN_READ_INTERVAL_SECONDS", 0.0)
+    monkeypatch.setattr(bookmarks, "get_check_pause", lambda _: 0.0)
+    with start_worker(FEW) as worker:
+        monkeypatch.setattr(bookmarks, "SLOW_READ_SECONDS", 0.0)
+        work(worker)
+        assert not worker._scheduler.has_many_dead_rows(ALIAS)
+        send_one(worker)
+        assert worker._scheduler.has_many_dead_rows(ALIAS)
+        monkeypatch.setattr(bookmarks, "SLOW_READ_SECONDS", math.inf)
+        work(worker)
+        assert not worker._scheduler.has_many_dead_rows(ALIAS)
+
+
 def test_lease_does_not_read_the_history_if_its_index_is_bloated():
     with start_worker(MANY) as worker:
         execute("ALTER TABLE webhooks_app_delivery ALTER endpoint_id SET (n_distinct = 1000)")

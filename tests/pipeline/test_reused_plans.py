@@ -26,7 +26,10 @@ from tests.support.plugins.table_bloat import empty_tables
 from webhooks_app.actions.deliveries.pull import acknowledge, pull_messages
 from webhooks_app.actions.endpoints.pull import build_consumer
 from webhooks_app.db import batching
-from webhooks_app.pipeline.fan_out import batch
+from webhooks_app.db.transactions import run_transaction
+from webhooks_app.models import OutboxEntry
+from webhooks_app.pipeline.fan_out import batch, subjects
+from webhooks_app.pipeline.fan_out.entries import read_entries
 from webhooks_app.worker.polling import poll_database
 from webhooks_app.worker.process import dedicate_connection
 
@@ -203,3 +206,16 @@ def test_plans_for_tiny_tables_suit_large_ones(
         # For one row, all indexes that contain `id` cost the same, and an UPDATE cannot have an ordering.
         scans = [scan for scan in scans if "UPDATE webhooks_app_event SET fan_out_cursor" not in scan]
     assert not scans, "\n".join(scans)
+
+
+def test_search_for_an_owners_later_event_does_not_follow_the_primary_key() -> None:
+    """Batches discourage sorting, so an ORDER BY could make PostgreSQL read all later entries."""
+    emit_for("a", subject="1", owner=("order", "1"))
+    [entry] = run_transaction(ALIAS, lambda tx: read_entries(tx, [OutboxEntry.objects.get().pk]))
+    changes = f"'id', {entry.id} - n, 'event_id', name, 'tenant_id', name, 'dispatched_at', now()"
+    execute(COPY.format(table="outboxentry", changes=changes, count=ADDED_ROWS))
+    execute("ANALYZE webhooks_app_outboxentry")
+    with collect_plans() as plans:
+        assert not run_transaction(ALIAS, lambda tx: subjects._is_overtaken(tx, entry), batched=True)
+    assert plans
+    assert list(find_wide_scans(plans, {})) == []

@@ -47,6 +47,7 @@ class Stage:
         self.reports = []
         self.busy_until = -math.inf
         self.on_claim = lambda: None
+        self.fan_out_claim = None
         self._is_woken = False
         for module in (loop, schedule, recorder, throttle, reconnect):
             monkeypatch.setattr(module, "time", SimpleNamespace(monotonic=lambda: self.now))
@@ -82,6 +83,7 @@ class Stage:
 
     def _fan_out(self, alias, source, claim):
         self.steps.append(("fan out", self.now))
+        self.fan_out_claim = claim
         return self.batches.popleft() if self.batches else FanOutResult()
 
     def _claim(self, *args, **kwargs):
@@ -128,6 +130,19 @@ def fan_out(stage, worker, batch):
 def sent(events):
     """Return the result of a fan-out that has claimed all of its deliveries."""
     return FanOutResult(events=events, endpoint_ids={1}, lease=build_lease())
+
+
+@pytest.mark.parametrize(
+    ("has_dead_rows", "steps"), [(False, ["poll", "fan out", "claim"]), (True, ["poll", "claim", "fan out"])]
+)
+def test_due_endpoints_are_claimed_before_or_with_new_events(
+    stage, worker, monkeypatch, has_dead_rows, steps
+):
+    monkeypatch.setattr(type(worker._scheduler), "has_many_dead_rows", lambda *_: has_dead_rows)
+    stage.poll_time = stage.database_time
+    stage.batches.append(sent(1))
+    assert stage.run_pass(worker)[1] == steps
+    assert (stage.fan_out_claim is not None) == has_dead_rows
 
 
 def test_idle_worker_polls_at_its_interval(stage, worker):

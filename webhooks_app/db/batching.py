@@ -56,6 +56,7 @@ _PLANNER_SETTINGS = {
     "enable_hashjoin": "off",
     "enable_mergejoin": "off",
     # A bloated index of pending rows looks so expensive that PostgreSQL would sort an endpoint's history.
+    # With this setting, an ORDER BY selects any index that has that order, so it must name the intended one.
     "enable_sort": "off",
     "jit": "off",
 }

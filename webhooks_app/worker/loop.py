@@ -234,6 +234,8 @@ class Worker:
             self._fan_out(self.alias, work, may_claim=True)
         else:
             self._poll_and_work(work, due_ids)
+        if work.has_found_work or work.has_pending_outbox or work.has_due_endpoints:
+            self._scheduler.bookmarks.record_work()
         has_other_outboxes = any(alias != self.alias for alias in current().OUTBOX_DATABASES)
         self._schedule.follow(
             plan_next_pass(work, poll_seconds=self._poll_seconds, has_other_outboxes=has_other_outboxes)

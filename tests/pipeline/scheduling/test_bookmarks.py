@@ -8,7 +8,6 @@ import random
 import secrets
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field, replace
-from datetime import timedelta
 from itertools import combinations, count
 
 import pytest
@@ -285,8 +284,8 @@ def test_no_bookmark_is_kept_before_the_migration():
         transaction.set_rollback(True)
 
 
-@pytest.mark.parametrize("change", ["connection", "server", "lower transaction IDs"])
-def test_bookmark_of_another_server_is_discarded(change):
+@pytest.mark.parametrize("change", ["connection", "table", "lower transaction IDs"])
+def test_bookmark_is_discarded_if_the_database_may_have_gone_back(change):
     """After a failover or a restore, an entry's transaction ID can be one that the bookmark has passed."""
     [event] = emit_for("a")
     worker = start_worker()
@@ -296,9 +295,10 @@ def test_bookmark_of_another_server_is_discarded(change):
     bookmark = worker.bookmarks.get(ALIAS)
     if change == "connection":
         connections[ALIAS].close()
-    elif change == "server":
-        earlier = bookmark.server_started_at - timedelta(days=1)
-        worker.bookmarks._by_alias[ALIAS] = replace(bookmark, server_started_at=earlier)
+    elif change == "table":
+        execute(
+            connections[ALIAS], "VACUUM FULL webhooks_app_outboxentry"
+        )  # It gets a new file, as in a restore.
     else:
         worker.bookmarks._by_alias[ALIAS] = replace(bookmark, next_transaction=2**40)
     assert fan_out(worker) == [ALIAS]

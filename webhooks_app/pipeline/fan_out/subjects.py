@@ -35,7 +35,7 @@ _NUMBER_TYPES: Final = {"entry_id": "bigint", "number": "bigint"}
 _SEQ: Final = "seq"
 _LATER_EVENT: Final = """SELECT 1 FROM {} WHERE id > %(id)s AND dispatched_at IS NOT NULL
 AND owner_kind = %(kind)s AND owner_id = %(owner_id)s AND environment = %(environment)s
-AND COALESCE(tenant_id, '') = %(tenant)s AND COALESCE(subject, '') = %(subject)s ORDER BY id LIMIT 1"""
+AND COALESCE(tenant_id, '') = %(tenant)s AND COALESCE(subject, '') = %(subject)s LIMIT 1"""
 
 
 def number_subjects(tx: Tx, outbox_alias: str, events: list[PlannedEvent]) -> list[PlannedEvent]:

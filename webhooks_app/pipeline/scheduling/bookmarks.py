@@ -43,7 +43,8 @@ UNION ALL {_BY_TRANSACTION.format("IN %(open_transactions)s")}
 UNION ALL SELECT id FROM webhooks_app_outboxentry WHERE id IN %(entry_ids)s AND {_IS_PENDING}"""
 _FIRST_KNOWN_ID: Final = f"LEAST(%(backlog_id)s::bigint, (SELECT min(id) FROM ({_KNOWN_IDS}) AS known))"
 # PostgreSQL omits the reader's own transaction from a snapshot.
-_SERVER: Final = """pg_postmaster_start_time() AS started_at,
+_SERVER: Final = """concat_ws(' ', pg_postmaster_start_time(), pg_last_wal_replay_lsn(),
+pg_relation_filenode(to_regclass('webhooks_app_outboxentry'))) AS history,
 concat(txid_current_snapshot(), ',', txid_current_if_assigned()) AS snapshot"""
 _QUARANTINED_IDS: Final = f"""ARRAY(SELECT id FROM webhooks_app_outboxentry WHERE set_aside_at IS NOT NULL
 ORDER BY id DESC LIMIT {MAX_QUARANTINED_IDS})"""
@@ -69,7 +70,7 @@ class Bookmark:
 
     Attributes:
         session: the driver's connection. Another one may lead to another server.
-        server_started_at: identifies the server behind a connection pooler.
+        history: changes with a failover, a crash or a restore, which a connection pooler can hide.
         next_transaction: the first transaction ID that had not started.
         open_transactions: the earlier transactions that had not finished.
         entry_ids: entries that were pending or quarantined.
@@ -78,7 +79,7 @@ class Bookmark:
     """
 
     session: object
-    server_started_at: datetime
+    history: str
     next_transaction: int
     open_transactions: list[int]
     entry_ids: list[int]
@@ -103,6 +104,13 @@ class Bookmarks:
     def __init__(self) -> None:
         self._by_alias: dict[str, Bookmark] = {}
         self._next_read_at: dict[str, float] = {}
+        # The databases whose last complete read was quick. Only work creates dead rows, so an idle worker
+        # does not read them again.
+        self._quick_aliases: set[str] = set()
+
+    def record_work(self) -> None:
+        """Note that a pass has found events or due endpoints."""
+        self._quick_aliases.clear()
 
     def get(self, alias: str) -> Bookmark | None:
         """Return the database's bookmark, if it was made on the current connection."""
@@ -116,7 +124,8 @@ class Bookmarks:
         """Make a complete read if one is due, and keep a bookmark if the read was slow."""
         connection = connections[alias]
         self.get(alias)  # A new connection makes a read due.
-        if not get_dialect(connection).keeps_dead_rows or time.monotonic() < self._next_read_at.get(alias, 0):
+        is_due = alias not in self._quick_aliases and time.monotonic() >= self._next_read_at.get(alias, 0)
+        if not (is_due and get_dialect(connection).keeps_dead_rows):
             return
         settings = current()
         outbox_sql = f"{_HAS_INDEX}, {_QUARANTINED_IDS}, {_FIRST_PENDING_ID}"
@@ -125,17 +134,18 @@ class Bookmarks:
             poll_time=_FIRST_POLL_TIME if alias == settings.DATABASE else "NULL",
         )
         [row] = fetch_rows(alias, query)
-        read_at, started_at, snapshot, has_index, quarantined_ids, first_id, poll_time, done_at = row
+        read_at, history, snapshot, has_index, quarantined_ids, first_id, poll_time, done_at = row
         seconds = (done_at - read_at).total_seconds()
         self._discard(alias)
-        self._next_read_at[alias] = time.monotonic() + max(
-            MIN_READ_INTERVAL_SECONDS, get_check_pause(seconds)
-        )
-        if has_index and seconds >= SLOW_READ_SECONDS:
+        pause_seconds = max(MIN_READ_INTERVAL_SECONDS, get_check_pause(seconds))
+        self._next_read_at[alias] = time.monotonic() + pause_seconds
+        if seconds < SLOW_READ_SECONDS:
+            self._quick_aliases.add(alias)
+        elif has_index:
             now = transactions.parse_db_time(read_at)
             self._by_alias[alias] = Bookmark(
                 connection.connection,
-                started_at,
+                history,
                 *_parse_snapshot(snapshot),
                 entry_ids=quarantined_ids or [],
                 backlog_id=first_id,
@@ -155,9 +165,9 @@ class Bookmarks:
         ORDER BY tenant_id, id LIMIT {limit}) AS entry ON TRUE"""
         # During a backlog, a limit could hide the lowest of the known IDs.
         rows = list(tx.query(*bookmark.bind(tx, query, limit if bookmark.backlog_id is None else None)))
-        started_at, snapshot, quarantined_ids = rows[0][:3]
+        history, snapshot, quarantined_ids = rows[0][:3]
         entries = [row[3:] for row in rows if row[3] is not None]
-        if (moved := self._move(tx.alias, bookmark, started_at, snapshot)) is None:
+        if (moved := self._move(tx.alias, bookmark, history, snapshot)) is None:
             return None
         if len(entries) < limit:
             entry_ids = [*quarantined_ids, *(entry_id for entry_id, *_ in entries)]
@@ -169,16 +179,16 @@ class Bookmarks:
         if (bookmark := self.get(tx.alias)) is None:
             return Fragment("")
         query = f"SELECT {_SERVER}, {_QUARANTINED_IDS}, {_FIRST_KNOWN_ID}"
-        [(started_at, snapshot, quarantined_ids, first_id)] = tx.query(*bookmark.bind(tx, query))
-        if (moved := self._move(tx.alias, bookmark, started_at, snapshot)) is None:
+        [(history, snapshot, quarantined_ids, first_id)] = tx.query(*bookmark.bind(tx, query))
+        if (moved := self._move(tx.alias, bookmark, history, snapshot)) is None:
             return Fragment("")
         self._by_alias[tx.alias] = moved = replace(moved, entry_ids=quarantined_ids, backlog_id=first_id)
         return moved.bind(tx, f"AND id >= {_FIRST_KNOWN_ID}")
 
-    def _move(self, alias: str, bookmark: Bookmark, started_at: datetime, snapshot: str) -> Bookmark | None:
-        """Return the bookmark with a later snapshot. Discard it if the server has restarted or changed."""
+    def _move(self, alias: str, bookmark: Bookmark, history: str, snapshot: str) -> Bookmark | None:
+        """Return the bookmark with a later snapshot. Discard it if the database has gone back in time."""
         next_transaction, open_transactions = _parse_snapshot(snapshot)
-        if started_at != bookmark.server_started_at or next_transaction < bookmark.next_transaction:
+        if history != bookmark.history or next_transaction < bookmark.next_transaction:
             self._discard(alias)
             return None
         return replace(bookmark, next_transaction=next_transaction, open_transactions=open_transactions)

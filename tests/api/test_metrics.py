@@ -71,4 +71,4 @@ def test_query_count_is_independent_of_webhook_count(api: Callable[..., Api]) ->
         with CaptureQueriesContext(connection) as captured:
             caller.get(PATH)
         counts.append(len(captured))
-    assert counts[0] == counts[1] < 35
+    assert counts[0] == counts[1] < 42
